@@ -28,7 +28,7 @@ const RETRY_AFTER: Duration = Duration::from_secs(5);
 const FILE_BYTES: u64 = 8 << 10;
 /// Left free beside what snapshots need: for the marker, directories, and what is written until the need is told again.
 const SLACK_BYTES: u64 = 512 << 10;
-/// Bytes of log after which a worker tells again what its snapshots need.
+/// Bytes of log after which a worker tells again what its snapshots need, where the disk is nearly full.
 const NEED_EVERY_BYTES: u64 = 256 << 10;
 /// How long a turn may wait for snapshots to make room in the log before its writes are refused.
 const ROOM_WAIT_MAX: Duration = Duration::from_secs(1);
@@ -64,6 +64,12 @@ pub fn room_needed(shards: impl Iterator<Item = (u64, Present)>) -> u64 {
     growth + largest + SLACK_BYTES
 }
 
+/// Bytes of log that may be written until a worker looks again at what its snapshots need, with `left` bytes of disk beyond that. It looks at all
+/// shards, which takes as long as hundreds of writes.
+fn written_until_next_look(left: u64, log_bytes_max: u64) -> u64 {
+    (left / 256).min(log_bytes_max / 8).max(NEED_EVERY_BYTES)
+}
+
 /// How a snapshot ended, told by the disk thread.
 type Ended = Arc<Mutex<Option<Result<SnapshotInfo, String>>>>;
 
@@ -97,8 +103,8 @@ pub struct WorkerSnapshots {
     running: Option<Running>,
     queue: VecDeque<usize>,
     retry_at: Option<Instant>,
-    /// What the log had appended when the need of room was told last, and the segment that was written then.
-    told_at: (u64, u64),
+    /// What the log will have appended when the need of room is to be told again, and the segment that was written at the last time.
+    tell_at: (u64, u64),
     /// The log needs what is left of the disk: snapshots are made in the writers' own turns.
     pressed: bool,
     /// The log is far too long: slices of snapshots come with the writers' turns, too.
@@ -120,7 +126,7 @@ impl WorkerSnapshots {
             running: None,
             queue: VecDeque::new(),
             retry_at: None,
-            told_at: (0, 0),
+            tell_at: (0, 0),
             pressed: false,
             is_behind: false,
             wait_from: None,
@@ -247,20 +253,23 @@ impl Worker {
             .set(workers.sum(|worker| &worker.snapshot_need_bytes));
         let others = workers.sum(|worker| &worker.log_bytes) - stats.log_bytes.get();
         // Half of what the logs may have is left for the time that the snapshots take.
-        let is_short = wal.room() < wal.bytes() + others + self.old_log().0;
+        let left = wal
+            .room()
+            .checked_sub(wal.bytes() + others + self.old_log().0);
         // Who refuses writes makes snapshots of whatever has changed: they may be smaller than those of before a FLUSHALL.
-        self.snapshots.pressed = is_short || self.log.write_error.is_some();
-        self.snapshots.is_behind = self.log_bytes() > FAR_TOO_LONG * self.log_bytes_max();
-        self.snapshots.told_at = (stats.log_appended_bytes.get(), wal.sequence());
+        self.snapshots.pressed = left.is_none() || self.log.write_error.is_some();
+        let log_bytes_max = self.log_bytes_max();
+        self.snapshots.is_behind = self.log_bytes() > FAR_TOO_LONG * log_bytes_max;
+        let next = written_until_next_look(left.unwrap_or(0), log_bytes_max);
+        self.snapshots.tell_at = (stats.log_appended_bytes.get() + next, wal.sequence());
     }
 
     /// After each turn that wrote: on a disk that is nearly full the log is shortened early, and at the writers' pace.
     #[inline]
     pub(super) fn shorten_log_in_time(&mut self) {
         let Some(wal) = &self.log.wal else { return };
-        let (appended, sequence) = self.snapshots.told_at;
-        let since = self.io.stats.log_appended_bytes.get() - appended;
-        if since > NEED_EVERY_BYTES || wal.sequence() != sequence {
+        let (appended, sequence) = self.snapshots.tell_at;
+        if self.io.stats.log_appended_bytes.get() > appended || wal.sequence() != sequence {
             self.tell_need();
             if self.snapshots.come_with_turns() {
                 self.snapshot_cycle();
@@ -581,6 +590,15 @@ mod tests {
     use crate::testing::{Alone, FakeClient};
 
     const MIB: u64 = 1 << 20;
+
+    /// Every worker looked at all of its shards behind each 25 SETs of 10 KB, however much room there was: a twentieth of their time.
+    #[test]
+    fn with_room_on_the_disk_the_need_of_it_is_seldom_looked_at() {
+        let next = |left| written_until_next_look(left, 64 * MIB);
+        assert_eq!([next(0), next(MIB)], [NEED_EVERY_BYTES; 2]);
+        assert_eq!(next(1024 * MIB), 4 * MIB);
+        assert_eq!(next(u64::MAX), 8 * MIB);
+    }
 
     /// Under a flood of long values the log came to 8 GB, with 1 GB of data: between turns snapshots had too little time.
     #[test]
