@@ -113,13 +113,13 @@ impl Worker {
         keys > 0 && is_gone
     }
 
-    /// DEL and UNLINK of several keys, each for itself: only the shards of those that may be there hear of it. False where that may be all of them.
+    /// DEL and UNLINK of several keys, each for itself: only the shards of those that may be there hear of it.
     pub(super) fn take_what_is_there(
         &mut self,
         invocation: &Invocation,
         keys: &mut [LookedUp],
         (conn, wanted): (ConnKey, bool),
-    ) -> bool {
+    ) {
         let database = invocation.database;
         let mut there = KeyPlaces::new();
         for number in 0..keys.len() {
@@ -134,18 +134,43 @@ impl Worker {
                 });
             }
         }
-        if there.is_empty() {
+        match there.is_empty() {
+            true => self.answer_none(invocation, conn, wanted),
+            false => {
+                there.sort_unstable();
+                self.by_places(
+                    invocation,
+                    &there,
+                    (conn, wanted),
+                    Merge::Sum,
+                    Self::send_for_those_there,
+                );
+            }
+        }
+    }
+
+    /// None of the keys of a DEL was there.
+    fn answer_none(&mut self, invocation: &Invocation, conn: ConnKey, wanted: bool) {
+        const NONE: &[u8] = b":0\r\n";
+        let (command, args) = (invocation.command, &invocation.args);
+        let outbox = self.io.outbox(conn);
+        if outbox.is_waiting() {
             let target = self.io.target(conn, invocation.caller, wanted);
-            let asked = PendingCommand::read(target, invocation.command, database);
-            self.io.reply(&asked, &invocation.args, b":0\r\n");
-            return true;
+            let asked = PendingCommand::read(target, command, invocation.database);
+            return self.io.reply(&asked, args, NONE);
         }
-        let are_fewer = there.len() < keys.len();
-        if are_fewer {
-            there.sort_unstable();
-            self.by_places(invocation, &there, (conn, wanted), Merge::Sum);
+        let mark = outbox.out.len();
+        outbox.out.extend_from_slice(NONE);
+        self.io.end_reply(command, args, (conn, mark), wanted);
+    }
+
+    /// As [`Worker::send`], for keys of a shard of this worker of which it is known that they are there.
+    fn send_for_those_there(&mut self, invocation: &Invocation, shard: u16, target: ReplyTo) {
+        let place = self.place(shard);
+        match self.joins_turn(place, shard) {
+            true => self.join_turn(invocation, place, None, target),
+            false => self.send(invocation, shard, target),
         }
-        are_fewer
     }
 
     /// Its handler says what is to be answered: there may be something wrong with the other arguments.

@@ -82,7 +82,8 @@ impl Worker {
             }
         }
         if is_write {
-            return self.take_what_is_there(invocation, &mut keys, (conn, wanted));
+            self.take_what_is_there(invocation, &mut keys, (conn, wanted));
+            return true;
         }
         // The output buffer is lent out while shards write into it.
         let mut out = std::mem::take(&mut self.io.outbox(conn).out);

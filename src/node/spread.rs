@@ -48,16 +48,17 @@ impl Worker {
             return self.answer_error(conn, wanted, &text);
         }
         let keys = keys_by_shard(invocation, |key| self.shard_of(key));
-        self.by_places(invocation, &keys, (conn, wanted), merge);
+        self.by_places(invocation, &keys, (conn, wanted), merge, Self::send);
     }
 
-    /// As [`Worker::by_key`], with some of the keys only. They stand in the order of their shards.
+    /// As [`Worker::by_key`], with some of the keys only, which stand in the order of their shards. `send` brings each shard its part.
     pub(super) fn by_places(
         &mut self,
         invocation: &Invocation,
         keys: &[KeyPlace],
         (conn, wanted): (ConnKey, bool),
         merge: Merge,
+        send: impl Fn(&mut Self, &Invocation, u16, ReplyTo),
     ) {
         let parts = || keys.chunk_by(of_one_shard);
         let (bytes, _) = invocation.args.parts();
@@ -68,7 +69,8 @@ impl Worker {
                 args: Args::new(bytes, &spans),
                 ..*invocation
             };
-            return self.its_shard(&part, keys[0].shard, conn, wanted);
+            let target = self.io.target(conn, invocation.caller, wanted);
+            return send(self, &part, keys[0].shard, target);
         }
         let join = join_of(invocation, keys, merge);
         let collector = self.open_collector(invocation, conn, wanted, join, parts().count());
@@ -81,7 +83,7 @@ impl Worker {
                 ..*invocation
             };
             let target = self.part_target(collector, number, invocation.caller);
-            self.send(&part, keys[0].shard, target);
+            send(self, &part, keys[0].shard, target);
         }
         self.turn.is_held = false;
     }
