@@ -116,6 +116,12 @@ impl RequestReader {
         }
     }
 
+    /// The place of a shard among those of its worker.
+    #[inline]
+    pub(super) fn place(&self, shard: u16) -> usize {
+        usize::from(self.homes[usize::from(shard)].place)
+    }
+
     /// How many shards the worker has.
     pub(super) fn shards_here(&self) -> usize {
         let own = self.homes.iter().filter(|home| home.worker == self.number);

@@ -531,9 +531,7 @@ impl Worker {
             .waits
             .filter(|waits| waits.is_wanted(&invocation.args));
         match waits.zip(WaiterName::of(&target)) {
-            Some((waits, name)) => {
-                self.wait_here(invocation, (place, shard), waits, (name, target))
-            }
+            Some((waits, name)) => self.wait_here(invocation, shard, waits, (name, target)),
             None if matches!(command.run, Run::Group) => {
                 self.tell_copies(invocation, place, target)
             }
@@ -577,7 +575,7 @@ impl Worker {
     /// Runs what another worker's connection asked.
     pub fn run_forwarded(&mut self, forwarded: &Forwarded) {
         let (shard, target) = (forwarded.shard, forwarded.target);
-        if target.worker != self.number && self.forwarding.was_refused(&target, shard) {
+        if target.worker != self.number && self.forwarding.askers.was_refused(&target, shard) {
             return self.refuse_remote(target, shard);
         }
         let invocation = forwarded.invocation().in_place();

@@ -120,6 +120,21 @@ pub fn key_in(worker: &Worker, shard: u16) -> String {
     keys.find(is_there).expect("there are keys in every shard")
 }
 
+/// Two keys in each of the shards of [`Alone`].
+pub fn keys_in_both(worker: &Worker) -> Vec<String> {
+    let roots = [0, 1].map(|shard| key_in(worker, shard));
+    let more = roots.iter().map(|root| format!("{{{root}}}"));
+    roots.iter().cloned().chain(more).collect()
+}
+
+/// Ends turns until nothing more comes of what was asked.
+pub fn settle(worker: &mut Worker) {
+    for _ in 0..30 {
+        worker.flush();
+        worker.receive();
+    }
+}
+
 impl Alone {
     /// As the directory has it.
     pub fn start(dir: &Path, durability: &str) -> Self {

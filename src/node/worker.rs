@@ -129,7 +129,7 @@ impl Worker {
             snapshots: parts.snapshots,
             rounds: Rounds::default(),
             peers: None,
-            forwarding: Forwarding::new(parts.seed),
+            forwarding: Forwarding::new(parts.number, parts.seed),
             blocking: Blocking::default(),
             events: EventFilter::default(),
             transactions: Transactions::default(),
@@ -196,7 +196,7 @@ impl Worker {
     /// The place in `shards` of a shard of this worker.
     #[inline]
     pub fn place(&self, shard: u16) -> usize {
-        usize::from(self.reader.homes[usize::from(shard)].place)
+        self.reader.place(shard)
     }
 
     /// As [`Worker::place`], if the shard lives on this worker.

@@ -5,10 +5,7 @@ use std::collections::HashMap;
 
 use ringfort_cluster::Monotonic;
 
-use crate::worker::Worker;
-use ringfort_commands::blocking::BlockingKeyState;
-
-use super::wait_queues::{BlockingKey, Waiting};
+use super::wait_queues::BlockingKey;
 
 /// Who has not come by then is overtaken: it has found something elsewhere, or its node is gone.
 const KEPT_US: u64 = 100_000;
@@ -39,27 +36,13 @@ impl PromisedKeys {
         is_kept
     }
 
+    /// One that waits has been told of so many elements at a place.
+    pub fn keep(&mut self, place: BlockingKey, elements: usize, now: Monotonic) {
+        let until = now.plus_us(KEPT_US);
+        self.0.insert(place, Kept { elements, until });
+    }
+
     pub fn forget_old(&mut self, now: Monotonic) {
         self.0.retain(|_, kept| now < kept.until);
-    }
-}
-
-impl Worker {
-    /// One that waits has been told that there is something at its keys, and will come for it.
-    pub(super) fn keep_for(&mut self, waiting: &Waiting) {
-        let until = self.monotonic().plus_us(KEPT_US);
-        for place in &waiting.places {
-            let shard = &self.shards[self.place(place.shard)];
-            let now = shard.read_clock(self.now());
-            let keyspace = shard.databases.keyspace(place.database);
-            if let BlockingKeyState::Elements(kind, elements) =
-                BlockingKeyState::at(keyspace, &place.key, now)
-            {
-                if kind == waiting.kind && elements > 0 {
-                    let kept = Kept { elements, until };
-                    self.blocking.promised.0.insert(place.clone(), kept);
-                }
-            }
-        }
     }
 }

@@ -112,7 +112,7 @@ impl Worker {
         places: Vec<BlockingKey>,
     ) {
         let name = part_name(target.worker, number, places[0].shard);
-        self.admit(Waiting {
+        self.blocking.waiters.enter(Waiting {
             name,
             target,
             command,
@@ -122,9 +122,10 @@ impl Worker {
             places,
             part_of: Some(number),
             is_asked: false,
-            is_guess: false,
+            guess: None,
             ends: None,
         });
+        self.carry_waits_out();
     }
 
     /// As [`Worker::begin_spanning`], for one that was asked already and may have got something: it waits at the leaders if it has not. That its answer comes to
@@ -278,9 +279,10 @@ impl Worker {
 
     /// The whole has found nothing: the part's place in the queue is as before, and whoever stands behind it may be asked.
     fn part_stays(&mut self, name: WaiterName) {
-        if let Some(number) = self.blocking.wait_queues.named(name) {
-            self.blocking.wait_queues.set_asked(number, false);
-            self.look_again(number);
+        let waiters = &mut self.blocking.waiters;
+        if let Some(number) = waiters.named(name) {
+            waiters.stays(number);
+            self.flush_wanted = true;
         }
     }
 
@@ -321,10 +323,12 @@ impl Worker {
     }
 
     fn dismiss_part(&mut self, name: WaiterName) {
-        if let Some(number) = self.blocking.wait_queues.named(name) {
+        let waiters = &mut self.blocking.waiters;
+        if let Some(number) = waiters.named(name) {
             // What it has left is for those behind it.
-            self.look_again(number);
-            self.dismiss(number);
+            waiters.look_again(number);
+            waiters.leave(number);
+            self.carry_waits_out();
         }
     }
 

@@ -1,12 +1,14 @@
 //! Commands that wait at a worker whose turns end when it suits nobody.
 
+use super::wait_queues::BlockingKey;
 use crate::outbox::ReplyTo;
 use crate::testing::{key_in, Alone, FakeClient};
 use crate::worker::Worker;
+use ringfort_commands::blocking::BlockingType;
 use ringfort_commands::registry;
 use ringfort_protocol::OwnedArgs;
 
-fn start() -> (tempfile::TempDir, Alone) {
+pub fn start() -> (tempfile::TempDir, Alone) {
     let dir = tempfile::tempdir().unwrap();
     let alone = Alone::start(dir.path(), "everysec");
     (dir, alone)
@@ -34,10 +36,16 @@ fn who_is_asked_twice_takes_one_element() {
     waiting.send(worker, &["BLPOP", "queue", "0"]);
     worker.flush();
     let shard = worker.shard_of(b"queue");
-    let number = worker.blocking.wait_queues.idle_in(shard)[0];
+    let at = BlockingKey {
+        shard,
+        database: 0,
+        key: (*b"queue").into(),
+    };
     push_unseen(worker, "queue", &["a", "b"]);
-    worker.ask_again(number, false);
-    worker.ask_again(number, false);
+    for _ in 0..2 {
+        worker.blocking.waiters.may_come(&at, BlockingType::List, 2);
+        worker.carry_waits_out();
+    }
     worker.flush();
     assert_eq!(waiting.heard(worker), "*2 $5 queue $1 a ");
     let mut other = FakeClient::of(worker);
@@ -65,4 +73,42 @@ fn who_waits_for_several_shards_is_answered_by_the_one_that_gets_something() {
     }
     let taken = format!("*2 ${} {} $1 a ", keys[1].len(), keys[1]);
     assert_eq!(waiting.heard(worker), taken);
+}
+
+/// A later command of the same turn took the only element, and whoever had come first waited on.
+#[test]
+fn who_finds_something_gets_it_before_those_that_ask_later() {
+    let (_dir, mut alone) = start();
+    let worker = &mut alone.worker;
+    let [mut first, mut second] = [(); 2].map(|()| FakeClient::of(worker));
+    second.send(worker, &["RPUSH", "queue", "a"]);
+    worker.flush();
+    assert_eq!(second.heard(worker), ":1 ");
+    first.send(worker, &["BLPOP", "queue", "0"]);
+    second.send(worker, &["LPOP", "queue"]);
+    worker.flush();
+    assert_eq!(first.heard(worker), "*2 $5 queue $1 a ");
+    assert_eq!(second.heard(worker), "$-1 ");
+}
+
+/// One of the keys of a call holds something else by now. The call was passed over for ever, whatever came to its other keys; Redis answers
+/// with the error.
+#[test]
+fn what_cannot_be_taken_any_more_is_an_error_as_soon_as_there_is_something() {
+    let (_dir, mut alone) = start();
+    let worker = &mut alone.worker;
+    let [mut first, mut second, mut other] = [(); 3].map(|()| FakeClient::of(worker));
+    first.send(worker, &["BLPOP", "{k}1", "{k}2", "0"]);
+    second.send(worker, &["BLPOP", "{k}2", "0"]);
+    worker.flush();
+    other.send(worker, &["SET", "{k}1", "x"]);
+    worker.flush();
+    // Nothing has come for anybody.
+    other.send(worker, &["RPUSH", "{k}1", "a"]);
+    worker.flush();
+    assert_eq!([first.heard(worker), second.heard(worker)], ["", ""]);
+    other.send(worker, &["RPUSH", "{k}2", "a"]);
+    worker.flush();
+    assert!(first.heard(worker).starts_with("-WRONGTYPE "));
+    assert_eq!(second.heard(worker), "*2 $4 {k}2 $1 a ");
 }

@@ -83,8 +83,8 @@ pub(super) struct Waiting {
     pub part_of: Option<u64>,
     /// It was asked again and has not answered yet.
     pub is_asked: bool,
-    /// Then nobody knew whether there would be anything.
-    pub is_guess: bool,
+    /// Then nobody knew whether there would be anything at this key.
+    pub guess: Option<BlockingKey>,
     /// How its wait ends if it finds nothing this time.
     pub ends: Option<UnblockReason>,
 }
@@ -151,10 +151,10 @@ impl WaitQueues {
         self.waiting.is_empty()
     }
 
-    /// Notes that one is asked without knowing whether there will be anything.
-    pub fn set_guess(&mut self, number: u64) {
+    /// Notes that one is asked without knowing whether there will be anything at a key.
+    pub fn set_guess(&mut self, number: u64, at: BlockingKey) {
         if let Some(waiting) = self.waiting.get_mut(&number) {
-            waiting.is_guess = true;
+            waiting.guess = Some(at);
         }
     }
 
@@ -178,7 +178,7 @@ impl WaitQueues {
         let Some(waiting) = self.waiting.get_mut(&number) else {
             return;
         };
-        waiting.is_guess = false;
+        waiting.guess = None;
         if std::mem::replace(&mut waiting.is_asked, is_asked) == is_asked {
             return;
         }
@@ -247,13 +247,19 @@ impl WaitQueues {
         numbers.filter(is_reader).copied().collect()
     }
 
-    /// Whether nobody who waits for a key of this one would be asked before it.
-    pub fn is_first(&self, number: u64) -> bool {
-        let Some(waiting) = self.waiting.get(&number) else {
+    /// Whether nobody who waits for a key of the one that came last would still have to be asked before it.
+    pub fn is_next(&self, last: u64) -> bool {
+        let Some(waiting) = self.waiting.get(&last) else {
             return false;
         };
         let mut places = waiting.places.iter();
-        places.all(|place| self.in_turn(place, waiting.kind, 1) == [number])
+        places.all(|place| {
+            let others_are_asked = || {
+                let queue = self.queues.get(place);
+                queue.is_some_and(|queue| queue.asked + 1 == queue.numbers.len())
+            };
+            self.in_turn(place, waiting.kind, 1) == [last] || others_are_asked()
+        })
     }
 
     /// Those that a worker of another node has sent, by the worker that took them in.
@@ -311,7 +317,7 @@ mod tests {
             places: keys.iter().map(|key| place(key)).collect(),
             part_of,
             is_asked: false,
-            is_guess: false,
+            guess: None,
             ends: None,
         }
     }
@@ -325,7 +331,7 @@ mod tests {
         let a = place("a");
         assert!(queues.in_turn(&a, BlockingType::ZSet, 9).is_empty());
         assert_eq!(queues.in_turn(&a, BlockingType::List, 2), numbers[..2]);
-        assert!(queues.is_first(numbers[0]) && !queues.is_first(numbers[1]));
+        assert!(!queues.is_next(numbers[3]));
         queues.set_asked(numbers[0], true);
         queues.set_asked(numbers[0], true);
         assert!(queues
@@ -338,6 +344,24 @@ mod tests {
             .iter()
             .for_each(|&number| drop(queues.leave(number)));
         assert!(!queues.is_awaited(&a) && queues.names.is_empty());
+    }
+
+    #[test]
+    fn the_last_one_is_next_when_all_before_it_have_been_asked() {
+        let mut queues = WaitQueues::default();
+        let numbers: Vec<u64> = [&["a"][..], &["b"], &["a", "b"]]
+            .iter()
+            .zip(0..)
+            .map(|(keys, n)| {
+                let number = queues.enter(waits(n, keys, None));
+                assert_eq!(queues.is_next(number), n < 2);
+                number
+            })
+            .collect();
+        queues.set_asked(numbers[0], true);
+        assert!(!queues.is_next(numbers[2]));
+        queues.set_asked(numbers[1], true);
+        assert!(queues.is_next(numbers[2]));
     }
 
     #[test]

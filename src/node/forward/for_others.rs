@@ -14,7 +14,7 @@ use crate::worker::Worker;
 impl Worker {
     pub(super) fn run_for(&mut self, from: PeerWorker, asked: ForwardedCommand) {
         let ForwardedCommand { head, args } = asked;
-        let asker = self.forwarding.asker(from);
+        let asker = self.forwarding.askers.number_of(from);
         let target = ReplyTo {
             worker: self.number,
             waiter: Waiter::Remote {
@@ -38,7 +38,7 @@ impl Worker {
                 "ERR this node cannot run a command that another sent: are both of one version?",
             );
         };
-        let is_late = self.forwarding.was_refused(&target, head.shard);
+        let is_late = self.forwarding.askers.was_refused(&target, head.shard);
         if is_late || !self.shared.leads(head.shard) {
             return self.refuse_remote(target, head.shard);
         }
@@ -73,7 +73,7 @@ impl Worker {
         }
         let name = WaiterName::Remote {
             worker: self.number,
-            asker: self.forwarding.asker(from),
+            asker: self.forwarding.askers.number_of(from),
             request,
         };
         self.task(self.worker_of(shard), move |there| {
@@ -96,17 +96,18 @@ impl Worker {
             false => None,
         };
         let worker = target.worker;
-        self.forwarding.refuse_round(worker, (asker, round), shard);
+        let askers = &mut self.forwarding.askers;
+        askers.refuse(worker, (asker, round), shard);
         // Who asked is known to the worker that took the command in.
         self.task(worker, move |there| {
-            let refused = &mut there.forwarding;
-            refused.refuse_round(worker, (asker, round), shard);
+            let askers = &mut there.forwarding.askers;
+            askers.refuse(worker, (asker, round), shard);
             there.reply_remote(asker, request, &ForwardOutcome::NotLeader(leader));
         });
     }
 
     pub(super) fn reply_remote(&mut self, asker: u16, request: u64, outcome: &ForwardOutcome) {
-        let to = self.forwarding.askers[usize::from(asker)];
+        let to = self.forwarding.askers.get(asker);
         if let Some(peers) = &mut self.peers {
             peers.push_reply(to.node, request, outcome);
         }

@@ -7,16 +7,16 @@
 //! published after the confirmation, on whatever node, arrives. All messages of one publisher take one way, so they keep their order. What
 //! is under way when a link breaks is lost and never sent again: at most once.
 
+mod confirmations;
 pub mod interests;
 mod listeners;
 pub mod wire;
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::caller::Caller;
-use ringfort_cluster::{Monotonic, NodeId};
+use ringfort_cluster::NodeId;
 
 use ringfort_commands::{Session, Topic};
 use ringfort_protocol::Proto;
@@ -29,6 +29,7 @@ use super::tracking::{ChangedBy, KeyChanges};
 use super::worker::Worker;
 use super::Shared;
 
+use confirmations::{Confirmations, Confirmed, QuestionOutcome};
 use interests::{Destinations, SubscribedWorker};
 use listeners::Listeners;
 use wire::PubsubItem;
@@ -93,15 +94,6 @@ struct News {
     subscribers: u32,
 }
 
-/// A confirmation that waits for other nodes.
-struct Asked {
-    target: ReplyTo,
-    reply: Vec<u8>,
-    /// Those that have not answered.
-    nodes: Vec<NodeId>,
-    until: Monotonic,
-}
-
 /// The subscriptions of one worker's connections.
 #[derive(Default)]
 pub struct PubSub {
@@ -110,9 +102,7 @@ pub struct PubSub {
     news: RefCell<Vec<News>>,
     /// Somebody has subscribed among it.
     is_more: Cell<bool>,
-    /// By the number of the question.
-    asked: BTreeMap<u64, Asked>,
-    questions: u64,
+    confirmations: Confirmations,
 }
 
 impl PubSub {
@@ -176,11 +166,6 @@ impl PubSub {
 
     pub fn speaks(&self, client: u64, proto: Proto) {
         self.listeners.borrow_mut().speaks(client, proto);
-    }
-
-    /// The number of the last question. The answer may come to any worker; it sees here whose it is.
-    fn question(&self, worker: u16) -> u64 {
-        u64::from(worker) << 48 | self.questions & ((1 << 48) - 1)
     }
 }
 
@@ -278,8 +263,7 @@ impl Worker {
         if !self.host.caches.is_empty() {
             peers.push_news(to, &PubsubItem::Tracks(true));
             // Nobody waits for the answer; what has changed until it comes was not told.
-            self.host.pubsub.questions += 1;
-            let number = self.host.pubsub.question(self.number);
+            let number = self.host.pubsub.confirmations.question(self.number);
             peers.push_news(to, &PubsubItem::Question(number));
         }
         self.flush_wanted = true;
@@ -301,72 +285,50 @@ impl Worker {
         reply: Vec<u8>,
     ) {
         let until = self.monotonic().plus_us(KNOWN_WAIT_US);
-        let pubsub = &mut self.host.pubsub;
-        pubsub.questions += 1;
-        let number = pubsub.question(self.number);
+        let confirmations = &mut self.host.pubsub.confirmations;
+        let question = confirmations.question(self.number);
         if let Some(peers) = &mut self.peers {
             for node in &nodes {
-                peers.push_news(*node, &PubsubItem::Question(number));
+                peers.push_news(*node, &PubsubItem::Question(question));
             }
         }
-        let asked = Asked {
-            target,
-            reply,
-            nodes,
-            until,
-        };
-        pubsub.asked.insert(number, asked);
+        confirmations.wait(question, nodes, until, (target, reply));
     }
 
     /// A node knows all that it was told before a question.
-    fn is_known(&mut self, number: u64, node: NodeId) {
-        let asker = (number >> 48) as u16;
+    fn is_known(&mut self, question: u64, node: NodeId) {
+        let asker = Confirmations::asker(question);
         if asker != self.number {
             if asker < self.reader.workers {
-                self.task(asker, move |there| there.is_known(number, node));
+                self.task(asker, move |there| there.is_known(question, node));
             }
             return;
         }
-        // One that took too long is not waited for any more.
-        let Some(asked) = self.host.pubsub.asked.get_mut(&number) else {
-            return self.doubt_all();
-        };
-        asked.nodes.retain(|waiting| *waiting != node);
-        if asked.nodes.is_empty() {
-            self.confirm(number);
+        match self.host.pubsub.confirmations.is_known(question, node) {
+            QuestionOutcome::Waits => {}
+            QuestionOutcome::Ready(confirmed) => self.confirm(&confirmed),
+            // What has changed until now was not told.
+            QuestionOutcome::TooLate => self.doubt_all(),
         }
     }
 
-    fn confirm(&mut self, number: u64) {
-        if let Some(asked) = self.host.pubsub.asked.remove(&number) {
-            self.io.complete(asked.target, &asked.reply);
-            self.flush_wanted = true;
-        }
+    fn confirm(&mut self, (target, reply): &Confirmed) {
+        self.io.complete(*target, reply);
+        self.flush_wanted = true;
     }
 
     /// Answers of a node may be lost: nobody waits for them any more.
     pub(super) fn confirm_without(&mut self, node: NodeId) {
-        let asked = self.host.pubsub.asked.iter_mut();
-        let mut done = Vec::new();
-        for (number, asked) in asked {
-            asked.nodes.retain(|waiting| *waiting != node);
-            done.extend(asked.nodes.is_empty().then_some(*number));
-        }
-        done.into_iter().for_each(|number| self.confirm(number));
+        let ready = self.host.pubsub.confirmations.without(node);
+        ready.iter().for_each(|confirmed| self.confirm(confirmed));
     }
 
     /// Confirms what has waited too long.
     pub(super) fn confirm_overdue(&mut self) {
         let now = self.monotonic();
-        while let Some((&number, asked)) = self.host.pubsub.asked.first_key_value() {
-            if now < asked.until {
-                return;
-            }
-            tracing::debug!(
-                "a subscription or setting is confirmed before {:?} know it",
-                asked.nodes
-            );
-            self.confirm(number);
+        while let Some((confirmed, silent)) = self.host.pubsub.confirmations.take_overdue(now) {
+            tracing::debug!("a subscription or setting is confirmed before {silent:?} know it");
+            self.confirm(&confirmed);
         }
     }
 

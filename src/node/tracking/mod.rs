@@ -17,6 +17,8 @@
 //! That word is `null`, as after FLUSHALL. Shards say it one by one, so it is kept for a few milliseconds, and what comes together is told
 //! once: behind the reply of a client that has said FLUSHALL itself.
 
+#[cfg(test)]
+mod random_tests;
 mod table;
 mod trackers;
 
