@@ -1,7 +1,7 @@
 """`scripts/bench.sh --peers`: ringfort as it is started, beside every server of this protocol that the machine can run.
 
 Redis 8 is what REDIS8_SERVER names, or comes from conda-forge; kevy comes from its crate. Both are kept in target/peers. What cannot be had is left out,
-and said.
+and said. scripts/least-server is no peer: it shows what no server can do without.
 """
 
 import os
@@ -18,6 +18,7 @@ from fresh_memory import use_memory
 import server as servers
 from server import Server
 
+ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 REDIS_8_VERSION = "8.6.2"
 VALKEY_VERSION = "9.1.0"
 KEVY_VERSION = "3.17.3"
@@ -60,12 +61,15 @@ GROUP_ENTRIES = 40_000
 TIMED_FIELDS = ["HSETEX", "HGETEX"]
 UNKNOWN = {"redis": TIMED_FIELDS, "kevy": ["COPY", "XADD", "XREAD", "XREADGROUP", *TIMED_FIELDS, "GEOSEARCH", "PFADD"]}
 
+# What a server comes to that only reads requests, logs and answers. It answers nothing else.
+LEAST = "least"
+LEAST_KNOWS = ["SET", "GET"]
+
 Benchmark = Callable[[Server, list[str]], tuple[float, float]]
 
 
 def kept_dir() -> str:
-    root = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
-    path = os.path.join(os.environ.get("CARGO_TARGET_DIR") or os.path.join(root, "target"), "peers")
+    path = os.path.join(os.environ.get("CARGO_TARGET_DIR") or os.path.join(ROOT, "target"), "peers")
     os.makedirs(path, exist_ok=True)
     return path
 
@@ -105,6 +109,16 @@ def kevy() -> str | None:
     return found if os.path.exists(found) else None
 
 
+def least_server(directory: str) -> Server | None:
+    if not shutil.which("cargo"):
+        return None
+    subprocess.run(["cargo", "build", "--release", "--quiet", "-p", "least-server", "--examples"], cwd=ROOT, check=True)
+    program = os.path.join(os.path.dirname(kept_dir()), "release", "examples", "least-server")
+    port, own = servers.free_port(), os.path.join(directory, LEAST)
+    os.makedirs(own)
+    return Server(LEAST, program, [str(port), os.path.join(own, "log")], own, port)
+
+
 def all_servers(directory: str) -> list[Server]:
     """The peers, and ringfort as it is started and with one thread."""
     found = [servers.redis(directory)]
@@ -125,7 +139,17 @@ def all_servers(directory: str) -> list[Server]:
             print(f"bench: {name} cannot be had here, and is left out", file=sys.stderr)
     one_thread = servers.ringfort(directory, threads=1)
     one_thread.name = "ringfort --threads 1"
-    return [*found, servers.ringfort(directory, threads=0), one_thread]
+    least = least_server(directory)
+    return [*found, servers.ringfort(directory, threads=0), one_thread, *([least] if least else [])]
+
+
+def knows(server: Server, what: str) -> bool:
+    command = what.split()[0]
+    return command in LEAST_KNOWS if server.name == LEAST else command not in UNKNOWN.get(server.name, [])
+
+
+def is_peer(name: str) -> bool:
+    return not name.startswith("ringfort") and name != LEAST
 
 
 def seed_once(server: Server) -> None:
@@ -171,7 +195,7 @@ def run(directory: str, rows: list[str], rounds: int, seconds: float, benchmark:
             server.start()
             for words in SEED:
                 benchmark(server, ["-n", "400000", "-P", "16", *words])
-            if server.name != "kevy":
+            if knows(server, "XADD"):
                 seed_once(server)
         names = [server.name for server in everybody]
         print("| CPU us per operation | " + " | ".join(names) + " | ringfort / best peer | limit | |")
@@ -179,7 +203,7 @@ def run(directory: str, rows: list[str], rounds: int, seconds: float, benchmark:
         for what, pipeline, words, limit in ROWS:
             if what.split()[0].lower() not in rows:
                 continue
-            able = [server for server in everybody if what.split()[0] not in UNKNOWN.get(server.name, [])]
+            able = [server for server in everybody if knows(server, what)]
             count = operations(able[0], pipeline, words, seconds, benchmark) if words else GROUP_ENTRIES
             spent: dict[str, list[float]] = {server.name: [] for server in able}
             for number in range(rounds):
@@ -193,7 +217,7 @@ def run(directory: str, rows: list[str], rounds: int, seconds: float, benchmark:
                         cpu = read_as_group(server, pipeline)
                     spent[server.name].append(cpu * 1e6 / count)
             medians = {name: statistics.median(samples) for name, samples in spent.items()}
-            ratio = medians["ringfort"] / min(median for name, median in medians.items() if not name.startswith("ringfort"))
+            ratio = medians["ringfort"] / min(median for name, median in medians.items() if is_peer(name))
             holds &= ratio <= limit
             cells = [f"{medians[name]:.2f}" if name in medians else "" for name in names]
             verdict = "PASS" if ratio <= limit else "FAIL"
