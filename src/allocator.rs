@@ -81,12 +81,19 @@ fn use_arena_of(worker: u16) -> tikv_jemalloc_ctl::Result<()> {
     unsafe { raw::write(b"thread.arena\0", arena) }
 }
 
+/// Ten years, for never. With -1, which means that, the allocator's own thread has no time to wake up at, and so every large block that is freed wakes it
+/// to look for one: a twentieth of the time of a node that replicates.
+const DECAY_MS: isize = match isize::BITS {
+    64 => (10 * 365 * 24 * 3_600_000_i64) as isize,
+    _ => isize::MAX,
+};
+
 /// One that gives nothing back by itself: `ringfort::node::allocator` says when.
 fn new_arena() -> tikv_jemalloc_ctl::Result<u32> {
     // SAFETY: it answers with a number of this type.
     let arena: u32 = unsafe { raw::read(b"arenas.create\0") }?;
     let name = format!("arena.{arena}.dirty_decay_ms\0");
-    // SAFETY: it takes an `ssize_t`, of which -1 stands for never.
-    unsafe { raw::write(name.as_bytes(), -1_isize) }?;
+    // SAFETY: it takes an `ssize_t`.
+    unsafe { raw::write(name.as_bytes(), DECAY_MS) }?;
     Ok(arena)
 }
