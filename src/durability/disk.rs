@@ -2,7 +2,7 @@
 //! in the simulator and in tests that cut the power. Knows nothing of logs, snapshots or their bytes.
 
 use std::any::Any;
-use std::io;
+use std::io::{self, IoSlice};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -38,6 +38,12 @@ pub trait Disk: Send + Sync {
 pub trait DiskFile: Send + Sync {
     /// Writes some of `bytes` and says how many: fewer than asked is no error.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<usize>;
+    /// As [`DiskFile::write_at`], for bytes that lie in several pieces, none of them empty.
+    fn write_pieces_at(&self, offset: u64, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
+        pieces
+            .first()
+            .map_or(Ok(0), |first| self.write_at(offset, first))
+    }
     /// Says that many small writes follow, each behind the last, into space that `allocate` has given: a disk may take
     /// them by a cheaper way. For the contents of the file, and for what survives, it makes no difference.
     fn expect_small_writes(&self) {}
@@ -91,6 +97,26 @@ pub(super) fn write_all_at(
             Ok(written) => {
                 offset += written as u64;
                 bytes = bytes.get(written..).unwrap_or_default();
+            }
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
+}
+
+/// As [`write_all_at`], for bytes that lie in several pieces, none of them empty.
+pub(super) fn write_all_pieces_at(
+    file: &dyn DiskFile,
+    mut offset: u64,
+    mut pieces: &mut [IoSlice<'_>],
+) -> io::Result<()> {
+    while !pieces.is_empty() {
+        match file.write_pieces_at(offset, pieces) {
+            Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+            Ok(written) => {
+                offset += written as u64;
+                IoSlice::advance_slices(&mut pieces, written);
             }
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(error) => return Err(error),

@@ -1,7 +1,7 @@
 //! The disk of the operating system. Knows nothing of logs and snapshots.
 
 use std::fs::{self, File, OpenOptions};
-use std::io;
+use std::io::{self, IoSlice};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,6 +14,9 @@ use super::window::Window;
 
 /// How much is zeroed at once where the file system has no `fallocate`.
 const ZERO_FILL_BYTES: usize = 1 << 20;
+
+/// Linux takes no more in one call.
+const PIECES_MAX: usize = 1024;
 
 /// Files and directories as the operating system has them.
 #[derive(Clone, Copy, Debug, Default)]
@@ -131,6 +134,13 @@ impl DiskFile for RealFile {
         self.file.write_at(bytes, offset)
     }
 
+    fn write_pieces_at(&self, offset: u64, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
+        let pieces = &pieces[..pieces.len().min(PIECES_MAX)];
+        let len = pieces.iter().map(|piece| piece.len() as u64).sum();
+        self.writing().outdated.make_way(&self.file, offset, len)?;
+        Ok(rustix::io::pwritev(&self.file, pieces, offset)?)
+    }
+
     fn expect_small_writes(&self) {
         self.writing().window = Window::for_file(&self.file);
     }
@@ -244,6 +254,21 @@ mod tests {
         file.set_len(100).unwrap();
         write_all_at(&*file, 90, b"0123456789abcdef").unwrap();
         assert_eq!(file.len().unwrap(), 106);
+    }
+
+    #[test]
+    fn more_pieces_than_one_call_takes_are_written_in_their_order() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("file");
+        fs::write(&path, vec![0xAA; 1 << 20]).unwrap();
+        let file = RealDisk.open(&path).unwrap();
+        file.write_over_from(7).unwrap();
+        let pieces = (0..2 * PIECES_MAX + 5).map(|at| vec![at as u8; 1 + at % 300]);
+        let pieces: Vec<Vec<u8>> = pieces.collect();
+        let mut slices: Vec<IoSlice> = pieces.iter().map(|it| IoSlice::new(it)).collect();
+        crate::disk::write_all_pieces_at(&*file, 7, &mut slices).unwrap();
+        let expected = [vec![0xAA; 7], pieces.concat()].concat();
+        assert!(fs::read(&path).unwrap().starts_with(&expected));
     }
 
     #[test]

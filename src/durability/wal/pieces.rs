@@ -1,11 +1,11 @@
-//! A record as it lies in memory: long entries are written from where they are and not copied into the record's buffer, so that a value of hundreds
-//! of megabytes is not there once more. On disk nothing tells the pieces apart, and one checksum covers them all.
+//! A record as it lies in memory: long entries are written from where they are and not copied into the record's buffer, which saves the time, and has a value of
+//! hundreds of megabytes not there once more. On disk nothing tells the pieces apart, and one checksum covers them all.
 
-use std::io;
+use std::io::{self, IoSlice};
 
 use bytes::Bytes;
 
-use crate::disk::{write_all_at, DiskFile};
+use crate::disk::{write_all_at, write_all_pieces_at, DiskFile};
 
 /// A long entry, and the place in the buffer where it belongs.
 pub(super) type Long = (usize, Bytes);
@@ -43,14 +43,16 @@ impl<'a> RecordPieces<'a> {
 
     /// # Errors
     /// That of the disk; some of it may be written then.
-    pub fn write_at(&self, file: &dyn DiskFile, mut offset: u64) -> io::Result<()> {
-        let mut result = Ok(());
+    pub fn write_at(&self, file: &dyn DiskFile, offset: u64) -> io::Result<()> {
+        if self.long.is_empty() {
+            return write_all_at(file, offset, self.buffer);
+        }
+        let mut pieces = Vec::with_capacity(2 * self.long.len() + 1);
         self.for_each_from(0, |piece| {
-            if result.is_ok() {
-                result = write_all_at(file, offset, piece);
-                offset += piece.len() as u64;
+            if !piece.is_empty() {
+                pieces.push(IoSlice::new(piece));
             }
         });
-        result
+        write_all_pieces_at(file, offset, &mut pieces)
     }
 }

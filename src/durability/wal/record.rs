@@ -15,7 +15,7 @@ pub const ITEM_HEADER_BYTES: usize = 32;
 /// In front of every entry of a run.
 pub const ENTRY_HEADER_BYTES: usize = 5;
 /// Longer entries are not copied into the buffer.
-const COPIED_BYTES_MAX: usize = 64 << 10;
+const COPIED_BYTES_MAX: usize = 4 << 10;
 /// A buffer that grew beyond this for one large record gives its memory back.
 const BUFFER_KEPT_BYTES_MAX: usize = 4 << 20;
 
