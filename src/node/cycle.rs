@@ -53,6 +53,7 @@ impl Worker {
         self.retry_blocked();
         self.look_who_reads_the_feed();
         self.snapshot_cycle();
+        self.give_disk_back();
         self.look_for_room();
         self.look_whether_to_follow();
         self.flush_wanted = true;

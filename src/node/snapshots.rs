@@ -15,6 +15,7 @@ use ringfort_durability::{BackgroundSnapshot, DiskWorker, MemoryDisk, SharedDisk
 use ringfort_store::rdb::{put_record, KeyRecords};
 use ringfort_store::{CapturedLongValue, Copied, Timestamp};
 
+use super::cycle::CYCLE_MS;
 use super::process::system_memory_bytes;
 use super::recovery::describe;
 use super::worker::Worker;
@@ -35,6 +36,9 @@ const ROOM_WAIT_MAX: Duration = Duration::from_secs(1);
 const ROOM_WAIT_STEP: Duration = Duration::from_millis(1);
 /// After such a wait was in vain, how long no turn waits: reads wait with the writes.
 const ROOM_WAIT_PAUSE: Duration = Duration::from_secs(10);
+
+/// Half a minute: a log that needs its freed segments more seldom than that loses little by making new ones.
+const SPARES_CYCLES: u32 = (30_000 / CYCLE_MS) as u32;
 
 /// A log that is so many times as long as it may be grows faster than snapshots are made between turns.
 const FAR_TOO_LONG: u64 = 2;
@@ -354,6 +358,14 @@ impl Worker {
             }
         }
         self.release_log();
+    }
+
+    /// Once a cycle: freed segments of the log go when it has not needed them for a while, or the disk has become short of room.
+    pub(super) fn give_disk_back(&self) {
+        let is_due = self.clock.cycles % SPARES_CYCLES == 0 || self.snapshots.pressed;
+        if let Some(wal) = self.log.wal.as_ref().filter(|_| is_due) {
+            wal.remove_unneeded();
+        }
     }
 
     /// What the log takes, with what is left of those of earlier starts.

@@ -377,6 +377,23 @@ impl Wal {
         freed
     }
 
+    /// Freed segments are kept to be used again: a write into a file that has its blocks, and its pages in the system's cache, costs half. This gives back
+    /// those that the log has not needed since the last call, but for a few.
+    pub fn remove_unneeded(&self) {
+        // A job for each, so that the sync of every second comes in between. Where the disk is behind, the next call does the rest.
+        let remove = |path: &Path| {
+            let (disk, dir, path) = (self.disk.clone(), self.dir.clone(), path.to_owned());
+            let job = move || {
+                if let Err(error) = disk.remove(&path).and_then(|()| disk.sync_dir(&dir)) {
+                    tracing::warn!(path = %path.display(), %error, "cannot remove a freed WAL segment; it stays until the next start");
+                }
+            };
+            self.options.disk_worker.submit(job).is_ok()
+        };
+        let bytes = self.options.segment_bytes;
+        self.next.remove_unneeded(bytes, || self.room(), remove);
+    }
+
     /// The shards that keep the oldest segment (of older generations too) alive: snapshot these to free it. Empty when
     /// there is only the segment being written. May name shards of other workers.
     #[must_use]

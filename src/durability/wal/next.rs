@@ -10,8 +10,10 @@ use super::segment::{SegmentPlan, WalSegment};
 use crate::disk::Disk;
 use crate::worker::DiskWorker;
 
-/// Freed files that are kept for recycling; more are removed.
-const SPARES_MAX: usize = 8;
+/// So many freed files stay for recycling, however long nobody needs them.
+const SPARES_KEPT: usize = 8;
+/// More stay while the log turns over fast, but together they take at most this part of the room that is left.
+const SPARES_ROOM_PART: u64 = 4;
 /// With less room than this for the log none is kept: what is free is to be seen as free.
 const SPARE_ROOM_BYTES: u64 = 1 << 30;
 
@@ -29,8 +31,27 @@ enum Ahead {
 struct State {
     ahead: Ahead,
     spares: Vec<PathBuf>,
+    /// So many of them were there all the time since [`NextSegment::remove_unneeded`] was called.
+    unneeded: usize,
     /// A freed file could not be removed.
     stuck: bool,
+}
+
+impl State {
+    /// The one that was freed last: its pages are the likeliest to be in the system's cache still.
+    fn take_spare(&mut self) -> Option<PathBuf> {
+        let spare = self.spares.pop();
+        self.unneeded = self.unneeded.min(self.spares.len());
+        spare
+    }
+}
+
+/// How many freed files of this length may be kept, where the log has so much room.
+fn spares_max(room: u64, bytes: u64) -> usize {
+    match room < SPARE_ROOM_BYTES {
+        true => 0,
+        false => SPARES_KEPT.max((room / SPARES_ROOM_PART / bytes.max(1)) as usize),
+    }
 }
 
 #[derive(Default)]
@@ -52,7 +73,7 @@ impl NextSegment {
         }
         state.ahead = Ahead::Running;
         let mut plan = plan();
-        plan.spare = state.spares.pop();
+        plan.spare = state.take_spare();
         drop(state);
         let job = Job {
             next: self.clone(),
@@ -85,7 +106,7 @@ impl NextSegment {
         if let Ahead::Ready(segment) = std::mem::take(&mut state.ahead) {
             return Ok(*segment);
         }
-        plan.spare = state.spares.pop();
+        plan.spare = state.take_spare();
         drop(state);
         plan.carry_out()
     }
@@ -105,13 +126,13 @@ impl NextSegment {
         headroom: &Headroom,
     ) {
         let dir = path.parent().unwrap_or(Path::new("."));
-        let is_short = headroom.room(disk, dir) < SPARE_ROOM_BYTES;
+        let spares_max = spares_max(headroom.room(disk, dir), bytes_max);
         let keep = {
             let state = self.lock();
             if state.stuck {
                 return;
             }
-            state.spares.len() < SPARES_MAX && !is_short
+            state.spares.len() < spares_max
         };
         let spare = path.with_extension("spare");
         let done = if keep {
@@ -129,6 +150,28 @@ impl NextSegment {
                 self.lock().stuck = true;
             }
         }
+    }
+
+    /// Gives up the freed files that nobody has needed since the last call, but for those that always stay, and all that take too much of the `room`.
+    /// They are `bytes` long. One that `remove` does not take is kept.
+    pub fn remove_unneeded(
+        &self,
+        bytes: u64,
+        room: impl FnOnce() -> u64,
+        remove: impl Fn(&Path) -> bool,
+    ) {
+        let mut state = self.lock();
+        let count = state.spares.len();
+        if count > SPARES_KEPT {
+            let needed = (count - state.unneeded).max(SPARES_KEPT);
+            let surplus = count.saturating_sub(needed.min(spares_max(room(), bytes)));
+            let gone = state.spares[..surplus]
+                .iter()
+                .take_while(|path| remove(path));
+            let gone = gone.count();
+            state.spares.drain(..gone);
+        }
+        state.unneeded = state.spares.len();
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {

@@ -8,6 +8,8 @@ fn freed_segments_are_recycled_and_their_old_records_stay_dead() {
     let mut index = fill_to(&mut wal, 1, 1, 12);
     wal.sync().unwrap();
     assert_eq!(wal.release(&all), 11);
+    wal.remove_unneeded();
+    wal.remove_unneeded();
     let names = shared.list(dir()).unwrap();
     assert_eq!(
         names.iter().filter(|name| name.ends_with(".spare")).count(),
@@ -21,6 +23,45 @@ fn freed_segments_are_recycled_and_their_old_records_stay_dead() {
     let (_, seen) = read(&shared, dir());
     assert_eq!(seen.last().map(|e| e.2), Some(index));
     assert!(seen.windows(2).all(|pair| pair[0].2 + 1 == pair[1].2));
+}
+
+/// Snapshots free a long log all at once, and only eight of its files were kept. For all others a busy log made new ones, whose pages the system had to find
+/// and clear: a fifth of what a SET of 10 KB took.
+#[test]
+fn freed_segments_stay_as_long_as_the_log_needs_them_again() {
+    let (_, shared, mut wal) = fresh();
+    let spares = || {
+        let names = shared.list(dir()).unwrap();
+        names.iter().filter(|name| name.ends_with(".spare")).count()
+    };
+    let index = fill_to(&mut wal, 1, 1, 31);
+    wal.sync().unwrap();
+    assert_eq!(wal.release(&all), 30);
+    wal.remove_unneeded();
+    assert_eq!(spares(), 30);
+    // A shorter flood takes twelve of them, and gives them back.
+    fill_to(&mut wal, 1, index + 1, 43);
+    wal.sync().unwrap();
+    assert_eq!((spares(), wal.release(&all), spares()), (18, 12, 30));
+    wal.remove_unneeded();
+    assert_eq!(spares(), 12);
+    wal.remove_unneeded();
+    assert_eq!(spares(), 8);
+}
+
+#[test]
+fn freed_segments_go_when_snapshots_need_their_room() {
+    let (_, shared, mut wal) = fresh();
+    fill_to(&mut wal, 1, 1, 31);
+    wal.sync().unwrap();
+    assert_eq!(wal.release(&all), 30);
+    wal.headroom().set(u64::MAX);
+    wal.remove_unneeded();
+    let names = shared.list(dir()).unwrap();
+    assert!(
+        !names.iter().any(|name| name.ends_with(".spare")),
+        "{names:?}"
+    );
 }
 
 /// The renaming of a freed file was not durable when its new header was: after a power cut the file was back under its old
