@@ -39,6 +39,7 @@ pub mod scan;
 pub mod scripting;
 mod server;
 mod session;
+mod session_checks;
 mod sets;
 mod several;
 pub mod shares;
@@ -66,6 +67,7 @@ pub use registry::{for_each_key, registry, wrong_arity, Registered, Registry};
 pub use run_on::run_on;
 pub use server::{new_password, set_here, FollowedLink, FollowedServer, MirrorOrder, MirrorTraits};
 pub use session::{ClientReach, ReplyMode, Session, Subscribed, Topic};
+pub use session_checks::{SessionCheck, SessionChecks};
 pub use spec::{
     Acl, Arg, ArgKind, Arity, Begin, Command, CommandFamily, Find, Flags, Further, KeyFlags,
     KeySpec, KeysWithin, Merge, MoreKeys, Run, Spread,

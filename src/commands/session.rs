@@ -260,61 +260,6 @@ impl Session {
         }
     }
 
-    /// Whether nothing but its database and protocol has to be known to run a command that works on one key.
-    #[inline]
-    pub fn is_simple(&self) -> bool {
-        // Every field is named: who adds one has to say whether it matters here.
-        let Self {
-            authenticated,
-            // Whoever runs simple commands asks what the user may do.
-            user: _,
-            is_limited: _,
-            is_own: _,
-            is_by_http: _,
-            login: _,
-            users_version: _,
-            replies,
-            bundle,
-            queue,
-            tracking,
-            subscribed,
-            is_cluster,
-            no_touch,
-            // Such a command is run alike, whatever these say.
-            is_items: _,
-            id: _,
-            database: _,
-            proto: _,
-            name: _,
-            lib_name: _,
-            lib_version: _,
-            address: _,
-            local_address: _,
-            no_evict: _,
-            is_tls: _,
-            is_readonly: _,
-            close_after_reply: _,
-            pending: _,
-            wants_pending: _,
-            watched: _,
-            steps: _,
-            waits_for_reply: _,
-            runs_again: _,
-            mirror: _,
-            wrote: _,
-            last_command: _,
-            is_changed: _,
-        } = self;
-        *authenticated
-            && *replies == ReplyMode::On
-            && *bundle == 0
-            && queue.is_none()
-            && tracking.is_none()
-            && !subscribed.is_any()
-            && !is_cluster
-            && !no_touch
-    }
-
     /// Its id, where it does not want to hear of what it changes itself; else 0. An id that is too long for that stands for none: it hears of it then.
     pub fn author(&self) -> u32 {
         match &self.tracking {

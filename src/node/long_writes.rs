@@ -2,7 +2,7 @@
 //! is never copied.
 
 use super::caller::Caller;
-use ringfort_commands::{Registered, Session};
+use ringfort_commands::{Registered, Session, SessionCheck};
 use ringfort_durability::wal::record_bytes;
 use ringfort_protocol::{Args, OwnedArgs, Span};
 
@@ -81,8 +81,10 @@ impl Worker {
         prepared: PreparedCommand,
     ) -> Option<LongTarget> {
         let command = prepared.command?;
-        let may_go = !session.is_limited
-            && session.is_simple()
+        let checks = session.checks();
+        let may_go = session.is_simple()
+            && !checks.has(SessionCheck::Rights)
+            && !checks.has(SessionCheck::Slot)
             && command.is_simple
             && !command.is_new
             && command.is_write;

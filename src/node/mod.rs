@@ -2,6 +2,7 @@
 //! server's.
 
 mod acknowledged;
+mod admission;
 pub mod allocator;
 pub mod audit;
 pub mod background;

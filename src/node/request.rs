@@ -1,14 +1,13 @@
 //! The requests of one connection, parsed together and run one upon the other: their look-ups overlap, and what holds for all of them is
 //! asked once.
 
-use super::caller::Caller;
 use ringfort_commands::{gate, Session};
 use ringfort_protocol::{Args, OwnedArgs, Span};
 
+use super::admission::ShortWay;
 use super::io::ConnKey;
 use super::look_ahead::{all_steps, look_up, LookupStep};
 use super::request_reader::PreparedCommand;
-use super::router::Invocation;
 use super::worker::Worker;
 
 /// Requests that are prepared together at most: enough for look-ups to overlap, few enough for the nearest cache to keep
@@ -100,63 +99,28 @@ impl Worker {
         }
     }
 
-    /// Runs requests of a part from the one at `from` on, as long as they are simple: commands of one key that lies in a shard of this worker, of a
-    /// connection of which nothing has to be known but its database. Gives how many. They take the way of all others ([`Worker::dispatch`]),
-    /// but what that asks of the connection for each is asked once.
+    /// Runs requests of a part from the one at `from` on, as long as they can take the [`ShortWay`]. Gives how many.
     pub fn run_simple(
         &mut self,
         session: &mut Session,
         conn: ConnKey,
-        part: &mut PipelinePart,
+        part: &PipelinePart,
         from: usize,
     ) -> usize {
-        if !session.is_simple() {
+        let Some(way) = ShortWay::of(session, &mut self.view, &self.shared.view) else {
             return 0;
-        }
-        let (database, caller) = (session.database, Caller::from(session.proto));
-        // The session gets it back: to count one reference more would cost as much as some commands.
-        let user = session.user.take();
-        let limited = user.as_ref().filter(|_| session.is_limited);
-        let mut rights = limited.map(|user| user.key_rights(database));
-        let mut last = session.last_command;
-        let mut at = from;
-        while let Some(request) = part.requests.get(at) {
-            let prepared = request.prepared;
-            let simple = prepared.command.filter(|command| {
-                command.is_simple || command.is_simple_for_items && session.is_items
-            });
-            let Some(command) = simple.filter(|_| prepared.is_here) else {
-                break;
-            };
-            if self.io.has_long_slice()
+        };
+        way.each_simple(session, (part, from), |_, prepared, invocation| {
+            let command = invocation.command;
+            let is_stopped = self.io.has_long_slice()
                 || command.is_new && !gate::is_known_to_all(command.command, &self.host)
-            {
-                break;
+                || command.takes_memory && !self.make_room();
+            if !is_stopped {
+                let place = (usize::from(prepared.shard_place), prepared.shard);
+                self.run_at(invocation, place, conn, true, prepared.key());
             }
-            if let Some(rights) = &mut rights {
-                let (bytes, spans) = part.args(at);
-                if !rights.allow(command, &Args::new(bytes, spans)) {
-                    break;
-                }
-            }
-            if command.takes_memory && !self.make_room() {
-                break;
-            }
-            let (bytes, spans) = part.args(at);
-            let invocation = Invocation {
-                command,
-                args: Args::new(bytes, spans),
-                database,
-                caller,
-            };
-            let place = (usize::from(prepared.shard_place), prepared.shard);
-            session.wrote |= u64::from(command.is_write) << (prepared.shard % 64);
-            self.run_at(&invocation, place, conn, true, prepared.key());
-            last = command.id;
-            at += 1;
-        }
-        (session.last_command, session.user) = (last, user);
-        at - from
+            !is_stopped
+        })
     }
 }
 
@@ -181,13 +145,13 @@ mod tests {
             topology.semantics = semantics.into();
             assert!(worker.shared.topology.offer(Arc::new(topology)));
             let (input, spans, mut requests) = requests(worker, &["PFADD h a"]);
-            let mut part = PipelinePart {
+            let part = PipelinePart {
                 input: &input,
                 spans: &spans,
                 requests: &mut requests,
             };
             let (session, conn) = (&mut caller.session, caller.conn);
-            let ran = worker.run_simple(session, conn, &mut part, 0);
+            let ran = worker.run_simple(session, conn, &part, 0);
             caller.send(worker, &["PFADD", "h", "a"]);
             worker.flush();
             (ran, caller.heard(worker))
@@ -206,19 +170,19 @@ mod tests {
         let mut caller = FakeClient::of(worker);
         let lines = ["SET a 1", "GET a", "INCR a", "PING", "GET b", "MGET a b"];
         let (input, spans, mut requests) = requests(worker, &lines);
-        let mut part = PipelinePart {
+        let part = PipelinePart {
             input: &input,
             spans: &spans,
             requests: &mut requests,
         };
         let (session, conn) = (&mut caller.session, caller.conn);
-        assert_eq!(worker.run_simple(session, conn, &mut part, 0), 3);
-        assert_eq!(worker.run_simple(session, conn, &mut part, 3), 0);
-        assert_eq!(worker.run_simple(session, conn, &mut part, 4), 1);
-        assert_eq!(worker.run_simple(session, conn, &mut part, 5), 0);
+        assert_eq!(worker.run_simple(session, conn, &part, 0), 3);
+        assert_eq!(worker.run_simple(session, conn, &part, 3), 0);
+        assert_eq!(worker.run_simple(session, conn, &part, 4), 1);
+        assert_eq!(worker.run_simple(session, conn, &part, 5), 0);
         // Of this connection something has to be known for each.
         session.replies = ReplyMode::Off;
-        assert_eq!(worker.run_simple(session, conn, &mut part, 0), 0);
+        assert_eq!(worker.run_simple(session, conn, &part, 0), 0);
         worker.flush();
         assert_eq!(caller.heard(worker), "+OK $1 1 :2 $-1 ");
         alone.stop();

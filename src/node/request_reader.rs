@@ -29,7 +29,8 @@ pub struct PreparedCommand {
     pub(super) command: Option<&'static Registered>,
     /// The hash of the one key, where `is_here`.
     pub(super) hash: u64,
-    /// The shard of the key of a command that has exactly one, and its place among those of this worker, where `is_here`.
+    /// Slot and shard of the key of a command that has exactly one, and the shard's place among those of this worker, where `is_here`.
+    pub(super) slot: u16,
     pub(super) shard: u16,
     pub(super) shard_place: u16,
     pub(super) has_shard: bool,
@@ -69,6 +70,7 @@ impl PreparedCommand {
         Self {
             command: None,
             hash: 0,
+            slot: 0,
             shard: 0,
             shard_place: 0,
             has_shard: false,
@@ -160,7 +162,8 @@ impl RequestReader {
 
     #[inline]
     fn find_key(&self, prepared: &mut PreparedCommand, key: &[u8]) {
-        prepared.shard = self.map.shard_of(slot_of(key)).0;
+        let slot = slot_of(key);
+        (prepared.slot, prepared.shard) = (slot.0, self.map.shard_of(slot).0);
         let home = self.homes[usize::from(prepared.shard)];
         if home.worker == self.number {
             prepared.hash = hash_key(self.hash_seed, key);

@@ -2,15 +2,14 @@
 
 use ringfort_cluster::slot_of;
 
-use ringfort_commands::by_http::http_refusal;
 use ringfort_commands::{
-    gate, in_place_of, registry, Call, Flags, Merge, Pending, Registered, ReplyMode, Run, Session,
-    Spread,
+    in_place_of, Call, Flags, Merge, Pending, Registered, ReplyMode, Run, Session, Spread,
 };
 use ringfort_protocol::{Args, OwnedArgs, Proto, ProtocolError, Reply, Span};
 
 use ringfort_commands::scripting::busy::{is_idle, SCRIPT_RUNS};
 
+use super::admission::{is_open_to, ClientCall};
 use super::audit::{self, Actor};
 use super::blocking::WaiterName;
 use super::caller::Caller;
@@ -56,12 +55,6 @@ impl<'a> Invocation<'a> {
     }
 }
 
-/// Whether clients of this port can call a command with these flags.
-#[inline]
-fn is_open_to(flags: Flags, session: &Session) -> bool {
-    !flags.has(Flags::INTERNAL) || session.is_items || flags.has(Flags::RESTORES)
-}
-
 impl Worker {
     /// Runs one command of a connection, whose arguments are `spans` of `buf`. Its reply comes to the connection's outbox, now or when the turn ends.
     pub fn dispatch(
@@ -74,71 +67,31 @@ impl Worker {
     ) {
         // Made anew wherever it is handed on: one copy that all share would have to lie in memory and be fetched from there.
         let args = || Args::new(buf, spans);
-        let wanted = session.replies == ReplyMode::On || self.reply_wanted(session, args());
-        if session.bundle != 0 && !self.may_follow(session, conn, prepared.command, &args()) {
-            return session.run_later(wanted);
-        }
         self.io.outbox(conn).behind = Behind::default();
-        if session.tracking.is_some() {
-            // Of what it may not read it is not to hear that it changes.
-            let may = |command: &&'static Registered| self.may_call(session, command, &args());
-            let command = prepared.command.filter(may);
-            self.note_reads(session, conn, command, &args());
-        }
-        let command = match prepared.command {
-            Some(command) if is_open_to(command.command.flags, session) => command,
-            _ => return self.unresolved(session, conn, wanted, args()),
-        };
-        if let Some(refusal) = gate::refusal(command.command, session, &self.host) {
-            session.spoil_queue();
-            self.io.stats.rejected(command.id);
-            return self.answer_error(conn, wanted, refusal.text());
-        }
-        if session.is_by_http {
-            if let Some(refusal) = http_refusal(command, &args()) {
-                session.spoil_queue();
-                self.io.stats.rejected(command.id);
-                return self.answer_error(conn, wanted, refusal.text());
-            }
-        }
         if session.is_limited || self.scripts.acting.is_some() {
-            if let Some(refusal) = self.look_at_rights(session, command, &args()) {
-                session.spoil_queue();
-                self.io.stats.rejected(command.id);
-                return self.answer_error(conn, wanted, refusal.text());
-            }
+            self.act_as(session);
         }
-        if session.is_cluster {
-            if let Some(text) = self.misdirected(command, &args(), session.is_tls) {
-                let invocation = Invocation {
-                    command,
-                    args: args(),
-                    database: session.database,
-                    caller,
-                };
-                // What followers answer may be older than the last word of a change.
-                let may_be_old = session.is_readonly && session.tracking.is_none();
-                let reads_now = may_be_old && session.queue.is_none();
-                if reads_now && self.read_at_follower(session, &invocation, conn, wanted) {
-                    return;
-                }
-                session.spoil_queue();
-                self.io.stats.rejected(command.id);
-                return self.answer_error(conn, wanted, &text);
+        let command = prepared.command.filter(|it| is_open_to(it, session));
+        let checks = session.checks().with_those_of(command);
+        let mut wanted = true;
+        if !checks.is_empty() {
+            let mut call = ClientCall {
+                session,
+                conn,
+                command,
+                args: args(),
+                caller,
+                wanted,
+            };
+            if self.admit(checks, &mut call).is_break() {
+                return;
             }
+            wanted = call.wanted;
         }
-        if session.subscribed.is_any() {
-            if let Some(refusal) = gate::subscriber_refusal(command, session) {
-                session.spoil_queue();
-                self.io.stats.rejected(command.id);
-                return self.answer_error(conn, wanted, refusal.text());
-            }
-        }
+        let Some(command) = command else {
+            return self.unresolved(session, conn, wanted, args());
+        };
         session.last_command = command.id;
-        if session.queue.is_some() && self.queue(session, conn, wanted, command, &args()) {
-            session.waits_for_reply |= self.io.outbox(conn).behind.waits;
-            return;
-        }
         let invocation = Invocation {
             command,
             args: args(),
@@ -181,64 +134,6 @@ impl Worker {
         let behind = self.io.outbox(conn).behind;
         session.bundle = behind.bundle;
         session.waits_for_reply |= behind.waits;
-    }
-
-    /// A command that is none. Words that begin an HTTP request end the connection, as in Redis: a browser must not
-    /// be tricked into speaking to us.
-    #[cold]
-    fn unresolved(&mut self, session: &mut Session, conn: ConnKey, wanted: bool, args: Args) {
-        let text = match registry().resolve(&args) {
-            Err(text) => {
-                if let Some(command) = registry().misused(&args) {
-                    self.io.stats.rejected(command.id);
-                }
-                text
-            }
-            // Ours alone, and not to be told from a command that is none.
-            Ok(_) => registry().unknown(&args),
-        };
-        let is_exec = args.at(0).eq_ignore_ascii_case(b"exec");
-        if is_exec {
-            (session.queue, session.watched) = (None, None);
-        }
-        session.spoil_queue();
-        if [&b"post"[..], b"host:"]
-            .iter()
-            .any(|word| args.at(0).eq_ignore_ascii_case(word))
-        {
-            tracing::warn!(
-                "client {} speaks HTTP to the Redis port, which may be an attack: closed",
-                session.id
-            );
-            session.close_after_reply = true;
-            return;
-        }
-        match text.strip_prefix("ERR ").filter(|_| is_exec) {
-            Some(reason) => {
-                let text = format!("EXECABORT Transaction discarded because of: {reason}");
-                self.answer_error(conn, wanted, &text);
-            }
-            None => self.answer_error(conn, wanted, &text),
-        }
-    }
-
-    /// CLIENT REPLY: whether this command's reply goes out.
-    fn reply_wanted(&self, session: &mut Session, args: Args) -> bool {
-        match session.replies {
-            ReplyMode::On => true,
-            // CLIENT REPLY itself decides afterwards, see `run_here`.
-            ReplyMode::Off => false,
-            ReplyMode::SkipNext => {
-                let is_word = |at, word: &[u8]| {
-                    args.get(at)
-                        .is_some_and(|arg| arg.eq_ignore_ascii_case(word))
-                };
-                if !(is_word(0, b"client") && is_word(1, b"reply")) {
-                    session.replies = ReplyMode::On;
-                }
-                false
-            }
-        }
     }
 
     pub(super) fn route(&mut self, invocation: &Invocation, conn: ConnKey, wanted: bool) {

@@ -8,13 +8,15 @@ use ringfort_commands::{Registered, Session};
 use ringfort_protocol::Args;
 use ringfort_store::{look_shared, with_known_hash, Rng};
 
+use super::admission::ShortWay;
 use super::clients::Client;
 use super::io::{ticks_of, BriefCalls, ConnKey, Slice, SLICE_NS};
 use super::long_reads::ELEMENTS_AT_ONCE;
-use super::request::{ParsedRequest, PipelinePart};
+use super::request::PipelinePart;
 use super::request_reader::PreparedCommand;
 use super::stats::WorkerStats;
 use super::users::UsersReader;
+use super::view::ViewReader;
 use super::worker::{Worker, WorkerClock};
 use super::worker_lock::ReadingGuard;
 use super::Shared;
@@ -27,6 +29,7 @@ pub struct ReadingThread {
     shared: Arc<Shared>,
     stats: Arc<WorkerStats>,
     users: UsersReader,
+    view: ViewReader,
     ticks: quanta::Clock,
     slice_ticks: u64,
     clock: WorkerClock,
@@ -43,6 +46,7 @@ impl ReadingThread {
     pub fn new(shared: Arc<Shared>, stats: Arc<WorkerStats>, seed: u64) -> Self {
         let ticks = quanta::Clock::new();
         Self {
+            view: ViewReader::new(&shared.view),
             shared,
             stats,
             users: UsersReader::default(),
@@ -92,17 +96,17 @@ impl ReadingThread {
         self.clock.refresh(self.since, &self.ticks);
     }
 
-    /// Whether a connection's simple commands may run now, and nobody wants to hear of them.
+    /// The way of a connection's simple commands, if they may run now and nobody wants to hear of them.
     #[inline]
-    pub(super) fn is_as_ever(&self, asking: &Asking) -> bool {
+    pub(super) fn short_way(&mut self, asking: &Asking) -> Option<ShortWay> {
         let (shared, session) = (&self.shared, &*asking.session);
-        session.is_simple()
-            && !session.is_items
+        let is_as_ever = !session.is_items
             && !session.is_changed
             && !asking.client.is_closing()
             && session.users_version == self.users.version(shared)
             && !shared.interests.is_monitored()
-            && !shared.is_paused.load(Relaxed)
+            && !shared.is_paused.load(Relaxed);
+        ShortWay::of(session, &mut self.view, &shared.view).filter(|_| is_as_ever)
     }
 
     /// A read has ended. Gives the ticks that it took, where it is to be counted alone.
@@ -161,24 +165,23 @@ impl ReadingGuard<'_> {
         part: &mut PipelinePart,
         thread: &mut ReadingThread,
     ) -> usize {
-        if !self.may_read(asking, thread) {
+        let Some(way) = thread.short_way(asking).filter(|_| self.may_read(asking)) else {
             return 0;
-        }
+        };
         let worker = self.worker;
         worker.look_ahead(asking.session, part.requests);
         thread.begin(asking.slice);
         thread.brief.set_slow_as(&worker.io.brief);
-        let (ran, looks) = look_shared(|| self.run_each(asking, part, thread));
+        let (ran, looks) = look_shared(|| self.run_each(&way, asking, part, thread));
         thread.stats.keyspace_hits.add(looks.hits);
         thread.stats.keyspace_misses.add(looks.misses);
         ran
     }
 
-    /// Whether simple commands of a connection may run now, and the worker need not see any of them.
-    fn may_read(&self, asking: &Asking, thread: &ReadingThread) -> bool {
-        let (worker, session) = (self.worker, &*asking.session);
-        thread.is_as_ever(asking)
-            && session.users_version == worker.host.taken_users
+    /// Whether the worker need not see any of a connection's simple reads.
+    fn may_read(&self, asking: &Asking) -> bool {
+        let worker = self.worker;
+        asking.session.users_version == worker.host.taken_users
             && worker.live.is_current()
             && !worker.events.misses
             && self.outstanding(asking.conn) == (0, 0)
@@ -186,51 +189,42 @@ impl ReadingGuard<'_> {
 
     fn run_each(
         &self,
+        way: &ShortWay,
         asking: &mut Asking,
         part: &PipelinePart,
         thread: &mut ReadingThread,
     ) -> usize {
         let worker = self.worker;
-        let session = &mut *asking.session;
-        let database = session.database;
-        let limited = session.user.as_ref().filter(|_| session.is_limited);
-        let mut rights = limited.map(|user| user.key_rights(database));
         let monotonic = thread.clock.bound();
-        let (mut at, mut last) = (0, session.last_command);
-        while let Some(ParsedRequest { prepared, .. }) = part.requests.get(at) {
-            let Some(command) = prepared.command.filter(|_| prepared.is_simple_read()) else {
-                break;
-            };
-            if !prepared.is_here || command.is_new || !worker.reads_shared(prepared, monotonic) {
-                break;
-            }
-            let (bytes, spans) = part.args(at);
-            let args = Args::new(bytes, spans);
-            if let Some(rights) = &mut rights {
-                if !rights.allow(command, &args) {
-                    break;
-                }
+        let (out, client) = (&mut *asking.out, asking.client);
+        way.each_simple(asking.session, (part, 0), |_, prepared, invocation| {
+            let (command, args) = (invocation.command, invocation.args);
+            if command.is_write || command.is_new || !worker.reads_shared(prepared, monotonic) {
+                return false;
             }
             let shard = &worker.shards[usize::from(prepared.shard_place)];
             let (now, seed) = (thread.clock.now, thread.rng.next_u64());
-            let call = shard.read_call(args, database, now, seed, session.proto);
-            let mark = asking.out.len();
+            let call = shard.read_call(
+                args,
+                invocation.database,
+                now,
+                seed,
+                invocation.caller.proto,
+            );
+            let mark = out.len();
             let key = command.single_key.map_or(&[][..], |at| args.at(at));
             let is_answered = with_known_hash(key, prepared.hash, || {
-                shard.read_up_to(command, &call, ELEMENTS_AT_ONCE, asking.out)
+                shard.read_up_to(command, &call, ELEMENTS_AT_ONCE, out)
             });
             if !is_answered {
-                break;
+                return false;
             }
-            let reply = &asking.out[mark..];
+            let reply = &out[mark..];
             if let Some(ticks) = thread.count(command, reply.first() == Some(&b'-')) {
-                thread.count_alone(worker, (command, &args), reply, ticks, asking.client);
+                thread.count_alone(worker, (command, &args), reply, ticks, client);
             }
-            last = command.id;
-            at += 1;
-        }
-        session.last_command = last;
-        at
+            true
+        })
     }
 }
 

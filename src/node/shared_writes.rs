@@ -2,13 +2,11 @@
 //! its own for them, and brings them to the shards when it has the worker for itself: once a turn, not for each command. What the worker has to know of them
 //! is asked then; where one cannot just join its shard's turn, all take the way of those that come from elsewhere.
 
-use ringfort_protocol::Args;
-
-use super::caller::Caller;
 use super::io::{ConnKey, Forwarded};
 use super::outbox::{ReplyTo, Seq, Waiter};
-use super::request::{ParsedRequest, PipelinePart};
-use super::request_reader::RequestReader;
+use super::request::PipelinePart;
+use super::request_reader::{PreparedCommand, RequestReader};
+use super::router::Invocation;
 use super::shard::apart::WritesApart;
 use super::shared_reads::{Asking, ReadingThread};
 use super::worker::Worker;
@@ -81,72 +79,62 @@ impl ThreadTurn {
         (part, from): (&PipelinePart, usize),
         thread: &mut ReadingThread,
     ) -> usize {
-        if !thread.is_as_ever(asking) {
+        let Some(way) = thread.short_way(asking) else {
             return 0;
-        }
+        };
         thread.begin(asking.slice);
-        let count = self.put_each(asking, part, from);
+        let (conn, run) = (asking.conn, (self.asked.len() as u64) << 32);
+        let count = way.each_simple(asking.session, (part, from), |at, prepared, invocation| {
+            if let Some(next) = part.requests.get(at + AHEAD) {
+                self.shards[usize::from(next.prepared.shard_place)].expect_one();
+            }
+            // The place among its connection's replies is known when the worker has them.
+            let waiter = Waiter::Client {
+                conn: conn.place,
+                uses: conn.uses,
+                seq: Seq(run | (at - from) as u64),
+            };
+            prepared.is_simple_write() && self.put_one(prepared, invocation, waiter)
+        });
         if count > 0 {
-            self.asked.push((asking.conn, count as u32));
+            self.asked.push((conn, count as u32));
         }
         count
     }
 
-    fn put_each(&mut self, asking: &mut Asking, part: &PipelinePart, from: usize) -> usize {
-        let session = &mut *asking.session;
-        let database = session.database;
-        let limited = session.user.as_ref().filter(|_| session.is_limited);
-        let mut rights = limited.map(|user| user.key_rights(database));
-        let caller = Caller::from(session.proto);
-        let run = (self.asked.len() as u64) << 32;
-        let (mut at, mut last) = (from, session.last_command);
-        while let Some(ParsedRequest { prepared, .. }) = part.requests.get(at) {
-            let Some(command) = prepared.command.filter(|_| prepared.is_simple_write()) else {
-                break;
-            };
-            let place = usize::from(prepared.shard_place);
-            if self.left_alone[place] > 0 {
-                self.left_alone[place] -= 1;
-                break;
-            }
-            if let Some(next) = part.requests.get(at + AHEAD) {
-                self.shards[usize::from(next.prepared.shard_place)].expect_one();
-            }
-            let (bytes, spans) = part.args(at);
-            let args = Args::new(bytes, spans);
-            if let Some(rights) = &mut rights {
-                if !rights.allow(command, &args) {
-                    break;
-                }
-            }
-            let target = ReplyTo {
-                worker: self.worker,
-                // The place among its connection's replies is known when the worker has them.
-                waiter: Waiter::Client {
-                    conn: asking.conn.place,
-                    uses: asking.conn.uses,
-                    seq: Seq(run | (at - from) as u64),
-                },
-                proto: caller.proto,
-                untouched: caller.untouched,
-                author: caller.author,
-            };
-            let shard = &mut self.shards[place];
-            let was_empty = shard.is_empty();
-            let Some(bytes) = shard.add((database, &args), command, prepared.hash, target) else {
-                break;
-            };
-            if was_empty {
-                self.dirty.push(prepared.shard_place);
-            }
-            self.bytes += bytes;
-            self.grows |= command.takes_memory;
-            session.wrote |= 1 << (prepared.shard % 64);
-            last = command.id;
-            at += 1;
+    /// False where it is left to the worker.
+    #[inline(always)]
+    fn put_one(
+        &mut self,
+        prepared: &PreparedCommand,
+        invocation: &Invocation,
+        waiter: Waiter,
+    ) -> bool {
+        let place = usize::from(prepared.shard_place);
+        if self.left_alone[place] > 0 {
+            self.left_alone[place] -= 1;
+            return false;
         }
-        session.last_command = last;
-        at - from
+        let (command, caller) = (invocation.command, invocation.caller);
+        let target = ReplyTo {
+            worker: self.worker,
+            waiter,
+            proto: caller.proto,
+            untouched: caller.untouched,
+            author: caller.author,
+        };
+        let shard = &mut self.shards[place];
+        let was_empty = shard.is_empty();
+        let call = (invocation.database, &invocation.args);
+        let Some(bytes) = shard.add(call, command, prepared.hash, target) else {
+            return false;
+        };
+        if was_empty {
+            self.dirty.push(prepared.shard_place);
+        }
+        self.bytes += bytes;
+        self.grows |= command.takes_memory;
+        true
     }
 }
 

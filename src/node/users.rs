@@ -12,7 +12,7 @@ use ringfort_cluster::{Epoch, NodeId};
 pub use ringfort_commands::acl::file;
 use ringfort_commands::acl::password::Hashing;
 use ringfort_commands::acl::{User, Users};
-use ringfort_commands::{gate, CommandError, Host, Registered, Session, Topic};
+use ringfort_commands::{Host, Registered, Session, Topic};
 use ringfort_protocol::{Args, OwnedArgs, Proto, Reply};
 use ringfort_settings::Settings;
 
@@ -221,17 +221,6 @@ impl Worker {
         }
         session.is_changed = true;
         take_up_rights(session, &self.host.users())
-    }
-
-    /// Why the user of a limited session may not make a call, if so. Scripts that it calls run with its rights.
-    pub(super) fn look_at_rights(
-        &mut self,
-        session: &Session,
-        command: &'static Registered,
-        args: &Args,
-    ) -> Option<CommandError> {
-        self.act_as(session);
-        gate::denial(command, args, session, &self.host)
     }
 
     /// Whether the user of a session may make a call. Nobody is told of it.

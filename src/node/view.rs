@@ -62,7 +62,7 @@ impl ViewReader {
 
     /// The view of this moment.
     #[inline]
-    pub fn current(&mut self, cell: &ViewCell) -> &RedisClusterView {
+    pub fn current(&mut self, cell: &ViewCell) -> &Arc<RedisClusterView> {
         let version = cell.version.load(Ordering::Acquire);
         if version != self.version {
             *self = Self::new(cell);

@@ -580,7 +580,7 @@ impl Connection {
     fn run_part(&mut self, worker: &mut Worker, input: &[u8], at: &mut usize) -> Ran {
         let conn = self.handle.conn;
         worker.look_ahead(&self.session, &mut self.requests);
-        let mut part = PipelinePart {
+        let part = PipelinePart {
             input,
             spans: &self.spans,
             requests: &mut self.requests,
@@ -591,7 +591,7 @@ impl Connection {
             let is_paused = self.local.shared.is_paused.load(Relaxed);
             let is_monitored = worker.is_monitored();
             if !is_paused && !is_monitored {
-                let ran = worker.run_simple(&mut self.session, conn, &mut part, number);
+                let ran = worker.run_simple(&mut self.session, conn, &part, number);
                 if ran > 0 {
                     number += ran;
                     self.handle.client.commands.add(ran as u64);

@@ -11,7 +11,7 @@
 //! 4. A new leader may have applied as a follower what the former one did not live to tell: it begins by saying that anything may have changed.
 //!    So does a node to its own clients when it can no longer hear or be heard by another, and again when it can: what was said
 //!    meanwhile is lost. Also where a node heard late that somebody wants to know.
-//! 5. Followers may be behind the words of their leader: READONLY gives a client that tracks nothing (`Worker::dispatch`).
+//! 5. Followers may be behind the words of their leader: READONLY gives a client that tracks nothing (`Worker::redirect`).
 //! 6. What is too much to be told, or kept, becomes the word that anything may have changed.
 //!
 //! That word is `null`, as after FLUSHALL. Shards say it one by one, so it is kept for a few milliseconds, and what comes together is told
