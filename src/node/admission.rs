@@ -19,12 +19,12 @@ use super::caller::Caller;
 use super::io::ConnKey;
 use super::request::PipelinePart;
 use super::request_reader::PreparedCommand;
-use super::router::Invocation;
+use super::router::{ClientCall, Invocation};
 use super::view::{ViewCell, ViewReader};
 use super::worker::Worker;
 
 /// What is known of a client's call before it is admitted.
-pub(super) struct ClientCall<'a> {
+pub(super) struct UncheckedCall<'a> {
     pub session: &'a mut Session,
     pub conn: ConnKey,
     /// None where the arguments call nothing that this client can call.
@@ -47,13 +47,13 @@ impl Worker {
     pub(super) fn admit(
         &mut self,
         checks: SessionChecks,
-        call: &mut ClientCall,
+        call: &mut UncheckedCall,
     ) -> ControlFlow<()> {
         checks.iter().try_for_each(|check| self.check(check, call))
     }
 
     #[inline]
-    fn check(&mut self, check: SessionCheck, call: &mut ClientCall) -> ControlFlow<()> {
+    fn check(&mut self, check: SessionCheck, call: &mut UncheckedCall) -> ControlFlow<()> {
         let (session, args) = (&mut *call.session, &call.args);
         match (check, call.command) {
             (SessionCheck::Replies, _) => call.wanted = is_reply_wanted(session, args),
@@ -107,7 +107,7 @@ impl Worker {
         &mut self,
         refusal: Option<CommandError>,
         command: &Registered,
-        call: &mut ClientCall,
+        call: &mut UncheckedCall,
     ) -> ControlFlow<()> {
         let Some(refusal) = refusal else {
             return Continue(());
@@ -117,7 +117,7 @@ impl Worker {
     }
 
     #[cold]
-    fn reject(&mut self, text: &str, command: &Registered, call: &mut ClientCall) {
+    fn reject(&mut self, text: &str, command: &Registered, call: &mut UncheckedCall) {
         call.session.spoil_queue();
         self.io.stats.rejected(command.id);
         self.answer_error(call.conn, call.wanted, text);
@@ -125,7 +125,7 @@ impl Worker {
 
     /// A command of the cluster port is not for this node, unless it is a read that a follower may answer.
     #[cold]
-    fn redirect(&mut self, text: Cow<str>, command: &'static Registered, call: &mut ClientCall) {
+    fn redirect(&mut self, text: Cow<str>, command: &'static Registered, call: &mut UncheckedCall) {
         let session = &mut *call.session;
         let invocation = Invocation {
             command,
@@ -133,10 +133,15 @@ impl Worker {
             database: session.database,
             caller: call.caller,
         };
+        let read = ClientCall {
+            invocation,
+            conn: call.conn,
+            wanted: call.wanted,
+        };
         // What followers answer may be older than the last word of a change.
         let may_be_old = session.is_readonly && session.tracking.is_none();
         let reads_now = may_be_old && session.queue.is_none();
-        if !(reads_now && self.read_at_follower(session, &invocation, call.conn, call.wanted)) {
+        if !(reads_now && self.read_at_follower(session, &read)) {
             self.reject(&text, command, call);
         }
     }

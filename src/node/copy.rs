@@ -6,9 +6,8 @@ use ringfort_protocol::OwnedArgs;
 use ringfort_store::rdb::put_record;
 use ringfort_store::{hash_key, BegunLookup, KeyMarks, SeenValue};
 
-use super::io::ConnKey;
 use super::outbox::{ReplyTo, Waiter};
-use super::router::Invocation;
+use super::router::{ClientCall, Invocation};
 use super::worker::Worker;
 
 /// More is shared with the copy, which is not read from the log then.
@@ -32,13 +31,8 @@ struct CopyTarget {
 
 impl Worker {
     /// False, and nothing done, where it is not that plain.
-    pub(super) fn copy_over(
-        &mut self,
-        invocation: &Invocation,
-        source: CopySource,
-        conn: ConnKey,
-        wanted: bool,
-    ) -> bool {
+    pub(super) fn copy_over(&mut self, call: &ClientCall, source: CopySource) -> bool {
+        let invocation = &call.invocation;
         let put = registry().find(PUT.as_bytes()).expect("it is declared");
         let Some(target) = self.copy_target(invocation, &source, put) else {
             return false;
@@ -46,12 +40,12 @@ impl Worker {
         let mut effect = std::mem::take(&mut self.turn.effect);
         let copied = self.read_copy(invocation, &source, &target, &mut effect);
         if let Some(is_copied) = copied {
-            let client = Some((self.number, conn.place));
+            let client = Some((self.number, call.conn.place));
             self.io
                 .count(invocation.command, &invocation.args, b"", client);
             match is_copied {
-                false => self.answer(conn, wanted, b":0\r\n"),
-                true => self.put_copy(invocation, (put, &effect), &target, conn, wanted),
+                false => self.answer(call.conn, call.wanted, b":0\r\n"),
+                true => self.put_copy(call, (put, &effect), &target),
             }
         }
         self.turn.effect = effect;
@@ -136,13 +130,12 @@ impl Worker {
     /// Has the effect join the turn; the client is answered behind it.
     fn put_copy(
         &mut self,
-        invocation: &Invocation,
+        call: &ClientCall,
         (put, effect): (&'static Registered, &OwnedArgs),
         target: &CopyTarget,
-        conn: ConnKey,
-        wanted: bool,
     ) {
-        let asker = self.io.target(conn, invocation.caller, wanted);
+        let invocation = &call.invocation;
+        let asker = self.io.target_of(call);
         let asker = ReplyTo {
             waiter: Waiter::for_copy(asker.waiter),
             ..asker

@@ -8,9 +8,9 @@ use ringfort_cluster::{Monotonic, Slot};
 use ringfort_commands::{Flags, Run, Session};
 
 use super::cluster_port::Slots;
-use super::io::{ConnKey, Forwarded};
+use super::io::Forwarded;
 use super::outbox::ReplyTo;
-use super::router::Invocation;
+use super::router::{ClientCall, Invocation};
 use super::shard::PendingCommand;
 use super::worker::Worker;
 
@@ -25,13 +25,8 @@ pub(super) struct FollowerReads {
 
 impl Worker {
     /// Tries to answer a command here that another node's leader would answer. False when that is not possible: nothing was done then.
-    pub(super) fn read_at_follower(
-        &mut self,
-        session: &mut Session,
-        invocation: &Invocation,
-        conn: ConnKey,
-        wanted: bool,
-    ) -> bool {
+    pub(super) fn read_at_follower(&mut self, session: &mut Session, call: &ClientCall) -> bool {
+        let invocation = &call.invocation;
         let Some(shard) = self.shard_to_read(invocation) else {
             return false;
         };
@@ -40,12 +35,12 @@ impl Worker {
                 return false;
             }
             session.last_command = invocation.command.id;
-            let target = self.io.target(conn, invocation.caller, wanted);
+            let target = self.io.target_of(call);
             self.read_what_is_here(invocation, shard, target);
             return true;
         }
         session.last_command = invocation.command.id;
-        let target = self.io.target(conn, invocation.caller, wanted);
+        let target = self.io.target_of(call);
         let forwarded = Forwarded::new(invocation, shard, target);
         let is_tls = session.is_tls;
         self.task(self.worker_of(shard), move |there| {

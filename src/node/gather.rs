@@ -18,11 +18,10 @@ use smallvec::SmallVec;
 use super::gathered::{
     databases_of, named_keys, AssumedRun, Gathered, GatheredOutcome, RunCounts, ScratchDatabases,
 };
-use super::io::ConnKey;
 use super::long_exec::has_many_keys;
 use super::look_ahead::{look_ahead, look_up};
 use super::outbox::{ReplyTo, Waiter};
-use super::router::Invocation;
+use super::router::{ClientCall, Invocation};
 use super::transact::apart::{work_of, LONG_BYTES};
 use super::transact::carry::Carrier;
 use super::worker::Worker;
@@ -65,9 +64,9 @@ enum Way {
 }
 
 impl Worker {
-    pub(super) fn gather(&mut self, invocation: &Invocation, conn: ConnKey, wanted: bool) {
-        let target = self.io.target(conn, invocation.caller, wanted);
-        self.gather_for(invocation, target);
+    pub(super) fn gather(&mut self, call: &ClientCall) {
+        let target = self.io.target_of(call);
+        self.gather_for(&call.invocation, target);
     }
 
     /// As [`Worker::gather`], for whoever waits for the reply.
@@ -340,7 +339,7 @@ impl Worker {
         let (result, missing) = scripting::while_assuming(|| {
             self.run_on_scratch(&mut table.databases, invocation, now, &mut reply)
         });
-        self.scripts.habits.learn(scripting::take_lessons());
+        self.script_habits.learn(scripting::take_lessons());
         let said = scripting::take_published();
         if reply == scripting::PUT_OFF || reply.starts_with(scripting::WANTS) {
             return Ok(GatheredOutcome::of_nothing(reply));

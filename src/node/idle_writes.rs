@@ -6,10 +6,9 @@ use ringfort_commands::{for_each_key, Merge, Run};
 use ringfort_protocol::Reply;
 use ringfort_store::BegunLookup;
 
-use super::io::ConnKey;
 use super::many_keys::LookedUp;
 use super::outbox::ReplyTo;
-use super::router::Invocation;
+use super::router::{ClientCall, Invocation};
 use super::shard::{answer_up_to, PendingCommand, ReplySink};
 use super::spread::{KeyPlace, KeyPlaces};
 use super::worker::Worker;
@@ -19,18 +18,17 @@ impl Worker {
     #[inline(never)]
     pub(super) fn idles_now(
         &mut self,
-        invocation: &Invocation,
+        call: &ClientCall,
         at: (usize, u16),
         key: Option<BegunLookup>,
-        (conn, wanted): (ConnKey, bool),
     ) -> bool {
-        let mut out = std::mem::take(&mut self.io.outbox(conn).out);
+        let invocation = &call.invocation;
+        let mut out = std::mem::take(&mut self.io.outbox(call.conn).out);
         let mark = out.len();
         let idles = self.answer_idle(invocation, at, key, &mut out);
-        self.io.outbox(conn).out = out;
+        self.io.outbox(call.conn).out = out;
         if idles {
-            let (command, args) = (invocation.command, &invocation.args);
-            self.io.end_reply(command, args, (conn, mark), wanted);
+            self.io.end_reply(call, mark);
         }
         idles
     }
@@ -114,12 +112,8 @@ impl Worker {
     }
 
     /// DEL and UNLINK of several keys, each for itself: only the shards of those that may be there hear of it.
-    pub(super) fn take_what_is_there(
-        &mut self,
-        invocation: &Invocation,
-        keys: &mut [LookedUp],
-        (conn, wanted): (ConnKey, bool),
-    ) {
+    pub(super) fn take_what_is_there(&mut self, call: &ClientCall, keys: &mut [LookedUp]) {
+        let invocation = &call.invocation;
         let database = invocation.database;
         let mut there = KeyPlaces::new();
         for number in 0..keys.len() {
@@ -135,33 +129,28 @@ impl Worker {
             }
         }
         match there.is_empty() {
-            true => self.answer_none(invocation, conn, wanted),
+            true => self.answer_none(call),
             false => {
                 there.sort_unstable();
-                self.by_places(
-                    invocation,
-                    &there,
-                    (conn, wanted),
-                    Merge::Sum,
-                    Self::send_for_those_there,
-                );
+                self.by_places(call, &there, Merge::Sum, Self::send_for_those_there);
             }
         }
     }
 
     /// None of the keys of a DEL was there.
-    fn answer_none(&mut self, invocation: &Invocation, conn: ConnKey, wanted: bool) {
+    fn answer_none(&mut self, call: &ClientCall) {
         const NONE: &[u8] = b":0\r\n";
+        let invocation = &call.invocation;
         let (command, args) = (invocation.command, &invocation.args);
-        let outbox = self.io.outbox(conn);
+        let outbox = self.io.outbox(call.conn);
         if outbox.is_waiting() {
-            let target = self.io.target(conn, invocation.caller, wanted);
+            let target = self.io.target_of(call);
             let asked = PendingCommand::read(target, command, invocation.database);
             return self.io.reply(&asked, args, NONE);
         }
         let mark = outbox.out.len();
         outbox.out.extend_from_slice(NONE);
-        self.io.end_reply(command, args, (conn, mark), wanted);
+        self.io.end_reply(call, mark);
     }
 
     /// As [`Worker::send`], for keys of a shard of this worker of which it is known that they are there.

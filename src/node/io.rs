@@ -26,6 +26,7 @@ use super::long_reads::LongRead;
 use super::many_keys::ManyKeysCommand;
 use super::monitor::ShownCalls;
 use super::outbox::{Outbox, ReplyTo, Seq, Waiter};
+use super::router::ClientCall;
 use super::slowlog::Slow;
 use super::stats::WorkerStats;
 use super::tracking::ChangedBy;
@@ -318,6 +319,12 @@ impl Io {
         self.outboxes[conn.place as usize].is_touched = false;
     }
 
+    /// Gives the reply of a call its place among those of its connection.
+    #[inline(always)]
+    pub(super) fn target_of(&mut self, call: &ClientCall) -> ReplyTo {
+        self.target(call.conn, call.invocation.caller, call.wanted)
+    }
+
     /// The target of a reply to a connection of this worker.
     #[inline(always)]
     pub fn target(&mut self, conn: ConnKey, caller: Caller, wanted: bool) -> ReplyTo {
@@ -567,13 +574,8 @@ impl Io {
     /// Counts a command that was answered at once: its reply is all that the connection, of this worker, has to be sent from byte `mark` on. Takes
     /// that back where it is not wanted.
     #[inline]
-    pub fn end_reply(
-        &mut self,
-        command: &Registered,
-        args: &Args,
-        (conn, mark): (ConnKey, usize),
-        wanted: bool,
-    ) {
+    pub(super) fn end_reply(&mut self, call: &ClientCall, mark: usize) {
+        let (command, args, conn) = (call.invocation.command, &call.invocation.args, call.conn);
         let is_error = self.outbox(conn).out.get(mark) == Some(&b'-');
         if let Some(ticks) = self.count_brief(command, is_error, 1) {
             let out = std::mem::take(&mut self.outbox(conn).out);
@@ -581,7 +583,7 @@ impl Io {
             self.count_alone(command, args, &out[mark..], client, (1, ticks));
             self.outbox(conn).out = out;
         }
-        if !wanted {
+        if !call.wanted {
             self.outbox(conn).out.truncate(mark);
         }
     }

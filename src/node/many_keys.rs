@@ -12,11 +12,11 @@ use ringfort_protocol::{Args, OwnedArgs};
 use ringfort_store::{hash_key, BegunLookup};
 
 use super::fan::{Collector, Join, Joined};
-use super::io::{ConnKey, Forwarded};
+use super::io::Forwarded;
 use super::long_reads::LongRead;
 use super::look_ahead::{look_ahead, look_up};
 use super::outbox::{ReplyTo, Waiter};
-use super::router::Invocation;
+use super::router::{ClientCall, Invocation};
 use super::shard::PendingCommand;
 use super::spread::{split_and_join, split_shape};
 use super::worker::Worker;
@@ -49,26 +49,21 @@ pub(super) struct ManyKeysCommand {
 impl Worker {
     /// Answers a command that reads one key after another, where all of them may be read here and now, one that removes keys of which some are gone, or one
     /// over very many: false where none of this is so.
-    pub(super) fn read_by_key(
-        &mut self,
-        invocation: &Invocation,
-        conn: ConnKey,
-        wanted: bool,
-        merge: Merge,
-    ) -> bool {
+    pub(super) fn read_by_key(&mut self, call: &ClientCall, merge: Merge) -> bool {
+        let invocation = &call.invocation;
         let is_write = invocation.command.is_write;
         // DEL and UNLINK: each key for itself. MSET is one write over all its keys.
         if is_write && merge != Merge::Sum || split_shape(invocation) != (1, 1) {
             return false;
         }
         if invocation.args.len() > KEYS_AT_ONCE {
-            self.run_in_parts(invocation, conn, wanted, merge);
+            self.run_in_parts(call, merge);
             return true;
         }
         let runs_now = match is_write {
             // Somebody may want to hear of keys that are missed.
             true => !self.events.misses,
-            false => !invocation.caller.untouched && !self.io.outbox(conn).is_waiting(),
+            false => !invocation.caller.untouched && !self.io.outbox(call.conn).is_waiting(),
         };
         if !runs_now {
             return false;
@@ -82,25 +77,23 @@ impl Worker {
             }
         }
         if is_write {
-            self.take_what_is_there(invocation, &mut keys, (conn, wanted));
+            self.take_what_is_there(call, &mut keys);
             return true;
         }
         // The output buffer is lent out while shards write into it.
-        let mut out = std::mem::take(&mut self.io.outbox(conn).out);
+        let mut out = std::mem::take(&mut self.io.outbox(call.conn).out);
         let mark = out.len();
         let read = self.read_keys(invocation, merge, &mut keys, &mut out);
         if read.is_err() {
             out.truncate(mark);
         }
-        self.io.outbox(conn).out = out;
+        self.io.outbox(call.conn).out = out;
         match read {
             Ok(()) => {
-                let reply = (conn, mark);
-                self.io
-                    .end_reply(invocation.command, &invocation.args, reply, wanted);
+                self.io.end_reply(call, mark);
             }
             Err(read) => {
-                let target = self.io.target(conn, invocation.caller, wanted);
+                let target = self.io.target_of(call);
                 self.read_keys_beside(invocation, &keys, read, target);
             }
         }
@@ -207,9 +200,10 @@ impl Worker {
 
     /// Begins a command over very many keys.
     #[cold]
-    fn run_in_parts(&mut self, invocation: &Invocation, conn: ConnKey, wanted: bool, merge: Merge) {
+    fn run_in_parts(&mut self, call: &ClientCall, merge: Merge) {
+        let invocation = &call.invocation;
         // What the connection asks next must not overtake the parts.
-        let target = self.io.target(conn, invocation.caller, wanted);
+        let target = self.io.target_of(call);
         self.io.hold_next(&target);
         let map = self.reader.map;
         let split = move |invocation: &Invocation| {

@@ -16,7 +16,7 @@ use ringfort_protocol::{Args, OwnedArgs, Reply};
 
 use super::fan::{elements, line_end, text_of, SENSELESS};
 use super::io::ConnKey;
-use super::router::{may_read_more, Invocation};
+use super::router::{may_read_more, ClientCall, Invocation};
 use super::scripts::{is_script, PutOff};
 use super::worker::Worker;
 
@@ -187,7 +187,7 @@ impl Worker {
             database: session.database,
             caller: Caller::of(session),
         };
-        match self.prepare_script(&invocation, PutOff::Never) {
+        match self.prepare_script(session, &invocation, PutOff::Never) {
             Ok(prepared) => {
                 // As outside of transactions; see `run_script`.
                 let may_find = !session.is_cluster && self.reader.map.shards() > 1;
@@ -262,15 +262,11 @@ impl Worker {
 
     fn run_packed(&mut self, session: &Session, conn: ConnKey, wanted: bool, step: &QueuedCommand) {
         let args = step.args.as_args();
-        let invocation = Invocation {
-            command: packed_command(&args),
-            args,
-            database: step.database,
-            caller: Caller::of(session),
-        };
+        let mut call = ClientCall::of(session, conn, packed_command(&args), args);
+        (call.invocation.database, call.wanted) = (step.database, wanted);
         match may_find_keys(&args) {
-            true => self.gather(&invocation, conn, wanted),
-            false => self.route(&invocation, conn, wanted),
+            true => self.gather(&call),
+            false => self.route(session, &call),
         }
     }
 
@@ -316,13 +312,8 @@ impl Worker {
         if args.len() == 1 {
             return; // They are watched already.
         }
-        let invocation = Invocation {
-            command: packed_command(&args),
-            args,
-            database: session.database,
-            caller: Caller::of(session),
-        };
-        self.route(&invocation, conn, true);
+        let call = ClientCall::of(session, conn, packed_command(&args), args);
+        self.route(session, &call);
     }
 }
 

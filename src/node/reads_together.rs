@@ -7,10 +7,9 @@ use ringfort_commands::{for_each_key, Call, CommandResult, Run};
 use ringfort_protocol::Reply;
 use ringfort_store::{Keyspace, PlacedKey};
 
-use super::io::ConnKey;
 use super::long_reads::ELEMENTS_AT_ONCE;
 use super::many_keys::LookedUp;
-use super::router::Invocation;
+use super::router::{ClientCall, Invocation};
 use super::shard::answer_up_to;
 use super::worker::Worker;
 
@@ -22,19 +21,15 @@ type ReadHandler = fn(&Keyspace, &Call, &mut Reply) -> CommandResult;
 
 impl Worker {
     /// False where the command is not such a one, its keys may not be read here and now, or its answer is long.
-    pub(super) fn read_together(
-        &mut self,
-        invocation: &Invocation,
-        conn: ConnKey,
-        wanted: bool,
-    ) -> bool {
+    pub(super) fn read_together(&mut self, call: &ClientCall) -> bool {
+        let invocation = &call.invocation;
         let command = invocation.command.command;
         let Run::Read(run) = command.run else {
             return false;
         };
         // SORT finds further keys by what it reads.
         let is_plain = command.more_keys.is_none() && !invocation.caller.untouched;
-        if !is_plain || self.io.outbox(conn).is_waiting() {
+        if !is_plain || self.io.outbox(call.conn).is_waiting() {
             return false;
         }
         let Some(keys) = self.keys_read_here(invocation) else {
@@ -42,17 +37,15 @@ impl Worker {
         };
         let seed = self.rng.next_u64();
         // The output buffer is lent out while the command writes into it.
-        let mut out = std::mem::take(&mut self.io.outbox(conn).out);
+        let mut out = std::mem::take(&mut self.io.outbox(call.conn).out);
         let mark = out.len();
         let looks = self.run_over(invocation, (run, seed), &keys, &mut out);
-        self.io.outbox(conn).out = out;
+        self.io.outbox(call.conn).out = out;
         let Some(looks) = looks else {
             return false;
         };
         self.count_looks(looks);
-        let reply = (conn, mark);
-        self.io
-            .end_reply(invocation.command, &invocation.args, reply, wanted);
+        self.io.end_reply(call, mark);
         true
     }
 

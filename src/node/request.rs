@@ -8,6 +8,7 @@ use super::admission::ShortWay;
 use super::io::ConnKey;
 use super::look_ahead::{all_steps, look_up, LookupStep};
 use super::request_reader::PreparedCommand;
+use super::router::ClientCall;
 use super::worker::Worker;
 
 /// Requests that are prepared together at most: enough for look-ups to overlap, few enough for the nearest cache to keep
@@ -117,7 +118,12 @@ impl Worker {
                 || command.takes_memory && !self.make_room();
             if !is_stopped {
                 let place = (usize::from(prepared.shard_place), prepared.shard);
-                self.run_at(invocation, place, conn, true, prepared.key());
+                let call = ClientCall {
+                    invocation: *invocation,
+                    conn,
+                    wanted: true,
+                };
+                self.run_at(&call, place, prepared.key());
             }
             !is_stopped
         })

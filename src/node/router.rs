@@ -9,7 +9,7 @@ use ringfort_protocol::{Args, OwnedArgs, Proto, ProtocolError, Reply, Span};
 
 use ringfort_commands::scripting::busy::{is_idle, SCRIPT_RUNS};
 
-use super::admission::{is_open_to, ClientCall};
+use super::admission::{is_open_to, UncheckedCall};
 use super::audit::{self, Actor};
 use super::blocking::WaiterName;
 use super::caller::Caller;
@@ -55,6 +55,54 @@ impl<'a> Invocation<'a> {
     }
 }
 
+/// A client's command that may run, at the worker of its connection: all that is known of it. It goes down as one value until its reply is
+/// written, or has a place ([`super::io::Io::target_of`]).
+#[derive(Clone, Copy)]
+pub struct ClientCall<'a> {
+    pub invocation: Invocation<'a>,
+    pub conn: ConnKey,
+    /// Whether its reply goes out (CLIENT REPLY).
+    pub wanted: bool,
+}
+
+impl<'a> ClientCall<'a> {
+    /// A command that the node asks for a client, who wants the reply.
+    pub(super) fn of(
+        session: &Session,
+        conn: ConnKey,
+        command: &'static Registered,
+        args: Args<'a>,
+    ) -> Self {
+        let invocation = Invocation {
+            command,
+            args,
+            database: session.database,
+            caller: Caller::of(session),
+        };
+        Self {
+            invocation,
+            conn,
+            wanted: true,
+        }
+    }
+
+    /// With another command in its place, whose reply the client gets.
+    #[inline]
+    pub(super) fn with<'b>(&self, command: &'static Registered, args: Args<'b>) -> ClientCall<'b> {
+        let invocation = Invocation {
+            command,
+            args,
+            database: self.invocation.database,
+            caller: self.invocation.caller,
+        };
+        ClientCall {
+            invocation,
+            conn: self.conn,
+            wanted: self.wanted,
+        }
+    }
+}
+
 impl Worker {
     /// Runs one command of a connection, whose arguments are `spans` of `buf`. Its reply comes to the connection's outbox, now or when the turn ends.
     pub fn dispatch(
@@ -68,14 +116,11 @@ impl Worker {
         // Made anew wherever it is handed on: one copy that all share would have to lie in memory and be fetched from there.
         let args = || Args::new(buf, spans);
         self.io.outbox(conn).behind = Behind::default();
-        if session.is_limited || self.scripts.acting.is_some() {
-            self.act_as(session);
-        }
         let command = prepared.command.filter(|it| is_open_to(it, session));
         let checks = session.checks().with_those_of(command);
         let mut wanted = true;
         if !checks.is_empty() {
-            let mut call = ClientCall {
+            let mut call = UncheckedCall {
                 session,
                 conn,
                 command,
@@ -98,78 +143,97 @@ impl Worker {
             database: session.database,
             caller,
         };
-        if command.takes_memory && !self.make_room() && !caller.has_begun {
+        let call = ClientCall {
+            invocation,
+            conn,
+            wanted,
+        };
+        self.run_admitted(session, &call, &prepared);
+    }
+
+    #[inline(always)]
+    fn run_admitted(
+        &mut self,
+        session: &mut Session,
+        call: &ClientCall,
+        prepared: &PreparedCommand,
+    ) {
+        let command = call.invocation.command;
+        if command.takes_memory && !self.make_room() && !call.invocation.caller.has_begun {
             self.io.stats.rejected(command.id);
-            return self.answer_error(conn, wanted, OOM);
+            return self.answer_error(call.conn, call.wanted, OOM);
         }
         if !command.runs_on_shards {
-            return self.run_here(session, conn, &invocation, wanted);
+            return self.run_here(session, call);
         }
         if let Some(shard) = prepared.shard() {
             session.wrote |= u64::from(command.is_write) << (shard % 64);
-            return self.one_shard(&invocation, shard, conn, wanted, prepared.key());
+            return self.one_shard(call, shard, prepared.key());
         }
         if command.is_write {
             session.wrote = u64::MAX;
         }
-        if command.command.is_scripting() && self.misses_function(session, &invocation) {
-            session.wants_pending = wanted;
+        if command.command.is_scripting() && self.misses_function(session, &call.invocation) {
+            session.wants_pending = call.wanted;
             return;
         }
         match command.may_wait {
-            true => self.block(session, &invocation, conn, wanted),
+            true => self.block(session, call),
             false if session.bundle != 0 && command.command.is_scripting() => {
-                self.follow_with_script(session, &invocation, conn, wanted);
+                self.follow_with_script(session, call);
             }
-            false if session.bundle != 0 => self.follow(&invocation, conn, wanted),
+            false if session.bundle != 0 => self.follow(call),
             false => {
                 let source = prepared.copy_source().filter(|_| command.command.copies);
-                let is_done =
-                    source.is_some_and(|it| self.copy_over(&invocation, it, conn, wanted));
-                if !is_done {
-                    self.route(&invocation, conn, wanted);
+                if !source.is_some_and(|source| self.copy_over(call, source)) {
+                    self.route(session, call);
                 }
             }
         }
-        let behind = self.io.outbox(conn).behind;
+        let behind = self.io.outbox(call.conn).behind;
         session.bundle = behind.bundle;
         session.waits_for_reply |= behind.waits;
     }
 
-    pub(super) fn route(&mut self, invocation: &Invocation, conn: ConnKey, wanted: bool) {
-        if invocation.command.command.is_scripting() {
-            return self.run_script(invocation, conn, wanted);
+    /// Brings a command that has no one key to its data.
+    pub(super) fn route(&mut self, session: &Session, call: &ClientCall) {
+        if call.invocation.command.command.is_scripting() {
+            return self.run_script(session, call);
         }
-        let invocation = &invocation.in_place();
+        let call = &ClientCall {
+            invocation: call.invocation.in_place(),
+            ..*call
+        };
+        let invocation = &call.invocation;
         match invocation.command.command.spread {
-            Spread::Everywhere(merge) => return self.everywhere(invocation, conn, wanted, merge),
-            Spread::Cursor => return self.scan(invocation, conn, wanted),
-            Spread::Draw => return self.draw(invocation, conn, wanted),
-            Spread::ByKey(merge) if self.read_by_key(invocation, conn, wanted, merge) => return,
-            Spread::Together if self.read_together(invocation, conn, wanted) => return,
+            Spread::Everywhere(merge) => return self.everywhere(call, merge),
+            Spread::Cursor => return self.scan(call),
+            Spread::Draw => return self.draw(call),
+            Spread::ByKey(merge) if self.read_by_key(call, merge) => return,
+            Spread::Together if self.read_together(call) => return,
             Spread::Together | Spread::ByKey(_) | Spread::EachStream => {}
         }
         if has_many_keys(invocation) {
-            return self.gather(invocation, conn, wanted);
+            return self.gather(call);
         }
         match self.target_shards(invocation) {
             TargetShards::One(_) if may_read_more(invocation.command, &invocation.args) => {
-                self.gather(invocation, conn, wanted)
+                self.gather(call)
             }
-            TargetShards::One(shard) => self.its_shard(invocation, shard, conn, wanted),
-            TargetShards::None => self.no_keys(invocation, conn, wanted),
+            TargetShards::One(shard) => self.its_shard(call, shard),
+            TargetShards::None => self.no_keys(call),
             TargetShards::Several => match invocation.command.command.spread {
                 // What changes keys and answers once must change them all at once.
                 Spread::ByKey(Merge::Ok) if !self.is_simple(invocation) => {
-                    self.gather(invocation, conn, wanted);
+                    self.gather(call);
                 }
-                Spread::ByKey(merge) => self.by_key(invocation, conn, wanted, merge),
+                Spread::ByKey(merge) => self.by_key(call, merge),
                 Spread::EachStream => {
-                    let target = self.io.target(conn, invocation.caller, wanted);
+                    let target = self.io.target_of(call);
                     self.io.hold_next(&target);
                     self.each_stream(invocation, target);
                 }
-                _ => self.gather(invocation, conn, wanted),
+                _ => self.gather(call),
             },
         }
     }
@@ -181,49 +245,41 @@ impl Worker {
     }
 
     #[inline(always)]
-    fn one_shard(
-        &mut self,
-        invocation: &Invocation,
-        shard: u16,
-        conn: ConnKey,
-        wanted: bool,
-        key: Option<BegunLookup>,
-    ) {
+    fn one_shard(&mut self, call: &ClientCall, shard: u16, key: Option<BegunLookup>) {
         let Some(place) = self.place_here(shard) else {
-            let target = self.io.target(conn, invocation.caller, wanted);
-            return self.send(invocation, shard, target);
+            let target = self.io.target_of(call);
+            return self.send(&call.invocation, shard, target);
         };
-        self.run_at(invocation, (place, shard), conn, wanted, key);
+        self.run_at(call, (place, shard), key);
     }
 
     /// A command whose keys lie in a shard of this worker, which stands at `place`: read now, or with the shard's turn.
     #[inline(always)]
     pub(super) fn run_at(
         &mut self,
-        invocation: &Invocation,
+        call: &ClientCall,
         (place, shard): (usize, u16),
-        conn: ConnKey,
-        wanted: bool,
         key: Option<BegunLookup>,
     ) {
+        let invocation = &call.invocation;
         let reads_now = !invocation.command.is_write
             && !invocation.caller.untouched
             && !self.shards[place].is_locked()
-            && !self.io.outbox(conn).is_waiting()
+            && !self.io.outbox(call.conn).is_waiting()
             && self.reads_here(place, shard);
         if reads_now {
-            return self.read_now(invocation, place, conn, wanted, key);
+            return self.read_now(call, place, key);
         }
         if invocation.args.len() >= invocation.command.may_idle_from
-            && !self.io.outbox(conn).is_waiting()
-            && self.idles_now(invocation, (place, shard), key, (conn, wanted))
+            && !self.io.outbox(call.conn).is_waiting()
+            && self.idles_now(call, (place, shard), key)
         {
             return;
         }
         match key.filter(|_| self.is_plain_write(invocation, (place, shard))) {
-            Some(key) => self.write_plainly(invocation, place, conn, wanted, key.hash),
+            Some(key) => self.write_plainly(call, place, key.hash),
             None => {
-                let target = self.io.target(conn, invocation.caller, wanted);
+                let target = self.io.target_of(call);
                 self.ask_at(invocation, (place, shard), key, target);
             }
         }
@@ -253,40 +309,28 @@ impl Worker {
     /// As [`Worker::join_turn`], for a plain write. Its target is made where it is kept: what is put together elsewhere, of small parts, cannot be
     /// copied before all of them have come to the cache.
     #[inline(always)]
-    fn write_plainly(
-        &mut self,
-        invocation: &Invocation,
-        place: usize,
-        conn: ConnKey,
-        wanted: bool,
-        hash: u64,
-    ) {
+    fn write_plainly(&mut self, call: &ClientCall, place: usize, hash: u64) {
+        let invocation = &call.invocation;
         let (command, database) = (invocation.command, invocation.database);
         self.io.stats.changes.add(1);
         let shard = &mut self.shards[place];
         let was_idle = shard.is_idle();
         match shard.add_write(database, &invocation.args) {
             Ok(added) => {
-                let target = self.io.target(conn, invocation.caller, wanted);
+                let target = self.io.target_of(call);
                 shard.note_write(&added, database, command, hash, target);
                 self.mark_dirty(place, was_idle, added.bytes);
             }
             Err(error) => {
-                let target = self.io.target(conn, invocation.caller, wanted);
+                let target = self.io.target_of(call);
                 self.complete_error(target, error.text());
             }
         }
     }
 
     /// [`Worker::one_shard`] of a command whose key's hash is not known.
-    pub(super) fn its_shard(
-        &mut self,
-        invocation: &Invocation,
-        shard: u16,
-        conn: ConnKey,
-        wanted: bool,
-    ) {
-        self.one_shard(invocation, shard, conn, wanted, None);
+    pub(super) fn its_shard(&mut self, call: &ClientCall, shard: u16) {
+        self.one_shard(call, shard, None);
     }
 
     /// Whether a read of a shard of this worker may be answered from what is applied here, now.
@@ -306,18 +350,12 @@ impl Worker {
 
     /// The shortest way: a read of a local shard whose connection waits for nothing.
     #[inline(always)]
-    fn read_now(
-        &mut self,
-        invocation: &Invocation,
-        place: usize,
-        conn: ConnKey,
-        wanted: bool,
-        key: Option<BegunLookup>,
-    ) {
+    fn read_now(&mut self, call: &ClientCall, place: usize, key: Option<BegunLookup>) {
+        let invocation = &call.invocation;
         let (seed, now) = (self.rng.next_u64(), self.now());
         let shard = &self.shards[place];
         let args = invocation.args;
-        let call = shard.read_call(
+        let given = shard.read_call(
             args,
             invocation.database,
             now,
@@ -325,16 +363,15 @@ impl Worker {
             invocation.caller.proto,
         );
         let key = key.zip(invocation.command.single_key);
-        let out = &mut self.io.outbox(conn).out;
+        let out = &mut self.io.outbox(call.conn).out;
         let mark = out.len();
-        if !shard.read_at(invocation.command, &call, key, out) {
-            let target = self.io.target(conn, invocation.caller, wanted);
+        if !shard.read_at(invocation.command, &given, key, out) {
+            let target = self.io.target_of(call);
             let asked = PendingCommand::read(target, invocation.command, invocation.database);
-            self.shards[place].read_beside(asked, &call, &mut self.io);
+            self.shards[place].read_beside(asked, &given, &mut self.io);
             return self.begin_long_reads();
         }
-        self.io
-            .end_reply(invocation.command, &args, (conn, mark), wanted);
+        self.io.end_reply(call, mark);
     }
 
     /// Sends a command to a shard, wherever it lives. The reply goes to `target`.
@@ -485,25 +522,20 @@ impl Worker {
     }
 
     /// Commands on the connection or the node run at once.
-    fn run_here(
-        &mut self,
-        session: &mut Session,
-        conn: ConnKey,
-        invocation: &Invocation,
-        wanted: bool,
-    ) {
+    fn run_here(&mut self, session: &mut Session, call: &ClientCall) {
+        let invocation = &call.invocation;
         let (command, args) = (invocation.command, invocation.args);
         let flags = command.command.flags;
-        if flags.has(Flags::AFTER_OTHERS) && self.io.outbox(conn).is_waiting() {
-            return session.run_later(wanted);
+        if flags.has(Flags::AFTER_OTHERS) && self.io.outbox(call.conn).is_waiting() {
+            return session.run_later(call.wanted);
         }
         if command.full_name == "info" {
             session.pending = Some(Pending::Info(OwnedArgs::copy_of(&args)));
-            session.wants_pending = wanted;
+            session.wants_pending = call.wanted;
             return;
         }
         self.io.settle(); // It may show or forget what was counted.
-        let call = Call {
+        let given = Call {
             args,
             now: self.now(),
             seed: self.rng.next_u64(),
@@ -514,8 +546,8 @@ impl Worker {
         let mut out = self.io.buffers.take();
         let mut reply = Reply::new(&mut out, session.proto);
         let result = match command.command.run {
-            Run::Session(run) => run(session, &self.host, &call, &mut reply),
-            Run::Admin(run) => run(&self.host, &call, &mut reply),
+            Run::Session(run) => run(session, &self.host, &given, &mut reply),
+            Run::Admin(run) => run(&self.host, &given, &mut reply),
             _ => unreachable!("{} runs on shards", command.full_name),
         };
         if let Err(error) = result {
@@ -523,13 +555,13 @@ impl Worker {
             error.write(&mut reply);
         }
         session.is_changed = true;
-        if is_idle(&out) && self.kill_elsewhere(invocation, conn, wanted) {
+        if is_idle(&out) && self.kill_elsewhere(call) {
             return self.io.buffers.give_back(out);
         }
         self.io
-            .count(command, &args, &out, Some((self.number, conn.place)));
+            .count(command, &args, &out, Some((self.number, call.conn.place)));
         if session.pending.is_some() {
-            session.wants_pending = wanted;
+            session.wants_pending = call.wanted;
             return; // The reply comes when the work is done.
         }
         if flags.has(Flags::ADMIN) && !out.starts_with(b"-") {
@@ -537,10 +569,10 @@ impl Worker {
         }
         // CLIENT REPLY ON answers although replies were off a moment ago; OFF and SKIP have written nothing.
         let switched_on = session.replies == ReplyMode::On && command.full_name == "client|reply";
-        let wanted = wanted || switched_on || flags.has(Flags::PUSHES);
+        let wanted = call.wanted || switched_on || flags.has(Flags::PUSHES);
         // The next command of a pipeline behind CONFIG SET runs under the new settings.
         let must_know = self.spread_changed_settings();
-        self.answer_subscriber(session, conn, wanted, &out, must_know);
+        self.answer_subscriber(session, call.conn, wanted, &out, must_know);
         self.io.buffers.give_back(out);
         self.run_host_tasks();
     }

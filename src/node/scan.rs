@@ -8,9 +8,8 @@ use ringfort_commands::CommandError;
 use ringfort_protocol::{OwnedArgs, Proto, Reply};
 
 use super::fan::{line_end, Collector, Join};
-use super::io::ConnKey;
 use super::outbox::{ReplyTo, Waiter};
-use super::router::Invocation;
+use super::router::{ClientCall, Invocation};
 use super::shard::Shard;
 use super::worker::Worker;
 
@@ -62,8 +61,9 @@ struct Scan {
 }
 
 impl Worker {
-    pub(super) fn scan(&mut self, invocation: &Invocation, conn: ConnKey, wanted: bool) {
-        let target = self.io.target(conn, invocation.caller, wanted);
+    pub(super) fn scan(&mut self, call: &ClientCall) {
+        let invocation = &call.invocation;
+        let target = self.io.target_of(call);
         self.scan_for(invocation, target, invocation.caller.led_only);
     }
 
@@ -206,8 +206,9 @@ impl Worker {
     }
 
     /// RANDOMKEY: a shard drawn by its number of keys, and there a key.
-    pub(super) fn draw(&mut self, invocation: &Invocation, conn: ConnKey, wanted: bool) {
-        let target = self.io.target(conn, invocation.caller, wanted);
+    pub(super) fn draw(&mut self, call: &ClientCall) {
+        let invocation = &call.invocation;
+        let target = self.io.target_of(call);
         let command = invocation.command;
         let args = OwnedArgs::new(invocation.args.from(0));
         let led_only = invocation.caller.led_only;

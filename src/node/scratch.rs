@@ -9,8 +9,7 @@ use ringfort_protocol::Reply;
 use ringfort_store::{Databases, KeyScope, Limits, Timestamp};
 
 use super::gathered::databases_of;
-use super::io::ConnKey;
-use super::router::Invocation;
+use super::router::{ClientCall, Invocation};
 use super::worker::Worker;
 
 impl Worker {
@@ -31,7 +30,8 @@ impl Worker {
     }
 
     /// A command whose arguments name no key: it can only fail, or answer for an empty keyspace.
-    pub(super) fn no_keys(&mut self, invocation: &Invocation, conn: ConnKey, wanted: bool) {
+    pub(super) fn no_keys(&mut self, call: &ClientCall) {
+        let invocation = &call.invocation;
         self.io.start_clock();
         let mut scratch = self.scratch();
         let mut out = Vec::new();
@@ -41,13 +41,13 @@ impl Worker {
             error.write(&mut Reply::new(&mut out, invocation.caller.proto));
         }
         if out == PUT_OFF {
-            let target = self.io.target(conn, invocation.caller, wanted);
+            let target = self.io.target_of(call);
             return self.try_without_keys(invocation, target);
         }
-        let client = Some((self.number, conn.place));
+        let client = Some((self.number, call.conn.place));
         self.io
             .count(invocation.command, &invocation.args, &out, client);
-        self.answer(conn, wanted, &out);
+        self.answer(call.conn, call.wanted, &out);
         // A client hears of what it publishes itself behind its reply.
         self.publish_for_scripts();
     }

@@ -1,6 +1,5 @@
 //! Brings a script to its data: finds what EVALSHA and FCALL name, and refuses what must not run, before anything is proposed.
 
-use super::caller::Caller;
 use ringfort_commands::scripting::{self, PreparedEval as Script, Said, Terms, WhenFull};
 use ringfort_commands::{
     registry, Call, ClientReach, CommandError, Host, Pending, Registered, Session,
@@ -12,7 +11,7 @@ use super::io::ConnKey;
 use super::multi::OOM;
 use super::outbox::ReplyTo;
 use super::request_reader::PreparedCommand;
-use super::router::Invocation;
+use super::router::{ClientCall, Invocation};
 use super::shard::Shard;
 use super::spread::TargetShards;
 use super::transact::script_bundles::{is_short, keys_named};
@@ -28,7 +27,8 @@ pub(super) enum PutOff {
 }
 
 impl Worker {
-    pub(super) fn run_script(&mut self, invocation: &Invocation, conn: ConnKey, wanted: bool) {
+    pub(super) fn run_script(&mut self, session: &Session, call: &ClientCall) {
+        let invocation = &call.invocation;
         let shards = self.target_shards(invocation);
         // What the connection has asked behind it must not overtake it. Where there is nothing it may well wait.
         let put_off = match shards {
@@ -36,13 +36,13 @@ impl Worker {
             _ if invocation.caller.is_last => PutOff::BeforeItWrites,
             _ => PutOff::Never,
         };
-        let mut prepared = self.prepare_script(invocation, put_off);
+        let mut prepared = self.prepare_script(session, invocation, put_off);
         // On the cluster port scripts keep to the rule, and where there is one shard it has all keys.
         let may_find = !invocation.caller.led_only && self.reader.map.shards() > 1;
         let names_its_keys = prepared.as_ref().is_ok_and(|script| script.names_its_keys);
         let finds_keys = may_find && prepared.is_ok() && !names_its_keys;
         if finds_keys && put_off != PutOff::Always {
-            prepared = self.prepare_script(invocation, PutOff::Always);
+            prepared = self.prepare_script(session, invocation, PutOff::Always);
         }
         let prepared = match prepared {
             Ok(prepared) => prepared,
@@ -56,63 +56,60 @@ impl Worker {
                         stats.failed(id);
                     }
                 }
-                return self.answer_error(conn, wanted, error.text());
+                return self.answer_error(call.conn, call.wanted, error.text());
             }
         };
         if finds_keys {
-            return self.find_keys(invocation, prepared, conn, wanted);
+            return self.find_keys(call, prepared);
         }
         let args = prepared.args.as_ref().map(OwnedArgs::as_args);
-        let invocation = Invocation {
-            command: prepared.command,
-            args: args.unwrap_or(invocation.args),
-            ..*invocation
-        };
-        self.io.outbox(conn).behind.waits |= prepared.may_be_put_off;
+        let call = &call.with(prepared.command, args.unwrap_or(invocation.args));
+        self.io.outbox(call.conn).behind.waits |= prepared.may_be_put_off;
         let shard = match shards {
             TargetShards::One(shard) => shard,
             // Where there is one shard it has whatever the script turns to.
             TargetShards::None if self.reader.map.shards() == 1 => 0,
-            TargetShards::None => return self.no_keys(&invocation, conn, wanted),
-            TargetShards::Several => return self.gather(&invocation, conn, wanted),
+            TargetShards::None => return self.no_keys(call),
+            TargetShards::Several => return self.gather(call),
         };
-        match prepared.may_be_put_off && !invocation.command.is_write {
+        match prepared.may_be_put_off && !prepared.command.is_write {
             // With the turn, whose replies may say so.
             true => {
-                let target = self.io.target(conn, invocation.caller, wanted);
-                self.send(&invocation, shard, target);
+                let target = self.io.target_of(call);
+                self.send(&call.invocation, shard, target);
             }
-            false => self.its_shard(&invocation, shard, conn, wanted),
+            false => self.its_shard(call, shard),
         }
     }
 
     /// Runs a script that may turn to keys that nobody has named. Those that it has used with the last calls are brought along.
-    fn find_keys(&mut self, asked: &Invocation, script: Script, conn: ConnKey, wanted: bool) {
+    fn find_keys(&mut self, call: &ClientCall, script: Script) {
+        let asked = &call.invocation;
         let args = script
             .args
             .unwrap_or_else(|| OwnedArgs::copy_of(&asked.args));
         let usual = script
             .sha
-            .and_then(|sha| self.scripts.habits.with_usual_keys(&sha, &args.as_args()));
+            .and_then(|sha| self.script_habits.with_usual_keys(&sha, &args.as_args()));
         let args = usual.unwrap_or(args);
         let invocation = Invocation {
             command: script.command,
             args: args.as_args(),
             ..*asked
         };
-        let target = self.io.target(conn, asked.caller, wanted);
+        let target = self.io.target_of(call);
         let takes_long = script
             .sha
-            .is_none_or(|sha| self.scripts.habits.takes_long(&sha));
+            .is_none_or(|sha| self.script_habits.takes_long(&sha));
         let keys = named_keys(&invocation);
         // One that follows others in their bundle does not overtake them, wherever its keys lie.
-        let follows = self.io.outbox(conn).behind.bundle != 0;
+        let follows = self.io.outbox(call.conn).behind.bundle != 0;
         let is_shared = follows || keys.iter().any(|key| self.is_shared(key));
         if is_shared && !takes_long && is_short(&asked.args) {
             let claims = keys_named(&asked.args);
-            let call = (script.command, args);
+            let code = (script.command, args);
             let keys = (keys, claims);
-            return self.transact_script(call, asked.database, keys, target, script.text);
+            return self.transact_script(code, asked.database, keys, target, script.text);
         }
         let whole = script.text.map(|text| text.put_into(&invocation.args));
         let args = whole.as_ref().map_or(invocation.args, OwnedArgs::as_args);
@@ -138,14 +135,8 @@ impl Worker {
 
     /// Runs a call for a connection that waits for nothing, whether its function is known now or not.
     pub fn call_function(&mut self, session: &Session, conn: ConnKey, args: &Args) {
-        self.act_as(session);
-        let invocation = Invocation {
-            command: registry().find(args.at(0)).expect("it was found before"),
-            args: *args,
-            database: session.database,
-            caller: Caller::of(session),
-        };
-        self.run_script(&invocation, conn, true);
+        let command = registry().find(args.at(0)).expect("it was found before");
+        self.run_script(session, &ClientCall::of(session, conn, command, *args));
     }
 
     /// Brings to the subscribers what scripts have published that this node has answered.
@@ -170,12 +161,13 @@ impl Worker {
         self.run_host_tasks();
     }
 
-    /// What goes to the data in place of a call of EVAL, FCALL or their kin.
+    /// What goes to the data in place of a call of EVAL, FCALL or their kin. It runs with the rights of the session's user.
     ///
     /// # Errors
     /// The call is wrong, its script is unknown, or must not run here or now.
     pub(super) fn prepare_script(
         &mut self,
+        session: &Session,
         invocation: &Invocation,
         put_off: PutOff,
     ) -> Result<Script, CommandError> {
@@ -196,7 +188,8 @@ impl Worker {
             PutOff::Always => Call::SEMANTICS_NEWEST,
             _ => self.shards.first().map_or(0, Shard::semantics),
         };
-        let (acting, names) = (self.scripts.acting.clone(), self.reader.names.clone());
+        let acting = session.user.as_ref().filter(|_| session.is_limited);
+        let names = self.reader.names.clone();
         // Its text may call commands that the table knows by another name.
         script.names_its_keys &= names.is_none();
         let usual = Terms::of(semantics);
@@ -207,7 +200,7 @@ impl Worker {
             may_be_put_off: put_off != PutOff::Never && script.may_loop,
             on_copies: put_off == PutOff::Always && script.may_loop,
             found_keys: may_find.then_some(0),
-            rights: acting.as_ref().and_then(|user| user.rights()),
+            rights: acting.and_then(|user| user.rights()),
             names: names.as_ref().map(|names| names.text()),
             ..usual
         };

@@ -6,9 +6,8 @@ use ringfort_protocol::{Args, OwnedArgs, Span};
 use smallvec::SmallVec;
 
 use super::fan::{Collector, Join};
-use super::io::ConnKey;
 use super::outbox::{ReplyTo, Waiter};
-use super::router::Invocation;
+use super::router::{ClientCall, Invocation};
 use super::worker::Worker;
 
 /// Where the keys of a command lie.
@@ -37,29 +36,24 @@ impl Worker {
     }
 
     /// Each shard gets the command with its own keys; the replies are merged.
-    pub(super) fn by_key(
-        &mut self,
-        invocation: &Invocation,
-        conn: ConnKey,
-        wanted: bool,
-        merge: Merge,
-    ) {
+    pub(super) fn by_key(&mut self, call: &ClientCall, merge: Merge) {
+        let invocation = &call.invocation;
         if let Err(text) = check_split(invocation) {
-            return self.answer_error(conn, wanted, &text);
+            return self.answer_error(call.conn, call.wanted, &text);
         }
         let keys = keys_by_shard(invocation, |key| self.shard_of(key));
-        self.by_places(invocation, &keys, (conn, wanted), merge, Self::send);
+        self.by_places(call, &keys, merge, Self::send);
     }
 
     /// As [`Worker::by_key`], with some of the keys only, which stand in the order of their shards. `send` brings each shard its part.
     pub(super) fn by_places(
         &mut self,
-        invocation: &Invocation,
+        call: &ClientCall,
         keys: &[KeyPlace],
-        (conn, wanted): (ConnKey, bool),
         merge: Merge,
         send: impl Fn(&mut Self, &Invocation, u16, ReplyTo),
     ) {
+        let invocation = &call.invocation;
         let parts = || keys.chunk_by(of_one_shard);
         let (bytes, _) = invocation.args.parts();
         let mut spans = Spans::new();
@@ -69,11 +63,11 @@ impl Worker {
                 args: Args::new(bytes, &spans),
                 ..*invocation
             };
-            let target = self.io.target(conn, invocation.caller, wanted);
+            let target = self.io.target_of(call);
             return send(self, &part, keys[0].shard, target);
         }
         let join = join_of(invocation, keys, merge);
-        let collector = self.open_collector(invocation, conn, wanted, join, parts().count());
+        let collector = self.open_collector(call, join, parts().count());
         // The parts of one turn share one log record: MSET over shards is atomic, also over a crash.
         self.turn.is_held = true;
         for (number, keys) in parts().enumerate() {
@@ -123,23 +117,18 @@ impl Worker {
     }
 
     /// Every shard runs the command; the replies are merged.
-    pub(super) fn everywhere(
-        &mut self,
-        invocation: &Invocation,
-        conn: ConnKey,
-        wanted: bool,
-        merge: Merge,
-    ) {
+    pub(super) fn everywhere(&mut self, call: &ClientCall, merge: Merge) {
+        let invocation = &call.invocation;
         // A cluster client asks every node and adds the answers up.
         let led_only = invocation.caller.led_only;
         let shards: Vec<u16> = (0..self.reader.map.shards())
             .filter(|&shard| !led_only || self.shared.leads(shard))
             .collect();
         if shards.is_empty() {
-            return self.no_keys(invocation, conn, wanted);
+            return self.no_keys(call);
         }
         let join = Join::Merge(merge);
-        let collector = self.open_collector(invocation, conn, wanted, join, shards.len());
+        let collector = self.open_collector(call, join, shards.len());
         self.turn.is_held = true;
         for (part, shard) in shards.into_iter().enumerate() {
             self.send(
@@ -151,16 +140,9 @@ impl Worker {
         self.turn.is_held = false;
     }
 
-    fn open_collector(
-        &mut self,
-        invocation: &Invocation,
-        conn: ConnKey,
-        wanted: bool,
-        join: Join,
-        parts: usize,
-    ) -> u32 {
-        let target = self.io.target(conn, invocation.caller, wanted);
-        let writes = invocation.command.is_write;
+    fn open_collector(&mut self, call: &ClientCall, join: Join, parts: usize) -> u32 {
+        let target = self.io.target_of(call);
+        let writes = call.invocation.command.is_write;
         self.io.collect(Collector::new(target, join, writes, parts))
     }
 

@@ -13,9 +13,9 @@ use ringfort_commands::{registry, Call, CommandError, Merge};
 use ringfort_protocol::OwnedArgs;
 use ringfort_store::{Databases, Timestamp};
 
-use super::io::{ConnKey, Forwarded};
+use super::io::Forwarded;
 use super::outbox::ReplyTo;
-use super::router::Invocation;
+use super::router::{ClientCall, Invocation};
 use super::shard::Shard;
 use super::spread::TargetShards;
 use super::transact::apart::{Work, Worked};
@@ -163,24 +163,16 @@ impl Worker {
 
     /// SCRIPT KILL or FUNCTION KILL has found nothing here. False where there is nobody else to be asked.
     #[cold]
-    pub(super) fn kill_elsewhere(
-        &mut self,
-        invocation: &Invocation,
-        conn: ConnKey,
-        wanted: bool,
-    ) -> bool {
+    pub(super) fn kill_elsewhere(&mut self, call: &ClientCall) -> bool {
+        let invocation = &call.invocation;
         let semantics = self.shards.first().map_or(0, Shard::semantics);
         let has_all = (0..self.reader.map.shards()).all(|shard| self.shared.leads(shard));
         if has_all || invocation.caller.led_only || !Terms::of(semantics).are_known(semantics) {
             return false;
         }
         let args = OwnedArgs::new([b"RF.KILL", invocation.args.at(0)]);
-        let invocation = Invocation {
-            command: registry().find(b"RF.KILL").expect("it is declared"),
-            args: args.as_args(),
-            ..*invocation
-        };
-        self.everywhere(&invocation, conn, wanted, Merge::Killed);
+        let kill = registry().find(b"RF.KILL").expect("it is declared");
+        self.everywhere(&call.with(kill, args.as_args()), Merge::Killed);
         true
     }
 

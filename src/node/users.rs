@@ -234,11 +234,6 @@ impl Worker {
         user.is_none_or(|user| user.check(command, args, session.database).is_ok())
     }
 
-    /// Scripts run with the rights of this session from now on.
-    pub(super) fn act_as(&mut self, session: &Session) {
-        self.scripts.acting = session.user.clone().filter(|_| session.is_limited);
-    }
-
     /// The users have changed: connections that only wait do not notice by themselves.
     #[cold]
     fn attend_to_users(&mut self) {

@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use ringfort_cluster::{Monotonic, ShardMap};
 
+use ringfort_commands::scripting::ScriptHabits;
 use ringfort_commands::CommandNames;
 use ringfort_durability::wal::Wal;
 use ringfort_settings::LiveView;
@@ -33,8 +34,7 @@ use super::view::ViewReader;
 use super::Shared;
 pub use parts::WorkerClock;
 use parts::{
-    ClusterStanding, DataUpkeep, LongWork, ScriptStanding, SnapshotArrivals, WorkerFeeds,
-    WorkerLog, WorkerTurn,
+    ClusterStanding, DataUpkeep, LongWork, SnapshotArrivals, WorkerFeeds, WorkerLog, WorkerTurn,
 };
 
 /// Bytes of entries that may wait for the end of the turn before the turn is ended early.
@@ -80,7 +80,8 @@ pub struct Worker {
     /// What the shards led here note for keyspace events.
     pub(super) events: EventFilter,
     pub(super) transactions: Transactions,
-    pub(super) scripts: ScriptStanding,
+    /// What is known of scripts that are asked for here.
+    pub(super) script_habits: ScriptHabits,
     pub membership: ClusterStanding,
     pub catch_up: SnapshotArrivals,
     pub(super) upkeep: DataUpkeep,
@@ -133,7 +134,7 @@ impl Worker {
             blocking: Blocking::default(),
             events: EventFilter::default(),
             transactions: Transactions::default(),
-            scripts: ScriptStanding::default(),
+            script_habits: ScriptHabits::default(),
             membership: ClusterStanding::default(),
             catch_up: SnapshotArrivals::default(),
             upkeep: DataUpkeep::default(),

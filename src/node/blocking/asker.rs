@@ -7,7 +7,7 @@ use crate::caller::Caller;
 use crate::fan::{elements, text_of};
 use crate::io::{ConnKey, Forwarded};
 use crate::outbox::ReplyTo;
-use crate::router::Invocation;
+use crate::router::{ClientCall, Invocation};
 use crate::spread::{split_and_join, TargetShards};
 use crate::worker::Worker;
 use ringfort_commands::acl::User;
@@ -43,32 +43,27 @@ enum Home {
 
 impl Worker {
     /// Runs a command that may have to wait. Until it is answered the connection runs no other.
-    pub(crate) fn block(
-        &mut self,
-        session: &mut Session,
-        invocation: &Invocation,
-        conn: ConnKey,
-        wanted: bool,
-    ) {
+    pub(crate) fn block(&mut self, session: &mut Session, call: &ClientCall) {
+        let invocation = &call.invocation;
         let waits = invocation.command.command.waits;
         if !waits.is_some_and(|waits| waits.is_wanted(&invocation.args)) {
-            return self.route(invocation, conn, wanted);
+            return self.route(session, call);
         }
         let timeout_ms = match self.check_blocking(invocation) {
             Ok(timeout_ms) => timeout_ms,
-            Err(text) => return self.answer_error(conn, wanted, &text),
+            Err(text) => return self.answer_error(call.conn, call.wanted, &text),
         };
         session.waits_for_reply = true;
-        let target = self.io.target(conn, invocation.caller, wanted);
+        let target = self.io.target_of(call);
         let is_of_streams = waits.is_some_and(|waits| waits.kind == BlockingType::Stream);
         match is_of_streams
             .then(|| last_ids_question(&invocation.args))
             .flatten()
         {
             Some(question) => {
-                self.ask_for_last_ids(invocation, conn, timeout_ms, (question, target))
+                self.ask_for_last_ids(invocation, call.conn, timeout_ms, (question, target))
             }
-            None => self.begin_to_wait(invocation, conn, timeout_ms, target),
+            None => self.begin_to_wait(invocation, call.conn, timeout_ms, target),
         }
     }
 

@@ -6,7 +6,7 @@ use ringfort_cluster::Monotonic;
 
 use crate::io::ConnKey;
 use crate::outbox::ReplyTo;
-use crate::router::Invocation;
+use crate::router::{ClientCall, Invocation};
 use crate::worker::Worker;
 use ringfort_commands::{Command, Registered, Session};
 use ringfort_protocol::Args;
@@ -114,9 +114,9 @@ impl Worker {
     }
 
     /// A command that joins the bundle in which its connection has one already.
-    pub(crate) fn follow(&mut self, invocation: &Invocation, conn: ConnKey, wanted: bool) {
-        let target = self.io.target(conn, invocation.caller, wanted);
-        self.transact_in_bundle(invocation, target);
+    pub(crate) fn follow(&mut self, call: &ClientCall) {
+        let target = self.io.target_of(call);
+        self.transact_in_bundle(&call.invocation, target);
     }
 
     /// Whether a connection that has a command in a bundle may have this one run now: it joins the same bundle, or nothing of the

@@ -166,7 +166,7 @@ impl Carrier for Worker {
     }
 
     fn habits(&self) -> Option<&ScriptHabits> {
-        Some(&self.scripts.habits)
+        Some(&self.script_habits)
     }
 
     fn blank(&self) -> Databases {

@@ -9,9 +9,8 @@ use ringfort_cluster::Monotonic;
 use ringfort_store::hash_key;
 
 use crate::fan::line_end;
-use crate::io::ConnKey;
 use crate::outbox::ReplyTo;
-use crate::router::Invocation;
+use crate::router::ClientCall;
 use crate::worker::Worker;
 use ringfort_commands::scripting::{self, ScriptText};
 use ringfort_commands::{Registered, Session};
@@ -231,21 +230,15 @@ impl Worker {
             return false;
         };
         let caller = (session.proto, session.no_touch, session.author());
-        !self.scripts.habits.takes_long(&script.sha)
+        !self.script_habits.takes_long(&script.sha)
             && self.transactions.scripts.find(&keys_named(args), caller) == Some(session.bundle)
     }
 
     /// A script that joins the bundle in which its connection has one already; see [`Worker::script_may_follow`].
-    pub(crate) fn follow_with_script(
-        &mut self,
-        session: &Session,
-        invocation: &Invocation,
-        conn: ConnKey,
-        wanted: bool,
-    ) {
+    pub(crate) fn follow_with_script(&mut self, session: &Session, call: &ClientCall) {
         // Where it is refused the others still wait.
-        self.io.outbox(conn).behind.bundle = session.bundle;
-        self.run_script(invocation, conn, wanted);
+        self.io.outbox(call.conn).behind.bundle = session.bundle;
+        self.run_script(session, call);
     }
 }
 

@@ -1,10 +1,6 @@
 //! What a worker consists of beside its shards and its connections, by what it is for.
 
-use std::sync::Arc;
-
 use ringfort_cluster::{Epoch, Monotonic, Outputs};
-use ringfort_commands::acl::User;
-use ringfort_commands::scripting::ScriptHabits;
 use ringfort_durability::wal::Wal;
 use ringfort_protocol::OwnedArgs;
 use ringfort_store::Timestamp;
@@ -158,14 +154,6 @@ pub struct DataUpkeep {
     /// What ended replicas have left.
     pub(crate) tidying: Vec<ReplicaCleanup>,
     pub(crate) unused_memory: UnusedMemory,
-}
-
-/// What is known of scripts that are asked for here.
-#[derive(Default)]
-pub struct ScriptStanding {
-    pub habits: ScriptHabits,
-    /// As whom the one runs that is asked for now, where that user may not do everything.
-    pub acting: Option<Arc<User>>,
 }
 
 /// Who reads what this worker applies.
