@@ -66,12 +66,18 @@ pub fn look_ahead<T>(
     }
 }
 
-/// Takes all steps for commands that are about to run, unless they are so few that they run before memory could answer.
+/// Takes the steps for commands that are about to run, the last one for the first `entries` of them alone. None where they are so few that they run
+/// before memory could answer.
 #[inline]
-pub fn all_steps<T>(items: &mut [T], mut take: impl FnMut(&mut T, LookupStep)) {
+pub fn first_steps<T>(items: &mut [T], entries: usize, mut take: impl FnMut(&mut T, LookupStep)) {
     if items.len() >= WORTH_IT {
         for step in LookupStep::ALL {
-            items.iter_mut().for_each(|item| take(item, step));
+            let count = match step {
+                LookupStep::Entry => entries,
+                _ => usize::MAX,
+            };
+            let items = items.iter_mut().take(count);
+            items.for_each(|item| take(item, step));
         }
     }
 }
@@ -82,9 +88,9 @@ mod tests {
 
     #[test]
     fn for_one_or_two_commands_nothing_is_begun() {
-        for (count, taken) in [(1, 0), (2, 0), (3, 9)] {
+        for (count, taken) in [(1, 0), (2, 0), (3, 9), (6, 16)] {
             let mut steps = Vec::new();
-            all_steps(&mut vec![(); count], |(), step| steps.push(step));
+            first_steps(&mut vec![(); count], 4, |(), step| steps.push(step));
             assert_eq!(steps.len(), taken, "{count}");
             assert!(steps.is_sorted_by_key(|step| *step as u8));
         }

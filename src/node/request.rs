@@ -6,7 +6,7 @@ use ringfort_protocol::{Args, OwnedArgs, Span};
 
 use super::admission::ShortWay;
 use super::io::ConnKey;
-use super::look_ahead::{all_steps, look_up, LookupStep};
+use super::look_ahead::{first_steps, look_up, LookupStep};
 use super::request_reader::PreparedCommand;
 use super::router::ClientCall;
 use super::worker::Worker;
@@ -14,6 +14,9 @@ use super::worker::Worker;
 /// Requests that are prepared together at most: enough for look-ups to overlap, few enough for the nearest cache to keep
 /// what was fetched for them.
 pub const PIPELINE_PART_MAX: usize = 24;
+
+/// So many reads before its own an entry is fetched.
+const ENTRIES_AHEAD: usize = 6;
 
 /// A parsed request.
 pub struct ParsedRequest {
@@ -66,7 +69,6 @@ impl Worker {
     }
 
     /// Looks up a single command.
-    #[inline]
     pub fn prepare(&self, args: &Args) -> PreparedCommand {
         self.reader.prepare(args, None)
     }
@@ -74,9 +76,30 @@ impl Worker {
     /// Begins the look-ups of the keys of requests that are about to run.
     #[inline]
     pub fn look_ahead(&self, session: &Session, requests: &mut [ParsedRequest]) {
-        all_steps(requests, |of, step| {
+        first_steps(requests, usize::MAX, |of, step| {
             self.take(session, &mut of.prepared, step);
         });
+    }
+
+    /// As [`Worker::look_ahead`], for reads that run at once. Their entries are fetched while those before them run: see [`Worker::look_on`].
+    #[inline]
+    pub(super) fn look_ahead_of_reads(&self, session: &Session, requests: &mut [ParsedRequest]) {
+        first_steps(requests, ENTRIES_AHEAD, |of, step| {
+            self.take(session, &mut of.prepared, step);
+        });
+    }
+
+    /// The read at `at` is about to run.
+    #[inline(always)]
+    pub(super) fn look_on(&self, database: u16, requests: &[ParsedRequest], at: usize) {
+        let Some(ParsedRequest { prepared, .. }) = requests.get(at + ENTRIES_AHEAD) else {
+            return;
+        };
+        if let Some(place) = prepared.place {
+            let shard = &self.shards[usize::from(prepared.shard_place)];
+            let keyspace = shard.databases.keyspace(database);
+            keyspace.prefetch_entry(prepared.hash, place);
+        }
     }
 
     #[inline]

@@ -131,7 +131,7 @@ impl RequestReader {
     }
 
     /// As [`RequestReader::prepare`], for what a client has sent: what it calls otherwise than the table is left to `Worker::renamed`.
-    #[inline]
+    #[inline(always)]
     pub fn prepare_asked(&self, args: &Args, before: Option<&PreparedCommand>) -> PreparedCommand {
         match &self.names {
             Some(names) if names.changes(args.at(0)) => PreparedCommand::unknown(),
@@ -140,7 +140,7 @@ impl RequestReader {
     }
 
     /// `before`: the command before it, which is mostly the same.
-    #[inline]
+    #[inline(always)]
     pub(super) fn prepare(&self, args: &Args, before: Option<&PreparedCommand>) -> PreparedCommand {
         let guess = before.and_then(|before| before.command);
         let mut prepared = PreparedCommand {
@@ -150,17 +150,16 @@ impl RequestReader {
         let Some(command) = prepared.command else {
             return prepared;
         };
-        if let Some(key) = command.single_key.and_then(|at| args.get(at)) {
-            prepared.has_shard = true;
+        let single = command.single_key.and_then(|at| args.get(at));
+        prepared.has_shard = single.is_some();
+        // What is copied is read when the command runs.
+        if let Some(key) = single.or_else(|| command.command.copies.then(|| args.at(1))) {
             self.find_key(&mut prepared, key);
-        } else if command.command.copies {
-            // What is copied is read when the command runs.
-            self.find_key(&mut prepared, args.at(1));
         }
         prepared
     }
 
-    #[inline]
+    #[inline(always)]
     fn find_key(&self, prepared: &mut PreparedCommand, key: &[u8]) {
         let slot = slot_of(key);
         (prepared.slot, prepared.shard) = (slot.0, self.map.shard_of(slot).0);

@@ -4,7 +4,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
 
-use ringfort_commands::{Registered, Session};
+use ringfort_commands::{Flags, Registered, Session};
 use ringfort_protocol::Args;
 use ringfort_store::{look_shared, with_known_hash, Rng};
 
@@ -23,6 +23,11 @@ use super::Shared;
 
 /// So many requests a thread may run before it asks the worker whether one is to be looked at.
 const UNSEEN_MAX: usize = 1024;
+
+/// So many short reads still take less than the shortest time that statistics tell apart.
+const TIMED_TOGETHER: usize = 4;
+/// Request and reply of such a read, together.
+const UNTIMED_BYTES_MAX: usize = 512;
 
 /// What one thread has for its reads.
 pub struct ReadingThread {
@@ -120,6 +125,13 @@ impl ReadingThread {
         (!is_brief).then_some(ticks)
     }
 
+    /// A read has ended whose time counts with that of the next one. False where each is to be timed.
+    #[inline(always)]
+    fn count_untimed(&mut self, command: &Registered) -> bool {
+        let into = (&*self.stats, &self.ticks);
+        self.brief.is_on() && self.brief.take((command.id, 1), 0, into)
+    }
+
     #[cold]
     fn count_alone(
         &self,
@@ -139,6 +151,21 @@ impl ReadingThread {
             worker.io.slow.note(command, args, nanos, Some(client));
         }
     }
+}
+
+/// Whether a read that has just run cannot have taken long, and another of its kind follows. The clock is then read once for both: a reading takes
+/// 13 ns, and a GET 180 outside the kernel.
+#[inline(always)]
+fn is_timed_with_next(part: &PipelinePart, at: usize, reply: &[u8]) -> bool {
+    let Some([this, next]) = part.requests.get(at..at + 2) else {
+        return false;
+    };
+    let commands = this.prepared.command.zip(next.prepared.command);
+    (at + 1) % TIMED_TOGETHER != 0
+        && this.end - this.start + reply.len() <= UNTIMED_BYTES_MAX
+        && commands.is_some_and(|(this, next)| {
+            std::ptr::eq(this, next) && this.command.flags.has(Flags::FAST)
+        })
 }
 
 /// A connection that asks, with all that its reads have to know of it.
@@ -169,7 +196,7 @@ impl ReadingGuard<'_> {
             return 0;
         };
         let worker = self.worker;
-        worker.look_ahead(asking.session, part.requests);
+        worker.look_ahead_of_reads(asking.session, part.requests);
         thread.begin(asking.slice);
         thread.brief.set_slow_as(&worker.io.brief);
         let (ran, looks) = look_shared(|| self.run_each(&way, asking, part, thread));
@@ -197,7 +224,8 @@ impl ReadingGuard<'_> {
         let worker = self.worker;
         let monotonic = thread.clock.bound();
         let (out, client) = (&mut *asking.out, asking.client);
-        way.each_simple(asking.session, (part, 0), |_, prepared, invocation| {
+        way.each_simple(asking.session, (part, 0), |at, prepared, invocation| {
+            worker.look_on(invocation.database, part.requests, at);
             let (command, args) = (invocation.command, invocation.args);
             if command.is_write || command.is_new || !worker.reads_shared(prepared, monotonic) {
                 return false;
@@ -220,7 +248,11 @@ impl ReadingGuard<'_> {
                 return false;
             }
             let reply = &out[mark..];
-            if let Some(ticks) = thread.count(command, reply.first() == Some(&b'-')) {
+            let is_error = reply.first() == Some(&b'-');
+            if !is_error && is_timed_with_next(part, at, reply) && thread.count_untimed(command) {
+                return true;
+            }
+            if let Some(ticks) = thread.count(command, is_error) {
                 thread.count_alone(worker, (command, &args), reply, ticks, client);
             }
             true

@@ -33,6 +33,12 @@ impl BriefCalls {
         self.ticks_max = other.ticks_max;
     }
 
+    /// Whether a command can be brief at all: none is where SLOWLOG wants each.
+    #[inline(always)]
+    pub fn is_on(&self) -> bool {
+        self.ticks_max > 0
+    }
+
     /// Counts a command that did what it was asked. False where it took too long for that: it is to be counted alone.
     #[inline(always)]
     pub fn take(
