@@ -359,30 +359,43 @@ impl KeyEntry {
 
     #[inline]
     pub fn value<'a>(&self) -> ValueRef<'a> {
-        let flags = self.flags();
-        // SAFETY: the kind tells what the body holds; lifetimes as in `key`.
-        unsafe {
-            match flags & KIND_MASK {
-                KIND_INT => ValueRef::Str(StrRef::Int(
-                    (self.0.as_ptr().add(body_offset(flags)) as *const i64).read(),
-                )),
-                KIND_BOXED => (*self.boxed_ptr()).as_value_ref(),
-                _ => {
-                    let start = self.0.as_ptr().add(key_offset(flags) + self.key_len());
-                    ValueRef::Str(StrRef::Bytes(std::slice::from_raw_parts(
-                        start,
-                        self.inline_len(flags),
-                    )))
-                }
-            }
+        match self.boxed() {
+            Some(value) => value.as_value_ref(),
+            None => ValueRef::Str(self.unboxed()),
         }
     }
 
+    /// The value, if it is a string.
+    #[inline(always)]
+    pub fn string<'a>(&self) -> Option<StrRef<'a>> {
+        match self.boxed().map(Value::as_value_ref) {
+            None => Some(self.unboxed()),
+            Some(ValueRef::Str(string)) => Some(string),
+            Some(_) => None,
+        }
+    }
+
+    /// The string that lies in the entry itself; only where nothing is boxed.
+    #[inline(always)]
+    fn unboxed<'a>(&self) -> StrRef<'a> {
+        let flags = self.flags();
+        // SAFETY: the kind tells what the body holds; lifetimes as in `key`.
+        unsafe {
+            if flags & KIND_MASK == KIND_INT {
+                return StrRef::Int((self.0.as_ptr().add(body_offset(flags)) as *const i64).read());
+            }
+            let start = self.0.as_ptr().add(key_offset(flags) + self.key_len());
+            StrRef::Bytes(std::slice::from_raw_parts(start, self.inline_len(flags)))
+        }
+    }
+
+    #[inline]
     fn boxed_ptr(&self) -> *mut Value {
         // SAFETY: callers have checked the kind.
         unsafe { (self.0.as_ptr().add(self.body_offset()) as *const *mut Value).read() }
     }
 
+    #[inline]
     pub fn boxed<'a>(&self) -> Option<&'a Value> {
         // SAFETY: the kind says that the pointer is there; lifetime as in `key`.
         (self.kind() == KIND_BOXED).then(|| unsafe { &*self.boxed_ptr() })

@@ -122,24 +122,24 @@ impl Keyspace {
     /// The value of `key`; counts a hit or miss and marks the key as used.
     #[inline]
     pub fn get(&self, key: &[u8], now: Timestamp) -> Option<ValueRef<'_>> {
-        match self.find_live(key, now) {
-            Some((_, entry)) => {
-                self.count_look(true);
-                entry.set_access(self.access.touched(entry.access(), now));
-                Some(entry.value())
-            }
-            None => {
-                self.count_look(false);
-                self.note_miss(key);
-                None
-            }
+        self.look(key, now).map(|entry| entry.value())
+    }
+
+    /// The entry for [`Keyspace::get`]. It comes back in a register: a value that is handed back in memory has its reader wait for the writes of its parts.
+    fn look(&self, key: &[u8], now: Timestamp) -> Option<KeyEntry> {
+        let found = self.find_live(key, now);
+        self.count_look(found.is_some());
+        match found {
+            Some(entry) => entry.set_access(self.access.touched(entry.access(), now)),
+            None => self.note_miss(key),
         }
+        found
     }
 
     /// The value of `key` without any trace of the look (DEBUG, writes); see [`Keyspace::count_look`].
     #[inline]
     pub fn peek(&self, key: &[u8], now: Timestamp) -> Option<ValueRef<'_>> {
-        self.find_live(key, now).map(|(_, entry)| entry.value())
+        self.find_live(key, now).map(|entry| entry.value())
     }
 
     /// Whether something is stored for `key`, which has this hash, be it due or not.
@@ -154,23 +154,17 @@ impl Keyspace {
     }
 
     /// [`Keyspace::get`] for commands that work on strings.
-    #[inline]
+    #[inline(always)]
     pub fn get_str(&self, key: &[u8], now: Timestamp) -> Result<Option<StrRef<'_>>, WrongType> {
-        match self.get(key, now) {
-            None => Ok(None),
-            Some(ValueRef::Str(string)) => Ok(Some(string)),
-            Some(_) => Err(WrongType),
-        }
+        let entry = self.look(key, now);
+        entry.map(|it| it.string().ok_or(WrongType)).transpose()
     }
 
     /// As [`Keyspace::get_str`], without counting or marking: for writes that look first.
     #[inline]
     pub fn peek_str(&self, key: &[u8], now: Timestamp) -> Result<Option<StrRef<'_>>, WrongType> {
-        match self.peek(key, now) {
-            None => Ok(None),
-            Some(ValueRef::Str(string)) => Ok(Some(string)),
-            Some(_) => Err(WrongType),
-        }
+        let entry = self.find_live(key, now);
+        entry.map(|it| it.string().ok_or(WrongType)).transpose()
     }
 
     /// [`Keyspace::get`] for commands that work on one container type: `keyspace.get_as::<List>(key, now)?`.
@@ -179,10 +173,9 @@ impl Keyspace {
         key: &[u8],
         now: Timestamp,
     ) -> Result<Option<&T>, WrongType> {
-        if self.get(key, now).is_none() {
-            return Ok(None);
-        }
-        self.peek_as(key, now)
+        let entry = self.look(key, now);
+        let container = |it: KeyEntry| it.boxed().and_then(T::of).ok_or(WrongType);
+        entry.map(container).transpose()
     }
 
     /// As [`Keyspace::get_as`], without counting or marking.
@@ -193,35 +186,35 @@ impl Keyspace {
     ) -> Result<Option<&T>, WrongType> {
         match self.find_live(key, now) {
             None => Ok(None),
-            Some((_, entry)) => entry.boxed().and_then(T::of).map(Some).ok_or(WrongType),
+            Some(entry) => entry.boxed().and_then(T::of).map(Some).ok_or(WrongType),
         }
     }
 
     /// Deadline of `key`: outer `None` when there is no such key.
     pub fn deadline(&self, key: &[u8], now: Timestamp) -> Option<Option<Timestamp>> {
-        self.find_live(key, now).map(|(_, entry)| entry.deadline())
+        self.find_live(key, now).map(|entry| entry.deadline())
     }
 
     /// The raw 24 access bits of `key`, to be read with [`Keyspace::access`].
     pub fn access_bits(&self, key: &[u8], now: Timestamp) -> Option<u32> {
-        self.find_live(key, now).map(|(_, entry)| entry.access())
+        self.find_live(key, now).map(|entry| entry.access())
     }
 
     pub fn set_access_bits(&self, key: &[u8], bits: u32, now: Timestamp) {
-        if let Some((_, entry)) = self.find_live(key, now) {
+        if let Some(entry) = self.find_live(key, now) {
             entry.set_access(bits);
         }
     }
 
     /// The name that OBJECT ENCODING answers.
     pub fn encoding(&self, key: &[u8], now: Timestamp) -> Option<&'static str> {
-        let (_, entry) = self.find_live(key, now)?;
+        let entry = self.find_live(key, now)?;
         Some(entry.value().encoding(entry.is_raw()))
     }
 
     /// Bytes that `key` takes with all it holds, its place in the table excluded (MEMORY USAGE).
     pub fn key_bytes(&self, key: &[u8], now: Timestamp) -> Option<usize> {
-        let (_, entry) = self.find_live(key, now)?;
+        let entry = self.find_live(key, now)?;
         Some(entry.total_bytes())
     }
 
@@ -441,10 +434,11 @@ impl Keyspace {
     }
 
     #[inline]
-    fn find_live(&self, key: &[u8], now: Timestamp) -> Option<(TablePosition, KeyEntry)> {
+    fn find_live(&self, key: &[u8], now: Timestamp) -> Option<KeyEntry> {
         match self.table.find(self.hash(key), key) {
-            None if !self.placed.is_empty() => self.placed.find(key),
-            found => found.filter(|(_, entry)| !is_due(entry, now)),
+            Some((_, entry)) => Some(entry).filter(|entry| !is_due(entry, now)),
+            None if self.placed.is_empty() => None,
+            None => self.placed.find(key),
         }
     }
 

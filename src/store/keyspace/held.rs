@@ -79,7 +79,7 @@ impl StringForm {
 impl Keyspace {
     /// A copy of what `key` holds, without any trace of the look. What is shared already is shared with one more.
     pub fn held(&self, key: &[u8], now: Timestamp) -> Option<DetachedValue> {
-        let (_, entry) = self.find_live(key, now)?;
+        let entry = self.find_live(key, now)?;
         let value = match entry.boxed() {
             Some(Value::Shared(value)) => Value::Shared(value.clone()),
             _ => entry.value().to_value(),
@@ -94,7 +94,7 @@ impl Keyspace {
 
     /// What `key` holds, without a copy and without any trace of the look; see [`Keyspace::mark_seen`].
     pub fn see(&self, key: &[u8], now: Timestamp) -> Option<SeenValue<'_>> {
-        let (_, entry) = self.find_live(key, now)?;
+        let entry = self.find_live(key, now)?;
         Some(SeenValue {
             value: entry.value(),
             form: StringForm::of(&entry),
@@ -116,7 +116,7 @@ impl Keyspace {
         if self.is_empty() {
             return None;
         }
-        let (_, entry) = self.find_live(key, now)?;
+        let entry = self.find_live(key, now)?;
         entry.boxed_mut().map(share_long);
         self.held(key, now)
     }
@@ -131,7 +131,7 @@ impl Keyspace {
     /// Bytes of the string at `key` that are copied when it is changed, since somebody else has them too.
     pub fn copied_to_change(&self, key: &[u8], now: Timestamp) -> usize {
         let entry = self.find_live(key, now);
-        match entry.and_then(|(_, entry)| entry.boxed()) {
+        match entry.and_then(|entry| entry.boxed()) {
             Some(Value::Brought(bytes)) => bytes.len(),
             Some(Value::Shared(value)) => match value.as_value_ref() {
                 ValueRef::Str(string) => string.len(),
@@ -143,7 +143,7 @@ impl Keyspace {
 
     /// The string at `key` where it lies in memory that others may have too.
     pub fn brought(&self, key: &[u8], now: Timestamp) -> Option<&Bytes> {
-        let (_, entry) = self.find_live(key, now)?;
+        let entry = self.find_live(key, now)?;
         match entry.boxed()? {
             Value::Brought(bytes) => Some(bytes),
             _ => None,
@@ -152,7 +152,7 @@ impl Keyspace {
 
     /// The value of `key` where it is shared.
     pub fn shared(&self, key: &[u8], now: Timestamp) -> Option<&Arc<Value>> {
-        let (_, entry) = self.find_live(key, now)?;
+        let entry = self.find_live(key, now)?;
         match entry.boxed()? {
             Value::Shared(value) => Some(value),
             _ => None,
@@ -181,7 +181,7 @@ impl Keyspace {
 
     /// How the string at `key` is kept.
     pub fn string_form(&self, key: &[u8], now: Timestamp) -> Option<StringForm> {
-        let (_, entry) = self.find_live(key, now)?;
+        let entry = self.find_live(key, now)?;
         Some(StringForm::of(&entry))
     }
 

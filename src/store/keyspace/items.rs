@@ -37,7 +37,7 @@ impl Keyspace {
     /// Where the key holds something else.
     #[inline]
     pub fn get_item(&self, key: &[u8], now: Timestamp) -> Result<Option<Item<'_>>, WrongType> {
-        let Some((_, entry)) = self.find_live(key, now) else {
+        let Some(entry) = self.find_live(key, now) else {
             self.count_look_at(key, false);
             return Ok(None);
         };
@@ -53,7 +53,7 @@ impl Keyspace {
     /// As there.
     pub fn peek_item(&self, key: &[u8], now: Timestamp) -> Result<Option<Item<'_>>, WrongType> {
         let found = self.find_live(key, now);
-        found.map(|(_, entry)| item_in(entry)).transpose()
+        found.map(item_in).transpose()
     }
 
     /// As [`Keyspace::set_str`], with a number that is kept beside the string.
@@ -80,7 +80,7 @@ impl Keyspace {
     /// What stands beside the value of `key`.
     pub fn marks(&self, key: &[u8], now: Timestamp) -> KeyMarks {
         let found = self.find_live(key, now);
-        found.map_or_else(KeyMarks::default, |(_, entry)| entry.marks())
+        found.map_or_else(KeyMarks::default, |entry| entry.marks())
     }
 
     /// Changes what is kept beside a string; see [`KeyMarks`].

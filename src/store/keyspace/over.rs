@@ -5,7 +5,6 @@ use std::ptr::NonNull;
 
 use super::{is_due, Keyspace};
 use crate::entry::KeyEntry;
-use crate::table::TablePosition;
 use crate::Timestamp;
 
 /// A key that a command names, and where it lies.
@@ -39,14 +38,14 @@ impl PlacedKeys {
     }
 
     #[cold]
-    pub fn find(&self, key: &[u8]) -> Option<(TablePosition, KeyEntry)> {
+    pub fn find(&self, key: &[u8]) -> Option<KeyEntry> {
         // SAFETY: `Keyspace::read_over` borrows them for as long as they are known here, and no other thread can ask.
         let keys = unsafe { self.0.get()?.as_ref() };
         // Nearly always it is the very argument.
         let same = keys.iter().find(|placed| std::ptr::eq(placed.key, key));
         let placed = same.or_else(|| keys.iter().find(|placed| placed.key == key))?;
-        let found = placed.keyspace.table.find(placed.hash, key);
-        found.filter(|(_, entry)| !is_due(entry, placed.now))
+        let (_, entry) = placed.keyspace.table.find(placed.hash, key)?;
+        Some(entry).filter(|entry| !is_due(entry, placed.now))
     }
 }
 

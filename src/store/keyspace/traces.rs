@@ -26,7 +26,7 @@ impl Keyspace {
     pub fn touch(&self, key: &[u8], now: Timestamp) -> bool {
         let found = self.find_live(key, now);
         self.count_look_at(key, found.is_some());
-        if let Some((_, entry)) = found {
+        if let Some(entry) = found {
             entry.set_access(self.access.marked(entry.access(), now));
         }
         found.is_some()
@@ -34,7 +34,7 @@ impl Keyspace {
 
     /// Marks `key` as used without counting the look, which is counted elsewhere.
     pub fn mark_used(&self, key: &[u8], now: Timestamp) {
-        if let Some((_, entry)) = self.find_live(key, now) {
+        if let Some(entry) = self.find_live(key, now) {
             entry.set_access(self.access.touched(entry.access(), now));
         }
     }
