@@ -473,6 +473,7 @@ impl Run {
             wal.old_segments().release(&covered);
             let freed = wal.release(&covered);
             assert!(freed == 0 || wal.bytes() < bytes);
+            wal.remove_unneeded();
         }
     }
 
