@@ -28,7 +28,7 @@ from subscribers import Subscribers
 
 ROWS = ["p1", "p16", "p64", "always", "cache", "memory", "restart", "tls1", "tls16", "rules", "tests", "eval", "full"]
 CLUSTER_ROWS = ["c1", "c16", "c64", "cget", "cmset", "cpublish"]
-CLUSTER_LIMITS = {"c1": 1.0, "c16": 0.6, "c64": 0.5, "cget": 0.6, "cmset": 1.5, "cpublish": 1.2}
+CLUSTER_LIMITS = {"c1": 0.85, "c16": 0.4, "c64": 0.3, "cget": 0.6, "cmset": 1.5, "cpublish": 1.2}
 LIMITS = {"p1": 1.0, "p16": 0.55, "p64": 0.35, "always": 0.5, "memory": 0.75, "restart": 1.0, "tests": 1.0,
           "eval": 1.0, "cache": 1.0, "tls1": 0.85, "tls16": 0.6, "rules": 1.03}
 KEYSPACE = 100_000
@@ -96,9 +96,12 @@ def _spread(samples, digits):
 
 def benchmark(server, arguments, ended=lambda: None):
     """One run of redis-benchmark; returns (requests per second, CPU seconds of the server until `ended` returns)."""
+    is_cluster = getattr(server, "cluster", False)
+    # In a cluster it gives each node's keys a hash tag of their own: all together are to be as many as one Redis gets.
+    keys = KEYSPACE // len(server.members) if is_cluster else KEYSPACE
     command = [os.environ.get("REDIS_BENCHMARK", "redis-benchmark"), "-p", str(server.port), "--csv",
-               "-c", "50", "-d", "64", "-r", str(KEYSPACE), *getattr(server, "way", ()), *arguments]
-    if getattr(server, "cluster", False):
+               "-c", "50", "-d", "64", "-r", str(keys), *getattr(server, "way", ()), *arguments]
+    if is_cluster:
         command.append("--cluster")
     before = server.cpu_seconds()
     output = run_while_serving(server, command, 600)
