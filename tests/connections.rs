@@ -250,3 +250,35 @@ fn a_node_that_waits_for_others_can_be_told_to_end() {
     write_whole(&mut client, "SHUTDOWN\r\n");
     assert!(node.process.wait().expect("it ends").success());
 }
+
+/// The replies of a turn go out in one call of the system. A socket that is full takes a part of its replies there, or none.
+#[test]
+fn clients_that_do_not_read_lose_nothing_and_hold_nobody_up() {
+    const ROUNDS: usize = 250;
+    let value = "v".repeat(3_000);
+    let values = format!("$3000\r\n{value}\r\n").repeat(8);
+    for io_uring in ["yes", "no"] {
+        let node = NodeProcess::start(&["--io-uring", io_uring]);
+        assert_eq!(ask(&mut node.connect(), &format!("SET v {value}")), "+OK");
+        // More than one call takes.
+        let mut readers: Vec<_> = (0..70).map(|_| node.connect()).collect();
+        let mut deaf: Vec<_> = (0..6).map(|_| node.connect()).collect();
+        let first = |number: usize| [("EXISTS v", ":1"), ("SET w 1", "+OK")][number % 2];
+        for round in 1..=ROUNDS {
+            for (number, client) in deaf.iter_mut().enumerate() {
+                let gets = "GET v\r\n".repeat(8);
+                write_whole(client, &format!("{}\r\n{gets}", first(number).0));
+            }
+            for (number, client) in readers.iter_mut().enumerate() {
+                write_whole(client, &format!("INCR count:{number}\r\n"));
+            }
+            for client in &mut readers {
+                expect_all(client, &format!(":{round}\r\n"), 1);
+            }
+        }
+        for (number, client) in deaf.iter_mut().enumerate() {
+            expect_all(client, &format!("{}\r\n{values}", first(number).1), ROUNDS);
+            assert_eq!(ask(client, "PING"), "+PONG");
+        }
+    }
+}

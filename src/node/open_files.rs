@@ -10,7 +10,7 @@ use rustix::process::{getrlimit, setrlimit, Resource, Rlimit};
 const OF_PROCESS: u64 = 24;
 /// Other nodes for which there is room in any case.
 const OTHERS_MIN: u64 = 2;
-/// What a worker may need at once: segments of its log, snapshots that are written, sent and received, and what its runtime waits on.
+/// What a worker may need at once: segments of its log, snapshots that are written, sent and received, what its runtime waits on, and its ring.
 const OF_WORKER: u64 = 16;
 /// What a worker needs for another node: a connection of each kind, and one that is about to take its place.
 const OF_LINKS: u64 = 4;

@@ -13,6 +13,7 @@ mod moving;
 mod opening;
 mod places;
 mod tls;
+mod together;
 mod transaction;
 
 use std::future::Future;
@@ -44,6 +45,7 @@ use items::ItemInput;
 pub use moving::{take_moved, Moving};
 use opening::close_place;
 pub use opening::{new_session, take_over};
+pub use together::{write_together, ReadyReplies, ThreadRing};
 
 use super::Local;
 

@@ -44,6 +44,7 @@ mod random_tests;
 mod recover_tests;
 #[cfg(test)]
 mod revival_tests;
+mod ring;
 mod settings;
 #[cfg(test)]
 mod sort_tests;
@@ -143,6 +144,7 @@ pub(crate) struct Local {
     catch_up: catch_up::CatchUp,
     crowd: RefCell<crowd::Crowd>,
     reads: connection::Reads,
+    ring: Cell<connection::ThreadRing>,
     /// Writes that are on their way to the worker.
     writes: RefCell<ThreadTurn>,
     /// There is work to be done in slices.
@@ -166,6 +168,7 @@ impl Local {
         let reads = connection::Reads::new(shared.clone(), reading, seed);
         Rc::new(Self {
             reads,
+            ring: Cell::default(),
             writes: RefCell::new(ThreadTurn::new(&reader)),
             reader,
             live: RefCell::new(LiveView::new(shared.settings.clone())),

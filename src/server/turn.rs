@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use ringfort_node::peer::ControlHandler;
 use ringfort_node::{ConnKey, Errands, CYCLE_MS};
 
-use super::connection::Handle;
+use super::connection::{write_together, ReadyReplies};
 use super::govern::MetaService;
 use super::tasks::spawn_local;
 use super::{balance, catch_up, connection, leaving, peers, Arrival, Local, PeerSetup, ThreadSeat};
@@ -162,7 +162,7 @@ pub(super) fn end_turn(local: &Local, errands: &mut Errands) -> bool {
 
 /// Sends what connections have been answered. Others of the worker's threads have it while the sockets take that.
 fn send_replies(local: &Local, touched: &mut Vec<ConnKey>) {
-    let mut sending: Vec<Sending> = Vec::with_capacity(touched.len());
+    let mut sending: Vec<ReadyReplies> = Vec::with_capacity(touched.len());
     {
         let mut worker = local.worker.lock();
         for conn in touched.drain(..) {
@@ -172,7 +172,7 @@ fn send_replies(local: &Local, touched: &mut Vec<ConnKey>) {
             worker.io.seen(conn);
             local.crowd.borrow_mut().answer(&handle.last_answer);
             match handle.take_replies(&mut worker) {
-                Some(replies) => sending.push((handle, replies, 0)),
+                Some(replies) => sending.push(ReadyReplies::new(handle, replies)),
                 None => handle.send(&mut worker),
             }
         }
@@ -180,17 +180,13 @@ fn send_replies(local: &Local, touched: &mut Vec<ConnKey>) {
     if sending.is_empty() {
         return;
     }
-    for (handle, replies, sent) in &mut sending {
-        *sent = handle.write_replies(replies);
-    }
+    write_together(local, &sending);
     let mut worker = local.worker.lock();
-    for (handle, replies, sent) in sending {
-        handle.replies_sent(&mut worker, replies, sent);
+    for one in sending {
+        let sent = one.sent();
+        one.handle.replies_sent(&mut worker, one.replies, sent);
     }
 }
-
-/// A connection, its replies, and how many bytes of them were sent.
-type Sending = (Rc<Handle>, Vec<u8>, usize);
 
 async fn clock(local: Rc<Local>) {
     let mut cycle = tokio::time::interval(Duration::from_millis(CYCLE_MS));

@@ -155,6 +155,7 @@ settings! {
     TcpBacklog: "tcp-backlog", int(1, I32), "511", Startup, Network, "Connections that may wait to be accepted.";
     TcpKeepalive: "tcp-keepalive", int(0, I32), "300", Live, Network, "Seconds of silence before a connection is probed; 0: never.";
     CoalesceUs: "coalesce-us", int(0, 1000), "50", Live, Network, "Microseconds that a worker waits before it looks for more requests while many clients are active, so that it finds several; 0: none.";
+    IoUring: "io-uring", SettingKind::Bool, "yes", Live, Network, "Send the replies for many clients with one call of the system, where that has io_uring (Linux 6.1 and newer) and allows it.";
     Threads: "threads", int(0, 1024), "0", Startup, Network, "Threads that serve clients, as many of them as load asks for; 0: one per core.";
     ThreadsMin: "threads-min", int(1, 1024), "1", Startup, Network, "Threads of each worker that have clients whatever the load is. Others get some when these are busy and processors are idle.";
     Workers: "workers", int(0, 1024), "0", Startup, Network, "Parts into which a node divides its shards. Each has its log and its share of the threads, and a command that takes long holds up one part; 0: one for every 8 threads.";

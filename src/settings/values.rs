@@ -264,6 +264,7 @@ pub struct Live {
     pub memcached_item_size_max_bytes: u64,
     /// 0: no wait.
     pub coalesce_us: u64,
+    pub io_uring: bool,
     pub wal_max_bytes: u64,
     pub snapshot_slice_us: u64,
     pub snapshot_send_bytes_per_sec: u64,
@@ -340,6 +341,7 @@ impl Live {
             tcp_keepalive_seconds: u32(Id::TcpKeepalive),
             memcached_item_size_max_bytes: values.number(Id::MemcachedItemSizeMax) as u64,
             coalesce_us: u64(Id::CoalesceUs),
+            io_uring: values.number(Id::IoUring) != 0,
             wal_max_bytes: u64(Id::WalMaxBytes),
             snapshot_slice_us: u64(Id::SnapshotSliceUs),
             snapshot_send_bytes_per_sec: u64(Id::SnapshotSendBytesPerSec),

@@ -12,7 +12,9 @@ use ringfort_node::{
 };
 use tokio::sync::Notify;
 
-use super::{Connection, Handle, ParsedPart, Ran, SEND_AT_ONCE_BYTES};
+use super::{
+    write_together, Connection, Handle, ParsedPart, Ran, ReadyReplies, SEND_AT_ONCE_BYTES,
+};
 use crate::turn::wait_for_more;
 use crate::Local;
 
@@ -183,12 +185,12 @@ impl Handle {
 
     /// Sends replies without the worker, unless the socket does not take all of them.
     fn send_apart(&self, local: &Local, replies: Vec<u8>) {
-        let is_open = !self.is_blocked.get() && !self.is_broken.get();
-        let sent = if is_open {
-            self.write_replies(&replies)
-        } else {
-            0
-        };
+        let sent = self.write_replies(&replies);
+        self.sent_apart(local, replies, sent);
+    }
+
+    /// The socket has taken so many bytes of them.
+    fn sent_apart(&self, local: &Local, replies: Vec<u8>, sent: usize) {
         if self.waits_for_replies.get() {
             self.wake();
         }
@@ -205,6 +207,7 @@ impl Handle {
 /// Sends what connections have been answered without the worker, whenever there is something.
 pub async fn send_reads(local: Rc<Local>) {
     let reads = &local.reads;
+    let mut sending = Vec::new();
     loop {
         reads.has_answered.notified().await;
         let mut answered = reads.answered.take();
@@ -212,8 +215,13 @@ pub async fn send_reads(local: Rc<Local>) {
             let replies = handle.ready.take();
             if !replies.is_empty() {
                 local.crowd.borrow_mut().answer(&handle.last_answer);
-                handle.send_apart(&local, replies);
+                sending.push(ReadyReplies::new(handle, replies));
             }
+        }
+        write_together(&local, &sending);
+        for one in sending.drain(..) {
+            let sent = one.sent();
+            one.handle.sent_apart(&local, one.replies, sent);
         }
         *reads.answered.borrow_mut() = answered;
         if local.crowd.borrow_mut().end_turn(Instant::now()) {

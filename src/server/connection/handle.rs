@@ -123,7 +123,7 @@ impl Handle {
             worker.note_answered(self.conn);
         }
         self.translate(worker);
-        if !self.is_blocked.get() && !self.is_broken.get() {
+        if self.takes_replies() {
             self.write_out(worker);
         }
         self.look_at_unsent(worker);
@@ -134,10 +134,8 @@ impl Handle {
 
     /// Replies that the socket is likely to take at once; none where [`Handle::send`] has to look closer.
     pub fn take_replies(&self, worker: &mut Worker) -> Option<Vec<u8>> {
-        let is_plain = !self.is_blocked.get()
-            && !self.is_broken.get()
-            && !self.waits_for_replies.get()
-            && self.replies_held.get() == 0;
+        let is_plain =
+            self.takes_replies() && !self.waits_for_replies.get() && self.replies_held.get() == 0;
         let outbox = worker.io.outbox(self.conn);
         let is_short = (1..=SENT_APART_BYTES_MAX).contains(&outbox.out.len());
         if !is_plain || !is_short || !outbox.backlog.is_empty() {
@@ -149,9 +147,23 @@ impl Handle {
         Some(std::mem::take(&mut outbox.out))
     }
 
+    /// Whether replies may go to the socket: nothing waits there that comes before them.
+    #[inline]
+    pub(super) fn takes_replies(&self) -> bool {
+        !self.is_blocked.get() && !self.is_broken.get()
+    }
+
     /// How many bytes of them the socket has taken.
-    pub fn write_replies(&self, replies: &[u8]) -> usize {
-        match self.write(replies) {
+    pub(super) fn write_replies(&self, replies: &[u8]) -> usize {
+        match self.takes_replies() {
+            true => self.wrote(self.write(replies)),
+            false => 0,
+        }
+    }
+
+    /// Takes note of how a write has fared, and gives the bytes that it has sent.
+    pub(super) fn wrote(&self, result: std::io::Result<usize>) -> usize {
+        match result {
             Ok(bytes) => {
                 self.is_broken.set(bytes == 0);
                 bytes
