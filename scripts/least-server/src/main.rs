@@ -1,20 +1,31 @@
 //! What no server with a log can do without: it reads requests, finds their ends, writes what changes something into the log, and answers. It keeps
-//! no data: a GET gets 64 bytes of nothing. `scripts/bench.sh --peers` shows by it how much of a server's time is the system's.
+//! no data: a GET gets 64 bytes of nothing. It treats its sockets as ringfort does: it waits for a moment where few have asked, writes one record
+//! a turn, and sends all replies in one call. `scripts/bench.sh --peers` shows by it how much of a server's time is the system's.
 //!
 //!     least-server PORT LOG
+
+#[path = "../../../src/server/ring.rs"]
+mod ring;
 
 use std::error::Error;
 use std::fs::File;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr};
+use std::os::fd::AsFd;
 use std::os::unix::fs::FileExt;
+use std::time::Duration;
 
 use mio::net::{TcpListener, TcpStream};
 use mio::{Events, Interest, Poll, Token};
 
+use ring::{SendRing, WRITES_MAX};
+
 /// The log begins anew behind so many bytes.
 const LOG_BYTES: u64 = 64 << 20;
 const INPUT_BYTES: usize = 256 << 10;
+/// Behind a turn that has answered fewer it waits so long.
+const WORTH_A_LOOK: usize = 16;
+const WAIT: Duration = Duration::from_micros(50);
 const LISTENER: Token = Token(usize::MAX);
 
 const VALUE: &[u8] = b"$64\r\n0123456789012345678901234567890123456789012345678901234567890123\r\n";
@@ -24,6 +35,7 @@ struct Connection {
     input: Box<[u8]>,
     /// So much of it is filled.
     filled: usize,
+    heard: Heard,
 }
 
 /// What the requests of one read come to.
@@ -79,37 +91,77 @@ impl Heard {
     }
 }
 
-/// Reads and answers once; false where the connection has ended.
-fn serve(
-    connection: &mut Connection,
-    heard: &mut Heard,
-    log: &File,
-    at: &mut u64,
-) -> std::io::Result<bool> {
-    loop {
-        let free = &mut connection.input[connection.filled..];
-        let read = match connection.stream.read(free) {
-            Ok(0) => return Ok(false),
-            Ok(read) => read,
-            Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(true),
-            Err(error) => return Err(error),
-        };
-        let is_all = read < free.len();
-        connection.filled += read;
-        heard.replies.clear();
-        heard.writes = false;
-        let taken = heard.take(&connection.input[..connection.filled]);
-        if heard.writes {
-            log.write_all_at(&connection.input[..taken], *at)?;
-            *at = (*at + taken as u64) % LOG_BYTES;
-        }
-        connection.input.copy_within(taken..connection.filled, 0);
-        connection.filled -= taken;
-        connection.stream.write_all(&heard.replies)?;
-        if is_all {
-            return Ok(true);
+impl Connection {
+    /// Reads what there is, and adds what changes something to the record. False where the connection has ended.
+    fn read(&mut self, record: &mut Vec<u8>) -> bool {
+        loop {
+            let free = &mut self.input[self.filled..];
+            let read = match self.stream.read(free) {
+                Ok(0) => return false,
+                Ok(read) => read,
+                Err(error) => return error.kind() == ErrorKind::WouldBlock,
+            };
+            let is_all = read < free.len();
+            self.filled += read;
+            let taken = self.heard.take(&self.input[..self.filled]);
+            if std::mem::take(&mut self.heard.writes) {
+                record.extend_from_slice(&self.input[..taken]);
+            }
+            self.input.copy_within(taken..self.filled, 0);
+            self.filled -= taken;
+            if is_all {
+                return true;
+            }
         }
     }
+}
+
+/// Sends the replies of these connections. A benchmark's sockets take them whole.
+fn answer(
+    connections: &mut [Option<Connection>],
+    asked: &[usize],
+    ring: Option<Box<SendRing>>,
+) -> Option<Box<SendRing>> {
+    let open = asked.iter().filter_map(|&at| connections[at].as_ref());
+    let open = open.filter(|it| !it.heard.replies.is_empty());
+    let ring = match ring {
+        Some(ring) => {
+            let writes = open.map(|it| (0, it.stream.as_fd(), &it.heard.replies[..]));
+            ring.write(writes, |_, _| {}).ok()
+        }
+        None => {
+            open.for_each(|it| drop((&it.stream).write_all(&it.heard.replies)));
+            None
+        }
+    };
+    for &at in asked {
+        connections[at]
+            .iter_mut()
+            .for_each(|it| it.heard.replies.clear());
+    }
+    ring
+}
+
+fn accept(
+    listener: &TcpListener,
+    poll: &Poll,
+    connections: &mut Vec<Option<Connection>>,
+) -> std::io::Result<()> {
+    while let Ok((mut stream, _)) = listener.accept() {
+        stream.set_nodelay(true)?;
+        // Without it everything works as well.
+        let _ = socket2::SockRef::from(&stream).set_tcp_congestion(b"reno");
+        let token = Token(connections.len());
+        poll.registry()
+            .register(&mut stream, token, Interest::READABLE)?;
+        connections.push(Some(Connection {
+            stream,
+            input: vec![0; INPUT_BYTES].into_boxed_slice(),
+            filled: 0,
+            heard: Heard::default(),
+        }));
+    }
+    Ok(())
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
@@ -122,34 +174,38 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut poll = Poll::new()?;
     poll.registry()
         .register(&mut listener, LISTENER, Interest::READABLE)?;
-    let (mut events, mut connections) = (Events::with_capacity(1024), Vec::new());
-    let (mut heard, mut at) = (Heard::default(), 0);
+    let (mut events, mut connections) = (Events::with_capacity(WRITES_MAX), Vec::new());
+    let (mut asked, mut record, mut at) = (Vec::new(), Vec::new(), 0);
+    let mut ring = SendRing::open().ok();
+    let mut write = |record: &mut Vec<u8>| {
+        let written = log.write_all_at(record, at);
+        at = (at + record.len() as u64) % LOG_BYTES;
+        record.clear();
+        written
+    };
     loop {
         poll.poll(&mut events, None)?;
         for event in &events {
-            if event.token() != LISTENER {
-                let place: &mut Option<Connection> = &mut connections[event.token().0];
-                let goes_on = place
-                    .as_mut()
-                    .map(|it| serve(it, &mut heard, &log, &mut at));
-                if !matches!(goes_on, Some(Ok(true))) {
-                    *place = None;
-                }
+            if event.token() == LISTENER {
+                accept(&listener, &poll, &mut connections)?;
                 continue;
             }
-            while let Ok((mut stream, _)) = listener.accept() {
-                stream.set_nodelay(true)?;
-                let token = Token(connections.len());
-                poll.registry()
-                    .register(&mut stream, token, Interest::READABLE)?;
-                let input = vec![0; INPUT_BYTES].into_boxed_slice();
-                connections.push(Some(Connection {
-                    stream,
-                    input,
-                    filled: 0,
-                }));
+            let place = &mut connections[event.token().0];
+            match place.as_mut().is_some_and(|it| it.read(&mut record)) {
+                true => asked.push(event.token().0),
+                false => *place = None,
+            }
+            // While it is in the processor's cache.
+            if record.len() > INPUT_BYTES / 2 {
+                write(&mut record)?;
             }
         }
+        write(&mut record)?;
+        ring = answer(&mut connections, &asked, ring);
+        if (1..WORTH_A_LOOK).contains(&asked.len()) {
+            std::thread::sleep(WAIT);
+        }
+        asked.clear();
     }
 }
 
