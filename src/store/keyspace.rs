@@ -128,10 +128,9 @@ impl Keyspace {
     /// The entry for [`Keyspace::get`]. It comes back in a register: a value that is handed back in memory has its reader wait for the writes of its parts.
     fn look(&self, key: &[u8], now: Timestamp) -> Option<KeyEntry> {
         let found = self.find_live(key, now);
-        self.count_look(found.is_some());
-        match found {
-            Some(entry) => entry.set_access(self.access.touched(entry.access(), now)),
-            None => self.note_miss(key),
+        self.count_look_at(key, found.is_some());
+        if let Some(entry) = found {
+            entry.set_access(self.access.touched(entry.access(), now));
         }
         found
     }
@@ -173,9 +172,7 @@ impl Keyspace {
         key: &[u8],
         now: Timestamp,
     ) -> Result<Option<&T>, WrongType> {
-        let entry = self.look(key, now);
-        let container = |it: KeyEntry| it.boxed().and_then(T::of).ok_or(WrongType);
-        entry.map(container).transpose()
+        self.look(key, now).map(container_in).transpose()
     }
 
     /// As [`Keyspace::get_as`], without counting or marking.
@@ -184,10 +181,7 @@ impl Keyspace {
         key: &[u8],
         now: Timestamp,
     ) -> Result<Option<&T>, WrongType> {
-        match self.find_live(key, now) {
-            None => Ok(None),
-            Some(entry) => entry.boxed().and_then(T::of).map(Some).ok_or(WrongType),
-        }
+        self.find_live(key, now).map(container_in).transpose()
     }
 
     /// Deadline of `key`: outer `None` when there is no such key.
@@ -589,6 +583,12 @@ impl Drop for Keyspace {
             free_table(std::mem::take(&mut self.table), bytes);
         }
     }
+}
+
+/// The container of this type that an entry holds.
+#[inline]
+fn container_in<'a, T: Container>(entry: KeyEntry) -> Result<&'a T, WrongType> {
+    entry.boxed().and_then(T::of).ok_or(WrongType)
 }
 
 /// Whether the entry's deadline has come: Redis counts the millisecond of the deadline itself as past only

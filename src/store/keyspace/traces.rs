@@ -14,6 +14,7 @@ impl Keyspace {
     }
 
     /// As [`Keyspace::count_look`], where a key that is not there is told of.
+    #[inline]
     pub fn count_look_at(&self, key: &[u8], found: bool) {
         self.count_look(found);
         if !found {
