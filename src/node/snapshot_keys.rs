@@ -137,8 +137,9 @@ mod tests {
             let mut copied = ringfort_store::Copied::default();
             shard.databases.begin_capture(put_record);
             while !shard.databases.capture_step(usize::MAX, &mut copied) {}
+            let records = copied.into_records();
             let count = shard.databases.count() as u32;
-            let image = ShardImage::new(meta.clone(), &copied.bytes, count).unwrap();
+            let image = ShardImage::new(meta.clone(), &records, count).unwrap();
             let (mut by_table, mut by_records) = (Shown::new(), Shown::new());
             let databases = image.databases();
             for database in 0..count as u16 {
@@ -149,8 +150,8 @@ mod tests {
                     shown(database, key, marks, value, &mut by_table);
                 });
             }
-            let len = copied.bytes.len();
-            let mut longer = copied.bytes.clone();
+            let len = records.len();
+            let mut longer = records.clone();
             longer.extend(b"of another shard");
             let keys = SnapshotKeys::new(&meta, (longer, len), count).unwrap();
             let shows: Result<(), ()> = keys.unwrap().for_each(|database, key, marks, value| {
@@ -163,7 +164,7 @@ mod tests {
             assert_eq!(by_table, by_records);
             seen += by_table.len();
             let cut = (
-                copied.bytes[..len.saturating_sub(1)].to_vec(),
+                records[..len.saturating_sub(1)].to_vec(),
                 len.saturating_sub(1),
             );
             assert!(len == 0 || SnapshotKeys::new(&meta, cut, count).is_err());

@@ -84,10 +84,8 @@ struct Running {
     /// What the shard took when it began.
     memory_bytes: u64,
     keys: u64,
-    /// Copied and not yet taken by the disk thread.
-    waiting: Vec<u8>,
-    /// As well, and their records are to be made there.
-    waiting_long: Vec<CapturedLongValue>,
+    /// Not yet taken by the disk thread.
+    waiting: Copied,
     phase: Phase,
 }
 
@@ -465,8 +463,7 @@ impl Worker {
             covers,
             memory_bytes,
             keys: 0,
-            waiting: Vec::new(),
-            waiting_long: Vec::new(),
+            waiting: Copied::default(),
             phase,
         });
     }
@@ -477,27 +474,25 @@ impl Worker {
         };
         let databases = &mut self.shards[running.place].databases;
         loop {
-            if !running.waiting.is_empty() {
-                if let Err(back) = writer.append(std::mem::take(&mut running.waiting)) {
-                    running.waiting = back;
+            let waiting = &mut running.waiting;
+            while let Some(piece) = waiting.pieces.pop_front() {
+                if let Err(back) = writer.append(piece) {
+                    waiting.pieces.push_front(back);
                     return running;
                 }
             }
-            while let Some(record) = running.waiting_long.pop() {
+            while let Some(record) = waiting.long.pop() {
                 if let Err(back) = writer.append_made(record, CapturedLongValue::encode) {
-                    running.waiting_long.push(back);
+                    waiting.long.push(back);
                     return running;
                 }
             }
             if Instant::now() >= ends {
                 return running;
             }
-            let mut copied = Copied::default();
-            let complete = databases.capture_step(COPY_BYTES, &mut copied);
-            running.keys += copied.keys;
-            running.waiting = copied.bytes;
-            running.waiting_long = copied.long;
-            if complete && running.waiting.is_empty() && running.waiting_long.is_empty() {
+            let complete = databases.capture_step(COPY_BYTES, waiting);
+            running.keys += std::mem::take(&mut waiting.keys);
+            if complete && waiting.is_empty() {
                 return finish(running);
             }
         }
@@ -562,9 +557,9 @@ impl Worker {
             let mut copied = Copied::default();
             shard.databases.begin_capture(put_record);
             while !shard.databases.capture_step(usize::MAX, &mut copied) {}
-            copied.complete();
+            let records = copied.into_records();
             shard.databases.clear();
-            for record in KeyRecords::new(&copied.bytes) {
+            for record in KeyRecords::new(&records) {
                 let record = record.expect("written a moment ago");
                 let keyspace = shard.databases.place_of_record(record.database);
                 let keyspace = keyspace.expect("written a moment ago");

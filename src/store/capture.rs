@@ -5,6 +5,8 @@
 //! the instant at which the capture began, no fork is needed, and no step is longer than one segment. Of long values only a copy is kept that
 //! shares nearly all with them: whoever writes the snapshot makes records of them elsewhere.
 
+use std::collections::VecDeque;
+
 use super::digest::{Digest, Summing};
 use super::entry::KeyEntry;
 use super::table::{KeyTable, TableSegment};
@@ -48,7 +50,7 @@ impl Sink {
             Self::Records(encode, copied) => {
                 copied.keys += 1;
                 match entry.boxed_mut().and_then(Value::copy_of_long) {
-                    None => encode(database, key, marks, value, &mut copied.bytes),
+                    None => encode(database, key, marks, value, copied.open_piece()),
                     Some(value) => copied.long.push(CapturedLongValue {
                         database,
                         key: key.into(),
@@ -65,7 +67,7 @@ impl Sink {
     /// Bytes of records that were not handed out yet.
     fn bytes(&self) -> usize {
         match self {
-            Self::Records(_, copied) => copied.bytes.len() + copied.long.len() * LONG_AS_BYTES,
+            Self::Records(_, copied) => copied.work_bytes(),
             Self::Digest(summing) => summing.bytes(),
         }
     }
@@ -74,21 +76,50 @@ impl Sink {
 /// To copy a long value takes as long as to write a record of so many bytes.
 const LONG_AS_BYTES: usize = 64 << 10;
 
+/// Behind so many bytes of records another piece begins: a buffer that grows is copied.
+const PIECE_BYTES: usize = 256 << 10;
+
 /// What was copied and not yet taken by the snapshot's writer.
 #[derive(Default)]
 pub struct Copied {
-    pub bytes: Vec<u8>,
+    /// Whole records, in pieces.
+    pub pieces: VecDeque<Vec<u8>>,
     /// Keys whose records are still to be made.
     pub long: Vec<CapturedLongValue>,
     pub keys: u64,
 }
 
 impl Copied {
-    /// Makes the records that are still to be made.
-    pub fn complete(&mut self) {
-        let long = std::mem::take(&mut self.long);
-        long.into_iter()
-            .for_each(|record| record.encode_into(&mut self.bytes));
+    pub fn is_empty(&self) -> bool {
+        self.pieces.is_empty() && self.long.is_empty()
+    }
+
+    /// All records in a row, those that were still to be made too.
+    pub fn into_records(self) -> Vec<u8> {
+        let mut records = Vec::from(self.pieces).concat();
+        for record in self.long {
+            record.encode_into(&mut records);
+        }
+        records
+    }
+
+    /// What it took to copy all this, in bytes of records.
+    pub(crate) fn work_bytes(&self) -> usize {
+        self.pieces.iter().map(Vec::len).sum::<usize>() + self.long.len() * LONG_AS_BYTES
+    }
+
+    /// The piece that takes the next record.
+    #[inline]
+    fn open_piece(&mut self) -> &mut Vec<u8> {
+        match self.pieces.back().map(Vec::len) {
+            None => self.pieces.push_back(Vec::new()),
+            Some(..PIECE_BYTES) => {}
+            // With room for the record that fills it.
+            Some(_) => self
+                .pieces
+                .push_back(Vec::with_capacity(PIECE_BYTES / 4 * 5)),
+        }
+        self.pieces.back_mut().expect("there is one now")
     }
 }
 
@@ -176,7 +207,7 @@ impl KeyspaceCapture {
     /// Hands out what was copied; nothing where a digest is added up.
     pub fn take_copied(&mut self, out: &mut Copied) {
         if let Sink::Records(_, copied) = &mut self.sink {
-            out.bytes.append(&mut copied.bytes);
+            out.pieces.append(&mut copied.pieces);
             out.long.append(&mut copied.long);
             out.keys += std::mem::take(&mut copied.keys);
         }

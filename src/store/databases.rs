@@ -284,7 +284,7 @@ impl Databases {
             let Some(mut capture) = keyspace.capture.take() else {
                 continue;
             };
-            let wanted = bytes_wanted.saturating_sub(out.bytes.len());
+            let wanted = bytes_wanted.saturating_sub(out.work_bytes());
             let complete = capture.step(&mut keyspace.table, wanted);
             capture.take_copied(out);
             if !complete {

@@ -190,16 +190,17 @@ proptest! {
                 number = 1 - number;
             }
             if turn % every == 0 && !done {
-                let more = copied.bytes.len() + 100;
+                let more = copied.work_bytes() + 100;
                 done = databases.capture_step(more, &mut copied);
             }
         }
         while !done {
-            let more = copied.bytes.len() + 100;
+            let more = copied.work_bytes() + 100;
             done = databases.capture_step(more, &mut copied);
         }
-        let got: Vec<Vec<u8>> = copied.bytes.split_inclusive(|&b| b == b'\n').map(<[u8]>::to_vec).collect();
-        prop_assert_eq!(got.len() as u64, copied.keys);
+        let keys = copied.keys;
+        let got: Vec<Vec<u8>> = copied.into_records().split_inclusive(|&b| b == b'\n').map(<[u8]>::to_vec).collect();
+        prop_assert_eq!(got.len() as u64, keys);
         prop_assert_eq!(got.len(), wanted.len());
         prop_assert_eq!(got.into_iter().collect::<BTreeSet<_>>(), wanted);
         check(databases.keyspace(number), &model, now);
@@ -358,16 +359,38 @@ fn a_long_string_is_shared_with_a_copy_until_it_changes() {
     databases.begin_capture(encode);
     let mut copied = Copied::default();
     assert!(databases.capture_step(usize::MAX, &mut copied));
-    assert_eq!((copied.bytes.len(), copied.long.len()), (0, 1));
+    assert_eq!((copied.pieces.len(), copied.long.len()), (0, 1));
     let keyspace = databases.keyspace_mut(0);
     assert_eq!(keyspace.bytes(), bytes);
     let changed = keyspace.edit_str(b"k", now, |string| string[0] = b'y');
     assert_eq!(changed, Ok(()));
-    copied.complete();
     let mut wanted = Vec::new();
     let value = ValueRef::Str(StrRef::Bytes(&long));
     encode(0, b"k", KeyMarks::default(), value, &mut wanted);
-    assert!(copied.bytes == wanted);
+    assert!(copied.into_records() == wanted);
+}
+
+/// All records went into one buffer, which was copied whenever it grew and once more when it was handed out: a tenth of what a SET of 10 KB took.
+#[test]
+fn a_capture_comes_in_pieces_of_whole_records() {
+    let mut databases = Databases::new(1, (7, 9), Limits::default());
+    for number in 0..200 {
+        let key = format!("key:{number}");
+        let keyspace = databases.keyspace_mut(0);
+        keyspace.set_str(
+            key.as_bytes(),
+            &[b'x'; 10_000],
+            Deadline::None,
+            Timestamp(0),
+        );
+    }
+    databases.begin_capture(encode);
+    let mut copied = Copied::default();
+    assert!(databases.capture_step(usize::MAX, &mut copied));
+    assert!(copied.pieces.len() > 6);
+    let records = |piece: &Vec<u8>| piece.iter().filter(|byte| **byte == b'\n').count();
+    assert!(copied.pieces.iter().all(|piece| piece.ends_with(b"\n")));
+    assert_eq!(copied.pieces.iter().map(records).sum::<usize>(), 200);
 }
 
 #[test]

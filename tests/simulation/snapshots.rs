@@ -107,8 +107,7 @@ fn slice(
     };
     let mut copied = Copied::default();
     let is_complete = place.shard.databases.capture_step(SLICE_BYTES, &mut copied);
-    copied.complete();
-    capture.records.append(&mut copied.bytes);
+    capture.records.extend(copied.into_records());
     if !is_complete {
         place.capture = Some(capture);
         return Ok(());
@@ -173,8 +172,7 @@ fn to_send(place: &mut SimShard, context: &mut Context) -> (SnapshotPlace, Bytes
     let mut copied = Copied::default();
     shard.databases.begin_capture(put_record);
     while !shard.databases.capture_step(usize::MAX, &mut copied) {}
-    copied.complete();
-    let mut records = copied.bytes;
+    let mut records = copied.into_records();
     if context.has_bug(Bug::SnapshotIncomplete) {
         drop_last_record(&mut records);
     }
