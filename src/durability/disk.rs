@@ -6,6 +6,9 @@ use std::io::{self, IoSlice};
 use std::path::Path;
 use std::sync::Arc;
 
+/// No file system has larger blocks.
+pub(super) const BLOCK_BYTES: usize = 4 << 10;
+
 /// A disk as everyone in this room holds it.
 pub type SharedDisk = Arc<dyn Disk>;
 /// An open file; the background thread may sync it while its owner writes on.
@@ -43,6 +46,11 @@ pub trait DiskFile: Send + Sync {
         pieces
             .first()
             .map_or(Ok(0), |first| self.write_at(offset, first))
+    }
+    /// As [`DiskFile::write_at`], for many bytes that nobody will read soon: they need not go by way of the system's cache. That takes whole blocks
+    /// ([`BLOCK_BYTES`]), in the file and in memory.
+    fn write_uncached_at(&self, offset: u64, bytes: &[u8]) -> io::Result<usize> {
+        self.write_at(offset, bytes)
     }
     /// Says that many small writes follow, each behind the last, into space that `allocate` has given: a disk may take
     /// them by a cheaper way. For the contents of the file, and for what survives, it makes no difference.
@@ -86,13 +94,18 @@ impl std::fmt::Debug for DiskLock {
 }
 
 /// Writes all of `bytes`, going on after short writes and interruptions.
-pub(super) fn write_all_at(
-    file: &dyn DiskFile,
+pub(super) fn write_all_at(file: &dyn DiskFile, offset: u64, bytes: &[u8]) -> io::Result<()> {
+    write_all_by(|offset, rest| file.write_at(offset, rest), offset, bytes)
+}
+
+/// As [`write_all_at`], by one of a file's ways to write.
+pub(super) fn write_all_by(
+    write_at: impl Fn(u64, &[u8]) -> io::Result<usize>,
     mut offset: u64,
     mut bytes: &[u8],
 ) -> io::Result<()> {
     while !bytes.is_empty() {
-        match file.write_at(offset, bytes) {
+        match write_at(offset, bytes) {
             Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
             Ok(written) => {
                 offset += written as u64;

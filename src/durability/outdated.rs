@@ -1,12 +1,12 @@
-//! What a file that is used again still holds of its former life. It has no meaning, and is written over in order. Where a part of a block is written that
-//! the system no longer has in memory, it reads that block from the disk first, and who writes waits for that. So here each block is first written whole.
+//! The part of a file that has no meaning yet, or no more, and is written over in order. Each of its blocks is first written whole, and for short writes
+//! many at a time. Where a part of a block is written that the system does not have in memory, it reads that block first, and who writes waits for that. And
+//! a page that is first touched through a map costs four times as much as one that was written before.
 
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 
-/// No file system has larger ones.
-const BLOCK_BYTES: u64 = 4 << 10;
+const BLOCK_BYTES: u64 = super::disk::BLOCK_BYTES as u64;
 /// How much is written over ahead of short writes, so that most of them find it done.
 const AHEAD_BYTES: u64 = 64 << 10;
 /// Longer writes cover most of their blocks themselves.
@@ -36,36 +36,40 @@ impl Outdated {
         Self { from, end }
     }
 
-    /// Prepares the blocks of a write that is about to come.
+    /// Prepares the blocks of a write that is about to come. Gives the zeros that it is to have behind its own bytes, to fill its last block.
     #[inline]
-    pub fn make_way(&mut self, file: &File, offset: u64, len: u64) -> io::Result<()> {
-        if offset + len <= self.from {
-            return Ok(());
+    pub fn make_way(&mut self, file: &File, offset: u64, len: u64) -> io::Result<&'static [u8]> {
+        let end = offset + len;
+        if end <= self.from {
+            return Ok(&[]);
         }
-        self.cover(file, offset, offset + len)
+        if len <= LONG_BYTES || offset > self.from {
+            self.cover(file, end.next_multiple_of(AHEAD_BYTES))?;
+            return Ok(&[]);
+        }
+        let until = end.next_multiple_of(BLOCK_BYTES).min(self.end);
+        self.is_covered(until);
+        Ok(&ZEROS[..until.saturating_sub(end) as usize])
     }
 
     #[cold]
-    fn cover(&mut self, file: &File, offset: u64, end: u64) -> io::Result<()> {
-        let covers_its_blocks = end - offset > LONG_BYTES && offset <= self.from;
-        let (mut at, until) = match covers_its_blocks {
-            true => {
-                let last = end / BLOCK_BYTES * BLOCK_BYTES;
-                (self.from.max(last), end.next_multiple_of(BLOCK_BYTES))
-            }
-            false => (self.from, end.next_multiple_of(AHEAD_BYTES)),
-        };
+    fn cover(&mut self, file: &File, until: u64) -> io::Result<()> {
+        let mut at = self.from;
         let until = until.min(self.end);
         while at < until {
             let bytes = (until - at).min(AHEAD_BYTES);
             file.write_all_at(&ZEROS[..bytes as usize], at)?;
             at += bytes;
         }
+        self.is_covered(until);
+        Ok(())
+    }
+
+    fn is_covered(&mut self, until: u64) {
         self.from = match until == self.end {
             true => u64::MAX,
             false => until,
         };
-        Ok(())
     }
 }
 
@@ -88,9 +92,10 @@ mod tests {
         let mut expected = vec![0xAA; 512];
         let (mut step, mut offset) = (1, 512);
         while offset + step <= len {
-            outdated.make_way(&file, offset, step).unwrap();
+            let zeros = outdated.make_way(&file, offset, step).unwrap();
             let bytes = vec![offset as u8 | 1; step as usize];
-            file.write_all_at(&bytes, offset).unwrap();
+            file.write_all_at(&[&bytes, zeros].concat(), offset)
+                .unwrap();
             expected.extend(&bytes);
             offset += step;
             let read = fs::read(&path).unwrap();

@@ -6,7 +6,9 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use rustix::fs::{fallocate, flock, FallocateFlags, FlockOperation};
+use rustix::fs::{
+    fallocate, fcntl_getfl, fcntl_setfl, flock, FallocateFlags, FlockOperation, OFlags,
+};
 
 use super::disk::{write_all_at, Disk, DiskFile, DiskLock, SharedFile};
 use super::outdated::Outdated;
@@ -15,8 +17,8 @@ use super::window::Window;
 /// How much is zeroed at once where the file system has no `fallocate`.
 const ZERO_FILL_BYTES: usize = 1 << 20;
 
-/// Linux takes no more in one call.
-const PIECES_MAX: usize = 1024;
+/// Linux takes one more in a call, which may be needed for zeros.
+const PIECES_MAX: usize = 1023;
 
 /// Files and directories as the operating system has them.
 #[derive(Clone, Copy, Debug, Default)]
@@ -118,13 +120,31 @@ impl RealFile {
     fn writing(&self) -> MutexGuard<'_, Writing> {
         self.writing.lock().unwrap_or_else(PoisonError::into_inner)
     }
+
+    /// One call for both. Says how many bytes of the `pieces` it has written.
+    fn write_with(&self, offset: u64, pieces: &[IoSlice], zeros: &[u8]) -> io::Result<usize> {
+        let len: usize = pieces.iter().map(|piece| piece.len()).sum();
+        let written = match pieces {
+            [one] => rustix::io::pwritev(&self.file, &[*one, IoSlice::new(zeros)], offset),
+            _ => rustix::io::pwritev(
+                &self.file,
+                &[pieces, &[IoSlice::new(zeros)]].concat(),
+                offset,
+            ),
+        };
+        Ok(written?.min(len))
+    }
 }
 
 impl DiskFile for RealFile {
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<usize> {
         let mut writing = self.writing();
         let len = bytes.len() as u64;
-        writing.outdated.make_way(&self.file, offset, len)?;
+        let zeros = writing.outdated.make_way(&self.file, offset, len)?;
+        if !zeros.is_empty() {
+            drop(writing);
+            return self.write_with(offset, &[IoSlice::new(bytes)], zeros);
+        }
         if let Some(window) = &mut writing.window {
             if window.write(&self.file, offset, bytes) {
                 return Ok(bytes.len());
@@ -137,8 +157,22 @@ impl DiskFile for RealFile {
     fn write_pieces_at(&self, offset: u64, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
         let pieces = &pieces[..pieces.len().min(PIECES_MAX)];
         let len = pieces.iter().map(|piece| piece.len() as u64).sum();
-        self.writing().outdated.make_way(&self.file, offset, len)?;
-        Ok(rustix::io::pwritev(&self.file, pieces, offset)?)
+        let zeros = self.writing().outdated.make_way(&self.file, offset, len)?;
+        self.write_with(offset, pieces, zeros)
+    }
+
+    fn write_uncached_at(&self, offset: u64, bytes: &[u8]) -> io::Result<usize> {
+        let flags = fcntl_getfl(&self.file)?;
+        if fcntl_setfl(&self.file, flags | OFlags::DIRECT).is_ok() {
+            let written = self.file.write_at(bytes, offset);
+            fcntl_setfl(&self.file, flags)?;
+            match written {
+                // The file system wants other bounds.
+                Err(error) if error.kind() == io::ErrorKind::InvalidInput => {}
+                written => return written,
+            }
+        }
+        self.write_at(offset, bytes)
     }
 
     fn expect_small_writes(&self) {
@@ -254,6 +288,16 @@ mod tests {
         file.set_len(100).unwrap();
         write_all_at(&*file, 90, b"0123456789abcdef").unwrap();
         assert_eq!(file.len().unwrap(), 106);
+    }
+
+    #[test]
+    fn what_cannot_go_past_the_cache_goes_through_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("file");
+        let file = RealDisk.create(&path).unwrap();
+        assert_eq!(file.write_uncached_at(3, b"no block").unwrap(), 8);
+        write_all_at(&*file, 0, b"is ").unwrap();
+        assert_eq!(fs::read(&path).unwrap(), b"is no block");
     }
 
     #[test]

@@ -2,6 +2,7 @@
 //! before anybody may use it. Knows nothing of what the bytes in it mean.
 
 mod format;
+mod gathering;
 mod reader;
 #[cfg(test)]
 mod tests;

@@ -7,16 +7,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 use ringfort_cluster::codec;
 
 use super::format::{
-    self, chunk_header, SnapshotTotals, CHUNK_BYTES_MAX, CHUNK_HEADER_BYTES, FOOTER_BYTES,
-    META_BYTES_MAX,
+    self, chunk_header, SnapshotTotals, CHUNK_BYTES_MAX, CHUNK_HEADER_BYTES, META_BYTES_MAX,
 };
+use super::gathering::GatheringFile;
 use super::transfer::remove_older;
 use super::{SnapshotError, SnapshotMeta};
-use crate::disk::{write_all_at, SharedDisk, SharedFile};
+use crate::disk::SharedDisk;
 use crate::worker::{DiskWorker, QueueFull};
 
-/// Synced along the way each time so much was written: one sync of a gigabyte would hold up all other disk work.
-const SYNC_EVERY_BYTES: u64 = 16 << 20;
 /// Chunks of one snapshot that may wait for the disk. When full, the shard stops producing until there is room.
 pub const CHUNKS_WAITING_MAX: usize = 8;
 
@@ -35,13 +33,11 @@ pub struct SnapshotWriter {
     dir: PathBuf,
     meta: SnapshotMeta,
     temp: PathBuf,
-    file: SharedFile,
-    offset: u64,
-    unsynced: u64,
+    file: GatheringFile,
     crc: u32,
     totals: SnapshotTotals,
-    /// The chunk being filled, behind room for its header.
-    chunk: Vec<u8>,
+    /// The last so many bytes of the file are the chunk that is being filled. Where there are any, room for its header stands before them.
+    chunk_bytes: usize,
     in_place: bool,
 }
 
@@ -65,21 +61,19 @@ impl SnapshotWriter {
             .map_err(|error| SnapshotError::io("create", &temp, error))?;
         let head = format::encode_head(&encoded);
         let crc = format::u32_at(&head, head.len() - format::CRC_BYTES);
-        let mut writer = Self {
+        let mut file = GatheringFile::new(file, CHUNK_HEADER_BYTES + CHUNK_BYTES_MAX);
+        file.add(&head);
+        Ok(Self {
             disk,
             dir: dir.to_owned(),
             meta,
             temp,
             file,
-            offset: 0,
-            unsynced: 0,
             crc,
             totals: SnapshotTotals::default(),
-            chunk: vec![0; CHUNK_HEADER_BYTES],
+            chunk_bytes: 0,
             in_place: false,
-        };
-        writer.write(&head)?;
-        Ok(writer)
+        })
     }
 
     /// Adds bytes. The reader gives them back as one stream: pieces have no borders there.
@@ -88,12 +82,18 @@ impl SnapshotWriter {
     /// A full or failing disk: drop the writer and try another time.
     pub fn append(&mut self, mut bytes: &[u8]) -> Result<(), SnapshotError> {
         while !bytes.is_empty() {
-            let room = CHUNK_HEADER_BYTES + CHUNK_BYTES_MAX - self.chunk.len();
+            if self.chunk_bytes == 0 {
+                self.file.add(&[0; CHUNK_HEADER_BYTES]);
+            }
+            let room = CHUNK_BYTES_MAX - self.chunk_bytes;
             let (now, later) = bytes.split_at(room.min(bytes.len()));
-            self.chunk.extend_from_slice(now);
+            self.file.add(now);
+            self.chunk_bytes += now.len();
             bytes = later;
-            if self.chunk.len() == CHUNK_HEADER_BYTES + CHUNK_BYTES_MAX {
-                self.flush()?;
+            if self.chunk_bytes == CHUNK_BYTES_MAX {
+                self.close_chunk();
+                let written = self.file.write_some();
+                written.map_err(|error| SnapshotError::io("write", &self.temp, error))?;
             }
         }
         Ok(())
@@ -105,20 +105,19 @@ impl SnapshotWriter {
     /// # Errors
     /// A full or failing disk; the former snapshot is still in place then.
     pub fn finish(mut self, records: u64) -> Result<SnapshotInfo, SnapshotError> {
-        self.flush()?;
+        self.close_chunk();
         self.totals.records = records;
         let totals = self.totals.encode();
         let (header, _) = chunk_header(self.crc, &totals, 0);
-        let mut footer = [0; FOOTER_BYTES];
-        footer[..CHUNK_HEADER_BYTES].copy_from_slice(&header);
-        footer[CHUNK_HEADER_BYTES..].copy_from_slice(&totals);
-        self.write(&footer)?;
+        self.file.add(&header);
+        self.file.add(&totals);
+        let written = self.file.finish();
+        written.map_err(|error| SnapshotError::io("write", &self.temp, error))?;
         let path = self
             .dir
             .join(format::name(self.meta.shard, self.meta.index));
-        self.file
-            .sync()
-            .and_then(|()| self.disk.rename(&self.temp, &path))
+        self.disk
+            .rename(&self.temp, &path)
             .map_err(|error| SnapshotError::io("put in place", &path, error))?;
         self.in_place = true;
         // The rename is not durable until the directory is.
@@ -129,44 +128,25 @@ impl SnapshotWriter {
         Ok(SnapshotInfo {
             meta: self.meta.clone(),
             path,
-            bytes: self.offset,
+            bytes: self.file.bytes(),
         })
     }
 
     /// Gives the snapshot up and removes the temporary file, as dropping does.
     pub fn abort(self) {}
 
-    fn flush(&mut self) -> Result<(), SnapshotError> {
-        let Some(len) = self
-            .chunk
-            .len()
-            .checked_sub(CHUNK_HEADER_BYTES)
-            .filter(|len| *len > 0)
-        else {
-            return Ok(());
-        };
-        let mut chunk = std::mem::take(&mut self.chunk);
-        let (header, crc) = chunk_header(self.crc, &chunk[CHUNK_HEADER_BYTES..], len as u32);
-        chunk[..CHUNK_HEADER_BYTES].copy_from_slice(&header);
-        self.write(&chunk)?;
+    fn close_chunk(&mut self) {
+        let len = std::mem::take(&mut self.chunk_bytes);
+        if len == 0 {
+            return;
+        }
+        let chunk = self.file.last_mut(CHUNK_HEADER_BYTES + len);
+        let (place, bytes) = chunk.split_at_mut(CHUNK_HEADER_BYTES);
+        let (header, crc) = chunk_header(self.crc, bytes, len as u32);
+        place.copy_from_slice(&header);
         self.crc = crc;
         self.totals.chunks += 1;
         self.totals.bytes += len as u64;
-        chunk.truncate(CHUNK_HEADER_BYTES);
-        self.chunk = chunk;
-        Ok(())
-    }
-
-    fn write(&mut self, bytes: &[u8]) -> Result<(), SnapshotError> {
-        let failed = |error| SnapshotError::io("write", &self.temp, error);
-        write_all_at(&*self.file, self.offset, bytes).map_err(failed)?;
-        self.offset += bytes.len() as u64;
-        self.unsynced += bytes.len() as u64;
-        if self.unsynced >= SYNC_EVERY_BYTES {
-            self.file.sync().map_err(failed)?;
-            self.unsynced = 0;
-        }
-        Ok(())
     }
 }
 

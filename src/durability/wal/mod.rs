@@ -362,11 +362,11 @@ impl Wal {
             }
             let (disk, next, path) = (self.disk.clone(), self.next.clone(), oldest.path.clone());
             let headroom = self.options.headroom.clone();
-            let bytes_max = self.options.segment_bytes;
+            let bytes = self.options.segment_bytes;
             if self
                 .options
                 .disk_worker
-                .submit(move || next.keep_or_remove(&*disk, &path, bytes_max, &headroom))
+                .submit(move || next.keep_or_remove(&*disk, &path, bytes, &headroom))
                 .is_err()
             {
                 break; // The disk is behind; the next call finds the segment still here.
@@ -390,8 +390,7 @@ impl Wal {
             };
             self.options.disk_worker.submit(job).is_ok()
         };
-        let bytes = self.options.segment_bytes;
-        self.next.remove_unneeded(bytes, || self.room(), remove);
+        self.next.remove_unneeded(|| self.room(), remove);
     }
 
     /// The shards that keep the oldest segment (of older generations too) alive: snapshot these to free it. Empty when

@@ -14,6 +14,8 @@ use crate::worker::DiskWorker;
 const SPARES_KEPT: usize = 8;
 /// More stay while the log turns over fast, but together they take at most this part of the room that is left.
 const SPARES_ROOM_PART: u64 = 4;
+/// Those may be so many times as long as a segment: they have grown because the log was faster than its next files were made, and it will be again.
+const SPARE_SEGMENTS_MAX: u64 = 8;
 /// With less room than this for the log none is kept: what is free is to be seen as free.
 const SPARE_ROOM_BYTES: u64 = 1 << 30;
 
@@ -27,10 +29,16 @@ enum Ahead {
     Failed,
 }
 
+/// A freed file.
+struct Spare {
+    path: PathBuf,
+    bytes: u64,
+}
+
 #[derive(Default)]
 struct State {
     ahead: Ahead,
-    spares: Vec<PathBuf>,
+    spares: Vec<Spare>,
     /// So many of them were there all the time since [`NextSegment::remove_unneeded`] was called.
     unneeded: usize,
     /// A freed file could not be removed.
@@ -42,15 +50,37 @@ impl State {
     fn take_spare(&mut self) -> Option<PathBuf> {
         let spare = self.spares.pop();
         self.unneeded = self.unneeded.min(self.spares.len());
-        spare
+        spare.map(|spare| spare.path)
+    }
+
+    /// How long one more freed file may stay, where the log has so much room. None: it is one too many.
+    fn next_bytes_max(&self, room: u64, segment_bytes: u64) -> Option<u64> {
+        if self.spares.len() < SPARES_KEPT {
+            return (room >= SPARE_ROOM_BYTES).then_some(segment_bytes);
+        }
+        let taken: u64 = self.spares.iter().map(|spare| spare.bytes).sum();
+        let left = spares_bytes_max(room).saturating_sub(taken);
+        (left >= segment_bytes).then_some(left.min(SPARE_SEGMENTS_MAX * segment_bytes))
+    }
+
+    /// How many of the freed files have room.
+    fn spares_max(&self, room: u64) -> usize {
+        if room < SPARE_ROOM_BYTES {
+            return 0;
+        }
+        let mut taken = 0;
+        let fitting = self.spares.iter().rev().take_while(|spare| {
+            taken += spare.bytes;
+            taken <= spares_bytes_max(room)
+        });
+        fitting.count().max(SPARES_KEPT)
     }
 }
 
-/// How many freed files of this length may be kept, where the log has so much room.
-fn spares_max(room: u64, bytes: u64) -> usize {
+fn spares_bytes_max(room: u64) -> u64 {
     match room < SPARE_ROOM_BYTES {
         true => 0,
-        false => SPARES_KEPT.max((room / SPARES_ROOM_PART / bytes.max(1)) as usize),
+        false => room / SPARES_ROOM_PART,
     }
 }
 
@@ -116,58 +146,46 @@ impl NextSegment {
         self.lock().ahead = Ahead::Ready(Box::new(segment));
     }
 
-    /// Takes a freed file over for recycling, with so many bytes at most, or removes it when there are enough. Runs in the order of the segments:
+    /// Takes a freed file over for recycling, or removes it when there are enough. Runs in the order of the segments:
     /// once one could not be removed all later ones stay too, because a hole in their numbers would be taken for damage.
     pub fn keep_or_remove(
         &self,
         disk: &dyn Disk,
         path: &Path,
-        bytes_max: u64,
+        segment_bytes: u64,
         headroom: &Headroom,
     ) {
         let dir = path.parent().unwrap_or(Path::new("."));
-        let spares_max = spares_max(headroom.room(disk, dir), bytes_max);
-        let keep = {
+        let room = headroom.room(disk, dir);
+        let bytes_max = {
             let state = self.lock();
             if state.stuck {
                 return;
             }
-            state.spares.len() < spares_max
+            state.next_bytes_max(room, segment_bytes)
         };
-        let spare = path.with_extension("spare");
-        let done = if keep {
-            disk.rename(path, &spare)
-                .and_then(|()| shorten(disk, &spare, bytes_max))
-        } else {
+        let done = match bytes_max {
+            Some(bytes_max) => keep(disk, path, bytes_max).map(|it| self.lock().spares.push(it)),
             // Synced: a file system may give the blocks out again only then.
-            disk.remove(path).and_then(|()| disk.sync_dir(dir))
+            None => disk.remove(path).and_then(|()| disk.sync_dir(dir)),
         };
-        match done {
-            Ok(()) if keep => self.lock().spares.push(spare),
-            Ok(()) => {}
-            Err(error) => {
-                tracing::warn!(path = %path.display(), %error, "cannot free a WAL segment; it stays until the next start");
-                self.lock().stuck = true;
-            }
+        if let Err(error) = done {
+            tracing::warn!(path = %path.display(), %error, "cannot free a WAL segment; it stays until the next start");
+            self.lock().stuck = true;
         }
     }
 
     /// Gives up the freed files that nobody has needed since the last call, but for those that always stay, and all that take too much of the `room`.
-    /// They are `bytes` long. One that `remove` does not take is kept.
-    pub fn remove_unneeded(
-        &self,
-        bytes: u64,
-        room: impl FnOnce() -> u64,
-        remove: impl Fn(&Path) -> bool,
-    ) {
+    /// One that `remove` does not take is kept.
+    pub fn remove_unneeded(&self, room: impl FnOnce() -> u64, remove: impl Fn(&Path) -> bool) {
         let mut state = self.lock();
         let count = state.spares.len();
         if count > SPARES_KEPT {
             let needed = (count - state.unneeded).max(SPARES_KEPT);
-            let surplus = count.saturating_sub(needed.min(spares_max(room(), bytes)));
+            let surplus = count.saturating_sub(needed.min(state.spares_max(room())));
             let gone = state.spares[..surplus]
                 .iter()
-                .take_while(|path| remove(path));
+                .take_while(|spare| remove(&spare.path));
             let gone = gone.count();
             state.spares.drain(..gone);
         }
@@ -179,14 +197,19 @@ impl NextSegment {
     }
 }
 
-fn shorten(disk: &dyn Disk, path: &Path, bytes_max: u64) -> io::Result<()> {
-    let file = disk.open(path)?;
-    if file.len()? <= bytes_max {
-        return Ok(());
+/// Makes a freed file a spare one, of so many bytes at most.
+fn keep(disk: &dyn Disk, freed: &Path, bytes_max: u64) -> io::Result<Spare> {
+    let path = freed.with_extension("spare");
+    disk.rename(freed, &path)?;
+    let file = disk.open(&path)?;
+    let bytes = file.len()?;
+    if bytes > bytes_max {
+        // A power cut may bring its former name back, under which it has to be whole.
+        disk.sync_dir(path.parent().unwrap_or(Path::new(".")))?;
+        file.set_len(bytes_max)?;
     }
-    // A power cut may bring its former name back, under which it has to be whole.
-    disk.sync_dir(path.parent().unwrap_or(Path::new(".")))?;
-    file.set_len(bytes_max)
+    let bytes = bytes.min(bytes_max);
+    Ok(Spare { path, bytes })
 }
 
 struct Job {

@@ -186,9 +186,9 @@ impl SegmentPlan {
             .and_then(|()| file.sync())
             .and_then(|()| self.disk.rename(temp, path))
             .and_then(|()| self.disk.sync_dir(&self.dir))
-            .and_then(|()| match spare {
-                Some(_) => file.write_over_from(SEGMENT_HEADER_BYTES as u64),
-                None => Ok(()),
+            .and_then(|()| match spare.is_some() || self.expects_small_writes {
+                true => file.write_over_from(SEGMENT_HEADER_BYTES as u64),
+                false => Ok(()),
             })
             .map_err(|error| no_room(error, &self.dir, path, self.bytes_needed))?;
         if self.expects_small_writes {

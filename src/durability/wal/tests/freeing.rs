@@ -49,6 +49,22 @@ fn freed_segments_stay_as_long_as_the_log_needs_them_again() {
     assert_eq!(spares(), 8);
 }
 
+/// A third of a flood went into what segments had grown by. That was cut off when they were freed, and the next flood took new pages for it.
+#[test]
+fn freed_segments_that_have_grown_keep_their_length_while_many_are_needed() {
+    let (_, shared, mut wal) = fresh();
+    for index in 1..=12 {
+        put(&mut wal, 1, 1, index, 3 * SEGMENT_BYTES as usize);
+    }
+    wal.sync().unwrap();
+    assert_eq!(wal.release(&all), 12);
+    let mut names = shared.list(dir()).unwrap();
+    names.retain(|name| name.ends_with(".spare"));
+    let len = |name: &String| shared.open(&dir().join(name)).unwrap().len().unwrap();
+    let segments: Vec<u64> = names.iter().map(|it| len(it) / SEGMENT_BYTES).collect();
+    assert_eq!(segments, [1, 1, 1, 1, 1, 1, 1, 1, 3, 3, 3, 3]);
+}
+
 #[test]
 fn freed_segments_go_when_snapshots_need_their_room() {
     let (_, shared, mut wal) = fresh();
