@@ -40,7 +40,7 @@ pub use apart::{bring_writes, send_reads, Reads};
 use blocked::Wait;
 pub use handle::{close_idle, close_over_limit, Handle};
 use input::QueryBuffer;
-pub use input::READ_BYTES;
+pub use input::SHARED_READ_BYTES;
 use items::ItemInput;
 pub use moving::{take_moved, Moving};
 use opening::close_place;

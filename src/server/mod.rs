@@ -184,7 +184,7 @@ impl Local {
             crowd: RefCell::new(crowd::Crowd::new(Instant::now())),
             has_slices: Notify::new(),
             leaves_clients: Cell::new(false),
-            read_buffer: RefCell::new(vec![0; connection::READ_BYTES]),
+            read_buffer: RefCell::new(vec![0; connection::SHARED_READ_BYTES]),
         })
     }
 

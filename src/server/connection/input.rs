@@ -6,7 +6,9 @@ use std::mem::MaybeUninit;
 use ringfort_node::region::{Region, ROOM_BEFORE};
 
 /// Bytes read at once when nothing tells how much is coming.
-pub const READ_BYTES: usize = 64 << 10;
+const READ_BYTES: usize = 64 << 10;
+/// The same into the buffer that all connections of a thread share, which is in the processor's cache.
+pub const SHARED_READ_BYTES: usize = 256 << 10;
 /// Bytes read at once at most: others wait meanwhile.
 const READ_BYTES_MAX: usize = 512 << 10;
 /// An empty buffer that is longer is given back.
