@@ -29,8 +29,10 @@ const MESSAGES_BACKLOG_BYTES_MAX: usize = FORWARD_BACKLOG_BYTES_MAX / 2;
 /// What is answered where a reply would not find room.
 const REPLY_LOST: &[u8] = b"-UNKNOWN the command was carried out, but its reply was too long to wait for its way between the nodes\r\n";
 
-/// How long answers that nobody waits for are kept for company, in nanoseconds.
+/// How long entries and answers that nobody waits for are kept for company, in nanoseconds.
 const PATIENCE_NS: u64 = 1_000_000;
+/// So many bytes of them need no company.
+const KEPT_BYTES_MAX: usize = 48 << 10;
 
 /// To one node.
 struct ToNode {
@@ -40,6 +42,8 @@ struct ToNode {
     is_waiting: bool,
     /// There is something in `raft` that must not be kept.
     is_urgent: bool,
+    /// There are entries in `raft`.
+    has_entries: bool,
     /// Since when there is anything in `raft` that was kept.
     kept_since: Option<u64>,
     /// Its Raft link has so much to send that no further entries are given to it: the rest of the room is for heartbeats and votes.
@@ -138,6 +142,7 @@ impl Outward {
             raft: FrameBuilder::new(),
             is_waiting: false,
             is_urgent: false,
+            has_entries: false,
             kept_since: None,
             is_behind: false,
             frames: Frames::default(),
@@ -187,9 +192,14 @@ impl Outward {
             self.send_raft(at);
             pushed = push(&mut self.nodes[at].raft);
         }
-        let may_be_kept = message.msg_type == MessageType::MsgAppendResponse && !message.reject;
+        let may_be_kept = match message.msg_type {
+            MessageType::MsgAppendResponse => !message.reject,
+            MessageType::MsgAppend => !is_awaited,
+            _ => false,
+        };
         let to = &mut self.nodes[at];
-        to.is_urgent |= !may_be_kept || to.is_waiting;
+        to.is_urgent |= !may_be_kept || to.is_waiting || to.raft.bytes() >= KEPT_BYTES_MAX;
+        to.has_entries |= !message.entries.is_empty();
         // Another thread cannot send what is full; what is left out then is sent again.
         if let (Err(error), Some(_)) = (&pushed, self.links()) {
             tracing::error!("{}: {error}", group.name());
@@ -200,9 +210,10 @@ impl Outward {
         pushed.is_ok()
     }
 
-    /// Bytes of Raft messages that wait for [`Outward::flush`].
-    pub fn waiting_bytes(&self) -> usize {
-        self.nodes.iter().map(|to| to.raft.bytes()).sum()
+    /// Bytes of Raft messages that the next [`Outward::flush`] has to send.
+    pub fn urgent_bytes(&self) -> usize {
+        let urgent = self.nodes.iter().filter(|to| to.is_urgent);
+        urgent.map(|to| to.raft.bytes()).sum()
     }
 
     /// Lost frames are what Raft is made for.
@@ -211,7 +222,7 @@ impl Outward {
             return;
         };
         let to = &mut self.nodes[at];
-        (to.is_urgent, to.kept_since) = (false, None);
+        (to.is_urgent, to.has_entries, to.kept_since) = (false, false, None);
         let pieces: Vec<Bytes> = to.raft.finish();
         let sent = match pieces.is_empty() {
             true => Ok(()),
@@ -364,7 +375,7 @@ impl Outward {
         assert_ne!(sent, Err(SendError::TooLong), "frames hold what fits");
     }
 
-    /// Sends everything, but for answers that nobody waits for and that are not older than a millisecond at `now` (a clock in
+    /// Sends everything, but for entries and answers that nobody waits for and that are not older than a millisecond at `now` (a clock in
     /// nanoseconds; without it they go as well), and what a link does not take yet. Gives the nodes to which a command could not be sent.
     pub fn flush(&mut self, now: Option<u64>) -> Vec<NodeId> {
         let Some(links) = self.links().cloned() else {
@@ -393,7 +404,7 @@ impl Outward {
         }
     }
 
-    /// Whether answers are kept, or a link has not taken everything: then another turn is due within a millisecond.
+    /// Whether messages are kept, or a link has not taken everything: then another turn is due within a millisecond.
     pub fn keeps_something(&self) -> bool {
         let is_behind = |to: &ToNode| to.has_link && !to.frames.is_empty();
         let mut nodes = self.nodes.iter();
@@ -431,6 +442,11 @@ impl ToNode {
             return false;
         };
         let since = *self.kept_since.get_or_insert(now);
-        now.saturating_sub(since) < PATIENCE_NS
+        let keeps = now.saturating_sub(since) < PATIENCE_NS;
+        if !keeps && self.has_entries {
+            // The follower that was waited for may be silent: nobody is to wait twice.
+            self.raft.await_answers();
+        }
+        keeps
     }
 }

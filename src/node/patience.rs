@@ -1,7 +1,7 @@
 //! Whose answers a leader waits for. An entry is committed when a majority has it, and of three nodes one answer is enough; the other
-//! may come a moment later, together with what its node has to say anyway, and costs no message of its own. So a leader tells one
-//! follower that it waits and the other that it does not (`FrameBuilder::push_patient`); a follower that nobody waits for keeps its
-//! answers for a millisecond at most ([`super::outward`]). That is also all that is lost when the one that is waited for is silent.
+//! follower may hear of it, and answer, a moment later: together with what goes that way anyway, at the cost of no message of its own. So a leader
+//! waits for one follower, and tells the other that it does not (`FrameBuilder::push_patient`). What nobody waits for is kept for a millisecond at most
+//! ([`super::outward`]). Where the follower that is waited for is silent, that is lost once, or under load once each way.
 
 use ringfort_cluster::replica::{Message, MessageType};
 use ringfort_cluster::{NodeId, ReplicaId};

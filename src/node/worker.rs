@@ -429,7 +429,7 @@ impl Worker {
     /// to what other leaders sent: one write for each node is cheaper than two.
     fn send_early(&mut self) {
         let peers = self.peers.as_ref();
-        if peers.is_some_and(|peers| self.log.sync_always || peers.waiting_bytes() >= EARLY_BYTES) {
+        if peers.is_some_and(|peers| self.log.sync_always || peers.urgent_bytes() >= EARLY_BYTES) {
             self.send_outward(true);
         }
     }

@@ -85,9 +85,16 @@ async fn turns(local: Rc<Local>) {
     let wake = local.worker.wake(local.thread);
     let mut errands = Errands::default();
     let mut some_wait = false;
+    // One for all turns: to put a timer off costs next to nothing, and a new one wakes the runtime by a call of the system.
+    let mut due = std::pin::pin!(tokio::time::sleep(ROUND_WAIT));
     loop {
         if some_wait {
-            let _ = tokio::time::timeout(ROUND_WAIT, wake.notified()).await;
+            due.as_mut().reset(tokio::time::Instant::now() + ROUND_WAIT);
+            tokio::select! {
+                biased;
+                () = wake.notified() => {}
+                () = &mut due => {}
+            }
         } else {
             wake.notified().await;
         }

@@ -114,6 +114,11 @@ impl FrameBuilder {
         Ok(())
     }
 
+    /// The answers to what is in it are waited for after all.
+    pub fn await_answers(&mut self) {
+        self.is_awaited |= self.messages > 0;
+    }
+
     /// Whether there is nothing in it.
     #[must_use]
     pub fn is_empty(&self) -> bool {

@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use ringfort_cluster::replica::wire::{MessageReader, Packet};
 use ringfort_cluster::replica::{Message, MessageType};
 use ringfort_cluster::{Epoch, ShardId};
 
@@ -307,5 +308,45 @@ fn an_answer_that_nobody_waits_for_leaves_with_the_next_message_or_after_a_milli
         assert!(outward.keeps_something(), "the next one is another matter");
         outward.flush(None);
         remote.recorder.wait_for_frames(4).await;
+    });
+}
+
+/// Entries went to both followers at once, though one answer is enough: every round woke a node for nothing.
+#[test]
+fn entries_that_nobody_waits_for_leave_in_company_or_are_waited_for_after_a_millisecond() {
+    on_a_worker(async {
+        let (mut outward, remote, _recorder, _sink) = linked(1 << 20).await;
+        let append = |outward: &mut Outward, bytes: usize, is_awaited: bool| {
+            let mut message = Message {
+                msg_type: MessageType::MsgAppend,
+                log_term: 3,
+                ..acknowledgement()
+            };
+            let entry = message.entries.push_default();
+            (entry.index, entry.term, entry.data) = (5, 3, vec![7; bytes].into());
+            assert!(outward.push_raft(REMOTE, (ShardId(5), Epoch(1)), &message, is_awaited));
+        };
+        append(&mut outward, 100, false);
+        outward.flush(Some(0));
+        assert!(outward.keeps_something() && outward.urgent_bytes() == 0);
+        append(&mut outward, 100, true);
+        outward.flush(Some(1));
+        assert!(!outward.keeps_something());
+        append(&mut outward, 50 << 10, false);
+        outward.flush(Some(2));
+        assert!(!outward.keeps_something(), "so much needs no company");
+        append(&mut outward, 100, false);
+        outward.flush(Some(3));
+        outward.flush(Some(1_000_003));
+        remote.recorder.wait_for_frames(3).await;
+        // How many messages a frame has, and whether their answers may wait.
+        let contents = |frame| {
+            let mut reader = MessageReader::new(frame).unwrap();
+            let mut packets: Vec<_> = std::iter::from_fn(|| reader.next()).collect();
+            let is_patient = packets.pop_if(|it| *it == Ok(Packet::Patient)).is_some();
+            (packets.len(), is_patient)
+        };
+        let frames: Vec<_> = remote.recorder.frames().into_iter().map(contents).collect();
+        assert_eq!(frames, [(2, false), (1, true), (1, false)]);
     });
 }
