@@ -34,8 +34,6 @@ pub struct Registered {
     pub is_special: bool,
     /// Whether it works on one key, whose shard runs it, and no more has to be known to send it there.
     pub is_simple: bool,
-    /// The same, for one that only clients of memcached's protocol call.
-    pub is_simple_for_items: bool,
     /// Id of the command by which the rights to this one go: its own, or that of the one that it stands for.
     pub rights: usize,
     /// There may be nodes that do not know it; see [`Command::semantics`].
@@ -224,7 +222,6 @@ impl Registry {
             may_wait: command.waits.is_some(),
             is_special,
             is_simple: is_simple && !is_internal,
-            is_simple_for_items: is_simple && is_internal && command.stands_for.is_some(),
             rights: known.map_or(id, |known| known.id),
             is_new: command.semantics > Call::SEMANTICS_FIRST,
             takes_memory: command.flags.has(Flags::DENYOOM),

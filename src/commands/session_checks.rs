@@ -76,8 +76,12 @@ impl SessionChecks {
     /// In the order in which they are made.
     #[inline]
     pub fn iter(self) -> impl Iterator<Item = SessionCheck> {
-        let all = SessionCheck::ALL.into_iter();
-        all.filter(move |check| self.has(*check))
+        let mut left = self.0;
+        std::iter::from_fn(move || {
+            let first = SessionCheck::ALL.get(left.trailing_zeros() as usize)?;
+            left &= left - 1;
+            Some(*first)
+        })
     }
 }
 

@@ -1,7 +1,7 @@
 //! Whether a client's command may run: makes the checks that its session names ([`Session::checks`]). Knows no shards.
 //!
-//! [`Worker::admit`] makes all of them for one command, and answers it where it may not run. [`ShortWay`] is the short way for a row of simple
-//! commands. It only ever says yes, and leaves what it does not take to the other.
+//! [`Worker::admit`] makes them for every command that comes to the worker, and answers one that may not run. Threads that run simple commands without
+//! having the worker for themselves ask [`ShortWay`]. It only ever says yes, and leaves all else to the worker.
 
 use std::borrow::Cow;
 use std::ops::ControlFlow::{self, Break, Continue};
@@ -29,6 +29,8 @@ pub(super) struct UncheckedCall<'a> {
     pub conn: ConnKey,
     /// None where the arguments call nothing that this client can call.
     pub command: Option<&'static Registered>,
+    /// Of its key, where it has just one.
+    pub slot: Option<u16>,
     pub args: Args<'a>,
     pub caller: Caller,
     /// Whether its reply goes out.
@@ -82,6 +84,13 @@ impl Worker {
                 self.refuse_for(refusal, command, call)?;
             }
             (SessionCheck::Slot, Some(command)) => {
+                let view = self.view.current(&self.shared.view);
+                if call
+                    .slot
+                    .is_some_and(|slot| is_led_here(view, command, slot))
+                {
+                    return Continue(());
+                }
                 if let Some(text) = self.misdirected(command, args, session.is_tls) {
                     self.redirect(text, command, call);
                     return Break(());
@@ -192,6 +201,12 @@ impl Worker {
     }
 }
 
+/// Whether the cluster port has nothing against a command of one key, at a glance.
+#[inline(always)]
+fn is_led_here(view: &RedisClusterView, command: &Registered, slot: u16) -> bool {
+    command.is_simple && view.leads(slot) && !command.command.flags.has(Flags::CLUSTER_LIMITED)
+}
+
 /// CLIENT REPLY: whether this command's reply goes out.
 fn is_reply_wanted(session: &mut Session, args: &Args) -> bool {
     match session.replies {
@@ -242,12 +257,11 @@ impl ShortWay {
         let (mut at, mut last, mut wrote) = (from, session.last_command, 0);
         while let Some(request) = part.requests.get(at) {
             let prepared = &request.prepared;
-            let Some(command) = prepared.command.filter(|command| {
-                command.is_simple || command.is_simple_for_items && session.is_items
-            }) else {
+            let Some(command) = prepared.command.filter(|command| command.is_simple) else {
                 break;
             };
-            if !prepared.is_here || !self.is_led_here(command, prepared) {
+            let is_led = |view| is_led_here(view, command, prepared.slot);
+            if !prepared.is_here || !self.view.as_deref().is_none_or(is_led) {
                 break;
             }
             let (bytes, spans) = part.args(at);
@@ -272,14 +286,6 @@ impl ShortWay {
         session.last_command = last;
         session.wrote |= wrote;
         at - from
-    }
-
-    /// Whether the cluster port has nothing against a command, where the session came by that.
-    #[inline(always)]
-    fn is_led_here(&self, command: &Registered, prepared: &PreparedCommand) -> bool {
-        self.view.as_ref().is_none_or(|view| {
-            view.leads(prepared.slot) && !command.command.flags.has(Flags::CLUSTER_LIMITED)
-        })
     }
 }
 

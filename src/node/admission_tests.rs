@@ -1,4 +1,4 @@
-//! The short way takes nothing that the long one refuses, and answers the same.
+//! The short way takes nothing that the worker refuses.
 
 use ringfort_commands::cluster::{SlotRange, ViewNode};
 
@@ -22,8 +22,8 @@ fn lead_first_shard(worker: &Worker) {
     assert!(worker.shared.view.publish(Arc::new(view)));
 }
 
-/// What a session hears of these commands, and how many of them took the short way, where that is open.
-fn heard(prepare: fn(&mut Session), lines: &[&str], has_short_way: bool) -> (String, usize) {
+/// What a session hears of these commands, and which of them the short way would have taken.
+fn heard(prepare: fn(&mut Session), lines: &[&str]) -> Vec<(String, bool)> {
     let dir = tempfile::tempdir().unwrap();
     let mut alone = Alone::start(dir.path(), "none");
     let worker = &mut alone.worker;
@@ -31,7 +31,7 @@ fn heard(prepare: fn(&mut Session), lines: &[&str], has_short_way: bool) -> (Str
     let (here, there) = (key_in(worker, 0), key_in(worker, 1));
     let mut client = FakeClient::of(worker);
     prepare(&mut client.session);
-    let mut short = 0;
+    let mut heard = Vec::new();
     for line in lines {
         let line = line.replace("HERE", &here).replace("FAR", &there);
         let (input, spans, mut requests) = requests(worker, &[&line]);
@@ -40,20 +40,19 @@ fn heard(prepare: fn(&mut Session), lines: &[&str], has_short_way: bool) -> (Str
             spans: &spans,
             requests: &mut requests,
         };
-        if has_short_way && worker.run_simple(&mut client.session, client.conn, &part, 0) == 1 {
-            short += 1;
-        } else {
-            client.send(worker, &line.split(' ').collect::<Vec<_>>());
-        }
+        let session = &mut client.session;
+        let way = ShortWay::of(session, &mut worker.view, &worker.shared.view);
+        let taken = way.map(|way| way.each_simple(session, (&part, 0), |_, _, _| true));
+        client.send_part(worker, &[&line]);
+        worker.flush();
+        heard.push((client.heard(worker), taken == Some(1)));
     }
-    worker.flush();
-    let heard = client.heard(worker);
     alone.stop();
-    (heard, short)
+    heard
 }
 
 #[test]
-fn both_ways_answer_the_same_whatever_the_session() {
+fn what_takes_the_short_way_the_worker_would_have_run_whatever_the_session() {
     type Change = fn(&mut Session);
     let lines = [
         "SET HERE 1",
@@ -72,17 +71,21 @@ fn both_ways_answer_the_same_whatever_the_session() {
         (|it| it.queue = Some(Box::default()), 0),
     ];
     for (number, (change, short)) in sessions.into_iter().enumerate() {
-        let (long_way, _) = heard(change, &lines, false);
-        assert!(!long_way.is_empty());
-        assert_eq!(heard(change, &lines, true), (long_way, short), "{number}");
+        let mut heard = heard(change, &lines);
+        heard.retain(|(_, is_short)| *is_short);
+        assert_eq!(heard.len(), short, "{number}");
+        let has_run =
+            |(reply, _): &(String, bool)| reply == "+OK " || reply.starts_with([':', '$']);
+        assert!(heard.iter().all(has_run), "{number}: {heard:?}");
     }
 }
 
 #[test]
 fn the_short_way_of_the_cluster_port_ends_at_keys_of_other_nodes() {
     let lines = ["SET HERE 1", "SET FAR 2", "GET HERE"];
-    let (heard, short) = heard(|it| it.is_cluster = true, &lines, true);
-    let (first, rest) = heard.split_once("-MOVED ").expect(&heard);
-    assert_eq!((first, short), ("+OK ", 2));
-    assert!(rest.ends_with(" 10.0.0.1:7002 $1 1 "), "{heard}");
+    let heard = heard(|it| it.is_cluster = true, &lines);
+    assert_eq!(heard[0], ("+OK ".into(), true));
+    let (moved, is_short) = &heard[1];
+    assert!(moved.starts_with("-MOVED ") && moved.ends_with(" 10.0.0.1:7002 ") && !is_short);
+    assert_eq!(heard[2], ("$1 1 ".into(), true));
 }

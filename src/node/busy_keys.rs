@@ -165,7 +165,7 @@ impl BusyKeys {
 impl Worker {
     /// Looks at some of the requests that are about to run.
     #[inline]
-    pub fn sample_keys(&mut self, session: &Session, part: &PipelinePart) {
+    pub(super) fn sample_keys(&mut self, session: &Session, part: &PipelinePart) {
         match self.busy_keys.pass.checked_sub(part.requests.len()) {
             Some(pass) => self.busy_keys.pass = pass,
             None => self.look_at_keys(session, part),

@@ -147,7 +147,7 @@ pub use fan::{elements, text_of as element_text};
 pub use io::{ConnKey, Errands, Forwarded, ReplyBuffers, Slice};
 pub use multi::{take_reply, take_states};
 pub use recovery::StartError;
-pub use request::{ParsedRequest, PipelinePart, PIPELINE_PART_MAX};
+pub use request::{ParsedRequest, PartStop, PipelinePart, PIPELINE_PART_MAX};
 pub use request_reader::{PreparedCommand, RequestReader};
 pub use router::Invocation;
 pub use shared::Shared;

@@ -51,7 +51,7 @@ impl Worker {
 
     /// As [`Worker::dispatch`], and shows the command if it was not refused. Those of a transaction are shown when EXEC comes.
     #[cold]
-    pub fn dispatch_shown(
+    pub(super) fn dispatch_shown(
         &mut self,
         session: &mut Session,
         conn: ConnKey,

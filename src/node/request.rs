@@ -1,14 +1,16 @@
-//! The requests of one connection, parsed together and run one upon the other: their look-ups overlap, and what holds for all of them is
-//! asked once.
+//! The requests of one connection, parsed together and run one upon the other: their look-ups overlap. [`Worker::run_part`] is the way into a worker for
+//! all that a client asks.
 
-use ringfort_commands::{gate, Session};
+use std::sync::atomic::Ordering::Relaxed;
+
+use ringfort_commands::{Pending, Session};
 use ringfort_protocol::{Args, OwnedArgs, Span};
 
-use super::admission::ShortWay;
+use super::caller::Caller;
+use super::clients::Client;
 use super::io::ConnKey;
 use super::look_ahead::{first_steps, look_up, LookupStep};
 use super::request_reader::PreparedCommand;
-use super::router::ClientCall;
 use super::worker::Worker;
 
 /// Requests that are prepared together at most: enough for look-ups to overlap, few enough for the nearest cache to keep
@@ -46,10 +48,98 @@ impl PipelinePart<'_> {
     }
 }
 
+/// Why a connection is to run no more of its requests for now.
+pub enum PartStop {
+    /// It has had its time: others come first.
+    Yields,
+    /// CLIENT PAUSE holds the next command back.
+    Paused,
+    /// The last command leaves work that takes time.
+    Pending(Pending),
+    /// All that was asked must be answered before the next command runs.
+    Barred,
+    /// It ends behind the last reply.
+    Closes,
+}
+
 impl Worker {
+    /// Runs the requests of a part in their order. Gives how many of them are done with, and why no more are, if so.
+    pub fn run_part(
+        &mut self,
+        (session, conn, client): (&mut Session, ConnKey, &Client),
+        part: &mut PipelinePart,
+    ) -> (usize, Option<PartStop>) {
+        first_steps(part.requests, usize::MAX, |of, step| {
+            self.take(session, &mut of.prepared, step);
+        });
+        self.sample_keys(session, part);
+        let count = part.requests.len();
+        for (at, request) in part.requests.iter().enumerate() {
+            if self.io.has_long_slice() {
+                return (at, Some(PartStop::Yields));
+            }
+            let caller = Caller {
+                is_last: at + 1 == count,
+                ..Caller::of(session)
+            };
+            let (args, prepared) = (part.args(at), &request.prepared);
+            let is_watched = self.shared.is_paused.load(Relaxed) || self.is_monitored();
+            if !is_watched && prepared.command.is_some() {
+                client.commands.add(1);
+                self.dispatch_here(session, conn, args, prepared, caller);
+            } else if !self.dispatch_watched((session, conn, client), args, *prepared, caller) {
+                return (at, Some(PartStop::Paused));
+            }
+            if session.pending.is_some() || session.waits_for_reply || session.close_after_reply {
+                if let Some((runs_again, stop)) = self.stop_behind(session, conn) {
+                    return (at + usize::from(!runs_again), Some(stop));
+                }
+            }
+        }
+        (count, None)
+    }
+
+    /// As [`Worker::dispatch`], where the command may have another name on this node, be held back by a pause, or be shown to monitors. False where it is
+    /// held back.
+    #[cold]
+    fn dispatch_watched(
+        &mut self,
+        (session, conn, client): (&mut Session, ConnKey, &Client),
+        args: (&[u8], &[Span]),
+        prepared: PreparedCommand,
+        caller: Caller,
+    ) -> bool {
+        let renamed = self.renamed(session, args, prepared);
+        let (args, prepared) = match &renamed {
+            Some((args, prepared)) => (args.as_args().parts(), *prepared),
+            None => (args, prepared),
+        };
+        if self.shared.is_paused.load(Relaxed) && self.is_held_back(session, prepared, args) {
+            return false;
+        }
+        client.commands.add(1);
+        match self.is_monitored() {
+            true => self.dispatch_shown(session, conn, args, prepared, caller),
+            false => self.dispatch(session, conn, args, prepared, caller),
+        }
+        true
+    }
+
+    /// What the last command wants of its connection, and whether it is to be run once more then.
+    fn stop_behind(&mut self, session: &mut Session, conn: ConnKey) -> Option<(bool, PartStop)> {
+        if let Some(pending) = session.pending.take() {
+            return Some((false, PartStop::Pending(pending)));
+        }
+        if std::mem::take(&mut session.waits_for_reply) && self.io.outbox(conn).is_waiting() {
+            return Some((std::mem::take(&mut session.runs_again), PartStop::Barred));
+        }
+        session
+            .close_after_reply
+            .then_some((false, PartStop::Closes))
+    }
+
     /// A call whose command has another name on this node (`rename-command`), with the name that it has in the table.
-    #[inline]
-    pub fn renamed(
+    fn renamed(
         &self,
         session: &Session,
         (buf, spans): (&[u8], &[Span]),
@@ -57,13 +147,11 @@ impl Worker {
     ) -> Option<(OwnedArgs, PreparedCommand)> {
         let names = &self.reader.names;
         let names = names.as_ref().filter(|_| prepared.command.is_none())?;
-        if session.is_own {
+        let args = match session.is_own {
             // The node itself calls them as the table does.
-            let args = OwnedArgs::copy_of(&Args::new(buf, spans));
-            let prepared = self.prepare(&args.as_args());
-            return Some((args, prepared));
-        }
-        let args = names.translated(&Args::new(buf, spans))?;
+            true => OwnedArgs::copy_of(&Args::new(buf, spans)),
+            false => names.translated(&Args::new(buf, spans))?,
+        };
         let prepared = self.prepare(&args.as_args());
         Some((args, prepared))
     }
@@ -73,15 +161,7 @@ impl Worker {
         self.reader.prepare(args, None)
     }
 
-    /// Begins the look-ups of the keys of requests that are about to run.
-    #[inline]
-    pub fn look_ahead(&self, session: &Session, requests: &mut [ParsedRequest]) {
-        first_steps(requests, usize::MAX, |of, step| {
-            self.take(session, &mut of.prepared, step);
-        });
-    }
-
-    /// As [`Worker::look_ahead`], for reads that run at once. Their entries are fetched while those before them run: see [`Worker::look_on`].
+    /// Begins the look-ups of reads that are about to run. Their entries are fetched while those before them run: see [`Worker::look_on`].
     #[inline]
     pub(super) fn look_ahead_of_reads(&self, session: &Session, requests: &mut [ParsedRequest]) {
         first_steps(requests, ENTRIES_AHEAD, |of, step| {
@@ -122,43 +202,13 @@ impl Worker {
             }
         }
     }
-
-    /// Runs requests of a part from the one at `from` on, as long as they can take the [`ShortWay`]. Gives how many.
-    pub fn run_simple(
-        &mut self,
-        session: &mut Session,
-        conn: ConnKey,
-        part: &PipelinePart,
-        from: usize,
-    ) -> usize {
-        let Some(way) = ShortWay::of(session, &mut self.view, &self.shared.view) else {
-            return 0;
-        };
-        way.each_simple(session, (part, from), |_, prepared, invocation| {
-            let command = invocation.command;
-            let is_stopped = self.io.has_long_slice()
-                || command.is_new && !gate::is_known_to_all(command.command, &self.host)
-                || command.takes_memory && !self.make_room();
-            if !is_stopped {
-                let place = (usize::from(prepared.shard_place), prepared.shard);
-                let call = ClientCall {
-                    invocation: *invocation,
-                    conn,
-                    wanted: true,
-                };
-                self.run_at(&call, place, prepared.key());
-            }
-            !is_stopped
-        })
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{requests, Alone, FakeClient};
+    use crate::testing::{Alone, FakeClient};
     use ringfort_cluster::topology::Topology;
-    use ringfort_commands::ReplyMode;
     use std::sync::Arc;
 
     #[test]
@@ -167,53 +217,46 @@ mod tests {
         let mut alone = Alone::start(dir.path(), "none");
         let worker = &mut alone.worker;
         let mut caller = FakeClient::of(worker);
-        // Gives how many were run as simple ones, too.
         let mut ask_under = |semantics: u16| {
             let mut topology = Topology::clone(&worker.shared.topology.current());
             topology.epoch = topology.epoch.next();
             topology.semantics = semantics.into();
             assert!(worker.shared.topology.offer(Arc::new(topology)));
-            let (input, spans, mut requests) = requests(worker, &["PFADD h a"]);
-            let part = PipelinePart {
-                input: &input,
-                spans: &spans,
-                requests: &mut requests,
-            };
-            let (session, conn) = (&mut caller.session, caller.conn);
-            let ran = worker.run_simple(session, conn, &part, 0);
-            caller.send(worker, &["PFADD", "h", "a"]);
+            caller.send_part(worker, &["PFADD h a"]);
             worker.flush();
-            (ran, caller.heard(worker))
+            caller.heard(worker)
         };
-        let (ran, refusal) = ask_under(1);
+        let refusal = ask_under(1);
         assert!(refusal.starts_with("-ERR 'pfadd' has to wait"), "{refusal}");
-        assert_eq!((ran, ask_under(2)), (0, (1, ":1 :0 ".into())));
+        assert_eq!(ask_under(2), ":1 ");
         alone.stop();
     }
 
     #[test]
-    fn simple_requests_run_until_one_comes_that_is_not() {
+    fn a_part_runs_until_a_command_wants_something_of_its_connection() {
         let dir = tempfile::tempdir().unwrap();
         let mut alone = Alone::start(dir.path(), "none");
         let worker = &mut alone.worker;
         let mut caller = FakeClient::of(worker);
-        let lines = ["SET a 1", "GET a", "INCR a", "PING", "GET b", "MGET a b"];
-        let (input, spans, mut requests) = requests(worker, &lines);
-        let part = PipelinePart {
-            input: &input,
-            spans: &spans,
-            requests: &mut requests,
+        let mut run = |lines: &[&str]| {
+            let ran = caller.send_part(worker, lines);
+            worker.flush();
+            (ran, caller.heard(worker))
         };
-        let (session, conn) = (&mut caller.session, caller.conn);
-        assert_eq!(worker.run_simple(session, conn, &part, 0), 3);
-        assert_eq!(worker.run_simple(session, conn, &part, 3), 0);
-        assert_eq!(worker.run_simple(session, conn, &part, 4), 1);
-        assert_eq!(worker.run_simple(session, conn, &part, 5), 0);
-        // Of this connection something has to be known for each.
-        session.replies = ReplyMode::Off;
-        assert_eq!(worker.run_simple(session, conn, &part, 0), 0);
-        worker.flush();
-        assert_eq!(caller.heard(worker), "+OK $1 1 :2 $-1 ");
+        let (ran, heard) = run(&["SET a 1", "GET a", "INCR a", "PING", "GET b"]);
+        assert!(matches!(ran, (5, None)));
+        assert_eq!(heard, "+OK $1 1 :2 +PONG $-1 ");
+        let (ran, heard) = run(&["RPUSH l x", "BLPOP l 0", "PING"]);
+        assert!(matches!(ran, (2, Some(PartStop::Barred))));
+        assert_eq!(heard, ":1 *2 $1 l $1 x ");
+        let (ran, _) = run(&["INFO", "PING"]);
+        assert!(matches!(ran, (1, Some(PartStop::Pending(_)))));
+        let (ran, heard) = run(&["CLIENT PAUSE 60000 WRITE", "GET a", "DEL a"]);
+        assert!(matches!(ran, (2, Some(PartStop::Paused))));
+        assert_eq!(heard, "+OK $1 2 ");
+        let (ran, heard) = run(&["QUIT", "PING"]);
+        assert!(matches!(ran, (1, Some(PartStop::Closes))));
+        assert_eq!(heard, "+OK ");
         alone.stop();
     }
 }

@@ -109,8 +109,21 @@ impl Worker {
         &mut self,
         session: &mut Session,
         conn: ConnKey,
-        (buf, spans): (&[u8], &[Span]),
+        args: (&[u8], &[Span]),
         prepared: PreparedCommand,
+        caller: Caller,
+    ) {
+        self.dispatch_here(session, conn, args, &prepared, caller);
+    }
+
+    /// The same without a call, for the loop over a client's requests.
+    #[inline(always)]
+    pub(super) fn dispatch_here(
+        &mut self,
+        session: &mut Session,
+        conn: ConnKey,
+        (buf, spans): (&[u8], &[Span]),
+        prepared: &PreparedCommand,
         caller: Caller,
     ) {
         // Made anew wherever it is handed on: one copy that all share would have to lie in memory and be fetched from there.
@@ -124,6 +137,7 @@ impl Worker {
                 session,
                 conn,
                 command,
+                slot: prepared.has_shard.then_some(prepared.slot),
                 args: args(),
                 caller,
                 wanted,
@@ -148,7 +162,7 @@ impl Worker {
             conn,
             wanted,
         };
-        self.run_admitted(session, &call, &prepared);
+        self.run_admitted(session, &call, prepared);
     }
 
     #[inline(always)]
@@ -163,12 +177,29 @@ impl Worker {
             self.io.stats.rejected(command.id);
             return self.answer_error(call.conn, call.wanted, OOM);
         }
+        match prepared.shard().filter(|_| command.runs_on_shards) {
+            Some(shard) => {
+                session.wrote |= u64::from(command.is_write) << (shard % 64);
+                match prepared.key() {
+                    None => self.its_shard(call, shard),
+                    key => self.run_at(call, (usize::from(prepared.shard_place), shard), key),
+                }
+            }
+            None => self.run_without_one_key(session, *call, prepared),
+        }
+    }
+
+    /// A command that has no key, or several.
+    #[inline(never)]
+    fn run_without_one_key(
+        &mut self,
+        session: &mut Session,
+        call: ClientCall,
+        prepared: &PreparedCommand,
+    ) {
+        let (command, call) = (call.invocation.command, &call);
         if !command.runs_on_shards {
             return self.run_here(session, call);
-        }
-        if let Some(shard) = prepared.shard() {
-            session.wrote |= u64::from(command.is_write) << (shard % 64);
-            return self.one_shard(call, shard, prepared.key());
         }
         if command.is_write {
             session.wrote = u64::MAX;
@@ -244,18 +275,18 @@ impl Worker {
         self.reader.map.shard_of(slot_of(key)).0
     }
 
-    #[inline(always)]
-    fn one_shard(&mut self, call: &ClientCall, shard: u16, key: Option<BegunLookup>) {
+    /// A command whose keys lie in one shard, of whatever worker.
+    pub(super) fn its_shard(&mut self, call: &ClientCall, shard: u16) {
         let Some(place) = self.place_here(shard) else {
             let target = self.io.target_of(call);
             return self.send(&call.invocation, shard, target);
         };
-        self.run_at(call, (place, shard), key);
+        self.run_at(call, (place, shard), None);
     }
 
     /// A command whose keys lie in a shard of this worker, which stands at `place`: read now, or with the shard's turn.
     #[inline(always)]
-    pub(super) fn run_at(
+    fn run_at(
         &mut self,
         call: &ClientCall,
         (place, shard): (usize, u16),
@@ -326,11 +357,6 @@ impl Worker {
                 self.complete_error(target, error.text());
             }
         }
-    }
-
-    /// [`Worker::one_shard`] of a command whose key's hash is not known.
-    pub(super) fn its_shard(&mut self, call: &ClientCall, shard: u16) {
-        self.one_shard(call, shard, None);
     }
 
     /// Whether a read of a shard of this worker may be answered from what is applied here, now.

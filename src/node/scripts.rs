@@ -262,7 +262,7 @@ impl Worker {
     }
 
     /// Whether CLIENT PAUSE holds a command back, whose arguments are `spans` of `buf`. Scripts that promise to write nothing go on with the reads.
-    pub fn is_held_back(
+    pub(super) fn is_held_back(
         &self,
         session: &Session,
         prepared: PreparedCommand,

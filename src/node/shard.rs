@@ -178,6 +178,7 @@ impl Shard {
     pub fn expect_write(&self) {
         prefetch(&self.turn);
         prefetch(&self.writes);
+        prefetch(&self.standing.leads);
     }
 
     /// The second step: where the command will be put.

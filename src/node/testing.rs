@@ -13,8 +13,8 @@ use ringfort_settings::Builder;
 use super::outbox::ReplyTo;
 use super::report::Identity;
 use super::{
-    described_node, recovery, Client, ConnKey, LoadedNode, ParsedRequest, Shared, StartError,
-    Worker,
+    described_node, recovery, Client, ConnKey, LoadedNode, ParsedRequest, PartStop, PipelinePart,
+    Shared, StartError, Worker,
 };
 
 impl Worker {
@@ -79,6 +79,19 @@ impl FakeClient {
             ..Caller::of(&self.session)
         };
         worker.dispatch(&mut self.session, self.conn, args.parts(), prepared, caller);
+    }
+
+    /// Hands requests to the worker together: see [`Worker::run_part`].
+    pub fn send_part(&mut self, worker: &mut Worker, lines: &[&str]) -> (usize, Option<PartStop>) {
+        let (input, spans, mut requests) = requests(worker, lines);
+        let mut part = PipelinePart {
+            input: &input,
+            spans: &spans,
+            requests: &mut requests,
+        };
+        let client = worker.shared.clients.get(self.session.id).unwrap();
+        worker.io.slice = Default::default();
+        worker.run_part((&mut self.session, self.conn, &client), &mut part)
     }
 
     /// Whether its connection runs nothing more before all is answered. Takes the mark away.

@@ -28,10 +28,9 @@ use tokio::io::{AsyncRead, ReadBuf};
 use tokio::net::tcp::OwnedReadHalf;
 use tokio::net::TcpStream;
 
-use ringfort_node::caller::Caller;
 use ringfort_node::long_writes::{LongTarget, LongWrite, LONG_BYTES};
 use ringfort_node::{
-    ParsedRequest, Pending, PipelinePart, Seat, Session, Slice, Worker, PIPELINE_MAX,
+    ParsedRequest, PartStop, Pending, PipelinePart, Seat, Session, Slice, Worker, PIPELINE_MAX,
     PIPELINE_PART_MAX,
 };
 use ringfort_protocol::{Args, Parsed, ProtocolError, RequestParser, Span};
@@ -580,67 +579,25 @@ impl Connection {
 
     /// Runs the parsed requests; `at` follows to the end of the last one that was run.
     fn run_part(&mut self, worker: &mut Worker, input: &[u8], at: &mut usize) -> Ran {
-        let conn = self.handle.conn;
-        worker.look_ahead(&self.session, &mut self.requests);
-        let part = PipelinePart {
+        let mut part = PipelinePart {
             input,
             spans: &self.spans,
             requests: &mut self.requests,
         };
-        worker.sample_keys(&self.session, &part);
-        let mut number = 0;
-        loop {
-            let is_paused = self.local.shared.is_paused.load(Relaxed);
-            let is_monitored = worker.is_monitored();
-            if !is_paused && !is_monitored {
-                let ran = worker.run_simple(&mut self.session, conn, &part, number);
-                if ran > 0 {
-                    number += ran;
-                    self.handle.client.commands.add(ran as u64);
-                    *at = part.requests[number - 1].end;
-                }
-            }
-            if number == part.requests.len() {
-                return Ran::All;
-            }
-            if worker.io.has_long_slice() {
-                return Ran::Yields;
-            }
-            let request = &part.requests[number];
-            let (start, end, prepared) = (request.start, request.end, request.prepared);
-            let renamed = worker.renamed(&self.session, part.args(number), prepared);
-            let (args, prepared) = match &renamed {
-                Some((args, prepared)) => (args.as_args().parts(), *prepared),
-                None => (part.args(number), prepared),
-            };
-            if is_paused && worker.is_held_back(&self.session, prepared, args) {
-                return Ran::Stopped(Next::Paused);
-            }
-            number += 1;
-            self.handle.client.commands.add(1);
-            let caller = Caller {
-                is_last: number == part.requests.len(),
-                ..Caller::of(&self.session)
-            };
-            match is_monitored {
-                true => worker.dispatch_shown(&mut self.session, conn, args, prepared, caller),
-                false => worker.dispatch(&mut self.session, conn, args, prepared, caller),
-            }
-            *at = end;
-            if let Some(pending) = self.session.pending.take() {
-                return Ran::Stopped(Next::Pending(pending));
-            }
-            if std::mem::take(&mut self.session.waits_for_reply)
-                && worker.io.outbox(self.handle.conn).is_waiting()
-            {
-                if std::mem::take(&mut self.session.runs_again) {
-                    *at = start;
-                }
-                return Ran::Barred;
-            }
-            if self.session.close_after_reply {
+        let asker = (&mut self.session, self.handle.conn, &*self.handle.client);
+        let (done, stop) = worker.run_part(asker, &mut part);
+        if let Some(last) = self.requests[..done].last() {
+            *at = last.end;
+        }
+        match stop {
+            None => Ran::All,
+            Some(PartStop::Yields) => Ran::Yields,
+            Some(PartStop::Barred) => Ran::Barred,
+            Some(PartStop::Paused) => Ran::Stopped(Next::Paused),
+            Some(PartStop::Pending(pending)) => Ran::Stopped(Next::Pending(pending)),
+            Some(PartStop::Closes) => {
                 *at = input.len();
-                return Ran::Stopped(Next::Close);
+                Ran::Stopped(Next::Close)
             }
         }
     }
