@@ -68,7 +68,8 @@ impl Worker {
             (SessionCheck::Tracking, command) => {
                 // Of what it may not read it is not to hear that it changes.
                 let command = command.filter(|command| self.may_call(session, command, args));
-                self.note_reads(session, call.conn, command, args);
+                let caches = &mut self.host.caches;
+                caches.note_reads((session, call.conn), command, args, &self.io);
             }
             // It is told that there is no such command, whatever else would stand in its way.
             (_, None) => {}

@@ -1,7 +1,6 @@
 //! What a worker does by the clock: takes up changed settings, has keys that are due removed, and publishes its figures.
 
 use super::caller::Caller;
-use ringfort_cluster::NodeId;
 
 use ringfort_commands::report::DatabaseSize;
 use ringfort_commands::{limits_args, registry, wall_args};
@@ -49,7 +48,9 @@ impl Worker {
             }
         }
         self.tidy_transactions();
-        self.confirm_overdue();
+        let now = self.monotonic();
+        self.host.pubsub.confirm_overdue(now);
+        self.carry_listening_out();
         self.retry_blocked();
         self.look_who_reads_the_feed();
         self.snapshot_cycle();
@@ -109,11 +110,11 @@ impl Worker {
     }
 
     /// After a command that may have changed settings: what is asked behind it must run under them, here and on the
-    /// workers to which it goes. Gives the nodes that must know of them before the command is answered.
-    pub(super) fn spread_changed_settings(&mut self) -> Vec<NodeId> {
+    /// workers to which it goes. Returns whether other nodes must know of them before the command is answered.
+    pub(super) fn spread_changed_settings(&mut self) -> bool {
         let events = self.live.notify_keyspace_events;
         if !self.live.refresh() {
-            return Vec::new();
+            return false;
         }
         let must_know = self.spread_wanted_events(events);
         self.take_up_settings();

@@ -4,8 +4,6 @@
 
 use std::sync::{Mutex, PoisonError};
 
-use ringfort_cluster::NodeId;
-
 use ringfort_commands::events::{told, BY_EVENT, BY_KEY, MISSED};
 use ringfort_commands::{ClientReach, Host, Topic};
 use ringfort_settings::event_letters;
@@ -14,8 +12,9 @@ use ringfort_store::{EventFilter, KeyspaceEvent, News};
 use super::outbox::{ReplyTo, Waiter};
 use super::pubsub::wire::PubsubItem;
 use super::shard::PendingCommand;
-use super::tracking::ChangedBy;
+use super::tracking::{ChangedBy, KeyChanges};
 use super::worker::Worker;
+use super::Shared;
 
 const SETTING: &str = "notify-keyspace-events";
 
@@ -47,6 +46,24 @@ impl WantedEvents {
         }
         is_newer
     }
+
+    /// What another node is told when it can be reached.
+    pub fn item(&self) -> Option<PubsubItem<'static>> {
+        let Wanted { since, kinds } = self.get();
+        (since > 0).then_some(PubsubItem::WantedEvents { since, kinds })
+    }
+}
+
+impl Shared {
+    /// Another node has heard what clients want.
+    pub(super) fn take_wanted_events(&self, since: u64, kinds: u32) {
+        if self.events.offer(Wanted { since, kinds }) {
+            let text = event_letters(kinds);
+            if let Err(error) = self.settings.set(&[(SETTING, text.as_str())]) {
+                tracing::warn!("another node's {SETTING} is not taken over: {error}");
+            }
+        }
+    }
 }
 
 /// What shards note for these kinds of events.
@@ -70,39 +87,40 @@ impl Worker {
         }
     }
 
-    /// A client of this worker has changed settings: the other nodes follow. Gives those that must know before it is answered.
-    pub(super) fn spread_wanted_events(&mut self, before: u32) -> Vec<NodeId> {
+    /// What a shard is to note of the entries that it is about to apply: only its leader tells.
+    #[inline]
+    pub(super) fn event_filter(&self, place: usize) -> EventFilter {
+        let echoes = self.feeds.echoes.is_on();
+        match self.shards[place].leads() {
+            true => EventFilter {
+                changes: self.shared.trackers.is_any(),
+                echoes,
+                ..self.events
+            },
+            false => EventFilter {
+                echoes,
+                ..EventFilter::default()
+            },
+        }
+    }
+
+    /// A shard is led here from now on: what its former leader did not tell, nobody else can.
+    pub(super) fn begin_to_tell(&mut self, place: usize) {
+        let event_filter = self.event_filter(place);
+        self.shards[place].databases.set_event_filter(event_filter);
+        self.host.caches.spread(KeyChanges::ALL);
+        self.carry_listening_out();
+    }
+
+    /// A client of this worker has changed settings: the other nodes follow. Returns whether they must know before it is answered.
+    pub(super) fn spread_wanted_events(&mut self, before: u32) -> bool {
         let kinds = self.live.notify_keyspace_events;
-        if kinds == before {
-            return Vec::new();
+        if kinds != before {
+            let since = self.now().0.max(self.shared.events.get().since + 1);
+            self.shared.events.offer(Wanted { since, kinds });
+            self.tell_all_nodes(&PubsubItem::WantedEvents { since, kinds });
         }
-        let since = self.shared.events.get().since;
-        let since = self.now().0.max(since + 1);
-        self.shared.events.offer(Wanted { since, kinds });
-        let Some(peers) = &mut self.peers else {
-            return Vec::new();
-        };
-        for node in peers.nodes() {
-            peers.push_news(node, &PubsubItem::WantedEvents { since, kinds });
-        }
-        self.flush_wanted = true;
-        self.listening_nodes()
-    }
-
-    /// What another node is told when it can be reached.
-    pub(super) fn wanted_events(&self) -> Option<PubsubItem<'static>> {
-        let Wanted { since, kinds } = self.shared.events.get();
-        (since > 0).then_some(PubsubItem::WantedEvents { since, kinds })
-    }
-
-    /// Another node has heard what clients want.
-    pub(super) fn take_wanted_events(&mut self, since: u64, kinds: u32) {
-        if self.shared.events.offer(Wanted { since, kinds }) {
-            let text = event_letters(kinds);
-            if let Err(error) = self.shared.settings.set(&[(SETTING, text.as_str())]) {
-                tracing::warn!("another node's {SETTING} is not taken over: {error}");
-            }
-        }
+        kinds != before
     }
 
     /// Keys that were asked for in vain have no entry in the log: they are looked for with every turn.
@@ -117,7 +135,11 @@ impl Worker {
         }
     }
 
-    pub(super) fn publish_events(&mut self, events: Vec<Happened>) {
+    /// Tells what the shards of this worker have noted in this turn.
+    #[cold]
+    pub(super) fn spread_news(&mut self) {
+        let (changes, events) = KeyChanges::of(std::mem::take(&mut self.io.news));
+        self.host.caches.spread(changes);
         let wanted = self.live.notify_keyspace_events;
         for (database, key, event) in events {
             let (kind, name) = told(event);
@@ -137,7 +159,7 @@ impl Worker {
                 publish(channel.as_bytes(), &key);
             }
         }
-        self.run_host_tasks();
+        self.carry_listening_out();
     }
 }
 

@@ -134,9 +134,11 @@ impl Worker {
         peers.push_forward(to, command_bytes(&args), |frame| {
             put_command(frame, &head, &args);
         });
-        let target = *target;
-        if target.author != 0 {
-            self.note_own_request(&target, request);
+        let ReplyTo { worker, author, .. } = *target;
+        if author != 0 {
+            self.task(worker, move |there| {
+                there.host.caches.note_own_request(request, author);
+            });
         }
     }
 
@@ -200,8 +202,7 @@ impl Worker {
         self.forwarding.lost(node);
         self.carry_forwarding_out();
         self.flush_wanted = true;
-        self.confirm_without(node);
-        self.doubt_all();
+        self.listen_without(node);
     }
 
     /// The cluster has removed this node: the others answer it no more, whatever they have got of it.
@@ -279,7 +280,9 @@ impl Worker {
     /// this node may be lost with the link, while the one on which they were asked goes on.
     pub fn asker_gone(&mut self, peer: PeerWorker) {
         self.forwarding.farewells.asker_gone(peer);
-        self.forget_subscriptions(peer);
+        // Messages for its subscribers go nowhere until it tells anew.
+        self.shared.interests.forget(peer.into());
+        self.shared.trackers.set(peer.into(), false);
         self.task_everywhere(move |there| there.forward_down(peer.node));
         let Some(gone) = self.forwarding.askers.find(peer) else {
             return;

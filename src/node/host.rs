@@ -22,7 +22,7 @@ use ringfort_store::Timestamp;
 use super::blocking::UnblockReason;
 use super::clock::{steady_clock, wall_clock, wall_clock_us};
 use super::functions::FunctionsReader;
-use super::pubsub::{PubSub, Published};
+use super::pubsub::PubSub;
 use super::tracking::Caches;
 use super::users::UsersReader;
 use super::worker::Worker;
@@ -47,14 +47,14 @@ pub struct NodeHost {
 impl NodeHost {
     pub fn new(shared: Arc<Shared>, worker: u16) -> Self {
         Self {
+            pubsub: PubSub::new(worker, shared.interests.clone()),
+            caches: Caches::new(worker, shared.trackers.clone(), shared.clients.clone()),
             shared,
             worker,
             tasks: RefCell::default(),
             functions: FunctionsReader::default(),
             users: UsersReader::default(),
             taken_users: 0,
-            pubsub: PubSub::default(),
-            caches: Caches::default(),
         }
     }
 
@@ -278,18 +278,16 @@ impl Host for NodeHost {
     }
 
     fn subscribe(&self, session: &Session, topic: Topic, name: &[u8]) -> bool {
-        let at = (&*self.shared, self.worker);
-        self.pubsub.subscribe(at, session, topic, name)
+        let conn = || self.shared.clients.get(session.id)?.conn();
+        self.pubsub.subscribe(session, conn, topic, name)
     }
 
     fn unsubscribe(&self, client: u64, topic: Topic, name: &[u8]) -> bool {
-        let at = (&*self.shared, self.worker);
-        self.pubsub.unsubscribe(at, client, topic, name)
+        self.pubsub.unsubscribe(client, topic, name)
     }
 
     fn unsubscribe_all(&self, client: u64) {
-        let at = (&*self.shared, self.worker);
-        self.pubsub.unsubscribe_all(at, client);
+        self.pubsub.unsubscribe_all(client);
     }
 
     fn subscriptions(&self, client: u64, topic: Topic) -> Vec<Arc<[u8]>> {
@@ -301,20 +299,11 @@ impl Host for NodeHost {
     }
 
     fn track(&self, session: &Session) {
-        self.caches.track(&self.shared, session);
+        self.caches.track(session);
     }
 
     fn publish(&self, reach: ClientReach, topic: Topic, channel: &[u8], message: &[u8]) -> u64 {
-        let to = self.shared.interests.destinations(topic, channel);
-        let receivers = match reach {
-            ClientReach::Cluster => to.here + to.elsewhere,
-            ClientReach::Node => to.here,
-        };
-        if !to.is_empty() {
-            let published = Arc::new(Published::new(topic, channel, message));
-            self.later(move |worker| worker.spread_message(&published, &to));
-        }
-        receivers
+        self.pubsub.publish(reach, topic, channel, message)
     }
 
     fn subscribers(&self, reach: ClientReach, topic: Topic, name: &[u8]) -> u64 {

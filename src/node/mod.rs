@@ -60,6 +60,7 @@ pub mod image;
 mod io;
 mod key_walks;
 pub mod links_table;
+mod listening;
 mod listing;
 pub mod logins;
 mod long_exec;

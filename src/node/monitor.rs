@@ -1,18 +1,15 @@
 //! What clients call, for those who have asked for MONITOR: at which node a command was called its worker tells. What scripts call the leader tells that runs
 //! them. It goes the way of published messages (`pubsub`), with the same bounds: what finds no room is dropped and counted.
 
-use std::sync::Arc;
-
 use ringfort_commands::monitor::{is_shown, line, put_args, redacted};
 use ringfort_commands::tally::{CommandTally, ScriptCall};
-use ringfort_commands::{Registered, Session, Topic};
+use ringfort_commands::{ClientReach, Registered, Session, Topic};
 use ringfort_protocol::{Args, OwnedArgs, Span};
 use ringfort_store::canonical_int;
 
 use super::caller::Caller;
 use super::clock::wall_clock_us;
 use super::io::{ConnKey, Io};
-use super::pubsub::Published;
 use super::request_reader::PreparedCommand;
 use super::worker::Worker;
 
@@ -126,10 +123,9 @@ impl Worker {
     }
 
     fn show(&mut self, line: Vec<u8>) {
-        let to = self.shared.interests.destinations(Topic::Commands, b"");
-        if !to.is_empty() {
-            self.spread_message(&Arc::new(Published::new(Topic::Commands, b"", &line)), &to);
-        }
+        let pubsub = &self.host.pubsub;
+        pubsub.publish(ClientReach::Cluster, Topic::Commands, b"", &line);
+        self.carry_listening_out();
     }
 
     /// The line of a call, under the name that clients of this node know.

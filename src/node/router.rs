@@ -598,8 +598,9 @@ impl Worker {
         let wanted = call.wanted || switched_on || flags.has(Flags::PUSHES);
         // The next command of a pipeline behind CONFIG SET runs under the new settings.
         let must_know = self.spread_changed_settings();
-        self.answer_subscriber(session, call.conn, wanted, &out, must_know);
+        self.answer_listener((session, call.conn), wanted, &out, must_know);
         self.io.buffers.give_back(out);
+        self.carry_listening_out();
         self.run_host_tasks();
     }
 

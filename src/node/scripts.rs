@@ -158,7 +158,7 @@ impl Worker {
             self.host
                 .publish(ClientReach::Cluster, topic, &channel, &message);
         }
-        self.run_host_tasks();
+        self.carry_listening_out();
     }
 
     /// What goes to the data in place of a call of EVAL, FCALL or their kin. It runs with the rights of the session's user.

@@ -112,11 +112,11 @@ pub struct Shared {
     pub settings: Arc<Settings>,
     pub identity: Identity,
     pub stats: NodeStats,
-    pub clients: Clients,
+    pub clients: Arc<Clients>,
     /// Who is subscribed to what.
-    pub interests: Interests,
+    pub interests: Arc<Interests>,
     /// Who wants to hear what changes.
-    pub trackers: Trackers,
+    pub trackers: Arc<Trackers>,
     /// Which keyspace events clients want to hear of.
     pub events: WantedEvents,
     /// The cluster as this node knows it; shows nothing until the node has loaded.
@@ -219,9 +219,9 @@ impl Shared {
             settings,
             identity,
             stats: NodeStats::new(stats(), names).with_reading(stats()),
-            clients: Clients::default(),
-            interests: Interests::default(),
-            trackers: Trackers::default(),
+            clients: Arc::default(),
+            interests: Arc::default(),
+            trackers: Arc::default(),
             events: WantedEvents::default(),
             view: ViewCell::default(),
             certificates: OnceLock::new(),

@@ -49,9 +49,9 @@ impl Worker {
         }
         let must_know = self.spread_changed_settings();
         let target = self.io.call_back(done);
-        match must_know.is_empty() {
-            true => self.io.complete(target, &out),
-            false => self.ask_whether_known(must_know, target, out),
+        match must_know {
+            true => self.answer_when_known(target, out),
+            false => self.io.complete(target, &out),
         }
     }
 }

@@ -353,7 +353,8 @@ impl Worker {
         if self.is_monitored() {
             self.show_scripts();
         }
-        self.turn.has_pending_invalidations = self.attend_caches();
+        self.turn.has_pending_invalidations =
+            !self.host.caches.is_empty() && self.attend_trackers();
     }
 
     /// To other nodes and workers.
@@ -443,7 +444,10 @@ impl Worker {
         for node in peers.flush(now) {
             self.forward_down(node);
         }
-        self.tell_those_behind();
+        // These were too far behind to hear of each change.
+        while let Some(node) = self.peers.as_mut().and_then(Outward::take_caught_up) {
+            self.tell_all_subscriptions(node);
+        }
     }
 
     /// Makes the replicas leaders and takes up the settings; the worker serves afterwards.
@@ -503,7 +507,10 @@ impl Worker {
                     self.take_here(from, *packet, now);
                     self.answer_at_once(from);
                 }
-                Message::Published(published) => self.take_published(&published),
+                Message::Published(published) => {
+                    self.shared.inboxes[usize::from(self.number)].message_taken(published.cost());
+                    self.deliver(&published);
+                }
                 Message::Task(task) => task(self),
             }
         }

@@ -12,12 +12,28 @@ use ringfort_commands::tally::show_scripts;
 use ringfort_commands::{ClientReach, Topic};
 use ringfort_settings::glob::matches;
 
+use crate::peer::PeerWorker;
+
 /// A worker with subscribers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SubscribedWorker {
     /// None: this node.
     pub node: Option<NodeId>,
     pub worker: u16,
+}
+
+impl SubscribedWorker {
+    /// One of this node.
+    pub fn here(worker: u16) -> Self {
+        Self { node: None, worker }
+    }
+}
+
+impl From<PeerWorker> for SubscribedWorker {
+    fn from(PeerWorker { node, worker }: PeerWorker) -> Self {
+        let node = Some(node);
+        Self { node, worker }
+    }
 }
 
 /// Where a message has to go.

@@ -126,7 +126,7 @@ fn no_cache_keeps_what_has_changed() {
             }
         }
         for cache in &caches {
-            worker.end_tracking(cache.client.session.id);
+            worker.end_listening(cache.client.session.id);
         }
     }
     alone.stop();

@@ -156,8 +156,7 @@ pub(super) fn close_place(local: &Local, session: &Session, conn: ConnKey) {
     }
     local.shared.clients.remove(session.id);
     let mut worker = local.worker.lock();
-    worker.end_subscriptions(session.id);
-    worker.end_tracking(session.id);
+    worker.end_listening(session.id);
     worker.forget_blocked(conn);
     if worker.flush_wanted {
         local.want_turn();
