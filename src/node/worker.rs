@@ -131,7 +131,7 @@ impl Worker {
             rounds: Rounds::default(),
             peers: None,
             forwarding: Forwarding::new(parts.number, parts.seed),
-            blocking: Blocking::default(),
+            blocking: Blocking::new(parts.number, parts.map),
             events: EventFilter::default(),
             transactions: Transactions::default(),
             script_habits: ScriptHabits::default(),

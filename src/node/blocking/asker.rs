@@ -77,11 +77,15 @@ impl Worker {
         let name = WaiterName::of(&target).expect("a connection can wait");
         let home = match self.target_shards(invocation) {
             TargetShards::One(shard) => Home::Shard(shard, name),
-            _ => Home::Several(self.new_spanning()),
+            _ => {
+                let decides_alone = |shard| self.shared.decides_alone(shard);
+                let spannings = &mut self.blocking.spannings;
+                Home::Several(spannings.begin(invocation, target, decides_alone))
+            }
         };
         self.note_blocked(invocation, conn, (home, timeout_ms), target);
         match home {
-            Home::Several(number) => self.begin_spanning(number, invocation, target),
+            Home::Several(_) => self.carry_spannings_out(),
             Home::Shard(shard, _) => self.send(invocation, shard, target),
             Home::Unknown(_) => {}
         }
@@ -208,7 +212,7 @@ impl Worker {
             return;
         }
         match blocked.home {
-            Home::Several(number) => self.doubt(number),
+            Home::Several(number) => self.blocking.spannings.doubt(number),
             Home::Unknown(_) => {}
             Home::Shard(..) => {
                 let (target, args) = (blocked.target, blocked.args.clone());
@@ -218,8 +222,9 @@ impl Worker {
                     database: blocked.database,
                     caller: target.caller(),
                 };
-                let number = self.new_spanning();
-                self.begin_doubted(number, &invocation, target);
+                // It is to wait at its shard no longer: what comes of that goes to the new wait, which only looks.
+                let number = self.blocking.spannings.begin_doubted(&invocation, target);
+                self.io.redirect(target.waiter, number);
                 self.end_blocking(conn, UnblockReason::Unblocked);
                 if let Some(blocked) = self.blocking.blocked.get_mut(&conn.place) {
                     blocked.home = Home::Several(number);
@@ -255,7 +260,7 @@ impl Worker {
             Home::Shard(shard, name) => self.task(self.worker_of(shard), move |there| {
                 there.end_wait(shard, name, end)
             }),
-            Home::Several(number) => self.end_spanning(number, end),
+            Home::Several(number) => self.with_spannings(|all| all.end(number, end)),
             Home::Unknown(_) => {
                 if let Some(blocked) = self.blocking.blocked.get_mut(&conn.place) {
                     blocked.home = Home::Unknown(Some(end));

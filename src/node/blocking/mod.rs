@@ -19,14 +19,15 @@ mod waiters;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use ringfort_cluster::Monotonic;
+use ringfort_cluster::{Monotonic, ShardMap};
 
 use ringfort_commands::blocking::{BlockingKeyState, BlockingType, BlockingWait};
 use ringfort_commands::streams::AwaitedStreams;
-use ringfort_commands::{for_each_key, KeyFlags};
+use ringfort_commands::{for_each_key, registry, KeyFlags, Spread};
 use ringfort_protocol::{Args, OwnedArgs, Proto, Reply};
 use ringfort_store::{Databases, Stream, Timestamp};
 
+use super::caller::Caller;
 use super::io::Message;
 use super::outbox::{ReplyTo, Waiter};
 use super::request_reader::RequestReader;
@@ -34,7 +35,7 @@ use super::router::Invocation;
 use super::shard::Shard;
 use super::worker::Worker;
 use asker::Blocked;
-use spanning::Spanning;
+use spanning::{PartChange, SpanAction, Spannings};
 pub(super) use wait_queues::WaiterName;
 use wait_queues::{BlockingKey, Waiting};
 use waiters::{KeysView, WaitAction, Waiters};
@@ -85,19 +86,25 @@ fn is_refused(reply: &[u8]) -> bool {
 }
 
 /// What one worker keeps of commands that wait.
-#[derive(Default)]
 pub(super) struct Blocking {
     waiters: Waiters,
     /// Connections of this worker whose command waits, wherever that may be, by their place.
     blocked: HashMap<u32, Blocked>,
-    spanning: HashMap<u64, Spanning>,
-    /// The number of the last of them.
-    last_spanning: u64,
+    spannings: Spannings,
     /// Data without any key, on which calls are checked.
     blank: Option<Databases>,
 }
 
 impl Blocking {
+    pub fn new(worker: u16, map: ShardMap) -> Self {
+        Self {
+            waiters: Waiters::default(),
+            blocked: HashMap::new(),
+            spannings: Spannings::new(worker, map),
+            blank: None,
+        }
+    }
+
     /// Whether anybody waits at this worker.
     #[inline]
     pub fn is_used(&self) -> bool {
@@ -296,7 +303,7 @@ impl Worker {
         let held = std::mem::replace(&mut self.turn.is_held, true);
         for (number, reply) in std::mem::take(&mut self.io.tried) {
             if spanning::is_spanning(number) {
-                self.spanning_answered(number, &reply);
+                self.with_spannings(|all| all.answered(number, reply));
                 continue;
             }
             let (waiters, view) = self.waiters();
@@ -304,7 +311,7 @@ impl Worker {
             self.carry_waits_out();
         }
         for (number, shard) in std::mem::take(&mut self.io.awaited) {
-            self.shard_has_something(number, shard);
+            self.with_spannings(|all| all.shard_has_something(number, shard));
         }
         let (left, due) = self.blocking.waiters.take_due();
         for shard in left {
@@ -332,8 +339,7 @@ impl Worker {
             return;
         };
         if let Some(whole) = waiting.part_of {
-            let worker = waiting.target.worker;
-            return self.task_later(worker, move |there| there.try_spanning(whole));
+            return self.tell_spanning_later((waiting.target.worker, whole), Spannings::try_whole);
         }
         let (command, args) = (waiting.command, waiting.args.clone());
         let target = ReplyTo {
@@ -388,8 +394,8 @@ impl Worker {
 
     /// Another node leads the shard, or will: a command that certainly got nothing here waits there.
     fn send_waiting_on(&mut self, waiting: &Waiting) {
-        if waiting.part_of.is_some() {
-            return self.give_part_up(waiting);
+        if let Some(whole) = waiting.part_of {
+            return self.tell_spanning_later((waiting.target.worker, whole), Spannings::go_far);
         }
         let at = &waiting.places[0];
         let invocation = Invocation {
@@ -401,10 +407,97 @@ impl Worker {
         self.ask_elsewhere(&invocation, at.shard, waiting.target);
     }
 
-    /// As [`Worker::task`], but never at once: for what ends turns itself.
-    fn task_later(&mut self, worker: u16, task: impl FnOnce(&mut Worker) + Send + 'static) {
-        let message = Message::Task(Box::new(task));
-        self.io.outgoing[usize::from(worker)].push(message);
+    // ---- commands over several shards ----------------------------------------------------------------
+
+    /// Tells them something, and does what comes of it. May end turns.
+    fn with_spannings(&mut self, tell: impl FnOnce(&mut Spannings)) {
+        tell(&mut self.blocking.spannings);
+        self.carry_spannings_out();
+    }
+
+    /// The same for a command of any worker, and never at once: for those who end turns themselves.
+    fn tell_spanning_later(&mut self, (worker, number): (u16, u64), tell: fn(&mut Spannings, u64)) {
+        let task = move |there: &mut Worker| there.with_spannings(|all| tell(all, number));
+        self.io.outgoing[usize::from(worker)].push(Message::Task(Box::new(task)));
         self.flush_wanted = true;
+    }
+
+    fn carry_spannings_out(&mut self) {
+        while let Some(action) = self.blocking.spannings.take_action() {
+            let worker = self.number;
+            match action {
+                SpanAction::Ask(number, call) => {
+                    let target = ReplyTo {
+                        worker,
+                        waiter: Waiter::Blocked(number),
+                        ..call.target
+                    };
+                    match call.command.command.spread {
+                        Spread::EachStream => self.each_stream(&call.invocation(), target),
+                        _ => self.gather_for(&call.invocation(), target),
+                    }
+                }
+                SpanAction::TryLater(number) => {
+                    self.tell_spanning_later((worker, number), Spannings::try_whole);
+                }
+                SpanAction::Check(number, call) => {
+                    let refusal = call.refusal(&self.host, &self.io);
+                    self.blocking.spannings.checked(number, refusal);
+                }
+                SpanAction::AtShard(shard, change) => {
+                    let home = self.worker_of(shard);
+                    self.task(home, move |there| there.change_part(shard, change));
+                }
+                SpanAction::Await {
+                    number,
+                    shard,
+                    database,
+                    args,
+                } => {
+                    let args = args.as_args();
+                    let invocation = Invocation {
+                        command: registry().find(args.at(0)).expect("it is declared"),
+                        args,
+                        database,
+                        caller: Caller::default(),
+                    };
+                    let target = ReplyTo {
+                        worker,
+                        waiter: Waiter::Awaited { number, shard },
+                        ..ReplyTo::NOBODY
+                    };
+                    self.send(&invocation, shard, target);
+                }
+                SpanAction::Answer(target, reply) => self.answer_blocked(target, &reply),
+                SpanAction::End(call, end) => {
+                    self.io.stats.called_often(call.command.id, 1, 0);
+                    self.answer_blocked(call.target, &end.reply(call.target.proto));
+                }
+            }
+            self.flush_wanted = true;
+        }
+    }
+
+    /// On the worker of the part's shard.
+    fn change_part(&mut self, shard: u16, change: PartChange) {
+        let waiters = &mut self.blocking.waiters;
+        match change {
+            PartChange::Enters(waiting) => {
+                waiters.enter(*waiting);
+            }
+            PartChange::Stays(name) => {
+                if let Some(number) = waiters.named(name) {
+                    waiters.stays(number);
+                }
+            }
+            PartChange::Leaves(name) => {
+                if let Some(number) = waiters.named(name) {
+                    waiters.look_again(number);
+                    waiters.leave(number);
+                }
+            }
+            PartChange::Ends(name) => self.end_wait(shard, name, UnblockReason::Gone),
+        }
+        self.carry_waits_out();
     }
 }

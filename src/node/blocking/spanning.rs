@@ -3,353 +3,368 @@
 //!
 //! Where other nodes have a say the parts are commands of their own (RF.LISTS, RF.ZSETS), which wait at the leaders wherever these are, and answer when
 //! there is something. They take nothing: what there is is kept for a moment until the whole command comes for it (`promised`).
+//!
+//! Pure: what is to be done comes back as a [`SpanAction`].
 
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
-use crate::caller::Caller;
 use ringfort_cluster::{slot_of, ShardMap};
 
-use crate::outbox::{ReplyTo, Waiter};
+use crate::outbox::ReplyTo;
 use crate::router::Invocation;
-use crate::worker::Worker;
-use ringfort_commands::blocking::{BlockingType, BlockingWait};
-use ringfort_commands::streams::{announcement, AwaitedStreams};
-use ringfort_commands::{registry, Registered, Spread};
+use ringfort_commands::blocking::BlockingType;
+use ringfort_commands::streams::announcement;
+use ringfort_commands::Registered;
 use ringfort_protocol::OwnedArgs;
 
 use super::wait_queues::{BlockingKey, WaiterName, Waiting};
 use super::{awaited_keys, awaited_streams, is_nothing, is_refused, UnblockReason};
 
 /// Marks the numbers of these commands among those who were asked again.
-const MARK: u64 = 1 << 63;
+pub(super) const MARK: u64 = 1 << 63;
 
 pub(super) fn is_spanning(number: u64) -> bool {
     number & MARK != 0
 }
 
-/// A command that waits for keys in several shards.
-pub(super) struct Spanning {
+/// A command that waits for keys in several shards, as its client has called it.
+#[derive(Clone)]
+pub(super) struct SpanningCall {
     pub target: ReplyTo,
     pub command: &'static Registered,
     pub database: u16,
     pub args: Arc<OwnedArgs>,
+}
+
+impl SpanningCall {
+    pub fn invocation(&self) -> Invocation<'_> {
+        Invocation {
+            command: self.command,
+            args: self.args.as_args(),
+            database: self.database,
+            caller: self.target.caller(),
+        }
+    }
+}
+
+struct Spanning {
+    call: SpanningCall,
     /// Where its parts wait.
     shards: Vec<u16>,
     /// Where other nodes have a say: its keys by shard, and whether that shard was asked to tell when there is something.
-    far: Option<Vec<FarPart>>,
+    far: Option<Vec<KeysOfShard>>,
     is_asked: bool,
     /// A part's turn came meanwhile.
     is_due: bool,
     ends: Option<UnblockReason>,
     /// Its user has lost the right to it since it began: it is looked at before it is asked again.
-    pub is_doubted: bool,
+    is_doubted: bool,
 }
 
-struct FarPart {
-    shard: u16,
-    keys: Vec<Box<[u8]>>,
-    is_awaited: bool,
-}
-
-impl Worker {
-    pub(super) fn new_spanning(&mut self) -> u64 {
-        self.blocking.last_spanning += 1;
-        self.blocking.last_spanning | MARK
-    }
-
-    /// Puts the parts into their queues, then tries for the first time.
-    pub(super) fn begin_spanning(&mut self, number: u64, invocation: &Invocation, target: ReplyTo) {
-        let Some(waits) = invocation.command.command.waits else {
-            return;
-        };
-        let mut parts: Vec<(u16, Vec<BlockingKey>)> = Vec::new();
-        for key in awaited_keys(invocation) {
-            let shard = self.shard_of(&key);
-            let place = BlockingKey {
-                shard,
-                database: invocation.database,
-                key,
-            };
-            match parts.iter_mut().find(|(of, _)| *of == shard) {
-                Some((_, places)) => places.push(place),
-                None => parts.push((shard, vec![place])),
-            }
-        }
-        let spanning = Spanning {
+impl Spanning {
+    fn new(invocation: &Invocation, target: ReplyTo) -> Self {
+        let call = SpanningCall {
             target,
             command: invocation.command,
             database: invocation.database,
             args: Arc::new(OwnedArgs::copy_of(&invocation.args)),
-            shards: parts.iter().map(|(shard, _)| *shard).collect(),
+        };
+        Self {
+            call,
+            shards: Vec::new(),
             far: None,
             is_asked: false,
             is_due: false,
             ends: None,
             is_doubted: false,
-        };
-        self.blocking.spanning.insert(number, spanning);
-        if !parts
-            .iter()
-            .all(|(shard, _)| self.shared.decides_alone(*shard))
-        {
-            return self.go_far(number);
         }
-        for (shard, places) in parts {
-            let command = invocation.command;
-            let streams = awaited_streams(waits.kind, &invocation.args);
-            self.task(self.worker_of(shard), move |there| {
-                there.admit_part((number, target), (command, waits), streams, places);
-            });
+    }
+}
+
+struct KeysOfShard {
+    shard: u16,
+    keys: Vec<Box<[u8]>>,
+    is_awaited: bool,
+}
+
+/// What the worker is to do, in the order in which it is given. Commands stand for their numbers.
+pub(super) enum SpanAction {
+    /// The whole command is asked. Its reply goes to [`Spannings::answered`].
+    Ask(u64, SpanningCall),
+    /// [`Spannings::try_whole`] is to be called when this turn has ended.
+    TryLater(u64),
+    /// Whether its user has the right to it is told to [`Spannings::checked`].
+    Check(u64, SpanningCall),
+    /// For the worker of a shard.
+    AtShard(u16, PartChange),
+    /// The leader of a shard is asked to tell when there is something. That goes to [`Spannings::shard_has_something`].
+    Await {
+        number: u64,
+        shard: u16,
+        database: u16,
+        args: OwnedArgs,
+    },
+    Answer(ReplyTo, Vec<u8>),
+    /// It has got nothing, and waits no longer.
+    End(SpanningCall, UnblockReason),
+}
+
+/// What becomes of a part in its shard's queue.
+pub(super) enum PartChange {
+    Enters(Box<Waiting>),
+    /// The whole has found nothing: its place is as before, and whoever stands behind it may be asked.
+    Stays(WaiterName),
+    /// What it has left is for those behind it.
+    Leaves(WaiterName),
+    /// It waits as a command of its own, and is to end.
+    Ends(WaiterName),
+}
+
+/// Those of one worker's connections.
+pub(super) struct Spannings {
+    worker: u16,
+    map: ShardMap,
+    all: HashMap<u64, Spanning>,
+    last: u64,
+    actions: VecDeque<SpanAction>,
+}
+
+impl Spannings {
+    pub fn new(worker: u16, map: ShardMap) -> Self {
+        Self {
+            worker,
+            map,
+            all: HashMap::new(),
+            last: 0,
+            actions: VecDeque::new(),
         }
-        self.try_spanning(number);
     }
 
-    fn admit_part(
+    /// The next thing to do.
+    pub fn take_action(&mut self) -> Option<SpanAction> {
+        self.actions.pop_front()
+    }
+
+    /// Puts the parts into their queues, then tries for the first time. `decides_alone`: whether no other node has a say in a shard. Gives its number.
+    pub fn begin(
         &mut self,
-        (number, target): (u64, ReplyTo),
-        (command, waits): (&'static Registered, BlockingWait),
-        streams: Option<AwaitedStreams>,
-        places: Vec<BlockingKey>,
-    ) {
-        let name = part_name(target.worker, number, places[0].shard);
-        self.blocking.waiters.enter(Waiting {
-            name,
+        invocation: &Invocation,
+        target: ReplyTo,
+        decides_alone: impl Fn(u16) -> bool,
+    ) -> u64 {
+        let number = self.next_number();
+        let parts = keys_by_shard(&self.map, invocation);
+        let mut spanning = Spanning::new(invocation, target);
+        if parts.iter().all(|part| decides_alone(part.shard)) {
+            spanning.shards = parts.iter().map(|part| part.shard).collect();
+            for part in parts {
+                self.enter(number, invocation, target, part);
+            }
+        } else {
+            spanning.far = Some(parts);
+        }
+        self.all.insert(number, spanning);
+        self.try_whole(number);
+        number
+    }
+
+    fn enter(&mut self, number: u64, invocation: &Invocation, target: ReplyTo, part: KeysOfShard) {
+        let Some(waits) = invocation.command.command.waits else {
+            return;
+        };
+        let (shard, database) = (part.shard, invocation.database);
+        let place = |key| BlockingKey {
+            shard,
+            database,
+            key,
+        };
+        let waiting = Waiting {
+            name: part_name(self.worker, number, shard),
             target,
-            command,
+            command: invocation.command,
             args: Arc::default(),
             kind: waits.kind,
-            streams,
-            places,
+            streams: awaited_streams(waits.kind, &invocation.args),
+            places: part.keys.into_iter().map(place).collect(),
             part_of: Some(number),
             is_asked: false,
             guess: None,
             ends: None,
-        });
-        self.carry_waits_out();
+        };
+        let change = PartChange::Enters(Box::new(waiting));
+        self.actions.push_back(SpanAction::AtShard(shard, change));
     }
 
-    /// As [`Worker::begin_spanning`], for one that was asked already and may have got something: it waits at the leaders if it has not. That its answer comes to
-    /// [`Worker::spanning_answered`] is the caller's business.
-    pub(super) fn go_on_spanning(&mut self, number: u64, invocation: &Invocation, target: ReplyTo) {
+    /// As [`Spannings::begin`], for one whose user has lost the right to it. It was asked already and may have got something: it waits at the leaders if it has
+    /// not. That its answer comes to [`Spannings::answered`] is the caller's business.
+    pub fn begin_doubted(&mut self, invocation: &Invocation, target: ReplyTo) -> u64 {
+        let number = self.next_number();
         let spanning = Spanning {
-            target,
-            command: invocation.command,
-            database: invocation.database,
-            args: Arc::new(OwnedArgs::copy_of(&invocation.args)),
-            shards: Vec::new(),
-            far: Some(far_parts(&self.reader.map, invocation)),
+            far: Some(keys_by_shard(&self.map, invocation)),
             is_asked: true,
-            is_due: false,
-            ends: None,
             is_doubted: true,
+            ..Spanning::new(invocation, target)
         };
-        self.blocking.spanning.insert(number, spanning);
+        self.all.insert(number, spanning);
+        number
     }
 
-    /// Asks the whole command. May end turns.
-    pub(super) fn try_spanning(&mut self, number: u64) {
-        if self.refuse_doubted(number) {
-            return;
-        }
-        let Some(spanning) = self.blocking.spanning.get_mut(&number) else {
-            return;
-        };
-        if std::mem::replace(&mut spanning.is_asked, true) {
-            spanning.is_due = true;
-            return;
-        }
-        let args = spanning.args.clone();
-        let target = ReplyTo {
-            worker: self.number,
-            waiter: Waiter::Blocked(number),
-            ..spanning.target
-        };
-        let invocation = Invocation {
-            command: spanning.command,
-            args: args.as_args(),
-            database: spanning.database,
-            caller: target.caller(),
-        };
-        match invocation.command.command.spread {
-            Spread::EachStream => self.each_stream(&invocation, target),
-            _ => self.gather_for(&invocation, target),
-        }
-        self.flush_wanted = true;
+    fn next_number(&mut self) -> u64 {
+        self.last += 1;
+        self.last | MARK
     }
 
-    /// Other nodes have a say: the parts wait at the leaders of their shards.
-    fn go_far(&mut self, number: u64) {
-        let Some(spanning) = self.blocking.spanning.get_mut(&number) else {
+    /// Its user has lost the right to it.
+    pub fn doubt(&mut self, number: u64) {
+        if let Some(spanning) = self.all.get_mut(&number) {
+            spanning.is_doubted = true;
+        }
+    }
+
+    /// There may be something for it.
+    pub fn try_whole(&mut self, number: u64) {
+        match self.all.get(&number).filter(|spanning| spanning.is_doubted) {
+            Some(doubted) => {
+                let check = SpanAction::Check(number, doubted.call.clone());
+                self.actions.push_back(check);
+            }
+            None => self.ask(number),
+        }
+    }
+
+    /// `refusal`: the reply, where its user has no right to it.
+    pub fn checked(&mut self, number: u64, refusal: Option<Vec<u8>>) {
+        match refusal {
+            Some(reply) => self.answer(number, reply),
+            None => self.ask(number),
+        }
+    }
+
+    fn ask(&mut self, number: u64) {
+        let Some(spanning) = self.all.get_mut(&number) else {
             return;
         };
-        if spanning.far.is_some() {
-            return;
+        match std::mem::replace(&mut spanning.is_asked, true) {
+            true => spanning.is_due = true,
+            false => {
+                let ask = SpanAction::Ask(number, spanning.call.clone());
+                self.actions.push_back(ask);
+            }
         }
+    }
+
+    /// Other nodes have a say now: the parts wait at the leaders of their shards.
+    pub fn go_far(&mut self, number: u64) {
+        let Some(spanning) = self.all.get_mut(&number).filter(|it| it.far.is_none()) else {
+            return;
+        };
+        spanning.far = Some(keys_by_shard(&self.map, &spanning.call.invocation()));
         let shards = std::mem::take(&mut spanning.shards);
-        let invocation = Invocation {
-            command: spanning.command,
-            args: spanning.args.as_args(),
-            database: spanning.database,
-            caller: spanning.target.caller(),
-        };
-        let far = far_parts(&self.reader.map, &invocation);
-        spanning.far = Some(far);
-        self.dismiss_parts(number, shards);
-        self.try_spanning(number);
+        self.change_parts(number, shards, PartChange::Leaves);
+        self.try_whole(number);
     }
 
-    /// Has every shard that does not do so yet tell when there is something.
-    fn await_shards(&mut self, number: u64) {
-        let Some(spanning) = self.blocking.spanning.get_mut(&number) else {
-            return;
-        };
-        let Some(waits) = spanning.command.command.waits else {
-            return;
-        };
-        let name = waits.kind.announced_by().as_bytes();
-        let database = spanning.database;
-        let silent = spanning.far.iter_mut().flatten();
-        let mut asks = Vec::new();
-        for part in silent.filter(|part| !part.is_awaited) {
-            part.is_awaited = true;
-            let keys = part.keys.iter().map(|key| &**key);
-            let args = match waits.kind {
-                BlockingType::Stream => announcement(&spanning.args.as_args(), &part.keys),
-                _ => OwnedArgs::new(std::iter::once(name).chain(keys)),
-            };
-            asks.push((part.shard, args));
-        }
-        for (shard, args) in asks {
-            let invocation = Invocation {
-                command: registry().find(name).expect("it is declared"),
-                args: args.as_args(),
-                database,
-                caller: Caller::default(),
-            };
-            let target = ReplyTo {
-                worker: self.number,
-                waiter: Waiter::Awaited { number, shard },
-                ..ReplyTo::NOBODY
-            };
-            self.send(&invocation, shard, target);
-        }
-    }
-
-    /// A shard of a command that waits has something, or does not tell any more.
-    pub(super) fn shard_has_something(&mut self, number: u64, shard: u16) {
-        let spanning = self.blocking.spanning.get_mut(&number);
-        let far = spanning.and_then(|spanning| spanning.far.as_mut());
+    /// One of its shards has something, or does not tell any more.
+    pub fn shard_has_something(&mut self, number: u64, shard: u16) {
+        let far = self.all.get_mut(&number).and_then(|it| it.far.as_mut());
         let part = far.and_then(|far| far.iter_mut().find(|part| part.shard == shard));
         if let Some(part) = part {
             part.is_awaited = false;
-            self.try_spanning(number);
+            self.try_whole(number);
         }
     }
 
-    pub(super) fn spanning_answered(&mut self, number: u64, reply: &[u8]) {
-        let Some(spanning) = self.blocking.spanning.get_mut(&number) else {
+    /// What the whole command has said.
+    pub fn answered(&mut self, number: u64, reply: Vec<u8>) {
+        let Some(spanning) = self.all.get_mut(&number) else {
             return;
         };
         spanning.is_asked = false;
         let is_due = std::mem::take(&mut spanning.is_due);
         // Who waits may wait for a leader too.
         let may_wait_on =
-            is_refused(reply) || spanning.far.is_some() && reply.starts_with(b"-CLUSTERDOWN ");
-        if !is_nothing(reply) && !may_wait_on {
-            return self.finish_spanning(number, reply);
+            is_refused(&reply) || spanning.far.is_some() && reply.starts_with(b"-CLUSTERDOWN ");
+        if !is_nothing(&reply) && !may_wait_on {
+            return self.answer(number, reply);
         }
         if let Some(end) = spanning.ends {
-            return self.end_spanning(number, end);
+            return self.end(number, end);
         }
-        if spanning.far.is_some() {
-            self.await_shards(number);
+        // Every shard that does not do so yet is to tell when there is something.
+        let silent = spanning.far.iter_mut().flatten();
+        for part in silent.filter(|part| !part.is_awaited) {
+            part.is_awaited = true;
+            self.actions.extend(await_of(number, &spanning.call, part));
         }
-        let Some(spanning) = self.blocking.spanning.get(&number) else {
-            return;
-        };
-        let (worker, shards) = (self.number, spanning.shards.clone());
+        let shards = spanning.shards.clone();
+        self.change_parts(number, shards, PartChange::Stays);
+        self.actions
+            .extend(is_due.then_some(SpanAction::TryLater(number)));
+    }
+
+    /// It is to wait no longer. One that is being asked may still get something.
+    pub fn end(&mut self, number: u64, end: UnblockReason) {
+        if let Some(asked) = self.all.get_mut(&number).filter(|it| it.is_asked) {
+            asked.ends.get_or_insert(end);
+        } else if let Some(call) = self.remove(number) {
+            self.actions.push_back(SpanAction::End(call, end));
+        }
+    }
+
+    fn answer(&mut self, number: u64, reply: Vec<u8>) {
+        if let Some(call) = self.remove(number) {
+            let answer = SpanAction::Answer(call.target, reply);
+            self.actions.push_back(answer);
+        }
+    }
+
+    /// With all its parts.
+    fn remove(&mut self, number: u64) -> Option<SpanningCall> {
+        let spanning = self.all.remove(&number)?;
+        self.change_parts(number, spanning.shards, PartChange::Leaves);
+        let far = spanning.far.into_iter().flatten();
+        let awaited = far.filter(|part| part.is_awaited).map(|part| part.shard);
+        self.change_parts(number, awaited, PartChange::Ends);
+        Some(spanning.call)
+    }
+
+    fn change_parts(
+        &mut self,
+        number: u64,
+        shards: impl IntoIterator<Item = u16>,
+        change: fn(WaiterName) -> PartChange,
+    ) {
         for shard in shards {
-            let name = part_name(worker, number, shard);
-            self.task(self.worker_of(shard), move |there| there.part_stays(name));
-        }
-        if is_due {
-            self.task_later(worker, move |there| there.try_spanning(number));
-        }
-    }
-
-    /// The whole has found nothing: the part's place in the queue is as before, and whoever stands behind it may be asked.
-    fn part_stays(&mut self, name: WaiterName) {
-        let waiters = &mut self.blocking.waiters;
-        if let Some(number) = waiters.named(name) {
-            waiters.stays(number);
-            self.flush_wanted = true;
-        }
-    }
-
-    pub(super) fn end_spanning(&mut self, number: u64, end: UnblockReason) {
-        let Some(spanning) = self.blocking.spanning.get_mut(&number) else {
-            return;
-        };
-        if spanning.is_asked {
-            spanning.ends.get_or_insert(end);
-            return;
-        }
-        let reply = end.reply(spanning.target.proto);
-        let command = spanning.command.id;
-        self.io.stats.called_often(command, 1, 0);
-        self.finish_spanning(number, &reply);
-    }
-
-    pub(super) fn finish_spanning(&mut self, number: u64, reply: &[u8]) {
-        let Some(spanning) = self.blocking.spanning.remove(&number) else {
-            return;
-        };
-        self.dismiss_parts(number, spanning.shards);
-        let awaited = spanning.far.into_iter().flatten();
-        for part in awaited.filter(|part| part.is_awaited) {
-            let (shard, name) = (part.shard, part_name(self.number, number, part.shard));
-            self.task(self.worker_of(shard), move |there| {
-                there.end_wait(shard, name, UnblockReason::Gone);
-            });
-        }
-        self.answer_blocked(spanning.target, reply);
-    }
-
-    fn dismiss_parts(&mut self, number: u64, shards: Vec<u16>) {
-        for shard in shards {
-            let name = part_name(self.number, number, shard);
-            self.task(self.worker_of(shard), move |there| there.dismiss_part(name));
-        }
-    }
-
-    fn dismiss_part(&mut self, name: WaiterName) {
-        let waiters = &mut self.blocking.waiters;
-        if let Some(number) = waiters.named(name) {
-            // What it has left is for those behind it.
-            waiters.look_again(number);
-            waiters.leave(number);
-            self.carry_waits_out();
-        }
-    }
-
-    /// The shard of a part is led by another node now: the command goes on to wait there.
-    pub(super) fn give_part_up(&mut self, part: &Waiting) {
-        if let Some(whole) = part.part_of {
-            self.task_later(part.target.worker, move |there| {
-                there.go_far(whole);
-            });
+            let change = change(part_name(self.worker, number, shard));
+            self.actions.push_back(SpanAction::AtShard(shard, change));
         }
     }
 }
 
+fn await_of(number: u64, call: &SpanningCall, part: &KeysOfShard) -> Option<SpanAction> {
+    let kind = call.command.command.waits?.kind;
+    let keys = part.keys.iter().map(|key| &**key);
+    let args = match kind {
+        BlockingType::Stream => announcement(&call.args.as_args(), &part.keys),
+        _ => OwnedArgs::new(std::iter::once(kind.announced_by().as_bytes()).chain(keys)),
+    };
+    Some(SpanAction::Await {
+        number,
+        shard: part.shard,
+        database: call.database,
+        args,
+    })
+}
+
 /// The keys of a command by shard.
-fn far_parts(map: &ShardMap, invocation: &Invocation) -> Vec<FarPart> {
-    let mut far: Vec<FarPart> = Vec::new();
+fn keys_by_shard(map: &ShardMap, invocation: &Invocation) -> Vec<KeysOfShard> {
+    let mut far: Vec<KeysOfShard> = Vec::new();
     for key in awaited_keys(invocation) {
         let shard = map.shard_of(slot_of(&key)).0;
         match far.iter_mut().find(|part| part.shard == shard) {
             Some(part) => part.keys.push(key),
-            None => far.push(FarPart {
+            None => far.push(KeysOfShard {
                 shard,
                 keys: vec![key],
                 is_awaited: false,
@@ -366,3 +381,7 @@ fn part_name(worker: u16, number: u64, shard: u16) -> WaiterName {
         shard,
     }
 }
+
+#[cfg(test)]
+#[path = "spanning_tests.rs"]
+mod tests;

@@ -62,8 +62,8 @@ fn who_waits_for_several_shards_is_answered_by_the_one_that_gets_something() {
     let mut waiting = FakeClient::of(worker);
     waiting.send(worker, &["BLPOP", &keys[0], &keys[1], "0"]);
     worker.flush();
-    let number = *worker.blocking.spanning.keys().next().unwrap();
-    worker.try_spanning(number);
+    let first = super::spanning::MARK | 1;
+    worker.with_spannings(|all| all.try_whole(first));
     worker.flush();
     push_unseen(worker, &keys[1], &["a"]);
     // The shard tells the worker of the connection, which asks the whole.
