@@ -92,7 +92,10 @@ impl Worker {
                 {
                     return Continue(());
                 }
-                if let Some(text) = self.misdirected(command, args, session.is_tls) {
+                if let Some(text) =
+                    self.view
+                        .misdirected(&self.shared, command, args, session.is_tls)
+                {
                     self.redirect(text, command, call);
                     return Break(());
                 }

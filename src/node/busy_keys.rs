@@ -8,7 +8,6 @@ use ringfort_store::{hash_key, HashSeed, Rng};
 use super::operator::{BusyKey, Packed};
 use super::request::PipelinePart;
 use super::shard::apart::WritesApart;
-use super::worker::Worker;
 
 /// Keys that are kept of one worker. A new one takes the place of the one that counts least.
 const KEYS_MAX: usize = 128;
@@ -26,7 +25,7 @@ const SEEN_MIN: u32 = 4;
 const LEFT_AFTER_SEC: f64 = 0.97;
 
 /// The sample of one worker.
-pub(super) struct BusyKeys {
+pub struct BusyKeys {
     /// Requests to let pass before the next one is looked at.
     pass: usize,
     /// One of so many is looked at.
@@ -36,6 +35,8 @@ pub(super) struct BusyKeys {
     /// Requests since then, as far as these tell.
     requests: u64,
     rng: Rng,
+    /// That of the worker's shards.
+    hash_seed: HashSeed,
     /// Of the keys, at the same places.
     hashes: Vec<u64>,
     keys: Vec<CountedKey>,
@@ -56,13 +57,14 @@ struct CountedKey {
 }
 
 impl BusyKeys {
-    pub fn new(seed: u64) -> Self {
+    pub fn new(seed: u64, hash_seed: HashSeed) -> Self {
         Self {
             pass: 0,
             every: 1,
             seen: 0,
             requests: 0,
             rng: Rng::new(seed),
+            hash_seed,
             hashes: Vec::new(),
             keys: Vec::new(),
             seconds: 1.0,
@@ -145,7 +147,7 @@ impl BusyKeys {
     }
 
     /// The busiest keys, those first that are asked for most.
-    fn busiest(&self) -> Vec<BusyKey> {
+    pub fn busiest(&self) -> Vec<BusyKey> {
         let least = f64::from(SEEN_MIN) * f64::from(self.every);
         let own = |counted: &CountedKey| counted.requests - counted.inherited;
         let mut busy: Vec<&CountedKey> = self.keys.iter().collect();
@@ -162,32 +164,32 @@ impl BusyKeys {
     }
 }
 
-impl Worker {
+impl BusyKeys {
     /// Looks at some of the requests that are about to run.
     #[inline]
-    pub(super) fn sample_keys(&mut self, session: &Session, part: &PipelinePart) {
-        match self.busy_keys.pass.checked_sub(part.requests.len()) {
-            Some(pass) => self.busy_keys.pass = pass,
+    pub fn sample_keys(&mut self, session: &Session, part: &PipelinePart) {
+        match self.pass.checked_sub(part.requests.len()) {
+            Some(pass) => self.pass = pass,
             None => self.look_at_keys(session, part),
         }
     }
 
     /// Requests that need not be looked at: somebody else lets them pass.
-    pub(super) fn take_unseen(&mut self, most: usize) -> usize {
-        let taken = self.busy_keys.pass.min(most);
-        self.busy_keys.pass -= taken;
+    pub fn take_unseen(&mut self, most: usize) -> usize {
+        let taken = self.pass.min(most);
+        self.pass -= taken;
         taken
     }
 
     /// So many of them did not come.
-    pub(super) fn give_unseen(&mut self, requests: usize) {
-        self.busy_keys.pass += requests;
+    pub fn give_unseen(&mut self, requests: usize) {
+        self.pass += requests;
     }
 
     #[cold]
     fn look_at_keys(&mut self, session: &Session, part: &PipelinePart) {
-        let seed = self.reader.hash_seed;
-        self.busy_keys.pick(part.requests.len(), |busy, at| {
+        let seed = self.hash_seed;
+        self.pick(part.requests.len(), |busy, at| {
             // Whoever has no right to be here says nothing of what is busy, nor does the node itself.
             let command = part.requests[at].prepared.command;
             if let Some(command) = command.filter(|_| session.authenticated && !session.is_own) {
@@ -203,19 +205,14 @@ impl Worker {
         });
     }
 
-    /// As [`Worker::sample_keys`], of writes that a thread has put together.
+    /// As [`BusyKeys::sample_keys`], of writes that a thread has put together.
     #[inline]
-    pub(super) fn sample_writes(&mut self, writes: &WritesApart) {
-        let seed = self.reader.hash_seed;
-        self.busy_keys.pick(writes.len(), |busy, at| {
+    pub fn sample_writes(&mut self, writes: &WritesApart) {
+        let seed = self.hash_seed;
+        self.pick(writes.len(), |busy, at| {
             let (asked, args) = writes.get(at);
             note_keys(busy, asked.command, &args, asked.database(), seed);
         });
-    }
-
-    /// The keys that clients of this worker ask for most.
-    pub fn busiest_keys(&mut self) -> Vec<BusyKey> {
-        self.busy_keys.busiest()
     }
 }
 
@@ -275,7 +272,7 @@ mod tests {
 
     #[test]
     fn keys_that_many_requests_name_stand_out() {
-        let mut busy = BusyKeys::new(7);
+        let mut busy = BusyKeys::new(7, HashSeed::default());
         ask(&mut busy, 50_000, 40, skewed);
         let rates = rates(&busy);
         let names: Vec<&str> = rates.iter().map(|(key, _)| key.as_str()).collect();
@@ -286,7 +283,7 @@ mod tests {
 
     #[test]
     fn few_requests_are_looked_at_however_many_come() {
-        let mut busy = BusyKeys::new(7);
+        let mut busy = BusyKeys::new(7, HashSeed::default());
         ask(&mut busy, 1_000_000, 1, skewed);
         // Load that begins all at once.
         assert!(busy.every > 1_000, "{}", busy.every);
@@ -303,7 +300,7 @@ mod tests {
 
     #[test]
     fn what_is_asked_for_no_more_is_forgotten() {
-        let mut busy = BusyKeys::new(7);
+        let mut busy = BusyKeys::new(7, HashSeed::default());
         ask(&mut busy, 1_000, 10, |_| "old".into());
         (0..600).for_each(|_| busy.second());
         assert!(rates(&busy).is_empty());
@@ -311,7 +308,7 @@ mod tests {
 
     #[test]
     fn the_keys_of_a_request_are_noted_up_to_a_bound() {
-        let mut busy = BusyKeys::new(7);
+        let mut busy = BusyKeys::new(7, HashSeed::default());
         let keys = (0..40).map(|number| format!("key:{number}"));
         let words: Vec<String> = ["MGET".to_string()].into_iter().chain(keys).collect();
         let args = ringfort_protocol::OwnedArgs::new(&words);

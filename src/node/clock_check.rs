@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, Ordering::Relaxed};
 
 use ringfort_cluster::steward::ClockReading;
 
-use super::worker::Worker;
+use super::Shared;
 
 /// So many readings in a row must say that the clock is far off: a single one may be from while another clock was put right.
 const FAR_READINGS: u32 = 2;
@@ -89,11 +89,11 @@ pub fn off(ahead_us: i64) -> String {
     format!("{seconds:.1} s {way} that of most nodes")
 }
 
-impl Worker {
+impl Shared {
     /// Whether leaders here may note in their logs where the wall clock stands: it was found right since it was put there.
     pub(super) fn may_note_clock(&self, wall_ahead_ms: i64) -> bool {
-        let is_alone = self.shared.topology.current().nodes.len() <= 1;
-        is_alone || self.shared.clock_check.is_right(wall_ahead_ms)
+        let is_alone = self.topology.current().nodes.len() <= 1;
+        is_alone || self.clock_check.is_right(wall_ahead_ms)
     }
 }
 

@@ -9,7 +9,8 @@ use ringfort_commands::cluster::{port, view::RedisClusterView};
 use ringfort_commands::{for_each_key, Flags, Registered};
 use ringfort_protocol::Args;
 
-use super::worker::Worker;
+use super::view::ViewReader;
+use super::Shared;
 
 const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 const NOT_SERVED: &str = "CLUSTERDOWN Hash slot not served";
@@ -22,10 +23,11 @@ pub(super) enum Slots {
     Several,
 }
 
-impl Worker {
+impl ViewReader {
     /// The error that a command gets on the cluster port in place of being run.
     pub(super) fn misdirected(
         &mut self,
+        shared: &Shared,
         command: &Registered,
         args: &Args,
         is_tls: bool,
@@ -34,11 +36,11 @@ impl Worker {
             true => Slots::of_channels(command, args),
             false => Slots::of(command, args),
         };
-        if let Some(text) = redirection(slots, self.view.current(&self.shared.view), is_tls) {
+        if let Some(text) = redirection(slots, self.current(&shared.view), is_tls) {
             return Some(text);
         }
         if command.command.flags.has(Flags::CLUSTER_LIMITED) {
-            let startup = self.shared.settings.startup();
+            let startup = shared.settings.startup();
             let databases = [startup.cluster.databases, startup.databases];
             return port::refusal(command, args, databases).map(Cow::Borrowed);
         }

@@ -61,7 +61,7 @@ impl Worker {
     ) -> Option<CopyTarget> {
         let args = &invocation.args;
         let replaces = args.len() == 4 && args.at(3).eq_ignore_ascii_case(b"REPLACE");
-        if args.len() > 3 && !replaces || self.events.events || invocation.caller.untouched {
+        if args.len() > 3 && !replaces || self.feeds.events.events || invocation.caller.untouched {
             return None;
         }
         let shard = self.shard_of(args.at(2));

@@ -83,7 +83,7 @@ impl Worker {
         }
         self.clock.followed_at = now;
         let ahead_ms = look_at_wall_clock();
-        let may_note = self.may_note_clock(ahead_ms);
+        let may_note = self.shared.may_note_clock(ahead_ms);
         for place in 0..self.shards.len() {
             let shard = &mut self.shards[place];
             let Some(noted) = shard.follow_clock(now, ahead_ms, since_ms) else {

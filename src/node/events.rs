@@ -79,8 +79,8 @@ pub fn event_filter(kinds: u32) -> EventFilter {
 impl Worker {
     /// The setting may have changed: what the shards led here note follows it.
     pub(super) fn take_up_events(&mut self) {
-        self.events = event_filter(self.live.notify_keyspace_events);
-        self.io.tells_evictions = self.events.events;
+        self.feeds.events = event_filter(self.live.notify_keyspace_events);
+        self.io.tells_evictions = self.feeds.events.events;
         for place in 0..self.shards.len() {
             let event_filter = self.event_filter(place);
             self.shards[place].databases.set_event_filter(event_filter);
@@ -95,7 +95,7 @@ impl Worker {
             true => EventFilter {
                 changes: self.shared.trackers.is_any(),
                 echoes,
-                ..self.events
+                ..self.feeds.events
             },
             false => EventFilter {
                 echoes,

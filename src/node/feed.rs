@@ -359,7 +359,7 @@ impl FeedWriter {
     }
 
     #[inline]
-    fn end_turn(&mut self, feed: &Feed) {
+    pub(super) fn end_turn(&mut self, feed: &Feed) {
         if self.is_on && !self.applied.reached.is_empty() {
             self.hand_over(feed);
         }
@@ -392,16 +392,6 @@ impl Worker {
             let shards = self.shards.iter_mut();
             shards.for_each(|shard| drop(shard.take_echoes()));
         }
-    }
-
-    /// All that a turn has committed is applied.
-    #[inline]
-    pub(super) fn end_turn_of_feed(&mut self) {
-        let place = usize::from(self.number);
-        self.feeds.feed.end_turn(&self.shared.backups.feeds[place]);
-        self.feeds
-            .echoes
-            .end_turn(&self.shared.backups.echoes[place]);
     }
 }
 

@@ -70,7 +70,10 @@ impl Worker {
         if self.may_read_at_follower(forwarded.shard) {
             return self.read_what_is_here(&invocation, forwarded.shard, forwarded.target);
         }
-        match self.misdirected(invocation.command, &invocation.args, is_tls) {
+        match self
+            .view
+            .misdirected(&self.shared, invocation.command, &invocation.args, is_tls)
+        {
             Some(text) => self.complete_error(forwarded.target, &text),
             // It leads by now.
             None => self.run_forwarded(forwarded),

@@ -335,11 +335,11 @@ impl Worker {
         self.io.start_clock();
         let mut table = ScratchDatabases::new(self.scratch_for(invocation), invocation, found, now);
         let mut reply = Vec::new();
-        table.databases.set_event_filter(self.events);
+        table.databases.set_event_filter(self.feeds.events);
         let (result, missing) = scripting::while_assuming(|| {
             self.run_on_scratch(&mut table.databases, invocation, now, &mut reply)
         });
-        self.script_habits.learn(scripting::take_lessons());
+        self.transactions.habits.learn(scripting::take_lessons());
         let said = scripting::take_published();
         if reply == scripting::PUT_OFF || reply.starts_with(scripting::WANTS) {
             return Ok(GatheredOutcome::of_nothing(reply));

@@ -457,7 +457,9 @@ impl Worker {
         }
         self.publish_for_scripts();
         if self.shards[place].databases.is_watched() {
-            self.look_at_changes(place);
+            let shard = &mut self.shards[place];
+            self.blocking
+                .keys_changed(shard.id.0, shard.databases.take_changed());
         }
     }
 }

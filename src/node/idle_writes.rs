@@ -76,7 +76,7 @@ impl Worker {
             return self.leaves_as_it_is(invocation, place, out);
         }
         // Somebody may want to hear of keys that are missed.
-        let idles = !self.events.misses && self.finds_nothing(invocation, place, key);
+        let idles = !self.feeds.events.misses && self.finds_nothing(invocation, place, key);
         if idles {
             self.run_on_nothing(invocation, place, out);
         }

@@ -552,6 +552,12 @@ impl Io {
             .saturating_sub(ticks_of(&self.ticks, nanos));
     }
 
+    /// Nanoseconds of a clock that is cheap to read.
+    #[inline]
+    pub(super) fn nanos(&self) -> u64 {
+        self.ticks.delta_as_nanos(0, self.ticks.raw())
+    }
+
     /// The last reading of `ticks`: when a step began, or a command ended.
     #[inline]
     pub fn last_reading(&self) -> u64 {

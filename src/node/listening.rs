@@ -37,7 +37,7 @@ impl Worker {
                 }
             }
             TrackingAction::Pass(worker, changes) => self.task(worker, move |there| {
-                let now = there.round_clock();
+                let now = there.io.nanos();
                 there.host.caches.take_changes(&changes, &there.io, now);
                 there.carry_listening_out();
             }),
@@ -78,7 +78,7 @@ impl Worker {
             // No worker has asked that.
             PubsubAction::PassKnown { .. } => {}
             PubsubAction::Doubt => {
-                let now = self.round_clock();
+                let now = self.io.nanos();
                 self.host.caches.doubt_all(now);
             }
         }
@@ -161,7 +161,7 @@ impl Worker {
             0 => usize::MAX,
             all => all.div_ceil(u64::from(self.reader.workers)) as usize,
         };
-        let (now, caches) = (self.round_clock(), &mut self.host.caches);
+        let (now, caches) = (self.io.nanos(), &mut self.host.caches);
         let is_more = caches.attend(&self.io, now, (keys_max, &mut self.rng));
         self.carry_listening_out();
         is_more
@@ -187,7 +187,7 @@ impl Worker {
 
     /// A node cannot be reached any more: what it was asked stays unanswered, and what it has to tell may be lost.
     pub(super) fn listen_without(&mut self, node: NodeId) {
-        let now = self.round_clock();
+        let now = self.io.nanos();
         self.host.pubsub.confirm_without(node);
         self.host.caches.doubt_all(now);
         self.carry_listening_out();

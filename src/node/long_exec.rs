@@ -104,7 +104,12 @@ impl Worker {
             shared.task(worker, move |there| {
                 let invocation = asked.invocation();
                 let misdirected = by_cluster_port.and_then(|is_tls| {
-                    there.misdirected(invocation.command, &invocation.args, is_tls)
+                    there.view.misdirected(
+                        &there.shared,
+                        invocation.command,
+                        &invocation.args,
+                        is_tls,
+                    )
                 });
                 match misdirected {
                     Some(text) => there.complete_error(target, &text),

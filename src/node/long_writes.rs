@@ -140,7 +140,7 @@ impl Worker {
         self.io.stats.changes.add(1);
         let (now, seed) = (self.refresh_clock(), self.rng.next_u64());
         self.shards[place].propose_long(write, now, seed, &mut self.io);
-        self.begin_round(&[place]);
+        self.turn.rounds.begin(&self.shards, &[place], &self.io);
         self.drive(&mut vec![place]);
     }
 }

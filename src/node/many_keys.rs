@@ -62,7 +62,7 @@ impl Worker {
         }
         let runs_now = match is_write {
             // Somebody may want to hear of keys that are missed.
-            true => !self.events.misses,
+            true => !self.feeds.events.misses,
             false => !invocation.caller.untouched && !self.io.outbox(call.conn).is_waiting(),
         };
         if !runs_now {

@@ -15,7 +15,6 @@ pub mod caller;
 pub mod catch_up;
 mod certificate_end;
 mod certified;
-mod changes;
 mod clients;
 mod clients_held;
 mod clock;

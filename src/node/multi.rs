@@ -255,7 +255,12 @@ impl Worker {
         let packed = steps.steps.iter().filter(|step| step.packed.is_some());
         packed.into_iter().find_map(|step| {
             let args = step.args.as_args();
-            let text = self.misdirected(packed_command(&args), &args, session.is_tls)?;
+            let text = self.view.misdirected(
+                &self.shared,
+                packed_command(&args),
+                &args,
+                session.is_tls,
+            )?;
             Some(text.into_owned())
         })
     }

@@ -72,7 +72,7 @@ impl Worker {
         first_steps(part.requests, usize::MAX, |of, step| {
             self.take(session, &mut of.prepared, step);
         });
-        self.sample_keys(session, part);
+        self.busy_keys.sample_keys(session, part);
         let count = part.requests.len();
         for (at, request) in part.requests.iter().enumerate() {
             if self.io.has_long_slice() {

@@ -4,8 +4,8 @@
 
 use ringfort_cluster::Index;
 
+use super::io::Io;
 use super::shard::Shard;
-use super::worker::Worker;
 
 /// With so much to propose, in bytes, a round is worth its price, and nothing waits.
 const WORTH_BYTES: usize = 16 << 10;
@@ -15,7 +15,7 @@ const WAIT_NS: u64 = 1_000_000;
 
 /// The round of one worker that is under way. Times are in nanoseconds of one clock.
 #[derive(Debug, Default)]
-pub(super) struct Rounds {
+pub struct Rounds {
     /// Places of shards, and the index that each wants committed.
     open: Vec<(usize, Index)>,
     /// When it began.
@@ -38,42 +38,29 @@ impl Rounds {
         self.open.push((place, index));
         self.since = now;
     }
-}
 
-impl Worker {
-    /// Whether the writes of these shards wait for the end of the round that is under way.
+    /// Whether the writes of the `dirty` shards, of so many bytes, wait for the end of the round that is under way.
     #[inline]
-    pub(super) fn waits_for_round(&mut self, dirty: &[usize]) -> bool {
-        let is_worth_it = self.turn.bytes >= WORTH_BYTES;
-        if self.rounds.open.is_empty() || dirty.is_empty() || is_worth_it {
+    pub fn keeps(&mut self, shards: &[Shard], dirty: &[usize], bytes: usize, io: &Io) -> bool {
+        if self.open.is_empty() || dirty.is_empty() || bytes >= WORTH_BYTES {
             return false;
         }
-        let now = self.round_clock();
-        let shards = &self.shards;
-        let goes_on = self.rounds.goes_on(now, |place, index| {
+        let goes_on = self.goes_on(io.nanos(), |place, index| {
             let replica = &shards[place].replica;
             replica.is_leader() && replica.committed() < index
         });
         goes_on && dirty.iter().all(|&place| has_rounds(&shards[place]))
     }
 
-    /// What these shards have just proposed is a round, where others have a say.
+    /// What the `dirty` shards have just proposed is a round, where others have a say.
     #[inline]
-    pub(super) fn begin_round(&mut self, dirty: &[usize]) {
+    pub fn begin(&mut self, shards: &[Shard], dirty: &[usize], io: &Io) {
         for &place in dirty {
-            let shard = &self.shards[place];
+            let shard = &shards[place];
             if has_rounds(shard) && shard.replica.is_leader() {
-                let index = shard.replica.last_index();
-                let now = self.round_clock();
-                self.rounds.open(place, index, now);
+                self.open(place, shard.replica.last_index(), io.nanos());
             }
         }
-    }
-
-    /// Nanoseconds of a clock that is cheap to read.
-    #[inline]
-    pub(super) fn round_clock(&self) -> u64 {
-        self.io.ticks.delta_as_nanos(0, self.io.ticks.raw())
     }
 }
 

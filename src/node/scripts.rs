@@ -88,9 +88,11 @@ impl Worker {
         let args = script
             .args
             .unwrap_or_else(|| OwnedArgs::copy_of(&asked.args));
-        let usual = script
-            .sha
-            .and_then(|sha| self.script_habits.with_usual_keys(&sha, &args.as_args()));
+        let usual = script.sha.and_then(|sha| {
+            self.transactions
+                .habits
+                .with_usual_keys(&sha, &args.as_args())
+        });
         let args = usual.unwrap_or(args);
         let invocation = Invocation {
             command: script.command,
@@ -100,7 +102,7 @@ impl Worker {
         let target = self.io.target_of(call);
         let takes_long = script
             .sha
-            .is_none_or(|sha| self.script_habits.takes_long(&sha));
+            .is_none_or(|sha| self.transactions.habits.takes_long(&sha));
         let keys = named_keys(&invocation);
         // One that follows others in their bundle does not overtake them, wherever its keys lie.
         let follows = self.io.outbox(call.conn).behind.bundle != 0;

@@ -210,7 +210,7 @@ impl ReadingGuard<'_> {
         let worker = self.worker;
         asking.session.users_version == worker.host.taken_users
             && worker.live.is_current()
-            && !worker.events.misses
+            && !worker.feeds.events.misses
             && self.outstanding(asking.conn) == (0, 0)
     }
 
@@ -276,10 +276,11 @@ impl Worker {
         part: &PipelinePart,
         thread: &mut ReadingThread,
     ) {
-        thread.unseen += self.take_unseen(UNSEEN_MAX);
+        thread.unseen += self.busy_keys.take_unseen(UNSEEN_MAX);
         if !thread.passes(part.requests.len()) {
-            self.give_unseen(std::mem::take(&mut thread.unseen));
-            self.sample_keys(session, part);
+            self.busy_keys
+                .give_unseen(std::mem::take(&mut thread.unseen));
+            self.busy_keys.sample_keys(session, part);
         }
     }
 }

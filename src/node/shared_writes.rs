@@ -167,7 +167,7 @@ impl Worker {
                     *seq = Seq(places[(seq.0 >> 32) as usize] + u64::from(seq.0 as u32));
                 }
             });
-            self.sample_writes(writes);
+            self.busy_keys.sample_writes(writes);
             if !may_join || !self.take_writes(place, writes) {
                 turn.left_alone[place] = LEFT_ALONE;
                 self.ask_each(place, writes);

@@ -11,11 +11,10 @@ use std::sync::Arc;
 
 use ringfort_cluster::{Monotonic, ShardMap};
 
-use ringfort_commands::scripting::ScriptHabits;
 use ringfort_commands::CommandNames;
 use ringfort_durability::wal::Wal;
 use ringfort_settings::LiveView;
-use ringfort_store::{EventFilter, HashSeed, Rng, Timestamp};
+use ringfort_store::{HashSeed, Rng, Timestamp};
 
 use super::allocator::begin_worker_memory;
 use super::blocking::Blocking;
@@ -26,16 +25,13 @@ use super::host::NodeHost;
 use super::io::{Io, Message};
 use super::outward::Outward;
 use super::request_reader::RequestReader;
-use super::rounds::Rounds;
 use super::shard::Shard;
 use super::snapshots::WorkerSnapshots;
 use super::transact::carry::Transactions;
 use super::view::ViewReader;
 use super::Shared;
 pub use parts::WorkerClock;
-use parts::{
-    ClusterStanding, DataUpkeep, LongWork, SnapshotArrivals, WorkerFeeds, WorkerLog, WorkerTurn,
-};
+use parts::{ClusterStanding, DataUpkeep, LongWork, WorkerFeeds, WorkerLog, WorkerTurn};
 
 /// Bytes of entries that may wait for the end of the turn before the turn is ended early.
 pub const TURN_BYTES_MAX: usize = 4 << 20;
@@ -51,42 +47,44 @@ const SLOW_DISK_NS: u64 = 250_000_000;
 /// How old a reading of the clock may be: a part of the millisecond in which it counts.
 const CLOCK_STEP_NS: u64 = 200_000;
 
-/// One worker of the node.
+/// One worker of the node. [`Worker::run_part`] brings it requests, [`Worker::receive`] what other workers send, and `end_turn` says what comes of them.
 pub struct Worker {
+    // What it goes by.
     pub number: u16,
     /// Where each shard of the node lives, and more that never changes. Each thread reads requests by it.
     pub reader: Arc<RequestReader>,
-    /// Shard `s` of this worker stands at `s / workers`.
-    pub shards: Vec<Shard>,
-    pub io: Io,
-    pub host: NodeHost,
     pub shared: Arc<Shared>,
     pub live: LiveView,
     pub(super) view: ViewReader,
     pub(super) clock: WorkerClock,
     pub rng: Rng,
+
+    // The data, and how it is kept.
+    /// Shard `s` of this worker stands at `s / workers`.
+    pub shards: Vec<Shard>,
     pub(super) turn: WorkerTurn,
     /// The server is asked to call [`Worker::flush`] when this was false and becomes true.
     pub flush_wanted: bool,
     pub(super) log: WorkerLog,
-    pub(super) long_work: LongWork,
     pub(super) snapshots: WorkerSnapshots,
-    pub(super) rounds: Rounds,
+    pub(super) long_work: LongWork,
+    pub(super) upkeep: DataUpkeep,
+
+    // Whom it speaks to.
+    pub io: Io,
     /// How other nodes are spoken to; none where there is no peer port.
     pub(super) peers: Option<Outward>,
+    pub membership: ClusterStanding,
+    pub(super) feeds: WorkerFeeds,
+
+    // Parts that decide for themselves, and give back what is to be done.
+    /// Has the subscriptions and the clients that track: commands change these.
+    pub host: NodeHost,
     pub(super) forwarding: Forwarding,
     /// Commands that wait for keys.
     pub(super) blocking: Blocking,
-    /// What the shards led here note for keyspace events.
-    pub(super) events: EventFilter,
     pub(super) transactions: Transactions,
-    /// What is known of scripts that are asked for here.
-    pub(super) script_habits: ScriptHabits,
-    pub membership: ClusterStanding,
-    pub catch_up: SnapshotArrivals,
-    pub(super) upkeep: DataUpkeep,
-    pub(super) feeds: WorkerFeeds,
-    pub(super) busy_keys: BusyKeys,
+    pub busy_keys: BusyKeys,
 }
 
 /// What [`Worker::new`] is made from.
@@ -128,18 +126,14 @@ impl Worker {
             log: WorkerLog::new(parts.wal, parts.sync_always),
             long_work: LongWork::default(),
             snapshots: parts.snapshots,
-            rounds: Rounds::default(),
             peers: None,
             forwarding: Forwarding::new(parts.number, parts.seed),
             blocking: Blocking::new(parts.number, parts.map),
-            events: EventFilter::default(),
             transactions: Transactions::default(),
-            script_habits: ScriptHabits::default(),
             membership: ClusterStanding::default(),
-            catch_up: SnapshotArrivals::default(),
             upkeep: DataUpkeep::default(),
             feeds: WorkerFeeds::default(),
-            busy_keys: BusyKeys::new(parts.seed),
+            busy_keys: BusyKeys::new(parts.seed, hash_seed),
         }
     }
 
@@ -344,7 +338,7 @@ impl Worker {
     /// To clients that want to know what happens to keys.
     #[inline]
     fn tell_of_keys(&mut self) {
-        if self.events.misses {
+        if self.feeds.events.misses {
             self.note_misses();
         }
         if !self.io.news.is_empty() {
@@ -392,7 +386,9 @@ impl Worker {
             writes
         });
         let mut waiting = Vec::new();
-        if may_wait && self.waits_for_round(&dirty) || self.waits_for_log(&dirty) {
+        let (rounds, bytes) = (&mut self.turn.rounds, self.turn.bytes);
+        let waits_for_round = may_wait && rounds.keeps(&self.shards, &dirty, bytes, &self.io);
+        if waits_for_round || self.waits_for_log(&dirty) {
             std::mem::swap(&mut waiting, &mut dirty);
         } else {
             self.turn.bytes = 0;
@@ -407,7 +403,7 @@ impl Worker {
             self.shards[place].propose(now, seed, &mut self.io);
         }
         if waiting.is_empty() {
-            self.begin_round(&dirty);
+            self.turn.rounds.begin(&self.shards, &dirty, &self.io);
         }
         self.take_ready_replicas(&mut dirty);
         if !self.turn.put_off.is_empty() {
@@ -416,7 +412,7 @@ impl Worker {
             dirty.sort_by_key(|place| line(place).unwrap_or(first.len()));
         }
         self.drive(&mut dirty);
-        self.end_turn_of_feed();
+        self.feeds.end_turn(&self.shared.backups, self.number);
         self.shorten_log_in_time();
         debug_assert!(self.turn.dirty.is_empty());
         self.turn.dirty = match waiting.is_empty() {
@@ -437,7 +433,7 @@ impl Worker {
 
     /// Sends what there is for other nodes; answers may wait for company.
     fn send_outward(&mut self, may_wait: bool) {
-        let now = may_wait.then(|| self.round_clock());
+        let now = may_wait.then(|| self.io.nanos());
         let Some(peers) = &mut self.peers else {
             return;
         };

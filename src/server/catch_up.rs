@@ -70,7 +70,7 @@ fn next_wanted(local: &Local) -> Option<WantedSnapshot> {
     if sending.len() >= SENDING_MAX {
         return None;
     }
-    let wanted = &mut local.worker.lock().catch_up.wanted;
+    let wanted = &mut local.worker.lock().membership.catch_up.wanted;
     let at = wanted
         .iter()
         .position(|wanted| !sending.contains(&transfer_of(wanted)))?;

@@ -111,6 +111,18 @@ impl Blocking {
         !self.waiters.is_empty()
     }
 
+    /// Watched keys of a shard have changed, each in its database.
+    #[cold]
+    pub fn keys_changed(&mut self, shard: u16, changed: Vec<(u16, Box<[u8]>)>) {
+        for (database, key) in changed {
+            self.waiters.changed(BlockingKey {
+                shard,
+                database,
+                key,
+            });
+        }
+    }
+
     /// This node leads a shard no more.
     pub fn leadership_went(&mut self, shard: u16) {
         self.waiters.leadership_went(shard);
@@ -250,17 +262,6 @@ impl Worker {
         let (waiters, view) = self.waiters();
         waiters.begin(waiting, shard, &view);
         self.carry_waits_out();
-    }
-
-    /// Watched keys of a shard have changed.
-    pub(super) fn wake_waiting(&mut self, shard: u16, changed: &[(u16, Box<[u8]>)]) {
-        for (database, key) in changed {
-            self.blocking.waiters.changed(BlockingKey {
-                shard,
-                database: *database,
-                key: key.clone(),
-            });
-        }
     }
 
     /// A write has joined the turn of a shard: whoever waits for what it may bring comes right behind it.

@@ -61,10 +61,12 @@ impl Worker {
         };
         let shard = shard.id.0;
         // One for each follower: what was asked before is over.
-        self.catch_up
+        self.membership
+            .catch_up
             .wanted
             .retain(|wanted| (wanted.shard, wanted.request.to) != (shard, request.to));
-        self.catch_up
+        self.membership
+            .catch_up
             .wanted
             .push(WantedSnapshot { shard, to, request });
     }
@@ -158,16 +160,20 @@ impl Worker {
             term: loaded.meta.term,
             membership: loaded.meta.membership.clone(),
         };
-        self.catch_up.tokens += 1;
-        let token = self.catch_up.tokens;
-        self.catch_up.received.push(Received { token, loaded });
+        self.membership.catch_up.tokens += 1;
+        let token = self.membership.catch_up.tokens;
+        self.membership
+            .catch_up
+            .received
+            .push(Received { token, loaded });
         let replica = &mut self.shards[place].replica;
         replica.install(header.from, header.term, &covers, &token.to_le_bytes(), now);
         self.look_at_leadership(place);
         self.mark_ready(place);
         self.flush();
         // What the replica has not taken up until now it never will.
-        self.catch_up
+        self.membership
+            .catch_up
             .received
             .retain(|received| received.token != token);
         if self.shards[place].applied().0 < covers.index {
@@ -201,9 +207,9 @@ impl Worker {
     /// Replaces a shard's data by the snapshot that its replica has decided to take in.
     pub(super) fn take_in(&mut self, place: usize, snapshot: &IncomingSnapshot) {
         let is_it = |received: &Received| received.token.to_le_bytes() == snapshot.data[..];
-        let at = self.catch_up.received.iter().position(is_it);
+        let at = self.membership.catch_up.received.iter().position(is_it);
         let at = at.expect("a replica takes in what it was handed");
-        let loaded = self.catch_up.received.swap_remove(at).loaded;
+        let loaded = self.membership.catch_up.received.swap_remove(at).loaded;
         self.give_up_snapshot(place);
         self.digest_replaced(place);
         let shard = &mut self.shards[place];

@@ -50,6 +50,8 @@ pub struct Transactions {
     next: u32,
     pub bundles: Bundles,
     pub(super) scripts: ScriptBundles,
+    /// What is known of scripts that are asked for here.
+    pub(crate) habits: ScriptHabits,
     pub(super) tidying: OrphanedShares,
     /// Places of shards with locks.
     pub(crate) locked: Vec<usize>,

@@ -166,7 +166,7 @@ impl Carrier for Worker {
     }
 
     fn habits(&self) -> Option<&ScriptHabits> {
-        Some(&self.script_habits)
+        Some(&self.transactions.habits)
     }
 
     fn blank(&self) -> Databases {
@@ -174,7 +174,7 @@ impl Carrier for Worker {
     }
 
     fn events(&self) -> EventFilter {
-        self.events
+        self.feeds.events
     }
 
     fn work(&mut self, number: u32, work: Box<Work>) -> Option<Worked> {

@@ -230,7 +230,7 @@ impl Worker {
             return false;
         };
         let caller = (session.proto, session.no_touch, session.author());
-        !self.script_habits.takes_long(&script.sha)
+        !self.transactions.habits.takes_long(&script.sha)
             && self.transactions.scripts.find(&keys_named(args), caller) == Some(session.bundle)
     }
 

@@ -176,7 +176,7 @@ impl Worker {
         }
         self.apply_written(&mut places);
         self.drive(&mut places);
-        self.end_turn_of_feed();
+        self.feeds.end_turn(&self.shared.backups, self.number);
         self.turn.is_held = held;
         self.shared.inboxes[usize::from(self.number)].send(&mut then);
         self.flush_wanted = true;

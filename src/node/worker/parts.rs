@@ -3,12 +3,13 @@
 use ringfort_cluster::{Epoch, Monotonic, Outputs};
 use ringfort_durability::wal::Wal;
 use ringfort_protocol::OwnedArgs;
-use ringfort_store::Timestamp;
+use ringfort_store::{EventFilter, Timestamp};
 
 use super::beside::Beside;
 use super::long_applies::LongApplied;
 use super::CLOCK_STEP_NS;
 use crate::allocator::UnusedMemory;
+use crate::backups::BackupSource;
 use crate::catch_up::{Received, WantedSnapshot};
 use crate::clock::{monotonic_clock, steady_at};
 use crate::digests::Digests;
@@ -17,6 +18,7 @@ use crate::expiry::Expiry;
 use crate::feed::FeedWriter;
 use crate::handover::Leaving;
 use crate::long_writes::LongWrite;
+use crate::rounds::Rounds;
 use crate::silence::NodeContacts;
 use crate::tidying::ReplicaCleanup;
 
@@ -38,6 +40,8 @@ pub struct WorkerTurn {
     pub ready_replicas: Vec<usize>,
     /// Those of them that a turn had no time for: the next one begins with them.
     pub put_off: Vec<usize>,
+    /// The round of agreement before it.
+    pub rounds: Rounds,
     /// What a replica wants done.
     pub outputs: Outputs,
     /// For its memory: what a command does to the shard of another key.
@@ -143,6 +147,7 @@ pub struct ClusterStanding {
     pub topology_wanted: bool,
     /// Copies on other nodes, of what is led here, that lacked something at the last look. `None`: a membership has changed since.
     pub copies_behind: Option<usize>,
+    pub catch_up: SnapshotArrivals,
 }
 
 /// What is done for the data between the commands of clients.
@@ -161,6 +166,17 @@ pub struct DataUpkeep {
 pub struct WorkerFeeds {
     pub(crate) feed: FeedWriter,
     pub(crate) echoes: FeedWriter,
+    /// What the shards led here note for keyspace events.
+    pub(crate) events: EventFilter,
+}
+
+impl WorkerFeeds {
+    /// All that a turn of this worker has committed is applied.
+    #[inline]
+    pub(super) fn end_turn(&mut self, backups: &BackupSource, worker: u16) {
+        self.feed.end_turn(&backups.feeds[usize::from(worker)]);
+        self.echoes.end_turn(&backups.echoes[usize::from(worker)]);
+    }
 }
 
 /// Snapshots with which replicas here catch up.

@@ -74,7 +74,7 @@ impl Govern {
 
     /// What clients have asked of this node.
     pub(super) async fn own_activity(&self) -> NodeActivity {
-        let of_workers = self.of_all_workers(|there| there.busiest_keys()).await;
+        let of_workers = self.of_all_workers(|there| there.busy_keys.busiest()).await;
         let keys = of_workers.into_iter().map(|keys| NodeActivity {
             keys,
             slow: Vec::new(),
