@@ -43,17 +43,16 @@ fn is_needed_by(
     members.voters.contains(&follower) && is_needed(voters, members.voters.len(), nodes, is_up)
 }
 
-/// Whether a majority of `count` voters is reached with the one on node `to`. Followers come in the order of their nodes behind the
-/// leader's, so that all groups which a node leads wait for the same others.
+/// Whether a majority of `count` voters is reached with the one on node `to`. The followers come first whose identities are nearest to the leader's. So all
+/// groups that a node leads wait for the same others, and two that are near wait for each other: entries and answers then share a message.
 fn is_needed(
     voters: impl Iterator<Item = NodeId>,
     count: usize,
     (me, to): (NodeId, NodeId),
     is_up: impl Fn(NodeId) -> bool,
 ) -> bool {
-    let behind_me = |node: NodeId| node.0.wrapping_sub(me.0);
-    let comes_first =
-        |node: &NodeId| *node != me && behind_me(*node) < behind_me(to) && is_up(*node);
+    let distance = |node: NodeId| node.0 ^ me.0;
+    let comes_first = |node: &NodeId| *node != me && distance(*node) < distance(to) && is_up(*node);
     voters.filter(comes_first).count() < count / 2
 }
 
@@ -73,17 +72,17 @@ mod tests {
     #[test]
     fn a_leader_waits_for_as_many_as_make_a_majority_with_it() {
         let all = [10, 20, 30, 40, 50];
-        assert_eq!(needed(&all[..3], 10, &all), [20]);
+        assert_eq!(needed(&all[..3], 10, &all), [30]);
         assert_eq!(needed(&all[..3], 20, &all), [30]);
-        assert_eq!(needed(&all[..3], 30, &all), [10]);
+        assert_eq!(needed(&all[..3], 30, &all), [20], "each other");
         assert_eq!(needed(&all[..2], 20, &all), [10]);
-        assert_eq!(needed(&all[..4], 40, &all), [10, 20]);
-        assert_eq!(needed(&all, 30, &all), [40, 50]);
+        assert_eq!(needed(&all[..4], 40, &all), [10, 30]);
+        assert_eq!(needed(&all, 30, &all), [10, 20]);
     }
 
     #[test]
     fn nodes_that_cannot_be_spoken_to_are_not_relied_upon() {
-        assert_eq!(needed(&[10, 20, 30], 10, &[30]), [20, 30]);
+        assert_eq!(needed(&[10, 20, 30], 10, &[20]), [20, 30]);
         assert_eq!(
             needed(&[10, 20, 30, 40, 50], 10, &[20, 40, 50]),
             [20, 30, 40]
