@@ -4,81 +4,67 @@ from __future__ import annotations
 
 import os
 import statistics
+import subprocess
 import sys
-import time
-from typing import Any
-
-from elastic_load import Load, LoadError
 
 import server as servers
 
-KEYS, VALUE_BYTES = 100_000, 64
-# As many commands are under way while it is measured what Redis can carry.
-CLIENTS = 50
-SECONDS = 4.0
+SECONDS = 2
 
 
-def redis_cluster_of_one(directory: str) -> servers.Server:
-    """The load speaks to clusters alone."""
-    node: servers.Server = servers.redis(directory, appendonly=True, extra=["--cluster-enabled", "yes", "--cluster-announce-ip", "127.0.0.1"])
-    node.start()
-    with node.client() as client:
-        client.call("CLUSTER", "ADDSLOTSRANGE", "0", "16383")
-        deadline = time.monotonic() + servers.START_SECONDS_MAX
-        while "cluster_state:ok" not in str(client.call("CLUSTER", "INFO")):
-            if time.monotonic() > deadline:
-                raise servers.StartError("redis-server does not serve its slots")
-            time.sleep(0.05)
-    return node
+def load(node: servers.Server, per_second: int) -> list[float]:
+    """Commands a second, and p50, p99 and p99.9 in microseconds."""
+    command = [os.environ["TIMED_LOAD"], str(node.port), str(SECONDS), str(per_second)]
+    return [float(word) for word in subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout.split()]
 
 
-def phase(load: Any, order: str) -> dict[str, float]:
-    """What the load saw while it did that."""
-    load.order(order)
-    time.sleep(1)
-    load.ask("phase measured")
-    time.sleep(SECONDS)
-    row: dict[str, float] = load.ask("phase between")
-    load.ask("idle")
-    return row
+def keep_apart(nodes: list[servers.Server]) -> None:
+    """The load gets a processor for itself, and the servers all others. One that is woken where the load runs would wait there for milliseconds."""
+    own, *others = sorted(os.sched_getaffinity(0))
+    if not others:
+        raise servers.StartError("this needs two processors")
+    for node in nodes:
+        for thread in os.listdir(f"/proc/{node.process.pid}/task"):
+            os.sched_setaffinity(int(thread), others)
+    os.sched_setaffinity(0, [own])
+
+
+def compare(nodes: dict[str, servers.Server], per_second: int, rounds: int) -> bool:
+    """Prints the medians of each server at one load. False where ringfort's p99 is above that of Redis."""
+    seen: dict[str, list[list[float]]] = {name: [] for name in nodes}
+    for _ in range(rounds):
+        for name, node in nodes.items():
+            seen[name].append(load(node, per_second)[1:])
+    medians = {name: [statistics.median(column) for column in zip(*rows, strict=True)] for name, rows in seen.items()}
+    for name, row in medians.items():
+        print(f"| {per_second:,} | {name} | " + " | ".join(f"{it:,.0f}" for it in row) + " |", flush=True)
+    return medians["ringfort"][1] <= medians["redis-server"][1]
 
 
 def main() -> int:
-    """Prints the table; 1 where ringfort's p99 is above that of Redis."""
+    """Prints the table; 1 where ringfort's p99 at half of the load is above that of Redis."""
     rounds = int(sys.argv[1]) if len(sys.argv) > 1 else 5
     directory = servers.work_dir("latency")
-    nodes: dict[str, Any] = {}
-    loads: dict[str, Any] = {}
+    nodes = {"redis-server": servers.redis(directory, appendonly=True), "ringfort": servers.ringfort(directory, threads=0)}
     try:
-        nodes["redis-server"] = redis_cluster_of_one(directory)
-        nodes["ringfort"] = servers.ringfort(directory, threads=0)
-        nodes["ringfort"].start()
-        for name, node in nodes.items():
-            place = os.path.join(directory, f"load-{name}")
-            os.mkdir(place)
-            options = {"keys": KEYS, "value_bytes": VALUE_BYTES, "get_per_mille": 500}
-            loads[name] = Load(os.environ["ELASTIC_LOAD"], place, [f"127.0.0.1:{node.cluster_port or node.port}"], **options)
-            loads[name].ask("fill")
-        most = phase(loads["redis-server"], f"closed {CLIENTS}")["per_second"]
-        rate = int(most / 2)
-        seen: dict[str, list[tuple[float, float]]] = {name: [] for name in nodes}
-        for _ in range(rounds):
-            for name, load in loads.items():
-                row = phase(load, f"open {rate}")
-                seen[name].append((row["p50_us"], row["p99_us"]))
-        print(f"{rate:,} commands a second, half of what redis-server carried from this load")
-        print("| | p50, ms | p99, ms |")
-        print("|---|---|---|")
-        medians = {name: [statistics.median(column) / 1000 for column in zip(*rows, strict=True)] for name, rows in seen.items()}
-        for name, (middle, most_of) in medians.items():
-            print(f"| {name} | {middle:.2f} | {most_of:.2f} |")
-        return int(medians["ringfort"][1] > medians["redis-server"][1])
-    except (LoadError, servers.StartError) as error:
+        for node in nodes.values():
+            node.start()
+        keep_apart(list(nodes.values()))
+        for node in nodes.values():
+            # Writes most keys.
+            load(node, 0)
+        most = statistics.median(load(nodes["redis-server"], 0)[0] for _ in range(3))
+        print(f"redis-server carries {most:,.0f} commands a second from this load")
+        print("| commands a second | microseconds | p50 | p99 | p99.9 |")
+        print("|---|---|---|---|---|")
+        compare(nodes, int(most / 4), rounds)
+        return int(not compare(nodes, int(most / 2), rounds))
+    except (subprocess.CalledProcessError, servers.StartError) as error:
         print(f"FAILED: {error}", file=sys.stderr)
         return 1
     finally:
-        for process in [*loads.values(), *nodes.values()]:
-            process.kill()
+        for node in nodes.values():
+            node.kill()
         servers.remove(directory)
 
 
