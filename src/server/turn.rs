@@ -2,7 +2,7 @@
 //! by the clock.
 
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ringfort_node::peer::ControlHandler;
 use ringfort_node::{ConnKey, Errands, CYCLE_MS};
@@ -103,7 +103,7 @@ async fn turns(local: Rc<Local>) {
         if local.worker.lock().wants_turn() {
             tokio::task::yield_now().await;
         }
-        if local.crowd.borrow_mut().end_turn(Instant::now()) {
+        if local.crowd.borrow_mut().end_turn() {
             wait_for_more(&local);
         }
     }

@@ -154,7 +154,7 @@ settings! {
     TlsHttpPort: "tls-http-port", int(0, 65535), "0", Startup, Network, "As http-port, by HTTPS; 0: none.";
     TcpBacklog: "tcp-backlog", int(1, I32), "511", Startup, Network, "Connections that may wait to be accepted.";
     TcpKeepalive: "tcp-keepalive", int(0, I32), "300", Live, Network, "Seconds of silence before a connection is probed; 0: never.";
-    CoalesceUs: "coalesce-us", int(0, 1000), "50", Live, Network, "Microseconds that a worker waits before it looks for more requests while many clients are active, so that it finds several; 0: none.";
+    CoalesceUs: "coalesce-us", int(0, 1000), "50", Live, Network, "Microseconds that a busy worker waits before it looks for more requests while many clients are active, so that it finds several; 0: none.";
     IoUring: "io-uring", SettingKind::Bool, "yes", Live, Network, "Send the replies for many clients with one call of the system, where that has io_uring (Linux 6.1 and newer) and allows it.";
     Threads: "threads", int(0, 1024), "0", Startup, Network, "Threads that serve clients, as many of them as load asks for; 0: one per core.";
     ThreadsMin: "threads-min", int(1, 1024), "1", Startup, Network, "Threads of each worker that have clients whatever the load is. Others get some when these are busy and processors are idle.";

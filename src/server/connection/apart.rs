@@ -4,7 +4,6 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Instant;
 
 use ringfort_node::stats::WorkerStats;
 use ringfort_node::{
@@ -224,7 +223,7 @@ pub async fn send_reads(local: Rc<Local>) {
             one.handle.sent_apart(&local, one.replies, sent);
         }
         *reads.answered.borrow_mut() = answered;
-        if local.crowd.borrow_mut().end_turn(Instant::now()) {
+        if local.crowd.borrow_mut().end_turn() {
             wait_for_more(&local);
         }
     }
