@@ -3,6 +3,8 @@
 
 use std::io;
 
+use memmap2::MmapMut;
+
 use crate::disk::{write_all_at, write_all_by, SharedFile, BLOCK_BYTES};
 
 /// So much is gathered before it is written. Each write waits for the disk.
@@ -12,55 +14,53 @@ const SYNC_EVERY_BYTES: u64 = 16 << 20;
 
 pub(super) struct GatheringFile {
     file: SharedFile,
-    /// What is not written yet stands from `first` on, where a block of memory begins.
-    buffer: Vec<u8>,
-    first: usize,
+    /// Begins with a block of memory, and takes only the pages that are used. It is not the allocator's: there it would count for `maxmemory`, and every
+    /// snapshot would cost keys.
+    buffer: MmapMut,
+    /// So many of its bytes are not written yet.
+    gathered: usize,
     written: u64,
     synced: u64,
 }
 
 impl GatheringFile {
     /// Up to `added_max` bytes are added between two calls of [`GatheringFile::write_some`].
-    pub fn new(file: SharedFile, added_max: usize) -> Self {
-        let mut buffer = Vec::<u8>::with_capacity(BLOCK_BYTES + WRITE_BYTES + added_max);
-        let first = buffer.as_ptr().addr().wrapping_neg() % BLOCK_BYTES;
-        buffer.resize(first, 0);
-        Self {
+    pub fn new(file: SharedFile, added_max: usize) -> io::Result<Self> {
+        Ok(Self {
             file,
-            buffer,
-            first,
+            buffer: MmapMut::map_anon(WRITE_BYTES + added_max)?,
+            gathered: 0,
             written: 0,
             synced: 0,
-        }
+        })
     }
 
     /// All bytes that were added.
     pub fn bytes(&self) -> u64 {
-        self.written + (self.buffer.len() - self.first) as u64
+        self.written + self.gathered as u64
     }
 
     pub fn add(&mut self, bytes: &[u8]) {
-        self.buffer.extend_from_slice(bytes);
+        self.buffer[self.gathered..][..bytes.len()].copy_from_slice(bytes);
+        self.gathered += bytes.len();
     }
 
     /// The last so many bytes, which were added since the last write.
     pub fn last_mut(&mut self, bytes: usize) -> &mut [u8] {
-        let gathered = &mut self.buffer[self.first..];
-        let from = gathered.len() - bytes;
-        &mut gathered[from..]
+        &mut self.buffer[self.gathered - bytes..self.gathered]
     }
 
     /// Writes whole blocks, once there are enough.
     pub fn write_some(&mut self) -> io::Result<()> {
-        let gathered = &self.buffer[self.first..];
-        if gathered.len() < WRITE_BYTES {
+        if self.gathered < WRITE_BYTES {
             return Ok(());
         }
-        let blocks = &gathered[..gathered.len() / BLOCK_BYTES * BLOCK_BYTES];
+        let whole = self.gathered / BLOCK_BYTES * BLOCK_BYTES;
         let write_at = |offset, rest: &[u8]| self.file.write_uncached_at(offset, rest);
-        write_all_by(write_at, self.written, blocks)?;
-        self.written += blocks.len() as u64;
-        self.buffer.drain(self.first..self.first + blocks.len());
+        write_all_by(write_at, self.written, &self.buffer[..whole])?;
+        self.buffer.copy_within(whole..self.gathered, 0);
+        self.written += whole as u64;
+        self.gathered -= whole;
         if self.written - self.synced >= SYNC_EVERY_BYTES {
             self.file.sync()?;
             self.synced = self.written;
@@ -70,7 +70,7 @@ impl GatheringFile {
 
     /// Writes what is left, and makes all durable.
     pub fn finish(&self) -> io::Result<()> {
-        write_all_at(&*self.file, self.written, &self.buffer[self.first..])?;
+        write_all_at(&*self.file, self.written, &self.buffer[..self.gathered])?;
         self.file.sync()
     }
 }
@@ -85,7 +85,7 @@ mod tests {
         const PIECE: usize = 100_003;
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("file");
-        let mut file = GatheringFile::new(RealDisk.create(&path).unwrap(), PIECE);
+        let mut file = GatheringFile::new(RealDisk.create(&path).unwrap(), PIECE).unwrap();
         let mut expected = Vec::new();
         for number in 0..50 {
             file.add(&vec![number; PIECE]);
@@ -93,7 +93,6 @@ mod tests {
             expected.push(0xAA);
             expected.resize(expected.len() + PIECE - 1, number);
             file.write_some().unwrap();
-            assert_eq!(file.buffer[file.first..].as_ptr().addr() % BLOCK_BYTES, 0);
             assert_eq!(file.written % BLOCK_BYTES as u64, 0);
         }
         assert!(file.written >= 2 * WRITE_BYTES as u64);

@@ -12,7 +12,7 @@ use super::format::{
 use super::gathering::GatheringFile;
 use super::transfer::remove_older;
 use super::{SnapshotError, SnapshotMeta};
-use crate::disk::SharedDisk;
+use crate::disk::{SharedDisk, BLOCK_BYTES};
 use crate::worker::{DiskWorker, QueueFull};
 
 /// Chunks of one snapshot that may wait for the disk. When full, the shard stops producing until there is room.
@@ -56,12 +56,14 @@ impl SnapshotWriter {
             let what = format!("{} bytes are more than {META_BYTES_MAX}", encoded.len());
             return Err(SnapshotError::Meta { path: temp, what });
         }
-        let file = disk
-            .create(&temp)
-            .map_err(|error| SnapshotError::io("create", &temp, error))?;
         let head = format::encode_head(&encoded);
+        // A block is more than a chunk's header and the footer.
+        let added_max = head.len() + CHUNK_BYTES_MAX + BLOCK_BYTES;
+        let mut file = disk
+            .create(&temp)
+            .and_then(|file| GatheringFile::new(file, added_max))
+            .map_err(|error| SnapshotError::io("create", &temp, error))?;
         let crc = format::u32_at(&head, head.len() - format::CRC_BYTES);
-        let mut file = GatheringFile::new(file, CHUNK_HEADER_BYTES + CHUNK_BYTES_MAX);
         file.add(&head);
         Ok(Self {
             disk,
