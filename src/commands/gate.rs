@@ -47,9 +47,6 @@ pub fn denial(
     host: &dyn Host,
 ) -> Option<CommandError> {
     let user = session.user.as_ref().filter(|_| session.is_limited)?;
-    if command.is_simple && user.key_rights(session.database).allow(command, args) {
-        return patterns_refusal(user, command, args, session.database);
-    }
     match user.check(command, args, session.database) {
         Err(denied) => Some(refused(denied, (command, args), session, host)),
         Ok(()) => patterns_refusal(user, command, args, session.database),

@@ -51,6 +51,8 @@ impl SessionCheck {
 pub struct SessionChecks(u16);
 
 impl SessionChecks {
+    pub const NONE: Self = Self(0);
+
     /// Those that the short way makes too. No simple command is refused by HTTP.
     const OF_SHORT_WAY: u16 = SessionCheck::Http.when(true)
         | SessionCheck::Rights.when(true)

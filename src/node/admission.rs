@@ -1,7 +1,7 @@
 //! Whether a client's command may run: makes the checks that its session names ([`Session::checks`]). Knows no shards.
 //!
-//! [`Worker::admit`] makes them for every command that comes to the worker, and answers one that may not run. Threads that run simple commands without
-//! having the worker for themselves ask [`ShortWay`]. It only ever says yes, and leaves all else to the worker.
+//! [`Worker::admit`] makes them for one command, and answers it where it may not run. [`ShortWay`] sees at a glance that a row of simple commands passes,
+//! also on threads that do not have the worker for themselves. It only ever says yes, and leaves all else to the other.
 
 use std::borrow::Cow;
 use std::ops::ControlFlow::{self, Break, Continue};
@@ -29,8 +29,6 @@ pub(super) struct UncheckedCall<'a> {
     pub conn: ConnKey,
     /// None where the arguments call nothing that this client can call.
     pub command: Option<&'static Registered>,
-    /// Of its key, where it has just one.
-    pub slot: Option<u16>,
     pub args: Args<'a>,
     pub caller: Caller,
     /// Whether its reply goes out.
@@ -45,6 +43,13 @@ pub(super) fn is_open_to(command: &Registered, session: &Session) -> bool {
 }
 
 impl Worker {
+    /// How many requests of a part, from the one at `from` on, are seen at a glance to pass the checks of their session. None of them changes it.
+    #[inline(never)]
+    pub(super) fn passing(&mut self, session: &Session, part: &PipelinePart, from: usize) -> usize {
+        let way = ShortWay::of(session, &mut self.view, &self.shared.view);
+        way.map_or(0, |way| way.each(session, (part, from), |_, _, _| true))
+    }
+
     /// Makes the checks. Breaks where nothing more is to be done for the call: it was refused, queued, answered or put off.
     pub(super) fn admit(
         &mut self,
@@ -85,13 +90,6 @@ impl Worker {
                 self.refuse_for(refusal, command, call)?;
             }
             (SessionCheck::Slot, Some(command)) => {
-                let view = self.view.current(&self.shared.view);
-                if call
-                    .slot
-                    .is_some_and(|slot| is_led_here(view, command, slot))
-                {
-                    return Continue(());
-                }
                 if let Some(text) =
                     self.view
                         .misdirected(&self.shared, command, args, session.is_tls)
@@ -205,10 +203,10 @@ impl Worker {
     }
 }
 
-/// Whether the cluster port has nothing against a command of one key, at a glance.
+/// Whether the cluster port has nothing against a simple command.
 #[inline(always)]
 fn is_led_here(view: &RedisClusterView, command: &Registered, slot: u16) -> bool {
-    command.is_simple && view.leads(slot) && !command.command.flags.has(Flags::CLUSTER_LIMITED)
+    view.leads(slot) && !command.command.flags.has(Flags::CLUSTER_LIMITED)
 }
 
 /// CLIENT REPLY: whether this command's reply goes out.
@@ -252,13 +250,40 @@ impl ShortWay {
     pub(super) fn each_simple(
         &self,
         session: &mut Session,
+        requests: (&PipelinePart, usize),
+        mut run: impl FnMut(usize, &PreparedCommand, &Invocation) -> bool,
+    ) -> usize {
+        let (mut last, mut wrote) = (session.last_command, 0);
+        let count = self.each(
+            session,
+            requests,
+            #[inline(always)]
+            |at, prepared, invocation| {
+                let is_taken = run(at, prepared, invocation);
+                if is_taken {
+                    wrote |= u64::from(invocation.command.is_write) << (prepared.shard % 64);
+                    last = invocation.command.id;
+                }
+                is_taken
+            },
+        );
+        session.last_command = last;
+        session.wrote |= wrote;
+        count
+    }
+
+    /// The same, and the session hears nothing of it.
+    #[inline(always)]
+    fn each(
+        &self,
+        session: &Session,
         (part, from): (&PipelinePart, usize),
         mut run: impl FnMut(usize, &PreparedCommand, &Invocation) -> bool,
     ) -> usize {
         let (database, caller) = (session.database, Caller::from(session.proto));
         let limited = session.user.as_ref().filter(|_| session.is_limited);
         let mut rights = limited.map(|user| user.key_rights(database));
-        let (mut at, mut last, mut wrote) = (from, session.last_command, 0);
+        let mut at = from;
         while let Some(request) = part.requests.get(at) {
             let prepared = &request.prepared;
             let Some(command) = prepared.command.filter(|command| command.is_simple) else {
@@ -283,12 +308,8 @@ impl ShortWay {
             if !run(at, prepared, &invocation) {
                 break;
             }
-            wrote |= u64::from(command.is_write) << (prepared.shard % 64);
-            last = command.id;
             at += 1;
         }
-        session.last_command = last;
-        session.wrote |= wrote;
         at - from
     }
 }

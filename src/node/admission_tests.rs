@@ -40,12 +40,10 @@ fn heard(prepare: fn(&mut Session), lines: &[&str]) -> Vec<(String, bool)> {
             spans: &spans,
             requests: &mut requests,
         };
-        let session = &mut client.session;
-        let way = ShortWay::of(session, &mut worker.view, &worker.shared.view);
-        let taken = way.map(|way| way.each_simple(session, (&part, 0), |_, _, _| true));
-        client.send_part(worker, &[&line]);
+        let is_short = worker.passing(&client.session, &part, 0) == 1;
+        client.send(worker, &line.split(' ').collect::<Vec<_>>());
         worker.flush();
-        heard.push((client.heard(worker), taken == Some(1)));
+        heard.push((client.heard(worker), is_short));
     }
     alone.stop();
     heard
@@ -88,4 +86,19 @@ fn the_short_way_of_the_cluster_port_ends_at_keys_of_other_nodes() {
     let (moved, is_short) = &heard[1];
     assert!(moved.starts_with("-MOVED ") && moved.ends_with(" 10.0.0.1:7002 ") && !is_short);
     assert_eq!(heard[2], ("$1 1 ".into(), true));
+}
+
+#[test]
+fn what_holds_for_a_row_of_commands_ends_with_one_that_changes_the_session() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut alone = Alone::start(dir.path(), "none");
+    let worker = &mut alone.worker;
+    let mut client = FakeClient::of(worker);
+    client.session.is_cluster = true;
+    lead_first_shard(worker);
+    let incr = format!("INCR {}", key_in(worker, 0));
+    client.send_part(worker, &[&incr, &incr, "MULTI", &incr]);
+    worker.flush();
+    assert_eq!(client.heard(worker), ":1 :2 +OK +QUEUED ");
+    alone.stop();
 }

@@ -3,7 +3,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_commands::{Pending, Session};
+use ringfort_commands::{Pending, Session, SessionChecks};
 use ringfort_protocol::{Args, OwnedArgs, Span};
 
 use super::caller::Caller;
@@ -74,6 +74,8 @@ impl Worker {
         });
         self.busy_keys.sample_keys(session, part);
         let count = part.requests.len();
+        // Requests before this one are known to pass the session's checks.
+        let mut passed = 0;
         for (at, request) in part.requests.iter().enumerate() {
             if self.io.has_long_slice() {
                 return (at, Some(PartStop::Yields));
@@ -86,7 +88,16 @@ impl Worker {
             let is_watched = self.shared.is_paused.load(Relaxed) || self.is_monitored();
             if !is_watched && prepared.command.is_some() {
                 client.commands.add(1);
-                self.dispatch_here(session, conn, args, prepared, caller);
+                let mut checks = session.checks();
+                if !checks.is_empty() {
+                    if at >= passed {
+                        passed = at + self.passing(session, part, at);
+                    }
+                    if at < passed {
+                        checks = SessionChecks::NONE;
+                    }
+                }
+                self.dispatch_with((session, checks), conn, args, prepared, caller);
             } else if !self.dispatch_watched((session, conn, client), args, *prepared, caller) {
                 return (at, Some(PartStop::Paused));
             }

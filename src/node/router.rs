@@ -3,7 +3,8 @@
 use ringfort_cluster::slot_of;
 
 use ringfort_commands::{
-    in_place_of, Call, Flags, Merge, Pending, Registered, ReplyMode, Run, Session, Spread,
+    in_place_of, Call, Flags, Merge, Pending, Registered, ReplyMode, Run, Session, SessionChecks,
+    Spread,
 };
 use ringfort_protocol::{Args, OwnedArgs, Proto, ProtocolError, Reply, Span};
 
@@ -113,14 +114,15 @@ impl Worker {
         prepared: PreparedCommand,
         caller: Caller,
     ) {
-        self.dispatch_here(session, conn, args, &prepared, caller);
+        let checks = session.checks();
+        self.dispatch_with((session, checks), conn, args, &prepared, caller);
     }
 
-    /// The same without a call, for the loop over a client's requests.
+    /// The same, where the session has these checks still to pass.
     #[inline(always)]
-    pub(super) fn dispatch_here(
+    pub(super) fn dispatch_with(
         &mut self,
-        session: &mut Session,
+        (session, checks): (&mut Session, SessionChecks),
         conn: ConnKey,
         (buf, spans): (&[u8], &[Span]),
         prepared: &PreparedCommand,
@@ -130,14 +132,13 @@ impl Worker {
         let args = || Args::new(buf, spans);
         self.io.outbox(conn).behind = Behind::default();
         let command = prepared.command.filter(|it| is_open_to(it, session));
-        let checks = session.checks().with_those_of(command);
+        let checks = checks.with_those_of(command);
         let mut wanted = true;
         if !checks.is_empty() {
             let mut call = UncheckedCall {
                 session,
                 conn,
                 command,
-                slot: prepared.has_shard.then_some(prepared.slot),
                 args: args(),
                 caller,
                 wanted,
