@@ -48,7 +48,7 @@ impl Outdated {
             return Ok(&[]);
         }
         let until = end.next_multiple_of(BLOCK_BYTES).min(self.end);
-        self.is_covered(until);
+        self.note_covered(until);
         Ok(&ZEROS[..until.saturating_sub(end) as usize])
     }
 
@@ -61,11 +61,11 @@ impl Outdated {
             file.write_all_at(&ZEROS[..bytes as usize], at)?;
             at += bytes;
         }
-        self.is_covered(until);
+        self.note_covered(until);
         Ok(())
     }
 
-    fn is_covered(&mut self, until: u64) {
+    fn note_covered(&mut self, until: u64) {
         self.from = match until == self.end {
             true => u64::MAX,
             false => until,

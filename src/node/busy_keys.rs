@@ -162,12 +162,10 @@ impl BusyKeys {
         };
         busy.into_iter().map(told).collect()
     }
-}
 
-impl BusyKeys {
     /// Looks at some of the requests that are about to run.
     #[inline]
-    pub fn sample_keys(&mut self, session: &Session, part: &PipelinePart) {
+    pub(super) fn sample_keys(&mut self, session: &Session, part: &PipelinePart) {
         match self.pass.checked_sub(part.requests.len()) {
             Some(pass) => self.pass = pass,
             None => self.look_at_keys(session, part),
@@ -175,14 +173,14 @@ impl BusyKeys {
     }
 
     /// Requests that need not be looked at: somebody else lets them pass.
-    pub fn take_unseen(&mut self, most: usize) -> usize {
+    pub(super) fn take_unseen(&mut self, most: usize) -> usize {
         let taken = self.pass.min(most);
         self.pass -= taken;
         taken
     }
 
     /// So many of them did not come.
-    pub fn give_unseen(&mut self, requests: usize) {
+    pub(super) fn give_unseen(&mut self, requests: usize) {
         self.pass += requests;
     }
 
@@ -207,7 +205,7 @@ impl BusyKeys {
 
     /// As [`BusyKeys::sample_keys`], of writes that a thread has put together.
     #[inline]
-    pub fn sample_writes(&mut self, writes: &WritesApart) {
+    pub(super) fn sample_writes(&mut self, writes: &WritesApart) {
         let seed = self.hash_seed;
         self.pick(writes.len(), |busy, at| {
             let (asked, args) = writes.get(at);

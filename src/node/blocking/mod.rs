@@ -442,7 +442,7 @@ impl Worker {
                     self.tell_spanning_later((worker, number), Spannings::try_whole);
                 }
                 SpanAction::Check(number, call) => {
-                    let refusal = call.refusal(&self.host, &self.io);
+                    let refusal = doubted::refusal(&call, &self.host, &self.io);
                     self.blocking.spannings.checked(number, refusal);
                 }
                 SpanAction::AtShard(shard, change) => {

@@ -11,11 +11,11 @@ use std::sync::Arc;
 
 use ringfort_cluster::{slot_of, ShardMap};
 
+use crate::io::Forwarded;
 use crate::outbox::ReplyTo;
 use crate::router::Invocation;
 use ringfort_commands::blocking::BlockingType;
 use ringfort_commands::streams::announcement;
-use ringfort_commands::Registered;
 use ringfort_protocol::OwnedArgs;
 
 use super::wait_queues::{BlockingKey, WaiterName, Waiting};
@@ -28,28 +28,10 @@ pub(super) fn is_spanning(number: u64) -> bool {
     number & MARK != 0
 }
 
-/// A command that waits for keys in several shards, as its client has called it.
-#[derive(Clone)]
-pub(super) struct SpanningCall {
-    pub target: ReplyTo,
-    pub command: &'static Registered,
-    pub database: u16,
-    pub args: Arc<OwnedArgs>,
-}
-
-impl SpanningCall {
-    pub fn invocation(&self) -> Invocation<'_> {
-        Invocation {
-            command: self.command,
-            args: self.args.as_args(),
-            database: self.database,
-            caller: self.target.caller(),
-        }
-    }
-}
-
+/// A command that waits for keys in several shards.
 struct Spanning {
-    call: SpanningCall,
+    /// As its client has called it. Its shard means nothing.
+    call: Arc<Forwarded>,
     /// Where its parts wait.
     shards: Vec<u16>,
     /// Where other nodes have a say: its keys by shard, and whether that shard was asked to tell when there is something.
@@ -64,14 +46,8 @@ struct Spanning {
 
 impl Spanning {
     fn new(invocation: &Invocation, target: ReplyTo) -> Self {
-        let call = SpanningCall {
-            target,
-            command: invocation.command,
-            database: invocation.database,
-            args: Arc::new(OwnedArgs::copy_of(&invocation.args)),
-        };
         Self {
-            call,
+            call: Arc::new(Forwarded::new(invocation, 0, target)),
             shards: Vec::new(),
             far: None,
             is_asked: false,
@@ -91,11 +67,11 @@ struct KeysOfShard {
 /// What the worker is to do, in the order in which it is given. Commands stand for their numbers.
 pub(super) enum SpanAction {
     /// The whole command is asked. Its reply goes to [`Spannings::answered`].
-    Ask(u64, SpanningCall),
+    Ask(u64, Arc<Forwarded>),
     /// [`Spannings::try_whole`] is to be called when this turn has ended.
     TryLater(u64),
     /// Whether its user has the right to it is told to [`Spannings::checked`].
-    Check(u64, SpanningCall),
+    Check(u64, Arc<Forwarded>),
     /// For the worker of a shard.
     AtShard(u16, PartChange),
     /// The leader of a shard is asked to tell when there is something. That goes to [`Spannings::shard_has_something`].
@@ -107,7 +83,7 @@ pub(super) enum SpanAction {
     },
     Answer(ReplyTo, Vec<u8>),
     /// It has got nothing, and waits no longer.
-    End(SpanningCall, UnblockReason),
+    End(Arc<Forwarded>, UnblockReason),
 }
 
 /// What becomes of a part in its shard's queue.
@@ -320,7 +296,7 @@ impl Spannings {
     }
 
     /// With all its parts.
-    fn remove(&mut self, number: u64) -> Option<SpanningCall> {
+    fn remove(&mut self, number: u64) -> Option<Arc<Forwarded>> {
         let spanning = self.all.remove(&number)?;
         self.change_parts(number, spanning.shards, PartChange::Leaves);
         let far = spanning.far.into_iter().flatten();
@@ -342,7 +318,7 @@ impl Spannings {
     }
 }
 
-fn await_of(number: u64, call: &SpanningCall, part: &KeysOfShard) -> Option<SpanAction> {
+fn await_of(number: u64, call: &Forwarded, part: &KeysOfShard) -> Option<SpanAction> {
     let kind = call.command.command.waits?.kind;
     let keys = part.keys.iter().map(|key| &**key);
     let args = match kind {
