@@ -390,7 +390,9 @@ impl Wal {
             };
             self.options.disk_worker.submit(job).is_ok()
         };
-        self.next.remove_unneeded(|| self.room(), remove);
+        let segment_bytes = self.options.segment_bytes;
+        self.next
+            .remove_unneeded(segment_bytes, || self.room(), remove);
     }
 
     /// The shards that keep the oldest segment (of older generations too) alive: snapshot these to free it. Empty when

@@ -53,6 +53,14 @@ impl State {
         spare.map(|spare| spare.path)
     }
 
+    /// Forgets those that nobody has needed, and of which `is_gone` says so.
+    fn remove_unneeded_if(&mut self, is_gone: impl Fn(&Spare) -> bool) {
+        let needed = self.spares.split_off(self.unneeded);
+        self.spares.retain(|spare| !is_gone(spare));
+        self.unneeded = self.spares.len();
+        self.spares.extend(needed);
+    }
+
     /// How long one more freed file may stay, where the log has so much room. None: it is one too many.
     fn next_bytes_max(&self, room: u64, segment_bytes: u64) -> Option<u64> {
         if self.spares.len() < SPARES_KEPT {
@@ -176,9 +184,15 @@ impl NextSegment {
     }
 
     /// Gives up the freed files that nobody has needed since the last call, but for those that always stay, and all that take too much of the `room`.
-    /// One that `remove` does not take is kept.
-    pub fn remove_unneeded(&self, room: impl FnOnce() -> u64, remove: impl Fn(&Path) -> bool) {
+    /// None stays for good that is longer than a segment. One that `remove` does not take is kept.
+    pub fn remove_unneeded(
+        &self,
+        segment_bytes: u64,
+        room: impl FnOnce() -> u64,
+        remove: impl Fn(&Path) -> bool,
+    ) {
         let mut state = self.lock();
+        state.remove_unneeded_if(|spare| spare.bytes > segment_bytes && remove(&spare.path));
         let count = state.spares.len();
         if count > SPARES_KEPT {
             let needed = (count - state.unneeded).max(SPARES_KEPT);

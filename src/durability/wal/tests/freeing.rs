@@ -58,11 +58,30 @@ fn freed_segments_that_have_grown_keep_their_length_while_many_are_needed() {
     }
     wal.sync().unwrap();
     assert_eq!(wal.release(&all), 12);
-    let mut names = shared.list(dir()).unwrap();
+    assert_eq!(spare_lengths(&shared), [1, 1, 1, 1, 1, 1, 1, 1, 3, 3, 3, 3]);
+}
+
+/// Those that stayed behind a flood were the last that it had freed, and the longest: up to a gigabyte for each worker, for good.
+#[test]
+fn no_long_freed_segment_stays_behind_a_flood() {
+    let (_, shared, mut wal) = fresh();
+    for index in 1..=20 {
+        put(&mut wal, 1, 1, index, 3 * SEGMENT_BYTES as usize);
+    }
+    wal.sync().unwrap();
+    assert_eq!(wal.release(&all), 20);
+    wal.remove_unneeded();
+    assert_eq!(spare_lengths(&shared).len(), 20, "the flood may go on");
+    wal.remove_unneeded();
+    assert_eq!(spare_lengths(&shared), [1; 8]);
+}
+
+/// Of the freed files, in segments.
+fn spare_lengths(disk: &SharedDisk) -> Vec<u64> {
+    let mut names = disk.list(dir()).unwrap();
     names.retain(|name| name.ends_with(".spare"));
-    let len = |name: &String| shared.open(&dir().join(name)).unwrap().len().unwrap();
-    let segments: Vec<u64> = names.iter().map(|it| len(it) / SEGMENT_BYTES).collect();
-    assert_eq!(segments, [1, 1, 1, 1, 1, 1, 1, 1, 3, 3, 3, 3]);
+    let len = |name: &String| disk.open(&dir().join(name)).unwrap().len().unwrap();
+    names.iter().map(|it| len(it) / SEGMENT_BYTES).collect()
 }
 
 #[test]
