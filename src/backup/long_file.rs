@@ -8,20 +8,20 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 
-use memmap2::{Advice, MmapMut};
+use ringfort_durability::HugePage;
 use rustix::fs::{fcntl_getfl, fcntl_setfl, OFlags};
 
 /// What is shorter goes the usual way.
 const LONG_BYTES: usize = 1 << 20;
-/// Written at a time: as much as a huge page has, which the system looks up once instead of 512 times.
-const CHUNK_BYTES: usize = 2 << 20;
+/// Written at a time.
+const CHUNK_BYTES: usize = HugePage::BYTES;
 /// Of which what is written past the cache must be a multiple. No disk asks for more.
 const BLOCK_BYTES: usize = 4096;
 
 /// Writes files. Keeps the memory through which a long one went for the next.
 #[derive(Default)]
 pub(super) struct FileWriter {
-    chunk: Mutex<Option<Chunk>>,
+    chunk: Mutex<Option<HugePage>>,
 }
 
 impl FileWriter {
@@ -46,7 +46,7 @@ impl FileWriter {
         let mut file = LongFile {
             file,
             is_cached: false,
-            chunk: kept.map_or_else(Chunk::new, Ok)?,
+            chunk: kept.map_or_else(HugePage::new, Ok)?,
             len: 0,
         };
         let written = file.write(pieces);
@@ -54,7 +54,7 @@ impl FileWriter {
         written
     }
 
-    fn kept(&self) -> std::sync::MutexGuard<'_, Option<Chunk>> {
+    fn kept(&self) -> std::sync::MutexGuard<'_, Option<HugePage>> {
         self.chunk.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -68,30 +68,10 @@ fn is_unknown(error: &io::Error) -> bool {
     error.kind() == ErrorKind::InvalidInput
 }
 
-/// Memory for [`CHUNK_BYTES`] at a place that is a multiple of them, as huge pages are.
-struct Chunk {
-    memory: MmapMut,
-    begin: usize,
-}
-
-impl Chunk {
-    fn new() -> io::Result<Self> {
-        let memory = MmapMut::map_anon(2 * CHUNK_BYTES)?;
-        // Where there are no huge pages small ones will do.
-        let _ = memory.advise(Advice::HugePage);
-        let begin = memory.as_ptr().align_offset(CHUNK_BYTES);
-        Ok(Self { memory, begin })
-    }
-
-    fn bytes(&mut self) -> &mut [u8] {
-        &mut self.memory[self.begin..self.begin + CHUNK_BYTES]
-    }
-}
-
 struct LongFile {
     file: File,
     is_cached: bool,
-    chunk: Chunk,
+    chunk: HugePage,
     /// How much of the chunk is to be written.
     len: usize,
 }
@@ -102,7 +82,7 @@ impl LongFile {
             while !piece.is_empty() {
                 let (next, rest) = piece.split_at(piece.len().min(CHUNK_BYTES - self.len));
                 let end = self.len + next.len();
-                self.chunk.bytes()[self.len..end].copy_from_slice(next);
+                self.chunk[self.len..end].copy_from_slice(next);
                 self.len = end;
                 piece = rest;
                 if self.len == CHUNK_BYTES {
@@ -125,7 +105,7 @@ impl LongFile {
     fn put(&mut self, part: Range<usize>) -> io::Result<()> {
         let mut at = part.start;
         while at < part.end {
-            let rest = &self.chunk.bytes()[at..part.end];
+            let rest = &self.chunk[at..part.end];
             match self.file.write(rest) {
                 Ok(0) => return Err(ErrorKind::WriteZero.into()),
                 Ok(written) => at += written,

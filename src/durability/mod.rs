@@ -12,12 +12,14 @@ pub mod snapshot;
 pub mod state;
 pub mod wal;
 
+mod huge_page;
 mod outdated;
 mod real_disk;
 mod window;
 mod worker;
 
 pub use disk::{Disk, DiskFile, DiskLock, SharedDisk, SharedFile};
+pub use huge_page::HugePage;
 pub use identity::node_identity;
 pub use marker::{boot_id, lock_directory, DirectoryError, DurabilityMode, LastStop, Marker};
 pub use memory_disk::MemoryDisk;

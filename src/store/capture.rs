@@ -50,7 +50,7 @@ impl Sink {
             Self::Records(encode, copied) => {
                 copied.keys += 1;
                 match entry.boxed_mut().and_then(Value::copy_of_long) {
-                    None => encode(database, key, marks, value, copied.open_piece()),
+                    None => copied.add_record(|piece| encode(database, key, marks, value, piece)),
                     Some(value) => copied.long.push(CapturedLongValue {
                         database,
                         key: key.into(),
@@ -78,6 +78,10 @@ const LONG_AS_BYTES: usize = 64 << 10;
 
 /// Behind so many bytes of records another piece begins: a buffer that grows is copied.
 const PIECE_BYTES: usize = 256 << 10;
+/// With room for the record that fills it.
+const PIECE_ROOM_BYTES: usize = PIECE_BYTES / 4 * 5;
+/// The records of one segment fill a piece if they are of this length.
+const FILLING_BYTES: usize = PIECE_BYTES / 64;
 
 /// What was copied and not yet taken by the snapshot's writer.
 #[derive(Default)]
@@ -108,18 +112,20 @@ impl Copied {
         self.pieces.iter().map(Vec::len).sum::<usize>() + self.long.len() * LONG_AS_BYTES
     }
 
-    /// The piece that takes the next record.
+    /// The first piece grows with its records, unless they look like filling it.
     #[inline]
-    fn open_piece(&mut self) -> &mut Vec<u8> {
+    fn add_record(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
         match self.pieces.back().map(Vec::len) {
             None => self.pieces.push_back(Vec::new()),
             Some(..PIECE_BYTES) => {}
-            // With room for the record that fills it.
-            Some(_) => self
-                .pieces
-                .push_back(Vec::with_capacity(PIECE_BYTES / 4 * 5)),
+            Some(_) => self.pieces.push_back(Vec::with_capacity(PIECE_ROOM_BYTES)),
         }
-        self.pieces.back_mut().expect("there is one now")
+        let piece = self.pieces.back_mut().expect("there is one now");
+        let before = piece.len();
+        write(piece);
+        if piece.len() - before >= FILLING_BYTES {
+            piece.reserve_exact(PIECE_ROOM_BYTES.saturating_sub(piece.len()));
+        }
     }
 }
 

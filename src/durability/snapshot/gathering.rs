@@ -2,21 +2,24 @@
 //! pages there and fill them costs ten times as much, and drives out what others read. Knows nothing of snapshots.
 
 use std::io;
+use std::ops::DerefMut;
 
 use memmap2::MmapMut;
 
 use crate::disk::{write_all_at, write_all_by, SharedFile, BLOCK_BYTES};
+use crate::HugePage;
 
-/// So much is gathered before it is written. Each write waits for the disk.
-const WRITE_BYTES: usize = 2 << 20;
+/// A file of so many bytes is long. A shorter one goes through the cache, and is not worth a huge page.
+const LONG_BYTES: usize = 512 << 10;
 /// Synced along the way each time so much was written: one sync of a gigabyte would hold up all other disk work.
 const SYNC_EVERY_BYTES: u64 = 16 << 20;
 
 pub(super) struct GatheringFile {
     file: SharedFile,
-    /// Begins with a block of memory, and takes only the pages that are used. It is not the allocator's: there it would count for `maxmemory`, and every
-    /// snapshot would cost keys.
-    buffer: MmapMut,
+    /// A [`HugePage`] once the file is long. Until then it takes only the pages that are used, and is not the allocator's either.
+    buffer: Box<dyn DerefMut<Target = [u8]> + Send>,
+    is_long: bool,
+    added_max: usize,
     /// So many of its bytes are not written yet.
     gathered: usize,
     written: u64,
@@ -26,9 +29,12 @@ pub(super) struct GatheringFile {
 impl GatheringFile {
     /// Up to `added_max` bytes are added between two calls of [`GatheringFile::write_some`].
     pub fn new(file: SharedFile, added_max: usize) -> io::Result<Self> {
+        assert!(LONG_BYTES + added_max <= HugePage::BYTES);
         Ok(Self {
             file,
-            buffer: MmapMut::map_anon(WRITE_BYTES + added_max)?,
+            buffer: Box::new(MmapMut::map_anon(LONG_BYTES + added_max)?),
+            is_long: false,
+            added_max,
             gathered: 0,
             written: 0,
             synced: 0,
@@ -50,17 +56,17 @@ impl GatheringFile {
         &mut self.buffer[self.gathered - bytes..self.gathered]
     }
 
-    /// Writes whole blocks, once there are enough.
+    /// Writes once there is no room for more: each write waits for the disk.
     pub fn write_some(&mut self) -> io::Result<()> {
-        if self.gathered < WRITE_BYTES {
+        if !self.is_long && self.gathered >= LONG_BYTES {
+            let mut page = HugePage::new()?;
+            page[..self.gathered].copy_from_slice(&self.buffer[..self.gathered]);
+            (self.buffer, self.is_long) = (Box::new(page), true);
+        }
+        if self.gathered + self.added_max <= self.buffer.len() {
             return Ok(());
         }
-        let whole = self.gathered / BLOCK_BYTES * BLOCK_BYTES;
-        let write_at = |offset, rest: &[u8]| self.file.write_uncached_at(offset, rest);
-        write_all_by(write_at, self.written, &self.buffer[..whole])?;
-        self.buffer.copy_within(whole..self.gathered, 0);
-        self.written += whole as u64;
-        self.gathered -= whole;
+        self.write_whole_blocks()?;
         if self.written - self.synced >= SYNC_EVERY_BYTES {
             self.file.sync()?;
             self.synced = self.written;
@@ -69,9 +75,22 @@ impl GatheringFile {
     }
 
     /// Writes what is left, and makes all durable.
-    pub fn finish(&self) -> io::Result<()> {
+    pub fn finish(&mut self) -> io::Result<()> {
+        if self.is_long {
+            self.write_whole_blocks()?;
+        }
         write_all_at(&*self.file, self.written, &self.buffer[..self.gathered])?;
         self.file.sync()
+    }
+
+    fn write_whole_blocks(&mut self) -> io::Result<()> {
+        let whole = self.gathered / BLOCK_BYTES * BLOCK_BYTES;
+        let write_at = |offset, rest: &[u8]| self.file.write_uncached_at(offset, rest);
+        write_all_by(write_at, self.written, &self.buffer[..whole])?;
+        self.buffer.copy_within(whole..self.gathered, 0);
+        self.written += whole as u64;
+        self.gathered -= whole;
+        Ok(())
     }
 }
 
@@ -95,8 +114,12 @@ mod tests {
             file.write_some().unwrap();
             assert_eq!(file.written % BLOCK_BYTES as u64, 0);
         }
-        assert!(file.written >= 2 * WRITE_BYTES as u64);
+        assert!(file.written >= HugePage::BYTES as u64);
         file.finish().unwrap();
+        assert!(
+            file.gathered < BLOCK_BYTES,
+            "no more went through the cache"
+        );
         assert_eq!(file.bytes(), expected.len() as u64);
         assert!(std::fs::read(&path).unwrap() == expected);
     }

@@ -57,6 +57,23 @@ fn a_snapshot_comes_back_as_the_stream_that_was_appended() {
 }
 
 #[test]
+fn a_description_may_be_longer_than_what_is_written_at_a_time() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk: SharedDisk = Arc::new(RealDisk);
+    let meta = SnapshotMeta {
+        extra: data(5_000_000),
+        ..meta(4, 1)
+    };
+    write(&disk, dir.path(), meta.clone(), &data(CHUNK_BYTES_MAX + 1));
+    let found = find_snapshots(&disk, dir.path()).unwrap();
+    let mut reader = SnapshotReader::open(&disk, &found[0]).unwrap();
+    assert!(*reader.meta() == meta);
+    let mut read = Vec::new();
+    reader.read_to_end(&mut read).unwrap();
+    assert!(read == data(CHUNK_BYTES_MAX + 1));
+}
+
+#[test]
 fn a_snapshot_given_up_leaves_nothing_behind() {
     let dir = tempfile::tempdir().unwrap();
     let disk: SharedDisk = Arc::new(RealDisk);

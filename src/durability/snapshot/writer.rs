@@ -58,14 +58,13 @@ impl SnapshotWriter {
         }
         let head = format::encode_head(&encoded);
         // A block is more than a chunk's header and the footer.
-        let added_max = head.len() + CHUNK_BYTES_MAX + BLOCK_BYTES;
-        let mut file = disk
+        let added_max = CHUNK_BYTES_MAX + BLOCK_BYTES;
+        let file = disk
             .create(&temp)
             .and_then(|file| GatheringFile::new(file, added_max))
             .map_err(|error| SnapshotError::io("create", &temp, error))?;
         let crc = format::u32_at(&head, head.len() - format::CRC_BYTES);
-        file.add(&head);
-        Ok(Self {
+        let mut writer = Self {
             disk,
             dir: dir.to_owned(),
             meta,
@@ -75,7 +74,12 @@ impl SnapshotWriter {
             totals: SnapshotTotals::default(),
             chunk_bytes: 0,
             in_place: false,
-        })
+        };
+        for part in head.chunks(CHUNK_BYTES_MAX) {
+            writer.file.add(part);
+            writer.write_some()?;
+        }
+        Ok(writer)
     }
 
     /// Adds bytes. The reader gives them back as one stream: pieces have no borders there.
@@ -94,8 +98,7 @@ impl SnapshotWriter {
             bytes = later;
             if self.chunk_bytes == CHUNK_BYTES_MAX {
                 self.close_chunk();
-                let written = self.file.write_some();
-                written.map_err(|error| SnapshotError::io("write", &self.temp, error))?;
+                self.write_some()?;
             }
         }
         Ok(())
@@ -136,6 +139,11 @@ impl SnapshotWriter {
 
     /// Gives the snapshot up and removes the temporary file, as dropping does.
     pub fn abort(self) {}
+
+    fn write_some(&mut self) -> Result<(), SnapshotError> {
+        let written = self.file.write_some();
+        written.map_err(|error| SnapshotError::io("write", &self.temp, error))
+    }
 
     fn close_chunk(&mut self) {
         let len = std::mem::take(&mut self.chunk_bytes);
