@@ -54,7 +54,7 @@ impl Worker {
         self.retry_blocked();
         self.look_who_reads_the_feed();
         self.snapshot_cycle();
-        self.give_disk_back();
+        self.snapshots.give_disk_back(&self.log, self.clock.cycles);
         self.look_for_room();
         self.look_whether_to_follow();
         self.flush_wanted = true;
@@ -249,7 +249,7 @@ impl Worker {
         stats.shards_voting.set(voting);
         stats.shards_learning.set(held.count() as u64 - voting);
         if let Some(wal) = &self.log.wal {
-            let (bytes, segments) = self.old_log();
+            let (bytes, segments) = self.snapshots.old_log(self.number);
             stats.log_bytes.set(wal.bytes() + bytes);
             stats.log_segments.set(wal.segments() + segments);
             stats

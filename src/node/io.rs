@@ -21,7 +21,7 @@ use super::clients::Client;
 use super::fan::Collector;
 use super::gathered::Gathered;
 use super::held_replies::HeldReplies;
-use super::key_walks::KeyWalk;
+use super::key_walks::KeyWalks;
 use super::long_reads::LongRead;
 use super::many_keys::ManyKeysCommand;
 use super::monitor::ShownCalls;
@@ -92,9 +92,8 @@ pub struct Io {
     pub(super) long_joins: Vec<Collector>,
     /// Commands over very many keys that are under way. Each has its connection wait.
     pub(super) in_parts: VecDeque<ManyKeysCommand>,
-    /// Answers that are being put together in slices, the oldest first.
-    pub(super) key_walks: Vec<KeyWalk>,
-    walks: u64,
+    /// Answers that are being put together in slices.
+    pub key_walks: KeyWalks,
     /// What the entries of this turn have brought that somebody wants to hear of.
     pub(super) news: Vec<(ChangedBy, News)>,
     pub(super) shown: ShownCalls,
@@ -184,8 +183,7 @@ impl Io {
             long_reads: Vec::new(),
             long_joins: Vec::new(),
             in_parts: VecDeque::new(),
-            key_walks: Vec::new(),
-            walks: 0,
+            key_walks: KeyWalks::default(),
             news: Vec::new(),
             shown: ShownCalls::default(),
             stats,

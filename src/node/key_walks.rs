@@ -1,6 +1,7 @@
 //! KEYS in a shard of many keys: its names as they are when the command's turn comes, read in slices between the worker's turns. Whoever writes
 //! meanwhile does not wait, and changes nothing of the answer.
 
+use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use ringfort_commands::Merge;
@@ -8,10 +9,9 @@ use ringfort_protocol::{Args, OwnedArgs, Reply};
 use ringfort_settings::glob;
 use ringfort_store::{NamesStep, Timestamp};
 
-use super::outbox::ReplyTo;
-use super::router::Invocation;
+use super::io::{Forwarded, Io};
+use super::request_reader::RequestReader;
 use super::shard::{PendingCommand, ReplySink, Shard};
-use super::worker::Worker;
 
 /// A shard with fewer keys is read at once: KEYS on a small node takes no longer than a turn.
 const READ_AT_ONCE: usize = 500;
@@ -62,65 +62,80 @@ impl Shard {
     }
 }
 
-impl Worker {
-    /// Whether slices of KEYS are wanted soon.
-    #[inline]
-    pub fn walks_keys(&self) -> bool {
-        !self.io.key_walks.is_empty()
-    }
-
-    /// A slice of the oldest KEYS; true while there is more to do soon.
-    pub fn key_walk_step(&mut self) -> bool {
-        let ends = Instant::now() + SLICE;
-        while !self.io.key_walks.is_empty() && Instant::now() < ends {
-            let mut walk = self.io.key_walks.remove(0);
-            let begun = Instant::now();
-            let step = self.go_on(&mut walk);
-            walk.took_ns += begun.elapsed().as_nanos() as u64;
-            match step {
-                NamesStep::More => self.io.key_walks.insert(0, walk),
-                NamesStep::Done => self.end_key_walk(walk),
-                // The data was replaced, or is gone with its replica: the invocation goes its way again.
-                NamesStep::Void => self.walk_anew(&walk),
-            }
-        }
-        self.walks_keys()
-    }
-
-    fn go_on(&mut self, walk: &mut KeyWalk) -> NamesStep {
-        let place = self.place(walk.shard);
-        let databases = &mut self.shards[place].databases;
-        let (args, proto) = (walk.args.as_args(), walk.asked.target.proto);
+impl KeyWalk {
+    fn go_on(&mut self, shard: &mut Shard) -> NamesStep {
+        let begun = Instant::now();
+        let (args, proto) = (self.args.as_args(), self.asked.target.proto);
         let pattern = args.at(1);
-        let mut reply = Reply::new(&mut walk.found, proto);
-        let keys = &mut walk.keys;
-        let keyspace = databases.keyspace_mut(walk.asked.database());
-        keyspace.names_step(walk.number, SEGMENTS, |name| {
+        let mut reply = Reply::new(&mut self.found, proto);
+        let keyspace = shard.databases.keyspace_mut(self.asked.database());
+        let step = keyspace.names_step(self.number, SEGMENTS, |name| {
             if pattern == b"*" || glob::matches(pattern, name) {
                 reply.bulk(name);
-                *keys += 1;
+                self.keys += 1;
             }
-        })
+        });
+        self.took_ns += begun.elapsed().as_nanos() as u64;
+        step
     }
 
-    fn end_key_walk(&mut self, walk: KeyWalk) {
-        let mut out = Vec::with_capacity(walk.found.len() + 16);
-        Reply::new(&mut out, walk.asked.target.proto).array(walk.keys);
-        out.extend_from_slice(&walk.found);
-        self.io.took(walk.took_ns);
-        self.io.reply_with(&walk.asked, &walk.args.as_args(), out);
-        self.flush_wanted = true;
+    /// Gives the reply of a walk that is done to whoever waits for it.
+    pub(super) fn answer(self, io: &mut Io) {
+        let mut out = Vec::with_capacity(self.found.len() + 16);
+        Reply::new(&mut out, self.asked.target.proto).array(self.keys);
+        out.extend_from_slice(&self.found);
+        io.took(self.took_ns);
+        io.reply_with(&self.asked, &self.args.as_args(), out);
+    }
+}
+
+/// How a walk has ended.
+pub(super) enum WalkEnd {
+    Done(KeyWalk),
+    /// The data was replaced, or is gone with its replica: the command is to go its way again.
+    Void(Forwarded),
+}
+
+/// The walks of a worker, the oldest first.
+#[derive(Default)]
+pub struct KeyWalks {
+    open: VecDeque<KeyWalk>,
+    begun: u64,
+}
+
+impl KeyWalks {
+    /// Whether no slices are wanted.
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.open.is_empty()
     }
 
-    fn walk_anew(&mut self, walk: &KeyWalk) {
-        let target: ReplyTo = walk.asked.target;
-        let invocation = Invocation {
-            command: walk.asked.command,
-            args: walk.args.as_args(),
-            database: walk.asked.database(),
-            caller: target.caller(),
-        };
-        self.ask(&invocation, walk.shard, None, target);
+    pub(super) fn next_number(&mut self) -> u64 {
+        self.begun += 1;
+        self.begun
+    }
+
+    pub(super) fn add(&mut self, walk: KeyWalk) {
+        self.open.push_back(walk);
+    }
+
+    /// A slice of the oldest ones. Gives those that have ended in it.
+    pub(super) fn step(&mut self, shards: &mut [Shard], reader: &RequestReader) -> Vec<WalkEnd> {
+        let (ends, mut ended) = (Instant::now() + SLICE, Vec::new());
+        while Instant::now() < ends {
+            let Some(mut walk) = self.open.pop_front() else {
+                break;
+            };
+            match walk.go_on(&mut shards[reader.place(walk.shard)]) {
+                NamesStep::More => self.open.push_front(walk),
+                NamesStep::Done => ended.push(WalkEnd::Done(walk)),
+                NamesStep::Void => {
+                    let again = Forwarded::again(&walk.asked, &walk.args.as_args(), walk.shard);
+                    ended.push(WalkEnd::Void(again));
+                }
+            }
+        }
+        ended
     }
 }
 
@@ -144,7 +159,7 @@ mod tests {
         caller.send(worker, &["KEYS", "*[0-8t]"]);
         caller.send(worker, &["DEL", "last"]);
         worker.flush();
-        assert!(worker.walks_keys());
+        assert!(!worker.io.key_walks.is_empty());
         assert_eq!(caller.heard(worker), "+OK ", "the rest comes in its order");
         other.send(worker, &["SET", "later:1", "v"]);
         other.send(worker, &["DEL", "key:7"]);

@@ -118,7 +118,7 @@ impl Worker {
         for write in std::mem::take(&mut self.long_work.writes) {
             let shard = write.to.shard;
             let place = self.place(shard);
-            if self.is_writing_beside() || !self.shards[place].is_idle() {
+            if self.log.is_writing_beside() || !self.shards[place].is_idle() {
                 self.long_work.writes.push(write);
                 continue;
             }

@@ -154,7 +154,7 @@ pub use shared::Shared;
 pub use shared_reads::{Asking, ReadingThread};
 pub use shared_worker::SharedWorker;
 pub use shared_writes::ThreadTurn;
-pub use slots::{SlotCounts, SlotWalk};
+pub use slots::{SlotCounts, SlotQuestion, SlotWalk};
 pub use topology::{described_node, peers_of, removal};
 pub use worker::Worker;
 pub use worker_lock::WorkerGuard;

@@ -10,6 +10,7 @@ use ringfort_store::Databases;
 use super::group::{LEADER_LOST, NOT_PROPOSED};
 use super::recovery::{newcomer, placeholder};
 use super::snapshots::Present;
+use super::tidying::{Litter, Tidying};
 use super::worker::Worker;
 
 impl Worker {
@@ -28,7 +29,7 @@ impl Worker {
         if state.suspects().into_iter().any(is_suspect) {
             return Err(ReplicaError::Occupied(group, id));
         }
-        if self.is_tidying(group) {
+        if self.upkeep.tidying.has(group) {
             return Err(ReplicaError::NotGone(group));
         }
         self.forget_never_begun(group, id)?;
@@ -67,7 +68,7 @@ impl Worker {
     /// A disk that fails or is full. The replica has ended, once that is noted; to be called again for the rest.
     pub fn drop_replica(&mut self, group: ShardId, id: ReplicaId) -> Result<(), ReplicaError> {
         let place = self.end_replica(group, id)?;
-        match self.shared.cluster_state().is_littered(group) && !self.is_tidying(group) {
+        match self.shared.cluster_state().is_littered(group) && !self.upkeep.tidying.has(group) {
             true => self.tidy(place, group),
             false => Ok(()),
         }
@@ -80,9 +81,34 @@ impl Worker {
     pub fn drop_replica_soon(&mut self, group: ShardId, id: ReplicaId) -> Result<(), ReplicaError> {
         let place = self.end_replica(group, id)?;
         if self.shared.cluster_state().is_littered(group) {
-            self.begin_to_tidy(place, group);
+            self.upkeep.tidying.begin(group, self.shards[place].id);
+            self.tidy_on();
         }
         Ok(())
+    }
+
+    /// Carries the removal of what dropped replicas have left on, as far as it goes without waiting. To be called now and then, between turns.
+    pub fn tidy_on(&mut self) {
+        let (tidying, mut litter) = self.tidying();
+        if let Some(error) = tidying.go_on(&mut litter).filter(|_| self.may_complain()) {
+            tracing::warn!("what a dropped replica has left cannot be removed yet: {error}");
+        }
+    }
+
+    /// Removes what earlier replicas of a group have left, and waits for that.
+    fn tidy(&mut self, place: usize, group: ShardId) -> Result<(), ReplicaError> {
+        self.await_log();
+        let number = self.shards[place].id;
+        self.tidying().1.remove(group, number)
+    }
+
+    fn tidying(&mut self) -> (&mut Tidying, Litter<'_>) {
+        let litter = Litter {
+            log: &mut self.log,
+            snapshots: &self.snapshots,
+            state: self.shared.cluster_state(),
+        };
+        (&mut self.upkeep.tidying, litter)
     }
 
     /// Gives the place in which it was.
@@ -111,8 +137,11 @@ impl Worker {
 
     /// Puts a placeholder without data in the place of a replica.
     fn vacate(&mut self, place: usize, group: ShardId) {
-        self.give_up_snapshot(place);
-        self.give_up_digest(place, "the node has given its copy up");
+        self.snapshots.give_up(place, &self.shared);
+        let why = "the node has given its copy up";
+        self.upkeep
+            .digests
+            .give_up(place, &mut self.shards[place], why);
         let count = self.databases();
         let shard = &mut self.shards[place];
         shard.abandon(LEADER_LOST, &mut self.io);

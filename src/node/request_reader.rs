@@ -124,6 +124,12 @@ impl RequestReader {
         usize::from(self.homes[usize::from(shard)].place)
     }
 
+    /// The worker on which a shard lives.
+    #[inline]
+    pub fn worker_of(&self, shard: u16) -> u16 {
+        self.homes[usize::from(shard)].worker
+    }
+
     /// How many shards the worker has.
     pub(super) fn shards_here(&self) -> usize {
         let own = self.homes.iter().filter(|home| home.worker == self.number);

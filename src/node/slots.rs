@@ -3,15 +3,28 @@
 
 use std::collections::BTreeMap;
 
-use ringfort_cluster::{slot_of, ShardId, Slot};
+use ringfort_cluster::{slot_of, ShardId, ShardMap, Slot};
 
 use ringfort_commands::cluster::SlotStatsQuestion;
 use ringfort_protocol::{Proto, Reply};
+use ringfort_store::Timestamp;
 
-use super::worker::Worker;
+use super::shard::Shard;
 
 /// Keys that one slice looks at, and those of the last segment beyond that.
 const SLICE_KEYS: usize = 8_192;
+
+/// A question about slots that is answered in slices.
+pub trait SlotQuestion: Send + 'static {
+    /// The shard of the next slice; None at the end.
+    fn next_shard(&mut self, map: &ShardMap) -> Option<u16>;
+
+    /// A slice, of that shard. A key that is there throughout the walk is seen exactly once.
+    fn step(&mut self, shard: &Shard, map: &ShardMap, now: Timestamp);
+
+    /// What the client hears.
+    fn reply(self) -> Vec<u8>;
+}
 
 /// A walk over the keys of a slot.
 pub struct SlotWalk {
@@ -38,11 +51,6 @@ impl SlotWalk {
         }
     }
 
-    /// Whether all is found that was asked for.
-    pub fn is_done(&self) -> bool {
-        self.cursor.is_none() || self.is_full()
-    }
-
     fn is_full(&self) -> bool {
         self.keys_max.is_some_and(|keys_max| self.found >= keys_max)
     }
@@ -56,9 +64,10 @@ impl SlotWalk {
             Reply::new(&mut self.keys, Proto::Resp2).bulk(key);
         }
     }
+}
 
-    /// What the client hears.
-    pub fn reply(&self) -> Vec<u8> {
+impl SlotQuestion for SlotWalk {
+    fn reply(self) -> Vec<u8> {
         let mut out = Vec::new();
         let mut reply = Reply::new(&mut out, Proto::Resp2);
         match self.keys_max {
@@ -70,25 +79,17 @@ impl SlotWalk {
         }
         out
     }
-}
 
-impl Worker {
-    /// The worker that must take the slices of a walk.
-    pub fn home_of(&self, walk: &SlotWalk) -> u16 {
-        self.worker_of(self.reader.map.shard_of(Slot(walk.slot)).0)
+    fn next_shard(&mut self, map: &ShardMap) -> Option<u16> {
+        let is_done = self.cursor.is_none() || self.is_full();
+        (!is_done).then(|| map.shard_of(Slot(self.slot)).0)
     }
 
-    /// A slice of a walk whose home is here. A key that is there throughout the walk is seen exactly once.
-    pub fn walk_slot(&mut self, walk: &mut SlotWalk) {
-        // What was asked before the walk counts.
-        self.flush();
-        let Some(cursor) = walk.cursor else { return };
-        let now = self.refresh_clock();
-        let place = self.place(self.reader.map.shard_of(Slot(walk.slot)).0);
-        let shard = &self.shards[place];
-        let keyspace = shard.databases.keyspace(walk.database);
+    fn step(&mut self, shard: &Shard, _: &ShardMap, now: Timestamp) {
+        let Some(cursor) = self.cursor else { return };
+        let keyspace = shard.databases.keyspace(self.database);
         let now = shard.read_clock(now);
-        walk.cursor = keyspace.scan(cursor, SLICE_KEYS, now, |key, _| walk.take(key));
+        self.cursor = keyspace.scan(cursor, SLICE_KEYS, now, |key, _| self.take(key));
     }
 }
 
@@ -111,51 +112,45 @@ impl SlotCounts {
             keys: BTreeMap::new(),
         }
     }
-
-    /// What the client hears.
-    pub fn reply(self) -> Vec<u8> {
-        self.question.answer(self.keys.into_iter().collect())
-    }
 }
 
-impl Worker {
-    /// The worker that must take the next slice; None at the end.
-    pub fn next_home(&self, counts: &mut SlotCounts) -> Option<u16> {
-        let question = &counts.question;
-        let asked = |shard| {
-            let slots = self.reader.map.range(ShardId(shard));
-            slots.is_some_and(|it| *it.end() >= question.first && *it.start() <= question.last)
-        };
-        counts.shard = (counts.shard..self.reader.map.shards()).find(|&shard| asked(shard))?;
-        Some(self.worker_of(counts.shard))
+impl SlotQuestion for SlotCounts {
+    fn reply(self) -> Vec<u8> {
+        self.question.answer(self.keys.into_iter().collect())
     }
 
-    /// Counts a slice of the keys of a shard whose home is here. Shards that other nodes lead are theirs to tell of.
-    pub fn count_slots(&mut self, counts: &mut SlotCounts) {
-        self.flush();
-        let now = self.refresh_clock();
-        let place = self.place_here(counts.shard);
-        let Some(place) = place.filter(|&place| self.shards[place].leads()) else {
-            (counts.shard, counts.cursor) = (counts.shard + 1, None);
-            return;
+    fn next_shard(&mut self, map: &ShardMap) -> Option<u16> {
+        let question = &self.question;
+        let asked = |shard| {
+            let slots = map.range(ShardId(shard));
+            slots.is_some_and(|it| *it.end() >= question.first && *it.start() <= question.last)
         };
-        let (first, last) = (counts.question.first, counts.question.last);
-        let slots = self.reader.map.range(ShardId(counts.shard));
-        if let Some(slots) = slots.filter(|_| counts.cursor.is_none()) {
-            let own = (*slots.start()).max(first)..=(*slots.end()).min(last);
-            counts.keys.extend(own.map(|slot| (slot, 0)));
+        self.shard = (self.shard..map.shards()).find(|&shard| asked(shard))?;
+        Some(self.shard)
+    }
+
+    /// Shards that other nodes lead are theirs to tell of.
+    fn step(&mut self, shard: &Shard, map: &ShardMap, now: Timestamp) {
+        if !shard.leads() {
+            (self.shard, self.cursor) = (self.shard + 1, None);
+            return;
         }
-        let shard = &self.shards[place];
-        let keyspace = shard.databases.keyspace(counts.question.database);
+        let (first, last) = (self.question.first, self.question.last);
+        let slots = map.range(ShardId(self.shard));
+        if let Some(slots) = slots.filter(|_| self.cursor.is_none()) {
+            let own = (*slots.start()).max(first)..=(*slots.end()).min(last);
+            self.keys.extend(own.map(|slot| (slot, 0)));
+        }
+        let keyspace = shard.databases.keyspace(self.question.database);
         let now = shard.read_clock(now);
-        let cursor = counts.cursor.unwrap_or(0);
-        let keys = &mut counts.keys;
-        counts.cursor = keyspace.scan(cursor, SLICE_KEYS, now, |key, _| {
+        let cursor = self.cursor.unwrap_or(0);
+        let keys = &mut self.keys;
+        self.cursor = keyspace.scan(cursor, SLICE_KEYS, now, |key, _| {
             if let Some(count) = keys.get_mut(&slot_of(key).0) {
                 *count += 1;
             }
         });
-        counts.shard += u16::from(counts.cursor.is_none());
+        self.shard += u16::from(self.cursor.is_none());
     }
 }
 
@@ -169,15 +164,15 @@ mod tests {
         for key in [&b"foo"[..], b"bar", b"{foo}1", b"{foo}2"] {
             walk.take(key);
         }
-        assert!(walk.is_done());
+        assert!(walk.is_full());
         assert_eq!(walk.reply(), b"*2\r\n$3\r\nfoo\r\n$6\r\n{foo}1\r\n");
         let mut walk = SlotWalk::new((12182, 0), None);
         for key in [&b"foo"[..], b"bar", b"{foo}1"] {
             walk.take(key);
         }
-        assert!(!walk.is_done());
+        assert!(!walk.is_full());
         assert_eq!(walk.reply(), b":2\r\n");
         assert_eq!(SlotWalk::new((1, 0), Some(0)).reply(), b"*0\r\n");
-        assert!(SlotWalk::new((1, 0), Some(0)).is_done());
+        assert!(SlotWalk::new((1, 0), Some(0)).is_full());
     }
 }

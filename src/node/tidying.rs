@@ -7,17 +7,17 @@ use std::time::Duration;
 use ringfort_cluster::ShardId;
 
 use ringfort_durability::snapshot::remove_snapshots;
-use ringfort_durability::wal::RecordNumber;
-use ringfort_durability::ReplicaError;
+use ringfort_durability::wal::{RecordNumber, WalError};
+use ringfort_durability::{ReplicaError, StateKeeper};
 
 use super::snapshots::WorkerSnapshots;
-use super::worker::Worker;
+use super::worker::WorkerLog;
 
 /// How long the removal of snapshot files waits when the disk thread is behind.
 const DISK_WAIT: Duration = Duration::from_millis(1);
 
 /// What an ended replica has left, on its way out.
-pub(super) struct ReplicaCleanup {
+struct ReplicaCleanup {
     group: ShardId,
     /// The shard's number in log and snapshots.
     number: ShardId,
@@ -35,116 +35,125 @@ enum Step {
     Log(RecordNumber),
 }
 
-impl Worker {
+/// The places in which a replica leaves something.
+pub(super) struct Litter<'a> {
+    pub log: &'a mut WorkerLog,
+    pub snapshots: &'a WorkerSnapshots,
+    pub state: &'a StateKeeper,
+}
+
+/// The ended replicas of a worker of which something is left.
+#[derive(Default)]
+pub struct Tidying(Vec<ReplicaCleanup>);
+
+impl Tidying {
     /// Whether something that an earlier replica has left is on its way out.
-    pub(super) fn is_tidying(&self, group: ShardId) -> bool {
-        self.upkeep.tidying.iter().any(|one| one.group == group)
+    pub(super) fn has(&self, group: ShardId) -> bool {
+        self.0.iter().any(|one| one.group == group)
     }
 
-    pub(super) fn begin_to_tidy(&mut self, place: usize, group: ShardId) {
-        if self.is_tidying(group) {
-            return;
+    /// `number`: the shard's, in log and snapshots.
+    pub(super) fn begin(&mut self, group: ShardId, number: ShardId) {
+        if !self.has(group) {
+            let step = Step::Begun;
+            self.0.push(ReplicaCleanup {
+                group,
+                number,
+                step,
+            });
         }
-        self.upkeep.tidying.push(ReplicaCleanup {
-            group,
-            number: self.shards[place].id,
-            step: Step::Begun,
+    }
+
+    /// Goes as far as it can without waiting. Gives what holds it up, if the operator should know.
+    pub(super) fn go_on(&mut self, litter: &mut Litter) -> Option<String> {
+        let mut trouble = None;
+        self.0.retain_mut(|one| match one.go_on(litter) {
+            Ok(is_gone) => !is_gone,
+            Err(error) => {
+                trouble.get_or_insert(error);
+                true
+            }
         });
-        self.tidy_on();
+        trouble
     }
+}
 
-    /// Carries the tidying on as far as it goes without waiting. To be called now and then, between turns.
-    pub fn tidy_on(&mut self) {
-        for mut one in std::mem::take(&mut self.upkeep.tidying) {
-            if !self.tidy_one(&mut one) {
-                self.upkeep.tidying.push(one);
+impl ReplicaCleanup {
+    /// Whether nothing is left. What has failed is tried again the next time.
+    fn go_on(&mut self, litter: &mut Litter) -> Result<bool, String> {
+        if let Step::Begun = self.step {
+            match litter.snapshots.begin_to_remove(self.number) {
+                Some(removal) => self.step = Step::Files(removal),
+                None => return Ok(false),
             }
         }
-    }
-
-    /// Whether nothing is left.
-    fn tidy_one(&mut self, one: &mut ReplicaCleanup) -> bool {
-        if let Step::Begun = one.step {
-            match self.snapshots.begin_to_remove(one.number) {
-                Some(removal) => one.step = Step::Files(removal),
-                None => return false,
-            }
-        }
-        if let Step::Files(removal) = &one.step {
-            one.step = match removal.try_recv() {
-                Err(TryRecvError::Empty) => return false,
+        if let Step::Files(removal) = &self.step {
+            self.step = match removal.try_recv() {
+                Err(TryRecvError::Empty) => return Ok(false),
                 Ok(Ok(())) => Step::Gone,
                 Ok(Err(error)) => {
-                    self.complain_of(&error);
-                    Step::Begun
+                    self.step = Step::Begun;
+                    return Err(error);
                 }
                 Err(TryRecvError::Disconnected) => Step::Begun,
             };
         }
-        if let Step::Gone = one.step {
-            match self.begin_to_forget(one.number) {
-                Some(record) => one.step = Step::Log(record),
-                None => return false,
+        if let Step::Gone = self.step {
+            match litter.begin_to_forget(self.number)? {
+                Some(record) => self.step = Step::Log(record),
+                None => return Ok(false),
             }
         }
-        let Step::Log(record) = one.step else {
-            return false;
+        let Step::Log(record) = self.step else {
+            return Ok(false);
         };
-        if let Some(wal) = &mut self.log.wal {
+        if let Some(wal) = &mut litter.log.wal {
             if wal.synced() < record {
-                return false;
+                return Ok(false);
             }
-            wal.forgotten(&[one.number]);
+            wal.forgotten(&[self.number]);
         }
-        self.shared.cluster_state().tidied(one.group);
-        true
+        litter.state.tidied(self.group);
+        Ok(true)
     }
+}
 
-    /// None while the log has no room, or is busy.
-    fn begin_to_forget(&mut self, number: ShardId) -> Option<RecordNumber> {
-        let is_writing = self.is_writing_beside();
-        let Some(wal) = &mut self.log.wal else {
-            return Some(RecordNumber::default());
-        };
-        if is_writing {
-            return None;
+impl Litter<'_> {
+    /// None while the log is busy; an error while it has no room.
+    fn begin_to_forget(&mut self, number: ShardId) -> Result<Option<RecordNumber>, String> {
+        if self.log.is_writing_beside() {
+            return Ok(None);
         }
+        let Some(wal) = &mut self.log.wal else {
+            return Ok(Some(RecordNumber::default()));
+        };
         let mut begun = wal.begin_to_forget(&[number]);
         // Elsewhere the log is synced by the clock.
         if begun.is_ok() && self.log.sync_always {
             begun = wal.sync();
         }
-        match begun {
-            Ok(record) => Some(record),
-            Err(error) if error.is_full() => {
-                self.complain_of(&error.to_string());
-                None
-            }
-            Err(error) => super::stop_the_process(&error),
-        }
+        begun.map(Some).map_err(text_if_full)
     }
 
-    fn complain_of(&mut self, error: &str) {
-        if self.may_complain() {
-            tracing::warn!("what a dropped replica has left cannot be removed yet: {error}");
-        }
-    }
-
-    /// Sees to it, and waits, that neither a snapshot nor the log brings back what earlier replicas of the group have left.
-    pub(super) fn tidy(&mut self, place: usize, group: ShardId) -> Result<(), ReplicaError> {
-        let number = self.shards[place].id;
+    /// Sees to it, and waits, that neither a snapshot nor the log brings back what earlier replicas of the group have left. No record may be under way.
+    pub fn remove(&mut self, group: ShardId, number: ShardId) -> Result<(), ReplicaError> {
         let failed = |error: String| ReplicaError::Log(group, error);
         self.snapshots.remove_files(number).map_err(failed)?;
-        self.await_log();
         if let Some(wal) = &mut self.log.wal {
-            match wal.forget(&[number]) {
-                Ok(()) => {}
-                Err(error) if error.is_full() => return Err(failed(error.to_string())),
-                Err(error) => super::stop_the_process(&error),
-            }
+            wal.forget(&[number])
+                .map_err(text_if_full)
+                .map_err(failed)?;
         }
-        self.shared.cluster_state().tidied(group);
+        self.state.tidied(group);
         Ok(())
+    }
+}
+
+/// A log that fails for another reason ends the node.
+fn text_if_full(error: WalError) -> String {
+    match error.is_full() {
+        true => error.to_string(),
+        false => super::stop_the_process(&error),
     }
 }
 

@@ -6,6 +6,7 @@ mod drive;
 mod log_room;
 mod long_applies;
 mod parts;
+mod upkeep;
 
 use std::sync::Arc;
 
@@ -30,8 +31,8 @@ use super::snapshots::WorkerSnapshots;
 use super::transact::carry::Transactions;
 use super::view::ViewReader;
 use super::Shared;
-pub use parts::WorkerClock;
-use parts::{ClusterStanding, DataUpkeep, LongWork, WorkerFeeds, WorkerLog, WorkerTurn};
+use parts::{ClusterStanding, DataUpkeep, LongWork, WorkerFeeds, WorkerTurn};
+pub use parts::{WorkerClock, WorkerLog};
 
 /// Bytes of entries that may wait for the end of the turn before the turn is ended early.
 pub const TURN_BYTES_MAX: usize = 4 << 20;
@@ -204,7 +205,7 @@ impl Worker {
     /// The worker on which a shard lives.
     #[inline]
     pub fn worker_of(&self, shard: u16) -> u16 {
-        self.reader.homes[usize::from(shard)].worker
+        self.reader.worker_of(shard)
     }
 
     /// To be called when something was added to the turn of the shard at `place`.

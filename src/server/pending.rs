@@ -9,7 +9,9 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
 use ringfort_node::audit::{self, Actor};
-use ringfort_node::{registry, Client, ConnKey, Pending, SlotCounts, SlotWalk, Worker};
+use ringfort_node::{
+    registry, Client, ConnKey, Pending, SlotCounts, SlotQuestion, SlotWalk, Worker,
+};
 use ringfort_protocol::{OwnedArgs, Proto};
 
 use super::{acknowledged, functions, settings, users, Local};
@@ -32,7 +34,7 @@ pub async fn carry_out(
             database,
             keys_max,
         } => walk(local, SlotWalk::new((slot, database), keys_max)).await,
-        Pending::SlotStats(question) => count_slots(local, SlotCounts::new(question)).await,
+        Pending::SlotStats(question) => walk(local, SlotCounts::new(question)).await,
         Pending::Links(proto) => links(local, proto).await,
         Pending::Functions(args) => functions::change(local, client, args).await,
         Pending::Users(args) => {
@@ -156,49 +158,26 @@ async fn links(local: &Rc<Local>, proto: Proto) -> Vec<u8> {
     worker.write_links(&backlogs, proto)
 }
 
-/// Walks over the keys of a slot, slice by slice at the worker that has them.
-async fn walk(local: &Rc<Local>, mut walk: SlotWalk) -> Vec<u8> {
-    let home = local.worker.lock().home_of(&walk);
-    while !walk.is_done() {
-        walk = match slice(local, home, walk, Worker::walk_slot).await {
-            Some(walked) => walked,
-            None => return GOING_DOWN.to_vec(),
+/// Answers a question about slots, slice by slice at the workers that have their keys.
+async fn walk(local: &Rc<Local>, mut question: impl SlotQuestion) -> Vec<u8> {
+    while let Some(shard) = question.next_shard(&local.reader.map) {
+        let (done, walked) = oneshot::channel();
+        let home = local.reader.worker_of(shard);
+        local.worker.lock().task(home, move |there| {
+            // What was asked before the walk counts.
+            there.flush();
+            let now = there.refresh_clock();
+            question.step(&there.shards[there.place(shard)], &there.reader.map, now);
+            // Nobody waits any more where the client has gone.
+            let _ = done.send(question);
+        });
+        local.want_turn();
+        // Others come first, also where the slice is here and there already.
+        tokio::task::yield_now().await;
+        question = match walked.await {
+            Ok(walked) => walked,
+            Err(_) => return b"-ERR the node is going down\r\n".to_vec(),
         };
     }
-    walk.reply()
-}
-
-/// Counts the keys of many slots, in the same way.
-async fn count_slots(local: &Rc<Local>, mut counts: SlotCounts) -> Vec<u8> {
-    loop {
-        let home = local.worker.lock().next_home(&mut counts);
-        let Some(home) = home else {
-            return counts.reply();
-        };
-        counts = match slice(local, home, counts, Worker::count_slots).await {
-            Some(counted) => counted,
-            None => return GOING_DOWN.to_vec(),
-        };
-    }
-}
-
-const GOING_DOWN: &[u8] = b"-ERR the node is going down\r\n";
-
-/// Has a worker take a walk a slice further; None where it has ended.
-async fn slice<T: Send + 'static>(
-    local: &Rc<Local>,
-    home: u16,
-    mut walk: T,
-    take: fn(&mut Worker, &mut T),
-) -> Option<T> {
-    let (done, walked) = oneshot::channel();
-    local.worker.lock().task(home, move |there| {
-        take(there, &mut walk);
-        // Nobody waits any more where the client has gone.
-        let _ = done.send(walk);
-    });
-    local.want_turn();
-    // Others come first, also where the slice is here and there already.
-    tokio::task::yield_now().await;
-    walked.await.ok()
+    question.reply()
 }

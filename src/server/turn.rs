@@ -147,7 +147,8 @@ pub(super) fn end_turn(local: &Local, errands: &mut Errands) -> bool {
         if worker.waits_for_own_thread() {
             local.worker.wake(0).notify_one();
         }
-        (some_wait, worker.wants_turn(), worker.walks_keys())
+        let has_slices = !worker.io.key_walks.is_empty();
+        (some_wait, worker.wants_turn(), has_slices)
     };
     match local.thread {
         _ if !has_slices => {}

@@ -94,7 +94,9 @@ impl Worker {
 
     /// Has a snapshot of a shard made soon, because there is none that could be sent.
     pub fn snapshot_needed(&mut self, shard: u16) {
-        self.queue_unless_failing(self.place(shard));
+        let place = self.place(shard);
+        let (snapshots, parts) = self.snapshotting();
+        snapshots.queue_unless_failing(place, &parts);
     }
 
     /// Tells the replica how sending its snapshot ended. To be called for every one that was wanted.
@@ -210,8 +212,9 @@ impl Worker {
         let at = self.membership.catch_up.received.iter().position(is_it);
         let at = at.expect("a replica takes in what it was handed");
         let loaded = self.membership.catch_up.received.swap_remove(at).loaded;
-        self.give_up_snapshot(place);
-        self.digest_replaced(place);
+        self.snapshots.give_up(place, &self.shared);
+        let digests = &mut self.upkeep.digests;
+        digests.note_replaced(place, &mut self.shards[place]);
         let shard = &mut self.shards[place];
         shard.refuse(super::group::NOT_PROPOSED, &mut self.io);
         shard.replace_data(loaded);

@@ -282,7 +282,7 @@ fn a_snapshot_and_a_digest_of_one_shard_wait_for_each_other() {
     let taken = alone.worker.io.stats.snapshots_taken.get();
     alone.worker.snapshot_all();
     // The others are made meanwhile.
-    while alone.worker.snapshots_open() > 1 {
+    while alone.worker.snapshots.open() > 1 {
         alone.worker.background_step();
         std::thread::sleep(Duration::from_millis(1));
     }
@@ -295,7 +295,7 @@ fn a_snapshot_and_a_digest_of_one_shard_wait_for_each_other() {
     };
     assert_eq!(at, index);
     let snapshots = alone.worker.io.stats.snapshots_taken.get() - taken;
-    assert_eq!((snapshots, alone.worker.snapshots_open()), (3, 0));
+    assert_eq!((snapshots, alone.worker.snapshots.open()), (3, 0));
     alone.stop();
 }
 
@@ -350,11 +350,19 @@ fn data_that_is_replaced_ends_a_walk_but_a_mark_may_come_behind_it() {
     let mut alone = Alone::start(dir.path(), "none");
     alone.write(0, 0..100, "v");
     alone.ask(DigestAsk::Await, 1);
-    alone.worker.digest_replaced(0);
+    alone
+        .worker
+        .upkeep
+        .digests
+        .note_replaced(0, &mut alone.worker.shards[0]);
     let index = alone.mark(1);
     let answer = alone.ask(DigestAsk::Tell, 1);
     assert_eq!(answer, DigestAnswer::Walking(index, 0));
-    alone.worker.digest_replaced(0);
+    alone
+        .worker
+        .upkeep
+        .digests
+        .note_replaced(0, &mut alone.worker.shards[0]);
     let answer = alone.ask(DigestAsk::Tell, 1);
     assert!(matches!(answer, DigestAnswer::Failed(_)), "{answer:?}");
     assert!(!alone.worker.background_step());

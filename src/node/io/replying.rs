@@ -88,12 +88,11 @@ impl ReplySink for Io {
     }
 
     fn next_walk(&mut self) -> u64 {
-        self.walks += 1;
-        self.walks
+        self.key_walks.next_number()
     }
 
     fn walks(&mut self, walk: KeyWalk) {
-        self.key_walks.push(walk);
+        self.key_walks.add(walk);
     }
 
     fn takes_values(&mut self, asked: &PendingCommand) -> Option<&mut Vec<Gathered>> {

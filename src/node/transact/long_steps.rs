@@ -39,7 +39,7 @@ impl Worker {
     /// Lets the next ones join the turn, once those before them are written; to be called at the end of each turn.
     #[inline]
     pub(crate) fn begin_long_step(&mut self) {
-        if !self.transactions.long_steps.is_empty() && !self.is_writing_beside() {
+        if !self.transactions.long_steps.is_empty() && !self.log.is_writing_beside() {
             self.take_long_steps();
         }
     }

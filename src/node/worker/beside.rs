@@ -31,12 +31,6 @@ pub(super) struct Beside {
 }
 
 impl Worker {
-    /// Whether a long record is on its way to the log: what was asked before may not be applied yet, whatever is done.
-    #[inline]
-    pub(crate) fn is_writing_beside(&self) -> bool {
-        self.log.beside.is_some()
-    }
-
     /// Has the record written by another thread if it is long, and nobody waits for it here. Takes the list then.
     #[inline]
     pub(super) fn write_beside(&mut self, active: &mut Vec<usize>) -> bool {
@@ -224,7 +218,7 @@ mod tests {
             long_one.send(worker, &["SET", &here, &long]);
             worker.flush_in_rounds();
             // Its end is noticed when the worker looks for messages.
-            assert!(worker.is_writing_beside());
+            assert!(worker.log.is_writing_beside());
             reader.send(worker, &["STRLEN", &here]);
             assert_eq!(reader.heard(worker), ":0 ");
             writer.send(worker, &["SET", &there, "behind it"]);
@@ -269,7 +263,7 @@ mod tests {
         caller.send(worker, &["SET", &here, &long]);
         worker.flush_in_rounds();
         caller.send(worker, &["SET", &there, &long]);
-        assert!(worker.flush() && !worker.is_writing_beside());
+        assert!(worker.flush() && !worker.log.is_writing_beside());
         assert_eq!(caller.heard(worker), "+OK +OK ");
         caller.send(worker, &["SET", &here, &long[1..]]);
         worker.flush_in_rounds();

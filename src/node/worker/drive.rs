@@ -7,7 +7,7 @@ impl Worker {
     /// Carries the replicas of these shards on until they have nothing more to do: write, then apply. Leaves the list empty. Behind `TURN_BYTES_MAX`
     /// those that have to agree with others are left to the next turn: in between heartbeats are sent and heard.
     pub(crate) fn drive(&mut self, active: &mut Vec<usize>) {
-        if self.is_writing_beside() {
+        if self.log.is_writing_beside() {
             return self.drive_beside(active);
         }
         let mut bytes = 0;

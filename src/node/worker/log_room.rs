@@ -1,8 +1,14 @@
 //! Room in the log for what a turn brings, and what clients are told where there is none.
 
+use std::time::{Duration, Instant};
+
 use ringfort_durability::wal::{record_bytes, Purpose, WalError};
 
 use super::Worker;
+
+/// How long a turn may wait for snapshots to make room in the log before its writes are refused.
+const ROOM_WAIT_MAX: Duration = Duration::from_secs(1);
+const ROOM_WAIT_STEP: Duration = Duration::from_millis(1);
 
 impl Worker {
     /// Makes sure that the record of this turn finds room, before anything is proposed.
@@ -40,6 +46,59 @@ impl Worker {
         Ok(())
     }
 
+    /// After each turn that wrote: on a disk that is nearly full the log is shortened early, and at the writers' pace.
+    #[inline]
+    pub(super) fn shorten_log_in_time(&mut self) {
+        if self.snapshots.is_need_stale(&self.log, &self.io.stats) {
+            let (snapshots, mut parts) = self.snapshotting();
+            snapshots.tell_need(&parts);
+            if snapshots.come_with_turns() {
+                snapshots.cycle(&mut parts);
+            }
+        }
+        if self.snapshots.come_with_turns() {
+            self.snapshot_step();
+        }
+    }
+
+    /// The log has no room for a record of so many bytes: waits while snapshots can make some. `full` is the answer else.
+    fn wait_for_room(&mut self, bytes: usize, full: WalError) -> Result<(), WalError> {
+        let began = Instant::now();
+        if !self.snapshots.is_worth_waiting() {
+            self.snapshot_cycle();
+            return Err(full);
+        }
+        loop {
+            self.snapshot_cycle();
+            let is_busy = self.snapshot_step();
+            self.release_log();
+            let Some(wal) = &mut self.log.wal else {
+                return Ok(());
+            };
+            match wal.reserve(bytes, Purpose::Grows) {
+                Err(error) if error.is_full() => {}
+                reserved => return reserved,
+            }
+            // A log of several segments may still wait for a sync, an old one for other workers.
+            let is_short = wal.segments() == 1 && self.snapshots.old_log(self.number).1 == 0;
+            let is_over = began.elapsed() >= ROOM_WAIT_MAX;
+            if (is_short && !is_busy) || self.snapshots.is_failing() || is_over {
+                self.snapshots.note_vain_wait();
+                return Err(full);
+            }
+            std::thread::sleep(ROOM_WAIT_STEP);
+        }
+    }
+
+    /// While writes are refused: sees whether they need not be any more.
+    pub(crate) fn look_for_room(&mut self) {
+        let wal = self.log.wal.as_mut();
+        let refusing = wal.filter(|_| self.log.write_error.is_some());
+        if refusing.is_some_and(|wal| wal.reserve(0, Purpose::Grows).is_ok()) {
+            self.accept_writes();
+        }
+    }
+
     /// Whether writes are refused.
     #[inline]
     pub(crate) fn has_write_error(&self) -> bool {
@@ -47,7 +106,7 @@ impl Worker {
     }
 
     /// There is room again.
-    pub(crate) fn accept_writes(&mut self) {
+    fn accept_writes(&mut self) {
         if self.log.write_error.take().is_some() {
             self.publish_write_error();
             tracing::info!("writes are accepted again");

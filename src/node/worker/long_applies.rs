@@ -25,7 +25,7 @@ impl Worker {
     /// Whether what was asked before may not be applied yet, whatever is done: a record is being written, or a long write is running.
     #[inline]
     pub(crate) fn is_behind(&self) -> bool {
-        self.is_writing_beside() || !self.long_work.applies.is_empty()
+        self.log.is_writing_beside() || !self.long_work.applies.is_empty()
     }
 
     /// From now on somebody waits for all that is asked to be applied, or nobody does any more. Gives what was the case before.
@@ -137,7 +137,7 @@ mod tests {
         caller.send(worker, &["ZCARD", &here]);
         caller.send(worker, &["SCAN", "0", "COUNT", "100"]);
         worker.flush_in_rounds();
-        assert!(worker.is_behind() && !worker.is_writing_beside());
+        assert!(worker.is_behind() && !worker.log.is_writing_beside());
         reader.send(worker, &["ZCARD", &here]);
         writer.send(worker, &["SET", &there, "v"]);
         worker.flush_in_rounds();

@@ -20,7 +20,7 @@ use crate::handover::Leaving;
 use crate::long_writes::LongWrite;
 use crate::rounds::Rounds;
 use crate::silence::NodeContacts;
-use crate::tidying::ReplicaCleanup;
+use crate::tidying::Tidying;
 
 /// The turn that goes on: what ends with it, and how. Shards stand for their place among those of the worker.
 #[derive(Default)]
@@ -118,6 +118,12 @@ impl WorkerLog {
             may_follow: true,
         }
     }
+
+    /// Whether a long record is being written by another thread: nothing else can be meanwhile.
+    #[inline]
+    pub fn is_writing_beside(&self) -> bool {
+        self.beside.is_some()
+    }
 }
 
 /// Writes that are run beside the worker, because they take long.
@@ -157,7 +163,7 @@ pub struct DataUpkeep {
     pub(crate) memory: DataMemory,
     pub(crate) digests: Digests,
     /// What ended replicas have left.
-    pub(crate) tidying: Vec<ReplicaCleanup>,
+    pub(crate) tidying: Tidying,
     pub(crate) unused_memory: UnusedMemory,
 }
 
