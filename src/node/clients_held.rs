@@ -5,34 +5,45 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
 
 use super::clients::{Client, Clients};
-use super::worker::Worker;
+use super::Shared;
 
-impl Worker {
-    /// A connection of this worker holds so many bytes of requests and of replies. To be told when that changes, not once a command.
-    pub fn note_held(&mut self, client: &Client, requests: u64, replies: u64) {
+impl Shared {
+    /// A client holds so many bytes of requests and of replies. To be told when that changes, not once a command. Gives how many clients are closed because all
+    /// together hold more than `limit`.
+    pub fn note_held(
+        &self,
+        client: &Client,
+        requests: u64,
+        replies: u64,
+        limit: Option<u64>,
+    ) -> u64 {
         client.output_bytes.store(replies, Relaxed);
-        let limit = self.live.maxmemory_clients_bytes();
-        let clients = &self.shared.clients;
-        if clients.holds_too_much(client, requests + replies, limit) {
-            self.evict_clients(limit.unwrap_or_default());
+        match self
+            .clients
+            .holds_too_much(client, requests + replies, limit)
+        {
+            true => self.evict_clients(limit.unwrap_or_default()),
+            false => 0,
         }
     }
 
     #[cold]
-    fn evict_clients(&mut self, limit: u64) {
-        while let Some((client, held)) = self.shared.clients.take_largest_beyond(limit) {
+    fn evict_clients(&self, limit: u64) -> u64 {
+        let mut evicted = 0;
+        while let Some((client, held)) = self.clients.take_largest_beyond(limit) {
             tracing::warn!(
                 "client {} at {} closed: clients hold more than maxmemory-clients ({limit} bytes) together, and it held most, {held} bytes",
                 client.id, client.address
             );
-            self.io.stats.evicted_clients.add(1);
+            evicted += 1;
             if let Some(conn) = client.conn() {
-                self.shared.task(client.worker, move |there| {
+                self.task(client.worker, move |there| {
                     there.io.hang_up(conn);
                     there.flush_wanted = true;
                 });
             }
         }
+        evicted
     }
 }
 

@@ -2,13 +2,13 @@
 
 use super::caller::Caller;
 
-use ringfort_commands::report::DatabaseSize;
 use ringfort_commands::{limits_args, registry, wall_args};
 use ringfort_protocol::OwnedArgs;
 use ringfort_settings::{Live, MaxmemoryPolicy};
 use ringfort_store::{Limits, Timestamp};
 
 use super::clock::{look_at_wall_clock, wall_ahead_ms};
+use super::figures::{publish_data, publish_replicas};
 use super::outbox::ReplyTo;
 use super::router::Invocation;
 use super::worker::Worker;
@@ -30,7 +30,7 @@ impl Worker {
         self.follow_clock();
         self.take_up_changes();
         self.look_how_long_turns_may_be();
-        self.begin_to_expire();
+        self.upkeep.expiry.begin_cycle(self.shards.len());
         self.expire_step();
         self.look_at_memory_anew();
         self.clock.cycles = self.clock.cycles.wrapping_add(1);
@@ -196,58 +196,12 @@ impl Worker {
         );
     }
 
-    // ---- figures -------------------------------------------------------------------------------------
-
+    /// Tells its figures of now.
     pub fn publish(&mut self) {
         self.io.settle();
-        let mut sizes: Vec<DatabaseSize> = Vec::new();
-        let now = self.now();
-        let (mut bytes, mut applied) = (0, 0);
-        for shard in &mut self.shards {
-            let now = shard.read_clock(now);
-            bytes += shard.databases.bytes();
-            applied += shard.applied().0 .0;
-            for (number, keyspace) in shard.databases.iter_mut().enumerate() {
-                let (hits, misses, expired) = keyspace.take_counts();
-                self.io.stats.keyspace_hits.add(hits);
-                self.io.stats.keyspace_misses.add(misses);
-                self.io.stats.expired_keys.add(expired);
-                let fields = keyspace.take_expired_fields();
-                self.io.stats.expired_fields.add(fields);
-                if keyspace.is_empty() {
-                    continue;
-                }
-                let ttl = keyspace.ttl_ms_mean(now);
-                let expires = keyspace.len_with_deadline() as u64;
-                let size = DatabaseSize {
-                    number: number as u32,
-                    keys: keyspace.len() as u64,
-                    expires,
-                    ttl_ms_mean: ttl,
-                    with_timed_fields: keyspace.len_with_field_deadline() as u64,
-                };
-                match sizes.iter_mut().find(|of| of.number == size.number) {
-                    Some(sum) => sum.add(&size),
-                    None => sizes.push(size),
-                }
-            }
-        }
-        let stats = &self.io.stats;
-        stats.publish_databases(sizes);
-        stats.memory_bytes.set(bytes as u64);
-        stats.entries_applied.set(applied);
-        let count = self.reader.map.shards();
-        let shards = self.shards.iter().filter(|shard| shard.id.0 < count);
-        stats.shards.set(shards.clone().count() as u64);
-        let led = shards.clone().filter(|shard| shard.leads());
-        stats.shards_led.set(led.count() as u64);
-        let held = shards.filter(|shard| shard.standing.is_held);
-        let voting = held
-            .clone()
-            .filter(|shard| shard.membership.votes(shard.replica.id()));
-        let voting = voting.count() as u64;
-        stats.shards_voting.set(voting);
-        stats.shards_learning.set(held.count() as u64 - voting);
+        let (stats, now) = (&self.io.stats, self.now());
+        publish_data(&mut self.shards, now, stats);
+        publish_replicas(&self.shards, self.reader.map.shards(), stats);
         if let Some(wal) = &self.log.wal {
             let (bytes, segments) = self.snapshots.old_log(self.number);
             stats.log_bytes.set(wal.bytes() + bytes);
@@ -258,7 +212,7 @@ impl Worker {
         }
         self.host.caches.publish(&self.io.stats.tracking);
         if self.number == 0 {
-            let (memory, now) = (self.shared.measure_memory(), self.now());
+            let memory = self.shared.measure_memory();
             self.upkeep.unused_memory.look_at(&memory, now);
         }
     }

@@ -1,21 +1,19 @@
-//! Keeps the data below `maxmemory`. Victims are chosen as Redis chooses them. Their removals are entries that the leaders of their shards
+//! Keeps the data below `maxmemory`. The removals of victims are entries that the leaders of their shards
 //! propose (invariant 3), and join the turn of the writes that need the room: one record in the log holds both.
+
+mod victims;
 
 use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_protocol::OwnedArgs;
 use ringfort_settings::MaxmemoryPolicy;
-use ringfort_store::{AccessClock, Keyspace, Timestamp};
 
 use super::outbox::ReplyTo;
 use super::worker::Worker;
+use victims::{has_victims, is_volatile, Victim, Victims};
 
 /// Victims proposed at most for one write. What is lacking then the next ones make up for.
 const VICTIMS_PER_WRITE_MAX: usize = 64;
-/// Keyspaces drawn for one victim before all are gone through.
-const DRAWS: usize = 16;
-/// Good victims that are remembered, as in Redis: with them a few samples do nearly as well as a look at all keys.
-const CANDIDATES_MAX: usize = 16;
 /// As many go at a time where no write has asked for it: half a millisecond's work.
 const VICTIMS_PER_STEP: usize = 256;
 
@@ -33,20 +31,7 @@ pub(super) struct DataMemory {
     used: u64,
     /// Bytes of keys whose removal is proposed and not yet applied.
     leaving: u64,
-    /// Keyspaces with keys that may be evicted: places of shards, and numbers of databases. Looked for once a turn.
-    populated: Option<Vec<(usize, u16)>>,
-    /// The best last.
-    candidates: Vec<Candidate>,
-    /// The policy by which they were chosen.
-    policy: Option<MaxmemoryPolicy>,
-}
-
-/// A key that may be evicted; the highest score goes first.
-struct Candidate {
-    score: u64,
-    place: usize,
-    database: u16,
-    key: Vec<u8>,
+    victims: Victims,
 }
 
 impl DataMemory {
@@ -60,37 +45,6 @@ impl DataMemory {
         if !std::mem::replace(&mut self.is_changed[place], true) {
             self.changed.push(place);
         }
-    }
-
-    /// Remembers a key if it is among the best.
-    fn offer(&mut self, score: u64, (place, database): (usize, u16), key: &[u8]) {
-        let is_full = self.candidates.len() == CANDIDATES_MAX;
-        if is_full && score <= self.candidates[0].score {
-            return;
-        }
-        let is_it = |known: &Candidate| {
-            (known.place, known.database) == (place, database) && known.key == key
-        };
-        if self.candidates.iter().any(is_it) {
-            return;
-        }
-        // The memory of the one that goes is that of the one that comes.
-        let mut bytes = match is_full {
-            true => self.candidates.remove(0).key,
-            false => Vec::new(),
-        };
-        bytes.clear();
-        bytes.extend_from_slice(key);
-        let at = self
-            .candidates
-            .partition_point(|known| known.score <= score);
-        let candidate = Candidate {
-            score,
-            place,
-            database,
-            key: bytes,
-        };
-        self.candidates.insert(at, candidate);
     }
 }
 
@@ -161,7 +115,7 @@ impl Worker {
         let all = self.shared.stats.sum(|worker| &worker.memory_bytes);
         let others = (self.shared.memory_base.load(Relaxed) + all).saturating_sub(published);
         memory.used = others + memory.data as u64;
-        memory.populated = None;
+        memory.victims.note_changed();
     }
 
     /// What memory will be used when the turn has ended.
@@ -205,7 +159,7 @@ impl Worker {
         true
     }
 
-    fn propose_eviction(&mut self, victim: &Candidate) {
+    fn propose_eviction(&mut self, victim: &Victim) {
         let shard = &self.shards[victim.place];
         let keyspace = shard.databases.keyspace(victim.database);
         let bytes = keyspace
@@ -220,81 +174,9 @@ impl Worker {
         self.upkeep.memory.leaving += (bytes + command_bytes) as u64;
     }
 
-    /// The best key to give up, by the policy: among a few drawn ones, and those that were nearly as good before.
-    fn pick_victim(&mut self) -> Option<Candidate> {
-        let policy = self.live.maxmemory_policy;
-        if self.upkeep.memory.policy.replace(policy) != Some(policy) {
-            self.upkeep.memory.candidates.clear();
-        }
-        self.draw_candidates(policy);
-        let now = self.now();
-        while let Some(candidate) = self.upkeep.memory.candidates.pop() {
-            let shard = &self.shards[candidate.place];
-            let keyspace = shard.databases.keyspace(candidate.database);
-            let is_there = match keyspace.deadline(&candidate.key, shard.read_clock(now)) {
-                None => false,
-                Some(deadline) => deadline.is_some() || !is_volatile(policy),
-            };
-            if is_there && shard.leads() {
-                return Some(candidate);
-            }
-        }
-        None
-    }
-
-    fn draw_candidates(&mut self, policy: MaxmemoryPolicy) {
-        let wanted = self.live.maxmemory_samples as usize;
-        let now = self.now();
-        let populated = match self.upkeep.memory.populated.take() {
-            Some(populated) => populated,
-            None => self.populated(is_volatile(policy)),
-        };
-        let mut seen = 0;
-        let draws = match populated.len() {
-            0 => 0,
-            keyspaces => DRAWS + keyspaces,
-        };
-        for draw in 0..draws {
-            // Chance first; then, lest a lone key be missed for ever, one keyspace after another.
-            let at = match draw.checked_sub(DRAWS) {
-                None => self.rng.below(populated.len()),
-                Some(number) => number,
-            };
-            let (place, database) = populated[at];
-            let shard = &self.shards[place];
-            let clock = shard.read_clock(now);
-            let keyspace = shard.databases.keyspace(database);
-            let (rng, memory) = (&mut self.rng, &mut self.upkeep.memory);
-            keyspace.sample(
-                rng,
-                wanted - seen,
-                is_volatile(policy),
-                |key, bits, deadline| {
-                    seen += 1;
-                    // Shards may have different times, and their keys are compared.
-                    let deadline =
-                        deadline.map(|at| Timestamp((at.0 + now.0).saturating_sub(clock.0)));
-                    let score = score(policy, &keyspace.access, bits, deadline, clock);
-                    memory.offer(score, (place, database), key);
-                },
-            );
-            if seen >= wanted {
-                break;
-            }
-        }
-        self.upkeep.memory.populated = Some(populated);
-    }
-
-    fn populated(&self, volatile: bool) -> Vec<(usize, u16)> {
-        let mut populated = Vec::new();
-        for (place, shard) in self.shards.iter().enumerate() {
-            if shard.leads() {
-                let numbered = (0u16..).zip(shard.databases.in_use());
-                let with_keys = numbered.filter(|(_, keyspace)| has_victims(keyspace, volatile));
-                populated.extend(with_keys.map(|(number, _)| (place, number)));
-            }
-        }
-        populated
+    fn pick_victim(&mut self) -> Option<Victim> {
+        let (now, victims) = (self.now(), &mut self.upkeep.memory.victims);
+        victims.pick(&self.shards, &self.live, now, &mut self.rng)
     }
 
     /// Whether leaders on other workers or nodes can free memory of this node: then a write that finds nothing to be given up here is let in.
@@ -304,39 +186,6 @@ impl Worker {
         let mut copies = followed.flat_map(|shard| shard.databases.in_use());
         copies.any(|keyspace| has_victims(keyspace, volatile))
             || self.shared.stats.others_hold_keys(self.number, volatile)
-    }
-}
-
-fn has_victims(keyspace: &Keyspace, volatile: bool) -> bool {
-    match volatile {
-        true => keyspace.len_with_deadline() > 0,
-        false => !keyspace.is_empty(),
-    }
-}
-
-/// Whether the policy gives up keys with a deadline alone.
-fn is_volatile(policy: MaxmemoryPolicy) -> bool {
-    use MaxmemoryPolicy::{VolatileLfu, VolatileLru, VolatileRandom, VolatileTtl};
-    matches!(
-        policy,
-        VolatileLru | VolatileLfu | VolatileRandom | VolatileTtl
-    )
-}
-
-/// How willingly a key is given up.
-fn score(
-    policy: MaxmemoryPolicy,
-    access: &AccessClock,
-    bits: u32,
-    deadline: Option<Timestamp>,
-    now: Timestamp,
-) -> u64 {
-    use MaxmemoryPolicy as Policy;
-    match policy {
-        Policy::AllkeysLru | Policy::VolatileLru => access.idle_seconds(bits, now),
-        Policy::AllkeysLfu | Policy::VolatileLfu => 255 - u64::from(access.frequency(bits, now)),
-        Policy::VolatileTtl => u64::MAX - deadline.map_or(u64::MAX, |at| at.0),
-        _ => 0,
     }
 }
 

@@ -1,5 +1,6 @@
 //! Memory at its bound: what goes, when it goes, and what that costs the log.
 
+use ringfort_store::Keyspace;
 use tempfile::TempDir;
 
 use super::*;

@@ -7,7 +7,7 @@ use ringfort_commands::FIELDS_SWEPT;
 use ringfort_protocol::OwnedArgs;
 use ringfort_store::Timestamp;
 
-use super::worker::Worker;
+use super::shard::Shard;
 
 /// Part of a cycle of 100 ms that the removal of due keys may take.
 const BUDGET: Duration = Duration::from_millis(25);
@@ -19,7 +19,7 @@ const SWEEPS_PER_SLICE: usize = 64;
 const SEGMENTS: usize = 256;
 
 /// Where the removal of due keys goes on.
-#[derive(Clone, Copy, Default)]
+#[derive(Default)]
 pub(super) struct Expiry {
     place: usize,
     database: u16,
@@ -30,101 +30,86 @@ pub(super) struct Expiry {
     spent: Duration,
 }
 
-impl Worker {
-    /// Begins a cycle's walk, or lets the one go on that has not come round.
-    pub(super) fn begin_to_expire(&mut self) {
-        self.upkeep.expiry.spent = Duration::ZERO;
-        if self.upkeep.expiry.places_left == 0 {
-            self.upkeep.expiry.places_left = self.shards.len();
+/// A command that removes what is due, for the leader of its shard to propose.
+pub(super) struct Sweep {
+    pub args: OwnedArgs,
+    pub database: u16,
+    pub shard: u16,
+}
+
+impl Expiry {
+    /// Begins a cycle's walk over so many shards, or lets the one go on that has not come round.
+    pub fn begin_cycle(&mut self, shards: usize) {
+        self.spent = Duration::ZERO;
+        if self.places_left == 0 {
+            self.places_left = shards;
         }
     }
 
-    /// A slice of the walk; true while there is more to do soon.
-    pub fn expire_step(&mut self) -> bool {
-        let is_over = self.upkeep.expiry.places_left == 0 || self.upkeep.expiry.spent >= BUDGET;
-        // On a full disk due keys stay where they are, unseen: the little room left is the operator's.
-        if is_over || !self.may_expire() || self.is_behind() {
-            return false;
-        }
-        let (begun, ticks) = (Instant::now(), self.io.ticks.raw());
-        if self.sweep_until(begun + SLICE) {
-            // What was proposed is applied now, where nobody else has a say: it counts.
-            self.flush();
-        }
-        self.upkeep.expiry.spent += begun.elapsed();
-        self.note_event("expire-cycle", ticks);
-        self.upkeep.expiry.places_left > 0
+    /// Whether this cycle has come round, or has had its time.
+    pub fn is_over(&self) -> bool {
+        self.places_left == 0 || self.spent >= BUDGET
     }
 
-    fn may_expire(&self) -> bool {
-        use std::sync::atomic::Ordering::Relaxed;
-        self.shared.active_expire.load(Relaxed) && self.log.write_error.is_none()
+    /// A slice has taken so long, with its removals. True while there are shards left.
+    pub fn end_slice(&mut self, took: Duration) -> bool {
+        self.spent += took;
+        self.places_left > 0
     }
 
-    /// Goes over the keyspaces from where the last slice stopped and proposes the removal of what is due. Returns whether anything is.
-    fn sweep_until(&mut self, ends: Instant) -> bool {
-        let now = self.refresh_clock();
-        let mut sweeps = 0;
-        while self.upkeep.expiry.places_left > 0 {
-            let place = self.upkeep.expiry.place % self.shards.len();
-            let databases = self.shards[place].databases.count() as u16;
-            while self.upkeep.expiry.database < databases {
-                if sweeps == SWEEPS_PER_SLICE || Instant::now() >= ends {
-                    return sweeps > 0;
+    /// A slice: goes over the keyspaces from where the last one stopped, and gives what removes the keys and fields that are due.
+    pub fn look(&mut self, shards: &mut [Shard], now: Timestamp) -> Vec<Sweep> {
+        let (ends, mut sweeps, mut finds) = (Instant::now() + SLICE, Vec::new(), 0);
+        while self.places_left > 0 {
+            let place = self.place % shards.len();
+            while usize::from(self.database) < shards[place].databases.count() {
+                if finds == SWEEPS_PER_SLICE || Instant::now() >= ends {
+                    return sweeps;
                 }
-                sweeps += usize::from(self.expire_keyspace(place, now));
+                let before = sweeps.len();
+                self.look_in_keyspace(&mut shards[place], now, &mut sweeps);
+                finds += usize::from(sweeps.len() > before);
             }
-            self.upkeep.expiry = Expiry {
-                place: place + 1,
-                database: 0,
-                hash: 0,
-                places_left: self.upkeep.expiry.places_left - 1,
-                ..self.upkeep.expiry
-            };
+            (self.place, self.database, self.hash) = (place + 1, 0, 0);
+            self.places_left -= 1;
         }
-        sweeps > 0
+        sweeps
     }
 
-    /// Goes on in one keyspace, up to the first segment with keys that are due. Returns whether anything was.
-    fn expire_keyspace(&mut self, place: usize, now: Timestamp) -> bool {
-        let database = self.upkeep.expiry.database;
-        let shard = &self.shards[place];
-        let now = shard.read_clock(now);
+    /// Goes on in one keyspace, up to the first segment with keys that are due. Behind the last one come the fields, in as many hashes as a slice may go over.
+    fn look_in_keyspace(&mut self, shard: &mut Shard, now: Timestamp, sweeps: &mut Vec<Sweep>) {
+        let (number, database, now) = (shard.id.0, self.database, shard.read_clock(now));
+        let mut add = |args| {
+            sweeps.push(Sweep {
+                args,
+                database,
+                shard: number,
+            })
+        };
         let keyspace = shard.databases.keyspace(database);
         let (next, due) = match keyspace.len_with_deadline() {
             0 => (None, None),
-            _ => keyspace.next_due(self.upkeep.expiry.hash, now, SEGMENTS),
+            _ => keyspace.next_due(self.hash, now, SEGMENTS),
         };
         if let Some(from) = due {
             // Numbers of the protocol have a sign; see `internal::sweep`.
             let range = [from, keyspace.segment_end(from)].map(|hash| (hash as i64).to_string());
-            let number = shard.id.0;
-            let args = OwnedArgs::new([b"RF.SWEEP", range[0].as_bytes(), range[1].as_bytes()]);
-            self.propose_own(&args, database, number);
+            add(OwnedArgs::new([
+                b"RF.SWEEP",
+                range[0].as_bytes(),
+                range[1].as_bytes(),
+            ]));
         }
-        let mut are_fields_due = false;
-        match next {
-            Some(hash) => self.upkeep.expiry.hash = hash,
-            None => {
-                are_fields_due = self.expire_fields(place, now);
-                self.upkeep.expiry.database += 1;
-                self.upkeep.expiry.hash = 0;
+        self.hash = next.unwrap_or(0);
+        if next.is_none() {
+            let (hashes_each, _) = FIELDS_SWEPT;
+            let keyspace = shard.databases.keyspace_mut(database);
+            let hashes = keyspace.hashes_with_due_fields(now, hashes_each * SWEEPS_PER_SLICE);
+            for _ in 0..hashes.div_ceil(hashes_each) {
+                add(OwnedArgs::new(["RF.SWEEPFIELDS"]));
             }
+            self.database += 1;
         }
-        due.is_some() || are_fields_due
-    }
-
-    /// Proposes the removal of fields that are due, in as many hashes as a slice may go over. Returns whether any are.
-    fn expire_fields(&mut self, place: usize, now: Timestamp) -> bool {
-        let (hashes_each, _) = FIELDS_SWEPT;
-        let (shard, database) = (&mut self.shards[place], self.upkeep.expiry.database);
-        let keyspace = shard.databases.keyspace_mut(database);
-        let hashes = keyspace.hashes_with_due_fields(now, hashes_each * SWEEPS_PER_SLICE);
-        let number = shard.id.0;
-        for _ in 0..hashes.div_ceil(hashes_each) {
-            self.propose_own(&OwnedArgs::new(["RF.SWEEPFIELDS"]), database, number);
-        }
-        hashes > 0
     }
 }
 
@@ -132,6 +117,7 @@ impl Worker {
 mod tests {
     use super::*;
     use crate::testing::Alone;
+    use crate::Worker;
     use ringfort_store::Deadline;
 
     /// Two million keys that were due at once went in one turn, in which others waited for half a second.
@@ -149,7 +135,7 @@ mod tests {
         }
         let left = |worker: &Worker| worker.shards[0].databases.keyspace(0).len();
         let mut slices = 0;
-        worker.begin_to_expire();
+        worker.upkeep.expiry.begin_cycle(worker.shards.len());
         loop {
             let before = left(worker);
             let is_more = worker.expire_step();
@@ -157,7 +143,7 @@ mod tests {
             assert!(before - left(worker) <= SWEEPS_PER_SLICE * 64 + 64);
             slices += 1;
             match is_more {
-                true => worker.begin_to_expire(),
+                true => worker.upkeep.expiry.begin_cycle(worker.shards.len()),
                 false => break,
             }
         }

@@ -5,9 +5,7 @@ use std::collections::BTreeMap;
 
 use ringfort_cluster::NodeId;
 
-use super::forward_wire::{put_farewell, put_release};
 use super::peer::PeerWorker;
-use super::worker::Worker;
 
 /// The farewells of other nodes, and this one's, as one worker sees them.
 #[derive(Default)]
@@ -38,84 +36,65 @@ impl Farewells {
         self.askers.remove(&(peer.node, peer.worker));
     }
 
-    fn unreleased(&self) -> usize {
+    /// Workers of other nodes that still wait for something, or may send more.
+    pub fn unreleased(&self) -> usize {
         self.askers.values().filter(|released| !**released).count()
     }
-}
 
-impl Worker {
-    /// Tells all other nodes that this one takes no more commands. What they had sent before is answered as ever.
-    pub fn say_farewell(&mut self) {
-        if std::mem::replace(&mut self.forwarding.farewells.is_said, true) {
-            return;
-        }
-        let nodes = self.peers.as_ref().map(|peers| peers.nodes());
-        for node in nodes.into_iter().flatten() {
-            self.repeat_farewell(node);
-        }
+    /// This node takes no more commands. False where that was said before.
+    pub fn say(&mut self) -> bool {
+        !std::mem::replace(&mut self.is_said, true)
     }
 
-    /// Workers of other nodes that still wait for something, or may send more. To be asked after [`Worker::say_farewell`].
-    pub fn left_to_release(&self) -> usize {
-        self.forwarding.farewells.unreleased()
+    pub fn is_said(&self) -> bool {
+        self.is_said
     }
 
-    /// Says it to one node, where it was said: a link that came up since has not brought it.
-    pub fn repeat_farewell(&mut self, to: NodeId) {
-        if !self.forwarding.farewells.is_said {
-            return;
-        }
-        if let Some(peers) = self.peers.as_mut().filter(|peers| peers.can_forward(to)) {
-            peers.push_apart(to, put_farewell);
-            self.flush_wanted = true;
-        }
-    }
-
-    /// Another node's worker can send to this one. A node that had said farewell has been started again, or says it again.
+    /// A worker of another node can send to this one.
     pub fn asker_came(&mut self, peer: PeerWorker) {
-        let key = (peer.node, peer.worker);
-        self.forwarding.farewells.askers.insert(key, false);
-        self.task_everywhere(move |there| {
-            if there.forwarding.farewells.left.remove(&peer.node).is_some() {
-                there.forwarding.is_to_retry = true;
-                there.flush_wanted = true;
-            }
-        });
-        self.repeat_farewell(peer.node);
+        self.askers.insert((peer.node, peer.worker), false);
     }
 
     /// A node takes no more commands.
-    pub(super) fn take_farewell(&mut self, from: NodeId) {
-        self.task_everywhere(move |there| there.hear_farewell(from));
-    }
-
-    fn hear_farewell(&mut self, from: NodeId) {
-        let left = &mut self.forwarding.farewells.left;
-        if left.insert(from, false).is_none() {
+    pub fn hear(&mut self, from: NodeId) {
+        if self.left.insert(from, false).is_none() {
             tracing::debug!("node {from} takes no more commands");
         }
-        if let Some(peers) = &self.peers {
-            peers.expect_end(from);
-        }
-        self.forwarding.queue_behind(from);
-        self.flush_wanted = true;
     }
 
-    /// Releases nodes that have said farewell and have answered everything. With every turn, behind the commands that it has brought.
-    pub(super) fn release_the_left(&mut self) {
-        let forwarding = &mut self.forwarding;
-        let left = forwarding.farewells.left.iter();
-        let kept = left.filter(|(_, is_released)| !**is_released);
-        let done: Vec<NodeId> = kept
-            .map(|(node, _)| *node)
-            .filter(|node| !forwarding.has_sent_to(*node))
-            .collect();
-        for node in done {
-            // Without a link there is nobody to tell: when it comes the node says farewell again.
-            if let Some(peers) = self.peers.as_mut().filter(|peers| peers.can_forward(node)) {
-                peers.push_forward(node, 1, put_release);
-            }
-            self.forwarding.farewells.left.insert(node, true);
-        }
+    /// A node has come anew. Whether it had said farewell: it was started again, or will say it again.
+    pub fn forget(&mut self, node: NodeId) -> bool {
+        self.left.remove(&node).is_some()
+    }
+
+    /// The nodes that have said farewell and are not released yet.
+    pub fn kept(&self) -> impl Iterator<Item = NodeId> + '_ {
+        let kept = self.left.iter().filter(|(_, is_released)| !**is_released);
+        kept.map(|(node, _)| *node)
+    }
+
+    /// One of those has answered everything, and is told so.
+    pub fn release(&mut self, node: NodeId) {
+        self.left.insert(node, true);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_is_released_once_for_each_farewell() {
+        let (mut farewells, node) = (Farewells::default(), NodeId(7));
+        let kept = |farewells: &Farewells| farewells.kept().collect::<Vec<_>>();
+        farewells.hear(node);
+        assert_eq!(kept(&farewells), [node]);
+        farewells.release(node);
+        assert!(farewells.has_left(node) && kept(&farewells).is_empty());
+        // The link that was to bring the release may have broken.
+        farewells.hear(node);
+        assert_eq!(kept(&farewells), [node]);
+        assert!(farewells.forget(node) && !farewells.forget(node));
+        assert!(!farewells.has_left(node));
     }
 }

@@ -13,7 +13,8 @@ use ringfort_commands::Spread;
 
 use super::blocking::{UnblockReason, WaiterName};
 use super::forward_wire::{
-    command_bytes, put_command, put_end, put_reply, ForwardOutcome, ForwardRecord, ForwardRecords,
+    command_bytes, put_command, put_end, put_farewell, put_release, put_reply, ForwardOutcome,
+    ForwardRecord, ForwardRecords,
 };
 use super::io::Forwarded;
 use super::outbox::{ReplyTo, Waiter};
@@ -213,6 +214,56 @@ impl Worker {
         self.retry_waiting();
     }
 
+    // ---- farewells -----------------------------------------------------------------------------------
+
+    /// Tells all other nodes that this one takes no more commands. What they had sent before is answered as ever.
+    pub fn say_farewell(&mut self) {
+        if self.forwarding.farewells.say() {
+            let nodes = self.peers.as_ref().map(Outward::nodes);
+            for node in nodes.into_iter().flatten() {
+                self.repeat_farewell(node);
+            }
+        }
+    }
+
+    /// Workers of other nodes that still wait for something, or may send more. To be asked after [`Worker::say_farewell`].
+    pub fn left_to_release(&self) -> usize {
+        self.forwarding.farewells.unreleased()
+    }
+
+    /// Says it to one node, where it was said: a link that came up since has not brought it.
+    pub fn repeat_farewell(&mut self, to: NodeId) {
+        if !self.forwarding.farewells.is_said() {
+            return;
+        }
+        if let Some(peers) = self.peers.as_mut().filter(|peers| peers.can_forward(to)) {
+            peers.push_apart(to, put_farewell);
+            self.flush_wanted = true;
+        }
+    }
+
+    fn hear_farewell(&mut self, from: NodeId) {
+        self.forwarding.farewells.hear(from);
+        if let Some(peers) = &self.peers {
+            peers.expect_end(from);
+        }
+        self.forwarding.queue_behind(from);
+        self.flush_wanted = true;
+    }
+
+    /// Releases nodes that have said farewell and have answered everything. With every turn, behind the commands that it has brought.
+    pub(super) fn release_the_left(&mut self) {
+        let kept = self.forwarding.farewells.kept();
+        let done = kept.filter(|node| !self.forwarding.has_sent_to(*node));
+        for node in done.collect::<Vec<_>>() {
+            // Without a link there is nobody to tell: when it comes the node says farewell again.
+            if let Some(peers) = self.peers.as_mut().filter(|peers| peers.can_forward(node)) {
+                peers.push_forward(node, 1, put_release);
+            }
+            self.forwarding.farewells.release(node);
+        }
+    }
+
     // ---- what comes from other nodes -----------------------------------------------------------------
 
     /// Takes in a frame of commands and replies; false where a part of it is neither.
@@ -231,7 +282,9 @@ impl Worker {
                     shard,
                     end,
                 }) => self.end_for(from, request, shard, end),
-                Some(ForwardRecord::Farewell) => self.take_farewell(from.node),
+                Some(ForwardRecord::Farewell) => {
+                    self.task_everywhere(move |there| there.hear_farewell(from.node))
+                }
                 Some(ForwardRecord::Release) => self.forwarding.farewells.released(from),
                 Some(ForwardRecord::News(news)) => {
                     if !self.take_news(from, news) {
@@ -274,6 +327,18 @@ impl Worker {
             }
         }
         self.flush_wanted = true;
+    }
+
+    /// Another node's worker can send to this one.
+    pub fn asker_came(&mut self, peer: PeerWorker) {
+        self.forwarding.farewells.asker_came(peer);
+        self.task_everywhere(move |there| {
+            if there.forwarding.farewells.forget(peer.node) {
+                there.forwarding.is_to_retry = true;
+                there.flush_wanted = true;
+            }
+        });
+        self.repeat_farewell(peer.node);
     }
 
     /// Another node's worker sends here no more: if it comes again it counts its rounds anew, and replies that it had for any worker of

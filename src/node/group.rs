@@ -14,10 +14,12 @@ use super::clock::steady_clock;
 use super::digests::Awaited;
 use super::handover::Ordered;
 use super::io::Message as WorkerMessage;
+use super::links_table::LinkBacklog;
 use super::outward::Outward;
 use super::patience::is_awaited;
 use super::peer::{Channel, WorkerLinks};
 use super::shard::Shard;
+use super::silence::LOADED_BYTES;
 use super::worker::Worker;
 
 /// What waiters are told when the leader they asked leads no more.
@@ -125,6 +127,37 @@ impl Worker {
             }
             false
         });
+    }
+
+    /// Nodes that may be gone or merely busy. To be asked with every tick of the groups.
+    pub fn silent_nodes(&mut self) -> Vec<NodeId> {
+        let now = self.monotonic();
+        self.membership.contacts.silent(now)
+    }
+
+    /// Between nodes that have much to say to each other a heartbeat comes late: nobody is gone for that.
+    fn bear_with_loaded_nodes(&mut self) {
+        let has_much = |node| {
+            let peers = self.peers.as_ref();
+            peers.is_some_and(|peers| peers.backlog_bytes(node, Channel::Raft) > LOADED_BYTES)
+        };
+        for node in self.membership.contacts.loaded(self.monotonic(), has_much) {
+            self.node_is_busy(node);
+        }
+    }
+
+    /// The process of a silent node is there.
+    pub fn node_is_busy(&mut self, node: NodeId) {
+        let now = self.refresh_monotonic();
+        for shard in &mut self.shards {
+            shard.note_busy(node, now);
+        }
+    }
+
+    /// What waits on the outgoing links of this worker.
+    pub fn backlogs(&self) -> Vec<LinkBacklog> {
+        let of = |peers| self.shared.links.backlogs(self.number, peers);
+        self.peers.as_ref().map(of).unwrap_or_default()
     }
 
     /// Lets time pass for the groups with several replicas.

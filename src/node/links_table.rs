@@ -10,8 +10,8 @@ use ringfort_protocol::{Proto, Reply};
 use ringfort_store::Timestamp;
 
 use super::clock::wall_clock;
+use super::outward::Outward;
 use super::peer::Channel;
-use super::worker::Worker;
 
 /// A link between a worker here and another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -55,19 +55,13 @@ impl LinksTable {
 }
 
 /// Bytes that wait on an outgoing link.
-type LinkBacklog = (LinkName, u64);
+pub type LinkBacklog = (LinkName, u64);
 
-impl Worker {
-    /// What waits on the outgoing links of this worker.
-    pub fn backlogs(&self) -> Vec<LinkBacklog> {
-        let Some(peers) = &self.peers else {
-            return Vec::new();
-        };
-        let all = self.shared.links.all();
-        let own = all
-            .into_iter()
-            .map(|(link, _)| link)
-            .filter(|link| link.is_outgoing && link.worker == self.number);
+impl LinksTable {
+    /// What waits on the outgoing links of a worker.
+    pub(super) fn backlogs(&self, worker: u16, peers: &Outward) -> Vec<LinkBacklog> {
+        let all = self.all().into_iter().map(|(link, _)| link);
+        let own = all.filter(|link| link.is_outgoing && link.worker == worker);
         let bytes = |link: LinkName| {
             let channel = Channel::ALL[link.channel];
             (link, peers.backlog_bytes(link.node, channel) as u64)
@@ -76,10 +70,10 @@ impl Worker {
     }
 
     /// The reply of CLUSTER LINKS.
-    pub fn write_links(&self, backlogs: &[LinkBacklog], proto: Proto) -> Vec<u8> {
+    pub fn reply(&self, backlogs: &[LinkBacklog], proto: Proto) -> Vec<u8> {
         let mut out = Vec::new();
         let mut reply = Reply::new(&mut out, proto);
-        let all = self.shared.links.all();
+        let all = self.all();
         reply.array(all.len());
         for (link, since) in &all {
             let waiting = backlogs.iter().find(|(name, _)| name == link);

@@ -82,12 +82,7 @@ impl Worker {
         let (map, databases) = (self.reader.map, self.databases());
         let (id, until) = (self.new_id(), self.patience_ends());
         let plan = move |(command, database, args): (_, _, OwnedArgs)| {
-            let invocation = Invocation {
-                command,
-                args: args.as_args(),
-                database,
-                caller: target.caller(),
-            };
+            let invocation = Invocation::for_reply(&target, command, args.as_args(), database);
             let keys = match looks_at_nothing(command.command, &invocation.args) {
                 true => Vec::new(),
                 false => named_keys(&invocation),

@@ -51,12 +51,12 @@ impl LongWrite {
     }
 
     fn invocation(&self) -> Invocation<'_> {
-        Invocation {
-            command: self.to.command,
-            args: Args::new(self.region.as_ref(), &self.spans),
-            database: self.to.database,
-            caller: self.to.target.caller(),
-        }
+        Invocation::for_reply(
+            &self.to.target,
+            self.to.command,
+            Args::new(self.region.as_ref(), &self.spans),
+            self.to.database,
+        )
     }
 
     /// As any other command.

@@ -100,6 +100,7 @@ mod scan;
 mod scratch;
 mod scripts;
 mod serving;
+mod session_commands;
 pub mod shard;
 mod shared;
 mod shared_reads;

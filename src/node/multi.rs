@@ -9,9 +9,7 @@ use super::caller::Caller;
 use ringfort_commands::acl::User;
 use ringfort_commands::transactions::packed::{may_find_keys, Packing};
 use ringfort_commands::transactions::{Queue, QueuedCommand, Steps};
-use ringfort_commands::{
-    registry, Call, Flags, Pending, Registered, ReplyMode, Run, Session, Spread,
-};
+use ringfort_commands::{registry, Flags, Pending, Registered, ReplyMode, Run, Session, Spread};
 use ringfort_protocol::{Args, OwnedArgs, Reply};
 
 use super::fan::{elements, line_end, text_of, SENSELESS};
@@ -218,33 +216,6 @@ impl Worker {
         let reply = self.run_on_session(session, command, args);
         self.io.stats.called_often(command.id, 1, 0);
         reply
-    }
-
-    /// Runs a command that works on the connection, and gives its reply. Counts nothing.
-    pub(super) fn run_on_session(
-        &mut self,
-        session: &mut Session,
-        command: &'static Registered,
-        args: Args,
-    ) -> Vec<u8> {
-        let Run::Session(run) = command.command.run else {
-            unreachable!("{} works on the connection", command.full_name);
-        };
-        let call = Call {
-            args,
-            now: self.now(),
-            seed: 0,
-            database: session.database,
-            proto: session.proto,
-            semantics: Call::SEMANTICS_NEWEST,
-        };
-        let mut out = Vec::new();
-        let mut reply = Reply::new(&mut out, session.proto);
-        if let Err(error) = run(session, &self.host, &call, &mut reply) {
-            reply.rewind(0);
-            error.write(&mut reply);
-        }
-        out
     }
 
     /// On the cluster port all keys of a transaction must belong together, and here.

@@ -34,6 +34,22 @@ pub struct Invocation<'a> {
 }
 
 impl<'a> Invocation<'a> {
+    /// Of a command whose reply has its place already.
+    #[inline]
+    pub(super) fn for_reply(
+        target: &ReplyTo,
+        command: &'static Registered,
+        args: Args<'a>,
+        database: u16,
+    ) -> Self {
+        Self {
+            command,
+            args,
+            database,
+            caller: target.caller(),
+        }
+    }
+
     /// As its handler is given it, where nothing is left to chance.
     pub(super) fn call(&self, now: Timestamp) -> Call<'a> {
         Call {

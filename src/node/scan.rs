@@ -148,12 +148,8 @@ impl Worker {
                 .into_iter()
                 .chain(given.from(2)),
         );
-        let invocation = Invocation {
-            command: scan.command,
-            args: args.as_args(),
-            database: scan.database,
-            caller: scan.target.caller(),
-        };
+        let invocation =
+            Invocation::for_reply(&scan.target, scan.command, args.as_args(), scan.database);
         self.ask_elsewhere(&invocation, scan.cursor.shard, scan.target);
     }
 
@@ -287,12 +283,7 @@ impl Worker {
         let first = self.drawn_place(&lens, total);
         let drawn = &self.shards[first];
         if !drawn.standing.decides_alone {
-            let invocation = Invocation {
-                command,
-                args: args.as_args(),
-                database,
-                caller: target.caller(),
-            };
+            let invocation = Invocation::for_reply(&target, command, args.as_args(), database);
             let shard = drawn.id.0;
             return match led_only || total > FEW_KEYS {
                 true => self.send(&invocation, shard, target),

@@ -4,8 +4,7 @@
 use ringfort_cluster::replica::BUSY_US_MAX;
 use ringfort_cluster::{Monotonic, NodeId};
 
-use super::peer::Channel;
-use super::worker::Worker;
+use super::shard::Shard;
 
 /// More than two heartbeats, and less than half an election timeout.
 const SILENT_US: u64 = 220_000;
@@ -58,7 +57,8 @@ impl NodeContacts {
         }
     }
 
-    fn silent(&mut self, now: Monotonic) -> Vec<NodeId> {
+    /// Nodes that may be gone or merely busy.
+    pub(super) fn silent(&mut self, now: Monotonic) -> Vec<NodeId> {
         // Who is silent for longer counts as busy no more.
         self.0.retain(|heard| now.since_us(heard.at) < BUSY_US_MAX);
         let silent = self
@@ -69,7 +69,7 @@ impl NodeContacts {
     }
 
     /// Nodes that are heard, and send so much that a group of theirs may not be. `has_much`: whether much waits for a node here.
-    fn loaded(&self, now: Monotonic, has_much: impl Fn(NodeId) -> bool) -> Vec<NodeId> {
+    pub(super) fn loaded(&self, now: Monotonic, has_much: impl Fn(NodeId) -> bool) -> Vec<NodeId> {
         let heard = self.0.iter();
         let loaded = heard.filter(|heard| {
             let lately = |at: Monotonic| now.since_us(at) < SILENT_US;
@@ -79,36 +79,15 @@ impl NodeContacts {
     }
 }
 
-impl Worker {
-    /// Nodes that may be gone or merely busy. To be asked with every tick of the groups.
-    pub fn silent_nodes(&mut self) -> Vec<NodeId> {
-        let now = self.monotonic();
-        self.membership.contacts.silent(now)
-    }
-
-    /// Between nodes that have much to say to each other a heartbeat comes late: nobody is gone for that.
-    pub(super) fn bear_with_loaded_nodes(&mut self) {
-        let now = self.monotonic();
-        let has_much = |node| {
-            let peers = self.peers.as_ref();
-            peers.is_some_and(|peers| peers.backlog_bytes(node, Channel::Raft) > LOADED_BYTES)
-        };
-        for node in self.membership.contacts.loaded(now, has_much) {
-            self.node_is_busy(node);
-        }
-    }
-
+impl Shard {
     /// The process of a silent node is there.
-    pub fn node_is_busy(&mut self, node: NodeId) {
-        let now = self.refresh_monotonic();
-        for shard in &mut self.shards {
-            if !shard.standing.is_held || shard.standing.decides_alone {
-                continue;
-            }
-            let there = shard.standing.nodes.iter().filter(|(_, at)| *at == node);
-            for &(replica, _) in there {
-                shard.replica.note_busy(replica, now);
-            }
+    pub(super) fn note_busy(&mut self, node: NodeId, now: Monotonic) {
+        if !self.standing.is_held || self.standing.decides_alone {
+            return;
+        }
+        let there = self.standing.nodes.iter().filter(|(_, at)| *at == node);
+        for &(replica, _) in there {
+            self.replica.note_busy(replica, now);
         }
     }
 }

@@ -154,8 +154,7 @@ async fn links(local: &Rc<Local>, proto: Proto) -> Vec<u8> {
     while let Some(part) = parts.recv().await {
         backlogs.extend(part);
     }
-    let worker = local.worker.lock();
-    worker.write_links(&backlogs, proto)
+    local.shared.links.reply(&backlogs, proto)
 }
 
 /// Answers a question about slots, slice by slice at the workers that have their keys.

@@ -216,12 +216,12 @@ impl Worker {
             Home::Unknown(_) => {}
             Home::Shard(..) => {
                 let (target, args) = (blocked.target, blocked.args.clone());
-                let invocation = Invocation {
-                    command: blocked.command,
-                    args: args.as_args(),
-                    database: blocked.database,
-                    caller: target.caller(),
-                };
+                let invocation = Invocation::for_reply(
+                    &target,
+                    blocked.command,
+                    args.as_args(),
+                    blocked.database,
+                );
                 // It is to wait at its shard no longer: what comes of that goes to the new wait, which only looks.
                 let number = self.blocking.spannings.begin_doubted(&invocation, target);
                 self.io.redirect(target.waiter, number);

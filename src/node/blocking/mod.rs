@@ -352,12 +352,7 @@ impl Worker {
             return;
         };
         let (shard, database) = (at.shard, at.database);
-        let invocation = Invocation {
-            command,
-            args: args.as_args(),
-            database,
-            caller: target.caller(),
-        };
+        let invocation = Invocation::for_reply(&target, command, args.as_args(), database);
         self.join_when_free(&invocation, shard, target);
     }
 
@@ -399,12 +394,12 @@ impl Worker {
             return self.tell_spanning_later((waiting.target.worker, whole), Spannings::go_far);
         }
         let at = &waiting.places[0];
-        let invocation = Invocation {
-            command: waiting.command,
-            args: waiting.args.as_args(),
-            database: at.database,
-            caller: waiting.target.caller(),
-        };
+        let invocation = Invocation::for_reply(
+            &waiting.target,
+            waiting.command,
+            waiting.args.as_args(),
+            at.database,
+        );
         self.ask_elsewhere(&invocation, at.shard, waiting.target);
     }
 

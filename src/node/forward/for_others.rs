@@ -43,12 +43,7 @@ impl Worker {
             return self.refuse_remote(target, head.shard);
         }
         if command.command.spread == Spread::Cursor {
-            let invocation = Invocation {
-                command,
-                args: args.as_args(),
-                database: head.database,
-                caller: target.caller(),
-            };
+            let invocation = Invocation::for_reply(&target, command, args.as_args(), head.database);
             return self.scan_for(&invocation, target, false);
         }
         self.hand_over(Forwarded {

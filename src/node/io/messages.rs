@@ -67,12 +67,12 @@ impl Forwarded {
     }
 
     pub fn invocation(&self) -> Invocation<'_> {
-        Invocation {
-            command: self.command,
-            args: self.args.as_args(),
-            database: self.database,
-            caller: self.target.caller(),
-        }
+        Invocation::for_reply(
+            &self.target,
+            self.command,
+            self.args.as_args(),
+            self.database,
+        )
     }
 }
 

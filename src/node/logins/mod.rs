@@ -16,14 +16,13 @@ use sha2::Sha256;
 
 use ringfort_commands::acl::password::{find_fast, find_slow, is_slow, Hashing};
 use ringfort_commands::acl::{User, Users};
+use ringfort_commands::login_in;
 pub use ringfort_commands::LoginRefusal;
-use ringfort_commands::{login_in, registry, Session};
 use ringfort_protocol::OwnedArgs;
 use ringfort_settings::Settings;
 
 use super::audit;
 use super::clock::steady_clock;
-use super::worker::Worker;
 use super::Shared;
 use beside::HashingThread;
 use failed::{FailedLogins, FailureLine};
@@ -280,23 +279,6 @@ pub fn log_in_alone(requirepass: &str, attempt: &LoginAttempt) -> Result<Arc<Use
         user.has_no_password() || find_fast(user.passwords(), &attempt.password).is_some()
     });
     user.cloned().ok_or(LoginRefusal::Wrong)
-}
-
-impl Worker {
-    /// Runs the command that has waited for a login to be decided, and gives its reply.
-    pub fn end_login(&mut self, session: &mut Session, args: &OwnedArgs) -> Vec<u8> {
-        let args = args.as_args();
-        let command = registry().find(args.at(0));
-        let command = command.expect("it was called before");
-        let reply = self.run_on_session(session, command, args);
-        // What was decided is for this command alone.
-        session.login = None;
-        if let Some(error) = reply.strip_prefix(b"-") {
-            self.io.stats.failed(command.id);
-            self.io.stats.error_reply(error);
-        }
-        reply
-    }
 }
 
 /// The address without its port.

@@ -1,6 +1,7 @@
-//! What a worker does in slices between its turns: snapshots, digests, and KEYS. Each of these owns its state, and is given here what it needs of the worker.
+//! What a worker does in slices between its turns: snapshots, digests, the removal of due keys, and KEYS. Each of these owns its state, and is given here what it needs of the worker.
 
-use std::time::Duration;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
 
 use ringfort_cluster::entry::{mark, HEADER_BYTES};
 use ringfort_cluster::{Index, Stamp};
@@ -22,6 +23,26 @@ impl Worker {
             return digests.step(&mut self.shards, slice) || has_snapshots;
         }
         self.snapshot_step() || has_digests
+    }
+
+    /// A slice of the removal of due keys; true while there is more to do soon.
+    pub fn expire_step(&mut self) -> bool {
+        // On a full disk due keys stay where they are, unseen: the little room left is the operator's.
+        let may_expire = self.shared.active_expire.load(Relaxed) && self.log.write_error.is_none();
+        if self.upkeep.expiry.is_over() || !may_expire || self.is_behind() {
+            return false;
+        }
+        let (begun, ticks, now) = (Instant::now(), self.io.ticks.raw(), self.refresh_clock());
+        let sweeps = self.upkeep.expiry.look(&mut self.shards, now);
+        for sweep in &sweeps {
+            self.propose_own(&sweep.args, sweep.database, sweep.shard);
+        }
+        if !sweeps.is_empty() {
+            // What was proposed is applied now, where nobody else has a say: it counts.
+            self.flush();
+        }
+        self.note_event("expire-cycle", ticks);
+        self.upkeep.expiry.end_slice(begun.elapsed())
     }
 
     /// A slice of the oldest KEYS; true while there is more to do soon.

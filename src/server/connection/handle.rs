@@ -316,7 +316,9 @@ impl Handle {
 
     pub(super) fn tell_held(&self, worker: &mut Worker) {
         let (requests, replies) = (self.requests_held.get(), self.replies_held.get());
-        worker.note_held(&self.client, requests as u64, replies as u64);
+        let (shared, limit) = (&worker.shared, worker.live.maxmemory_clients_bytes());
+        let evicted = shared.note_held(&self.client, requests as u64, replies as u64, limit);
+        worker.io.stats.evicted_clients.add(evicted);
     }
 
     /// Redis' rule: beyond the hard limit at once, beyond the soft one when it lasts.
