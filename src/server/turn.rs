@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use ringfort_node::peer::ControlHandler;
 use ringfort_node::{ConnKey, Errands, CYCLE_MS};
+use tokio::sync::Notify;
 
 use super::connection::{write_together, ReadyReplies};
 use super::govern::MetaService;
@@ -98,6 +99,7 @@ async fn turns(local: Rc<Local>) {
         } else {
             wake.notified().await;
         }
+        take_further_asks(wake);
         some_wait = end_turn(&local, &mut errands);
         // Where one turn brings the next, as the steps of transactions do, connections are read in between.
         if local.worker.lock().wants_turn() {
@@ -107,6 +109,11 @@ async fn turns(local: Rc<Local>) {
             wait_for_more(&local);
         }
     }
+}
+
+/// The first who asks for a turn wakes its task. What others have asked since then is in the same turn, and needs no second one.
+fn take_further_asks(wake: &Notify) {
+    std::pin::pin!(wake.notified()).enable();
 }
 
 /// Holds the worker up for as long as `coalesce-us` says, so that the next look finds more: an entry for many commands costs
@@ -241,4 +248,28 @@ fn run_cycle(local: &Rc<Local>) {
     catch_up::send_wanted(local);
     connection::close_over_limit(local);
     connection::close_idle(local);
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use super::*;
+
+    /// Whenever two clients asked at the same time an empty turn followed theirs: two turns of five in a cluster under load.
+    #[test]
+    fn who_asks_before_a_turn_ends_needs_no_second_one_and_who_asks_later_does() {
+        let wake = Notify::new();
+        let is_asked = || pin!(wake.notified()).enable();
+        let mut waits = pin!(wake.notified());
+        assert!(!waits.as_mut().enable());
+        wake.notify_one();
+        wake.notify_one();
+        assert!(waits.enable());
+        take_further_asks(&wake);
+        assert!(!is_asked());
+        take_further_asks(&wake);
+        wake.notify_one();
+        assert!(is_asked());
+    }
 }
