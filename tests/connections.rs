@@ -6,7 +6,7 @@ mod support;
 use std::io::{BufRead, Read, Write};
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use support::connection::{connect_to, TestConnection};
 use support::ports::free_port;
@@ -280,5 +280,27 @@ fn clients_that_do_not_read_lose_nothing_and_hold_nobody_up() {
             expect_all(client, &format!("{}\r\n{values}", first(number).1), ROUNDS);
             assert_eq!(ask(client, "PING"), "+PONG");
         }
+    }
+}
+
+/// Each shard kept the memory of its longest turn, and that counted for `maxmemory`. Behind one flood a small cache gave up every key that it got, for good.
+#[test]
+fn what_long_turns_have_needed_is_given_back() {
+    let node = NodeProcess::start(&[]);
+    let mut client = node.connect();
+    let before = client.figure("memory", "used_memory_overhead");
+    let value = "v".repeat(200_000);
+    for key in 100..300 {
+        let set = format!("*3\r\n$3\r\nSET\r\n$3\r\n{key}\r\n$200000\r\n{value}");
+        assert_eq!(ask(&mut client, &set), "+OK");
+    }
+    let deadline = Instant::now() + Duration::from_secs(30);
+    loop {
+        let after = client.figure("memory", "used_memory_overhead");
+        if after < before + (4 << 20) {
+            break;
+        }
+        assert!(Instant::now() < deadline, "{after} bytes, {before} before");
+        std::thread::sleep(Duration::from_millis(50));
     }
 }

@@ -11,6 +11,7 @@ use super::clock::{look_at_wall_clock, wall_ahead_ms};
 use super::figures::{publish_data, publish_replicas};
 use super::outbox::ReplyTo;
 use super::router::Invocation;
+use super::shard::Shard;
 use super::worker::Worker;
 
 /// Time between two cycles at the default `hz` of 10.
@@ -39,6 +40,8 @@ impl Worker {
         }
         // Where memory is bounded the workers live by each other's figures.
         if self.live.maxmemory_bytes > 0 || self.clock.cycles % FIGURES_CYCLES == 0 {
+            // What turns take would count for `maxmemory`: keys would go for it, and their removals make turns longer still.
+            self.shards.iter_mut().for_each(Shard::shrink_turn);
             self.publish();
         }
         if self.clock.cycles % SECOND_CYCLES == 0 {

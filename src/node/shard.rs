@@ -202,6 +202,16 @@ impl Shard {
         self.turn.commands.asked.is_empty() && self.writes.is_empty()
     }
 
+    /// Gives back the memory that long turns have needed, unless there is one.
+    pub fn shrink_turn(&mut self) {
+        if self.is_idle() {
+            self.writes.shrink();
+            self.turn.reads.shrink();
+            self.turn.commands.shrink();
+            self.turn.spare.shrink();
+        }
+    }
+
     /// Whether all that was asked of it is done: what is applied is all that there is.
     #[inline]
     pub fn rests(&self) -> bool {

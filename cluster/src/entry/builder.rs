@@ -132,6 +132,13 @@ impl BatchBuilder {
         self.commands = 0;
     }
 
+    /// Gives back the memory that long entries have needed, unless one is being built.
+    pub fn shrink(&mut self) {
+        if self.buf.is_empty() && self.block_bytes as usize > 2 * BLOCK_BYTES {
+            *self = Self::new();
+        }
+    }
+
     /// Closes the entry with its stamp and the version of the rules under which it is written, and leaves the builder empty, ready
     /// for the next one.
     #[must_use]

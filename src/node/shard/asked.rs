@@ -18,6 +18,9 @@ const PIECE_MAX: usize = 64;
 /// So many arguments' places keep their memory; a command of a million keys must not hold megabytes for good.
 const PLACES_KEPT_MAX: usize = 8 * 1024;
 
+/// So much is not worth giving back.
+const SHRUNK_BYTES_MAX: usize = 8 << 10;
+
 thread_local! {
     /// For its memory: shards of a thread are applied one after the other, and what all share stays in the cache.
     static PIECE: Cell<Option<Box<Commands>>> = const { Cell::new(None) };
@@ -128,6 +131,16 @@ impl Commands {
             if places.capacity() > PLACES_KEPT_MAX {
                 *places = Vec::new();
             }
+        }
+    }
+
+    /// Gives back the memory that long turns have needed, unless there are commands.
+    pub(super) fn shrink(&mut self) {
+        let places = self.writes.capacity() + self.reads.capacity();
+        let bytes =
+            self.asked.capacity() * size_of::<PendingCommand>() + places * size_of::<Span>();
+        if self.asked.is_empty() && bytes > SHRUNK_BYTES_MAX {
+            *self = Self::default();
         }
     }
 
