@@ -160,19 +160,21 @@ mod tests {
 
     #[test]
     fn a_walk_takes_the_keys_of_its_slot_and_no_more_than_asked() {
+        let map = ShardMap::new(16384).unwrap();
+        let is_done = |walk: &mut SlotWalk| walk.next_shard(&map).is_none();
         let mut walk = SlotWalk::new((12182, 0), Some(2));
         for key in [&b"foo"[..], b"bar", b"{foo}1", b"{foo}2"] {
             walk.take(key);
         }
-        assert!(walk.is_full());
+        assert!(is_done(&mut walk));
         assert_eq!(walk.reply(), b"*2\r\n$3\r\nfoo\r\n$6\r\n{foo}1\r\n");
         let mut walk = SlotWalk::new((12182, 0), None);
         for key in [&b"foo"[..], b"bar", b"{foo}1"] {
             walk.take(key);
         }
-        assert!(!walk.is_full());
+        assert!(!is_done(&mut walk));
         assert_eq!(walk.reply(), b":2\r\n");
         assert_eq!(SlotWalk::new((1, 0), Some(0)).reply(), b"*0\r\n");
-        assert!(SlotWalk::new((1, 0), Some(0)).is_full());
+        assert!(is_done(&mut SlotWalk::new((1, 0), Some(0))));
     }
 }

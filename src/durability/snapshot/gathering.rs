@@ -106,7 +106,7 @@ mod tests {
         let path = dir.path().join("file");
         let mut file = GatheringFile::new(RealDisk.create(&path).unwrap(), PIECE).unwrap();
         let mut expected = Vec::new();
-        for number in 0..50 {
+        for number in 0..70 {
             file.add(&vec![number; PIECE]);
             file.last_mut(PIECE)[0] = 0xAA;
             expected.push(0xAA);
@@ -114,7 +114,7 @@ mod tests {
             file.write_some().unwrap();
             assert_eq!(file.written % BLOCK_BYTES as u64, 0);
         }
-        assert!(file.written >= HugePage::BYTES as u64);
+        assert!(file.written >= 2 * HugePage::BYTES as u64);
         file.finish().unwrap();
         assert!(
             file.gathered < BLOCK_BYTES,

@@ -30,10 +30,7 @@ fn freed_segments_are_recycled_and_their_old_records_stay_dead() {
 #[test]
 fn freed_segments_stay_as_long_as_the_log_needs_them_again() {
     let (_, shared, mut wal) = fresh();
-    let spares = || {
-        let names = shared.list(dir()).unwrap();
-        names.iter().filter(|name| name.ends_with(".spare")).count()
-    };
+    let spares = || spare_lengths(&shared).len();
     let index = fill_to(&mut wal, 1, 1, 31);
     wal.sync().unwrap();
     assert_eq!(wal.release(&all), 30);
@@ -52,28 +49,29 @@ fn freed_segments_stay_as_long_as_the_log_needs_them_again() {
 /// A third of a flood went into what segments had grown by. That was cut off when they were freed, and the next flood took new pages for it.
 #[test]
 fn freed_segments_that_have_grown_keep_their_length_while_many_are_needed() {
-    let (_, shared, mut wal) = fresh();
-    for index in 1..=12 {
-        put(&mut wal, 1, 1, index, 3 * SEGMENT_BYTES as usize);
-    }
-    wal.sync().unwrap();
-    assert_eq!(wal.release(&all), 12);
+    let (shared, _wal) = with_grown_spares(12);
     assert_eq!(spare_lengths(&shared), [1, 1, 1, 1, 1, 1, 1, 1, 3, 3, 3, 3]);
 }
 
 /// Those that stayed behind a flood were the last that it had freed, and the longest: up to a gigabyte for each worker, for good.
 #[test]
 fn no_long_freed_segment_stays_behind_a_flood() {
-    let (_, shared, mut wal) = fresh();
-    for index in 1..=20 {
-        put(&mut wal, 1, 1, index, 3 * SEGMENT_BYTES as usize);
-    }
-    wal.sync().unwrap();
-    assert_eq!(wal.release(&all), 20);
+    let (shared, wal) = with_grown_spares(20);
     wal.remove_unneeded();
     assert_eq!(spare_lengths(&shared).len(), 20, "the flood may go on");
     wal.remove_unneeded();
     assert_eq!(spare_lengths(&shared), [1; 8]);
+}
+
+/// A log that has freed so many files, each of which had grown to three segments.
+fn with_grown_spares(count: usize) -> (SharedDisk, Wal) {
+    let (_, shared, mut wal) = fresh();
+    for index in 1..=count as u64 {
+        put(&mut wal, 1, 1, index, 3 * SEGMENT_BYTES as usize);
+    }
+    wal.sync().unwrap();
+    assert_eq!(wal.release(&all), count);
+    (shared, wal)
 }
 
 /// Of the freed files, in segments.
