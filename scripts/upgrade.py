@@ -3,6 +3,7 @@
 import os
 import sys
 import time
+from typing import NamedTuple
 
 import groups
 import operator_api
@@ -14,18 +15,26 @@ UPGRADED_SECONDS_MAX = 30.0
 
 Words = tuple[str | int, ...]
 
-# Each of a kind that the first release did not know, and what it answers the first time.
-COMMANDS: list[tuple[Words, object]] = [
-    (("PFADD", "visitors", "ann"), 1),
-    (("XADD", "stream", "1-1", "field", "value"), b"1-1"),
-    (("XGROUP", "CREATE", "stream2", "group", "0", "MKSTREAM"), b"OK"),
-    (("GEOADD", "places", "13.361389", "38.115556", "Palermo"), 1),
-    (("HEXPIRE", "hash", 1000, "FIELDS", 1, "field"), [1]),
-    (("HSETEX", "hash2", "EX", 1000, "FIELDS", 1, "field", "value"), 1),
-    (("VADD", "vectors", "VALUES", 2, 1, 0, "element"), 1),
-    (("MSETEX", 1, "string", "value", "EX", 1000), 1),
+
+class Probe(NamedTuple):
+    """A command that some release does not know, its first reply, and the key that it creates."""
+
+    words: Words
+    reply: object
+    key: str | None
+
+
+PROBES = [
+    Probe(("PFADD", "visitors", "ann"), 1, "visitors"),
+    Probe(("XADD", "stream", "1-1", "field", "value"), b"1-1", "stream"),
+    Probe(("XGROUP", "CREATE", "stream2", "group", "0", "MKSTREAM"), b"OK", "stream2"),
+    Probe(("GEOADD", "places", "13.361389", "38.115556", "Palermo"), 1, "places"),
+    Probe(("HEXPIRE", "hash", 1000, "FIELDS", 1, "field"), [1], None),
+    Probe(("HSETEX", "hash2", "EX", 1000, "FIELDS", 1, "field", "value"), 1, "hash2"),
+    Probe(("VADD", "vectors", "VALUES", 2, 1, 0, "element"), 1, "vectors"),
+    Probe(("MSETEX", 1, "string", "value", "EX", 1000), 1, "string"),
 ]
-KEYS = ["visitors", "vectors", "stream", "stream2", "places", "hash2", "string"]
+KEYS = [probe.key for probe in PROBES if probe.key]
 # New nodes run this by themselves, and the others get what comes of it: it may be used at once.
 SCRIPT: Words = ("EVAL", "return redis.call('INCR', 'made:' .. ARGV[1])", 0, "up")
 
@@ -44,30 +53,38 @@ def run_scripts(group: groups.Group) -> int:
     return sum(isinstance(ask(member.port, *SCRIPT), int) for member in group.members)
 
 
-def refused_by_all(group: groups.Group, stage: str) -> list[str]:
+def is_known(port: int, probe: Probe) -> bool:
+    """Whether the node has the command in its command table."""
+    reply = ask(port, "COMMAND", "INFO", probe.words[0])
+    assert isinstance(reply, list), f"COMMAND INFO {probe.words[0]}: {reply!r}"
+    return reply != [None]
+
+
+def refused_by_all(group: groups.Group, probes: list[Probe], stage: str) -> list[str]:
     """What was not refused, and keys that are there all the same."""
     wrong = []
     for member in group.members:
-        for words, _ in COMMANDS:
+        for words, _, _ in probes:
             reply = ask(member.port, *words)
             if not str(reply).startswith("-"):
                 wrong.append(f"{stage}: {member.name} answers {words} with {reply!r}")
-    there = ask(group.members[0].port, "EXISTS", *KEYS)
+    keys = [probe.key for probe in probes if probe.key]
+    there = ask(group.members[0].port, "EXISTS", *keys) if keys else 0
     if there != 0:
         wrong.append(f"{stage}: EXISTS counts {there!r} keys of commands that were refused")
     return wrong
 
 
-def accepted(group: groups.Group) -> list[str]:
-    """What does not work although all nodes are new. They need a moment to know that."""
+def accepted(group: groups.Group, probes: list[Probe], stage: str) -> list[str]:
+    """What does not work although all nodes know it. They need a moment to agree on that."""
     wrong = []
-    for number, (words, expected) in enumerate(COMMANDS):
+    for number, (words, expected, _) in enumerate(probes):
         port = group.members[number % len(group.members)].port
         deadline = time.monotonic() + UPGRADED_SECONDS_MAX
         while (reply := ask(port, *words)) != expected and time.monotonic() < deadline:
             time.sleep(0.2)
         if reply != expected:
-            wrong.append(f"all nodes are new: {words} is answered with {reply!r}, not {expected!r}")
+            wrong.append(f"{stage}: {words} is answered with {reply!r}, not {expected!r}")
     return wrong
 
 
@@ -86,16 +103,20 @@ def main() -> None:
     try:
         group.start()
         assert ask(group.members[0].port, "HSET", "hash", "field", "value") == 1
+        known = [probe for probe in PROBES if is_known(group.members[0].port, probe)]
+        unknown = [probe for probe in PROBES if probe not in known]
         wrong = []
         scripts = 0
         for number, member in enumerate(group.members):
             scripts += run_scripts(group)
-            wrong += refused_by_all(group, f"{number} of {len(group.members)} nodes are new")
+            stage = f"{number} of {len(group.members)} nodes are new"
+            wrong += refused_by_all(group, unknown, stage)
+            wrong += accepted(group, known[number :: len(group.members)], stage)
             member.stop()
             member.binary = new
             member.start()
             group.settle()
-        wrong += accepted(group) + copies_differ(group)
+        wrong += accepted(group, unknown, "all nodes are new") + copies_differ(group)
         # What was written must be readable from the logs, too.
         for member in group.members:
             member.kill()
@@ -110,7 +131,8 @@ def main() -> None:
         group.kill()
     for line in wrong:
         print(line)
-    print(f"upgrade: {len(COMMANDS)} new commands on {len(group.members)} nodes, replaced one by one: {len(wrong)} failures")
+    commands = f"{len(unknown)} new and {len(known)} known commands"
+    print(f"upgrade: {commands} on {len(group.members)} nodes, replaced one by one: {len(wrong)} failures")
     if wrong:
         sys.exit(1)
     servers.remove(directory)
