@@ -6,6 +6,9 @@ use ringfort_settings::Settings;
 
 use super::super::{Call, CommandError, CommandResult, Host, Pending, Session};
 
+/// The first semantics version in which the nodes of a cluster share the password of `default`.
+const CLUSTER_PASSWORD_SINCE: u16 = 3;
+
 pub fn get(
     session: &mut Session,
     host: &dyn Host,
@@ -40,7 +43,7 @@ pub fn set(
     }
     let shared = with_pairs(&call.args, |pairs| host.settings().shared_among(pairs));
     let shared = shared.map_err(|error| CommandError::new(error.to_string()))?;
-    let may_tell = host.semantics() >= Call::SEMANTICS_NEWEST;
+    let may_tell = host.semantics() >= CLUSTER_PASSWORD_SINCE;
     let is_of_cluster = || host.users().keeps_default() || host.settings().has_others();
     let is_password = new_password(&call.args).is_some();
     if !shared.is_empty() || is_password && may_tell && is_of_cluster() {
