@@ -186,6 +186,7 @@ settings! {
     Zone: "zone", word(ZONE_BYTES_MAX), "", Startup, Cluster, "Nodes of one zone may fail together: copies are spread over zones; none: fails alone.";
     Weight: "weight", int(1, 65535), "100", Startup, Cluster, "How much this node holds, relative to the others.";
     ReplaceAfter: "replace-after", seconds(5, 30 * 86_400), "5m", Live, Cluster, "How long a node is down before its copies are made anew elsewhere, where there is room. The leader of the cluster's meta group decides by its own.";
+    ResetLostShardsAfter: "reset-lost-shards-after", seconds(0, 30 * 86_400), "0", Live, Cluster, "How long most copies of a shard are down before the shard restarts empty on the other nodes, 8s at the earliest; 0: never. While it is set, a node that cannot reach the meta group stops serving. The value on the leader of the meta group applies.";
     CloseOnUnknown: "close-on-unknown", SettingKind::Bool, "no", Live, Cluster, "A command whose outcome is unknown ends its connection, as where a Redis server dies, instead of an error.";
     UnavailableWaitMs: "unavailable-wait-ms", int(0, 600_000), "2000", Live, Cluster, "Milliseconds that a command waits for a shard that has no leader.";
     FollowerReadStalenessMs: "follower-read-staleness-ms", int(0, 3_600_000), "1000", Live, Cluster, "How old, in milliseconds, what a READONLY connection reads may be.";

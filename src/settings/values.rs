@@ -300,6 +300,8 @@ pub struct Live {
     /// Whether TLS is spoken to other servers.
     pub migrates_by_tls: bool,
     pub replace_after_seconds: u64,
+    /// 0: never.
+    pub reset_lost_shards_after_seconds: u64,
     pub close_on_unknown: bool,
     pub unavailable_wait_ms: u64,
     pub follower_read_staleness_ms: u64,
@@ -372,6 +374,7 @@ impl Live {
             masterauth: values.string(Id::Masterauth).to_string(),
             migrates_by_tls: values.number(Id::TlsReplication) + values.number(Id::TlsCluster) != 0,
             replace_after_seconds: u64(Id::ReplaceAfter),
+            reset_lost_shards_after_seconds: u64(Id::ResetLostShardsAfter),
             close_on_unknown: values.number(Id::CloseOnUnknown) != 0,
             unavailable_wait_ms: u64(Id::UnavailableWaitMs),
             follower_read_staleness_ms: u64(Id::FollowerReadStalenessMs),
