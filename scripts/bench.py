@@ -28,8 +28,8 @@ from subscribers import Subscribers
 
 ROWS = ["p1", "p16", "p64", "always", "cache", "memory", "restart", "tls1", "tls16", "rules", "tests", "eval", "full"]
 CLUSTER_ROWS = ["c1", "c16", "c64", "cget", "cmset", "cpublish"]
-CLUSTER_LIMITS = {"c1": 0.85, "c16": 0.4, "c64": 0.3, "cget": 0.6, "cmset": 1.5, "cpublish": 1.2}
-LIMITS = {"p1": 1.0, "p16": 0.55, "p64": 0.35, "always": 0.5, "memory": 0.75, "restart": 1.0, "tests": 1.0,
+CLUSTER_LIMITS = {"c1": 0.85, "c16": 0.52, "c64": 0.3, "cget": 0.6, "cmset": 1.5, "cpublish": 1.2}
+LIMITS = {"p1": 1.0, "p16": 0.55, "p64": 0.35, "always": 0.5, "memory": 0.8, "restart": 1.0, "tests": 1.0,
           "eval": 1.0, "cache": 1.0, "tls1": 0.85, "tls16": 0.6, "rules": 1.03}
 KEYSPACE = 100_000
 KEYS = 1_000_000
