@@ -9,6 +9,7 @@ import statistics
 import sys
 import time
 
+import fault_filler
 import fault_kinds
 import fault_load
 import fault_purses
@@ -81,7 +82,8 @@ class Run:
         kinds = [KINDS[name] for name in self.options.scenario] if self.options.scenario else list(KINDS.values())
         if any(kind.network for kind in kinds) and not self.options.no_network and not stand_in:
             self.make_network()
-        self.cluster = Cluster(self.directory, self.options.nodes, self.network, self.options.durability, self.options.threads)
+        more = fault_filler.flags(self.options.full_cache) if self.options.full_cache else ()
+        self.cluster = Cluster(self.directory, self.options.nodes, self.network, self.options.durability, self.options.threads, more=more)
         self.kinds = [kind for kind in kinds if self.possible(kind, stand_in)]
         for name, why in self.skipped.items():
             print(f"faults: skipped {name}: {why}", flush=True)
@@ -293,6 +295,9 @@ def execute(run):
     print(f"faults: {len(run.cluster.nodes)} nodes answer, {time.monotonic() - run.began:.1f} s after their start", flush=True)
     run.load = fault_load.Load(run.cluster.nodes, run.options.clients, run.options.seed)
     purses = fault_purses.Purses(run.cluster.nodes, run.options.seed)
+    filler = fault_filler.Filler(run.cluster.nodes, run.options.full_cache, run.options.seed) if run.options.full_cache else None
+    if filler:
+        filler.start()
     run.load.start()
     purses.start()
     try:
@@ -302,8 +307,10 @@ def execute(run):
     finally:
         run.load.stop()
         purses.stop()
+        if filler:
+            filler.stop()
     run.read_back()
-    for failure in purses.conclude():
+    for failure in purses.conclude() + (filler.conclude() if filler else []):
         run.fail(failure)
     run.panics()
     return conclude(run)
@@ -329,6 +336,8 @@ def parse():
                         help="bound for the verdict on what the clients saw; what is undecided by then has failed")
     parser.add_argument("--durability", default="everysec", choices=("always", "everysec"))
     parser.add_argument("--threads", type=int, default=2, help="workers a node")
+    parser.add_argument("--full-cache", type=int, metavar="MB", default=0,
+                        help="maxmemory of each node; keys with a TTL keep it full, and are evicted during the faults")
     parser.add_argument("--keep", action="store_true", help="keep data and logs of a run without failures too")
     options = parser.parse_args()
     options.seconds = first_of(options.seconds_flag, options.seconds, 180.0)

@@ -3,7 +3,7 @@
 # data, a full disk, cuts and slow lines between the nodes. What the clients saw is judged at the end: an order must
 # explain every reply, key by key, and all that was acknowledged must be there, through every node.
 #
-#   scripts/faults.sh [SECONDS] [SEED] [--scenario NAME] [--clients N] [--no-network] ...   (--help shows all)
+#   scripts/faults.sh [SECONDS] [SEED] [--scenario NAME] [--clients N] [--no-network] [--full-cache MB] ...   (--help shows all)
 #   scripts/faults.sh --failover 20        kills of the node that leads most: gaps, lost writes, stale reads
 #
 # Needs Python 3 and cargo; network faults need root and `ip` (Debian: iproute2), a full disk needs root. `--no-network` does
