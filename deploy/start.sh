@@ -125,6 +125,8 @@ tls-ca-cert-file = "../certs/ca.crt"
 tls-auth-clients = "optional"
 # Clients behind a balancer try again by themselves when a connection ends.
 close-on-unknown = true
+# CONFIG SET, CLIENT LIST, CLIENT KILL and CLIENT PAUSE cover all nodes, whichever one HAProxy picks.
+admin-scope = "cluster"
 maxmemory = "1gb"
 # All three share this machine.
 threads = 1

@@ -125,6 +125,9 @@ pub fn serve(settings: &Arc<Settings>) -> Result<(), AnyError> {
     let shards = place.topology.shards.len() + 1;
     let shared = Shared::new(settings.clone(), identity, shards);
     shared.topology.offer(Arc::new(place.topology.clone()));
+    if place.topology.nodes.len() > 1 {
+        shared.clients.use_own_range(&shared.identity.run_id);
+    }
     let keeper = directory.state.clone();
     shared.topology.set_keeper(Box::new(move |topology| {
         let kept = keeper.keep_topology(topology);

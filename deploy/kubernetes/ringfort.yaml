@@ -211,6 +211,9 @@ spec:
             # For the copies that replicas outside get, which may be as large as all data.
             - name: TMPDIR
               value: /data
+            # With `cluster`, CONFIG SET and CLIENT LIST, KILL and PAUSE cover all pods, whichever one the Service picks.
+            - name: RINGFORT_ADMIN_SCOPE
+              value: cluster
           ports:
             
             - name: cluster

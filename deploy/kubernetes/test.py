@@ -43,6 +43,15 @@ def begin(pods: Kubernetes) -> None:
     print(f"kubernetes: three pods were ready after {time.monotonic() - began:.0f} s")
 
 
+def configure_all(pods: Kubernetes) -> None:
+    """The manifest sets admin-scope cluster, so a CONFIG SET at one pod reaches all of them."""
+    until("CONFIG SET is stored", partial(answers, pods, 1, "OK", "CONFIG", "SET", "hz", "23"))
+    shown = pods.pods[0].container.run("ringfort", "config", "get", "hz").stdout
+    if shown.split()[-4:] != ["hz", "23", "cluster", "all"]:
+        raise Failure(f"CONFIG SET did not reach all pods:\n{shown}")
+    print("kubernetes: CONFIG SET at one pod applies to all")
+
+
 def check_data(pods: Kubernetes) -> None:
     for number in pods.pods:
         for key in range(3):
@@ -107,6 +116,7 @@ def main() -> None:
     pods = Kubernetes(stateful_set, Image.mounted(tag, files), known, directory)
     try:
         begin(pods)
+        configure_all(pods)
         restart_one(pods)
         restart_all(pods)
         if is_short:

@@ -17,6 +17,11 @@ use_schemas
 
 ALL=(--set "tls.clients=a,tls.nodes=b,monitoring.serviceMonitor=true,settings.maxmemory-policy=allkeys-lru,replicas=5")
 
+# admin_scope [HELM FLAGS]: every value of RINGFORT_ADMIN_SCOPE that the chart renders.
+admin_scope() {
+    "$HELM" template ringfort "$HERE/ringfort" "$@" | sed -n '/name: RINGFORT_ADMIN_SCOPE/{n;s/.*value: //;s/"//g;p}'
+}
+
 check_manifests() {
     local rendered="$1"
     "$HERE/render.sh" --check
@@ -28,6 +33,9 @@ check_manifests() {
             die "the chart takes $wrong"
         fi
     done
+    [ "$(admin_scope)" = cluster ] || die "a new install does not get admin-scope cluster"
+    [ "$(admin_scope --is-upgrade)" = "" ] || die "an upgrade changes admin-scope"
+    [ "$(admin_scope --set settings.admin-scope=node)" = node ] || die "settings.admin-scope does not win"
     echo "kubernetes: chart and manifests hold against the schemas of Kubernetes 1.37"
     echo "kubernetes: skipped: the schema of ServiceMonitor, which is no part of Kubernetes, and an API server"
 }

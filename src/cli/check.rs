@@ -2,7 +2,7 @@
 
 use clap::{ArgMatches, Command};
 
-use super::{flags, Environment};
+use super::{flags, operator, Environment};
 use ringfort_settings::{Builder, Settings};
 
 /// What was found.
@@ -24,10 +24,11 @@ pub(super) fn command() -> Command {
         .about("Print a redis.conf as the TOML file that says the same, passwords too")
         .after_help("Example:\n  ringfort config convert /etc/redis/redis.conf > ringfort.toml");
     Command::new("config")
-        .about("Check the settings of a node, or convert a redis.conf")
-        .after_help(example)
+        .about("Show and change the settings of a cluster, check those of a node, or convert a redis.conf")
+        .after_help(format!("{example}\n  ringfort config set maxmemory-policy allkeys-lru"))
         .subcommand_required(true)
         .arg_required_else_help(true)
+        .subcommands(operator::config_commands())
         .subcommand(flags::add(check, flags::Listing::Hidden))
         .subcommand(flags::add(convert, flags::Listing::Hidden))
 }

@@ -99,6 +99,7 @@ impl Demo {
             ),
             ("log-level", "warn".to_string()),
             ("threads", "1".to_string()),
+            ("admin-scope", "cluster".to_string()),
         ];
         if self.nodes > 1 {
             let peers: Vec<String> = (0..self.nodes)

@@ -112,8 +112,9 @@ where
                 let toml = gather(Builder::new(), matches, &[])?.to_toml();
                 return Ok(CliAction::Print(toml));
             }
-            let matches = matches.subcommand_matches("check").unwrap_or(matches);
-            return Ok(CliAction::Check(Box::new(check::check(matches, &env))));
+            if let Some(matches) = matches.subcommand_matches("check") {
+                return Ok(CliAction::Check(Box::new(check::check(matches, &env))));
+            }
         }
         _ => {}
     }

@@ -11,7 +11,7 @@ use ringfort_store::Timestamp;
 use super::acl::{DeniedWhat, Users};
 use super::acl_log::AclLog;
 use super::cluster::{RedisClusterView, SlotStatsQuestion};
-use super::connection::{LoginRefusal, Tracking};
+use super::connection::{ClusterClientCall, LoginRefusal, Tracking};
 use super::generic::MigrateOrder;
 use super::latency::LatencyLog;
 use super::report::{CommandUse, InfoReport, MirrorReport};
@@ -215,7 +215,9 @@ pub enum Pending {
     Login(OwnedArgs),
     /// ACL SETUSER and its like: the cluster changes its users.
     Users(OwnedArgs),
-    /// CONFIG SET of settings that all nodes have alike: the cluster is told `shared`, and the password of the user `default` if there is a new one; then this node sets all that the command names.
+    /// CLIENT LIST and its like with `admin-scope cluster`: the other nodes run it too.
+    Clients(Box<ClusterClientCall>),
+    /// CONFIG SET that concerns all nodes: the cluster stores `shared`, and the password of the user `default` if there is a new one; then this node sets the rest.
     SharedSettings { shared: Vec<Named>, args: OwnedArgs },
     /// REPLICAOF: the cluster follows this server from now on; with none it ends that, when nothing is missing. `args`: the call.
     Follow {

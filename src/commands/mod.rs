@@ -57,7 +57,10 @@ mod wait;
 mod zsets;
 
 pub use call::Call;
-pub use connection::{info_of, login_in, LoginRefusal, Mode as TrackingMode, Tracking};
+pub use connection::{
+    info_of, login_in, ClusterClientCall, LoginRefusal, Mode as TrackingMode, Tracking,
+    CLUSTER_CLIENT_COMMANDS,
+};
 pub use error::{CommandError, CommandResult};
 pub use generic::{in_place_of, MigrateOrder};
 pub use host::{ClientReport, Host, Pause, Pending, Shutdown};
@@ -66,7 +69,7 @@ pub use names::CommandNames;
 pub use registry::{for_each_key, registry, wrong_arity, Registered, Registry};
 pub use run_on::run_on;
 pub use server::{new_password, set_here, FollowedLink, FollowedServer, MirrorOrder, MirrorTraits};
-pub use session::{ClientReach, ReplyMode, Session, Subscribed, Topic};
+pub use session::{ClientReach, ReplyMode, Session, Subscribed, Topic, CLIENT_COUNTER_BITS};
 pub use session_checks::{SessionCheck, SessionChecks};
 pub use spec::{
     Acl, Arg, ArgKind, Arity, Begin, Command, CommandFamily, Find, Flags, Further, KeyFlags,

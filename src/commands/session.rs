@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use ringfort_protocol::{OwnedArgs, Proto};
+use ringfort_settings::{AdminScope, Settings};
 
 use super::acl::{User, Users, DEFAULT_USER};
 use super::connection::{LoginRefusal, Tracking};
@@ -10,10 +11,13 @@ use super::host::Pending;
 use super::server::MirrorTraits;
 use super::transactions::{Queue, Steps, WatchedKeys};
 
+/// The low bits of a client id, which count the connections of one node. In a cluster the bits above them tell the nodes apart.
+pub const CLIENT_COUNTER_BITS: u32 = 36;
+
 /// The state of one client connection that commands can see and change.
 #[derive(Clone, Debug)]
 pub struct Session {
-    /// Unique on this node, ascending (CLIENT ID).
+    /// Unique in the cluster, ascending on each node (CLIENT ID).
     pub id: u64,
     pub database: u16,
     pub proto: Proto,
@@ -260,11 +264,21 @@ impl Session {
         }
     }
 
-    /// Its id, where it does not want to hear of what it changes itself; else 0. An id that is too long for that stands for none: it hears of it then.
+    /// With NOLOOP the counter in its id, else 0. A counter beyond 32 bits gives 0 too: the client is then notified of its own changes.
     pub fn author(&self) -> u32 {
         match &self.tracking {
-            Some(tracking) if tracking.noloop => u32::try_from(self.id).unwrap_or(0),
+            Some(tracking) if tracking.noloop => {
+                u32::try_from(self.id % (1 << CLIENT_COUNTER_BITS)).unwrap_or(0)
+            }
             _ => 0,
+        }
+    }
+
+    /// What its administrative commands cover. Cluster-aware clients send them to each node themselves.
+    pub fn admin_scope(&self, settings: &Settings) -> AdminScope {
+        match self.is_cluster {
+            true => AdminScope::Node,
+            false => settings.live().admin_scope,
         }
     }
 

@@ -5,6 +5,7 @@ use ringfort_cluster::topology::Node;
 use ringfort_commands::audit::{change_of, text_of_words};
 use ringfort_commands::{Registered, Session};
 use ringfort_protocol::Args;
+use ringfort_settings::{find, Named};
 
 use super::operator::{OperatorAnswer, OperatorQuestion};
 
@@ -95,25 +96,16 @@ pub fn ordered(actor: Actor, question: &OperatorQuestion, answer: &OperatorAnswe
     }
     let (user, from) = (actor.name(), actor.from);
     let order = order_of(question);
+    let audit = match question {
+        OperatorQuestion::Configure { .. } => "settings",
+        _ => "nodes",
+    };
     match answer {
         OperatorAnswer::Refused(error) => {
             let error = error.to_string();
-            tracing::info!(
-                audit = "nodes",
-                user,
-                from,
-                order,
-                error,
-                "an order was refused"
-            );
+            tracing::info!(audit, user, from, order, error, "an order was refused");
         }
-        _ => tracing::info!(
-            audit = "nodes",
-            user,
-            from,
-            order,
-            "an order was carried out"
-        ),
+        _ => tracing::info!(audit, user, from, order, "an order was carried out"),
     }
 }
 
@@ -126,7 +118,19 @@ fn order_of(question: &OperatorQuestion) -> String {
         OperatorQuestion::Rebalance => "rebalance".into(),
         OperatorQuestion::Transfer { shard, to } => format!("transfer shard {shard} to {to}"),
         OperatorQuestion::Recover { lost, .. } => format!("recover without {}", lost.join(", ")),
+        OperatorQuestion::Configure { set, unset } => config_change(set, unset),
         // Clients' commands are told where they were called.
         _ => String::new(),
     }
+}
+
+/// An unknown name may be the mistyped name of a secret, so its value is left out too.
+fn config_change(set: &[Named], unset: &[String]) -> String {
+    let mut words = vec!["config"];
+    for (name, value) in set {
+        let is_public = find(name).is_some_and(|row| !row.kind.is_secret());
+        words.extend(["set", name, if is_public { value } else { "(redacted)" }]);
+    }
+    words.extend(unset.iter().flat_map(|name| ["unset", name]));
+    text_of_words(words.into_iter().map(str::as_bytes))
 }

@@ -7,8 +7,9 @@ use std::sync::atomic::{
 };
 use std::sync::{Arc, Mutex, PoisonError};
 
-use ringfort_commands::{registry, ClientReport, Session};
+use ringfort_commands::{registry, ClientReport, Session, CLIENT_COUNTER_BITS};
 use ringfort_protocol::Proto;
+use ringfort_settings::Startup;
 use ringfort_store::Timestamp;
 
 use super::io::ConnKey;
@@ -316,12 +317,33 @@ impl Drop for Seat {
 }
 
 impl Clients {
-    /// A number for a new connection, ascending from 1.
+    /// A node that joins others numbers its clients in a range of its own.
+    pub fn new(startup: &Startup, run_id: &str) -> Self {
+        let clients = Self::default();
+        if !startup.cluster.join.is_empty() {
+            clients.use_own_range(run_id);
+        }
+        clients
+    }
+
+    /// Moves the ids of new connections to a range that follows from the random `run_id`, so that an id names one connection in the whole cluster,
+    /// also across restarts. Ids stay below 2^53, which JavaScript and Lua represent exactly.
+    pub fn use_own_range(&self, run_id: &str) {
+        const OFFSET_BITS: u32 = 28;
+        const PREFIXES: u64 = (1 << (53 - CLIENT_COUNTER_BITS)) - 1;
+        let random = run_id.get(..16).map(|hex| u64::from_str_radix(hex, 16));
+        let random = random.and_then(Result::ok).unwrap_or_default();
+        let prefix = 1 + (random >> OFFSET_BITS) % PREFIXES;
+        let first = (prefix << CLIENT_COUNTER_BITS) + random % (1 << OFFSET_BITS);
+        self.next_id.fetch_max(first, Relaxed);
+    }
+
+    /// A number for a new connection, ascending from 1 or within the node's own range.
     pub fn next_id(&self) -> u64 {
         self.next_id.fetch_add(1, Relaxed) + 1
     }
 
-    /// How many connections have got a number so far.
+    /// The number that was given out last.
     pub fn numbered(&self) -> usize {
         self.next_id.load(Relaxed) as usize
     }
@@ -362,5 +384,32 @@ impl Clients {
 
     fn lock(&self) -> std::sync::MutexGuard<'_, HashMap<u64, Arc<Client>>> {
         self.by_id.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringfort_commands::Tracking;
+
+    fn first_id(run_id: &str) -> u64 {
+        let clients = Clients::default();
+        clients.use_own_range(run_id);
+        clients.next_id()
+    }
+
+    #[test]
+    fn ids_of_a_range_are_exact_as_doubles_and_still_work_with_noloop() {
+        let ids = ["0", "5a", "f"].map(|digits| first_id(&digits.repeat(40)));
+        assert!(ids[0] != ids[1] && ids[1] != ids[2]);
+        for id in ids {
+            assert!((1 << CLIENT_COUNTER_BITS..1 << 53).contains(&id), "{id}");
+            let mut session = Session::new(id, String::new(), String::new(), true);
+            session.tracking = Some(Box::new(Tracking {
+                noloop: true,
+                ..Tracking::default()
+            }));
+            assert_ne!(session.author(), 0);
+        }
     }
 }

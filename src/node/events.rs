@@ -1,12 +1,12 @@
 //! Keyspace events: the leader of a shard publishes what the commands that it applies say of their keys. Followers and replays say nothing, so an
 //! event is published once over the whole cluster, or not at all where the leader is lost before it has. Which events are wanted is one setting
-//! for all nodes: the newest CONFIG SET counts, whichever node took it.
+//! for all nodes: the newest CONFIG SET counts, whichever node took it. While the setting has a cluster value, that takes the place of this exchange.
 
 use std::sync::{Mutex, PoisonError};
 
 use ringfort_commands::events::{told, BY_EVENT, BY_KEY, MISSED};
 use ringfort_commands::{ClientReach, Host, Topic};
-use ringfort_settings::event_letters;
+use ringfort_settings::{event_letters, Id, ValueSource};
 use ringfort_store::{EventFilter, KeyspaceEvent, News};
 
 use super::outbox::{ReplyTo, Waiter};
@@ -46,17 +46,25 @@ impl WantedEvents {
         }
         is_newer
     }
-
-    /// What another node is told when it can be reached.
-    pub fn item(&self) -> Option<PubsubItem<'static>> {
-        let Wanted { since, kinds } = self.get();
-        (since > 0).then_some(PubsubItem::WantedEvents { since, kinds })
-    }
 }
 
 impl Shared {
+    fn source_of_events(&self) -> ValueSource {
+        self.settings.source(Id::NotifyKeyspaceEvents)
+    }
+
+    /// What another node is told when it can be reached.
+    pub(super) fn wanted_events(&self) -> Option<PubsubItem<'static>> {
+        let Wanted { since, kinds } = self.events.get();
+        let is_in_force = since > 0 && self.source_of_events() == ValueSource::Local;
+        is_in_force.then_some(PubsubItem::WantedEvents { since, kinds })
+    }
+
     /// Another node has heard what clients want.
     pub(super) fn take_wanted_events(&self, since: u64, kinds: u32) {
+        if self.source_of_events() == ValueSource::Cluster {
+            return;
+        }
         if self.events.offer(Wanted { since, kinds }) {
             let text = event_letters(kinds);
             if let Err(error) = self.settings.set(&[(SETTING, text.as_str())]) {
@@ -115,12 +123,13 @@ impl Worker {
     /// A client of this worker has changed settings: the other nodes follow. Returns whether they must know before it is answered.
     pub(super) fn spread_wanted_events(&mut self, before: u32) -> bool {
         let kinds = self.live.notify_keyspace_events;
-        if kinds != before {
+        let is_new = kinds != before && self.shared.source_of_events() == ValueSource::Local;
+        if is_new {
             let since = self.now().0.max(self.shared.events.get().since + 1);
             self.shared.events.offer(Wanted { since, kinds });
             self.tell_all_nodes(&PubsubItem::WantedEvents { since, kinds });
         }
-        kinds != before
+        is_new
     }
 
     /// Keys that were asked for in vain have no entry in the log: they are looked for with every turn.

@@ -4,6 +4,8 @@ use std::net::SocketAddr;
 use std::sync::{Arc, PoisonError};
 
 use ringfort_commands::acl_log::DeniedAttempt;
+use ringfort_commands::registry;
+use ringfort_protocol::OwnedArgs;
 
 use super::clock::wall_clock;
 use super::logins::LoginRefusal;
@@ -11,6 +13,14 @@ use super::report::NodeHandle;
 use super::Shared;
 
 pub use ringfort_commands::acl::{HttpRight, User, Users, DEFAULT_USER};
+
+/// Whether a user may call CONFIG SET.
+pub fn may_config_set(user: &User) -> bool {
+    let args = OwnedArgs::new(["CONFIG", "SET", "", ""]);
+    let args = args.as_args();
+    let command = registry().resolve(&args);
+    command.is_ok_and(|command| user.check(command, &args, 0).is_ok())
+}
 
 /// The first of the names in a certificate that is the name of a user who may log in; none where there is no such name.
 ///

@@ -174,7 +174,7 @@ impl Worker {
         let Some(peers) = &mut self.peers else {
             return;
         };
-        let events = self.shared.events.item().into_iter();
+        let events = self.shared.wanted_events().into_iter();
         peers.tell_anew(to, events.chain(self.host.pubsub.all()));
         if !self.host.caches.is_empty() {
             peers.push_news(to, &PubsubItem::Tracks(true));

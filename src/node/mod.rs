@@ -21,6 +21,7 @@ mod clock;
 pub mod clock_check;
 pub mod cluster_password;
 mod cluster_port;
+pub mod config_view;
 mod copy;
 mod cycle;
 pub mod digests;
@@ -166,7 +167,8 @@ pub use ringfort_operator as operator;
 pub use ringfort_commands::items;
 pub use ringfort_commands::transactions::{Queue, WatchedKeys};
 pub use ringfort_commands::{
-    login_in, registry, Acknowledged, MigrateOrder, MirrorOrder, Pending, Session, Shutdown,
+    login_in, registry, Acknowledged, ClusterClientCall, MigrateOrder, MirrorOrder, Pending,
+    Session, Shutdown,
 };
 pub use ringfort_store::rdb::for_older_redis;
 

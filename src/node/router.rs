@@ -605,7 +605,7 @@ impl Worker {
             .count(command, &args, &out, Some((self.number, call.conn.place)));
         if session.pending.is_some() {
             session.wants_pending = call.wanted;
-            return; // The reply comes when the work is done.
+            return self.run_host_tasks(); // The reply comes when the work is done.
         }
         if flags.has(Flags::ADMIN) && !out.starts_with(b"-") {
             audit::commanded(Actor::of(session), command, &args);

@@ -1,6 +1,6 @@
 //! Commands that work on a connection and run beside the usual way: before the EXEC that has them, or once what they have waited for is there.
 
-use ringfort_commands::{registry, Call, Registered, Run, Session};
+use ringfort_commands::{registry, Call, Registered, Run, Session, CLUSTER_CLIENT_COMMANDS};
 use ringfort_protocol::{Args, OwnedArgs, Reply};
 
 use super::io::ConnKey;
@@ -32,6 +32,20 @@ impl Worker {
             error.write(&mut reply);
         }
         out
+    }
+
+    /// Runs a CLIENT command on the clients of this node, for a client of another one. Returns the reply in RESP2, or `None` for any other command.
+    pub fn run_client_command(&mut self, args: &OwnedArgs) -> Option<Vec<u8>> {
+        let args = Some(args.as_args()).filter(|args| !args.is_empty())?;
+        let command = registry().resolve(&args).ok();
+        let command = command.filter(|it| CLUSTER_CLIENT_COMMANDS.contains(&&*it.full_name))?;
+        // No client has the id 0. As on the cluster port, the command covers this node alone.
+        let mut session = Session::new(0, String::new(), String::new(), true);
+        session.is_cluster = true;
+        self.refresh_clock();
+        let reply = self.run_on_session(&mut session, command, args);
+        self.run_host_tasks();
+        Some(reply)
     }
 
     /// The reply to INFO, once all workers have told their figures ([`Worker::publish`]).

@@ -216,10 +216,10 @@ impl Shared {
         let started = identity.started;
         Arc::new(Self {
             topology: TopologyCell::new(settings.clone()),
+            clients: Arc::new(Clients::new(settings.startup(), &identity.run_id)),
             settings,
             identity,
             stats: NodeStats::new(stats(), names).with_reading(stats()),
-            clients: Arc::default(),
             interests: Arc::default(),
             trackers: Arc::default(),
             events: WantedEvents::default(),

@@ -1,5 +1,5 @@
-//! CONFIG SET of settings that all nodes have alike. They are kept in the topology, so they come to every node with it ([`TopologyCell::offer`]) and outlive
-//! restarts.
+//! Cluster values of settings, as commands of the meta group. They are stored in the topology, so they reach every node with it ([`TopologyCell::offer`])
+//! and outlive restarts.
 //!
 //! [`TopologyCell::offer`]: super::topology::TopologyCell::offer
 
@@ -9,7 +9,7 @@ use ringfort_cluster::topology::Topology;
 pub use ringfort_commands::new_password;
 use ringfort_commands::set_here;
 use ringfort_protocol::{OwnedArgs, Proto, Reply};
-use ringfort_settings::{find, Named};
+use ringfort_settings::{find, revision_name, Named};
 
 use super::io::Callback;
 use super::told::is_told;
@@ -17,6 +17,9 @@ use super::worker::Worker;
 
 /// Nodes that know no newer semantics are not to be asked, and scripts have one bound there whatever is set.
 const SINCE: u32 = 2;
+
+/// The first semantics version in which any live setting can have a cluster value, and nodes answer each other about settings and clients.
+pub const CLUSTER_VALUES_SINCE: u32 = 4;
 
 /// Why they cannot be changed yet, if so.
 pub fn not_yet(topology: &Topology) -> Option<&'static str> {
@@ -38,12 +41,41 @@ pub fn keep(named: &Named) -> Option<MetaCommand> {
     })
 }
 
+/// The command that sets and unsets cluster values, and whether it changes any. It always stores new revisions, which end node-local overrides.
+///
+/// # Errors
+/// A name is not that of a setting with a cluster value in this version.
+pub fn configure(
+    topology: &Topology,
+    set: &[Named],
+    unset: &[String],
+) -> Result<(MetaCommand, bool), String> {
+    let set = set.iter().map(|(name, value)| (name, Some(value)));
+    let revision = topology.epoch.0.to_string().into_bytes();
+    let (mut items, mut changes) = (Vec::new(), false);
+    for (name, value) in set.chain(unset.iter().map(|name| (name, None))) {
+        let row = find(name).filter(|row| row.has_cluster_value());
+        let row =
+            row.ok_or_else(|| format!("the cluster's leader knows no live setting '{name}'"))?;
+        let value = value.map(|value| value.as_bytes().to_vec());
+        changes |= topology.settings.get(row.name) != value.as_ref();
+        items.push((row.name.into(), value));
+        items.push((revision_name(row), Some(revision.clone())));
+    }
+    let command = MetaCommand::SetItems {
+        shelf: ShelfName::Settings,
+        based_on: topology.epoch,
+        items,
+    };
+    Ok((command, changes))
+}
+
 impl Worker {
-    /// Carries out a CONFIG SET on this node. `done` gets the reply when all know what has to be known.
-    pub fn change_settings(&mut self, args: &OwnedArgs, done: Callback) {
+    /// Carries out the part of a CONFIG SET that the cluster has not `stored`. `done` gets the reply when all know what has to be known.
+    pub fn change_settings(&mut self, args: &OwnedArgs, stored: &[Named], done: Callback) {
         let mut out = Vec::new();
         let mut reply = Reply::new(&mut out, Proto::Resp2);
-        match set_here(&self.shared.settings, &args.as_args()) {
+        match set_here(&self.shared.settings, &args.as_args(), stored) {
             Ok(()) => reply.ok(),
             Err(error) => error.write(&mut reply),
         }

@@ -85,7 +85,7 @@ impl TopologyCell {
         if let Some(settings) = &self.settings {
             let is_alone = topology.nodes.len() <= 1;
             for (name, value) in settings.follow_cluster(&topology.settings, is_alone) {
-                tracing::info!("{name} is {value} now, for the whole cluster");
+                tracing::info!("{name} is {value} now, after a change of its cluster value");
             }
         }
         self.semantics

@@ -2,6 +2,7 @@
 //! are printed by the command line. Knows no sockets and no HTTP; what is asked is answered in `server/govern`.
 
 mod backup;
+mod config;
 mod dashboard;
 mod desk;
 mod packed;
@@ -10,6 +11,7 @@ mod recover;
 mod views;
 
 pub use backup::{BackupStart, FeedView, ReachedView};
+pub use config::{ConfigView, NodeName, NodeSetting, SettingSource, SettingView, ValueInUse};
 pub use dashboard::{BusyKey, DashboardView, NodeActivity, ShardBrief, SlowCommand};
 pub use desk::{refused, AnswerFuture, Desk, PendingQuestion};
 pub use packed::{shown, Packed};

@@ -6,6 +6,7 @@ use utoipa::ToSchema;
 
 use ringfort_settings::Named;
 
+use super::config::{ConfigView, NodeSetting};
 use super::dashboard::{DashboardView, NodeActivity};
 use super::packed::Packed;
 use super::recover::RecoverView;
@@ -63,9 +64,19 @@ pub enum OperatorQuestion {
     /// A client's ACL SETUSER or DELUSER, word by word, with digests in the place of passwords. Answered by [`OperatorAnswer::Changed`]. Nodes that know
     /// no newer semantics than 2 do not know it.
     Users { command: Vec<Packed> },
-    /// A client's CONFIG SET of settings that all nodes have alike. Answered by [`OperatorAnswer::Changed`]. Nodes that know no newer semantics than 1 do
+    /// What a node announces of itself, and before semantics version 4 a client's CONFIG SET of shared settings. Answered by [`OperatorAnswer::Changed`]. Nodes that know no newer semantics than 1 do
     /// not know it.
     Settings { set: Vec<Named> },
+    /// Sets and unsets cluster values atomically. Answered by [`OperatorAnswer::Done`]. This and the next four need semantics version 4.
+    Configure { set: Vec<Named>, unset: Vec<String> },
+    /// The live settings of all nodes, by name or pattern. Answered by [`OperatorAnswer::Config`], by the node that is asked.
+    Config { pattern: String },
+    /// The live settings of the node that is asked. Answered by [`OperatorAnswer::NodeSettings`].
+    NodeSettings,
+    /// All other nodes are to run a CLIENT command, given word by word. Answered by [`OperatorAnswer::Clients`], by the node that is asked.
+    Clients { command: Vec<Packed> },
+    /// The node that is asked is to run a CLIENT command. Answered by [`OperatorAnswer::NodeClients`].
+    NodeClients { command: Vec<Packed> },
     /// The digests of all copies are compared at one index of each shard. Answered by [`OperatorAnswer::Verify`].
     Verify {
         /// All of them if there is none.
@@ -114,6 +125,9 @@ impl OperatorQuestion {
             | Self::Functions { .. }
             | Self::Users { .. }
             | Self::Settings { .. }
+            | Self::Configure { .. }
+            | Self::Clients { .. }
+            | Self::NodeClients { .. }
             | Self::Transfer { .. } => true,
             Self::Recover {
                 accept_data_loss, ..
@@ -125,6 +139,8 @@ impl OperatorQuestion {
             | Self::Shard { .. }
             | Self::Dashboard
             | Self::Activity
+            | Self::Config { .. }
+            | Self::NodeSettings
             | Self::PlanAdd { .. }
             | Self::PlanRemove { .. }
             | Self::Verify { .. } => false,
@@ -141,6 +157,11 @@ pub enum OperatorAnswer {
     Shards(Vec<ShardView>),
     Dashboard(Box<DashboardView>),
     Activity(NodeActivity),
+    Config(ConfigView),
+    NodeSettings(Vec<NodeSetting>),
+    /// By node: its reply in RESP2, or why there is none.
+    Clients(Vec<(String, Result<String, String>)>),
+    NodeClients(String),
     Plan(PlanView),
     Done(Done),
     Changed(Changed),

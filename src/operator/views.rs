@@ -3,6 +3,8 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::config::SettingView;
+
 /// The cluster at one moment, as the leader of its meta group sees it, or one node while there is none.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
@@ -29,6 +31,9 @@ pub struct ClusterView {
     pub advice: Vec<String>,
     /// What will need an operator within weeks, in words: certificates that end. Nothing is wrong yet.
     pub warnings: Vec<String>,
+    /// Live settings whose values differ between the nodes that answer. A notice, not a problem. Left out of the dashboard's answer.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub differing_settings: Option<Vec<SettingView>>,
     /// The backup that the cluster keeps of itself. Left out where it keeps none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup_log: Option<BackupLogView>,

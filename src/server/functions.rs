@@ -60,6 +60,10 @@ pub(super) async fn order(shared: &Shared, question: OperatorQuestion, what: &st
             wait_until_known(shared, Epoch(changed.epoch)).await;
             changed.reply.0
         }
+        OperatorAnswer::Done(done) => {
+            wait_until_known(shared, Epoch(done.epoch)).await;
+            b"+OK\r\n".to_vec()
+        }
         OperatorAnswer::Refused(error) => {
             let reason = error.reason;
             let text = match error.kind {

@@ -55,6 +55,7 @@ pub async fn carry_out(
             tell_audit(client, &args, &reply);
             reply
         }
+        Pending::Clients(call) => settings::run_on_all_nodes(local, &call).await,
         Pending::Info(_)
         | Pending::Login(_)
         | Pending::Watch

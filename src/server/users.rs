@@ -70,12 +70,25 @@ async fn load(shared: &Shared, text: Vec<u8>) -> Vec<u8> {
 
 /// `requirepass`: the user `default` has this password alone from now on, or needs none where it is empty.
 pub async fn change_password(local: &Rc<Local>, password: &str) -> Vec<u8> {
+    match password_question(&local.shared, password).await {
+        Ok(question) => order(&local.shared, question, "the users").await,
+        Err(refusal) => refusal,
+    }
+}
+
+/// The order for that, with a hash in place of the password; or the error reply.
+pub(super) async fn password_question(
+    shared: &Shared,
+    password: &str,
+) -> Result<OperatorQuestion, Vec<u8>> {
     let rule = match password {
         "" => "nopass".into(),
         password => format!(">{password}"),
     };
-    let words = ["ACL", "SETUSER", "default", "resetpass", &rule];
-    change(local, &OwnedArgs::new(words)).await
+    let args = OwnedArgs::new(["ACL", "SETUSER", "default", "resetpass", &rule]);
+    let words = without_passwords(shared, &args).await?;
+    let command = words.into_iter().map(Packed).collect();
+    Ok(OperatorQuestion::Users { command })
 }
 
 /// Gives the cluster the users that this node was started with, if it has none yet. To be called before clients are let in.

@@ -68,6 +68,14 @@ impl MaxmemoryPolicy {
 }
 
 choice! {
+    /// What `CONFIG SET` and the CLIENT commands for administrators cover on the plain port.
+    AdminScope {
+        Node = "node",
+        Cluster = "cluster",
+    }
+}
+
+choice! {
     /// How new passwords of users are kept.
     PasswordHash {
         /// Slow to try.

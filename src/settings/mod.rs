@@ -23,8 +23,8 @@ mod units;
 mod values;
 
 pub use choices::{
-    DebugCommand, Durability, LogFormat, LogLevel, MaxmemoryPolicy, PasswordHash, TlsAuthClients,
-    TlsAuthClientsUser,
+    AdminScope, DebugCommand, Durability, LogFormat, LogLevel, MaxmemoryPolicy, PasswordHash,
+    TlsAuthClients, TlsAuthClientsUser,
 };
 pub use cluster::ClusterSettings;
 pub use environment::CONFIG_VARIABLE;
@@ -36,9 +36,9 @@ pub use kind::{SettingKind, SettingValue};
 pub use memory::{physical_memory_bytes, ClientsLimit};
 pub use redis::{is_redis_directive, redis_line, redis_words};
 pub use renames::RenamedCommand;
-pub use runtime::{LiveView, Named, Settings};
+pub use runtime::{find_live, revision_name, LiveView, Named, Settings, ValueSource};
 pub use sources::Builder;
 pub use table::{find, Heading, Id, Row, SettingScope, TABLE};
 pub use tls::{TlsIdentity, TlsSettings};
 pub use units::parse_bytes;
-pub use values::{BackupLogSettings, Live, Startup};
+pub use values::{BackupLogSettings, Live, Startup, HIDDEN};

@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
 
 mod shared;
 
-pub use shared::Named;
+pub use shared::{find_live, revision_name, Named, ValueSource};
 
 /// All settings of a node. Workers read them through a [`LiveView`], which takes no lock while nothing changes.
 pub struct Settings {
@@ -32,10 +32,15 @@ pub struct Settings {
 
 /// What `CONFIG` reads and changes.
 struct State {
+    /// The values in force.
     values: Values,
-    /// Set by somebody, as opposed to by default.
+    /// The values with which the node was started.
+    started: Values,
+    /// Given at the start, or written by an earlier `CONFIG REWRITE`.
     explicit: Vec<Id>,
-    cluster: shared::SettingsAuthority,
+    /// Changed by `CONFIG SET` on this node, and not by the cluster since.
+    local: Vec<Id>,
+    cluster: shared::ClusterValues,
 }
 
 impl Settings {
@@ -51,9 +56,11 @@ impl Settings {
             version: AtomicU64::new(1),
             live: RwLock::new(Arc::new(Live::from_values(&values))),
             state: Mutex::new(State {
+                started: values.clone(),
                 values,
                 explicit,
-                cluster: shared::SettingsAuthority::default(),
+                local: Vec::new(),
+                cluster: shared::ClusterValues::default(),
             }),
             file,
             given,
@@ -69,10 +76,18 @@ impl Settings {
         let wanted = state.values.number(Id::Maxclients) as u32;
         if clients_max < wanted {
             let mut values = state.values.clone();
-            values.put(Id::Maxclients, SettingValue::Number(clients_max.into()));
+            self.fit_clients(&mut values);
             self.take(&mut state, values);
         }
         wanted
+    }
+
+    /// Lowers `maxclients` to the number of clients that fit.
+    fn fit_clients(&self, values: &mut Values) {
+        if let Some(max) = self.clients_max.get() {
+            let fitting = values.number(Id::Maxclients).min((*max).into());
+            values.put(Id::Maxclients, SettingValue::Number(fitting));
+        }
     }
 
     /// What holds from start to end.
@@ -145,17 +160,16 @@ impl Settings {
         found
     }
 
-    /// Changes all of the named settings, or none when one of them is refused. Of those that
-    /// [`Settings::shared_among`] gives the cluster must have been told before.
+    /// Changes all of the named settings on this node, or none when one of them is refused. Those that
+    /// [`Settings::shared_among`] returns go to the cluster instead.
     pub fn set(&self, pairs: &[(&str, &str)]) -> Result<(), SetError> {
         let mut state = self.state();
         let (rows, values) = self.changed(&state, pairs)?;
         self.take(&mut state, values);
         for row in rows {
-            if row.scope != SettingScope::Fixed && !state.explicit.contains(&row.id) {
-                state.explicit.push(row.id);
+            if row.is_mutable() && !state.local.contains(&row.id) {
+                state.local.push(row.id);
             }
-            state.cluster.note_set(row);
         }
         Ok(())
     }
@@ -213,7 +227,13 @@ impl Settings {
     /// Writes what holds now into the configuration file.
     pub fn rewrite(&self) -> Result<(), RewriteError> {
         let path = self.file.as_ref().ok_or(RewriteError::NoFile)?;
-        let state = self.state();
+        let mut state = self.state();
+        for id in TABLE.iter().map(|row| row.id) {
+            let is_set = state.local.contains(&id) || state.cluster.has(id);
+            if is_set && !state.explicit.contains(&id) {
+                state.explicit.push(id);
+            }
+        }
         rewrite::rewrite(path, &state.values, |row| state.explicit.contains(&row.id))
     }
 

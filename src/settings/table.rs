@@ -1,8 +1,8 @@
 //! The one table of settings. Flags, environment, file, `CONFIG` and help all follow from it.
 
 use super::choices::{
-    DebugCommand, Durability, LogFormat, LogLevel, MaxmemoryPolicy, PasswordHash, TlsAuthClients,
-    TlsAuthClientsUser,
+    AdminScope, DebugCommand, Durability, LogFormat, LogLevel, MaxmemoryPolicy, PasswordHash,
+    TlsAuthClients, TlsAuthClientsUser,
 };
 use super::kind::SettingKind;
 
@@ -69,7 +69,12 @@ impl Row {
         self.scope == SettingScope::Live
     }
 
-    /// Whether all nodes of a cluster have one value: that of the last CONFIG SET, at whichever node, before what each was told at its start.
+    /// Whether the topology can store a value for it. `requirepass` is stored as the password of the user `default` instead.
+    pub fn has_cluster_value(&self) -> bool {
+        self.is_mutable() && self.id != Id::Requirepass
+    }
+
+    /// Whether all nodes must have one value, so that `CONFIG SET` stores a cluster value whatever `admin-scope` says.
     pub fn is_shared(&self) -> bool {
         matches!(self.id, Id::ScriptInstructionsMax | Id::AclPasswordHash)
     }
@@ -187,6 +192,7 @@ settings! {
     Weight: "weight", int(1, 65535), "100", Startup, Cluster, "How much this node holds, relative to the others.";
     ReplaceAfter: "replace-after", seconds(5, 30 * 86_400), "5m", Live, Cluster, "How long a node is down before its copies are made anew elsewhere, where there is room. The leader of the cluster's meta group decides by its own.";
     ResetLostShardsAfter: "reset-lost-shards-after", seconds(0, 30 * 86_400), "0", Live, Cluster, "How long most copies of a shard are down before the shard restarts empty on the other nodes, 8s at the earliest; 0: never. While it is set, a node that cannot reach the meta group stops serving. The value on the leader of the meta group applies.";
+    AdminScope: "admin-scope", SettingKind::Choice(AdminScope::NAMES), "node", Live, Cluster, "Whether CONFIG SET and CLIENT LIST, KILL, PAUSE, UNPAUSE and UNBLOCK on the plain port cover this node or the whole cluster.";
     CloseOnUnknown: "close-on-unknown", SettingKind::Bool, "no", Live, Cluster, "A command whose outcome is unknown ends its connection, as where a Redis server dies, instead of an error.";
     UnavailableWaitMs: "unavailable-wait-ms", int(0, 600_000), "2000", Live, Cluster, "Milliseconds that a command waits for a shard that has no leader.";
     FollowerReadStalenessMs: "follower-read-staleness-ms", int(0, 3_600_000), "1000", Live, Cluster, "How old, in milliseconds, what a READONLY connection reads may be.";

@@ -1,7 +1,7 @@
 //! A value for every row of the table, and the typed views that the rest of the program reads.
 
 use super::choices::{
-    DebugCommand, Durability, LogFormat, LogLevel, MaxmemoryPolicy, PasswordHash,
+    AdminScope, DebugCommand, Durability, LogFormat, LogLevel, MaxmemoryPolicy, PasswordHash,
 };
 use super::cluster::ClusterSettings;
 use super::forms::{
@@ -16,7 +16,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 /// What `CONFIG GET` answers in place of a sealed secret.
-pub(super) const HIDDEN: &str = "(hidden)";
+pub const HIDDEN: &str = "(hidden)";
 
 /// How far the other ports lie above `port`, so that several nodes on one machine need no more than ports of their own.
 const CLUSTER_PORT_ABOVE: i64 = 1_000;
@@ -302,6 +302,7 @@ pub struct Live {
     pub replace_after_seconds: u64,
     /// 0: never.
     pub reset_lost_shards_after_seconds: u64,
+    pub admin_scope: AdminScope,
     pub close_on_unknown: bool,
     pub unavailable_wait_ms: u64,
     pub follower_read_staleness_ms: u64,
@@ -375,6 +376,7 @@ impl Live {
             migrates_by_tls: values.number(Id::TlsReplication) + values.number(Id::TlsCluster) != 0,
             replace_after_seconds: u64(Id::ReplaceAfter),
             reset_lost_shards_after_seconds: u64(Id::ResetLostShardsAfter),
+            admin_scope: AdminScope::from_position(values.number(Id::AdminScope)),
             close_on_unknown: values.number(Id::CloseOnUnknown) != 0,
             unavailable_wait_ms: u64(Id::UnavailableWaitMs),
             follower_read_staleness_ms: u64(Id::FollowerReadStalenessMs),

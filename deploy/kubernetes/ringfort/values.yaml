@@ -14,6 +14,7 @@ auth:
   existingSecret: ""
 
 # Any other setting of a node by its name, for example `maxmemory-policy: allkeys-lru`. See docs/settings.md.
+# `admin-scope` is `cluster` in a new install, unless it is set here; an upgrade keeps what the release has.
 settings: {}
 
 # Of each pod. `maxmemory` follows from the memory limit: 60 % of it, unless it is set.

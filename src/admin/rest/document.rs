@@ -24,6 +24,7 @@ use super::failure::{CommandRefusal, HttpRefusal};
         (name = "cluster", description = "The cluster as a whole"),
         (name = "nodes", description = "Its nodes: how they are, and how they leave"),
         (name = "shards", description = "Its shards: who leads them, where their copies are"),
+        (name = "settings", description = "Live settings of all nodes"),
         (name = "keys", description = "What they hold"),
         (name = "commands", description = "Any command, as on Redis' port, in the form that clients of Upstash speak"),
         (name = "plans", description = "What would move, before anything does"),

@@ -9,6 +9,11 @@ use super::*;
 /// What the API serves, by hand: a route that comes or goes is to be noticed here too.
 const ROUTES: &[(&str, &str)] = &[
     ("get", "/v1/cluster"),
+    ("get", "/v1/config"),
+    ("post", "/v1/config"),
+    ("get", "/v1/config/{name}"),
+    ("put", "/v1/config/{name}"),
+    ("delete", "/v1/config/{name}"),
     ("get", "/v1/dashboard"),
     ("get", "/v1/keys"),
     ("get", "/v1/keys/{key}"),

@@ -27,7 +27,7 @@ const STATUSES: &[(StatusCode, &str)] = &[
     (StatusCode::BAD_REQUEST, "What is asked for cannot be: malformed, or out of bounds"),
     (StatusCode::UNAUTHORIZED, "The user or the password is missing or wrong"),
     (StatusCode::FORBIDDEN, "The user has no right to this; or no password is set, and the request comes from another machine"),
-    (StatusCode::NOT_FOUND, "There is no such node or shard"),
+    (StatusCode::NOT_FOUND, "There is no such node, shard or setting"),
     (StatusCode::CONFLICT, "The state of the cluster forbids it; the reason says what to do"),
     (StatusCode::PAYLOAD_TOO_LARGE, "The body is too long"),
     (StatusCode::UNSUPPORTED_MEDIA_TYPE, "The body is not said to be application/json"),

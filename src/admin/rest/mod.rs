@@ -6,6 +6,7 @@ mod backup;
 mod commander;
 mod commands;
 mod conditions;
+mod config;
 mod credentials;
 mod dashboard;
 mod document;
@@ -60,6 +61,7 @@ pub(super) const INDEX: &str = "\
 /v1/shards                  its shards and their copies; /v1/shards/{shard} one of them
 /v1/shards/{shard}/transfer POST: another node is to lead the shard
 /v1/plan/add                what would move if nodes came; /v1/plan/remove/{node} if one left
+/v1/config                  live settings on all nodes; POST changes several, PUT and DELETE /v1/config/{name} one
 /v1/rebalance               POST: spread evenly what the placement leaves where it is
 /v1/verify                  POST: compare all copies
 /v1/recover                 POST: go on without nodes that are gone for ever
@@ -85,6 +87,12 @@ fn api() -> OpenApiRouter<Node> {
         .routes(routes!(nodes::plan_add))
         .routes(routes!(nodes::plan_remove))
         .routes(routes!(recover::recover))
+        .routes(routes!(config::settings, config::change_settings))
+        .routes(routes!(
+            config::setting,
+            config::set_setting,
+            config::unset_setting
+        ))
         .routes(routes!(shards::shards))
         .routes(routes!(shards::shard))
         .routes(routes!(shards::transfer))

@@ -13,7 +13,7 @@ use super::backup::{parse_moment, BackupOrder};
 use super::failure::EXIT_CODES;
 use super::kubernetes::{PodEnd, ACCOUNT};
 use super::text::parse_duration;
-use super::{target, Format, Leave, OperatorCommand, OperatorTarget, Order};
+use super::{config, target, Format, Leave, OperatorCommand, OperatorTarget, Order};
 
 const WATCH_DEFAULT: &str = "2";
 const VERIFY_WITHIN: &str = "1h";
@@ -236,6 +236,40 @@ fn plan() -> Command {
     )
 }
 
+/// The subcommands of `ringfort config` that ask a cluster.
+pub(crate) fn config_commands() -> [Command; 3] {
+    let words = |help| Arg::new("words").required(true).num_args(1..).help(help);
+    let get = asking(
+        "get",
+        "Show live settings: the value that each node uses, and where it comes from",
+        "  ringfort config get\n  ringfort config get 'maxmemory*' -o json",
+    )
+    .arg(
+        Arg::new("pattern")
+            .value_name("NAME")
+            .value_parser(NonEmptyStringValueParser::new())
+            .default_value("*")
+            .help("Name of a live setting, or a pattern"),
+    );
+    let set = asking(
+        "set",
+        "Set live settings for all nodes, including those that restart or join later",
+        "  ringfort config set maxmemory 2gb maxmemory-policy allkeys-lru",
+    )
+    .arg(
+        words("Names and values, alternating; all change or none")
+            .value_name("NAME VALUE")
+            .allow_negative_numbers(true),
+    );
+    let unset = asking(
+        "unset",
+        "Remove cluster values: each node returns to the value with which it was started",
+        "  ringfort config unset maxmemory",
+    )
+    .arg(words("Names of live settings").value_name("NAME"));
+    [get, set, unset].map(|command| command.arg(output()))
+}
+
 fn rebalance() -> Command {
     asking(
         "rebalance",
@@ -422,6 +456,10 @@ pub(crate) fn from_matches(
         ("shard" | "node" | "plan" | "backup" | "kubernetes", Some((second, matches))) => {
             (order(name, second, matches)?, matches)
         }
+        ("config", Some((second, matches))) => match config_order(second, matches) {
+            Ok(order) => (order, matches),
+            Err(error) => return Some(Err(error)),
+        },
         _ => (order(name, "", matches)?, matches),
     };
     let format = match matches.try_get_one::<String>("output") {
@@ -487,6 +525,22 @@ fn order(first: &str, second: &str, matches: &ArgMatches) -> Option<Order> {
         }),
         ("backup", second) => Order::Backup(backup_order((first, second), matches)?),
         _ => return None,
+    })
+}
+
+fn config_order(name: &str, matches: &ArgMatches) -> Result<Order, String> {
+    let words = || -> Vec<String> {
+        let words = matches.get_many::<String>("words");
+        words.into_iter().flatten().cloned().collect()
+    };
+    Ok(match name {
+        "set" => Order::ConfigSet {
+            set: config::pairs(&words())?,
+        },
+        "unset" => Order::ConfigUnset { names: words() },
+        _ => Order::ConfigGet {
+            pattern: text(matches, "pattern"),
+        },
     })
 }
 

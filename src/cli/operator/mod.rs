@@ -3,6 +3,7 @@
 mod args;
 mod backup;
 mod client;
+mod config;
 mod failure;
 mod kubernetes;
 mod named;
@@ -30,7 +31,7 @@ mod watch;
 use std::io;
 use std::time::Duration;
 
-pub(super) use args::{commands, from_matches};
+pub(super) use args::{commands, config_commands, from_matches};
 pub(super) use backup::{moment_text, parse_moment};
 pub(super) use failure::EXIT_CODES;
 pub(super) use target::read_password;
@@ -87,6 +88,15 @@ enum Order {
     PlanRemove {
         node: String,
         is_forced: bool,
+    },
+    ConfigGet {
+        pattern: String,
+    },
+    ConfigSet {
+        set: Vec<(String, String)>,
+    },
+    ConfigUnset {
+        names: Vec<String>,
     },
     Rebalance,
     Top,
@@ -213,6 +223,9 @@ fn carry_out(
         Order::PlanRemove { node, is_forced } => {
             plan::remove(&session, terminal, &named(node), *is_forced)
         }
+        Order::ConfigGet { pattern } => config::get(&session, terminal, pattern),
+        Order::ConfigSet { set } => config::change(&session, terminal, set, &[]),
+        Order::ConfigUnset { names } => config::change(&session, terminal, &[], names),
         Order::Rebalance => order::rebalance(&session, terminal),
         Order::Top => top::top(&session, terminal),
         Order::Transfer { shard, to } => order::transfer(&session, terminal, *shard, &named(to)),

@@ -10,7 +10,7 @@ use super::text::{
     bytes, clean, clean_json, count, counted, digits_to_tell_apart, duration, micros, short,
 };
 use super::watch::{observe, Stop};
-use super::{Format, Session};
+use super::{config, Format, Session};
 use ringfort_admin::api::{ClusterView, NodeState, NodeView};
 
 const CLUSTER: &str = "/v1/cluster";
@@ -99,6 +99,8 @@ pub(super) fn render(cluster: &ClusterView, paint: Paint) -> String {
         let line = format!("! {}", clean(warning));
         text.push_str(&format!("{}\n", paint.apply(&line, Mood::Doubtful)));
     }
+    let differing = cluster.differing_settings.as_deref();
+    text.push_str(&config::differences(differing.unwrap_or_default(), paint));
     text.push('\n');
     text.push_str(&nodes_table(&cluster.nodes, digits, paint));
     text

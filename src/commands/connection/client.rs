@@ -9,6 +9,8 @@ use super::client_filter::Filter;
 use super::client_line::{line, own_line};
 use ringfort_store::Timestamp;
 
+pub(super) const NO_SUCH_CLIENT: &str = "ERR No such client";
+
 /// A name that a connection may bear: visible ASCII without blanks.
 pub fn checked_name(name: &[u8]) -> Result<&[u8], CommandError> {
     if is_visible(name) {
@@ -153,7 +155,7 @@ pub(super) fn kill(
         }
     }
     match (one_by_address, killed) {
-        (true, 0) => return Err(CommandError::new("ERR No such client")),
+        (true, 0) => return Err(CommandError::new(NO_SUCH_CLIENT)),
         (true, _) => reply.ok(),
         (false, _) => reply.int(killed),
     }

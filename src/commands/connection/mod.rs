@@ -3,6 +3,7 @@
 mod client;
 mod client_filter;
 mod client_line;
+mod client_scope;
 mod client_table;
 mod login;
 mod table;
@@ -12,6 +13,7 @@ mod tracking;
 
 pub use client::own_info;
 pub use client_line::info_of;
+pub use client_scope::{ClusterClientCall, CLUSTER_CLIENT_COMMANDS};
 pub use login::{login_in, LoginRefusal};
 pub use table::COMMANDS;
 pub use tracking::{Mode, Tracking};

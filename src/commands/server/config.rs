@@ -2,7 +2,7 @@
 
 use ringfort_protocol::{Args, OwnedArgs, Reply};
 
-use ringfort_settings::Settings;
+use ringfort_settings::{find, AdminScope, Named, Settings};
 
 use super::super::{Call, CommandError, CommandResult, Host, Pending, Session};
 
@@ -41,17 +41,19 @@ pub fn set(
     if call.len() % 2 == 1 {
         return Err(CommandError::Syntax);
     }
-    let shared = with_pairs(&call.args, |pairs| host.settings().shared_among(pairs));
+    let (settings, scope) = (host.settings(), session.admin_scope(host.settings()));
+    let shared = with_pairs(&call.args, |pairs| settings.shared_among(pairs, scope));
     let shared = shared.map_err(|error| CommandError::new(error.to_string()))?;
     let may_tell = host.semantics() >= CLUSTER_PASSWORD_SINCE;
-    let is_of_cluster = || host.users().keeps_default() || host.settings().has_others();
+    let is_of_cluster =
+        || scope == AdminScope::Cluster || host.users().keeps_default() || settings.has_others();
     let is_password = new_password(&call.args).is_some();
     if !shared.is_empty() || is_password && may_tell && is_of_cluster() {
         let args = OwnedArgs::copy_of(&call.args);
         session.pending = Some(Pending::SharedSettings { shared, args });
         return Ok(());
     }
-    set_here(host.settings(), &call.args)?;
+    set_here(settings, &call.args, &[])?;
     reply.ok();
     Ok(())
 }
@@ -64,12 +66,17 @@ pub fn new_password(args: &Args) -> Option<String> {
     })
 }
 
-/// Changes the settings of this node as a CONFIG SET says.
+/// Changes the settings of this node as a CONFIG SET says, except for those that the cluster has `stored`.
 ///
 /// # Errors
 /// The error reply; nothing is changed then.
-pub fn set_here(settings: &Settings, args: &Args) -> Result<(), CommandError> {
-    let set = with_pairs(args, |pairs| settings.set(pairs));
+pub fn set_here(settings: &Settings, args: &Args, stored: &[Named]) -> Result<(), CommandError> {
+    let is_stored =
+        |name: &str| find(name).is_some_and(|row| stored.iter().any(|it| it.0 == row.name));
+    let set = with_pairs(args, |pairs| {
+        let local = pairs.iter().filter(|(name, _)| !is_stored(name));
+        settings.set(&local.copied().collect::<Vec<_>>())
+    });
     set.map_err(|error| CommandError::new(error.to_string()))
 }
 

@@ -5,19 +5,15 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ringfort_cluster::NodeId;
 use ringfort_node::operator::{
     DashboardView, NodeActivity, OperatorAnswer, OperatorQuestion, ShardView,
 };
 use tokio::sync::Notify;
-use tokio::task::JoinSet;
 use tokio::time::{timeout, Instant};
 
-use super::super::control::{ControlRequest, Response};
-use super::super::tasks::boxed;
 use super::operate::OperatorResult;
 use super::overview::Overview;
-use super::{encoded, Govern};
+use super::Govern;
 
 /// The first version of the semantics whose nodes know these questions.
 const KNOWN_SINCE: u32 = 3;
@@ -28,8 +24,6 @@ const OLD_AFTER: Duration = Duration::from_secs(20);
 const NEWS_WAIT: Duration = Duration::from_secs(1);
 /// For one node to answer.
 const NODE_LIMIT: Duration = Duration::from_millis(700);
-/// Nodes that are asked at a time.
-const ASKED_MAX: usize = 8;
 /// Of each node, and of all together.
 const SLOW_OF_NODE_MAX: usize = 10;
 const KEYS_MAX: usize = 100;
@@ -120,42 +114,16 @@ impl Govern {
     }
 
     async fn ask_activity(self: &Rc<Self>) -> Vec<NodeActivity> {
-        let topology = self.topology();
-        let knows = topology
-            .nodes
-            .values()
-            .filter(|node| node.semantics >= KNOWN_SINCE);
-        let mut others = knows.map(|node| node.id).filter(|id| self.finds(*id));
+        let answers = self.ask_other_nodes(OperatorQuestion::Activity, KNOWN_SINCE, NODE_LIMIT);
         let mut all = vec![self.own_activity().await];
-        let mut asked = JoinSet::new();
-        loop {
-            while asked.len() < ASKED_MAX {
-                let Some(node) = others.next() else { break };
-                let govern = self.clone();
-                asked.spawn_local(boxed(async move { govern.activity_of(node).await }));
-            }
-            match asked.join_next().await {
-                Some(told) => all.extend(told.ok().flatten()),
-                None => return all,
+        for (node, answer) in answers.await {
+            match answer {
+                Ok(OperatorAnswer::Activity(activity)) => all.push(activity),
+                Ok(_) => {}
+                Err(error) => tracing::debug!("no client activity of node {}: {error}", node.id),
             }
         }
-    }
-
-    async fn activity_of(&self, node: NodeId) -> Option<NodeActivity> {
-        let address = self.address_of(node)?;
-        let question = Box::new(OperatorQuestion::Activity);
-        let request = encoded(&ControlRequest::Operate(question))?;
-        match self.ask((node, &address), &request, NODE_LIMIT).await {
-            Ok((_, Response::Operate(answer))) => match *answer {
-                OperatorAnswer::Activity(activity) => Some(activity),
-                _ => None,
-            },
-            Ok(_) => None,
-            Err(error) => {
-                tracing::debug!("node {node} does not tell what its clients do: {error}");
-                None
-            }
-        }
+        all
     }
 }
 

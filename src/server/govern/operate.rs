@@ -11,6 +11,7 @@ use ringfort_cluster::{NodeId, ShardId};
 use tokio::sync::{mpsc, Semaphore};
 use tokio::time::{sleep, Instant};
 
+use ringfort_node::config_view::node_settings;
 use ringfort_node::operator::{
     NodeActivity, OperatorAnswer, OperatorError, OperatorQuestion, PendingQuestion, Refusal,
     ShardView,
@@ -89,6 +90,7 @@ impl Govern {
                         answer = answer => answer,
                         () = asked.gone() => return,
                     },
+                    OperatorQuestion::Cluster => govern.cluster_with_settings().await,
                     _ => answer.await,
                 };
                 asked.answer(answer);
@@ -107,6 +109,11 @@ impl Govern {
             OperatorQuestion::Dashboard => self.dashboard().await,
             // Any node can: there is no need to pass it on, nor for the leader to stay.
             OperatorQuestion::Verify { shard } => answer_of(self.verify(*shard).await),
+            OperatorQuestion::Config { pattern } => answer_of(self.config(pattern).await),
+            OperatorQuestion::Configure { set, unset } => {
+                answer_of(self.configure(set, unset).await)
+            }
+            OperatorQuestion::Clients { command } => self.run_on_other_nodes(command).await,
             question => self.ask_leader(question).await,
         };
         if !(is_view(question) && is_unavailable(&answer) && self.topology().is_formed()) {
@@ -115,6 +122,16 @@ impl Govern {
         let mut answer = answer_of(self.answer_alone(question));
         if let OperatorAnswer::Dashboard(view) = &mut answer {
             view.activity = self.own_activity().await;
+        }
+        answer
+    }
+
+    /// The cluster as its leader sees it, with the settings that differ between the nodes that this one reaches.
+    async fn cluster_with_settings(self: &Rc<Self>) -> OperatorAnswer {
+        let cluster = self.operate(&OperatorQuestion::Cluster);
+        let (mut answer, differing) = tokio::join!(cluster, self.differing_settings());
+        if let OperatorAnswer::Cluster(view) = &mut answer {
+            view.differing_settings = Some(differing);
         }
         answer
     }
@@ -185,15 +202,19 @@ impl Govern {
         }
     }
 
-    /// Answers as the leader of the meta group.
+    /// Answers for this node, or as the leader of the meta group.
     pub(super) async fn operate_here(&self, question: &OperatorQuestion) -> OperatorAnswer {
-        if *question == OperatorQuestion::Activity {
-            return OperatorAnswer::Activity(self.own_activity().await);
+        match question {
+            OperatorQuestion::Activity => OperatorAnswer::Activity(self.own_activity().await),
+            OperatorQuestion::NodeSettings => {
+                OperatorAnswer::NodeSettings(node_settings(&self.local.shared))
+            }
+            OperatorQuestion::NodeClients { command } => {
+                answer_of(self.run_for_other_node(command))
+            }
+            _ if !self.leads() => not_leading().into(),
+            _ => answer_of(self.answer_operator(question).await),
         }
-        if !self.leads() {
-            return not_leading().into();
-        }
-        answer_of(self.answer_operator(question).await)
     }
 
     async fn answer_operator(&self, question: &OperatorQuestion) -> OperatorResult {
@@ -217,9 +238,14 @@ impl Govern {
             OperatorQuestion::Functions { command } => self.change_functions(command).await,
             OperatorQuestion::Users { command } => self.change_users(command).await,
             OperatorQuestion::Settings { set } => self.change_settings(set).await,
+            OperatorQuestion::Configure { set, unset } => self.store_settings(set, unset).await,
             // The node that is asked answers these itself, the shards in parts.
             OperatorQuestion::Shards
             | OperatorQuestion::Activity
+            | OperatorQuestion::Config { .. }
+            | OperatorQuestion::NodeSettings
+            | OperatorQuestion::Clients { .. }
+            | OperatorQuestion::NodeClients { .. }
             | OperatorQuestion::Verify { .. }
             | OperatorQuestion::Recover { .. } => Err(OperatorError::new(
                 Refusal::Invalid,

@@ -230,6 +230,7 @@ impl<'a> Overview<'a> {
             warnings: certificates::ending(self)
                 .chain(passwords::warnings(self.topology))
                 .collect(),
+            differing_settings: None,
             backup_log: self
                 .backup_log
                 .as_ref()

@@ -48,3 +48,15 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
   containerPort: {{ $port }}
 {{- end }}
 {{- end }}
+
+{{/* The admin-scope that the chart chooses: `cluster` for a new install, and for an upgrade whatever the release has. Empty: none. */}}
+{{- define "ringfort.adminScope" -}}
+{{- if hasKey (.Values.settings | default dict) "admin-scope" }}
+{{- else if .Release.IsInstall }}cluster
+{{- else }}
+{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "ringfort.name" .) }}
+{{- range dig "spec" "template" "spec" "containers" list $running }}
+{{- range .env }}{{ if eq .name "RINGFORT_ADMIN_SCOPE" }}{{ .value }}{{ end }}{{ end }}
+{{- end }}
+{{- end }}
+{{- end }}

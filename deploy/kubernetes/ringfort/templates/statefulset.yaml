@@ -130,6 +130,11 @@ spec:
             # For the copies that replicas outside get, which may be as large as all data.
             - name: TMPDIR
               value: /data
+            {{- with include "ringfort.adminScope" . }}
+            # With `cluster`, CONFIG SET and CLIENT LIST, KILL and PAUSE cover all pods, whichever one the Service picks.
+            - name: RINGFORT_ADMIN_SCOPE
+              value: {{ . }}
+            {{- end }}
             {{- range $name, $value := .Values.settings }}
             - name: RINGFORT_{{ $name | upper | replace "-" "_" }}
               value: {{ $value | toString | quote }}
