@@ -36,8 +36,12 @@ impl Allocator for Jemalloc {
         if epoch::advance().is_err() {
             return AllocatorMemory::default();
         }
+        // jemalloc counts the free blocks in the caches of threads as allocated. 4096 stands for all arenas.
+        // SAFETY: it answers with a `size_t`.
+        let cached: usize = unsafe { raw::read(b"stats.arenas.4096.tcache_bytes\0") }.unwrap_or(0);
+        let allocated = stats::allocated::read().unwrap_or(0);
         AllocatorMemory {
-            allocated: stats::allocated::read().unwrap_or(0) as u64,
+            allocated: allocated.saturating_sub(cached) as u64,
             active: stats::active::read().unwrap_or(0) as u64,
             resident: stats::resident::read().unwrap_or(0) as u64,
         }

@@ -84,6 +84,7 @@ impl Collector for Page {
             page.single(name, *kind, help, figure(self))?;
         }
         self.encode_info(&mut page)?;
+        self.encode_budgets(&mut page)?;
         self.encode_commands(&mut page)?;
         self.encode_databases(&mut page)?;
         self.encode_workers(&mut page)
@@ -125,6 +126,27 @@ impl Page {
             MetricKind::Gauge,
             "This program",
             [(own, 1.0)],
+        )
+    }
+
+    fn encode_budgets(&self, page: &mut Writer) -> fmt::Result {
+        let parts = self.report.memory.parts.named();
+        let label = |name: &str| [("part", name.to_string())];
+        let used = parts.map(|(name, part)| (label(name), part.used as f64));
+        let help = "Memory beside the dataset, by part";
+        page.family(
+            "ringfort_memory_overhead_bytes",
+            MetricKind::Gauge,
+            help,
+            used,
+        )?;
+        let budgets = parts.map(|(name, part)| (label(name), part.budget as f64));
+        let help = "Budget of each part; 0 without maxmemory";
+        page.family(
+            "ringfort_memory_budget_bytes",
+            MetricKind::Gauge,
+            help,
+            budgets,
         )
     }
 

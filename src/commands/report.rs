@@ -146,7 +146,46 @@ pub struct MemoryReport {
     pub functions_bytes: u64,
     /// What Lua takes on all threads.
     pub lua_bytes: u64,
+    pub parts: OverheadReport,
     pub freed_elsewhere: FreedElsewhere,
+}
+
+/// One part of the memory beside the dataset, in bytes.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct BudgetUse {
+    pub used: u64,
+    /// 0 without `maxmemory`.
+    pub budget: u64,
+}
+
+/// The parts of the memory that have budgets of their own. See docs/limits.md.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct OverheadReport {
+    pub log: BudgetUse,
+    pub catch_up_log: BudgetUse,
+    pub links: BudgetUse,
+    pub replies: BudgetUse,
+    pub commands: BudgetUse,
+    pub snapshots: BudgetUse,
+}
+
+impl OverheadReport {
+    /// Each part with its name in INFO, MEMORY STATS and the metrics.
+    pub fn named(&self) -> [(&'static str, BudgetUse); 6] {
+        [
+            ("replication_backlog", self.log),
+            ("replica_full_sync_buffer", self.catch_up_log),
+            ("cluster_links", self.links),
+            ("reply_buffers", self.replies),
+            ("pending_commands", self.commands),
+            ("snapshots_in_flight", self.snapshots),
+        ]
+    }
+
+    /// All Raft log in memory.
+    pub fn log_bytes(&self) -> u64 {
+        self.log.used + self.catch_up_log.used
+    }
 }
 
 /// Seconds of processor time.

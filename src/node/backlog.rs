@@ -1,8 +1,12 @@
-//! Replies that their socket has not taken yet, in the pieces in which they were made: however much there is, nothing is moved when some of
-//! it leaves or more comes. Knows no sockets.
+//! Replies that their socket has not taken yet, in pieces: however much there is, nothing is moved when some of it leaves or more comes.
+//! Long pieces are shared with other connections (`reply_pieces`). Knows no sockets.
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
+
+use bytes::{Buf, Bytes};
+
+use super::reply_pieces::{count_unshared, ReplyPieces, SHARED_BYTES_MIN};
 
 /// Short pieces are put together up to this length, so that a million of them cost no more than their bytes.
 const PIECE_BYTES: usize = 64 << 10;
@@ -10,10 +14,45 @@ const PIECE_BYTES: usize = 64 << 10;
 /// Bytes in their order, oldest first.
 #[derive(Debug, Default)]
 pub struct ReplyBacklog {
-    pieces: VecDeque<Vec<u8>>,
-    /// Of the first piece, so many bytes have left.
-    gone: usize,
+    pieces: VecDeque<Piece>,
     bytes: usize,
+}
+
+#[derive(Debug)]
+enum Piece {
+    Own(OwnBytes),
+    Shared(Bytes),
+}
+
+/// Counts among the node's held replies until it is dropped.
+#[derive(Debug, Default)]
+struct OwnBytes {
+    bytes: Vec<u8>,
+    /// Bytes that were sent.
+    gone: usize,
+}
+
+impl OwnBytes {
+    fn add(&mut self, bytes: &[u8]) {
+        let before = self.bytes.capacity();
+        self.bytes.extend_from_slice(bytes);
+        count_unshared(before, self.bytes.capacity());
+    }
+}
+
+impl Drop for OwnBytes {
+    fn drop(&mut self) {
+        count_unshared(self.bytes.capacity(), 0);
+    }
+}
+
+impl Piece {
+    fn unsent(&self) -> &[u8] {
+        match self {
+            Self::Own(own) => &own.bytes[own.gone..],
+            Self::Shared(bytes) => bytes,
+        }
+    }
 }
 
 impl ReplyBacklog {
@@ -28,36 +67,64 @@ impl ReplyBacklog {
         self.bytes
     }
 
-    /// Puts `piece`, of which the first `gone` bytes have left already, behind all others. Gives it back where it was copied.
+    /// Puts `replies`, of which the first `gone` bytes have left already, behind all others. Gives them back where they were copied.
     ///
     /// # Panics
-    /// When something has left of a piece that is not the first.
-    pub fn push(&mut self, piece: Vec<u8>, gone: usize) -> Option<Vec<u8>> {
+    /// When something has left of replies that are not the first.
+    pub fn push(&mut self, replies: Vec<u8>, gone: usize) -> Option<Vec<u8>> {
         assert!(gone == 0 || self.is_empty());
-        self.bytes += piece.len() - gone;
-        if let Some(last) = self.pieces.back_mut() {
-            if last.len() + piece.len() <= PIECE_BYTES {
-                last.extend_from_slice(&piece);
-                return Some(piece);
-            }
+        if replies.len() - gone < SHARED_BYTES_MIN {
+            self.push_short(&replies[gone..]);
+            return Some(replies);
         }
-        if piece.len() > gone {
-            if self.pieces.is_empty() {
-                self.gone = gone;
-            }
-            self.pieces.push_back(piece);
-        }
+        // With what has left: other connections have sent more or less of the same value.
+        self.push_pieces(ReplyPieces::of(replies));
+        self.sent(gone);
         None
     }
 
-    /// The oldest bytes, for one write: at most `bytes_max`, but for the end of a piece. Gives how many slices there are.
+    /// As [`ReplyBacklog::push`], for replies that were taken out to be sent: they go before what has come since.
+    pub fn push_front(&mut self, replies: Vec<u8>, gone: usize) {
+        let mut later = std::mem::take(self);
+        self.push(replies, gone);
+        self.bytes += later.bytes;
+        self.pieces.append(&mut later.pieces);
+    }
+
+    /// Puts a long reply behind all others.
+    pub fn push_pieces(&mut self, reply: ReplyPieces) {
+        for piece in reply.into_pieces() {
+            if piece.len() < SHARED_BYTES_MIN {
+                self.push_short(&piece);
+            } else {
+                self.bytes += piece.len();
+                self.pieces.push_back(Piece::Shared(piece));
+            }
+        }
+    }
+
+    fn push_short(&mut self, bytes: &[u8]) {
+        self.bytes += bytes.len();
+        match self.pieces.back_mut() {
+            Some(Piece::Own(last)) if last.bytes.len() + bytes.len() <= PIECE_BYTES => {
+                last.add(bytes)
+            }
+            _ if bytes.is_empty() => {}
+            _ => {
+                let mut own = OwnBytes::default();
+                own.add(bytes);
+                self.pieces.push_back(Piece::Own(own));
+            }
+        }
+    }
+
+    /// The oldest bytes, for one write: at most `bytes_max`. Gives how many slices there are.
     pub fn slices<'a>(&'a self, into: &mut [IoSlice<'a>], bytes_max: usize) -> usize {
         let (mut count, mut left) = (0, bytes_max);
         for (place, piece) in into.iter_mut().zip(&self.pieces) {
-            let first = if count == 0 { self.gone } else { 0 };
-            let end = piece.len().min(first + left);
-            *place = IoSlice::new(&piece[first..end]);
-            (count, left) = (count + 1, left - (end - first));
+            let bytes = piece.unsent().len().min(left);
+            *place = IoSlice::new(&piece.unsent()[..bytes]);
+            (count, left) = (count + 1, left - bytes);
             if left == 0 {
                 break;
             }
@@ -68,25 +135,26 @@ impl ReplyBacklog {
     /// So many of the oldest bytes have left.
     pub fn sent(&mut self, mut bytes: usize) {
         self.bytes -= bytes;
-        while let Some(first) = self.pieces.front() {
-            let left = first.len() - self.gone;
+        while let Some(first) = self.pieces.front_mut() {
+            let left = first.unsent().len();
             if bytes < left {
-                self.gone += bytes;
-                return;
+                return match first {
+                    Piece::Own(own) => own.gone += bytes,
+                    Piece::Shared(shared) => shared.advance(bytes),
+                };
             }
             bytes -= left;
-            self.gone = 0;
             self.pieces.pop_front();
         }
     }
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
 
     /// What a socket would be given that takes `bytes` at once.
-    fn take(backlog: &mut ReplyBacklog, bytes: usize) -> Vec<u8> {
+    pub fn take(backlog: &mut ReplyBacklog, bytes: usize) -> Vec<u8> {
         let mut slices = [IoSlice::new(&[]); 4];
         let count = backlog.slices(&mut slices, bytes);
         let taken: Vec<u8> = slices[..count].iter().flat_map(|of| of.to_vec()).collect();
@@ -113,6 +181,14 @@ mod tests {
             assert!(found == expected, "{at_once} bytes at once");
             assert!(backlog.pieces.is_empty());
         }
+    }
+
+    #[test]
+    fn what_a_socket_did_not_take_goes_before_what_came_meanwhile() {
+        let mut backlog = ReplyBacklog::default();
+        backlog.push(b"later".to_vec(), 0);
+        backlog.push_front(b"sent first ".to_vec(), 5);
+        assert_eq!(take(&mut backlog, 100), b"first later");
     }
 
     #[test]

@@ -4,7 +4,10 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
 
+use ringfort_commands::report::ClientsReport;
+
 use super::clients::{Client, Clients};
+use super::reply_pieces::held_reply_bytes;
 use super::Shared;
 
 impl Shared {
@@ -24,6 +27,34 @@ impl Shared {
         {
             true => self.evict_clients(limit.unwrap_or_default()),
             false => 0,
+        }
+    }
+
+    pub(super) fn clients_report(&self) -> ClientsReport {
+        let clients = self.clients.all();
+        let buffers: Vec<(u64, u64)> = clients.iter().map(|client| client.buffer_bytes()).collect();
+        let blocked = clients.iter().filter(|client| client.is_held_up());
+        let watched = || {
+            clients
+                .iter()
+                .map(|client| client.watched_keys())
+                .filter(|keys| *keys > 0)
+        };
+        let (input, output) = (buffers.iter().map(|b| b.0), buffers.iter().map(|b| b.1));
+        // Each client's figure includes the replies that it shares with others.
+        let output_bytes = held_reply_bytes().min(output.clone().sum());
+        ClientsReport {
+            connected: buffers.len() as u64,
+            blocked: blocked.count() as u64,
+            subscribed: clients
+                .iter()
+                .filter(|client| client.is_subscriber())
+                .count() as u64,
+            watching: watched().count() as u64,
+            watched_keys: watched().sum::<usize>() as u64,
+            largest_input_bytes: input.clone().max().unwrap_or(0),
+            largest_output_bytes: output.max().unwrap_or(0),
+            buffers_bytes: input.sum::<u64>() + output_bytes,
         }
     }
 

@@ -51,6 +51,7 @@ impl Worker {
             }
         }
         self.tidy_transactions();
+        self.keep_budgets();
         let now = self.monotonic();
         self.host.pubsub.confirm_overdue(now);
         self.carry_listening_out();

@@ -7,6 +7,7 @@ use ringfort_protocol::{Proto, Reply};
 
 use super::io::PartsTime;
 use super::outbox::ReplyTo;
+use super::reply_pieces::{ReplyPieces, SHARED_BYTES_MIN};
 
 /// What is answered where a part of the answer comes from a node that speaks otherwise.
 pub const SENSELESS: &[u8] =
@@ -114,6 +115,9 @@ struct KeptReplies {
     full: Vec<Vec<u8>>,
     /// In which buffer each part's reply lies, and where; nothing where it is missing or was counted.
     parts: Vec<(usize, Range<usize>)>,
+    /// Long replies with the number of their part: other commands may wait with the same ones.
+    long: Vec<(usize, ReplyPieces)>,
+    long_bytes: usize,
 }
 
 /// Numbers that are to be added up, and those that only say `+OK`: most commands over several shards get nothing else, and need no memory for it.
@@ -141,6 +145,9 @@ const OK: &[u8] = b"+OK\r\n";
 
 /// A buffer that has so many bytes grows no more: to move megabytes would take long.
 const BUFFER_BYTES: usize = 1 << 20;
+
+/// Long replies of more bytes together are joined on a background thread.
+const LONG_JOIN_BYTES: usize = 1 << 20;
 
 impl Collector {
     pub fn new(target: ReplyTo, join: Join, writes: bool, parts: usize) -> Self {
@@ -181,6 +188,10 @@ impl Collector {
         });
         let place = &mut kept.parts[part as usize];
         assert!(*place == (0, 0..0), "a part answered twice");
+        if reply.len() >= SHARED_BYTES_MIN {
+            kept.long_bytes += reply.len();
+            return kept.long.push((part as usize, ReplyPieces::copy_of(reply)));
+        }
         if kept.last.len() >= BUFFER_BYTES {
             kept.full.push(std::mem::take(&mut kept.last));
         }
@@ -205,7 +216,8 @@ impl Collector {
 
     /// Whether it takes long to make one reply of the parts.
     pub fn is_long(&self) -> bool {
-        (self.kept.as_ref()).is_some_and(|kept| !kept.full.is_empty())
+        (self.kept.as_ref())
+            .is_some_and(|kept| !kept.full.is_empty() || kept.long_bytes > LONG_JOIN_BYTES)
     }
 
     /// The one reply, once all parts are there.
@@ -223,7 +235,13 @@ impl Collector {
                 reply => reply,
             }
         });
-        let parts: Vec<&[u8]> = replies.collect();
+        let long = kept
+            .long
+            .iter()
+            .map(|(part, reply)| (*part, reply.joined()));
+        let long: Vec<_> = long.collect();
+        let mut parts: Vec<&[u8]> = replies.collect();
+        long.iter().for_each(|(part, reply)| parts[*part] = reply);
         let shows = |part: &&[u8]| !is_error(part) && !is_null(part);
         // What was delivered must come to its reader. The others say again what is wrong when they are asked again.
         let is_partial = self.writes && self.join == Join::Streams && parts.iter().any(shows);

@@ -10,6 +10,7 @@ use ringfort_commands::{Flags, Run, Session};
 use super::cluster_port::Slots;
 use super::io::Forwarded;
 use super::outbox::ReplyTo;
+use super::reply_pieces::WaitingReply;
 use super::router::{ClientCall, Invocation};
 use super::shard::PendingCommand;
 use super::worker::Worker;
@@ -88,7 +89,7 @@ impl Worker {
         let mut out = Vec::new();
         let asked = PendingCommand::read(target, command, database);
         if shard.read_at(command, &call, None, &mut out) {
-            return self.io.reply_with(&asked, &args, out);
+            return self.io.reply_with(&asked, &args, WaitingReply::of(out));
         }
         shard.read_beside(asked, &call, &mut self.io);
         self.begin_long_reads();

@@ -13,13 +13,14 @@ use ringfort_commands::Spread;
 
 use super::blocking::{UnblockReason, WaiterName};
 use super::forward_wire::{
-    command_bytes, put_command, put_end, put_farewell, put_release, put_reply, ForwardOutcome,
-    ForwardRecord, ForwardRecords,
+    command_bytes, put_command, put_end, put_farewell, put_release, ForwardOutcome, ForwardRecord,
+    ForwardRecords,
 };
 use super::io::Forwarded;
 use super::outbox::{ReplyTo, Waiter};
 use super::outward::Outward;
 use super::peer::PeerWorker;
+use super::reply_pieces::WaitingReply;
 use super::request_reader::RequestReader;
 use super::router::Invocation;
 use super::shard::Shard;
@@ -301,18 +302,23 @@ impl Worker {
         let asker = (request >> 48) as u16;
         if asker != self.number && asker < self.reader.workers {
             // It was asked by another worker of this node.
-            let mut bytes = Vec::new();
-            put_reply(&mut bytes, request, outcome);
-            return self.task(asker, move |there| {
-                for record in ForwardRecords::new(&bytes).flatten() {
-                    if let ForwardRecord::Reply { request, outcome } = record {
-                        there.heard(request, &outcome);
-                    }
+            let (reply, leader) = match *outcome {
+                ForwardOutcome::Reply(reply) => (Some(WaitingReply::copy_of(reply)), None),
+                ForwardOutcome::NotLeader(leader) => (None, leader),
+            };
+            return self.task(asker, move |there| match reply {
+                Some(WaitingReply::Short(reply)) => {
+                    there.heard(request, &ForwardOutcome::Reply(&reply));
                 }
+                Some(WaitingReply::Long(reply)) => {
+                    there.heard(request, &ForwardOutcome::Reply(&reply.joined()));
+                }
+                None => there.heard(request, &ForwardOutcome::NotLeader(leader)),
             });
         }
         match *outcome {
             ForwardOutcome::Reply(reply) => {
+                self.forwarding.note_reply_bytes(reply.len());
                 if let Some(asked) = self.forwarding.answered(request) {
                     match asked.command.may_wait {
                         true => self.answer_blocked(asked.target, reply),

@@ -122,12 +122,21 @@ pub fn put_reply(out: &mut Vec<u8>, request: u64, outcome: &ForwardOutcome) {
         ForwardOutcome::Reply(bytes) => (0, NodeId(0), *bytes),
         ForwardOutcome::NotLeader(leader) => (1, leader.unwrap_or(NodeId(0)), &b""[..]),
     };
+    put_reply_fields(out, request, (status, leader), bytes.len());
+    out.extend_from_slice(bytes);
+}
+
+/// Appends what stands before a reply of this length.
+pub fn put_reply_head(out: &mut Vec<u8>, request: u64, bytes: usize) {
+    put_reply_fields(out, request, (0, NodeId(0)), bytes);
+}
+
+fn put_reply_fields(out: &mut Vec<u8>, request: u64, (status, leader): (u8, NodeId), bytes: usize) {
     out.push(REPLY);
     out.extend_from_slice(&request.to_le_bytes());
     out.push(status);
     out.extend_from_slice(&leader.0.to_le_bytes());
-    out.extend_from_slice(&(bytes.len() as u32).to_le_bytes());
-    out.extend_from_slice(bytes);
+    out.extend_from_slice(&(bytes as u32).to_le_bytes());
 }
 
 /// Appends that this node takes no more commands.

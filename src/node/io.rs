@@ -2,6 +2,7 @@
 //! batches for other workers. Apart from [`super::Worker`] so that a shard can be applied while replies flow.
 
 mod brief_calls;
+mod long_replies;
 mod messages;
 mod redirected;
 mod reply_buffers;
@@ -22,10 +23,11 @@ use super::fan::Collector;
 use super::gathered::Gathered;
 use super::held_replies::HeldReplies;
 use super::key_walks::KeyWalks;
-use super::long_reads::LongRead;
+use super::long_reads::{LongAnswers, LongRead};
 use super::many_keys::ManyKeysCommand;
 use super::monitor::ShownCalls;
 use super::outbox::{Outbox, ReplyTo, Seq, Waiter};
+use super::reply_pieces::WaitingReply;
 use super::router::ClientCall;
 use super::slowlog::Slow;
 use super::stats::WorkerStats;
@@ -35,9 +37,6 @@ pub use messages::{Forwarded, ForwardedReply, Message, StepReply};
 use redirected::Redirected;
 pub use reply_buffers::ReplyBuffers;
 pub use slow_parts::PartsTime;
-
-/// Longer replies are not copied where that can be.
-const LONG_REPLY_BYTES: usize = 64 << 10;
 
 /// So long a connection runs its commands before others have their turn; the command that is running then goes on to its end.
 pub const SLICE_NS: u64 = 500_000;
@@ -74,7 +73,7 @@ pub struct Io {
     /// Messages of this turn, by worker.
     pub outgoing: Vec<Vec<Message>>,
     /// Replies for other nodes: who asked, the request, the reply.
-    pub(super) remote: Vec<(u16, u64, Vec<u8>)>,
+    pub(super) remote: Vec<(u16, u64, WaitingReply)>,
     callbacks: Slab<Callback>,
     /// What commands that wait for keys answered when they were asked again, by their numbers.
     pub(super) tried: Vec<(u64, Vec<u8>)>,
@@ -87,9 +86,10 @@ pub struct Io {
     /// A write that goes over more elements is run beside the worker; none is while somebody waits for all to be applied.
     pub(super) writes_elements_max: usize,
     /// Answers that are to be made beside the worker.
-    pub(super) long_reads: Vec<LongRead>,
+    pub(super) long_reads: VecDeque<LongRead>,
+    pub(super) long_answers: LongAnswers,
     /// Commands whose parts are all there, and are to be made one reply beside the worker.
-    pub(super) long_joins: Vec<Collector>,
+    pub(super) long_joins: VecDeque<Collector>,
     /// Commands over very many keys that are under way. Each has its connection wait.
     pub(super) in_parts: VecDeque<ManyKeysCommand>,
     /// Answers that are being put together in slices.
@@ -180,8 +180,9 @@ impl Io {
             evictions_under_way: 0,
             tells_evictions: false,
             writes_elements_max: usize::MAX,
-            long_reads: Vec::new(),
-            long_joins: Vec::new(),
+            long_reads: VecDeque::new(),
+            long_answers: LongAnswers::default(),
+            long_joins: VecDeque::new(),
             in_parts: VecDeque::new(),
             key_walks: KeyWalks::default(),
             news: Vec::new(),
@@ -385,46 +386,9 @@ impl Io {
     #[inline]
     pub fn complete(&mut self, target: ReplyTo, reply: &[u8]) {
         if target.worker != self.worker && !target.waiter.is_nobody() {
-            return self.complete_with(target, reply.to_vec());
+            return self.complete_waiting(target, WaitingReply::copy_of(reply));
         }
         self.complete_here(target.waiter, reply);
-    }
-
-    /// As [`Io::complete`], with a reply that need not be copied.
-    pub fn complete_with(&mut self, target: ReplyTo, reply: Vec<u8>) {
-        let waiter = target.waiter;
-        if target.worker == self.worker || waiter.is_nobody() {
-            return self.complete_here_with(waiter, reply);
-        }
-        let done = ForwardedReply {
-            waiter,
-            reply,
-            values: std::mem::take(&mut self.handed),
-        };
-        self.outgoing[usize::from(target.worker)].push(Message::Done(done));
-    }
-
-    /// The reply of a command that another worker was sent.
-    pub fn take_done(&mut self, done: ForwardedReply) {
-        self.handed = done.values;
-        self.complete_here_with(done.waiter, done.reply);
-    }
-
-    /// As [`Io::complete_here`], with a reply that need not be copied.
-    #[inline]
-    pub fn complete_here_with(&mut self, waiter: Waiter, reply: Vec<u8>) {
-        match waiter {
-            Waiter::Client { conn, uses, seq }
-                if reply.len() > LONG_REPLY_BYTES && self.redirected.is_empty() =>
-            {
-                let place = &mut self.outboxes[conn as usize];
-                if let Some(outbox) = place.outbox.as_mut().filter(|_| place.uses == uses) {
-                    outbox.fill_with(seq, reply);
-                    self.touch(ConnKey { place: conn, uses });
-                }
-            }
-            _ => self.complete_here(waiter, &reply),
-        }
     }
 
     /// Whether a connection ends in place of this reply: nobody knows what has become of its command (`close-on-unknown`).
@@ -452,7 +416,8 @@ impl Io {
                 self.complete_here(Waiter::Client { conn, uses, seq }, reply);
             }
             Waiter::Remote { asker, request, .. } => {
-                self.remote.push((asker, request, reply.to_vec()));
+                self.remote
+                    .push((asker, request, WaitingReply::copy_of(reply)));
             }
             Waiter::Transaction { number, part } => {
                 self.told.push(StepReply {
@@ -482,7 +447,7 @@ impl Io {
                         self.note_slow_parts(&whole);
                     }
                     if whole.is_long() {
-                        return self.long_joins.push(whole);
+                        return self.long_joins.push_back(whole);
                     }
                     let target = whole.target;
                     let mut reply = self.buffers.take();

@@ -10,6 +10,7 @@ use ringfort_settings::glob;
 use ringfort_store::{NamesStep, Timestamp};
 
 use super::io::{Forwarded, Io};
+use super::reply_pieces::WaitingReply;
 use super::request_reader::RequestReader;
 use super::shard::{PendingCommand, ReplySink, Shard};
 
@@ -85,7 +86,7 @@ impl KeyWalk {
         Reply::new(&mut out, self.asked.target.proto).array(self.keys);
         out.extend_from_slice(&self.found);
         io.took(self.took_ns);
-        io.reply_with(&self.asked, &self.args.as_args(), out);
+        io.reply_with(&self.asked, &self.args.as_args(), WaitingReply::of(out));
     }
 }
 

@@ -5,11 +5,12 @@ use std::sync::mpsc::{sync_channel, Receiver, SyncSender};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Instant;
 
-use ringfort_commands::{for_each_key, Call, Run};
+use ringfort_commands::{for_each_key, Call, Flags, Run};
 use ringfort_protocol::{OwnedArgs, Reply};
 use ringfort_store::{Keyspace, Timestamp};
 
 use super::io::Message;
+use super::reply_pieces::{WaitingReply, SHARED_BYTES_MIN};
 use super::shard::{PendingCommand, ReplySink, Shard};
 use super::worker::Worker;
 
@@ -17,6 +18,57 @@ use super::worker::Worker;
 pub(super) const ELEMENTS_AT_ONCE: usize = 20_000;
 /// Answers that wait for a thread. Beyond them the worker makes one itself.
 const WAITING_MAX: usize = 64;
+/// Answers that one worker hands to the threads at a time. Further ones wait at the worker, up to [`QUEUED_MAX`].
+const RUNNING_MAX: usize = 8;
+const QUEUED_MAX: usize = 1 << 16;
+/// When a turn has made this many bytes of long answers, further ones go to background threads: hundreds of clients may ask for a large value at once.
+const TURN_BYTES_MAX: usize = 4 << 20;
+/// What counts as long then: about [`SHARED_BYTES_MIN`].
+const ELEMENTS_WHEN_BUSY: usize = 256;
+
+/// How much work on long answers a worker has.
+#[derive(Default)]
+pub(super) struct LongAnswers {
+    turn_bytes: usize,
+    running: usize,
+}
+
+impl LongAnswers {
+    /// An answer was made in this turn.
+    #[inline]
+    pub fn note(&mut self, bytes: usize) {
+        if bytes >= SHARED_BYTES_MIN {
+            self.turn_bytes += bytes;
+        }
+    }
+
+    #[inline]
+    pub fn end_turn(&mut self) {
+        self.turn_bytes = 0;
+    }
+
+    /// The most elements that the answer to a read may have to be made at once.
+    #[inline]
+    pub fn elements_max(&self, asked: &PendingCommand) -> usize {
+        if self.turn_bytes <= TURN_BYTES_MAX {
+            return ELEMENTS_AT_ONCE;
+        }
+        let command = asked.command;
+        let reads_keys = command.first_key.is_some() && matches!(command.command.run, Run::Read(_));
+        let is_internal = command.command.flags.has(Flags::INTERNAL);
+        match reads_keys && !is_internal && !command.may_wait {
+            true => ELEMENTS_WHEN_BUSY,
+            false => ELEMENTS_AT_ONCE,
+        }
+    }
+
+    /// Whether the next waiting answer is to be begun now.
+    fn begins(&mut self, waiting: usize) -> bool {
+        let begins = waiting > 0 && (self.running < RUNNING_MAX || waiting > QUEUED_MAX);
+        self.running += usize::from(begins);
+        begins
+    }
+}
 
 /// A read with all that it needs.
 pub struct LongRead {
@@ -125,25 +177,28 @@ fn begin(threads: u16) -> SyncSender<Job> {
 }
 
 impl Worker {
-    /// Has the long answers made that this turn has found.
+    /// Begins long answers that wait. Each one that ends brings a turn, and so the next ones.
     #[cold]
     pub(super) fn begin_long_reads(&mut self) {
-        for read in std::mem::take(&mut self.io.long_reads) {
-            self.beside(move || {
-                let begun = Instant::now();
-                let out = read.answer();
-                let nanos = begun.elapsed().as_nanos() as u64;
-                move |worker: &mut Worker| worker.end_long_read(&read, out, nanos)
-            });
-        }
-        for whole in std::mem::take(&mut self.io.long_joins) {
+        while self.io.long_answers.begins(self.io.long_joins.len()) {
+            let whole = self.io.long_joins.pop_front().expect("one waits");
             let target = whole.target;
             self.beside(move || {
-                let reply = whole.finish();
+                let reply = WaitingReply::of(whole.finish());
                 move |worker: &mut Worker| {
-                    worker.io.complete_with(target, reply);
+                    worker.io.complete_waiting(target, reply);
+                    worker.io.long_answers.running -= 1;
                     worker.flush_wanted = true;
                 }
+            });
+        }
+        while self.io.long_answers.begins(self.io.long_reads.len()) {
+            let read = self.io.long_reads.pop_front().expect("one waits");
+            self.beside(move || {
+                let begun = Instant::now();
+                let out = WaitingReply::of(read.answer());
+                let nanos = begun.elapsed().as_nanos() as u64;
+                move |worker: &mut Worker| worker.end_long_read(&read, out, nanos)
             });
         }
     }
@@ -167,7 +222,8 @@ impl Worker {
         }
     }
 
-    fn end_long_read(&mut self, read: &LongRead, out: Vec<u8>, nanos: u64) {
+    fn end_long_read(&mut self, read: &LongRead, out: WaitingReply, nanos: u64) {
+        self.io.long_answers.running -= 1;
         self.io.took(nanos);
         self.io.reply_with(&read.asked, &read.args.as_args(), out);
         self.flush_wanted = true;
@@ -220,6 +276,29 @@ mod tests {
             worker.flush();
             caller.heard(worker);
         }
+        alone.stop();
+    }
+
+    /// Hundreds of reads of a 1 MB value in one turn stalled the worker until it lost its leaderships.
+    #[test]
+    fn a_turn_makes_few_long_answers_itself() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut alone = Alone::start(dir.path(), "none");
+        let worker = &mut alone.worker;
+        let mut caller = FakeClient::of(worker);
+        let long = "x".repeat(400_000);
+        caller.send(worker, &["SET", "k", &long]);
+        (0..40).for_each(|_| caller.send(worker, &["GET", "k"]));
+        caller.send(worker, &["DEL", "k"]);
+        worker.flush();
+        let mut heard = caller.heard(worker);
+        assert!(heard.len() < super::TURN_BYTES_MAX + 2 * long.len());
+        while !heard.ends_with(":1 ") {
+            worker.receive();
+            worker.flush();
+            heard += &caller.heard(worker);
+        }
+        assert!(heard == format!("+OK {}:1 ", format!("$400000 {long} ").repeat(40)));
         alone.stop();
     }
 

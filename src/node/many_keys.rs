@@ -194,7 +194,7 @@ impl Worker {
         }
         let asked = PendingCommand::read(target, invocation.command, database);
         let read = LongRead::on(found, asked, &invocation.call(now));
-        self.io.long_reads.push(read);
+        self.io.long_reads.push_back(read);
         self.begin_long_reads();
     }
 

@@ -10,6 +10,7 @@ mod backlog;
 pub mod backup_questions;
 pub mod backups;
 mod blocking;
+pub mod budgets;
 mod busy_keys;
 pub mod caller;
 pub mod catch_up;
@@ -92,6 +93,7 @@ pub mod recovery;
 pub mod region;
 pub mod replay;
 mod replicas;
+pub mod reply_pieces;
 pub mod report;
 mod request;
 mod request_reader;
@@ -242,7 +244,8 @@ impl LoadedNode {
             by_worker[usize::from(shard.id.0 % workers)].push(shard);
         }
         let mut parts = Vec::new();
-        for (number, shards) in by_worker.into_iter().enumerate() {
+        for (number, mut shards) in by_worker.into_iter().enumerate() {
+            shards.shrink_to_fit();
             let number = number as u16;
             let wal = match &loaded.disk {
                 Some(disk) => {

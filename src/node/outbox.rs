@@ -6,6 +6,7 @@ use ringfort_store::word;
 
 use super::backlog::ReplyBacklog;
 use super::caller::Caller;
+use super::reply_pieces::{WaitingReply, SHARED_BYTES_MIN};
 
 /// Bytes of a reply that a slot holds itself: replies that wait for an earlier one are mostly `+OK`, integers and
 /// short strings.
@@ -77,7 +78,9 @@ pub struct Behind {
 #[derive(Default)]
 pub struct Outbox {
     pub behind: Behind,
-    /// What the socket did not take: it goes before `out`.
+    /// Replies are rewritten before they are sent (memcached's protocol), so all have to pass through `out`.
+    pub is_translated: bool,
+    /// What the socket did not take, and long replies: it goes before `out`.
     pub backlog: ReplyBacklog,
     /// Bytes ready to be sent.
     pub out: Vec<u8>,
@@ -87,7 +90,7 @@ pub struct Outbox {
     /// The number of the first slot.
     head: u64,
     /// Replies that are ready and too long for a slot, with the free places among them.
-    long: Vec<Vec<u8>>,
+    long: Vec<Option<WaitingReply>>,
     long_free: Vec<u32>,
     long_bytes: usize,
     /// Messages stay behind the places before this one.
@@ -220,6 +223,9 @@ impl Outbox {
     /// Fills a reserved place with its reply.
     #[inline(always)]
     pub fn fill(&mut self, seq: Seq, reply: &[u8]) {
+        if reply.len() >= SHARED_BYTES_MIN {
+            return self.fill_long(seq, reply);
+        }
         let index = (seq.0 - self.head) as usize;
         debug_assert!(index >= self.gone, "a place is filled once");
         let state = self.slots[index].state();
@@ -227,13 +233,19 @@ impl Outbox {
             self.slots[index] = match state {
                 UNWANTED => Slot::short(b""),
                 _ if reply.len() <= SHORT_MAX => Slot::short(reply),
-                _ => self.keep_long(reply),
+                _ => self.keep_long(WaitingReply::Short(reply.to_vec())),
             };
             return;
         }
         if state == WAITING {
             self.out.extend_from_slice(reply);
         }
+        self.advance();
+    }
+
+    /// The first waiting place is answered: the replies that waited for it follow.
+    #[inline(always)]
+    fn advance(&mut self) {
         self.gone += 1;
         while let Some(&slot) = self.slots.get(self.gone).filter(|slot| slot.is_ready()) {
             self.gone += 1;
@@ -247,15 +259,22 @@ impl Outbox {
         }
     }
 
-    /// As [`Outbox::fill`], with a reply whose memory goes out as it is where nothing comes before it.
-    pub fn fill_with(&mut self, seq: Seq, reply: Vec<u8>) {
+    #[cold]
+    fn fill_long(&mut self, seq: Seq, reply: &[u8]) {
+        self.fill_with(seq, WaitingReply::copy_of(reply));
+    }
+
+    /// As [`Outbox::fill`], with a reply that is not copied if it is long.
+    pub fn fill_with(&mut self, seq: Seq, reply: WaitingReply) {
         let index = (seq.0 - self.head) as usize;
-        let is_next = index == self.gone && self.slots[index].state() == WAITING;
-        if !is_next || !self.out.is_empty() {
-            return self.fill(seq, &reply);
+        if self.slots[index].state() == UNWANTED {
+            self.fill(seq, b"");
+        } else if index > self.gone {
+            self.slots[index] = self.keep_long(reply);
+        } else {
+            self.put_reply(reply);
+            self.advance();
         }
-        self.out = reply;
-        self.fill(seq, b"");
     }
 
     #[inline]
@@ -284,20 +303,37 @@ impl Outbox {
             return;
         }
         let number = slot.first as u32;
-        let reply = std::mem::take(&mut self.long[number as usize]);
+        let reply = self.long[number as usize].take();
+        let reply = reply.expect("a slot names a reply that is kept");
         self.long_free.push(number);
-        self.long_bytes -= reply.len();
-        self.out.extend_from_slice(&reply);
+        self.long_bytes -= reply.bytes();
+        self.put_reply(reply);
+    }
+
+    fn put_reply(&mut self, reply: WaitingReply) {
+        match reply {
+            WaitingReply::Short(reply) => self.out.extend_from_slice(&reply),
+            WaitingReply::Long(reply) if self.is_translated || self.set_aside.is_some() => {
+                for piece in reply.pieces() {
+                    self.out.extend_from_slice(piece);
+                }
+            }
+            WaitingReply::Long(reply) => {
+                self.out = self.lay_aside().unwrap_or_default();
+                self.out.clear();
+                self.backlog.push_pieces(reply);
+            }
+        }
     }
 
     #[cold]
-    fn keep_long(&mut self, reply: &[u8]) -> Slot {
+    fn keep_long(&mut self, reply: WaitingReply) -> Slot {
         let number = self.long_free.pop().unwrap_or_else(|| {
-            self.long.push(Vec::new());
+            self.long.push(None);
             self.long.len() as u32 - 1
         });
-        self.long[number as usize] = reply.to_vec();
-        self.long_bytes += reply.len();
+        self.long_bytes += reply.bytes();
+        self.long[number as usize] = Some(reply);
         Slot {
             first: u64::from(number),
             ..Slot::of_state(LONG)
@@ -390,19 +426,51 @@ impl ReplyTo {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::backlog::tests::take;
+    use crate::reply_pieces::tests::long_string;
 
     #[test]
-    fn a_long_reply_comes_in_its_order_and_is_not_copied_where_it_is_the_next() {
-        let mut outbox = Outbox::default();
-        let [first, second, third] = [(); 3].map(|()| outbox.reserve(true));
-        outbox.fill(third, b"3");
-        let reply = vec![b'1'; 100];
-        let memory = reply.as_ptr();
-        outbox.fill_with(first, reply);
-        assert_eq!((outbox.out.len(), outbox.out.as_ptr()), (100, memory));
-        outbox.fill_with(second, vec![b'2'; 100]);
-        assert_eq!(outbox.out.len(), 201);
-        assert!(outbox.out.ends_with(b"23") && !outbox.is_waiting());
+    fn long_replies_keep_their_order_and_are_shared_among_connections() {
+        let long = long_string("outbox");
+        let mut outboxes = [(); 2].map(|()| Outbox::default());
+        for outbox in &mut outboxes {
+            let places = [true, true, true, false, true, true].map(|wanted| outbox.reserve(wanted));
+            for at in [5, 4, 3, 0, 2, 1] {
+                match at {
+                    0 | 2 | 5 => outbox.fill(places[at], &[b'0' + at as u8]),
+                    _ => outbox.fill(places[at], &long),
+                }
+            }
+            assert_eq!(outbox.unsent_bytes(), 3 + 2 * long.len());
+            assert_eq!(take(&mut outbox.backlog, 1), b"0");
+        }
+        let [first, second] = outboxes.each_ref().map(|outbox| {
+            let mut slices = [std::io::IoSlice::new(&[])];
+            outbox.backlog.slices(&mut slices, 1);
+            slices[0].as_ptr()
+        });
+        assert_eq!(first, second);
+        for mut outbox in outboxes {
+            assert!(take(&mut outbox.backlog, 1 << 20) == [&long, &b"2"[..], &long].concat());
+            assert!(outbox.out == b"5" && !outbox.is_waiting());
+        }
+    }
+
+    #[test]
+    fn long_replies_that_are_collected_or_translated_come_to_out() {
+        let long = long_string("collected");
+        for is_translated in [false, true] {
+            let mut outbox = Outbox {
+                is_translated,
+                ..Outbox::default()
+            };
+            if !is_translated {
+                outbox.collect();
+            }
+            let place = outbox.reserve(true);
+            outbox.fill(place, &long);
+            assert!(outbox.out == long && outbox.backlog.is_empty());
+        }
     }
 
     #[test]

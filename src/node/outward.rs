@@ -10,13 +10,14 @@ use ringfort_cluster::replica::{Message, MessageType};
 use ringfort_cluster::{Epoch, NodeId, ShardId};
 
 use super::forward_wire::{
-    put_news, put_reply, ForwardOutcome, RECORD_BYTES_MAX, RECORD_HEAD_BYTES,
+    put_news, put_reply, put_reply_head, ForwardOutcome, RECORD_BYTES_MAX, RECORD_HEAD_BYTES,
 };
 use super::frames::{FrameKind, Frames};
 use super::peer::{
     Channel, Payload, SendError, WorkerLinks, FORWARD_BACKLOG_BYTES_MAX, RAFT_BACKLOG_BYTES_MAX,
 };
 use super::pubsub::wire::PubsubItem;
+use super::reply_pieces::ReplyPieces;
 use super::tracking::{ChangedBy, KeyChanges};
 
 /// Bytes that may wait for a node beside what its link has taken. What is beyond is not kept: replies shrink to [`REPLY_LOST`], and of
@@ -25,6 +26,9 @@ const WAITING_BYTES_MAX: usize = 1 << 30;
 
 /// Bytes that may wait for a node when a message for subscribers is added: the rest of the room is for commands.
 const MESSAGES_BACKLOG_BYTES_MAX: usize = FORWARD_BACKLOG_BYTES_MAX / 2;
+
+/// Bytes that may wait on a Raft link when entries are added: the rest of the room is for heartbeats and votes.
+const ENTRIES_BACKLOG_BYTES_MAX: usize = RAFT_BACKLOG_BYTES_MAX / 2;
 
 /// What is answered where a reply would not find room.
 const REPLY_LOST: &[u8] = b"-UNKNOWN the command was carried out, but its reply was too long to wait for its way between the nodes\r\n";
@@ -46,7 +50,7 @@ struct ToNode {
     has_entries: bool,
     /// Since when there is anything in `raft` that was kept.
     kept_since: Option<u64>,
-    /// Its Raft link has so much to send that no further entries are given to it: the rest of the room is for heartbeats and votes.
+    /// Its Raft link has so much to send that no further entries are given to it.
     is_behind: bool,
     /// For the Forward link. While there is none, replies alone.
     frames: Frames,
@@ -70,6 +74,8 @@ pub struct Outward {
     /// Nodes to which a command could not be sent.
     lost: Vec<NodeId>,
     waiting_bytes_max: usize,
+    /// A Raft link with more to send than this gets no further entries, and a Forward link takes half as much.
+    link_bytes_max: usize,
 }
 
 impl Outward {
@@ -85,7 +91,31 @@ impl Outward {
             nodes: Vec::new(),
             lost: Vec::new(),
             waiting_bytes_max,
+            link_bytes_max: ENTRIES_BACKLOG_BYTES_MAX,
         }
+    }
+
+    /// Limits what waits on each link.
+    pub fn set_link_budget(&mut self, bytes: u64) {
+        self.link_bytes_max = bytes.min(ENTRIES_BACKLOG_BYTES_MAX as u64) as usize;
+    }
+
+    /// Gives back the memory of frames that were sent.
+    pub fn release_buffers(&mut self) {
+        for to in &mut self.nodes {
+            to.frames.release_buffers();
+            if to.raft.is_empty() {
+                to.raft = FrameBuilder::new();
+            }
+        }
+    }
+
+    /// Bytes that wait on all Raft links.
+    pub fn link_bytes(&self) -> usize {
+        let nodes = self.nodes.iter();
+        nodes
+            .map(|to| self.backlog_bytes(to.node, Channel::Raft))
+            .sum()
     }
 
     /// None on a thread that is not the worker's own.
@@ -277,6 +307,18 @@ impl Outward {
         });
     }
 
+    /// As [`Outward::push_reply`], for a reply that stays shared until the link has sent it.
+    pub fn push_long_reply(&mut self, node: NodeId, request: u64, reply: ReplyPieces) {
+        let waiting_bytes_max = self.waiting_bytes_max;
+        let frames = &mut self.look_at(node).frames;
+        if reply.bytes() > RECORD_BYTES_MAX || frames.bytes() > waiting_bytes_max {
+            return self.push_reply(node, request, &ForwardOutcome::Reply(REPLY_LOST));
+        }
+        let mut head = Vec::with_capacity(RECORD_HEAD_BYTES);
+        put_reply_head(&mut head, request, reply.bytes());
+        frames.add_shared(head, reply);
+    }
+
     /// Adds a forwarded command of at most so many bytes, written by `put`. Whether there was a link is told by [`Outward::flush`].
     pub fn push_forward(&mut self, node: NodeId, bytes: usize, put: impl FnOnce(&mut Vec<u8>)) {
         let to = self.look_at(node);
@@ -365,13 +407,18 @@ impl Outward {
         let Some(links) = self.links().cloned() else {
             return;
         };
+        // The link copies short pieces; until then they are shared.
+        let backlog_bytes_max = self.link_bytes_max / 2;
         let to = self.look_at(node);
         if !to.has_link {
             return;
         }
-        let sent = to
-            .frames
-            .send(|frame| links.send(node, Channel::Forward, frame));
+        let sent = to.frames.send(|frame| {
+            match links.backlog_bytes(node, Channel::Forward) > backlog_bytes_max {
+                true => Err(SendError::Full),
+                false => links.send(node, Channel::Forward, frame),
+            }
+        });
         assert_ne!(sent, Err(SendError::TooLong), "frames hold what fits");
     }
 
@@ -391,7 +438,7 @@ impl Outward {
         links.flush();
         for to in &mut self.nodes {
             let waiting = links.backlog_bytes(to.node, Channel::Raft);
-            to.is_behind = waiting > RAFT_BACKLOG_BYTES_MAX / 2;
+            to.is_behind = waiting > self.link_bytes_max;
             to.has_raft_link = links.is_up(to.node, Channel::Raft);
         }
         std::mem::take(&mut self.lost)

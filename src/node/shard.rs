@@ -212,6 +212,22 @@ impl Shard {
         }
     }
 
+    /// Gives back the memory that is kept for the next turn. For a shard that has been idle for a while.
+    pub fn release_buffers(&mut self) {
+        if self.rests() {
+            self.writes.release();
+            self.turn = Turn::default();
+            self.in_flight = VecDeque::new();
+            self.scratch = Vec::new();
+            self.replica.release_buffers();
+        }
+    }
+
+    /// When the first command of the turn was asked: a reading of the worker's clock.
+    pub fn turn_began(&self) -> u64 {
+        self.turn.asked_at
+    }
+
     /// Whether all that was asked of it is done: what is applied is all that there is.
     #[inline]
     pub fn rests(&self) -> bool {

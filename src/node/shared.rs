@@ -18,7 +18,7 @@ use ringfort_commands::acl::Users;
 use ringfort_commands::acl_log::AclLog;
 use ringfort_commands::latency::LatencyLog;
 use ringfort_commands::report::{
-    ClientsReport, ClockReport, InfoReport, LogReport, MemoryReport, MovesReport, TrackingReport,
+    ClockReport, InfoReport, LogReport, MemoryReport, MovesReport, TrackingReport,
 };
 use ringfort_commands::scripting::{busy::BusyScripts, lua_bytes, Scripts};
 use ringfort_commands::slowlog::SlowLog;
@@ -30,6 +30,7 @@ use ringfort_store::{freed_elsewhere, Timestamp};
 
 use super::allocator::{allocator_memory, AllocatorMemory};
 use super::backups::BackupSource;
+use super::budgets::OverheadGauges;
 use super::clients::Clients;
 use super::clock::{monotonic_clock, steady_clock, wall_ahead_ms, wall_clock};
 use super::clock_check::ClockCheck;
@@ -188,6 +189,7 @@ pub struct Shared {
     cluster_state: OnceLock<Arc<StateKeeper>>,
     /// How fast snapshots may leave for other nodes.
     pub move_pace: MovePace,
+    pub overhead: OverheadGauges,
     pub clock_check: ClockCheck,
     pub(super) readers: Readers,
     /// Workers that have a long record of their log written.
@@ -267,6 +269,7 @@ impl Shared {
             alone: (0..shards).map(|_| AtomicBool::new(false)).collect(),
             node_id: OnceLock::new(),
             cluster_state: OnceLock::new(),
+            overhead: OverheadGauges::new(workers),
             move_pace: MovePace::default(),
             clock_check: ClockCheck::default(),
             readers: Readers::default(),
@@ -492,31 +495,6 @@ impl Shared {
         }
     }
 
-    fn clients_report(&self) -> ClientsReport {
-        let clients = self.clients.all();
-        let buffers: Vec<(u64, u64)> = clients.iter().map(|client| client.buffer_bytes()).collect();
-        let blocked = clients.iter().filter(|client| client.is_held_up());
-        let watched = || {
-            clients
-                .iter()
-                .map(|client| client.watched_keys())
-                .filter(|keys| *keys > 0)
-        };
-        ClientsReport {
-            connected: buffers.len() as u64,
-            blocked: blocked.count() as u64,
-            subscribed: clients
-                .iter()
-                .filter(|client| client.is_subscriber())
-                .count() as u64,
-            watching: watched().count() as u64,
-            watched_keys: watched().sum::<usize>() as u64,
-            largest_input_bytes: buffers.iter().map(|b| b.0).max().unwrap_or(0),
-            largest_output_bytes: buffers.iter().map(|b| b.1).max().unwrap_or(0),
-            buffers_bytes: buffers.iter().map(|b| b.0 + b.1).sum(),
-        }
-    }
-
     /// So much is in use. Gives the most that ever was.
     fn note_memory(&self, used: u64) -> u64 {
         let before = self.memory_peak.fetch_max(used, Relaxed);
@@ -548,6 +526,7 @@ impl Shared {
             functions: functions as u64,
             functions_bytes: functions_bytes as u64,
             lua_bytes: lua_bytes(),
+            parts: self.overhead.report(self.settings.live().maxmemory_bytes),
             freed_elsewhere: self.stats.freed_elsewhere(),
         }
     }

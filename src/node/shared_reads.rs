@@ -24,6 +24,9 @@ use super::Shared;
 /// So many requests a thread may run before it asks the worker whether one is to be looked at.
 const UNSEEN_MAX: usize = 1024;
 
+/// With more bytes of replies than this the rest of a part runs the ordinary way, where a connection yields and its replies are sent.
+const REPLIES_BYTES_MAX: usize = 1 << 20;
+
 /// So many short reads still take less than the shortest time that statistics tell apart.
 const TIMED_TOGETHER: usize = 4;
 /// Request and reply of such a read, together.
@@ -228,6 +231,9 @@ impl ReadingGuard<'_> {
             worker.look_on(invocation.database, part.requests, at);
             let (command, args) = (invocation.command, invocation.args);
             if command.is_write || command.is_new || !worker.reads_shared(prepared, monotonic) {
+                return false;
+            }
+            if out.len() > REPLIES_BYTES_MAX {
                 return false;
             }
             let shard = &worker.shards[usize::from(prepared.shard_place)];

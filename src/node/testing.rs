@@ -101,7 +101,14 @@ impl FakeClient {
 
     /// What it was sent since the last time, with a space for each end of a line.
     pub fn heard(&self, worker: &mut Worker) -> String {
-        let out = std::mem::take(&mut worker.io.outbox(self.conn).out);
+        let (outbox, mut out) = (worker.io.outbox(self.conn), Vec::new());
+        while !outbox.backlog.is_empty() {
+            let mut slices = [std::io::IoSlice::new(&[])];
+            outbox.backlog.slices(&mut slices, outbox.backlog.bytes());
+            out.extend_from_slice(&slices[0]);
+            outbox.backlog.sent(slices[0].len());
+        }
+        out.append(&mut outbox.out);
         String::from_utf8_lossy(&out).replace("\r\n", " ")
     }
 }

@@ -283,6 +283,8 @@ impl Worker {
         self.turn.grows &= !self.turn.dirty.is_empty();
         self.io.stats.turns.add(1);
         self.send_all(may_wait);
+        self.check_congestion();
+        self.io.long_answers.end_turn();
         self.io.settle();
         done
     }
@@ -386,6 +388,10 @@ impl Worker {
             }
             writes
         });
+        let delayed = match may_wait && self.live.maxmemory_bytes > 0 {
+            true => self.take_delayed(&mut dirty),
+            false => Vec::new(),
+        };
         let mut waiting = Vec::new();
         let (rounds, bytes) = (&mut self.turn.rounds, self.turn.bytes);
         let waits_for_round = may_wait && rounds.keeps(&self.shards, &dirty, bytes, &self.io);
@@ -420,7 +426,25 @@ impl Worker {
             true => dirty,
             false => waiting,
         };
+        self.turn.dirty.extend(delayed);
         done
+    }
+
+    /// Takes the shards out of `dirty` whose writes wait so that a follower can catch up (`Replica::write_delay_us`).
+    fn take_delayed(&self, dirty: &mut Vec<usize>) -> Vec<usize> {
+        let mut delayed = Vec::new();
+        dirty.retain(|&place| {
+            let shard = &self.shards[place];
+            if shard.standing.decides_alone {
+                return true;
+            }
+            let delay_us = shard.replica.write_delay_us(shard.pending_bytes());
+            let (ticks, now) = (&self.io.ticks, self.io.last_reading());
+            let waits = ticks.delta_as_nanos(shard.turn_began(), now) < delay_us * 1_000;
+            delayed.extend(waits.then_some(place));
+            !waits
+        });
+        delayed
     }
 
     /// A leader's messages need not wait for its own disk. Where that takes no time, and they are short, they leave with the answers

@@ -12,6 +12,7 @@ use tokio::time::{sleep, timeout};
 
 use ringfort_node::allocator::begin_worker_memory;
 use ringfort_node::background::{step_back, FAR};
+use ringfort_node::budgets::SnapshotPermit;
 use ringfort_node::catch_up::{
     Header, Offer, Outgoing, SnapshotAnswer, SnapshotFiles, WantedSnapshot,
 };
@@ -29,6 +30,8 @@ const CHUNK_BYTES: usize = 512 << 10;
 const TRANSFER_MAX: Duration = Duration::from_secs(590);
 /// Between two looks whether the snapshot that is to be sent has been made.
 const LOOK_PAUSE: Duration = Duration::from_millis(100);
+/// Between two looks whether there is room to load a snapshot.
+const ROOM_PAUSE: Duration = Duration::from_millis(10);
 /// After a transfer that failed, before the replica hears of it: it asks again at once.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
@@ -55,30 +58,27 @@ pub(super) fn send_wanted(local: &Rc<Local>) {
     if local.peers.get().is_none() {
         return;
     }
-    while let Some(wanted) = next_wanted(local) {
+    while let Some((wanted, permit)) = next_wanted(local) {
         local
             .catch_up
             .sending
             .borrow_mut()
             .push(transfer_of(&wanted));
-        spawn_local(send(local.clone(), wanted));
+        spawn_local(send(local.clone(), wanted, permit));
     }
 }
 
-fn next_wanted(local: &Local) -> Option<WantedSnapshot> {
+fn next_wanted(local: &Local) -> Option<(WantedSnapshot, SnapshotPermit)> {
     let sending = local.catch_up.sending.borrow();
     if sending.len() >= SENDING_MAX {
         return None;
     }
-    let wanted = &mut local.worker.lock().membership.catch_up.wanted;
-    let at = wanted
-        .iter()
-        .position(|wanted| !sending.contains(&transfer_of(wanted)))?;
-    Some(wanted.remove(at))
+    let is_running = |wanted: &WantedSnapshot| sending.contains(&transfer_of(wanted));
+    local.worker.lock().next_transfer(is_running)
 }
 
 /// Sends one snapshot, and tells the replica how that ended.
-async fn send(local: Rc<Local>, wanted: WantedSnapshot) {
+async fn send(local: Rc<Local>, wanted: WantedSnapshot, permit: SnapshotPermit) {
     let began = Instant::now();
     let result = timeout(TRANSFER_MAX, transfer(&local, &wanted))
         .await
@@ -103,6 +103,7 @@ async fn send(local: Rc<Local>, wanted: WantedSnapshot) {
         let files = local.worker.lock().snapshot_files();
         let _ = spawn_blocking(move || files.clear_sent(shard)).await;
     }
+    drop(permit);
     send_wanted(&local);
     if result.is_err() {
         sleep(RETRY_PAUSE).await;
@@ -146,7 +147,8 @@ async fn transfer(local: &Rc<Local>, wanted: &WantedSnapshot) -> Result<u64, Str
             Err(error) => return Err(error.to_string()),
         }
         offset += chunk.len() as u64;
-        pace.keep(local, offset, chunk.len() as u64).await;
+        pace.keep(local, wanted.shard, offset, chunk.len() as u64)
+            .await;
     }
     let answer = stream.finish(TRANSFER_MAX).await;
     let answer = answer.map_err(|error| error.to_string())?;
@@ -159,7 +161,7 @@ async fn transfer(local: &Rc<Local>, wanted: &WantedSnapshot) -> Result<u64, Str
 /// The shard's newest snapshot, held open; has one made when there is none that will do.
 async fn find(local: &Rc<Local>, wanted: &WantedSnapshot) -> Result<Outgoing, String> {
     let (shard, to) = (wanted.shard, wanted.request.to);
-    let at_least = wanted.request.place.index;
+    let at_least = wanted.at_least;
     let mut is_told = false;
     loop {
         let files = local.worker.lock().snapshot_files();
@@ -200,15 +202,24 @@ impl Pace {
     }
 
     /// Waits until more may be sent, when `all` bytes were, the last `bytes` just now.
-    async fn keep(&self, local: &Local, all: u64, bytes: u64) {
-        let (own, limit) = {
-            let live = &local.worker.lock().live;
-            (live.snapshot_send_bytes_per_sec, live.move_bytes_per_sec)
+    async fn keep(&self, local: &Local, shard: u16, all: u64, bytes: u64) {
+        let (own, limit, is_awaited) = {
+            let worker = local.worker.lock();
+            let (live, is_awaited) = (&worker.live, worker.delays_writes(shard));
+            (
+                live.snapshot_send_bytes_per_sec,
+                live.move_bytes_per_sec,
+                is_awaited,
+            )
+        };
+        // Moves slow down when writes are slow. Writes that wait for this very transfer must not have that effect.
+        let least = match (is_awaited, limit) {
+            (false, _) => self.least,
+            (true, 0) => u64::MAX,
+            (true, limit) => limit.max(self.least),
         };
         let shared = local.shared.move_pace.sent(bytes, limit, Instant::now());
-        let wait = shared
-            .min(self.until(all, self.least))
-            .max(self.until(all, own));
+        let wait = shared.min(self.until(all, least)).max(self.until(all, own));
         if wait > Duration::ZERO {
             sleep(wait).await;
         }
@@ -314,6 +325,7 @@ async fn take(local: &Rc<Local>, stream: &mut StreamReceiver) -> Result<Snapshot
     if let Offer::Answer(answer) = judge() {
         return Ok(answer);
     }
+    let _permit = room_to_load(local, header.bytes).await;
     let worker = local.worker.lock().number;
     let load = move || {
         begin_worker_memory(worker);
@@ -329,6 +341,18 @@ async fn take(local: &Rc<Local>, stream: &mut StreamReceiver) -> Result<Snapshot
     match has {
         true => Ok(SnapshotAnswer::TakenIn),
         false => Err("the replica does not want it".into()),
+    }
+}
+
+/// Waits until the budget has room for a snapshot: it is loaded beside the data that it replaces.
+async fn room_to_load(local: &Local, bytes: u64) -> SnapshotPermit {
+    loop {
+        let maxmemory_bytes = local.shared.settings.live().maxmemory_bytes;
+        let loaded = &local.shared.overhead.snapshots_loaded;
+        if let Some(permit) = loaded.admit(bytes, maxmemory_bytes) {
+            return permit;
+        }
+        sleep(ROOM_PAUSE).await;
     }
 }
 

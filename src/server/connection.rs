@@ -112,6 +112,8 @@ struct Connection {
     is_held_back: bool,
     /// Nothing more is run before all that was asked is answered.
     is_barred: bool,
+    /// The end of the input was read while the connection was throttled.
+    has_sent_all: bool,
     /// Its command waits (BLPOP and its like).
     wait: Option<Box<Wait>>,
     /// Bytes that the request in `input` lacks, as far as is known.
@@ -236,7 +238,8 @@ impl Connection {
                 return Poll::Pending;
             }
             self.is_barred &= waiting > 0;
-            let is_full = waiting > PIPELINE_MAX || self.is_barred;
+            let is_full =
+                waiting > PIPELINE_MAX || self.is_barred || waiting > 0 && self.is_congested();
             self.handle.waits_for_replies.set(is_full || leaves);
             if is_full {
                 if self.wait.is_some() {
@@ -246,6 +249,9 @@ impl Connection {
             }
             if self.is_slice_over {
                 come_again(cx);
+                return Poll::Pending;
+            }
+            if self.handle.is_blocked.get() && self.is_throttled(cx) {
                 return Poll::Pending;
             }
             if self.input.len() > LONG_INPUT_BYTES && self.is_log_behind() {

@@ -59,7 +59,7 @@ mod users;
 #[cfg(test)]
 mod verify_tests;
 
-use std::cell::{Cell, OnceCell, RefCell};
+use std::cell::{Cell, LazyCell, OnceCell, RefCell};
 use std::net::TcpStream as StdStream;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -152,7 +152,7 @@ pub(crate) struct Local {
     /// Clients are told good-bye: each as soon as it has been answered.
     leaves_clients: Cell<bool>,
     /// What a connection reads into before it is known how much there is.
-    pub read_buffer: RefCell<Vec<u8>>,
+    pub read_buffer: LazyCell<RefCell<Vec<u8>>>,
 }
 
 impl Local {
@@ -184,7 +184,7 @@ impl Local {
             crowd: RefCell::new(crowd::Crowd::new(Instant::now())),
             has_slices: Notify::new(),
             leaves_clients: Cell::new(false),
-            read_buffer: RefCell::new(vec![0; connection::SHARED_READ_BYTES]),
+            read_buffer: LazyCell::new(|| RefCell::new(vec![0; connection::SHARED_READ_BYTES])),
         })
     }
 

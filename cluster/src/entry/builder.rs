@@ -139,6 +139,13 @@ impl BatchBuilder {
         }
     }
 
+    /// Gives back all memory, unless an entry is being built.
+    pub fn release(&mut self) {
+        if self.buf.is_empty() {
+            *self = Self::new();
+        }
+    }
+
     /// Closes the entry with its stamp and the version of the rules under which it is written, and leaves the builder empty, ready
     /// for the next one.
     #[must_use]

@@ -13,7 +13,7 @@ use std::cell::Cell;
 use std::collections::VecDeque;
 
 /// Entries whose memory is kept when the log runs empty.
-const CAPACITY_KEPT: usize = 64;
+const CAPACITY_KEPT: usize = 16;
 
 /// The tail of a shard's log.
 #[derive(Debug, Default)]
@@ -93,8 +93,16 @@ impl LogStore {
             self.compacted_index = entry.index;
             self.compacted_term = entry.term;
         }
-        if self.entries.is_empty() && self.entries.capacity() > CAPACITY_KEPT {
-            self.entries.shrink_to(CAPACITY_KEPT);
+        if self.entries.capacity() > CAPACITY_KEPT.max(8 * self.entries.len()) {
+            self.entries
+                .shrink_to(CAPACITY_KEPT.max(2 * self.entries.len()));
+        }
+    }
+
+    /// Gives back the room for entries, if there are none.
+    pub(super) fn release_buffer(&mut self) {
+        if self.entries.is_empty() {
+            self.entries = VecDeque::new();
         }
     }
 

@@ -40,6 +40,7 @@ mod log_store;
 mod membership;
 mod outputs;
 mod questions;
+mod retention;
 mod snapshot;
 mod solo;
 #[cfg(test)]
@@ -63,6 +64,7 @@ pub use outputs::{
     EntryKind, HardState, IncomingSnapshot, LogEntry, Message, MessageType, Outputs,
     SnapshotRequest,
 };
+pub use retention::{LogAllowance, WRITE_DELAY_US_MAX};
 pub use snapshot::{snapshot_message, SnapshotPlace};
 
 use crate::types::{Index, Monotonic, ReplicaId, ShardId, Term};
@@ -84,9 +86,6 @@ use ticks::Jitter;
 
 /// Messages that arrive between `ready` and `persisted` and wait for it; further ones are dropped, which Raft forgives.
 pub const MESSAGES_HELD_MAX: usize = 1024;
-
-/// For followers that are behind, but take part or did until a moment ago, the log in memory may have so many times the bytes of its tail.
-const LAG_TAILS: usize = 4;
 
 /// Why a proposal was not taken. It is certain then that it will not be applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -124,6 +123,7 @@ pub struct Replica {
     absence_us: u64,
     tail_bytes_small: usize,
     log_bytes_max: usize,
+    allowance: LogAllowance,
     promote_lag_entries_max: u64,
     timing: ReplicaTiming,
     /// The latest moment that it knows of.
@@ -206,6 +206,7 @@ impl Replica {
             absence_us: config.absence_us,
             tail_bytes_small: config.tail_bytes_small.min(config.tail_bytes_max),
             log_bytes_max: config.log_bytes_max.max(config.tail_bytes_max),
+            allowance: LogAllowance::UNLIMITED,
             promote_lag_entries_max: config.promote_lag_entries_max,
             timing,
             now: Monotonic::ZERO,
@@ -471,37 +472,6 @@ impl Replica {
         } else if self.alone {
             self.enter_solo();
         }
-    }
-
-    /// Drops applied entries from memory. A replica that is alone keeps none; any other keeps a tail, bounded in bytes: a short one, a
-    /// longer one for followers that are silent, and more for a time for those that are just catching up or may soon be back (`Replica::kept_for_followers`).
-    /// Memory alone: the written log is the driver's to shorten, behind a snapshot.
-    #[inline]
-    fn compact(&mut self) {
-        let applied = self.applied;
-        if self.alone {
-            self.raw.raft.mut_store().compact(applied, 0);
-        } else if self.raw.raft.store().bytes() > self.tail_bytes_small {
-            self.compact_behind_followers();
-        }
-    }
-
-    #[cold]
-    fn compact_behind_followers(&mut self) {
-        let kept = self.kept_for_followers();
-        let applied = self.applied;
-        let lag = self.tail_bytes_max.saturating_mul(LAG_TAILS);
-        let lag = lag.min(self.log_bytes_max);
-        let tail = match kept.some_are_silent {
-            true => self.tail_bytes_max,
-            // Not to be here again with the next entry.
-            false => self.tail_bytes_small - self.tail_bytes_small / 4,
-        };
-        let log = self.log_bytes_max;
-        let store = self.raw.raft.mut_store();
-        store.compact(applied.min(kept.missing).min(kept.behind_snapshot), tail);
-        store.compact(applied.min(kept.behind_snapshot), lag);
-        store.compact(applied, log);
     }
 }
 

@@ -97,6 +97,8 @@ pub(super) struct Kept {
 pub(super) struct Sending {
     to: ReplicaId,
     deadline: Monotonic,
+    /// The driver has started the transfer; until then it waits for its turn.
+    has_begun: bool,
 }
 
 /// From a snapshot's arrival until its receiver should have the rest of the log too; else it is one that lags like any other.
@@ -170,6 +172,9 @@ impl Replica {
             } else if let Some(settling) = settling {
                 let from = matched.max(settling.from);
                 kept.behind_snapshot = kept.behind_snapshot.min(from);
+            } else if is_receiving {
+                // It has acknowledged the snapshot before the driver has reported it.
+                kept.behind_snapshot = kept.behind_snapshot.min(matched);
             } else if matched < first {
                 // It gets the durable snapshot, or waits for one of which nobody knows yet where it will be.
                 let from = match durable >= first {
@@ -185,6 +190,29 @@ impl Replica {
         kept
     }
 
+    /// Says that the transfer to a follower starts now. Returns the index that the snapshot must reach at least: while the request waited,
+    /// the log may have moved past the snapshot that it names.
+    pub fn begin_snapshot_transfer(&mut self, request: &SnapshotRequest) -> Index {
+        let mut sending = self.sending.iter_mut();
+        if let Some(sending) = sending.find(|sending| sending.to == request.to) {
+            sending.has_begun = true;
+        }
+        request.place.index.max(self.raw.raft.store().compacted())
+    }
+
+    /// Followers that receive a snapshot, or have received one and still need more log than lagging followers may keep.
+    pub(super) fn catching_up(&self) -> impl Iterator<Item = ReplicaId> + '_ {
+        let raft = &self.raw.raft;
+        let is_unfinished = move |settling: &&Settling| {
+            let progress = raft.prs().get(settling.to.get());
+            progress.is_some_and(|progress| progress.matched < settling.until.get())
+                || raft.store().bytes() > self.allowance.lagging
+        };
+        let receiving = self.sending.iter().filter(|sending| sending.has_begun);
+        let settling = self.settling.iter().filter(is_unfinished);
+        receiving.map(|it| it.to).chain(settling.map(|it| it.to))
+    }
+
     /// Says how sending a snapshot to a follower ended. Every request must be answered so.
     pub fn report_snapshot(&mut self, to: ReplicaId, ok: bool) {
         if self.solo.is_some() {
@@ -195,25 +223,33 @@ impl Replica {
         }
         self.sending.retain(|sending| sending.to != to);
         self.settling.retain(|settling| settling.to != to);
-        let progress = self.raw.raft.prs().get(to.get());
-        if let Some(progress) = progress.filter(|_| ok) {
-            // Its own word that it has it may have come already.
-            let from = match progress.state {
-                ProgressState::Snapshot => progress.pending_snapshot,
-                _ => progress.matched,
-            };
-            self.settling.push(Settling {
-                to,
-                from: Index(from),
-                until: self.last_index(),
-                deadline: self.now.plus_us(SETTLE_US),
-            });
+        if ok {
+            self.begin_settling(to);
         }
         let status = match ok {
             true => SnapshotStatus::Finish,
             false => SnapshotStatus::Failure,
         };
         self.raw.report_snapshot(to.get(), status);
+    }
+
+    /// A follower has its snapshot, and needs what was written meanwhile.
+    fn begin_settling(&mut self, to: ReplicaId) {
+        let Some(progress) = self.raw.raft.prs().get(to.get()) else {
+            return;
+        };
+        // Its own word that it has it may have come already.
+        let from = match progress.state {
+            ProgressState::Snapshot => progress.pending_snapshot,
+            _ => progress.matched,
+        };
+        self.settling.retain(|settling| settling.to != to);
+        self.settling.push(Settling {
+            to,
+            from: Index(from),
+            until: self.last_index(),
+            deadline: self.now.plus_us(SETTLE_US),
+        });
     }
 
     /// Takes over a snapshot whose data has been received and checked in full. The same as
@@ -246,7 +282,11 @@ impl Replica {
         self.forget_request_of(to);
         let deadline = self.now.plus_us(self.timing.snapshot_timeout_us);
         self.sending.retain(|sending| sending.to != to);
-        self.sending.push(Sending { to, deadline });
+        self.sending.push(Sending {
+            to,
+            deadline,
+            has_begun: false,
+        });
         Some(SnapshotRequest {
             to,
             term: Term(message.term),
@@ -268,7 +308,13 @@ impl Replica {
             let progress = raft.prs().get(to.get());
             progress.is_some_and(|progress| progress.state == ProgressState::Snapshot)
         };
-        self.sending.retain(|sending| leads && waits(sending.to));
+        let (waiting, ended): (Vec<Sending>, _) = std::mem::take(&mut self.sending)
+            .into_iter()
+            .partition(|sending| leads && waits(sending.to));
+        self.sending = waiting;
+        for sending in ended.into_iter().filter(|it| leads && it.has_begun) {
+            self.begin_settling(sending.to);
+        }
         let late = |sending: &&Sending| now >= sending.deadline;
         let late: Vec<ReplicaId> = self
             .sending

@@ -52,7 +52,8 @@ enum Figure {
 pub fn stats(host: &dyn Host, _: &Call, reply: &mut Reply) -> CommandResult {
     let report = host.report();
     let (before, after) = figures(&report);
-    reply.map(before.len() + report.databases.len() + after.len());
+    let parts = report.memory.parts.named();
+    reply.map(before.len() + report.databases.len() + after.len() + parts.len());
     before.iter().for_each(|figure| write(figure, reply));
     for database in &report.databases {
         reply.bulk(format!("db.{}", database.number).as_bytes());
@@ -66,6 +67,12 @@ pub fn stats(host: &dyn Host, _: &Call, reply: &mut Reply) -> CommandResult {
         }
     }
     after.iter().for_each(|figure| write(figure, reply));
+    for (name, part) in parts {
+        reply.bulk(format!("budget.{name}").as_bytes());
+        reply.map(2);
+        write(&("used", Figure::Int(part.used)), reply);
+        write(&("limit", Figure::Int(part.budget)), reply);
+    }
     Ok(())
 }
 
@@ -90,11 +97,14 @@ fn figures(report: &InfoReport) -> (Figures, Figures) {
         ("peak.allocated", Int(memory.peak)),
         ("total.allocated", Int(memory.used)),
         ("startup.allocated", Int(memory.startup)),
-        ("replication.backlog", Int(0)),
-        ("replica.fullsync.buffer", Int(0)),
+        ("replication.backlog", Int(memory.parts.log.used)),
+        (
+            "replica.fullsync.buffer",
+            Int(memory.parts.catch_up_log.used),
+        ),
         ("clients.slaves", Int(0)),
         ("clients.normal", Int(report.clients.buffers_bytes)),
-        ("cluster.links", Int(0)),
+        ("cluster.links", Int(memory.parts.links.used)),
         ("aof.buffer", Int(0)),
         ("lua.caches", Int(memory.scripts_bytes)),
         ("functions.caches", Int(memory.functions_bytes)),

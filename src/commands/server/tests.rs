@@ -363,9 +363,10 @@ fn memory_is_told_in_figures() {
     let mut connection = used().resp3();
     let stats = connection.run("MEMORY STATS");
     assert!(
-        stats.starts_with("%34 $14 peak.allocated :0 $15 total.allocated :2078024 "),
+        stats.starts_with("%40 $14 peak.allocated :0 $15 total.allocated :2078024 "),
         "{stats}"
     );
+    assert!(stats.contains("$20 budget.reply_buffers %2 $4 used :0 $5 limit :0"));
     assert!(stats.contains("$4 db.3 %2 $23 overhead.hashtable.main :0"));
     assert!(stats.contains("$10 keys.count :10 $18 keys.bytes-per-key :207802"));
     assert!(stats.contains("$15 peak.percentage ,0"));

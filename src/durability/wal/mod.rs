@@ -252,6 +252,14 @@ impl Wal {
         self.builder.begin();
     }
 
+    /// Gives back the memory of earlier records, unless a record is being built.
+    pub fn release_buffer(&mut self) {
+        if self.builder.is_empty() {
+            self.builder = RecordBuilder::default();
+            self.builder.begin();
+        }
+    }
+
     /// Adds an entry; `commit` is what will be known as committed once it is written. Consecutive entries of a shard
     /// should be pushed one after another: they share a header then.
     pub fn push(&mut self, shard: ShardId, commit: Index, entry: &LogEntry) {

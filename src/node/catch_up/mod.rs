@@ -9,12 +9,16 @@ use std::sync::atomic::Ordering::Release;
 use ringfort_cluster::replica::{IncomingSnapshot, SnapshotPlace, SnapshotRequest};
 use ringfort_cluster::{Index, NodeId, ShardId, Term};
 
+use super::budgets::SnapshotPermit;
 use super::recovery::LoadedSnapshot;
 use super::snapshots::Present;
 use super::worker::Worker;
 
 pub use files::{Outgoing, ReceivedSnapshot, SnapshotFiles};
 pub use wire::{Header, SnapshotAnswer};
+
+/// What the transfer of a snapshot from a disk holds in memory, in bytes.
+const STREAMED_BYTES: usize = 1 << 20;
 
 /// A follower needs a snapshot.
 pub struct WantedSnapshot {
@@ -23,6 +27,8 @@ pub struct WantedSnapshot {
     /// The follower's node.
     pub to: NodeId,
     pub request: SnapshotRequest,
+    /// The index that the snapshot must reach.
+    pub at_least: Index,
 }
 
 /// A snapshot that has come, and whose file is in place. Kept until the replica has decided about it.
@@ -65,10 +71,12 @@ impl Worker {
             .catch_up
             .wanted
             .retain(|wanted| (wanted.shard, wanted.request.to) != (shard, request.to));
-        self.membership
-            .catch_up
-            .wanted
-            .push(WantedSnapshot { shard, to, request });
+        self.membership.catch_up.wanted.push(WantedSnapshot {
+            shard,
+            to,
+            at_least: request.place.index,
+            request,
+        });
     }
 
     /// The group with this number on this node.
@@ -90,6 +98,33 @@ impl Worker {
             index: Index::ZERO,
             index_term: Term::ZERO,
         })
+    }
+
+    /// Takes the next snapshot that is to be sent, unless the budget for snapshots has no room for it. `is_running` tells those that are being sent.
+    pub fn next_transfer(
+        &mut self,
+        is_running: impl Fn(&WantedSnapshot) -> bool,
+    ) -> Option<(WantedSnapshot, SnapshotPermit)> {
+        let wanted = &self.membership.catch_up.wanted;
+        let at = wanted.iter().position(|wanted| !is_running(wanted))?;
+        let place = self.place(wanted[at].shard);
+        let shard = &mut self.shards[place];
+        // A file on disk is sent chunk by chunk. Without a disk all of it is in memory.
+        let bytes = match self.snapshots.are_kept() {
+            true => shard.databases.bytes().min(STREAMED_BYTES),
+            false => shard.databases.bytes(),
+        };
+        let sent = &self.shared.overhead.snapshots_sent;
+        let permit = sent.admit(bytes as u64, self.live.maxmemory_bytes)?;
+        let mut wanted = self.membership.catch_up.wanted.remove(at);
+        wanted.at_least = shard.replica.begin_snapshot_transfer(&wanted.request);
+        Some((wanted, permit))
+    }
+
+    /// Whether writes to a shard are delayed until its snapshot has arrived.
+    pub fn delays_writes(&self, shard: u16) -> bool {
+        let replica = &self.shards[self.place(shard)].replica;
+        replica.write_delay_us(usize::MAX) > 0
     }
 
     /// Has a snapshot of a shard made soon, because there is none that could be sent.

@@ -8,6 +8,7 @@ use crate::forward_wire::{ForwardOutcome, ForwardedCommand};
 use crate::io::Forwarded;
 use crate::outbox::{ReplyTo, Waiter};
 use crate::peer::PeerWorker;
+use crate::reply_pieces::WaitingReply;
 use crate::router::Invocation;
 use crate::worker::Worker;
 
@@ -111,11 +112,18 @@ impl Worker {
 
     /// Sends the replies that this turn has brought for other nodes.
     pub(crate) fn send_remote_replies(&mut self) {
-        let replies = std::mem::take(&mut self.io.remote);
-        for (asker, request, reply) in &replies {
-            self.reply_remote(*asker, *request, &ForwardOutcome::Reply(reply));
+        for (asker, request, reply) in self.io.remote.drain(..) {
+            let node = self.forwarding.askers.get(asker).node;
+            match (&mut self.peers, reply) {
+                (None, _) => {}
+                (Some(peers), WaitingReply::Short(reply)) => {
+                    peers.push_reply(node, request, &ForwardOutcome::Reply(&reply));
+                }
+                (Some(peers), WaitingReply::Long(reply)) => {
+                    peers.push_long_reply(node, request, reply);
+                }
+            }
         }
-        self.io.remote = replies;
-        self.io.remote.clear();
+        self.flush_wanted = true;
     }
 }

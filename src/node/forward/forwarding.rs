@@ -26,6 +26,9 @@ const HELD_BYTES_MAX: usize = 256 << 20;
 /// What a command costs beside its arguments, for that bound.
 const HELD_OVERHEAD_BYTES: usize = 256;
 
+/// The mean length of replies follows about this many recent ones.
+const REPLIES_AVERAGED: usize = 32;
+
 /// A command that may wait for a leader at all is not given up before so many looks for one, and fewer where it may wait for a moment only.
 const LOOKS_MIN: u64 = 10;
 const WAIT_OF_LOOK_US: u64 = 100_000;
@@ -123,6 +126,8 @@ pub struct Forwarding {
     /// By shard, in the order in which they were asked.
     waiting: BTreeMap<u16, VecDeque<Held>>,
     held_bytes: usize,
+    /// Moving average of the length of replies.
+    reply_bytes_mean: usize,
     pub(crate) former: FormerLeaders,
     /// A shard has a leader, or an answer has come: what waits may go on with the next turn.
     pub(crate) is_to_retry: bool,
@@ -157,6 +162,29 @@ impl Forwarding {
     /// What the worker is to do next. To be asked for behind each call that may lead to something, until there is no more.
     pub fn take_action(&mut self) -> Option<ForwardAction> {
         self.actions.pop_front()
+    }
+
+    /// Bytes of the commands that are held or were sent.
+    #[inline]
+    pub fn held_bytes(&self) -> usize {
+        self.held_bytes
+    }
+
+    /// An estimate of the bytes that the replies to the sent commands will have. Commands that wait for keys are left out.
+    pub fn expected_reply_bytes(&self) -> usize {
+        let commands = self.sent.len().saturating_sub(self.away.len());
+        commands.saturating_mul(self.reply_bytes_mean)
+    }
+
+    /// Gives back the memory that a burst of commands has needed.
+    pub fn release_buffers(&mut self) {
+        self.sent.shrink_to(2 * self.sent.len());
+    }
+
+    /// Records the length of a reply.
+    pub fn note_reply_bytes(&mut self, bytes: usize) {
+        self.reply_bytes_mean -= self.reply_bytes_mean.div_ceil(REPLIES_AVERAGED);
+        self.reply_bytes_mean += bytes / REPLIES_AVERAGED;
     }
 
     /// Whether commands of the shard wait: later ones must not overtake them.

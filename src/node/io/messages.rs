@@ -8,6 +8,7 @@ use ringfort_cluster::NodeId;
 use super::super::gathered::Gathered;
 use super::super::outbox::{ReplyTo, Waiter};
 use super::super::pubsub::Published;
+use super::super::reply_pieces::WaitingReply;
 use super::super::router::Invocation;
 use super::super::shard::PendingCommand;
 use super::super::worker::Worker;
@@ -30,7 +31,7 @@ pub enum Message {
 
 pub struct ForwardedReply {
     pub(super) waiter: Waiter,
-    pub(super) reply: Vec<u8>,
+    pub(super) reply: WaitingReply,
     /// See [`super::Io::handed`].
     pub(super) values: Vec<Gathered>,
 }

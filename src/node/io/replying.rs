@@ -7,8 +7,9 @@ use ringfort_store::News;
 use super::super::blocking::is_nothing;
 use super::super::gathered::Gathered;
 use super::super::key_walks::KeyWalk;
-use super::super::long_reads::{LongRead, ELEMENTS_AT_ONCE};
+use super::super::long_reads::LongRead;
 use super::super::outbox::Waiter;
+use super::super::reply_pieces::WaitingReply;
 use super::super::shard::{PendingCommand, ReplySink};
 use super::{Forwarded, Io};
 
@@ -31,9 +32,9 @@ impl Io {
     }
 
     /// As [`ReplySink::reply`], with a reply that need not be copied.
-    pub(crate) fn reply_with(&mut self, asked: &PendingCommand, args: &Args, reply: Vec<u8>) {
-        self.count_reply(asked, args, &reply);
-        self.complete_with(asked.target, reply);
+    pub(crate) fn reply_with(&mut self, asked: &PendingCommand, args: &Args, reply: WaitingReply) {
+        self.count_reply(asked, args, reply.head());
+        self.complete_waiting(asked.target, reply);
     }
 
     fn count_reply(&mut self, asked: &PendingCommand, args: &Args, reply: &[u8]) {
@@ -74,8 +75,14 @@ impl ReplySink for Io {
         }
     }
 
-    fn elements_max(&self) -> usize {
-        ELEMENTS_AT_ONCE
+    #[inline]
+    fn elements_max(&self, asked: &PendingCommand) -> usize {
+        self.long_answers.elements_max(asked)
+    }
+
+    #[inline]
+    fn has_read(&mut self, bytes: usize) {
+        self.long_answers.note(bytes);
     }
 
     #[inline]
@@ -84,7 +91,7 @@ impl ReplySink for Io {
     }
 
     fn reads_beside(&mut self, read: LongRead) {
-        self.long_reads.push(read);
+        self.long_reads.push_back(read);
     }
 
     fn next_walk(&mut self) -> u64 {

@@ -270,6 +270,7 @@ impl PeerConnection {
             return Poll::Ready(read);
         }
         while pulse.beats.poll(cx).is_ready() {
+            reader.give_back();
             if wire.is_cut_off(pulse.gone) {
                 return Poll::Ready(Err(CloseReason::CutOff));
             }

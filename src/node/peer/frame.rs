@@ -19,6 +19,8 @@ const _: () = assert!(FRAME_BYTES_MAX <= u32::MAX as usize - HEAD_BYTES);
 pub(super) const HEAD_BYTES: usize = 8;
 /// Room for one read when nothing tells how much is coming.
 const READ_BYTES: usize = 64 << 10;
+/// The same on a connection that brings little more than heartbeats.
+const QUIET_READ_BYTES: usize = 4 << 10;
 /// With less room than this left, a read gets a new piece of the buffer.
 const READ_ROOM_BYTES_MIN: usize = 16 << 10;
 /// The longest read, so that those of others come in between.
@@ -126,6 +128,10 @@ pub(super) async fn send_frame<S: AsyncWrite + Unpin>(
 pub(super) struct FrameReader {
     buffer: BytesMut,
     bytes_max: usize,
+    /// Bytes read since the last [`FrameReader::give_back`].
+    read_bytes: usize,
+    /// Little has come lately, so a small buffer will do.
+    is_quiet: bool,
 }
 
 impl FrameReader {
@@ -134,6 +140,16 @@ impl FrameReader {
         Self {
             buffer: BytesMut::new(),
             bytes_max,
+            read_bytes: 0,
+            is_quiet: false,
+        }
+    }
+
+    /// To be called now and then: a connection that has brought little since the last time gets a small buffer.
+    pub fn give_back(&mut self) {
+        let is_quiet = std::mem::take(&mut self.read_bytes) < READ_ROOM_BYTES_MIN;
+        if is_quiet && self.buffer.is_empty() {
+            (self.buffer, self.is_quiet) = (BytesMut::new(), true);
         }
     }
 
@@ -194,13 +210,18 @@ impl FrameReader {
     ) -> Poll<io::Result<usize>> {
         self.make_room();
         let mut room = (&mut self.buffer).limit(READ_BYTES_MAX);
-        let read = pin!(stream.read_buf(&mut room)).poll(cx);
-        read
+        let bytes = ready!(pin!(stream.read_buf(&mut room)).poll(cx))?;
+        self.read_bytes = self.read_bytes.saturating_add(bytes);
+        self.is_quiet &= self.read_bytes < READ_ROOM_BYTES_MIN;
+        Poll::Ready(Ok(bytes))
     }
 
     /// A large frame is read in large pieces, each at most so many times as large as what is there already: a length that only claims to be large costs
     /// nothing, and little of a frame is copied when the buffer grows.
     fn make_room(&mut self) {
+        if self.is_quiet {
+            return self.buffer.reserve(QUIET_READ_BYTES);
+        }
         let have = self.buffer.len();
         let missing = match self.length() {
             Ok(Some(bytes)) => (HEAD_BYTES + bytes).saturating_sub(have),

@@ -7,7 +7,7 @@ use bytes::Bytes;
 /// Longer pieces are not copied.
 const COPIED_BYTES_MAX: usize = 64 << 10;
 /// A buffer that grew beyond this is given back when much less is sent.
-const KEPT_BYTES: usize = 1 << 20;
+const KEPT_BYTES: usize = 16 << 10;
 
 #[derive(Default)]
 pub(super) struct Unsent {

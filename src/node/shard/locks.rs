@@ -167,6 +167,11 @@ impl Hold {
 }
 
 impl Locks {
+    /// Bytes of the commands that wait for locked keys.
+    pub(crate) fn waiting_bytes(&self) -> usize {
+        self.waiting_bytes
+    }
+
     fn is_free(&self, claim: &Claim) -> bool {
         match claim {
             Claim::All => self.claimed.is_empty() && self.claim_all == 0,

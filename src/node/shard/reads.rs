@@ -9,7 +9,8 @@ use ringfort_store::{BegunLookup, Rng, Timestamp};
 
 use super::{LaterReads, PendingCommand, ReplySink, Shard};
 
-const SCRATCH_BYTES_KEPT: usize = 1 << 20;
+/// Every shard has such a buffer, so it has to be small.
+const SCRATCH_BYTES_KEPT: usize = 32 << 10;
 
 impl Shard {
     pub(super) fn run_later(&mut self, turn: &LaterReads, replies: &mut impl ReplySink) {
@@ -48,7 +49,8 @@ impl Shard {
             }
             _ => {
                 is_answered =
-                    self.read_up_to(asked.command, &call, replies.elements_max(), &mut out);
+                    self.read_up_to(asked.command, &call, replies.elements_max(asked), &mut out);
+                replies.has_read(out.len());
             }
         }
         if asked.target.untouched {

@@ -20,9 +20,12 @@ pub trait ReplySink {
     fn heard(&mut self, _asked: Option<&PendingCommand>, _news: News) {}
 
     /// So many elements may an answer have that is made at once. Longer ones are given to [`ReplySink::reads_beside`].
-    fn elements_max(&self) -> usize {
+    fn elements_max(&self, _asked: &PendingCommand) -> usize {
         usize::MAX
     }
+
+    /// An answer of this length was made at once.
+    fn has_read(&mut self, _bytes: usize) {}
 
     /// So many elements may a write go over here. One of more is given out by [`Shard::take_work`](super::Shard::take_work).
     fn writes_elements_max(&self) -> usize {

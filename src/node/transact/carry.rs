@@ -15,7 +15,7 @@ use ringfort_commands::scripting::ScriptHabits;
 use ringfort_commands::shares::Effects;
 use ringfort_commands::{registry, scripting, Call, CommandError, Registered};
 use ringfort_protocol::Reply;
-use ringfort_store::{Databases, EventFilter, Timestamp, TransactionId};
+use ringfort_store::{Databases, EventFilter, Timestamp, TransactionId, Value};
 
 use super::apart::{brought_bytes, work_of, Bench, Work, WorkResult, Worked, LONG_BYTES};
 use super::bundles::Bundles;
@@ -67,6 +67,24 @@ impl Transactions {
     #[cfg(test)]
     pub(super) fn begun(&self) -> u32 {
         self.next
+    }
+
+    /// Bytes of the arguments, gathered values and effects of the running transactions. Values that are shared with their shard cost nothing.
+    pub(crate) fn held_bytes(&self) -> usize {
+        let bytes = |running: &RunningTransaction| {
+            let asked = running.asked.iter();
+            let args = asked.map(|asked| asked.args.as_args().payload_bytes());
+            let parts = running.coordinator.parts.iter();
+            let parts = parts.map(|part| part.values.len() + part.bytes());
+            let found = running.found.iter().map(|found| &found.values);
+            let values = running.handed.iter().chain(found).flatten();
+            let values = values.map(|found| match &found.held.value {
+                Value::Shared(_) | Value::Brought(_) => found.key.len(),
+                value => found.key.len() + value.total_bytes(),
+            });
+            args.chain(parts).chain(values).sum::<usize>()
+        };
+        self.running.values().map(bytes).sum()
     }
 
     /// Whether somebody waits here for what becomes of a transaction.

@@ -10,6 +10,7 @@ use super::long_applies::LongApplied;
 use super::CLOCK_STEP_NS;
 use crate::allocator::UnusedMemory;
 use crate::backups::BackupSource;
+use crate::budgets::LogShares;
 use crate::catch_up::{Received, WantedSnapshot};
 use crate::clock::{monotonic_clock, steady_at};
 use crate::digests::Digests;
@@ -162,6 +163,7 @@ pub struct DataUpkeep {
     pub(crate) expiry: Expiry,
     pub(crate) memory: DataMemory,
     pub(crate) digests: Digests,
+    pub(crate) log_shares: LogShares,
     /// What ended replicas have left.
     pub(crate) tidying: Tidying,
     pub(crate) unused_memory: UnusedMemory,

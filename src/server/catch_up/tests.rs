@@ -183,6 +183,7 @@ impl Seat {
             ..SnapshotPlace::default()
         };
         WantedSnapshot {
+            at_least: Index(at_least),
             shard: 0,
             to: FOLLOWER,
             request: SnapshotRequest {
@@ -460,8 +461,8 @@ fn a_transfer_keeps_to_its_rate_and_all_together_to_that_of_the_node() {
             let bytes = mib / 10;
             let [first, second] = paces.each_ref();
             tokio::join!(
-                first.keep(&leader.local, bytes, bytes),
-                second.keep(&leader.local, bytes, bytes)
+                first.keep(&leader.local, 0, bytes, bytes),
+                second.keep(&leader.local, 0, bytes, bytes)
             );
             let took = began.elapsed().as_secs_f64();
             assert!(took >= both_take - 0.01, "{pairs:?}: {took}");

@@ -17,6 +17,9 @@ use super::{
 use crate::turn::wait_for_more;
 use crate::Local;
 
+/// Longer replies do not wait for those of other connections: each connection would hold a copy meanwhile.
+const SENT_TOGETHER_BYTES_MAX: usize = 64 << 10;
+
 /// What a thread has for such reads.
 pub struct Reads {
     thread: RefCell<ReadingThread>,
@@ -133,6 +136,9 @@ impl Connection {
             *parsed = self.parse_part(input, *at);
         };
         thread.settle();
+        if out.len() > SENT_TOGETHER_BYTES_MAX {
+            self.handle.send_apart(&local, std::mem::take(&mut out));
+        }
         let is_ready = !out.is_empty();
         *self.handle.ready.borrow_mut() = out;
         if writes > 0 {

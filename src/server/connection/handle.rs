@@ -176,7 +176,7 @@ impl Handle {
     }
 
     /// What [`Handle::take_replies`] gave was sent, or the first `sent` bytes of it.
-    pub fn replies_sent(&self, worker: &mut Worker, mut replies: Vec<u8>, sent: usize) {
+    pub fn replies_sent(&self, worker: &mut Worker, replies: Vec<u8>, sent: usize) {
         worker.io.stats.output_bytes.add(sent as u64);
         self.client.sent_bytes.add(sent as u64);
         if sent == replies.len() {
@@ -185,16 +185,12 @@ impl Handle {
             }
             return worker.io.buffers.give_back(replies);
         }
-        let outbox = worker.io.outbox(self.conn);
-        if self.answers.is_some() {
-            // What has come meanwhile is no text yet.
-            outbox.backlog.push(replies, sent);
-            return self.send(worker);
-        }
-        replies.drain(..sent);
         // Others may have been answered meanwhile.
-        replies.append(&mut outbox.out);
-        outbox.out = replies;
+        worker
+            .io
+            .outbox(self.conn)
+            .backlog
+            .push_front(replies, sent);
         self.send(worker);
     }
 
@@ -306,6 +302,11 @@ impl Handle {
         {
             self.tell_held(&mut local.worker.lock());
         }
+    }
+
+    /// Bytes of unsent replies, as of the last send.
+    pub(super) fn replies_held(&self) -> usize {
+        self.replies_held.get()
     }
 
     /// Whether requests were held at the last look.

@@ -11,8 +11,8 @@ const READ_BYTES: usize = 64 << 10;
 pub const SHARED_READ_BYTES: usize = 256 << 10;
 /// Bytes read at once at most: others wait meanwhile.
 const READ_BYTES_MAX: usize = 512 << 10;
-/// An empty buffer that is longer is given back.
-const KEPT_BYTES_MAX: usize = READ_BYTES * 4;
+/// An empty buffer that is longer is given back: thousands of idle connections may have one.
+const KEPT_BYTES_MAX: usize = 4 << 10;
 /// What grows beyond this gets a region of its own: to copy so much takes about a millisecond.
 const COPIED_BYTES_MAX: usize = 4 << 20;
 

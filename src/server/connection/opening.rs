@@ -92,6 +92,7 @@ fn open(
     let client = Client::new(session.clone(), worker.number, fd, worker.now());
     let conn = worker.io.open(client.clone(), local.thread as u16);
     client.set_conn(conn);
+    worker.io.outbox(conn).is_translated = session.is_items;
     local.shared.clients.add(client.clone());
     worker.io.stats.connections_received.add(1);
     local.stats().connected_clients.add(1);
@@ -137,6 +138,7 @@ pub(super) fn spawn(
         spans: Vec::new(),
         requests: Vec::new(),
         is_barred: false,
+        has_sent_all: false,
         wait: None,
         need: 0,
         has_region: false,

@@ -1,6 +1,15 @@
-//! How much a connection may ask: what waits for its replies.
+//! How much a connection may ask: what waits for its replies, and backpressure while a budget of the node is full.
 
-use super::{Connection, PIPELINE_MAX};
+use std::task::{Context, Poll};
+
+use ringfort_node::budgets::MemoryBudgets;
+use ringfort_node::reply_pieces::held_reply_bytes;
+use tokio::io::ReadBuf;
+
+use super::{come_again, Connection, PIPELINE_MAX};
+
+/// Requests that a throttled connection holds in any case, in bytes.
+const THROTTLED_INPUT_BYTES: usize = 1 << 20;
 
 impl Connection {
     /// Whether it may ask more, whatever waits for an answer: to look at that, others must not have the worker.
@@ -12,7 +21,53 @@ impl Connection {
             && !handle.is_closing.get()
             && self.wait.is_none()
             && self.items.is_none()
+            && !self.is_congested()
             && handle.client.commands.get() < self.full_at
+    }
+
+    /// Whether the worker's budget for commands in progress is full.
+    #[inline]
+    pub(super) fn is_congested(&self) -> bool {
+        self.local.shared.overhead.is_congested(self.local.number)
+    }
+
+    /// For a client that does not take its replies: whether its requests have to wait, because the node's budget for replies is full. The
+    /// socket wakes the connection when the client reads.
+    ///
+    /// Many clients write a whole pipeline before they read, so requests are still read. Once they take more memory than the replies, they run.
+    #[cold]
+    pub(super) fn is_throttled(&mut self, cx: &mut Context<'_>) -> bool {
+        let local = self.local.clone();
+        let (budget, query_limit) = {
+            let mut live = local.live.borrow_mut();
+            live.refresh();
+            let budgets = MemoryBudgets::of(live.maxmemory_bytes);
+            (budgets.replies, live.client_query_buffer_limit_bytes)
+        };
+        let input_max = self.handle.replies_held().max(THROTTLED_INPUT_BYTES);
+        let input_max = input_max.min(query_limit as usize / 2);
+        if held_reply_bytes() <= budget || self.input.len() >= input_max || self.items.is_some() {
+            return false;
+        }
+        if self.has_sent_all {
+            return true;
+        }
+        let mut buffer = local.read_buffer.borrow_mut();
+        let mut into = ReadBuf::new(&mut buffer);
+        let Poll::Ready(read) = self.read_socket(cx, &mut into) else {
+            return true;
+        };
+        let bytes = into.filled();
+        self.has_sent_all = bytes.is_empty();
+        self.handle.is_broken.set(read.is_err());
+        self.input.add(bytes);
+        self.is_held_back |= !bytes.is_empty();
+        self.handle.client.input_bytes.add(bytes.len() as u64);
+        let mut worker = local.worker.lock();
+        worker.io.stats.input_bytes.add(bytes.len() as u64);
+        self.handle.hold_requests(&mut worker, self.input.len());
+        come_again(cx);
+        true
     }
 
     /// As [`Connection::outstanding`], from which it is known how much it may ask now.

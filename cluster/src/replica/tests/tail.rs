@@ -2,6 +2,7 @@
 
 use super::several::{answer, leader_with};
 use super::*;
+use crate::replica::{LogAllowance, SnapshotRequest, WRITE_DELAY_US_MAX};
 
 const TAIL: usize = 2_000;
 const SMALL: usize = 500;
@@ -268,4 +269,99 @@ fn what_comes_behind_a_snapshot_is_kept_while_raft_counts_who_is_there() {
         write(&mut replica, &mut outputs, 1);
     }
     assert!(replica.log_bytes() <= TAIL + 2 * ENTRY_BYTES);
+}
+
+const ALLOWANCE: LogAllowance = LogAllowance {
+    in_sync: 300,
+    lagging: 1_000,
+    catching_up: 15_000,
+};
+
+#[test]
+fn an_allowance_bounds_the_log_at_once_and_refuses_no_write() {
+    let (mut replica, mut outputs) = leader_with(&small());
+    acknowledge(&mut replica, 3, Index(1));
+    assert!(write(&mut replica, &mut outputs, 30) > TAIL);
+    replica.set_log_allowance(ALLOWANCE);
+    assert!(replica.log_bytes() <= ALLOWANCE.lagging);
+    assert!(write(&mut replica, &mut outputs, 300) <= ALLOWANCE.lagging);
+    replica.propose(vec![0; 5 * ALLOWANCE.lagging]).unwrap();
+    turn(&mut replica, &mut outputs);
+    assert!(write(&mut replica, &mut outputs, 1) <= ALLOWANCE.lagging);
+    assert_eq!(replica.write_delay_us(ENTRY_BYTES), 0);
+}
+
+#[test]
+fn without_an_allowance_for_a_tail_only_what_followers_lack_is_kept() {
+    let (mut replica, mut outputs) = leader_with(&small());
+    write(&mut replica, &mut outputs, 2);
+    let had = replica.last_index();
+    acknowledge(&mut replica, 3, had);
+    write(&mut replica, &mut outputs, 2);
+    let idle = LogAllowance {
+        in_sync: 0,
+        ..ALLOWANCE
+    };
+    replica.set_log_allowance(idle);
+    assert_eq!(replica.first_index(), had.next());
+    let last = replica.last_index();
+    acknowledge(&mut replica, 3, last);
+    replica.set_log_allowance(idle);
+    assert_eq!(replica.log_bytes(), 0);
+}
+
+/// A leader with an allowance, and the request of a snapshot for replica 3 that the log has moved past while it waited.
+fn leader_with_waiting_snapshot() -> (Replica, Outputs, SnapshotRequest) {
+    let (mut replica, mut outputs) = leader_with(&small());
+    replica.set_log_allowance(ALLOWANCE);
+    write(&mut replica, &mut outputs, 5);
+    let place = SnapshotPlace {
+        index: replica.applied_index(),
+        term: replica.term(),
+        membership: replica.membership(),
+    };
+    replica.snapshot_is_durable(place.clone());
+    asks_for_snapshot(&mut replica, 3);
+    assert_eq!(snapshots_asked(&mut replica, &mut outputs), 1);
+    assert!(write(&mut replica, &mut outputs, 50) <= ALLOWANCE.lagging);
+    let (to, term) = (ReplicaId(3), replica.term());
+    (replica, outputs, SnapshotRequest { to, term, place })
+}
+
+#[test]
+fn a_transfer_starts_with_a_snapshot_that_the_log_continues() {
+    let (mut replica, mut outputs, request) = leader_with_waiting_snapshot();
+    let at_least = replica.begin_snapshot_transfer(&request);
+    assert!(at_least > request.place.index && at_least.next() == replica.first_index());
+    assert!(write(&mut replica, &mut outputs, 70) > LAG);
+
+    // The follower's acknowledgement comes before the driver's report, and a tick between them.
+    acknowledge(&mut replica, 3, at_least);
+    write(&mut replica, &mut outputs, 1);
+    replica.tick(START.plus_us(small().tick_us));
+    write(&mut replica, &mut outputs, 1);
+    assert_eq!(replica.first_index(), at_least.next());
+
+    replica.report_snapshot(ReplicaId(3), true);
+    let last = replica.last_index();
+    acknowledge(&mut replica, 3, last);
+    assert!(write(&mut replica, &mut outputs, 1) <= ALLOWANCE.lagging);
+    assert!(!replica.serves_catch_up());
+}
+
+#[test]
+fn writes_slow_down_before_they_outrun_a_snapshot_unless_its_receiver_is_silent() {
+    let (mut replica, mut outputs, request) = leader_with_waiting_snapshot();
+    replica.begin_snapshot_transfer(&request);
+    let mut delays = Vec::new();
+    for _ in 0..200 {
+        assert!(write(&mut replica, &mut outputs, 1) <= ALLOWANCE.catching_up);
+        delays.push(replica.write_delay_us(ENTRY_BYTES));
+    }
+    assert!(delays.is_sorted() && delays[30] == 0 && delays[60] > 0);
+    assert_eq!(delays.last(), Some(&WRITE_DELAY_US_MAX));
+
+    let later = START.plus_us(small().election_timeout_us());
+    write_at(&mut replica, &mut outputs, 1, later);
+    assert_eq!(replica.write_delay_us(ENTRY_BYTES), 0);
 }

@@ -180,8 +180,8 @@ impl MessageReader {
     }
 }
 
-/// Entries up to this size are copied, in bytes.
-const COPY_BYTES_MAX: usize = 4096;
+/// Entries up to this size are copied, in bytes. A longer one is the larger part of its frame, so it pins little else.
+const COPY_BYTES_MAX: usize = super::FRAME_BYTES_SOFT;
 
 fn own(data: Bytes) -> Bytes {
     match data.len() <= COPY_BYTES_MAX {

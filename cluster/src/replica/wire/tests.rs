@@ -180,7 +180,7 @@ fn entries_are_neither_copied_into_a_frame_when_large_nor_out_of_it() {
     let (shard, epoch, mut message) = heartbeat(0, 0);
     message.msg_type = MessageType::MsgAppend;
     message.context = Bytes::new();
-    append(&mut message, vec![(1, false, vec![9; 100_000])]);
+    append(&mut message, vec![(1, false, vec![9; 2 << 20])]);
     let mut frame = FrameBuilder::new();
     frame.push(shard, epoch, &message).unwrap();
     let pieces = frame.finish();
@@ -193,6 +193,20 @@ fn entries_are_neither_copied_into_a_frame_when_large_nor_out_of_it() {
         panic!("a message was written");
     };
     assert!(inside.contains(&read.entries[0].data.as_ptr()));
+}
+
+/// An entry of 5 KB in the log's tail kept the whole read buffer alive, which no budget counted.
+#[test]
+fn an_entry_that_shares_its_frame_with_others_does_not_pin_it() {
+    let (shard, epoch, mut message) = heartbeat(0, 0);
+    message.msg_type = MessageType::MsgAppend;
+    message.context = Bytes::new();
+    append(&mut message, vec![(1, false, vec![9; 100_000])]);
+    let mut frame = FrameBuilder::new();
+    frame.push(shard, epoch, &message).unwrap();
+    let frame = joined(&frame.finish());
+    let packets = read(frame.clone()).unwrap();
+    assert!(frame.is_unique() && packets.len() == 1);
 }
 
 #[test]

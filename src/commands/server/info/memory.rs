@@ -29,24 +29,32 @@ pub fn memory(source: &Source, lines: &mut Lines) {
     both(lines, "maxmemory", source.live.maxmemory_bytes);
     lines.put("maxmemory_policy", source.live.maxmemory_policy.name());
     fragmentation(source, lines);
-    lines.zeros(&[
-        "mem_not_counted_for_evict",
-        "mem_replication_backlog",
-        "mem_total_replication_buffers",
-        "mem_replica_full_sync_buffer",
-        "mem_clients_slaves",
-    ]);
-    lines.put("mem_clients_normal", source.report.clients.buffers_bytes);
-    lines.zeros(&[
-        "mem_cluster_links",
-        "mem_aof_buffer",
-        "mem_overhead_db_hashtable_rehashing",
-    ]);
+    overhead(source, lines);
     lines.put("mem_allocator", "jemalloc");
     lines.zeros(&["active_defrag_running"]);
     let freed = &memory.freed_elsewhere;
     lines.put("lazyfree_pending_objects", freed.keys_waiting);
     lines.put("lazyfreed_objects", freed.keys_freed);
+}
+
+/// What does not count against `maxmemory`. Redis' fields keep their order.
+fn overhead(source: &Source, lines: &mut Lines) {
+    let memory = &source.report.memory;
+    let parts = &memory.parts;
+    lines.put("mem_not_counted_for_evict", memory.overhead());
+    lines.put("mem_replication_backlog", parts.log.used);
+    lines.put("mem_total_replication_buffers", parts.log_bytes());
+    lines.put("mem_replica_full_sync_buffer", parts.catch_up_log.used);
+    lines.zeros(&["mem_clients_slaves"]);
+    lines.put("mem_clients_normal", source.report.clients.buffers_bytes);
+    lines.put("mem_cluster_links", parts.links.used);
+    lines.zeros(&["mem_aof_buffer", "mem_overhead_db_hashtable_rehashing"]);
+    lines.put("mem_reply_buffers", parts.replies.used);
+    lines.put("mem_pending_commands", parts.commands.used);
+    lines.put("mem_snapshots_in_flight", parts.snapshots.used);
+    for (name, part) in parts.named() {
+        lines.put(&format!("mem_{name}_budget"), part.budget);
+    }
 }
 
 /// One state of Lua runs both scripts and functions.

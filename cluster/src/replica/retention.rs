@@ -1,0 +1,108 @@
+//! How much of the applied log stays in memory. [`Config`](super::Config) has the bounds of one replica; the driver lowers them with a
+//! [`LogAllowance`], so that all replicas of a node fit into one budget. Does not touch the log on disk.
+
+use super::Replica;
+
+/// A follower that is behind but responsive, or was until a moment ago, may keep this many tails of log in memory.
+const LAG_TAILS: usize = 4;
+
+/// Delayed writes would use up the rest of the catch-up allowance in this time, in microseconds. Their rate falls as the rest shrinks.
+const CATCH_UP_HORIZON_US: u64 = 4_000_000;
+
+/// The longest time that an entry is delayed for a follower that catches up, in microseconds.
+pub const WRITE_DELAY_US_MAX: u64 = 500_000;
+
+/// One replica's part of the node's memory for applied log entries, in bytes. Entries that are not applied yet are always kept.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LogAllowance {
+    /// While no follower is behind, and on followers.
+    pub in_sync: usize,
+    /// For followers that are behind or silent. One that needs more gets a snapshot.
+    pub lagging: usize,
+    /// From the start of a snapshot transfer until its receiver has the log that was written meanwhile.
+    pub catching_up: usize,
+}
+
+impl LogAllowance {
+    /// Only the bounds of the replica's `Config` apply.
+    pub const UNLIMITED: Self = Self {
+        in_sync: usize::MAX,
+        lagging: usize::MAX,
+        catching_up: usize::MAX,
+    };
+}
+
+impl Replica {
+    /// Sets the allowance, and drops what exceeds it.
+    pub fn set_log_allowance(&mut self, allowance: LogAllowance) {
+        self.allowance = allowance;
+        if self.solo.is_none() {
+            self.compact();
+        }
+    }
+
+    /// How long the driver should wait before it proposes an entry of `bytes`, in microseconds. Not 0 only when half of the allowance for a
+    /// catching-up follower is used: without backpressure the log would outrun every snapshot, and the follower would never catch up.
+    #[must_use]
+    pub fn write_delay_us(&self, bytes: usize) -> u64 {
+        if self.allowance == LogAllowance::UNLIMITED {
+            return 0;
+        }
+        let limit = self.allowance.catching_up.min(self.log_bytes_max);
+        let left = limit.saturating_sub(self.log_bytes());
+        if left > limit / 2 || !self.catching_up().any(|id| self.answers(id)) {
+            return 0;
+        }
+        let delay_us = (bytes as u64).saturating_mul(CATCH_UP_HORIZON_US) / left.max(1) as u64;
+        delay_us.min(WRITE_DELAY_US_MAX)
+    }
+
+    /// Gives back the memory that is reserved for entries and for messages in flight.
+    pub fn release_buffers(&mut self) {
+        self.raw.raft.maybe_free_inflight_buffers();
+        self.raw.raft.mut_store().release_buffer();
+    }
+
+    /// Whether the allowance for catching up applies.
+    #[must_use]
+    pub fn serves_catch_up(&self) -> bool {
+        self.catching_up().next().is_some()
+    }
+
+    /// Drops applied entries from memory. A replica that is alone keeps none. Others keep a short tail, a longer one for silent followers, and
+    /// more for those that are catching up or may soon be back (`Replica::kept_for_followers`).
+    #[inline]
+    pub(super) fn compact(&mut self) {
+        let applied = self.applied;
+        if self.alone {
+            self.raw.raft.mut_store().compact(applied, 0);
+        } else if self.raw.raft.store().bytes() > self.in_sync_bytes() {
+            self.compact_behind_followers();
+        }
+    }
+
+    #[inline]
+    fn in_sync_bytes(&self) -> usize {
+        self.tail_bytes_small.min(self.allowance.in_sync)
+    }
+
+    #[cold]
+    fn compact_behind_followers(&mut self) {
+        let kept = self.kept_for_followers();
+        let applied = self.applied;
+        let log = self.log_bytes_max.min(match self.serves_catch_up() {
+            true => self.allowance.catching_up,
+            false => self.allowance.lagging,
+        });
+        let lag = self.tail_bytes_max.saturating_mul(LAG_TAILS).min(log);
+        let tail = match kept.some_are_silent {
+            true => self.tail_bytes_max.min(self.allowance.lagging),
+            // Leaves room, so that the next entry does not come here again.
+            false => self.in_sync_bytes() - self.in_sync_bytes() / 4,
+        };
+        let store = self.raw.raft.mut_store();
+        store.compact(applied.min(kept.missing).min(kept.behind_snapshot), tail);
+        store.compact(applied.min(kept.behind_snapshot), lag);
+        store.compact(applied, log);
+    }
+}

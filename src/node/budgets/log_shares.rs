@@ -1,0 +1,94 @@
+//! Divides a worker's budget for the Raft log among its replicas. What a replica keeps within its allowance is its own decision.
+
+use ringfort_cluster::replica::LogAllowance;
+use ringfort_cluster::Index;
+
+use super::MemoryBudgets;
+use crate::shard::Shard;
+
+/// A shard without a new entry for this many cycles keeps log only for followers that lack it.
+const IDLE_CYCLES: u32 = 10;
+
+/// One in this many bytes of the budget is for the short tails that all replicas keep. Leaders share the rest.
+const IN_SYNC_PART: usize = 3;
+
+#[derive(Default)]
+pub(crate) struct LogShares {
+    /// By the shard's place: its last index, and for how many cycles that has not changed.
+    idle: Vec<(Index, u32)>,
+}
+
+impl LogShares {
+    /// Once a cycle: gives each replica its allowance. Returns the bytes that count against `log` and against `catch_up_log`.
+    pub fn divide(&mut self, shards: &mut [Shard], budgets: &MemoryBudgets) -> (usize, usize) {
+        match budgets.log {
+            u64::MAX => {
+                let replicas = shards.iter_mut().map(|shard| &mut shard.replica);
+                replicas.for_each(|replica| replica.set_log_allowance(LogAllowance::UNLIMITED));
+            }
+            _ => self.limit(shards, budgets),
+        }
+        (log_bytes(shards, false), log_bytes(shards, true))
+    }
+
+    fn limit(&mut self, shards: &mut [Shard], budgets: &MemoryBudgets) {
+        let bytes = |budget: u64| usize::try_from(budget).unwrap_or(usize::MAX);
+        let (log, catch_up) = (bytes(budgets.log), bytes(budgets.catch_up_log));
+        let held = shards.iter().filter(|shard| shard.standing.is_held).count();
+        let tail = log / IN_SYNC_PART / held.max(1);
+        // Asking for twice what it has lets a growing log reach its share within a few cycles.
+        let demand = |shard: &Shard| match shard.replica.is_leader() {
+            true if shard.replica.serves_catch_up() => tail,
+            true => 2 * shard.replica.log_bytes() + tail,
+            false => 0,
+        };
+        let demands: Vec<usize> = shards.iter().map(demand).collect();
+        let shares = fair_shares(log - tail * held, &demands);
+
+        let serving = shards.iter().filter(|it| it.replica.serves_catch_up());
+        let catch_up_share = catch_up / serving.count().max(1);
+        let catch_up_free = catch_up.saturating_sub(log_bytes(shards, true));
+
+        self.idle.resize(shards.len(), (Index::ZERO, 0));
+        for ((shard, share), idle) in shards.iter_mut().zip(shares).zip(&mut self.idle) {
+            let replica = &mut shard.replica;
+            *idle = match replica.last_index() {
+                last if last == idle.0 => (last, idle.1.saturating_add(1)),
+                last => (last, 0),
+            };
+            let is_idle = idle.1 >= IDLE_CYCLES;
+            let own = usize::from(replica.serves_catch_up()) * replica.log_bytes();
+            replica.set_log_allowance(LogAllowance {
+                in_sync: if is_idle { 0 } else { tail },
+                lagging: tail + share,
+                catching_up: catch_up_share.max(own + catch_up_free).min(catch_up),
+            });
+            if is_idle {
+                shard.release_buffers();
+            }
+        }
+    }
+}
+
+fn log_bytes(shards: &[Shard], serves_catch_up: bool) -> usize {
+    let replicas = shards.iter().map(|shard| &shard.replica);
+    let replicas = replicas.filter(|replica| replica.serves_catch_up() == serves_catch_up);
+    replicas.map(|replica| replica.log_bytes()).sum()
+}
+
+/// Max-min fair shares of `budget`: small demands are met, large ones get equal parts of the rest. A surplus is divided in proportion to demand.
+pub(super) fn fair_shares(budget: usize, demands: &[usize]) -> Vec<usize> {
+    let total: usize = demands.iter().sum();
+    if total <= budget {
+        let scaled = |&demand: &usize| demand as u128 * budget as u128 / total.max(1) as u128;
+        return demands.iter().map(|it| scaled(it) as usize).collect();
+    }
+    let mut order: Vec<usize> = (0..demands.len()).collect();
+    order.sort_unstable_by_key(|&at| demands[at]);
+    let (mut shares, mut left) = (vec![0; demands.len()], budget);
+    for (served, at) in order.into_iter().enumerate() {
+        shares[at] = demands[at].min(left / (demands.len() - served));
+        left -= shares[at];
+    }
+    shares
+}
