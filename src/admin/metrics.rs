@@ -9,8 +9,10 @@ use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 
-use super::series::{SINGLE, WORKER};
-use ringfort_node::report::{CommandUse, NodeReport, REDIS_VERSION, RINGFORT_VERSION};
+use super::series::{DATABASE, SINGLE, WORKER};
+use ringfort_node::report::{
+    CommandUse, DatabaseReport, NodeReport, REDIS_VERSION, RINGFORT_VERSION,
+};
 use ringfort_settings::{Live, Settings};
 
 /// The page as text.
@@ -87,6 +89,7 @@ impl Collector for Page {
         self.encode_budgets(&mut page)?;
         self.encode_commands(&mut page)?;
         self.encode_databases(&mut page)?;
+        self.encode_database_caches(&mut page)?;
         self.encode_workers(&mut page)
     }
 }
@@ -237,6 +240,15 @@ impl Page {
             .map(|db| (label(db.number), db.ttl_ms_mean as f64 / 1e3));
         let help = "Mean time to live by database";
         page.family("redis_db_avg_ttl_seconds", MetricKind::Gauge, help, ttl)
+    }
+
+    fn encode_database_caches(&self, page: &mut Writer) -> fmt::Result {
+        let databases = self.report.database_reports(&self.live);
+        for (name, kind, help, figure) in DATABASE {
+            let value = |it: &DatabaseReport| ([("db", format!("db{}", it.number))], figure(it));
+            page.family(name, *kind, help, databases.iter().map(value))?;
+        }
+        Ok(())
     }
 
     fn encode_workers(&self, page: &mut Writer) -> fmt::Result {

@@ -4,9 +4,15 @@
 
 use super::metrics::MetricKind::{self, Counter, Gauge};
 use super::metrics::Page;
-use ringfort_node::report::{ClusterFigures, ServingState, WorkerReport};
+use ringfort_node::report::{ClusterFigures, DatabaseReport, ServingState, WorkerReport};
 
 type Single = (&'static str, MetricKind, &'static str, fn(&Page) -> f64);
+type PerDatabase = (
+    &'static str,
+    MetricKind,
+    &'static str,
+    fn(&DatabaseReport) -> f64,
+);
 type PerWorker = (
     &'static str,
     MetricKind,
@@ -141,6 +147,15 @@ pub(super) static SINGLE: &[Single] = &[
     ("ringfort_snapshots_failed", Counter, "Snapshots of shards that failed", |p| p.report.log.snapshots_failed as f64),
     ("ringfort_backup_log_behind_seconds", Gauge, "Age of the newest moment that can be restored from backup-log, on the node that writes it; 0 on others", |p| p.report.backup_behind_ms as f64 / 1e3),
     ("ringfort_keys_loaded", Gauge, "Keys read at the start", |p| p.report.log.keys_loaded as f64),
+];
+
+#[rustfmt::skip]
+pub(super) static DATABASE: &[PerDatabase] = &[
+    ("ringfort_db_memory_bytes", Gauge, "Data on this node by database", |d| d.bytes as f64),
+    ("ringfort_db_memory_max_bytes", Gauge, "Quota by database; 0: none", |d| d.quota_bytes as f64),
+    ("ringfort_db_keyspace_hits", Counter, "Reads that found their key, by database", |d| d.counts.hits as f64),
+    ("ringfort_db_keyspace_misses", Counter, "Reads that did not, by database", |d| d.counts.misses as f64),
+    ("ringfort_db_evicted_keys", Counter, "Keys removed to make room, by database", |d| d.counts.evicted_keys as f64),
 ];
 
 #[rustfmt::skip]

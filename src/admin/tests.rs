@@ -45,6 +45,7 @@ impl NodeHandle for FakeNode {
                 expires: 4,
                 ttl_ms_mean: 1_500,
                 with_timed_fields: 0,
+                bytes: 4_096,
             }],
             workers: vec![
                 WorkerReport::default(),

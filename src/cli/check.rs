@@ -48,5 +48,6 @@ pub(super) fn check(matches: &ArgMatches, env: &Environment) -> Checkup {
     if let Err(error) = super::refuse_operator_s_password(&settings, env) {
         mistakes.push(error.to_string());
     }
+    mistakes.extend(settings.check_databases().err());
     Checkup { settings, mistakes }
 }

@@ -108,6 +108,7 @@ fn action(kind: SettingKind) -> ArgAction {
         SettingKind::Addresses
         | SettingKind::HostPorts
         | SettingKind::OutputLimits
+        | SettingKind::PerDatabase(_)
         | SettingKind::Percentiles => ArgAction::Append,
         _ => ArgAction::Set,
     }
@@ -127,6 +128,7 @@ fn value_name(kind: SettingKind) -> &'static str {
         SettingKind::Addresses => "ADDRESS",
         SettingKind::OutputLimits => "LIMITS",
         SettingKind::Percentiles => "NUMBERS",
+        SettingKind::PerDatabase(_) => "DATABASE=VALUE",
         SettingKind::Events => "LETTERS",
     }
 }

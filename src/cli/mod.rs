@@ -129,6 +129,7 @@ where
     let matches = matches.subcommand_matches("serve").unwrap_or(&matches);
     let settings = gather(Builder::new(), matches, &env)?.build();
     refuse_operator_s_password(&settings, &env)?;
+    settings.check_databases().map_err(CliError::Wrong)?;
     Ok(CliAction::Serve(Box::new(settings)))
 }
 

@@ -102,12 +102,24 @@ pub static COMMANDS: &[Command] = &[
         since: "7.2.0",
         family: CommandFamily::Generic,
         complexity: "O(1)",
-        summary:
-            "Removes a key that was evicted, or that a command over several shards has removed.",
+        summary: "Removes a key for a command over several shards; before semantics version 4 also for eviction.",
         arity: Arity::Exact(2),
         keys: &[KeySpec::one(1, KeyFlags::RM_DELETE)],
         flags: Flags::WRITE.and(Flags::INTERNAL),
         run: Run::Write(remove),
+        ..Command::BASE
+    },
+    Command {
+        name: EVICT,
+        since: "8.2.0",
+        family: CommandFamily::Generic,
+        complexity: "O(N), N: keys",
+        summary: "Removes keys for lack of memory: any, or only those that have a TTL.",
+        arity: Arity::AtLeast(3),
+        keys: &[KeySpec::range(2, -1, 1, KeyFlags::RM_DELETE)],
+        flags: Flags::WRITE.and(Flags::INTERNAL),
+        semantics: 4,
+        run: Run::Write(evict),
         ..Command::BASE
     },
     Command {
@@ -182,6 +194,15 @@ pub fn limits_args(limits: &Limits) -> OwnedArgs {
     let numbers = limits.to_numbers();
     let name = std::iter::once("RF.LIMITS".to_string());
     OwnedArgs::new(name.chain(numbers.iter().map(i64::to_string)))
+}
+
+const EVICT: &str = "RF.EVICT";
+const WITH_TTL: &str = "TTL";
+
+/// The arguments of RF.EVICT.
+pub fn evict_args<'a>(with_ttl_only: bool, keys: impl Iterator<Item = &'a [u8]>) -> OwnedArgs {
+    let which = if with_ttl_only { WITH_TTL } else { "ANY" };
+    OwnedArgs::new([EVICT, which].map(str::as_bytes).into_iter().chain(keys))
 }
 
 /// The arguments of RF.WALL.
@@ -284,6 +305,12 @@ fn has_any(
 
 fn remove(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
     reply.int(i64::from(keyspace.remove(call.arg(1), call.now)));
+    Ok(())
+}
+
+fn evict(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
+    let with_ttl_only = call.arg(1) == WITH_TTL.as_bytes();
+    reply.int(keyspace.evict(call.args.from(2), with_ttl_only, call.now) as i64);
     Ok(())
 }
 

@@ -64,7 +64,7 @@ pub use connection::{
 pub use error::{CommandError, CommandResult};
 pub use generic::{in_place_of, MigrateOrder};
 pub use host::{ClientReport, Host, Pause, Pending, Shutdown};
-pub use internal::{limits_args, put_args, wall_args, write_put, FIELDS_SWEPT, PUT};
+pub use internal::{evict_args, limits_args, put_args, wall_args, write_put, FIELDS_SWEPT, PUT};
 pub use names::CommandNames;
 pub use registry::{for_each_key, registry, wrong_arity, Registered, Registry};
 pub use run_on::run_on;

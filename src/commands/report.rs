@@ -1,5 +1,8 @@
 //! What a node tells of itself: plain numbers, gathered by the node, shown by INFO and by the metrics page.
 
+use std::collections::BTreeMap;
+
+use ringfort_settings::{Live, MaxmemoryPolicy};
 use ringfort_store::{FreedElsewhere, Timestamp};
 
 use super::cluster::ClusterFigures;
@@ -31,6 +34,8 @@ pub struct InfoReport {
     pub errors: Vec<(String, u64)>,
     /// Databases that hold keys.
     pub databases: Vec<DatabaseSize>,
+    /// Databases that were read or had keys evicted, ascending.
+    pub database_counts: Vec<(u16, DatabaseCounts)>,
     pub workers: Vec<WorkerReport>,
     pub moves: MovesReport,
     pub clock: ClockReport,
@@ -371,6 +376,8 @@ pub struct DatabaseSize {
     pub ttl_ms_mean: u64,
     /// Hashes whose fields have deadlines.
     pub with_timed_fields: u64,
+    /// What counts against `maxmemory` and the quota.
+    pub bytes: u64,
 }
 
 impl DatabaseSize {
@@ -382,7 +389,49 @@ impl DatabaseSize {
         self.ttl_ms_mean = weighted.checked_div(expires).unwrap_or(0);
         self.expires = expires;
         self.keys += part.keys;
+        self.bytes += part.bytes;
         self.with_timed_fields += part.with_timed_fields;
+    }
+}
+
+/// What this node has counted in one database.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DatabaseCounts {
+    pub hits: u64,
+    pub misses: u64,
+    pub evicted_keys: u64,
+}
+
+/// One database as a cache, on this node.
+#[derive(Clone, Copy, Debug)]
+pub struct DatabaseReport {
+    pub number: u16,
+    pub bytes: u64,
+    /// 0: it has none.
+    pub quota_bytes: u64,
+    pub policy: MaxmemoryPolicy,
+    pub counts: DatabaseCounts,
+}
+
+impl InfoReport {
+    /// The databases that hold keys, were used, or have a quota or a policy of their own, ascending.
+    pub fn database_reports(&self, live: &Live) -> Vec<DatabaseReport> {
+        let sizes = self.databases.iter();
+        let sizes: BTreeMap<u16, u64> = sizes.map(|it| (it.number as u16, it.bytes)).collect();
+        let mut counts: BTreeMap<_, _> = self.database_counts.iter().copied().collect();
+        let configured = live.database_quotas.databases();
+        let configured = configured.chain(live.database_policies.databases());
+        for number in configured.chain(sizes.keys().copied()) {
+            counts.entry(number).or_default();
+        }
+        let report = |(number, counts)| DatabaseReport {
+            number,
+            bytes: sizes.get(&number).copied().unwrap_or(0),
+            quota_bytes: live.quota_bytes_of(number).unwrap_or(0),
+            policy: live.policy_of(number),
+            counts,
+        };
+        counts.into_iter().map(report).collect()
     }
 }
 

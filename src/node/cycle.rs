@@ -4,7 +4,7 @@ use super::caller::Caller;
 
 use ringfort_commands::{limits_args, registry, wall_args};
 use ringfort_protocol::OwnedArgs;
-use ringfort_settings::{Live, MaxmemoryPolicy};
+use ringfort_settings::Live;
 use ringfort_store::{Limits, Timestamp};
 
 use super::clock::{look_at_wall_clock, wall_ahead_ms};
@@ -33,7 +33,7 @@ impl Worker {
         self.look_how_long_turns_may_be();
         self.upkeep.expiry.begin_cycle(self.shards.len());
         self.expire_step();
-        self.look_at_memory_anew();
+        self.eviction_cycle();
         self.clock.cycles = self.clock.cycles.wrapping_add(1);
         if self.membership.copies_behind != Some(0) || self.clock.cycles % FIGURES_CYCLES == 0 {
             self.look_at_copies();
@@ -131,6 +131,7 @@ impl Worker {
 
     /// Brings changed settings to the shards. What decides about data goes through the log.
     pub fn take_up_settings(&mut self) {
+        self.evictor.configure(self.shared.settings.live());
         (0..self.shards.len()).for_each(|place| self.set_access(place));
         self.take_up_limits();
         self.take_up_events();
@@ -155,16 +156,6 @@ impl Worker {
         for (shard, limits) in changed {
             self.propose_own(&limits_args(&limits), 0, shard);
         }
-    }
-
-    /// How use of a shard's keys is counted. No part of the data: every node may have it its own way.
-    pub(super) fn set_access(&mut self, place: usize) {
-        let lfu = matches!(
-            self.live.maxmemory_policy,
-            MaxmemoryPolicy::AllkeysLfu | MaxmemoryPolicy::VolatileLfu
-        );
-        let (factor, decay) = (self.live.lfu_log_factor, self.live.lfu_decay_time_minutes);
-        self.shards[place].databases.set_access(lfu, factor, decay);
     }
 
     /// Adds a command of the node's own to a shard's turn.

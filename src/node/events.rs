@@ -6,6 +6,7 @@ use std::sync::{Mutex, PoisonError};
 
 use ringfort_commands::events::{told, BY_EVENT, BY_KEY, MISSED};
 use ringfort_commands::{ClientReach, Host, Topic};
+use ringfort_protocol::{parse_i64, Args};
 use ringfort_settings::{event_letters, Id, ValueSource};
 use ringfort_store::{EventFilter, KeyspaceEvent, News};
 
@@ -184,15 +185,14 @@ impl super::io::Io {
         }
     }
 
-    /// A key was given up for lack of memory.
-    #[cold]
-    pub(super) fn note_evicted(&mut self, asked: &PendingCommand, key: &[u8], reply: &[u8]) {
-        if reply != b":1\r\n" {
-            return;
-        }
-        self.stats.evicted_keys.add(1);
-        if self.tells_evictions {
-            self.note_events(vec![(asked.database(), key.into(), KeyspaceEvent::Evicted)]);
+    /// RF.EVICT has answered how many keys it removed; or RF.REMOVE, which does not know why and so notes no event itself.
+    pub(super) fn note_evicted(&mut self, asked: &PendingCommand, args: &Args, reply: &[u8]) {
+        let evicted = reply.strip_prefix(b":").map(<[u8]>::trim_ascii_end);
+        let evicted = evicted.and_then(parse_i64).unwrap_or(0) as u64;
+        self.stats.count_evictions(asked.database(), evicted);
+        if self.tells_evictions && evicted > 0 && args.at(0) == b"RF.REMOVE" {
+            let key = args.at(1).into();
+            self.note_events(vec![(asked.database(), key, KeyspaceEvent::Evicted)]);
         }
     }
 }

@@ -1,194 +1,327 @@
-//! Keeps the data below `maxmemory`. The removals of victims are entries that the leaders of their shards
-//! propose (invariant 3), and join the turn of the writes that need the room: one record in the log holds both.
+//! Keeps a node's data within `maxmemory` and the quotas of its databases. Does no IO: `worker/evicting.rs` and the simulator drive it.
+//!
+//! A node that nears a limit chooses victims among all of its replicas, whichever node leads them, and asks their leaders to evict
+//! them. The removals are log entries (invariant 3). docs/design.md, "Eviction", gives the reasons.
 
-mod victims;
-
-use std::sync::atomic::Ordering::Relaxed;
-
-use ringfort_protocol::OwnedArgs;
-use ringfort_settings::MaxmemoryPolicy;
-
-use super::outbox::ReplyTo;
-use super::worker::Worker;
-use victims::{has_victims, is_volatile, Victim, Victims};
-
-/// Victims proposed at most for one write. What is lacking then the next ones make up for.
-const VICTIMS_PER_WRITE_MAX: usize = 64;
-/// As many go at a time where no write has asked for it: half a millisecond's work.
-const VICTIMS_PER_STEP: usize = 256;
-
-/// What a worker knows of the memory that its data takes. Data changes only where entries are applied, so between two turns nothing is counted anew.
-#[derive(Default)]
-pub(super) struct DataMemory {
-    /// Bytes of each shard's data, by its place, as of the last count.
-    counted: Vec<usize>,
-    /// All of them together.
-    data: usize,
-    /// Places of shards that have changed since, each once.
-    changed: Vec<usize>,
-    is_changed: Vec<bool>,
-    /// Bytes that the process took at the last count.
-    used: u64,
-    /// Bytes of keys whose removal is proposed and not yet applied.
-    leaving: u64,
-    victims: Victims,
-}
-
-impl DataMemory {
-    /// The data of the shard at `place` may take another amount of memory now.
-    #[inline]
-    pub(super) fn note_changed(&mut self, place: usize) {
-        if self.is_changed.len() <= place {
-            self.is_changed.resize(place + 1, false);
-            self.counted.resize(place + 1, 0);
-        }
-        if !std::mem::replace(&mut self.is_changed[place], true) {
-            self.changed.push(place);
-        }
-    }
-}
-
-impl Worker {
-    /// To be called before each command that may take memory; false when there is none and none can be made.
-    #[inline]
-    pub fn make_room(&mut self) -> bool {
-        let has_room = self.keep_below_max();
-        self.expect_growth();
-        has_room
-    }
-
-    /// Has keys removed while memory is above `maxmemory`; false when it is and none can go.
-    #[inline]
-    pub(super) fn keep_below_max(&mut self) -> bool {
-        let max = self.live.maxmemory_bytes;
-        // What is refused for lack of disk needs no memory.
-        if max == 0 || self.log.write_error.is_some() {
-            return true;
-        }
-        match self.live.maxmemory_policy {
-            MaxmemoryPolicy::Noeviction => self.used_memory() <= max,
-            _ => self.expected_memory() <= max || self.evict(max, VICTIMS_PER_WRITE_MAX),
-        }
-    }
-
-    /// To be called now and then: what is known of the memory may have become wrong.
-    pub(super) fn look_at_memory_anew(&mut self) {
-        (0..self.shards.len()).for_each(|place| self.upkeep.memory.note_changed(place));
-        // What has not gone by now may never go: its shard has another leader.
-        self.upkeep.memory.leaving = 0;
-    }
-
-    /// As [`Worker::keep_below_max`], where nobody writes: `maxmemory` was lowered, or the data of other workers has grown. Returns whether there is
-    /// more to do.
-    pub fn shrink_step(&mut self) -> bool {
-        let max = self.live.maxmemory_bytes;
-        let never = max == 0 || self.live.maxmemory_policy == MaxmemoryPolicy::Noeviction;
-        let must_wait = self.log.write_error.is_some() || self.is_behind();
-        if never || must_wait || self.expected_memory() <= max {
-            return false;
-        }
-        let before = self.io.evictions_under_way;
-        self.evict(max, VICTIMS_PER_STEP);
-        let is_more = self.io.evictions_under_way > before;
-        self.flush();
-        is_more
-    }
-
-    /// Bytes that `maxmemory` is compared with: this worker's data as of now, that of the others as published, and
-    /// what the process needs besides.
-    #[inline]
-    pub fn used_memory(&mut self) -> u64 {
-        if !self.upkeep.memory.changed.is_empty() {
-            self.count_memory();
-        }
-        self.upkeep.memory.used
-    }
-
-    fn count_memory(&mut self) {
-        let memory = &mut self.upkeep.memory;
-        for place in memory.changed.drain(..) {
-            let bytes = self.shards[place].databases.bytes();
-            memory.data = memory.data + bytes - memory.counted[place];
-            (memory.counted[place], memory.is_changed[place]) = (bytes, false);
-        }
-        let published = self.io.stats.memory_bytes.get();
-        let all = self.shared.stats.sum(|worker| &worker.memory_bytes);
-        let others = (self.shared.memory_base.load(Relaxed) + all).saturating_sub(published);
-        memory.used = others + memory.data as u64;
-        memory.victims.note_changed();
-    }
-
-    /// What memory will be used when the turn has ended.
-    #[inline]
-    fn expected_memory(&mut self) -> u64 {
-        if self.io.evictions_under_way == 0 {
-            self.upkeep.memory.leaving = 0;
-        }
-        let coming = self.used_memory() + self.turn.bytes as u64;
-        coming.saturating_sub(self.upkeep.memory.leaving)
-    }
-
-    #[cold]
-    fn evict(&mut self, max: u64, victims_max: usize) -> bool {
-        let begun = self.io.ticks.raw();
-        let has_room = self.evict_some(max, victims_max);
-        self.note_event("eviction-cycle", begun);
-        has_room
-    }
-
-    fn evict_some(&mut self, max: u64, victims_max: usize) -> bool {
-        for _ in 0..victims_max {
-            if self.expected_memory() <= max {
-                return true;
-            }
-            let mut victim = self.pick_victim();
-            if victim.is_none() && !self.turn.is_held && self.turn.bytes > 0 {
-                // Perhaps those that may go are among what waits for the end of the turn.
-                self.flush();
-                victim = self.pick_victim();
-            }
-            let Some(victim) = victim else {
-                let left = self
-                    .used_memory()
-                    .saturating_sub(self.upkeep.memory.leaving);
-                return left <= max || self.others_have_victims();
-            };
-            self.propose_eviction(&victim);
-        }
-        // Progress was made; the next writes go on with it.
-        true
-    }
-
-    fn propose_eviction(&mut self, victim: &Victim) {
-        let shard = &self.shards[victim.place];
-        let keyspace = shard.databases.keyspace(victim.database);
-        let bytes = keyspace
-            .key_bytes(&victim.key, shard.read_clock(self.now()))
-            .unwrap_or(0);
-        let (number, before) = (shard.id.0, self.turn.bytes);
-        let args = OwnedArgs::new([&b"RF.REMOVE"[..], &victim.key]);
-        self.io.evictions_under_way += 1;
-        self.propose_for(&args, victim.database, number, ReplyTo::EVICTION);
-        // Its own command takes room in the log, not in memory.
-        let command_bytes = self.turn.bytes.saturating_sub(before);
-        self.upkeep.memory.leaving += (bytes + command_bytes) as u64;
-    }
-
-    fn pick_victim(&mut self) -> Option<Victim> {
-        let (now, victims) = (self.now(), &mut self.upkeep.memory.victims);
-        victims.pick(&self.shards, &self.live, now, &mut self.rng)
-    }
-
-    /// Whether leaders on other workers or nodes can free memory of this node: then a write that finds nothing to be given up here is let in.
-    fn others_have_victims(&self) -> bool {
-        let volatile = is_volatile(self.live.maxmemory_policy);
-        let followed = self.shards.iter().filter(|shard| !shard.leads());
-        let mut copies = followed.flat_map(|shard| shard.databases.in_use());
-        copies.any(|keyspace| has_victims(keyspace, volatile))
-            || self.shared.stats.others_hold_keys(self.number, volatile)
-    }
-}
-
+mod history;
+mod limit;
+mod message;
+mod policy;
+mod pool;
 #[cfg(test)]
-#[path = "eviction_tests.rs"]
 mod tests;
+mod usage;
+
+use std::sync::Arc;
+
+use ringfort_settings::{Live, MaxmemoryPolicy};
+use ringfort_store::{AccessRules, Rng, Timestamp};
+
+use super::shard::Shard;
+use history::HistoryFetch;
+use limit::MemoryLimit;
+pub use message::{EvictionMessage, EvictionRequest, EvictionResponse};
+use pool::{Demand, EvictionPool, PoolKey, PoolSamples};
+use usage::{NodeUsage, UsageCounter};
+
+/// The first semantics version with RF.EVICT, with messages about eviction, and with access history in snapshots.
+pub const EVICTION_SINCE: u16 = 4;
+
+/// What counts against `maxmemory` on a node without a key: about what its empty shards take.
+pub const BASE_BYTES: u64 = 512 << 10;
+
+/// The replicas of one worker, by their places.
+pub trait EvictionHost {
+    fn places(&self) -> usize;
+
+    fn shard(&self, place: usize) -> &Shard;
+
+    /// Whether an [`EvictionRequest`] for this shard would reach its leader.
+    fn reaches_leader(&self, place: usize) -> bool;
+}
+
+/// What the evictors of all workers of a node share.
+#[derive(Default)]
+pub struct NodeEviction {
+    usage: NodeUsage,
+    samples: PoolSamples,
+}
+
+/// The outcome of [`Evictor::step`].
+#[derive(Default)]
+pub struct EvictionStep {
+    /// For the leaders of their shards.
+    pub requests: Vec<EvictionRequest>,
+    /// The node is near a limit, so its other workers may have to evict too.
+    pub is_near_limit: bool,
+    /// The step has used up its time: another one should follow soon.
+    pub has_more: bool,
+}
+
+/// Eviction for the shards of one worker.
+pub struct Evictor {
+    worker: u16,
+    node: Arc<NodeEviction>,
+    /// The settings that it follows.
+    live: Option<Arc<Live>>,
+    usage: UsageCounter,
+    /// `maxmemory`.
+    limit: Option<MemoryLimit>,
+    /// By database, ascending.
+    quotas: Vec<(u16, MemoryLimit)>,
+    /// Every database that may be evicted is in exactly one.
+    pools: Vec<EvictionPool>,
+    history: HistoryFetch,
+    /// Data that cannot be evicted exceeds `maxmemory`.
+    is_node_full: bool,
+    /// Databases in which it exceeds the quota.
+    full_databases: Vec<u16>,
+}
+
+impl Evictor {
+    pub fn new(worker: u16, node: Arc<NodeEviction>) -> Self {
+        Self {
+            worker,
+            node,
+            live: None,
+            usage: UsageCounter::default(),
+            limit: None,
+            quotas: Vec::new(),
+            pools: Vec::new(),
+            history: HistoryFetch::default(),
+            is_node_full: false,
+            full_databases: Vec::new(),
+        }
+    }
+
+    /// Follows new settings. What it has learned about limits and pools that remain is kept.
+    pub fn configure(&mut self, live: Arc<Live>) {
+        let max = live.maxmemory_bytes;
+        self.limit = (max > 0).then(|| MemoryLimit::following(self.limit, max));
+        let quota = |database| {
+            let bytes = live.quota_bytes_of(database)?;
+            Some((
+                database,
+                MemoryLimit::following(self.quota(database), bytes),
+            ))
+        };
+        let quotas = live.database_quotas.databases().filter_map(quota);
+        self.quotas = quotas.collect();
+
+        let named = live.database_policies.databases();
+        let named = named.chain(live.database_quotas.databases());
+        let keys = named.map(|database| PoolKey::of(database, &live));
+        let mut before = std::mem::take(&mut self.pools);
+        for key in keys.chain([PoolKey::shared(live.maxmemory_policy)]) {
+            let is_it = |pool: &EvictionPool| pool.key() == key;
+            if key.policy != MaxmemoryPolicy::Noeviction && !self.pools.iter().any(is_it) {
+                let kept = before.iter().position(is_it).map(|at| before.remove(at));
+                let pool = kept.unwrap_or_else(|| EvictionPool::new(key, self.worker));
+                self.pools.push(pool);
+            }
+        }
+        self.node.samples.forget(self.worker);
+        self.pools.iter_mut().for_each(EvictionPool::invalidate);
+        self.live = Some(live);
+        self.usage.invalidate();
+    }
+
+    /// Whether memory has any limit. Without one only [`Evictor::cycle`] has anything to do.
+    #[inline]
+    pub fn is_limited(&self) -> bool {
+        self.limit.is_some() || !self.quotas.is_empty()
+    }
+
+    /// The data of the shard at `place` may have changed.
+    #[inline]
+    pub fn note_changed(&mut self, place: usize) {
+        self.usage.note_changed(place);
+    }
+
+    /// Whether a command that may take memory is admitted to a database, or to any if none is named. It is refused only if eviction
+    /// cannot bring the data within the limit.
+    #[inline]
+    pub fn admits(&mut self, host: &impl EvictionHost, database: Option<u16>) -> bool {
+        if self.usage.is_stale() {
+            self.count(host);
+        }
+        let is_named = |full: &u16| database.is_none_or(|database| database == *full);
+        !self.is_node_full && !self.full_databases.iter().any(is_named)
+    }
+
+    /// Bytes that count against `maxmemory` on this node, as of the last count.
+    pub fn used_bytes(&self) -> u64 {
+        BASE_BYTES + self.usage.databases().map(|(_, of)| of.bytes).sum::<u64>()
+    }
+
+    /// Chooses victims if the node is near a limit. To be called after entries were applied. `now` is the steady clock.
+    pub fn step(
+        &mut self,
+        host: &impl EvictionHost,
+        now: Timestamp,
+        rng: &mut Rng,
+    ) -> EvictionStep {
+        let before = self.used_bytes();
+        self.count(host);
+        let used = self.used_bytes();
+        let freed = self.pools.iter_mut().map(|pool| pool.settle(host, now));
+        let growth = (used + freed.sum::<u64>()).saturating_sub(before);
+
+        let node_deficit = self.limit.as_mut().map_or(0, |it| it.deficit(used, growth));
+        let mut step = EvictionStep::default();
+        let mut evictable_in_all = None;
+        for at in 0..self.pools.len() {
+            let key = self.pools[at].key();
+            let mut quotas = self.quotas.iter_mut();
+            let quota = quotas.find(|(database, _)| key.database == Some(*database));
+            let own_deficit = quota.map_or(0, |(database, quota)| {
+                quota.deficit(self.usage.of(*database).bytes, growth)
+            });
+            if own_deficit == 0 && node_deficit == 0 {
+                continue;
+            }
+            // Pools have no common measure of coldness, so each gives up the same fraction.
+            let in_all = *evictable_in_all.get_or_insert_with(|| self.evictable_bytes(|_| true));
+            let evictable = self.evictable_bytes(|of| of == key);
+            let Some(live) = self.live.as_ref().filter(|_| evictable > 0) else {
+                continue;
+            };
+            let share = node_deficit as f64 * evictable as f64 / in_all.max(1) as f64;
+            let demand = Demand {
+                bytes: own_deficit.max(share as u64),
+                evictable,
+                growth,
+            };
+            step.is_near_limit = true;
+            let context = self.node.samples.context(host, live, now);
+            step.has_more |= self.pools[at].choose(&context, demand, rng, &mut step.requests);
+        }
+        if step.is_near_limit {
+            self.decide_admission();
+        }
+        step
+    }
+
+    /// To be called ten times a second: counts all shards again, and adapts to the workload.
+    pub fn cycle(&mut self, host: &impl EvictionHost, now: Timestamp, rng: &mut Rng) {
+        (0..host.places()).for_each(|place| self.usage.note_changed(place));
+        let quotas = self.quotas.iter_mut().map(|(_, quota)| quota);
+        quotas.chain(&mut self.limit).for_each(MemoryLimit::adapt);
+        if let Some(live) = &self.live {
+            let context = self.node.samples.context(host, live, now);
+            for pool in &mut self.pools {
+                pool.cycle(&context, rng);
+            }
+        }
+    }
+
+    /// Takes in what another node has sent to the replica at `place`.
+    pub fn receive(
+        &mut self,
+        message: &EvictionMessage,
+        (place, shard): (usize, &Shard),
+        now: Timestamp,
+    ) -> EvictionResponse {
+        if let EvictionMessage::History { database, page, .. } = message {
+            self.history.note_page(place, *database, page);
+        }
+        message.receive(shard, now)
+    }
+
+    /// The replica at `place` may have missed reports of reads.
+    pub fn note_missed_reads(&mut self, place: usize) {
+        self.history.restart(place);
+    }
+
+    /// What to ask of another replica, to make up for missed reports. To be called often, and after each message.
+    pub fn history_request(
+        &mut self,
+        host: &impl EvictionHost,
+        now: Timestamp,
+    ) -> Option<EvictionMessage> {
+        self.has_pools().then(|| self.history.request(host, now))?
+    }
+
+    /// How accesses to a database of a shard are to be recorded. Changes slowly, with the age of the data.
+    fn access_rules(&self, database: u16, shard: &ShardAccess) -> AccessRules {
+        let Some(live) = &self.live else {
+            return AccessRules::default();
+        };
+        let key = PoolKey::of(database, live);
+        let pool = self.pools.iter().find(|pool| pool.key() == key);
+        let is_exchanged = policy::uses_history(key.policy) && shard.semantics >= EVICTION_SINCE;
+        AccessRules {
+            counting: policy::counting(key.policy),
+            lfu_log_factor: live.lfu_log_factor,
+            lfu_decay_minutes: live.lfu_decay_time_minutes,
+            period_log2: pool.map_or(0, EvictionPool::period_log2),
+            reports_reads: is_exchanged && shard.is_replicated,
+            is_in_snapshots: is_exchanged,
+        }
+    }
+
+    /// Has a shard record accesses as the settings and the age of the data ask.
+    pub fn set_access_rules(&self, shard: &mut Shard) {
+        let of_shard = ShardAccess {
+            semantics: shard.semantics(),
+            is_replicated: !shard.standing.decides_alone,
+        };
+        let rules_of = |database| self.access_rules(database, &of_shard);
+        shard.databases.set_access_rules(rules_of);
+    }
+
+    /// Whether any database may be evicted.
+    pub fn has_pools(&self) -> bool {
+        !self.pools.is_empty()
+    }
+
+    /// How long reports of reads may wait to be batched, in milliseconds: a small part of the age at which keys are evicted.
+    pub fn report_interval_ms(&self) -> u64 {
+        let periods = self.pools.iter().map(EvictionPool::period_ms);
+        (periods.min().unwrap_or(u64::MAX) / 4).clamp(2, 50)
+    }
+
+    fn quota(&self, database: u16) -> Option<MemoryLimit> {
+        let found = self.quotas.iter().find(|(of, _)| *of == database);
+        found.map(|(_, quota)| *quota)
+    }
+
+    fn count(&mut self, host: &impl EvictionHost) {
+        if self.usage.count(host, &self.node.usage) {
+            self.pools.iter_mut().for_each(EvictionPool::invalidate);
+        }
+        self.decide_admission();
+    }
+
+    fn decide_admission(&mut self) {
+        let used = self.used_bytes();
+        let is_full = |limit: &MemoryLimit| {
+            used > limit.bytes() && used - self.evictable_bytes(|_| true) > limit.bytes()
+        };
+        self.is_node_full = self.limit.as_ref().is_some_and(is_full);
+        let is_full = |(database, quota): &&(u16, MemoryLimit)| {
+            let used = self.usage.of(*database).bytes;
+            let is_own = |key: PoolKey| key.database == Some(*database);
+            used > quota.bytes() && used - self.evictable_bytes(is_own) > quota.bytes()
+        };
+        let full = self.quotas.iter().filter(is_full);
+        self.full_databases = full.map(|(database, _)| *database).collect();
+    }
+
+    /// Bytes that eviction could free on this node in some of the pools. An estimate under `volatile-*` policies.
+    fn evictable_bytes(&self, is_wanted: impl Fn(PoolKey) -> bool) -> u64 {
+        let Some(live) = &self.live else { return 0 };
+        let evictable = self.usage.databases().filter_map(|(database, usage)| {
+            let key = Some(PoolKey::of(database, live)).filter(|key| is_wanted(*key))?;
+            let pool = self.pools.iter().find(|pool| pool.key() == key)?;
+            Some(pool.evictable_bytes(&usage))
+        });
+        evictable.sum()
+    }
+}
+
+/// What [`Evictor::access_rules`] depends on in a shard.
+struct ShardAccess {
+    semantics: u16,
+    is_replicated: bool,
+}

@@ -15,7 +15,7 @@ pub(super) fn publish_data(shards: &mut [Shard], now: Timestamp, stats: &WorkerS
         bytes += shard.databases.bytes();
         applied += shard.applied().0 .0;
         for (number, keyspace) in shard.databases.iter_mut().enumerate() {
-            take_counts(keyspace, stats);
+            take_counts(keyspace, number as u16, stats);
             if keyspace.is_empty() {
                 continue;
             }
@@ -25,6 +25,7 @@ pub(super) fn publish_data(shards: &mut [Shard], now: Timestamp, stats: &WorkerS
                 expires: keyspace.len_with_deadline() as u64,
                 ttl_ms_mean: keyspace.ttl_ms_mean(now),
                 with_timed_fields: keyspace.len_with_field_deadline() as u64,
+                bytes: keyspace.bytes() as u64,
             };
             match sizes.iter_mut().find(|of| of.number == size.number) {
                 Some(sum) => sum.add(&size),
@@ -37,10 +38,9 @@ pub(super) fn publish_data(shards: &mut [Shard], now: Timestamp, stats: &WorkerS
     stats.entries_applied.set(applied);
 }
 
-fn take_counts(keyspace: &mut Keyspace, stats: &WorkerStats) {
+fn take_counts(keyspace: &mut Keyspace, database: u16, stats: &WorkerStats) {
     let (hits, misses, expired) = keyspace.take_counts();
-    stats.keyspace_hits.add(hits);
-    stats.keyspace_misses.add(misses);
+    stats.count_lookups(database, (hits, misses));
     stats.expired_keys.add(expired);
     stats.expired_fields.add(keyspace.take_expired_fields());
 }

@@ -287,6 +287,11 @@ impl Worker {
                     self.task_everywhere(move |there| there.hear_farewell(from.node))
                 }
                 Some(ForwardRecord::Release) => self.forwarding.farewells.released(from),
+                Some(ForwardRecord::Eviction(message)) => {
+                    if !self.take_eviction_message(from.node, message) {
+                        tracing::warn!("invalid eviction message from node {}", from.node);
+                    }
+                }
                 Some(ForwardRecord::News(news)) => {
                     if !self.take_news(from, news) {
                         tracing::warn!("node {} told of subscriptions what is nothing", from.node);
@@ -339,6 +344,7 @@ impl Worker {
     pub fn asker_came(&mut self, peer: PeerWorker) {
         self.forwarding.farewells.asker_came(peer);
         self.task_everywhere(move |there| {
+            there.note_missed_reads();
             if there.forwarding.farewells.forget(peer.node) {
                 there.forwarding.is_to_retry = true;
                 there.flush_wanted = true;

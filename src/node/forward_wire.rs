@@ -8,6 +8,7 @@
 //! release   4 u8
 //! news      see `pubsub/wire`, up to the end of the frame
 //! end       6 u8 | request u64 | shard u16 | why u8
+//! eviction  16 u8 | length u32 | see `eviction/message`; from semantics version 4 on
 //! ```
 //!
 //! Numbers are little-endian. A command that a node refuses because it does not lead the shard is answered with status 1 and the node
@@ -33,6 +34,7 @@ const FAREWELL: u8 = 3;
 const RELEASE: u8 = 4;
 const NEWS: u8 = 5;
 const END: u8 = 6;
+const EVICTION: u8 = 16;
 const UNTOUCHED: u8 = 1;
 /// Arguments of one command.
 const ARGS_MAX: usize = 1 << 20;
@@ -79,6 +81,8 @@ pub enum ForwardRecord<'a> {
     Release,
     /// Subscriptions and messages.
     News(&'a [u8]),
+    /// Reports of reads, or a request to evict keys.
+    Eviction(&'a [u8]),
 }
 
 /// What became of a forwarded command.
@@ -162,6 +166,13 @@ pub fn put_release(out: &mut Vec<u8>) {
     out.push(RELEASE);
 }
 
+/// Appends a message about eviction.
+pub fn put_eviction(out: &mut Vec<u8>, message: &[u8]) {
+    out.push(EVICTION);
+    out.extend_from_slice(&(message.len() as u32).to_le_bytes());
+    out.extend_from_slice(message);
+}
+
 /// Begins a frame of news.
 pub fn put_news(out: &mut Vec<u8>) {
     out.push(NEWS);
@@ -207,6 +218,10 @@ impl<'a> ForwardRecords<'a> {
             RELEASE => Some(ForwardRecord::Release),
             NEWS => Some(ForwardRecord::News(std::mem::take(&mut self.bytes))),
             END => self.end(),
+            EVICTION => {
+                let len = self.length()?;
+                self.take(len).map(ForwardRecord::Eviction)
+            }
             _ => None,
         }
     }

@@ -355,7 +355,7 @@ impl Worker {
                 &missing, ran, reply, said, counted,
             ));
         }
-        self.count_looks(table.looks());
+        self.count_looks(invocation, table.looks());
         result?;
         self.io
             .count(invocation.command, &invocation.args, &reply, None);
@@ -370,7 +370,7 @@ impl Worker {
         mut run: AssumedRun,
         invocation: &Invocation,
     ) -> GatheredOutcome {
-        self.count_looks(run.table.looks());
+        self.count_looks(invocation, run.table.looks());
         let counted = std::mem::take(&mut run.counted);
         if let Some(tally) = &counted.tally {
             self.io.take_in(tally);
@@ -383,9 +383,8 @@ impl Worker {
     }
 
     /// Hits and misses are what the command looked up, not what was gathered for it.
-    pub(super) fn count_looks(&self, (hits, misses): (u64, u64)) {
-        self.io.stats.keyspace_hits.add(hits);
-        self.io.stats.keyspace_misses.add(misses);
+    pub(super) fn count_looks(&self, invocation: &Invocation, lookups: (u64, u64)) {
+        self.io.stats.count_lookups(invocation.database, lookups);
     }
 
     fn turn_may_change(&self, places: &Places) -> bool {

@@ -476,7 +476,7 @@ impl Worker {
             if !shard.standing.leads {
                 shard.hear_clock(steady_clock());
             }
-            self.upkeep.memory.note_changed(place);
+            self.evictor.note_changed(place);
         }
         if self.shards[place].is_paused() {
             self.begin_long_apply(place);

@@ -176,7 +176,7 @@ impl Worker {
         });
         debug_assert!(nothing.is_empty(), "{}", invocation.command.full_name);
         let (hits, misses, _) = nothing.take_counts();
-        self.count_looks((hits, misses));
+        self.count_looks(invocation, (hits, misses));
     }
 }
 

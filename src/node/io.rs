@@ -79,9 +79,7 @@ pub struct Io {
     pub(super) tried: Vec<(u64, Vec<u8>)>,
     /// Scripts that are to be tried out before they run as a whole.
     pub(super) put_off: Vec<Forwarded>,
-    /// Removals for lack of memory that are proposed and not answered yet.
-    pub(super) evictions_under_way: usize,
-    /// Whether anybody hears of them (keyspace events).
+    /// Whether keyspace events are published for evictions.
     pub(super) tells_evictions: bool,
     /// A write that goes over more elements is run beside the worker; none is while somebody waits for all to be applied.
     pub(super) writes_elements_max: usize,
@@ -177,7 +175,6 @@ impl Io {
             callbacks: Slab::new(),
             tried: Vec::new(),
             put_off: Vec::new(),
-            evictions_under_way: 0,
             tells_evictions: false,
             writes_elements_max: usize::MAX,
             long_reads: VecDeque::new(),
@@ -401,8 +398,7 @@ impl Io {
     #[inline]
     pub fn complete_here(&mut self, waiter: Waiter, reply: &[u8]) {
         match waiter {
-            Waiter::Nobody => {}
-            Waiter::Eviction => self.evictions_under_way -= 1,
+            Waiter::Nobody | Waiter::Eviction => {}
             Waiter::Client { conn, uses, seq }
                 if !self.redirected.is_empty()
                     && self.takes_elsewhere((conn, uses, seq), reply) => {}

@@ -89,8 +89,8 @@ impl LongRead {
             let key = call.args.at(at);
             if let Some(held) = of.lend(key, call.now) {
                 keyspace.set_held(key, held, call.now);
-                let used = of.access_bits(key, call.now).unwrap_or_default();
-                keyspace.set_access_bits(key, used, call.now);
+                let used = of.access_of(key, call.now).unwrap_or_default();
+                keyspace.set_access_of(key, used, call.now);
             }
         });
         Self::on(keyspace, asked, call)

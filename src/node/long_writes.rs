@@ -89,7 +89,7 @@ impl Worker {
             && !command.is_new
             && command.is_write;
         let shard = prepared.shard().filter(|_| may_go)?;
-        if command.takes_memory && !self.make_room() {
+        if command.takes_memory && !self.admits_growth(session.database) {
             return None;
         }
         session.wrote |= 1 << (shard % 64);

@@ -46,7 +46,7 @@ impl Worker {
         session.is_changed = true;
         let refusal = if command.command.flags.has(Flags::NO_MULTI) {
             Some("ERR Command not allowed inside a transaction".into())
-        } else if !self.keep_below_max() {
+        } else if !self.has_room(Some(session.database)) {
             // Whatever it is: the queue itself takes memory.
             Some(OOM.into())
         } else {
@@ -79,7 +79,7 @@ impl Worker {
             let text = "EXECABORT Transaction discarded because of previous errors.";
             return self.answer_error(conn, wanted, text);
         }
-        if queue.grows && !self.make_room() {
+        if queue.grows && !self.admits_growth(session.database) {
             session.watched = None;
             self.io.stats.rejected(exec);
             return self.answer_error(conn, wanted, EXEC_OOM);

@@ -10,7 +10,8 @@ use ringfort_cluster::replica::{Message, MessageType};
 use ringfort_cluster::{Epoch, NodeId, ShardId};
 
 use super::forward_wire::{
-    put_news, put_reply, put_reply_head, ForwardOutcome, RECORD_BYTES_MAX, RECORD_HEAD_BYTES,
+    put_eviction, put_news, put_reply, put_reply_head, ForwardOutcome, RECORD_BYTES_MAX,
+    RECORD_HEAD_BYTES,
 };
 use super::frames::{FrameKind, Frames};
 use super::peer::{
@@ -335,6 +336,16 @@ impl Outward {
         self.look_at(node).frames.close(FrameKind::Commands);
     }
 
+    /// Adds a message about eviction. It is dropped if there is no link.
+    pub fn push_eviction(&mut self, node: NodeId, message: &[u8]) {
+        let (to, bytes) = (self.look_at(node), RECORD_HEAD_BYTES + message.len());
+        if to.has_link && bytes <= RECORD_BYTES_MAX {
+            to.frames.add(FrameKind::Commands, bytes, |frame| {
+                put_eviction(frame, message)
+            });
+        }
+    }
+
     /// Adds news of subscriptions. A node that cannot be reached is told everything when it can, and one that is far behind when it has caught
     /// up ([`Outward::take_caught_up`]).
     pub fn push_news(&mut self, node: NodeId, item: &PubsubItem) {
@@ -391,7 +402,7 @@ impl Outward {
     }
 
     /// Whether a node takes what can be left out where it is behind.
-    fn has_room(&mut self, node: NodeId) -> bool {
+    pub fn has_room(&mut self, node: NodeId) -> bool {
         let backlog_bytes = self.backlog_bytes(node, Channel::Forward);
         backlog_bytes + self.look_at(node).frames.bytes() <= MESSAGES_BACKLOG_BYTES_MAX
     }

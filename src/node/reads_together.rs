@@ -44,7 +44,7 @@ impl Worker {
         let Some(looks) = looks else {
             return false;
         };
-        self.count_looks(looks);
+        self.count_looks(invocation, looks);
         self.io.end_reply(call, mark);
         true
     }

@@ -157,6 +157,7 @@ impl Worker {
         shard.standing.taken_in = None;
         self.look_at_leadership(place);
         self.set_access(place);
+        self.evictor.note_changed(place);
         self.shared.snapshot_indexes[usize::from(number)].store(0, Release);
         self.shared.note_loaded_snapshot(number, Present::default());
     }

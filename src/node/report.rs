@@ -2,9 +2,9 @@
 
 pub use ringfort_commands::cluster::ClusterFigures;
 pub use ringfort_commands::report::{
-    ClientsReport, ClusterReport, CommandUse, CpuReport, DatabaseSize, DiskReport, Identity,
-    InfoReport as NodeReport, LogReport, MemoryReport, Rates, ServingState, WorkerReport,
-    WorkerTotals, REDIS_VERSION, RINGFORT_VERSION,
+    ClientsReport, ClusterReport, CommandUse, CpuReport, DatabaseCounts, DatabaseReport,
+    DatabaseSize, DiskReport, Identity, InfoReport as NodeReport, LogReport, MemoryReport, Rates,
+    ServingState, WorkerReport, WorkerTotals, REDIS_VERSION, RINGFORT_VERSION,
 };
 
 use std::future::ready;

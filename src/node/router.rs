@@ -190,7 +190,10 @@ impl Worker {
         prepared: &PreparedCommand,
     ) {
         let command = call.invocation.command;
-        if command.takes_memory && !self.make_room() && !call.invocation.caller.has_begun {
+        if command.takes_memory
+            && !self.admits_growth(call.invocation.database)
+            && !call.invocation.caller.has_begun
+        {
             self.io.stats.rejected(command.id);
             return self.answer_error(call.conn, call.wanted, OOM);
         }
@@ -554,7 +557,7 @@ impl Worker {
             return self.refuse_remote(target, shard);
         }
         let invocation = forwarded.invocation().in_place();
-        if invocation.command.takes_memory && !self.make_room() {
+        if invocation.command.takes_memory && !self.admits_growth(invocation.database) {
             let is_exec = invocation.command.command.keys_within.is_some();
             return self.complete_error(target, if is_exec { EXEC_OOM } else { OOM });
         }

@@ -181,7 +181,8 @@ impl Worker {
                 "ERR Can not run script on cluster, 'no-cluster' flag is set.",
             ));
         }
-        let has_room = script.when_full == WhenFull::Runs || self.make_room();
+        let has_room =
+            script.when_full == WhenFull::Runs || self.admits_growth(invocation.database);
         if !has_room && script.when_full == WhenFull::Refused {
             return Err(CommandError::new(OOM));
         }
@@ -238,7 +239,7 @@ impl Worker {
 
     /// A script that was asked elsewhere has come to its shard: here memory may be full.
     pub(super) fn ask_script(&mut self, invocation: &Invocation, shard: u16, target: ReplyTo) {
-        if !invocation.command.is_write || self.make_room() {
+        if !invocation.command.is_write || self.admits_growth(invocation.database) {
             return self.ask(invocation, shard, None, target);
         }
         let functions = self.host.functions();

@@ -26,7 +26,7 @@ use ringfort_commands::{registry, Flags, Pause, Shutdown};
 use ringfort_durability::StateKeeper;
 use ringfort_protocol::OwnedArgs;
 use ringfort_settings::Settings;
-use ringfort_store::{freed_elsewhere, Timestamp};
+use ringfort_store::Timestamp;
 
 use super::allocator::{allocator_memory, AllocatorMemory};
 use super::backups::BackupSource;
@@ -35,6 +35,7 @@ use super::clients::Clients;
 use super::clock::{monotonic_clock, steady_clock, wall_ahead_ms, wall_clock};
 use super::clock_check::ClockCheck;
 use super::events::WantedEvents;
+use super::eviction::NodeEviction;
 use super::feed::FeedStart;
 use super::following::FollowDesk;
 use super::functions::{FunctionsCell, KnownToClients};
@@ -162,8 +163,7 @@ pub struct Shared {
     pub is_paused: AtomicBool,
     pub active_expire: AtomicBool,
     pub replication_id: Mutex<String>,
-    /// Bytes that the process needs beside its data: what the allocator has handed out, less the data.
-    pub memory_base: AtomicU64,
+    pub(super) eviction: Arc<NodeEviction>,
     memory_peak: AtomicU64,
     /// Since when, in Unix milliseconds.
     memory_peak_at: AtomicU64,
@@ -251,7 +251,7 @@ impl Shared {
             is_paused: AtomicBool::new(false),
             active_expire: AtomicBool::new(true),
             replication_id: Mutex::new(replication_id),
-            memory_base: AtomicU64::new(0),
+            eviction: Arc::default(),
             memory_peak: AtomicU64::new(0),
             memory_peak_at: AtomicU64::new(0),
             memory_startup: AtomicU64::new(allocator_memory().allocated),
@@ -414,11 +414,6 @@ impl Shared {
     /// Reads the allocator's figures; about ten times a second.
     pub fn measure_memory(&self) -> AllocatorMemory {
         let memory = allocator_memory();
-        let data = self.stats.sum(|worker| &worker.memory_bytes);
-        // What is about to be free is no reason to give other keys up.
-        let data = data + freed_elsewhere().bytes_waiting;
-        self.memory_base
-            .store(memory.allocated.saturating_sub(data), Relaxed);
         self.note_memory(memory.allocated);
         self.stats.sample_rates(monotonic_clock().0);
         memory
@@ -463,6 +458,7 @@ impl Shared {
                 .map_or(0, |state| state.behind_ms(wall_clock().0)),
             mirrors: self.mirrors.report(steady_clock().0),
             databases: self.stats.databases(),
+            database_counts: self.stats.database_counts(),
             workers: self.stats.worker_reports(),
             pubsub: self.interests.report(),
             tracking: TrackingReport {

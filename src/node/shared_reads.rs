@@ -203,8 +203,9 @@ impl ReadingGuard<'_> {
         thread.begin(asking.slice);
         thread.brief.set_slow_as(&worker.io.brief);
         let (ran, looks) = look_shared(|| self.run_each(&way, asking, part, thread));
-        thread.stats.keyspace_hits.add(looks.hits);
-        thread.stats.keyspace_misses.add(looks.misses);
+        thread
+            .stats
+            .count_lookups(asking.session.database, (looks.hits, looks.misses));
         ran
     }
 

@@ -14,8 +14,6 @@ use super::worker::Worker;
 /// With more bytes they go to the worker before others have their turn: they are still in the processor's cache then. With half of it each shard would get so
 /// few at a time that it would cost a tenth more.
 const BYTES_MAX: usize = 512 << 10;
-/// With less memory left to `maxmemory`, in bytes, room is made for each write.
-const LEFT_MIN: u64 = 8 << 20;
 /// So many requests before one is put, the place for it is on its way.
 const AHEAD: usize = 4;
 /// Where they could not just join the turn of their shard, so many pipelines with writes for it take the other way at once.
@@ -191,8 +189,7 @@ impl Worker {
         if grows {
             self.expect_growth();
         }
-        let max = self.live.maxmemory_bytes;
-        !self.has_write_error() && (!grows || max == 0 || self.used_memory() + LEFT_MIN < max)
+        !self.has_write_error() && (!grows || self.has_room(None))
     }
 
     fn take_writes(&mut self, place: usize, writes: &mut WritesApart) -> bool {

@@ -37,6 +37,7 @@ impl SnapshotKeys {
             }
             let place = beside.place_of_record(database);
             let record = KeyRecord {
+                access: None,
                 database,
                 key: key.to_vec(),
                 deadline: marks.deadline,

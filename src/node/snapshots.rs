@@ -14,7 +14,7 @@ use ringfort_durability::wal::{OldSegments, Wal};
 use ringfort_durability::{BackgroundSnapshot, DiskWorker, MemoryDisk, SharedDisk, SnapshotInfo};
 use ringfort_settings::Live;
 use ringfort_store::rdb::{put_record, KeyRecords};
-use ringfort_store::{CapturedLongValue, Copied, Timestamp};
+use ringfort_store::{AccessHistory, CapturedLongValue, Copied, Timestamp};
 
 use super::cycle::CYCLE_MS;
 use super::digests::Digests;
@@ -504,7 +504,10 @@ impl Shard {
         let records = copied.into_records();
         self.databases.clear();
         for record in KeyRecords::new(&records) {
-            let record = record.expect("written a moment ago");
+            let mut record = record.expect("written a moment ago");
+            record
+                .access
+                .get_or_insert(AccessHistory::new(self.last_clock, 0));
             let keyspace = self.databases.place_of_record(record.database);
             let keyspace = keyspace.expect("written a moment ago");
             keyspace.set_recorded(record, Timestamp(0));

@@ -6,10 +6,13 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use ringfort_commands::acl::DeniedWhat;
 use ringfort_commands::histogram::{bucket_of, Histogram, BUCKETS};
-use ringfort_commands::report::{CommandUse, DatabaseSize, Rates, WorkerReport, WorkerTotals};
+use ringfort_commands::report::{
+    CommandUse, DatabaseCounts, DatabaseSize, Rates, WorkerReport, WorkerTotals,
+};
 use ringfort_commands::tally::CommandTally;
 use ringfort_store::{freed_elsewhere, FreedElsewhere};
 
+use super::database_counters::{counts_since, DatabaseCounters};
 use super::write_times::{RecentWrites, WriteTimes};
 
 /// Kinds of error that are told apart; further ones count as [`OTHER_ERRORS`].
@@ -67,11 +70,9 @@ pub struct WorkerStats {
     /// Time spent at the ends of turns that had work: writing the log, applying, answering.
     pub turn_ns: Counter,
     pub error_replies: Counter,
-    pub keyspace_hits: Counter,
-    pub keyspace_misses: Counter,
+    by_database: DatabaseCounters,
     pub expired_keys: Counter,
     pub expired_fields: Counter,
-    pub evicted_keys: Counter,
     pub auth_denied: Counter,
     pub certificates_denied: Counter,
     /// What users have asked for without a right to it.
@@ -160,11 +161,9 @@ impl WorkerStats {
             turns: counter(),
             turn_ns: counter(),
             error_replies: counter(),
-            keyspace_hits: counter(),
-            keyspace_misses: counter(),
+            by_database: DatabaseCounters::default(),
             expired_keys: counter(),
             expired_fields: counter(),
-            evicted_keys: counter(),
             auth_denied: counter(),
             certificates_denied: counter(),
             commands_denied: counter(),
@@ -195,6 +194,25 @@ impl WorkerStats {
             errors: Mutex::default(),
             databases: Mutex::default(),
         })
+    }
+
+    /// Reads of a database have found this many keys, and missed this many.
+    #[inline]
+    pub fn count_lookups(&self, database: u16, (hits, misses): (u64, u64)) {
+        let counts = DatabaseCounts {
+            hits,
+            misses,
+            evicted_keys: 0,
+        };
+        self.by_database.add(database, counts);
+    }
+
+    pub fn count_evictions(&self, database: u16, evicted_keys: u64) {
+        let counts = DatabaseCounts {
+            evicted_keys,
+            ..DatabaseCounts::default()
+        };
+        self.by_database.add(database, counts);
     }
 
     /// A command ran `calls` times and took this long in all: for runs too short to be timed one by one.
@@ -328,6 +346,7 @@ struct Sums {
     totals: WorkerTotals,
     commands: Vec<CommandUse>,
     errors: BTreeMap<String, u64>,
+    databases: BTreeMap<u16, DatabaseCounts>,
 }
 
 impl NodeStats {
@@ -392,6 +411,7 @@ impl NodeStats {
             totals: self.raw_totals(),
             commands: self.raw_commands(),
             errors: self.raw_errors(),
+            databases: self.raw_database_counts(),
         };
         *lock(&self.rates) = RateMeter::default();
         let freed = freed_elsewhere().keys_freed;
@@ -443,17 +463,16 @@ impl NodeStats {
             .collect()
     }
 
-    /// Whether any worker but this one has published that it holds keys, or such with a deadline.
-    pub fn others_hold_keys(&self, worker: u16, with_deadline: bool) -> bool {
-        let others = self.workers.iter().enumerate();
-        let mut others = others.filter(|(number, _)| *number != usize::from(worker));
-        others.any(|(_, other)| {
-            let databases = lock(&other.databases);
-            databases.iter().any(|size| match with_deadline {
-                true => size.expires > 0,
-                false => size.keys > 0,
-            })
-        })
+    /// Hits, misses and evictions by database.
+    pub fn database_counts(&self) -> Vec<(u16, DatabaseCounts)> {
+        let baseline = lock(&self.baseline);
+        counts_since(self.raw_database_counts(), &baseline.databases)
+    }
+
+    fn raw_database_counts(&self) -> BTreeMap<u16, DatabaseCounts> {
+        let mut sums = BTreeMap::new();
+        self.all().for_each(|it| it.by_database.add_to(&mut sums));
+        sums
     }
 
     /// The databases that hold keys, as the workers last published them.
@@ -519,6 +538,7 @@ impl NodeStats {
     }
 
     fn raw_totals(&self) -> WorkerTotals {
+        let databases = self.raw_database_counts();
         WorkerTotals {
             connections_received: self.sum(|w| &w.connections_received),
             connections_rejected: self.sum(|w| &w.connections_rejected),
@@ -533,11 +553,11 @@ impl NodeStats {
             turns: self.sum(|w| &w.turns),
             turn_us: self.sum(|w| &w.turn_ns) / 1_000,
             error_replies: self.sum(|w| &w.error_replies),
-            keyspace_hits: self.sum(|w| &w.keyspace_hits),
-            keyspace_misses: self.sum(|w| &w.keyspace_misses),
+            keyspace_hits: databases.values().map(|it| it.hits).sum(),
+            keyspace_misses: databases.values().map(|it| it.misses).sum(),
             expired_keys: self.sum(|w| &w.expired_keys),
             expired_fields: self.sum(|w| &w.expired_fields),
-            evicted_keys: self.sum(|w| &w.evicted_keys),
+            evicted_keys: databases.values().map(|it| it.evicted_keys).sum(),
             auth_denied: self.sum(|w| &w.auth_denied),
             certificates_denied: self.sum(|w| &w.certificates_denied),
             commands_denied: self.sum(|w| &w.commands_denied),

@@ -80,6 +80,7 @@ fn databases_add_up_and_their_time_to_live_is_a_weighted_mean() {
             expires,
             ttl_ms_mean,
             with_timed_fields: keys / 5,
+            bytes: keys * 100,
         }]
     };
     node.workers()[0].publish_databases(part(10, 1, 1_000));

@@ -3,6 +3,7 @@
 
 mod beside;
 mod drive;
+mod evicting;
 mod log_room;
 mod long_applies;
 mod parts;
@@ -21,6 +22,7 @@ use super::allocator::begin_worker_memory;
 use super::blocking::Blocking;
 use super::busy_keys::BusyKeys;
 use super::clock::monotonic_clock;
+use super::eviction::Evictor;
 use super::forward::Forwarding;
 use super::host::NodeHost;
 use super::io::{Io, Message};
@@ -82,6 +84,7 @@ pub struct Worker {
     /// Has the subscriptions and the clients that track: commands change these.
     pub host: NodeHost,
     pub(super) forwarding: Forwarding,
+    pub(super) evictor: Evictor,
     /// Commands that wait for keys.
     pub(super) blocking: Blocking,
     pub(super) transactions: Transactions,
@@ -118,6 +121,7 @@ impl Worker {
             io: parts.io,
             host,
             view: ViewReader::new(&parts.shared.view),
+            evictor: Evictor::new(parts.number, parts.shared.eviction.clone()),
             shared: parts.shared,
             live: parts.live,
             clock: WorkerClock::new(),
@@ -276,6 +280,7 @@ impl Worker {
     fn end_turn(&mut self, may_wait: bool) -> bool {
         self.flush_wanted = false;
         let done = self.write_turn(may_wait);
+        self.evict();
         self.go_on_with_transactions();
         self.begin_long_work();
         self.tell_of_keys();

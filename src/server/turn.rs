@@ -222,7 +222,7 @@ async fn clock(local: Rc<Local>) {
             }
         }
         let mut worker = local.worker.lock();
-        has_more = worker.background_step() | worker.shrink_step() | worker.expire_step();
+        has_more = worker.background_step() | worker.expire_step();
         has_more |= worker.key_walk_step();
         let has_errands = worker.io.errands.iter().any(|theirs| !theirs.is_empty());
         if has_errands || worker.flush_wanted {

@@ -49,6 +49,8 @@ choice! {
         AllkeysLfu = "allkeys-lfu",
         AllkeysRandom = "allkeys-random",
         Noeviction = "noeviction",
+        VolatileS3fifo = "volatile-s3fifo",
+        AllkeysS3fifo = "allkeys-s3fifo",
     }
 }
 
@@ -62,7 +64,11 @@ impl MaxmemoryPolicy {
     pub fn is_volatile(self) -> bool {
         matches!(
             self,
-            Self::VolatileLru | Self::VolatileLfu | Self::VolatileRandom | Self::VolatileTtl
+            Self::VolatileLru
+                | Self::VolatileLfu
+                | Self::VolatileRandom
+                | Self::VolatileTtl
+                | Self::VolatileS3fifo
         )
     }
 }

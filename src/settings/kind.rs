@@ -2,6 +2,7 @@
 
 use super::events::{format_events, parse_events};
 use super::forms::{parse_bind, parse_host_ports, parse_percentiles, parse_server, OutputLimits};
+use super::per_database::PerDatabase;
 use super::units::{format_bytes, format_seconds, parse_bytes, parse_integer, parse_seconds};
 
 /// The kind of value a setting has.
@@ -51,6 +52,8 @@ pub enum SettingKind {
     Percentiles,
     /// Kinds of keyspace events, by their letters.
     Events,
+    /// `DATABASE=VALUE` pairs, with values of this kind.
+    PerDatabase(&'static SettingKind),
 }
 
 /// A setting's value. Everything countable is a number: bytes, `yes` as 1, a choice as its position.
@@ -126,6 +129,9 @@ impl SettingKind {
             SettingKind::Percentiles => {
                 parse_percentiles(text).map(|_| SettingValue::Text(text.into()))
             }
+            SettingKind::PerDatabase(each) => {
+                PerDatabase::parse(text, each).map(|values| SettingValue::Text(values.text(each)))
+            }
             SettingKind::Events => {
                 parse_events(text).map(|events| SettingValue::Number(events.into()))
             }
@@ -191,6 +197,10 @@ impl SettingKind {
                 "<normal|replica|pubsub> <hard bytes> <soft bytes> <soft seconds>, repeated".into()
             }
             SettingKind::Percentiles => "numbers from 0 to 100".into(),
+            SettingKind::PerDatabase(each) => format!(
+                "DATABASE=VALUE, several with commas between them; values: {}",
+                each.allowed()
+            ),
             SettingKind::Events => "letters out of Ag$lshzxeKEtmdn".into(),
         }
     }

@@ -19,14 +19,16 @@ impl ClientsLimit {
     /// In bytes, by the `maxmemory` that holds; none where there is no limit.
     #[inline]
     pub fn bytes(self, maxmemory_bytes: u64) -> Option<u64> {
-        let bytes = match u64::try_from(self.0) {
-            Ok(bytes) => bytes,
-            Err(_) => {
-                (u128::from(maxmemory_bytes) * u128::from(self.0.unsigned_abs()) / 100) as u64
-            }
-        };
+        let bytes = bytes_or_part(self.0, maxmemory_bytes);
         (bytes > 0).then_some(bytes.max(CLIENTS_BYTES_MIN))
     }
+}
+
+/// A number of bytes, or if it is negative a percentage of `whole`.
+#[inline]
+pub(super) fn bytes_or_part(number: i64, whole: u64) -> u64 {
+    let part = || (u128::from(whole) * u128::from(number.unsigned_abs()) / 100) as u64;
+    u64::try_from(number).unwrap_or_else(|_| part())
 }
 
 /// `maxmemory-clients` where nobody has set it; 0 where the machine's memory is not known.

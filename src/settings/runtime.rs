@@ -4,6 +4,7 @@ use super::error::{RewriteError, SetError, SettingOrigin};
 use super::glob;
 use super::kind::SettingValue;
 use super::listing;
+use super::per_database::check_databases;
 use super::rewrite;
 use super::table::{find, Id, Row, SettingScope, TABLE};
 use super::values::{Live, Startup, Values, HIDDEN};
@@ -174,6 +175,18 @@ impl Settings {
         Ok(())
     }
 
+    /// Refuses start-up values that name a database which the node does not have.
+    ///
+    /// # Errors
+    /// With a message for the operator.
+    pub fn check_databases(&self) -> Result<(), String> {
+        let values = &self.state().values;
+        TABLE.iter().try_for_each(|row| {
+            check_databases(&row.kind, values.get(row.id), values.number(Id::Databases))
+                .map_err(|reason| format!("setting '{}': {reason}", row.name))
+        })
+    }
+
     /// The named rows, and all values as they would be.
     fn changed(
         &self,
@@ -197,6 +210,8 @@ impl Settings {
             let value = row
                 .kind
                 .parse(text, Some(values.get(row.id)))
+                .map_err(|reason| refused(row, name, &reason))?;
+            check_databases(&row.kind, &value, values.number(Id::Databases))
                 .map_err(|reason| refused(row, name, &reason))?;
             values.put(row.id, value);
         }

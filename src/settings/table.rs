@@ -5,6 +5,7 @@ use super::choices::{
     TlsAuthClients, TlsAuthClientsUser,
 };
 use super::kind::SettingKind;
+use super::per_database::{POLICY, QUOTA};
 
 /// When a setting may change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -212,8 +213,10 @@ settings! {
     AcceptDataLoss: "accept-data-loss", SettingKind::Bool, "no", FlagOnly, Data, "Start although acknowledged writes are lost: the operator's explicit word.";
 
     Maxmemory: "maxmemory", bytes(0, ANY), "0", Live, Memory, "Bytes of data this node may hold; 0: no limit. Unless it is given, 60 % of the memory that the node's container may use, where that has a limit.";
-    MaxmemoryPolicy: "maxmemory-policy", SettingKind::Choice(MaxmemoryPolicy::NAMES), "noeviction", Live, Memory, "What goes when maxmemory is reached.";
-    MaxmemorySamples: "maxmemory-samples", int(1, 64), "5", Live, Memory, "Keys looked at for each that is evicted.";
+    MaxmemoryPolicy: "maxmemory-policy", SettingKind::Choice(MaxmemoryPolicy::NAMES), "noeviction", Live, Memory, "Which keys are evicted when maxmemory is reached.";
+    DatabaseMaxmemory: "database-maxmemory", SettingKind::PerDatabase(&QUOTA), "", Live, Memory, "Quotas: bytes of data that a database may hold on this node, or a percentage of maxmemory, for example 0=1gb,2=10%; none: no quotas.";
+    DatabaseMaxmemoryPolicy: "database-maxmemory-policy", SettingKind::PerDatabase(&POLICY), "", Live, Memory, "Databases with their own eviction policy, for example 0=allkeys-lru,1=noeviction. The others follow maxmemory-policy.";
+    MaxmemorySamples: "maxmemory-samples", int(1, 64), "5", Live, Memory, "About how many keys are examined for each one that is evicted.";
     LfuLogFactor: "lfu-log-factor", int(0, I32), "10", Live, Memory, "How many hits a key's frequency counter takes for each step.";
     LfuDecayTime: "lfu-decay-time", int(0, I32), "1", Live, Memory, "Minutes until an idle key's frequency counter goes down by one.";
 

@@ -8,7 +8,9 @@ use super::forms::{
     parse_bind, parse_percentiles, parse_server, BindAddress, HostPort, OutputLimits,
 };
 use super::kind::{SettingKind, SettingValue};
+use super::memory::bytes_or_part;
 use super::memory::{clients_bytes_by_default, data_bytes_by_default, ClientsLimit};
+use super::per_database::{PerDatabase, POLICY, QUOTA};
 use super::renames::{parse_renames, RenamedCommand};
 use super::table::{Id, Row, TABLE};
 use super::tls::TlsSettings;
@@ -273,6 +275,9 @@ pub struct Live {
     /// 0: no limit.
     pub maxmemory_bytes: u64,
     pub maxmemory_policy: MaxmemoryPolicy,
+    /// See [`Live::quota_bytes_of`] and [`Live::policy_of`].
+    pub database_quotas: PerDatabase,
+    pub database_policies: PerDatabase,
     pub maxmemory_samples: u32,
     pub lfu_log_factor: u32,
     pub lfu_decay_time_minutes: u32,
@@ -332,6 +337,18 @@ pub struct Live {
 }
 
 impl Live {
+    /// The eviction policy of a database.
+    pub fn policy_of(&self, database: u16) -> MaxmemoryPolicy {
+        let own = self.database_policies.get(database);
+        own.map_or(self.maxmemory_policy, MaxmemoryPolicy::from_position)
+    }
+
+    /// The quota of a database on this node, if it has one. A percentage is none without `maxmemory`.
+    pub fn quota_bytes_of(&self, database: u16) -> Option<u64> {
+        let quota = self.database_quotas.get(database)?;
+        Some(bytes_or_part(quota, self.maxmemory_bytes)).filter(|&bytes| bytes > 0)
+    }
+
     /// What all clients may hold together; none where that has no bound.
     pub fn maxmemory_clients_bytes(&self) -> Option<u64> {
         self.maxmemory_clients.bytes(self.maxmemory_bytes)
@@ -340,6 +357,8 @@ impl Live {
     pub(super) fn from_values(values: &Values) -> Self {
         let u32 = |id| values.number(id) as u32;
         let u64 = |id| values.number(id) as u64;
+        let per_database =
+            |id, kind| PerDatabase::parse(values.string(id), kind).unwrap_or_default();
         Self {
             tcp_keepalive_seconds: u32(Id::TcpKeepalive),
             memcached_item_size_max_bytes: values.number(Id::MemcachedItemSizeMax) as u64,
@@ -351,6 +370,8 @@ impl Live {
             move_bytes_per_sec: u64(Id::MoveBytesPerSec),
             maxmemory_bytes: u64(Id::Maxmemory),
             maxmemory_policy: MaxmemoryPolicy::from_position(values.number(Id::MaxmemoryPolicy)),
+            database_quotas: per_database(Id::DatabaseMaxmemory, &QUOTA),
+            database_policies: per_database(Id::DatabaseMaxmemoryPolicy, &POLICY),
             maxmemory_samples: u32(Id::MaxmemorySamples),
             lfu_log_factor: u32(Id::LfuLogFactor),
             lfu_decay_time_minutes: u32(Id::LfuDecayTime),

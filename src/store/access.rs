@@ -1,162 +1,361 @@
-//! The 24 bits an entry keeps about its last use: approximated LRU and LFU as in Redis.
+//! What a key entry remembers about its use, and how reads and writes update that under each kind of eviction policy.
 //!
-//! LRU: seconds modulo 2^24. LFU: 16 bits minutes of the last decrement, 8 bits logarithmic counter.
-//! Source: <https://redis.io/docs/latest/develop/reference/eviction/>. None of this is replicated data: it
-//! only steers which key the leader proposes for eviction.
+//! This is not replicated data: it is in no digest and no log entry, and only guides the choice of keys to evict. Replicas exchange
+//! it approximately (`keyspace/eviction.rs`). LFU follows <https://redis.io/docs/latest/develop/reference/eviction/>.
 
 use std::cell::Cell;
 
 use super::shared_looks::with_chance;
 use super::{Rng, Timestamp};
 
+/// Resolution of the time of last use.
+pub const ACCESS_TICK_MS: u64 = 4;
+/// The highest count under S3-FIFO, which has two bits for it.
+pub const S3FIFO_COUNT_MAX: u8 = 3;
+
 /// Counter of a new key under LFU, so that it is not evicted at once.
-const LFU_INIT: u32 = 5;
-const CLOCK_MASK: u64 = 0xff_ffff;
+const LFU_INIT: u8 = 5;
+/// The time wraps after 198 days. The last 18 hours of that range stand for the future: another replica's clock may be ahead.
+const IDLE_TICKS_MAX: u32 = u32::MAX - (1 << 24);
 
-/// How accesses are recorded; follows `maxmemory-policy`, `lfu-log-factor` and `lfu-decay-time`.
-#[derive(Clone)]
-pub struct AccessClock {
-    pub lfu: bool,
-    pub lfu_log_factor: u32,
-    /// Minutes after which the counter loses one; 0 never.
-    pub lfu_decay_minutes: u32,
-    marking: Cell<Marking>,
-    chance: Cell<u64>,
-}
+/// The access history of a key, in 40 bits: the time of its last use in ticks (32 bits), and a count of uses (8 bits).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct AccessHistory(u64);
 
-/// What a look does to the bits.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Marking {
-    Lru,
-    Lfu,
-    /// Nothing: the client that looks is not to be seen (CLIENT NO-TOUCH).
-    Nothing,
-}
+impl AccessHistory {
+    /// Length of [`AccessHistory::to_bytes`].
+    pub const BYTES: usize = 5;
 
-impl Default for AccessClock {
-    fn default() -> Self {
-        Self::new(false, 10, 1)
+    #[inline]
+    pub fn new(used_at: Timestamp, count: u8) -> Self {
+        Self::of_tick(tick_of(used_at), count)
     }
+
+    #[inline]
+    fn of_tick(tick: u32, count: u8) -> Self {
+        Self(u64::from(tick) << 8 | u64::from(count))
+    }
+
+    #[inline]
+    pub(super) fn from_bits(bits: u64) -> Self {
+        Self(bits)
+    }
+
+    #[inline]
+    pub(super) fn bits(self) -> u64 {
+        self.0
+    }
+
+    /// As snapshots and messages between nodes hold it.
+    pub fn to_bytes(self) -> [u8; Self::BYTES] {
+        let [a, b, c, d, e, ..] = self.0.to_le_bytes();
+        [a, b, c, d, e]
+    }
+
+    pub fn from_bytes([a, b, c, d, e]: [u8; Self::BYTES]) -> Self {
+        Self(u64::from_le_bytes([a, b, c, d, e, 0, 0, 0]))
+    }
+
+    #[inline]
+    fn tick(self) -> u32 {
+        (self.0 >> 8) as u32
+    }
+
+    /// Under LFU the logarithmic counter before decay. Under S3-FIFO 0 in the small queue, and from 1 in the main queue.
+    #[inline]
+    pub fn count(self) -> u8 {
+        self.0 as u8
+    }
+
+    /// Milliseconds since the last use.
+    #[inline]
+    pub fn idle_ms(self, now: Timestamp) -> u64 {
+        u64::from(ticks_between(self.tick(), tick_of(now))) * ACCESS_TICK_MS
+    }
+
+    /// Whether its last use was after that of `other`. Needs no clock, so all replicas agree.
+    fn is_later_than(self, other: Self) -> bool {
+        self.tick().wrapping_sub(other.tick()) as i32 > 0
+    }
+
+    /// Seconds since the last use (OBJECT IDLETIME).
+    pub fn idle_seconds(self, now: Timestamp) -> u64 {
+        self.idle_ms(now) / 1000
+    }
+}
+
+#[inline]
+fn tick_of(at: Timestamp) -> u32 {
+    (at.0 / ACCESS_TICK_MS) as u32
+}
+
+#[inline]
+fn ticks_between(earlier: u32, later: u32) -> u32 {
+    match later.wrapping_sub(earlier) {
+        ticks @ ..=IDLE_TICKS_MAX => ticks,
+        _ => 0,
+    }
+}
+
+/// What the count of an [`AccessHistory`] means.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum AccessCounting {
+    /// Nothing is counted.
+    #[default]
+    Off,
+    Lfu,
+    S3Fifo,
+}
+
+/// How accesses to one database are recorded. It follows the node's settings, so replicas may differ in it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct AccessRules {
+    pub counting: AccessCounting,
+    pub lfu_log_factor: u32,
+    /// Minutes after which the LFU counter loses one; 0 never.
+    pub lfu_decay_minutes: u32,
+    /// Time is divided into periods of 2^this ticks. Uses within one period count once under S3-FIFO, and are reported once.
+    pub period_log2: u8,
+    /// Whether reads are queued for the other replicas.
+    pub reports_reads: bool,
+    /// Whether snapshots include the access history.
+    pub is_in_snapshots: bool,
+}
+
+impl Default for AccessRules {
+    fn default() -> Self {
+        Self {
+            counting: AccessCounting::Off,
+            lfu_log_factor: 10,
+            lfu_decay_minutes: 1,
+            period_log2: 0,
+            reports_reads: false,
+            is_in_snapshots: false,
+        }
+    }
+}
+
+/// Updates the [`AccessHistory`] of keys.
+#[derive(Clone, Default)]
+pub struct AccessClock {
+    pub rules: AccessRules,
+    /// The client's accesses are not recorded (CLIENT NO-TOUCH).
+    is_untouched: Cell<bool>,
+    random: Cell<u64>,
 }
 
 impl AccessClock {
-    /// LRU, or LFU with its two settings.
-    pub fn new(lfu: bool, lfu_log_factor: u32, lfu_decay_minutes: u32) -> Self {
-        Self {
-            lfu,
-            lfu_log_factor,
-            lfu_decay_minutes,
-            marking: Cell::new(Self::marking(lfu)),
-            chance: Cell::new(1),
-        }
-    }
-
-    /// While set, a look leaves the bits as they are.
+    /// While set, reads and changes in place leave the history as it is.
     pub fn set_untouched(&self, untouched: bool) {
-        let marking = match untouched {
-            true => Marking::Nothing,
-            false => Self::marking(self.lfu),
-        };
-        self.marking.set(marking);
+        self.is_untouched.set(untouched);
     }
 
+    #[inline]
     pub fn is_untouched(&self) -> bool {
-        self.marking.get() == Marking::Nothing
+        self.is_untouched.get()
     }
 
-    fn marking(lfu: bool) -> Marking {
-        match lfu {
-            true => Marking::Lfu,
-            false => Marking::Lru,
-        }
+    /// Whether OBJECT FREQ has an answer, and OBJECT IDLETIME none.
+    pub fn is_lfu(&self) -> bool {
+        self.rules.counting == AccessCounting::Lfu
     }
 
-    /// The bits of a key that is made at `now`.
-    pub fn fresh(&self, now: Timestamp) -> u32 {
-        if self.lfu {
-            (minutes(now) << 8) | LFU_INIT
-        } else {
-            seconds(now)
-        }
+    /// The history of a key that is created at `now`.
+    pub fn fresh(&self, now: Timestamp) -> AccessHistory {
+        AccessHistory::new(now, if self.is_lfu() { LFU_INIT } else { 0 })
     }
 
-    /// The bits after an access at `now`.
+    /// The history after an access at `now`.
     #[inline]
-    pub fn touched(&self, access: u32, now: Timestamp) -> u32 {
-        match self.marking.get() {
-            Marking::Lru => seconds(now),
-            Marking::Lfu => self.more_frequent(access, now),
-            Marking::Nothing => access,
+    pub fn touched(&self, access: AccessHistory, now: Timestamp) -> AccessHistory {
+        match self.is_untouched() {
+            true => access,
+            false => self.marked(access, now),
         }
     }
 
-    /// The bits of a key that gets a new value at `now`. The value is as young as can be; how often it was asked
-    /// for is the key's.
+    /// The history of a key that gets a new value at `now`. Under CLIENT NO-TOUCH the value is new all the same, but no use is counted.
     #[inline]
-    pub fn replaced(&self, access: u32, now: Timestamp) -> u32 {
-        match self.marking.get() {
-            Marking::Nothing if !self.lfu => seconds(now),
-            _ => self.touched(access, now),
+    pub fn replaced(&self, access: AccessHistory, now: Timestamp) -> AccessHistory {
+        match self.is_untouched() {
+            true if self.is_lfu() => access,
+            true => AccessHistory::new(now, access.count()),
+            false => self.marked(access, now),
         }
     }
 
-    /// As [`AccessClock::touched`], also while looks leave no mark (TOUCH).
-    pub fn marked(&self, access: u32, now: Timestamp) -> u32 {
-        match self.lfu {
-            true => self.more_frequent(access, now),
-            false => seconds(now),
+    /// As [`AccessClock::touched`], also under CLIENT NO-TOUCH (TOUCH).
+    #[inline]
+    pub fn marked(&self, access: AccessHistory, now: Timestamp) -> AccessHistory {
+        match self.rules.counting {
+            AccessCounting::Off => AccessHistory::new(now, access.count()),
+            _ => self.counted(access, now),
         }
     }
 
-    fn more_frequent(&self, access: u32, now: Timestamp) -> u32 {
-        let counter = self.frequency(access, now);
-        (minutes(now) << 8) | self.incremented(counter)
+    #[inline(never)]
+    fn counted(&self, access: AccessHistory, now: Timestamp) -> AccessHistory {
+        let count = match self.is_lfu() {
+            true => self.incremented(self.frequency(access, now)),
+            false => {
+                let is_new_period = self.periods_differ(access, AccessHistory::new(now, 0));
+                let count = access.count().saturating_add(u8::from(is_new_period));
+                count.min(S3FIFO_COUNT_MAX)
+            }
+        };
+        AccessHistory::new(now, count)
     }
 
-    /// Seconds since the last access, under LRU.
-    pub fn idle_seconds(&self, access: u32, now: Timestamp) -> u64 {
-        (now.0 / 1000).wrapping_sub(u64::from(access)) & CLOCK_MASK
+    /// Whether the other replicas are to learn of a change from `old` to `new`.
+    #[inline]
+    pub(super) fn is_reported(&self, old: AccessHistory, new: AccessHistory) -> bool {
+        self.rules.reports_reads && (old.count() != new.count() || self.periods_differ(old, new))
+    }
+
+    #[inline]
+    fn periods_differ(&self, one: AccessHistory, other: AccessHistory) -> bool {
+        (one.tick() ^ other.tick()) >> self.rules.period_log2 != 0
     }
 
     /// The logarithmic counter after decay, under LFU.
-    pub fn frequency(&self, access: u32, now: Timestamp) -> u32 {
-        let counter = access & 0xff;
-        if self.lfu_decay_minutes == 0 {
-            return counter;
-        }
-        let elapsed = minutes(now).wrapping_sub(access >> 8) & 0xffff;
-        counter.saturating_sub(elapsed / self.lfu_decay_minutes)
+    pub fn frequency(&self, access: AccessHistory, now: Timestamp) -> u8 {
+        // As in Redis, the minutes that have begun since the last use count.
+        let minutes = now.0 / 60_000 - now.0.saturating_sub(access.idle_ms(now)) / 60_000;
+        let decay = minutes.checked_div(u64::from(self.rules.lfu_decay_minutes));
+        u64::from(access.count()).saturating_sub(decay.unwrap_or(0)) as u8
     }
 
-    /// Bits for RESTORE's IDLETIME (seconds) or FREQ.
-    pub fn restored(&self, idle_seconds: Option<u64>, freq: Option<u8>, now: Timestamp) -> u32 {
-        match (self.lfu, idle_seconds, freq) {
-            (false, Some(idle), _) => ((now.0 / 1000).wrapping_sub(idle) & CLOCK_MASK) as u32,
-            (true, _, Some(freq)) => (minutes(now) << 8) | u32::from(freq),
+    /// The count of a key at `now`: under LFU it decays.
+    #[inline]
+    pub fn count(&self, access: AccessHistory, now: Timestamp) -> u8 {
+        match self.is_lfu() {
+            true => self.frequency(access, now),
+            false => access.count(),
+        }
+    }
+
+    /// The later use and the higher count of two replicas.
+    pub fn merged(
+        &self,
+        one: AccessHistory,
+        other: AccessHistory,
+        now: Timestamp,
+    ) -> AccessHistory {
+        let later = if other.is_later_than(one) { other } else { one };
+        let count = self.count(one, now).max(self.count(other, now));
+        AccessHistory::of_tick(later.tick(), count)
+    }
+
+    /// Whether `known` has a use that would have been reported to a replica which knows only `seen`.
+    pub(super) fn is_warmer(
+        &self,
+        known: AccessHistory,
+        seen: AccessHistory,
+        now: Timestamp,
+    ) -> bool {
+        known.is_later_than(seen) && self.periods_differ(known, seen)
+            || self.count(known, now) > self.count(seen, now)
+    }
+
+    /// The history for RESTORE's IDLETIME (seconds) or FREQ.
+    pub fn restored(
+        &self,
+        idle_seconds: Option<u64>,
+        freq: Option<u8>,
+        now: Timestamp,
+    ) -> AccessHistory {
+        match (self.is_lfu(), idle_seconds, freq) {
+            (false, Some(idle), _) => {
+                // Half the range: the key must not wrap around and look new soon after.
+                let ticks = idle.saturating_mul(1000 / ACCESS_TICK_MS).min(1 << 31);
+                AccessHistory::of_tick(tick_of(now).wrapping_sub(ticks as u32), 0)
+            }
+            (true, _, Some(freq)) => AccessHistory::new(now, freq),
             _ => self.fresh(now),
         }
     }
 
-    fn incremented(&self, counter: u32) -> u32 {
-        if counter == 255 {
-            return 255;
-        }
-        let drawn = with_chance(&self.chance, |chance| {
-            let mut rng = Rng::new(chance.get());
-            let drawn = (rng.next_u64() >> 11) as f64 / (1u64 << 53) as f64;
-            chance.set(rng.next_u64());
+    fn incremented(&self, counter: u8) -> u8 {
+        let drawn = with_chance(&self.random, |random| {
+            let mut rng = Rng::new(random.get());
+            let drawn = rng.fraction();
+            random.set(rng.next_u64());
             drawn
         });
         let above_init = f64::from(counter.saturating_sub(LFU_INIT));
-        let chance = 1.0 / (above_init * f64::from(self.lfu_log_factor) + 1.0);
-        counter + u32::from(drawn < chance)
+        let probability = 1.0 / (above_init * f64::from(self.rules.lfu_log_factor) + 1.0);
+        counter.saturating_add(u8::from(drawn < probability))
     }
 }
 
-fn seconds(now: Timestamp) -> u32 {
-    ((now.0 / 1000) & CLOCK_MASK) as u32
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-fn minutes(now: Timestamp) -> u32 {
-    ((now.0 / 60_000) & 0xffff) as u32
+    const NOW: Timestamp = Timestamp(1_800_000_000_000);
+
+    fn after(ms: u64) -> Timestamp {
+        Timestamp(NOW.0 + ms)
+    }
+
+    fn clock(counting: AccessCounting, period_log2: u8) -> AccessClock {
+        let rules = AccessRules {
+            counting,
+            period_log2,
+            reports_reads: true,
+            ..AccessRules::default()
+        };
+        AccessClock {
+            rules,
+            ..AccessClock::default()
+        }
+    }
+
+    #[test]
+    fn idle_time_is_exact_to_a_tick_and_lasts_for_months() {
+        let access = AccessHistory::new(NOW, 7);
+        assert_eq!(access.idle_ms(after(9)), 8);
+        assert_eq!(access.idle_seconds(after(190 * 86_400_000)), 190 * 86_400);
+        assert_eq!(AccessHistory::from_bytes(access.to_bytes()), access);
+    }
+
+    #[test]
+    fn a_use_by_a_clock_that_is_ahead_is_recent() {
+        let ahead = AccessHistory::new(after(500), 1);
+        assert_eq!(ahead.idle_ms(NOW), 0);
+        let old = AccessHistory::new(Timestamp(NOW.0 - 5000), 3);
+        let clock = AccessClock::default();
+        assert_eq!(
+            clock.merged(old, ahead, NOW),
+            AccessHistory::new(after(500), 3)
+        );
+        assert_eq!(
+            clock.merged(ahead, old, NOW),
+            AccessHistory::new(after(500), 3)
+        );
+    }
+
+    #[test]
+    fn s3fifo_counts_and_reports_one_use_per_period() {
+        let clock = clock(AccessCounting::S3Fifo, 4);
+        let mut access = clock.fresh(NOW);
+        let mut read = |ms| {
+            let new = clock.touched(access, after(ms));
+            let is_reported = clock.is_reported(std::mem::replace(&mut access, new), new);
+            (new.count(), is_reported)
+        };
+        assert_eq!([read(8), read(60)], [(0, false); 2]);
+        assert_eq!([read(64), read(70)], [(1, true), (1, false)]);
+        assert_eq!([read(200), read(300)], [(2, true), (3, true)]);
+        assert_eq!(read(400), (3, true));
+    }
+
+    #[test]
+    fn the_lfu_counter_decays_by_the_minute() {
+        let clock = clock(AccessCounting::Lfu, 0);
+        let access = clock.restored(None, Some(10), NOW);
+        assert_eq!(clock.frequency(access, after(59_000)), 10);
+        assert_eq!(clock.frequency(access, after(3 * 60_000)), 7);
+        assert_eq!(clock.frequency(access, after(3_600_000)), 0);
+    }
 }

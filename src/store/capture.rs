@@ -9,8 +9,9 @@ use std::collections::VecDeque;
 
 use super::digest::{Digest, Summing};
 use super::entry::KeyEntry;
+use super::rdb::put_access;
 use super::table::{KeyTable, TableSegment};
-use super::{KeyMarks, Value, ValueRef};
+use super::{AccessHistory, KeyMarks, Value, ValueRef};
 
 /// Writes one key into a snapshot's buffer.
 pub type Encode =
@@ -30,14 +31,23 @@ pub struct KeyspaceCapture {
 
 /// What becomes of the keys.
 pub enum Sink {
-    Records(Encode, Copied),
+    Records {
+        encode: Encode,
+        /// Whether each record is preceded by the access history of its key.
+        with_access: bool,
+        copied: Copied,
+    },
     /// Nothing is kept but the sum, so what changes ahead of the walk takes no memory.
     Digest(Box<Summing>),
 }
 
 impl Sink {
-    pub fn records(encode: Encode) -> Self {
-        Self::Records(encode, Copied::default())
+    pub fn records(encode: Encode, with_access: bool) -> Self {
+        Self::Records {
+            encode,
+            with_access,
+            copied: Copied::default(),
+        }
     }
 
     pub fn digest() -> Self {
@@ -47,14 +57,23 @@ impl Sink {
     fn add(&mut self, database: u16, entry: KeyEntry) {
         let (key, marks, value) = (entry.key(), entry.marks(), entry.value());
         match self {
-            Self::Records(encode, copied) => {
+            Self::Records {
+                encode,
+                with_access,
+                copied,
+            } => {
+                let access = with_access.then(|| entry.access());
                 copied.keys += 1;
                 match entry.boxed_mut().and_then(Value::copy_of_long) {
-                    None => copied.add_record(|piece| encode(database, key, marks, value, piece)),
+                    None => copied.add_record(|piece| {
+                        put_access(access, piece);
+                        encode(database, key, marks, value, piece);
+                    }),
                     Some(value) => copied.long.push(CapturedLongValue {
                         database,
                         key: key.into(),
                         marks,
+                        access,
                         value,
                         encode: *encode,
                     }),
@@ -67,7 +86,7 @@ impl Sink {
     /// Bytes of records that were not handed out yet.
     fn bytes(&self) -> usize {
         match self {
-            Self::Records(_, copied) => copied.work_bytes(),
+            Self::Records { copied, .. } => copied.work_bytes(),
             Self::Digest(summing) => summing.bytes(),
         }
     }
@@ -134,6 +153,7 @@ pub struct CapturedLongValue {
     database: u16,
     key: Box<[u8]>,
     marks: KeyMarks,
+    access: Option<AccessHistory>,
     value: Value,
     encode: Encode,
 }
@@ -148,6 +168,7 @@ impl CapturedLongValue {
 
     fn encode_into(self, out: &mut Vec<u8>) {
         let value = self.value.as_value_ref();
+        put_access(self.access, out);
         (self.encode)(self.database, &self.key, self.marks, value, out);
     }
 }
@@ -212,7 +233,7 @@ impl KeyspaceCapture {
 
     /// Hands out what was copied; nothing where a digest is added up.
     pub fn take_copied(&mut self, out: &mut Copied) {
-        if let Sink::Records(_, copied) = &mut self.sink {
+        if let Sink::Records { copied, .. } = &mut self.sink {
             out.pieces.append(&mut copied.pieces);
             out.long.append(&mut copied.long);
             out.keys += std::mem::take(&mut copied.keys);
@@ -222,7 +243,7 @@ impl KeyspaceCapture {
     /// Hands out what was added up since the last time; nothing where records are copied.
     pub fn take_digest(&mut self) -> Digest {
         match &mut self.sink {
-            Sink::Records(..) => Digest::default(),
+            Sink::Records { .. } => Digest::default(),
             Sink::Digest(summing) => summing.take(),
         }
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::access::AccessClock;
+use super::access::AccessRules;
 use super::capture::{Copied, Encode, KeyspaceCapture, Sink};
 use super::digest::{Digest, Summing};
 use super::{EventFilter, HashSeed, Keyspace, Limits, News, Timestamp, TransactionId};
@@ -132,6 +132,8 @@ impl Databases {
         std::mem::swap(a, b);
         // Whoever watches a key watches it in the database of that number.
         std::mem::swap(&mut a.watched, &mut b.watched);
+        // The eviction policy belongs to the number, too.
+        std::mem::swap(&mut a.access, &mut b.access);
         a.note_all_changed();
         b.note_all_changed();
     }
@@ -224,10 +226,10 @@ impl Databases {
         self.keyspaces.iter_mut().for_each(Keyspace::clear);
     }
 
-    /// How accesses are recorded: follows `maxmemory-policy`; not replicated data.
-    pub fn set_access(&mut self, lfu: bool, lfu_log_factor: u32, lfu_decay_minutes: u32) {
-        for keyspace in &mut self.keyspaces {
-            keyspace.access = AccessClock::new(lfu, lfu_log_factor, lfu_decay_minutes);
+    /// Says how accesses are recorded in each database. This follows the node's settings, and is not replicated data.
+    pub fn set_access_rules(&mut self, rules_of: impl Fn(u16) -> AccessRules) {
+        for (keyspace, number) in self.keyspaces.iter_mut().zip(0..=u16::MAX) {
+            keyspace.set_access_rules(rules_of(number));
         }
     }
 
@@ -275,7 +277,7 @@ impl Databases {
     /// Begins a point-in-time copy; [`Databases::capture_step`] carries it on. One capture at a time: an earlier one that has not
     /// ended is given up.
     pub fn begin_capture(&mut self, encode: Encode) {
-        self.begin(|| Sink::records(encode));
+        self.begin(|keyspace| Sink::records(encode, keyspace.access.rules.is_in_snapshots));
     }
 
     /// Copies about `bytes_wanted` bytes more; true when everything has been handed out.
@@ -298,7 +300,7 @@ impl Databases {
     /// Begins to add up what is here at this instant, and gives the part that is known already; [`Databases::digest_step`] brings the
     /// others. A capture like that of [`Databases::begin_capture`].
     pub fn begin_digest(&mut self) -> Digest {
-        self.begin(Sink::digest);
+        self.begin(|_| Sink::digest());
         Digest::of_limits(&self.limits)
     }
 
@@ -325,12 +327,12 @@ impl Databases {
         }
     }
 
-    fn begin(&mut self, sink: impl Fn() -> Sink) {
+    fn begin(&mut self, sink: impl Fn(&Keyspace) -> Sink) {
         self.generation += 1;
         let generation = self.generation;
         for (number, keyspace) in self.all_numbered() {
             keyspace.table.born_in = generation;
-            let capture = KeyspaceCapture::new(number, generation, sink());
+            let capture = KeyspaceCapture::new(number, generation, sink(keyspace));
             keyspace.capture = Some(Box::new(capture));
         }
     }

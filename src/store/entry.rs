@@ -1,11 +1,11 @@
 //! One key with its value in one allocation. The only place that knows the bytes of an entry.
 //!
 //! ```text
-//! 0        1         4          8                                                            (offset in bytes)
-//! +--------+---------+----------+-------------+-----------------------+-------------+-----+-------+
-//! | kind   | access  | key len  | deadline    | int | *Value | len    | item flags  | key | bytes |
-//! | +flags | 24 bits | u32      | u64, if any | i64 | 8      | u32    | u64, if any |     |       |
-//! +--------+---------+----------+-------------+-----------------------+-------------+-----+-------+
+//! 0        1         3         8                                                                       (offset in bytes)
+//! +--------+---------+---------+-------------+-----------------------+--------------+-------------+-----+-------+
+//! | kind   | key len | access  | deadline    | int | *Value | len    | long key len | item flags  | key | bytes |
+//! | +flags | u16     | 40 bits | u64, if any | i64 | 8      | u32    | u64, if any  | u64, if any |     |       |
+//! +--------+---------+---------+-------------+-----------------------+--------------+-------------+-----+-------+
 //! ```
 //! A string of at most [`INLINE_MAX`] bytes lies behind its key; an integer takes eight bytes before the
 //! key; everything else is a pointer to a boxed [`Value`]. The allocation is always a whole size class of
@@ -13,8 +13,9 @@
 
 use std::alloc::{alloc, dealloc, handle_alloc_error, Layout};
 use std::ptr::NonNull;
-use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use super::access::AccessHistory;
 use super::edited_str::PlacedStr;
 use super::freeing::free_value;
 use super::memory::allocation_bytes;
@@ -39,6 +40,11 @@ const FLAG_RAW: u8 = 0b1000;
 /// A client of memcached's protocol keeps a number beside the string.
 const FLAG_ITEM_FLAGS: u8 = 0b1_0000;
 const ITEM_FLAGS_BYTES: usize = 8;
+/// The length of the key does not fit into the header.
+const FLAG_LONG_KEY: u8 = 0b10_0000;
+
+const KEY_LEN_SHIFT: u32 = 8;
+const ACCESS_SHIFT: u32 = 24;
 
 const HEADER_BYTES: usize = 8;
 
@@ -104,7 +110,7 @@ impl KeyEntry {
             deadline,
             item_flags,
         }: KeyMarks,
-        access: u32,
+        access: AccessHistory,
     ) -> KeyEntry {
         let (kind, body) = match &content {
             KeyEntryContent::Int(_) => (KIND_INT, 8),
@@ -117,10 +123,15 @@ impl KeyEntry {
                 )
             }
         };
-        let flags = kind | optional_parts(deadline, item_flags);
+        let (short_key_len, long_key, long_key_bytes) = match u16::try_from(key.len()) {
+            Ok(len) => (len, 0, 0),
+            Err(_) => (0, FLAG_LONG_KEY, 8),
+        };
+        let flags = kind | long_key | optional_parts(deadline, item_flags);
         let deadline_bytes = if deadline.is_some() { 8 } else { 0 };
         let item_flags_bytes = if item_flags != 0 { ITEM_FLAGS_BYTES } else { 0 };
-        let size = HEADER_BYTES + deadline_bytes + body + item_flags_bytes + key.len();
+        let before_key = long_key_bytes + item_flags_bytes;
+        let size = HEADER_BYTES + deadline_bytes + body + before_key + key.len();
         let layout = layout_for(size);
         // SAFETY: the layout has a size above 0; every write below stays within `size` bytes.
         unsafe {
@@ -129,8 +140,8 @@ impl KeyEntry {
             };
             let entry = KeyEntry(ptr);
             let base = ptr.as_ptr();
-            (base as *mut u32).write(u32::from(flags) | (access << 8));
-            (base.add(4) as *mut u32).write(key.len() as u32);
+            let key_len = u64::from(short_key_len) << KEY_LEN_SHIFT;
+            (base as *mut u64).write(u64::from(flags) | key_len | access.bits() << ACCESS_SHIFT);
             if let Some(Timestamp(at)) = deadline {
                 (base.add(HEADER_BYTES) as *mut u64).write(at);
             }
@@ -146,11 +157,15 @@ impl KeyEntry {
                 }
                 KeyEntryContent::Bytes { bytes, .. } => {
                     (body as *mut u32).write(bytes.len() as u32);
-                    let to = body.add(4 + item_flags_bytes + key.len());
+                    let to = body.add(4 + before_key + key.len());
                     to.copy_from_nonoverlapping(bytes.as_ptr(), bytes.len());
                     body.add(4)
                 }
             };
+            if long_key != 0 {
+                (key_at as *mut u64).write_unaligned(key.len() as u64);
+            }
+            let key_at = key_at.add(long_key_bytes);
             if item_flags != 0 {
                 (key_at as *mut u64).write_unaligned(item_flags);
             }
@@ -226,15 +241,15 @@ impl KeyEntry {
     }
 
     #[inline]
-    fn word(&self) -> u32 {
+    fn word(&self) -> u64 {
         self.shared_word().load(Relaxed)
     }
 
     /// Several threads that read may leave their marks of use at a time.
     #[inline]
-    fn shared_word(&self) -> &AtomicU32 {
+    fn shared_word(&self) -> &AtomicU64 {
         // SAFETY: the header is always there and aligned, and whoever writes to it otherwise is alone.
-        unsafe { AtomicU32::from_ptr(self.0.as_ptr() as *mut u32) }
+        unsafe { AtomicU64::from_ptr(self.0.as_ptr() as *mut u64) }
     }
 
     #[inline]
@@ -251,10 +266,29 @@ impl KeyEntry {
         self.word() as u8 & FLAG_RAW != 0
     }
 
-    #[inline]
-    fn key_len(&self) -> usize {
-        // SAFETY: as in `word`.
-        unsafe { (self.0.as_ptr().add(4) as *const u32).read() as usize }
+    /// The offset and the length of the key, from one read of the header.
+    #[inline(always)]
+    fn key_span(&self) -> (usize, usize) {
+        let word = self.word();
+        let len = match word as u8 & FLAG_LONG_KEY {
+            0 => usize::from((word >> KEY_LEN_SHIFT) as u16),
+            _ => self.long_key_len(),
+        };
+        (key_offset(word as u8), len)
+    }
+
+    #[cold]
+    fn long_key_len(&self) -> usize {
+        let at = key_offset(self.flags() & !(FLAG_LONG_KEY | FLAG_ITEM_FLAGS));
+        // SAFETY: the flag says that the length follows the body.
+        unsafe { (self.0.as_ptr().add(at) as *const u64).read_unaligned() as usize }
+    }
+
+    /// The offset of the first byte after the key.
+    #[inline(always)]
+    fn key_end(&self) -> usize {
+        let (at, len) = self.key_span();
+        at + len
     }
 
     /// The first byte, from which all places follow: whoever needs several asks for it once.
@@ -307,16 +341,15 @@ impl KeyEntry {
             KIND_BYTES => self.inline_len(flags),
             _ => 0,
         };
-        key_offset(flags) + self.key_len() + bytes
+        self.key_end() + bytes
     }
 
     /// The key. Its lifetime is the caller's promise that the entry stays in the table.
     #[inline]
     pub fn key<'a>(&self) -> &'a [u8] {
+        let (at, len) = self.key_span();
         // SAFETY: the key lies within the allocation.
-        unsafe {
-            std::slice::from_raw_parts(self.0.as_ptr().add(self.key_offset()), self.key_len())
-        }
+        unsafe { std::slice::from_raw_parts(self.0.as_ptr().add(at), len) }
     }
 
     #[inline]
@@ -340,18 +373,17 @@ impl KeyEntry {
         }
     }
 
-    /// The 24 bits that eviction reads: last access (LRU) or frequency (LFU).
     #[inline]
-    pub fn access(&self) -> u32 {
-        self.word() >> 8
+    pub fn access(&self) -> AccessHistory {
+        AccessHistory::from_bits(self.word() >> ACCESS_SHIFT)
     }
 
     /// Not data: never part of a digest or a log entry, hence through a shared reference.
     #[inline]
-    pub fn set_access(&self, access: u32) {
+    pub fn set_access(&self, access: AccessHistory) {
         let old = self.word();
-        let new = (old & 0xff) | (access << 8);
-        // Most looks come within the same second as the one before: memory that nobody writes to need not be written back.
+        let new = old & ((1 << ACCESS_SHIFT) - 1) | access.bits() << ACCESS_SHIFT;
+        // A hot key is used many times within a tick: its cache line stays clean then.
         if new != old {
             self.shared_word().store(new, Relaxed);
         }
@@ -384,7 +416,7 @@ impl KeyEntry {
             if flags & KIND_MASK == KIND_INT {
                 return StrRef::Int((self.0.as_ptr().add(body_offset(flags)) as *const i64).read());
             }
-            let start = self.0.as_ptr().add(key_offset(flags) + self.key_len());
+            let start = self.0.as_ptr().add(self.key_end());
             StrRef::Bytes(std::slice::from_raw_parts(start, self.inline_len(flags)))
         }
     }
@@ -414,7 +446,7 @@ impl KeyEntry {
         if flags & KIND_MASK != KIND_BYTES {
             return None;
         }
-        let (at, len) = (key_offset(flags) + self.key_len(), self.inline_len(flags));
+        let (at, len) = (self.key_end(), self.inline_len(flags));
         Some(PlacedStr {
             // SAFETY: the place lies within the allocation, or at its end.
             start: unsafe { self.0.add(at) },
@@ -430,7 +462,7 @@ impl KeyEntry {
         let word = self.word();
         let (flags, base) = (word as u8, self.0.as_ptr());
         let old = self.inline_len(flags);
-        let key_end = key_offset(flags) + self.key_len();
+        let key_end = self.key_end();
         let is_same_class = len == old
             || has_room && len > old
             || allocation_bytes(key_end + len) == allocation_bytes(key_end + old);
@@ -442,10 +474,10 @@ impl KeyEntry {
             (base.add(body_offset(flags)) as *mut u32).write(len as u32);
             // The whole word, and only when it changes: it is read again at once, and a processor must wait where it
             // has to put what it reads together from a write of one byte and what was there before.
-            let raw = if raw { u32::from(FLAG_RAW) } else { 0 };
-            let new = word & !u32::from(FLAG_RAW) | raw;
+            let raw = if raw { u64::from(FLAG_RAW) } else { 0 };
+            let new = word & !u64::from(FLAG_RAW) | raw;
             if new != word {
-                base.cast::<u32>().write(new);
+                base.cast::<u64>().write(new);
             }
             Some(self.0.add(key_end))
         }
@@ -504,7 +536,8 @@ fn key_offset(flags: u8) -> usize {
     } else {
         8
     };
-    body_offset(flags) + body + usize::from((flags & FLAG_ITEM_FLAGS) >> 1)
+    let before_key = ((flags & FLAG_LONG_KEY) >> 2) + ((flags & FLAG_ITEM_FLAGS) >> 1);
+    body_offset(flags) + body + usize::from(before_key)
 }
 
 /// The flags of the parts that an entry has only where they are needed.

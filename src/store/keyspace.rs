@@ -8,6 +8,7 @@ mod ahead;
 mod echoes;
 mod edit;
 mod edit_str;
+mod eviction;
 mod expiry;
 mod fields;
 mod held;
@@ -22,7 +23,7 @@ mod watched;
 use std::cell::Cell;
 use std::collections::BTreeMap;
 
-use super::access::AccessClock;
+use super::access::{AccessClock, AccessHistory};
 use super::brought;
 use super::capture::KeyspaceCapture;
 use super::container::Container;
@@ -37,6 +38,7 @@ use super::{Limits, Timestamp, WrongType};
 pub use ahead::BegunLookup;
 pub use echoes::{Echoes, TouchedKeys};
 pub use edit::Edit;
+pub use eviction::{AccessReport, EvictionCandidate};
 pub use held::{DetachedValue, SeenValue, StringForm};
 pub use items::Item;
 pub use names::NamesStep;
@@ -84,6 +86,7 @@ pub struct Keyspace {
     given: BTreeMap<Vec<u8>, DetachedValue>,
     /// Hashes with fields that have a deadline.
     fields: fields::FieldDeadlines,
+    eviction: eviction::EvictionState,
 }
 
 impl Keyspace {
@@ -105,6 +108,7 @@ impl Keyspace {
             wall_ahead_ms: 0,
             given: BTreeMap::new(),
             fields: fields::FieldDeadlines::default(),
+            eviction: eviction::EvictionState::default(),
         }
     }
 
@@ -130,7 +134,7 @@ impl Keyspace {
         let found = self.find_live(key, now);
         self.count_look_at(key, found.is_some());
         if let Some(entry) = found {
-            entry.set_access(self.access.touched(entry.access(), now));
+            self.note_read(entry, now);
         }
         found
     }
@@ -189,14 +193,14 @@ impl Keyspace {
         self.find_live(key, now).map(|entry| entry.deadline())
     }
 
-    /// The raw 24 access bits of `key`, to be read with [`Keyspace::access`].
-    pub fn access_bits(&self, key: &[u8], now: Timestamp) -> Option<u32> {
+    /// The access history of `key`.
+    pub fn access_of(&self, key: &[u8], now: Timestamp) -> Option<AccessHistory> {
         self.find_live(key, now).map(|entry| entry.access())
     }
 
-    pub fn set_access_bits(&self, key: &[u8], bits: u32, now: Timestamp) {
+    pub fn set_access_of(&self, key: &[u8], access: AccessHistory, now: Timestamp) {
         if let Some(entry) = self.find_live(key, now) {
-            entry.set_access(bits);
+            entry.set_access(access);
         }
     }
 
@@ -244,7 +248,8 @@ impl Keyspace {
 
     /// Bytes that all keys, values and the table take, by allocator size class.
     pub fn bytes(&self) -> usize {
-        self.entry_bytes + self.table.heap_bytes() + self.fields.heap_bytes()
+        let indexes = self.fields.heap_bytes() + self.eviction.ghost.heap_bytes();
+        self.entry_bytes + self.table.heap_bytes() + indexes
     }
 
     /// Hits, misses and expired keys since the last call.
@@ -401,6 +406,7 @@ impl Keyspace {
         let table = std::mem::take(&mut self.table);
         self.entry_bytes = 0;
         self.fields.clear();
+        self.eviction.ghost.clear();
         match &mut self.capture {
             Some(capture) => {
                 self.table.born_in = table.born_in;
@@ -549,7 +555,7 @@ impl Keyspace {
     ) {
         self.note_change(key);
         self.note_event(key, KeyspaceEvent::New);
-        let entry = KeyEntry::new(key, content, marks, self.access.fresh(now));
+        let entry = KeyEntry::new(key, content, marks, self.first_access(hash, now));
         self.entry_bytes += entry.total_bytes();
         self.fields.note(hash, &entry);
         let seed = self.seed;
@@ -564,7 +570,7 @@ impl Keyspace {
         key: &[u8],
         content: KeyEntryContent<'_>,
         marks: KeyMarks,
-        access: u32,
+        access: AccessHistory,
     ) {
         let entry = KeyEntry::new(key, content, marks, access);
         self.entry_bytes = self.entry_bytes + entry.total_bytes() - old.total_bytes();

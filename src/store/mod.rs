@@ -12,6 +12,7 @@ mod digest;
 mod edited_str;
 mod entry;
 mod freeing;
+mod ghost;
 pub mod hash;
 mod intset;
 mod keyspace;
@@ -38,7 +39,9 @@ mod wall;
 mod word;
 mod zset;
 
-pub use access::AccessClock;
+pub use access::{
+    AccessClock, AccessCounting, AccessHistory, AccessRules, ACCESS_TICK_MS, S3FIFO_COUNT_MAX,
+};
 pub use brought::brings;
 pub use capture::{CapturedLongValue, Copied, Encode};
 pub use container::Container;
@@ -47,11 +50,13 @@ pub use digest::Digest;
 pub use edited_str::EditedStr;
 pub use entry::{KeyMarks, ITEM_STALE, ITEM_WON};
 pub use freeing::{free_for_others, freed_elsewhere, FreedElsewhere};
+pub use ghost::GhostCounts;
 pub use hash::Hash;
 pub use intset::{IntSet, IntSetError};
 pub use keyspace::{
-    BegunLookup, Deadline, DetachedValue, Echoes, Edit, EventFilter, Item, Keyspace, KeyspaceEvent,
-    NamesStep, News, PlacedKey, SeenValue, StringForm, TouchedKeys,
+    AccessReport, BegunLookup, Deadline, DetachedValue, Echoes, Edit, EventFilter,
+    EvictionCandidate, Item, Keyspace, KeyspaceEvent, NamesStep, News, PlacedKey, SeenValue,
+    StringForm, TouchedKeys,
 };
 pub use limits::{Limits, LIMITS_ALWAYS_HELD};
 pub use list::List;

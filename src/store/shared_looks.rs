@@ -69,13 +69,14 @@ pub(super) fn with_chance<R>(own: &Cell<u64>, draw: impl FnOnce(&Cell<u64>) -> R
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{AccessClock, Deadline, Keyspace, Limits, Timestamp};
+    use crate::{AccessCounting, Deadline, Keyspace, Limits, Timestamp};
 
     #[test]
     fn threads_that_look_at_a_time_count_for_themselves() {
         let now = Timestamp(1_000_000);
         let mut keyspace = Keyspace::new((1, 2), Limits::default());
-        keyspace.access = AccessClock::new(true, 0, 1);
+        keyspace.access.rules.counting = AccessCounting::Lfu;
+        keyspace.access.rules.lfu_log_factor = 0;
         keyspace.set_str(b"a", b"1", Deadline::None, now);
         let look = |keyspace: &Keyspace| {
             [&b"a"[..], b"b", b"a"].map(|key| {
@@ -89,7 +90,7 @@ mod tests {
         assert_eq!(keyspace.take_counts(), (0, 0, 0), "nothing is left there");
         assert_eq!(look(&keyspace), found);
         assert_eq!(keyspace.take_counts(), (2, 1, 0), "now it is alone");
-        let bits = keyspace.access_bits(b"a", now).unwrap();
-        assert_eq!(bits & 0xff, 9, "each look has left its mark");
+        let bits = keyspace.access_of(b"a", now).unwrap();
+        assert_eq!(bits.count(), 9, "each look has left its mark");
     }
 }

@@ -469,22 +469,14 @@ impl KeyTable {
         rng: &mut Rng,
         wanted: usize,
         with_deadline: bool,
-        out: &mut Vec<KeyEntry>,
-    ) {
-        if self.directory.is_empty() {
-            return;
-        }
-        // SAFETY: as in `draw`.
-        let segment = unsafe { self.directory[rng.below(self.directory.len())].as_ref() };
-        let mask = if with_deadline {
-            segment.with_deadline
-        } else {
-            segment.occupied
-        };
-        let turned = rng.below(PLACES) as u32;
-        for index in ones(mask.rotate_right(turned)).take(wanted) {
-            out.push(segment.entries[(index + turned as usize) % PLACES].expect("occupied place"));
-        }
+    ) -> impl Iterator<Item = KeyEntry> + '_ {
+        let segment = self.segment_from(rng.next_u64());
+        let turned = rng.below(PLACES);
+        segment.into_iter().flat_map(move |(segment, _)| {
+            let places = segment.places_for_eviction(with_deadline);
+            let places = ones(places.rotate_right(turned as u32)).take(wanted);
+            places.filter_map(move |index| segment.entries[(index + turned) % PLACES])
+        })
     }
 
     /// The entry whose key has this hash, as `hash_of` tells it.

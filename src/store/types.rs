@@ -25,6 +25,17 @@ impl Rng {
         z ^ (z >> 31)
     }
 
+    /// An independent generator, seeded from this one.
+    pub fn fork(&mut self) -> Self {
+        Self(self.next_u64())
+    }
+
+    /// A number from 0 up to, but not including, 1.
+    #[inline]
+    pub fn fraction(&mut self) -> f64 {
+        (self.next_u64() >> 11) as f64 / (1u64 << 53) as f64
+    }
+
     /// A number below `bound`, without modulo bias worth speaking of; `bound` must not be 0.
     #[inline]
     pub fn below(&mut self, bound: usize) -> usize {

@@ -31,7 +31,7 @@ const LINES: &[(&str, &str)] = &[
     ("x", "XREADGROUP GROUP g $e COUNT $n STREAMS $k >|XREADGROUP GROUP g $e STREAMS $k $k > >|XREADGROUP GROUP h $e NOACK COUNT 1 STREAMS $k >|XREADGROUP GROUP g $e STREAMS $k 0|XCLAIM $k g $e 0 $i $i|XCLAIM $k g $e $n $i FORCE RETRYCOUNT $n LASTID $i"),
     ("x", "XAUTOCLAIM $k g $e 0 0 COUNT $n|XAUTOCLAIM $k g $e $n 0 JUSTID|XDELEX $k DELREF IDS 2 $i $i|XDELEX $k ACKED IDS 1 $i|XACKDEL $k g DELREF IDS 1 $i|XACKDEL $k g IDS 2 $i $i|PEXPIRE $k $d|DEL $k"),
     ("v", "VADD $k VALUES 2 $n 1 $e|VADD $k VALUES 2 1 $n $e SETATTR 7|VREM $k $e|VSETATTR $k $e 5|PEXPIRE $k $d|DEL $k"),
-    ("*", "RF.SWEEP 0 -1|RF.SWEEPFIELDS|RF.SWEEPFIELDS|MOVE $k 1|COPY $k $k DB 1 REPLACE|RF.REMOVE $k|SWAPDB 0 1|FLUSHDB|INCR $k|SADD $k $e|RPUSH $k $e|HSET $k $e 1|SET $k $e GET"),
+    ("*", "RF.SWEEP 0 -1|RF.SWEEPFIELDS|RF.SWEEPFIELDS|MOVE $k 1|COPY $k $k DB 1 REPLACE|RF.REMOVE $k|RF.EVICT ANY $k $k|RF.EVICT TTL $k|SWAPDB 0 1|FLUSHDB|INCR $k|SADD $k $e|RPUSH $k $e|HSET $k $e 1|SET $k $e GET"),
 ];
 
 fn pick<'a>(rng: &mut Rng, among: &[&'a str]) -> &'a str {

@@ -12,11 +12,11 @@ pub fn encoding(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandR
 }
 
 pub fn freq(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
-    let found = keyspace.access_bits(call.arg(2), call.now);
+    let found = keyspace.access_of(call.arg(2), call.now);
     keyspace.count_look(found.is_some());
     match found {
         None => reply.null(),
-        Some(access) if keyspace.access.lfu => {
+        Some(access) if keyspace.access.is_lfu() => {
             reply.int(i64::from(keyspace.access.frequency(access, call.now)));
         }
         Some(_) => {
@@ -30,12 +30,12 @@ pub fn freq(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResul
 }
 
 pub fn idletime(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
-    let found = keyspace.access_bits(call.arg(2), call.now);
+    let found = keyspace.access_of(call.arg(2), call.now);
     keyspace.count_look(found.is_some());
     match found {
         None => reply.null(),
-        Some(access) if !keyspace.access.lfu => {
-            reply.int(keyspace.access.idle_seconds(access, call.now) as i64);
+        Some(access) if !keyspace.access.is_lfu() => {
+            reply.int(access.idle_seconds(call.now) as i64);
         }
         Some(_) => {
             return Err(CommandError::new(

@@ -36,13 +36,13 @@ fn move_value(keyspace: &mut Keyspace, from: &[u8], to: &[u8], now: Timestamp) {
     if from == to {
         return;
     }
-    let access = keyspace.access_bits(from, now);
+    let access = keyspace.access_of(from, now);
     let Some(held) = keyspace.take(from, now) else {
         return;
     };
     put(keyspace, to, held, now);
     if let Some(access) = access {
-        keyspace.set_access_bits(to, access, now);
+        keyspace.set_access_of(to, access, now);
     }
     keyspace.notify(GENERIC, "rename_from", from);
     keyspace.notify(GENERIC, "rename_to", to);
@@ -102,12 +102,12 @@ pub fn move_key(databases: &mut Databases, call: &Call, reply: &mut Reply) -> Co
         reply.int(0);
         return Ok(());
     }
-    let access = source.access_bits(key, call.now);
+    let access = source.access_of(key, call.now);
     let taken = source.take(key, call.now);
     reply.int(i64::from(taken.is_some()));
     if let (Some(held), Some(access)) = (taken, access) {
         target.set_held(key, held, call.now);
-        target.set_access_bits(key, access, call.now);
+        target.set_access_of(key, access, call.now);
         source.notify(GENERIC, "move_from", key);
         target.notify(GENERIC, "move_to", key);
     }

@@ -50,7 +50,7 @@ pub fn restore(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> Comma
     let access = keyspace
         .access
         .restored(options.idle_seconds, options.frequency, call.now);
-    keyspace.set_access_bits(key, access, call.now);
+    keyspace.set_access_of(key, access, call.now);
     keyspace.notify(GENERIC, "restore", key);
     Ok(())
 }

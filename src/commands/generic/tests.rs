@@ -303,7 +303,7 @@ fn object_looks_without_touching() {
     assert!(shard
         .run("OBJECT FREQ s")
         .starts_with("-ERR An LFU maxmemory policy is not selected"));
-    shard.databases.set_access(true, 10, 1);
+    shard.databases.keyspace_mut(0).access.rules.counting = ringfort_store::AccessCounting::Lfu;
     assert_eq!(shard.run("SET fresh 1"), "+OK");
     assert_eq!(shard.run("OBJECT FREQ fresh"), ":5");
     assert_eq!(shard.run("OBJECT FREQ none"), "$-1");

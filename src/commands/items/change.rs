@@ -237,9 +237,9 @@ fn count(
             let item = Item {
                 string,
                 marks: None.into(),
-                access: 0,
+                access: keyspace.access.fresh(call.now),
             };
-            write_whole(keyspace, call, &item, (true, false), reply)
+            write_whole(call, &item, (true, false), reply)
         }
         _ => say_whole(keyspace, call, reply),
     }
@@ -247,7 +247,7 @@ fn count(
 
 fn say_whole(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
     match keyspace.peek_item(call.arg(1), call.now)? {
-        Some(item) => write_whole(keyspace, call, &item, (true, false), reply)?,
+        Some(item) => write_whole(call, &item, (true, false), reply)?,
         None => reply.null(),
     }
     Ok(())
@@ -304,14 +304,14 @@ pub fn get_and_touch(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) ->
         let item = Item {
             string: StrRef::Bytes(b""),
             marks,
-            access: 0,
+            access: keyspace.access.fresh(call.now),
         };
         let item = keyspace.peek_item(key, call.now)?.unwrap_or(item);
         let item = Item {
             marks: item.marks.without(ITEM_WON),
             ..item
         };
-        return write_whole(keyspace, call, &item, (wants_version, true), reply);
+        return write_whole(call, &item, (wants_version, true), reply);
     };
     let left = item
         .marks
@@ -329,7 +329,7 @@ pub fn get_and_touch(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) ->
     } else if expiry == Some(Expiry::Never) {
         shown.marks.deadline = None;
     }
-    write_whole(keyspace, call, &shown, (wants_version, wins), reply)?;
+    write_whole(call, &shown, (wants_version, wins), reply)?;
     if wins {
         keyspace.mark_item(key, marks | ITEM_WON, call.now);
     }

@@ -92,7 +92,7 @@ pub fn wholes(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandRes
     reply.array(call.len() - 1);
     for key in call.args.from(1) {
         match keyspace.get_item(key, call.now)? {
-            Some(item) => write_whole(keyspace, call, &item, (true, false), reply)?,
+            Some(item) => write_whole(call, &item, (true, false), reply)?,
             None => reply.null(),
         }
     }
@@ -101,7 +101,7 @@ pub fn wholes(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandRes
 
 pub fn whole(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
     match keyspace.get_item(call.arg(1), call.now)? {
-        Some(item) => write_whole(keyspace, call, &item, (call.is_word(2, "c"), false), reply)?,
+        Some(item) => write_whole(call, &item, (call.is_word(2, "c"), false), reply)?,
         None => reply.null(),
     }
     Ok(())
@@ -109,7 +109,6 @@ pub fn whole(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResu
 
 /// `with_version`: that takes a look at the whole string. `wins`: the client is asked to renew the item.
 pub fn write_whole(
-    keyspace: &Keyspace,
     call: &Call,
     item: &Item,
     (with_version, wins): (bool, bool),
@@ -123,7 +122,7 @@ pub fn write_whole(
         item.marks.item_flags | if wins { WINS } else { 0 },
         if with_version { item.version() } else { 0 },
         left.map_or(u64::MAX, |ms| ms.div_ceil(1000)),
-        keyspace.access.idle_seconds(item.access, call.now),
+        item.access.idle_seconds(call.now),
     ];
     let mut head = [0; WHOLE_HEAD_BYTES];
     for (place, number) in head.chunks_exact_mut(8).zip(numbers) {

@@ -40,6 +40,7 @@ fn used() -> FakeConnection {
         expires: 2,
         ttl_ms_mean: 1_500,
         with_timed_fields: 1,
+        bytes: 4_096,
     }];
     report.workers = vec![WorkerReport::default()];
     report.identity.started = Timestamp(1_699_999_900_000);

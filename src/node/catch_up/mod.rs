@@ -267,6 +267,7 @@ impl Worker {
             snapshot.index
         );
         self.set_access(place);
+        self.evictor.note_missed_reads(place);
         self.look_at_membership(place);
     }
 }

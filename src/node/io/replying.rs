@@ -45,7 +45,7 @@ impl Io {
             }
             Waiter::Part { part, .. } => (None, u64::from(part == 0)),
             Waiter::Eviction => {
-                self.note_evicted(asked, args.get(1).unwrap_or_default(), reply);
+                self.note_evicted(asked, args, reply);
                 (None, 1)
             }
             // One that finds nothing waits on: it counts when it ends.

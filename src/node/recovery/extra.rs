@@ -9,7 +9,7 @@ use ringfort_cluster::{codec, Replica};
 use ringfort_durability::snapshot::{SnapshotFile, SnapshotMeta};
 use ringfort_durability::{SharedDisk, SnapshotReader};
 use ringfort_store::rdb::KeyRecords;
-use ringfort_store::{Databases, Limits, Timestamp, LIMITS_ALWAYS_HELD};
+use ringfort_store::{AccessHistory, Databases, Limits, Timestamp, LIMITS_ALWAYS_HELD};
 
 use super::replicas::new_databases;
 use super::StartError;
@@ -181,7 +181,11 @@ impl LoadedSnapshot {
         let extra = SnapshotExtra::of(&meta)?;
         let mut databases = new_databases(databases_max, seed, extra.limits);
         for record in KeyRecords::new(bytes) {
-            let record = record.map_err(|_| BadRecords::of_a_key())?;
+            let mut record = record.map_err(|_| BadRecords::of_a_key())?;
+            // A key without a history counts as used when the snapshot was taken.
+            record
+                .access
+                .get_or_insert(AccessHistory::new(Timestamp(extra.last_clock_ms), 0));
             let number = record.database;
             let keyspace = databases
                 .place_of_record(number)

@@ -12,7 +12,8 @@ use ringfort_commands::shares::{id_of, promise_in, values_in, PromisedStep};
 use ringfort_commands::{for_each_key, Call, Registered, Run};
 use ringfort_protocol::{Args, Proto, Reply, Span};
 use ringfort_store::{
-    brings, DetachedValue, Echoes, Keyspace, News, PreparedShare, Share, Timestamp, TransactionId,
+    brings, AccessHistory, DetachedValue, Echoes, Keyspace, News, PreparedShare, Share, Timestamp,
+    TransactionId,
 };
 
 /// By which no key is due: those that are go the same way as in place.
@@ -72,7 +73,7 @@ struct Ran {
 }
 
 /// What a key holds, with the mark of its use; none where it is gone.
-type After = Option<(DetachedValue, u32)>;
+type After = Option<(DetachedValue, AccessHistory)>;
 
 /// An entry that waits for such a write.
 pub(super) struct Paused {
@@ -161,7 +162,7 @@ impl LongRun {
         keyspace.take_news(self.database, &mut events);
         let echoes = keyspace.take_echoes();
         let after = self.before.into_iter().map(|(key, before)| {
-            let access = keyspace.access_bits(&key, BEFORE_ALL).unwrap_or_default();
+            let access = keyspace.access_of(&key, BEFORE_ALL).unwrap_or_default();
             let after = keyspace.take(&key, BEFORE_ALL);
             let is_same = match (&before, &after) {
                 (Some(before), Some(after)) => before.is_of(after),
@@ -222,12 +223,12 @@ impl Shard {
             if keyspace.contains(key, BEFORE_ALL) {
                 return;
             }
-            let access = of.access_bits(key, BEFORE_ALL).unwrap_or_default();
+            let access = of.access_of(key, BEFORE_ALL).unwrap_or_default();
             let held = of.lend(key, BEFORE_ALL);
             before.push((key.to_vec(), held.as_ref().map(Image::of)));
             if let Some(held) = held {
                 keyspace.set_held(key, held, BEFORE_ALL);
-                keyspace.set_access_bits(key, access, BEFORE_ALL);
+                keyspace.set_access_of(key, access, BEFORE_ALL);
             }
         });
         keyspace.hear_as(of);
@@ -354,7 +355,7 @@ impl Shard {
                 match held {
                     Some((held, access)) => {
                         keyspace.set_held(&key, held, done.now);
-                        keyspace.set_access_bits(&key, access, done.now);
+                        keyspace.set_access_of(&key, access, done.now);
                     }
                     None => drop(keyspace.remove(&key, done.now)),
                 }

@@ -193,7 +193,7 @@ impl Carrier for Worker {
     }
 
     fn has_run(&mut self, invocation: &Invocation, ran: &WorkResult) {
-        self.count_looks(ran.looks);
+        self.count_looks(invocation, ran.looks);
         if let Some(tally) = &ran.tally {
             self.io.take_in(tally);
         }

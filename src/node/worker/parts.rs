@@ -14,7 +14,6 @@ use crate::budgets::LogShares;
 use crate::catch_up::{Received, WantedSnapshot};
 use crate::clock::{monotonic_clock, steady_at};
 use crate::digests::Digests;
-use crate::eviction::DataMemory;
 use crate::expiry::Expiry;
 use crate::feed::FeedWriter;
 use crate::handover::Leaving;
@@ -161,7 +160,10 @@ pub struct ClusterStanding {
 #[derive(Default)]
 pub struct DataUpkeep {
     pub(crate) expiry: Expiry,
-    pub(crate) memory: DataMemory,
+    /// When the next reports of reads go to the other replicas.
+    pub(super) reads_due_at: Timestamp,
+    /// When the other workers were last woken to evict.
+    pub(super) woke_others_at: Timestamp,
     pub(crate) digests: Digests,
     pub(crate) log_shares: LogShares,
     /// What ended replicas have left.

@@ -80,7 +80,7 @@ impl Keyspace {
         let beside = (Deadline::Keep, entry.item_flags());
         self.put_edited(Some((place, entry)), (hash, key), edited, beside, now);
         if let Some(access) = kept {
-            self.set_access_bits(key, access, now);
+            self.set_access_of(key, access, now);
         }
         Ok(result)
     }

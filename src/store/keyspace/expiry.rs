@@ -1,10 +1,9 @@
-//! Which keys are due or may be evicted, and the removal of those that are due. The choice is the caller's: nothing
-//! here reads a clock or draws by itself.
+//! Finds and removes keys that have expired. The choice is the caller's: nothing
+//! here reads a clock.
 
 use super::{hash_key, is_due, Keyspace, KeyspaceEvent};
 use crate::entry::KeyEntry;
-use crate::prefetch::prefetch;
-use crate::{Rng, Timestamp};
+use crate::Timestamp;
 
 impl Keyspace {
     /// Looks for keys due at `now`, `segments_max` segments from hash `from` on. Returns where to go on
@@ -54,24 +53,6 @@ impl Keyspace {
         match self.table.segment_from(from) {
             Some((_, Some(next))) => next - 1,
             _ => u64::MAX,
-        }
-    }
-
-    /// Keys for eviction to choose from: their access bits and deadlines.
-    pub fn sample(
-        &self,
-        rng: &mut Rng,
-        wanted: usize,
-        with_deadline_only: bool,
-        mut visit: impl FnMut(&[u8], u32, Option<Timestamp>),
-    ) {
-        let mut entries = Vec::with_capacity(wanted);
-        self.table
-            .sample(rng, wanted, with_deadline_only, &mut entries);
-        // All of them are far away: to wait for one is to wait for all.
-        entries.iter().for_each(|entry| prefetch(entry.lines().0));
-        for entry in entries {
-            visit(entry.key(), entry.access(), entry.deadline());
         }
     }
 }

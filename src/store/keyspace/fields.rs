@@ -141,7 +141,7 @@ impl Keyspace {
             }
             self.note_due_fields(&key, due);
             // Nobody has used it.
-            self.set_access_bits(&key, access, now);
+            self.set_access_of(&key, access, now);
         }
         self.count_expired_fields(removed);
         removed

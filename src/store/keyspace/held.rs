@@ -107,8 +107,7 @@ impl Keyspace {
     /// Counts a look that has seen something, and marks that as used.
     pub fn mark_seen(&self, seen: &SeenValue<'_>, now: Timestamp) {
         self.count_look(true);
-        seen.entry
-            .set_access(self.access.touched(seen.entry.access(), now));
+        self.note_read(seen.entry, now);
     }
 
     /// As [`Keyspace::held`], for a command that works on it elsewhere: what is long is shared from now on.
@@ -125,6 +124,7 @@ impl Keyspace {
     pub fn elsewhere(&self) -> Keyspace {
         let mut keyspace = Keyspace::new((0, 0), self.limits);
         (keyspace.wall_ahead_ms, keyspace.access) = (self.wall_ahead_ms, self.access.clone());
+        keyspace.access.rules.reports_reads = false;
         keyspace
     }
 

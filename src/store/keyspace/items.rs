@@ -16,7 +16,7 @@ pub struct Item<'a> {
     pub string: StrRef<'a>,
     pub marks: KeyMarks,
     /// When it was used last, in the clock's terms.
-    pub access: u32,
+    pub access: crate::AccessHistory,
 }
 
 impl Item<'_> {
@@ -43,7 +43,7 @@ impl Keyspace {
         };
         let item = item_in(entry)?;
         self.count_look(true);
-        entry.set_access(self.access.touched(item.access, now));
+        self.note_read(entry, now);
         Ok(Some(item))
     }
 
@@ -74,6 +74,9 @@ impl Keyspace {
         self.set(&record.key, record.value, deadline, now);
         if record.item_flags != 0 {
             self.mark_item(&record.key, record.item_flags, now);
+        }
+        if let Some(access) = record.access {
+            self.set_access_of(&record.key, access, now);
         }
     }
 

@@ -28,7 +28,7 @@ impl Keyspace {
         let found = self.find_live(key, now);
         self.count_look_at(key, found.is_some());
         if let Some(entry) = found {
-            entry.set_access(self.access.marked(entry.access(), now));
+            self.set_read_access(entry, self.access.marked(entry.access(), now));
         }
         found.is_some()
     }
@@ -36,7 +36,7 @@ impl Keyspace {
     /// Marks `key` as used without counting the look, which is counted elsewhere.
     pub fn mark_used(&self, key: &[u8], now: Timestamp) {
         if let Some(entry) = self.find_live(key, now) {
-            entry.set_access(self.access.touched(entry.access(), now));
+            self.note_read(entry, now);
         }
     }
 
@@ -61,8 +61,8 @@ mod tests {
     }
 
     fn idle_seconds(keyspace: &Keyspace) -> u64 {
-        let bits = keyspace.access_bits(b"k", LATER).expect("the key is there");
-        keyspace.access.idle_seconds(bits, LATER)
+        let bits = keyspace.access_of(b"k", LATER).expect("the key is there");
+        bits.idle_seconds(LATER)
     }
 
     #[test]
@@ -102,15 +102,16 @@ mod tests {
     #[test]
     fn untouched_looks_do_not_count_for_frequency() {
         let mut keyspace = Keyspace::new((1, 2), Limits::default());
-        keyspace.access = crate::access::AccessClock::new(true, 0, 0);
+        keyspace.access.rules.counting = crate::AccessCounting::Lfu;
+        keyspace.access.rules.lfu_log_factor = 0;
         keyspace.set_str(b"k", b"v", Deadline::None, MADE);
-        let before = keyspace.access_bits(b"k", LATER);
+        let before = keyspace.access_of(b"k", LATER);
         keyspace.set_untouched(true);
         assert!(keyspace.get(b"k", LATER).is_some());
         keyspace.set_str(b"k", b"w", Deadline::None, LATER);
-        assert_eq!(keyspace.access_bits(b"k", LATER), before);
+        assert_eq!(keyspace.access_of(b"k", LATER), before);
         keyspace.set_untouched(false);
         assert!(keyspace.get(b"k", LATER).is_some());
-        assert_ne!(keyspace.access_bits(b"k", LATER), before);
+        assert_ne!(keyspace.access_of(b"k", LATER), before);
     }
 }

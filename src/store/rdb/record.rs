@@ -3,6 +3,8 @@
 //! ```text
 //! database: length | parts: u8 | deadline: u64 ms, where parts has 1 | item flags: u64, where it has 2 | key: string | value: type byte, body
 //! ```
+//!
+//! From semantics version 4 on, a record of a snapshot may be preceded by `0xFF | access history: 5 bytes`. No length begins with that byte.
 
 use std::borrow::Cow;
 
@@ -11,7 +13,7 @@ use super::encode::{encode_value, Form};
 use super::kind;
 use super::wire::{put_blob, put_len, BadFormat, Reader};
 use crate::entry::{KeyMarks, INLINE_MAX};
-use crate::{StrRef, Timestamp, Value, ValueRef};
+use crate::{AccessHistory, StrRef, Timestamp, Value, ValueRef};
 
 /// A key as [`KeyRecords`] reads it.
 #[derive(Debug)]
@@ -21,12 +23,34 @@ pub struct KeyRecord {
     pub deadline: Option<Timestamp>,
     /// See [`KeyMarks`].
     pub item_flags: u64,
+    pub access: Option<AccessHistory>,
     pub value: Value,
 }
 
 /// The parts that a record has only where they are needed.
 const DEADLINE: u8 = 1;
 const ITEM_FLAGS: u8 = 2;
+
+const ACCESS_PREFIX: u8 = 0xFF;
+
+/// Appends the access history of the key whose record follows.
+#[inline]
+pub(crate) fn put_access(access: Option<AccessHistory>, out: &mut Vec<u8>) {
+    if let Some(access) = access {
+        out.push(ACCESS_PREFIX);
+        out.extend_from_slice(&access.to_bytes());
+    }
+}
+
+fn read_access(reader: &mut Reader<'_>) -> Result<Option<AccessHistory>, BadFormat> {
+    if !reader.skip(ACCESS_PREFIX) {
+        return Ok(None);
+    }
+    let bytes = reader.take(AccessHistory::BYTES)?.try_into();
+    Ok(Some(AccessHistory::from_bytes(
+        bytes.map_err(|_| BadFormat)?,
+    )))
+}
 
 /// Appends one key; an [`Encode`](crate::Encode).
 pub fn put_record(
@@ -109,6 +133,7 @@ fn show_record<R>(
     reader: &mut Reader<'_>,
     show: impl FnOnce(u16, &[u8], KeyMarks, ValueRef<'_>) -> R,
 ) -> Result<R, BadFormat> {
+    read_access(reader)?;
     let (database, marks, key) = read_head(reader)?;
     match reader.byte()? {
         kind::STRING => {
@@ -124,8 +149,10 @@ fn show_record<R>(
 }
 
 fn read_record(reader: &mut Reader<'_>) -> Result<KeyRecord, BadFormat> {
+    let access = read_access(reader)?;
     let (database, marks, key) = read_head(reader)?;
     Ok(KeyRecord {
+        access,
         database,
         key: key.into_owned(),
         deadline: marks.deadline,

@@ -116,6 +116,11 @@ impl<'a> Reader<'a> {
         Ok(taken)
     }
 
+    /// Takes the next byte if it is this one.
+    pub fn skip(&mut self, byte: u8) -> bool {
+        self.rest.first() == Some(&byte) && self.byte().is_ok()
+    }
+
     pub fn byte(&mut self) -> Result<u8, BadFormat> {
         Ok(self.take(1)?[0])
     }

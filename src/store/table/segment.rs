@@ -99,6 +99,21 @@ impl TableSegment {
         self.entries_at(self.with_deadline)
     }
 
+    /// All entries, or only those with a deadline.
+    pub fn entries_for_eviction(&self, with_deadline: bool) -> impl Iterator<Item = KeyEntry> + '_ {
+        let places = ones(self.places_for_eviction(with_deadline));
+        let overflow = self.overflow.iter().copied();
+        let overflow = overflow.filter(move |entry| !with_deadline || entry.deadline().is_some());
+        places.filter_map(|at| self.entries[at]).chain(overflow)
+    }
+
+    pub(super) fn places_for_eviction(&self, with_deadline: bool) -> u64 {
+        match with_deadline {
+            true => self.with_deadline,
+            false => self.occupied,
+        }
+    }
+
     /// Those at the places of a mask, and all beyond the places.
     pub(super) fn entries_at(&self, places: u64) -> impl Iterator<Item = KeyEntry> + '_ {
         ones(places)

@@ -19,7 +19,7 @@ pub fn object(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandRes
     let (Some(value), Some(encoding), Some(access)) = (
         keyspace.peek(key, now),
         keyspace.encoding(key, now),
-        keyspace.access_bits(key, now),
+        keyspace.access_of(key, now),
     ) else {
         return Err(CommandError::NoSuchKey);
     };
@@ -32,8 +32,10 @@ pub fn object(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandRes
             .saturating_sub(DUMP_FRAME_BYTES);
         text.push_str(&format!(" serializedlength:{bytes}"));
     }
-    let idle = keyspace.access.idle_seconds(access, now);
-    text.push_str(&format!(" lru:{access} lru_seconds_idle:{idle}"));
+    let idle = access.idle_seconds(now);
+    // As in Redis: the second of the last use, in 24 bits.
+    let lru = (now.0 / 1000).saturating_sub(idle) & 0xff_ffff;
+    text.push_str(&format!(" lru:{lru} lru_seconds_idle:{idle}"));
     if let (ValueRef::List(list), "quicklist") = (value, encoding) {
         let nodes = list.nodes().count();
         let mean = list.len() as f64 / nodes.max(1) as f64;

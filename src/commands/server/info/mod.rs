@@ -73,6 +73,7 @@ const SECTIONS: &[(&str, &str, Shown, Write)] = &[
     ),
     ("cluster", "Cluster", Shown::Default, sections::cluster),
     ("keyspace", "Keyspace", Shown::Default, usage::keyspace),
+    ("databases", "Databases", Shown::Default, usage::databases),
     ("ringfort", "Ringfort", Shown::Default, sections::ringfort),
 ];
 

@@ -170,6 +170,24 @@ pub fn latencystats(source: &Source, lines: &mut Lines) {
     }
 }
 
+pub fn databases(source: &Source, lines: &mut Lines) {
+    for database in source.report.database_reports(source.live) {
+        let counts = database.counts;
+        lines.put(
+            &format!("database_{}", database.number),
+            format_args!(
+                "used_memory={},maxmemory={},policy={},hits={},misses={},evicted_keys={}",
+                database.bytes,
+                database.quota_bytes,
+                database.policy.name(),
+                counts.hits,
+                counts.misses,
+                counts.evicted_keys
+            ),
+        );
+    }
+}
+
 pub fn keyspace(source: &Source, lines: &mut Lines) {
     for database in &source.report.databases {
         lines.put(

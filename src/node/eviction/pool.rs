@@ -1,0 +1,622 @@
+//! Chooses victims among databases that share a policy, in all replicas of a worker.
+//!
+//! A random sample, weighted by bytes, gives the *cutoff*: the coldness of the coldest few percent of the node's data. A *hand* sweeps
+//! each keyspace, all at the same pace through the hash space, and takes the keys beyond the cutoff. So every key is visited once in a
+//! lap whatever the size of its shard, and a shard loses keys only if they are cold for the whole node.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BinaryHeap};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use ringfort_cluster::{Index, Term};
+use ringfort_settings::{Live, MaxmemoryPolicy};
+use ringfort_store::{AccessHistory, GhostCounts, Keyspace, Rng, Timestamp, ACCESS_TICK_MS};
+
+use super::message::EvictionRequest;
+use super::policy::{uses_history, KeyUse, Ranking};
+use super::usage::DatabaseUsage;
+use super::EvictionHost;
+
+/// Keys that a worker draws for the cutoff, in addition to one for each keyspace.
+const SAMPLE_KEYS: f64 = 256.0;
+/// Keys drawn from one segment: the hand leaves all of them warm at once.
+const SAMPLE_KEYS_PER_SEGMENT: usize = 4;
+/// How old the sample may be while keys are evicted, and otherwise.
+const SAMPLE_AGE_MS_MAX: u64 = 20;
+const IDLE_SAMPLE_AGE_MS_MAX: u64 = 500;
+/// The longest period of [`ringfort_store::AccessRules`], as a power of two of ticks: four seconds.
+const PERIOD_LOG2_MAX: u32 = 10;
+/// Keys and segments that one step visits, about half a millisecond, unless it has to keep up with writes.
+const VISITS_PER_STEP: usize = 8192;
+/// A request that has had no effect after this time is taken for lost.
+const REQUEST_TIMEOUT_MS: u64 = 2000;
+/// The policy adapts each time this part of the data was evicted.
+const ADAPTATION_PART: f64 = 0.025;
+/// The distance that a hand travels in one pass over its keyspace.
+const LAP: u128 = 1 << 64;
+
+/// Which databases a pool covers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct PoolKey {
+    pub policy: MaxmemoryPolicy,
+    /// The one database, if it has a quota. Otherwise all with this policy and without a quota.
+    pub database: Option<u16>,
+}
+
+impl PoolKey {
+    pub fn shared(policy: MaxmemoryPolicy) -> Self {
+        Self {
+            policy,
+            database: None,
+        }
+    }
+
+    pub fn of(database: u16, live: &Live) -> Self {
+        Self {
+            policy: live.policy_of(database),
+            database: live.quota_bytes_of(database).map(|_| database),
+        }
+    }
+}
+
+/// A key that was drawn, and how many bytes of the pool it stands for.
+#[derive(Clone, Copy)]
+struct SampledKey {
+    key: KeyUse,
+    weight: f64,
+}
+
+/// What the workers share of their pools. They must rank keys alike, or each could take the others' keys for the colder ones.
+#[derive(Default)]
+pub(super) struct PoolSamples(Mutex<Vec<SharedPool>>);
+
+struct SharedPool {
+    key: PoolKey,
+    ranking: Ranking,
+    /// The latest sample of each worker: the cutoff is that of the whole node.
+    samples: BTreeMap<u16, Vec<SampledKey>>,
+}
+
+impl SharedPool {
+    fn find(pools: &mut Vec<Self>, key: PoolKey) -> &mut Self {
+        let at = pools.iter().position(|pool| pool.key == key);
+        let at = at.unwrap_or_else(|| {
+            pools.push(Self {
+                key,
+                ranking: Ranking::new(key.policy),
+                samples: BTreeMap::new(),
+            });
+            pools.len() - 1
+        });
+        &mut pools[at]
+    }
+}
+
+impl PoolSamples {
+    pub fn context<'a, H>(
+        &'a self,
+        host: &'a H,
+        live: &'a Live,
+        now: Timestamp,
+    ) -> PoolContext<'a, H> {
+        PoolContext {
+            host,
+            live,
+            now,
+            samples: self,
+        }
+    }
+
+    pub fn forget(&self, worker: u16) {
+        for pool in self.lock().iter_mut() {
+            pool.samples.remove(&worker);
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Vec<SharedPool>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// What a pool is given for one call.
+pub(super) struct PoolContext<'a, H> {
+    host: &'a H,
+    live: &'a Live,
+    /// The steady clock.
+    now: Timestamp,
+    samples: &'a PoolSamples,
+}
+
+impl<H: EvictionHost> PoolContext<'_, H> {
+    /// The keyspace of a hand, unless the shard's data was replaced, and the time of its shard.
+    fn keyspace(&self, hand: &Hand) -> Option<(&Keyspace, Timestamp)> {
+        let shard = self.host.shard(hand.place);
+        let keyspace = shard.databases.in_use().get(usize::from(hand.database))?;
+        Some((keyspace, shard.read_clock(self.now)))
+    }
+
+    /// The coldest part of the data from which victims are taken. Ahead of a hand such keys are twice as frequent as on average, so it
+    /// visits about `maxmemory-samples` keys for each victim.
+    fn cold_part(&self) -> f64 {
+        0.5 / f64::from(self.live.maxmemory_samples)
+    }
+}
+
+/// What the node needs of a pool, in bytes.
+#[derive(Clone, Copy)]
+pub(super) struct Demand {
+    /// To be freed, including what is on its way.
+    pub bytes: u64,
+    /// All that the pool could free.
+    pub evictable: u64,
+    /// Written since the last step.
+    pub growth: u64,
+}
+
+/// Where the sweep of one keyspace stands.
+#[derive(Clone, Copy)]
+struct Hand {
+    place: usize,
+    database: u16,
+    /// The first hash of the next segment.
+    hash: u64,
+    /// How far it has travelled, in units of hashes. The hand that is furthest behind moves next.
+    position: u128,
+}
+
+/// A request whose effect this replica has not seen yet.
+struct PendingRequest {
+    place: usize,
+    database: u16,
+    bytes: u64,
+    /// The request is over when its last victim is gone, or turns out to have been used.
+    last_victim: (Box<[u8]>, AccessHistory),
+    /// Where the hand stood before: it must not come round to the same keys.
+    position: u128,
+    /// Of the shard, when that was last checked.
+    applied: Index,
+    term: Term,
+    sent_at: Timestamp,
+}
+
+/// The result of the latest sample.
+#[derive(Clone, Copy, Default)]
+struct Cutoff {
+    coldness: f64,
+    /// The part of the data that is colder.
+    cold_part: f64,
+    /// How much of that is in this worker's shards.
+    own_part: f64,
+    /// Each node with a copy of the data sees the same deficit and acts on it, so one of three replicas evicts a third. If the others
+    /// have room, it needs a few more round trips.
+    copies: f64,
+    includes_ties: bool,
+    taken_at: Option<Timestamp>,
+}
+
+pub(super) struct EvictionPool {
+    key: PoolKey,
+    worker: u16,
+    /// A copy of the shared one, as of the latest sample.
+    ranking: Ranking,
+    cutoff: Cutoff,
+    /// In the order of places and databases.
+    hands: Vec<Hand>,
+    /// Of the hand that moved last.
+    position: u128,
+    pending: Vec<PendingRequest>,
+    /// Bytes of victims since the last adaptation.
+    chosen: f64,
+    /// The sum over the keyspaces at that time.
+    ghost: GhostCounts,
+    /// The mean size of the keys that may be evicted, once it is known.
+    key_bytes: Option<u64>,
+    period_log2: u8,
+}
+
+impl EvictionPool {
+    pub fn new(key: PoolKey, worker: u16) -> Self {
+        Self {
+            key,
+            worker,
+            ranking: Ranking::new(key.policy),
+            cutoff: Cutoff::default(),
+            hands: Vec::new(),
+            position: 0,
+            pending: Vec::new(),
+            chosen: 0.0,
+            ghost: GhostCounts::default(),
+            key_bytes: None,
+            period_log2: 0,
+        }
+    }
+
+    pub fn key(&self) -> PoolKey {
+        self.key
+    }
+
+    pub fn period_log2(&self) -> u8 {
+        self.period_log2
+    }
+
+    pub fn period_ms(&self) -> u64 {
+        ACCESS_TICK_MS << self.period_log2
+    }
+
+    /// The keyspaces with candidates may be others now.
+    pub fn invalidate(&mut self) {
+        self.cutoff.taken_at = None;
+    }
+
+    /// How much of a database, or of its part in one shard, may be evicted.
+    pub fn evictable_bytes(&self, usage: &DatabaseUsage) -> u64 {
+        let estimate = match self.key.policy.is_volatile() {
+            true if usage.keys_with_ttl < usage.keys => {
+                let key_bytes = self.key_bytes.unwrap_or(u64::MAX);
+                usage.keys_with_ttl.saturating_mul(key_bytes)
+            }
+            _ if usage.keys == 0 => 0,
+            _ => u64::MAX,
+        };
+        estimate.min(usage.bytes)
+    }
+
+    /// Forgets the requests that have taken effect here or are lost, and returns their bytes.
+    pub fn settle(&mut self, host: &impl EvictionHost, now: Timestamp) -> u64 {
+        let mut freed = 0;
+        self.pending.retain_mut(|request| {
+            let is_over = request.is_over(host, now);
+            freed += if is_over { request.bytes } else { 0 };
+            !is_over
+        });
+        freed
+    }
+
+    /// Ten times a second.
+    pub fn cycle(&mut self, context: &PoolContext<impl EvictionHost>, rng: &mut Rng) {
+        // A request that the leader has declined brings no entry.
+        for request in &mut self.pending {
+            request.applied = Index::ZERO;
+        }
+        if self.is_sample_older(IDLE_SAMPLE_AGE_MS_MAX, context.now) {
+            self.sample(context, context.cold_part(), rng);
+        }
+    }
+
+    /// Adds requests for this worker's part of the demand. Returns whether it ran out of time.
+    pub fn choose(
+        &mut self,
+        context: &PoolContext<impl EvictionHost>,
+        demand: Demand,
+        rng: &mut Rng,
+        requests: &mut Vec<EvictionRequest>,
+    ) -> bool {
+        let needed_part = (demand.bytes as f64 / demand.evictable as f64).min(1.0);
+        let adapts = self.chosen * self.cutoff.copies > demand.evictable as f64 * ADAPTATION_PART;
+        if adapts
+            || needed_part > self.cutoff.cold_part * 1.25
+            || self.is_sample_older(SAMPLE_AGE_MS_MAX, context.now)
+        {
+            let small_share = self.sample(context, context.cold_part().max(needed_part), rng);
+            if adapts {
+                self.chosen = 0.0;
+                let ghost = self.take_ghost_counts(context);
+                let mut pools = context.samples.lock();
+                SharedPool::find(&mut pools, self.key)
+                    .ranking
+                    .adapt(small_share, ghost);
+            }
+        }
+        let own_bytes =
+            (demand.bytes as f64 * self.cutoff.own_part / self.cutoff.copies).ceil() as u64;
+        let pending: u64 = self.pending.iter().map(|request| request.bytes).sum();
+        // Half of it is still on its way: the next batch should not be a small one.
+        if pending * 2 >= own_bytes {
+            return false;
+        }
+        let wanted = own_bytes - pending;
+        let goal = SweepGoal {
+            urgent: wanted.min(2 * demand.growth),
+            wanted,
+            most: wanted + demand.evictable / 128,
+        };
+        self.sweep(context, goal, rng, requests)
+    }
+
+    /// Moves the hands until they have found enough. Returns whether another sweep should follow soon.
+    fn sweep(
+        &mut self,
+        context: &PoolContext<impl EvictionHost>,
+        goal: SweepGoal,
+        rng: &mut Rng,
+        requests: &mut Vec<EvictionRequest>,
+    ) -> bool {
+        let is_volatile = self.key.policy.is_volatile();
+        let mut passes = self.begin_passes();
+        let hands = self.hands.iter().enumerate();
+        let reachable = hands.filter(|(_, hand)| context.host.reaches_leader(hand.place));
+        let mut next: BinaryHeap<_> = reachable
+            .map(|(at, hand)| Reverse((hand.position, at)))
+            .collect();
+        let (mut found, mut victims, mut visits) = (0, 0, 0);
+        let is_out_of_time = loop {
+            let Some(Reverse((position, at))) = next.pop().filter(|_| found < goal.wanted) else {
+                break false;
+            };
+            if visits >= VISITS_PER_STEP && found >= goal.urgent {
+                break true;
+            }
+            let (hand, pass) = (&mut self.hands[at], &mut passes[at]);
+            let Some((keyspace, clock)) = context.keyspace(hand).filter(|_| position < pass.end)
+            else {
+                continue;
+            };
+            self.position = self.position.max(position);
+            let (candidates, next_hash) = keyspace.eviction_candidates(hand.hash, is_volatile);
+            for candidate in candidates {
+                visits += 1;
+                let coldness = self.ranking.coldness(&KeyUse::of(&candidate, clock), rng);
+                if coldness >= self.cutoff.coldness && found < goal.most {
+                    let bytes = candidate.bytes() as u64;
+                    let shard = context.host.shard(hand.place).id.0;
+                    let request = pass.request.get_or_insert_with(|| {
+                        let spares_used = uses_history(self.key.policy);
+                        EvictionRequest::new(shard, hand.database, is_volatile, spares_used)
+                    });
+                    request.push(candidate.key(), candidate.access());
+                    (pass.bytes, found, victims) = (pass.bytes + bytes, found + bytes, victims + 1);
+                }
+            }
+            visits += 1;
+            hand.position += u128::from(next_hash.wrapping_sub(hand.hash).wrapping_sub(1)) + 1;
+            hand.hash = next_hash;
+            next.push(Reverse((hand.position, at)));
+        };
+        self.chosen += found as f64;
+        if let Some(mean) = found.checked_div(victims) {
+            self.key_bytes.get_or_insert(mean);
+        }
+        // A whole lap without a victim: among few keys the cutoff may have been lucky with a tie.
+        let retries = found == 0 && !is_out_of_time && !self.cutoff.includes_ties;
+        if retries {
+            self.cutoff.coldness -= 1.0;
+            self.cutoff.includes_ties = true;
+        }
+        self.end_passes(context, passes, requests);
+        is_out_of_time || retries
+    }
+
+    /// How far each hand may move in this step.
+    fn begin_passes(&mut self) -> Vec<Pass> {
+        let mut passes = Vec::with_capacity(self.hands.len());
+        for hand in &mut self.hands {
+            // One that had to wait does not make up for it.
+            hand.position = hand.position.max(self.position);
+            passes.push(Pass {
+                start: hand.position,
+                end: hand.position + LAP,
+                request: None,
+                bytes: 0,
+            });
+        }
+        for request in &self.pending {
+            if let Some(at) = hand_at(&self.hands, request.place, request.database) {
+                passes[at].end = passes[at].end.min(request.position + LAP);
+            }
+        }
+        passes
+    }
+
+    fn end_passes(
+        &mut self,
+        context: &PoolContext<impl EvictionHost>,
+        passes: Vec<Pass>,
+        requests: &mut Vec<EvictionRequest>,
+    ) {
+        for (hand, pass) in self.hands.iter().zip(passes) {
+            let Some(request) = pass.request else {
+                continue;
+            };
+            let Some((key, access)) = request.victims().last() else {
+                continue;
+            };
+            let shard = context.host.shard(hand.place);
+            self.pending.push(PendingRequest {
+                place: hand.place,
+                database: hand.database,
+                bytes: pass.bytes,
+                last_victim: (key.into(), access),
+                position: pass.start,
+                applied: shard.applied().0,
+                term: shard.replica.term(),
+                sent_at: context.now,
+            });
+            requests.push(request);
+        }
+    }
+
+    fn is_sample_older(&self, ms: u64, now: Timestamp) -> bool {
+        let taken_at = self.cutoff.taken_at;
+        taken_at.is_none_or(|at| now.0.saturating_sub(at.0) >= ms)
+    }
+
+    /// Draws a new sample, and sets the cutoff so that `cold_part` of the bytes are colder. Returns the part of the bytes with a count
+    /// of 0.
+    fn sample(
+        &mut self,
+        context: &PoolContext<impl EvictionHost>,
+        cold_part: f64,
+        rng: &mut Rng,
+    ) -> f64 {
+        self.place_hands(context, rng);
+        let keys = self.draw(context, rng);
+        let mut ranked = Vec::new();
+        let mut pools = context.samples.lock();
+        let shared = SharedPool::find(&mut pools, self.key);
+        shared.samples.insert(self.worker, keys);
+        self.ranking = shared.ranking;
+        for (worker, keys) in &shared.samples {
+            let is_own = *worker == self.worker;
+            let rank = |it: &SampledKey| (self.ranking.coldness(&it.key, rng), is_own, *it);
+            ranked.extend(keys.iter().map(rank));
+        }
+        drop(pools);
+        ranked.sort_unstable_by(|a, b| b.0.total_cmp(&a.0));
+
+        let total: f64 = ranked.iter().map(|(_, _, it)| it.weight).sum();
+        let (mut cold, mut own, mut coldness) = (0.0, 0.0, f64::MIN);
+        for (of_key, is_own, sampled) in &ranked {
+            cold += sampled.weight;
+            own += if *is_own { sampled.weight } else { 0.0 };
+            // If the whole sample is needed, warmer keys than any in it are needed too.
+            if cold >= total * cold_part && cold_part < 1.0 {
+                coldness = *of_key;
+                let ticks = self.ranking.period_ms(&sampled.key) / ACCESS_TICK_MS;
+                self.period_log2 = ticks.max(1).ilog2().min(PERIOD_LOG2_MAX) as u8;
+                break;
+            }
+        }
+        let copies = |hand: &Hand| {
+            let members = &context.host.shard(hand.place).membership;
+            members.voters.len() + members.learners.len()
+        };
+        let copies = self.hands.iter().map(copies).max().unwrap_or(1).max(1);
+        // Keys with a TTL can be too rare for the sample. Then any is taken.
+        let own_part = if cold > 0.0 { own / cold } else { 1.0 };
+        self.cutoff = Cutoff {
+            coldness,
+            cold_part,
+            own_part,
+            copies: copies as f64,
+            includes_ties: false,
+            taken_at: Some(context.now),
+        };
+        let small = ranked.iter().filter(|(_, _, it)| it.key.count == 0);
+        small.map(|(_, _, it)| it.weight).sum::<f64>() / total.max(1.0)
+    }
+
+    /// Gives a hand to each keyspace that has candidates. A new hand starts at a random time, so that small keyspaces are not all
+    /// visited in a row.
+    fn place_hands(&mut self, context: &PoolContext<impl EvictionHost>, rng: &mut Rng) {
+        let before = std::mem::take(&mut self.hands);
+        for place in 0..context.host.places() {
+            let keyspaces = context.host.shard(place).databases.in_use();
+            for (keyspace, database) in keyspaces.iter().zip(0..=u16::MAX) {
+                if self.evictable_bytes(&DatabaseUsage::of(keyspace)) == 0
+                    || PoolKey::of(database, context.live) != self.key
+                {
+                    continue;
+                }
+                let known = hand_at(&before, place, database).map(|at| before[at]);
+                self.hands.push(known.unwrap_or_else(|| {
+                    let first_segment = u128::from(keyspace.segment_end(0)) + 1;
+                    Hand {
+                        place,
+                        database,
+                        hash: 0,
+                        position: self.position + u128::from(rng.next_u64()) % first_segment,
+                    }
+                }));
+            }
+        }
+    }
+
+    /// Draws from each keyspace in proportion to its bytes.
+    fn draw(&mut self, context: &PoolContext<impl EvictionHost>, rng: &mut Rng) -> Vec<SampledKey> {
+        let is_volatile = self.key.policy.is_volatile();
+        let hands = self.hands.iter();
+        let hands = hands.filter(|hand| context.host.reaches_leader(hand.place));
+        let keyspaces: Vec<_> = hands.filter_map(|hand| context.keyspace(hand)).collect();
+        let bytes_of = |keyspace| self.evictable_bytes(&DatabaseUsage::of(keyspace)) as f64;
+        let total: f64 = keyspaces.iter().map(|(it, _)| bytes_of(it)).sum();
+        let (mut keys, mut all_bytes, mut all_keys) = (Vec::new(), 0.0, 0.0);
+        for &(keyspace, clock) in &keyspaces {
+            let (first, wanted) = (keys.len(), SAMPLE_KEYS * bytes_of(keyspace) / total);
+            let wanted = wanted as usize + 1;
+            for drawn in (0..wanted).step_by(SAMPLE_KEYS_PER_SEGMENT) {
+                let count = (wanted - drawn).min(SAMPLE_KEYS_PER_SEGMENT);
+                keys.extend(
+                    keyspace
+                        .sample(rng, count, is_volatile)
+                        .map(|it| SampledKey {
+                            key: KeyUse::of(&it, clock),
+                            weight: it.bytes() as f64,
+                        }),
+                );
+            }
+            let drawn = &mut keys[first..];
+            let drawn_bytes: f64 = drawn.iter().map(|it| it.weight).sum();
+            let (candidates, scale) = match is_volatile && !drawn.is_empty() {
+                true => {
+                    let candidates = keyspace.len_with_deadline() as f64;
+                    (candidates, candidates / drawn.len() as f64)
+                }
+                false => (0.0, keyspace.bytes() as f64 / drawn_bytes.max(1.0)),
+            };
+            drawn.iter_mut().for_each(|it| it.weight *= scale);
+            (all_bytes, all_keys) = (all_bytes + drawn_bytes * scale, all_keys + candidates);
+        }
+        if all_keys > 0.0 {
+            self.key_bytes = Some((all_bytes / all_keys) as u64);
+        }
+        keys
+    }
+
+    /// What the ghost queues have counted since the last call.
+    fn take_ghost_counts(&mut self, context: &PoolContext<impl EvictionHost>) -> GhostCounts {
+        let keyspaces = self.hands.iter().filter_map(|hand| context.keyspace(hand));
+        let mut sum = GhostCounts::default();
+        for counts in keyspaces.map(|(keyspace, _)| keyspace.ghost_counts()) {
+            for queue in 0..2 {
+                sum.evicted[queue] += counts.evicted[queue];
+                sum.returned[queue] += counts.returned[queue];
+            }
+        }
+        let before = std::mem::replace(&mut self.ghost, sum);
+        let since =
+            |now: [u64; 2], then: [u64; 2]| [0, 1].map(|at| now[at].saturating_sub(then[at]));
+        GhostCounts {
+            evicted: since(sum.evicted, before.evicted),
+            returned: since(sum.returned, before.returned),
+        }
+    }
+}
+
+/// Bytes of victims that one sweep is to find.
+#[derive(Clone, Copy)]
+struct SweepGoal {
+    /// To keep up with writes, however long it takes.
+    urgent: u64,
+    wanted: u64,
+    /// The last segment is finished up to this: what a hand passes over has to wait for a lap.
+    most: u64,
+}
+
+/// What one hand does in one step.
+struct Pass {
+    start: u128,
+    end: u128,
+    request: Option<EvictionRequest>,
+    bytes: u64,
+}
+
+fn hand_at(hands: &[Hand], place: usize, database: u16) -> Option<usize> {
+    let found = hands.binary_search_by_key(&(place, database), |it| (it.place, it.database));
+    found.ok()
+}
+
+impl PendingRequest {
+    fn is_over(&mut self, host: &impl EvictionHost, now: Timestamp) -> bool {
+        let shard = host.shard(self.place);
+        if now.0.saturating_sub(self.sent_at.0) >= REQUEST_TIMEOUT_MS {
+            return true;
+        }
+        if std::mem::replace(&mut self.applied, shard.applied().0) == shard.applied().0 {
+            return false;
+        }
+        let (key, access) = &self.last_victim;
+        let keyspace = shard.databases.in_use().get(usize::from(self.database));
+        let stored = keyspace.and_then(|keyspace| keyspace.access_of(key, Timestamp(0)));
+        stored != Some(*access) || shard.replica.term() != self.term
+    }
+}

@@ -1,0 +1,320 @@
+//! Memory at its limit on one worker: which keys go, when they go, and what is refused.
+
+use std::ops::Range;
+
+use ringfort_store::{AccessHistory, Keyspace};
+use tempfile::TempDir;
+
+use super::*;
+use crate::testing::{settle, Alone, FakeClient};
+use crate::Worker;
+
+/// Room for about 1,000 keys of 1 KiB.
+const ROOM_BYTES: u64 = 1 << 20;
+const LIMIT_BYTES: u64 = BASE_BYTES + ROOM_BYTES;
+
+struct Cache {
+    alone: Alone,
+    client: FakeClient,
+    _dir: TempDir,
+}
+
+impl Cache {
+    fn start(policy: &str) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let mut alone = Alone::start(dir.path(), "none");
+        let client = FakeClient::of(&mut alone.worker);
+        let mut cache = Self {
+            alone,
+            client,
+            _dir: dir,
+        };
+        cache.configure("maxmemory", &LIMIT_BYTES.to_string());
+        cache.configure("maxmemory-policy", policy);
+        for shard in &mut cache.worker().shards {
+            shard.use_semantics(EVICTION_SINCE);
+        }
+        cache
+    }
+
+    fn worker(&mut self) -> &mut Worker {
+        &mut self.alone.worker
+    }
+
+    fn configure(&mut self, name: &str, value: &str) {
+        let worker = self.worker();
+        worker.shared.settings.set(&[(name, value)]).unwrap();
+        worker.take_up_changes();
+    }
+
+    fn run(&mut self, words: &[&str]) -> String {
+        self.client.send(&mut self.alone.worker, words);
+        settle(self.worker());
+        self.client.heard(&mut self.alone.worker)
+    }
+
+    /// Sets keys of 1 KiB in turns of 20, and returns how many writes were refused.
+    fn set(&mut self, prefix: &str, keys: Range<usize>, options: &[&str]) -> usize {
+        let (worker, value) = (&mut self.alone.worker, "v".repeat(980));
+        for key in keys {
+            let words = ["SET", &format!("{prefix}{key}"), &value];
+            self.client.send(worker, &[&words, options].concat());
+            if key % 20 == 19 {
+                worker.flush();
+            }
+        }
+        settle(worker);
+        self.client.heard(worker).matches("-OOM ").count()
+    }
+
+    /// Gives keys of database 0 a history.
+    fn age(&mut self, prefix: &str, keys: Range<usize>, idle_ms: u64, count: u8) {
+        let now = self.worker().now();
+        let access = AccessHistory::new(Timestamp(now.0 - idle_ms), count);
+        for key in keys.map(|key| format!("{prefix}{key}")) {
+            for shard in &self.alone.worker.shards {
+                let keyspace = shard.databases.keyspace(0);
+                keyspace.set_access_of(key.as_bytes(), access, now);
+            }
+        }
+    }
+
+    fn left(&self, prefix: &str, keys: Range<usize>) -> usize {
+        let worker = &self.alone.worker;
+        let keyspaces = || worker.shards.iter().flat_map(|it| it.databases.in_use());
+        let is_there =
+            |key: &String| keyspaces().any(|it| it.contains(key.as_bytes(), worker.now()));
+        let keys = keys.map(|key| format!("{prefix}{key}"));
+        keys.filter(is_there).count()
+    }
+
+    fn bytes_of(&self, database: u16) -> u64 {
+        let shards = self.alone.worker.shards.iter();
+        shards
+            .map(|it| it.databases.keyspace(database).bytes() as u64)
+            .sum()
+    }
+}
+
+#[test]
+fn every_evicting_policy_takes_all_writes_and_keeps_memory_nearly_full() {
+    let evicting = MaxmemoryPolicy::NAMES.iter();
+    for policy in evicting.filter(|name| **name != "noeviction") {
+        let mut cache = Cache::start(policy);
+        assert_eq!(cache.set("key:", 0..3000, &["EX", "1000"]), 0, "{policy}");
+        let bytes = cache.bytes_of(0);
+        assert!(
+            (ROOM_BYTES * 9 / 10..=ROOM_BYTES).contains(&bytes),
+            "{policy}: {bytes}"
+        );
+        let evicted = cache.alone.worker.shared.stats.totals().evicted_keys;
+        assert_eq!(
+            evicted as usize + cache.left("key:", 0..3000),
+            3000,
+            "{policy}"
+        );
+    }
+}
+
+#[test]
+fn writes_do_not_wait_for_evictions_which_join_the_next_turn() {
+    let mut cache = Cache::start("allkeys-lru");
+    cache.set("key:", 0..1500, &[]);
+    let (worker, value) = (&mut cache.alone.worker, "v".repeat(980));
+    let entries = |worker: &Worker| {
+        worker
+            .shards
+            .iter()
+            .map(|it| it.applied().0 .0)
+            .sum::<u64>()
+    };
+    let evicted = |worker: &Worker| worker.shared.stats.totals().evicted_keys;
+    let before = (entries(worker), evicted(worker));
+    for turn in 0..2 {
+        for key in 0..100 {
+            let key = format!("new:{turn}:{key}");
+            cache.client.send(worker, &["SET", &key, &value]);
+        }
+        worker.flush();
+        assert_eq!(cache.client.heard(worker), "+OK ".repeat(100));
+        assert_eq!(evicted(worker) > before.1, turn == 1);
+    }
+    assert_eq!(entries(worker), before.0 + 4, "one for each shard and turn");
+}
+
+#[test]
+fn the_coldest_keys_go_first() {
+    // Idle time and count of the keys that are to go, and of those that are to stay.
+    for (policy, cold, warm) in [
+        ("allkeys-lru", (60_400, 0), (60_000, 0)),
+        ("allkeys-lfu", (0, 1), (60_000, 100)),
+        ("allkeys-s3fifo", (60_000, 0), (100_000, 2)),
+    ] {
+        let mut cache = Cache::start(policy);
+        cache.set("key:", 0..900, &[]);
+        cache.age("key:", 0..500, cold.0, cold.1);
+        cache.age("key:", 500..900, warm.0, warm.1);
+        cache.set("new:", 0..300, &[]);
+        assert!(cache.left("key:", 0..500) < 330, "{policy}");
+        assert_eq!(cache.left("key:", 500..900), 400, "{policy}");
+    }
+}
+
+/// Victims were sampled per shard, whatever its size: the keys of the small shards went, however hot they were.
+#[test]
+fn hot_keys_outlive_cold_ones_that_share_a_hash_tag() {
+    let mut cache = Cache::start("allkeys-lru");
+    cache.set("hot:", 0..100, &[]);
+    for round in 0..30 {
+        cache.age("{tag}", 0..round * 100, 60_000, 0);
+        cache.set("{tag}", round * 100..(round + 1) * 100, &[]);
+        cache.age("hot:", 0..100, 0, 0);
+    }
+    assert_eq!(cache.left("hot:", 0..100), 100);
+}
+
+#[test]
+fn s3fifo_keeps_the_working_set_through_a_scan() {
+    let mut cache = Cache::start("allkeys-s3fifo");
+    cache.set("hot:", 0..500, &[]);
+    for round in 0..50 {
+        // By the clock the scan is more recent.
+        cache.age(
+            "scan:",
+            (round * 100usize).saturating_sub(600)..round * 100,
+            60_000,
+            0,
+        );
+        cache.age("hot:", 0..500, 120_000, 1);
+        cache.set("scan:", round * 100..(round + 1) * 100, &[]);
+    }
+    assert_eq!(cache.left("hot:", 0..500), 500);
+}
+
+#[test]
+fn volatile_ttl_evicts_what_expires_first() {
+    let mut cache = Cache::start("volatile-ttl");
+    cache.set("late:", 0..300, &["EX", "9000"]);
+    cache.set("never:", 0..300, &[]);
+    assert_eq!(cache.set("soon:", 0..1000, &["EX", "1000"]), 0);
+    assert_eq!(
+        cache.left("late:", 0..300) + cache.left("never:", 0..300),
+        600
+    );
+}
+
+#[test]
+fn if_nothing_may_be_evicted_writes_are_refused_and_deletes_are_not() {
+    for policy in ["noeviction", "volatile-lru"] {
+        let mut cache = Cache::start(policy);
+        let refused = cache.set("key:", 0..2000, &[]);
+        assert!((900..1100).contains(&refused), "{policy}: {refused}");
+        assert_eq!(cache.left("key:", 0..2000), 2000 - refused);
+        for key in 0..100 {
+            assert_eq!(cache.run(&["DEL", &format!("key:{key}")]), ":1 ");
+        }
+        assert_eq!(cache.set("key:", 0..1, &[]), 0);
+    }
+}
+
+#[test]
+fn a_trickle_of_keys_with_a_ttl_does_not_let_others_exceed_the_limit() {
+    let mut cache = Cache::start("volatile-lru");
+    let (worker, value) = (&mut cache.alone.worker, "v".repeat(980));
+    for key in 0..3000 {
+        cache
+            .client
+            .send(worker, &["SET", &format!("key:{key}"), &value]);
+        if key % 20 == 0 {
+            let words = ["SET", &format!("ttl:{key}"), "v", "EX", "1000"];
+            cache.client.send(worker, &words);
+            worker.flush();
+        }
+    }
+    assert!(
+        cache.bytes_of(0) < ROOM_BYTES * 11 / 10,
+        "{}",
+        cache.bytes_of(0)
+    );
+}
+
+#[test]
+fn a_lowered_limit_is_reached_without_a_write() {
+    let mut cache = Cache::start("allkeys-random");
+    cache.set("key:", 0..900, &[]);
+    cache.configure("maxmemory", &(BASE_BYTES + ROOM_BYTES / 2).to_string());
+    settle(cache.worker());
+    assert!((450..512).contains(&cache.left("key:", 0..900)));
+    cache.configure("maxmemory", "1");
+    settle(cache.worker());
+    assert_eq!(cache.left("key:", 0..900), 0);
+    assert_eq!(cache.set("key:", 0..1, &[]), 1, "it does not fit");
+}
+
+#[test]
+fn one_database_is_a_cache_with_a_quota_and_another_is_never_evicted() {
+    let mut cache = Cache::start("noeviction");
+    cache.configure("database-maxmemory-policy", "0=allkeys-lru");
+    cache.configure("database-maxmemory", "0=400kb,2=100kb");
+    assert_eq!(cache.set("cache:", 0..2000, &[]), 0);
+    assert!((360 << 10..=400 << 10).contains(&cache.bytes_of(0)));
+    cache.run(&["SELECT", "2"]);
+    assert!((80..110).contains(&cache.set("small:", 0..200, &[])));
+    // The queue pushes the cache out, and is refused only when that is empty.
+    cache.run(&["SELECT", "1"]);
+    assert_eq!(cache.set("job:", 0..800, &[]), 0);
+    assert!((1..120).contains(&cache.left("cache:", 0..2000)));
+    let refused = cache.set("job:", 800..1200, &[]);
+    assert_eq!(cache.left("job:", 0..1200), 1200 - refused);
+    assert_eq!((refused > 0, cache.left("cache:", 0..2000)), (true, 0));
+
+    assert_eq!(cache.run(&["GET", "none"]), "$-1 ");
+    cache.worker().publish();
+    let counts = cache.alone.worker.shared.stats.database_counts();
+    let counts: Vec<_> = counts
+        .iter()
+        .map(|(db, it)| (*db, it.misses, it.evicted_keys))
+        .collect();
+    assert_eq!(counts, [(0, 0, 2000), (1, 1, 0)]);
+}
+
+/// A node that may not ask other leaders, as during an upgrade, refused writes because of replicas that they could shrink.
+#[test]
+fn writes_are_admitted_while_only_other_leaders_could_free_memory() {
+    let mut cache = Cache::start("allkeys-lru");
+    cache.set("key:", 0..900, &[]);
+    cache.worker().shards[0].standing.leads = false;
+    cache.configure("maxmemory", &(BASE_BYTES + ROOM_BYTES / 8).to_string());
+    settle(cache.worker());
+    assert!(cache.left("key:", 0..900) > 300);
+    let key = crate::testing::key_in(cache.worker(), 1);
+    assert_eq!(cache.run(&["SET", &key, "v"]), "+OK ");
+}
+
+#[test]
+fn memory_is_counted_where_it_changes() {
+    let mut cache = Cache::start("noeviction");
+    for words in [
+        &["SELECT", "3"][..],
+        &["RPUSH", "list", "a", "b"],
+        &["SWAPDB", "3", "9"],
+        &["SELECT", "9"],
+        &["SET", "key", "value"],
+        &["RENAME", "list", "other"],
+        &["COPY", "other", "copy", "DB", "12"],
+        &["FLUSHDB"],
+    ] {
+        cache.run(words);
+        let worker = cache.worker();
+        let keyspaces = worker
+            .shards
+            .iter()
+            .flat_map(|shard| shard.databases.iter());
+        let all: usize = keyspaces.map(Keyspace::bytes).sum();
+        assert_eq!(
+            worker.evictor.used_bytes(),
+            BASE_BYTES + all as u64,
+            "{words:?}"
+        );
+    }
+}
