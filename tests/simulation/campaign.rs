@@ -46,7 +46,7 @@ pub struct Summary {
     totals: [u64; TOTALS.len()],
 }
 
-const TOTALS: [&str; 26] = [
+const TOTALS: [&str; 27] = [
     "events",
     "entries",
     "digests compared",
@@ -72,6 +72,7 @@ const TOTALS: [&str; 26] = [
     "changes of users",
     "let in as users",
     "denied",
+    "evictions",
     "faults",
 ];
 
@@ -106,6 +107,7 @@ impl Summary {
             report.users[0],
             report.users[1],
             report.users[2],
+            report.evictions,
             faults,
         ];
         for (total, number) in self.totals.iter_mut().zip(numbers) {

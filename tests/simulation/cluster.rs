@@ -22,6 +22,8 @@ const GENERATION: u128 = 100;
 
 /// What nodes, and whoever runs the cluster, say about it. The flag: it was passed on once and goes no further.
 pub enum Word {
+    /// An encoded `EvictionMessage`, and its sender.
+    Eviction(NodeId, Vec<u8>),
     Report(Box<NodeReport>, bool),
     Propose(MetaCommand, bool),
     Order(Order),

@@ -154,6 +154,8 @@ pub struct Context {
     pub strays: u64,
     /// Reads under a lease.
     pub lease_reads: u64,
+    /// RF.EVICT commands that were proposed.
+    pub evictions: u64,
     trace: u64,
     /// The last lines of the story, when somebody wants to read it.
     pub story: Option<Vec<String>>,
@@ -181,6 +183,7 @@ impl Context {
             losses: Losses::default(),
             newcomers: 0,
             lease_reads: 0,
+            evictions: 0,
             strays: 0,
             trace: plan.seed,
             story: None,

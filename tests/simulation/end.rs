@@ -4,6 +4,7 @@ use ringfort_cluster::steward::GroupReport;
 use ringfort_cluster::topology::{GroupPlacement as Wished, Members, ReplicaFate};
 use ringfort_cluster::{Index, NodeId, ReplicaId, ShardId};
 
+use crate::cache::{cached_bytes, quota_bytes};
 use crate::context::SimEvent;
 use crate::node::Process;
 use crate::plan::{MILLISECOND, SECOND, VOTERS};
@@ -51,6 +52,13 @@ impl Simulation {
                 let (machine, up) = (node.number, node.process.is_some());
                 return Some(format!(
                     "machine {machine} is not part of the cluster (up: {up})"
+                ));
+            }
+            let cached = cached_bytes(node.process.iter().flat_map(Process::places));
+            if cached > quota_bytes(node.number) {
+                let machine = node.number;
+                return Some(format!(
+                    "machine {machine} caches {cached} bytes, above its quota"
                 ));
             }
         }

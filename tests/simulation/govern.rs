@@ -107,6 +107,12 @@ impl Simulation {
 
     /// A node hears what another says about the cluster.
     pub fn hears(&mut self, number: usize, word: &Word) -> Result<(), String> {
+        if let Word::Eviction(from, bytes) = word {
+            return self.with_workers(number, |worker, context| {
+                worker.take_eviction(*from, bytes, context);
+                Ok(())
+            });
+        }
         let Self { nodes, context, .. } = self;
         let now = nodes[number].monotonic(context);
         let Some(process) = &mut nodes[number].process else {
@@ -115,6 +121,7 @@ impl Simulation {
         process.look_at_meta();
         let leader = process.meta_leader();
         match word {
+            Word::Eviction(..) => {}
             Word::Topology(topology) => process.offer(topology),
             Word::Report(report, passed_on) => {
                 let topology = process.office.topology.clone();

@@ -1,6 +1,7 @@
 //! The deterministic simulation of a cluster: the production code of replicas, shards, log, snapshots and recovery under
 //! simulated time, network and disks, with faults, judged from outside. `README.md` says how to run it and what it found.
 
+mod cache;
 mod campaign;
 mod clients;
 mod cluster;
@@ -69,6 +70,7 @@ fn no_seed_loses_an_acknowledged_write_or_shows_a_stale_one() {
             "transactions",
             "changes of users",
             "denied",
+            "evictions",
         ];
         for name in happens {
             assert!(summary.total(name) > 0, "{name}: none");

@@ -269,6 +269,8 @@ pub struct Plan {
     pub has_transactions: bool,
     /// Users are changed, and clients log in as them.
     pub has_users: bool,
+    /// Database 1 is a full cache.
+    pub has_cache: bool,
     pub network: NetworkSettings,
     /// Between two commands of a client, at most.
     pub think_us: Micros,
@@ -325,6 +327,7 @@ impl Plan {
                 Some(bug) => bug.is_of_users(),
                 None => SimRng::new(seed ^ 0x05E4).one_in(4),
             },
+            has_cache: bug.is_none() && SimRng::new(seed ^ 0xCAC4E).one_in(4),
             network: NetworkSettings {
                 delay_us: (50, rng.between(200, 3000)),
                 ..NetworkSettings::default()

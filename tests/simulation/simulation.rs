@@ -51,6 +51,7 @@ pub struct RunReport {
     pub newcomers: u64,
     pub strays: u64,
     pub lease_reads: u64,
+    pub evictions: u64,
     pub settled_us: u64,
     /// Changes of users that were answered, and commands that were let in and refused by them.
     pub users: [u64; 3],
@@ -468,6 +469,7 @@ impl Simulation {
             newcomers: context.newcomers,
             strays: context.strays,
             lease_reads: context.lease_reads,
+            evictions: context.evictions,
             users: self.users.map_or([0; 3], |users| users.counts),
             settled_us: context.now().saturating_sub(context.calm_at),
             story: context.story.unwrap_or_default(),

@@ -5,6 +5,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use ringfort::durability::snapshot::{find_snapshots, SnapshotFile};
 use ringfort::durability::wal::{recover_checked, Recovered};
@@ -12,6 +13,7 @@ use ringfort::durability::{
     lock_directory, DiskWorker, LastStop, Marker, PersistentNodeState, RecoverOptions, StateKeeper,
     Wal, WalOptions,
 };
+use ringfort::node::eviction::NodeEviction;
 use ringfort::node::recovery::{group_of, read_snapshot, restored};
 use ringfort::node::replay::ShardReplay;
 use ringfort::node::shard::Shard;
@@ -23,6 +25,7 @@ use ringfort_cluster::{
     Config, HardState, Index, Membership, Replica, ReplicaId, Restored, ShardId, Term, Topology,
 };
 
+use crate::cache::SimCache;
 use crate::cluster::{beginning, first_voters, Office};
 use crate::context::{empty_databases, Context, DATABASES};
 use crate::desk::UsersDesk;
@@ -115,7 +118,13 @@ impl SimNode {
         let last = Marker::read(&self.disk, dir).map_err(|error| refused(&error))?;
         let state = self.open_state(context)?;
         let boot = format!("boot {}", self.boot);
-        let hash_seed = context.plan.seed ^ self.number as u64;
+        // Nodes differ in it, to show that no digest depends on it. Reports of reads do, as on real nodes, which share one.
+        let own_seed = if context.plan.has_cache {
+            0
+        } else {
+            self.number as u64
+        };
+        let hash_seed = context.plan.seed ^ own_seed;
         let workers = 1 + context.rng.index(context.plan.workers);
         let marker = Marker {
             boot_id: boot.clone(),
@@ -346,7 +355,7 @@ impl SimNode {
         for shard in shards {
             places[usize::from(shard.id.0) % workers].push(SimShard::new(shard));
         }
-        let mut opened = Vec::new();
+        let (mut opened, eviction) = (Vec::new(), Arc::<NodeEviction>::default());
         for (number, places) in places.into_iter().enumerate() {
             let options = WalOptions {
                 segment_bytes: context.plan.segment_bytes,
@@ -364,6 +373,8 @@ impl SimNode {
             tidy(&mut wal, &places, start, traces)?;
             let mut worker = SimWorker::new(number, places, wal, home.clone(), &context.plan);
             worker.slowness_us = self.slowness_us;
+            let cache = || SimCache::new(&context.plan, self.number, number, eviction.clone());
+            worker.cache = context.plan.has_cache.then(cache);
             opened.push(worker);
         }
         Ok(opened)

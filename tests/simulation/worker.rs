@@ -26,6 +26,7 @@ use ringfort_cluster::{
     Epoch, Index, MetaCommand, Monotonic, NodeId, Outputs, ReplicaId, ShardId, ShardMap, Term,
 };
 
+use crate::cache::SimCache;
 use crate::context::{Context, SimEvent};
 use crate::forward::SimForwarding;
 use crate::links::{Frame, SimPeer};
@@ -172,6 +173,7 @@ pub struct SimWorker {
     pub answers: Answers,
     /// When it looks for transactions that were left behind.
     pub tidies_at: Monotonic,
+    pub cache: Option<SimCache>,
 }
 
 /// Collects the answers of a turn.
@@ -234,6 +236,7 @@ impl SimWorker {
             forwarding: SimForwarding::default(),
             answers: Answers::default(),
             tidies_at: Monotonic(0),
+            cache: None,
             number,
             places,
             wal,
@@ -328,6 +331,7 @@ impl SimWorker {
         self.retry_waiting(now, context);
         self.tidy_transactions(context);
         self.look_at_sent(context);
+        self.tick_cache(context);
         self.wake(context);
         Ok(())
     }
