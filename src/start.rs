@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 
-use ringfort::cli::banner::{banner, ListenAddresses};
+use ringfort::cli::banner::{banner, memory_notice, ListenAddresses};
 use ringfort::cli::logging::LogControl;
 use ringfort::node::early::StartingNode;
 use ringfort::node::own_address::{announced_host, is_kept, Announced};
@@ -20,7 +20,7 @@ use ringfort::server::{
     announce, begin_users, hand_over, hear_newest, leave_clients, listen, serve_http, Anteroom,
     Arrival, ArrivalSender, Listener, MetaService, PeerSetup, Port, TlsDoor, Workers,
 };
-use ringfort::settings::{MaxmemoryPolicy, Settings, Startup};
+use ringfort::settings::{Settings, Startup};
 use ringfort_cluster::forming::{Setup, Stored};
 use ringfort_cluster::topology::{Node as Described, Topology};
 use tokio::signal::unix::{signal, Signal, SignalKind};
@@ -63,7 +63,6 @@ pub fn serve(settings: &Arc<Settings>) -> Result<(), AnyError> {
     for remark in settings.remarks() {
         tracing::warn!("{remark}");
     }
-    tell_of_container(settings);
     background::start_freeing_thread();
     fit_clients(settings)?;
     let certificates = match startup.tls.is_wanted() {
@@ -175,6 +174,8 @@ pub fn serve(settings: &Arc<Settings>) -> Result<(), AnyError> {
                 () = signals.caught() => return Ok(()),
             }
         }
+        // Not earlier: the cluster may have a value for it.
+        tracing::info!("{}", memory_notice(settings));
         begin_users(&shared).await?;
         shared.functions_known.begin(&shared.topology.current());
         // Whoever hears that the node is ready can ask by HTTP, too.
@@ -219,7 +220,7 @@ pub fn serve(settings: &Arc<Settings>) -> Result<(), AnyError> {
             http: &http_addresses,
             tls: &tls_addresses,
         };
-        let _ = ringfort::cli::print::print(&banner(&startup, places));
+        let _ = ringfort::cli::print::print(&banner(settings, places));
         wait_for_stop(&shared, &mut signals, logs.as_ref()).await;
         // First of all, so that balancers send nobody here any more.
         shared.set_state(ServingState::Stopping);
@@ -244,19 +245,6 @@ pub fn serve(settings: &Arc<Settings>) -> Result<(), AnyError> {
     shared
         .failure()
         .map_or(Ok(()), |why| Err(StaysOut(why).into()))
-}
-
-/// A limit that nobody has set must not come as a surprise.
-fn tell_of_container(settings: &Settings) {
-    let Some(bytes) = settings.maxmemory_of_container() else {
-        return;
-    };
-    let beyond = match settings.live().maxmemory_policy {
-        MaxmemoryPolicy::Noeviction => "writes are refused",
-        _ => "keys are evicted",
-    };
-    let mib = bytes >> 20;
-    tracing::info!("maxmemory is {mib} MiB, a part of the memory that this container may use: beyond it {beyond}. Set maxmemory for another value");
 }
 
 /// Has `maxclients` follow the limit of open files: without one the log could not go on.

@@ -247,6 +247,15 @@ fn port_0_is_none() {
 }
 
 #[test]
+fn a_node_reports_its_memory_limit_or_that_it_has_none() {
+    let log = log_of(&["--maxmemory", "0"], |_, _| {});
+    assert!(log.contains("maxmemory is not set"), "{log}");
+    let log = log_of(&["--profile", "cache"], |_, _| {});
+    assert!(log.contains("chosen by profile cache"), "{log}");
+    assert!(log.contains("keys are evicted (allkeys-s3fifo)"), "{log}");
+}
+
+#[test]
 fn settings_are_checked_without_a_start() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let file = dir.path().join("ringfort.toml");

@@ -2,7 +2,9 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use ringfort_settings::{LogFormat, Startup};
+use ringfort_settings::{
+    Durability, Id, LogFormat, MaxmemoryPolicy, Profile, Settings, ValueSource,
+};
 use serde_json::json;
 use time::format_description::well_known::Rfc3339;
 use time::OffsetDateTime;
@@ -19,11 +21,36 @@ pub struct ListenAddresses<'a> {
 }
 
 /// The lines, for a node that listens there.
-pub fn banner(startup: &Startup, places: ListenAddresses) -> String {
-    match startup.log_format {
-        LogFormat::Text => lines(startup, places),
-        LogFormat::Json => object(startup, places),
+pub fn banner(settings: &Settings, places: ListenAddresses) -> String {
+    match settings.startup().log_format {
+        LogFormat::Text => lines(settings, places),
+        LogFormat::Json => object(settings, places),
     }
+}
+
+/// How much data the node may hold and what happens beyond that. Neither a missing limit nor a derived one should come as a surprise.
+pub fn memory_notice(settings: &Settings) -> String {
+    let live = settings.live();
+    if live.maxmemory_bytes == 0 {
+        return "maxmemory is not set: data can grow until the machine runs out of memory. Set maxmemory, or use --profile cache".into();
+    }
+    let origin = match (settings.source(Id::Maxmemory), settings.startup().profile) {
+        (ValueSource::Cluster, _) => ", the cluster's value",
+        (ValueSource::Local, _) => "",
+        _ if settings.origin(Id::Maxmemory).is_some() => "",
+        (_, Profile::Cache) => ", chosen by profile cache",
+        (_, Profile::None) => ", a part of the memory that this container may use",
+    };
+    let beyond = match live.maxmemory_policy {
+        MaxmemoryPolicy::Noeviction => "writes are refused",
+        _ => "keys are evicted",
+    };
+    let limit = match live.maxmemory_bytes >> 20 {
+        0 => format!("{} bytes", live.maxmemory_bytes),
+        mib => format!("{mib} MiB"),
+    };
+    let policy = live.maxmemory_policy.name();
+    format!("maxmemory is {limit}{origin}: beyond it {beyond} ({policy})")
 }
 
 fn greeting() -> String {
@@ -31,7 +58,8 @@ fn greeting() -> String {
 }
 
 /// With the fields that each line of the log has.
-fn object(startup: &Startup, places: ListenAddresses) -> String {
+fn object(settings: &Settings, places: ListenAddresses) -> String {
+    let (startup, live) = (settings.startup(), settings.live());
     let now = OffsetDateTime::now_utc().format(&Rfc3339);
     let mut object = json!({
         "timestamp": now.unwrap_or_default(),
@@ -39,6 +67,9 @@ fn object(startup: &Startup, places: ListenAddresses) -> String {
         "message": greeting(),
         "dir": startup.dir,
         "durability": startup.durability.name(),
+        "profile": startup.profile.name(),
+        "maxmemory": live.maxmemory_bytes,
+        "maxmemory_policy": live.maxmemory_policy.name(),
     });
     let [clients_by_tls, cluster_by_tls, https] = places.tls;
     for (name, addresses) in [
@@ -57,7 +88,8 @@ fn object(startup: &Startup, places: ListenAddresses) -> String {
     format!("{object}\n")
 }
 
-fn lines(startup: &Startup, places: ListenAddresses) -> String {
+fn lines(settings: &Settings, places: ListenAddresses) -> String {
+    let startup = settings.startup();
     let mut text = greeting() + "\n";
     for address in places.clients {
         let here = from_here(*address);
@@ -81,12 +113,12 @@ fn lines(startup: &Startup, places: ListenAddresses) -> String {
             text += &format!("  TLS, {:<9} {address}\n", format!("{what}:"));
         }
     }
-    text += &format!(
-        "  Data:          {} ({})\n",
-        startup.dir.display(),
-        startup.durability.name()
-    );
-    text
+    let kept = match startup.durability {
+        Durability::None => "none: keys are kept in memory only",
+        durability => durability.name(),
+    };
+    text += &format!("  Data:          {} ({kept})\n", startup.dir.display());
+    text + &format!("  Memory:        {}\n", memory_notice(settings))
 }
 
 /// How this machine reaches what listens there: all addresses together are none that one can connect to.
@@ -110,7 +142,7 @@ mod tests {
         let settings = Builder::new().text("a.toml".as_ref(), "log-format = 'json'");
         let at = ["127.0.0.1:6379".parse().unwrap()];
         let text = banner(
-            settings.unwrap().build().startup(),
+            &settings.unwrap().build(),
             ListenAddresses {
                 clients: &at,
                 cluster: &[],
@@ -128,11 +160,31 @@ mod tests {
     }
 
     #[test]
+    fn the_memory_limit_is_reported_with_its_origin() {
+        let started = |flags: &[(&str, &str)]| {
+            let builder = Builder::new().flags(flags.iter().copied());
+            builder.unwrap().build()
+        };
+        let unlimited = started(&[("maxmemory", "0")]);
+        assert!(memory_notice(&unlimited).starts_with("maxmemory is not set"));
+        assert_eq!(
+            memory_notice(&started(&[("maxmemory", "64mb")])),
+            "maxmemory is 64 MiB: beyond it writes are refused (noeviction)"
+        );
+        let cache = memory_notice(&started(&[("profile", "cache")]));
+        let expected = "chosen by profile cache: beyond it keys are evicted (allkeys-s3fifo)";
+        assert!(cache.ends_with(expected), "{cache}");
+        let stored = [("maxmemory".to_string(), b"64mb".to_vec())].into();
+        unlimited.follow_cluster(&stored, false);
+        assert!(memory_notice(&unlimited).contains("64 MiB, the cluster's value"));
+    }
+
+    #[test]
     fn it_names_addresses_that_can_be_connected_to() {
         let at = |text: &str| [text.parse().unwrap()];
         let settings = Builder::new().build();
         let text = banner(
-            settings.startup(),
+            &settings,
             ListenAddresses {
                 clients: &at("0.0.0.0:6379"),
                 cluster: &at("10.0.0.7:7379"),

@@ -9,6 +9,9 @@ use std::time::{Duration, Instant};
 
 use clap::{value_parser, Arg, ArgMatches};
 
+use ringfort_settings::{cache_bytes, Profile};
+
+use super::operator::text::bytes;
 use super::print::{complain, say};
 
 /// Nodes of one demo. More would only fight for the cores.
@@ -29,6 +32,8 @@ pub struct Demo {
     pub port: u16,
     /// Where the nodes keep their data; a temporary directory, removed at the end, without it.
     pub dir: Option<PathBuf>,
+    /// Whether the nodes run with `--profile cache`.
+    pub is_cache: bool,
 }
 
 pub(super) fn command() -> clap::Command {
@@ -57,7 +62,15 @@ pub(super) fn command() -> clap::Command {
                 .value_parser(value_parser!(PathBuf))
                 .help("Keep the data here, for another demo [default: a temporary directory]"),
         )
-        .after_help("Example:\n  ringfort demo --nodes 3\n  redis-cli -p 6380 SET key value")
+        .arg(
+            Arg::new("profile")
+                .long("profile")
+                .value_name("WORD")
+                .value_parser(Profile::NAMES.to_vec())
+                .default_value(Profile::None.name())
+                .help("The nodes' profile; with cache they share the maxmemory that one node would get"),
+        )
+        .after_help("Example:\n  ringfort demo --nodes 3\n  ringfort demo --profile cache\n  redis-cli -p 6380 SET key value")
 }
 
 impl Demo {
@@ -67,7 +80,15 @@ impl Demo {
             nodes: number("nodes"),
             port: number("port"),
             dir: matches.get_one::<PathBuf>("dir").cloned(),
+            is_cache: matches
+                .get_one::<String>("profile")
+                .is_some_and(|name| name == Profile::Cache.name()),
         }
+    }
+
+    /// `maxmemory` of each node of a cache: all of them run on this machine.
+    fn maxmemory_bytes(&self) -> u64 {
+        cache_bytes() / u64::from(self.nodes)
     }
 
     /// Clients' port of a node.
@@ -101,6 +122,10 @@ impl Demo {
             ("threads", "1".to_string()),
             ("admin-scope", "cluster".to_string()),
         ];
+        if self.is_cache {
+            flags.push(("profile", Profile::Cache.name().to_string()));
+            flags.push(("maxmemory", self.maxmemory_bytes().to_string()));
+        }
         if self.nodes > 1 {
             let peers: Vec<String> = (0..self.nodes)
                 .map(|peer| format!("127.0.0.1:{}", self.peer_port(peer)))
@@ -278,6 +303,12 @@ fn announce(demo: &Demo, dir: &Path) {
         ));
     }
     say(format_args!("  Data: {}", dir.display()));
+    if demo.is_cache {
+        let limit = bytes(demo.maxmemory_bytes());
+        say(format_args!(
+            "  Profile cache: keys are kept in memory only, up to {limit} on each node"
+        ));
+    }
     say("Ctrl-C ends it.");
 }
 
@@ -291,6 +322,7 @@ mod tests {
             nodes: NODES_MAX,
             port: 6379,
             dir: None,
+            is_cache: false,
         };
         let mut ports: Vec<u16> = (0..demo.nodes)
             .flat_map(|node| {
@@ -309,5 +341,16 @@ mod tests {
         let join = flags.iter().position(|flag| flag == "--join").unwrap();
         assert_eq!(flags[join + 1].split(',').count(), usize::from(NODES_MAX));
         assert!(flags.contains(&"/d/node-4".to_string()));
+    }
+
+    #[test]
+    fn nodes_of_a_cache_share_the_memory_of_the_machine() {
+        let matches = command().get_matches_from(["demo", "--nodes", "4", "--profile", "cache"]);
+        let flags = Demo::from_matches(&matches)
+            .flags(0, Path::new("/d"))
+            .join(" ");
+        let expected = format!("--profile cache --maxmemory {}", cache_bytes() / 4);
+        assert!(flags.contains(&expected), "{flags}");
+        assert!(flags.contains("--admin-scope cluster"), "{flags}");
     }
 }

@@ -27,6 +27,14 @@ macro_rules! choice {
 }
 
 choice! {
+    /// A set of other defaults.
+    Profile {
+        None = "none",
+        Cache = "cache",
+    }
+}
+
+choice! {
     /// When an acknowledged write is safe, and from what.
     Durability {
         /// Synced to disk before the acknowledgement.

@@ -41,6 +41,10 @@ fn line(row: &Row, values: &Values) -> String {
 }
 
 fn by_default(id: Id, values: &Values) -> String {
+    let profile = values.profile();
+    if profile.defaults().iter().any(|(chosen, _)| *chosen == id) {
+        return format!("profile {}", profile.name());
+    }
     match id {
         Id::ClusterPort | Id::HttpPort | Id::PeerPort => "default, by port".into(),
         Id::Workers => "default, by the threads".into(),

@@ -10,6 +10,8 @@ const CLIENTS_PART: u64 = 4;
 /// The part of a container's limit, in hundredths, that data may take where nobody has said how much. A quarter is for clients, and the rest
 /// for the program, its log and what the allocator cannot use.
 pub(super) const DATA_PERCENT: u64 = 60;
+/// The percentage of a machine's memory that the cache profile takes for data. Lower than in a container: the system and other programs need some.
+const CACHE_PERCENT: u64 = 50;
 
 /// `maxmemory-clients`: how much all clients may hold together. Negative: so many hundredths of `maxmemory`, as in Redis.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,6 +42,14 @@ pub(super) fn clients_bytes_by_default() -> i64 {
 /// `maxmemory` where nobody has set it: with a limit of the container the kernel would end the process otherwise. 0, for none, where there is no such limit.
 pub(super) fn data_bytes_by_default() -> i64 {
     container_limit().map_or(0, |limit| (limit / 100 * DATA_PERCENT) as i64)
+}
+
+/// `maxmemory` of the cache profile: as without a profile where a container has a limit, else a part of the machine's memory; 0 where that is unknown.
+pub fn cache_bytes() -> u64 {
+    match data_bytes_by_default() {
+        0 => physical_memory_bytes() / 100 * CACHE_PERCENT,
+        bytes => bytes as u64,
+    }
 }
 
 /// Bytes of physical memory of this machine; 0 where it does not tell.

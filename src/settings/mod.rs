@@ -13,6 +13,7 @@ mod kind;
 mod listing;
 mod memory;
 mod per_database;
+mod profile;
 mod redis;
 mod renames;
 mod rewrite;
@@ -25,7 +26,7 @@ mod values;
 
 pub use choices::{
     AdminScope, DebugCommand, Durability, LogFormat, LogLevel, MaxmemoryPolicy, PasswordHash,
-    TlsAuthClients, TlsAuthClientsUser,
+    Profile, TlsAuthClients, TlsAuthClientsUser,
 };
 pub use cluster::ClusterSettings;
 pub use environment::CONFIG_VARIABLE;
@@ -34,7 +35,7 @@ pub use events::{event_kind, event_letters};
 pub use file::{read_file, read_input};
 pub use forms::{BindAddress, HostPort, OutputLimit, OutputLimits};
 pub use kind::{SettingKind, SettingValue};
-pub use memory::{physical_memory_bytes, ClientsLimit};
+pub use memory::{cache_bytes, physical_memory_bytes, ClientsLimit};
 pub use per_database::PerDatabase;
 pub use redis::{is_redis_directive, redis_line, redis_words};
 pub use renames::RenamedCommand;

@@ -132,12 +132,6 @@ impl Settings {
             .map(|(_, origin)| origin)
     }
 
-    /// `maxmemory` in bytes, where it follows from the memory limit of this container because nobody has said how much.
-    pub fn maxmemory_of_container(&self) -> Option<u64> {
-        let bytes = self.live().maxmemory_bytes;
-        (self.origin(Id::Maxmemory).is_none() && bytes > 0).then_some(bytes)
-    }
-
     /// Names and values that match any of the patterns, each name once. A plain name is given back as asked.
     pub fn get<P: AsRef<[u8]>>(&self, patterns: &[P]) -> Vec<(String, String)> {
         let state = self.state();

@@ -1,5 +1,6 @@
 //! Gathers values from the file, the environment and the flags, each later one over those before.
 
+use super::choices::Profile;
 use super::environment::{self, Variable};
 use super::error::{SettingOrigin, SettingsError};
 use super::file::FileText;
@@ -32,6 +33,8 @@ pub struct Builder {
     redis: Option<PathBuf>,
     /// What Redis' directives say that did not become a setting.
     left_out: LeftOut,
+    /// Where a redis.conf asks for data on disk.
+    persistence: Option<SettingOrigin>,
     /// Those found so far, where one is not the end.
     mistakes: Option<Vec<SettingsError>>,
 }
@@ -51,6 +54,7 @@ impl Builder {
             remarks: Vec::new(),
             redis: None,
             left_out: LeftOut::default(),
+            persistence: None,
             mistakes: None,
         }
     }
@@ -109,6 +113,7 @@ impl Builder {
         for taken in conf.settings {
             self.put(taken.row.name, &taken.value, taken.origin)?;
         }
+        self.persistence = conf.persistence.or(self.persistence.take());
         self.left_out.explained.extend(conf.explained);
         self.left_out.unused.extend(conf.unused);
         Ok(())
@@ -148,6 +153,7 @@ impl Builder {
     /// What was given, as a TOML file that says the same. Secrets stand in it.
     pub fn to_toml(&mut self) -> String {
         self.bind_as_redis();
+        self.persist_as_redis();
         redis::converted(&self.values, &self.given, &self.left_out)
     }
 
@@ -162,9 +168,19 @@ impl Builder {
         }
     }
 
+    /// A redis.conf that asks for data on disk has chosen the default `durability`, and a profile must not replace that.
+    fn persist_as_redis(&mut self) {
+        let is_given = self.given.iter().any(|(id, _)| *id == Id::Durability);
+        if !is_given && self.values.profile() != Profile::None {
+            let origin = self.persistence.clone();
+            self.given.extend(origin.map(|at| (Id::Durability, at)));
+        }
+    }
+
     /// The settings to start with.
     pub fn build(mut self) -> Settings {
         self.bind_as_redis();
+        self.persist_as_redis();
         self.remarks.append(&mut self.left_out.explained);
         if !self.left_out.unused.is_empty() {
             let names = self.left_out.unused.join(", ");

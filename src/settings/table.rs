@@ -2,7 +2,7 @@
 
 use super::choices::{
     AdminScope, DebugCommand, Durability, LogFormat, LogLevel, MaxmemoryPolicy, PasswordHash,
-    TlsAuthClients, TlsAuthClientsUser,
+    Profile, TlsAuthClients, TlsAuthClientsUser,
 };
 use super::kind::SettingKind;
 use super::per_database::{POLICY, QUOTA};
@@ -198,6 +198,7 @@ settings! {
     UnavailableWaitMs: "unavailable-wait-ms", int(0, 600_000), "2000", Live, Cluster, "Milliseconds that a command waits for a shard that has no leader.";
     FollowerReadStalenessMs: "follower-read-staleness-ms", int(0, 3_600_000), "1000", Live, Cluster, "How old, in milliseconds, what a READONLY connection reads may be.";
 
+    Profile: "profile", SettingKind::Choice(Profile::NAMES), "none", Startup, Data, "Other defaults for a purpose. cache: maxmemory-policy allkeys-s3fifo, reset-lost-shards-after 10s, durability none, and maxmemory from the machine's memory. Explicit settings win.";
     Dir: "dir", SettingKind::Text, "./ringfort-data", Startup, Data, "Directory that holds the data of this node.";
     Shards: "shards", int(1, 16384), "64", Startup, Data, "Shards the keys are spread over; fixed once the data directory exists.";
     Databases: "databases", int(1, 65536), "16", Startup, Data, "Databases that SELECT can choose from; there may be more at a later start, not fewer.";

@@ -2,6 +2,7 @@
 
 use super::choices::{
     AdminScope, DebugCommand, Durability, LogFormat, LogLevel, MaxmemoryPolicy, PasswordHash,
+    Profile,
 };
 use super::cluster::ClusterSettings;
 use super::forms::{
@@ -71,7 +72,7 @@ impl Values {
         row.kind.format(self.get(row.id))
     }
 
-    /// Fills in what follows from other values or from the machine: threads, ports and compatibility rows.
+    /// Fills in what follows from other values or from the machine: threads, ports, the profile's defaults and compatibility rows.
     pub fn resolve(&mut self, is_given: impl Fn(Id) -> bool) {
         let port = self.number(Id::Port);
         for (id, above) in [
@@ -105,6 +106,13 @@ impl Values {
         if !is_given(Id::Maxmemory) {
             self.put(Id::Maxmemory, SettingValue::Number(data_bytes_by_default()));
         }
+        for (id, text) in self.profile().defaults() {
+            match TABLE[id as usize].kind.parse(&text, None) {
+                Ok(_) if is_given(id) => {}
+                Ok(value) => self.put(id, value),
+                Err(reason) => unreachable!("the profile's {id:?} is refused: {reason}"),
+            }
+        }
         let (appendonly, appendfsync) = match Durability::from_position(self.number(Id::Durability))
         {
             Durability::Everysec => (1, 0),
@@ -113,6 +121,10 @@ impl Values {
         };
         self.put(Id::Appendonly, SettingValue::Number(appendonly));
         self.put(Id::Appendfsync, SettingValue::Number(appendfsync));
+    }
+
+    pub(super) fn profile(&self) -> Profile {
+        Profile::from_position(self.number(Id::Profile))
     }
 
     /// The HTTP port of a node that was told none. Health is asked for whatever other ports there are: where no port follows from `port`,
@@ -178,6 +190,7 @@ pub struct Startup {
     pub threads_min: usize,
     /// At least 1.
     pub workers: usize,
+    pub profile: Profile,
     pub dir: PathBuf,
     pub shards: u16,
     pub databases: u32,
@@ -231,6 +244,7 @@ impl Startup {
             threads: values.number(Id::Threads) as usize,
             threads_min: values.number(Id::ThreadsMin) as usize,
             workers: values.number(Id::Workers) as usize,
+            profile: values.profile(),
             dir: PathBuf::from(values.string(Id::Dir)),
             shards: values.number(Id::Shards) as u16,
             databases: values.number(Id::Databases) as u32,

@@ -32,6 +32,8 @@ pub struct RedisConf {
     /// What is not as its author may expect, a sentence each.
     pub explained: Vec<String>,
     pub mistakes: Vec<SettingsError>,
+    /// The line that asks for data on disk (`appendonly yes`, or `save` with a schedule), if any does.
+    pub persistence: Option<SettingOrigin>,
 }
 
 /// Whose line it is.
@@ -231,6 +233,9 @@ impl RedisConf {
         let is = |name: &str, value: &str| {
             find(name).filter(|said| said.value().eq_ignore_ascii_case(value))
         };
+        let saves = find("save").filter(|said| !said.value().is_empty());
+        let persistence = is("appendonly", "yes").or(saves);
+        self.persistence = persistence.map(|said| said.origin.clone());
         if is("appendonly", "yes").is_some() {
             if let Some(said) = is("appendfsync", "always") {
                 self.put(&TABLE[Id::Durability as usize], "always".into(), said);
@@ -241,7 +246,7 @@ impl RedisConf {
             }
         } else if let Some(said) = is("save", "") {
             let why =
-                "data is kept on disk all the same; `durability none` keeps it in memory alone";
+                "data is still kept on disk, unless `durability none` or `profile cache` is set";
             self.explain("save \"\"", said, why);
         }
     }
