@@ -11,6 +11,8 @@
 //! key; everything else is a pointer to a boxed [`Value`]. The allocation is always a whole size class of
 //! the allocator, so that a value may change in place while the class stays the same.
 
+mod defrag;
+
 use std::alloc::{alloc, dealloc, handle_alloc_error, Layout};
 use std::ptr::NonNull;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};

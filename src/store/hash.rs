@@ -11,6 +11,7 @@ use super::memory::allocation_bytes;
 use super::prefetch::prefetch;
 use super::types::Rng;
 use super::Limits;
+use crate::Mover;
 use deadlines::HashDeadlines;
 use std::collections::HashSet;
 
@@ -318,6 +319,20 @@ impl Hash {
         match &mut self.repr {
             Repr::Table(table) => table,
             Repr::Packed(_) => unreachable!("just made a table"),
+        }
+    }
+
+    pub(crate) fn defrag(&mut self, mover: &mut Mover<'_>) {
+        match &mut self.repr {
+            Repr::Packed(listpack) => listpack.defrag(mover),
+            Repr::Table(table) => {
+                mover.boxed(table);
+                table.fields.defrag(mover, Mover::slice);
+            }
+        }
+        if let Some(deadlines) = &mut self.deadlines {
+            mover.boxed(deadlines);
+            deadlines.defrag(mover);
         }
     }
 }

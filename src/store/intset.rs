@@ -12,6 +12,7 @@
 //! shrinks again, as in Redis.
 
 use super::memory::allocation_bytes;
+use crate::Mover;
 
 const HEADER_BYTES: usize = 8;
 
@@ -186,6 +187,10 @@ impl IntSet {
 
     fn set_len(&mut self, len: usize) {
         self.buf[4..8].copy_from_slice(&(len as u32).to_le_bytes());
+    }
+
+    pub(crate) fn defrag(&mut self, mover: &mut Mover<'_>) {
+        mover.vec(&mut self.buf);
     }
 }
 

@@ -9,6 +9,7 @@ mod tests;
 use super::listpack::{self, Element, Listpack, Needle};
 use super::memory::allocation_bytes;
 use super::Limits;
+use crate::Mover;
 use node::{NodeIter, NodeLimit};
 pub use node::{NodeRef, OwnedNode};
 use quicklist::Quicklist;
@@ -414,6 +415,16 @@ impl List {
         match &mut self.repr {
             Repr::Quick(quick) => quick,
             Repr::Packed(_) => unreachable!("just made a quicklist"),
+        }
+    }
+
+    pub(crate) fn defrag(&mut self, mover: &mut Mover<'_>) {
+        match &mut self.repr {
+            Repr::Packed(listpack) => listpack.defrag(mover),
+            Repr::Quick(quick) => {
+                mover.boxed(quick);
+                quick.defrag(mover);
+            }
         }
     }
 }

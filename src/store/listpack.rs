@@ -17,6 +17,7 @@ pub use codec::{decode_bare, encoded_len, write_bare, Element, Needle};
 pub use packer::ListpackPacker;
 
 use super::memory::allocation_bytes;
+use crate::Mover;
 use codec::{backlen_bytes, backlen_is, checked_entry_len, decode, read_backlen, END};
 
 const HEADER_BYTES: usize = 6;
@@ -464,6 +465,10 @@ impl Listpack {
             buf.truncate(allocation_bytes(total));
             self.buf = buf.into_boxed_slice();
         }
+    }
+
+    pub(crate) fn defrag(&mut self, mover: &mut Mover<'_>) {
+        mover.slice(&mut self.buf);
     }
 }
 

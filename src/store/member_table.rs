@@ -16,6 +16,7 @@ mod pieces;
 
 use super::memory::allocation_bytes;
 use super::sip::{hash_key, HashSeed};
+use crate::Mover;
 use index::{HashedIndex, Index};
 pub(super) use pieces::{ChunkedVec, ChunkedVecIter};
 use std::hash::{BuildHasher, RandomState};
@@ -119,6 +120,19 @@ impl<V> MemberTable<V> {
             .map(|(member, _)| allocation_bytes(member.len()))
             .sum();
         self.heap_bytes() - self.boxes_bytes + boxes
+    }
+
+    /// `value` moves what a member's value owns.
+    pub fn defrag<'m>(
+        &mut self,
+        mover: &mut Mover<'m>,
+        mut value: impl FnMut(&mut Mover<'m>, &mut V),
+    ) {
+        self.members.defrag(mover, |mover, (member, its_value)| {
+            mover.slice(member);
+            value(mover, its_value);
+        });
+        self.index.defrag(mover);
     }
 }
 

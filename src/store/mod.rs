@@ -8,6 +8,7 @@ mod codes;
 #[macro_use]
 mod container;
 mod databases;
+mod defrag;
 mod digest;
 mod edited_str;
 mod entry;
@@ -46,6 +47,7 @@ pub use brought::brings;
 pub use capture::{CapturedLongValue, Copied, Encode};
 pub use container::Container;
 pub use databases::{Databases, KeyScope};
+pub use defrag::{DefragCursor, MoveCounts, Mover, SlabUsage};
 pub use digest::Digest;
 pub use edited_str::EditedStr;
 pub use entry::{KeyMarks, ITEM_STALE, ITEM_WON};

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use super::memory::allocation_bytes;
 use super::prefetch::prefetch_range;
 use super::sharing::{own, ARC_BYTES};
+use crate::Mover;
 
 /// A piece that is full is divided, or a new one begins behind it.
 const PIECE_MAX: usize = 128;
@@ -228,6 +229,23 @@ impl<K: Copy + Ord, V: Clone> PiecedMap<K, V> {
         let all = pieces.flat_map(|place| place.piece.iter().rev());
         all.skip_while(move |it| it.0 > key)
             .map(|(key, value)| (*key, value))
+    }
+
+    /// `value` moves what a value owns. It is not shown those of shared pieces.
+    pub fn defrag<'m>(
+        &mut self,
+        mover: &mut Mover<'m>,
+        mut value: impl FnMut(&mut Mover<'m>, &mut V),
+    ) {
+        mover.each(self.pieces.len(), |mover, number| {
+            if number == 0 {
+                mover.deque(&mut self.pieces);
+            }
+            if let Some(piece) = mover.arc(&mut self.pieces[number].piece) {
+                mover.vec(piece);
+                piece.iter_mut().for_each(|(_, it)| value(mover, it));
+            }
+        });
     }
 }
 

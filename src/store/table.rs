@@ -12,6 +12,7 @@
 //!
 //! After Fagin, Nievergelt, Pippenger, Strong: "Extendible hashing" (1979).
 
+mod defrag;
 mod segment;
 
 use std::cell::Cell;

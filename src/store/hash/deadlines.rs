@@ -5,6 +5,7 @@ use smallvec::SmallVec;
 use super::{Element, Hash, Repr};
 use crate::listpack::Listpack;
 use crate::memory::allocation_bytes;
+use crate::Mover;
 use crate::{Limits, ScoreBound, ScoreRange, Timestamp, ZSet};
 
 /// Those of the fields that have one; there is at least one. Short, for there may be millions of hashes that have some.
@@ -125,6 +126,20 @@ impl HashDeadlines {
             }
             Self::Each(each) => each.change_in_place(place, at),
             _ => false,
+        }
+    }
+
+    pub(super) fn defrag(&mut self, mover: &mut Mover<'_>) {
+        match self {
+            Self::Same { .. } => {}
+            Self::Each(each) => {
+                mover.boxed(each);
+                each.behind.defrag(mover);
+            }
+            Self::Table(table) => {
+                mover.boxed(table);
+                table.defrag(mover);
+            }
         }
     }
 }

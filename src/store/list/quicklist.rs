@@ -8,6 +8,7 @@ use super::node::{
 };
 use super::Side;
 use crate::sharing::own;
+use crate::Mover;
 use std::collections::{vec_deque, VecDeque};
 use std::sync::Arc;
 
@@ -420,5 +421,19 @@ impl Quicklist {
         if self.nodes.capacity() > 16 && self.nodes.len() < self.nodes.capacity() / 4 {
             self.nodes.shrink_to(self.nodes.len() * 2);
         }
+    }
+
+    pub(super) fn defrag(&mut self, mover: &mut Mover<'_>) {
+        mover.deque(&mut self.nodes);
+        mover.each(self.nodes.len(), |mover, index| {
+            match &mut self.nodes[index] {
+                QuicklistNode::Packed(listpack, _) => {
+                    if let Some(listpack) = mover.arc(listpack) {
+                        listpack.defrag(mover);
+                    }
+                }
+                QuicklistNode::Plain(bytes) => mover.arc_slice(bytes),
+            }
+        });
     }
 }

@@ -7,6 +7,7 @@ use hashbrown::HashTable;
 
 use crate::memory::allocation_bytes;
 use crate::sharing::{own, ARC_BYTES};
+use crate::Mover;
 
 /// Members for each part, on average.
 const PART: usize = 8 * 1024;
@@ -164,6 +165,17 @@ impl Index {
         self.change(Self::parent(number), |part| {
             for slot in last.iter() {
                 part.insert_unique(spread(slot.hash), *slot, spread_of);
+            }
+        });
+    }
+
+    pub fn defrag(&mut self, mover: &mut Mover<'_>) {
+        mover.each(1 + self.rest.len(), |mover, number| {
+            if number == 0 {
+                mover.hash_table(&mut self.first);
+                mover.vec(&mut self.rest);
+            } else if let Some(part) = mover.arc(&mut self.rest[number - 1]) {
+                mover.hash_table(part);
             }
         });
     }

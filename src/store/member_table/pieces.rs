@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use crate::memory::allocation_bytes;
 use crate::sharing::{own, ARC_BYTES};
+use crate::Mover;
 
 /// Elements of a piece: copied in well below a millisecond, whatever they own.
 pub(super) const PIECE: usize = 1024;
@@ -65,6 +66,31 @@ impl<T> ChunkedVec<T> {
             + self.rest.len() * allocation_bytes(ARC_BYTES + size_of::<Vec<T>>())
             + (self.rest.len() - 1) * bytes_of(PIECE)
             + bytes_of(last.capacity())
+    }
+
+    /// `element` moves what an element owns. It is not shown those of shared pieces.
+    pub fn defrag<'m>(
+        &mut self,
+        mover: &mut Mover<'m>,
+        mut element: impl FnMut(&mut Mover<'m>, &mut T),
+    ) {
+        mover.each(1 + self.rest.len(), |mover, number| {
+            if number == 0 {
+                mover.vec(&mut self.first);
+                mover.vec(&mut self.rest);
+            } else if let Some(piece) = mover.arc(&mut self.rest[number - 1]) {
+                mover.vec(piece);
+            }
+        });
+        mover.each(self.len(), |mover, index| {
+            let piece = match index / PIECE {
+                0 => Some(&mut self.first),
+                number => Arc::get_mut(&mut self.rest[number - 1]),
+            };
+            if let Some(piece) = piece {
+                element(mover, &mut piece[index % PIECE]);
+            }
+        });
     }
 }
 

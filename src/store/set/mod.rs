@@ -18,6 +18,7 @@ use super::member_table::{self, MemberTable, AHEAD};
 use super::memory::allocation_bytes;
 use super::prefetch::prefetch;
 use super::{canonical_int, Limits, Rng};
+use crate::Mover;
 
 /// Members without order and without repeats; see the module's text for its encodings.
 #[derive(Clone)]
@@ -286,6 +287,17 @@ impl Set {
         match &mut self.0 {
             Encoded::Table(table) => table,
             _ => unreachable!("it was just made one"),
+        }
+    }
+
+    pub(crate) fn defrag(&mut self, mover: &mut Mover<'_>) {
+        match &mut self.0 {
+            Encoded::IntSet(intset) => intset.defrag(mover),
+            Encoded::Listpack(listpack) => listpack.defrag(mover),
+            Encoded::Table(table) => {
+                mover.boxed(table);
+                table.defrag(mover, |_, ()| {});
+            }
         }
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{IdMap, StreamId};
 use crate::memory::allocation_bytes;
+use crate::Mover;
 
 /// An entry that was delivered to a consumer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -204,6 +205,21 @@ impl ConsumerGroup {
             owner.pending.remove(id);
         }
         true
+    }
+
+    pub(super) fn defrag(&mut self, mover: &mut Mover<'_>) {
+        self.pending.defrag(mover, |_, _| {});
+        mover.each(self.consumers.len(), |mover, number| {
+            if number == 0 {
+                mover.vec(&mut self.consumers);
+            }
+            if let Some(consumer) = &mut self.consumers[number] {
+                mover.slice(&mut consumer.name);
+            }
+        });
+        for consumer in self.consumers.iter_mut().flatten() {
+            consumer.pending.defrag(mover, |_, ()| {});
+        }
     }
 }
 

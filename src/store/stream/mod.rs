@@ -18,6 +18,7 @@ use super::memory::allocation_bytes;
 use super::pieced_map::PiecedMap;
 use super::prefetch::prefetch_range;
 use super::Limits;
+use crate::Mover;
 
 type IdMap<V> = PiecedMap<StreamId, V>;
 
@@ -49,6 +50,15 @@ impl Stream {
 
     pub fn encoding(&self) -> &'static str {
         "stream"
+    }
+
+    pub(crate) fn defrag(&mut self, mover: &mut Mover<'_>) {
+        mover.boxed(&mut self.0);
+        self.0.nodes.defrag(mover, |mover, node| node.defrag(mover));
+        self.0
+            .groups
+            .values_mut()
+            .for_each(|group| group.defrag(mover));
     }
 }
 

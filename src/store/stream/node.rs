@@ -18,6 +18,7 @@ use super::StreamId;
 use crate::listpack::{decode_bare, encoded_len, write_bare, Element, Listpack, ListpackPacker};
 use crate::memory::allocation_bytes;
 use crate::prefetch::prefetch;
+use crate::Mover;
 
 const DELETED: i64 = 1;
 const SAME_FIELDS: i64 = 2;
@@ -415,5 +416,9 @@ impl StreamNode {
     fn mark_deleted(&mut self, at: usize) {
         self.bytes[at] |= DELETED as u8;
         (self.live, self.deleted) = (self.live - 1, self.deleted + 1);
+    }
+
+    pub(super) fn defrag(&mut self, mover: &mut Mover<'_>) {
+        mover.vec(&mut self.bytes);
     }
 }

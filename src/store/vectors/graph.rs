@@ -6,6 +6,7 @@ use super::found::{Found, Nearest, Pool};
 use super::links::Links;
 use super::rows::Rows;
 use crate::prefetch::prefetch_range;
+use crate::Mover;
 
 /// Up to so many vectors all are looked at: they lie in a row, and that is as quick.
 const SEARCHED_WHOLE: usize = 2048;
@@ -409,5 +410,10 @@ impl<T: Component> VectorGraph<T> {
     pub fn find_entry(&mut self) {
         let best = (0..self.len()).max_by_key(|node| (self.links.level_of(*node), !*node));
         self.entry = best.unwrap_or(0);
+    }
+
+    pub fn defrag(&mut self, mover: &mut Mover<'_>) {
+        self.rows.defrag(mover);
+        self.links.defrag(mover);
     }
 }

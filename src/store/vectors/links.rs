@@ -4,6 +4,7 @@
 use super::rows::Rows;
 use crate::member_table::ChunkedVec;
 use crate::memory::allocation_bytes;
+use crate::Mover;
 
 #[derive(Clone)]
 pub struct Links {
@@ -143,5 +144,10 @@ impl Links {
 
     pub fn heap_bytes(&self) -> usize {
         self.ground.heap_bytes() + self.above.heap_bytes() + self.above_bytes
+    }
+
+    pub fn defrag(&mut self, mover: &mut Mover<'_>) {
+        self.ground.defrag(mover);
+        self.above.defrag(mover, Mover::slice);
     }
 }

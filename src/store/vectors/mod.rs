@@ -19,6 +19,7 @@ pub use stored::{StoredVector, VectorsReader};
 use super::member_table::MemberTable;
 use super::memory::allocation_bytes;
 use super::Rng;
+use crate::Mover;
 use component::Component;
 use graph::VectorGraph;
 
@@ -340,6 +341,16 @@ impl VectorSet {
         in_graph!(&it.graph, graph => {
             graph.nearest_passing(&Component::pack(&vector), (count, effort), whole, passes)
         })
+    }
+
+    pub(crate) fn defrag(&mut self, mover: &mut Mover<'_>) {
+        let Some(it) = &mut self.0 else {
+            return;
+        };
+        mover.boxed(it);
+        it.elements
+            .defrag(mover, |mover, extra| mover.slice(&mut extra.attributes));
+        in_graph!(&mut it.graph, graph => graph.defrag(mover));
     }
 }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use crate::memory::allocation_bytes;
 use crate::sharing::ARC_BYTES;
+use crate::Mover;
 
 /// No piece holds more, unless a row does. It is copied in some microseconds.
 const PIECE_BYTES: usize = 64 << 10;
@@ -98,6 +99,13 @@ impl<T: Copy + Default> Rows<T> {
 
     pub fn pieces(&self) -> usize {
         self.pieces.len()
+    }
+
+    pub fn defrag(&mut self, mover: &mut Mover<'_>) {
+        mover.vec(&mut self.pieces);
+        mover.each(self.pieces.len(), |mover, number| {
+            mover.arc_slice(&mut self.pieces[number])
+        });
     }
 }
 

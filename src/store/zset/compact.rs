@@ -6,6 +6,7 @@
 use super::bounds::compare;
 use crate::listpack::{self, Element, Listpack, Position, ELEMENT_OVERHEAD_MAX};
 use crate::member_table::MemberTable;
+use crate::Mover;
 use std::ops::Range;
 
 /// The longest decimal that a score takes.
@@ -153,6 +154,10 @@ impl Compact {
 
     fn score_at(&self, at: Position) -> f64 {
         stored_score(self.pairs.get(at))
+    }
+
+    pub fn defrag(&mut self, mover: &mut Mover<'_>) {
+        self.pairs.defrag(mover);
     }
 }
 

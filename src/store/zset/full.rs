@@ -4,6 +4,7 @@ use super::bounds::compare;
 use super::tree::{self, ScoreTree, ScoredId, Seek};
 use crate::member_table::{self, MemberTable, AHEAD};
 use crate::prefetch::prefetch;
+use crate::Mover;
 use std::cmp::Ordering;
 use std::ops::Range;
 
@@ -150,6 +151,11 @@ impl FullZSet {
     pub fn recount_bytes(&self) -> usize {
         self.tree.check();
         self.table.recount_bytes() + self.tree.heap_bytes()
+    }
+
+    pub fn defrag(&mut self, mover: &mut Mover<'_>) {
+        self.table.defrag(mover, |_, _| {});
+        self.tree.defrag(mover);
     }
 }
 

@@ -25,6 +25,7 @@ use super::freeing::free_value;
 use super::listpack::{Element, Listpack};
 use super::memory::allocation_bytes;
 use super::{Limits, Rng, Value};
+use crate::Mover;
 use compact::Compact;
 use full::FullZSet;
 use std::iter::FusedIterator;
@@ -397,6 +398,16 @@ impl ZSet {
         match &mut self.0 {
             Encoded::Full(full) => full,
             Encoded::Compact(_) => unreachable!("it was just made one"),
+        }
+    }
+
+    pub(crate) fn defrag(&mut self, mover: &mut Mover<'_>) {
+        match &mut self.0 {
+            Encoded::Compact(compact) => compact.defrag(mover),
+            Encoded::Full(full) => {
+                mover.boxed(full);
+                full.defrag(mover);
+            }
         }
     }
 }

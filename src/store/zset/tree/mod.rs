@@ -13,6 +13,7 @@ mod tests;
 
 use crate::memory::allocation_bytes;
 use crate::sharing::ARC_BYTES;
+use crate::Mover;
 use node::{Child, NodeCount, TreeLeaf, TreeNode};
 pub(super) use range::Range;
 use std::cmp::Ordering;
@@ -104,5 +105,14 @@ impl ScoreTree {
     fn leaf_at(&self, rank: usize) -> (&TreeLeaf, usize) {
         assert!(rank < self.len, "rank {rank} of {}", self.len);
         self.root.leaf_at(rank)
+    }
+
+    pub fn defrag(&mut self, mover: &mut Mover<'_>) {
+        // Entries whose nodes are moved in one go.
+        const RANKS: usize = 256;
+        mover.each(self.len.div_ceil(RANKS), |mover, index| {
+            self.root
+                .defrag(0, &(index * RANKS..(index + 1) * RANKS), mover);
+        });
     }
 }

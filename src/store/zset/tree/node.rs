@@ -2,6 +2,7 @@
 
 use super::{ScoredId, Seek};
 use crate::sharing::own;
+use crate::Mover;
 use std::cmp::Ordering;
 use std::sync::Arc;
 
@@ -221,6 +222,35 @@ impl TreeNode {
             (TreeNode::Leaf(left), TreeNode::Leaf(right)) => own(left).extend(&right, 0),
             (TreeNode::Inner(left), TreeNode::Inner(mut right)) => left.append(&mut right),
             _ => unreachable!("neighbours have the same depth"),
+        }
+    }
+
+    /// Defragments the nodes of this subtree whose first entry has one of `ranks`. `first` is the rank of this node's first entry.
+    pub fn defrag(
+        &mut self,
+        mut first: usize,
+        ranks: &std::ops::Range<usize>,
+        mover: &mut Mover<'_>,
+    ) {
+        let is_due = ranks.contains(&first);
+        match self {
+            TreeNode::Leaf(leaf) => {
+                if is_due {
+                    mover.arc(leaf);
+                }
+            }
+            TreeNode::Inner(children) => {
+                if is_due {
+                    mover.vec(children);
+                }
+                for child in children {
+                    let end = first + child.count as usize;
+                    if first < ranks.end && ranks.start < end {
+                        child.node.defrag(first, ranks, mover);
+                    }
+                    first = end;
+                }
+            }
         }
     }
 }

@@ -1,0 +1,30 @@
+//! Moves an entry and its value to other blocks of the allocator.
+
+use std::alloc::{alloc, handle_alloc_error};
+use std::ptr::NonNull;
+
+use super::{layout_for, KeyEntry};
+use crate::{Mover, Value};
+
+impl KeyEntry {
+    /// `self` is the table's own pointer, and the keyspace is held exclusively: copies of the pointer are invalid afterwards.
+    pub fn defrag(&mut self, mover: &mut Mover<'_>) {
+        let (size, layout) = (self.size(), layout_for(self.size()));
+        // SAFETY: the entry points to a block of this layout, of which `size` bytes are in use. None of them points into the block.
+        unsafe {
+            if mover.should_move(self.0.as_ptr(), layout.size()) {
+                let Some(moved) = NonNull::new(alloc(layout)) else {
+                    handle_alloc_error(layout)
+                };
+                moved.copy_from_nonoverlapping(self.0, size);
+                std::mem::replace(self, KeyEntry(moved)).free_shell();
+            }
+        }
+        if self.boxed().is_some() {
+            // SAFETY: the body of a boxed entry is the aligned pointer of a `Box<Value>` that the entry owns.
+            let value = unsafe { self.0.add(self.body_offset()).cast::<Box<Value>>().as_mut() };
+            mover.boxed(value);
+            value.defrag(mover);
+        }
+    }
+}
