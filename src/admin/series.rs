@@ -71,7 +71,12 @@ pub(super) static SINGLE: &[Single] = &[
     ("redis_allocator_resident_bytes", Gauge, "Bytes of pages in memory", |p| p.report.memory.resident as f64),
     ("redis_total_system_memory_bytes", Gauge, "Memory of the machine", |p| p.report.memory.system_total as f64),
     ("redis_lazyfree_pending_objects", Gauge, "Keys whose memory is being freed", |p| p.report.memory.freed_elsewhere.keys_waiting as f64),
-    ("redis_active_defrag_running", Gauge, "Whether memory is being moved", |_| 0.0),
+    ("redis_active_defrag_running", Gauge, "Percentage of a worker's time that defragmentation may take now, 0: not running", |p| p.report.workers_max(|w| w.defrag_effort_percent) as f64),
+    ("redis_defrag_hits", Gauge, "Allocations that defragmentation has moved", |p| p.report.totals.defrag_hits as f64),
+    ("redis_defrag_misses", Gauge, "Allocations that it has examined and left in place", |p| p.report.totals.defrag_misses as f64),
+    ("redis_defrag_key_hits", Gauge, "Keys of which it has moved something", |p| p.report.totals.defrag_key_hits as f64),
+    ("redis_defrag_key_misses", Gauge, "Keys of which it has moved nothing", |p| p.report.totals.defrag_key_misses as f64),
+    ("ringfort_defrag_seconds", Counter, "Time during which defragmentation was under way, added over workers", |p| p.report.totals.defrag_ms as f64 / 1e3),
 
     ("redis_loading_dump_file", Gauge, "Whether snapshot and log are being read", |p| flag(p.report.state == ServingState::Loading)),
     ("redis_rdb_changes_since_last_save", Gauge, "Changes since the last snapshot", |p| p.report.log.changes_since_snapshot as f64),

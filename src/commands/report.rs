@@ -288,6 +288,12 @@ pub struct WorkerTotals {
     pub connections_received: u64,
     pub connections_rejected: u64,
     pub evicted_clients: u64,
+    /// Blocks that defragmentation has moved or left in place, keys likewise, and the time during which it was under way.
+    pub defrag_hits: u64,
+    pub defrag_misses: u64,
+    pub defrag_key_hits: u64,
+    pub defrag_key_misses: u64,
+    pub defrag_ms: u64,
     /// Whose unfinished request, or unsent replies, were too long.
     pub closed_for_input: u64,
     pub closed_for_output: u64,
@@ -445,6 +451,9 @@ pub struct WorkerReport {
     pub shards_learning: u64,
     /// Of the shards that it leads, the copies on other nodes that lack more than the newest entries, or do not answer.
     pub copies_behind: u64,
+    /// Of the running pass of defragmentation, 0 without one: its share of the worker's time, and its age.
+    pub defrag_effort_percent: u64,
+    pub defrag_current_ms: u64,
     pub connected_clients: u64,
     /// From their sockets, and to them.
     pub reads: u64,
@@ -460,6 +469,11 @@ pub struct WorkerReport {
 }
 
 impl InfoReport {
+    /// The highest value that a gauge has on any worker.
+    pub fn workers_max(&self, gauge: fn(&WorkerReport) -> u64) -> u64 {
+        self.workers.iter().map(gauge).max().unwrap_or(0)
+    }
+
     pub fn uptime_seconds(&self) -> u64 {
         self.now.0.saturating_sub(self.identity.started.0) / 1_000
     }

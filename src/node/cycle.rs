@@ -207,8 +207,7 @@ impl Worker {
         }
         self.host.caches.publish(&self.io.stats.tracking);
         if self.number == 0 {
-            let memory = self.shared.measure_memory();
-            self.upkeep.unused_memory.look_at(&memory, now);
+            self.shared.measure_memory();
         }
     }
 }

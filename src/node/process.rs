@@ -97,15 +97,45 @@ pub fn end_in_order() {
     }
 }
 
+/// What this process has in physical memory.
+#[derive(Clone, Copy, Debug)]
+pub struct ResidentSet {
+    pub bytes: u64,
+    /// Without pages of files, such as the program itself.
+    pub anonymous_bytes: u64,
+}
+
+pub fn resident_set() -> ResidentSet {
+    let statm = fs::read_to_string("/proc/self/statm").unwrap_or_default();
+    let field = |number: usize| {
+        let pages = statm.split_ascii_whitespace().nth(number);
+        pages.and_then(|pages| pages.parse().ok()).unwrap_or(0) * rustix::param::page_size() as u64
+    };
+    ResidentSet {
+        bytes: field(1),
+        anonymous_bytes: field(1).saturating_sub(field(2)),
+    }
+}
+
 /// Bytes of this process in physical memory.
 pub fn resident_bytes() -> u64 {
-    let statm = fs::read_to_string("/proc/self/statm").unwrap_or_default();
-    let pages: u64 = statm
-        .split_ascii_whitespace()
-        .nth(1)
-        .and_then(|pages| pages.parse().ok())
-        .unwrap_or(0);
-    pages * rustix::param::page_size() as u64
+    resident_set().bytes
+}
+
+/// Allows or forbids new transparent huge pages for this process; existing ones stay. Does nothing if it was started with them forbidden.
+pub fn allow_huge_pages(is_allowed: bool) {
+    #[cfg(target_os = "linux")]
+    {
+        static WERE_ALLOWED: std::sync::OnceLock<bool> = std::sync::OnceLock::new();
+        // SAFETY: both options take numbers only.
+        let prctl = |option, value: libc::c_ulong| unsafe {
+            libc::prctl(option, value, 0_usize, 0_usize, 0_usize)
+        };
+        if *WERE_ALLOWED.get_or_init(|| prctl(libc::PR_GET_THP_DISABLE, 0) == 0) {
+            prctl(libc::PR_SET_THP_DISABLE, (!is_allowed).into());
+        }
+    }
+    tracing::debug!(is_allowed, "transparent huge pages switched");
 }
 
 /// The file system of this directory.

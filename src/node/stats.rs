@@ -13,6 +13,7 @@ use ringfort_commands::tally::CommandTally;
 use ringfort_store::{freed_elsewhere, FreedElsewhere};
 
 use super::database_counters::{counts_since, DatabaseCounters};
+use super::defrag::DefragStats;
 use super::write_times::{RecentWrites, WriteTimes};
 
 /// Kinds of error that are told apart; further ones count as [`OTHER_ERRORS`].
@@ -110,6 +111,7 @@ pub struct WorkerStats {
     pub log_syncs_pending: Counter,
 
     pub tracking: TrackingGauges,
+    pub defrag: DefragStats,
 
     /// Of writes asked here.
     pub write_times: WriteTimes,
@@ -189,6 +191,7 @@ impl WorkerStats {
             log_segments: counter(),
             log_syncs_pending: counter(),
             tracking: TrackingGauges::default(),
+            defrag: DefragStats::default(),
             write_times: WriteTimes::default(),
             commands: internal.into_iter().map(of_command).collect(),
             errors: Mutex::default(),
@@ -301,6 +304,8 @@ impl WorkerStats {
             shards_voting: self.shards_voting.get(),
             shards_learning: self.shards_learning.get(),
             copies_behind: self.copies_behind.get(),
+            defrag_effort_percent: self.defrag.effort_percent.get(),
+            defrag_current_ms: self.defrag.current_ms.get(),
             connected_clients: self.connected_clients.get(),
             reads: self.reads.get(),
             writes: self.writes.get(),
@@ -543,6 +548,11 @@ impl NodeStats {
             connections_received: self.sum(|w| &w.connections_received),
             connections_rejected: self.sum(|w| &w.connections_rejected),
             evicted_clients: self.sum(|w| &w.evicted_clients),
+            defrag_hits: self.sum(|w| &w.defrag.hits),
+            defrag_misses: self.sum(|w| &w.defrag.misses),
+            defrag_key_hits: self.sum(|w| &w.defrag.key_hits),
+            defrag_key_misses: self.sum(|w| &w.defrag.key_misses),
+            defrag_ms: self.sum(|w| &w.defrag.total_us) / 1_000,
             closed_for_input: self.sum(|w| &w.closed_for_input),
             closed_for_output: self.sum(|w| &w.closed_for_output),
             commands_processed: self.sum(|w| &w.commands_processed),
@@ -608,6 +618,11 @@ fn since(now: &WorkerTotals, then: &WorkerTotals) -> WorkerTotals {
         connections_received: now.connections_received - then.connections_received,
         connections_rejected: now.connections_rejected - then.connections_rejected,
         evicted_clients: now.evicted_clients - then.evicted_clients,
+        defrag_hits: now.defrag_hits - then.defrag_hits,
+        defrag_misses: now.defrag_misses - then.defrag_misses,
+        defrag_key_hits: now.defrag_key_hits - then.defrag_key_hits,
+        defrag_key_misses: now.defrag_key_misses - then.defrag_key_misses,
+        defrag_ms: now.defrag_ms - then.defrag_ms,
         closed_for_input: now.closed_for_input - then.closed_for_input,
         closed_for_output: now.closed_for_output - then.closed_for_output,
         commands_processed: now.commands_processed - then.commands_processed,

@@ -34,9 +34,12 @@ pub async fn serve(local: Rc<Local>, setup: Option<PeerSetup>, seat: ThreadSeat)
         }
     }
     let clock = spawn_local(clock(local.clone()));
+    let defrag = spawn_local(defragment(local.clone()));
     serve_clients(&local, seat).await;
-    clock.abort();
-    let _ = clock.await;
+    for task in [clock, defrag] {
+        task.abort();
+        let _ = task.await;
+    }
 }
 
 /// Serves the connections of one thread until it is told to stop.
@@ -228,6 +231,14 @@ async fn clock(local: Rc<Local>) {
         if has_errands || worker.flush_wanted {
             local.want_turn();
         }
+    }
+}
+
+/// Has its own pace, which follows memory pressure: unlike the other slices it must not yield to a flood of writes.
+async fn defragment(local: Rc<Local>) {
+    loop {
+        let pause = local.worker.lock().defrag_step();
+        tokio::time::sleep(pause).await;
     }
 }
 

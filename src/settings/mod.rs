@@ -3,6 +3,7 @@
 
 mod choices;
 mod cluster;
+mod defrag;
 mod environment;
 mod error;
 mod events;
@@ -29,6 +30,7 @@ pub use choices::{
     Profile, TlsAuthClients, TlsAuthClientsUser,
 };
 pub use cluster::ClusterSettings;
+pub use defrag::DefragSettings;
 pub use environment::CONFIG_VARIABLE;
 pub use error::{RewriteError, SetError, SettingOrigin, SettingsError};
 pub use events::{event_kind, event_letters};

@@ -220,6 +220,13 @@ settings! {
     MaxmemorySamples: "maxmemory-samples", int(1, 64), "5", Live, Memory, "About how many keys are examined for each one that is evicted.";
     LfuLogFactor: "lfu-log-factor", int(0, I32), "10", Live, Memory, "How many hits a key's frequency counter takes for each step.";
     LfuDecayTime: "lfu-decay-time", int(0, I32), "1", Live, Memory, "Minutes until an idle key's frequency counter goes down by one.";
+    Activedefrag: "activedefrag", SettingKind::Bool, "yes", Live, Memory, "Move data out of partly used pages in the background, so that resident memory follows the size of the data.";
+    ActiveDefragIgnoreBytes: "active-defrag-ignore-bytes", bytes(1, ANY), "4mb", Live, Memory, "Bytes of fragmentation below which defragmentation does not start.";
+    ActiveDefragThresholdLower: "active-defrag-threshold-lower", int(0, 1000), "5", Live, Memory, "Fragmentation, as a percentage of allocated memory, at which defragmentation starts.";
+    ActiveDefragThresholdUpper: "active-defrag-threshold-upper", int(0, 1000), "400", Live, Memory, "Fragmentation, as a percentage of allocated memory, at which it works with maximum effort.";
+    ActiveDefragCycleMin: "active-defrag-cycle-min", int(1, 99), "1", Live, Memory, "Minimum effort: the percentage of a worker's time that defragmentation takes at the lower threshold.";
+    ActiveDefragCycleMax: "active-defrag-cycle-max", int(1, 99), "90", Live, Memory, "Maximum effort: the percentage that it takes at the upper threshold, or when fragmentation takes memory a fifth above maxmemory.";
+    ActiveDefragMaxScanFields: "active-defrag-max-scan-fields", int(1, ANY), "1000", Live, Memory, "Allocations of a large value that defragmentation examines before it checks whether its time slice is over.";
 
     ScriptInstructionsMax: "script-instructions-max", int(1_000_000, ANY), "5000000000", Live, Clients, "Instructions of Lua after which a script is ended; a call of a command counts as a hundred. CONFIG SET holds for all nodes.";
     BusyReplyThreshold: "busy-reply-threshold" or "lua-time-limit", int(0, ANY), "5000", Live, Clients, "Milliseconds for which commands wait for a worker that a script holds, before they are answered BUSY; 0: as long as it takes.";
@@ -300,7 +307,6 @@ settings! {
     LazyfreeLazyUserDel: "lazyfree-lazy-user-del", SettingKind::Bool, "no", Fixed, Compatibility, "Large values are always freed on a thread of their own.";
     LazyfreeLazyUserFlush: "lazyfree-lazy-user-flush", SettingKind::Bool, "no", Fixed, Compatibility, "Large values are always freed on a thread of their own.";
     ReplicaLazyFlush: "replica-lazy-flush" or "slave-lazy-flush", SettingKind::Bool, "no", Fixed, Compatibility, "Large values are always freed on a thread of their own.";
-    Activedefrag: "activedefrag", SettingKind::Bool, "no", Fixed, Compatibility, "Memory is not moved while it is in use.";
     Activerehashing: "activerehashing", SettingKind::Bool, "yes", Fixed, Compatibility, "Tables grow as they are used.";
     DynamicHz: "dynamic-hz", SettingKind::Bool, "no", Fixed, Compatibility, "hz stays as it is set.";
     ActiveExpireEffort: "active-expire-effort", int(1, 10), "1", Fixed, Compatibility, "Expiry works at one pace.";

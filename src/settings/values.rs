@@ -5,6 +5,7 @@ use super::choices::{
     Profile,
 };
 use super::cluster::ClusterSettings;
+use super::defrag::DefragSettings;
 use super::forms::{
     parse_bind, parse_percentiles, parse_server, BindAddress, HostPort, OutputLimits,
 };
@@ -293,6 +294,7 @@ pub struct Live {
     pub database_quotas: PerDatabase,
     pub database_policies: PerDatabase,
     pub maxmemory_samples: u32,
+    pub defrag: DefragSettings,
     pub lfu_log_factor: u32,
     pub lfu_decay_time_minutes: u32,
     pub script_instructions_max: u64,
@@ -387,6 +389,7 @@ impl Live {
             database_quotas: per_database(Id::DatabaseMaxmemory, &QUOTA),
             database_policies: per_database(Id::DatabaseMaxmemoryPolicy, &POLICY),
             maxmemory_samples: u32(Id::MaxmemorySamples),
+            defrag: DefragSettings::from_values(values),
             lfu_log_factor: u32(Id::LfuLogFactor),
             lfu_decay_time_minutes: u32(Id::LfuDecayTime),
             script_instructions_max: u64(Id::ScriptInstructionsMax),

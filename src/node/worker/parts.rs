@@ -8,11 +8,11 @@ use ringfort_store::{EventFilter, Timestamp};
 use super::beside::Beside;
 use super::long_applies::LongApplied;
 use super::CLOCK_STEP_NS;
-use crate::allocator::UnusedMemory;
 use crate::backups::BackupSource;
 use crate::budgets::LogShares;
 use crate::catch_up::{Received, WantedSnapshot};
 use crate::clock::{monotonic_clock, steady_at};
+use crate::defrag::Defragmenter;
 use crate::digests::Digests;
 use crate::expiry::Expiry;
 use crate::feed::FeedWriter;
@@ -168,7 +168,7 @@ pub struct DataUpkeep {
     pub(crate) log_shares: LogShares,
     /// What ended replicas have left.
     pub(crate) tidying: Tidying,
-    pub(crate) unused_memory: UnusedMemory,
+    pub(crate) defrag: Defragmenter,
 }
 
 /// Who reads what this worker applies.

@@ -1,4 +1,4 @@
-//! What a worker does in slices between its turns: snapshots, digests, the removal of due keys, and KEYS. Each of these owns its state, and is given here what it needs of the worker.
+//! What a worker does in slices between its turns: snapshots, digests, the removal of due keys, defragmentation, and KEYS. Each of these owns its state, and is given here what it needs of the worker.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
@@ -43,6 +43,14 @@ impl Worker {
         }
         self.note_event("expire-cycle", ticks);
         self.upkeep.expiry.end_slice(begun.elapsed())
+    }
+
+    /// A slice of defragmentation, if it is time for one. Returns the time after which to call again.
+    pub fn defrag_step(&mut self) -> Duration {
+        let (ticks, stats) = (self.io.ticks.raw(), &self.io.stats.defrag);
+        let pause = self.upkeep.defrag.step(&mut self.shards, &self.live, stats);
+        self.note_event("active-defrag-cycle", ticks);
+        pause
     }
 
     /// A slice of the oldest KEYS; true while there is more to do soon.

@@ -115,6 +115,13 @@ const LINKS: &str = "MIGRATE and REPLICAOF speak TLS now; what nodes say to each
 pub static DIRECTIVES: &[Directive] = &[
     // ---- taken
     taken(&["aclfile"]),
+    taken(&["active-defrag-cycle-max"]),
+    taken(&["active-defrag-cycle-min"]),
+    taken(&["active-defrag-ignore-bytes"]),
+    taken(&["active-defrag-max-scan-fields"]),
+    taken(&["active-defrag-threshold-lower"]),
+    taken(&["active-defrag-threshold-upper"]),
+    taken(&["activedefrag"]),
     taken(&["bind"]),
     taken(&["busy-reply-threshold", "lua-time-limit"]),
     taken(&["client-output-buffer-limit"]),
@@ -203,14 +210,7 @@ pub static DIRECTIVES: &[Directive] = &[
     explained(&["unixsocket"], &[""], "clients connect by TCP alone"),
     // ---- without a meaning
     unused(&["acllog-max-len"]),
-    unused(&["active-defrag-cycle-max"]),
-    unused(&["active-defrag-cycle-min"]),
-    unused(&["active-defrag-ignore-bytes"]),
-    unused(&["active-defrag-max-scan-fields"]),
-    unused(&["active-defrag-threshold-lower"]),
-    unused(&["active-defrag-threshold-upper"]),
     unused(&["active-expire-effort"]),
-    unused(&["activedefrag"]),
     unused(&["activerehashing"]),
     unused(&["always-show-logo"]),
     unused(&["aof-disable-auto-gc"]),

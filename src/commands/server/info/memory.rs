@@ -31,7 +31,8 @@ pub fn memory(source: &Source, lines: &mut Lines) {
     fragmentation(source, lines);
     overhead(source, lines);
     lines.put("mem_allocator", "jemalloc");
-    lines.zeros(&["active_defrag_running"]);
+    let effort = source.report.workers_max(|it| it.defrag_effort_percent);
+    lines.put("active_defrag_running", effort);
     let freed = &memory.freed_elsewhere;
     lines.put("lazyfree_pending_objects", freed.keys_waiting);
     lines.put("lazyfreed_objects", freed.keys_freed);

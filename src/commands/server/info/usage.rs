@@ -56,6 +56,15 @@ pub fn stats(source: &Source, lines: &mut Lines) {
     lines.put("tracking_total_keys", tracking.keys);
     lines.put("tracking_total_items", tracking.items);
     lines.put("tracking_total_prefixes", tracking.prefixes);
+    lines.put("active_defrag_hits", totals.defrag_hits);
+    lines.put("active_defrag_misses", totals.defrag_misses);
+    lines.put("active_defrag_key_hits", totals.defrag_key_hits);
+    lines.put("active_defrag_key_misses", totals.defrag_key_misses);
+    lines.put("total_active_defrag_time", totals.defrag_ms);
+    lines.put(
+        "current_active_defrag_time",
+        source.report.workers_max(|it| it.defrag_current_ms),
+    );
     lines.zeros(NOT_HERE);
     lines.put("total_error_replies", totals.error_replies);
     lines.zeros(&["dump_payload_sanitizations"]);
@@ -110,12 +119,6 @@ const NOT_HERE: &[&str] = &[
     "total_forks",
     "migrate_cached_sockets",
     "slave_expires_tracked_keys",
-    "active_defrag_hits",
-    "active_defrag_misses",
-    "active_defrag_key_hits",
-    "active_defrag_key_misses",
-    "total_active_defrag_time",
-    "current_active_defrag_time",
     "unexpected_error_replies",
     "evicted_scripts",
 ];
