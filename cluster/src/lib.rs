@@ -4,6 +4,7 @@ pub mod codec;
 mod crc16;
 pub mod entry;
 pub mod forming;
+pub mod heal;
 pub mod meta;
 pub mod node_id;
 pub mod placement;

@@ -11,6 +11,7 @@ use std::sync::mpsc::{sync_channel, Receiver, RecvTimeoutError};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use ringfort_cluster::heal::is_first_after_restart;
 use ringfort_cluster::topology::META_GROUP;
 use ringfort_cluster::ShardId;
 use ringfort_node::feed_wire::FeedSum;
@@ -292,7 +293,13 @@ impl Gathering<'_> {
                 reached.is_some_and(|it| it.index <= *last || feed.next > feed.first)
             })
         };
+        // A log that is shorter than it was belongs to a group that has restarted empty.
+        let is_as_long = |(group, last): (&u16, &u64)| {
+            let mut reached = feeds.iter().flat_map(|feed| &feed.reached);
+            reached.any(|it| self.group_of(it.shard).0 == *group && it.index >= *last)
+        };
         if place.reached.is_empty()
+            || !place.reached.iter().all(is_as_long)
             || ago_ms > GOES_ON_MS
             || backup.moment_ms > place.span.until_ms
             || !place.reached.iter().all(goes_on)
@@ -443,6 +450,10 @@ impl Gathering<'_> {
                 continue;
             };
             let index = head.index.0;
+            if *last > 0 && is_first_after_restart(head.index, head.term) {
+                let shard = head.group.name();
+                return Err(BackupError::Nodes(format!("{shard} has restarted empty")));
+            }
             if index <= *last {
                 continue;
             }

@@ -30,6 +30,8 @@ struct FakeNode {
     is_slow: AtomicBool,
     /// What was asked for of the log.
     read_from: AtomicU64,
+    /// Its entries are those of a shard that has restarted empty.
+    has_restarted: AtomicBool,
 }
 
 impl Nodes for FakeNode {
@@ -65,7 +67,7 @@ impl Nodes for FakeNode {
         for number in from..self.given.load(Relaxed) {
             let entry = LogEntry {
                 index: Index(number + 1),
-                term: Term(1),
+                term: Term(1 << (20 * u64::from(self.has_restarted.load(Relaxed)))),
                 kind: EntryKind::Empty,
                 data: Bytes::new(),
             };
@@ -179,4 +181,16 @@ fn whoever_comes_next_goes_on_where_the_last_one_has_stopped_unless_something_is
     run(1).unwrap();
     assert_eq!(node.snapshots.load(Relaxed), 4);
     assert_eq!(LogSpan::all(&vault).unwrap().len(), 2);
+    // The shard has restarted empty, and its new log is longer than the old one was.
+    node.has_restarted.store(true, Relaxed);
+    apply(1);
+    let error = run(1).unwrap_err().to_string();
+    assert!(error.contains("restarted empty"), "{error}");
+    run(1).unwrap();
+    assert_eq!(node.snapshots.load(Relaxed), 6);
+    // Once more, and now it is shorter.
+    node.applied.store(2, Relaxed);
+    node.given.store(2, Relaxed);
+    run(1).unwrap();
+    assert_eq!(node.snapshots.load(Relaxed), 8);
 }

@@ -7,8 +7,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bincode::{Decode, Encode};
-use ringfort_cluster::topology::Topology;
-use ringfort_cluster::{codec, NodeId, ReplicaId, ShardId};
+use ringfort_cluster::heal::meta::{has_newer, newest};
+use ringfort_cluster::topology::{Topology, META_GROUP};
+use ringfort_cluster::{codec, Epoch, NodeId, ReplicaId, ShardId};
 
 use super::disk::{read_full_at, write_all_at, SharedDisk};
 use super::marker::DirectoryError;
@@ -25,6 +26,9 @@ const CRC_BYTES: usize = 4;
 const ABSENT: u32 = u32::MAX;
 /// Two topologies of the largest size, and the rest.
 const STATE_BYTES_MAX: usize = 3 * codec::VALUE_BYTES_MAX;
+
+/// The promised ballot is stored as the tombstone of this group, which does not exist: the layout stays one that older versions read.
+const BALLOT: ShardId = ShardId(META_GROUP.0 - 1);
 
 /// What a node is in its cluster. Groups are the shards, and the meta group under its own number.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -64,6 +68,13 @@ impl PersistentNodeState {
         }
         let tombstone = self.tombstones.entry(group).or_default();
         *tombstone = id.max(*tombstone);
+    }
+
+    /// Promises a ballot for a restart of the meta group, and gives up its replicas up to this id.
+    pub fn promise_ballot(&mut self, ballot: Epoch, last: ReplicaId) {
+        self.give_up(BALLOT, ReplicaId(ballot.0));
+        let tombstone = self.tombstones.entry(META_GROUP).or_default();
+        *tombstone = last.max(*tombstone);
     }
 
     fn encode(&self, node: NodeId) -> Result<Vec<u8>, String> {
@@ -227,6 +238,17 @@ impl StateKeeper {
         self.lock().state.tombstones.get(&group).copied()
     }
 
+    /// The highest ballot that was promised for a restart of the meta group.
+    pub fn promised_ballot(&self) -> Epoch {
+        Epoch(self.tombstone(BALLOT).unwrap_or_default().0)
+    }
+
+    /// The newest topology that was kept.
+    pub fn topology(&self) -> Option<Topology> {
+        let bytes = self.lock().state.topology.clone();
+        Topology::decode(&bytes?).ok()
+    }
+
     /// The replicas that take part in nothing until somebody has decided about them.
     pub fn suspects(&self) -> Vec<(ShardId, ReplicaId)> {
         let kept = self.lock();
@@ -259,11 +281,11 @@ impl StateKeeper {
     /// A failing or full disk.
     pub fn keep_topology(&self, topology: &Topology) -> Result<(), DirectoryError> {
         let _changing = self.begin_change();
-        let before = self.lock().state.topology.clone();
-        let before = before.and_then(|bytes| Topology::decode(&bytes).ok());
-        if before.is_some_and(|before| before.epoch >= topology.epoch) {
-            return Ok(());
-        }
+        let topology = match self.topology() {
+            Some(kept) if !has_newer(topology, (kept.epoch, kept.meta.changed)) => return Ok(()),
+            Some(kept) => newest(kept, topology.clone()),
+            None => topology.clone(),
+        };
         let path = self.dir.join(NAME);
         let encoded = topology.encode().map_err(io::Error::other);
         let encoded = encoded.map_err(|error| DirectoryError::io("write", &path, error))?;

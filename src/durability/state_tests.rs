@@ -188,3 +188,33 @@ fn a_full_disk_leaves_the_state_as_it_was() {
     assert_eq!(keeper.state(), state());
     assert_eq!(open(&disk).state(), state());
 }
+
+#[test]
+fn a_promised_ballot_and_the_newest_membership_of_the_meta_group_outlive_a_restart() {
+    let (_, disk) = sim(1);
+    let keeper = open(&disk);
+    let mut topology = Topology::default();
+    let init = ringfort_cluster::MetaCommand::Init {
+        cluster_id: ringfort_cluster::topology::ClusterId(1),
+        shards: 1,
+        replicas: 3,
+        node: Node::new(ME, "h", NodePorts::default()),
+    };
+    topology.apply(&init).unwrap();
+    keeper.keep_topology(&topology).unwrap();
+    let mut applied = topology.clone();
+    applied.meta.changed = Epoch(3);
+    keeper.keep_topology(&applied).unwrap();
+    topology.epoch = Epoch(9);
+    keeper.keep_topology(&topology).unwrap();
+    let promised = keeper.change(|state| state.promise_ballot(Epoch(4096), ReplicaId(5)));
+    promised.unwrap();
+
+    let keeper = open(&disk);
+    let kept = keeper.topology().unwrap();
+    assert_eq!((kept.epoch, kept.meta.changed), (Epoch(9), Epoch(3)));
+    assert_eq!(keeper.promised_ballot(), Epoch(4096));
+    assert!(keeper.begin_replicas(&[(META, ReplicaId(5))]).is_err());
+    // The old group may go on after all, and give this node its next id.
+    keeper.begin_replicas(&[(META, ReplicaId(6))]).unwrap();
+}

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
+use ringfort_cluster::heal::is_first_after_restart;
 use ringfort_cluster::{Epoch, ShardId};
 use ringfort_commands::MirrorTraits;
 use ringfort_node::feed::FedEntry;
@@ -174,7 +175,7 @@ impl Pump<'_> {
     fn take(&mut self, fed: &FedEntry) -> Result<(), MirrorError> {
         let index = fed.entry.index.0;
         let reached = self.reached.entry(fed.group).or_default();
-        if index <= *reached {
+        if index <= *reached && !is_first_after_restart(fed.entry.index, fed.entry.term) {
             return Ok(());
         }
         if index != *reached + 1 {

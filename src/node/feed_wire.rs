@@ -95,6 +95,7 @@ pub fn checked(mut file: Bytes) -> Result<FedEntries, BadFeed> {
 pub struct FedHead {
     pub group: ShardId,
     pub index: Index,
+    pub term: Term,
     pub place: Range<usize>,
 }
 
@@ -131,6 +132,7 @@ impl Iterator for FedHeads<'_> {
         Some(Ok(FedHead {
             group: ShardId(u16::from_le_bytes([head[8], head[9]])),
             index: Index(u64_in(head, 16)),
+            term: Term(u64_in(head, 24)),
             place: at..end,
         }))
     }

@@ -36,6 +36,7 @@ struct View<'a> {
     me: NodeId,
     now: Monotonic,
     is_removed: bool,
+    has_lease: bool,
 }
 
 impl View<'_> {
@@ -56,7 +57,7 @@ impl ForwardView for View<'_> {
     fn runs_here(&self, shard: u16, is_write: bool) -> bool {
         match is_write {
             true => self.shard(shard).leads(),
-            false => self.shard(shard).may_read(self.now),
+            false => self.shard(shard).may_read(self.now) && self.has_lease,
         }
     }
 
@@ -81,6 +82,7 @@ impl Worker {
             now: self.monotonic(),
             me: self.shared.node_id(),
             is_removed: self.membership.is_removed,
+            has_lease: self.healing.may_serve(self.monotonic()),
             shards: &self.shards,
             reader: &self.reader,
             peers: self.peers.as_ref(),

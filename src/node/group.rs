@@ -165,6 +165,7 @@ impl Worker {
         self.leave_on();
         self.forwarding.former.tick();
         let now = self.refresh_monotonic();
+        self.tick_healing(now);
         self.bear_with_loaded_nodes();
         let stands_back = self.shared.clock_check.is_far();
         for place in 0..self.shards.len() {
@@ -214,13 +215,15 @@ impl Worker {
     /// Notices that a replica has become its group's leader or is it no more: nobody else can answer for what it proposed.
     pub(super) fn look_at_leadership(&mut self, place: usize) {
         self.look_at_order(place);
+        let is_fenced = self.is_fenced(place);
         let shard = &mut self.shards[place];
         let replica = &shard.replica;
         let term = replica.is_leader().then(|| replica.term());
         let leads = term.is_some()
             && replica.has_applied_own_term()
             && replica.transferring_to().is_none()
-            && !shard.standing.gives_away();
+            && !shard.standing.gives_away()
+            && !is_fenced;
         let had = std::mem::replace(&mut shard.standing.term, term);
         let led = std::mem::replace(&mut shard.standing.leads, leads);
         if had.is_some() && had != term {
@@ -263,8 +266,9 @@ impl Worker {
     pub(super) fn look_at_membership(&mut self, place: usize) {
         let shard = &mut self.shards[place];
         shard.standing.decides_alone = shard.decides_alone();
-        self.shared
-            .note_alone(shard.id.0, shard.standing.decides_alone);
+        // Commands over several shards read those that decide alone without a look at any lease.
+        let is_alone = shard.standing.decides_alone && self.healing.leases_since().is_none();
+        self.shared.note_alone(shard.id.0, is_alone);
         self.membership.copies_behind = None;
     }
 
@@ -421,13 +425,15 @@ impl Worker {
 
     /// Puts a replica's messages on their way to the nodes of their receivers.
     pub(super) fn post(&mut self, place: usize, messages: &mut Vec<Message>) {
+        // Without heartbeats and votes from here the other replicas elect a leader that can serve.
+        let is_fenced = self.is_fenced(place);
         let shard = &mut self.shards[place];
         let group = (shard.replica.shard(), shard.replica.epoch());
         let me = self.shared.node_id();
         for message in messages.drain(..) {
             let to = ReplicaId(message.to);
             let sent = match (shard.node_of(to), &mut self.peers) {
-                (Some(node), Some(peers)) => {
+                (Some(node), Some(peers)) if !is_fenced => {
                     let is_up = |node| peers.is_up(node, Channel::Raft);
                     let is_awaited = is_awaited(shard, &message, me, node, is_up);
                     peers.push_raft(node, group, &message, is_awaited)

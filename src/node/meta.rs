@@ -100,7 +100,7 @@ impl Worker {
     }
 
     /// The place of this node's copy of the meta group, if it is here and held.
-    fn meta_place(&self) -> Option<usize> {
+    pub(super) fn meta_place(&self) -> Option<usize> {
         let number = self.reader.map.shards();
         if self.worker_of(number) != self.number {
             return None;
@@ -212,6 +212,7 @@ impl Worker {
 
     /// A replica's state has moved on: where it is the meta group's, everybody on this node can know.
     pub(super) fn meta_applied(&mut self, place: usize) {
+        self.store_meta(place);
         let Some(topology) = &self.shards[place].meta else {
             return;
         };

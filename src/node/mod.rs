@@ -53,6 +53,7 @@ mod gather;
 pub mod gathered;
 mod group;
 mod handover;
+mod healing;
 mod held_replies;
 mod homes;
 mod host;

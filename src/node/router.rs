@@ -382,7 +382,8 @@ impl Worker {
     /// Whether a read of a shard of this worker may be answered from what is applied here, now.
     #[inline]
     pub(super) fn reads_here(&self, place: usize, shard: u16) -> bool {
-        let may_read = self.shards[place].may_read(self.monotonic());
+        let now = self.monotonic();
+        let may_read = self.shards[place].may_read(now) && self.healing.may_serve(now);
         may_read && !self.forwarding.has_waiting(shard)
     }
 

@@ -114,7 +114,8 @@ impl Worker {
                 };
                 continue;
             }
-            if !self.shards[place].may_read(self.monotonic()) {
+            let now = self.monotonic();
+            if !self.shards[place].may_read(now) || !self.healing.may_serve(now) {
                 return self.scan_elsewhere(scan);
             }
             // A key that was renamed may be gone elsewhere and not here yet: the next call goes on from here. Only the very beginning has no cursor.
@@ -282,7 +283,7 @@ impl Worker {
         let (now, seed) = (self.now(), self.rng.next_u64());
         let first = self.drawn_place(&lens, total);
         let drawn = &self.shards[first];
-        if !drawn.standing.decides_alone {
+        if !self.shared.decides_alone(drawn.id.0) {
             let invocation = Invocation::for_reply(&target, command, args.as_args(), database);
             let shard = drawn.id.0;
             return match led_only || total > FEW_KEYS {

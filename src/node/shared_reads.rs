@@ -272,7 +272,10 @@ impl Worker {
     #[inline]
     fn reads_shared(&self, prepared: &PreparedCommand, now: ringfort_cluster::Monotonic) -> bool {
         let shard = &self.shards[usize::from(prepared.shard_place)];
-        !shard.is_locked() && shard.may_read(now) && !self.forwarding.has_waiting(prepared.shard)
+        !shard.is_locked()
+            && shard.may_read(now)
+            && self.healing.may_serve(now)
+            && !self.forwarding.has_waiting(prepared.shard)
     }
 
     /// Looks at requests that one of the worker's threads is about to run, and says how many may follow that nobody looks at.

@@ -126,6 +126,15 @@ impl TopologyCell {
         doubts.clone()
     }
 
+    /// A replica was given up while the node runs.
+    pub(super) fn note_lost(&self, replica: (ShardId, ReplicaId)) {
+        let mut doubts = self.doubts.lock().unwrap_or_else(PoisonError::into_inner);
+        // A node has one replica of a group at a time, so earlier ones need not be reported any more.
+        let (group, id) = replica;
+        doubts.lost.retain(|lost| lost.0 != group || lost.1 > id);
+        doubts.lost.push(replica);
+    }
+
     /// A suspect replica takes part again.
     pub fn trust(&self, replica: (ShardId, ReplicaId)) {
         let mut doubts = self.doubts.lock().unwrap_or_else(PoisonError::into_inner);
@@ -147,7 +156,7 @@ impl TopologyCell {
         self.keep(&self.current())
     }
 
-    fn keep(&self, topology: &Topology) -> Result<(), String> {
+    pub(super) fn keep(&self, topology: &Topology) -> Result<(), String> {
         self.keeper.get().map_or(Ok(()), |keep| keep(topology))
     }
 

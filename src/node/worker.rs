@@ -24,6 +24,7 @@ use super::busy_keys::BusyKeys;
 use super::clock::monotonic_clock;
 use super::eviction::Evictor;
 use super::forward::Forwarding;
+use super::healing::Healing;
 use super::host::NodeHost;
 use super::io::{Io, Message};
 use super::outward::Outward;
@@ -60,6 +61,7 @@ pub struct Worker {
     pub live: LiveView,
     pub(super) view: ViewReader,
     pub(super) clock: WorkerClock,
+    pub healing: Healing,
     pub rng: Rng,
 
     // The data, and how it is kept.
@@ -122,6 +124,7 @@ impl Worker {
             host,
             view: ViewReader::new(&parts.shared.view),
             evictor: Evictor::new(parts.number, parts.shared.eviction.clone()),
+            healing: Healing::new(&parts.shared.topology.current()),
             shared: parts.shared,
             live: parts.live,
             clock: WorkerClock::new(),
@@ -382,8 +385,9 @@ impl Worker {
     }
 
     fn flush_shards(&mut self, may_wait: bool) -> bool {
-        let mut dirty = std::mem::take(&mut self.turn.dirty);
         let now = self.refresh_clock();
+        self.look_at_lease();
+        let mut dirty = std::mem::take(&mut self.turn.dirty);
         // Reads need no room in the log, whatever becomes of the writes.
         dirty.retain(|&place| {
             let writes = self.shards[place].has_writes();

@@ -5,6 +5,7 @@ use ringfort_cluster::codec::{self, CodecError};
 use ringfort_cluster::forming::{
     shortened, FormingMessage, MessageError, ADDRESS_BYTES_MAX, REASON_BYTES_MAX,
 };
+use ringfort_cluster::heal::{HealAnswer, HealQuestion};
 use ringfort_cluster::recover::{RecoverAnswer, RecoverQuestion};
 use ringfort_cluster::steward::{
     ClockReading, NodeReport, Order, StewardMessageError, GROUPS_OF_REPORT_MAX,
@@ -33,6 +34,7 @@ const RECOVER: u8 = 9;
 const CLOCK: u8 = 10;
 const BACKUP: u8 = 11;
 const FEED: u8 = 12;
+const HEAL: u8 = 13;
 
 /// The longest question of an operator or a client: the code of all functions that a cluster may have, in base64.
 const OPERATE_BYTES_MAX: usize = 2 << 20;
@@ -63,6 +65,8 @@ pub enum ControlRequest {
     Backup(BackupQuestion),
     /// What the node has applied, and its snapshots.
     Feed(FeedQuestion),
+    /// About leases and a restart of the meta group. Nodes that know no newer semantics than 3 refuse it.
+    Heal(HealQuestion),
 }
 
 /// The answer to a question of the same kind.
@@ -81,6 +85,7 @@ pub enum Response {
     Clock(ClockAnswer),
     Backup(BackupAnswer),
     Feed(FeedAnswer),
+    Heal(HealAnswer),
     /// This question has no answer here.
     Refused(String),
 }
@@ -170,6 +175,7 @@ impl ControlRequest {
             Self::Operate(question) => tagged(OPERATE, &question.to_json()?),
             Self::Digest(question) => tagged(DIGEST, &question.encode()?),
             Self::Feed(question) => tagged(FEED, &question.encode()?),
+            Self::Heal(question) => tagged(HEAL, &question.encode()?),
         })
     }
 
@@ -189,6 +195,7 @@ impl ControlRequest {
             CLOCK => Self::Clock(codec::decode(rest)?),
             BACKUP => Self::Backup(BackupQuestion::decode(rest)?),
             FEED => Self::Feed(FeedQuestion::decode(rest)?),
+            HEAL => Self::Heal(HealQuestion::decode(rest)?),
             OPERATE if rest.len() > OPERATE_BYTES_MAX => {
                 return Err(ControlError::Unsound("too long a question"));
             }
@@ -229,6 +236,7 @@ impl Response {
             Self::Operate(answer) => tagged(OPERATE, &answer.to_json()?),
             Self::Digest(answer) => tagged(DIGEST, &answer.encode()?),
             Self::Feed(answer) => tagged(FEED, &answer.encode()?),
+            Self::Heal(answer) => tagged(HEAL, &answer.encode()?),
             Self::Refused(text) => tagged(REFUSED, &codec::encode(&shortened(text))?),
         })
     }
@@ -260,6 +268,7 @@ impl Response {
             OPERATE => Self::Operate(Box::new(OperatorAnswer::from_json(rest)?)),
             DIGEST => Self::Digest(DigestAnswer::decode(rest)?),
             FEED => Self::Feed(FeedAnswer::decode(rest)?),
+            HEAL => Self::Heal(HealAnswer::decode(rest)?),
             REFUSED => Self::Refused(text_of(rest)?),
             kind => return Err(ControlError::Kind(kind)),
         })

@@ -57,6 +57,7 @@ fn requests() -> Vec<ControlRequest> {
             token: 5,
             ask: DigestAsk::Mark,
         }),
+        ControlRequest::Heal(HealQuestion::CheckIn(Default::default())),
         ControlRequest::Clock(None),
         ControlRequest::Clock(Some(ClockReading {
             ahead_us: -3,
@@ -83,6 +84,7 @@ fn responses() -> Vec<Response> {
         Response::Order(Ok(())),
         Response::Order(Err("no".into())),
         Response::Offer(Epoch(7)),
+        Response::Heal(HealAnswer::Lease(Some(Epoch(7)))),
         Response::Clock(ClockAnswer {
             wall_us: 1_700_000_000_000_000,
             most_ahead_us: Some(-8),

@@ -217,6 +217,7 @@ fn follow_topology(local: &Local) {
     for (group, id) in taken.start {
         done = done.and(worker.start_replica(group, id));
     }
+    worker.start_restarted_groups();
     if let Err(error) = done {
         if worker.may_complain_of(&error) {
             tracing::warn!("{error}");

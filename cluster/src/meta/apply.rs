@@ -61,6 +61,7 @@ impl Topology {
             } => self.record_membership(*shard, members, *changed)?,
             MetaCommand::MarkLost { shard, replica } => self.mark_lost(*shard, *replica)?,
             MetaCommand::Recover(recovery) => self.recover(recovery)?,
+            MetaCommand::Heal(command) => self.heal(command)?,
         };
         if changed {
             self.epoch = self.epoch.next();

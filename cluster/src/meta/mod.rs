@@ -6,10 +6,12 @@
 
 mod apply;
 mod error;
+mod heal;
 mod record;
 mod recover;
 
 pub use error::MetaError;
+pub use heal::HealCommand;
 pub use recover::{Recovery, EPOCHS_PASSED_OVER, IDS_PASSED_OVER};
 
 use crate::codec::{self, CodecError};
@@ -95,6 +97,8 @@ pub enum MetaCommand {
         based_on: Epoch,
         items: Vec<(String, Option<Vec<u8>>)>,
     },
+    /// A step of self-healing. Proposed from [`HEAL_SEMANTICS`](crate::heal::HEAL_SEMANTICS) on.
+    Heal(HealCommand),
 }
 
 /// What an accepted command has done.

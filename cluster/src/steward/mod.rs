@@ -24,11 +24,11 @@ pub use report::{GroupReport, LedGroup, NodeLoad, NodeReport, GROUPS_OF_REPORT_M
 
 use crate::codec::{self, CodecError};
 use crate::forming::member::is_described_by;
-use crate::meta::MetaCommand;
+use crate::meta::{MetaCommand, Recovery};
 use crate::placement::{
     given_up, plan, rebalance, wishes, GroupSeen, Observed, PlacementLimits, PlacementStep,
 };
-use crate::topology::{Members, Topology, NODES_MAX};
+use crate::topology::{Members, ReplicaFate, Topology, NODES_MAX};
 use crate::types::{Monotonic, ReplicaId, ShardId, Term};
 use crate::NodeId;
 use crate::SLOTS;
@@ -293,6 +293,7 @@ impl Steward {
         };
         let news = self.news(now, topology, &seen, &doubted);
         let mut actions: Vec<StewardAction> = news.map(StewardAction::Propose).collect();
+        actions.extend(strangers(topology, &seen).map(StewardAction::Propose));
         actions.extend(newer_semantics(topology).map(StewardAction::Propose));
         actions.extend(wished.into_iter().map(StewardAction::Propose));
         let steps = steps.into_iter();
@@ -433,6 +434,28 @@ fn newer_semantics(topology: &Topology) -> Option<MetaCommand> {
     let known = topology.nodes.values().map(|node| node.semantics);
     let semantics = known.min()?;
     (semantics > topology.semantics).then_some(MetaCommand::RaiseSemantics { semantics })
+}
+
+/// A restarted meta group may have forgotten the last ids that it gave out. Members under such ids are recorded as lost, and so removed.
+fn strangers(topology: &Topology, seen: &Seen) -> Option<MetaCommand> {
+    let mut strangers = Vec::new();
+    for (&shard, group) in &seen.groups {
+        let Some(place) = topology
+            .place(shard)
+            .filter(|it| group.changed > it.changed)
+        else {
+            continue;
+        };
+        let members = group.members.all().into_iter();
+        let forgotten = members.filter(|id| place.fate(*id) == ReplicaFate::Removed);
+        strangers.extend(forgotten.map(|id| (shard, id)));
+    }
+    (!strangers.is_empty()).then(|| {
+        MetaCommand::Recover(Recovery {
+            strangers,
+            ..Recovery::default()
+        })
+    })
 }
 
 /// Whether most voters of a group are neither suspect nor given up: then it loses nothing with those that are.

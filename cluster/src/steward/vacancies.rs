@@ -23,6 +23,12 @@ impl Vacancies {
 }
 
 impl Steward {
+    /// Whether a node that is up has reported that it leads a group, as of the last tick.
+    #[must_use]
+    pub fn is_led(&self, group: ShardId) -> bool {
+        self.vacancies.led.contains(&group)
+    }
+
     /// Groups without a leader that had one less than `us` ago: an election or a transfer is likely under way.
     pub fn lately_led(&self, us: u64, now: Monotonic) -> impl Iterator<Item = ShardId> + '_ {
         let vacant = self.vacancies.since.iter();

@@ -79,6 +79,7 @@ impl Govern {
             ControlRequest::Backup(question) => {
                 Response::Backup(self.answer_backup(question).await)
             }
+            ControlRequest::Heal(question) => Response::Heal(self.answer_heal(from, question)),
             ControlRequest::Clock(told) => self.answer_clock(from, told),
             ControlRequest::Feed(question) => {
                 let shared = self.local.shared.clone();

@@ -12,6 +12,7 @@ mod clocks;
 mod config;
 mod dashboard;
 mod functions;
+mod heal;
 mod names;
 mod operate;
 mod orders;
@@ -38,6 +39,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use ringfort_cluster::forming::{About, Setup};
+use ringfort_cluster::heal::ShardResets;
 use ringfort_cluster::steward::{NodeReport, Steward, StewardLimits};
 use ringfort_cluster::topology::{Leaders, Node, Topology, META_GROUP};
 use ringfort_cluster::{Epoch, Monotonic, NodeId, ShardId, Term};
@@ -175,6 +177,9 @@ struct Stewardship {
     term: Term,
     since: Monotonic,
     steward: Steward,
+    resets: ShardResets,
+    /// How many nodes had confirmed leases at the last check.
+    confirmed: usize,
     /// By node: the topology that it knows.
     told: BTreeMap<NodeId, Epoch>,
     /// By node: the topology that it has said it knows.
@@ -219,6 +224,8 @@ fn start(local: &Rc<Local>, governing: Governing) {
     spawn_local(govern.clone().steers());
     spawn_local(govern.clone().compares_clocks());
     spawn_local(govern.clone().settles_suspects());
+    spawn_local(govern.clone().checks_in());
+    spawn_local(govern.clone().restarts_meta());
     spawn_local(govern.clone().seeks());
     spawn_local(govern.clone().gathers_activity());
     let (errands, carried) = mpsc::unbounded_channel();
@@ -274,6 +281,8 @@ impl Govern {
                 term,
                 since: now,
                 steward: Steward::new(self.limits()),
+                resets: ShardResets::new(now),
+                confirmed: 0,
                 told: BTreeMap::new(),
                 known: BTreeMap::new(),
                 telling: BTreeSet::new(),

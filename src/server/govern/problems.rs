@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use ringfort_cluster::topology::Node;
-use ringfort_cluster::NodeId;
+use ringfort_cluster::{NodeId, ShardId};
 
 use ringfort_node::clock_check::off;
 use ringfort_node::recovery::named_few;
@@ -79,6 +79,12 @@ fn of_node(all: &Overview, node: &Node, holds: bool) -> Vec<Problem> {
             ),
         };
         problems.push(problem(what, "Start it again with the same --dir. If it is gone for good, start a new node, and run `ringfort node remove` with the id of this one."));
+        if all.topology.leases_since().is_some() && !all.topology.has_confirmed_leases(node.id) {
+            problems.push(problem(
+                format!("node {name} has been down since before reset-lost-shards-after was set: it may still serve, so its shards are not reset"),
+                "Start it again. If it is gone for good, run `ringfort recover`.",
+            ));
+        }
     }
     if node.draining && holds {
         problems.extend(of_draining(all, &name));
@@ -144,12 +150,23 @@ fn of_backup(all: &Overview) -> Option<Problem> {
 
 fn of_shards(all: &Overview, lacking: &Lacking) -> Vec<Problem> {
     let mut problems = Vec::new();
-    if !lacking.leaderless.is_empty() {
-        let which = named_few(&lacking.leaderless, NAMED_MAX);
+    let topology = all.topology;
+    let is_abandoned = |shard: &ShardId| topology.place(*shard).is_some_and(|it| it.is_abandoned());
+    let (abandoned, leaderless): (Vec<_>, Vec<_>) =
+        lacking.leaderless.iter().copied().partition(is_abandoned);
+    if !abandoned.is_empty() {
         problems.push(problem(
-            format!("nobody leads {which}"),
-            "Start the nodes that hold them: `ringfort shards` names these.",
+            format!("all copies are lost of {}", named_few(&abandoned, NAMED_MAX)),
+            "They restart empty as soon as their former nodes are back or have no lease. If a node is gone for good, run `ringfort recover`.",
         ));
+    }
+    if !leaderless.is_empty() {
+        let which = named_few(&leaderless, NAMED_MAX);
+        let advice = match topology.leases_since() {
+            Some(_) => "Start the nodes that hold them, or wait: they restart empty after reset-lost-shards-after.",
+            None => "Start the nodes that hold them: `ringfort shards` names these.",
+        };
+        problems.push(problem(format!("nobody leads {which}"), advice));
     }
     if !lacking.short.is_empty() {
         problems.push(problem(

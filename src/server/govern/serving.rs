@@ -18,12 +18,13 @@ impl Govern {
         let held: BTreeSet<ShardId> = account.groups.iter().map(|group| group.shard).collect();
         let led = account.leaders.iter();
         let led: BTreeMap<ShardId, _> = led.map(|(shard, _, node)| (*shard, *node)).collect();
+        let is_fenced = self.local.worker.lock().healing.is_fenced();
         let is_served = |shard: &ShardId| {
             let leader = match held.contains(shard) {
                 true => led.get(shard).copied(),
                 false => leaders.leader(&topology, *shard),
             };
-            leader.is_some_and(|node| node == self.me() || self.reaches(node))
+            leader.is_some_and(|node| (node == self.me() && !is_fenced) || self.reaches(node))
         };
         let shards = topology.shards.len();
         let served = (0..).take(shards).map(ShardId).filter(is_served).count();

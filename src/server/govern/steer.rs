@@ -67,6 +67,7 @@ impl Govern {
                 }
             }
         }
+        self.reset_lost_shards(&topology);
         self.tend_settings();
         self.tell_topology();
     }
@@ -149,7 +150,7 @@ impl Govern {
         }
     }
 
-    async fn tell(self: Rc<Self>, node: NodeId, epoch: Epoch, request: Rc<[u8]>) {
+    pub(super) async fn tell(self: Rc<Self>, node: NodeId, epoch: Epoch, request: Rc<[u8]>) {
         let known = match self.address_of(node) {
             Some(address) => match self.ask((node, &address), &request, OFFER_LIMIT).await {
                 Ok((_, Response::Offer(known))) => Some(known),

@@ -1,0 +1,69 @@
+//! The lease under which a node serves its shards while `reset-lost-shards-after` is set. The leader of the meta group grants it.
+//! Knows nothing of who asks for it or what it guards.
+
+use crate::topology::Topology;
+use crate::types::{Epoch, Monotonic};
+
+/// How long a lease lasts on the node's clock, from the sending of the check-in. It outlasts an election in the meta group.
+pub const LEASE_US: u64 = 6_000_000;
+
+/// When a lease is certainly over on the leader's clock, from the receipt of the check-in. The difference to [`LEASE_US`] covers clock
+/// drift and the Raft lease of a former leader. Both are constants, so that no change of a setting can shorten the wait.
+pub const LEASE_OVER_US: u64 = 8_000_000;
+
+const NEVER_ENDS: Monotonic = Monotonic(u64::MAX);
+
+/// Until when one worker may serve.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct NodeLease {
+    until: Monotonic,
+    /// [`Topology::leases_since`] of the topology that the worker follows.
+    required_since: Option<Epoch>,
+    /// The last grant. It counts when the worker follows a topology of that epoch.
+    granted: Option<(Epoch, Monotonic)>,
+}
+
+impl NodeLease {
+    /// For a node that starts with this topology. Its shards may have been reset while it was down, so it has no lease.
+    #[must_use]
+    pub fn at_start(topology: &Topology) -> Self {
+        let required_since = topology.leases_since();
+        Self {
+            until: required_since.map_or(NEVER_ENDS, |_| Monotonic::ZERO),
+            required_since,
+            granted: None,
+        }
+    }
+
+    /// Whether the worker may serve a request that arrived before `now`.
+    #[inline]
+    #[must_use]
+    pub fn holds(&self, now: Monotonic) -> bool {
+        now < self.until
+    }
+
+    /// Since which epoch the worker needs a lease, if it does.
+    #[must_use]
+    pub fn required_since(&self) -> Option<Epoch> {
+        self.required_since
+    }
+
+    /// The leader, whose topology had this epoch, has answered a check-in that was sent at `sent`.
+    pub fn grant(&mut self, epoch: Epoch, sent: Monotonic) {
+        self.granted = Some((epoch, sent.plus_us(LEASE_US)));
+    }
+
+    /// The worker has dropped all replicas that this topology has given up.
+    pub fn follow(&mut self, topology: &Topology, now: Monotonic) {
+        let before = std::mem::replace(&mut self.required_since, topology.leases_since());
+        match (before, self.required_since) {
+            (_, None) => self.until = NEVER_ENDS,
+            // No gap in service: no leader relies on this node's lease before its next check-in.
+            (None, Some(_)) => self.until = now.plus_us(LEASE_US),
+            (Some(_), Some(_)) => {}
+        }
+        if let Some((_, until)) = self.granted.take_if(|(epoch, _)| *epoch <= topology.epoch) {
+            self.until = self.until.max(until);
+        }
+    }
+}

@@ -1,0 +1,274 @@
+//! Decides, on the leader of the meta group, which shards restart empty, when and where. Pure, and kept for one term only.
+//!
+//! A reset has two steps. [`HealCommand::Abandon`] marks all replicas of a shard lost, so that every node drops its copy. That may lose
+//! data, but is never unsafe. [`HealCommand::Reset`] gives the shard new replicas, and waits until the old ones cannot serve.
+
+use super::{CheckIn, HEAL_SEMANTICS, LEASE_OVER_US};
+use crate::meta::{HealCommand, WISHES_MAX};
+use crate::suspects::is_majority;
+use crate::topology::{GroupPlacement, Topology};
+use crate::types::{Epoch, Monotonic, ReplicaId, ShardId};
+use crate::NodeId;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A node that has checked in within this long is up.
+const UP_US: u64 = 3_000_000;
+/// A shard whose remaining replicas might elect a leader gets this long to do it.
+const ELECTION_US: u64 = 3_000_000;
+/// The Raft lease of a leader is over this long after it has lost its quorum.
+const RAFT_LEASE_OVER_US: u64 = 1_000_000;
+/// The same commands are not proposed again within this long.
+const REPEAT_AFTER_US: u64 = 1_500_000;
+
+/// The settings of the node that leads the meta group.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct ResetPolicy {
+    /// `reset-lost-shards-after`; 0: never.
+    pub grace_us: u64,
+    /// It runs with `durability none`. The same is assumed of a node that has not checked in.
+    pub is_diskless: bool,
+}
+
+/// What the leader of the meta group knows about lost shards.
+#[derive(Debug)]
+pub struct ShardResets {
+    /// When this leader took over. Earlier leaders granted all their leases before that.
+    since: Monotonic,
+    check_ins: BTreeMap<NodeId, (CheckIn, Monotonic)>,
+    /// Since when shards have been without a leader.
+    leaderless: BTreeMap<ShardId, Monotonic>,
+    abandoned: BTreeMap<ShardId, Abandoned>,
+    proposed: (Vec<HealCommand>, Monotonic),
+}
+
+/// A shard that waits for its reset.
+#[derive(Debug, Clone, Copy)]
+struct Abandoned {
+    /// Tells one abandonment of the shard from the next.
+    next_replica: ReplicaId,
+    /// A node that follows a topology of this epoch has dropped its replica.
+    epoch: Epoch,
+    /// Since when the replicas that may still run are no quorum.
+    without_quorum: Option<Monotonic>,
+}
+
+impl ShardResets {
+    /// For a node that has become the leader of the meta group.
+    #[must_use]
+    pub fn new(now: Monotonic) -> Self {
+        Self {
+            since: now,
+            check_ins: BTreeMap::new(),
+            leaderless: BTreeMap::new(),
+            abandoned: BTreeMap::new(),
+            proposed: (Vec::new(), now),
+        }
+    }
+
+    /// Takes in the check-in of a node of the cluster. To be called before a lease is granted for it.
+    pub fn heard(&mut self, node: NodeId, check_in: CheckIn, now: Monotonic) {
+        self.check_ins.insert(node, (check_in, now));
+    }
+
+    /// What to propose now. `is_led`: whether a node has recently reported that it leads a shard.
+    pub fn tick(
+        &mut self,
+        now: Monotonic,
+        topology: &Topology,
+        policy: ResetPolicy,
+        is_led: impl Fn(ShardId) -> bool,
+    ) -> Vec<HealCommand> {
+        if topology.semantics < HEAL_SEMANTICS {
+            return Vec::new();
+        }
+        self.check_ins
+            .retain(|node, _| topology.nodes.contains_key(node));
+        let (mut abandon, mut reset, mut votes) = (Vec::new(), Vec::new(), None);
+        for (shard, place) in (0..).map(ShardId).zip(&topology.shards) {
+            if place.is_abandoned() {
+                self.leaderless.remove(&shard);
+                if reset.len() < WISHES_MAX && self.has_stopped(now, topology, shard, place) {
+                    let votes = votes.get_or_insert_with(|| count_votes(topology));
+                    let nodes = self.new_voters(now, topology, place, votes);
+                    reset.extend(nodes.map(|nodes| (shard, place.next_replica, nodes)));
+                }
+                continue;
+            }
+            self.abandoned.remove(&shard);
+            if is_led(shard) {
+                self.leaderless.remove(&shard);
+                continue;
+            }
+            let leaderless_us = now.since_us(*self.leaderless.entry(shard).or_insert(now));
+            if self.is_lost(now, topology, place, policy, leaderless_us) {
+                abandon.push((shard, place.next_replica));
+            }
+        }
+        let mut commands = Vec::from_iter(self.lease_command(topology, policy));
+        commands.extend((!abandon.is_empty()).then_some(HealCommand::Abandon(abandon)));
+        commands.extend((!reset.is_empty()).then_some(HealCommand::Reset(reset)));
+        let (before, at) = &self.proposed;
+        if commands == *before && now.since_us(*at) < REPEAT_AFTER_US {
+            return Vec::new();
+        }
+        self.proposed = (commands.clone(), now);
+        commands
+    }
+
+    /// Turns leases on or off as the setting says, and records the nodes that have confirmed them.
+    fn lease_command(&self, topology: &Topology, policy: ResetPolicy) -> Option<HealCommand> {
+        let wanted = policy.grace_us > 0 && topology.nodes.len() > 1;
+        let current = topology.leases_since();
+        if wanted != current.is_some() {
+            return Some(HealCommand::SetLeases(wanted));
+        }
+        let since = current?;
+        let confirm = self.check_ins.iter().filter(|(node, (check_in, _))| {
+            check_in.leases_since == Some(since) && !topology.has_confirmed_leases(**node)
+        });
+        let nodes: Vec<NodeId> = confirm.map(|(node, _)| *node).collect();
+        (!nodes.is_empty()).then_some(HealCommand::ConfirmLeases { since, nodes })
+    }
+
+    /// Whether a shard without a leader is to be abandoned.
+    fn is_lost(
+        &self,
+        now: Monotonic,
+        topology: &Topology,
+        place: &GroupPlacement,
+        policy: ResetPolicy,
+        leaderless_us: u64,
+    ) -> bool {
+        let grace_us = (policy.grace_us > 0).then(|| policy.grace_us.max(LEASE_OVER_US));
+        let is_left = |id: &ReplicaId| {
+            let Some(replica) = place.replicas.get(id) else {
+                return true;
+            };
+            let node = replica.node;
+            // The operator's `recover` sees to the replicas of removed nodes.
+            if !topology.nodes.contains_key(&node) {
+                return true;
+            }
+            let told = self.check_ins.get(&node);
+            let is_diskless = told.map_or(policy.is_diskless, |(told, _)| told.is_diskless);
+            let is_over = |us| grace_us.is_some_and(|grace_us| us >= grace_us);
+            let is_gone = match replica.lost {
+                true => is_diskless || is_over(leaderless_us),
+                false => is_over(self.silent_us(node, now)) && topology.has_confirmed_leases(node),
+            };
+            !is_gone
+        };
+        if !is_majority(&place.members, is_left) {
+            return leaderless_us >= ELECTION_US || !may_be_quorum(place, is_left);
+        }
+        // The recorded voters are a quorum, but a learner that is gone may have been promoted.
+        if leaderless_us < 2 * ELECTION_US || place.members.learners.iter().all(is_left) {
+            return false;
+        }
+        let (left, gone): (Vec<_>, Vec<_>) = place.members.all().into_iter().partition(is_left);
+        let gone: BTreeSet<NodeId> = gone.iter().filter_map(|id| place.node_of(*id)).collect();
+        let mut left = left.iter().filter_map(|id| place.node_of(*id));
+        2 * gone.len() >= fewest_voters(place) && left.all(|node| self.up(node, now).is_some())
+    }
+
+    /// Whether no old replica of an abandoned shard can answer a read or acknowledge a write any more.
+    fn has_stopped(
+        &mut self,
+        now: Monotonic,
+        topology: &Topology,
+        shard: ShardId,
+        place: &GroupPlacement,
+    ) -> bool {
+        let known = self.abandoned.get(&shard).copied();
+        let known = known.filter(|known| known.next_replica == place.next_replica);
+        let mut abandoned = known.unwrap_or(Abandoned {
+            next_replica: place.next_replica,
+            epoch: topology.epoch,
+            without_quorum: None,
+        });
+        let may_hold = |node: &NodeId| {
+            let told = self.check_ins.get(node);
+            let has_dropped = told.is_some_and(|(told, _)| told.follows >= abandoned.epoch);
+            topology.nodes.contains_key(node) && !has_dropped
+        };
+        let may_serve = |node: NodeId| {
+            let is_fenced =
+                self.silent_us(node, now) >= LEASE_OVER_US && topology.has_confirmed_leases(node);
+            may_hold(&node) && !is_fenced
+        };
+        let mut nodes = place.replicas.values().map(|replica| replica.node);
+        let all_have_stopped = !nodes.any(may_serve);
+        if !may_be_quorum(place, |id| {
+            place.node_of(*id).is_some_and(|on| may_hold(&on))
+        }) {
+            abandoned.without_quorum.get_or_insert(now);
+        }
+        self.abandoned.insert(shard, abandoned);
+        let since = abandoned.without_quorum;
+        all_have_stopped || since.is_some_and(|since| now.since_us(since) >= RAFT_LEASE_OVER_US)
+    }
+
+    /// The nodes on which a shard restarts; none while no node is up.
+    fn new_voters(
+        &self,
+        now: Monotonic,
+        topology: &Topology,
+        place: &GroupPlacement,
+        votes: &mut BTreeMap<NodeId, u64>,
+    ) -> Option<Vec<NodeId>> {
+        let up = |node: &NodeId| self.up(*node, now);
+        let old = place.members.voters.iter();
+        let old = old.filter_map(|id| place.node_of(*id));
+        let old: BTreeSet<NodeId> = old.filter(|id| topology.nodes.contains_key(id)).collect();
+        // Only a group of one voter can put its first membership into its log, from which a node with a disk restarts.
+        let can_start =
+            |node: &&NodeId| up(node).is_some_and(|it| it.is_diskless || old.len() == 1);
+        if old.iter().filter(can_start).count() > old.len() / 2 {
+            return Some(Vec::from_iter(old));
+        }
+        let candidates = topology
+            .nodes
+            .values()
+            .filter(|node| up(&node.id).is_some());
+        let best = candidates.min_by_key(|node| {
+            let count = votes.get(&node.id).copied().unwrap_or(0) + 1;
+            let load = (count << 16) / u64::from(node.weight.max(1));
+            (node.draining, !place.wish.voters.contains(&node.id), load)
+        })?;
+        *votes.entry(best.id).or_default() += 1;
+        Some(vec![best.id])
+    }
+
+    /// The last check-in of a node that is up.
+    fn up(&self, node: NodeId, now: Monotonic) -> Option<&CheckIn> {
+        let (told, at) = self.check_ins.get(&node)?;
+        (now.since_us(*at) <= UP_US).then_some(told)
+    }
+
+    /// How long ago a node may have been granted its last lease.
+    fn silent_us(&self, node: NodeId, now: Monotonic) -> u64 {
+        now.since_us(self.check_ins.get(&node).map_or(self.since, |(_, at)| *at))
+    }
+}
+
+/// Whether the members that count could be a quorum. The group may be one change ahead of the recorded membership, so learners count as
+/// voters, and a smaller wished number of voters as reached.
+fn may_be_quorum(place: &GroupPlacement, counts: impl Fn(&ReplicaId) -> bool) -> bool {
+    place.members.all().into_iter().filter(counts).count() > fewest_voters(place) / 2
+}
+
+fn fewest_voters(place: &GroupPlacement) -> usize {
+    place.members.voters.len().min(place.wish.voters.len())
+}
+
+/// In how many shards each node votes.
+fn count_votes(topology: &Topology) -> BTreeMap<NodeId, u64> {
+    let mut votes = BTreeMap::new();
+    for place in topology.shards.iter().filter(|place| !place.is_abandoned()) {
+        let voters = place.members.voters.iter();
+        for node in voters.filter_map(|id| place.node_of(*id)) {
+            *votes.entry(node).or_default() += 1;
+        }
+    }
+    votes
+}

@@ -1,0 +1,499 @@
+//! Leases, resets of shards and restarts of the meta group, on small topologies and a clock that the test moves.
+
+use super::meta::{self, MetaVerdict};
+use super::*;
+use crate::meta::{HealCommand, MetaCommand};
+use crate::steward::{GroupReport, LedGroup, NodeReport, Steward, StewardAction, StewardLimits};
+use crate::topology::tests::node;
+use crate::topology::{ClusterId, ReplicaFate, Topology, Wish};
+use crate::types::{Monotonic, ShardId};
+
+const SHARD: ShardId = ShardId(0);
+const DISKLESS: ResetPolicy = ResetPolicy {
+    grace_us: 0,
+    is_diskless: true,
+};
+const TEN_SECONDS: ResetPolicy = ResetPolicy {
+    grace_us: 10_000_000,
+    is_diskless: false,
+};
+
+fn at(ms: u64) -> Monotonic {
+    Monotonic(5_000_000_000 + ms * 1_000)
+}
+
+fn ids(nodes: &[u128]) -> Vec<NodeId> {
+    nodes.iter().copied().map(NodeId).collect()
+}
+
+/// A group whose replicas have the numbers of their nodes as ids.
+fn place(voters: &[u128], learners: &[u128]) -> GroupPlacement {
+    let id = |node: &u128| ReplicaId(*node as u64);
+    let placed = |node: &u128| PlacedReplica {
+        node: NodeId(*node),
+        based_on: Epoch::ZERO,
+        lost: false,
+    };
+    let all = voters.iter().chain(learners);
+    GroupPlacement {
+        next_replica: ReplicaId(10),
+        replicas: all.map(|node| (id(node), placed(node))).collect(),
+        members: Members::new(
+            &Vec::from_iter(voters.iter().map(id)),
+            &Vec::from_iter(learners.iter().map(id)),
+        ),
+        changed: Epoch(4),
+        wish: Wish::new(&ids(voters), &ids(learners)),
+    }
+}
+
+/// Five nodes and one shard. The first three vote in the meta group.
+fn cluster(shard: GroupPlacement) -> Topology {
+    Topology {
+        epoch: Epoch(100),
+        cluster_id: ClusterId(9),
+        replicas: 3,
+        semantics: HEAL_SEMANTICS,
+        nodes: (1..=5).map(|id| (NodeId(id), node(id))).collect(),
+        shards: vec![shard],
+        meta: place(&[1, 2, 3], &[4, 5]),
+        users: [("app".into(), b"rules".to_vec())].into(),
+        ..Topology::default()
+    }
+}
+
+/// The leader of the meta group, with nodes that check in and follow its topology at once.
+struct Leader {
+    topology: Topology,
+    resets: ShardResets,
+    policy: ResetPolicy,
+    up: Vec<u128>,
+    is_led: bool,
+    now_ms: u64,
+}
+
+impl Leader {
+    fn new(shard: GroupPlacement, policy: ResetPolicy) -> Self {
+        Self {
+            topology: cluster(shard),
+            resets: ShardResets::new(at(0)),
+            policy,
+            up: vec![1, 2, 3, 4, 5],
+            is_led: true,
+            now_ms: 0,
+        }
+    }
+
+    /// Runs for this long, or until the shard restarts: then gives after how many milliseconds.
+    fn run(&mut self, ms: u64) -> Option<u64> {
+        for passed in (100..=ms).step_by(100) {
+            self.now_ms += 100;
+            let now = at(self.now_ms);
+            let check_in = CheckIn {
+                follows: self.topology.epoch,
+                leases_since: self.topology.leases_since(),
+                is_diskless: self.policy.is_diskless,
+            };
+            for node in ids(&self.up) {
+                self.resets.heard(node, check_in, now);
+            }
+            let is_led = self.is_led;
+            let commands = self
+                .resets
+                .tick(now, &self.topology, self.policy, |_| is_led);
+            for command in commands {
+                let is_reset = matches!(command, HealCommand::Reset(_));
+                self.topology.apply(&MetaCommand::Heal(command)).unwrap();
+                Topology::decode(&self.topology.encode().unwrap()).unwrap();
+                if is_reset {
+                    return Some(passed);
+                }
+            }
+        }
+        None
+    }
+
+    fn silence(&mut self, nodes: &[u128]) {
+        self.up.retain(|node| !nodes.contains(node));
+        self.is_led = false;
+    }
+
+    /// These nodes have restarted without their data.
+    fn lose(&mut self, nodes: &[u64]) {
+        for &id in nodes {
+            let (shard, replica) = (SHARD, ReplicaId(id));
+            let lost = MetaCommand::MarkLost { shard, replica };
+            self.topology.apply(&lost).unwrap();
+        }
+        self.is_led = false;
+    }
+
+    fn holders(&self) -> Vec<NodeId> {
+        let replicas = self.topology.shards[0].replicas.values();
+        replicas.filter(|it| !it.lost).map(|it| it.node).collect()
+    }
+}
+
+// ---- shards ------------------------------------------------------------------------------------------
+
+#[test]
+fn a_shard_without_a_disk_restarts_on_its_nodes_under_new_ids() {
+    let mut leader = Leader::new(place(&[1, 2, 3], &[]), DISKLESS);
+    leader.lose(&[1]);
+    assert_eq!(leader.run(60_000), None, "two of three are a quorum");
+    leader.lose(&[2]);
+    assert_eq!(leader.run(60_000), Some(200));
+    assert_eq!(leader.holders(), ids(&[1, 2, 3]));
+    let place = &leader.topology.shards[0];
+    assert_eq!(place.fate(ReplicaId(3)), ReplicaFate::Removed);
+    let states = [10, 11, 12].map(|id| place.initial_state(ReplicaId(id)).unwrap());
+    assert!(states.iter().all(|state| *state == states[0]));
+    assert_eq!(Members::from(&states[0].membership), place.members);
+    assert_eq!(leader.run(60_000), None, "it is not reset twice");
+}
+
+#[test]
+fn replicas_that_were_added_to_a_group_have_no_initial_state() {
+    assert_eq!(place(&[1, 2, 3], &[4]).initial_state(ReplicaId(2)), None);
+    let founded = GroupPlacement::beginning_on(NodeId(1));
+    assert_eq!(founded.initial_state(ReplicaId(1)), None);
+}
+
+#[test]
+fn a_silent_minority_is_waited_for_until_its_raft_lease_is_over() {
+    let mut leader = Leader::new(place(&[1, 2, 3], &[]), DISKLESS);
+    leader.silence(&[3]);
+    leader.lose(&[1, 2]);
+    assert_eq!(leader.run(60_000), Some(1_200));
+}
+
+#[test]
+fn a_silent_node_that_may_be_part_of_a_quorum_is_waited_for() {
+    // The third comes back with its data.
+    let mut leader = Leader::new(place(&[1, 2, 3], &[]), DISKLESS);
+    leader.silence(&[3]);
+    leader.lose(&[1]);
+    assert_eq!(leader.run(60_000), None);
+    assert_eq!(leader.holders(), ids(&[2, 3]));
+    // The learner may have been promoted, and go on with the third.
+    let mut leader = Leader::new(place(&[1, 2, 3], &[4]), DISKLESS);
+    leader.silence(&[3, 4]);
+    leader.lose(&[1, 2]);
+    assert_eq!(leader.run(60_000), None);
+    leader.up.push(4);
+    assert!(leader.run(60_000).is_some());
+}
+
+#[test]
+fn learners_that_may_have_been_promoted_get_time_for_an_election() {
+    let mut leader = Leader::new(place(&[1], &[2, 3]), DISKLESS);
+    leader.lose(&[1]);
+    assert_eq!(leader.run(2_500), None);
+    leader.is_led = true;
+    assert_eq!(leader.run(60_000), None);
+    assert_eq!(leader.holders(), ids(&[2, 3]));
+}
+
+/// The group had promoted the learner, and lost its quorum with it before the topology recorded that.
+#[test]
+fn a_shard_that_stays_without_a_leader_after_the_loss_of_a_learner_restarts() {
+    let mut leader = Leader::new(place(&[1], &[2]), DISKLESS);
+    leader.lose(&[2]);
+    assert_eq!(leader.run(60_000), Some(6_200));
+    // Here the missing voter explains it.
+    let mut leader = Leader::new(place(&[1], &[2]), DISKLESS);
+    leader.silence(&[1]);
+    leader.lose(&[2]);
+    assert_eq!(leader.run(60_000), None);
+    // One node is no quorum of three, whichever of them vote.
+    let mut leader = Leader::new(place(&[1, 2, 3], &[4]), DISKLESS);
+    leader.lose(&[4]);
+    assert_eq!(leader.run(60_000), None);
+}
+
+#[test]
+fn nothing_with_a_disk_is_reset_by_default() {
+    let mut leader = Leader::new(place(&[1, 2, 3], &[]), ResetPolicy::default());
+    leader.lose(&[1, 2]);
+    assert_eq!(leader.run(60_000), None);
+    leader.silence(&[3]);
+    assert_eq!(leader.run(60_000), None);
+    assert_eq!(leader.holders(), ids(&[3]));
+    assert_eq!(leader.topology.leases_since(), None);
+}
+
+#[test]
+fn nothing_is_proposed_while_older_nodes_are_in_the_cluster() {
+    let mut leader = Leader::new(place(&[1], &[]), TEN_SECONDS);
+    leader.topology.semantics = HEAL_SEMANTICS - 1;
+    leader.lose(&[1]);
+    let before = leader.topology.clone();
+    leader.run(60_000);
+    assert_eq!(leader.topology, before);
+}
+
+#[test]
+fn the_shard_of_a_lost_node_restarts_elsewhere_after_the_grace_period() {
+    for (voters, lost) in [(&[4][..], &[4][..]), (&[3, 4, 5], &[4, 5])] {
+        let mut leader = Leader::new(place(voters, &[]), TEN_SECONDS);
+        leader.run(1_000);
+        leader.silence(lost);
+        assert_eq!(leader.run(9_000), None);
+        leader.up.extend(lost);
+        assert_eq!(leader.run(20_000), None, "it is back in time");
+        assert_eq!(leader.holders(), ids(voters));
+        leader.silence(lost);
+        assert_eq!(leader.run(60_000), Some(10_100));
+        let holders = leader.holders();
+        assert!(holders.len() == 1 && ids(&leader.up).contains(&holders[0]));
+    }
+}
+
+#[test]
+fn neither_a_short_grace_period_nor_a_new_leader_cuts_a_lease_short() {
+    let mut leader = Leader::new(place(&[4], &[]), TEN_SECONDS);
+    leader.run(1_000);
+    leader.silence(&[4]);
+    leader.policy.grace_us = 1_000_000;
+    assert_eq!(leader.run(7_000), None);
+    leader.resets = ShardResets::new(at(leader.now_ms));
+    assert_eq!(leader.run(60_000), Some(8_100));
+}
+
+#[test]
+fn a_node_that_gets_a_lease_while_its_shard_is_abandoned_is_waited_for_again() {
+    let mut leader = Leader::new(place(&[4], &[]), TEN_SECONDS);
+    leader.run(1_000);
+    leader.silence(&[4]);
+    let stale = CheckIn {
+        follows: leader.topology.epoch,
+        ..CheckIn::default()
+    };
+    assert_eq!(leader.run(10_000), None);
+    assert!(leader.topology.shards[0].is_abandoned());
+    leader.resets.heard(NodeId(4), stale, at(leader.now_ms));
+    assert_eq!(leader.run(60_000), Some(8_000));
+}
+
+#[test]
+fn a_node_that_has_not_confirmed_leases_keeps_its_shards() {
+    let mut leader = Leader::new(place(&[4], &[]), TEN_SECONDS);
+    leader.run(1_000);
+    // It sees leases turned off, and misses that they are turned on again.
+    leader.policy.grace_us = 0;
+    leader.run(100);
+    assert!(!leader.topology.has_confirmed_leases(NodeId(4)));
+    assert!(leader.topology.leases_since().is_some(), "that comes later");
+    leader.run(2_000);
+    assert_eq!(leader.topology.leases_since(), None);
+    leader.silence(&[4]);
+    leader.policy = TEN_SECONDS;
+    assert_eq!(leader.run(600_000), None);
+    assert_eq!(leader.holders(), ids(&[4]));
+}
+
+#[test]
+fn late_and_unsound_commands_change_nothing() {
+    let mut leader = Leader::new(place(&[1], &[]), DISKLESS);
+    leader.lose(&[1]);
+    let reset = |next, nodes| HealCommand::Reset(vec![(SHARD, ReplicaId(next), ids(nodes))]);
+    for unsound in [&[][..], &[2, 2], &[77]] {
+        let command = MetaCommand::Heal(reset(10, unsound));
+        assert!(leader.topology.apply(&command).is_err());
+    }
+    leader.run(1_000).unwrap();
+    let late = [
+        HealCommand::Abandon(vec![(SHARD, ReplicaId(10)), (ShardId(7), ReplicaId(1))]),
+        reset(10, &[2]),
+        reset(11, &[2]),
+        HealCommand::ConfirmLeases {
+            since: Epoch(5),
+            nodes: ids(&[1]),
+        },
+    ];
+    for command in late {
+        let reply = leader.topology.apply(&MetaCommand::Heal(command));
+        assert!(!reply.unwrap().changed);
+    }
+}
+
+// ---- the lease ---------------------------------------------------------------------------------------
+
+fn with_leases() -> Topology {
+    let mut topology = cluster(place(&[1], &[]));
+    let on = MetaCommand::Heal(HealCommand::SetLeases(true));
+    topology.apply(&on).unwrap();
+    topology
+}
+
+#[test]
+fn a_lease_counts_from_its_request_and_only_with_the_topology_of_its_leader() {
+    let mut topology = with_leases();
+    let mut lease = NodeLease::at_start(&topology);
+    lease.follow(&topology, at(0));
+    assert!(!lease.holds(at(0)), "a node starts without one");
+    lease.grant(topology.epoch.next(), at(1_000));
+    lease.follow(&topology, at(2_000));
+    assert!(!lease.holds(at(2_000)), "it may hold what was reset");
+    topology.epoch = topology.epoch.next();
+    lease.follow(&topology, at(3_000));
+    assert!(lease.holds(at(6_999)) && !lease.holds(at(7_000)));
+}
+
+#[test]
+fn turning_leases_on_leaves_no_gap_and_turning_them_off_ends_the_fence() {
+    let without = cluster(place(&[1], &[]));
+    let mut lease = NodeLease::at_start(&without);
+    assert!(lease.holds(at(1_000_000)));
+    lease.follow(&with_leases(), at(0));
+    lease.follow(&with_leases(), at(5_000));
+    assert!(lease.holds(at(5_999)) && !lease.holds(at(6_000)));
+    lease.follow(&without, at(9_000));
+    assert!(lease.holds(at(1_000_000)));
+}
+
+// ---- the meta group ----------------------------------------------------------------------------------
+
+fn restarted_node() -> MetaStatus {
+    MetaStatus {
+        is_diskless: true,
+        lost_up_to: ReplicaId(9),
+        ..MetaStatus::default()
+    }
+}
+
+fn running_node(id: u64) -> MetaStatus {
+    MetaStatus {
+        is_diskless: true,
+        replica: Some(ReplicaId(id)),
+        ..MetaStatus::default()
+    }
+}
+
+/// The nodes that would be asked for promises.
+fn asked(base: &Topology, answers: &[(u128, MetaStatus)], is_overdue: bool) -> Option<Vec<NodeId>> {
+    let answers = answers.iter().map(|(id, it)| (NodeId(*id), it.clone()));
+    match meta::decide(base, &answers.collect(), is_overdue) {
+        MetaVerdict::Restart { nodes, .. } => Some(Vec::from_iter(nodes)),
+        _ => None,
+    }
+}
+
+#[test]
+fn the_meta_group_restarts_only_with_most_of_its_voters_and_without_a_quorum() {
+    let base = cluster(place(&[1], &[]));
+    let lost = |id| (id, restarted_node());
+    let runs = |id| (id, running_node(id as u64));
+    assert_eq!(asked(&base, &[lost(1), lost(2)], false), Some(ids(&[1, 2])));
+    assert_eq!(asked(&base, &[lost(1), lost(4), lost(5)], true), None);
+    assert_eq!(asked(&base, &[lost(1), runs(2), runs(3)], true), None);
+    assert_eq!(asked(&base, &[lost(1), runs(2)], false), None);
+    assert_eq!(asked(&base, &[lost(1), runs(2)], true), Some(ids(&[1, 2])));
+    let with_disk = MetaStatus {
+        is_diskless: false,
+        ..restarted_node()
+    };
+    assert_eq!(asked(&base, &[lost(1), (2, with_disk)], true), None);
+    let led = MetaStatus {
+        has_leader: true,
+        ..running_node(4)
+    };
+    assert_eq!(asked(&base, &[lost(1), lost(2), (4, led)], true), None);
+}
+
+#[test]
+fn a_membership_that_the_topology_has_not_recorded_yet_counts() {
+    let recorded = cluster(place(&[1], &[]));
+    let joint = Membership {
+        epoch: Epoch(5),
+        outgoing: [1, 2, 3].map(ReplicaId).into(),
+        ..Membership::of_voters([3, 4, 5].map(ReplicaId))
+    };
+    let stored = meta::with_membership(&recorded, &joint);
+    assert!(!meta::may_promise(
+        &stored,
+        Epoch::ZERO,
+        &recorded,
+        Epoch(1)
+    ));
+    let later = Topology {
+        epoch: Epoch(101),
+        ..recorded
+    };
+    let base = meta::newest(later, stored);
+    assert_eq!((base.epoch, base.meta.changed), (Epoch(101), Epoch(5)));
+    let lost = [1, 2, 4, 5].map(|id| (id, restarted_node()));
+    assert_eq!(asked(&base, &lost[..2], true), None, "3, 4 and 5 may go on");
+    assert_eq!(asked(&base, &lost, true), Some(ids(&[1, 2, 4, 5])));
+}
+
+#[test]
+fn a_restarted_meta_group_keeps_users_and_gives_out_no_id_twice() {
+    let base = cluster(place(&[1, 2, 3], &[]));
+    let next = meta::restarted(&base, Epoch(1 << 23));
+    assert_eq!(
+        Topology::decode(&next.encode().unwrap()).as_ref(),
+        Ok(&next)
+    );
+    assert_eq!((&next.users, &next.nodes), (&base.users, &base.nodes));
+    assert!(meta::is_initial(&next) && !meta::is_initial(&base));
+    assert_eq!(next.meta.fate(ReplicaId(3)), ReplicaFate::Removed);
+    assert_eq!(next.shards[0].members, base.shards[0].members);
+    assert!(next.shards[0].next_replica > ReplicaId(1_000));
+}
+
+#[test]
+fn a_member_whose_id_a_restarted_meta_group_has_forgotten_is_recorded_as_lost() {
+    let mut topology = meta::restarted(&cluster(place(&[1, 2, 3], &[])), Epoch(1 << 23));
+    let members = Members::new(&[1, 2, 3].map(ReplicaId), &[ReplicaId(10)]);
+    let group = GroupReport {
+        shard: SHARD,
+        replica: ReplicaId(1),
+        term: Term(3),
+        bytes: 0,
+        applied: Default::default(),
+        leads: Some(LedGroup {
+            members: members.clone(),
+            changed: Epoch(5),
+            changing: false,
+            caught_up: Vec::new(),
+        }),
+    };
+    let report = NodeReport {
+        node: node(1),
+        epoch: topology.epoch,
+        groups: vec![group],
+        lost: Vec::new(),
+        suspect: Vec::new(),
+        load: Default::default(),
+    };
+    let mut steward = Steward::new(StewardLimits::default());
+    steward.heard(report, at(0));
+    for ms in [0, 100, 200] {
+        for action in steward.tick(at(ms), &topology) {
+            if let StewardAction::Propose(command) = action {
+                topology.apply(&command).unwrap();
+            }
+        }
+    }
+    assert_eq!(topology.shards[0].members, members);
+    assert!(topology.shards[0].replicas[&ReplicaId(10)].lost);
+}
+
+#[test]
+fn messages_come_back_as_they_went_and_an_absurd_ballot_is_refused() {
+    let promise = |ballot| HealQuestion::Promise {
+        ballot: Epoch(ballot),
+        base: vec![1, 2],
+    };
+    for question in [HealQuestion::CheckIn(CheckIn::default()), promise(1 << 23)] {
+        let bytes = question.encode().unwrap();
+        assert_eq!(HealQuestion::decode(&bytes), Ok(question));
+        assert!(HealQuestion::decode(&bytes[..bytes.len() - 1]).is_err());
+    }
+    assert!(HealQuestion::decode(&promise(u64::MAX).encode().unwrap()).is_err());
+    let answer = HealAnswer::Survey(restarted_node());
+    assert_eq!(HealAnswer::decode(&answer.encode().unwrap()), Ok(answer));
+}
+
+mod schedules;

@@ -1,0 +1,120 @@
+//! The commands of self-healing, and what the topology stores for it. [`crate::heal`] decides when they are proposed.
+
+use super::apply::ApplyResult;
+use super::MetaError;
+use crate::topology::{shelf_fits, Shelf, Topology, REPLICAS_MAX};
+use crate::types::{Epoch, ReplicaId, ShardId};
+use crate::NodeId;
+use bincode::{Decode, Encode};
+
+/// Among the cluster's settings while leases are on: the epoch at which they were turned on.
+const LEASES: &str = "ringfort.leases";
+/// Before the id of a node that has confirmed them.
+const CONFIRMED: &str = "ringfort.leases.";
+
+/// A step of self-healing. Each names the state for which it was decided, and does nothing in any other, so it may be repeated or late.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub enum HealCommand {
+    /// Whether nodes serve only under a lease. Turning leases off takes two of these: the first voids the confirmations. So a meta
+    /// group that restarts without its last entry does not rely on a node that has stopped asking for leases.
+    SetLeases(bool),
+    /// These nodes have stored that leases are on since this epoch.
+    ConfirmLeases { since: Epoch, nodes: Vec<NodeId> },
+    /// All replicas of these shards are lost. With each goes its next replica id.
+    Abandon(Vec<(ShardId, ReplicaId)>),
+    /// These abandoned shards restart empty, with voters on these nodes under the next replica ids.
+    Reset(Vec<(ShardId, ReplicaId, Vec<NodeId>)>),
+}
+
+impl Topology {
+    /// Since which epoch nodes serve only under a lease, if they do.
+    #[must_use]
+    pub fn leases_since(&self) -> Option<Epoch> {
+        let text = std::str::from_utf8(self.settings.get(LEASES)?).ok()?;
+        text.parse().ok().map(Epoch)
+    }
+
+    /// Whether a node is known to stop serving when its lease ends.
+    #[must_use]
+    pub fn has_confirmed_leases(&self, node: NodeId) -> bool {
+        self.settings.contains_key(&format!("{CONFIRMED}{node}"))
+    }
+
+    pub(super) fn heal(&mut self, command: &HealCommand) -> ApplyResult {
+        match command {
+            HealCommand::SetLeases(on) => self.set_leases(*on),
+            HealCommand::ConfirmLeases { since, nodes } => self.confirm_leases(*since, nodes),
+            HealCommand::Abandon(shards) => Ok(self.abandon(shards)),
+            HealCommand::Reset(shards) => self.reset(shards),
+        }
+    }
+
+    fn set_leases(&mut self, on: bool) -> ApplyResult {
+        if on == self.leases_since().is_some() {
+            return Ok(false);
+        }
+        let mut next = self.settings.clone();
+        next.retain(|name, _| !name.starts_with(CONFIRMED));
+        if on {
+            next.insert(LEASES.into(), self.epoch.next().to_string().into_bytes());
+        } else if next.len() == self.settings.len() {
+            next.remove(LEASES);
+        }
+        self.replace_settings(next)
+    }
+
+    fn confirm_leases(&mut self, since: Epoch, nodes: &[NodeId]) -> ApplyResult {
+        if self.leases_since() != Some(since) {
+            return Ok(false);
+        }
+        let mut next = self.settings.clone();
+        // Rewritten, which forgets the nodes that have left.
+        next.retain(|name, _| !name.starts_with(CONFIRMED));
+        for node in self.nodes.keys() {
+            if nodes.contains(node) || self.has_confirmed_leases(*node) {
+                next.insert(format!("{CONFIRMED}{node}"), Vec::new());
+            }
+        }
+        self.replace_settings(next)
+    }
+
+    fn replace_settings(&mut self, next: Shelf) -> ApplyResult {
+        if !shelf_fits(&next) {
+            return Err(MetaError::ShelfFull);
+        }
+        Ok(std::mem::replace(&mut self.settings, next) != self.settings)
+    }
+
+    fn abandon(&mut self, shards: &[(ShardId, ReplicaId)]) -> bool {
+        let mut changed = false;
+        for (shard, next) in shards {
+            let place = self.shards.get_mut(shard.as_usize());
+            let place = place.filter(|place| place.next_replica == *next);
+            for replica in place.into_iter().flat_map(|it| it.replicas.values_mut()) {
+                changed |= !std::mem::replace(&mut replica.lost, true);
+            }
+        }
+        changed
+    }
+
+    fn reset(&mut self, shards: &[(ShardId, ReplicaId, Vec<NodeId>)]) -> ApplyResult {
+        for (shard, _, nodes) in shards {
+            let is_sorted = nodes.windows(2).all(|pair| pair[0] < pair[1]);
+            if !is_sorted || !(1..=2 * usize::from(REPLICAS_MAX)).contains(&nodes.len()) {
+                return Err(MetaError::UnsoundMembership(*shard));
+            }
+            nodes
+                .iter()
+                .try_for_each(|node| self.node(*node).map(drop))?;
+        }
+        let mut changed = false;
+        for (shard, next, nodes) in shards {
+            let place = self.shards.get_mut(shard.as_usize());
+            if let Some(place) = place.filter(|it| it.next_replica == *next && it.is_abandoned()) {
+                place.restart(nodes, *next, place.changed.next());
+                changed = true;
+            }
+        }
+        Ok(changed)
+    }
+}
