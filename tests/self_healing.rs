@@ -1,8 +1,10 @@
 //! A cache heals without an operator: a cluster without a disk re-forms after a restart of most of its nodes, and the shards of a lost
 //! node restart empty. A node that was paused, cut off or down never serves an old value.
 
+#[allow(dead_code)]
 #[path = "support/cluster.rs"]
 mod cluster;
+#[allow(dead_code)]
 mod support;
 
 use std::io::{BufRead, Write};

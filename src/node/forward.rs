@@ -347,12 +347,18 @@ impl Worker {
         self.forwarding.farewells.asker_came(peer);
         self.task_everywhere(move |there| {
             there.note_missed_reads();
+            there.look_whether_heard(peer.node);
             if there.forwarding.farewells.forget(peer.node) {
                 there.forwarding.is_to_retry = true;
                 there.flush_wanted = true;
             }
         });
         self.repeat_farewell(peer.node);
+    }
+
+    fn look_whether_heard(&mut self, node: NodeId) {
+        let is_heard = self.shared.links.hears(node);
+        self.forwarding.set_heard(node, is_heard);
     }
 
     /// Another node's worker sends here no more: if it comes again it counts its rounds anew, and replies that it had for any worker of
@@ -362,7 +368,10 @@ impl Worker {
         // Messages for its subscribers go nowhere until it tells anew.
         self.shared.interests.forget(peer.into());
         self.shared.trackers.set(peer.into(), false);
-        self.task_everywhere(move |there| there.forward_down(peer.node));
+        self.task_everywhere(move |there| {
+            there.look_whether_heard(peer.node);
+            there.forward_down(peer.node);
+        });
         let Some(gone) = self.forwarding.askers.find(peer) else {
             return;
         };

@@ -45,6 +45,16 @@ impl LinksTable {
         self.with(|links| links.keys().any(|link| link.node == node))
     }
 
+    /// Whether a node has a link by which it can send replies here.
+    pub(super) fn hears(&self, node: NodeId) -> bool {
+        let wanted = (node, false, Channel::Forward.place());
+        self.with(|links| {
+            links
+                .keys()
+                .any(|it| (it.node, it.is_outgoing, it.channel) == wanted)
+        })
+    }
+
     fn all(&self) -> Vec<(LinkName, Timestamp)> {
         self.with(|links| links.iter().map(|(link, since)| (*link, *since)).collect())
     }

@@ -4,7 +4,7 @@
 //! Commands of a shard keep the order in which they were asked. Nothing is sent to a new leader before the former one has answered what it was sent,
 //! or has had its time, and what a node refuses comes before whatever was asked since. A write whose outcome is unknown is never sent again.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
 use ringfort_cluster::{Monotonic, NodeId, ReplicaId};
 
@@ -134,6 +134,8 @@ pub struct Forwarding {
     /// By shard: how often a node has refused it, and what was said of its leader then.
     rounds: BTreeMap<u16, u32>,
     hints: BTreeMap<u16, Hint>,
+    /// Nodes whose links to this one have ended. A paused process still takes commands, and would never answer.
+    silent: BTreeSet<NodeId>,
     /// Nodes that take no more commands, and what is left to do before this one ends.
     pub(crate) farewells: Farewells,
     pub(crate) follower_reads: FollowerReads,
@@ -245,7 +247,9 @@ impl Forwarding {
 
     /// The node to which commands of a shard are to be sent, if it is another and can be reached.
     fn next_node(&self, shard: u16, view: &impl ForwardView) -> Option<NodeId> {
-        let fits = |node: &NodeId| view.has_link(*node) && !self.farewells.has_left(*node);
+        let fits = |node: &NodeId| {
+            view.has_link(*node) && !self.farewells.has_left(*node) && !self.silent.contains(node)
+        };
         let Some(nodes) = view.others(shard) else {
             return view.leader(shard).filter(fits);
         };
@@ -509,6 +513,14 @@ impl Forwarding {
     /// A node cannot be reached any more: what it was asked may have been done or not.
     pub fn lost(&mut self, node: NodeId) {
         self.give_up(|sent, _| sent.to == node);
+    }
+
+    /// Whether a node can send replies has changed.
+    pub fn set_heard(&mut self, node: NodeId, is_heard: bool) {
+        match is_heard {
+            true => self.is_to_retry |= self.silent.remove(&node),
+            false => drop(self.silent.insert(node)),
+        }
     }
 
     /// Nobody answers any more.

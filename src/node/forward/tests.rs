@@ -424,6 +424,19 @@ fn a_refused_command_goes_on_at_once_to_the_leader_that_was_named() {
     assert_eq!(world.told[&1], Told::Applied);
 }
 
+/// The link to a paused process stays up. Commands for a shard without a replica here went there for ever, and got no reply.
+#[test]
+fn a_node_that_cannot_reply_is_passed_over_until_it_can() {
+    let mut world = World::new(false);
+    world.forwarding.set_heard(OTHERS[0], false);
+    world.forwarding.set_heard(OTHERS[1], false);
+    world.ask(1);
+    assert!(world.others.iter().all(|other| other.frames.is_empty()));
+    world.forwarding.set_heard(OTHERS[1], true);
+    world.retry();
+    assert_eq!(world.others.each_ref().map(|it| it.frames.len()), [0, 1]);
+}
+
 #[test]
 fn nodes_that_name_each_other_are_asked_a_few_times_in_each_tick() {
     let mut world = World::new(false);
