@@ -44,6 +44,7 @@ pub(super) fn of(all: &Overview, tallies: &Tallies, lacking: &Lacking) -> Vec<Pr
     let of_nodes = nodes.flat_map(|node| of_node(all, node, holds(node)));
     let mut problems: Vec<Problem> = nobody_leads.into_iter().chain(of_nodes).collect();
     problems.extend(of_shards(all, lacking));
+    problems.extend(of_meta_group(all));
     problems.extend(of_zones(all));
     problems.extend(of_clocks(all));
     problems.extend(of_backup(all));
@@ -179,6 +180,18 @@ fn of_shards(all: &Overview, lacking: &Lacking) -> Vec<Problem> {
         ));
     }
     problems
+}
+
+/// The meta group may get its voters later than the shards do. Until then one lost node can stop it.
+fn of_meta_group(all: &Overview) -> Option<Problem> {
+    let meta = &all.topology.meta;
+    let (voters, wished) = (meta.members.voters.len(), meta.wish.voters.len());
+    (voters < wished).then(|| {
+        problem(
+            format!("the meta group has {voters} of its {wished} voters"),
+            "It gets the others by itself as soon as their nodes are up.",
+        )
+    })
 }
 
 fn of_zones(all: &Overview) -> Option<Problem> {
