@@ -2,10 +2,10 @@
 
 use super::*;
 use crate::list::Side;
-use crate::rdb::dump;
+use crate::rdb::{dump, restore};
 use crate::{
-    ConsumerGroup, Container, Deadline, Digest, Hash, Limits, List, Quantisation, Rng, Set, Stream,
-    StreamId, Timestamp, VectorForm, VectorSet, ZSet,
+    AccessHistory, ConsumerGroup, Container, Deadline, Digest, Hash, Limits, List, Quantisation,
+    Rng, Set, Stream, StreamId, Timestamp, ValueRef, VectorForm, VectorSet, ZSet,
 };
 
 const NOW: Timestamp = Timestamp(1_000);
@@ -71,9 +71,8 @@ fn values(len: usize) -> Vec<(&'static str, Value)> {
         }
     }
     stream.add_group(b"workers", group);
-    let mut shared = hash.clone().into_value();
-    // Makes its pieces its own.
-    shared = crate::rdb::restore(&dump(shared.as_value_ref(), false), &limits, false).unwrap();
+    // Not a clone, which would share its pieces with `hash`.
+    let mut shared = restore(&dump(ValueRef::Hash(&hash), false), &limits, false).unwrap();
     shared.share();
     vec![
         ("string", Value::Str(vec![b'x'; 5_000])),
@@ -146,7 +145,7 @@ fn many_keys() -> Databases {
         let deadline = [Deadline::None, Deadline::At(Timestamp(9_000))][number % 3 % 2];
         let value = [number.to_string(), "v".repeat(number * 2)];
         keyspace.set_str(&key, value[number % 5 % 2].as_bytes(), deadline, NOW);
-        keyspace.set_access_bits(&key, number as u32, NOW);
+        keyspace.set_access_of(&key, AccessHistory::from_bits(number as u64), NOW);
     }
     databases
 }
