@@ -29,6 +29,8 @@ pub(super) struct LogStore {
     compacted_term: Term,
     entries: VecDeque<LogEntry>,
     entry_bytes: usize,
+    /// Since [`LogStore::take_appended_bytes`].
+    appended_bytes: usize,
 }
 
 impl LogStore {
@@ -43,6 +45,7 @@ impl LogStore {
             compacted_term: restored.snapshot_term,
             entries: VecDeque::new(),
             entry_bytes: 0,
+            appended_bytes: 0,
         };
         for entry in restored.entries {
             store.append(entry);
@@ -64,6 +67,7 @@ impl LogStore {
             self.last()
         );
         self.entry_bytes += entry.bytes();
+        self.appended_bytes = self.appended_bytes.saturating_add(entry.bytes());
         self.entries.push_back(entry);
     }
 
@@ -97,6 +101,11 @@ impl LogStore {
             self.entries
                 .shrink_to(CAPACITY_KEPT.max(2 * self.entries.len()));
         }
+    }
+
+    /// Bytes appended since the last call.
+    pub(super) fn take_appended_bytes(&mut self) -> usize {
+        std::mem::take(&mut self.appended_bytes)
     }
 
     /// Gives back the room for entries, if there are none.

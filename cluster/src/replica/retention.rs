@@ -57,6 +57,11 @@ impl Replica {
         delay_us.min(WRITE_DELAY_US_MAX)
     }
 
+    /// Bytes that were appended to the log since the last call, also those that were dropped again: what the driver sizes the allowance by.
+    pub fn take_appended_bytes(&mut self) -> usize {
+        self.raw.raft.mut_store().take_appended_bytes()
+    }
+
     /// Gives back the memory that is reserved for entries and for messages in flight.
     pub fn release_buffers(&mut self) {
         self.raw.raft.maybe_free_inflight_buffers();

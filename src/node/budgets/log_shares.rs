@@ -14,8 +14,40 @@ const IN_SYNC_PART: usize = 3;
 
 #[derive(Default)]
 pub(crate) struct LogShares {
-    /// By the shard's place: its last index, and for how many cycles that has not changed.
-    idle: Vec<(Index, u32)>,
+    /// By the shard's place.
+    activity: Vec<LogActivity>,
+}
+
+/// How much a shard has written lately.
+#[derive(Clone, Copy, Default)]
+pub(super) struct LogActivity {
+    last: Index,
+    /// Cycles since `last` has changed.
+    idle_cycles: u32,
+    /// Bytes appended in about the last [`IDLE_CYCLES`] cycles.
+    recent_bytes: usize,
+}
+
+impl LogActivity {
+    /// Once a cycle.
+    pub fn note(&mut self, last: Index, appended_bytes: usize) {
+        self.idle_cycles = match std::mem::replace(&mut self.last, last) == last {
+            true => self.idle_cycles.saturating_add(1),
+            false => 0,
+        };
+        self.recent_bytes -= self.recent_bytes.div_ceil(IDLE_CYCLES as usize);
+        self.recent_bytes = self.recent_bytes.saturating_add(appended_bytes);
+    }
+
+    /// What a leader asks for that holds `log_bytes`. Twice that lets a growing log reach its share within a few cycles. Recent writes count too:
+    /// an entry that exceeds the allowance is dropped at once, and would never make it grow.
+    pub fn demand(&self, log_bytes: usize) -> usize {
+        log_bytes.max(self.recent_bytes).min(u32::MAX as usize / 2) * 2
+    }
+
+    pub fn is_idle(&self) -> bool {
+        self.idle_cycles >= IDLE_CYCLES
+    }
 }
 
 impl LogShares {
@@ -36,27 +68,29 @@ impl LogShares {
         let (log, catch_up) = (bytes(budgets.log), bytes(budgets.catch_up_log));
         let held = shards.iter().filter(|shard| shard.standing.is_held).count();
         let tail = log / IN_SYNC_PART / held.max(1);
-        // Asking for twice what it has lets a growing log reach its share within a few cycles.
-        let demand = |shard: &Shard| match shard.replica.is_leader() {
-            true if shard.replica.serves_catch_up() => tail,
-            true => 2 * shard.replica.log_bytes() + tail,
-            false => 0,
+        self.activity.resize(shards.len(), LogActivity::default());
+        let demand = |(shard, activity): (&mut Shard, &mut LogActivity)| {
+            let replica = &mut shard.replica;
+            activity.note(replica.last_index(), replica.take_appended_bytes());
+            match replica.is_leader() {
+                true if replica.serves_catch_up() => tail,
+                true => activity.demand(replica.log_bytes()) + tail,
+                false => 0,
+            }
         };
-        let demands: Vec<usize> = shards.iter().map(demand).collect();
+        let demands: Vec<usize> = shards
+            .iter_mut()
+            .zip(&mut self.activity)
+            .map(demand)
+            .collect();
         let shares = fair_shares(log - tail * held, &demands);
 
         let serving = shards.iter().filter(|it| it.replica.serves_catch_up());
         let catch_up_share = catch_up / serving.count().max(1);
         let catch_up_free = catch_up.saturating_sub(log_bytes(shards, true));
 
-        self.idle.resize(shards.len(), (Index::ZERO, 0));
-        for ((shard, share), idle) in shards.iter_mut().zip(shares).zip(&mut self.idle) {
-            let replica = &mut shard.replica;
-            *idle = match replica.last_index() {
-                last if last == idle.0 => (last, idle.1.saturating_add(1)),
-                last => (last, 0),
-            };
-            let is_idle = idle.1 >= IDLE_CYCLES;
+        for ((shard, share), activity) in shards.iter_mut().zip(shares).zip(&self.activity) {
+            let (replica, is_idle) = (&mut shard.replica, activity.is_idle());
             let own = usize::from(replica.serves_catch_up()) * replica.log_bytes();
             replica.set_log_allowance(LogAllowance {
                 in_sync: if is_idle { 0 } else { tail },

@@ -1,8 +1,9 @@
 //! Budgets follow `maxmemory`, and their shares add up.
 
 use proptest::prelude::*;
+use ringfort_cluster::Index;
 
-use super::log_shares::fair_shares;
+use super::log_shares::{fair_shares, LogActivity};
 use super::*;
 
 const MIB: u64 = 1 << 20;
@@ -24,6 +25,17 @@ fn a_busy_shard_gets_what_idle_ones_do_not_need() {
     assert_eq!(fair_shares(100, &[90, 20, 500]), [40, 20, 40]);
     assert_eq!(fair_shares(100, &[5, 0, 45]), [10, 0, 90]);
     assert_eq!(fair_shares(100, &[0, 0]), [0, 0]);
+}
+
+/// A shard whose entries were larger than its allowance never held any, so it never got more.
+#[test]
+fn recent_writes_are_a_demand_until_the_shard_is_idle() {
+    let mut activity = LogActivity::default();
+    activity.note(Index(1), 300_000);
+    assert!(activity.demand(0) >= 300_000 && !activity.is_idle());
+    (0..200).for_each(|_| activity.note(Index(1), 0));
+    assert!(activity.is_idle());
+    assert_eq!((activity.demand(0), activity.demand(50)), (0, 100));
 }
 
 proptest! {

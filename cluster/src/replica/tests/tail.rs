@@ -289,6 +289,8 @@ fn an_allowance_bounds_the_log_at_once_and_refuses_no_write() {
     turn(&mut replica, &mut outputs);
     assert!(write(&mut replica, &mut outputs, 1) <= ALLOWANCE.lagging);
     assert_eq!(replica.write_delay_us(ENTRY_BYTES), 0);
+    assert!(replica.take_appended_bytes() > 5 * ALLOWANCE.lagging + 330 * ENTRY_BYTES);
+    assert_eq!(replica.take_appended_bytes(), 0);
 }
 
 #[test]
