@@ -111,6 +111,8 @@ fn the_smallest_node_evicts_the_oldest_keys_of_all_leaders() {
         assert_eq!(present(&mut client, "key:", 0..2 * FITTING), 0);
         let left = present(&mut client, "key:", 0..4 * FITTING);
         assert!(left > FITTING * 3 / 4, "{left} keys are left");
+        let log = cluster.members[2].node.as_ref().expect("it runs").log();
+        assert!(!log.contains("invalid"), "{log}");
     }
 }
 

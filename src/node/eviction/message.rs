@@ -123,12 +123,13 @@ impl EvictionMessage {
                 ..
             } => keyspace.merge_access_reports(reports, clock),
             Self::Request(request) if shard.leads() => {
-                let spares_used = request.flags & SPARES_USED != 0;
-                let victims = request.victims();
-                let victims = victims.filter(|&(key, seen)| {
-                    !spares_used || keyspace.confirms_victim(key, seen, clock)
-                });
-                response.commands = request.commands_for(victims.map(|(key, _)| key), shard);
+                response.commands = match request.flags & SPARES_USED {
+                    0 => request.commands(shard),
+                    _ => {
+                        let confirmed = keyspace.confirm_victims(request.victims(), clock);
+                        request.commands_for(confirmed.into_iter(), shard)
+                    }
+                };
             }
             Self::Request(_) => {}
             Self::HistoryRequest { from, .. } => {

@@ -21,6 +21,8 @@ const SMALL_SIZES: (f64, f64) = (0.1, 0.7);
 const SMALL_LIFETIME_MIN: f64 = 0.002;
 /// With each adaptation the size of the small queue changes by this factor, and older hits in the ghost queue lose as much weight.
 const ADAPTATION: f64 = 1.03;
+/// The small queue grows if its victims return this many times as often as those of the main queue. Chosen by replaying traces.
+const SMALL_GROWS_ABOVE: f64 = 1.5;
 
 /// What the count of a key's access history means under a policy.
 pub(super) fn counting(policy: Policy) -> AccessCounting {
@@ -118,7 +120,7 @@ impl Ranking {
             return key.idle_ms / 16;
         }
         let pass_ms = key.idle_ms as f64 / self.lifetime(key.count);
-        (pass_ms * (self.small_lifetime / 4.0).min(1.0 / 16.0)) as u64
+        (pass_ms * (self.small_lifetime / 4.0).min(1.0 / 32.0)) as u64
     }
 
     /// To be called each time a few percent of the cache were evicted. `small_share` is the part that the small queue has now, and
@@ -129,7 +131,8 @@ impl Ranking {
             self.returned[queue] = self.returned[queue] / ADAPTATION + ghost.returned[queue] as f64;
         }
         // As in ARC, the queue whose victims come back more often grows. A fixed size loses to LRU if the working set moves.
-        let grows = self.returned[0] * self.evicted[1] > self.returned[1] * self.evicted[0];
+        let rates = [0, 1].map(|queue| self.returned[queue] / self.evicted[queue].max(1.0));
+        let grows = rates[0] > rates[1] * SMALL_GROWS_ABOVE;
         let factor = if grows { ADAPTATION } else { 1.0 / ADAPTATION };
         self.small_size = (self.small_size * factor).clamp(SMALL_SIZES.0, SMALL_SIZES.1);
         let error = self.small_size / small_share.max(0.001);

@@ -34,6 +34,10 @@ const REQUEST_TIMEOUT_MS: u64 = 2000;
 const ADAPTATION_PART: f64 = 0.025;
 /// The distance that a hand travels in one pass over its keyspace.
 const LAP: u128 = 1 << 64;
+/// A hand passes about this many keys before the next one moves, and at most a sixteenth of a lap. Each shard with victims costs a
+/// log entry, so a batch should come from few shards.
+const STRIDE_KEYS: usize = 1024;
+const STRIDES_PER_LAP_MIN: usize = 16;
 
 /// Which databases a pool covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -160,7 +164,7 @@ struct Hand {
     database: u16,
     /// The first hash of the next segment.
     hash: u64,
-    /// How far it has travelled, in units of hashes. The hand that is furthest behind moves next.
+    /// How far it has travelled, in units of hashes. The hand that is most strides behind moves next.
     position: u128,
 }
 
@@ -202,8 +206,9 @@ pub(super) struct EvictionPool {
     cutoff: Cutoff,
     /// In the order of places and databases.
     hands: Vec<Hand>,
-    /// Of the hand that moved last.
+    /// Where the current stride begins, and its length, a power of two.
     position: u128,
+    stride: u128,
     pending: Vec<PendingRequest>,
     /// Bytes of victims since the last adaptation.
     chosen: f64,
@@ -223,6 +228,7 @@ impl EvictionPool {
             cutoff: Cutoff::default(),
             hands: Vec::new(),
             position: 0,
+            stride: LAP,
             pending: Vec::new(),
             chosen: 0.0,
             ghost: GhostCounts::default(),
@@ -333,25 +339,27 @@ impl EvictionPool {
     ) -> bool {
         let is_volatile = self.key.policy.is_volatile();
         let mut passes = self.begin_passes();
+        let stride_mask = !(self.stride - 1);
         let hands = self.hands.iter().enumerate();
         let reachable = hands.filter(|(_, hand)| context.host.reaches_leader(hand.place));
         let mut next: BinaryHeap<_> = reachable
-            .map(|(at, hand)| Reverse((hand.position, at)))
+            .map(|(at, hand)| Reverse((hand.position & stride_mask, at)))
             .collect();
         let (mut found, mut victims, mut visits) = (0, 0, 0);
         let is_out_of_time = loop {
-            let Some(Reverse((position, at))) = next.pop().filter(|_| found < goal.wanted) else {
+            let Some(Reverse((stride, at))) = next.pop().filter(|_| found < goal.wanted) else {
                 break false;
             };
             if visits >= VISITS_PER_STEP && found >= goal.urgent {
                 break true;
             }
             let (hand, pass) = (&mut self.hands[at], &mut passes[at]);
-            let Some((keyspace, clock)) = context.keyspace(hand).filter(|_| position < pass.end)
+            let Some((keyspace, clock)) =
+                context.keyspace(hand).filter(|_| hand.position < pass.end)
             else {
                 continue;
             };
-            self.position = self.position.max(position);
+            self.position = self.position.max(stride);
             let (candidates, next_hash) = keyspace.eviction_candidates(hand.hash, is_volatile);
             for candidate in candidates {
                 visits += 1;
@@ -370,7 +378,7 @@ impl EvictionPool {
             visits += 1;
             hand.position += u128::from(next_hash.wrapping_sub(hand.hash).wrapping_sub(1)) + 1;
             hand.hash = next_hash;
-            next.push(Reverse((hand.position, at)));
+            next.push(Reverse((hand.position & stride_mask, at)));
         };
         self.chosen += found as f64;
         if let Some(mean) = found.checked_div(victims) {
@@ -499,6 +507,7 @@ impl EvictionPool {
     /// visited in a row.
     fn place_hands(&mut self, context: &PoolContext<impl EvictionHost>, rng: &mut Rng) {
         let before = std::mem::take(&mut self.hands);
+        let mut strides = STRIDES_PER_LAP_MIN;
         for place in 0..context.host.places() {
             let keyspaces = context.host.shard(place).databases.in_use();
             for (keyspace, database) in keyspaces.iter().zip(0..=u16::MAX) {
@@ -507,6 +516,7 @@ impl EvictionPool {
                 {
                     continue;
                 }
+                strides = strides.max(keyspace.len() / STRIDE_KEYS);
                 let known = hand_at(&before, place, database).map(|at| before[at]);
                 self.hands.push(known.unwrap_or_else(|| {
                     let first_segment = u128::from(keyspace.segment_end(0)) + 1;
@@ -519,6 +529,7 @@ impl EvictionPool {
                 }));
             }
         }
+        self.stride = LAP >> strides.ilog2();
     }
 
     /// Draws from each keyspace in proportion to its bytes.

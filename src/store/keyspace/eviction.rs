@@ -103,10 +103,27 @@ impl Keyspace {
         }
     }
 
-    /// Whether a key that another replica has chosen for eviction, knowing its history as `seen`, is here and is about as cold. If it
-    /// is warmer, its history is reported.
-    pub fn confirms_victim(&self, key: &[u8], seen: AccessHistory, now: Timestamp) -> bool {
-        let Some((_, entry)) = self.table.find(self.hash(key), key) else {
+    /// Of the keys that another replica has chosen for eviction, each with the history that it knows, those that are here and are about
+    /// as cold. The history of warmer ones is reported.
+    pub fn confirm_victims<'a>(
+        &self,
+        victims: impl Iterator<Item = (&'a [u8], AccessHistory)>,
+        now: Timestamp,
+    ) -> Vec<&'a [u8]> {
+        let victims = victims.map(|(key, seen)| (hash_key(self.seed, key), key, seen));
+        let mut confirmed = Vec::new();
+        for victims in victims.collect::<Vec<_>>().chunks(PREFETCHED) {
+            self.prefetch_all(victims.iter().map(|&(hash, ..)| hash));
+            let cold = victims
+                .iter()
+                .filter(|&&(hash, key, seen)| self.is_cold(hash, key, seen, now));
+            confirmed.extend(cold.map(|&(_, key, _)| key));
+        }
+        confirmed
+    }
+
+    fn is_cold(&self, hash: u64, key: &[u8], seen: AccessHistory, now: Timestamp) -> bool {
+        let Some((_, entry)) = self.table.find(hash, key) else {
             return false;
         };
         let known = entry.access();
@@ -294,8 +311,8 @@ mod tests {
         leader.access.rules.reports_reads = false;
         assert!(leader.touch(b"k1", LATER));
         let seen = AccessHistory::new(NOW, 0);
-        let confirmed = [b"k1", b"k2", b"no"].map(|key| leader.confirms_victim(key, seen, LATER));
-        assert_eq!(confirmed, [false, true, false]);
+        let victims = [b"k1", b"k2", b"no"].map(|key| (&key[..], seen));
+        assert_eq!(leader.confirm_victims(victims.into_iter(), LATER), [b"k2"]);
         let (hash, access) = (leader.hash(b"k1"), AccessHistory::new(LATER, 0));
         assert_eq!(
             leader.take_access_reports(),
