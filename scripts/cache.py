@@ -213,8 +213,12 @@ def cpu_per_set(group: groups.Group, is_full: bool) -> float:
 
 
 def part_cpu(run: Run) -> None:
-    def judge(ours: Setup, other: Setup, limit: float) -> tuple[list[str], bool]:
+    def judge(ours: Setup, other: Setup, limit: float | None) -> tuple[list[str], bool]:
+        """Without a limit the figure is only shown, and is that of a cluster-aware client."""
         with run.launcher.run(ours) as first, run.launcher.run(other) as second:
+            if limit:
+                groups.plain(first)
+                groups.plain(second)
             sides = [(first, True), (second, other.memory == CPU_MEMORY)]
             for group, _ in sides * 3:
                 bench.benchmark(group, CPU_LOAD)
@@ -224,7 +228,7 @@ def part_cpu(run: Run) -> None:
                     samples[side].append(cpu_per_set(*sides[side]))
         ratio = statistics.median(samples[0]) / statistics.median(samples[1])
         cells = [f"{statistics.median(side):.2f} ({min(side):.2f} to {max(side):.2f})" for side in samples]
-        return [*cells, f"{ratio:.2f}", f"{limit:.2f}"], ratio <= limit
+        return [*cells, f"{ratio:.2f}", f"{limit:.2f}" if limit else "none"], not limit or ratio <= limit
 
     run.table(f"CPU microseconds per SET into a full cache, pipeline 16, median of {run.options.rounds} rounds",
               "comparison", "policy", "full ringfort", "the other", "ratio", "at most")
@@ -232,7 +236,8 @@ def part_cpu(run: Run) -> None:
         redis = Setup(REDIS, LRU if policy == S3FIFO else policy, CPU_MEMORY)
         run.row([f"one node against Redis with {redis.policy}", policy], partial(judge, Setup(ONE, policy, CPU_MEMORY), redis, CPU_AGAINST_REDIS_MAX))
         not_full = Setup(THREE, policy, 16 * CPU_MEMORY)
-        run.row(["three nodes against three not full", policy], partial(judge, Setup(THREE, policy, CPU_MEMORY), not_full, CPU_AGAINST_NOT_FULL_MAX))
+        for port, limit in (("plain", CPU_AGAINST_NOT_FULL_MAX), ("cluster", None)):
+            run.row([f"three nodes against three not full, {port} port", policy], partial(judge, Setup(THREE, policy, CPU_MEMORY), not_full, limit))
 
 
 # Each part, with the other servers that it starts.

@@ -10,10 +10,12 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use ringfort_cluster::{Index, Term};
 use ringfort_settings::{Live, MaxmemoryPolicy};
-use ringfort_store::{AccessHistory, GhostCounts, Keyspace, Rng, Timestamp, ACCESS_TICK_MS};
+use ringfort_store::{
+    AccessCounting, AccessHistory, GhostCounts, Keyspace, Rng, Timestamp, ACCESS_TICK_MS,
+};
 
 use super::message::EvictionRequest;
-use super::policy::{uses_history, KeyUse, Ranking};
+use super::policy::{counting, uses_history, KeyUse, Ranking};
 use super::usage::DatabaseUsage;
 use super::EvictionHost;
 
@@ -137,12 +139,6 @@ impl<H: EvictionHost> PoolContext<'_, H> {
         let shard = self.host.shard(hand.place);
         let keyspace = shard.databases.in_use().get(usize::from(hand.database))?;
         Some((keyspace, shard.read_clock(self.now)))
-    }
-
-    /// The coldest part of the data from which victims are taken. Ahead of a hand such keys are twice as frequent as on average, so it
-    /// visits about `maxmemory-samples` keys for each victim.
-    fn cold_part(&self) -> f64 {
-        0.5 / f64::from(self.live.maxmemory_samples)
     }
 }
 
@@ -285,7 +281,7 @@ impl EvictionPool {
             request.applied = Index::ZERO;
         }
         if self.is_sample_older(IDLE_SAMPLE_AGE_MS_MAX, context.now) {
-            self.sample(context, context.cold_part(), rng);
+            self.sample(context, self.cold_part(context.live), rng);
         }
     }
 
@@ -303,7 +299,8 @@ impl EvictionPool {
             || needed_part > self.cutoff.cold_part * 1.25
             || self.is_sample_older(SAMPLE_AGE_MS_MAX, context.now)
         {
-            let small_share = self.sample(context, context.cold_part().max(needed_part), rng);
+            let small_share =
+                self.sample(context, self.cold_part(context.live).max(needed_part), rng);
             if adapts {
                 self.chosen = 0.0;
                 let ghost = self.take_ghost_counts(context);
@@ -440,6 +437,16 @@ impl EvictionPool {
                 sent_at: context.now,
             });
             requests.push(request);
+        }
+    }
+
+    /// The coldest part of the data from which victims are taken: a hand finds one in about `maxmemory-samples` keys. Policies that
+    /// count uses evict from a small class of keys, and miss less if the sweep is twice as selective.
+    fn cold_part(&self, live: &Live) -> f64 {
+        let part = 1.0 / f64::from(live.maxmemory_samples).max(2.0);
+        match counting(self.key.policy) {
+            AccessCounting::Off => part,
+            AccessCounting::Lfu | AccessCounting::S3Fifo => part / 2.0,
         }
     }
 
