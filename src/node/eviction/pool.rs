@@ -440,13 +440,13 @@ impl EvictionPool {
         }
     }
 
-    /// The coldest part of the data from which victims are taken: a hand finds one in about `maxmemory-samples` keys. Policies that
-    /// count uses evict from a small class of keys, and miss less if the sweep is twice as selective.
+    /// The coldest part of the data from which victims are taken: a hand finds one in about `maxmemory-samples` keys. S3-FIFO
+    /// evicts mostly from its small queue, so its sweep has to be twice as selective.
     fn cold_part(&self, live: &Live) -> f64 {
         let part = 1.0 / f64::from(live.maxmemory_samples).max(2.0);
         match counting(self.key.policy) {
-            AccessCounting::Off => part,
-            AccessCounting::Lfu | AccessCounting::S3Fifo => part / 2.0,
+            AccessCounting::Off | AccessCounting::Lfu => part,
+            AccessCounting::S3Fifo => part / 2.0,
         }
     }
 
