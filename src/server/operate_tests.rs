@@ -59,7 +59,7 @@ fn is_well(view: &ClusterView) -> bool {
     view.problems.is_empty() && view.moves.copying + view.moves.waiting == 0 && led == view.shards
 }
 
-/// Says that hardly anything is in use, so that no other test comes near to its `maxmemory`.
+/// Reports one byte in use: without an allocator a node's memory figure is 0.
 struct Frugal;
 
 impl Allocator for Frugal {
@@ -73,6 +73,12 @@ impl Allocator for Frugal {
     fn purge(&self) {}
 
     fn begin_worker(&self, _worker: u16) {}
+
+    fn slab_usage(&self) -> Option<&dyn ringfort_store::SlabUsage> {
+        None
+    }
+
+    fn set_thread_cache(&self, _is_on: bool) {}
 
     fn report(&self) -> String {
         String::new()
