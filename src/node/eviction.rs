@@ -264,8 +264,7 @@ impl Evictor {
     pub fn set_access_rules(&self, shard: &mut Shard) {
         let of_shard = ShardAccess {
             semantics: shard.semantics(),
-            // The meta group has no keys.
-            is_replicated: !shard.standing.decides_alone && shard.meta.is_none(),
+            is_replicated: !shard.standing.decides_alone,
         };
         let rules_of = |database| self.access_rules(database, &of_shard);
         shard.databases.set_access_rules(rules_of);

@@ -62,7 +62,7 @@ impl Expiry {
         let (ends, mut sweeps, mut finds) = (Instant::now() + SLICE, Vec::new(), 0);
         while self.places_left > 0 {
             let place = self.place % shards.len();
-            while usize::from(self.database) < shards[place].databases.count() {
+            while usize::from(self.database) < shards[place].databases.in_use().len() {
                 if finds == SWEEPS_PER_SLICE || Instant::now() >= ends {
                     return sweeps;
                 }

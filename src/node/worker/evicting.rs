@@ -13,6 +13,8 @@ use crate::shard::Shard;
 struct WorkerReplicas<'a> {
     shards: &'a [Shard],
     peers: Option<&'a Outward>,
+    /// The number under which the node keeps the meta group, which has no keys.
+    meta: u16,
 }
 
 impl EvictionHost for WorkerReplicas<'_> {
@@ -27,8 +29,9 @@ impl EvictionHost for WorkerReplicas<'_> {
     fn reaches_leader(&self, place: usize) -> bool {
         let shard = &self.shards[place];
         let is_linked = |node| self.peers.is_some_and(|peers| peers.can_forward(node));
-        shard.leads()
-            || shard.semantics() >= EVICTION_SINCE && shard.leader_node().is_some_and(is_linked)
+        let may_ask = shard.semantics() >= EVICTION_SINCE;
+        shard.id.0 != self.meta
+            && (shard.leads() || may_ask && shard.leader_node().is_some_and(is_linked))
     }
 }
 
@@ -132,6 +135,7 @@ impl Worker {
         let replicas = WorkerReplicas {
             shards: &self.shards,
             peers: self.peers.as_ref(),
+            meta: self.reader.map.shards(),
         };
         (&mut self.evictor, replicas)
     }

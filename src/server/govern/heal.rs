@@ -145,7 +145,7 @@ impl Govern {
         Some(topology.epoch)
     }
 
-    /// As the leader of the meta group, with every look of the steward.
+    /// Runs on the leader of the meta group, in each round of its control loop.
     pub(super) fn reset_lost_shards(&self, topology: &Topology) {
         let grace_s = self
             .local
