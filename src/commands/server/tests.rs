@@ -74,13 +74,14 @@ fn info_shows_the_default_sections_in_redis_order() {
         "errorstats",
         "cluster",
         "keyspace",
+        "databases",
         "ringfort",
     ];
     assert_eq!(sections(&connection.run("INFO")), default);
     assert_eq!(sections(&connection.run("INFO default")), default);
     let all = sections(&connection.run("INFO all"));
     assert!(all.contains(&"commandstats".into()) && !all.contains(&"modules".into()));
-    assert_eq!(sections(&connection.run("INFO everything")).len(), 15);
+    assert_eq!(sections(&connection.run("INFO everything")).len(), 16);
     assert_eq!(
         sections(&connection.run("INFO keyspace COMMANDSTATS nothing")),
         ["commandstats", "keyspace"]
