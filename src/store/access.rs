@@ -241,8 +241,13 @@ impl AccessClock {
         other: AccessHistory,
         now: Timestamp,
     ) -> AccessHistory {
-        let later = if other.is_later_than(one) { other } else { one };
-        let count = self.count(one, now).max(self.count(other, now));
+        let (earlier, later) = match other.is_later_than(one) {
+            true => (one, other),
+            false => (other, one),
+        };
+        // The result decays from the later use on, so the earlier count is taken as of then.
+        let then = Timestamp(now.0.saturating_sub(later.idle_ms(now)));
+        let count = later.count().max(self.count(earlier, then));
         AccessHistory::of_tick(later.tick(), count)
     }
 
@@ -348,6 +353,20 @@ mod tests {
         assert_eq!([read(64), read(70)], [(1, true), (1, false)]);
         assert_eq!([read(200), read(300)], [(2, true), (3, true)]);
         assert_eq!(read(400), (3, true));
+    }
+
+    /// A merged counter decayed twice. The leader then took the key for warmer than the follower did, and never let it be evicted.
+    #[test]
+    fn an_lfu_counter_does_not_decay_by_being_merged() {
+        let (clock, now) = (clock(AccessCounting::Lfu, 0), after(180_000));
+        let (old, new) = (
+            AccessHistory::new(NOW, 20),
+            AccessHistory::new(after(60_000), 9),
+        );
+        assert_eq!(clock.merged(old, old, now), old);
+        let merged = clock.merged(new, old, now);
+        assert_eq!(clock.frequency(merged, now), clock.frequency(old, now));
+        assert!(!clock.is_warmer(old, merged, now) && !clock.is_warmer(new, merged, now));
     }
 
     #[test]
