@@ -6,9 +6,9 @@
 //! - On a node without peers, the parts of a command are applied and timestamped in one turn of the
 //!   worker. The timestamps matter as well: once other nodes have joined, one turn may apply
 //!   unrelated entries that are seconds apart.
-//! - Otherwise the command is a two-phase commit, in which each step starts after all shards have
+//! - Otherwise the command is a transaction, in which each step starts after all shards have
 //!   completed the previous one. A shard that has prepared but not finished takes the outcome from
-//!   the deciding shard.
+//!   the deciding shard, or from the votes of all participants.
 
 use std::collections::{BTreeMap, BTreeSet};
 

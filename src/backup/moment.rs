@@ -42,6 +42,8 @@ pub struct Moment<'v> {
     /// Why the log cannot be proven complete, although nothing is known to be missing.
     pub unproven: Option<String>,
     cluster: String,
+    /// The cluster's seed for hashing keys. The guards of logged transactions depend on it.
+    hash_seed: u64,
     /// The log files with the entries before the cut.
     files: Vec<LogFile>,
     /// That of the moment, once it has been read.
@@ -109,8 +111,14 @@ pub fn restore<'v>(
     let cut = complete_commands((store, &cluster), &files, (&backup, at_ms), cut)?;
     let map = ShardMap::new(catalog.head.shards);
     let map = map.map_err(|error| BackupError::damaged(store, "", error))?;
+    let meta = backup
+        .groups
+        .iter()
+        .find(|it| ShardId(it.group) == META_GROUP);
+    let meta = meta.map(|meta| load(store, meta, backup.databases, 0, &mut Vec::new()));
     Ok(Moment {
         store,
+        hash_seed: meta.transpose()?.and_then(|it| it.hash_seed()).unwrap_or(0),
         backup,
         cut,
         at_ms,
@@ -151,12 +159,11 @@ fn complete_commands(
 fn settle(store: &dyn BackupStore, images: &mut ShardImages) -> Result<(), BackupError> {
     let undecided = images.iter().flat_map(|(group, image)| {
         let of_group = image.undecided().into_iter();
-        of_group.map(|(id, decider)| (*group, id, ShardId(decider)))
+        of_group.map(|(id, deciders)| (*group, id, deciders))
     });
-    for (group, id, decider) in undecided.collect::<Vec<_>>() {
-        let takes_place = images
-            .get(&decider)
-            .is_some_and(|image| image.has_committed(id));
+    for (group, id, deciders) in undecided.collect::<Vec<_>>() {
+        let deciders = deciders.into_iter().map(|it| images.get(&ShardId(it)));
+        let takes_place = ShardImage::has_committed(id, deciders);
         if let Some(image) = images.get_mut(&group) {
             let settled = image.settle(id, takes_place);
             settled.map_err(|error| BackupError::damaged(store, "log", error))?;
@@ -270,7 +277,7 @@ impl Moment<'_> {
         for group in &backup.groups {
             let id = ShardId(group.group);
             if wanted.contains(&id) {
-                let image = load(store, group, backup.databases, buffer)?;
+                let image = load(store, group, backup.databases, self.hash_seed, buffer)?;
                 images.insert(id, image);
                 if !self.is_unchanged(group) {
                     cursors.insert(id, LogCursor::new(group));
@@ -320,8 +327,10 @@ impl Moment<'_> {
             }
             // Others may have to say what has become of a transaction.
             let undecided = images.values().flat_map(ShardImage::undecided);
-            let deciders: BTreeSet<ShardId> =
-                undecided.map(|(_, decider)| ShardId(decider)).collect();
+            let deciders: BTreeSet<ShardId> = undecided
+                .flat_map(|(_, deciders)| deciders)
+                .map(ShardId)
+                .collect();
             if deciders.is_subset(&needed) {
                 break images;
             }
@@ -524,6 +533,7 @@ mod tests {
             backup.groups = groups.iter().map(|of| group(of.0, of.1)).collect();
             let cut = groups.iter().map(|of| (ShardId(of.0), of.2)).collect();
             let moment = Moment {
+                hash_seed: 0,
                 store: &store,
                 backup,
                 cut,

@@ -108,11 +108,13 @@ pub(super) fn load(
     store: &dyn BackupStore,
     backup: &GroupBackup,
     databases: u32,
+    hash_seed: u64,
     buffer: &mut Vec<u8>,
 ) -> Result<ShardImage, BackupError> {
     let meta = meta_of(store, backup)?;
     let records = pieces::join(store, &backup.pieces, backup.sum.as_deref(), buffer)?;
-    ShardImage::new(meta, records, databases).map_err(|error| unusable(store, backup, &error))
+    ShardImage::new(meta, records, databases, hash_seed)
+        .map_err(|error| unusable(store, backup, &error))
 }
 
 /// The same for who only wants to see the keys. None where there are transactions in it.

@@ -18,7 +18,7 @@ pub struct BlockingWait {
 }
 
 /// A type of value for which commands wait.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum BlockingType {
     List,
     ZSet,

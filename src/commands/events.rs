@@ -5,7 +5,7 @@ use ringfort_protocol::Reply;
 use ringfort_settings::event_kind;
 use ringfort_store::{Keyspace, KeyspaceEvent};
 
-use super::{Call, Command, CommandResult};
+use super::{Call, Command, CommandFamily, CommandResult};
 use crate::internal::echoes::{self, tell_rest};
 
 /// Kinds of events, by the letters of `notify-keyspace-events`.
@@ -75,9 +75,27 @@ pub fn run_write(
     call: &Call,
     reply: &mut Reply,
 ) -> CommandResult {
-    match keyspace.is_heard() {
+    let mark = reply.mark();
+    keyspace.begin_write();
+    let result = match keyspace.is_heard() {
         false => run(keyspace, call, reply),
         true => run_heard((command, run), keyspace, call, reply),
+    };
+    if keyspace.has_silent_edit() && (result.is_err() || is_noop(command, reply.since(mark))) {
+        keyspace.undo_edit(call.args.get(1).unwrap_or_default());
+    }
+    result
+}
+
+/// Whether a write whose handler has reported no event has left its key as it was. As in Redis,
+/// such a write does not abort a transaction that watches the key.
+#[inline]
+fn is_noop(command: &Command, reply: &[u8]) -> bool {
+    use CommandFamily::{Geo, Hash, List, Set, SortedSet};
+    match command.event {
+        Some(event) => !event.always && is_nothing(reply),
+        // The handlers of these families report every change.
+        None => matches!(command.family, List | Set | SortedSet | Hash | Geo),
     }
 }
 
@@ -98,7 +116,9 @@ fn run_heard(
         // It has left everything as it was.
         (Err(_), _) => keyspace.forget_events(before),
         (Ok(()), Some(event)) if event.always || !is_nothing(reply.since(mark)) => {
-            keyspace.notify(event.kind, event.name, call.arg(1));
+            let (kind, name) = (event.kind, event.name);
+            // Not `notify`: what this replica hears must not affect versions.
+            keyspace.note_event(call.arg(1), KeyspaceEvent::Named { kind, name });
         }
         _ => {}
     }

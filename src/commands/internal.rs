@@ -1,7 +1,9 @@
 //! Commands that a node writes into its own log. Clients cannot call them.
 
 pub mod echoes;
+pub mod recording;
 pub mod split;
+pub mod staged;
 pub mod two_phase;
 
 use ringfort_protocol::{parse_i64, Args, OwnedArgs, Reply};
@@ -17,6 +19,7 @@ use super::{Call, CommandError, CommandResult};
 use crate::framework::spec::{
     Arity, Command, CommandFamily, Flags, KeyFlags, KeySpec, Run, Spread,
 };
+use crate::transactions::guards::VERSIONS_SINCE;
 
 /// Commands that wait for a shard to have something, and take nothing.
 const AWAIT: Command = Command {
@@ -105,6 +108,44 @@ pub static COMMANDS: &[Command] = &[
         ..Command::BASE
     },
     Command {
+        name: "RF.AT",
+        since: "8.2.0",
+        family: CommandFamily::Generic,
+        complexity: "Depends on the command",
+        summary: "Repeats a write of a cross-shard command, with the time and seed that it had.",
+        arity: Arity::AtLeast(6),
+        keys: &[KeySpec::one(1, KeyFlags::RW_UPDATE)],
+        flags: Flags::WRITE.and(Flags::INTERNAL),
+        semantics: VERSIONS_SINCE,
+        run: Run::Write(recording::run_at),
+        ..Command::BASE
+    },
+    Command {
+        name: "RF.AFTER",
+        since: "8.2.0",
+        family: CommandFamily::Transactions,
+        complexity: "O(N), N: keys",
+        summary: "Runs MGET or EXISTS unless a transaction has written a key after a log index.",
+        arity: Arity::AtLeast(4),
+        keys: &[KeySpec::range(3, -1, 1, KeyFlags::RO_ACCESS)],
+        flags: Flags::READONLY.and(Flags::INTERNAL),
+        semantics: VERSIONS_SINCE,
+        run: Run::Read(|_, _, _| Err(NOT_UNWRAPPED)),
+        ..Command::BASE
+    },
+    Command {
+        name: "RF.DELEGATE",
+        since: "8.2.0",
+        family: CommandFamily::Transactions,
+        complexity: "Depends on the command",
+        summary: "Has a shard's leader coordinate a cross-shard command.",
+        arity: Arity::AtLeast(2),
+        flags: Flags::WRITE.and(Flags::INTERNAL),
+        semantics: VERSIONS_SINCE,
+        run: Run::Databases(|_, _, _| Err(NOT_UNWRAPPED)),
+        ..Command::BASE
+    },
+    Command {
         name: "RF.REMOVE",
         since: "7.2.0",
         family: CommandFamily::Generic,
@@ -154,6 +195,8 @@ pub static COMMANDS: &[Command] = &[
         ..Command::BASE
     },
 ];
+
+const NOT_UNWRAPPED: CommandError = CommandError::Syntax;
 
 /// The command that sets a key to a value from elsewhere.
 pub const PUT: &str = "RF.PUT";

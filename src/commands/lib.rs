@@ -93,6 +93,7 @@ static FAMILIES: &[&[Command]] = &[
     server::FOR_MIRRORS,
     sets::COMMANDS,
     internal::two_phase::COMMANDS,
+    internal::staged::COMMANDS,
     streams::ENTRIES,
     streams::GROUPS,
     streams::WAITING,

@@ -20,7 +20,6 @@ mod speculative_run;
 mod table;
 mod terms;
 mod texts;
-mod written;
 
 pub use cache::{ScriptOrigin, Scripts};
 pub use eval::{find_script, PreparedEval, WhenFull};
@@ -36,7 +35,6 @@ pub use terms::{
     ScriptCaller, ScriptClient, Terms, FOUND_KEYS_MAX, FOUND_RUNS_MAX, INSTRUCTIONS_DEFAULT,
 };
 pub use texts::{with_texts, ScriptText};
-pub use written::{take_written, ScriptWrite};
 
 use ringfort_protocol::{Args, OwnedArgs, Reply};
 

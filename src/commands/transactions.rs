@@ -1,6 +1,7 @@
 //! Transactions: what a connection says about them, and what it remembers. The node queues the commands between MULTI and EXEC
 //! (`Worker::dispatch`) and runs them; how several become one is in [`packed`].
 
+pub mod guards;
 pub mod packed;
 mod queue;
 #[cfg(test)]
@@ -70,7 +71,7 @@ pub static COMMANDS: &[Command] = &[
         name: "WATCH",
         since: "2.2.0",
         family: CommandFamily::Transactions,
-        complexity: "O(N), N: size of the values",
+        complexity: "O(1) for every key",
         summary: "Watches keys: the next EXEC aborts if any of them changes.",
         arity: Arity::AtLeast(2),
         keys: &[KeySpec::range(1, -1, 1, KeyFlags::RO)],

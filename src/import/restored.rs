@@ -41,6 +41,7 @@ impl<'i> RestoredKeys<'i> {
         KeyMarks {
             deadline,
             item_flags,
+            ..
         }: KeyMarks,
         value: ValueRef<'_>,
     ) -> Result<(), ImportError> {

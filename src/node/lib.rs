@@ -143,6 +143,9 @@ impl LoadedNode {
                 .leadership
                 .set_alone(shard.id.0, shard.decides_alone());
             shared
+                .leadership
+                .set_holds(shard.id.0, shard.standing.is_held);
+            shared
                 .snapshots
                 .set_covered(shard.id.0, shard.snapshot_index);
         }

@@ -61,6 +61,16 @@ impl<'a> Reply<'a> {
         }
     }
 
+    /// Limits only what [`Reply::expect`] accepts. This is for writes: once one has changed
+    /// something, its reply has to be complete.
+    #[inline]
+    pub fn expecting_up_to(self, elements_max: usize) -> Self {
+        Self {
+            elements_max,
+            ..self
+        }
+    }
+
     /// Whether something was left out because it was too much: what is written is worth nothing then.
     #[inline]
     pub fn is_cut(&self) -> bool {

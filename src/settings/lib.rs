@@ -32,7 +32,7 @@ mod values;
 
 pub use choices::{
     AdminScope, DebugCommand, Durability, LogFormat, LogLevel, MaxmemoryPolicy, PasswordHash,
-    Profile, RedisDataFormat, TlsAuthClients, TlsAuthClientsUser,
+    PipelineOrder, Profile, RedisDataFormat, TlsAuthClients, TlsAuthClientsUser,
 };
 pub use cluster::ClusterSettings;
 pub use defrag::DefragSettings;

@@ -3,7 +3,7 @@
 
 use super::choices::{
     AdminScope, DebugCommand, Durability, LogFormat, LogLevel, MaxmemoryPolicy, PasswordHash,
-    Profile, RedisDataFormat, TlsAuthClients, TlsAuthClientsUser,
+    PipelineOrder, Profile, RedisDataFormat, TlsAuthClients, TlsAuthClientsUser,
 };
 use super::kind::SettingKind;
 use super::per_database::{POLICY, QUOTA};
@@ -197,6 +197,7 @@ settings! {
     ReplaceAfter: "replace-after", seconds(5, 30 * 86_400), "5m", Live, Cluster, "How long a node must be down before its replicas are rebuilt on other nodes, if there is room. The value on the meta group leader applies.";
     ResetLostShardsAfter: "reset-lost-shards-after", seconds(0, 30 * 86_400), "0", Live, Cluster, "How long a shard must be without a quorum before it restarts empty on the other nodes, at least 8s; 0: never. While this is set, a node that cannot reach the meta group stops serving. The value on the meta group leader applies.";
     AdminScope: "admin-scope", SettingKind::Choice(AdminScope::NAMES), "node", Live, Cluster, "Whether CONFIG SET and CLIENT LIST, KILL, PAUSE, UNPAUSE and UNBLOCK on the plain port cover this node or the whole cluster.";
+    PipelineOrder: "pipeline-order", SettingKind::Choice(PipelineOrder::NAMES), "default", Live, Cluster, "Which commands of a pipeline wait for earlier ones in other shards. default: writes that signal other clients, such as LPUSH or DEL; strict: all commands, as in Redis.";
     CloseOnUnknown: "close-on-unknown", SettingKind::Bool, "no", Live, Cluster, "Close the connection instead of returning an error when a command's outcome is unknown, as if a Redis server had crashed.";
     UnavailableWaitMs: "unavailable-wait-ms", int(0, 600_000), "2000", Live, Cluster, "Milliseconds that a command waits for a shard that has no leader.";
     FollowerReadStalenessMs: "follower-read-staleness-ms", int(0, 3_600_000), "1000", Live, Cluster, "Maximum staleness, in milliseconds, of reads on a READONLY connection.";

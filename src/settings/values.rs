@@ -2,7 +2,7 @@
 
 use super::choices::{
     AdminScope, DebugCommand, Durability, LogFormat, LogLevel, MaxmemoryPolicy, PasswordHash,
-    Profile,
+    PipelineOrder, Profile,
 };
 use super::cluster::ClusterSettings;
 use super::defrag::DefragSettings;
@@ -341,6 +341,7 @@ pub struct Live {
     /// 0: never.
     pub reset_lost_shards_after_seconds: u64,
     pub admin_scope: AdminScope,
+    pub pipeline_order: PipelineOrder,
     pub close_on_unknown: bool,
     pub unavailable_wait_ms: u64,
     pub follower_read_staleness_ms: u64,
@@ -432,6 +433,7 @@ impl Live {
             replace_after_seconds: u64(Id::ReplaceAfter),
             reset_lost_shards_after_seconds: u64(Id::ResetLostShardsAfter),
             admin_scope: AdminScope::from_position(values.number(Id::AdminScope)),
+            pipeline_order: PipelineOrder::from_position(values.number(Id::PipelineOrder)),
             close_on_unknown: values.number(Id::CloseOnUnknown) != 0,
             unavailable_wait_ms: u64(Id::UnavailableWaitMs),
             follower_read_staleness_ms: u64(Id::FollowerReadStalenessMs),

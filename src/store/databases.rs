@@ -5,7 +5,8 @@ use std::sync::Arc;
 use super::access::AccessRules;
 use super::capture::{Copied, Encode, KeyspaceCapture, Sink};
 use super::digest::{Digest, Summing};
-use super::{EventFilter, HashSeed, KeyEvents, Keyspace, Limits, Timestamp, TransactionId};
+use super::{EventFilter, HashSeed, KeyEvents, KeyMarks, Keyspace, Limits, StrRef};
+use super::{Timestamp, TransactionId, ValueRef};
 
 /// The numbers under which snapshots and digests know what belongs to no database: shares of transactions, code of functions, and what holds for
 /// all databases: where the wall clock stands, and limits.
@@ -19,6 +20,8 @@ pub struct Databases {
     keyspaces: Vec<Keyspace>,
     /// So many of them may hold something, or have held it.
     reach: usize,
+    /// The version of the running or the last write; see [`super::versions`].
+    pub(super) version: u32,
     pub(super) limits: Limits,
     seed: HashSeed,
     /// Counts captures; marks which segments the running one has copied.
@@ -48,6 +51,7 @@ impl Databases {
         Self {
             keyspaces,
             reach: 0,
+            version: 0,
             limits,
             seed,
             generation: 0,
@@ -59,6 +63,41 @@ impl Databases {
             wall: Box::new(Keyspace::new(seed, limits)),
             wall_ahead_ms: 0,
             scope: None,
+        }
+    }
+
+    /// Databases with copies of these keys, on which commands behave as they would here.
+    pub fn copies<'a>(
+        &mut self,
+        keys: impl Iterator<Item = (u16, &'a [u8])> + Clone,
+        now: Timestamp,
+    ) -> Databases {
+        let count = keys.clone().map(|key| usize::from(key.0) + 1).max();
+        let mut copies = Databases::new(count.unwrap_or(0), self.seed, self.limits);
+        for (copy, original) in copies.keyspaces.iter_mut().zip(&self.keyspaces) {
+            (copy.wall_ahead_ms, copy.access) = (self.wall_ahead_ms, original.access.clone());
+            copy.access.rules.reports_reads = false;
+        }
+        copies.wall_ahead_ms = self.wall_ahead_ms;
+        keys.for_each(|(database, key)| self.copy_into(&mut copies, database, key, now));
+        copies
+    }
+
+    /// Adds another key to the result of [`Databases::copies`].
+    pub fn copy_into(&mut self, copies: &mut Databases, database: u16, key: &[u8], now: Timestamp) {
+        // Not `keyspace_mut`: one replica alone does this, and must not put a database in use.
+        let keyspace = &mut self.keyspaces[usize::from(database)];
+        if let Some((held, access)) = keyspace.lend(key, now).zip(keyspace.access_of(key, now)) {
+            copies.keyspace_mut(database).set_held(key, held, now);
+            copies.keyspace(database).set_access_of(key, access, now);
+        }
+    }
+
+    /// Adds the hits and misses on copies to those of the originals.
+    pub fn count_lookups_of(&self, copies: &mut Databases) {
+        for (copy, original) in copies.keyspaces.iter_mut().zip(&self.keyspaces) {
+            let (hits, misses, _) = copy.take_counts();
+            (0..hits + misses).for_each(|number| original.count_look(number < hits));
         }
     }
 
@@ -96,7 +135,9 @@ impl Databases {
     #[inline]
     pub fn keyspace_mut(&mut self, number: u16) -> &mut Keyspace {
         self.reach = self.reach.max(usize::from(number) + 1);
-        &mut self.keyspaces[usize::from(number)]
+        let keyspace = &mut self.keyspaces[usize::from(number)];
+        keyspace.versions.current = self.version;
+        keyspace
     }
 
     /// The first databases, up to the last one that may hold something: mostly one of many.
@@ -111,6 +152,7 @@ impl Databases {
             .keyspaces
             .get_disjoint_mut([usize::from(first), usize::from(second)]);
         let [a, b] = pair.expect("two different databases that exist");
+        (a.versions.current, b.versions.current) = (self.version, self.version);
         (a, b)
     }
 
@@ -119,7 +161,11 @@ impl Databases {
     }
 
     pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Keyspace> {
-        self.keyspaces.iter_mut()
+        let version = self.version;
+        self.keyspaces.iter_mut().map(move |keyspace| {
+            keyspace.versions.current = version;
+            keyspace
+        })
     }
 
     pub fn swap(&mut self, first: u16, second: u16) {
@@ -132,6 +178,9 @@ impl Databases {
         std::mem::swap(a, b);
         // Whoever watches a key watches it in the database of that number.
         std::mem::swap(&mut a.watched, &mut b.watched);
+        std::mem::swap(&mut a.versions, &mut b.versions);
+        a.versions.note_removal();
+        b.versions.note_removal();
         // The eviction policy belongs to the number, too.
         std::mem::swap(&mut a.access, &mut b.access);
         a.note_all_changed();
@@ -223,7 +272,7 @@ impl Databases {
 
     /// Removes every key of every database.
     pub fn clear(&mut self) {
-        self.keyspaces.iter_mut().for_each(Keyspace::clear);
+        self.iter_mut().for_each(Keyspace::clear);
     }
 
     /// Says how accesses are recorded in each database. This follows the node's settings, and is not replicated data.
@@ -330,11 +379,13 @@ impl Databases {
     fn begin(&mut self, sink: impl Fn(&Keyspace) -> Sink) {
         self.generation += 1;
         let generation = self.generation;
-        for (number, keyspace) in self.all_numbered() {
-            keyspace.table.born_in = generation;
-            let capture = KeyspaceCapture::new(number, generation, sink(keyspace));
-            keyspace.capture = Some(Box::new(capture));
-        }
+        self.with_version_records(|databases| {
+            for (number, keyspace) in databases.all_numbered() {
+                keyspace.table.born_in = generation;
+                let capture = KeyspaceCapture::new(number, generation, sink(keyspace));
+                keyspace.capture = Some(Box::new(capture));
+            }
+        });
     }
 
     /// The sum over all that two replicas share at the same index, in one go. Keys that are due and not yet removed count, as they do
@@ -352,6 +403,10 @@ impl Databases {
             keyspace.for_each_marked(Timestamp(0), |key, value, marks| {
                 summing.add(number, key, marks, value);
             });
+        }
+        for (key, bytes) in self.version_records() {
+            let value = ValueRef::Str(StrRef::Bytes(&bytes));
+            summing.add(WALL, &key, KeyMarks::default(), value);
         }
         sum.join(summing.take());
         sum

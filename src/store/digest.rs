@@ -64,7 +64,11 @@ impl Keyspace {
     fn record(&self, key: &[u8], now: Timestamp) -> Option<Vec<u8>> {
         let value = self.peek(key, now)?;
         let mut record = Vec::new();
-        put_record(0, key, self.marks(key, now), value, &mut record);
+        let marks = KeyMarks {
+            version: 0,
+            ..self.marks(key, now)
+        };
+        put_record(0, key, marks, value, &mut record);
         Some(record)
     }
 }

@@ -1,11 +1,9 @@
 //! One key with its value in one allocation. No other module knows the layout of an entry.
 //!
 //! ```text
-//! 0        1         3         8                                              (offset in bytes)
-//! +--------+---------+---------+-------------+-----------------------+--------------+-------------+-----+-------+
-//! | kind   | key len | access  | deadline    | int | *Value | len    | long key len | item flags  | key | bytes |
-//! | +flags | u16     | 40 bits | u64, if any | i64 | 8      | u32    | u64, if any  | u64, if any |     |       |
-//! +--------+---------+---------+-------------+-----------------------+--------------+-------------+-----+-------+
+//! kind and flags: u8 | key length: u16 | access history: 40 bits | deadline: u64, if any
+//! | integer: i64, or *Value, or string length: u32 | version: u32
+//! | long key length: u64, if any | item flags: u64, if any | key | string
 //! ```
 //! A string of at most [`INLINE_MAX`] bytes is stored inline, after the key. An integer takes eight
 //! bytes before the key, and any other value is a pointer to a boxed [`Value`]. The allocation is
@@ -49,6 +47,7 @@ const KEY_LEN_SHIFT: u32 = 8;
 const ACCESS_SHIFT: u32 = 24;
 
 const HEADER_BYTES: usize = 8;
+const VERSION_BYTES: usize = 4;
 
 /// The metadata of a key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -57,6 +56,8 @@ pub struct KeyMarks {
     /// The 32 flag bits that a memcached client chose, with [`ITEM_STALE`] and [`ITEM_WON`] above
     /// them. 0 for all other keys.
     pub item_flags: u64,
+    /// The version of the write that last changed the key (`keyspace/versions.rs`).
+    pub version: u32,
 }
 
 /// The item is stale: a client that reads it may be asked to refresh it.
@@ -81,6 +82,7 @@ impl From<Option<Timestamp>> for KeyMarks {
         Self {
             deadline,
             item_flags: 0,
+            version: 0,
         }
     }
 }
@@ -119,6 +121,7 @@ impl KeyEntry {
         KeyMarks {
             deadline,
             item_flags,
+            version,
         }: KeyMarks,
         access: AccessHistory,
     ) -> KeyEntry {
@@ -140,7 +143,7 @@ impl KeyEntry {
         let flags = kind | long_key | optional_parts(deadline, item_flags);
         let deadline_bytes = if deadline.is_some() { 8 } else { 0 };
         let item_flags_bytes = if item_flags != 0 { ITEM_FLAGS_BYTES } else { 0 };
-        let before_key = long_key_bytes + item_flags_bytes;
+        let before_key = VERSION_BYTES + long_key_bytes + item_flags_bytes;
         let size = HEADER_BYTES + deadline_bytes + body + before_key + key.len();
         let layout = layout_for(size);
         // SAFETY: the layout has a size above 0; every write below stays within `size` bytes.
@@ -172,6 +175,8 @@ impl KeyEntry {
                     body.add(4)
                 }
             };
+            (key_at as *mut u32).write(version);
+            let key_at = key_at.add(VERSION_BYTES);
             if long_key != 0 {
                 (key_at as *mut u64).write_unaligned(key.len() as u64);
             }
@@ -286,7 +291,7 @@ impl KeyEntry {
     #[cold]
     fn long_key_len(&self) -> usize {
         let at = key_offset(self.flags() & !(FLAG_LONG_KEY | FLAG_ITEM_FLAGS));
-        // SAFETY: the flag says that the length follows the body.
+        // SAFETY: the flag says that the length follows the version.
         unsafe { (self.0.as_ptr().add(at) as *const u64).read_unaligned() as usize }
     }
 
@@ -328,7 +333,26 @@ impl KeyEntry {
         KeyMarks {
             deadline: self.deadline(),
             item_flags: self.item_flags(),
+            version: self.version(),
         }
+    }
+
+    #[inline(always)]
+    fn version_ptr(&self) -> *mut u32 {
+        let at = key_offset(self.flags() & !(FLAG_LONG_KEY | FLAG_ITEM_FLAGS)) - VERSION_BYTES;
+        self.0.as_ptr().wrapping_add(at).cast()
+    }
+
+    #[inline(always)]
+    pub fn version(&self) -> u32 {
+        // SAFETY: every entry has an aligned version after its body.
+        unsafe { self.version_ptr().read() }
+    }
+
+    #[inline(always)]
+    pub fn set_version(&mut self, version: u32) {
+        // SAFETY: as in `version`, and the entry is borrowed exclusively.
+        unsafe { self.version_ptr().write(version) };
     }
 
     /// The length of an inline string.
@@ -510,6 +534,7 @@ impl KeyEntry {
         KeyMarks {
             deadline,
             item_flags,
+            version,
         }: KeyMarks,
     ) -> bool {
         let parts = self.word() as u8 & (FLAG_DEADLINE | FLAG_ITEM_FLAGS);
@@ -537,6 +562,7 @@ impl KeyEntry {
             // SAFETY: the entry has this field, as checked above.
             unsafe { (self.0.as_ptr().add(at) as *mut u64).write_unaligned(item_flags) };
         }
+        self.set_version(version);
         self.set_deadline_in_place(deadline)
     }
 }
@@ -623,7 +649,7 @@ fn key_offset(flags: u8) -> usize {
         8
     };
     let before_key = ((flags & FLAG_LONG_KEY) >> 2) + ((flags & FLAG_ITEM_FLAGS) >> 1);
-    body_offset(flags) + body + usize::from(before_key)
+    body_offset(flags) + body + VERSION_BYTES + usize::from(before_key)
 }
 
 /// The flags of the optional fields.

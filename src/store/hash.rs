@@ -378,14 +378,11 @@ impl std::fmt::Debug for Hash {
     }
 }
 
-/// A field and its value in a table.
-type Pair = (Box<[u8]>, Box<[u8]>);
-
 /// Fields and values of a hash in order.
 #[derive(Clone)]
 pub enum HashIter<'a> {
     Packed(super::listpack::ListpackIter<'a>),
-    Table(member_table::ChunkedVecIter<'a, Pair>),
+    Table(member_table::MemberIter<'a, Box<[u8]>>),
 }
 
 impl<'a> Iterator for HashIter<'a> {

@@ -17,6 +17,7 @@ mod key_events;
 mod names;
 mod over;
 mod traces;
+mod versions;
 mod walks;
 mod watched;
 
@@ -44,6 +45,7 @@ pub use items::Item;
 pub use key_events::{EventFilter, KeyEvents, KeyspaceEvent};
 pub use names::NamesStep;
 pub use over::PlacedKey;
+pub use versions::{KeyHistory, KeyState};
 
 /// What a write does to the deadline of the key that it replaces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,6 +101,7 @@ pub struct Keyspace {
     /// Bytes of entries and what they own, table excluded.
     entry_bytes: usize,
     misses: AtomicU64,
+    pub(super) versions: versions::Versions,
     placed: over::PlacedKeys,
     /// Keys removed because their deadline had passed.
     expired: u64,
@@ -127,6 +130,7 @@ impl Keyspace {
             hits: AtomicU64::new(0),
             misses: AtomicU64::new(0),
             placed: over::PlacedKeys::default(),
+            versions: versions::Versions::default(),
             expired: 0,
             watched: None,
             wall_ahead_ms: 0,
@@ -411,6 +415,7 @@ impl Keyspace {
         let Some(place) = self.prepare(hash, key, now) else {
             return false;
         };
+        self.stamp_edit(hash, place);
         let entry = self.table.entry_mut(place);
         let had = entry.deadline().is_some();
         if entry.set_deadline_in_place(deadline) {
@@ -428,6 +433,7 @@ impl Keyspace {
     /// Removes everything.
     pub fn clear(&mut self) {
         self.note_all_changed();
+        self.versions.note_removal();
         let bytes = self.bytes();
         let table = std::mem::take(&mut self.table);
         self.entry_bytes = 0;
@@ -510,6 +516,7 @@ impl Keyspace {
     #[inline]
     fn unlink(&mut self, hash: u64, place: TablePosition) -> KeyEntry {
         let entry = self.table.remove(hash, place);
+        self.versions.note_removal();
         self.fields.forget(hash, &entry);
         self.entry_bytes -= entry.total_bytes();
         entry
@@ -552,6 +559,7 @@ impl Keyspace {
         let marks = KeyMarks {
             deadline,
             item_flags,
+            version: self.versions.current,
         };
         let Some(place) = found else {
             return self.put_new(hash, key, content, marks, now);
@@ -580,6 +588,7 @@ impl Keyspace {
     ) {
         self.note_change(key);
         self.note_event(key, KeyspaceEvent::New);
+        self.versions.note_creation(hash);
         let entry = KeyEntry::new(key, content, marks, self.first_access(hash, now));
         self.entry_bytes += entry.total_bytes();
         self.fields.note(hash, &entry);

@@ -27,6 +27,7 @@ mod prefetch;
 pub mod rdb;
 mod reach;
 mod set;
+mod shared_deque;
 mod shared_lookups;
 mod sharing;
 mod sip;
@@ -36,6 +37,7 @@ mod transactions;
 mod types;
 mod value;
 mod vectors;
+mod versions;
 mod wall;
 mod word;
 mod zset;
@@ -56,8 +58,8 @@ pub use hash::Hash;
 pub use intset::{IntSet, IntSetError};
 pub use keyspace::{
     AccessReport, BegunLookup, Deadline, DetachedValue, Echoes, Edit, EventFilter,
-    EvictionCandidate, Item, KeyEvents, Keyspace, KeyspaceEvent, NamesStep, PlacedKey, StringForm,
-    TouchedKeys,
+    EvictionCandidate, Item, KeyEvents, KeyHistory, KeyState, Keyspace, KeyspaceEvent, NamesStep,
+    PlacedKey, StringForm, TouchedKeys,
 };
 pub use limits::{Limits, LIMITS_ALWAYS_HELD};
 pub use list::List;

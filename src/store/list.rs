@@ -9,11 +9,11 @@ mod tests;
 use super::listpack::{self, Element, Listpack, Needle};
 use super::memory::allocation_bytes;
 use super::Limits;
+use crate::shared_deque;
 use crate::Mover;
 use node::{NodeIter, NodeLimit};
 pub use node::{NodeRef, OwnedNode};
 use quicklist::Quicklist;
-use std::collections::vec_deque;
 
 /// An end of a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -448,7 +448,7 @@ impl std::fmt::Debug for List {
 #[derive(Clone)]
 pub struct ListIter<'a> {
     node: NodeIter<'a>,
-    rest: Option<vec_deque::Iter<'a, node::QuicklistNode>>,
+    rest: Option<shared_deque::Iter<'a, node::QuicklistNode>>,
     forward: bool,
 }
 
@@ -471,7 +471,7 @@ impl<'a> ListIter<'a> {
 
     fn quick(
         node: NodeIter<'a>,
-        rest: vec_deque::Iter<'a, node::QuicklistNode>,
+        rest: shared_deque::Iter<'a, node::QuicklistNode>,
         forward: bool,
     ) -> Self {
         Self {

@@ -9,18 +9,23 @@
 //! Memory: 16 bytes a member plus its value and its own bytes, and 9 bytes a bucket of the index, which
 //! is filled between 7/16 and 7/8.
 //!
-//! A copy of a large table shares nearly all with it until one of the two is changed: it takes microseconds.
+//! A clone shares all members. The first changes to either table go into an `overlay`; after more
+//! of them, the table unshares the pieces that it changes.
 
 mod index;
+mod overlay;
 mod pieces;
 
 use super::memory::allocation_bytes;
+use super::sharing::{own, ARC_BYTES};
 use super::sip::{hash_key, HashSeed};
 use crate::Mover;
 use index::{HashedIndex, Index};
-pub(super) use pieces::{ChunkedVec, ChunkedVecIter};
+use overlay::{Overlay, CHANGES_MAX};
+pub(super) use pieces::ChunkedVec;
+use pieces::ChunkedVecIter;
 use std::hash::{BuildHasher, RandomState};
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
 /// Below this capacity a table never gives memory back.
 const SHRINK_CAPACITY_MIN: usize = 64;
@@ -34,6 +39,12 @@ const MEMBERS_MAX: usize = u32::MAX as usize;
 /// See the module's text.
 #[derive(Clone)]
 pub(super) struct MemberTable<V> {
+    base: Arc<Members<V>>,
+    overlay: Option<Box<Overlay<V>>>,
+}
+
+#[derive(Clone)]
+struct Members<V> {
     members: ChunkedVec<KeyedMember<V>>,
     index: Index,
     /// Bytes that the allocator holds for all the boxes.
@@ -51,20 +62,30 @@ impl<V> Default for MemberTable<V> {
 
 impl<V> MemberTable<V> {
     pub fn with_capacity(members: usize) -> Self {
-        Self {
+        let base = Members {
             members: ChunkedVec::with_capacity(members),
             index: Index::with_capacity(members),
             boxes_bytes: 0,
+        };
+        let (base, overlay) = (Arc::new(base), None);
+        Self { base, overlay }
+    }
+
+    #[inline]
+    pub fn len(&self) -> usize {
+        match &self.overlay {
+            None => self.base.members.len(),
+            Some(overlay) => overlay.len,
         }
     }
 
-    pub fn len(&self) -> usize {
-        self.members.len()
-    }
-
     /// The member at `index` and its value; panics when `index` is not below [`MemberTable::len`].
+    #[inline]
     pub fn at(&self, index: usize) -> (&[u8], &V) {
-        let (member, value) = self.members.at(index);
+        let (member, value) = match &self.overlay {
+            None => self.base.members.at(index),
+            Some(overlay) => overlay.at(&self.base, index),
+        };
         (member, value)
     }
 
@@ -72,14 +93,20 @@ impl<V> MemberTable<V> {
         self.find_hashed(hash_of(member), member)
     }
 
+    #[inline]
     fn find_hashed(&self, hash: u32, member: &[u8]) -> Option<usize> {
-        let is_it = |index: u32| *self.members.at(index as usize).0 == *member;
-        self.index.find(hash, is_it)
+        match &self.overlay {
+            None => self.base.find(hash, member),
+            Some(overlay) => overlay.find(&self.base, hash, member),
+        }
     }
 
     /// Members and values in index order.
-    pub fn iter(&self) -> ChunkedVecIter<'_, KeyedMember<V>> {
-        self.members.iter()
+    pub fn iter(&self) -> MemberIter<'_, V> {
+        MemberIter {
+            base: self.base.members.iter(),
+            overlay: self.overlay.as_deref().map(|overlay| (overlay, 0)),
+        }
     }
 
     /// Shows about `count` members and answers the cursor to go on from; 0 begins and 0 ends a walk.
@@ -93,14 +120,14 @@ impl<V> MemberTable<V> {
         count: usize,
         mut show: impl FnMut(&'a [u8], &'a V),
     ) -> u64 {
-        let len = self.members.len();
+        let len = self.len();
         let end = match usize::try_from(cursor) {
             Ok(cursor) if cursor > 0 => cursor.min(len),
             _ => len,
         };
         let start = end.saturating_sub(count.max(1));
         for index in (start..end).rev() {
-            let (member, value) = self.members.at(index);
+            let (member, value) = self.at(index);
             show(member, value);
         }
         start as u64
@@ -108,18 +135,20 @@ impl<V> MemberTable<V> {
 
     /// Bytes that the allocator holds for this table.
     pub fn heap_bytes(&self) -> usize {
-        self.members.heap_bytes() + self.index.heap_bytes() + self.boxes_bytes
+        let Members { members, index, .. } = &*self.base;
+        let shell = allocation_bytes(ARC_BYTES + size_of::<Members<V>>());
+        shell + members.heap_bytes() + index.heap_bytes() + self.boxes_bytes()
+    }
+
+    fn boxes_bytes(&self) -> usize {
+        (self.overlay.as_ref()).map_or(self.base.boxes_bytes, |overlay| overlay.boxes_bytes)
     }
 
     /// What [`MemberTable::heap_bytes`] must answer, counted anew.
     #[cfg(test)]
     pub fn recount_bytes(&self) -> usize {
-        let boxes: usize = self
-            .members
-            .iter()
-            .map(|(member, _)| allocation_bytes(member.len()))
-            .sum();
-        self.heap_bytes() - self.boxes_bytes + boxes
+        let boxes = self.iter().map(|it| allocation_bytes(it.0.len()));
+        self.heap_bytes() - self.boxes_bytes() + boxes.sum::<usize>()
     }
 
     /// `value` moves what a member's value owns.
@@ -128,17 +157,29 @@ impl<V> MemberTable<V> {
         mover: &mut Mover<'m>,
         mut value: impl FnMut(&mut Mover<'m>, &mut V),
     ) {
-        self.members.defrag(mover, |mover, (member, its_value)| {
+        let Some(base) = mover.arc(&mut self.base) else {
+            return;
+        };
+        base.members.defrag(mover, |mover, (member, its_value)| {
             mover.slice(member);
             value(mover, its_value);
         });
-        self.index.defrag(mover);
+        base.index.defrag(mover);
     }
+}
+
+/// Where a change goes.
+enum Target<'a, V> {
+    Base(&'a mut Members<V>),
+    Overlay(&'a mut Overlay<V>, &'a Members<V>),
 }
 
 impl<V: Clone> MemberTable<V> {
     pub fn value_mut(&mut self, index: usize) -> &mut V {
-        &mut self.members.at_mut(index).1
+        match self.target() {
+            Target::Base(base) => &mut base.members.at_mut(index).1,
+            Target::Overlay(overlay, base) => overlay.value_mut(base, index),
+        }
     }
 
     /// Appends a member that is not there yet and answers its index; else `Err` with the one it has.
@@ -147,19 +188,62 @@ impl<V: Clone> MemberTable<V> {
         if let Some(index) = self.find_hashed(hash, member) {
             return Err(index);
         }
-        let index = self.members.len();
+        let index = self.len();
         assert!(index < MEMBERS_MAX, "more members than a u32 can number");
-        self.index.insert(HashedIndex {
-            hash,
-            index: index as u32,
-        });
-        self.boxes_bytes += allocation_bytes(member.len());
-        self.members.push((member.into(), value));
+        match self.target() {
+            Target::Base(base) => {
+                let index = index as u32;
+                base.index.insert(HashedIndex { hash, index });
+                base.boxes_bytes += allocation_bytes(member.len());
+                base.members.push((member.into(), value));
+            }
+            Target::Overlay(overlay, _) => overlay.push((member.into(), value)),
+        }
         Ok(index)
     }
 
     /// Takes out the member at `index`; the last one moves there.
     pub fn swap_remove(&mut self, index: usize) -> KeyedMember<V> {
+        match self.target() {
+            Target::Base(base) => base.swap_remove(index),
+            Target::Overlay(overlay, base) => overlay.swap_remove(base, index),
+        }
+    }
+
+    #[inline]
+    fn target(&mut self) -> Target<'_, V> {
+        let changes = self.overlay.as_ref().map_or(0, |overlay| overlay.changes);
+        if Arc::strong_count(&self.base) > 1 && changes < CHANGES_MAX {
+            let base = &*self.base;
+            let overlay = (self.overlay).get_or_insert_with(|| Box::new(Overlay::new(base)));
+            overlay.changes += 1;
+            return Target::Overlay(overlay, base);
+        }
+        let base = own(&mut self.base);
+        if let Some(overlay) = self.overlay.take() {
+            overlay.merge_into(base);
+        }
+        Target::Base(base)
+    }
+}
+
+impl<V> Members<V> {
+    #[inline]
+    fn find(&self, hash: u32, member: &[u8]) -> Option<usize> {
+        let is_it = |index: u32| *self.members.at(index as usize).0 == *member;
+        self.index.find(hash, is_it)
+    }
+
+    fn slot(&self, index: usize) -> HashedIndex {
+        HashedIndex {
+            hash: hash_of(&self.members.at(index).0),
+            index: index as u32,
+        }
+    }
+}
+
+impl<V: Clone> Members<V> {
+    fn swap_remove(&mut self, index: usize) -> KeyedMember<V> {
         let last = self.members.len() - 1;
         self.index.remove(self.slot(index));
         if index != last {
@@ -170,14 +254,44 @@ impl<V: Clone> MemberTable<V> {
         self.members.shrink_when_sparse(SHRINK_CAPACITY_MIN);
         removed
     }
+}
 
-    fn slot(&self, index: usize) -> HashedIndex {
-        HashedIndex {
-            hash: hash_of(self.at(index).0),
-            index: index as u32,
-        }
+/// The members of a table and their values, in index order.
+#[derive(Clone)]
+pub struct MemberIter<'a, V> {
+    base: ChunkedVecIter<'a, KeyedMember<V>>,
+    /// With the index of the next member.
+    overlay: Option<(&'a Overlay<V>, usize)>,
+}
+
+impl<'a, V> MemberIter<'a, V> {
+    /// A member that probably comes so many places after the next one, for prefetching.
+    #[inline]
+    pub fn ahead(&self, places: usize) -> Option<&'a KeyedMember<V>> {
+        self.base.ahead(places)
     }
 }
+
+impl<'a, V> Iterator for MemberIter<'a, V> {
+    type Item = &'a KeyedMember<V>;
+
+    #[inline]
+    fn next(&mut self) -> Option<Self::Item> {
+        let shared = self.base.next();
+        let Some((overlay, index)) = &mut self.overlay else {
+            return shared;
+        };
+        (*index < overlay.len).then(|| *index += 1)?;
+        overlay.replaced.get(&(*index as u32 - 1)).or(shared)
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        let left = (self.overlay).map_or(self.base.len(), |(overlay, at)| overlay.len - at);
+        (left, Some(left))
+    }
+}
+
+impl<V> ExactSizeIterator for MemberIter<'_, V> {}
 
 /// Keyed, so that no client can choose members that collide. The key differs from process to process:
 /// nothing that leaves the table depends on it, so replicas agree nevertheless (invariant 2).
@@ -244,6 +358,39 @@ mod tests {
             turn += 1;
         }
         assert!((0..1000).step_by(2).all(|even| seen.contains(&even)));
+    }
+
+    #[test]
+    fn a_table_and_its_clones_change_independently() {
+        let mut rng = crate::Rng::new(11);
+        let mut table = numbered(0..2_000);
+        let mut model: Vec<_> = table.iter().cloned().collect();
+        let mut clone = None;
+        let check = |table: &MemberTable<u32>, model: &[KeyedMember<u32>]| {
+            assert!(table.iter().eq(model) && table.iter().len() == model.len());
+            assert!((model.iter().zip(0..)).all(|(it, at)| table.find(&it.0) == Some(at)));
+            assert_eq!(table.heap_bytes(), table.recount_bytes());
+        };
+        for round in 0..200 {
+            // The overlay is merged because the clone is gone, or because it is full.
+            for _ in 0..rng.below(2 * CHANGES_MAX) {
+                let at = model.len() - 1 - rng.below([3, model.len()][round % 2]);
+                let new: Box<[u8]> = rng.below(4_000).to_string().as_bytes().into();
+                match rng.below(4) {
+                    0 => {
+                        assert_eq!(table.swap_remove(at), model[at]);
+                        assert_eq!(table.find(&model.swap_remove(at).0), None);
+                    }
+                    1 => (*table.value_mut(at), model[at].1) = (7, 7),
+                    _ => model.extend(table.insert(&new, 1).ok().map(|_| (new, 1))),
+                }
+            }
+            check(&table, &model);
+            let next = (rng.below(3) > 0).then(|| (table.clone(), model.clone()));
+            if let Some((table, model)) = std::mem::replace(&mut clone, next) {
+                check(&table, &model);
+            }
+        }
     }
 
     #[test]

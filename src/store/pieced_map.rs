@@ -1,11 +1,11 @@
 //! A sorted map, in pieces that a copy shares with it until one of the two changes them. Most keys come at the end and go at the beginning: so its pieces are
 //! full, where a tree's are half empty.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::memory::allocation_bytes;
 use super::prefetch::prefetch_range;
+use super::shared_deque::SharedDeque;
 use super::sharing::{own, ARC_BYTES};
 use crate::Mover;
 
@@ -24,7 +24,7 @@ struct Place<K, V> {
 
 #[derive(Clone, Debug)]
 pub struct PiecedMap<K, V> {
-    pieces: VecDeque<Place<K, V>>,
+    pieces: SharedDeque<Place<K, V>>,
     len: usize,
     /// Of the pieces.
     bytes: usize,
@@ -33,7 +33,7 @@ pub struct PiecedMap<K, V> {
 impl<K, V> Default for PiecedMap<K, V> {
     fn default() -> Self {
         Self {
-            pieces: VecDeque::new(),
+            pieces: SharedDeque::default(),
             len: 0,
             bytes: 0,
         }
@@ -57,7 +57,7 @@ impl<K: Copy + Ord, V: Clone> PiecedMap<K, V> {
 
     /// Bytes of all but what the values own.
     pub fn heap_bytes(&self) -> usize {
-        self.bytes + allocation_bytes(self.pieces.capacity() * std::mem::size_of::<Place<K, V>>())
+        self.bytes + self.pieces.heap_bytes()
     }
 
     pub fn pieces(&self) -> usize {
@@ -171,9 +171,9 @@ impl<K: Copy + Ord, V: Clone> PiecedMap<K, V> {
     fn push(&mut self, key: K, value: V) {
         self.len += 1;
         let last = self.pieces.len().wrapping_sub(1);
-        match self.pieces.get_mut(last) {
+        match self.pieces.back() {
             Some(place) if place.piece.len() < PIECE_MAX => {
-                place.until = key;
+                self.pieces[last].until = key;
                 let piece = self.piece_mut(last);
                 let before = bytes_of(piece);
                 piece.push((key, value));
@@ -216,7 +216,7 @@ impl<K: Copy + Ord, V: Clone> PiecedMap<K, V> {
 
     /// From a key on.
     pub fn iter_from(&self, key: K) -> impl Iterator<Item = (K, &V)> + '_ {
-        let pieces = self.pieces.range(self.piece_of(key)..);
+        let pieces = self.pieces.range(self.piece_of(key)..self.pieces.len());
         let all = pieces.flat_map(|place| place.piece.iter());
         all.skip_while(move |it| it.0 < key)
             .map(|(key, value)| (*key, value))
@@ -225,7 +225,7 @@ impl<K: Copy + Ord, V: Clone> PiecedMap<K, V> {
     /// From a key back to the first one.
     pub fn iter_back_from(&self, key: K) -> impl Iterator<Item = (K, &V)> + '_ {
         let end = (self.piece_of(key) + 1).min(self.pieces.len());
-        let pieces = self.pieces.range(..end).rev();
+        let pieces = self.pieces.range(0..end).rev();
         let all = pieces.flat_map(|place| place.piece.iter().rev());
         all.skip_while(move |it| it.0 > key)
             .map(|(key, value)| (*key, value))
@@ -237,11 +237,8 @@ impl<K: Copy + Ord, V: Clone> PiecedMap<K, V> {
         mover: &mut Mover<'m>,
         mut value: impl FnMut(&mut Mover<'m>, &mut V),
     ) {
-        mover.each(self.pieces.len(), |mover, number| {
-            if number == 0 {
-                mover.deque(&mut self.pieces);
-            }
-            if let Some(piece) = mover.arc(&mut self.pieces[number].piece) {
+        self.pieces.defrag(mover, |mover, place| {
+            if let Some(piece) = mover.arc(&mut place.piece) {
                 mover.vec(piece);
                 piece.iter_mut().for_each(|(_, it)| value(mover, it));
             }

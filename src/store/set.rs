@@ -323,7 +323,7 @@ pub struct SetMembers<'a>(Walk<'a>);
 enum Walk<'a> {
     IntSet(&'a IntSet, usize),
     Listpack(super::listpack::ListpackIter<'a>),
-    Table(member_table::ChunkedVecIter<'a, (Box<[u8]>, ())>),
+    Table(member_table::MemberIter<'a, ()>),
 }
 
 impl<'a> Iterator for SetMembers<'a> {

@@ -8,6 +8,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 use std::ops::{Deref, DerefMut};
+use std::sync::Arc;
 
 pub use group::{ConsumerGroup, PendingEntry, StreamConsumer};
 pub use id::StreamId;
@@ -17,6 +18,7 @@ use super::listpack::{ELEMENT_OVERHEAD_MAX, LISTPACK_BYTES_MAX};
 use super::memory::allocation_bytes;
 use super::pieced_map::PiecedMap;
 use super::prefetch::prefetch_range;
+use super::sharing::{own, ARC_BYTES};
 use super::Limits;
 use crate::Mover;
 
@@ -54,10 +56,15 @@ impl Stream {
 
     pub(crate) fn defrag(&mut self, mover: &mut Mover<'_>) {
         mover.boxed(&mut self.0);
-        self.0.nodes.defrag(mover, |mover, node| node.defrag(mover));
+        self.0.nodes.defrag(mover, |mover, node| {
+            if let Some(node) = mover.arc(node) {
+                node.defrag(mover);
+            }
+        });
         self.0
             .groups
             .values_mut()
+            .filter_map(Arc::get_mut)
             .for_each(|group| group.defrag(mover));
     }
 }
@@ -79,7 +86,7 @@ impl DerefMut for Stream {
 #[derive(Clone, Debug, Default)]
 pub struct StreamLog {
     /// By the id that those of their entries count from.
-    nodes: IdMap<StreamNode>,
+    nodes: IdMap<Arc<StreamNode>>,
     len: usize,
     /// Of the nodes' entries.
     packed_bytes: usize,
@@ -89,7 +96,7 @@ pub struct StreamLog {
     pub max_deleted_id: StreamId,
     /// How many entries were ever added.
     pub entries_added: u64,
-    groups: BTreeMap<Box<[u8]>, ConsumerGroup>,
+    groups: BTreeMap<Box<[u8]>, Arc<ConsumerGroup>>,
     /// Most of its entries are elsewhere, and its groups: see [`StreamLog::be_bare`].
     pub is_bare: bool,
 }
@@ -110,7 +117,7 @@ impl StreamLog {
         for (master, node) in nodes {
             log.len += node.counts().0;
             log.packed_bytes += node.heap_bytes();
-            log.nodes.insert(master, node);
+            log.nodes.insert(master, Arc::new(node));
         }
         log.find_first();
         log
@@ -126,7 +133,10 @@ impl StreamLog {
 
     /// The last node, and how many entries each of those before it has.
     pub fn end(&self) -> (Self, Vec<u32>) {
-        let last = self.nodes.last().map(|(id, node)| (id, node.clone()));
+        let last = self
+            .nodes
+            .last()
+            .map(|(id, node)| (id, StreamNode::clone(node)));
         let end = Self {
             last_id: self.last_id,
             max_deleted_id: self.max_deleted_id,
@@ -146,13 +156,13 @@ impl StreamLog {
             self.packed_bytes += node.heap_bytes();
             self.len += count as usize;
             // No id of a node that has so many before it is smaller.
-            self.nodes.insert(StreamId::new(0, number), node);
+            self.nodes.insert(StreamId::new(0, number), Arc::new(node));
         }
         self.is_bare = true;
     }
 
     pub fn nodes(&self) -> impl Iterator<Item = (StreamId, &StreamNode)> {
-        self.nodes.iter()
+        self.nodes.iter().map(|(id, node)| (id, &**node))
     }
 
     /// The first node that begins at an id or behind it, with the ids of its entries.
@@ -172,6 +182,7 @@ impl StreamLog {
         });
         allocation_bytes(std::mem::size_of::<Self>())
             + self.nodes.heap_bytes()
+            + self.nodes.len() * allocation_bytes(ARC_BYTES + size_of::<StreamNode>())
             + self.packed_bytes
             + groups.sum::<usize>()
     }
@@ -195,7 +206,7 @@ impl StreamLog {
     }
 
     pub fn allocations(&self) -> usize {
-        let groups = self.groups.values().map(ConsumerGroup::allocations);
+        let groups = self.groups.values().map(|group| group.allocations());
         self.nodes.len() + groups.sum::<usize>()
     }
 
@@ -270,16 +281,16 @@ impl StreamLog {
         if !self.nodes.last().is_some_and(|(_, node)| has_room(node)) {
             if let Some((_, full)) = self.nodes.last_mut() {
                 let before = full.heap_bytes();
-                full.finish();
+                own(full).finish();
                 self.packed_bytes = self.packed_bytes + full.heap_bytes() - before;
             }
             let node = StreamNode::new(pairs);
             self.packed_bytes += node.heap_bytes();
-            self.nodes.insert(id, node);
+            self.nodes.insert(id, Arc::new(node));
         }
         if let Some((master, node)) = self.nodes.last_mut() {
             let before = node.heap_bytes();
-            node.push(master, id, pairs);
+            own(node).push(master, id, pairs);
             self.packed_bytes = self.packed_bytes + node.heap_bytes() - before;
         }
         self.len += 1;
@@ -314,7 +325,7 @@ impl StreamLog {
     fn change_node<R>(&mut self, master: StreamId, change: impl FnOnce(&mut StreamNode) -> R) -> R {
         let node = self.nodes.get_mut(master).expect("it was just seen");
         let before = node.heap_bytes();
-        let result = change(node);
+        let result = change(own(node));
         let (after, is_empty) = (node.heap_bytes(), node.counts().0 == 0);
         self.packed_bytes = self.packed_bytes + after - before;
         if is_empty {
@@ -390,7 +401,7 @@ impl StreamLog {
 
     /// The groups, by their names.
     pub fn groups(&self) -> impl Iterator<Item = (&[u8], &ConsumerGroup)> {
-        self.groups.iter().map(|(name, group)| (&**name, group))
+        self.groups.iter().map(|(name, group)| (&**name, &**group))
     }
 
     pub fn group_count(&self) -> usize {
@@ -398,15 +409,15 @@ impl StreamLog {
     }
 
     pub fn group(&self, name: &[u8]) -> Option<&ConsumerGroup> {
-        self.groups.get(name)
+        self.groups.get(name).map(|group| &**group)
     }
 
     pub fn group_mut(&mut self, name: &[u8]) -> Option<&mut ConsumerGroup> {
-        self.groups.get_mut(name)
+        self.groups.get_mut(name).map(own)
     }
 
     pub fn groups_mut(&mut self) -> impl Iterator<Item = &mut ConsumerGroup> {
-        self.groups.values_mut()
+        self.groups.values_mut().map(own)
     }
 
     /// Adds a group; false where it is there.
@@ -414,7 +425,7 @@ impl StreamLog {
         if self.groups.contains_key(name) {
             return false;
         }
-        self.groups.insert(name.into(), group);
+        self.groups.insert(name.into(), Arc::new(group));
         true
     }
 

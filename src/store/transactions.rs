@@ -2,6 +2,8 @@
 //! participants may still query. They live in a keyspace of their own, so they are replicated like
 //! any key and count in snapshots, digests and memory. Knows no commands and no locks.
 
+use std::collections::btree_map::Entry;
+
 use bytes::Bytes;
 
 use super::value::{StrRef, ValueRef};
@@ -16,12 +18,21 @@ pub struct TransactionId(pub [u8; 16]);
 pub enum TxnRecord {
     /// The effects are applied if the shard `decider` commits. The commands define their encoding.
     Prepared { decider: u16, effects: Bytes },
+    /// The commands are applied if all `participants` stage theirs. The commands define the
+    /// encoding of `step`.
+    Staged { participants: Vec<u16>, step: Bytes },
     /// It was committed here. The other shards may not know yet.
     Committed { others: Vec<u16> },
 }
 
 /// The first byte of a prepare record.
 const PREPARED: u8 = b'P';
+/// The first byte of a stage record. The participants and the pins follow, each list after its
+/// length (u32), and then the step. A pin is a database (u16) and the hash of a key (u64).
+const STAGED: u8 = b'S';
+const PIN_BYTES: usize = 10;
+/// The key of the fence, in the `wall` keyspace.
+const FENCE: &[u8] = b"fence";
 /// A longer record is shared with its readers instead of copied.
 const LONG_BYTES: usize = 64 << 10;
 /// The kind and the decider.
@@ -42,7 +53,7 @@ impl Databases {
     pub fn has_prepared(&self) -> bool {
         let mut has_any = false;
         self.shares.for_each(ANY_TIME, |_, value, _| {
-            has_any |= matches!(value, ValueRef::Str(StrRef::Bytes([PREPARED, ..])));
+            has_any |= matches!(value, ValueRef::Str(StrRef::Bytes([PREPARED | STAGED, ..])));
         });
         has_any
     }
@@ -85,7 +96,76 @@ impl Databases {
                 let put = |out: &mut Vec<u8>| out.extend_from_slice(effects);
                 self.put_prepared(id, PreparedRecord::new(*decider, effects.len(), put));
             }
+            TxnRecord::Staged { participants, step } => {
+                self.put_staged(id, participants, &[], |out| out.extend_from_slice(step));
+            }
         }
+    }
+
+    /// Stores a stage record, whose step `put` appends. Until the record is removed, the `written`
+    /// keys (with their databases) neither expire nor are evicted.
+    pub fn put_staged(
+        &mut self,
+        id: TransactionId,
+        participants: &[u16],
+        written: &[(u16, &[u8])],
+        put: impl FnOnce(&mut Vec<u8>),
+    ) {
+        let mut bytes = Vec::with_capacity(256);
+        bytes.push(STAGED);
+        bytes.extend((participants.len() as u32).to_le_bytes());
+        bytes.extend(participants.iter().flat_map(|shard| shard.to_le_bytes()));
+        bytes.extend((written.len() as u32).to_le_bytes());
+        for &(database, key) in written {
+            let keyspace = self.keyspace_mut(database);
+            let hash = keyspace.hash(key);
+            *keyspace.versions.pins.entry(hash).or_default() += 1;
+            bytes.extend(database.to_le_bytes());
+            bytes.extend(hash.to_le_bytes());
+        }
+        put(&mut bytes);
+        self.put_prepared(id, PreparedRecord(bytes));
+    }
+
+    /// The pins of a stage record; none for any other.
+    fn pins_of(&self, id: &[u8]) -> Vec<(u16, u64)> {
+        let Some(ValueRef::Str(StrRef::Bytes([STAGED, rest @ ..]))) =
+            self.shares.peek(id, ANY_TIME)
+        else {
+            return Vec::new();
+        };
+        let pins = split_list(rest, 2).and_then(|(_, rest)| split_list(rest, PIN_BYTES));
+        let pins = pins.map_or(&[][..], |it| it.0).chunks_exact(PIN_BYTES);
+        let pins = pins.filter_map(|pin| Some((*pin.first_chunk()?, *pin.last_chunk()?)));
+        let pins =
+            pins.map(|(number, hash)| (u16::from_le_bytes(number), u64::from_le_bytes(hash)));
+        pins.filter(|pin| usize::from(pin.0) < self.count())
+            .collect()
+    }
+
+    /// Rebuilds the pins from the records of a snapshot.
+    pub(super) fn recall_pins(&mut self) {
+        self.iter_mut().for_each(|it| it.versions.pins.clear());
+        let mut pins = Vec::new();
+        (self.shares).for_each(ANY_TIME, |id, _, _| pins.extend(self.pins_of(id)));
+        for (database, hash) in pins {
+            let pins = &mut self.keyspace_mut(database).versions.pins;
+            *pins.entry(hash).or_default() += 1;
+        }
+    }
+
+    /// A stage step is accepted only if it names this number.
+    pub fn fence(&self) -> u64 {
+        match self.wall.peek(FENCE, ANY_TIME) {
+            Some(ValueRef::Str(StrRef::Int(fence))) => fence as u64,
+            _ => 0,
+        }
+    }
+
+    /// Invalidates all stage steps that are still on their way.
+    pub fn raise_fence(&mut self) {
+        let fence = self.fence().wrapping_add(1) as i64;
+        self.wall.set_int(FENCE, fence, Deadline::None, ANY_TIME);
     }
 
     /// As [`Databases::put_txn_record`]. The bytes stay where they are.
@@ -103,6 +183,16 @@ impl Databases {
 
     /// Removes a record. Returns false if there was none.
     pub fn remove_txn_record(&mut self, id: TransactionId) -> bool {
+        for (database, hash) in self.pins_of(&id.0) {
+            if let Entry::Occupied(mut count) =
+                self.keyspace_mut(database).versions.pins.entry(hash)
+            {
+                *count.get_mut() -= 1;
+                if *count.get() == 0 {
+                    count.remove();
+                }
+            }
+        }
         self.shares.remove(&id.0, ANY_TIME)
     }
 
@@ -149,10 +239,14 @@ impl TxnRecord {
     fn decode(bytes: Bytes) -> Option<TxnRecord> {
         let (kind, rest) = bytes.split_first()?;
         if *kind == b'C' {
-            let others = rest.chunks_exact(2);
-            let others = others.map(|pair| u16::from_le_bytes([pair[0], pair[1]]));
-            return Some(TxnRecord::Committed {
-                others: others.collect(),
+            let others = shards_in(rest);
+            return Some(TxnRecord::Committed { others });
+        }
+        if *kind == STAGED {
+            let (participants, rest) = split_list(rest, 2)?;
+            return Some(TxnRecord::Staged {
+                participants: shards_in(participants),
+                step: bytes.slice_ref(split_list(rest, PIN_BYTES)?.1),
             });
         }
         let (decider, _) = rest.split_first_chunk()?;
@@ -163,10 +257,40 @@ impl TxnRecord {
     }
 }
 
+fn shards_in(bytes: &[u8]) -> Vec<u16> {
+    let pairs = bytes.chunks_exact(2);
+    pairs.map(|it| u16::from_le_bytes([it[0], it[1]])).collect()
+}
+
+/// Splits off a list that starts with the number of its elements.
+fn split_list(bytes: &[u8], element_bytes: usize) -> Option<(&[u8], &[u8])> {
+    let (count, rest) = bytes.split_first_chunk()?;
+    rest.split_at_checked(u32::from_le_bytes(*count) as usize * element_bytes)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::Limits;
+
+    #[test]
+    fn staged_keys_neither_expire_nor_are_evicted() {
+        let (id, later) = (TransactionId([1; 16]), Timestamp(2_000));
+        let mut databases = Databases::new(2, (1, 2), Limits::default());
+        let deadline = Deadline::At(Timestamp(1_000));
+        (databases.keyspace_mut(1)).set_str(b"k", b"v", deadline, ANY_TIME);
+        databases.put_staged(id, &[3, 9], &[(1, b"k")], |out| out.extend(b"step"));
+        let (participants, step) = (vec![3, 9], Bytes::from_static(b"step"));
+        let staged = TxnRecord::Staged { participants, step };
+        assert_eq!(databases.txn_record(id), Some(staged));
+        databases.recall();
+        let keyspace = databases.keyspace_mut(1);
+        assert_eq!(keyspace.evict([&b"k"[..]].into_iter(), false, ANY_TIME), 0);
+        assert_eq!(keyspace.remove_due(0, u64::MAX, later), 0);
+        assert!(databases.has_prepared() && databases.is_pinned(b"k"));
+        assert!(databases.remove_txn_record(id) && !databases.is_pinned(b"k"));
+        assert_eq!(databases.keyspace_mut(1).remove_due(0, u64::MAX, later), 1);
+    }
 
     #[test]
     fn records_round_trip_and_are_part_of_the_data() {

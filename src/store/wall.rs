@@ -34,6 +34,8 @@ impl Databases {
     pub fn recall(&mut self) {
         self.recall_wall();
         self.recall_limits();
+        self.recall_versions();
+        self.recall_pins();
     }
 
     fn recall_wall(&mut self) {

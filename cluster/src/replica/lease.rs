@@ -129,6 +129,13 @@ impl Replica {
         self.lease.round.is_some()
     }
 
+    /// Sends the commit index to the followers now, instead of with the next entry or heartbeat.
+    pub fn announce_commit(&mut self) {
+        if self.is_leader() && self.solo.is_none() && !self.is_writing() {
+            self.raw.raft.bcast_append();
+        }
+    }
+
     /// Whether nobody else can lead the shard at this time. Read the clock *after* the command came in: the answer says
     /// nothing about what happens later than `now`. A voter that decides alone has no need of a lease.
     #[inline]

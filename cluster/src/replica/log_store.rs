@@ -168,7 +168,7 @@ impl LogStore {
     }
 
     /// The entries that are here.
-    pub(super) fn all(&self) -> impl Iterator<Item = &LogEntry> {
+    pub(super) fn all(&self) -> impl DoubleEndedIterator<Item = &LogEntry> {
         self.entries.iter()
     }
 

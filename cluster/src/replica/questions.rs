@@ -93,6 +93,12 @@ impl Replica {
         self.applied
     }
 
+    /// The written entries that are not applied yet, newest first.
+    pub fn unapplied(&self) -> impl Iterator<Item = &super::LogEntry> {
+        let entries = self.raw.store().all().rev();
+        entries.take_while(|entry| entry.index > self.applied)
+    }
+
     /// The first index whose entry is still in memory, or would be the next.
     #[must_use]
     pub fn first_index(&self) -> Index {

@@ -38,6 +38,8 @@ pub struct Registered {
     pub rights: usize,
     /// There may be nodes that do not know it; see [`Command::semantics`].
     pub is_new: bool,
+    /// Whether other clients commonly take it as a sign that earlier writes are done; see [`SIGNALS`].
+    pub signals: bool,
     /// Whether it is refused when memory is full.
     pub takes_memory: bool,
     /// Whether it mostly goes through memory that lies elsewhere than its key's entry.
@@ -54,6 +56,34 @@ pub struct Registered {
     /// As in [`Slot`].
     letters: u64,
 }
+
+/// Internal commands that wrap another one, which the shard's leader runs instead.
+const UNWRAPPED_BY_LEADER: [&str; 2] = ["RF.AFTER", "RF.DELEGATE"];
+
+/// Writes that hand work to other clients or release a lock. In a pipeline they wait for the
+/// earlier writes of their connection, as do scripts that may write.
+const SIGNALS: &[&str] = &[
+    "BLMOVE",
+    "BRPOPLPUSH",
+    "DEL",
+    "DELEX",
+    "GETDEL",
+    "LINSERT",
+    "LMOVE",
+    "LPUSH",
+    "LPUSHX",
+    "PUBLISH",
+    "RPOPLPUSH",
+    "RPUSH",
+    "RPUSHX",
+    "SADD",
+    "SMOVE",
+    "SPUBLISH",
+    "UNLINK",
+    "XADD",
+    "ZADD",
+    "ZINCRBY",
+];
 
 /// All commands, ordered by table.
 pub struct Registry {
@@ -194,7 +224,8 @@ impl Registry {
         let name = Name::of(command.name.as_bytes());
         let is_special = command.waits.is_some()
             || matches!(command.run, Run::Group)
-            || command.flags.has(Flags::BY_CODE);
+            || command.flags.has(Flags::BY_CODE)
+            || UNWRAPPED_BY_LEADER.contains(&command.name);
         let is_internal = command.flags.has(Flags::INTERNAL);
         let single_key = single_key(command);
         let is_simple = single_key.is_some() && command.runs_on_shards() && !is_special;
@@ -224,6 +255,8 @@ impl Registry {
             is_simple: is_simple && !is_internal,
             rights: known.map_or(id, |known| known.id),
             is_new: command.semantics > Call::SEMANTICS_FIRST,
+            signals: SIGNALS.contains(&command.name)
+                || command.is_scripting() && command.is_write(),
             takes_memory: command.flags.has(Flags::DENYOOM),
             reaches_far: matches!(
                 command.family,

@@ -4,6 +4,7 @@ use ringfort_protocol::Reply;
 use ringfort_store::Databases;
 
 use crate::events::run_write;
+use crate::internal::recording;
 use crate::{Call, CommandError, CommandResult, Registered, Run};
 
 /// Runs `command` on the databases of a shard, or on a scratch copy of keys.
@@ -11,6 +12,21 @@ use crate::{Call, CommandError, CommandResult, Registered, Run};
 /// # Errors
 /// That of the handler; what it had written to `reply` is to be dropped then. Also where the command does not work on keys.
 pub fn run_on(
+    databases: &mut Databases,
+    command: &Registered,
+    call: &Call,
+    reply: &mut Reply,
+) -> CommandResult {
+    match command.is_write && recording::applies_to(command) {
+        true => recording::run_recorded(databases, command, call, |databases| {
+            dispatch(databases, command, call, reply)
+        }),
+        false => dispatch(databases, command, call, reply),
+    }
+}
+
+#[inline]
+fn dispatch(
     databases: &mut Databases,
     command: &Registered,
     call: &Call,

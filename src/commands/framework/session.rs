@@ -68,9 +68,8 @@ pub struct Session {
     pub waits_for_reply: bool,
     /// Set with `waits_for_reply` by a command that was not run: it is to be run again when everything before it is answered.
     pub runs_again: bool,
-    /// The last of its commands that may not be answered yet is carried out in this bundle, together with those of others: what does not join them
-    /// has to wait. 0: it is in none.
-    pub bundle: u64,
+    /// Its next commands may have to wait for earlier ones (`node/txn/pipeline.rs`).
+    pub is_ordered: bool,
     /// How many subscriptions the connection has; the node knows to what.
     pub subscribed: Subscribed,
     /// CLIENT TRACKING: the client keeps what it has read, and hears when that changes.
@@ -203,7 +202,7 @@ impl Session {
             steps: None,
             waits_for_reply: false,
             runs_again: false,
-            bundle: 0,
+            is_ordered: false,
             subscribed: Subscribed::default(),
             tracking: None,
             mirror: None,

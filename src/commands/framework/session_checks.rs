@@ -8,8 +8,8 @@ use crate::{Flags, Registered, ReplyMode, Session};
 pub enum SessionCheck {
     /// CLIENT REPLY: the reply may not be wanted.
     Replies,
-    /// The command before is carried out in a bundle: this one joins it, or waits.
-    Bundle,
+    /// Earlier commands of the pipeline are deferred, and this one must not overtake them.
+    Order,
     /// CLIENT TRACKING: what it reads is remembered.
     Tracking,
     /// [`super::gate::refusal`]: the client has not logged in, or the command is not for everybody yet.
@@ -29,7 +29,7 @@ pub enum SessionCheck {
 impl SessionCheck {
     const ALL: [Self; 9] = [
         Self::Replies,
-        Self::Bundle,
+        Self::Order,
         Self::Tracking,
         Self::Gate,
         Self::Http,
@@ -94,7 +94,7 @@ impl Session {
         // Every field is named: who adds one has to say whether it matters here.
         let Self {
             replies,
-            bundle,
+            is_ordered,
             tracking,
             authenticated,
             is_by_http,
@@ -135,7 +135,7 @@ impl Session {
         } = self;
         SessionChecks(
             SessionCheck::Replies.when(*replies != ReplyMode::On)
-                | SessionCheck::Bundle.when(*bundle != 0)
+                | SessionCheck::Order.when(*is_ordered)
                 | SessionCheck::Tracking.when(tracking.is_some())
                 | SessionCheck::Gate.when(!authenticated)
                 | SessionCheck::Http.when(*is_by_http)
@@ -181,7 +181,7 @@ mod tests {
                 SessionCheck::Replies,
                 false,
             ),
-            (|it| it.bundle = 7, SessionCheck::Bundle, false),
+            (|it| it.is_ordered = true, SessionCheck::Order, false),
             (|it| it.authenticated = false, SessionCheck::Gate, false),
             (|it| it.is_by_http = true, SessionCheck::Http, true),
             (|it| it.is_limited = true, SessionCheck::Rights, true),

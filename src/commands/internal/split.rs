@@ -1,10 +1,9 @@
-//! Commands that change little of what several keys hold (BLPOP, LMOVE, SMOVE ...), where these lie in several shards: each shard gets a command of
-//! its own for its key, and the command as a whole runs on stand-ins, which have what it can come to. A queue of a million jobs neither has to be
-//! copied nor goes through the log because one job is taken from it. Knows no shards.
+//! Splits a command that moves or pops elements across keys (BLPOP, LMOVE, SMOVE ...) into one
+//! command per changed key, so that no whole value has to be logged. Knows no shards.
 
 use ringfort_protocol::{Args, OwnedArgs};
 use ringfort_store::list::{List, Side};
-use ringfort_store::{canonical_int, Keyspace, Limits, Set, Timestamp, Value, ValueRef, ZSet};
+use ringfort_store::{Keyspace, Timestamp};
 
 use crate::{for_each_key, Command};
 
@@ -23,45 +22,6 @@ pub enum PerShardPlan {
 pub type Piece<'a> = (&'a [u8], OwnedArgs);
 
 impl PerShardPlan {
-    /// What can stand for a value while the command runs. It never loses its last element where the value would not.
-    pub fn stand_in(self, value: &Value, args: &Args, limits: &Limits) -> Value {
-        let reach = match self {
-            PerShardPlan::TakesFromFirst => count_of(args),
-            PerShardPlan::MovesElement | PerShardPlan::MovesMember => 1,
-        };
-        match value.as_value_ref() {
-            ValueRef::List(list) if list.len() / 2 > reach => {
-                let behind = list.len() - reach - 1;
-                let ends = list.iter().take(reach + 1).chain(list.iter_from(behind));
-                let ends: Vec<Vec<u8>> = ends.map(|element| element.to_vec()).collect();
-                let ends = ends.iter().map(Vec::as_slice);
-                Value::List(List::from_values(ends, limits))
-            }
-            ValueRef::ZSet(zset) if zset.len() / 2 > reach => {
-                let mut ends = ZSet::default();
-                let behind = zset.len() - reach - 1;
-                let pairs = zset.pairs(0..reach + 1);
-                for (member, score) in pairs.chain(zset.pairs(behind..zset.len())) {
-                    ends.insert(&member.to_vec(), score, limits);
-                }
-                Value::ZSet(ends)
-            }
-            ValueRef::Set(set) if self == PerShardPlan::MovesMember && set.len() > 2 => {
-                let member = args.at(3);
-                let mut few = Set::new();
-                for at in 0..2 {
-                    few.add(&set.at(at).to_vec(), limits);
-                }
-                match set.contains(member) {
-                    true => few.add(member, limits),
-                    false => few.remove(member),
-                };
-                Value::Set(few)
-            }
-            _ => value.clone(),
-        }
-    }
-
     /// The commands for the keys: `has_changed` says what the whole has changed, and `after` has what it has left.
     pub fn pieces<'a>(
         self,
@@ -121,19 +81,6 @@ fn taken<'a>(
     let key = std::iter::once(args.at(at));
     let only = before.chain(key).chain(args.from(last + 1));
     Some((args.at(at), OwnedArgs::new(only)))
-}
-
-/// How many elements the command may take: the number behind COUNT.
-fn count_of(args: &Args) -> usize {
-    let words = args.len().saturating_sub(2);
-    let is_count = args
-        .get(words)
-        .is_some_and(|word| word.eq_ignore_ascii_case(b"COUNT"));
-    let count = args
-        .get(words + 1)
-        .filter(|_| is_count)
-        .and_then(canonical_int);
-    count.map_or(1, |count| usize::try_from(count).unwrap_or(1))
 }
 
 /// The end that a word names.

@@ -7,11 +7,13 @@ use ringfort_store::{
 };
 
 use super::held_in;
+use super::staged::{self, StageHead};
 use crate::framework::spec::{Arity, Command, CommandFamily, Flags, Run, Spread};
 use crate::long_work::expect_encoded;
-use crate::{for_each_key, registry, run_on, Call, CommandError, CommandResult, Registered};
+use crate::transactions::packed;
+use crate::{registry, run_on, Call, CommandError, CommandResult, Registered};
 
-const BASE: Command = Command {
+pub(super) const STEP: Command = Command {
     since: "7.2.0",
     family: CommandFamily::Transactions,
     complexity: "O(N), N: keys",
@@ -26,7 +28,7 @@ pub static COMMANDS: &[Command] = &[
         arity: Arity::AtLeast(5),
         flags: Flags::READONLY.and(Flags::INTERNAL).and(Flags::PROTOCOL),
         run: Run::Leader,
-        ..BASE
+        ..STEP
     },
     Command {
         name: "RF.RELEASE",
@@ -34,7 +36,7 @@ pub static COMMANDS: &[Command] = &[
         arity: Arity::Exact(2),
         flags: Flags::READONLY.and(Flags::INTERNAL).and(Flags::PROTOCOL),
         run: Run::Leader,
-        ..BASE
+        ..STEP
     },
     Command {
         name: "RF.OUTCOME",
@@ -43,42 +45,42 @@ pub static COMMANDS: &[Command] = &[
         arity: Arity::Exact(2),
         flags: Flags::READONLY.and(Flags::INTERNAL).and(Flags::PROTOCOL),
         run: Run::Leader,
-        ..BASE
+        ..STEP
     },
     Command {
         name: "RF.PREPARE",
         summary: "Prepares the effects of a transaction that another shard decides.",
         arity: Arity::AtLeast(3),
         run: Run::Databases(prepare),
-        ..BASE
+        ..STEP
     },
     Command {
         name: "RF.TAKE",
         summary: "Locks the keys of effects and prepares them, as RF.PREPARE does.",
         arity: Arity::AtLeast(3),
         run: Run::Databases(prepare),
-        ..BASE
+        ..STEP
     },
     Command {
         name: "RF.COMMIT",
         summary: "Commits a transaction and applies its effects on this shard.",
         arity: Arity::AtLeast(3),
         run: Run::Databases(commit),
-        ..BASE
+        ..STEP
     },
     Command {
         name: "RF.FINISH",
         summary: "Applies or discards the prepared effects of a transaction.",
         arity: Arity::Exact(3),
         run: Run::Databases(finish),
-        ..BASE
+        ..STEP
     },
     Command {
         name: "RF.FORGET",
         summary: "Forgets that a transaction was committed: all shards have applied it.",
         arity: Arity::Exact(2),
         run: Run::Databases(forget),
-        ..BASE
+        ..STEP
     },
 ];
 
@@ -150,14 +152,23 @@ impl Effects {
         self.0.as_args().len()
     }
 
-    /// The keys that they may change.
-    pub fn for_each_key(&self, visit: impl FnMut(&[u8])) {
-        for_each_key_in(&self.0.as_args(), 0, visit);
+    /// Items of an RF.EXEC, which only RF.STAGE accepts. They may include reads and guards.
+    pub fn of_items(items: OwnedArgs) -> Self {
+        Self(items)
     }
 
-    fn into_step(self, name: &str, id: TransactionId, second: &str) -> OwnedArgs {
+    pub fn as_args(&self) -> Args<'_> {
+        self.0.as_args()
+    }
+
+    /// The keys that they use.
+    pub fn for_each_key(&self, visit: impl FnMut(&[u8])) {
+        packed::for_each_key_from(&self.0.as_args(), 0, visit);
+    }
+
+    fn into_step(self, name: &str, id: TransactionId, second: impl AsRef<[u8]>) -> OwnedArgs {
         let mut args = self.0;
-        args.extend_front([name.as_bytes(), &id.0, second.as_bytes()]);
+        args.extend_front([name.as_bytes(), &id.0, second.as_ref()]);
         args
     }
 }
@@ -169,18 +180,33 @@ pub fn id_of(args: &Args) -> Option<TransactionId> {
 
 /// The arguments of RF.PREPARE.
 pub fn prepare_args(id: TransactionId, decider: u16, effects: Effects) -> OwnedArgs {
-    effects.into_step("RF.PREPARE", id, &decider.to_string())
+    effects.into_step("RF.PREPARE", id, decider.to_string())
 }
 
 /// The arguments of RF.TAKE.
 pub fn take_args(id: TransactionId, decider: u16, effects: Effects) -> OwnedArgs {
-    effects.into_step("RF.TAKE", id, &decider.to_string())
+    effects.into_step("RF.TAKE", id, decider.to_string())
 }
 
 /// The arguments of RF.COMMIT; `others` are the shards that have prepared.
 pub fn commit_args(id: TransactionId, others: &[u16], effects: Effects) -> OwnedArgs {
     let others: Vec<String> = others.iter().map(u16::to_string).collect();
-    effects.into_step("RF.COMMIT", id, &others.join(","))
+    effects.into_step("RF.COMMIT", id, others.join(","))
+}
+
+/// The arguments of RF.STAGE. `guards` are items too.
+pub fn stage_args(
+    id: TransactionId,
+    head: &StageHead,
+    effects: Effects,
+    guards: &Args,
+) -> OwnedArgs {
+    let (items, head) = (effects.as_args(), head.encode());
+    let bytes = items.payload_bytes() + guards.payload_bytes() + head.len() + 32;
+    let mut args = OwnedArgs::with_capacity(3 + items.len() + guards.len(), bytes);
+    args.extend([&b"RF.STAGE"[..], &id.0, &head]);
+    args.extend(guards.from(0).chain(items.from(0)));
+    args
 }
 
 /// The arguments of RF.FINISH.
@@ -200,16 +226,9 @@ fn put_effect(args: &mut OwnedArgs, effect: &Effect) {
 /// Where they make no sense, or `visit` says so.
 fn for_each_effect<'a>(
     args: &Args<'a>,
-    visit: impl FnMut(u16, &'static Registered, Args<'a>) -> CommandResult,
-) -> CommandResult {
-    for_each_effect_from(args, EFFECTS_AT, visit)
-}
-
-fn for_each_effect_from<'a>(
-    args: &Args<'a>,
-    mut at: usize,
     mut visit: impl FnMut(u16, &'static Registered, Args<'a>) -> CommandResult,
 ) -> CommandResult {
+    let mut at = EFFECTS_AT;
     while at < args.len() {
         let count: usize = number(args.get(at + 1).unwrap_or_default())?;
         let words = args.part(at + 2, count).filter(|words| !words.is_empty());
@@ -224,15 +243,7 @@ fn for_each_effect_from<'a>(
 
 /// The keys that the effects in the arguments of a step change.
 pub fn for_each_changed_key<'a>(args: &Args<'a>, visit: impl FnMut(&'a [u8])) {
-    for_each_key_in(args, EFFECTS_AT, visit);
-}
-
-fn for_each_key_in<'a>(args: &Args<'a>, first: usize, mut visit: impl FnMut(&'a [u8])) {
-    // Whoever carries the step out says what is wrong with it.
-    let _ = for_each_effect_from(args, first, |_, command, words| {
-        for_each_key(command.command, &words, |at, _| visit(words.at(at)));
-        Ok(())
-    });
+    packed::for_each_key_from(args, EFFECTS_AT, visit);
 }
 
 /// Where the effects begin among the arguments of a step.
@@ -340,15 +351,23 @@ impl<'a> PreparedStep<'a> {
         Args::new(self.bytes, &self.spans)
     }
 
+    /// The stored words alone.
+    pub fn words(&self) -> Args<'_> {
+        Args::new(self.bytes, &self.spans[EFFECTS_AT..])
+    }
+
     fn pack(args: &Args, decider: u16) -> PreparedRecord {
         let words = args.from(EFFECTS_AT);
         let bytes = words.clone().map(|word| 4 + word.len()).sum();
-        PreparedRecord::new(decider, bytes, |out| {
-            for word in words {
-                out.extend((word.len() as u32).to_le_bytes());
-                out.extend_from_slice(word);
-            }
-        })
+        PreparedRecord::new(decider, bytes, |out| put_words(words, out))
+    }
+}
+
+/// Appends words as [`PreparedStep::new`] reads them.
+pub fn put_words<'a>(words: impl Iterator<Item = &'a [u8]>, out: &mut Vec<u8>) {
+    for word in words {
+        out.extend((word.len() as u32).to_le_bytes());
+        out.extend_from_slice(word);
     }
 }
 
@@ -384,14 +403,27 @@ fn commit(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandR
 
 fn finish(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandResult {
     let id = id(call)?;
-    // Told twice, or never prepared: there is nothing to do.
-    if let Some(TxnRecord::Prepared { effects, .. }) = databases.txn_record(id) {
-        if call.arg(2) == b"1" {
-            let prepared = PreparedStep::new(&effects);
-            expect_values(databases, &prepared.args(), reply)?;
-            carry_out(databases, call, &prepared.args())?;
+    let commits = call.arg(2) == b"1";
+    match databases.txn_record(id) {
+        Some(TxnRecord::Prepared { effects, .. }) => {
+            if commits {
+                let prepared = PreparedStep::new(&effects);
+                expect_values(databases, &prepared.args(), reply)?;
+                carry_out(databases, call, &prepared.args())?;
+            }
+            databases.remove_txn_record(id);
         }
-        databases.remove_txn_record(id);
+        Some(TxnRecord::Staged { participants, step }) => {
+            databases.remove_txn_record(id);
+            if commits {
+                staged::commit(databases, call, &step);
+                // Without it, the other participants could not tell this from an abort.
+                let others = participants;
+                databases.put_txn_record(id, &TxnRecord::Committed { others });
+            }
+        }
+        // It was finished before, or never prepared.
+        _ => {}
     }
     databases.settle(id);
     reply.ok();

@@ -6,7 +6,7 @@ use ringfort_store::{Deadline, Item, Keyspace, StrRef, Timestamp, ITEM_STALE, IT
 use super::super::events::{GENERIC, STRING};
 use super::super::long_work::expect_change;
 use super::super::{Call, CommandError, CommandResult};
-use super::read::write_whole;
+use super::read::{cas_of, write_whole};
 
 /// Longer times are moments: seconds since 1970.
 const SPAN_SECONDS_MAX: i64 = 30 * 86_400;
@@ -93,7 +93,7 @@ fn say_stored(keyspace: &Keyspace, call: &Call, wants: bool, reply: &mut Reply) 
         true => keyspace.peek_item(call.arg(1), call.now)?,
         false => None,
     };
-    let version = item.map_or(0, |item| item.version());
+    let version = item.map_or(0, |item| cas_of(&item, call));
     reply.simple(&format!("STORED {version}"));
     Ok(())
 }
@@ -129,7 +129,7 @@ pub fn store(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> Command
                 reply.simple("NOT_FOUND");
                 return Ok(());
             }
-            Some(item) if item.version() == version => {}
+            Some(item) if cas_of(&item, call) == version => {}
             Some(_) if mode == b"stale" => item_flags |= ITEM_STALE,
             Some(_) => {
                 reply.simple("EXISTS");
@@ -168,7 +168,7 @@ pub fn join(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandR
         set(keyspace, call, (value, item_flags), expiry);
         return say_stored(keyspace, call, call.arg(7) == b"c", reply);
     };
-    if version.is_some_and(|version| version != item.version()) {
+    if version.is_some_and(|version| version != cas_of(&item, call)) {
         reply.simple("EXISTS");
         return Ok(());
     }
@@ -217,7 +217,7 @@ fn count(
         set(keyspace, call, (initial.to_string().as_bytes(), 0), for_new);
         return say_whole(keyspace, call, reply);
     };
-    if version.is_some_and(|version| version != item.version()) {
+    if version.is_some_and(|version| version != cas_of(&item, call)) {
         reply.simple("EXISTS");
         return Ok(());
     }
@@ -276,12 +276,21 @@ fn change_expiry(keyspace: &mut Keyspace, call: &Call, expiry: Expiry) -> bool {
     false
 }
 
+/// As in memcached, a new TTL or a recache lease does not change an item's CAS number.
+fn keeping_cas<R>(keyspace: &mut Keyspace, call: &Call, change: impl FnOnce(&mut Keyspace) -> R) {
+    let version = keyspace.marks(call.arg(1), call.now).version;
+    change(keyspace);
+    keyspace.set_version(call.arg(1), version);
+}
+
 /// RF.TOUCH key exptime
 pub fn touch(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
     let expiry = Expiry::read(keyspace, call, 2)?;
     let is_there = keyspace.contains(call.arg(1), call.now);
     if is_there {
-        change_expiry(keyspace, call, expiry);
+        keeping_cas(keyspace, call, |keyspace| {
+            change_expiry(keyspace, call, expiry)
+        });
     }
     reply.int(is_there.into());
     Ok(())
@@ -330,12 +339,12 @@ pub fn get_and_touch(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) ->
         shown.marks.deadline = None;
     }
     write_whole(call, &shown, (wants_version, wins), reply)?;
-    if wins {
-        keyspace.mark_item(key, marks | ITEM_WON, call.now);
-    }
-    if let Some(expiry) = expiry {
-        change_expiry(keyspace, call, expiry);
-    }
+    keeping_cas(keyspace, call, |keyspace| {
+        if wins {
+            keyspace.mark_item(key, marks | ITEM_WON, call.now);
+        }
+        expiry.map(|expiry| change_expiry(keyspace, call, expiry))
+    });
     Ok(())
 }
 
@@ -353,7 +362,7 @@ pub fn erase(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> Command
     };
     if let Some(version) = version {
         let item = keyspace.peek_item(key, call.now)?;
-        if item.is_some_and(|item| item.version() != version) {
+        if item.is_some_and(|item| cas_of(&item, call) != version) {
             reply.simple("EXISTS");
             return Ok(());
         }

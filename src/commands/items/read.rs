@@ -107,7 +107,17 @@ pub fn whole(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResu
     Ok(())
 }
 
-/// `with_version`: that takes a look at the whole string. `wins`: the client is asked to renew the item.
+/// An item's CAS number: its version, or a hash of it if it was last written before there were
+/// versions. libmemcached cannot send more than 19 digits.
+pub fn cas_of(item: &Item, call: &Call) -> u64 {
+    match item.marks.version {
+        _ if call.semantics < crate::transactions::guards::VERSIONS_SINCE => item.content_hash(),
+        0 => item.content_hash() >> 1 | 1 << 32,
+        version => version.into(),
+    }
+}
+
+/// `wins`: the client is asked to renew the item.
 pub fn write_whole(
     call: &Call,
     item: &Item,
@@ -120,7 +130,7 @@ pub fn write_whole(
         .map(|at| at.0.saturating_sub(call.now.0));
     let numbers = [
         item.marks.item_flags | if wins { WINS } else { 0 },
-        if with_version { item.version() } else { 0 },
+        if with_version { cas_of(item, call) } else { 0 },
         left.map_or(u64::MAX, |ms| ms.div_ceil(1000)),
         item.access.idle_seconds(call.now),
     ];

@@ -4,7 +4,6 @@
 use std::cell::RefCell;
 
 use super::listing::is_stand_in;
-use super::written::take_written;
 
 /// What has kept scripts of a transaction from taking place.
 #[derive(Default)]
@@ -48,7 +47,6 @@ pub(super) fn may_assume(missing: &[Vec<u8>]) -> bool {
 
 /// Runs the commands of a transaction. Gives what its scripts have met with.
 pub fn while_finding<R>(run: impl FnOnce() -> R) -> (R, Hindrances) {
-    drop(take_written());
     HINDRANCES.set(Some(Hindrances::default()));
     let result = run();
     let mut met = HINDRANCES.take().unwrap_or_default();

@@ -43,7 +43,6 @@ use super::put_wanted_keys;
 use super::shebang::{self, ScriptFlags};
 use super::terms::Terms;
 use super::texts;
-use super::written::take_written;
 use library::Loading;
 use limits::{Excess, ScriptMemory};
 use running::{keep_published, while_running, Buffers};
@@ -343,10 +342,6 @@ impl Lua {
         reply: &mut Reply,
     ) {
         tally::script_begins();
-        // What several scripts of a transaction have written is taken together.
-        if !finding::is_on() {
-            drop(take_written());
-        }
         let may_end = running.budget.may_be_put_off() || running.found_keys.is_some();
         if running.found_keys.is_some() {
             key_predictor::begins();
@@ -384,7 +379,6 @@ impl Lua {
                 counted.filter(|_| matches!(excess, Excess::PutOff | Excess::Wants))
             {
                 tally::go_back_to(before);
-                drop(take_written());
                 running.published.clear();
             }
         }

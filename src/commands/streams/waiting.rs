@@ -176,6 +176,12 @@ impl AwaitedStreams {
         self.group.as_deref()
     }
 
+    /// The lowest id after which an XREAD wants entries of `key`.
+    pub fn after(&self, key: &[u8]) -> StreamId {
+        let ids = self.streams.iter().filter(|(of, _)| **of == *key);
+        ids.map(|(_, id)| *id).min().unwrap_or_default()
+    }
+
     /// Whether it would be answered by what stands at one of its keys, be it by an error.
     pub fn has_news(&self, key: &[u8], stream: Option<&Stream>) -> bool {
         if self.reads_history {

@@ -9,11 +9,10 @@
 //!        + count key ...           its scripts may turn to keys that nobody has named. It runs on copies, and these keys were missing so far
 //!        = reply                   a reply that is known already (SELECT, PING)
 //!        database count arg ...    a command of so many arguments
+//!        & database count arg ...  another shard's share of a command such as DEL, which does not count as a call
 //! ```
 //!
 //! The reply is an array of all their replies.
-
-use std::borrow::Cow;
 
 use ringfort_protocol::{Args, OwnedArgs, Reply};
 use ringfort_store::{canonical_int, Databases, Keyspace};
@@ -22,16 +21,19 @@ use super::super::element::expect_values;
 use super::super::scripting::{self, FOUND_KEYS_MAX, FOUND_RUNS_MAX};
 use super::super::tally;
 use super::super::{Call, CommandError, CommandResult};
+use super::guards::{self, Guard};
 use super::queue::{QueuedCommand, WatchedKeys};
 use crate::framework::registry::{for_each_key, registry, Registered};
 use crate::framework::run_on::run_on;
 use crate::framework::spec::{
     Arity, Command, CommandFamily, Flags, KeyFlags, KeySpec, Merge, Run, Spread,
 };
+use crate::internal::staged::is_stageable;
 
-const GUARD: &[u8] = b"?";
+pub const GUARD: &[u8] = b"?";
 const KNOWN: &[u8] = b"=";
-const FOUND: &[u8] = b"+";
+pub const FOUND: &[u8] = b"+";
+pub const UNCOUNTED: &[u8] = b"&";
 
 const PACKED: Command = Command {
     since: "7.2.0",
@@ -72,7 +74,7 @@ pub static COMMANDS: &[Command] = &[
         name: "RF.STATE",
         since: "7.2.0",
         family: CommandFamily::Transactions,
-        complexity: "O(N), N: size of the values",
+        complexity: "O(N), N: keys",
         summary: "Returns the state of keys, so that WATCH can detect changes.",
         arity: Arity::AtLeast(2),
         keys: &[KeySpec::range(1, -1, 1, KeyFlags::RO)],
@@ -83,7 +85,9 @@ pub static COMMANDS: &[Command] = &[
     },
 ];
 
-enum Item<'a> {
+/// One item of an RF.EXEC or RF.STAGE.
+#[derive(Clone, Copy)]
+pub enum Item<'a> {
     Guard {
         database: u16,
         /// Its place among the arguments.
@@ -101,18 +105,58 @@ enum Item<'a> {
         /// The place of its name.
         first: usize,
         args: Args<'a>,
+        is_counted: bool,
     },
 }
 
+impl<'a> Item<'a> {
+    /// `all` are the arguments that the item comes from.
+    pub fn guard(self, all: &Args<'a>) -> Option<Guard<'a>> {
+        let Item::Guard {
+            database,
+            key,
+            state,
+        } = self
+        else {
+            return None;
+        };
+        let key = all.at(key);
+        Some(Guard {
+            database,
+            key,
+            state,
+        })
+    }
+
+    /// The database, the command and the arguments of a known command.
+    pub fn command(self) -> Option<(u16, &'static Registered, Args<'a>)> {
+        let Item::Command { database, args, .. } = self else {
+            return None;
+        };
+        Some((database, registry().called(&args, None)?, args))
+    }
+}
+
 /// A walk over the arguments, which ends where they make no item.
-struct Items<'a> {
+#[derive(Clone)]
+pub struct Items<'a> {
     args: Args<'a>,
     at: usize,
 }
 
 impl<'a> Items<'a> {
-    fn new(args: Args<'a>) -> Self {
-        Self { args, at: 1 }
+    /// The items of an RF.EXEC.
+    pub fn new(args: Args<'a>) -> Self {
+        Self::starting_at(args, 1)
+    }
+
+    pub fn starting_at(args: Args<'a>, at: usize) -> Self {
+        Self { args, at }
+    }
+
+    /// The index of the next item's first argument.
+    pub fn position(&self) -> usize {
+        self.at
     }
 
     /// Whether everything was read.
@@ -133,7 +177,8 @@ impl<'a> Iterator for Items<'a> {
     type Item = Item<'a>;
 
     fn next(&mut self) -> Option<Item<'a>> {
-        let at = self.at;
+        let is_counted = self.args.get(self.at)? != UNCOUNTED;
+        let at = self.at + usize::from(!is_counted);
         let kind = self.args.get(at)?;
         let (item, words) = if kind == GUARD {
             let guard = Item::Guard {
@@ -158,10 +203,11 @@ impl<'a> Iterator for Items<'a> {
                     .args
                     .part(at + 2, count)
                     .filter(|args| !args.is_empty())?,
+                is_counted,
             };
             (command, 2 + count)
         };
-        self.at += words;
+        self.at = at + words;
         Some(item)
     }
 }
@@ -202,17 +248,31 @@ pub fn holds_scripts(command: &Command, args: &Args) -> bool {
     command.keys_within.is_some() && Items::new(*args).any(is_script)
 }
 
-/// Whether a call holds scripts that may turn to further keys, and nothing else that changes data: then these tell together what has changed
-/// ([`scripting::take_written`]).
-pub fn holds_only_scripts(args: &Args) -> bool {
-    let is_script = |item| match item {
-        Item::Command { args, .. } => {
-            let within = registry().called(&args, None);
-            within.is_some_and(|within| within.command.is_scripting())
+/// Whether a shard with so many databases can stage these items.
+pub(crate) fn are_stageable(mut items: Items, databases: usize) -> bool {
+    let all_fit = items.by_ref().all(|item| match item {
+        Item::Guard { .. } => true,
+        Item::Command { .. } => {
+            (item.command()).is_some_and(|it| usize::from(it.0) < databases && is_stageable(it.1))
         }
-        _ => true,
-    };
-    may_find_keys(args) && Items::new(*args).all(is_script)
+        Item::Known(_) | Item::Found { .. } => false,
+    });
+    all_fit && items.is_at_end()
+}
+
+/// The guards of a call that are checked on their shards. Guards precede all other items.
+pub fn versioned_guards<'a>(args: &Args<'a>) -> impl Iterator<Item = Guard<'a>> + 'a {
+    let (args, is_packed) = (*args, args.at(0).starts_with(b"RF.EXEC"));
+    let items = Items::new(args).take_while(move |_| is_packed);
+    let all: Vec<Guard> = items.map_while(|item| item.guard(&args)).collect();
+    // Checking only some of them there would gain nothing.
+    let is_any = all.iter().any(|guard| guards::is_versioned(guard.state));
+    all.into_iter().filter(move |_| is_any)
+}
+
+/// The index of the first argument after the [`versioned_guards`].
+pub fn after_versioned_guards(args: &Args) -> usize {
+    1 + 4 * versioned_guards(args).count()
 }
 
 /// The calls of scripts that a call holds, with their databases: itself, or those within it.
@@ -233,33 +293,19 @@ pub fn scripts_within<'a>(
     itself.into_iter().chain(within)
 }
 
-/// Calls of scripts, each with its database, as one transaction. They may turn to keys that nobody has named. The text of a script that is called several
-/// times lies in memory once.
-pub fn scripts_together<'a>(calls: impl Iterator<Item = (u16, Args<'a>)>) -> OwnedArgs {
-    /// Behind the name of the command.
-    const TEXT_AT: usize = 1;
-    let mut all = OwnedArgs::new(["RF.EXEC"]);
-    let mut texts: Vec<(&[u8], usize)> = Vec::new();
-    for (database, call) in calls {
-        all.extend([database.to_string(), call.len().to_string()]);
-        let place = all.as_args().len() + TEXT_AT;
-        all.extend(call.from(0).take(TEXT_AT));
-        let text = call.at(TEXT_AT);
-        match texts.iter().find(|(known, _)| *known == text) {
-            Some((_, known)) => all.repeat(*known),
-            None => {
-                all.extend([text]);
-                texts.push((text, place));
-            }
-        }
-        all.extend(call.from(TEXT_AT + 1));
-    }
-    all.extend([FOUND, b"0"]);
-    all
+fn keys_within(args: &Args, visit: &mut dyn FnMut(usize, KeyFlags)) {
+    for_each_key_of(Items::new(*args), visit);
 }
 
-fn keys_within(args: &Args, visit: &mut dyn FnMut(usize, KeyFlags)) {
-    for item in Items::new(*args) {
+/// The keys of the items that start at argument `first`.
+pub fn for_each_key_from<'a>(args: &Args<'a>, first: usize, mut visit: impl FnMut(&'a [u8])) {
+    for_each_key_of(Items::starting_at(*args, first), &mut |at, _| {
+        visit(args.at(at))
+    });
+}
+
+fn for_each_key_of(items: Items, visit: &mut dyn FnMut(usize, KeyFlags)) {
+    for item in items {
         match item {
             Item::Guard { key, .. } => visit(key, KeyFlags::RO_ACCESS),
             Item::Known(_) => {}
@@ -276,12 +322,18 @@ fn keys_within(args: &Args, visit: &mut dyn FnMut(usize, KeyFlags)) {
 }
 
 fn exec(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandResult {
-    let holds = are_as_seen(call, |database| databases.keyspace(database));
+    if !are_as_seen(call, |database| databases.keyspace(database)) {
+        reply.null_array();
+        return Ok(());
+    }
     let mark = reply.mark();
     let mut run = || {
-        run_all(call, reply, holds, |command, call, reply| {
-            run_on(databases, command, call, reply)
-        })
+        run_all(
+            call,
+            Items::new(call.args),
+            reply,
+            |command, call, reply| run_on(databases, command, call, reply),
+        )
     };
     if !may_find_keys(&call.args) {
         return run();
@@ -339,71 +391,70 @@ pub fn add_found_keys(args: &mut OwnedArgs, keys: &[Vec<u8>]) -> bool {
 }
 
 fn exec_read(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
-    let watched = Items::new(call.args).filter_map(|item| match item {
-        Item::Guard { key, .. } => keyspace.peek(call.arg(key), call.now),
-        _ => None,
-    });
-    expect_values(reply, watched)?;
-    let holds = are_as_seen(call, |_| keyspace);
-    run_all(call, reply, holds, |command, call, reply| {
-        match command.command.run {
+    let watched = Items::new(call.args).map_while(|item| item.guard(&call.args));
+    let summed = watched.filter(|guard| guards::has_fingerprint(guard.state));
+    expect_values(
+        reply,
+        summed.filter_map(|it| keyspace.peek(it.key, call.now)),
+    )?;
+    if !are_as_seen(call, |_| keyspace) {
+        reply.null_array();
+        return Ok(());
+    }
+    run_all(
+        call,
+        Items::new(call.args),
+        reply,
+        |command, call, reply| match command.command.run {
             Run::Read(run) => run(keyspace, call, reply),
             _ => unreachable!("{} was packed as a read", command.full_name),
-        }
-    })
+        },
+    )
 }
 
 /// Whether all watched keys are as WATCH has seen them.
 fn are_as_seen<'a>(call: &Call, keyspace: impl Fn(u16) -> &'a Keyspace) -> bool {
-    Items::new(call.args).all(|item| match item {
-        Item::Guard {
-            database,
-            key,
-            state,
-        } => state_of(keyspace(database), call.arg(key), call) == state,
-        _ => true,
-    })
+    let mut all = Items::new(call.args).map_while(|item| item.guard(&call.args));
+    all.all(|it| guards::holds_in(keyspace(it.database), it.key, it.state, call.now))
 }
 
-fn run_all(
+/// The call of the command with this number, counted from 1, within `whole`.
+pub(crate) fn call_within<'a>(
+    whole: &Call,
+    number: u64,
+    database: u16,
+    args: Args<'a>,
+) -> Call<'a> {
+    // Not the step by which the seeds of an entry's commands differ: none would be used twice.
+    let step = number.wrapping_mul(0xD1B5_4A32_D192_ED03);
+    Call {
+        args,
+        database,
+        seed: whole.seed.wrapping_add(step),
+        ..*whole
+    }
+}
+
+/// Runs the commands among `items` with `run`, and writes the array of their replies.
+pub(crate) fn run_all(
     call: &Call,
+    items: Items,
     reply: &mut Reply,
-    holds: bool,
     mut run: impl FnMut(&Registered, &Call, &mut Reply) -> CommandResult,
 ) -> CommandResult {
-    if !holds {
-        reply.null_array();
-        return Ok(());
-    }
-    let items = || {
-        let items = Items::new(call.args);
-        items.filter(|item| matches!(item, Item::Known(_) | Item::Command { .. }))
-    };
-    reply.array(items().count());
-    for (item, number) in items().zip(1u64..) {
-        let (database, args) = match item {
-            Item::Command { database, args, .. } => (database, args),
-            Item::Known(known) => {
-                reply.raw(known);
-                continue;
-            }
-            Item::Guard { .. } | Item::Found { .. } => continue,
-        };
+    let items = items.filter(|item| matches!(item, Item::Known(_) | Item::Command { .. }));
+    reply.array(items.clone().count());
+    for (item, number) in items.zip(1u64..) {
+        if let Item::Known(known) = item {
+            reply.raw(known);
+            continue;
+        }
         // Invariant 9 would break if one replica ran what another skipped.
-        let command = registry()
-            .called(&args, None)
-            .expect("a transaction holds commands that this node knows");
-        let call = Call {
-            args,
-            database,
-            // Not the step by which the seeds of an entry's commands differ: none would be used twice.
-            seed: call
-                .seed
-                .wrapping_add(number.wrapping_mul(0xD1B5_4A32_D192_ED03)),
-            ..*call
-        };
-        let (mark, started) = (reply.mark(), tally::start());
-        match run(command, &call, reply) {
+        let known = item.command();
+        let (database, command, args) = known.expect("a transaction holds known commands");
+        let is_counted = matches!(item, Item::Command { is_counted, .. } if is_counted);
+        let (mark, started) = (reply.mark(), is_counted.then(tally::start).flatten());
+        match run(command, &call_within(call, number, database, args), reply) {
             Ok(()) => {}
             // Then the transaction as a whole is answered beside the worker.
             Err(CommandError::TooLong) => return Err(CommandError::TooLong),
@@ -419,25 +470,22 @@ fn run_all(
 }
 
 fn state(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
-    let values = call.args.from(1).map(|key| keyspace.peek(key, call.now));
-    expect_values(reply, values.flatten())?;
+    if guards::needs_fingerprints(keyspace, call) {
+        let values = call.args.from(1).map(|key| keyspace.peek(key, call.now));
+        expect_values(reply, values.flatten())?;
+    }
     reply.array(call.len() - 1);
     for key in call.args.from(1) {
-        reply.bulk(&state_of(keyspace, key, call));
+        reply.bulk(&guards::state_of(keyspace, key, call));
     }
     Ok(())
 }
 
-/// Nothing for a key that is not there.
-fn state_of(keyspace: &Keyspace, key: &[u8], call: &Call) -> Vec<u8> {
-    let fingerprint = keyspace.fingerprint(key, call.now);
-    fingerprint.map_or_else(Vec::new, |sum| sum.to_le_bytes().to_vec())
-}
-
-/// Puts commands together.
+/// Builds an RF.EXEC.
 #[derive(Default)]
-pub struct Packing<'a> {
-    words: Vec<Cow<'a, [u8]>>,
+pub struct Packing {
+    /// The items so far.
+    words: OwnedArgs,
     replies: usize,
     /// Of the first item that has one.
     database: Option<u16>,
@@ -447,27 +495,34 @@ pub struct Packing<'a> {
     may_find_keys: bool,
 }
 
-impl<'a> Packing<'a> {
-    /// Nothing will be run unless these keys are as they were seen.
-    pub fn watched(&mut self, watched: Option<&'a WatchedKeys>) {
+impl Packing {
+    /// Reserves room for so many items, with so many arguments and bytes in all.
+    pub fn with_capacity(items: usize, args: usize, bytes: usize) -> Self {
+        Self {
+            words: OwnedArgs::with_capacity(1 + 2 * items + args, 16 + 8 * items + bytes),
+            ..Self::default()
+        }
+    }
+
+    /// Nothing will run unless these keys are as WATCH has seen them.
+    pub fn watched(&mut self, watched: Option<&WatchedKeys>) {
         for (database, key, state) in watched.iter().flat_map(|watched| watched.states()) {
             self.guard(database, key, state);
         }
     }
 
-    pub(super) fn guard(&mut self, database: u16, key: &'a [u8], state: &'a [u8]) {
+    pub(super) fn guard(&mut self, database: u16, key: &[u8], state: &[u8]) {
         self.is_in(database);
-        let database = database.to_string().into_bytes();
-        self.words
-            .extend([GUARD.into(), database.into(), key.into(), state.into()]);
+        let mut number = itoa::Buffer::new();
+        (self.words).extend([GUARD, number.format(database).as_bytes(), key, state]);
     }
 
-    pub fn known(&mut self, reply: Vec<u8>) {
-        self.words.extend([KNOWN.into(), reply.into()]);
+    pub fn known(&mut self, reply: impl AsRef<[u8]>) {
+        self.words.extend([KNOWN, reply.as_ref()]);
         self.replies += 1;
     }
 
-    /// A script within may turn to keys that nobody has named.
+    /// A script within may use undeclared keys.
     pub fn may_find_keys(&mut self) {
         self.may_find_keys = true;
     }
@@ -477,15 +532,15 @@ impl<'a> Packing<'a> {
         &mut self,
         database: u16,
         command: &Registered,
-        words: impl ExactSizeIterator<Item = Cow<'a, [u8]>>,
+        words: impl ExactSizeIterator<Item = impl AsRef<[u8]>>,
     ) {
         self.is_in(database);
-        // What is no plain read (a script) has no place in RF.EXECREAD.
+        // RF.EXECREAD holds only plain reads, and no scripts.
         self.writes |= !matches!(command.command.run, Run::Read(_));
-        self.grows |= command.command.flags.has(Flags::DENYOOM);
-        let numbers = [usize::from(database), words.len()];
-        let numbers = numbers.map(|number| number.to_string().into_bytes().into());
-        self.words.extend(numbers);
+        self.grows |= command.takes_memory;
+        for number in [usize::from(database), words.len()] {
+            self.words.extend([itoa::Buffer::new().format(number)]);
+        }
         self.words.extend(words);
         self.replies += 1;
     }
@@ -495,27 +550,25 @@ impl<'a> Packing<'a> {
         self.is_in_several_databases |= first != database;
     }
 
-    /// The one command, if there is anything to run; begins anew. `has_begun`: others of the transaction come before, so it is not refused any more
-    /// for lack of memory.
+    /// Takes the command, if there is anything to run. `has_begun`: earlier commands of the
+    /// transaction have run, so it must not be refused for lack of memory.
     pub fn take(&mut self, has_begun: bool) -> Option<QueuedCommand> {
-        let mut packing = std::mem::take(self);
-        if packing.words.is_empty() {
+        if self.words.as_args().is_empty() {
             return None;
         }
+        let mut packing = std::mem::take(self);
         if packing.may_find_keys {
-            packing.words.extend([FOUND.into(), b"0".into()]);
+            packing.words.extend([FOUND, b"0"]);
         }
         let name = match (packing.writes, packing.grows && !has_begun) {
             (_, true) => "RF.EXEC",
             (false, _) if !packing.is_in_several_databases => "RF.EXECREAD",
             _ => "RF.EXECFREE",
         };
-        let bytes = packing.words.iter().map(|word| word.len()).sum::<usize>();
-        let mut args = OwnedArgs::with_capacity(packing.words.len() + 1, bytes + name.len());
-        args.extend(std::iter::once(Cow::from(name.as_bytes())).chain(packing.words));
+        packing.words.extend_front([name]);
         Some(QueuedCommand {
             database: packing.database.unwrap_or(0),
-            args,
+            args: packing.words,
             packed: Some(packing.replies),
         })
     }

@@ -55,6 +55,11 @@ impl Queue {
         self.commands
     }
 
+    /// The number of all their arguments, and the bytes of these.
+    pub fn size(&self) -> (usize, usize) {
+        (self.words, self.bytes)
+    }
+
     pub fn is_empty(&self) -> bool {
         self.commands == 0
     }

@@ -227,7 +227,7 @@ fn restored_keys_are_sent_as_those_of_a_dump_are() {
     let list = decode_value(&long_list(b""), Decoding::Exact).unwrap();
     let until = |ms| KeyMarks {
         deadline: Some(Timestamp(ms)),
-        item_flags: 0,
+        ..KeyMarks::default()
     };
     let marked = KeyMarks {
         item_flags: 5,

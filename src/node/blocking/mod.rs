@@ -17,7 +17,7 @@ mod wait_queues;
 pub mod wait_replicas;
 mod waiters;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use ringfort_cluster::ShardMap;
@@ -31,7 +31,6 @@ use crate::context::Context;
 use crate::forward::unblock::{answer_blocked, UnblockReason, WaiterId};
 use crate::forward::{self, ForwardHost};
 use crate::multikey::{gather, spread, MultiKeyHost};
-use crate::reply::io::{Message, Task};
 use crate::request::caller::Caller;
 use crate::request::invocation::Invocation;
 use crate::request::target::{ReplyTo, Waiter};
@@ -96,11 +95,12 @@ impl Blocking {
 
 /// The distinct keys on which a command blocks.
 fn blocking_keys(invocation: &Invocation) -> Vec<Box<[u8]>> {
-    let (command, mut keys) = (invocation.command.command, Vec::<Box<[u8]>>::new());
+    let (command, mut keys) = (invocation.command.command, Vec::new());
+    let mut seen = HashSet::new();
     for_each_key(command, &invocation.args, |at, flags| {
         let key = invocation.args.at(at);
         let blocks = command.waits.is_some_and(|waits| flags.has(waits.keys));
-        if blocks && !keys.iter().any(|known| **known == *key) {
+        if blocks && seen.insert(key) {
             keys.push(key.into());
         }
     });
@@ -269,9 +269,7 @@ fn after_turn<W: BlockingHost>(
     change: fn(&mut MultiShardWaits, u64),
 ) {
     let task = move |there: &mut W| with_multi_shard(there, |waits| change(waits, number));
-    let cx = worker.cx_mut();
-    cx.io.outgoing[usize::from(owner)].push(Message::Task(Task::new(task)));
-    cx.flush_wanted = true;
+    worker.task_after_turn(owner, task);
 }
 
 /// Applies `change` to the multi-shard commands and executes the resulting actions. May end turns.

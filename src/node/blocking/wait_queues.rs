@@ -1,12 +1,13 @@
 //! Per-key FIFO queues of the commands blocked on one worker's shards. Does not read the keyspace.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use ringfort_commands::blocking::BlockingType;
 use ringfort_commands::streams::AwaitedStreams;
 use ringfort_commands::{Flags, Registered};
 use ringfort_protocol::OwnedArgs;
+use ringfort_store::StreamId;
 
 use crate::forward::unblock::{UnblockReason, WaiterId};
 use crate::request::invocation::Invocation;
@@ -80,13 +81,38 @@ impl BlockedCommand {
     pub fn is_probe(&self) -> bool {
         self.command.command.flags.has(Flags::INTERNAL)
     }
+
+    /// Its lane in the queue of one of its keys, and its position there.
+    fn place(&self, number: u64, key: &BlockingKey) -> (Lane, Position) {
+        let Some(streams) = &self.streams else {
+            return (Lane::Takers(self.kind), (StreamId::default(), number));
+        };
+        match streams.group() {
+            Some(group) => (Lane::Group(group.into()), (StreamId::default(), number)),
+            None => (Lane::Readers, (streams.after(&key.key), number)),
+        }
+    }
 }
+
+/// The commands of a queue that want the same data. Only the first ones of a lane are looked at, so
+/// the cost of a write does not depend on how many commands wait.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Lane {
+    Takers(BlockingType),
+    /// XREAD.
+    Readers,
+    /// XREADGROUP.
+    Group(Box<[u8]>),
+}
+
+/// The id after which an XREAD wants entries, and the command's number, which is its arrival order.
+type Position = (StreamId, u64);
 
 #[derive(Default)]
 struct Queue {
-    /// Numbers are assigned in arrival order.
-    numbers: BTreeSet<u64>,
-    /// How many of these commands are running.
+    lanes: BTreeMap<Lane, BTreeSet<Position>>,
+    len: usize,
+    /// How many of its commands are running.
     running: usize,
 }
 
@@ -105,7 +131,9 @@ impl WaitQueues {
         let number = self.last_number;
         for key in &command.keys {
             let queue = self.queues.entry(key.clone()).or_default();
-            queue.numbers.insert(number);
+            let (lane, position) = command.place(number, key);
+            queue.lanes.entry(lane).or_default().insert(position);
+            queue.len += 1;
         }
         self.numbers.insert(command.id, number);
         self.commands.insert(number, command);
@@ -118,8 +146,13 @@ impl WaitQueues {
         self.numbers.remove(&command.id);
         for key in &command.keys {
             if let Some(queue) = self.queues.get_mut(key) {
-                queue.numbers.remove(&number);
-                if queue.numbers.is_empty() {
+                let (lane, position) = command.place(number, key);
+                let positions = queue.lanes.get_mut(&lane);
+                if positions.is_some_and(|it| it.remove(&position) && it.is_empty()) {
+                    queue.lanes.remove(&lane);
+                }
+                queue.len -= 1;
+                if queue.len == 0 {
                     self.queues.remove(key);
                 }
             }
@@ -168,10 +201,9 @@ impl WaitQueues {
     /// at least one. None while a command of this queue is running, or it could be overtaken.
     pub fn next_takers(&self, key: &BlockingKey, kind: BlockingType, count: usize) -> Vec<u64> {
         let queue = self.queues.get(key).filter(|queue| queue.running == 0);
-        let numbers = queue.into_iter().flat_map(|queue| &queue.numbers);
-        let matching = numbers.filter(|number| self.commands[number].kind == kind);
+        let lane = queue.and_then(|queue| queue.lanes.get(&Lane::Takers(kind)));
         let mut takers = Vec::new();
-        for &number in matching.take(count) {
+        for &(_, number) in lane.into_iter().flatten().take(count) {
             // A multi-shard command takes longer, so it runs alone.
             let command = &self.commands[&number];
             if command.part_of.is_some() || command.is_probe() {
@@ -190,16 +222,26 @@ impl WaitQueues {
         key: &BlockingKey,
         has_data: impl Fn(&AwaitedStreams) -> bool,
     ) -> Vec<u64> {
-        let mut groups = BTreeSet::new();
-        let is_reader = |number: &&u64| {
-            let command = &self.commands[*number];
-            command.streams.as_ref().is_some_and(|streams| {
-                let is_first = streams.group().is_none_or(|group| groups.insert(group));
-                is_first && !command.is_running && has_data(streams)
-            })
-        };
-        let numbers = self.queues.get(key).into_iter().flat_map(|it| &it.numbers);
-        numbers.filter(is_reader).copied().collect()
+        let mut readers = Vec::new();
+        for (lane, positions) in self.queues.get(key).into_iter().flat_map(|it| &it.lanes) {
+            let count = if *lane == Lane::Readers {
+                usize::MAX
+            } else {
+                1
+            };
+            let commands = positions
+                .iter()
+                .take(count)
+                .map(|(_, number)| (*number, &self.commands[number]));
+            let served = commands.take_while(|(_, it)| it.streams.as_ref().is_some_and(&has_data));
+            readers.extend(
+                served
+                    .filter(|(_, it)| !it.is_running)
+                    .map(|(number, _)| number),
+            );
+        }
+        readers.sort_unstable();
+        readers
     }
 
     /// Whether no earlier command on the keys of the `newest` one still has to run before it.
@@ -208,7 +250,7 @@ impl WaitQueues {
             command.keys.iter().all(|key| {
                 let queue = self.queues.get(key);
                 self.next_takers(key, command.kind, 1) == [newest]
-                    || queue.is_some_and(|queue| queue.running + 1 == queue.numbers.len())
+                    || queue.is_some_and(|queue| queue.running + 1 == queue.len)
             })
         })
     }

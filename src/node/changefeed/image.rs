@@ -12,7 +12,7 @@ use ringfort_protocol::{Args, Span};
 use ringfort_store::{Databases, TransactionId, TxnRecord};
 
 use crate::recovery::replay::NoReplies;
-use crate::recovery::{placeholder, BadRecords, LoadedSnapshot};
+use crate::recovery::{hash_seed, placeholder, BadRecords, LoadedSnapshot};
 use crate::shard::Shard;
 
 /// For keyspaces that serve no clients.
@@ -37,9 +37,15 @@ fn bad_entry(index: Index, error: impl ToString) -> ImageError {
 pub struct ShardImage(Shard);
 
 impl ShardImage {
-    /// Loads a snapshot. Fails if its records are invalid or of a newer version.
-    pub fn new(meta: SnapshotMeta, records: &[u8], databases: u32) -> Result<Self, ImageError> {
-        let loaded = LoadedSnapshot::of_records(meta, records, databases, HASH_SEED)?;
+    /// Loads a snapshot. Fails if its records are invalid or of a newer version. Entries apply as
+    /// they did in the cluster only if `seed` is its [hash seed](ShardImage::hash_seed).
+    pub fn new(
+        meta: SnapshotMeta,
+        records: &[u8],
+        databases: u32,
+        seed: u64,
+    ) -> Result<Self, ImageError> {
+        let loaded = LoadedSnapshot::of_records(meta, records, databases, seed)?;
         let replica = placeholder(loaded.meta.shard);
         Ok(Self(loaded.into_shard(replica)))
     }
@@ -63,6 +69,11 @@ impl ShardImage {
         self.0.meta.as_deref()
     }
 
+    /// The cluster's seed for hashing keys, if this is the meta group.
+    pub fn hash_seed(&self) -> Option<u64> {
+        self.topology().map(hash_seed)
+    }
+
     /// Applies the next entry, and skips older ones. A gap or an invalid entry changes nothing.
     pub fn apply(&mut self, entry: &LogEntry) -> Result<(), ImageError> {
         let last = self.reached();
@@ -83,21 +94,25 @@ impl ShardImage {
         Ok(())
     }
 
-    /// The prepared transactions, each with the shard that decides it.
-    pub fn undecided(&self) -> Vec<(TransactionId, u16)> {
-        let shares = self.0.databases.txn_records().into_iter();
-        let undecided = shares.filter_map(|(id, share)| match share {
-            TxnRecord::Prepared { decider, .. } => Some((id, decider)),
+    /// The prepared and staged transactions, each with the shards that know its outcome.
+    pub fn undecided(&self) -> Vec<(TransactionId, Vec<u16>)> {
+        let records = self.0.databases.txn_records().into_iter();
+        let undecided = records.filter_map(|(id, record)| match record {
+            TxnRecord::Prepared { decider, .. } => Some((id, vec![decider])),
+            TxnRecord::Staged { participants, .. } => Some((id, participants)),
             TxnRecord::Committed { .. } => None,
         });
         undecided.collect()
     }
 
-    pub fn has_committed(&self, id: TransactionId) -> bool {
-        matches!(
-            self.0.databases.txn_record(id),
-            Some(TxnRecord::Committed { .. })
-        )
+    /// Whether a transaction has committed, given the images of the shards that know its outcome.
+    pub fn has_committed<'a>(
+        id: TransactionId,
+        images: impl Iterator<Item = Option<&'a Self>>,
+    ) -> bool {
+        let records: Vec<_> = images.map(|it| it?.0.databases.txn_record(id)).collect();
+        (records.iter()).any(|it| matches!(it, Some(TxnRecord::Committed { .. })))
+            || (records.iter()).all(|it| matches!(it, Some(TxnRecord::Staged { .. })))
     }
 
     /// Commits or aborts a prepared transaction, as the shard's leader would have.
@@ -121,7 +136,7 @@ impl ShardImage {
     }
 }
 
-/// A step of two-phase commit in the log. A step starts only after all shards took the previous
+/// A step of a transaction in the log. A step starts only after all shards took the previous
 /// one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TransactionStep {
@@ -145,7 +160,7 @@ pub fn summarize(entry: &LogEntry) -> Result<EntrySummary, ImageError> {
         let args: Vec<Span> = spans.drain(..).take(2).collect();
         let args = Args::new(&entry.data, &args);
         let step = match args.at(0) {
-            b"RF.PREPARE" | b"RF.TAKE" => TransactionStep::Prepare,
+            b"RF.PREPARE" | b"RF.TAKE" | b"RF.STAGE" => TransactionStep::Prepare,
             b"RF.COMMIT" => TransactionStep::Commit,
             b"RF.FINISH" => TransactionStep::Finish,
             b"RF.FORGET" => TransactionStep::Forget,

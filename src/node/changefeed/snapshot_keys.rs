@@ -40,6 +40,7 @@ impl SnapshotKeys {
                 key: key.to_vec(),
                 deadline: marks.deadline,
                 item_flags: marks.item_flags,
+                version: marks.version,
                 value: value.to_value(),
             };
             place
@@ -135,7 +136,7 @@ mod tests {
             while !shard.databases.capture_step(usize::MAX, &mut copied) {}
             let records = copied.into_records();
             let count = shard.databases.count() as u32;
-            let image = ShardImage::new(meta.clone(), &records, count).unwrap();
+            let image = ShardImage::new(meta.clone(), &records, count, HASH_SEED).unwrap();
             let (mut by_table, mut by_records) = (Shown::new(), Shown::new());
             let databases = image.databases();
             for database in 0..count as u16 {

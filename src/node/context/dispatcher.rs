@@ -60,6 +60,11 @@ pub trait Dispatcher: Sized + 'static {
         if worker == self.cx().number {
             return task(self);
         }
+        self.task_after_turn(worker, task);
+    }
+
+    /// Runs `task` on a worker after this turn, even if it is this one.
+    fn task_after_turn(&mut self, worker: u16, task: impl FnOnce(&mut Self) + Send + 'static) {
         let cx = self.cx_mut();
         cx.io.outgoing[usize::from(worker)].push(Message::Task(Task::new(task)));
         cx.flush_wanted = true;

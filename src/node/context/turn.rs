@@ -12,6 +12,8 @@ pub struct WorkerTurn {
     pub bytes: usize,
     /// The turn ends early beyond this.
     pub bytes_max: usize,
+    /// Shards are applied independently of each other: there are other workers or other nodes.
+    pub is_distributed: bool,
     /// Whether a command of the turn may use more memory.
     pub grows: bool,
     /// The turn must not end early, because its commands belong in one record.

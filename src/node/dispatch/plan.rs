@@ -2,7 +2,7 @@
 //! carries the plan out. docs/architecture.md lists the plans, and docs/benchmarks.md what each
 //! fast path saves.
 
-use ringfort_commands::{Merge, Session, Spread};
+use ringfort_commands::{Merge, Spread};
 
 use crate::context::LocalRead;
 use crate::multikey::cost::has_many_keys;
@@ -34,10 +34,8 @@ pub(crate) enum Plan {
     Scan,
     RandomKey,
     /// Atomically on keys of several shards: RENAME, MSET. [`gather::route`] chooses between one
-    /// log record and two-phase commit, once the keys are known.
+    /// log record and a transaction, once the keys are known.
     Atomic,
-    /// In the batch of the connection's previous MSET or script, which is still running.
-    JoinBatch,
     Script,
     /// It may block: BLPOP.
     Blocking,
@@ -65,6 +63,24 @@ pub(crate) enum Plan {
     TryReadTogether,
 }
 
+impl Plan {
+    /// Whether it runs a command of ordinary size on the keys that it names, without blocking.
+    pub fn is_on_named_keys(self) -> bool {
+        use Plan::*;
+        !matches!(
+            self,
+            Node | NoKeys
+                | SplitInBatches(_)
+                | EachStream
+                | Broadcast(_)
+                | Scan
+                | RandomKey
+                | Script
+                | Blocking
+        )
+    }
+}
+
 /// Which plans the planner may choose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Paths {
@@ -77,7 +93,6 @@ pub(crate) enum Paths {
 #[inline(always)]
 pub(crate) fn plan(
     host: &impl OffloadHost,
-    session: &Session,
     call: &ClientCall,
     prepared: &PreparedCommand,
     paths: Paths,
@@ -92,7 +107,6 @@ pub(crate) fn plan(
             plan_local(host, call, place, shard, Some(prepared.hash), paths)
         }
         None if command.may_wait => Plan::Blocking,
-        None if session.bundle != 0 => Plan::JoinBatch,
         None => plan_by_keys(host, *call, paths, keys),
     }
 }

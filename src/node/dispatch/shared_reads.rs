@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use ringfort_commands::{Flags, Registered, Session};
 use ringfort_protocol::Args;
-use ringfort_settings::LiveView;
+use ringfort_settings::{LiveView, PipelineOrder};
 use ringfort_store::{look_shared, Rng, Timestamp};
 
 use super::fast_path::FastPath;
@@ -205,6 +205,7 @@ pub struct ReadingThread {
     stats: Arc<WorkerStats>,
     users: UsersReader,
     view: ViewReader,
+    live: LiveView,
     ticks: quanta::Clock,
     slice_ticks: u64,
     clock: WorkerClock,
@@ -222,6 +223,7 @@ impl ReadingThread {
         let ticks = crate::os::clock::tick_counter();
         Self {
             view: ViewReader::new(&shared.view),
+            live: LiveView::new(shared.settings.clone()),
             shared,
             stats,
             users: UsersReader::default(),
@@ -262,6 +264,13 @@ impl ReadingThread {
             sampler.give_unseen(std::mem::take(&mut self.unsampled));
             sampler.sample_keys(session, part);
         }
+    }
+
+    /// Whether `pipeline-order` is `strict`.
+    #[inline]
+    pub(crate) fn is_strict(&mut self) -> bool {
+        self.live.refresh();
+        self.live.pipeline_order == PipelineOrder::Strict
     }
 
     /// Flushes batched counts to the statistics. To be called after the last read of a batch.

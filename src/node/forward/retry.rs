@@ -59,8 +59,10 @@ pub trait ForwardView {
 /// A command that cannot run on this node.
 pub struct Held {
     command: Forwarded,
-    /// The time and the tick until which it may wait for a leader.
-    until: (Monotonic, u64),
+    /// How long it may wait for a leader.
+    wait_us: u64,
+    /// The time and the tick at which that wait ends, once it has begun.
+    until: Option<(Monotonic, u64)>,
     /// Its position in submission order.
     number: u64,
     /// A blocking command that was unblocked while it was at another node.
@@ -226,11 +228,10 @@ impl Forwarding {
         if let Some(text) = error {
             return self.actions.push_back(ForwardAction::Fail(target, text));
         }
-        let last_tick =
-            self.previous_leaders.ticks + WAIT_TICKS_MAX.min(wait_us / WAIT_US_PER_TICK);
         let held = Held {
             command: Forwarded::new(invocation, shard, target),
-            until: (view.now().plus_us(wait_us), last_tick),
+            wait_us,
+            until: Some(self.deadline(wait_us, view)),
             number: self.next_number,
             unblocked: None,
         };
@@ -245,6 +246,14 @@ impl Forwarding {
                 self.actions.push_back(ForwardAction::RenewLease(shard));
             }
         }
+    }
+
+    fn deadline(&self, wait_us: u64, view: &impl ForwardView) -> (Monotonic, u64) {
+        let ticks = WAIT_TICKS_MAX.min(wait_us / WAIT_US_PER_TICK);
+        (
+            view.now().plus_us(wait_us),
+            self.previous_leaders.ticks + ticks,
+        )
     }
 
     /// The reachable node that should get the shard's commands.
@@ -322,10 +331,19 @@ impl Forwarding {
         runs_here: bool,
         view: &impl ForwardView,
     ) {
-        let Some(held) = queue.pop_front() else {
+        let Some(mut held) = queue.pop_front() else {
             return;
         };
-        let (shard, (time, tick)) = (held.shard(), held.until);
+        if held.until.is_none() {
+            // These waits begin together, so that they do not add up for the commands after them.
+            for later in queue.iter_mut() {
+                later
+                    .until
+                    .get_or_insert(self.deadline(later.wait_us, view));
+            }
+        }
+        let (time, tick) = *(held.until).get_or_insert(self.deadline(held.wait_us, view));
+        let shard = held.shard();
         if self.is_removed {
             self.fail(&held, REMOVED);
         } else if runs_here {
@@ -452,9 +470,13 @@ impl Forwarding {
     }
 
     /// Puts a command back into its queue, at its position in submission order.
-    fn hold_again(&mut self, held: Held) {
+    fn hold_again(&mut self, mut held: Held) {
         if let Some(reason) = held.unblocked {
             return self.answer_unblocked(&held, reason);
+        }
+        if held.command.command.may_wait {
+            // The time for which it was blocked at a leader was no wait for one.
+            held.until = None;
         }
         let queue = self.held.entry(held.shard()).or_default();
         let at = queue.partition_point(|other| other.number < held.number);

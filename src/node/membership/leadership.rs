@@ -9,6 +9,7 @@ pub struct Leadership(Vec<Role>);
 struct Role {
     leads: AtomicBool,
     is_alone: AtomicBool,
+    is_held: AtomicBool,
 }
 
 impl Leadership {
@@ -23,6 +24,17 @@ impl Leadership {
     /// Whether this node has the shard's only replica.
     pub fn decides_alone(&self, shard: u16) -> bool {
         self.role(shard).is_some_and(|it| it.is_alone.load(Relaxed))
+    }
+
+    /// Whether this node has a replica of the shard.
+    pub fn holds(&self, shard: u16) -> bool {
+        self.role(shard).is_some_and(|it| it.is_held.load(Relaxed))
+    }
+
+    pub fn set_holds(&self, shard: u16, is_held: bool) {
+        if let Some(role) = self.role(shard).filter(|_| self.holds(shard) != is_held) {
+            role.is_held.store(is_held, Relaxed);
+        }
     }
 
     pub fn set_leads(&self, shard: u16, leads: bool) {

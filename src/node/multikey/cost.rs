@@ -1,6 +1,7 @@
 //! Estimates the cost of a multi-key command, to decide whether a worker may run it inline.
 
-use ringfort_commands::for_each_key;
+use ringfort_commands::transactions::packed::Items;
+use ringfort_commands::{for_each_key, Registered, Spread};
 
 use crate::request::invocation::Invocation;
 
@@ -15,6 +16,23 @@ const INLINE_ARGS_MAX: usize = 10_000;
 #[inline]
 pub fn has_many_keys(invocation: &Invocation) -> bool {
     invocation.args.len() > INLINE_ARGS_MAX && invocation.command.single_key.is_none()
+}
+
+/// Whether the cost of a command grows with the size of its values, as that of SUNIONSTORE does.
+/// Other commands touch a few elements, or take as long as they would on one shard.
+pub fn visits_whole_values(invocation: &Invocation) -> bool {
+    let visits = |command: &Registered| {
+        let spec = command.command;
+        let is_by_key =
+            spec.apart.is_some() || spec.is_scripting() || spec.spread != Spread::Together;
+        command.single_key.is_none() && !is_by_key || command.command.name == "MGET"
+    };
+    match invocation.command.command.keys_within {
+        Some(_) => {
+            Items::new(invocation.args).any(|it| it.command().is_some_and(|it| visits(it.1)))
+        }
+        None => visits(invocation.command),
+    }
 }
 
 /// The cost, in bytes processed, of a command on `keys` distinct keys whose values total `bytes`.

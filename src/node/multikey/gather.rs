@@ -7,18 +7,23 @@
 //! transaction.
 
 use ringfort_commands::internal::two_phase::Effect;
+use ringfort_commands::transactions::guards::{Guard, VERSIONS_SINCE};
+use ringfort_commands::transactions::packed::{versioned_guards, GUARD};
 use ringfort_commands::{for_each_key, registry, scripting};
 use ringfort_durability::wal::RECORD_BYTES_MAX;
-use ringfort_protocol::{Args, OwnedArgs};
+use ringfort_protocol::{Args, OwnedArgs, Reply};
 use ringfort_store::{Timestamp, ValueRef};
 use smallvec::SmallVec;
 
-use super::cost::{has_many_keys, work_of, OFFLOAD_COST_MIN};
+use super::cost::{has_many_keys, visits_whole_values, work_of, OFFLOAD_COST_MIN};
+use super::exec_parts::{split_exec, ExecParts};
 use super::gathered::{databases_of, named_keys, GatheredOutcome};
 use super::many_keys::{prefetch, KeyLookup};
+use super::spread::send_parts;
 use super::{scratch, MultiKeyHost};
 use crate::context::{Context, Dispatcher};
 use crate::offload::OffloadHost;
+use crate::reply::collector::Join;
 use crate::reply::io::{Forwarded, Gathered};
 use crate::request::caller::Caller;
 use crate::request::invocation::{ClientCall, Invocation};
@@ -90,12 +95,15 @@ pub(crate) fn run(host: &mut impl MultiKeyHost, call: &ClientCall) {
 /// Like [`run`], for any waiter.
 pub(crate) fn run_for<H: MultiKeyHost>(host: &mut H, invocation: &Invocation, target: ReplyTo) {
     if has_many_keys(invocation) {
-        return host.run_as_transaction(invocation, None, target);
+        return host.run_as_transaction(invocation, target);
+    }
+    if run_in_parts(host, invocation, target) {
+        return;
     }
     let keys = named_keys(invocation);
     match route(host, &keys) {
         GatherRoute::Here => run_here(host, invocation, keys, target),
-        GatherRoute::Transaction => host.run_as_transaction(invocation, Some(keys), target),
+        GatherRoute::Transaction => host.run_as_transaction(invocation, target),
         GatherRoute::Worker(home) => {
             host.cx_mut().io.hold_next(&target);
             let (request, caller) = (Forwarded::new(invocation, 0, target), invocation.caller);
@@ -113,6 +121,23 @@ pub(crate) fn run_for<H: MultiKeyHost>(host: &mut H, invocation: &Invocation, ta
             });
         }
     }
+}
+
+/// Runs an EXEC without WATCH whose commands can run on their own shards, if these are all
+/// [exclusive](is_exclusive). Its parts share a log record. Returns false if it is no such EXEC.
+fn run_in_parts(host: &mut impl MultiKeyHost, invocation: &Invocation, target: ReplyTo) -> bool {
+    let (cx, args) = (host.cx(), &invocation.args);
+    let may_split = invocation.command.command.keys_within.is_some()
+        && args.get(1) != Some(GUARD)
+        && cx.semantics() >= VERSIONS_SINCE
+        && !host.offload().is_behind(cx);
+    let split = may_split.then(|| split_exec(invocation, Some(args.at(0)), |key| cx.shard_of(key)));
+    let is_local = |split: &ExecParts| split.parts.iter().all(|part| is_exclusive(cx, part.0));
+    let Some(ExecParts { parts, layout }) = split.flatten().filter(is_local) else {
+        return false;
+    };
+    send_parts(host, invocation, parts, Join::Exec(layout), target);
+    true
 }
 
 /// Runs a command that was routed [here](GatherRoute::Here). It still becomes a transaction if its
@@ -135,9 +160,18 @@ fn run_here<H: MultiKeyHost>(
     }
     is_here &= !is_expensive(host.cx(), invocation, &keys, &lookups);
     if !is_here || finds_keys && !add_pattern_keys(host, invocation, &mut keys, &mut lookups) {
-        return host.run_as_transaction(invocation, Some(keys), target);
+        return host.run_as_transaction(invocation, target);
     }
     let (cx, predictor) = host.cx_and_key_predictor();
+    let holds = |guard: Guard| {
+        let shard = &cx.shards[cx.place(cx.shard_of(guard.key))];
+        guard.holds(&shard.databases, shard.read_clock(cx.now()))
+    };
+    if !versioned_guards(&invocation.args).all(holds) {
+        let mut reply = Vec::new();
+        Reply::new(&mut reply, target.proto).null_array();
+        return cx.io.complete(target, &reply);
+    }
     let (found, now) = fetch(cx, invocation, &keys, &lookups, target.untouched);
     let outcome = scratch::execute(cx, predictor, invocation, found, now);
     let Invocation { command, args, .. } = invocation;
@@ -155,7 +189,7 @@ fn run_here<H: MultiKeyHost>(
         }
         Ok(outcome) if outcome.reply == scripting::PUT_OFF => {
             let args = scripting::as_a_whole(args);
-            host.run_as_transaction(&invocation.with_args(args.as_args()), Some(keys), target);
+            host.run_as_transaction(&invocation.with_args(args.as_args()), target);
         }
         Ok(outcome) => {
             if let Err(error) = commit(host, outcome, target) {
@@ -223,7 +257,7 @@ fn look_up(cx: &Context, keys: &[Vec<u8>], database: u16) -> Lookups {
 
 /// Whether the values are so large that a transaction should run the command in the background.
 fn is_expensive(cx: &Context, invocation: &Invocation, keys: &Keys, lookups: &Lookups) -> bool {
-    if invocation.command.command.apart.is_some() {
+    if !visits_whole_values(invocation) {
         return false;
     }
     let bytes = keys.iter().zip(lookups).flat_map(|(key, lookup)| {

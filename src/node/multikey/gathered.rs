@@ -1,23 +1,22 @@
-//! A scratch keyspace with values from several shards. A command's handler runs on it, and the
-//! changes to its writable keys become effects for their shards. Does no I/O: `gather` and `txn`
-//! fetch the values and apply the effects.
+//! A scratch keyspace with values from several shards. A command's handler runs on it, and its
+//! recorded writes become effects for their shards: commands, or the new value where that is
+//! smaller. Does no I/O: `gather` and `txn` fetch the values and apply the effects.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ringfort_commands::internal::split::{PerShardPlan, Piece};
+use ringfort_commands::internal::recording::{RecordedCommand, RecordedWrite};
 use ringfort_commands::internal::two_phase::Effect;
-use ringfort_commands::scripting::{put_wanted_keys, take_written, Said, ScriptWrite};
+use ringfort_commands::scripting::{put_wanted_keys, Said};
 use ringfort_commands::tally::{CommandTally, SlowCall};
-use ringfort_commands::transactions::packed::{holds_only_scripts, holds_scripts};
-use ringfort_commands::{for_each_key, put_args, Further, KeyFlags, Run};
+use ringfort_commands::transactions::guards::VERSIONS_SINCE;
+use ringfort_commands::{for_each_key, put_args, Further, Run};
 use ringfort_protocol::{OwnedArgs, Proto, Reply};
 use ringfort_store::{Databases, DetachedValue, Timestamp, Value};
 
 use crate::reply::io::Gathered;
 use crate::reply::io::KeyedEvent;
 use crate::request::invocation::Invocation;
-use crate::shard::image::{put_held, Image, WORDS_BYTES};
+use crate::shard::image::{put_held, WORDS_BYTES};
 
 /// The overhead of logging and applying one command, expressed in value bytes.
 const STEP_BYTES: usize = 1 << 10;
@@ -41,7 +40,7 @@ pub struct AssumedRun {
     pub reply: Vec<u8>,
     pub messages: Vec<Said>,
     pub counts: RunCounts,
-    written: Vec<ScriptWrite>,
+    pub writes: Vec<RecordedWrite>,
 }
 
 /// Statistics that are recorded only if the run is accepted.
@@ -65,44 +64,15 @@ impl GatheredOutcome {
         }
     }
 
-    /// The outcome of scripts that have just run on this thread, assuming that `missing` do not
-    /// exist. Its reply requests those keys.
-    pub fn assuming_missing(
-        missing: &[Vec<u8>],
-        table: ScratchDatabases,
-        now: Timestamp,
-        reply: Vec<u8>,
-        messages: Vec<Said>,
-        counts: RunCounts,
-    ) -> Self {
+    /// The outcome of scripts that have run assuming that `missing` do not exist. Its reply
+    /// requests those keys.
+    pub fn assuming_missing(missing: &[Vec<u8>], run: AssumedRun) -> Self {
         let mut wanted = Vec::new();
         put_wanted_keys(missing, &mut Reply::new(&mut wanted, Proto::Resp2));
-        let assumed = AssumedRun {
-            table,
-            now,
-            reply,
-            messages,
-            counts,
-            written: take_written(),
-        };
         Self {
-            assumed: Some(Box::new(assumed)),
+            assumed: Some(Box::new(run)),
             ..Self::without_effects(wanted)
         }
-    }
-}
-
-impl AssumedRun {
-    /// The outcome, once the keys are locked and known to be missing. `invocation` includes them.
-    pub fn outcome(
-        self,
-        invocation: &Invocation,
-        shard_of: impl Fn(&[u8]) -> u16,
-    ) -> GatheredOutcome {
-        let (table, now, written) = (self.table, self.now, self.written);
-        let mut outcome = table.outcome_of(invocation, now, self.reply, written, shard_of);
-        outcome.notifications.messages = self.messages;
-        outcome
     }
 }
 
@@ -122,46 +92,28 @@ impl Notifications {
 
 pub struct ScratchDatabases {
     pub databases: Databases,
-    /// The before-images, by database and key.
-    before: BTreeMap<(u16, Vec<u8>), Image>,
+    /// The keys that came with large values, each with its database.
+    large: Vec<(u16, Vec<u8>)>,
 }
 
 impl ScratchDatabases {
     /// `databases` must be empty.
-    pub fn new(
-        databases: Databases,
-        invocation: &Invocation,
-        found: Vec<Gathered>,
-        now: Timestamp,
-    ) -> Self {
-        let mut table = Self {
-            databases,
-            before: BTreeMap::new(),
-        };
-        table.put(invocation, found, now);
+    pub fn new(databases: Databases, found: Vec<Gathered>, now: Timestamp) -> Self {
+        let large = Vec::new();
+        let mut table = Self { databases, large };
+        table.put(found, now);
         table
     }
 
     /// Adds more values.
-    pub fn put(&mut self, invocation: &Invocation, found: Vec<Gathered>, now: Timestamp) {
-        if found.is_empty() {
-            return;
-        }
-        let (command, written) = (invocation.command.command, written_keys(invocation));
-        let limits = *self.databases.limits();
-        for value in found {
-            let (database, key, mut held) = (value.database, value.key, value.held);
-            if let Some(plan) = command.apart {
-                held.value = plan.stand_in(&held.value, &invocation.args, &limits);
-            }
-            held.share();
-            // A large value may end up under another key too, which `is_kept` must detect.
-            let is_shared = command.is_write() && matches!(held.value, Value::Shared(_));
-            let is_tracked = is_shared || written.binary_search(&&key[..]).is_ok();
-            let image = is_tracked.then(|| Image::of(&held));
-            let keyspace = self.databases.keyspace_mut(database);
-            keyspace.set_held(&key, held, now);
-            self.before.extend(image.map(|it| ((database, key), it)));
+    pub fn put(&mut self, found: Vec<Gathered>, now: Timestamp) {
+        for mut value in found {
+            value.held.share();
+            let is_large = matches!(value.held.value, Value::Shared(_));
+            let keyspace = self.databases.keyspace_mut(value.database);
+            keyspace.set_held(&value.key, value.held, now);
+            self.large
+                .extend(is_large.then_some((value.database, value.key)));
         }
     }
 
@@ -187,128 +139,77 @@ impl ScratchDatabases {
         })
     }
 
-    /// The outcome of a command that has just run on this thread and returned `reply`.
+    /// The outcome of a command that has run at the wall-clock time `now`. All nodes know the
+    /// semantics version `semantics`.
     pub fn outcome(
-        self,
-        invocation: &Invocation,
-        now: Timestamp,
-        reply: Vec<u8>,
-        shard_of: impl Fn(&[u8]) -> u16,
-    ) -> GatheredOutcome {
-        self.outcome_of(invocation, now, reply, take_written(), shard_of)
-    }
-
-    /// `all_written` lists the writes of its scripts.
-    fn outcome_of(
         mut self,
-        invocation: &Invocation,
+        mut writes: Vec<RecordedWrite>,
         now: Timestamp,
+        semantics: u16,
         reply: Vec<u8>,
-        all_written: Vec<ScriptWrite>,
         shard_of: impl Fn(&[u8]) -> u16,
     ) -> GatheredOutcome {
         let mut outcome = GatheredOutcome::without_effects(reply);
         outcome.notifications.events = self.databases.take_news(None).events;
-        if let Some(apart) = invocation.command.command.apart {
-            let pieces = self.pieces(apart, invocation, now).into_iter();
-            let database = invocation.database;
-            let effects = pieces.map(|(key, args)| (shard_of(key), Effect { database, args }));
-            outcome.effects = effects.collect();
-            return outcome;
-        }
-        // Script writes can be replayed only if no other command changed the same keys.
-        let are_scripts =
-            invocation.command.command.is_scripting() || holds_only_scripts(&invocation.args);
-        let mut written: BTreeMap<(u16, Vec<u8>), Vec<Option<OwnedArgs>>> = BTreeMap::new();
-        for write in all_written.into_iter().filter(|_| are_scripts) {
-            let of_key = written.entry((write.database, write.key)).or_default();
-            of_key.push(write.command);
-        }
-        let mut touched: Vec<u16> = databases_of(invocation, self.databases.count()).collect();
-        touched.retain(|&database| {
-            let had_keys = self.before.keys().any(|(number, _)| *number == database);
-            had_keys || !self.databases.keyspace(database).is_empty()
-        });
-        for key in written_keys(invocation) {
-            for &database in &touched {
-                let effect = |args| (shard_of(key), Effect { database, args });
-                let calls = written.remove(&(database, key.to_vec()));
-                if let Some(steps) = calls.and_then(|it| self.steps(it, database, key, now)) {
-                    outcome.effects.extend(steps.into_iter().map(effect));
-                } else if let Some((args, held)) = self.effect(database, key, now) {
-                    outcome.effects.push(effect(args));
-                    let value = held.map(|held| Gathered {
-                        database,
-                        key: key.to_vec(),
-                        held,
-                    });
-                    outcome.values.extend(value.map(|it| (shard_of(key), it)));
-                }
+        // The sort is stable, so the writes to each key keep their order.
+        writes.sort_by(|a, b| (a.database, &a.key).cmp(&(b.database, &b.key)));
+        for writes in writes.chunk_by_mut(|a, b| (a.database, &a.key) == (b.database, &b.key)) {
+            let commands = writes.iter_mut().map(|write| write.command.take());
+            let commands: Option<Vec<RecordedCommand>> = commands.collect();
+            let (database, key) = (writes[0].database, &writes[0].key[..]);
+            let effect = |args| (shard_of(key), Effect { database, args });
+            let commands = commands.filter(|it| self.are_cheaper(it, database, key, now));
+            let commands = commands.and_then(|commands| {
+                let has_at = semantics >= VERSIONS_SINCE;
+                let commands = commands
+                    .into_iter()
+                    .map(|it| it.into_effect(key, now, has_at));
+                commands.collect::<Option<Vec<OwnedArgs>>>()
+            });
+            if let Some(commands) = commands {
+                outcome.effects.extend(commands.into_iter().map(effect));
+                continue;
             }
+            let (args, held) = self.new_value(database, key, now);
+            outcome.effects.push(effect(args));
+            let value = held.map(|held| Gathered {
+                database,
+                key: key.to_vec(),
+                held,
+            });
+            outcome.values.extend(value.map(|it| (shard_of(key), it)));
         }
         outcome
     }
 
-    /// The per-key commands for a command that ran on placeholder values.
-    fn pieces<'a>(
-        &mut self,
-        apart: PerShardPlan,
-        invocation: &Invocation<'a>,
-        now: Timestamp,
-    ) -> Vec<Piece<'a>> {
-        let (database, mut changed) = (invocation.database, written_keys(invocation));
-        changed.retain(|key| {
-            let held = self.databases.keyspace_mut(database).lend(key, now);
-            let before = self.before.get(&(database, key.to_vec()));
-            match (before, held) {
-                (Some(before), Some(held)) => !before.is_of(&held),
-                (before, held) => before.is_some() || held.is_some(),
-            }
-        });
-        let (command, after) = (
-            invocation.command.command,
-            (self.databases.keyspace(database), now),
-        );
-        let is_changed = |key: &[u8]| changed.contains(&key);
-        apart.pieces(command, &invocation.args, is_changed, after)
-    }
-
-    /// The commands by which scripts changed a key, if they are smaller than its new value.
-    fn steps(
-        &mut self,
-        written: Vec<Option<OwnedArgs>>,
+    /// Whether the commands that have changed a key should be logged instead of its new value.
+    fn are_cheaper(
+        &self,
+        commands: &[RecordedCommand],
         database: u16,
         key: &[u8],
         now: Timestamp,
-    ) -> Option<Vec<OwnedArgs>> {
-        let steps: Vec<OwnedArgs> = written.into_iter().collect::<Option<_>>()?;
+    ) -> bool {
         let keyspace = self.databases.keyspace(database);
-        if (keyspace.peek(key, now)).is_some_and(|value| value.is_bare()) {
-            return Some(steps);
+        let bytes = commands.iter().map(|it| it.payload_bytes() + STEP_BYTES);
+        match keyspace.key_bytes(key, now) {
+            Some(_) if (keyspace.peek(key, now)).is_some_and(|value| value.is_bare()) => true,
+            Some(value_bytes) => bytes.sum::<usize>() < value_bytes,
+            // The key may have been created and removed again, which WATCH has to notice.
+            None => commands.len() > 1,
         }
-        let there = keyspace.key_bytes(key, now)?;
-        let bytes = steps
-            .iter()
-            .map(|step| step.as_args().payload_bytes() + STEP_BYTES);
-        (bytes.sum::<usize>() < there).then_some(steps)
     }
 
-    /// The command that sets a key to its new state, and the value if it is large. `None` if the
-    /// key is unchanged.
-    fn effect(
+    /// The command that sets a key to its new state, and the value if it is large.
+    fn new_value(
         &mut self,
         database: u16,
         key: &[u8],
         now: Timestamp,
-    ) -> Option<(OwnedArgs, Option<DetachedValue>)> {
-        let held = self.databases.keyspace_mut(database).lend(key, now);
-        let old = self.before.get(&(database, key.to_vec()));
-        let Some(mut held) = held else {
-            return old.map(|_| (OwnedArgs::new([&b"RF.REMOVE"[..], key]), None));
+    ) -> (OwnedArgs, Option<DetachedValue>) {
+        let Some(mut held) = self.databases.keyspace_mut(database).lend(key, now) else {
+            return (OwnedArgs::new([&b"RF.REMOVE"[..], key]), None);
         };
-        if old.is_some_and(|old| old.is_of(&held)) {
-            return None;
-        }
         let is_bare = held.value.as_value_ref().is_bare();
         assert!(
             !is_bare,
@@ -321,22 +222,18 @@ impl ScratchDatabases {
         };
         let args = put_args(key, held.form, room, |out| put_held(&held, out));
         let Value::Shared(value) = &held.value else {
-            return Some((args, None));
+            return (args, None);
         };
-        if self.is_kept(value, now) {
+        let is_there_too = |(number, other): &(u16, Vec<u8>)| {
+            let shared = self.databases.keyspace(*number).shared(other, now);
+            (*number, &other[..]) != (database, key)
+                && shared.is_some_and(|it| Arc::ptr_eq(it, value))
+        };
+        if self.large.iter().any(is_there_too) {
             // Copy now; otherwise the next write to either key would stall for the copy.
             held.value = Value::clone(value);
         }
-        Some((args, Some(held)))
-    }
-
-    /// Whether some key held this value before the command and still does.
-    fn is_kept(&self, value: &Arc<Value>, now: Timestamp) -> bool {
-        let is_it = |other: &Arc<Value>| Arc::ptr_eq(other, value);
-        self.before.iter().any(|((database, key), image)| {
-            let had = matches!(image, Image::Shared(old, _) if is_it(old));
-            had && (self.databases.keyspace(*database).shared(key, now)).is_some_and(is_it)
-        })
+        (args, Some(held))
     }
 }
 
@@ -356,24 +253,6 @@ pub(crate) fn named_keys(invocation: &Invocation) -> Vec<Vec<u8>> {
     for_each_key(invocation.command.command, &invocation.args, |at, _| {
         keys.push(invocation.args.at(at).to_vec());
     });
-    keys.sort_unstable();
-    keys.dedup();
-    keys
-}
-
-/// The keys that a command may change, sorted and distinct.
-fn written_keys<'a>(invocation: &Invocation<'a>) -> Vec<&'a [u8]> {
-    let mut keys = Vec::new();
-    if invocation.command.command.is_write() {
-        let args = invocation.args;
-        // A script may write a key that another command of its transaction only reads.
-        let holds_scripts = holds_scripts(invocation.command.command, &args);
-        for_each_key(invocation.command.command, &args, |at, flags: KeyFlags| {
-            if flags.writes() || holds_scripts {
-                keys.push(args.at(at));
-            }
-        });
-    }
     keys.sort_unstable();
     keys.dedup();
     keys

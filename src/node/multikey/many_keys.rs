@@ -13,10 +13,10 @@ use smallvec::SmallVec;
 
 use super::joined::Joined;
 use super::spread::{split_and_join, split_shape};
-use super::MultiKeyHost;
+use super::{snapshot_reads, MultiKeyHost};
 use crate::context::{Context, Dispatcher, LocalRead};
 use crate::offload::{self, large_reads, OffloadHost};
-use crate::reply::collector::{Collector, PartTargets};
+use crate::reply::collector::{Collector, PartTargets, SnapshotRead};
 use crate::reply::deferred::LargeRead;
 use crate::reply::io::Forwarded;
 use crate::request::invocation::{ClientCall, Invocation};
@@ -213,12 +213,22 @@ pub(crate) fn run_in_batches<H: MultiKeyHost>(host: &mut H, call: &ClientCall, m
     let cx = host.cx_mut();
     let (target, map) = (cx.io.target_of(call), cx.reader.map);
     cx.io.hold_next(&target);
+    let is_snapshot = snapshot_reads::applies_to(cx, call.invocation.command);
     let split = move |invocation: &Invocation, target: ReplyTo| {
-        let (parts, join) = split_and_join(invocation, merge, |key| map.shard_of_key(key).0);
+        let (mut parts, join) = split_and_join(invocation, merge, |key| map.shard_of_key(key).0);
         let (command, database) = (invocation.command, invocation.database);
+        let read = is_snapshot.then(|| SnapshotRead::new(Forwarded::new(invocation, 0, target)));
         move |host: &mut H| {
-            let collector = Collector::new(target, join, command.is_write, parts.len());
-            let targets = host.cx_mut().io.collect(collector, target.caller());
+            let (command, targets) = match read {
+                Some(read) => snapshot_reads::wrap(host.cx_mut(), read, &mut parts, join),
+                None => {
+                    let collector = Collector::new(target, join, command.is_write, parts.len());
+                    (
+                        command,
+                        host.cx_mut().io.collect(collector, target.caller()),
+                    )
+                }
+            };
             host.batched_commands().0.push_back(BatchedCommand {
                 command,
                 database,

@@ -5,6 +5,7 @@
 //! Each entry point has a predicate without side effects, so that the caller chooses the path.
 
 pub(crate) mod cost;
+pub(crate) mod exec_parts;
 pub(crate) mod gather;
 pub mod gathered;
 mod joined;
@@ -15,6 +16,7 @@ pub(crate) mod reads_together;
 pub(crate) mod scan;
 pub(crate) mod scratch;
 pub(crate) mod slots;
+pub(crate) mod snapshot_reads;
 pub(crate) mod spread;
 #[cfg(test)]
 mod tests;
@@ -32,14 +34,7 @@ pub use many_keys::BatchedCommands;
 pub trait MultiKeyHost: OffloadHost {
     fn batched_commands(&mut self) -> &mut BatchedCommands;
 
-    /// Runs a command with two-phase commit. `keys` is `None` if there are too many to list on the
-    /// worker's thread.
-    fn run_as_transaction(
-        &mut self,
-        invocation: &Invocation,
-        keys: Option<Vec<Vec<u8>>>,
-        target: ReplyTo,
-    );
+    fn run_as_transaction(&mut self, invocation: &Invocation, target: ReplyTo);
 
     /// Ends the turn, and runs `task` once this worker's earlier writes are applied.
     fn after_writes(&mut self, task: impl FnOnce(&mut Self) + Send + 'static);

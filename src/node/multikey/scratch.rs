@@ -4,6 +4,7 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use ringfort_commands::internal::recording::{record, RecordedWrite};
 use ringfort_commands::scripting::{self, KeyPredictor, PUT_OFF, WANTS};
 use ringfort_commands::{for_each_key, run_on, tally, Call, CommandError, CommandResult};
 use ringfort_protocol::Reply;
@@ -35,7 +36,7 @@ pub(super) fn load(
     now: Timestamp,
 ) -> ScratchDatabases {
     let count = databases_of(invocation, cx.databases()).end.into();
-    ScratchDatabases::new(databases(cx, count), invocation, found, now)
+    ScratchDatabases::new(databases(cx, count), found, now)
 }
 
 /// Runs a data command whose arguments name no key. It fails, or answers for an empty keyspace.
@@ -67,6 +68,16 @@ pub(crate) fn run(
     now: Timestamp,
     out: &mut Vec<u8>,
 ) -> CommandResult {
+    run_recorded(cx, scratch, invocation, now, out).0
+}
+
+fn run_recorded(
+    cx: &mut Context,
+    scratch: &mut Databases,
+    invocation: &Invocation,
+    now: Timestamp,
+    out: &mut Vec<u8>,
+) -> (CommandResult, Vec<RecordedWrite>) {
     let command = invocation.command;
     let call = Call {
         seed: cx.rng.next_u64(),
@@ -75,7 +86,9 @@ pub(crate) fn run(
     if command.command.is_scripting() || command.command.keys_within.is_some() {
         scratch.set_scope(Some(scope_of(invocation)));
     }
-    run_on(scratch, command, &call, &mut Reply::new(out, call.proto))
+    record(&call, |call| {
+        run_on(scratch, command, call, &mut Reply::new(out, call.proto))
+    })
 }
 
 /// Runs and counts a command on gathered values at the wall-clock time `now`.
@@ -95,8 +108,9 @@ pub(crate) fn execute(
     let (started, mut reply) = (cx.io.nanos(), Vec::new());
     let mut table = load(cx, invocation, found, now);
     table.databases.set_event_filter(cx.events);
-    let (result, missing) =
-        scripting::while_assuming(|| run(cx, &mut table.databases, invocation, now, &mut reply));
+    let ((result, writes), missing) = scripting::while_assuming(|| {
+        run_recorded(cx, &mut table.databases, invocation, now, &mut reply)
+    });
     predictor.learn(scripting::take_lessons());
     let messages = scripting::take_published();
     if reply == PUT_OFF || reply.starts_with(WANTS) {
@@ -108,9 +122,15 @@ pub(crate) fn execute(
             slow: tally::take_slow(),
             took_ns: cx.io.nanos().saturating_sub(started),
         };
-        let outcome =
-            GatheredOutcome::assuming_missing(&missing, table, now, reply, messages, counts);
-        return Ok(outcome);
+        let run = AssumedRun {
+            table,
+            now,
+            reply,
+            messages,
+            counts,
+            writes,
+        };
+        return Ok(GatheredOutcome::assuming_missing(&missing, run));
     }
     if let Err(error) = result {
         // The caller counts the error reply.
@@ -119,7 +139,7 @@ pub(crate) fn execute(
         return Err(error);
     }
     count(cx, invocation, &mut table, &reply);
-    let mut outcome = table.outcome(invocation, now, reply, |key| cx.shard_of(key));
+    let mut outcome = table.outcome(writes, now, cx.semantics(), reply, |key| cx.shard_of(key));
     outcome.notifications.messages = messages;
     Ok(outcome)
 }
@@ -138,7 +158,10 @@ pub(crate) fn confirm(
     tally::give_back_slow(counts.slow);
     cx.io.took(counts.took_ns);
     count(cx, invocation, &mut run.table, &run.reply);
-    run.outcome(invocation, |key| cx.shard_of(key))
+    let shard_of = |key: &[u8]| cx.shard_of(key);
+    let mut outcome = (run.table).outcome(run.writes, run.now, cx.semantics(), run.reply, shard_of);
+    outcome.notifications.messages = run.messages;
+    outcome
 }
 
 /// Hits and misses reflect what the command looked up, not what was gathered for it.

@@ -6,7 +6,7 @@ use ringfort_protocol::replies::strings;
 use ringfort_protocol::{Args, OwnedArgs, Span};
 use smallvec::SmallVec;
 
-use super::{scratch, MultiKeyHost};
+use super::{scratch, snapshot_reads, MultiKeyHost};
 use crate::context::{Context, Dispatcher};
 use crate::reply::collector::{Collector, Join, PartTargets};
 use crate::reply::io::{Message, RoundsTime, Task};
@@ -46,13 +46,17 @@ pub(crate) fn target_shards(cx: &Context, invocation: &Invocation) -> TargetShar
 }
 
 /// Sends each shard the command with only that shard's keys.
-pub(crate) fn by_key<D: Dispatcher>(host: &mut D, call: &ClientCall, merge: Merge) {
+pub(crate) fn by_key<D: MultiKeyHost>(host: &mut D, call: &ClientCall, merge: Merge) {
     let (cx, invocation) = (host.cx_mut(), &call.invocation);
     let (first, step) = split_shape(invocation);
     // A key without all its arguments (MSET a 1 b).
     if (invocation.args.len() - first) % step != 0 {
         let text = ringfort_commands::wrong_arity(invocation.command);
         return cx.answer_error(call.conn, call.wanted, &text);
+    }
+    if snapshot_reads::applies_to(cx, invocation.command) {
+        let target = cx.io.target_of(call);
+        return snapshot_reads::start(host, invocation, target);
     }
     let keys = keys_by_shard(invocation, |key| cx.shard_of(key));
     by_places(host, call, &keys, merge, D::send);

@@ -2,6 +2,7 @@
 //! buffer becomes the log entry, and then the stored value.
 
 use ringfort_commands::{Session, SessionCheck};
+use ringfort_settings::PipelineOrder;
 
 use super::OffloadHost;
 use crate::context::Dispatcher;
@@ -29,7 +30,10 @@ pub fn admit(
         && command.is_simple
         && !command.is_new
         && command.is_write;
-    let shard = prepared.shard().filter(|_| is_eligible)?;
+    let cx = host.cx();
+    let must_follow = command.signals || cx.live.pipeline_order == PipelineOrder::Strict;
+    let may_overtake = must_follow && cx.turn.is_distributed && cx.io.is_waiting(conn);
+    let shard = prepared.shard().filter(|_| is_eligible && !may_overtake)?;
     if command.takes_memory && !host.admits_growth(session.database) {
         return None;
     }

@@ -18,6 +18,9 @@ pub(crate) fn refresh(host: &mut impl RaftHost, place: usize) {
     let now = cx.monotonic();
     let shard = &mut cx.shards[place];
     let (number, replica) = (shard.id.0, &shard.replica);
+    cx.shared
+        .leadership
+        .set_holds(number, shard.standing.is_held);
     let term = replica.is_leader().then(|| replica.term());
     let is_transferring = replica.transferring_to().is_some();
     let ordered = &mut shard.standing.ordered;

@@ -5,8 +5,9 @@ use std::ops::Range;
 use ringfort_commands::Merge;
 use ringfort_protocol::replies::{elements, integer, is_null, Frame, ReplyReader};
 use ringfort_protocol::{Proto, Reply};
+use smallvec::SmallVec;
 
-use super::io::PartsTime;
+use super::io::{Forwarded, PartsTime};
 use super::pieces::{ReplyPieces, SHARED_BYTES_MIN};
 use crate::request::caller::Caller;
 use crate::request::target::{ReplyTo, Waiter};
@@ -25,6 +26,87 @@ pub enum Join {
     Each,
     /// The streams that have entries (XREAD).
     Streams,
+    /// Arrays with the replies of a transaction's commands.
+    Exec(ExecLayout),
+}
+
+/// How the replies of a transaction's shards make up that of EXEC.
+#[derive(PartialEq, Eq)]
+pub struct ExecLayout {
+    /// The shard of each part, in ascending order.
+    pub shards: SmallVec<[u16; 8]>,
+    /// One for each command.
+    pub sources: Vec<ReplySource>,
+}
+
+#[derive(PartialEq, Eq)]
+pub enum ReplySource {
+    Known(Vec<u8>),
+    /// The next reply of this shard.
+    Shard(u16),
+    /// The next reply of each of these shards.
+    Merged(Join, Vec<u16>),
+}
+
+impl ExecLayout {
+    /// `None` if a part is not the expected array.
+    pub fn join(&self, parts: &[&[u8]], proto: Proto) -> Option<Vec<u8>> {
+        let mut out = Vec::with_capacity(parts.iter().map(|part| part.len()).sum());
+        let parts = parts
+            .iter()
+            .map(|part| Some(ReplyReader::new(split_header(part)?.1)));
+        let mut parts: SmallVec<[ReplyReader; 4]> = parts.collect::<Option<_>>()?;
+        let mut next = |shard: &u16| {
+            parts
+                .get_mut(self.shards.binary_search(shard).ok()?)?
+                .value()
+        };
+        let mut reply = Reply::new(&mut out, proto);
+        reply.array(self.sources.len());
+        for source in &self.sources {
+            match source {
+                ReplySource::Known(known) => reply.raw(known),
+                ReplySource::Shard(shard) => reply.raw(next(shard)?),
+                ReplySource::Merged(how, shards) => {
+                    let pieces: Vec<&[u8]> = shards.iter().map(&mut next).collect::<Option<_>>()?;
+                    match error_of(&pieces, false) {
+                        Some(error) => reply.raw(error),
+                        None => reply.raw(&join(how, &pieces, proto)?),
+                    }
+                }
+            }
+        }
+        Some(out)
+    }
+}
+
+/// Begins a leader's refusal of an RF.AFTER. Its shard and its applied index follow.
+pub const NEWER: &str = "-RF.NEWER ";
+
+/// An MGET or EXISTS that is repeated if a leader refuses a part (`multikey/snapshot_reads.rs`).
+pub struct SnapshotRead {
+    /// Its `shard` is unused.
+    pub request: Forwarded,
+    pub tries: u8,
+    /// The shards that have refused, with their indexes.
+    pub newer: Vec<(u16, u64)>,
+}
+
+impl SnapshotRead {
+    pub fn new(request: Forwarded) -> Self {
+        Self {
+            request,
+            tries: 0,
+            newer: Vec::new(),
+        }
+    }
+
+    fn note(&mut self, reply: &[u8]) -> Option<()> {
+        let numbers = std::str::from_utf8(reply.strip_prefix(NEWER.as_bytes())?).ok()?;
+        let (shard, index) = numbers.trim_end().split_once(' ')?;
+        self.newer.push((shard.parse().ok()?, index.parse().ok()?));
+        Some(())
+    }
 }
 
 /// The reply addresses of a collector's parts.
@@ -53,6 +135,7 @@ pub struct Collector {
     writes: bool,
     missing: usize,
     pub time: PartsTime,
+    pub read: Option<Box<SnapshotRead>>,
     /// Integers to add up and `+OK` replies are only counted. Most split commands get no others,
     /// and so allocate nothing.
     counted: usize,
@@ -90,6 +173,7 @@ impl Collector {
             writes,
             missing: parts,
             time: PartsTime::default(),
+            read: None,
             counted: 0,
             sum: 0,
             kept: None,
@@ -114,6 +198,9 @@ impl Collector {
     }
 
     fn keep(&mut self, part: u32, reply: &[u8]) {
+        if let Some(read) = &mut self.read {
+            read.note(reply);
+        }
         // Validate each list on arrival: millions of elements at the end would stall the worker.
         let is_list = self.join != Join::Merge(Merge::Concat) || is_error(reply) || is_list(reply);
         let reply = match reply {
@@ -252,6 +339,7 @@ fn join(how: &Join, parts: &[&[u8]], proto: Proto) -> Option<Vec<u8>> {
             }
             found.iter().for_each(|(_, stream)| reply.raw(stream));
         }
+        Join::Exec(layout) => return layout.join(&parts().collect::<SmallVec<[_; 4]>>(), proto),
         Join::Each => {
             reply.array(parts().count());
             parts().for_each(|part| reply.bulk(part));

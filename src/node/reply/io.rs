@@ -9,16 +9,17 @@ mod messages;
 mod reply_buffers;
 mod slow_routing;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use ringfort_commands::tally::ScriptDenial;
 use ringfort_store::KeyEvents;
 use slab::Slab;
 
-use super::collector::{Collector, PartTargets};
+use super::collector::{Collector, PartTargets, SnapshotRead};
 use super::deferred::{KeyWalks, LargeRead, LargeReplies};
 use super::held_replies::HeldReplies;
+use super::order::CommandOrder;
 use super::outbox::Outbox;
 use super::pieces::WaitingReply;
 use crate::clients::Client;
@@ -50,6 +51,10 @@ pub struct ReplyRouter {
     redirected: Vec<(ConnKey, Seq, u64)>,
     /// Addresses and names of clients that closed with a command in flight, newest first.
     departed: VecDeque<(ConnKey, String, Vec<u8>)>,
+    /// Closed connections with deferred commands, and how many replies they have yet to get.
+    lingering: Vec<(ConnKey, usize)>,
+    /// A log index that each of these shards is known to have applied.
+    pub(crate) seen_indexes: BTreeMap<u16, u64>,
     pub buffers: ReplyBuffers,
     /// Socket work that the server has not collected yet, per thread.
     pub pending_io: Vec<PendingIo>,
@@ -91,6 +96,8 @@ pub struct Queues {
     pub(crate) step_replies: Vec<StepReply>,
     /// Slow steps by transaction number. Each precedes its reply in `step_replies`.
     pub(crate) slow_steps: Vec<(u32, TimedCommand)>,
+    /// Reads that may have seen half a transaction.
+    pub(crate) refused_reads: Vec<SnapshotRead>,
     /// Blocked commands, each with a shard that may have data for it.
     pub(crate) wakeups: Vec<(u64, u16)>,
     /// Replies to retries of blocked commands.
@@ -166,6 +173,8 @@ impl ReplyRouter {
             free: Vec::new(),
             redirected: Vec::new(),
             departed: VecDeque::new(),
+            lingering: Vec::new(),
+            seen_indexes: BTreeMap::new(),
             buffers: ReplyBuffers::default(),
             pending_io: vec![PendingIo::default()],
             closes_on_unknown: false,
@@ -219,6 +228,13 @@ impl ReplyRouter {
         let (outbox, client) = (entry.outbox.take(), entry.client.take());
         if let Some(client) = client.filter(|_| outbox.as_ref().is_some_and(Outbox::is_waiting)) {
             self.remember_departed(conn, &client);
+        }
+        if let Some(outbox) = outbox
+            .as_ref()
+            .filter(|it| it.order.has_deferred || it.order.has_messages)
+        {
+            // Its commands were received, so they run, and in order.
+            self.lingering.push((conn, outbox.unanswered()));
         }
         self.free.push(conn.place);
         outbox
@@ -375,10 +391,33 @@ impl ReplyRouter {
         }
     }
 
-    /// Records that the command with this target has joined a bundle.
-    pub(crate) fn join_bundle(&mut self, target: &ReplyTo, bundle: u64) {
-        if let Some(outbox) = self.local_outbox(target) {
-            outbox.sequencing.bundle = bundle;
+    /// Records what a connection, open or closed, still has deferred.
+    pub(crate) fn set_deferred(&mut self, conn: ConnKey, commands: bool, messages: bool) {
+        match self.outbox_if_open(conn) {
+            Some(it) => (it.order.has_deferred, it.order.has_messages) = (commands, messages),
+            None => self
+                .lingering
+                .retain(|it| it.0 != conn || commands || messages),
+        }
+    }
+
+    pub(crate) fn set_order(&mut self, conn: ConnKey, order: CommandOrder) {
+        if let Some(outbox) = self.outbox_if_open(conn) {
+            outbox.order = order;
+        }
+    }
+
+    /// How many replies a closed connection with deferred commands has yet to get. 0 if these
+    /// commands are to be dropped.
+    pub(crate) fn lingering_replies(&self, conn: ConnKey) -> usize {
+        let found = self.lingering.iter().find(|it| it.0 == conn);
+        found.map_or(0, |it| it.1)
+    }
+
+    #[cold]
+    fn drop_reply(&mut self, conn: ConnKey) {
+        if let Some((_, missing)) = self.lingering.iter_mut().find(|it| it.0 == conn) {
+            *missing -= 1;
         }
     }
 
@@ -440,10 +479,11 @@ impl ReplyRouter {
             (_, WaitingReply::Short(reply)) => self.complete_here(waiter, &reply),
             (Waiter::Client { conn, uses, seq }, reply) if self.redirected.is_empty() => {
                 let conn = ConnKey { place: conn, uses };
-                if let Some(outbox) = self.outbox_if_open(conn) {
-                    outbox.fill_with(seq, reply);
-                    self.touch(conn);
-                }
+                let Some(outbox) = self.outbox_if_open(conn) else {
+                    return self.drop_reply(conn);
+                };
+                outbox.fill_with(seq, reply);
+                self.touch(conn);
             }
             (_, WaitingReply::Long(reply)) => self.complete_here(waiter, &reply.joined()),
         }
@@ -459,7 +499,10 @@ impl ReplyRouter {
                     return;
                 }
                 match self.hangs_up(reply) {
-                    true => self.hang_up(conn),
+                    true => {
+                        self.set_deferred(conn, false, false);
+                        self.hang_up(conn);
+                    }
                     false => self.fill(conn, seq, reply),
                 }
             }
@@ -495,7 +538,10 @@ impl ReplyRouter {
     }
 
     #[inline]
-    fn complete_collected(&mut self, whole: Collector) {
+    fn complete_collected(&mut self, mut whole: Collector) {
+        if let Some(read) = whole.read.take_if(|read| !read.newer.is_empty()) {
+            return self.queues.refused_reads.push(*read);
+        }
         if whole.time.may_be_slow() {
             self.log_slow_parts(&whole);
         }
@@ -529,9 +575,10 @@ impl ReplyRouter {
     /// Stores a reply at its reserved position, unless the connection has been closed.
     #[inline]
     pub(crate) fn fill(&mut self, conn: ConnKey, seq: Seq, reply: &[u8]) {
-        if let Some(outbox) = self.outbox_if_open(conn) {
-            outbox.fill(seq, reply);
-            self.touch(conn);
-        }
+        let Some(outbox) = self.outbox_if_open(conn) else {
+            return self.drop_reply(conn);
+        };
+        outbox.fill(seq, reply);
+        self.touch(conn);
     }
 }

@@ -7,5 +7,6 @@ pub mod deferred;
 pub(crate) mod held_replies;
 pub(crate) mod inbox;
 pub(crate) mod io;
+pub(crate) mod order;
 pub mod outbox;
 pub mod pieces;

@@ -5,6 +5,7 @@ use ringfort_store::word;
 use slab::Slab;
 
 use super::backlog::ReplyBacklog;
+use super::order::{CommandOrder, Footprint};
 use super::pieces::{WaitingReply, SHARED_BYTES_MIN};
 use crate::request::target::Seq;
 
@@ -66,13 +67,12 @@ impl Slot {
 pub struct Sequencing {
     /// The next command must wait for this one's reply.
     pub waits: bool,
-    /// The bundle that this one has joined ([`ringfort_commands::Session::bundle`]).
-    pub bundle: u64,
 }
 
 #[derive(Default)]
 pub struct Outbox {
     pub sequencing: Sequencing,
+    pub(crate) order: CommandOrder,
     /// Replies are translated to the memcached protocol, so all must pass through `out`.
     pub is_translated: bool,
     /// Large replies, and output that the socket did not accept. It precedes `out`.
@@ -144,6 +144,58 @@ impl Outbox {
     pub fn has_answered(&self, before: Seq) -> bool {
         let first_waiting = self.head + self.answered as u64;
         !self.is_composing && (!self.is_waiting() || first_waiting >= before.0)
+    }
+
+    /// The number of the first missing reply; the largest number if none is missing.
+    #[inline]
+    pub(crate) fn first_unanswered(&self) -> u64 {
+        match self.is_waiting() {
+            true => self.head + self.answered as u64,
+            false => u64::MAX,
+        }
+    }
+
+    /// The number of commands whose replies have not arrived.
+    pub(super) fn unanswered(&self) -> usize {
+        let waiting = self.slots[self.answered..].iter();
+        waiting.filter(|slot| !slot.is_ready()).count()
+    }
+
+    /// See [`CommandOrder::is_constrained`].
+    #[inline]
+    pub(crate) fn is_ordered(&mut self) -> bool {
+        self.order.is_constrained(self.first_unanswered())
+    }
+
+    /// Whether the next command must wait for earlier ones.
+    pub(crate) fn must_wait(&mut self, next: &Footprint) -> bool {
+        self.order.must_wait(self.first_unanswered(), next)
+    }
+
+    /// Records the next command, which is sent now.
+    pub(crate) fn note(&mut self, next: &Footprint) {
+        (self.order).note(self.first_unanswered(), self.next_place(), next);
+    }
+
+    pub(crate) fn note_deferred(&mut self, next: &Footprint) {
+        (self.order).note_deferred(self.first_unanswered(), self.next_place(), next);
+    }
+
+    /// Records the next command as a write that is like no other.
+    pub(crate) fn note_write(&mut self) {
+        (self.order).note_write(self.first_unanswered(), self.next_place(), 0, None);
+    }
+
+    /// See [`CommandOrder::try_write`].
+    #[inline(always)]
+    pub(crate) fn try_write(&mut self, tag: u32, shard: u16, signals: bool) -> bool {
+        (self.order).try_write(
+            self.first_unanswered(),
+            self.next_place(),
+            tag,
+            shard,
+            signals,
+        )
     }
 
     /// Drops the first `bytes` of `out`, which were sent, and moves the rest to the backlog.

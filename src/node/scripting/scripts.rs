@@ -1,23 +1,19 @@
 //! Routes a script to its data. Before anything is proposed, it resolves what EVALSHA and FCALL
 //! name, and refuses scripts that must not run.
 
-use std::borrow::Cow;
-
 use ringfort_commands::scripting::{self, PreparedEval, ScriptCaller, Terms, WhenFull};
 use ringfort_commands::transactions::packed::Packing;
 use ringfort_commands::{registry, Call, CommandError, Pending, Registered, Session};
 use ringfort_protocol::{Args, OwnedArgs, Reply};
 
 use super::ScriptHost;
-use crate::multikey::gathered::named_keys;
 use crate::multikey::spread::{target_shards, TargetShards};
 use crate::multikey::{gather, scratch};
 use crate::request::invocation::{ClientCall, Invocation};
 use crate::request::reader::PreparedCommand;
 use crate::request::target::{ConnKey, ReplyTo};
-use crate::txn::batches::{self, declared_keys, is_small_script};
 use crate::txn::multi::{internal_command, is_script, OOM};
-use crate::txn::request::TransactionRequest;
+use crate::txn::pipeline::{self, ScriptFacts};
 
 /// When a slow script may be interrupted and moved to another thread ([`super::speculation`]).
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -45,7 +41,7 @@ pub(crate) fn run(host: &mut impl ScriptHost, session: &Session, call: &ClientCa
     }
     let cx = host.cx_mut();
     let script = match prepared {
-        Ok(script) if finds_keys => return run_with_undeclared_keys(host, call, script),
+        Ok(script) if finds_keys => return run_with_undeclared_keys(host, session, call, script),
         Ok(script) => script,
         Err(error) => {
             let (stats, id) = (&cx.io.stats, invocation.command.id);
@@ -67,6 +63,17 @@ pub(crate) fn run(host: &mut impl ScriptHost, session: &Session, call: &ClientCa
         TargetShards::None if cx.reader.map.shards() == 1 => TargetShards::One(0),
         shards => shards,
     };
+    if !matches!(shards, TargetShards::None) && pipeline::is_kept(cx, session) {
+        let predictor = &host.transactions().predictor;
+        let facts = ScriptFacts {
+            is_slow: script.sha.is_some_and(|sha| predictor.takes_long(&sha)),
+            ..ScriptFacts::default()
+        };
+        if pipeline::defers(host, call, facts) {
+            return;
+        }
+    }
+    let cx = host.cx_mut();
     match shards {
         // It must join the turn: only there is the reply of a deferred script intercepted.
         TargetShards::One(shard) if script.may_be_put_off && !script.command.is_write => {
@@ -85,37 +92,33 @@ fn finds_keys(host: &impl ScriptHost, invocation: &Invocation, script: &Prepared
 }
 
 /// Runs a script that [`finds_keys`], with the keys that its recent calls have used.
-fn run_with_undeclared_keys(host: &mut impl ScriptHost, call: &ClientCall, script: PreparedEval) {
-    let original = &call.invocation;
+fn run_with_undeclared_keys(
+    host: &mut impl ScriptHost,
+    session: &Session,
+    call: &ClientCall,
+    script: PreparedEval,
+) {
     let (transactions, cx) = host.transactions_and_cx();
     let predictor = &mut transactions.predictor;
-    let args = (script.args).unwrap_or_else(|| OwnedArgs::copy_of(&original.args));
+    let args = (script.args).unwrap_or_else(|| OwnedArgs::copy_of(&call.invocation.args));
     let usual = (script.sha).and_then(|sha| predictor.with_usual_keys(&sha, &args.as_args()));
     let args = usual.unwrap_or(args);
-    let invocation = call.with(script.command, args.as_args()).invocation;
-    let target = cx.io.target_of(call);
-    let is_slow = script.sha.is_none_or(|sha| predictor.takes_long(&sha));
-    let keys = named_keys(&invocation);
-    // A script that follows others into their batch must not overtake them, wherever its keys are.
-    let follows = cx.io.outbox(call.conn).sequencing.bundle != 0;
-    let is_replicated = |key: &Vec<u8>| !cx.shared.leadership.decides_alone(cx.shard_of(key));
-    if (follows || keys.iter().any(is_replicated)) && !is_slow && is_small_script(&original.args) {
-        let (database, until) = (original.database, cx.patience_ends());
-        let mut request =
-            TransactionRequest::owning(script.command, args, database, keys, target, until);
-        request.texts.extend(script.text);
-        return batches::add(host, request, &declared_keys(&original.args));
+    let call = &call.with(script.command, args.as_args());
+    if pipeline::is_kept(cx, session) {
+        let facts = ScriptFacts {
+            finds_keys: true,
+            is_slow: script.sha.is_none_or(|sha| predictor.takes_long(&sha)),
+            text: script.text,
+        };
+        // It may need a transaction, and is therefore always deferred.
+        pipeline::defers(host, call, facts);
+        return;
     }
-    let whole = script.text.map(|text| text.put_into(&invocation.args));
-    let args = whole.as_ref().map_or(invocation.args, OwnedArgs::as_args);
-    gather::run_for(host, &Invocation { args, ..invocation }, target);
-}
-
-/// Runs a script that joins the batch of its connection's previous command.
-pub(crate) fn follow(host: &mut impl ScriptHost, session: &Session, call: &ClientCall) {
-    // If this one is refused, the connection still waits for the others.
-    host.cx_mut().io.outbox(call.conn).sequencing.bundle = session.bundle;
-    run(host, session, call);
+    let whole = script.text.map(|text| text.put_into(&call.invocation.args));
+    let args = whole
+        .as_ref()
+        .map_or(call.invocation.args, OwnedArgs::as_args);
+    gather::run(host, &call.with(script.command, args));
 }
 
 /// Adds a script to an EXEC, with its body, or the error that it fails with.
@@ -131,8 +134,7 @@ pub(crate) fn pack(
                 packing.may_find_keys();
             }
             let args = (script.args.as_ref()).map_or(invocation.args, OwnedArgs::as_args);
-            let words = args.from(0).map(|arg| Cow::from(arg.to_vec()));
-            packing.command(session.database, script.command, words);
+            packing.command(session.database, script.command, args.from(0));
         }
         Err(error) => {
             let (stats, id) = (&host.cx().io.stats, invocation.command.id);

@@ -6,6 +6,8 @@ use ringfort_cluster::replica::{EntryKind, MembershipChange};
 use ringfort_cluster::topology::Topology;
 use ringfort_cluster::{codec, Batch, LogEntry, Stamp};
 use ringfort_commands::events::run_write;
+use ringfort_commands::internal::staged::{self, STAGED};
+use ringfort_commands::transactions::guards::VERSIONS_SINCE;
 use ringfort_commands::{scripting, tally, Call, CommandError, CommandResult, Flags, Run};
 use ringfort_protocol::Reply;
 use ringfort_store::{brings, reach_values, Rng, Timestamp, REACHED_TOGETHER};
@@ -201,6 +203,13 @@ impl Shard {
                 proto: pending.target.proto,
                 semantics: applying.semantics,
             };
+            // Keys that the write changes get a version that is never 0.
+            let has_versions = applying.semantics >= VERSIONS_SINCE;
+            (self.databases).use_version(if has_versions {
+                (call.seed as u32).max(1)
+            } else {
+                0
+            });
             match applying.progress.attached.pop_if(|it| it.0 == at) {
                 Some((_, values)) => self.run_with(pending, &call, values),
                 None if self.run_write(pending, &call, elements_max) => {}
@@ -237,7 +246,7 @@ impl Shard {
         }
         let result = match command.run {
             Run::Write(run) => {
-                reply = reply.up_to(elements_max);
+                reply = reply.expecting_up_to(elements_max);
                 let run = (command, run);
                 let keyspace = self.databases.keyspace_mut(call.database);
                 match pending.key() {
@@ -249,10 +258,18 @@ impl Shard {
             }
             Run::Databases(run) => {
                 // Transaction steps know their size before any change; scripts and EXEC do not.
-                if command.flags.has(Flags::PROTOCOL) {
-                    reply = reply.up_to(elements_max);
+                let is_step = command.flags.has(Flags::PROTOCOL);
+                if is_step {
+                    reply = reply.expecting_up_to(elements_max);
                 }
-                run(&mut self.databases, call, &mut reply)
+                let result = run(&mut self.databases, call, &mut reply);
+                let is_awaited = is_step && pending.is_awaited() && reply.since(0) == STAGED;
+                if is_awaited && staged::wants_replies(&call.args) {
+                    reply = reply.expecting_up_to(usize::MAX);
+                    reply.rewind(0);
+                    staged::write_replies(&mut self.databases, call, &mut reply);
+                }
+                result
             }
             Run::Meta => apply_meta(self.meta.as_deref_mut(), call, &mut reply),
             // Invariant 4: a replica must not skip what another one runs.

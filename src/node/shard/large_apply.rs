@@ -9,8 +9,8 @@ use ringfort_commands::internal::two_phase::{id_of, prepared_in, values_in, Prep
 use ringfort_commands::{for_each_key, Call, Registered, Run};
 use ringfort_protocol::{Args, Reply, Span};
 use ringfort_store::{
-    brings, AccessHistory, DetachedValue, Echoes, KeyEvents, Keyspace, PreparedRecord, Timestamp,
-    TransactionId, TxnRecord,
+    brings, AccessHistory, DetachedValue, Echoes, KeyEvents, KeyHistory, Keyspace, PreparedRecord,
+    Timestamp, TransactionId, TxnRecord,
 };
 
 use super::image::Image;
@@ -47,7 +47,8 @@ struct LargeWrite {
     /// Without its arguments.
     call: Call<'static>,
     keyspace: Keyspace,
-    before: Vec<(Vec<u8>, Option<Image>)>,
+    /// Each key with its version.
+    before: Vec<(Vec<u8>, Option<Image>, u32)>,
 }
 
 /// The result of a [`LargeApply`].
@@ -71,10 +72,11 @@ struct Written {
     changed: Vec<(Vec<u8>, NewValue)>,
     events: KeyEvents,
     echoes: Echoes,
+    history: KeyHistory,
 }
 
-/// None if the key was removed.
-type NewValue = Option<(DetachedValue, AccessHistory)>;
+/// The value with its version; None if the key was removed.
+type NewValue = Option<(DetachedValue, AccessHistory, u32)>;
 
 /// An entry that waits for a large write.
 pub(super) struct Paused {
@@ -139,7 +141,7 @@ fn decode(step: &Args) -> Done {
 
 impl LargeWrite {
     fn new(source: &mut Keyspace, command: &'static Registered, call: &Call) -> Self {
-        let (mut keyspace, mut before) = (source.elsewhere(), Vec::new());
+        let (mut keyspace, mut before) = (source.for_offloaded_write(), Vec::new());
         for_each_key(command.command, &call.args, |at, _| {
             let key = call.args.at(at);
             // A repeated key is copied once. A missing one may be listed twice, which is harmless.
@@ -148,12 +150,17 @@ impl LargeWrite {
             }
             let access = source.access_of(key, NO_EXPIRY).unwrap_or_default();
             let held = source.lend(key, NO_EXPIRY);
-            before.push((key.to_vec(), held.as_ref().map(Image::of)));
+            let version = source.marks(key, NO_EXPIRY).version;
+            before.push((key.to_vec(), held.as_ref().map(Image::of), version));
             if let Some(held) = held {
                 keyspace.set_held(key, held, NO_EXPIRY);
                 keyspace.set_access_of(key, access, NO_EXPIRY);
+                keyspace.set_version(key, version);
             }
         });
+        let version = source.use_version(0);
+        source.use_version(version);
+        keyspace.use_version(version);
         keyspace.hear_as(source);
         let args = Args::new(&[], &[]);
         Self {
@@ -179,15 +186,20 @@ impl LargeWrite {
         let mut events = KeyEvents::default();
         keyspace.take_news(call.database, &mut events);
         let echoes = keyspace.take_echoes();
-        let changed = self.before.into_iter().filter_map(|(key, before)| {
-            let access = keyspace.access_of(&key, NO_EXPIRY).unwrap_or_default();
-            let after = keyspace.take(&key, NO_EXPIRY);
-            let is_same = match (&before, &after) {
-                (Some(before), Some(after)) => before.is_of(after),
-                (before, after) => before.is_none() && after.is_none(),
-            };
-            (!is_same).then(|| (key, after.map(|held| (held, access))))
-        });
+        let history = keyspace.take_history();
+        let changed = self
+            .before
+            .into_iter()
+            .filter_map(|(key, before, old_version)| {
+                let version = keyspace.marks(&key, NO_EXPIRY).version;
+                let access = keyspace.access_of(&key, NO_EXPIRY).unwrap_or_default();
+                let after = keyspace.take(&key, NO_EXPIRY);
+                let is_same = match (&before, &after) {
+                    (Some(before), Some(after)) => version == old_version && before.is_of(after),
+                    (before, after) => before.is_none() && after.is_none(),
+                };
+                (!is_same).then(|| (key, after.map(|held| (held, access, version))))
+            });
         Written {
             database: call.database,
             now: call.now,
@@ -195,6 +207,7 @@ impl LargeWrite {
             changed: changed.collect(),
             events,
             echoes,
+            history,
         }
     }
 }
@@ -314,17 +327,22 @@ impl Shard {
     /// Stores the keys that a write has changed. Returns its reply and its events.
     fn store_changes(&mut self, written: Written) -> (Vec<u8>, KeyEvents) {
         let keyspace = self.databases.keyspace_mut(written.database);
+        // The write has a history of its own, which storing its results must not repeat.
+        let version = keyspace.use_version(0);
+        keyspace.append_history(written.history);
         keyspace.without_events(|keyspace| {
             for (key, value) in written.changed {
                 match value {
-                    Some((held, access)) => {
+                    Some((held, access, version)) => {
                         keyspace.set_held(&key, held, written.now);
+                        keyspace.set_version(&key, version);
                         keyspace.set_access_of(&key, access, written.now);
                     }
                     None => drop(keyspace.remove(&key, written.now)),
                 }
             }
         });
+        keyspace.use_version(version);
         // The write has already described these changes in its echoes.
         keyspace.take_touched();
         keyspace.echo_all(&written.echoes);

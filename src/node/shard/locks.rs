@@ -6,11 +6,12 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use hashbrown::hash_table::HashTable;
 use ringfort_cluster::{Index, Monotonic};
+use ringfort_commands::internal::staged::{for_each_key_of_record, StageHead};
 use ringfort_commands::internal::two_phase::{self, for_each_changed_key, PreparedStep};
 use ringfort_commands::transactions::packed::holds_scripts;
 use ringfort_commands::{for_each_key, Flags};
 use ringfort_protocol::Args;
-use ringfort_store::{hash_key, TransactionId};
+use ringfort_store::{hash_key, TransactionId, TxnRecord};
 
 use crate::reply::io::Forwarded;
 use crate::request::invocation::Invocation;
@@ -33,7 +34,7 @@ const WAITING_OVERHEAD_BYTES: usize = 256;
 /// The hash of a key. Keys with the same hash are locked together, which is harmless.
 type Key = u64;
 
-fn key_of(key: &[u8]) -> Key {
+pub(super) fn key_of(key: &[u8]) -> Key {
     hash_key((0, 0), key)
 }
 
@@ -71,6 +72,8 @@ struct Hold {
     may_be_abandoned: bool,
     /// Its effects are proposed or prepared.
     is_bound: bool,
+    /// The step that ends it has been admitted.
+    ends_soon: bool,
     /// Once this index is applied, the step that bound it is applied too, or never will be.
     log_end: Option<Index>,
 }
@@ -115,7 +118,7 @@ fn claim_of(invocation: &Invocation) -> Claim {
     (!keys.is_empty()).then_some(keys)
 }
 
-/// The keys that an RF.LOCK names, or that the effects of another step change.
+/// The keys that an RF.LOCK names, or that the items of another step use.
 fn keys_of_step(args: &Args) -> Vec<Key> {
     if args.at(0) == b"RF.LOCK" {
         return args.from(4).map(key_of).collect();
@@ -160,6 +163,7 @@ impl Hold {
             since,
             may_be_abandoned: asker_of(target).is_some(),
             is_bound: false,
+            ends_soon: false,
             log_end: None,
         }
     }
@@ -282,7 +286,7 @@ impl Locks {
         self.dismiss(|waiting| now.since_us(waiting.since) > us_max)
     }
 
-    /// Locks the keys of an RF.LOCK or RF.TAKE if they are free. Idempotent.
+    /// Locks the keys of an RF.LOCK, RF.TAKE or RF.STAGE if they are free. Idempotent.
     pub fn try_lock(
         &mut self,
         step: &Invocation,
@@ -324,6 +328,45 @@ impl Locks {
             .is_some()
     }
 
+    /// [`Locks::bind`] for an RF.STAGE. That of a sole participant ends the transaction too.
+    pub fn bind_stage(&mut self, id: TransactionId, step: &Args) -> bool {
+        let is_sole = StageHead::of(step).is_some_and(|head| head.participants.len() == 1);
+        self.bind(id) && (!is_sole || self.end_soon(id))
+    }
+
+    /// The step that ends a transaction's locks is on its way. Returns false if it has none.
+    pub fn end_soon(&mut self, id: TransactionId) -> bool {
+        let hold = self.holds.get_mut(&id);
+        hold.map(|it| it.ends_soon = true).is_some()
+    }
+
+    /// Whether a step would wait only for locks that end soon, and for commands that wait only for
+    /// these. Such a wait depends on no other shard, so it cannot cause a deadlock.
+    pub fn is_free_soon(&self, step: &Invocation) -> bool {
+        let mut lasting = Claims::default();
+        for hold in self.holds.values().filter(|hold| !hold.ends_soon) {
+            lasting.add(Some(&hold.keys));
+        }
+        for waiting in &self.waiting {
+            let claim = waiting.claim.as_deref();
+            if locker(&waiting.command).is_some() || !lasting.is_free(claim) {
+                lasting.add(claim);
+            }
+        }
+        lasting.is_free(claim_of(step).as_deref())
+    }
+
+    /// Whether the key is locked, or a command waits for it.
+    pub(super) fn is_claimed(&self, key: &[u8]) -> bool {
+        !self.claims.is_free(Some(&[key_of(key)]))
+    }
+
+    /// The keys of a transaction whose effects were proposed.
+    pub(super) fn keys_of(&self, id: TransactionId) -> &[Key] {
+        let hold = self.holds.get(&id).filter(|hold| hold.is_bound);
+        hold.map_or(&[], |hold| &hold.keys)
+    }
+
     /// Every step bound so far is in the log up to `last`, or never will be.
     pub(super) fn proposed(&mut self, last: Index) {
         for hold in self.holds.values_mut().filter(|hold| hold.is_bound) {
@@ -341,8 +384,8 @@ impl Locks {
         }
     }
 
-    /// Removes and returns the commands whose keys are free now, in order. An RF.LOCK among them
-    /// has taken its locks.
+    /// Removes and returns the commands whose keys are free now, in order. A step among them has
+    /// taken its locks.
     pub(super) fn take_ready(&mut self, now: Monotonic) -> Vec<Forwarded> {
         if !std::mem::take(&mut self.is_released) || self.waiting.is_empty() {
             return Vec::new();
@@ -362,6 +405,9 @@ impl Locks {
             }
             if let (Some(id), Some(keys)) = (locker(&next.command), next.claim) {
                 self.hold(id, Hold::new(&next.command.target, keys, now));
+                if next.command.command.is_write {
+                    self.bind_stage(id, &next.command.args.as_args());
+                }
             }
             self.waiting_bytes -= cost(&next.command);
             ready.push(next.command);
@@ -369,9 +415,19 @@ impl Locks {
         ready
     }
 
-    /// Locks the keys of a prepared transaction, given its effects ([`PreparedStep`]).
-    pub fn lock_prepared(&mut self, id: TransactionId, effects: &[u8], now: Monotonic) {
-        let keys = keys_of_step(&PreparedStep::new(effects).args());
+    /// Locks the keys of a prepared or staged transaction.
+    pub fn lock_prepared(&mut self, id: TransactionId, record: &TxnRecord, now: Monotonic) {
+        let mut keys = Vec::new();
+        match record {
+            TxnRecord::Prepared { effects, .. } => {
+                keys = keys_of_step(&PreparedStep::new(effects).args())
+            }
+            TxnRecord::Staged { .. } if planted!(StagedKeysNotLocked) => return,
+            TxnRecord::Staged { step, .. } => {
+                for_each_key_of_record(step, |key| keys.push(key_of(key)))
+            }
+            TxnRecord::Committed { .. } => return,
+        }
         self.hold(id, Hold::new(&ReplyTo::NOBODY, keys, now));
         self.bind(id);
     }
@@ -406,8 +462,7 @@ impl Locks {
     }
 }
 
-/// The transaction of a waiting RF.LOCK, which is the only step that waits. None for other
-/// commands.
+/// The transaction of a waiting RF.LOCK or RF.STAGE. None for other commands.
 fn locker(command: &Forwarded) -> Option<TransactionId> {
     let is_step = command.command.command.flags.has(Flags::PROTOCOL);
     two_phase::id_of(&command.args.as_args()).filter(|_| is_step)

@@ -3,6 +3,7 @@
 
 mod apply;
 mod codes;
+mod commits;
 pub mod echoes;
 pub(crate) mod image;
 mod large_apply;
@@ -137,6 +138,7 @@ pub struct Shard {
     leader_clock: time::LeaderClock,
     /// This many of the turn's first commands are known to create no key.
     non_creating: usize,
+    commits: commits::RecentCommits,
 }
 
 impl Shard {
@@ -166,6 +168,7 @@ impl Shard {
             ahead_ms: 0,
             leader_clock: time::LeaderClock::default(),
             non_creating: 0,
+            commits: commits::RecentCommits::default(),
             applied_clock: last_clock,
             applied,
             scratch: Vec::new(),

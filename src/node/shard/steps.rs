@@ -2,13 +2,15 @@
 //! join the turn and what waits; routing is the worker's job.
 
 use ringfort_cluster::Monotonic;
+use ringfort_commands::internal::staged::{StageHead, WATCHED};
 use ringfort_commands::internal::two_phase;
 use ringfort_commands::{Call, Flags};
 use ringfort_protocol::Reply;
 use ringfort_store::TxnRecord;
 
-use super::locks::{asker_of, Admission, Locks, LOST, TAKEN};
-use super::values::{hand_over, values};
+use super::commits::RecentCommits;
+use super::locks::{asker_of, key_of, Admission, Locks, LOST, TAKEN};
+use super::values::{hand_over, values, LockOptions, LockReply, Stamps};
 use super::Shard;
 use crate::reply::io::{Forwarded, Gathered};
 use crate::request::invocation::Invocation;
@@ -21,6 +23,8 @@ const NO_ID: &str = "ERR invalid transaction id";
 const WAIT_US_MAX: u64 = 10_000_000;
 /// After this long, locks that nothing depends on expire.
 const LOCKED_US_MAX: u64 = 5_000_000;
+/// Bytes of unapplied entries that are searched for a key.
+const SEARCHED_BYTES_MAX: usize = 64 << 10;
 
 impl Shard {
     /// Whether commands have to go through [`Shard::admit`].
@@ -56,19 +60,32 @@ impl Shard {
             false => Admission::Refused(error),
         };
         match call.args.at(0) {
-            b"RF.LOCK" => match call.args.at(2) {
+            b"RF.LOCK" => match LockOptions::split(call.args.at(2)).0 {
                 b"MORE" if !locks.holds(id) => Admission::Refused(LOST),
                 b"MORE" => require(locks.lock_more(call, id), TAKEN),
                 _ if locks.try_lock(call, id, &target, now) => Admission::GoesOn,
-                b"TRY" => Admission::Refused(TAKEN),
+                b"TRY" if !locks.is_free_soon(call) => Admission::Refused(TAKEN),
                 _ => wait(locks),
             },
+            b"RF.STAGE" => {
+                let is_locked = StageHead::of(&call.args).is_some_and(|head| head.is_locked);
+                match is_locked || locks.try_lock(call, id, &target, now) {
+                    true => require(locks.bind_stage(id, &call.args), LOST),
+                    false if locks.is_free_soon(call) => wait(locks),
+                    false => Admission::Refused(TAKEN),
+                }
+            }
             b"RF.TAKE" if !locks.try_lock(call, id, &target, now) => Admission::Refused(TAKEN),
             b"RF.FINISH" if planted!(LocksEndBeforeApply) && locks.release(id) => Admission::GoesOn,
             b"RF.PREPARE" | b"RF.COMMIT" if planted!(LostLocksIgnored) && !locks.holds(id) => {
                 Admission::GoesOn
             }
-            b"RF.TAKE" | b"RF.PREPARE" | b"RF.COMMIT" => require(locks.bind(id), LOST),
+            b"RF.TAKE" | b"RF.PREPARE" => require(locks.bind(id), LOST),
+            b"RF.COMMIT" => require(locks.bind(id) && locks.end_soon(id), LOST),
+            b"RF.FINISH" | b"RF.RELEASE" => {
+                locks.end_soon(id);
+                Admission::GoesOn
+            }
             b"RF.OUTCOME" => require(locks.revoke(id, asker_of(&target)), IN_PROGRESS),
             _ => Admission::GoesOn,
         }
@@ -82,6 +99,9 @@ impl Shard {
             return Vec::new();
         };
         for id in settled {
+            for key in locks.keys_of(id) {
+                self.commits.note(*key, self.applied.0);
+            }
             locks.release(id);
         }
         locks.take_ready(now)
@@ -109,11 +129,12 @@ impl Shard {
         let waiting = locks.map_or_else(Vec::new, |locks| locks.step_down(same_term));
         if leads && self.databases.has_txn_records() && !planted!(PromisesNotLocked) {
             for (id, record) in self.databases.txn_records() {
-                if let TxnRecord::Prepared { effects, .. } = record {
-                    self.locks_mut().lock_prepared(id, &effects, now);
+                if !matches!(record, TxnRecord::Committed { .. }) {
+                    self.locks_mut().lock_prepared(id, &record, now);
                 }
             }
         }
+        self.commits = RecentCommits::since(self.applied.0);
         waiting
     }
 
@@ -132,6 +153,26 @@ impl Shard {
         locks.take_overdue(now, WAIT_US_MAX)
     }
 
+    /// Whether no transaction has written these keys after a log index. They must not be locked.
+    pub fn is_unwritten_since<'a>(&self, index: u64, keys: impl Iterator<Item = &'a [u8]>) -> bool {
+        // A later index can only come from before a forced recovery.
+        (self.commits.last_of(keys.map(key_of)).0..=self.applied.0 .0).contains(&index)
+    }
+
+    /// Whether this replica knows of a write to the key that it has not applied. This is a guess.
+    pub fn may_change_soon(&self, key: &[u8]) -> bool {
+        let mut bytes = 0;
+        self.databases.is_pinned(key)
+            || self
+                .locks
+                .as_ref()
+                .is_some_and(|locks| locks.is_claimed(key))
+            || self.replica.unapplied().any(|entry| {
+                bytes += entry.data.len();
+                bytes > SEARCHED_BYTES_MAX || memchr::memmem::find(&entry.data, key).is_some()
+            })
+    }
+
     /// Runs a step that needs no log entry. `into` takes the locked values for a local coordinator.
     pub(super) fn run_leader(
         &mut self,
@@ -145,13 +186,33 @@ impl Shard {
         let locks = self.locks.as_mut();
         match call.arg(0) {
             b"RF.LOCK" if !locks.as_ref().is_some_and(|it| it.holds(id)) => reply.error(LOST),
-            b"RF.LOCK" => reply.bulk(&match into {
-                Some(into) => hand_over(&mut self.databases, call, into),
-                None => values(&self.databases, call),
-            }),
+            b"RF.LOCK" => self.reply_to_lock(call, into, reply),
             b"RF.RELEASE" => reply.int(i64::from(locks.is_some_and(|it| it.withdraw(id)))),
             // RF.OUTCOME. Admission has revoked the locks of an uncommitted transaction.
             _ => reply.int(i64::from(self.databases.txn_record(id).is_some())),
         }
+    }
+
+    fn reply_to_lock(&mut self, call: &Call, into: Option<&mut Vec<Gathered>>, reply: &mut Reply) {
+        let (options, data) = (LockOptions::read(call.arg(2)), &mut self.databases);
+        if options
+            .as_ref()
+            .is_some_and(|it| !it.guards_hold(data, call.now))
+        {
+            return reply.raw(WATCHED);
+        }
+        let stamps = options
+            .as_ref()
+            .map(|_| Stamps::encode(data, call, self.applied.0));
+        let values = match into {
+            Some(into) => hand_over(data, call, into),
+            None if options.is_some_and(|it| it.omits_values(data, call)) => {
+                self.replica.announce_commit();
+                Vec::new()
+            }
+            None => values(data, call),
+        };
+        let (values, stamps) = (&values[..], stamps.as_deref().unwrap_or_default());
+        LockReply { values, stamps }.write(reply);
     }
 }

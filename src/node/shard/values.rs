@@ -3,7 +3,12 @@
 
 use super::wanted::{read_bare, WantedParts, MARK};
 use crate::reply::io::Gathered;
+use ringfort_cluster::Index;
+use ringfort_commands::internal::two_phase::{put_words, PreparedStep};
+use ringfort_commands::transactions::guards::Guard;
 use ringfort_commands::Call;
+use ringfort_protocol::replies::ReplyReader;
+use ringfort_protocol::Reply;
 use ringfort_store::rdb::{put_record, KeyRecords};
 use ringfort_store::{
     Databases, DetachedValue, Hash, KeyMarks, StrRef, Stream, StringForm, Timestamp, Value,
@@ -14,6 +19,131 @@ use ringfort_store::{
 const FORMS_AT: usize = 12;
 /// The form of a bare stream: its last node, then a string with the entry counts of the others.
 const BARE: u8 = b's';
+
+/// Larger values are not sent to a coordinator that has a replica.
+const SENT_BYTES_MAX: usize = 2 << 10;
+
+/// What may follow the mode of an RF.LOCK once all nodes know key versions: a colon, `r` if the
+/// coordinator's node has a replica or else `-`, and the guards of WATCH. The reply then has stamps.
+pub struct LockOptions<'a> {
+    has_replica: bool,
+    /// The database, key and state of each guard.
+    guards: PreparedStep<'a>,
+}
+
+impl<'a> LockOptions<'a> {
+    pub fn encode(has_replica: bool, guards: &[Guard]) -> Vec<u8> {
+        let mut suffix = vec![b':', if has_replica { b'r' } else { b'-' }];
+        for guard in guards {
+            let words = [&guard.database.to_le_bytes()[..], guard.key, guard.state];
+            put_words(words.into_iter(), &mut suffix);
+        }
+        suffix
+    }
+
+    /// Splits the third argument of an RF.LOCK into the mode and the options.
+    pub fn split(word: &'a [u8]) -> (&'a [u8], &'a [u8]) {
+        word.split_at(memchr::memchr(b':', word).unwrap_or(word.len()))
+    }
+
+    pub fn read(word: &'a [u8]) -> Option<Self> {
+        let ([_, replica], guards) = Self::split(word).1.split_first_chunk()?;
+        Some(Self {
+            has_replica: *replica == b'r',
+            guards: PreparedStep::new(guards),
+        })
+    }
+
+    pub fn guards_hold(&self, data: &Databases, now: Timestamp) -> bool {
+        let words = self.guards.words();
+        (0..words.len() / 3).all(|number| {
+            let [database, key, state] = [0, 1, 2].map(|at| words.at(3 * number + at));
+            let database = database.try_into().map_or(u16::MAX, u16::from_le_bytes);
+            let guard = Guard {
+                database,
+                key,
+                state,
+            };
+            guard.holds(data, now)
+        })
+    }
+
+    /// Whether the coordinator should take the values from its own replica.
+    pub fn omits_values(&self, data: &Databases, call: &Call) -> bool {
+        let bytes = |(database, key)| data.keyspace(database).key_bytes(key, call.now);
+        self.has_replica
+            && data.has_versions()
+            && found(data, call)
+                .into_iter()
+                .filter_map(bytes)
+                .sum::<usize>()
+                > SENT_BYTES_MAX
+    }
+}
+
+/// The state in which a shard has found the keys of an RF.LOCK.
+#[derive(Clone, Copy)]
+pub struct Stamps<'a> {
+    /// The shard's time.
+    pub now: Timestamp,
+    /// The last applied entry.
+    pub index: Index,
+    /// The [stamp](Databases::key_stamp) of each key, in eight bytes.
+    pub keys: &'a [u8],
+}
+
+impl<'a> Stamps<'a> {
+    pub fn encode(data: &Databases, call: &Call, index: Index) -> Vec<u8> {
+        let stamps = call.args.from(4).map(|key| data.key_stamp(key, call.now));
+        let numbers = [call.now.0, index.0].into_iter().chain(stamps);
+        numbers.flat_map(u64::to_le_bytes).collect()
+    }
+
+    pub fn read(bytes: &'a [u8]) -> Option<Self> {
+        let (now, rest) = bytes.split_first_chunk()?;
+        let (index, keys) = rest.split_first_chunk()?;
+        Some(Self {
+            now: Timestamp(u64::from_le_bytes(*now)),
+            index: Index(u64::from_le_bytes(*index)),
+            keys,
+        })
+    }
+}
+
+/// The reply to an RF.LOCK: the encoded values, and after [`LockOptions`] also the [`Stamps`].
+pub struct LockReply<'a> {
+    /// Empty if they are omitted.
+    pub values: &'a [u8],
+    pub stamps: &'a [u8],
+}
+
+impl<'a> LockReply<'a> {
+    pub fn write(&self, reply: &mut Reply) {
+        if self.stamps.is_empty() {
+            return reply.bulk(self.values);
+        }
+        reply.array(2);
+        reply.bulk(self.values);
+        reply.bulk(self.stamps);
+    }
+
+    pub fn read(reply: &'a [u8]) -> Option<Self> {
+        let mut reader = ReplyReader::new(reply);
+        let has_stamps = reply.starts_with(b"*") && reader.array()? == 2;
+        let values = reader.bulk()?;
+        let stamps = if has_stamps { reader.bulk()? } else { &[] };
+        Some(Self { values, stamps })
+    }
+
+    pub fn omits_values(&self) -> bool {
+        self.values.is_empty()
+    }
+
+    pub fn key_stamps(&self) -> impl Iterator<Item = &'a [u8]> {
+        let keys = Stamps::read(self.stamps).map_or(&[][..], |it| it.keys);
+        keys.chunks_exact(8)
+    }
+}
 
 /// The keys of an RF.LOCK that exist, each with its database.
 fn found<'a>(data: &Databases, call: &Call<'a>) -> Vec<(u16, &'a [u8])> {
@@ -86,6 +216,7 @@ pub fn values(data: &Databases, call: &Call) -> Vec<u8> {
         let marks = keyspace.marks(key, call.now);
         let marks = KeyMarks {
             deadline: marks.deadline.map(|at| data.wall_at(at)),
+            version: 0,
             ..marks
         };
         let Some((end, counts)) = bare else {

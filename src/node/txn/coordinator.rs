@@ -1,59 +1,34 @@
-//! The coordinator of one two-phase commit, as a pure state machine: replies come in, steps for the
+//! The coordinator of one transaction, as a pure state machine: replies come in, steps for the
 //! participants go out. The driver sends the steps and runs the command.
 //!
-//! 1. Each participant locks its keys and returns their values (RF.LOCK). The first attempt tries
-//!    all shards at once without waiting. After a conflict the shards are locked in ascending
-//!    order, which rules out deadlocks.
-//! 2. The command runs on these values. Its changes become effects on some of the shards.
-//! 3. Read-only participants confirm that their locks have held (RF.RELEASE). All the others but
-//!    one prepare their effects (RF.PREPARE).
-//! 4. The remaining one, the decider, commits with a single log entry (RF.COMMIT), and the client
-//!    gets its reply. The decider has the largest effects, because prepared effects are logged,
-//!    stored and read once more.
-//! 5. The prepared participants apply their effects (RF.FINISH), and the decider drops its commit
-//!    record (RF.FORGET).
+//! A transaction first finds out what each shard has to do, in one of three ways:
+//! - Its commands split by shard (MULTI, MSET). No value is needed.
+//! - It runs on copies from this node's replicas, and each shard later checks the key versions.
+//! - It runs on keys that their leaders have locked (`locking`).
 //!
-//! All keys are locked together from 1 to 3, which contains the linearization point. Locks exist
-//! only in the leaders' memory. If one is lost before 4, the transaction aborts and is retried.
-//!
-//! If the reply to 4 is lost, the decider is queried (RF.OUTCOME). If it has not committed, it
-//! never will, and the transaction is retried without the client noticing.
-//!
-//! A blind write (MSET) knows its effects from the start. Once the first shard has locked its keys,
-//! the others lock and prepare in one step (RF.TAKE); only after a conflict are all shards locked
-//! first. The first shard is never locked concurrently with the others: a participant in doubt
-//! queries it, and must either find the lock there or revoke it for good.
-//!
-//! Two kinds of commands lock more keys between 1 and 2, while they hold the others:
-//! - SORT with patterns reads keys that depend on values. These are locked in small read-only
-//!   participants with ids of their own, a few at a time, so that no worker stalls. A conflict is
-//!   not waited for: the transaction is retried with all keys known from the start.
-//! - A script may use undeclared keys, and runs again once they are locked. It may write them, so
-//!   they join the participant of their shard.
+//! It then commits with one round of log entries (`parallel`). Large transactions, and all of them
+//! until every node knows RF.STAGE, use two rounds (`two_phase`).
 
-use ringfort_commands::internal::two_phase::{
-    commit_args, finish_args, prepare_args, take_args, Effect, Effects,
-};
-use ringfort_protocol::replies::ReplyReader;
-use ringfort_protocol::{Args, OwnedArgs};
+mod locking;
+mod parallel;
+mod two_phase;
+
+use ringfort_commands::internal::two_phase::{finish_args, Effects};
+use ringfort_protocol::{Args, OwnedArgs, Proto};
 use ringfort_store::TransactionId;
 
+use crate::reply::collector::ExecLayout;
 use crate::shard::locks::{LOST, TAKEN};
-use crate::shard::wanted;
+pub(super) use locking::COPY;
 
-/// How often the decider is queried before the client is told that the outcome is unknown.
-const OUTCOME_TRIES: u32 = 3;
+pub(super) const UNKNOWN: &[u8] = b"-UNKNOWN lost contact with a shard of the transaction; the command may or may not have been applied\r\n";
 
-pub(super) const UNKNOWN: &[u8] = b"-UNKNOWN lost contact with the shard that commits the transaction; the command may or may not have been applied\r\n";
-
+/// How often a shard is queried before the client is told that the outcome is unknown.
+const QUERIES_MAX: u32 = 3;
+/// Larger effects on one shard use two-phase commit, which decodes them on other threads.
+pub(super) const STAGE_BYTES_MAX: usize = 512 << 10;
 /// The cost of one argument of an effect, in bytes copied. An effect of five takes a microsecond.
 const ARG_COST_BYTES: usize = 4 << 10;
-
-/// Read-only participants that are being locked at a time.
-const EXTRA_IN_FLIGHT_MAX: usize = 8;
-
-/// Replaces the database in an RF.LOCK that needs no values.
-const NO_VALUES: &str = "-";
 
 /// A command for the participant at an index.
 pub type Step = (usize, OwnedArgs);
@@ -66,24 +41,54 @@ pub struct Participant {
     extra: u32,
     /// The arguments of RF.LOCK after the id and the mode: the database, then the keys.
     lock: OwnedArgs,
-    /// The reply to RF.LOCK.
+    /// The suffix of the mode ([`LockOptions`](crate::shard::values::LockOptions)).
+    pub lock_options: Vec<u8>,
+    /// The number of keys in `lock` whose values have arrived.
+    fetched: usize,
+    /// The encoded values of its keys.
     pub values: Vec<u8>,
+    /// Guards that hold while its keys are as they were fetched.
+    guards: OwnedArgs,
     pub(super) effects: Effects,
-    /// The number of arguments in `effects`; kept after they have been sent.
+    /// The number of arguments in `effects`; kept after they have been prepared.
     effect_args: usize,
-    /// It was sent RF.PREPARE or RF.TAKE.
+    /// Its reply to RF.STAGE.
+    replies: Vec<u8>,
+    /// The shard's fence, as far as is known.
+    pub fence: u64,
+    /// It is locked before the others, and its locks are waited for.
+    pub is_contended: bool,
+    /// Another transaction or write was in the way.
+    pub had_conflict: bool,
+    /// It has failed with an error for the client.
+    pub has_failed: bool,
+    /// It may have logged its effects.
     is_prepared: bool,
     /// It has yet to reply in this stage.
     is_awaited: bool,
     /// It may hold locks.
     is_locked: bool,
+    /// Its locks have been granted, and its values come from the local replica.
+    is_copying: bool,
+    /// How often its vote has been queried.
+    queries: u32,
 }
 
 impl Participant {
+    /// A shard whose keys are fetched.
     pub fn new(shard: u16, lock: OwnedArgs) -> Self {
         Self {
             shard,
             lock,
+            ..Self::default()
+        }
+    }
+
+    /// A shard whose commands are known from the start.
+    pub fn with_effects(shard: u16, effects: Effects) -> Self {
+        Self {
+            shard,
+            effects,
             ..Self::default()
         }
     }
@@ -97,28 +102,41 @@ impl Participant {
     }
 }
 
+/// How a transaction commits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Protocol {
+    TwoPhase,
+    Parallel,
+    /// Parallel commit, after a run on unlocked copies.
+    Optimistic,
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// `in_order`: one shard after the other, waiting for conflicting locks.
-    Locking { in_order: bool },
+    /// The whole request was sent to one shard.
+    Forwarded,
+    /// Keys are being locked or copied.
+    Locking,
     /// Extra participants are being locked; `next` is the first one that was not sent its step.
     LockingExtra { next: usize },
-    /// A script's undeclared keys are being locked.
-    LockingMore,
     /// The driver runs the command.
     Executing,
-    /// All participants but the decider prepare, or confirm their locks.
+    /// Participants prepare, or confirm their locks.
     Preparing,
+    /// RF.STAGE was sent, and RF.RESOLVE where its reply was lost.
+    Staging,
     /// RF.COMMIT was sent.
     Committing,
     /// The reply to RF.COMMIT was lost.
     Querying { tries: u32 },
     /// RF.FINISH was sent.
     Finishing,
-    /// The last step was sent.
+    /// The last steps were sent.
     Forgetting,
     /// A prepared participant without a coordinator queries the decider.
     InDoubt,
+    /// A staged participant without a coordinator collects the other votes.
+    Resolving,
     /// Locks and prepared effects are being dropped.
     Aborting,
     /// Nothing is left to do.
@@ -132,13 +150,17 @@ pub enum CoordinatorAction {
     Execute,
     /// The transaction has committed, with this reply.
     Committed(Vec<u8>),
-    /// It has aborted or its outcome is unknown, with this reply.
+    /// It has aborted, with this reply.
     Failed(Vec<u8>),
-    /// It has aborted cleanly and is to be retried. `in_order`: it met a conflicting lock.
-    Retry { in_order: bool },
+    /// It may have committed.
+    Unknown,
+    /// It has aborted, because a watched key has changed.
+    Watched,
+    /// It has aborted cleanly and is to be retried.
+    Retry,
     /// It has aborted cleanly, and the members of its batch are to run separately.
     OneByOne,
-    /// The decider has no commit record. Retry only if RF.COMMIT was sent recently: otherwise the
+    /// A shard has no record of it. Retry only if its commit was sent recently: otherwise the
     /// record may have existed and been dropped.
     RetryIfRecent,
 }
@@ -148,6 +170,12 @@ pub struct Coordinator {
     pub id: TransactionId,
     /// Ordered by shard, followed by the extra ones.
     pub participants: Vec<Participant>,
+    pub protocol: Protocol,
+    /// If many participants turn out to be only read, they are released before the others stage.
+    /// That takes another round trip, and saves three log entries for each of them.
+    pub releases_readers: bool,
+    /// How the shards' replies make up the client's, if they run its commands.
+    layout: Option<(ExecLayout, Proto)>,
     stage: Stage,
     /// An index into `participants`; past their end if the command changed nothing.
     decider: usize,
@@ -158,70 +186,66 @@ pub struct Coordinator {
 }
 
 impl Coordinator {
-    /// `participants` must be ordered by shard.
-    pub fn new(id: TransactionId, participants: Vec<Participant>) -> Self {
+    /// `participants` must be ordered by shard. If they have effects, the reply is `+OK`.
+    pub fn new(id: TransactionId, participants: Vec<Participant>, protocol: Protocol) -> Self {
         Self {
             id,
             participants,
+            protocol,
+            releases_readers: false,
+            layout: None,
             stage: Stage::Over,
             decider: 0,
-            reply: Vec::new(),
+            reply: b"+OK\r\n".to_vec(),
             failure: None,
             action: None,
         }
     }
 
-    /// The coordinator of a blind write. `effects` has one item per shard, in ascending order.
-    pub fn of_effects(id: TransactionId, effects: impl Iterator<Item = (u16, Effect)>) -> Self {
-        let participants = effects.map(|(shard, effect)| Participant {
-            shard,
-            effects: Effects::new(vec![effect]),
-            ..Participant::default()
-        });
+    /// The coordinator of commands that run on their shards, which also compute the replies.
+    pub fn of_parts(
+        id: TransactionId,
+        participants: Vec<Participant>,
+        layout: ExecLayout,
+        proto: Proto,
+    ) -> Self {
         Self {
-            reply: b"+OK\r\n".to_vec(),
-            ..Self::new(id, participants.collect())
+            layout: Some((layout, proto)),
+            ..Self::new(id, participants, Protocol::Parallel)
         }
     }
 
-    fn of_orphan(id: TransactionId, decider: u16, prepared: &[u16]) -> Self {
-        let shards = std::iter::once(&decider).chain(prepared).enumerate();
+    /// Sends one command to `shard`, and passes its reply on.
+    pub fn forward(id: TransactionId, shard: u16, command: OwnedArgs) -> (Self, Vec<Step>) {
+        let only = Participant::new(shard, OwnedArgs::default());
+        let mut coordinator = Self::new(id, vec![only], Protocol::Parallel);
+        let steps = coordinator.send_to_decider(Stage::Forwarded, command);
+        (coordinator, steps)
+    }
+
+    /// The coordinator of an orphan. `first` is participant 0; `prepared` have logged effects.
+    fn of_orphan(id: TransactionId, first: u16, prepared: &[u16]) -> Self {
+        let shards = std::iter::once(&first).chain(prepared).enumerate();
         let participants = shards.map(|(at, &shard)| Participant {
             shard,
             is_prepared: at > 0,
-            is_awaited: true,
             ..Participant::default()
         });
-        Self::new(id, participants.collect())
+        Self::new(id, participants.collect(), Protocol::TwoPhase)
     }
 
-    /// Takes over a transaction that `decider` has committed and `others` may not have finished.
-    pub fn after_commit(id: TransactionId, decider: u16, others: &[u16]) -> (Self, Vec<Step>) {
-        let mut coordinator = Self::of_orphan(id, decider, others);
+    /// Takes over a transaction that `shard` has committed and `others` may not have finished.
+    pub fn after_commit(id: TransactionId, shard: u16, others: &[u16]) -> (Self, Vec<Step>) {
+        let mut coordinator = Self::of_orphan(id, shard, others);
         let steps = coordinator.finish();
         (coordinator, steps)
-    }
-
-    /// Takes over a transaction that `shard` has prepared. The query forces `decider` to decide.
-    pub fn in_doubt(id: TransactionId, decider: u16, shard: u16) -> (Self, Vec<Step>) {
-        let mut coordinator = Self::of_orphan(id, decider, &[shard]);
-        let steps = coordinator.send_to_decider(Stage::InDoubt, id_args("RF.OUTCOME", id));
-        (coordinator, steps)
-    }
-
-    /// Starts locking. `in_order`: one shard after the other, waiting for conflicting locks.
-    pub fn begin(&mut self, in_order: bool) -> Vec<Step> {
-        self.stage = Stage::Locking { in_order };
-        let count = match in_order || self.has_effects() {
-            true => 1,
-            false => self.participants.len(),
-        };
-        (0..count).map(|at| self.lock(at, in_order)).collect()
     }
 
     /// The work that a step causes at its shard, in bytes that could be copied in the same time.
     pub(super) fn cost(&self, at: usize, step: &Args) -> usize {
         let args = match step.at(0) {
+            // Such steps are bounded, and must not be overtaken by the next transaction's.
+            _ if self.protocol != Protocol::TwoPhase => return 0,
             // It applies the effects that were prepared earlier.
             b"RF.FINISH" => self.participants[at].effect_args,
             _ => step.len(),
@@ -238,9 +262,18 @@ impl Coordinator {
         self.stage == Stage::Over
     }
 
-    /// Whether any key may still be locked for it.
-    pub(super) fn holds_locks(&self) -> bool {
-        !matches!(self.stage, Stage::Forgetting | Stage::Over)
+    pub(super) fn is_forwarded(&self) -> bool {
+        self.stage == Stage::Forwarded
+    }
+
+    /// Whether another transaction on its keys would meet a conflict if it started now.
+    pub(super) fn blocks_others(&self) -> bool {
+        match self.stage {
+            Stage::Forwarded | Stage::Forgetting | Stage::Over => false,
+            // A step waits for locks that are about to end, unless its leader is of an old version.
+            Stage::Finishing => self.protocol == Protocol::TwoPhase,
+            _ => true,
+        }
     }
 
     /// Handles a participant's reply to the step of this stage.
@@ -249,265 +282,46 @@ impl Coordinator {
             return Vec::new();
         }
         match self.stage {
-            Stage::Locking { .. } | Stage::LockingExtra { .. } => self.locked(at, reply),
-            Stage::LockingMore => {
-                let was_locked = std::mem::replace(&mut self.participants[at].is_locked, true);
-                self.store_values(at, reply);
-                self.participants[at].is_locked |= was_locked;
-                self.when_all_replied(Self::all_locked)
-            }
+            Stage::Forwarded => self.end(Some(CoordinatorAction::Committed(reply.to_vec()))),
+            Stage::Locking | Stage::LockingExtra { .. } => self.locked(at, reply),
             Stage::Preparing => self.prepared(at, reply),
-            Stage::Committing if !is_error(reply, "") || planted!(DecisionAnsweredEarly) => {
-                self.committed()
-            }
-            Stage::Committing
-                if is_error(reply, "UNKNOWN") && !planted!(DecisionTakenForRefused) =>
-            {
-                self.query(0)
-            }
-            Stage::Committing => {
-                self.fail(reply);
-                self.abort()
-            }
+            Stage::Staging => self.voted(at, reply),
+            Stage::Resolving => self.resolved(reply),
+            Stage::Committing => self.decided(reply),
             Stage::Querying { tries } => self.queried(reply, tries),
-            // A participant that cannot be reached now queries the decider later.
+            Stage::InDoubt => self.doubt_answered(reply),
+            // A participant that cannot be reached now finds out the outcome by itself.
             Stage::Finishing if is_error(reply, "") => self.end(None),
             Stage::Finishing => self.when_all_replied(Self::forget),
-            // The commit record stays, because other participants may be in doubt too.
-            Stage::InDoubt if reply == b":1\r\n" || reply == b":0\r\n" => {
-                self.stage = Stage::Forgetting;
-                vec![(
-                    1,
-                    finish_args(self.id, reply == b":1\r\n" && !planted!(DoubtDecidedAlone)),
-                )]
-            }
-            Stage::InDoubt | Stage::Forgetting => self.end(None),
+            Stage::Forgetting => self.end(None),
             Stage::Aborting => self.when_all_replied(Self::aborted),
             Stage::Executing | Stage::Over => Vec::new(),
         }
     }
 
-    // ---- locking --------------------------------------------------------------------------------
-
-    fn has_effects(&self) -> bool {
-        self.participants.iter().any(|it| !it.effects.is_empty())
-    }
-
-    fn lock(&mut self, at: usize, waits: bool) -> Step {
-        let mode: &[u8] = if waits { b"WAIT" } else { b"TRY" };
-        let participant = &mut self.participants[at];
-        // The lock may be taken even if the reply is an error.
-        (participant.is_awaited, participant.is_locked) = (true, true);
-        let mut args = OwnedArgs::new([&b"RF.LOCK"[..], &participant.id(self.id).0, mode]);
-        if participant.effects.is_empty() {
-            args.extend(participant.lock.as_args().from(0));
-        } else {
-            args.extend([NO_VALUES]);
-            participant.effects.for_each_key(|key| args.extend([key]));
-        }
-        (at, args)
-    }
-
-    fn store_values(&mut self, at: usize, reply: &[u8]) {
-        match ReplyReader::new(reply).bulk() {
-            Some(values) => self.participants[at].values = values.to_vec(),
-            None => {
-                let refusals = [TAKEN, "CLUSTERDOWN", "BUSY"];
-                self.participants[at].is_locked = !refusals.iter().any(|it| is_error(reply, it));
-                self.fail(reply);
-            }
-        }
-    }
-
-    fn locked(&mut self, at: usize, reply: &[u8]) -> Vec<Step> {
-        self.store_values(at, reply);
-        let in_order = self.stage == Stage::Locking { in_order: true };
-        if self.failure.is_none() {
-            if self.falls_back_to_whole_values(at) {
-                return vec![self.lock(at, in_order)];
-            }
-            if in_order && at + 1 < self.participants.len() {
-                return vec![self.lock(at + 1, true)];
-            }
-            if let Some(step) = self.lock_next_extra() {
-                return vec![step];
-            }
-        }
-        self.when_all_replied(Self::all_locked)
-    }
-
-    /// Locks extra keys that the command only reads. [`CoordinatorAction::Execute`] follows again.
-    pub(super) fn lock_extra(&mut self, extra: Vec<Participant>) -> Vec<Step> {
-        let next = self.participants.len();
-        self.stage = Stage::LockingExtra { next };
-        let numbered = extra.into_iter().zip(1..);
-        (self.participants).extend(numbered.map(|(it, extra)| Participant { extra, ..it }));
-        let steps = (0..EXTRA_IN_FLIGHT_MAX).filter_map(|_| self.lock_next_extra());
-        steps.collect()
-    }
-
-    fn lock_next_extra(&mut self) -> Option<Step> {
-        match self.stage {
-            Stage::LockingExtra { next } if next < self.participants.len() => {
-                self.stage = Stage::LockingExtra { next: next + 1 };
-                Some(self.lock(next, false))
-            }
-            _ => None,
-        }
-    }
-
-    /// Locks more keys, which a script may also write. [`CoordinatorAction::Execute`] follows
-    /// again. `more` must be ordered by shard, so that an insertion moves no index that was
-    /// returned.
-    pub(super) fn lock_more(&mut self, more: Vec<Participant>) -> Vec<Step> {
-        self.stage = Stage::LockingMore;
-        let steps = more.into_iter().map(|new| {
-            let lock = new.lock.as_args();
-            let found = (self.participants).binary_search_by_key(&new.shard, |it| it.shard);
-            let is_locked = found.is_ok_and(|at| self.participants[at].is_locked);
-            let mode: &[u8] = if is_locked { b"MORE" } else { b"TRY" };
-            let mut args = OwnedArgs::new([&b"RF.LOCK"[..], &self.id.0, mode]);
-            args.extend(lock.from(0));
-            match found {
-                Ok(at) => self.participants[at].lock.extend(lock.from(1)),
-                Err(at) => self.participants.insert(at, new),
-            }
-            let (Ok(at) | Err(at)) = found;
-            self.participants[at].is_awaited = true;
-            (at, args)
-        });
-        steps.collect()
-    }
-
-    /// Whether a leader of an older version did not understand a request for partial values. The
-    /// participant's lock then asks for whole values, and has to be sent again.
-    fn falls_back_to_whole_values(&mut self, at: usize) -> bool {
-        let participant = &mut self.participants[at];
-        let lock = participant.lock.as_args();
-        let database = lock.get(0).and_then(wanted::plain);
-        let Some(database) = database.filter(|_| !wanted::is_answer(&participant.values)) else {
-            return false;
-        };
-        participant.lock = OwnedArgs::new(std::iter::once(&database[..]).chain(lock.from(1)));
-        true
-    }
-
-    /// Takes the replies to RF.LOCK that have arrived since the last call.
-    pub(super) fn take_values(&mut self) -> impl Iterator<Item = Vec<u8>> + '_ {
-        let values = self.participants.iter_mut().map(|it| &mut it.values);
-        values.map(std::mem::take).filter(|it| !it.is_empty())
-    }
-
-    /// The keys of the extra participants.
-    pub(super) fn extra_keys(&self) -> impl Iterator<Item = Vec<u8>> + '_ {
-        let extra = self.participants.iter().filter(|it| it.extra > 0);
-        extra.flat_map(|it| it.lock.as_args().from(1).map(<[u8]>::to_vec))
-    }
-
-    fn all_locked(&mut self) -> Vec<Step> {
-        if self.failure.is_some() {
-            return self.abort();
-        }
-        if self.has_effects() {
-            // A blind write: the first shard is the one that is certainly locked.
-            return self.prepare(0);
-        }
-        self.stage = Stage::Executing;
-        self.action = Some(CoordinatorAction::Execute);
-        Vec::new()
-    }
-
-    // ---- prepare --------------------------------------------------------------------------------
-
-    /// The command has run, with this reply and these effects on shards that it has locked.
+    /// The command has run, with this reply and these effects on the shards of its keys.
     pub fn executed(&mut self, reply: Vec<u8>, effects: Vec<(u16, Effects)>) -> Vec<Step> {
         self.reply = reply;
         let all = &mut self.participants;
         let writable = all.partition_point(|it| it.extra == 0);
         for (shard, effects) in effects {
             let at = all[..writable].binary_search_by_key(&shard, |it| it.shard);
-            all[at.expect("only locked keys are written")].effects = effects;
+            all[at.expect("only fetched keys are written")].effects = effects;
         }
-        let changed = (0..all.len()).filter(|&at| !all[at].effects.is_empty());
-        // Reversed, so that the first one wins a tie.
-        let decider = (changed.rev()).max_by_key(|&at| all[at].effects.payload_bytes());
-        self.prepare(decider.unwrap_or(self.participants.len()))
-    }
-
-    fn prepare(&mut self, decider: usize) -> Vec<Step> {
-        self.decider = decider;
-        let (id, shard) = (self.id, self.participants.get(decider));
-        let shard = shard.map_or(0, |it| it.shard);
-        self.broadcast(Stage::Preparing, Self::all_prepared, |at, it| {
-            it.effect_args = it.effects.words();
-            if at == decider {
-                return None;
-            }
-            let effects = std::mem::take(&mut it.effects);
-            it.is_prepared = !effects.is_empty();
-            Some(match (it.is_prepared, it.is_locked) {
-                (true, true) => prepare_args(id, shard, effects),
-                (true, false) => take_args(id, shard, effects),
-                (false, _) => id_args("RF.RELEASE", it.id(id)),
-            })
-        })
-    }
-
-    fn prepared(&mut self, at: usize, reply: &[u8]) -> Vec<Step> {
-        let participant = &mut self.participants[at];
-        if !participant.is_prepared {
-            participant.is_locked = false;
-            if reply != b":1\r\n" {
-                self.fail(format!("-{LOST}").as_bytes());
-            }
-        } else if is_error(reply, "") {
-            // Only RF.TAKE can meet a conflicting lock, and then there is nothing to undo.
-            participant.is_prepared = !is_error(reply, TAKEN);
-            self.fail(reply);
-        }
-        self.when_all_replied(Self::all_prepared)
-    }
-
-    // ---- commit ---------------------------------------------------------------------------------
-
-    fn all_prepared(&mut self) -> Vec<Step> {
-        if self.failure.is_some() {
-            return self.abort();
-        }
-        let Some(decider) = self.participants.get_mut(self.decider) else {
-            // Nothing was changed, and all locks have held.
-            let reply = std::mem::take(&mut self.reply);
-            return self.end(Some(CoordinatorAction::Committed(reply)));
-        };
-        let effects = std::mem::take(&mut decider.effects);
-        let prepared = self.participants.iter().filter(|it| it.is_prepared);
-        let others: Vec<u16> = prepared.map(|it| it.shard).collect();
-        self.send_to_decider(Stage::Committing, commit_args(self.id, &others, effects))
-    }
-
-    fn query(&mut self, tries: u32) -> Vec<Step> {
-        self.send_to_decider(Stage::Querying { tries }, id_args("RF.OUTCOME", self.id))
-    }
-
-    fn queried(&mut self, reply: &[u8], tries: u32) -> Vec<Step> {
-        match reply {
-            b":1\r\n" if planted!(TransactionRepeated) => {
-                self.end(Some(CoordinatorAction::RetryIfRecent))
-            }
-            b":1\r\n" => self.committed(),
-            // Either it did not commit and never will, or others have finished it and dropped the
-            // record. Aborting is safe in both cases: in the second no participant is prepared.
-            b":0\r\n" => self.give_up(CoordinatorAction::RetryIfRecent),
-            _ if tries + 1 < OUTCOME_TRIES => self.query(tries + 1),
-            // The prepared participants keep querying the decider themselves.
-            _ => self.end(Some(CoordinatorAction::Failed(UNKNOWN.to_vec()))),
+        let largest = all.iter().map(|it| it.effects.payload_bytes()).max();
+        match (self.protocol, largest.unwrap_or(0)) {
+            (Protocol::Optimistic, ..=STAGE_BYTES_MAX) => self.stage_all(),
+            (Protocol::Optimistic, _) => self.give_up(CoordinatorAction::Retry),
+            (Protocol::Parallel, 1..=STAGE_BYTES_MAX) => self.stage_writers(),
+            _ => self.prepare_all(),
         }
     }
 
     fn committed(&mut self) -> Vec<Step> {
         let reply = std::mem::take(&mut self.reply);
-        self.action = Some(CoordinatorAction::Committed(reply));
-        if planted!(DecisionForgottenEarly) {
+        self.action
+            .get_or_insert(CoordinatorAction::Committed(reply));
+        if planted!(DecisionForgottenEarly) && self.protocol == Protocol::TwoPhase {
             return self.forget();
         }
         self.finish()
@@ -520,21 +334,26 @@ impl Coordinator {
         })
     }
 
+    /// Drops the commit records, which no participant needs any more.
     fn forget(&mut self) -> Vec<Step> {
-        self.send_to_decider(Stage::Forgetting, id_args("RF.FORGET", self.id))
+        let step = id_args("RF.FORGET", self.id);
+        match self.protocol {
+            Protocol::TwoPhase => self.send_to_decider(Stage::Forgetting, step),
+            _ => self.broadcast(Stage::Forgetting, Self::aborted, |_, _| Some(step.clone())),
+        }
     }
-
-    // ---- abort ----------------------------------------------------------------------------------
 
     /// Records why the transaction must abort. The first cause wins, unless a later one is an error
     /// for the client.
-    fn fail(&mut self, reply: &[u8]) {
+    fn fail(&mut self, at: usize, reply: &[u8]) {
+        let participant = &mut self.participants[at];
+        participant.had_conflict |= is_error(reply, TAKEN);
         // Nothing is committed yet, so even a step with an unknown outcome can be retried.
         let retried = [TAKEN, LOST, "TRYAGAIN", "UNKNOWN"];
         if retried.iter().any(|it| is_error(reply, it)) {
-            let in_order = is_error(reply, TAKEN);
-            (self.failure).get_or_insert(CoordinatorAction::Retry { in_order });
+            self.failure.get_or_insert(CoordinatorAction::Retry);
         } else {
+            participant.has_failed = true;
             self.failure = Some(CoordinatorAction::Failed(reply.to_vec()));
         }
     }
@@ -547,20 +366,23 @@ impl Coordinator {
 
     fn abort(&mut self) -> Vec<Step> {
         let id = self.id;
-        self.broadcast(Stage::Aborting, Self::aborted, |_, it| {
+        let steps = self.broadcast(Stage::Aborting, Self::aborted, |_, it| {
             match it.is_prepared {
                 true => Some(finish_args(id, false)),
                 false => it.is_locked.then(|| id_args("RF.RELEASE", it.id(id))),
             }
-        })
+        });
+        if self.protocol != Protocol::TwoPhase {
+            // The steps of a retry follow these, and wait for them at their shards.
+            self.aborted();
+        }
+        steps
     }
 
     fn aborted(&mut self) -> Vec<Step> {
         let failure = self.failure.take();
         self.end(failure)
     }
-
-    // ---- helpers --------------------------------------------------------------------------------
 
     fn end(&mut self, action: Option<CoordinatorAction>) -> Vec<Step> {
         self.stage = Stage::Over;
@@ -579,7 +401,7 @@ impl Coordinator {
         &mut self,
         stage: Stage,
         then: fn(&mut Self) -> Vec<Step>,
-        step_of: impl Fn(usize, &mut Participant) -> Option<OwnedArgs>,
+        mut step_of: impl FnMut(usize, &mut Participant) -> Option<OwnedArgs>,
     ) -> Vec<Step> {
         self.stage = stage;
         let mut steps = Vec::new();

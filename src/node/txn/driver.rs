@@ -7,20 +7,23 @@ use ringfort_cluster::Monotonic;
 use ringfort_commands::internal::two_phase::Effects;
 use ringfort_commands::scripting::KeyPredictor;
 use ringfort_commands::{registry, scripting, tally, CommandError};
-use ringfort_protocol::replies::elements;
+use ringfort_protocol::replies::ReplyReader;
 use ringfort_protocol::{OwnedArgs, Reply};
 use ringfort_store::{TransactionId, Value};
 
 use super::batches::Batches;
-use super::coordinator::{Coordinator, CoordinatorAction, Step, UNKNOWN};
+use super::contention::Contention;
+use super::coordinator::{Coordinator, CoordinatorAction, Protocol, Step, COPY, UNKNOWN};
+use super::local_copy::{self, LocalCopy};
 use super::offload::{is_heavy, Inputs, Work, Worked};
 use super::orphans::{Orphans, OUTCOME_KNOWN_US};
-use super::request::TransactionRequest;
+use super::pipeline::Pipelines;
+use super::request::{Claim, TransactionRequest};
 use super::run_locked::execute_locked;
 use super::steps::LargeStep;
-use super::{steps, timing, TxnHost};
+use super::{plan, steps, timing, TxnHost};
 use crate::context::Context;
-use crate::multikey::gathered::{AssumedRun, GatheredOutcome, Notifications};
+use crate::multikey::gathered::{named_keys, AssumedRun, GatheredOutcome, Notifications};
 use crate::multikey::scratch::empty_databases;
 use crate::os::pool::ThreadPool;
 use crate::os::region::free;
@@ -29,8 +32,6 @@ use crate::request::target::{ReplyTo, Waiter};
 
 /// Retries, within the time that a command may wait for a leader, before the client gets TRYAGAIN.
 const ATTEMPTS_MAX: u32 = 64;
-/// Retries that still try to lock all shards at once.
-const OPTIMISTIC_ATTEMPTS_MAX: u32 = 2;
 /// The cost of freeing one key, in bytes of a large value.
 const FREE_KEY_COST_BYTES: usize = 100;
 
@@ -48,7 +49,11 @@ pub struct Transactions {
     pub(super) running: BTreeMap<u32, RunningTransaction>,
     /// Each attempt gets a new number, so that a late reply cannot reach the wrong one.
     pub(super) last_number: u32,
+    pub(super) pipelines: Pipelines,
+    pub(super) contention: Contention,
     pub(crate) batches: Batches,
+    /// Steps that wait for a local replica to catch up.
+    pub(super) copies: Vec<LocalCopy>,
     /// Predicts the undeclared keys of scripts.
     pub(crate) predictor: KeyPredictor,
     pub(super) orphans: Orphans,
@@ -62,7 +67,16 @@ pub struct Transactions {
 }
 
 impl Transactions {
-    /// The queue needs no bound of its own: a connection has at most one transaction in flight.
+    /// Whether nothing waits for the end of a turn.
+    #[inline]
+    pub(super) fn is_idle(&self) -> bool {
+        self.locked.is_empty()
+            && self.copies.is_empty()
+            && self.pipelines.is_empty()
+            && self.batches.is_empty()
+    }
+
+    /// The queue needs no bound of its own: a connection has at most one such job in flight.
     pub(crate) fn pool(&self) -> &ThreadPool {
         let start = || ThreadPool::fifo("ringfort-txn", THREADS_MAX, usize::MAX);
         self.pool.get_or_init(start)
@@ -90,6 +104,8 @@ pub(super) struct RunningTransaction {
     pub coordinator: Coordinator,
     /// None once the client has its reply, and for an orphan.
     pub request: Option<TransactionRequest>,
+    /// The keys for which batches wait, until it no longer blocks them.
+    claims: Vec<Claim>,
     commit_sent_at: Monotonic,
     /// The values of its keys, until the command has run for the last time.
     pub inputs: Inputs,
@@ -111,12 +127,10 @@ pub(super) fn new_id(cx: &mut Context) -> TransactionId {
     TransactionId((high << 64 | low).to_le_bytes())
 }
 
-/// Starts an attempt. `in_order`: see [`Coordinator::begin`].
-pub(super) fn begin(host: &mut impl TxnHost, request: TransactionRequest, in_order: bool) {
+/// Starts an attempt.
+pub(super) fn begin(host: &mut impl TxnHost, mut request: TransactionRequest) {
     let (transactions, cx) = host.transactions_and_cx();
-    let bare = request.needs_no_entries(&transactions.predictor);
-    let mut coordinator = request.plan(new_id(cx), cx.reader.map, cx.databases(), bare);
-    let steps = coordinator.begin(in_order);
+    let (coordinator, steps) = plan::start(transactions, cx, &mut request);
     run(host, coordinator, Some(request), steps);
 }
 
@@ -127,15 +141,17 @@ pub(super) fn run(
     request: Option<TransactionRequest>,
     steps: Vec<Step>,
 ) {
-    let transactions = host.transactions();
+    let (transactions, cx) = host.transactions_and_cx();
     let number = transactions.last_number.wrapping_add(1);
     transactions.last_number = number;
-    if let Some(request) = &request {
-        transactions.batches.claim(number, &request.claims);
-    }
+    let claims = request
+        .as_ref()
+        .map_or_else(Vec::new, |it| it.claims.clone());
+    transactions.batches.claim(&claims, cx.monotonic());
     let running = RunningTransaction {
         coordinator,
         request,
+        claims,
         commit_sent_at: Monotonic(0),
         inputs: Inputs::default(),
         work: None,
@@ -175,10 +191,16 @@ pub(crate) fn on_worked(host: &mut impl TxnHost, number: u32, worked: Worked) {
 fn advance(host: &mut impl TxnHost, number: u32, mut steps: Vec<Step>) {
     loop {
         send_steps(host, number, std::mem::take(&mut steps));
-        let all = &mut host.transactions().running;
+        let transactions = host.transactions();
+        let all = &mut transactions.running;
         let Some(running) = all.get_mut(&number) else {
             return;
         };
+        if !running.coordinator.blocks_others() {
+            transactions
+                .batches
+                .release(&std::mem::take(&mut running.claims));
+        }
         match running.coordinator.take_action() {
             Some(CoordinatorAction::Execute) => {
                 steps = with_request(host, number, |host, running, request| {
@@ -195,8 +217,18 @@ fn advance(host: &mut impl TxnHost, number: u32, mut steps: Vec<Step>) {
                 }
             }
             Some(action) => {
-                let running = all.remove(&number).expect("it was just found");
-                return after_abort(host, running, action);
+                // A transaction whose replies are lost still has to be finished.
+                let Some(request) = running.request.take() else {
+                    continue;
+                };
+                let (transactions, cx) = host.transactions_and_cx();
+                let running = &transactions.running[&number];
+                let verdict =
+                    after_abort(cx, &mut transactions.contention, running, request, action);
+                if running.coordinator.is_over() {
+                    transactions.running.remove(&number);
+                }
+                return verdict.carry_out(host);
             }
             None if running.coordinator.is_over() => return drop(all.remove(&number)),
             None => return,
@@ -214,7 +246,7 @@ fn send_steps(host: &mut impl TxnHost, number: u32, steps: Vec<Step>) {
         let shard = running.coordinator.participants[at].shard;
         let cost = running.coordinator.cost(at, &args.as_args());
         let mut values = Vec::new();
-        if name == b"RF.COMMIT" {
+        if name == b"RF.COMMIT" || name == b"RF.STAGE" {
             running.commit_sent_at = now;
         }
         if name == b"RF.COMMIT" || name == b"RF.FINISH" {
@@ -228,13 +260,21 @@ fn send_steps(host: &mut impl TxnHost, number: u32, steps: Vec<Step>) {
         let part = at as u16;
         let target = ReplyTo {
             waiter: Waiter::Transaction { number, part },
-            untouched: request.is_some_and(|request| request.target.untouched),
-            author: request.map_or(0, |request| request.target.author),
-            ..ReplyTo::NOBODY
+            ..request.map_or(ReplyTo::NOBODY, |request| request.target)
         };
+        let forwarded = request.filter(|_| running.coordinator.is_forwarded());
+        let database = forwarded.map_or(0, |request| request.database);
+        let target = ReplyTo {
+            worker: host.cx().number,
+            ..target
+        };
+        if name == COPY {
+            local_copy::start(host, shard, args, target);
+            continue;
+        }
         let step = Forwarded {
             shard,
-            database: 0,
+            database,
             command: registry().find(name).expect("steps are declared"),
             target,
             args,
@@ -243,67 +283,129 @@ fn send_steps(host: &mut impl TxnHost, number: u32, steps: Vec<Step>) {
     }
 }
 
-/// Retries a transaction that is over without a commit, or reports that to its client.
-fn after_abort(host: &mut impl TxnHost, running: RunningTransaction, action: CoordinatorAction) {
-    let Some(mut request) = running.request else {
-        return;
+/// What becomes of a request whose attempt has ended without a reply.
+struct Verdict {
+    /// With its reply.
+    failed: Option<(TransactionRequest, Vec<u8>)>,
+    retried: Option<TransactionRequest>,
+}
+
+fn after_abort(
+    cx: &Context,
+    contention: &mut Contention,
+    attempt: &RunningTransaction,
+    mut request: TransactionRequest,
+    action: CoordinatorAction,
+) -> Verdict {
+    let fail = |request, reply: &[u8]| Verdict {
+        failed: Some((request, reply.to_vec())),
+        retried: None,
     };
-    let now = host.cx().monotonic();
-    let met_conflict = match action {
-        CoordinatorAction::Failed(reply) => return respond(host, request, &reply),
-        CoordinatorAction::OneByOne => return begin(host, request.one_by_one(), false),
+    let (now, coordinator) = (cx.monotonic(), &attempt.coordinator);
+    match action {
+        CoordinatorAction::Failed(reply) => return fail_members(cx, coordinator, request, reply),
+        CoordinatorAction::Unknown => return fail(request, UNKNOWN),
         CoordinatorAction::RetryIfRecent
-            if now.since_us(running.commit_sent_at) >= OUTCOME_KNOWN_US =>
+            if now.since_us(attempt.commit_sent_at) >= OUTCOME_KNOWN_US =>
         {
-            return respond(host, request, UNKNOWN);
+            return fail(request, UNKNOWN);
         }
-        action => action == CoordinatorAction::Retry { in_order: true },
+        CoordinatorAction::Watched => {
+            let mut reply = Vec::new();
+            Reply::new(&mut reply, request.target.proto).null_array();
+            return fail(request, &reply);
+        }
+        CoordinatorAction::OneByOne => request = request.one_by_one(),
+        _ if contention.note(cx, &mut request, coordinator) && request.attempt < ATTEMPTS_MAX => {
+            // Extra keys must be locked in shard order too, together with the others.
+            request.keys.extend(coordinator.extra_keys());
+            request.keys.sort_unstable();
+        }
+        _ if request.attempt >= ATTEMPTS_MAX
+            || now >= request.retry_until && request.needs_locks =>
+        {
+            return fail(request, TOO_OFTEN);
+        }
+        _ => request.lacks_replica |= coordinator.lacks_replica(),
+    }
+    (request.attempt, request.needs_locks) = (request.attempt + 1, true);
+    Verdict {
+        failed: None,
+        retried: Some(request),
+    }
+}
+
+/// Fails a request. Those members of a batch that use no failed shard run again.
+fn fail_members(
+    cx: &Context,
+    attempt: &Coordinator,
+    mut request: TransactionRequest,
+    reply: Vec<u8>,
+) -> Verdict {
+    let failed = attempt.participants.iter().filter(|it| it.has_failed);
+    let failed: Vec<u16> = failed.map(|it| it.shard).collect();
+    let is_hit = |it: &TransactionRequest| {
+        (named_keys(&it.invocation()).iter()).any(|key| failed.contains(&cx.shard_of(key)))
     };
-    request.attempt += 1;
-    if met_conflict {
-        // Extra keys must be locked in shard order too, together with the others.
-        request.keys.extend(running.coordinator.extra_keys());
-    } else if request.attempt > ATTEMPTS_MAX || now >= request.retry_until {
-        return respond(host, request, TOO_OFTEN);
+    let mut retried = None;
+    if request.members.iter().any(is_hit) {
+        let others;
+        (request.members, others) = request.members.drain(..).partition::<Vec<_>, _>(is_hit);
+        retried = (!others.is_empty()).then(|| TransactionRequest::batch(others));
     }
-    let in_order = met_conflict || request.attempt > OPTIMISTIC_ATTEMPTS_MAX;
-    if !request.wants_listing() {
-        return begin(host, request, in_order);
-    }
-    let (args, target) = (OwnedArgs::copy_of(&request.args.as_args()), request.target);
-    host.resolve_key_listings(args, target, move |host, args| match args {
-        Ok(args) => {
-            request.set_args(args);
-            begin(host, request, in_order);
+    let failed = Some((request, reply));
+    Verdict { failed, retried }
+}
+
+impl Verdict {
+    fn carry_out(self, host: &mut impl TxnHost) {
+        if let Some((request, reply)) = self.failed {
+            respond(host, request, &reply);
         }
-        Err(error) => respond(host, request, &error),
-    });
+        let Some(mut request) = self.retried else {
+            return;
+        };
+        if !request.wants_listing() {
+            return begin(host, request);
+        }
+        let (args, target) = (OwnedArgs::copy_of(&request.args.as_args()), request.target);
+        host.resolve_key_listings(args, target, move |host, args| match args {
+            Ok(args) => {
+                request.set_args(args);
+                begin(host, request);
+            }
+            Err(error) => respond(host, request, &error),
+        });
+    }
 }
 
 /// Replies to every client of a request, and starts the request that was queued after it.
 fn respond(host: &mut impl TxnHost, mut request: TransactionRequest, reply: &[u8]) {
     let io = &mut host.cx_mut().io;
     timing::log_if_slow(io, &request);
-    let mut complete = |target, reply: &[u8]| {
+    let next = request.take_next();
+    let mut replies = ReplyReader::new(reply);
+    let is_split = request.is_packed_batch() && replies.array().is_some();
+    let callers = match request.members.is_empty() {
+        true => std::slice::from_ref(&request),
+        false => &request.members[..],
+    };
+    for caller in callers {
+        if is_split {
+            // The errors among these were counted when the commands ran.
+            let own = caller.take_reply(&mut replies);
+            io.complete_with(caller.target, own.unwrap_or_else(|| UNREADABLE.to_vec()));
+            continue;
+        }
         if let Some(error) = reply.strip_prefix(b"-") {
             io.stats.error_reply(error);
         }
-        io.complete(target, reply);
-    };
-    let next = request.take_next();
-    if request.members.is_empty() {
-        complete(request.target, reply);
-        let bytes = request.payload_bytes() + request.keys.len() * FREE_KEY_COST_BYTES;
-        free((request.args, request.keys), bytes);
-    } else {
-        let replies = request.is_script_batch().then(|| elements(reply));
-        let replies = (replies.flatten()).filter(|it| it.len() == request.members.len());
-        for (at, member) in request.members.iter().enumerate() {
-            complete(member.target, replies.as_ref().map_or(reply, |it| it[at]));
-        }
+        io.complete(caller.target, reply);
     }
+    let bytes = request.payload_bytes() + request.keys.len() * FREE_KEY_COST_BYTES;
+    free((request.args, request.keys), bytes);
     if let Some(next) = next {
-        begin(host, next, false);
+        begin(host, next);
     }
 }
 
@@ -337,11 +439,20 @@ fn execute(
             return steps;
         }
     }
+    match running.coordinator.protocol {
+        // Too much work to risk on keys that may change meanwhile.
+        Protocol::Optimistic => return running.coordinator.give_up(CoordinatorAction::Retry),
+        _ if request.is_packed_batch() && request.runs_scripts => {
+            return running.coordinator.give_up(CoordinatorAction::OneByOne);
+        }
+        _ => running.coordinator.protocol = Protocol::TwoPhase,
+    }
     let cx = host.cx_mut();
     let new = || Box::new(Work::new(request, empty_databases(cx), cx.reader.map));
     let mut work = running.work.take().unwrap_or_else(new);
     work.add(std::mem::take(&mut running.inputs), cx.wall());
     (work.event_filter, work.seed) = (cx.events, cx.rng.next_u64());
+    work.semantics = cx.semantics();
     let worked = start(host, number, work);
     worked.map_or_else(Vec::new, |it| take_worked(host, running, request, it))
 }
@@ -404,7 +515,7 @@ impl RunningTransaction {
             }
             // One script of a batch is slow.
             Ok((outcome, _))
-                if outcome.reply == scripting::PUT_OFF && request.is_script_batch() =>
+                if outcome.reply == scripting::PUT_OFF && request.is_packed_batch() =>
             {
                 self.coordinator.give_up(CoordinatorAction::OneByOne)
             }
@@ -418,7 +529,8 @@ impl RunningTransaction {
             Err(error) => {
                 let mut reply = Vec::new();
                 error.write(&mut Reply::new(&mut reply, request.target.proto));
-                self.fail(reply)
+                // The error holds only if the keys were as the command has seen them.
+                self.coordinator.executed(reply, Vec::new())
             }
         }
     }

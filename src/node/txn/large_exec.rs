@@ -8,7 +8,8 @@ use ringfort_commands::{Registered, Session};
 use ringfort_protocol::OwnedArgs;
 
 use super::multi::{internal_command, is_packed_verbatim};
-use super::request::{is_blind_write, TransactionRequest};
+use super::plan::{self, Cluster};
+use super::request::TransactionRequest;
 use super::{driver, TxnHost};
 use crate::multikey::gathered::named_keys;
 use crate::request::caller::Caller;
@@ -37,10 +38,11 @@ pub(super) fn exec(
     let target = host.cx_mut().io.target(conn, Caller::of(session), wanted);
     let (watched, database) = (session.watched.take(), session.database);
     let pack = move || {
-        let mut packing = Packing::default();
+        let (args, bytes) = queue.size();
+        let mut packing = Packing::with_capacity(queue.len(), args, bytes);
         packing.watched(watched.as_deref());
         for (command, args) in queue.commands() {
-            packing.command(database, command, args.from(0).map(Into::into));
+            packing.command(database, command, args.from(0));
         }
         let step = packing.take(false)?;
         let command = internal_command(&step.args.as_args());
@@ -69,26 +71,25 @@ fn plan_offloaded<H: TxnHost>(
     let (transactions, cx) = host.transactions_and_cx();
     let id = driver::new_id(cx);
     cx.io.hold_next(&target);
-    let (map, databases, until) = (cx.reader.map, cx.databases(), cx.patience_ends());
+    let (cluster, until) = (Cluster::of(cx), cx.patience_ends());
     let (shared, worker) = (cx.shared.clone(), cx.number);
     transactions.pool().submit(Box::new(move || {
         let Some((command, database, args)) = build() else {
             return;
         };
-        let invocation = Invocation::for_reply(&target, command, args.as_args(), database);
-        let keys = match is_blind_write(command, &invocation.args) {
-            true => Vec::new(),
-            false => named_keys(&invocation),
-        };
-        let request = TransactionRequest::owning(command, args, database, keys, target, until);
-        let mut coordinator = request.plan(id, map, databases, false);
+        let mut request = TransactionRequest::owning(command, args, database, target, until);
+        if !request.is_blind_write() {
+            request.keys = named_keys(&request.invocation());
+        }
+        let has_replica = |shard| shared.leadership.holds(shard);
+        let mut coordinator = plan::two_phase(cluster, id, &request, has_replica);
         shared.task_as(worker, move |host: &mut H| {
             let (cx, args) = (host.cx_mut(), request.args.as_args());
             let check = |is_tls| cx.view.misdirected(&cx.shared, command, &args, is_tls);
             if let Some(text) = cluster_tls.and_then(check) {
                 cx.complete_error(target, &text);
             } else {
-                let steps = coordinator.begin(false);
+                let steps = coordinator.begin();
                 driver::run(host, coordinator, Some(request), steps);
             }
             host.cx_mut().flush_wanted = true;

@@ -1,18 +1,24 @@
-//! Transactions: MULTI/EXEC, and two-phase commit for commands whose keys are on several workers or
+//! Transactions: MULTI/EXEC, and atomic commit for commands whose keys are on several workers or
 //! nodes.
 //!
+//! A client's request passes through `pipeline`, which keeps its connection's order, `contention`,
+//! which may send it to another node, and `batches`, where it joins others on the same keys.
 //! `coordinator` is the protocol, as a pure state machine. [`driver`] runs the coordinators of a
 //! worker and sends their steps to the shards like any other command, so a step finds the leader
 //! wherever it is. `steps` is the participant's side, and `orphans` completes the transactions
 //! of coordinators that have died.
 
 pub(crate) mod batches;
+pub(crate) mod contention;
 mod coordinator;
 pub mod driver;
 pub(crate) mod large_exec;
+mod local_copy;
 pub mod multi;
 pub mod offload;
 pub(crate) mod orphans;
+pub(crate) mod pipeline;
+mod plan;
 pub(crate) mod request;
 mod run_locked;
 pub(crate) mod steps;
@@ -21,7 +27,9 @@ pub(crate) mod tests;
 mod timing;
 
 use crate::context::Context;
+use crate::multikey::cost::has_many_keys;
 use crate::multikey::MultiKeyHost;
+use crate::reply::io::Forwarded;
 use crate::request::invocation::Invocation;
 use crate::request::target::ReplyTo;
 use driver::Transactions;
@@ -48,51 +56,50 @@ pub trait TxnHost: MultiKeyHost {
 
     /// Forwards a command to the shard's leader, or queues it until there is one.
     fn forward(&mut self, invocation: &Invocation, shard: u16, target: ReplyTo);
+
+    /// Runs a PUBLISH that has waited for earlier commands.
+    fn publish(&mut self, call: &Forwarded);
 }
 
-/// Runs a command as a transaction over the shards of `keys`. The connection's next command waits.
-pub(crate) fn transact(
-    host: &mut impl TxnHost,
-    invocation: &Invocation,
-    keys: Vec<Vec<u8>>,
-    target: ReplyTo,
-) {
-    let batches = &host.transactions().batches;
-    if batches.accepts_mset(invocation.command, &invocation.args) {
-        return batches::add_mset(host, invocation, target);
+/// Runs a command as a transaction, outside of any pipeline. The connection's next command waits.
+pub(crate) fn transact(host: &mut impl TxnHost, invocation: &Invocation, target: ReplyTo) {
+    if has_many_keys(invocation) {
+        return large_exec::transact_many_keys(host, invocation, target);
     }
     host.cx_mut().io.hold_next(&target);
-    let request = TransactionRequest::new(invocation, keys, target, host.cx().patience_ends());
-    driver::begin(host, request, false);
+    let request = TransactionRequest::new(host.cx(), invocation, target);
+    batches::add(host, vec![request]);
 }
 
 /// Delivers the participants' replies and releases the commands whose keys were unlocked. Called at
 /// the end of each turn. Returns false if there was nothing to do.
 #[inline]
 pub(crate) fn end_turn(host: &mut impl TxnHost) -> bool {
-    if host.cx().io.queues.step_replies.is_empty() && host.transactions().locked.is_empty() {
+    if host.cx().io.queues.step_replies.is_empty() && host.transactions().is_idle() {
         return false;
     }
     // This turn is already ending: new commands belong to the next one.
     let was_held = std::mem::replace(&mut host.cx_mut().turn.is_held, true);
+    local_copy::resume(host);
     deliver_replies(host);
     steps::release_unlocked(host);
-    let now = host.cx().clock.monotonic;
-    let has_due_batch = host.transactions().due_batch(now).is_some();
-    let cx = host.cx_mut();
+    let (transactions, cx) = host.transactions_and_cx();
     cx.turn.is_held = was_held;
-    cx.flush_wanted |= has_due_batch || !cx.io.queues.step_replies.is_empty();
+    cx.flush_wanted |= !cx.io.queues.step_replies.is_empty()
+        || transactions.batches.next_due(0, cx.monotonic()).is_some()
+        || pipeline::has_due(&transactions.pipelines, cx);
     true
 }
 
 fn deliver_replies(host: &mut impl TxnHost) {
     while !host.cx().io.queues.step_replies.is_empty() {
         for (number, step) in std::mem::take(&mut host.cx_mut().io.queues.slow_steps) {
-            let running = host.transactions().running.get_mut(&number);
+            let (transactions, cx) = host.transactions_and_cx();
+            let running = transactions.running.get_mut(&number);
             match running.and_then(|running| running.request.as_mut()) {
-                Some(request) => request.steps_ns = request.steps_ns.saturating_add(step.nanos),
+                Some(request) => timing::add_step(&mut cx.io, request, step),
                 // The client already has its reply.
-                None => host.cx().io.slow.note_latency(&step),
+                None => cx.io.slow.note_latency(&step),
             }
         }
         for step in std::mem::take(&mut host.cx_mut().io.queues.step_replies) {

@@ -11,6 +11,7 @@ use ringfort_commands::{registry, Flags, Pending, Registered, ReplyMode, Run, Se
 use ringfort_protocol::replies::{strings, ReplyReader};
 use ringfort_protocol::{Args, OwnedArgs, Reply};
 
+use super::pipeline::{self, ScriptFacts};
 use super::{large_exec, TxnHost};
 use crate::context::Context;
 use crate::reply::collector::INVALID_PEER_REPLY;
@@ -62,6 +63,12 @@ pub(crate) fn queue(
 ) -> bool {
     match command.full_name.as_str() {
         "exec" => {
+            // Such a transaction is no part of a pipeline.
+            let is_large = session.queue.as_deref().is_some_and(large_exec::is_large);
+            if is_large && host.cx().turn.is_distributed && host.cx().io.is_waiting(conn) {
+                session.run_later(wanted);
+                return true;
+            }
             exec(host, session, conn, wanted, command.id);
             return true;
         }
@@ -139,7 +146,8 @@ fn pack(host: &mut impl ExecHost, session: &mut Session, conn: ConnKey, queue: &
     let watched = session.watched.take();
     let first_database = session.database;
     let mut steps = Vec::new();
-    let mut packing = Packing::default();
+    let (args, bytes) = queue.size();
+    let mut packing = Packing::with_capacity(queue.len(), args, bytes);
     let mut changes_scripts = false;
     packing.watched(watched.as_deref());
     for (command, args) in queue.commands() {
@@ -154,7 +162,7 @@ fn pack(host: &mut impl ExecHost, session: &mut Session, conn: ConnKey, queue: &
             let call = ClientCall::of(session, conn, command, args);
             host.pack_script(session, &mut packing, &call.invocation);
         } else if can_be_packed(command, &args) {
-            packing.command(database, command, args.from(0).map(Cow::from));
+            packing.command(database, command, args.from(0));
         } else {
             // A script that the transaction loads must be callable later in it.
             changes_scripts |= command.command.is_scripting();
@@ -203,7 +211,14 @@ fn run_packed(
     let args = step.args.as_args();
     let mut call = ClientCall::of(session, conn, internal_command(&args), args);
     (call.invocation.database, call.wanted) = (step.database, wanted);
-    host.route(session, &call, may_find_keys(&args));
+    let scripts = ScriptFacts {
+        finds_keys: may_find_keys(&args),
+        ..ScriptFacts::default()
+    };
+    let finds_keys = scripts.finds_keys;
+    if !pipeline::is_kept(host.cx(), session) || !pipeline::defers(host, &call, scripts) {
+        host.route(session, &call, finds_keys);
+    }
 }
 
 /// Runs a step of EXEC for a connection without pending replies. Pass its reply to [`take_reply`].
@@ -238,7 +253,7 @@ pub fn run_step(
     }
 }
 
-/// Fetches the fingerprints of newly watched keys. Pass the reply to [`take_states`].
+/// Fetches the states of newly watched keys. Pass the reply to [`take_states`].
 pub fn fetch_watched(host: &mut impl ExecHost, session: &Session, conn: ConnKey) {
     let unseen = session.watched.iter().flat_map(|watched| watched.unseen());
     let args = OwnedArgs::new(std::iter::once(&b"RF.STATE"[..]).chain(unseen));
@@ -304,7 +319,7 @@ pub fn take_reply(out: &mut Vec<u8>, step: &QueuedCommand, is_first: bool, reply
     true
 }
 
-/// Stores the fingerprints from [`fetch_watched`], and returns the reply of WATCH.
+/// Stores the states from [`fetch_watched`], and returns the reply of WATCH.
 pub fn take_states(session: &mut Session, reply: &[u8]) -> Vec<u8> {
     if let Some(watched) = session.watched.as_mut().filter(|_| !reply.is_empty()) {
         let Some(states) = strings(reply) else {

@@ -8,6 +8,7 @@ use std::time::Instant;
 
 use ringfort_cluster::entry::laid_out;
 use ringfort_cluster::ShardMap;
+use ringfort_commands::internal::recording::record;
 use ringfort_commands::internal::two_phase::{Effect, Effects};
 use ringfort_commands::scripting::busy::Entered;
 use ringfort_commands::scripting::{try_out, was_put_off, TrialData, TrialOutcome, WANTS};
@@ -18,7 +19,7 @@ use ringfort_store::{Databases, EventFilter, Timestamp};
 
 use super::coordinator::Participant;
 use super::request::TransactionRequest;
-use crate::multikey::cost::{work_of, KEY_COST_BYTES, OFFLOAD_COST_MIN};
+use crate::multikey::cost::{visits_whole_values, work_of, KEY_COST_BYTES, OFFLOAD_COST_MIN};
 use crate::multikey::gathered::{GatheredOutcome, ScratchDatabases};
 use crate::multikey::scratch::scope_of;
 use crate::reply::io::Gathered;
@@ -51,10 +52,13 @@ pub(super) fn is_heavy(request: &TransactionRequest, inputs: &Inputs) -> bool {
     if command.more_keys.is_some() || was_put_off(&invocation.args) {
         return true;
     }
-    // Scripts belong to the worker's thread, and a split command sees only a part of each value.
-    let is_inline = request.runs_scripts || command.apart.is_some();
-    let keys = request.keys.len();
-    !is_inline && costs_more(OFFLOAD_COST_MIN, &invocation, keys, || inputs.bytes())
+    let visits_values = visits_whole_values(&invocation);
+    // Scripts belong to the worker's thread. Those of a batch can be run separately.
+    if request.runs_scripts && !(visits_values && request.is_packed_batch()) {
+        return false;
+    }
+    let bytes = || if visits_values { inputs.bytes() } else { 0 };
+    costs_more(OFFLOAD_COST_MIN, &invocation, request.keys.len(), bytes)
 }
 
 /// The values that the participants have returned.
@@ -107,6 +111,8 @@ pub struct Work {
     call: SharedCall,
     now: Timestamp,
     pub(super) seed: u64,
+    /// The semantics version that all nodes know.
+    pub(super) semantics: u16,
     pub(super) event_filter: EventFilter,
     map: ShardMap,
     scratch: ScratchDatabases,
@@ -174,9 +180,10 @@ impl Work {
             },
             now,
             seed: 0,
+            semantics: 0,
             event_filter: EventFilter::default(),
             map,
-            scratch: ScratchDatabases::new(databases, &request.invocation(), Vec::new(), now),
+            scratch: ScratchDatabases::new(databases, Vec::new(), now),
             inputs: Inputs::default(),
             bytes: 0,
             keys: request.keys.len(),
@@ -217,7 +224,7 @@ impl Work {
             return Worked::Unreadable;
         };
         self.now = self.now.max(now);
-        self.scratch.put(&self.call.invocation(), values, self.now);
+        self.scratch.put(values, self.now);
         let extra = self.locked.take().map(|it| self.extra_participants(&it));
         match extra.filter(|extra| !extra.is_empty()) {
             Some(extra) => Worked::NeedsExtra(self, extra),
@@ -258,14 +265,22 @@ impl Work {
         }
         databases.set_event_filter(self.event_filter);
         let (mut reply, mut said, mut is_killed) = (Vec::new(), Vec::new(), false);
+        let writes;
         let (tally, slow) = if let Some(busy) = busy {
-            let run = try_out(&call, TrialData::Nowhere(databases), busy);
+            let run;
+            (run, writes) = record(&call, |call| {
+                try_out(call, TrialData::Nowhere(databases), busy)
+            });
             is_killed = matches!(run.outcome, TrialOutcome::Killed);
             (reply, said) = (run.reply, run.said);
             (run.tally, run.slow)
         } else {
             let mut writer = Reply::new(&mut reply, call.proto);
-            run_on(databases, invocation.command, &call, &mut writer)?;
+            let result;
+            (result, writes) = record(&call, |call| {
+                run_on(databases, invocation.command, call, &mut writer)
+            });
+            result?;
             (tally::take(), tally::take_slow())
         };
         let lookups = scratch.take_lookups();
@@ -273,7 +288,7 @@ impl Work {
             GatheredOutcome::without_effects(reply)
         } else {
             let shard_of = |key: &[u8]| self.map.shard_of_key(key).0;
-            let mut outcome = scratch.outcome(&invocation, self.now, reply, shard_of);
+            let mut outcome = scratch.outcome(writes, self.now, self.semantics, reply, shard_of);
             outcome.notifications.messages = said;
             outcome
         };

@@ -12,14 +12,14 @@ use crate::shard::Shard;
 
 /// The interval between two scans for orphans.
 pub const SCAN_MS: u64 = 500;
-/// A prepare record is an orphan after this many scans. Keys wait for it, so it is retried often.
+/// A prepare or stage record is an orphan after this many scans. Keys wait for it, so it is retried often.
 const PREPARED_SCANS_MIN: u32 = 2;
 const PREPARED_RETRY_SCANS: u32 = 2;
 /// A commit record is an orphan only after this many: for as long as its coordinator may send
-/// RF.OUTCOME, a missing record must mean that there was no commit.
+/// RF.OUTCOME or RF.RESOLVE, a missing record must mean that there was no commit.
 const COMMITTED_SCANS_MIN: u32 = 14;
 const COMMITTED_RETRY_SCANS: u32 = 8;
-/// For this long after sending RF.COMMIT, a coordinator can rely on that.
+/// For this long after sending RF.COMMIT or RF.STAGE, a coordinator can rely on that.
 pub(super) const OUTCOME_KNOWN_US: u64 = 4_000_000;
 const _: () = assert!((COMMITTED_SCANS_MIN as u64 - 1) * SCAN_MS * 1000 > OUTCOME_KNOWN_US * 3 / 2);
 
@@ -39,7 +39,7 @@ impl Transactions {
                 self.orphans.insert((shard.id.0, id), scans);
                 let (min, retry) = match record {
                     TxnRecord::Committed { .. } => (COMMITTED_SCANS_MIN, COMMITTED_RETRY_SCANS),
-                    TxnRecord::Prepared { .. } => (PREPARED_SCANS_MIN, PREPARED_RETRY_SCANS),
+                    _ => (PREPARED_SCANS_MIN, PREPARED_RETRY_SCANS),
                 };
                 let is_due = scans >= min && (scans - min) % retry == 0;
                 // A transaction that is coordinated here is merely slow.
@@ -66,6 +66,9 @@ pub(crate) fn recover(host: &mut impl TxnHost) {
         let (coordinator, steps) = match record {
             TxnRecord::Committed { others } => Coordinator::after_commit(id, shard, &others),
             TxnRecord::Prepared { decider, .. } => Coordinator::in_doubt(id, decider, shard),
+            TxnRecord::Staged { participants, .. } => {
+                Coordinator::unresolved(id, shard, &participants)
+            }
         };
         driver::run(host, coordinator, None, steps);
     }

@@ -1,30 +1,46 @@
-//! A client's command as a transaction, or a batch of them, and the participants that it needs.
+//! A client's command as a transaction, or a batch of them.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use ringfort_cluster::{Monotonic, ShardMap};
-use ringfort_commands::internal::two_phase::Effect;
+use ringfort_cluster::Monotonic;
 use ringfort_commands::scripting::{self, KeyPredictor, ScriptText};
 use ringfort_commands::transactions::packed::{
-    add_found_keys, holds_scripts, scripts_together, scripts_within,
+    add_found_keys, holds_scripts, scripts_within, Item, Items, Packing, GUARD,
 };
-use ringfort_commands::{registry, Merge, Registered, Spread};
+use ringfort_commands::{for_each_key, Merge, Registered, Run, Spread};
+use ringfort_protocol::replies::ReplyReader;
 use ringfort_protocol::{Args, OwnedArgs};
-use ringfort_store::TransactionId;
+use ringfort_store::hash_key;
 
-use super::coordinator::{Coordinator, CoordinatorAction, Participant};
+use super::coordinator::CoordinatorAction;
+use super::multi::{internal_command, may_read_more};
+use crate::context::Context;
 use crate::multikey::gather::TOO_MANY_KEYS;
-use crate::multikey::gathered::{databases_of, named_keys};
-use crate::multikey::spread::split;
+use crate::multikey::gathered::named_keys;
 use crate::request::invocation::Invocation;
-use crate::request::target::ReplyTo;
-use crate::shard::wanted;
+use crate::request::target::{ReplyTo, Waiter};
+
+/// A command with more arguments or bytes runs alone.
+const BATCHED_ARGS_MAX: usize = 4096;
+const BATCHED_BYTES_MAX: usize = 64 << 10;
+/// The share of a batch that a script takes, in commands.
+const SCRIPT_WEIGHT: usize = 16;
+/// This many bytes, or arguments, weigh as much as a command.
+const WEIGHT_BYTES: usize = 256;
+const WEIGHT_ARGS: usize = 4;
 
 /// Whether a command writes without reading (MSET): its part for each shard is its effect there. A
 /// call that lacks a value only fails, so it does not count.
 pub(super) fn is_blind_write(command: &Registered, args: &Args) -> bool {
     command.command.spread == Spread::ByKey(Merge::Ok) && args.len() % 2 == 1
+}
+
+/// A key that a request names. Requests with a common one share a batch or run in turn.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Claim {
+    pub hash: u64,
+    pub shard: u16,
 }
 
 /// The state of a transaction that outlives its attempts.
@@ -36,38 +52,55 @@ pub struct TransactionRequest {
     pub(crate) texts: Vec<ScriptText>,
     pub(super) database: u16,
     pub(super) target: ReplyTo,
-    /// The keys to lock.
+    /// The keys to fetch, sorted. Empty until an attempt needs them.
     pub(super) keys: Vec<Vec<u8>>,
+    /// Empty for a blind write, and for a request that is too large for a batch.
+    pub(super) claims: Vec<Claim>,
     pub(super) attempt: u32,
     pub(super) retry_until: Monotonic,
+    /// The shards at which earlier attempts have met conflicts.
+    pub(super) contended: BTreeSet<u16>,
     /// For SLOWLOG, over all attempts: the time of the command, and of the steps at the shards.
     pub(super) run_ns: u64,
     pub(super) steps_ns: u64,
     /// Scripts may use undeclared keys or be slow, and then run again.
     pub(super) runs_scripts: bool,
+    /// It may run in one transaction with other requests.
+    pub(crate) is_batchable: bool,
+    /// No earlier command of its connection is in flight, so it may take any route.
+    pub(super) may_delegate: bool,
+    /// It must not run on unlocked copies.
+    pub(super) needs_locks: bool,
+    /// A local replica was too far behind, so the leaders send all values.
+    pub(super) lacks_replica: bool,
     /// Its scripts read the entries of large streams.
     needs_entries: bool,
     /// The requests of a batch of several. They get the replies.
     pub(super) members: Vec<TransactionRequest>,
-    /// Batches with these key hashes wait until this transaction has released its locks.
-    pub(super) claims: Arc<[u64]>,
     /// Requests that run one by one after this one.
     queued: Vec<TransactionRequest>,
 }
 
 impl TransactionRequest {
-    /// `keys` are the distinct keys of the command; a blind write needs none.
-    pub fn new(call: &Invocation, keys: Vec<Vec<u8>>, target: ReplyTo, until: Monotonic) -> Self {
-        let args = OwnedArgs::copy_of(&call.args);
-        Self::owning(call.command, args, call.database, keys, target, until)
+    pub fn new(cx: &Context, call: &Invocation, target: ReplyTo) -> Self {
+        let (command, args) = (call.command, OwnedArgs::copy_of(&call.args));
+        let mut request = Self::owning(command, args, call.database, target, cx.patience_ends());
+        request.is_batchable = is_batchable(call);
+        if request.is_batchable && !request.is_blind_write() {
+            for_each_key(command.command, &call.args, |at, _| {
+                let key = call.args.at(at);
+                let (hash, shard) = (hash_key((0, 0), key), cx.shard_of(key));
+                request.claims.push(Claim { hash, shard });
+            });
+        }
+        request
     }
 
-    /// As [`TransactionRequest::new`], without copying the arguments.
-    pub(crate) fn owning(
+    /// A request that runs alone. Does not copy the arguments.
+    pub(super) fn owning(
         command: &'static Registered,
         args: OwnedArgs,
         database: u16,
-        keys: Vec<Vec<u8>>,
         target: ReplyTo,
         retry_until: Monotonic,
     ) -> Self {
@@ -80,51 +113,129 @@ impl TransactionRequest {
             texts: Vec::new(),
             database,
             target,
-            keys,
+            keys: Vec::new(),
+            claims: Vec::new(),
             attempt: 0,
             retry_until,
+            contended: BTreeSet::new(),
             run_ns: 0,
             steps_ns: 0,
+            is_batchable: false,
+            may_delegate: false,
+            // A blocked command mostly finds nothing, which locks can prove without a log entry.
+            needs_locks: matches!(target.waiter, Waiter::Blocked(_)),
+            lacks_replica: false,
             needs_entries: false,
             members: Vec::new(),
-            claims: Arc::default(),
             queued: Vec::new(),
         }
     }
 
-    /// Joins scripts into an RF.EXEC that runs them in order, or MSETs into one with all their
-    /// pairs.
-    pub fn batch(mut members: Vec<Self>, claims: Arc<[u64]>) -> Self {
+    /// Joins MSETs into one with all their pairs, and anything else into an RF.EXEC.
+    pub fn batch(mut members: Vec<Self>) -> Self {
         if members.len() == 1 {
-            let only = members.remove(0);
-            return Self { claims, ..only };
+            return members.remove(0);
         }
         let first = &members[0];
-        let calls = members.iter().map(|it| (it.database, it.args.as_args()));
-        let (command, args, database) = if first.runs_scripts {
-            let exec = registry().find(b"RF.EXEC").expect("it is declared");
-            (exec, scripts_together(calls), 0)
-        } else {
+        let is_mset = |it: &Self| it.is_blind_write() && it.database == first.database;
+        let (command, args, database) = if members.iter().all(is_mset) {
             let name = std::iter::once(first.args.as_args().at(0));
-            let args = OwnedArgs::new(name.chain(calls.flat_map(|(_, args)| args.from(1))));
-            (first.command, args, first.database)
+            let pairs = members.iter().flat_map(|it| it.args.as_args().from(1));
+            (
+                first.command,
+                OwnedArgs::new(name.chain(pairs)),
+                first.database,
+            )
+        } else {
+            let mut packing = Packing::default();
+            members.iter().for_each(|member| member.pack(&mut packing));
+            // Each member was checked against `maxmemory`.
+            let packed = packing.take(true).expect("a batch has commands");
+            (
+                internal_command(&packed.args.as_args()),
+                packed.args,
+                packed.database,
+            )
         };
-        let (target, until) = (first.target, first.retry_until);
-        let mut batch = Self::owning(command, args, database, Vec::new(), target, until);
-        if first.runs_scripts {
-            batch.keys = named_keys(&batch.invocation());
+        let mut batch = Self::owning(command, args, database, first.target, first.retry_until);
+        for member in &members {
+            let is_new = |text: &&ScriptText| !batch.texts.iter().any(|it| it.sha == text.sha);
+            let texts: Vec<_> = member.texts.iter().filter(is_new).cloned().collect();
+            batch.texts.extend(texts);
+            batch.claims.extend(&member.claims);
+            batch.needs_locks |= member.needs_locks;
         }
-        for text in members.iter().flat_map(|member| &member.texts) {
-            if !batch.texts.iter().any(|known| known.sha == text.sha) {
-                batch.texts.push(text.clone());
-            }
-        }
-        (batch.members, batch.claims) = (members, claims);
+        batch.claims.sort_unstable();
+        batch.claims.dedup();
+        batch.members = members;
         batch
     }
 
-    pub(super) fn is_script_batch(&self) -> bool {
-        self.members.first().is_some_and(|it| it.runs_scripts)
+    fn pack(&self, packing: &mut Packing) {
+        let args = self.args.as_args();
+        if self.runs_scripts {
+            packing.may_find_keys();
+        }
+        if self.command.command.keys_within.is_none() {
+            return packing.command(self.database, self.command, args.from(0));
+        }
+        for item in Items::new(args) {
+            match (item, item.command()) {
+                (Item::Known(reply), _) => packing.known(reply),
+                (_, Some((database, command, args))) => {
+                    packing.command(database, command, args.from(0))
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Takes this member's reply from those of its batch.
+    pub(super) fn take_reply(&self, replies: &mut ReplyReader) -> Option<Vec<u8>> {
+        if self.command.command.keys_within.is_none() {
+            return replies.value().map(<[u8]>::to_vec);
+        }
+        let items = Items::new(self.args.as_args());
+        let count = items
+            .filter(|it| matches!(it, Item::Known(_) | Item::Command { .. }))
+            .count();
+        let mut reply = format!("*{count}\r\n").into_bytes();
+        for _ in 0..count {
+            reply.extend_from_slice(replies.value()?);
+        }
+        Some(reply)
+    }
+
+    /// Whether it is a batch in which each member has a reply of its own.
+    pub(super) fn is_packed_batch(&self) -> bool {
+        !self.members.is_empty() && self.command.command.keys_within.is_some()
+    }
+
+    pub(super) fn is_blind_write(&self) -> bool {
+        is_blind_write(self.command, &self.args.as_args())
+    }
+
+    /// How much of a batch it takes, in small commands.
+    pub(super) fn weight(&self) -> usize {
+        let commands = if self.runs_scripts { SCRIPT_WEIGHT } else { 1 };
+        let args = self.args.as_args();
+        commands
+            .max(args.payload_bytes() / WEIGHT_BYTES)
+            .max(args.len() / WEIGHT_ARGS)
+    }
+
+    /// Whether it may run on copies that are validated when it commits.
+    pub(super) fn may_run_unlocked(&self) -> bool {
+        let is_small = self.is_batchable || !self.members.is_empty();
+        is_small && self.command.is_write && !self.needs_locks
+    }
+
+    /// Whether it commonly writes only some of its keys.
+    pub(super) fn names_unwritten_keys(&self) -> bool {
+        match self.members.is_empty() {
+            true => self.command.command.is_scripting() || self.command.may_wait,
+            false => self.members.iter().all(Self::names_unwritten_keys),
+        }
     }
 
     /// Splits a batch: returns its first member, with the others queued after it.
@@ -137,17 +248,21 @@ impl TransactionRequest {
     pub(super) fn take_next(&mut self) -> Option<Self> {
         let mut next = (!self.queued.is_empty()).then(|| self.queued.remove(0))?;
         next.queued = std::mem::take(&mut self.queued);
-        next.claims = std::mem::take(&mut self.claims);
         Some(next)
+    }
+
+    /// Its arguments, with the text of its script in place of a digest.
+    pub(super) fn with_texts(&self) -> OwnedArgs {
+        match self.texts.first() {
+            Some(text) => text.put_into(&self.args.as_args()),
+            None => OwnedArgs::clone(&self.args),
+        }
     }
 
     /// Makes a slow script run to its end, which happens on another thread.
     pub(super) fn run_to_completion(&mut self) {
-        let mut args = scripting::as_a_whole(&self.args.as_args());
-        if let Some(text) = self.texts.pop() {
-            args = text.put_into(&args.as_args());
-        }
-        self.args = Arc::new(args);
+        self.args = Arc::new(scripting::as_a_whole(&self.with_texts().as_args()));
+        self.texts.clear();
     }
 
     /// Adds a script's undeclared keys; with none it wants the entries of its streams. Returns what
@@ -155,7 +270,7 @@ impl TransactionRequest {
     pub(super) fn add_wanted_keys(&mut self, keys: &[Vec<u8>]) -> CoordinatorAction {
         if keys.is_empty() {
             self.needs_entries = true;
-        } else if self.is_script_batch() {
+        } else if self.is_packed_batch() {
             // Keys are listed (KEYS, SCAN) for one script at a time.
             let needs_listing = keys.iter().any(|key| scripting::is_stand_in(key));
             if needs_listing || !add_found_keys(Arc::make_mut(&mut self.args), keys) {
@@ -171,14 +286,14 @@ impl TransactionRequest {
         self.keys.sort_unstable();
         // This is progress, so it does not count as a failed attempt.
         self.attempt = 0;
-        CoordinatorAction::Retry { in_order: false }
+        CoordinatorAction::Retry
     }
 
     pub(super) fn payload_bytes(&self) -> usize {
         self.args.as_args().payload_bytes()
     }
 
-    pub(super) fn invocation(&self) -> Invocation<'_> {
+    pub(crate) fn invocation(&self) -> Invocation<'_> {
         let args = self.args.as_args();
         Invocation::for_reply(&self.target, self.command, args, self.database)
     }
@@ -194,59 +309,30 @@ impl TransactionRequest {
         self.keys = named_keys(&self.invocation());
     }
 
-    /// Whether it runs scripts that, as far as is known, read no entries of large streams.
+    /// Whether it runs only scripts that, as far as is known, read no entries of large streams.
     pub(super) fn needs_no_entries(&self, predictor: &KeyPredictor) -> bool {
-        let command = self.command.command;
-        let are_scripts = self.is_script_batch() || command.is_scripting();
+        let (command, is_script) = (self.command.command, |it: &Self| {
+            it.command.command.is_scripting()
+        });
+        let are_scripts =
+            is_script(self) || self.is_packed_batch() && self.members.iter().all(is_script);
         if !are_scripts || !command.is_write() || self.needs_entries {
             return false;
         }
         let mut calls = scripts_within(command, self.database, self.args.as_args());
         calls.all(|(_, call)| predictor.needs_no_entries(&call))
     }
+}
 
-    /// The coordinator of one attempt. `bare`: large streams are fetched without their entries.
-    pub(super) fn plan(
-        &self,
-        id: TransactionId,
-        map: ShardMap,
-        databases: usize,
-        bare: bool,
-    ) -> Coordinator {
-        if !is_blind_write(self.command, &self.args.as_args()) {
-            return Coordinator::new(id, self.participants(&self.keys, map, databases, bare));
-        }
-        let parts = split(&self.invocation(), |key| map.shard_of_key(key).0).into_iter();
-        let database = self.database;
-        let effects = parts.map(|(shard, args)| (shard, Effect { database, args }));
-        Coordinator::of_effects(id, effects)
-    }
-
-    /// The participants that lock `keys`, ordered by shard.
-    pub(super) fn participants(
-        &self,
-        keys: &[Vec<u8>],
-        map: ShardMap,
-        databases: usize,
-        bare: bool,
-    ) -> Vec<Participant> {
-        let databases = databases_of(&self.invocation(), databases);
-        let database = match databases.len() {
-            1 => databases.start.to_string(),
-            _ => "*".to_string(),
-        };
-        let database = match bare {
-            true => wanted::bare(&database),
-            false => database.into_bytes(),
-        };
-        let mut by_shard: BTreeMap<u16, OwnedArgs> = BTreeMap::new();
-        for key in keys {
-            let lock = by_shard.entry(map.shard_of_key(key).0);
-            lock.or_insert_with(|| OwnedArgs::new([&database]))
-                .extend([key]);
-        }
-        let locks = by_shard.into_iter();
-        let participants = locks.map(|(shard, lock)| Participant::new(shard, lock));
-        participants.collect()
-    }
+/// Whether a command behaves within an RF.EXEC as it does alone, and is small.
+fn is_batchable(call: &Invocation) -> bool {
+    let (command, args) = (call.command.command, &call.args);
+    // A failed guard would fail the whole batch.
+    let has_guards = command.keys_within.is_some() && args.get(1) == Some(GUARD);
+    args.len() <= BATCHED_ARGS_MAX
+        && args.payload_bytes() <= BATCHED_BYTES_MAX
+        && !has_guards
+        && !matches!(command.run, Run::Meta)
+        && !may_read_more(call.command, args)
+        && !scripting::was_put_off(args)
 }

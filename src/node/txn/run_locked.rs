@@ -1,5 +1,5 @@
-//! Runs a command on the worker's thread, on the values of its locked keys. If a script uses
-//! undeclared keys, these are locked while the others are held.
+//! Runs a command on the worker's thread, on the values of its keys. If a script uses undeclared
+//! keys, these are locked or copied while the others are held.
 //!
 //! - Keys that can be predicted from the elements of a list are locked before the script runs.
 //! - A script that uses other keys continues as if they were missing. Most are, because it is about
@@ -13,11 +13,11 @@ use ringfort_store::list::Side;
 use ringfort_store::{Timestamp, ValueRef};
 
 use super::coordinator::{CoordinatorAction, Step};
-use super::driver::{RunningTransaction, UNREADABLE};
+use super::driver::{RunningTransaction, Transactions, UNREADABLE};
 use super::offload::{effects_by_shard, Inputs};
 use super::request::TransactionRequest;
 use super::timing::time_run;
-use super::TxnHost;
+use super::{plan, TxnHost};
 use crate::context::Context;
 use crate::multikey::gathered::GatheredOutcome;
 use crate::multikey::scratch;
@@ -50,7 +50,7 @@ pub(super) fn execute_locked(
         let keys = predict_keys(&transactions.predictor, request, &values);
         if !keys.is_empty() && can_lock_more(cx, &keys) {
             running.inputs = Inputs::of(values, now);
-            return Some(lock_more(cx, running, request, &keys));
+            return Some(lock_more(transactions, cx, running, request, &keys));
         }
     }
     // A script may have to run again. Large values are shared, not copied.
@@ -73,7 +73,7 @@ pub(super) fn execute_locked(
     });
     time_run(&mut cx.io, request);
     if let (Ok(outcome), Some(kept)) = (&mut outcome, kept) {
-        if outcome.reply == scripting::PUT_OFF && !request.is_script_batch() {
+        if outcome.reply == scripting::PUT_OFF && !request.is_packed_batch() {
             running.inputs = Inputs::of(kept, now);
             request.run_to_completion();
             return None;
@@ -81,7 +81,7 @@ pub(super) fn execute_locked(
         if let Some(wanted) = scripting::wanted_keys(&outcome.reply) {
             running.assumed = outcome.assumed.take().map(|run| (run, kept.len()));
             running.inputs = Inputs::of(kept, now);
-            return Some(lock_more(cx, running, request, &wanted));
+            return Some(lock_more(transactions, cx, running, request, &wanted));
         }
     }
     Some(executed(running, request, outcome))
@@ -117,18 +117,19 @@ fn can_lock_more(cx: &Context, keys: &[Vec<u8>]) -> bool {
 
 /// Locks a script's undeclared keys in addition to the others if possible, or else starts over.
 fn lock_more(
+    transactions: &Transactions,
     cx: &Context,
     running: &mut RunningTransaction,
     request: &mut TransactionRequest,
     wanted: &[Vec<u8>],
 ) -> Vec<Step> {
     let action = request.add_wanted_keys(wanted);
-    let is_retry = matches!(action, CoordinatorAction::Retry { .. });
+    let is_retry = action == CoordinatorAction::Retry;
     if !is_retry || wanted.is_empty() || !can_lock_more(cx, wanted) {
         (running.inputs, running.assumed) = (Inputs::default(), None);
         return running.coordinator.give_up(action);
     }
-    let more = request.participants(wanted, cx.reader.map, cx.databases(), false);
+    let more = plan::participants(transactions, cx, request, wanted);
     running.coordinator.lock_more(more)
 }
 

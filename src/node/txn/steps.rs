@@ -1,4 +1,4 @@
-//! The participant's side of two-phase commit, on the worker of a shard: admits steps and commands
+//! The participant's side of a transaction, on the worker of a shard: admits steps and commands
 //! as the shard's lock table decides, and resumes the commands that waited for locks.
 
 use ringfort_commands::internal::two_phase;
@@ -12,7 +12,7 @@ use crate::request::target::{ReplyTo, Waiter};
 use crate::shard::locks::{Admission, Asker};
 
 const NOT_HERE: &str = "TRYAGAIN the shard's leader has changed; the command was not applied";
-const UNDECIDED: &str = "CLUSTERDOWN a transaction has locked the key, and the shard that commits it is unreachable; the command was not applied";
+const UNDECIDED: &str = "CLUSTERDOWN a transaction has locked the key, and another of its shards is unreachable; the command was not applied";
 
 /// Steps with a higher [cost](super::coordinator::Coordinator::cost) are queued. All at once they
 /// could exceed what may wait for the log, or stall the worker.
@@ -62,13 +62,7 @@ pub(crate) fn on_step_held(cx: &mut Context, place: usize, step: &Invocation) {
 
 /// Sends a step to its shard. `values` are the large values that it writes: a leader in this
 /// process takes them as they are.
-pub(crate) fn send(
-    host: &mut impl TxnHost,
-    mut step: Forwarded,
-    values: Vec<Gathered>,
-    cost: usize,
-) {
-    step.target.worker = host.cx().number;
+pub(crate) fn send(host: &mut impl TxnHost, step: Forwarded, values: Vec<Gathered>, cost: usize) {
     let worker = host.cx().worker_of(step.shard);
     if cost > QUEUED_COST_MIN {
         let large = LargeStep { step, values, cost };

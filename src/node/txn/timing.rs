@@ -3,14 +3,35 @@
 use ringfort_commands::tally;
 
 use super::offload::WorkResult;
-use super::request::{is_blind_write, TransactionRequest};
+use super::request::TransactionRequest;
+use crate::metrics::slowlog::TimedCommand;
 use crate::reply::io::ReplyRouter;
 
 /// Counts a committed blind write, which never ran on the coordinator.
 pub(super) fn count_blind_write(io: &ReplyRouter, request: &TransactionRequest) {
-    if is_blind_write(request.command, &request.args.as_args()) {
+    if request.is_blind_write() {
         let calls = request.members.len().max(1) as u64;
         (io.stats).called_often(request.command.id, calls, request.steps_ns);
+    }
+}
+
+/// Takes a slow step, or a slow command of the request that a shard has run within a step.
+pub(super) fn add_step(io: &mut ReplyRouter, request: &mut TransactionRequest, step: TimedCommand) {
+    if step
+        .arguments
+        .first()
+        .is_none_or(|name| name.starts_with(b"RF."))
+    {
+        request.steps_ns = request.steps_ns.saturating_add(step.nanos);
+    } else {
+        let is_it = |it: &&TransactionRequest| {
+            it.args
+                .as_args()
+                .from(0)
+                .any(|arg| Some(arg) == step.arguments.get(1).map(Vec::as_slice))
+        };
+        let target = request.members.iter().find(is_it).unwrap_or(request).target;
+        io.route_slow(target, vec![step]);
     }
 }
 
@@ -32,7 +53,7 @@ pub(super) fn time_run(io: &mut ReplyRouter, request: &mut TransactionRequest) {
         return;
     };
     request.run_ns += nanos;
-    if !request.is_script_batch() {
+    if !request.is_packed_batch() {
         io.note_inner(request.target);
     } else if io.slow.is_slow(nanos) {
         let members = request.members.iter();
@@ -43,11 +64,11 @@ pub(super) fn time_run(io: &mut ReplyRouter, request: &mut TransactionRequest) {
 
 /// Logs a request that is about to get its reply, if it was slow.
 pub(super) fn log_if_slow(io: &mut ReplyRouter, request: &TransactionRequest) {
-    if request.is_script_batch() {
+    if request.is_packed_batch() {
         return;
     }
     let command = request.command;
-    if request.steps_ns > 0 && !is_blind_write(command, &request.args.as_args()) {
+    if request.steps_ns > 0 && !request.is_blind_write() {
         io.stats.called_often(command.id, 0, request.steps_ns);
     }
     // The members of a batch share its time.

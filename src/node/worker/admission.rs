@@ -13,7 +13,10 @@ use crate::clients::ConnKey;
 use crate::context::Context;
 use crate::request::caller::Caller;
 use crate::request::invocation::{ClientCall, Invocation};
-use crate::txn::multi;
+use crate::txn::{multi, pipeline};
+
+/// Commands on the connection that may run before its deferred commands.
+const OVERTAKING: [&str; 6] = ["echo", "multi", "ping", "publish", "select", "unwatch"];
 
 /// A client's command before admission.
 pub(super) struct UncheckedCall<'a> {
@@ -42,9 +45,11 @@ impl UncheckedCall<'_> {
         let mut refusal = None;
         match (check, self.command) {
             (SessionCheck::Replies, _) => self.wanted = is_reply_wanted(session, args),
-            (SessionCheck::Bundle, command) => {
-                let transactions = &mut worker.transactions;
-                if !transactions.may_follow(cx, session, conn, command, args) {
+            (SessionCheck::Order, command) => {
+                session.is_ordered = cx.io.outbox(conn).is_ordered();
+                let runs_now = |it: &&Registered| !it.runs_on_shards && session.queue.is_none();
+                let command = command.filter(runs_now).map(|it| it.full_name.as_str());
+                if session.is_ordered && command.is_some_and(|it| !OVERTAKING.contains(&it)) {
                     session.run_later(self.wanted);
                     return Break(());
                 }
@@ -71,7 +76,7 @@ impl UncheckedCall<'_> {
             (SessionCheck::Queue, Some(command)) => {
                 session.last_command = command.id;
                 if multi::queue(worker, session, conn, self.wanted, command, args) {
-                    session.waits_for_reply |= worker.cx.io.outbox(conn).sequencing.waits;
+                    pipeline::update_session(&mut worker.cx, session, conn);
                     return Break(());
                 }
             }

@@ -10,8 +10,9 @@ use crate::dispatch::local_read::local_read;
 use crate::dispatch::plan::{plan, plan_by_keys, plan_on_shard, plan_write, Paths, Plan};
 use crate::dispatch::{noop_writes, observe};
 use crate::forward::unblock::WaiterId;
+use crate::multikey::cost::has_many_keys;
 use crate::multikey::many_keys::{self, LocalKeys};
-use crate::multikey::{gather, random_key, reads_together, scan, scratch, spread};
+use crate::multikey::{gather, random_key, reads_together, scan, scratch, snapshot_reads, spread};
 use crate::offload::large_reads;
 use crate::reply::io::{Forwarded, Message};
 use crate::request::invocation::{ClientCall, Invocation};
@@ -20,7 +21,8 @@ use crate::request::target::{ReplyTo, Waiter};
 use crate::scripting::scripts;
 use crate::shard::PendingCommand;
 use crate::txn::multi::{EXEC_OOM, OOM};
-use crate::txn::{batches, steps};
+use crate::txn::pipeline::{self, ScriptFacts};
+use crate::txn::{contention, steps};
 use crate::{blocking, forward};
 
 impl Worker {
@@ -41,10 +43,15 @@ impl Worker {
             return self.cx.answer_error(call.conn, call.wanted, OOM);
         }
         let mut keys = LocalKeys::new();
-        let plan = plan(self, session, call, prepared, self.paths(), &mut keys);
+        let plan = plan(self, call, prepared, self.paths(), &mut keys);
         match prepared.shard().filter(|_| command.runs_on_shards) {
             Some(shard) => {
                 session.wrote |= u64::from(command.is_write) << (shard % 64);
+                if pipeline::is_kept(&self.cx, session)
+                    && pipeline::defers_simple(self, session, call, shard)
+                {
+                    return;
+                }
                 self.execute_on_shard(plan, call, prepared.key());
             }
             None => self.run_without_single_key(plan, session, *call, &mut keys),
@@ -72,22 +79,31 @@ impl Worker {
             session.wants_pending = call.wanted;
             return;
         }
+        let is_ordered = pipeline::is_kept(&self.cx, session);
+        let can_be_deferred = match plan {
+            Plan::Script => call.invocation.args.get(2) != Some(b"0"),
+            Plan::Atomic => !has_many_keys(&call.invocation),
+            plan => plan.is_on_named_keys(),
+        };
+        if is_ordered && !can_be_deferred && pipeline::must_wait(&mut self.cx, call) {
+            return session.run_later(call.wanted);
+        }
         match plan {
             Plan::Blocking if blocking::begin(self, session, call) => {}
             Plan::Blocking => self.route(session, call),
-            Plan::JoinBatch if is_script => scripts::follow(self, session, call),
-            Plan::JoinBatch => {
-                let target = self.cx.io.target_of(call);
-                batches::add_mset(self, &call.invocation, target);
+            // A script is deferred once it is prepared. These reads have nothing to wait for.
+            Plan::Script | Plan::ReadKeys(_) | Plan::TryReadTogether => {
+                self.execute_by_keys(plan, session, call, keys);
             }
+            _ if is_ordered
+                && can_be_deferred
+                && pipeline::defers(self, call, ScriptFacts::default()) => {}
             plan => self.execute_by_keys(plan, session, call, keys),
         }
-        let behind = self.cx.io.outbox(call.conn).sequencing;
-        session.bundle = behind.bundle;
-        session.waits_for_reply |= behind.waits;
+        pipeline::update_session(&mut self.cx, session, call.conn);
     }
 
-    /// Plans and runs a command by its keys alone: it neither blocks nor joins a batch.
+    /// Plans and runs a command by its keys alone: it neither blocks nor is deferred.
     pub(crate) fn route(&mut self, session: &Session, call: &ClientCall) {
         let mut keys = LocalKeys::new();
         let plan = plan_by_keys(self, *call, self.paths(), &mut keys);
@@ -250,7 +266,7 @@ impl Worker {
         }
     }
 
-    /// At the leader: runs a command that may block, or that reads the state of the Raft group.
+    /// At the leader: runs a command that may block, wraps another, or reads the Raft group's state.
     #[cold]
     pub(super) fn run_special(&mut self, invocation: &Invocation, shard: u16, target: ReplyTo) {
         let (command, args) = (invocation.command.command, &invocation.args);
@@ -261,6 +277,7 @@ impl Worker {
                 let place = self.cx.place(shard);
                 blocking::wait_replicas::answer(&mut self.cx, args, place, target);
             }
+            None if command.name == "RF.DELEGATE" => contention::accept(self, invocation, target),
             None => self.join_when_free(invocation, shard, target),
         }
     }
@@ -274,6 +291,13 @@ impl Worker {
         target: ReplyTo,
     ) {
         let (command, args, database) = (invocation.command, &invocation.args, invocation.database);
+        if command.is_special && command.command.name == "RF.AFTER" {
+            if let Some(read) = snapshot_reads::unwrap(&mut self.cx, invocation, place, target) {
+                self.join_turn(&read, place, None, target);
+            }
+            self.cx.flush_wanted = true;
+            return;
+        }
         let shard = &mut self.cx.shards[place];
         let was_idle = shard.is_idle();
         self.cx.io.stats.changes.add(u64::from(command.is_write));

@@ -184,11 +184,13 @@ impl Worker {
     /// Connects the worker to the other nodes.
     pub fn meet(&mut self, links: Rc<WorkerLinks>) {
         self.peers = Some(PeerOutbox::new(links));
+        self.update_turn_limit();
     }
 
     /// The set of peer links has changed.
     pub fn nodes_changed(&mut self) {
         self.peers.iter_mut().for_each(PeerOutbox::nodes_changed);
+        self.update_turn_limit();
     }
 
     /// The bytes queued on each outgoing link of this worker.

@@ -11,7 +11,7 @@ use crate::offload::large_applies;
 use crate::request::invocation::Invocation;
 use crate::request::target::ReplyTo;
 use crate::scripting::{listing, speculation};
-use crate::txn::{self, large_exec};
+use crate::txn;
 
 impl MultiKeyHost for Worker {
     #[inline]
@@ -19,16 +19,8 @@ impl MultiKeyHost for Worker {
         &mut self.batched
     }
 
-    fn run_as_transaction(
-        &mut self,
-        invocation: &Invocation,
-        keys: Option<Vec<Vec<u8>>>,
-        target: ReplyTo,
-    ) {
-        match keys {
-            Some(keys) => txn::transact(self, invocation, keys, target),
-            None => large_exec::transact_many_keys(self, invocation, target),
-        }
+    fn run_as_transaction(&mut self, invocation: &Invocation, target: ReplyTo) {
+        txn::transact(self, invocation, target);
     }
 
     fn after_writes(&mut self, task: impl FnOnce(&mut Self) + Send + 'static) {

@@ -13,6 +13,7 @@ use crate::clients::ConnKey;
 use crate::notify;
 use crate::request::invocation::ClientCall;
 use crate::scripting::{denials, speculation};
+use crate::txn::pipeline;
 
 impl Worker {
     /// Carries out `Plan::Node`.
@@ -20,7 +21,15 @@ impl Worker {
         let (command, args) = (call.invocation.command, call.invocation.args);
         let flags = command.command.flags;
         if flags.has(Flags::AFTER_OTHERS) && self.cx.io.is_waiting(call.conn) {
-            return session.run_later(call.wanted);
+            // A subscriber's own messages have to follow the reply.
+            let may_defer = pipeline::is_kept(&self.cx, session)
+                && !pipeline::is_strict(&self.cx)
+                && !session.subscribed.is_any();
+            if !may_defer || command.full_name != "publish" {
+                return session.run_later(call.wanted);
+            }
+            pipeline::defer_message(self, call);
+            return pipeline::update_session(&mut self.cx, session, call.conn);
         }
         if command.full_name == "info" {
             session.pending = Some(Pending::Info(OwnedArgs::copy_of(&args)));

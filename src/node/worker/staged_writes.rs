@@ -38,6 +38,8 @@ pub struct ThreadTurn {
     number: u64,
     /// By place: see [`BACKOFF_WRITES`].
     backoff: Vec<u32>,
+    /// The worker's flag, as of the last submission. Writes then have to keep their order.
+    is_distributed: bool,
 }
 
 impl ThreadTurn {
@@ -52,6 +54,7 @@ impl ThreadTurn {
             bytes: 0,
             grows: false,
             number: 0,
+            is_distributed: true,
         }
     }
 
@@ -84,6 +87,8 @@ impl ThreadTurn {
             return 0;
         };
         thread.begin(requester.slice);
+        let is_plain = !requester.session.is_cluster;
+        let orders_all = is_plain && thread.is_strict();
         let (conn, run) = (requester.conn, (self.runs.len() as u64) << 32);
         let count = path.each_simple(requester.session, part, from, |at, prepared, invocation| {
             if let Some(next) = part.requests.get(at + PREFETCH_AHEAD) {
@@ -95,7 +100,9 @@ impl ThreadTurn {
                 uses: conn.uses,
                 seq: Seq(run | (at - from) as u64),
             };
-            prepared.is_simple_write() && self.put_one(prepared, invocation, waiter)
+            let is_ordered =
+                self.is_distributed && (orders_all || is_plain && invocation.command.signals);
+            prepared.is_simple_write() && !is_ordered && self.put_one(prepared, invocation, waiter)
         });
         if count > 0 {
             self.runs.push((conn, count as u32));
@@ -142,6 +149,7 @@ impl ThreadTurn {
     pub fn submit(&mut self, worker: &mut Worker) {
         worker.cx.refresh_clock();
         worker.take_up_changes();
+        self.is_distributed = worker.cx.turn.is_distributed;
         // A shard without pending writes takes the batch without copying it.
         worker.end_turn_before();
         let reserve = |(conn, count)| reserve_replies(&mut worker.cx, conn, count);
@@ -188,9 +196,11 @@ fn reserve_replies(cx: &mut Context, conn: ConnKey, count: u32) -> u64 {
     cx.io.lend_buffer(conn);
     let outbox = cx.io.outbox(conn);
     let first = outbox.next_place().0;
-    for _ in 0..count {
+    for _ in 1..count {
         outbox.reserve(true);
     }
+    outbox.note_write();
+    outbox.reserve(true);
     first
 }
 

@@ -6,9 +6,10 @@ use crate::forward::peer_outbox::PeerOutbox;
 use crate::forward::{inbound, retry_held, shutdown};
 use crate::memory::budgets::enforce;
 use crate::memory::eviction;
+use crate::multikey::snapshot_reads;
 use crate::offload::{large_applies, large_reads, large_writes};
 use crate::scripting::{denials, speculation};
-use crate::txn::{self, batches, steps};
+use crate::txn::{self, batches, pipeline, steps};
 use crate::{blocking, notify, raft};
 
 /// A turn ends early when its entries exceed this.
@@ -51,6 +52,7 @@ impl Worker {
 
     /// Call when nodes may have joined or left.
     pub(super) fn update_turn_limit(&mut self) {
+        self.cx.turn.is_distributed = self.has_others() || self.cx.reader.workers > 1;
         self.cx.turn.bytes_max = match self.has_others() || self.cx.log.sync_always {
             true => TURN_BYTES_MAX,
             false => CACHED_TURN_BYTES_MAX,
@@ -72,6 +74,7 @@ impl Worker {
         self.cx.flush_wanted = false;
         let is_written = self.write_turn(may_wait);
         eviction::driver::end_turn(self);
+        snapshot_reads::repeat(self);
         if txn::end_turn(self) {
             self.cx.flush_wanted |= self.blocking.has_work(&self.cx);
         }
@@ -94,6 +97,7 @@ impl Worker {
         if self.forwarding.needs_retry {
             retry_held(self);
         }
+        pipeline::release(self);
         batches::begin_due(self);
         let is_written = self.commit_timed(may_wait);
         while self.blocking.has_work(&self.cx) {
@@ -170,6 +174,10 @@ impl Worker {
             let has_writes = cx.shards[place].has_writes();
             if !has_writes {
                 cx.shards[place].propose(now, cx.rng.next_u64(), &mut cx.io);
+                if cx.shards[place].is_locked() && !cx.shards[place].standing.decides_alone {
+                    // An RF.LOCK may have told the followers the commit index.
+                    cx.mark_ready(place);
+                }
             }
             has_writes
         });

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use crate::reply::io::Forwarded;
 use ringfort_commands::scripting::{Functions, WhenFull};
 use ringfort_commands::transactions::packed::Packing;
-use ringfort_commands::{Host, Pending, Registered, Session};
-use ringfort_protocol::Args;
+use ringfort_commands::{ClientReach, Host, Pending, Registered, Session, Topic};
+use ringfort_protocol::{Args, Reply};
 
 use super::Worker;
 use crate::context::Context;
@@ -39,6 +40,17 @@ impl TxnHost for Worker {
 
     fn forward(&mut self, invocation: &Invocation, shard: u16, target: ReplyTo) {
         crate::forward::submit(self, invocation, shard, target);
+    }
+
+    fn publish(&mut self, call: &Forwarded) {
+        let (args, mut reply) = (call.args.as_args(), Vec::new());
+        self.cx.io.start_clock();
+        let receivers =
+            (self.host).publish(ClientReach::Cluster, Topic::Channel, args.at(1), args.at(2));
+        Reply::new(&mut reply, call.target.proto).int(receivers as i64);
+        (self.cx.io).count_reply(call.command, &args, call.database, &reply, &call.target);
+        self.cx.io.complete(call.target, &reply);
+        crate::notify::run_actions(self);
     }
 }
 

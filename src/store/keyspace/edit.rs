@@ -53,6 +53,7 @@ impl Keyspace {
         place: TablePosition,
         now: Timestamp,
     ) -> Result<Edit<'_, T>, WrongType> {
+        self.stamp_edit(hash, place);
         let entry = self.table.entry_mut(place);
         entry.set_access(self.access.touched(entry.access(), now));
         let value = entry.boxed_mut().ok_or(WrongType)?;

@@ -46,6 +46,7 @@ impl Keyspace {
             }
             return Ok(result);
         };
+        self.stamp_edit(hash, place);
         let entry = self.table.entry_mut(place);
         if let Some(value) = entry.boxed_mut() {
             let before = value.total_bytes();

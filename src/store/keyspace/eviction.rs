@@ -249,7 +249,7 @@ impl Keyspace {
     fn evict_one(&mut self, hash: u64, key: &[u8], with_deadline: bool, now: Timestamp) -> bool {
         let found = self.table.find(hash, key);
         let found = found.filter(|(_, entry)| !with_deadline || entry.deadline().is_some());
-        let Some((place, entry)) = found else {
+        let Some((place, entry)) = found.filter(|_| !self.versions.is_pinned(hash)) else {
             return false;
         };
         let (is_due, from_main) = (is_due(entry, now), entry.access().count() > 0);

@@ -29,9 +29,11 @@ impl Keyspace {
             let seed = self.seed;
             // The keys are copied into one buffer: they are needed while the table changes.
             let (mut keys, mut due) = (Vec::new(), Vec::new());
+            let is_swept =
+                |hash: &u64| (from..=to).contains(hash) && !self.versions.is_pinned(*hash);
             self.table.pick_due(hash, |entry| {
                 let hash = is_due(entry, now).then(|| hash_key(seed, entry.key()));
-                let Some(hash) = hash.filter(|hash| (from..=to).contains(hash)) else {
+                let Some(hash) = hash.filter(is_swept) else {
                     return false;
                 };
                 due.push((hash, keys.len()..keys.len() + entry.key().len()));

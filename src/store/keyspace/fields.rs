@@ -123,6 +123,9 @@ impl Keyspace {
             if self.renew_bound(at, hash) != Some(at) {
                 continue;
             }
+            if self.versions.is_pinned(hash) {
+                break;
+            }
             hashes += 1;
             let entry = self.table.find_hash(hash, |key| self.hash(key));
             let Some((_, entry)) = entry else {

@@ -39,6 +39,7 @@ impl DetachedValue {
         KeyMarks {
             deadline: self.deadline,
             item_flags: self.item_flags,
+            version: 0,
         }
     }
 

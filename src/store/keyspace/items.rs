@@ -20,8 +20,8 @@ pub struct Item<'a> {
 }
 
 impl Item<'_> {
-    /// Tells two states of an item apart, by its bytes and flags: the same on every replica, and never 0. Who renews it changes nothing.
-    pub fn version(&self) -> u64 {
+    /// A hash of the bytes and flags, never 0: the CAS number of an item without a version.
+    pub fn content_hash(&self) -> u64 {
         let flags = self.marks.without(ITEM_WON).item_flags;
         // The key is fixed: clients compare what different nodes say.
         let mut hasher = SipHasher13::new_with_keys(0x6974_656d, flags);
@@ -75,6 +75,9 @@ impl Keyspace {
         if record.item_flags != 0 {
             self.mark_item(&record.key, record.item_flags, now);
         }
+        if record.version != 0 {
+            self.set_version(&record.key, record.version);
+        }
         if let Some(access) = record.access {
             self.set_access_of(&record.key, access, now);
         }
@@ -90,6 +93,7 @@ impl Keyspace {
     pub fn mark_item(&mut self, key: &[u8], item_flags: u64, now: Timestamp) {
         let hash = self.hash(key);
         if let Some(place) = self.prepare(hash, key, now) {
+            self.stamp_edit(hash, place);
             let marks = KeyMarks {
                 item_flags,
                 ..self.table.entry(place).marks()
@@ -171,7 +175,8 @@ mod tests {
                     keyspace.marks(key, NOW),
                     KeyMarks {
                         deadline,
-                        item_flags: 1
+                        item_flags: 1,
+                        version: 0
                     }
                 );
                 assert_eq!(keyspace.get_str(key, NOW).unwrap().unwrap().to_vec(), bytes);
@@ -203,7 +208,11 @@ mod tests {
         let mut keyspace = keyspace();
         let mut version = |bytes: &[u8], item_flags| {
             keyspace.set_item(b"k", bytes, item_flags, Deadline::None, NOW);
-            keyspace.peek_item(b"k", NOW).unwrap().unwrap().version()
+            keyspace
+                .peek_item(b"k", NOW)
+                .unwrap()
+                .unwrap()
+                .content_hash()
         };
         let versions = [version(b"12", 0), version(b"12", 1), version(b"13", 0)];
         assert!(

@@ -170,6 +170,7 @@ impl Keyspace {
     /// A command says what it did to a key.
     #[inline(always)]
     pub fn notify(&mut self, kind: u32, name: &'static str, key: &[u8]) {
+        self.versions.has_notified = true;
         self.note_event(key, KeyspaceEvent::Named { kind, name });
     }
 

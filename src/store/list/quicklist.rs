@@ -2,37 +2,25 @@
 //! own. Keeps its length and memory as running sums. Knows nothing of when a list becomes one.
 
 use super::super::listpack::{self, Element, Listpack, Needle, ELEMENT_OVERHEAD_MAX};
-use super::super::memory::allocation_bytes;
 use super::node::{
     NodeIter, NodeLimit, NodeRef, OwnedNode, QuicklistNode, ELEMENT_OVERHEAD_ESTIMATE,
 };
 use super::Side;
+use crate::shared_deque::{self, SharedDeque};
 use crate::sharing::own;
 use crate::Mover;
-use std::collections::{vec_deque, VecDeque};
 use std::sync::Arc;
 
 /// Header and end of one of two listpacks fall away when they are merged.
 const MERGE_SAVES: usize = 7;
 
 /// The chain. No node in it is empty.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Quicklist {
-    nodes: VecDeque<QuicklistNode>,
+    nodes: SharedDeque<QuicklistNode>,
     len: usize,
     /// Sum of the nodes' own allocations.
     nodes_heap_bytes: usize,
-}
-
-impl Clone for Quicklist {
-    fn clone(&self) -> Self {
-        let mut copy = Self::default();
-        copy.nodes.reserve_exact(self.nodes.len());
-        self.nodes
-            .iter()
-            .for_each(|node| copy.add(copy.nodes.len(), node.clone()));
-        copy
-    }
 }
 
 impl Quicklist {
@@ -41,8 +29,7 @@ impl Quicklist {
     }
 
     pub(super) fn heap_bytes(&self) -> usize {
-        allocation_bytes(self.nodes.capacity() * std::mem::size_of::<QuicklistNode>())
-            + self.nodes_heap_bytes
+        self.nodes.heap_bytes() + self.nodes_heap_bytes
     }
 
     pub(super) fn node_count(&self) -> usize {
@@ -122,7 +109,7 @@ impl Quicklist {
     pub(super) fn iter_from(
         &self,
         index: usize,
-    ) -> Option<(NodeIter<'_>, vec_deque::Iter<'_, QuicklistNode>)> {
+    ) -> Option<(NodeIter<'_>, shared_deque::Iter<'_, QuicklistNode>)> {
         let (node, local) = self.locate(index)?;
         let elements = match &self.nodes[node] {
             QuicklistNode::Packed(listpack, _) => {
@@ -130,14 +117,14 @@ impl Quicklist {
             }
             QuicklistNode::Plain(bytes) => NodeIter::Plain(Some(bytes)),
         };
-        Some((elements, self.nodes.range(node + 1..)))
+        Some((elements, self.nodes.range(node + 1..self.nodes.len())))
     }
 
     /// The elements up to `index`: the beginning of its node, and the nodes before it.
     pub(super) fn iter_to(
         &self,
         index: usize,
-    ) -> Option<(NodeIter<'_>, vec_deque::Iter<'_, QuicklistNode>)> {
+    ) -> Option<(NodeIter<'_>, shared_deque::Iter<'_, QuicklistNode>)> {
         let (node, local) = self.locate(index)?;
         let elements = match &self.nodes[node] {
             QuicklistNode::Packed(listpack, _) => {
@@ -145,7 +132,7 @@ impl Quicklist {
             }
             QuicklistNode::Plain(bytes) => NodeIter::Plain(Some(bytes)),
         };
-        Some((elements, self.nodes.range(..node)))
+        Some((elements, self.nodes.range(0..node)))
     }
 
     /// Replaces the element at an index that exists. Where its node would grow beyond the limit, the
@@ -394,46 +381,27 @@ impl Quicklist {
     }
 
     fn take(&mut self, i: usize) -> QuicklistNode {
-        let node = self.nodes.remove(i).expect("a node that exists");
-        self.forget(&node);
+        let node = self.nodes.remove(i);
+        self.len -= node.count();
+        self.nodes_heap_bytes -= node.heap_bytes();
         node
     }
 
     fn take_nodes(&mut self, start: usize, count: usize) {
-        let mut sums = (0, 0);
-        for node in self.nodes.drain(start..start + count) {
-            sums.0 += node.count();
-            sums.1 += node.heap_bytes();
-        }
-        self.len -= sums.0;
-        self.nodes_heap_bytes -= sums.1;
-        self.release_slack();
-    }
-
-    fn forget(&mut self, node: &QuicklistNode) {
-        self.len -= node.count();
-        self.nodes_heap_bytes -= node.heap_bytes();
-        self.release_slack();
-    }
-
-    /// Gives the chain's own memory back once three quarters of it lie unused.
-    fn release_slack(&mut self) {
-        if self.nodes.capacity() > 16 && self.nodes.len() < self.nodes.capacity() / 4 {
-            self.nodes.shrink_to(self.nodes.len() * 2);
-        }
+        self.nodes.remove_range(start..start + count, |node| {
+            self.len -= node.count();
+            self.nodes_heap_bytes -= node.heap_bytes();
+        });
     }
 
     pub(super) fn defrag(&mut self, mover: &mut Mover<'_>) {
-        mover.deque(&mut self.nodes);
-        mover.each(self.nodes.len(), |mover, index| {
-            match &mut self.nodes[index] {
-                QuicklistNode::Packed(listpack, _) => {
-                    if let Some(listpack) = mover.arc(listpack) {
-                        listpack.defrag(mover);
-                    }
+        self.nodes.defrag(mover, |mover, node| match node {
+            QuicklistNode::Packed(listpack, _) => {
+                if let Some(listpack) = mover.arc(listpack) {
+                    listpack.defrag(mover);
                 }
-                QuicklistNode::Plain(bytes) => mover.arc_slice(bytes),
             }
+            QuicklistNode::Plain(bytes) => mover.arc_slice(bytes),
         });
     }
 }

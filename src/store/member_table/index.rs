@@ -24,7 +24,7 @@ pub(super) struct HashedIndex {
 }
 
 /// The 32 bits twice: a part takes its buckets from the low end and its tags from the high end.
-fn spread(hash: u32) -> u64 {
+pub(super) fn spread(hash: u32) -> u64 {
     u64::from(hash) << 32 | u64::from(hash)
 }
 

@@ -1,7 +1,8 @@
 //! One key of a snapshot or of a move between shards: database, deadline, key, value in its exact encoding.
 //!
 //! ```text
-//! database: length | parts: u8 | deadline: u64 ms, where parts has 1 | item flags: u64, where it has 2 | key: string | value: type byte, body
+//! database: length | parts: u8 | deadline: u64 ms, where parts has 1 | item flags: u64, where it has 2
+//! | version: u32, where it has 4 (from semantics version 5 on) | key: string | value: type byte, body
 //! ```
 //!
 //! From semantics version 4 on, a record of a snapshot may be preceded by `0xFF | access history: 5 bytes`. No length begins with that byte.
@@ -23,6 +24,7 @@ pub struct KeyRecord {
     pub deadline: Option<Timestamp>,
     /// See [`KeyMarks`].
     pub item_flags: u64,
+    pub version: u32,
     pub access: Option<AccessHistory>,
     pub value: Value,
 }
@@ -30,6 +32,7 @@ pub struct KeyRecord {
 /// The parts that a record has only where they are needed.
 const DEADLINE: u8 = 1;
 const ITEM_FLAGS: u8 = 2;
+const VERSION: u8 = 4;
 
 const ACCESS_PREFIX: u8 = 0xFF;
 
@@ -67,12 +70,16 @@ pub fn put_record(
         0
     };
     let item_flags = if marks.item_flags != 0 { ITEM_FLAGS } else { 0 };
-    out.push(deadline | item_flags);
+    let version = if marks.version != 0 { VERSION } else { 0 };
+    out.push(deadline | item_flags | version);
     if let Some(Timestamp(ms)) = marks.deadline {
         out.extend_from_slice(&ms.to_le_bytes());
     }
     if marks.item_flags != 0 {
         out.extend_from_slice(&marks.item_flags.to_le_bytes());
+    }
+    if marks.version != 0 {
+        out.extend_from_slice(&marks.version.to_le_bytes());
     }
     put_blob(out, key);
     encode_value(value, Form::Exact, out);
@@ -157,6 +164,7 @@ fn read_record(reader: &mut Reader<'_>) -> Result<KeyRecord, BadFormat> {
         key: key.into_owned(),
         deadline: marks.deadline,
         item_flags: marks.item_flags,
+        version: marks.version,
         value: read_value(reader, Decoding::Exact)?,
     })
 }
@@ -167,7 +175,7 @@ type Head<'a> = (u16, KeyMarks, Cow<'a, [u8]>);
 fn read_head<'a>(reader: &mut Reader<'a>) -> Result<Head<'a>, BadFormat> {
     let database = u16::try_from(reader.len()?).map_err(|_| BadFormat)?;
     let parts = reader.byte()?;
-    if parts & !(DEADLINE | ITEM_FLAGS) != 0 {
+    if parts & !(DEADLINE | ITEM_FLAGS | VERSION) != 0 {
         return Err(BadFormat);
     }
     let has = |part| parts & part != 0;
@@ -176,6 +184,10 @@ fn read_head<'a>(reader: &mut Reader<'a>) -> Result<Head<'a>, BadFormat> {
         item_flags: (has(ITEM_FLAGS).then(|| reader.u64()))
             .transpose()?
             .unwrap_or(0),
+        version: match has(VERSION) {
+            true => u32::from_le_bytes(reader.take(4)?.try_into().map_err(|_| BadFormat)?),
+            false => 0,
+        },
     };
     Ok((database, marks, reader.string()?))
 }

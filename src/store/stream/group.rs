@@ -50,6 +50,8 @@ pub struct ConsumerGroup {
     numbers: BTreeMap<Box<[u8]>, u32>,
     /// By number; places of those that are gone are used again.
     consumers: Vec<Option<StreamConsumer>>,
+    /// The unused places of `consumers`.
+    free: Vec<u32>,
     name_bytes: usize,
 }
 
@@ -97,7 +99,7 @@ impl ConsumerGroup {
         if self.numbers.contains_key(name) {
             return false;
         }
-        let free = self.consumers.iter().position(Option::is_none);
+        let free = self.free.pop().map(|number| number as usize);
         let number = free.unwrap_or_else(|| {
             self.consumers.push(None);
             self.consumers.len() - 1
@@ -118,6 +120,7 @@ impl ConsumerGroup {
             return 0;
         };
         self.name_bytes -= name_bytes(name);
+        self.free.push(number);
         let Some(gone) = self.consumers[number as usize].take() else {
             return 0;
         };

@@ -164,7 +164,7 @@ const PRESIZED_MEMBERS_MAX: usize = 1 << 16;
 
 /// Members and scores in the order of their table.
 #[derive(Clone)]
-pub struct ScoredMembers<'a>(member_table::ChunkedVecIter<'a, (Box<[u8]>, f64)>);
+pub struct ScoredMembers<'a>(member_table::MemberIter<'a, f64>);
 
 impl<'a> Iterator for ScoredMembers<'a> {
     type Item = (&'a [u8], f64);

@@ -98,8 +98,10 @@ impl ScoreTree {
 
     /// Bytes that the allocator holds for all nodes.
     pub fn heap_bytes(&self) -> usize {
+        let inner = allocation_bytes(ARC_BYTES + size_of::<node::Children>())
+            + allocation_bytes(node::INNER_CHILDREN * size_of::<Child>());
         self.nodes.leaves * allocation_bytes(ARC_BYTES + size_of::<TreeLeaf>())
-            + self.nodes.inners * allocation_bytes(node::INNER_CHILDREN * size_of::<Child>())
+            + self.nodes.inners * inner
     }
 
     fn leaf_at(&self, rank: usize) -> (&TreeLeaf, usize) {

@@ -12,8 +12,8 @@ use crate::{for_each_key, registry, run_on, Call, CommandError, CommandNames, Re
 use ringfort_protocol::{format_double, Args, Proto, Reply};
 use ringfort_store::Databases;
 
+use super::super::busy;
 use super::super::listing::{lists_keys, stand_ins};
-use super::super::{busy, written};
 use super::limits::{cost, spend, Excess, CALL_INSTRUCTIONS};
 use super::replies;
 use super::running::{running, text_buffer, with_running, Buffers, Data, RunningScript};
@@ -379,7 +379,6 @@ fn run_allowed(
         (Data::Write(databases), _) => {
             run_on(databases, command, call, reply)?;
             if is_noted {
-                written::note(databases, command, call);
                 key_predictor::note_taken(command, call, reply.since(0));
             }
             Ok(())

@@ -3,10 +3,11 @@
 
 use super::*;
 use crate::request::caller::Caller;
+use ringfort_commands::internal::recording::record;
 use ringfort_commands::internal::two_phase::{commit_args, Effect, Effects};
 use ringfort_commands::scripting::Terms;
 use ringfort_commands::testing::TestShard;
-use ringfort_commands::transactions::packed::scripts_together;
+use ringfort_commands::transactions::packed::Packing;
 use ringfort_commands::{registry, run_on, Call};
 use ringfort_protocol::{Proto, Reply};
 use ringfort_store::{EventFilter, TransactionId};
@@ -39,7 +40,7 @@ fn gather(shard: &mut TestShard, words: &[&str], gives: bool) -> (String, Vec<Ke
         })
     });
     let found = found.collect();
-    let mut table = ScratchDatabases::new(TestShard::new().databases, &invocation, found, now);
+    let mut table = ScratchDatabases::new(TestShard::new().databases, found, now);
     table.databases.set_event_filter(EVENTS);
     let call = Call {
         args: invocation.args,
@@ -51,12 +52,15 @@ fn gather(shard: &mut TestShard, words: &[&str], gives: bool) -> (String, Vec<Ke
     };
     let mut reply = Vec::new();
     let mut writer = Reply::new(&mut reply, Proto::Resp2);
-    if let Err(error) = run_on(&mut table.databases, invocation.command, &call, &mut writer) {
+    let (result, writes) = record(&call, |call| {
+        run_on(&mut table.databases, invocation.command, call, &mut writer)
+    });
+    if let Err(error) = result {
         reply.clear();
         error.write(&mut Reply::new(&mut reply, Proto::Resp2));
         return (String::from_utf8(reply).expect("text"), Vec::new());
     }
-    let outcome = table.outcome(&invocation, now, reply, |_| 0);
+    let outcome = table.outcome(writes, now, shard.semantics, reply, |_| 0);
     for (_, value) in outcome.values.into_iter().filter(|_| gives) {
         let keyspace = shard.databases.keyspace_mut(0);
         keyspace.give(value.key, value.held);
@@ -158,7 +162,7 @@ fn a_small_change_has_small_effects() {
             })
         });
         let databases = TestShard::new().databases;
-        let mut table = ScratchDatabases::new(databases, &invocation, found.collect(), shard.now);
+        let mut table = ScratchDatabases::new(databases, found.collect(), shard.now);
         let call = Call {
             args: invocation.args,
             now: shard.now,
@@ -169,18 +173,23 @@ fn a_small_change_has_small_effects() {
         };
         let mut reply = Vec::new();
         let mut writer = Reply::new(&mut reply, Proto::Resp2);
-        run_on(&mut table.databases, invocation.command, &call, &mut writer).expect("it fits");
-        let effects = table.outcome(&invocation, shard.now, reply, |_| 0).effects;
+        let (result, writes) = record(&call, |call| {
+            run_on(&mut table.databases, invocation.command, call, &mut writer)
+        });
+        result.expect("it fits");
+        let effects = table
+            .outcome(writes, shard.now, shard.semantics, reply, |_| 0)
+            .effects;
         let bytes = effects
             .iter()
             .map(|(_, effect)| effect.args.as_args().payload_bytes());
-        assert!((1..100).contains(&bytes.sum::<usize>()), "{line}");
+        assert!((1..200).contains(&bytes.sum::<usize>()), "{line}");
     }
 }
 
 /// The effects are the commands that the scripts called, in order.
 #[test]
-fn bundled_scripts_behave_as_if_run_one_by_one() {
+fn batched_scripts_behave_as_if_run_one_by_one() {
     let scripts = [
         "redis.call('rpush', KEYS[1], 'a') return redis.call('lpop', KEYS[1])",
         "redis.call('rpush', KEYS[1], 'b') redis.call('append', KEYS[2], 'c') return redis.call('lrem', KEYS[1], 0, 'a')",
@@ -196,7 +205,16 @@ fn bundled_scripts_behave_as_if_run_one_by_one() {
         let words = ["RF.EVAL", script, "2", "l:many", "long"].map(str::as_bytes);
         OwnedArgs::new(words.into_iter().chain([&terms[..]]))
     });
-    let all = scripts_together(calls.iter().map(|call| (0, call.as_args())));
+    let mut packing = Packing::default();
+    packing.may_find_keys();
+    for call in &calls {
+        packing.command(
+            0,
+            registry().find(b"RF.EVAL").unwrap(),
+            call.as_args().from(0),
+        );
+    }
+    let all = packing.take(true).unwrap().args;
     let words = all
         .as_args()
         .from(0)

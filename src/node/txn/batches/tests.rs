@@ -1,8 +1,8 @@
 //! Scripts in a batch have the same replies and effects as if they ran one after the other.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use super::*;
 use crate::testing::{key_in, FakeClient};
 use crate::txn::tests::worker::start_shared;
 use crate::Worker;
@@ -43,8 +43,7 @@ pub(in crate::txn) fn finish(worker: &mut Worker) -> usize {
     for turns in 0..10_000 {
         worker.receive();
         worker.flush();
-        if worker.transactions.running.is_empty() && worker.transactions.batches.waiting.is_empty()
-        {
+        if worker.transactions.running.is_empty() && worker.transactions.is_idle() {
             return turns;
         }
         // Slow work runs on other threads, which need CPU time too.

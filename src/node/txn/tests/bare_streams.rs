@@ -6,7 +6,7 @@ use crate::shard::values::{read, values};
 use crate::shard::wanted;
 use crate::testing::{key_in, Alone, FakeClient};
 use crate::txn::batches::tests::finish;
-use crate::txn::coordinator::{Coordinator, CoordinatorAction, Participant};
+use crate::txn::coordinator::{Coordinator, CoordinatorAction, Participant, Protocol};
 use crate::Worker;
 use ringfort_commands::testing::TestShard;
 use ringfort_commands::Call;
@@ -56,8 +56,8 @@ fn bare_stream_is_much_smaller_than_the_whole() {
 fn old_leader_is_asked_for_whole_values() {
     let args = lock(&wanted::bare("*"));
     let part = Participant::new(0, OwnedArgs::new(args.as_args().from(3)));
-    let mut coordinator = Coordinator::new(TransactionId([7; 16]), vec![part]);
-    let (_, asked) = coordinator.begin(false).remove(0);
+    let mut coordinator = Coordinator::new(TransactionId([7; 16]), vec![part], Protocol::TwoPhase);
+    let (_, asked) = coordinator.begin().remove(0);
     assert_eq!(asked.as_args().at(3), b"~*");
     // A clock, and no values.
     let nothing = [&b"$12\r\n"[..], &[1; 8], &[0; 4], b"\r\n"].concat();

@@ -13,7 +13,7 @@ use crate::request::invocation::Invocation;
 use crate::request::target::{ReplyTo, Waiter};
 use crate::shard::locks::{asker_of, Locks, LOST, TAKEN};
 use crate::shard::values::{read, values};
-use crate::txn::coordinator::{Coordinator, CoordinatorAction, Participant, Step};
+use crate::txn::coordinator::{Coordinator, CoordinatorAction, Participant, Protocol, Step};
 use ringfort_commands::internal::two_phase::{id_of, Effect, Effects};
 use ringfort_commands::testing::TestShard;
 use ringfort_commands::{registry, Call};
@@ -96,20 +96,19 @@ impl Model {
         shards.sort_unstable();
         let last = last_of(&shards);
         let lock = || OwnedArgs::new(["0", "account", &last]);
-        let mut coordinator = match is_blind_write(number) {
+        let mut parts = match is_blind_write(number) {
             true => {
                 let (own, number) = (format!("set:{number}"), number.to_string());
                 let args = OwnedArgs::new(["MSET", &own, &number, &last, &number]);
                 let effect = Effect { database: 0, args };
-                let effects = shards.map(|shard| (shard as u16, effect.clone()));
-                Coordinator::of_effects(TransactionId(id), effects.into_iter())
+                let effects = || Effects::new(vec![effect.clone()]);
+                shards.map(|shard| Participant::with_effects(shard as u16, effects()))
             }
-            false => {
-                let parts = shards.map(|shard| Participant::new(shard as u16, lock()));
-                Coordinator::new(TransactionId(id), parts.into())
-            }
+            false => shards.map(|shard| Participant::new(shard as u16, lock())),
         };
-        let steps = coordinator.begin(waits);
+        parts.iter_mut().for_each(|it| it.is_contended = waits);
+        let mut coordinator = Coordinator::new(TransactionId(id), parts.into(), Protocol::TwoPhase);
+        let steps = coordinator.begin();
         self.run(Some(number), coordinator, steps);
     }
 
@@ -152,13 +151,13 @@ impl Model {
                         );
                     }
                 }
-                CoordinatorAction::Retry { .. } | CoordinatorAction::RetryIfRecent => {
-                    let waits = action == CoordinatorAction::Retry { in_order: true };
+                CoordinatorAction::Retry | CoordinatorAction::RetryIfRecent => {
+                    let waits = (running.coordinator.participants.iter()).any(|it| it.had_conflict);
                     let number = self.running.remove(&at).and_then(|one| one.number);
                     self.begin(number.expect("a client's"), waits);
                     return;
                 }
-                CoordinatorAction::OneByOne => unreachable!("no scripts run here"),
+                other => unreachable!("{other:?}"),
             }
         }
     }
@@ -290,9 +289,7 @@ impl Model {
         let (shard, locks) = &mut self.shards[at];
         *locks = Locks::default();
         for (id, share) in shard.databases.txn_records() {
-            if let TxnRecord::Prepared { effects, .. } = share {
-                locks.lock_prepared(id, &effects, Monotonic(0));
-            }
+            locks.lock_prepared(id, &share, Monotonic(0));
         }
     }
 
@@ -309,6 +306,9 @@ impl Model {
                 }
                 TxnRecord::Prepared { decider, .. } => {
                     Coordinator::in_doubt(id, decider, at as u16)
+                }
+                TxnRecord::Staged { participants, .. } => {
+                    Coordinator::unresolved(id, at as u16, &participants)
                 }
             };
             self.run(None, coordinator, steps);

@@ -116,7 +116,8 @@ fn is_free(alone: &Alone) -> bool {
 
 /// Two shards that count as replicated.
 pub(crate) fn start_shared(dir: &std::path::Path) -> Alone {
-    let alone = Alone::start(dir, "everysec");
+    let mut alone = Alone::start(dir, "everysec");
+    alone.worker.cx.turn.is_distributed = true;
     (0..2).for_each(|shard| alone.worker.cx.shared.leadership.set_alone(shard, false));
     alone
 }

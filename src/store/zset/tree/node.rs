@@ -15,12 +15,15 @@ const SPARSE_AT_MOST: usize = 16;
 /// Two neighbours join when they leave room for what may come.
 const JOINED_AT_MOST: usize = 48;
 
+/// Nodes are shared with clones of the tree, so a change copies only its path.
+#[derive(Clone)]
 pub(super) enum TreeNode {
-    /// Shared with copies of the tree.
     Leaf(Arc<TreeLeaf>),
-    /// Always with capacity [`INNER_CHILDREN`], so that memory can be counted in nodes.
-    Inner(Vec<Child>),
+    Inner(Arc<Children>),
 }
+
+/// Always with capacity [`INNER_CHILDREN`], so that memory can be counted in nodes.
+pub(super) struct Children(Vec<Child>);
 
 #[derive(Clone)]
 pub(super) struct TreeLeaf {
@@ -56,9 +59,9 @@ impl NodeCount {
         })
     }
 
-    pub fn new_inner(&mut self) -> Vec<Child> {
+    pub fn new_inner(&mut self) -> Arc<Children> {
         self.inners += 1;
-        Vec::with_capacity(INNER_CHILDREN)
+        Arc::new(Children(Vec::with_capacity(INNER_CHILDREN)))
     }
 
     fn dropped(&mut self, node: &TreeNode) {
@@ -83,6 +86,7 @@ impl TreeNode {
         match self {
             TreeNode::Leaf(leaf) => own(leaf).insert(entry, seek, nodes),
             TreeNode::Inner(children) => {
+                let children = &mut own(children).0;
                 let at = child_for(children, seek);
                 let child = &mut children[at];
                 let split = child.node.insert(entry, seek, nodes);
@@ -108,6 +112,7 @@ impl TreeNode {
         match self {
             TreeNode::Leaf(leaf) => own(leaf).remove(seek),
             TreeNode::Inner(children) => {
+                let children = &mut own(children).0;
                 let at = child_for(children, seek);
                 let child = &mut children[at];
                 if !child.node.remove(seek, nodes) {
@@ -135,6 +140,7 @@ impl TreeNode {
                 own(leaf).ids[at] = id;
             }
             TreeNode::Inner(children) => {
+                let children = &mut own(children).0;
                 let at = child_for(children, seek);
                 let child = &mut children[at];
                 child.node.renumber(id, seek);
@@ -178,7 +184,7 @@ impl TreeNode {
     /// Appends a child; the node must be an inner one with room.
     pub fn adopt(&mut self, child: Child) {
         match self {
-            TreeNode::Inner(children) => children.push(child),
+            TreeNode::Inner(children) => own(children).0.push(child),
             TreeNode::Leaf(_) => unreachable!("a leaf has no children"),
         }
     }
@@ -187,7 +193,7 @@ impl TreeNode {
     pub fn take_only_child(&mut self) -> Option<TreeNode> {
         match self {
             TreeNode::Inner(children) if children.len() == 1 => {
-                children.pop().map(|child| child.node)
+                own(children).0.pop().map(|child| child.node)
             }
             _ => None,
         }
@@ -220,7 +226,9 @@ impl TreeNode {
     fn absorb(&mut self, right: TreeNode) {
         match (self, right) {
             (TreeNode::Leaf(left), TreeNode::Leaf(right)) => own(left).extend(&right, 0),
-            (TreeNode::Inner(left), TreeNode::Inner(mut right)) => left.append(&mut right),
+            (TreeNode::Inner(left), TreeNode::Inner(mut right)) => {
+                own(left).0.append(&mut own(&mut right).0);
+            }
             _ => unreachable!("neighbours have the same depth"),
         }
     }
@@ -240,6 +248,13 @@ impl TreeNode {
                 }
             }
             TreeNode::Inner(children) => {
+                let unshared = match is_due {
+                    true => mover.arc(children),
+                    false => Arc::get_mut(children),
+                };
+                let Some(Children(children)) = unshared else {
+                    return;
+                };
                 if is_due {
                     mover.vec(children);
                 }
@@ -255,16 +270,19 @@ impl TreeNode {
     }
 }
 
-impl Clone for TreeNode {
+impl Clone for Children {
     fn clone(&self) -> Self {
-        match self {
-            TreeNode::Leaf(leaf) => TreeNode::Leaf(leaf.clone()),
-            TreeNode::Inner(children) => {
-                let mut copy = Vec::with_capacity(INNER_CHILDREN);
-                copy.extend_from_slice(children);
-                TreeNode::Inner(copy)
-            }
-        }
+        let mut copy = Vec::with_capacity(INNER_CHILDREN);
+        copy.extend_from_slice(&self.0);
+        Self(copy)
+    }
+}
+
+impl std::ops::Deref for Children {
+    type Target = [Child];
+
+    fn deref(&self) -> &[Child] {
+        &self.0
     }
 }
 
@@ -397,7 +415,8 @@ fn insert_child(
         children.insert(at, child);
         return None;
     }
-    let mut right = nodes.new_inner();
+    let mut sibling = nodes.new_inner();
+    let right = &mut own(&mut sibling).0;
     if at == INNER_CHILDREN {
         right.push(child);
     } else {
@@ -409,7 +428,7 @@ fn insert_child(
             right.insert(at - half, child);
         }
     }
-    Some(Child::of(TreeNode::Inner(right)))
+    Some(Child::of(TreeNode::Inner(sibling)))
 }
 
 /// Joins the sparse child at `at` with the neighbour that leaves more room, if one leaves enough.
@@ -440,8 +459,8 @@ impl TreeNode {
             TreeNode::Inner(children) => {
                 nodes.inners += 1;
                 assert!(!children.is_empty());
-                assert_eq!(children.capacity(), INNER_CHILDREN);
-                for child in children {
+                assert_eq!(children.0.capacity(), INNER_CHILDREN);
+                for child in children.iter() {
                     assert_eq!(child.first(), child.node.first());
                     assert_eq!(child.count, child.node.count());
                     child.node.check(depth_below - 1, nodes);

@@ -1,0 +1,270 @@
+//! Records what a command changes in copies of its keys, as commands on single keys. The shards
+//! log these instead of the new values, so one push does not send a whole queue through the log.
+
+use std::cell::{Cell, RefCell};
+
+use ringfort_protocol::{Args, OwnedArgs, Proto, Reply, Span};
+use ringfort_store::{canonical_int, Databases, Keyspace, Timestamp, ValueRef};
+use smallvec::SmallVec;
+
+use crate::events::run_write;
+use crate::transactions::packed::after_versioned_guards;
+use crate::{for_each_key, registry, streams, Call, CommandError, CommandResult};
+use crate::{Registered, Run, Spread};
+
+/// A change to one key.
+pub struct RecordedWrite {
+    pub database: u16,
+    pub key: Vec<u8>,
+    /// None if only the key's new value can describe it.
+    pub command: Option<RecordedCommand>,
+}
+
+/// A command that repeats a change, if it runs at the same time and with the same seed.
+pub struct RecordedCommand {
+    args: OwnedArgs,
+    seed: u64,
+    /// It depends on neither.
+    is_timeless: bool,
+}
+
+impl RecordedCommand {
+    pub fn payload_bytes(&self) -> usize {
+        self.args.as_args().payload_bytes()
+    }
+
+    /// The command as an effect on `key`, given the wall-clock time at which it ran. None if that
+    /// needs RF.AT, and the cluster does not have it yet.
+    pub fn into_effect(mut self, key: &[u8], now: Timestamp, has_at: bool) -> Option<OwnedArgs> {
+        if has_at {
+            let (mut time, seed) = (itoa::Buffer::new(), self.seed.to_le_bytes());
+            let time = time.format(now.0).as_bytes();
+            self.args.extend_front([&b"RF.AT"[..], key, time, &seed]);
+        }
+        (has_at || self.is_timeless).then_some(self.args)
+    }
+}
+
+/// Writes that do the same to the same value whenever they run, and change one key.
+const TIMELESS: &[&str] = &[
+    "APPEND",
+    "HDEL",
+    "HINCRBY",
+    "HMSET",
+    "HSET",
+    "HSETNX",
+    "LINSERT",
+    "LPOP",
+    "LPUSH",
+    "LPUSHX",
+    "LREM",
+    "LSET",
+    "LTRIM",
+    "RPOP",
+    "RPUSH",
+    "RPUSHX",
+    "SADD",
+    "SETBIT",
+    "SREM",
+    "XACK",
+    "XDEL",
+    "XTRIM",
+    "ZADD",
+    "ZINCRBY",
+    "ZPOPMAX",
+    "ZPOPMIN",
+    "ZREM",
+    "ZREMRANGEBYLEX",
+    "ZREMRANGEBYRANK",
+    "ZREMRANGEBYSCORE",
+];
+
+thread_local! {
+    /// The version of the last recorded write; None while nothing is recorded.
+    static VERSION: Cell<Option<u32>> = const { Cell::new(None) };
+    static WRITES: RefCell<Vec<RecordedWrite>> = const { RefCell::new(Vec::new()) };
+}
+
+/// Runs `call` with `run`, which must use copies whose versions are 0, and returns its writes in
+/// order. Guards with versions are left out: they are checked on the shards.
+pub fn record<R>(call: &Call, run: impl FnOnce(&Call) -> R) -> (R, Vec<RecordedWrite>) {
+    let ((bytes, all), first) = (call.args.parts(), after_versioned_guards(&call.args));
+    let spans: Vec<Span>;
+    let args = match first {
+        1 => call.args,
+        _ => {
+            spans = [&all[..1], &all[first..]].concat();
+            Args::new(bytes, &spans)
+        }
+    };
+    VERSION.set(Some(0));
+    let result = run(&Call { args, ..*call });
+    VERSION.set(None);
+    (result, WRITES.take())
+}
+
+/// Whether a write that is about to run has to go through [`run_recorded`].
+#[inline]
+pub(crate) fn applies_to(command: &Registered) -> bool {
+    let spec = command.command;
+    // Scripts and EXEC are recorded by the commands that they call.
+    VERSION.get().is_some() && !spec.is_scripting() && spec.keys_within.is_none()
+}
+
+/// A key of a write, in one database.
+struct Touched {
+    database: u16,
+    at: usize,
+    existed: bool,
+}
+
+/// Runs a write with a version of its own, which shows the keys that it has changed.
+pub(crate) fn run_recorded(
+    databases: &mut Databases,
+    command: &Registered,
+    call: &Call,
+    run: impl FnOnce(&mut Databases) -> CommandResult,
+) -> CommandResult {
+    let version = VERSION.get().map_or(1, |last| last + 1);
+    VERSION.set(Some(version));
+    let is_local = matches!(command.command.run, Run::Write(_));
+    let numbers = match is_local {
+        true => call.database..call.database + 1,
+        false => 0..databases.count() as u16,
+    };
+    let mut touched = SmallVec::<[Touched; 4]>::new();
+    for_each_key(command.command, &call.args, |at, _| {
+        touched.extend(numbers.clone().map(|database| Touched {
+            database,
+            at,
+            existed: (databases.keyspace(database)).contains(call.arg(at), call.now),
+        }));
+    });
+    let has_one_key =
+        is_local && (touched.iter()).all(|it| call.arg(it.at) == call.arg(touched[0].at));
+    databases.use_version(version);
+    let result = run(databases);
+    databases.use_version(0);
+    touched.retain(|it| {
+        let (keyspace, key) = (databases.keyspace(it.database), call.arg(it.at));
+        // A key that was given an expiry time in the past has changed too.
+        keyspace.marks(key, Timestamp(0)).version == version
+            || it.existed && !keyspace.contains(key, call.now)
+    });
+    let keyspace = databases.keyspace(call.database);
+    WRITES.with_borrow_mut(|writes| {
+        let mut push = |database, key: &[u8], command: Option<(OwnedArgs, bool)>| {
+            let (key, seed) = (key.to_vec(), call.seed);
+            let command = command.map(|(args, is_timeless)| RecordedCommand {
+                args,
+                seed,
+                is_timeless,
+            });
+            writes.push(RecordedWrite {
+                database,
+                key,
+                command,
+            });
+        };
+        let (spec, database) = (command.command, call.database);
+        match (&touched[..], spec.apart, spec.spread) {
+            ([], ..) => {}
+            ([only, ..], ..) if has_one_key && spec.more_keys.is_none() => {
+                let key = call.arg(only.at);
+                push(database, key, Some(itself(keyspace, command, call, key)));
+            }
+            (_, Some(plan), _) => {
+                let is_changed = |key: &[u8]| touched.iter().any(|it| call.arg(it.at) == key);
+                for (key, args) in plan.pieces(spec, &call.args, is_changed, (keyspace, call.now)) {
+                    push(database, key, Some((args, true)));
+                }
+            }
+            (_, _, Spread::ByKey(_)) if is_local => {
+                let words = if spec.name == "MSET" { 2 } else { 1 };
+                for it in &touched {
+                    let args = call
+                        .args
+                        .from(0)
+                        .take(1)
+                        .chain(call.args.from(it.at).take(words));
+                    push(
+                        database,
+                        call.arg(it.at),
+                        Some((OwnedArgs::new(args), false)),
+                    );
+                }
+            }
+            _ => (touched.iter()).for_each(|it| push(it.database, call.arg(it.at), None)),
+        }
+    });
+    result
+}
+
+/// The arguments that repeat a write on one key, and whether they are timeless.
+fn itself(keyspace: &Keyspace, command: &Registered, call: &Call, key: &[u8]) -> (OwnedArgs, bool) {
+    let name = command.command.name;
+    let is_timeless = match keyspace.peek(key, call.now) {
+        // Fields may have expired by then.
+        Some(ValueRef::Hash(hash)) if hash.next_deadline().is_some() => false,
+        Some(ValueRef::Stream(stream)) if name == "XADD" => {
+            match streams::with_id(call, stream.last_id) {
+                Some(args) => return (args, true),
+                None => false,
+            }
+        }
+        _ => !command.is_subcommand && TIMELESS.binary_search(&name).is_ok(),
+    };
+    // Released nodes look up an effect by its name in upper case.
+    let name = match command.is_subcommand {
+        true => call.arg(0),
+        false => name.as_bytes(),
+    };
+    let words = std::iter::once(name).chain(call.args.from(1));
+    (OwnedArgs::new(words), is_timeless)
+}
+
+/// RF.AT key time seed command...: repeats a write as it ran at a wall-clock time. Its keyspace
+/// events were published where it ran first.
+pub(super) fn run_at(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
+    let args = call
+        .args
+        .part(4, call.len() - 4)
+        .ok_or(CommandError::Syntax)?;
+    let command = registry().called(&args, None).map(|it| it.command);
+    let command = command
+        .filter(|it| it.name != "RF.AT")
+        .ok_or(CommandError::Syntax)?;
+    let (Run::Write(run), Some(time), Ok(seed)) = (
+        command.run,
+        canonical_int(call.arg(2)),
+        call.arg(3).try_into(),
+    ) else {
+        return Err(CommandError::Syntax);
+    };
+    let call = Call {
+        args,
+        now: Timestamp(keyspace.at_wall_ms(time).max(0) as u64),
+        seed: u64::from_le_bytes(seed),
+        proto: Proto::Resp2,
+        ..*call
+    };
+    let mut unread = Vec::new();
+    let unread = &mut Reply::new(&mut unread, call.proto);
+    keyspace.without_events(|keyspace| run_write((command, run), keyspace, &call, unread))?;
+    reply.ok();
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn timeless_commands_are_sorted_and_write_one_key() {
+        assert!(TIMELESS.is_sorted());
+        for name in TIMELESS {
+            let command = registry().find(name.as_bytes()).expect("it is there");
+            assert!(command.is_write && command.single_key == Some(1), "{name}");
+        }
+    }
+}

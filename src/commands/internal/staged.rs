@@ -1,0 +1,347 @@
+//! The shard's side of parallel commit. A transaction is committed as soon as every participant has
+//! logged its RF.STAGE. The commands then run with RF.FINISH, at the time of that RF.STAGE. The
+//! protocol is in `node/txn`.
+//!
+//! ```text
+//! RF.STAGE id head item...     the items are those of RF.EXEC (`transactions::packed`)
+//! RF.RESOLVE id replies        replies: 1 if the caller wants those of the commands
+//! ```
+
+use ringfort_protocol::{Args, OwnedArgs, Proto, Reply};
+use ringfort_store::{Databases, Timestamp, TransactionId, TxnRecord};
+use smallvec::SmallVec;
+
+use super::two_phase::{id_of, put_words, PreparedStep, STEP};
+use crate::framework::spec::{Arity, Command, Run};
+use crate::transactions::guards::{is_stamp, VERSIONS_SINCE};
+use crate::transactions::packed::{self, Item, Items};
+use crate::{for_each_key, run_on, tally, Call, CommandError, CommandResult, Flags, Registered};
+
+pub static COMMANDS: &[Command] = &[
+    Command {
+        name: "RF.STAGE",
+        summary: "Votes for a transaction, which commits if all its shards do.",
+        arity: Arity::AtLeast(3),
+        semantics: VERSIONS_SINCE,
+        run: Run::Databases(stage),
+        ..STEP
+    },
+    Command {
+        name: "RF.RESOLVE",
+        summary: "Returns a shard's vote on a transaction; if it has not voted, it never will.",
+        arity: Arity::Exact(3),
+        semantics: VERSIONS_SINCE,
+        run: Run::Databases(resolve),
+        ..STEP
+    },
+];
+
+// The replies of both commands. RF.STAGE may also reply with the shard's fence, as an integer.
+/// The shard has voted for the transaction. The replies of its commands may take this one's place.
+pub const STAGED: &[u8] = b"+STAGED\r\n";
+/// The shard has applied the transaction.
+pub const COMMITTED: &[u8] = b"+COMMITTED\r\n";
+/// The shard has not voted and never will, or has finished the transaction long ago.
+pub const ABORTED: &[u8] = b"+ABORTED\r\n";
+/// A key differs from the copy that the commands ran on.
+pub const CHANGED: &[u8] = b"+CHANGED\r\n";
+/// A key was written since WATCH.
+pub const WATCHED: &[u8] = b"+WATCHED\r\n";
+
+/// The index of the first item of an RF.STAGE.
+const ITEMS_AT: usize = 3;
+/// In a record, the time and the seed precede the items.
+const RECORD_ITEMS_AT: usize = ITEMS_AT + 1;
+
+/// The options of an RF.STAGE.
+#[derive(Debug, PartialEq, Eq)]
+pub struct StageHead {
+    /// The shard's fence, as far as the coordinator knows it.
+    pub fence: u64,
+    /// The transaction has locked its keys earlier, and fails if it has lost them.
+    pub is_locked: bool,
+    pub wants_replies: bool,
+    pub participants: SmallVec<[u16; 8]>,
+}
+
+impl StageHead {
+    /// The fence (u64), a byte of flags, and the participants (u16 each), all little-endian.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut head = self.fence.to_le_bytes().to_vec();
+        head.push(u8::from(self.is_locked) | u8::from(self.wants_replies) << 1);
+        head.extend(self.participants.iter().flat_map(|it| it.to_le_bytes()));
+        head
+    }
+
+    pub fn of(step: &Args) -> Option<Self> {
+        let (fence, rest) = step.get(2)?.split_first_chunk()?;
+        let (flags, shards) = rest.split_first()?;
+        let shards = shards.chunks_exact(2);
+        Some(Self {
+            fence: u64::from_le_bytes(*fence),
+            is_locked: flags & 1 != 0,
+            wants_replies: flags & 2 != 0,
+            participants: shards
+                .map(|it| u16::from_le_bytes([it[0], it[1]]))
+                .collect(),
+        })
+    }
+}
+
+pub fn resolve_args(id: TransactionId, wants_replies: bool) -> OwnedArgs {
+    let word: &[u8] = if wants_replies { b"1" } else { b"0" };
+    OwnedArgs::new([b"RF.RESOLVE", &id.0[..], word])
+}
+
+/// Whether the caller of a step wants [`STAGED`] replaced by [`write_replies`].
+pub fn wants_replies(step: &Args) -> bool {
+    match step.at(0) {
+        b"RF.RESOLVE" => step.at(2) == b"1",
+        _ => StageHead::of(step).is_some_and(|head| head.wants_replies),
+    }
+}
+
+/// The keys that the `step` of a [`TxnRecord::Staged`] reads or writes.
+pub fn for_each_key_of_record(step: &[u8], visit: impl FnMut(&[u8])) {
+    packed::for_each_key_from(&PreparedStep::new(step).args(), RECORD_ITEMS_AT, visit);
+}
+
+fn stage(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandResult {
+    let invalid = || CommandError::new("ERR invalid transaction step");
+    let (id, head) = (id_of(&call.args).zip(StageHead::of(&call.args))).ok_or_else(invalid)?;
+    let items = || Items::starting_at(call.args, ITEMS_AT);
+    let failed = || {
+        let mut guards = items().filter_map(|item| item.guard(&call.args));
+        guards.find(|guard| !guard.holds(databases, call.now))
+    };
+    if !packed::are_stageable(items(), databases.count()) {
+        databases.settle(id);
+        return Err(invalid());
+    } else if call.semantics < VERSIONS_SINCE {
+        // This leader has not heard of the upgrade yet.
+        reply.raw(CHANGED);
+    } else if head.fence != databases.fence() {
+        reply.int(databases.fence() as i64);
+    } else if let Some(guard) = failed() {
+        reply.raw(if is_stamp(guard.state) {
+            CHANGED
+        } else {
+            WATCHED
+        });
+    } else if head.participants.len() == 1 {
+        // One-phase commit. The record is for a coordinator that misses this reply.
+        apply(databases, call, items());
+        databases.put_txn_record(id, &TxnRecord::Committed { others: Vec::new() });
+        reply.raw(COMMITTED);
+    } else {
+        let pins = written_keys(items(), databases.count());
+        let stamp = [call.now.0, call.seed].map(u64::to_le_bytes);
+        let words = std::iter::once(stamp.as_flattened()).chain(call.args.from(ITEMS_AT));
+        databases.put_staged(id, &head.participants, &pins, |out| put_words(words, out));
+        reply.raw(STAGED);
+        return Ok(());
+    }
+    databases.settle(id);
+    Ok(())
+}
+
+/// The keys of the writes among `items`, each with a database in which it may be written.
+fn written_keys(items: Items<'_>, databases: usize) -> SmallVec<[(u16, &[u8]); 8]> {
+    let mut keys = SmallVec::new();
+    for (database, command, args) in items.filter_map(Item::command) {
+        let numbers = match command.command.run {
+            Run::Write(_) => database..database + 1,
+            Run::Databases(_) => 0..databases as u16,
+            _ => continue,
+        };
+        for_each_key(command.command, &args, |at, _| {
+            keys.extend(numbers.clone().map(|number| (number, args.at(at))));
+        });
+    }
+    keys
+}
+
+/// Runs the writes among `items`. They were counted when their replies were computed.
+fn apply(databases: &mut Databases, stamp: &Call, items: Items) {
+    let (_uncounted, mut unread) = (tally::uncounted(), Vec::new());
+    for ((database, command, args), number) in items.filter_map(Item::command).zip(1..) {
+        let call = Call {
+            proto: Proto::Resp2,
+            ..packed::call_within(stamp, number, database, args)
+        };
+        unread.clear();
+        let reply = &mut Reply::new(&mut unread, call.proto);
+        // An error was the command's reply, and does not affect the others.
+        let _ = match command.command.run {
+            // An effect, whose events are published where its command ran.
+            Run::Write(run) if command.command.flags.has(Flags::INTERNAL) => {
+                let keyspace = databases.keyspace_mut(database);
+                keyspace.without_events(|keyspace| run(keyspace, &call, reply))
+            }
+            _ if command.is_write => run_on(databases, command, &call, reply),
+            _ => Ok(()),
+        };
+    }
+}
+
+/// A call with the time and the seed of a record, whose arguments are `step`.
+fn call_of<'a>(step: Args<'a>, call: &Call) -> Call<'a> {
+    let stamp = step.get(ITEMS_AT).unwrap_or_default();
+    let number = |bytes: Option<&[u8; 8]>| bytes.map_or(0, |it| u64::from_le_bytes(*it));
+    Call {
+        args: step,
+        now: Timestamp(number(stamp.first_chunk())),
+        seed: number(stamp.last_chunk()),
+        ..*call
+    }
+}
+
+/// Applies the commands of a staged transaction that has committed.
+pub(super) fn commit(databases: &mut Databases, call: &Call, step: &[u8]) {
+    let step = PreparedStep::new(step);
+    let items = Items::starting_at(step.args(), RECORD_ITEMS_AT);
+    apply(databases, &call_of(step.args(), call), items);
+}
+
+fn resolve(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandResult {
+    let id = id_of(&call.args).ok_or(CommandError::new("ERR invalid transaction id"))?;
+    match databases.txn_record(id) {
+        Some(TxnRecord::Staged { .. }) => reply.raw(STAGED),
+        Some(TxnRecord::Committed { .. }) => reply.raw(COMMITTED),
+        _ => {
+            // Its RF.STAGE may still be on its way, with the old fence.
+            databases.raise_fence();
+            databases.settle(id);
+            reply.raw(ABORTED);
+        }
+    }
+    Ok(())
+}
+
+/// Writes the replies that the commands of a staged transaction will have, as an array. Their keys
+/// are locked, so running them now on copies gives the same result.
+pub fn write_replies(databases: &mut Databases, call: &Call, reply: &mut Reply) {
+    let record = id_of(&call.args).and_then(|id| databases.txn_record(id));
+    let Some(TxnRecord::Staged { step, .. }) = record else {
+        return reply.raw(ABORTED);
+    };
+    let step = PreparedStep::new(&step);
+    let items = Items::starting_at(step.args(), RECORD_ITEMS_AT);
+    let call = call_of(step.args(), call);
+    let written = written_keys(items.clone(), databases.count());
+    let mut copies = databases.copies(written.iter().copied(), call.now);
+    let mut is_written = written.clone();
+    is_written.sort_unstable();
+    // Nothing is limited here, so no command is too long.
+    let _ = packed::run_all(&call, items, reply, |command, call, reply| {
+        let mut keys = SmallVec::<[(u16, &[u8]); 4]>::new();
+        for_each_key(command.command, &call.args, |at, _| {
+            keys.push((call.database, call.arg(at)));
+        });
+        let (copied, others): (Vec<_>, Vec<_>) =
+            (keys.into_iter()).partition(|key| is_written.binary_search(key).is_ok());
+        if !command.is_write && copied.is_empty() {
+            return run_on(databases, command, call, reply);
+        }
+        for (database, key) in others {
+            databases.copy_into(&mut copies, database, key, call.now);
+        }
+        run_on(&mut copies, command, call, reply)
+    });
+    databases.count_lookups_of(&mut copies);
+}
+
+/// Whether a command can be part of an RF.STAGE. A script would have to run twice.
+pub fn is_stageable(command: &Registered) -> bool {
+    let spec = command.command;
+    let is_plain = matches!(spec.run, Run::Read(_) | Run::View(_) | Run::Write(_))
+        || matches!(spec.run, Run::Databases(_)) && !spec.keys.is_empty();
+    is_plain && !spec.is_scripting() && spec.keys_within.is_none()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::internal::two_phase::finish_args;
+    use crate::testing::TestShard;
+
+    const ID: TransactionId = TransactionId(*b"transaction 0001");
+
+    fn stage(shard: &mut TestShard, fence: u64, participants: &[u16], items: &str) -> Vec<u8> {
+        let head = StageHead {
+            fence,
+            is_locked: false,
+            wants_replies: true,
+            participants: participants.into(),
+        };
+        let mut args = OwnedArgs::new([&b"RF.STAGE"[..], &ID.0, &head.encode()]);
+        args.extend(items.split(' '));
+        assert_eq!(StageHead::of(&args.as_args()), Some(head));
+        shard.raw(&args.as_args())
+    }
+
+    fn replies(shard: &mut TestShard) -> String {
+        let (args, mut out) = (resolve_args(ID, true), Vec::new());
+        let call = Call {
+            args: args.as_args(),
+            now: shard.now,
+            seed: 0,
+            database: 0,
+            proto: Proto::Resp2,
+            semantics: Call::SEMANTICS_NEWEST,
+        };
+        let reply = &mut Reply::new(&mut out, call.proto);
+        write_replies(&mut shard.databases, &call, reply);
+        String::from_utf8_lossy(&out).replace("\r\n", " ")
+    }
+
+    #[test]
+    fn commands_run_later_as_they_did_when_they_were_staged() {
+        let mut shard = TestShard::new();
+        shard.run("SET n 1 PX 100");
+        shard.run("SADD s a b c d e f g h i j");
+        let items = "0 2 INCR n 0 2 SPOP s 0 2 SCARD s 0 3 LPUSH n x 0 2 GET other";
+        assert_eq!(stage(&mut shard, 0, &[0, 1], items), STAGED);
+        let expected = replies(&mut shard);
+        let popped = expected.strip_prefix("*5 :2 $1 ").expect("five replies");
+        assert!(popped[1..].starts_with(" :9 -WRONGTYPE") && popped.ends_with("$-1 "));
+        assert_eq!(shard.run("GET n"), "$1 1", "nothing has changed yet");
+        shard.advance(200);
+        assert_eq!(shard.run("RF.SWEEP 0 -1"), ":0", "the key is pinned");
+        assert_eq!(replies(&mut shard), expected);
+        shard.raw(&finish_args(ID, true).as_args());
+        assert_eq!(shard.run(&format!("SISMEMBER s {}", &popped[..1])), ":0");
+        assert_eq!(shard.run("EXISTS n"), ":0", "it has kept its TTL");
+        assert_eq!(shard.raw(&resolve_args(ID, false).as_args()), COMMITTED);
+    }
+
+    #[test]
+    fn a_shard_that_has_denied_its_vote_refuses_a_late_step() {
+        let mut shard = TestShard::new();
+        assert_eq!(shard.raw(&resolve_args(ID, false).as_args()), ABORTED);
+        assert_eq!(stage(&mut shard, 0, &[0, 1], "0 2 INCR n"), b":1\r\n");
+        assert!(!shard.databases.has_txn_records());
+        assert_eq!(stage(&mut shard, 1, &[0], "0 2 INCR n"), COMMITTED);
+        assert_eq!(shard.run("GET n"), "$1 1");
+    }
+
+    #[test]
+    fn failed_guards_and_invalid_items_stage_nothing() {
+        let mut shard = TestShard::new();
+        assert_eq!(stage(&mut shard, 0, &[0, 1], "? 0 k S12345678"), CHANGED);
+        assert_eq!(
+            stage(&mut shard, 0, &[0, 1], "? 0 k V123412345678"),
+            WATCHED
+        );
+        for items in [
+            "0 2 INCR",
+            "99 2 INCR n",
+            "0 1 FLUSHALL",
+            "0 3 EVAL x 0",
+            "x",
+        ] {
+            assert!(stage(&mut shard, 0, &[0, 1], items).starts_with(b"-ERR"));
+        }
+        assert!(!shard.databases.has_txn_records());
+    }
+}

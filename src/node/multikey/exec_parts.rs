@@ -1,0 +1,100 @@
+//! Splits an RF.EXEC whose commands each use one shard, or split by key, into the items of each
+//! shard. Such a transaction needs no values: its commands run where their keys are.
+
+use ringfort_commands::internal::staged::is_stageable;
+use ringfort_commands::transactions::packed::{Item, Items, UNCOUNTED};
+use ringfort_commands::{for_each_key, Spread};
+use ringfort_protocol::{Args, OwnedArgs};
+
+use super::spread::{split_and_join, split_shape};
+use crate::reply::collector::{ExecLayout, ReplySource};
+use crate::request::invocation::Invocation;
+
+pub(crate) struct ExecParts {
+    /// Ordered by shard.
+    pub parts: Vec<(u16, OwnedArgs)>,
+    pub layout: ExecLayout,
+}
+
+/// None if the call is no RF.EXEC, or a command needs keys of several shards at once. With `name`,
+/// each part is a command of that name.
+pub(crate) fn split_exec(
+    call: &Invocation,
+    name: Option<&[u8]>,
+    shard_of: impl Fn(&[u8]) -> u16,
+) -> Option<ExecParts> {
+    call.command.command.keys_within?;
+    let (args, mut parts) = (&call.args, Vec::<(u16, OwnedArgs)>::new());
+    let (mut items, mut sources) = (Items::new(*args), Vec::new());
+    let mut add = |shard: u16, words: &mut dyn Iterator<Item = &[u8]>| {
+        let found = parts.binary_search_by_key(&shard, |part| part.0);
+        if let Err(at) = found {
+            let mut part = OwnedArgs::with_capacity(args.len().min(16), 128);
+            part.extend(name);
+            parts.insert(at, (shard, part));
+        }
+        let (Ok(at) | Err(at)) = found;
+        parts[at].1.extend(words);
+    };
+    loop {
+        let first = items.position();
+        let Some(item) = items.next() else { break };
+        let mut words = args.from(first).take(items.position() - first);
+        match item {
+            Item::Guard { key, .. } => add(shard_of(args.at(key)), &mut words),
+            Item::Known(reply) => sources.push(ReplySource::Known(reply.to_vec())),
+            Item::Found { .. } => return None,
+            Item::Command { .. } => {
+                let (database, command, args) = item.command().filter(|it| is_stageable(it.1))?;
+                let within = Invocation::new(command, args, database, call.caller);
+                if let Some(shard) = only_shard(&within, &shard_of) {
+                    add(shard, &mut words);
+                    sources.push(ReplySource::Shard(shard));
+                    continue;
+                }
+                let Spread::ByKey(merge) = command.command.spread else {
+                    return None;
+                };
+                let (first_key, step) = split_shape(&within);
+                if (args.len() - first_key) % step != 0 {
+                    return None;
+                }
+                let (pieces, join) = split_and_join(&within, merge, &shard_of);
+                for (number, (shard, piece)) in pieces.iter().enumerate() {
+                    add_piece(&mut add, *shard, database, &piece.as_args(), number == 0);
+                }
+                let shards = pieces.iter().map(|piece| piece.0).collect();
+                sources.push(ReplySource::Merged(join, shards));
+            }
+        }
+    }
+    let shards = parts.iter().map(|part| part.0).collect();
+    let layout = ExecLayout { shards, sources };
+    (!parts.is_empty()).then_some(ExecParts { parts, layout })
+}
+
+fn add_piece(
+    add: &mut impl FnMut(u16, &mut dyn Iterator<Item = &[u8]>),
+    shard: u16,
+    database: u16,
+    piece: &Args,
+    is_counted: bool,
+) {
+    let numbers = [database.to_string(), piece.len().to_string()];
+    let head = (!is_counted).then_some(UNCOUNTED).into_iter();
+    let head = head.chain(numbers.iter().map(String::as_bytes));
+    add(shard, &mut head.chain(piece.from(0)));
+}
+
+/// The shard of all keys of a command, if it has keys.
+fn only_shard(call: &Invocation, shard_of: impl Fn(&[u8]) -> u16) -> Option<u16> {
+    if let Some(at) = call.command.single_key {
+        return call.args.get(at).map(shard_of);
+    }
+    let (mut first, mut are_together) = (None, true);
+    for_each_key(call.command.command, &call.args, |at, _| {
+        let shard = shard_of(call.args.at(at));
+        are_together &= *first.get_or_insert(shard) == shard;
+    });
+    first.filter(|_| are_together)
+}

@@ -1,0 +1,128 @@
+//! MGET and EXISTS over several shards, without locks, and without seeing half a transaction.
+//!
+//! Each part (RF.AFTER) names a log index that its shard had applied before the first part was
+//! sent. The leader answers only if no transaction has written the keys since that index. So any
+//! transaction that one part sees had committed before the read began. Its keys in the other shards
+//! were locked by then, and the other parts wait for it. If a leader refuses, the read is repeated
+//! with newer indexes, and finally runs as a transaction.
+
+use ringfort_commands::transactions::guards::VERSIONS_SINCE;
+use ringfort_commands::{registry, Registered, Spread};
+use ringfort_protocol::OwnedArgs;
+use ringfort_store::canonical_int;
+
+use super::cost::has_many_keys;
+use super::spread::split_and_join;
+use super::MultiKeyHost;
+use crate::context::Context;
+use crate::reply::collector::{Collector, Join, PartTargets, SnapshotRead, NEWER};
+use crate::reply::io::Forwarded;
+use crate::request::invocation::Invocation;
+use crate::request::target::ReplyTo;
+
+const TRIES_MAX: u8 = 2;
+
+/// Whether a command that is split across shards has to run this way.
+#[inline]
+pub(crate) fn applies_to(cx: &Context, command: &Registered) -> bool {
+    cx.turn.is_distributed && is_covered(command) && cx.semantics() >= VERSIONS_SINCE
+}
+
+fn is_covered(command: &Registered) -> bool {
+    matches!(command.command.name, "MGET" | "EXISTS") && !planted!(ReadSeesHalf)
+}
+
+pub(crate) fn start(host: &mut impl MultiKeyHost, call: &Invocation, target: ReplyTo) {
+    send(host, SnapshotRead::new(Forwarded::new(call, 0, target)));
+}
+
+fn send(host: &mut impl MultiKeyHost, read: SnapshotRead) {
+    let (call, cx) = (read.request.invocation(), host.cx_mut());
+    let Spread::ByKey(merge) = call.command.command.spread else {
+        unreachable!("{} does not split by key", call.command.full_name)
+    };
+    let (mut parts, join) = split_and_join(&call, merge, |key| cx.shard_of(key));
+    let database = call.database;
+    let (command, targets) = wrap(cx, read, &mut parts, join);
+    for (number, (shard, args)) in parts.into_iter().enumerate() {
+        host.hand_over(Forwarded {
+            shard,
+            database,
+            command,
+            target: targets.of(number),
+            args,
+        });
+    }
+    host.cx_mut().flush_wanted = true;
+}
+
+/// Turns the parts of a read into calls of the returned command, and registers their collector.
+pub(super) fn wrap(
+    cx: &mut Context,
+    read: SnapshotRead,
+    parts: &mut [(u16, OwnedArgs)],
+    join: Join,
+) -> (&'static Registered, PartTargets) {
+    for (shard, args) in parts.iter_mut() {
+        let local = cx
+            .place_here(*shard)
+            .map(|place| cx.shards[place].applied().0 .0);
+        let index = local
+            .max(cx.io.seen_indexes.get(shard).copied())
+            .unwrap_or(0);
+        args.extend_front(["RF.AFTER", itoa::Buffer::new().format(index)]);
+    }
+    let target = read.request.target;
+    let mut collector = Collector::new(target, join, false, parts.len());
+    collector.read = Some(Box::new(read));
+    let command = registry().find(b"RF.AFTER").expect("it is declared");
+    (command, cx.io.collect(collector, target.caller()))
+}
+
+/// Repeats the reads that a leader has refused. Called at the end of each turn.
+#[inline]
+pub(crate) fn repeat(host: &mut impl MultiKeyHost) {
+    if !host.cx().io.queues.refused_reads.is_empty() {
+        repeat_all(host);
+    }
+}
+
+#[cold]
+fn repeat_all(host: &mut impl MultiKeyHost) {
+    // This turn is already ending.
+    let was_held = std::mem::replace(&mut host.cx_mut().turn.is_held, true);
+    for mut read in std::mem::take(&mut host.cx_mut().io.queues.refused_reads) {
+        host.cx_mut().io.seen_indexes.extend(read.newer.drain(..));
+        read.tries += 1;
+        let call = read.request.invocation();
+        match read.tries < TRIES_MAX && !has_many_keys(&call) {
+            true => send(host, read),
+            false => host.run_as_transaction(&call, read.request.target),
+        }
+    }
+    let cx = host.cx_mut();
+    (cx.turn.is_held, cx.flush_wanted) = (was_held, true);
+}
+
+/// At the leader, once the keys of an RF.AFTER are not locked: the read to run, or None if the call
+/// was refused.
+#[cold]
+pub(crate) fn unwrap<'a>(
+    cx: &mut Context,
+    call: &Invocation<'a>,
+    place: usize,
+    target: ReplyTo,
+) -> Option<Invocation<'a>> {
+    let (args, shard) = (call.args.tail().tail(), &cx.shards[place]);
+    let command = registry().called(&args, None).filter(|it| is_covered(it));
+    let Some((command, index)) = command.zip(canonical_int(call.args.at(1))) else {
+        cx.complete_error(target, "ERR invalid read from another node");
+        return None;
+    };
+    if shard.is_unwritten_since(index as u64, args.from(1)) {
+        return Some(Invocation::new(command, args, call.database, call.caller));
+    }
+    let refusal = format!("{NEWER}{} {}\r\n", shard.id.0, shard.applied().0 .0);
+    cx.io.complete(target, refusal.as_bytes());
+    None
+}

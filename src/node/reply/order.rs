@@ -1,0 +1,196 @@
+//! What a connection's unanswered commands require of its next one. Commands for one shard keep
+//! their order by themselves. Otherwise the next command must wait if
+//! - it signals other clients, and an earlier write may not be visible yet. A run of one command,
+//!   such as a bulk load, is exempt;
+//! - it shares a slot with an earlier command that may still be sent, or sent again.
+//!
+//! Replies are numbered in request order. `answered` is the number of the first missing one.
+
+use std::collections::VecDeque;
+
+use smallvec::SmallVec;
+
+use crate::request::target::Seq;
+
+/// Beyond this many comparisons, a command is assumed to share a slot.
+const COMPARISONS_MAX: usize = 8192;
+
+/// What matters about a command for its order.
+#[derive(Default)]
+pub struct Footprint {
+    pub is_write: bool,
+    /// Other clients may take it as a sign that the earlier writes are done.
+    pub signals: bool,
+    /// Equal for the commands of a run; 0 is equal to nothing.
+    pub tag: u32,
+    /// The shard to which it goes as a whole.
+    pub shard: Option<u16>,
+    pub slots: SmallVec<[u16; 8]>,
+    /// It may use keys of any slot.
+    pub has_unknown_keys: bool,
+    /// It may be retried, after later commands have reached its shards.
+    pub may_repeat: bool,
+}
+
+#[derive(Default)]
+pub struct CommandOrder {
+    /// The number after that of the last write.
+    writes_end: u64,
+    /// What all unanswered writes have in common.
+    tag: u32,
+    shard: Option<u16>,
+    /// The number after that of the last command with unknown keys.
+    unknown_keys_end: u64,
+    /// The slots of commands that are deferred or may be repeated, oldest first.
+    slots: VecDeque<UsedSlot>,
+    /// Commands, or calls of PUBLISH, wait in `txn::pipeline`.
+    pub has_deferred: bool,
+    pub has_messages: bool,
+}
+
+struct UsedSlot {
+    seq: Seq,
+    slot: u16,
+    is_write: bool,
+}
+
+impl CommandOrder {
+    /// Whether even a command that sends no signal may have to wait.
+    #[inline]
+    pub fn is_constrained(&mut self, answered: u64) -> bool {
+        while self.slots.front().is_some_and(|it| it.seq.0 < answered) {
+            self.slots.pop_front();
+            if self.slots.is_empty() {
+                self.slots.shrink_to(16);
+            }
+        }
+        !self.slots.is_empty() || self.unknown_keys_end > answered || self.has_deferred
+    }
+
+    #[inline(always)]
+    fn may_signal(&self, answered: u64, tag: u32, shard: Option<u16>) -> bool {
+        self.writes_end <= answered
+            || tag != 0 && tag == self.tag
+            || shard.is_some() && shard == self.shard
+            || planted!(SignalOvertakes)
+    }
+
+    pub fn must_wait(&mut self, answered: u64, command: &Footprint) -> bool {
+        let conflicts = |order: &Self| {
+            let is_shared = |it: &UsedSlot| {
+                (it.is_write || command.is_write) && command.slots.contains(&it.slot)
+            };
+            order.unknown_keys_end > answered
+                || command.has_unknown_keys
+                || order.slots.len() * command.slots.len() > COMPARISONS_MAX
+                || order.slots.iter().any(is_shared)
+        };
+        command.signals && !self.may_signal(answered, command.tag, command.shard)
+            || self.is_constrained(answered) && conflicts(self) && !planted!(TransactionOvertaken)
+    }
+
+    /// Records the command whose reply is `seq`.
+    pub fn note(&mut self, answered: u64, seq: Seq, command: &Footprint) {
+        if command.is_write {
+            self.note_write(answered, seq, command.tag, command.shard);
+        }
+        if command.may_repeat {
+            self.note_slots(seq, command);
+        }
+    }
+
+    /// The same for a command that may become part of a transaction.
+    pub fn note_deferred(&mut self, answered: u64, seq: Seq, command: &Footprint) {
+        if command.is_write {
+            self.note_write(answered, seq, command.tag, None);
+        }
+        self.note_slots(seq, command);
+        self.has_deferred = true;
+    }
+
+    fn note_slots(&mut self, seq: Seq, command: &Footprint) {
+        let is_write = command.is_write;
+        let used = |&slot: &u16| UsedSlot {
+            seq,
+            slot,
+            is_write,
+        };
+        self.slots.extend(command.slots.iter().map(used));
+        if command.has_unknown_keys {
+            self.unknown_keys_end = seq.0 + 1;
+        }
+    }
+
+    #[inline(always)]
+    pub fn note_write(&mut self, answered: u64, seq: Seq, tag: u32, shard: Option<u16>) {
+        let is_first = self.writes_end <= answered;
+        self.tag = if is_first || self.tag == tag { tag } else { 0 };
+        self.shard = shard.filter(|_| is_first || self.shard == shard);
+        self.writes_end = seq.0 + 1;
+    }
+
+    /// Records a write to one shard, unless it has to wait. The order must not be constrained.
+    #[inline(always)]
+    pub fn try_write(
+        &mut self,
+        answered: u64,
+        seq: Seq,
+        tag: u32,
+        shard: u16,
+        signals: bool,
+    ) -> bool {
+        let may_run = !signals || self.may_signal(answered, tag, Some(shard));
+        if may_run {
+            self.note_write(answered, seq, tag, Some(shard));
+        }
+        may_run
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn write(tag: u32, slot: u16, signals: bool) -> Footprint {
+        Footprint {
+            is_write: true,
+            signals,
+            tag,
+            shard: Some(slot / 10),
+            slots: [slot].into_iter().collect(),
+            ..Footprint::default()
+        }
+    }
+
+    #[test]
+    fn a_signal_waits_for_earlier_writes_unless_it_continues_a_run_or_shares_their_shard() {
+        let (set, push) = (1, 2);
+        let mut order = CommandOrder::default();
+        order.note(0, Seq(0), &write(set, 10, false));
+        assert!(!order.must_wait(0, &write(set, 20, false)));
+        assert!(!order.must_wait(0, &write(push, 11, true)));
+        assert!(order.must_wait(0, &write(push, 20, true)));
+        assert!(!order.must_wait(1, &write(push, 20, true)));
+        order.note(1, Seq(1), &write(push, 20, true));
+        assert!(!order.must_wait(1, &write(push, 30, true)));
+        order.note(1, Seq(2), &write(set, 30, false));
+        assert!(order.must_wait(1, &write(push, 30, true)));
+    }
+
+    #[test]
+    fn a_command_waits_for_a_transaction_only_if_they_share_a_slot() {
+        let mut order = CommandOrder::default();
+        let mut transaction = write(0, 10, false);
+        transaction.may_repeat = true;
+        order.note(0, Seq(0), &transaction);
+        let read = |slot| Footprint {
+            is_write: false,
+            ..write(3, slot, false)
+        };
+        assert!(order.must_wait(0, &read(10)) && !order.must_wait(0, &read(11)));
+        assert!(!order.must_wait(1, &read(10)) && !order.is_constrained(1));
+        transaction.has_unknown_keys = true;
+        order.note(1, Seq(1), &transaction);
+        assert!(order.must_wait(1, &read(11)) && !order.must_wait(2, &read(11)));
+    }
+}

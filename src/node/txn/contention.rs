@@ -1,0 +1,125 @@
+//! What a worker has learned from aborted transactions: the shards' fences, and the keys that
+//! transactions of other workers use too. Requests on such a hot key are sent to the leader of its
+//! shard (RF.DELEGATE). They meet there, and commit in batches instead of aborting each other.
+
+use std::collections::{BTreeMap, HashMap};
+
+use ringfort_cluster::Monotonic;
+use ringfort_commands::transactions::packed::can_run;
+use ringfort_commands::{registry, Call, Registered, Spread};
+
+use super::coordinator::Coordinator;
+use super::request::TransactionRequest;
+use super::{batches, driver, TxnHost};
+use crate::context::Context;
+use crate::request::invocation::Invocation;
+use crate::request::target::ReplyTo;
+
+/// A key counts as hot for this long after a conflict. Delegated requests meet none, so the only
+/// way to find out whether it still is hot is to try again.
+const HOT_US: u64 = 2_000_000;
+const HOT_KEYS_MAX: usize = 4096;
+/// Among more keys than this, the one that caused a conflict cannot be told from the others.
+const MARKED_KEYS_MAX: usize = 1024;
+
+const INVALID: &str =
+    "ERR cannot run the delegated command; check that all nodes run the same version";
+
+#[derive(Default)]
+pub(super) struct Contention {
+    /// The shard of each hot key, by its claim, and until when it is hot.
+    hot: HashMap<u64, (u16, Monotonic)>,
+    /// Those that are not 0, by shard.
+    fences: BTreeMap<u16, u64>,
+}
+
+impl Contention {
+    pub fn fence(&self, shard: u16) -> u64 {
+        self.fences.get(&shard).copied().unwrap_or(0)
+    }
+
+    /// Learns from an aborted attempt. Returns whether it has met a conflict.
+    pub fn note(
+        &mut self,
+        cx: &Context,
+        request: &mut TransactionRequest,
+        attempt: &Coordinator,
+    ) -> bool {
+        let mut conflicts = Vec::new();
+        for participant in &attempt.participants {
+            if participant.fence != self.fence(participant.shard) {
+                self.fences.insert(participant.shard, participant.fence);
+            }
+            conflicts.extend(participant.had_conflict.then_some(participant.shard));
+        }
+        if !request.is_blind_write() && request.claims.len() <= MARKED_KEYS_MAX {
+            if self.hot.len() >= HOT_KEYS_MAX {
+                self.hot.clear();
+            }
+            let until = cx.monotonic().plus_us(HOT_US);
+            let claims = request
+                .claims
+                .iter()
+                .filter(|it| conflicts.contains(&it.shard));
+            self.hot
+                .extend(claims.map(|it| (it.hash, (it.shard, until))));
+        }
+        request.contended.extend(&conflicts);
+        !conflicts.is_empty()
+    }
+
+    /// The shard whose leader should coordinate the requests, unless that is this worker.
+    fn coordinator_of(&self, cx: &Context, members: &[TransactionRequest]) -> Option<u16> {
+        // The terms of a script on copies have the newest semantics.
+        let may_leave = !self.hot.is_empty() && cx.semantics() == Call::SEMANTICS_NEWEST;
+        // A slow script must be able to leave its batch, which a delegated one would not be.
+        let is_whole = members.len() == 1 || !members.iter().any(|it| it.runs_scripts);
+        if !may_leave || !is_whole || !members.iter().all(|it| it.may_delegate) {
+            return None;
+        }
+        let claims = members.iter().flat_map(|it| it.claims.iter());
+        let hot = claims.filter_map(|claim| self.hot.get(&claim.hash));
+        let hot = hot.filter(|(_, until)| cx.monotonic() < *until);
+        let shard = hot.map(|(shard, _)| *shard).min()?;
+        let is_here = cx.shared.leadership.leads(shard) && cx.worker_of(shard) == cx.number;
+        (!is_here).then_some(shard)
+    }
+}
+
+/// Runs requests of one connection as one transaction, here or where their hot keys are led.
+pub(super) fn submit(host: &mut impl TxnHost, members: Vec<TransactionRequest>) {
+    let (transactions, cx) = host.transactions_and_cx();
+    let Some(shard) = transactions.contention.coordinator_of(cx, &members) else {
+        return batches::add(host, members);
+    };
+    let mut request = TransactionRequest::batch(members);
+    let mut args = request.with_texts();
+    args.extend_front(["RF.DELEGATE"]);
+    request.claims = Vec::new();
+    let (coordinator, steps) = Coordinator::forward(driver::new_id(cx), shard, args);
+    driver::run(host, coordinator, Some(request), steps);
+}
+
+/// Runs an RF.DELEGATE.
+#[cold]
+pub(crate) fn accept(host: &mut impl TxnHost, call: &Invocation, target: ReplyTo) {
+    let (args, cx) = (call.args.tail(), host.cx_mut());
+    let is_valid = |it: &&Registered| {
+        let is_by_key = matches!(it.command.spread, Spread::Together | Spread::ByKey(_));
+        let names_keys = it.first_key.is_some() || it.command.keys_within.is_some();
+        (is_by_key && names_keys || it.command.is_scripting())
+            && it.runs_on_shards
+            && !it.command.name.starts_with("RF.AFTER")
+            && can_run(it.command, &args, cx.databases())
+    };
+    let Some(command) = registry().called(&args, None).filter(is_valid) else {
+        return cx.complete_error(target, INVALID);
+    };
+    let call = Invocation {
+        command,
+        args,
+        ..*call
+    };
+    let request = TransactionRequest::new(cx, &call, target);
+    batches::add(host, vec![request]);
+}

@@ -1,0 +1,217 @@
+//! Fetches the keys of a transaction. Each leader locks its keys in memory and returns their values
+//! (RF.LOCK). If these are large and this node has a replica, it returns only their versions, and
+//! the values come from that replica ([`COPY`]). An optimistic transaction only copies.
+//!
+//! Shards are locked all at once, without waiting. Those at which an earlier attempt has met a
+//! conflict are locked first, one by one in ascending order, and are waited for. A transaction that
+//! waits therefore holds locks only in lower shards, which rules out deadlocks.
+//!
+//! Two kinds of commands lock more keys while they hold the others:
+//! - SORT with patterns reads keys that depend on values. These are locked in small read-only
+//!   participants with ids of their own, a few at a time, so that no worker stalls.
+//! - A script may use undeclared keys, and runs again once they are fetched. It may write them, so
+//!   they join the participant of their shard.
+
+use ringfort_commands::internal::staged::WATCHED;
+use ringfort_commands::transactions::guards::stamp_state;
+use ringfort_commands::transactions::packed::GUARD;
+use ringfort_protocol::OwnedArgs;
+
+use super::{is_error, Coordinator, CoordinatorAction, Participant, Protocol, Stage, Step};
+use crate::shard::locks::TAKEN;
+use crate::shard::values::LockReply;
+use crate::shard::wanted;
+
+/// The name of a step that the driver runs on a local replica. It has the arguments of RF.LOCK,
+/// with the leader's stamps, if any, in place of the mode.
+pub const COPY: &[u8] = b"RF.COPY";
+
+/// Read-only participants that are being locked at a time.
+const EXTRA_IN_FLIGHT_MAX: usize = 8;
+
+/// Replaces the database in an RF.LOCK that needs no values.
+const NO_VALUES: &str = "-";
+
+impl Coordinator {
+    /// The first steps.
+    pub fn begin(&mut self) -> Vec<Step> {
+        self.stage = Stage::Locking;
+        self.lock_next()
+    }
+
+    fn has_effects(&self) -> bool {
+        self.participants.iter().any(|it| !it.effects.is_empty())
+    }
+
+    /// The steps to send when none is in flight.
+    fn lock_next(&mut self) -> Vec<Step> {
+        if self.failure.is_some() {
+            return self.abort();
+        }
+        let has_effects = self.has_effects();
+        // In two-phase commit, a participant in doubt queries the decider, and must either find the
+        // lock there or revoke it for good. So the decider is never locked along with the others.
+        let locks_decider = has_effects && self.protocol == Protocol::TwoPhase;
+        let mut all = self.participants.iter().enumerate();
+        let first =
+            all.position(|(at, it)| !it.is_locked && (it.is_contended || at == 0 && locks_decider));
+        if let Some(at) = first {
+            return vec![self.fetch(at)];
+        }
+        match self.protocol {
+            Protocol::TwoPhase if has_effects => return self.prepare(0),
+            _ if has_effects => return self.stage_all(),
+            _ => {}
+        }
+        let lacks_values = |at: &usize| {
+            let participant = &self.participants[*at];
+            participant.fetched + 1 < participant.lock.as_args().len()
+        };
+        let missing: Vec<usize> = (0..self.participants.len()).filter(lacks_values).collect();
+        if missing.is_empty() {
+            (self.stage, self.action) = (Stage::Executing, Some(CoordinatorAction::Execute));
+        }
+        missing.into_iter().map(|at| self.fetch(at)).collect()
+    }
+
+    /// The step that fetches the keys which a participant has not returned yet.
+    fn fetch(&mut self, at: usize) -> Step {
+        let participant = &mut self.participants[at];
+        if self.protocol == Protocol::Optimistic {
+            return self.step(at, COPY, b"");
+        }
+        let mode: &[u8] = match (participant.is_locked, participant.is_contended) {
+            (true, _) => b"MORE",
+            (false, true) => b"WAIT",
+            (false, false) => b"TRY",
+        };
+        // The lock may be taken even if the reply is an error.
+        participant.is_locked = true;
+        let mode = [mode, &participant.lock_options].concat();
+        self.step(at, b"RF.LOCK", &mode)
+    }
+
+    fn step(&mut self, at: usize, name: &[u8], mode: &[u8]) -> Step {
+        let participant = &mut self.participants[at];
+        (participant.is_awaited, participant.is_copying) = (true, name == COPY);
+        let mut args = OwnedArgs::new([name, &participant.id(self.id).0, mode]);
+        if participant.effects.is_empty() {
+            let lock = participant.lock.as_args();
+            args.extend(
+                lock.from(0)
+                    .take(1)
+                    .chain(lock.from(1 + participant.fetched)),
+            );
+        } else {
+            args.extend([NO_VALUES]);
+            participant.effects.for_each_key(|key| args.extend([key]));
+        }
+        (at, args)
+    }
+
+    pub(super) fn locked(&mut self, at: usize, reply: &[u8]) -> Vec<Step> {
+        match LockReply::read(reply) {
+            Some(_) if self.failure.is_some() => self.participants[at].is_copying = false,
+            Some(reply) if reply.omits_values() => return vec![self.step(at, COPY, reply.stamps)],
+            Some(reply) if self.falls_back_to_whole_values(at, reply.values) => {
+                return vec![self.fetch(at)];
+            }
+            Some(reply) => {
+                self.participants[at].store(&reply);
+                if let Some(step) = self.lock_next_extra() {
+                    return vec![step];
+                }
+            }
+            None if reply == WATCHED => self.failure = Some(CoordinatorAction::Watched),
+            None => {
+                let participant = &mut self.participants[at];
+                let is_refused = [TAKEN, "CLUSTERDOWN", "BUSY"]
+                    .iter()
+                    .any(|it| is_error(reply, it));
+                participant.is_locked &= !is_refused || participant.fetched > 0;
+                self.fail(at, reply);
+            }
+        }
+        self.when_all_replied(Self::lock_next)
+    }
+
+    /// Whether the local replica of a locked shard has failed to supply its values.
+    pub fn lacks_replica(&self) -> bool {
+        let mut all = self.participants.iter();
+        all.any(|it| it.is_copying && it.is_locked)
+    }
+
+    /// Locks extra keys that the command only reads. [`CoordinatorAction::Execute`] follows again.
+    pub fn lock_extra(&mut self, extra: Vec<Participant>) -> Vec<Step> {
+        let next = self.participants.len();
+        self.stage = Stage::LockingExtra { next };
+        let numbered = extra.into_iter().zip(1..);
+        (self.participants).extend(numbered.map(|(it, extra)| Participant { extra, ..it }));
+        let steps = (0..EXTRA_IN_FLIGHT_MAX).filter_map(|_| self.lock_next_extra());
+        steps.collect()
+    }
+
+    fn lock_next_extra(&mut self) -> Option<Step> {
+        match self.stage {
+            Stage::LockingExtra { next } if next < self.participants.len() => {
+                self.stage = Stage::LockingExtra { next: next + 1 };
+                Some(self.fetch(next))
+            }
+            _ => None,
+        }
+    }
+
+    /// Fetches more keys, which a script may also write. [`CoordinatorAction::Execute`] follows
+    /// again. None of `more` may be contended: their locks cannot be waited for any more.
+    pub fn lock_more(&mut self, more: Vec<Participant>) -> Vec<Step> {
+        for new in more {
+            match (self.participants).binary_search_by_key(&new.shard, |it| it.shard) {
+                Ok(at) => self.participants[at]
+                    .lock
+                    .extend(new.lock.as_args().from(1)),
+                Err(at) => self.participants.insert(at, new),
+            }
+        }
+        self.begin()
+    }
+
+    /// Whether a leader of an older version did not understand a request for partial values. The
+    /// participant's lock then asks for whole values, and has to be sent again.
+    fn falls_back_to_whole_values(&mut self, at: usize, values: &[u8]) -> bool {
+        let participant = &mut self.participants[at];
+        let lock = participant.lock.as_args();
+        let database = lock.get(0).and_then(wanted::plain);
+        let is_ignored = participant.fetched == 0 && !wanted::is_answer(values);
+        let Some(database) = database.filter(|_| is_ignored) else {
+            return false;
+        };
+        participant.lock = OwnedArgs::new(std::iter::once(&database[..]).chain(lock.from(1)));
+        // RF.LOCK is idempotent, so the same mode is sent again.
+        participant.is_locked = false;
+        true
+    }
+
+    /// Takes the values that have arrived since the last call.
+    pub fn take_values(&mut self) -> impl Iterator<Item = Vec<u8>> + '_ {
+        let values = self.participants.iter_mut().map(|it| &mut it.values);
+        values.map(std::mem::take).filter(|it| !it.is_empty())
+    }
+
+    /// The keys of the extra participants.
+    pub fn extra_keys(&self) -> impl Iterator<Item = Vec<u8>> + '_ {
+        let extra = self.participants.iter().filter(|it| it.extra > 0);
+        extra.flat_map(|it| it.lock.as_args().from(1).map(<[u8]>::to_vec))
+    }
+}
+
+impl Participant {
+    fn store(&mut self, reply: &LockReply) {
+        let lock = self.lock.as_args();
+        let keys = lock.from(0).skip(1 + self.fetched);
+        for (key, stamp) in keys.zip(reply.key_stamps()) {
+            self.guards.extend([GUARD, b"0", key, &stamp_state(stamp)]);
+        }
+        self.fetched = lock.len().saturating_sub(1);
+        (self.values, self.is_copying) = (reply.values.to_vec(), false);
+    }
+}

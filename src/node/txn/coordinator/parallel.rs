@@ -1,0 +1,143 @@
+//! Parallel commit, as in CockroachDB: the votes are the decision.
+//!
+//! 1. Each participant locks its keys, checks its guards, and logs its commands together with the
+//!    list of all participants (RF.STAGE). The transaction is committed once all of them have done
+//!    so, and the client gets its reply. A sole participant applies its commands at once.
+//! 2. The participants apply their commands and release their locks (RF.FINISH).
+//! 3. They drop their commit records (RF.FORGET).
+//!
+//! RF.STAGE is never sent twice, so a refusal is final. If a vote is unknown, RF.RESOLVE queries
+//! it. A shard that has not voted then raises its fence, which rejects that RF.STAGE if it still
+//! arrives. Whoever collects all votes thus reaches the same decision, with or without the
+//! coordinator.
+
+use ringfort_commands::internal::staged::{
+    resolve_args, StageHead, ABORTED, CHANGED, COMMITTED, STAGED, WATCHED,
+};
+use ringfort_commands::internal::two_phase::{finish_args, stage_args};
+use ringfort_protocol::replies::integer;
+use ringfort_store::TransactionId;
+
+use super::{is_error, Coordinator, CoordinatorAction, Protocol, Stage, Step, QUERIES_MAX};
+use crate::shard::locks::{LOST, TAKEN};
+
+/// See [`Coordinator::releases_readers`].
+const STAGED_READERS_MAX: usize = 2;
+
+impl Coordinator {
+    /// Takes over a transaction that `shard` has staged.
+    pub fn unresolved(id: TransactionId, shard: u16, participants: &[u16]) -> (Self, Vec<Step>) {
+        let mut coordinator = Self::of_orphan(id, shard, participants);
+        let steps = coordinator.broadcast(Stage::Resolving, Self::aborted, |_, it| {
+            (it.shard != shard).then(|| resolve_args(id, false))
+        });
+        (coordinator, steps)
+    }
+
+    /// Handles another shard's vote on an orphan. Only the orphan's own shard is finished.
+    pub(super) fn resolved(&mut self, reply: &[u8]) -> Vec<Step> {
+        let is_last = !self.participants.iter().any(|it| it.is_awaited);
+        let commits = match reply {
+            COMMITTED => true,
+            ABORTED => planted!(OrphanCommitsAlone),
+            STAGED if is_last && self.failure.is_none() => !planted!(OrphanAbortsAlone),
+            STAGED if !is_last => return Vec::new(),
+            // Another shard may still know the outcome. Otherwise the next scan tries again.
+            _ => {
+                self.failure = Some(CoordinatorAction::Unknown);
+                return self.when_all_replied(Self::aborted);
+            }
+        };
+        self.send_to_decider(Stage::Forgetting, finish_args(self.id, commits))
+    }
+
+    /// Commits a command that has run on locked keys and has effects.
+    pub(super) fn stage_writers(&mut self) -> Vec<Step> {
+        let readers = self.participants.iter().filter(|it| it.effects.is_empty());
+        match self.releases_readers && readers.count() > STAGED_READERS_MAX {
+            true => self.release_readers(),
+            false => self.stage_all(),
+        }
+    }
+
+    pub(super) fn stage_all(&mut self) -> Vec<Step> {
+        let (id, all) = (self.id, &mut self.participants);
+        // Readers that were released have nothing to vote on.
+        all.retain(|it| {
+            it.is_locked || !it.effects.is_empty() || self.protocol != Protocol::Parallel
+        });
+        let mut head = StageHead {
+            fence: 0,
+            is_locked: false,
+            wants_replies: self.layout.is_some(),
+            participants: all.iter().map(|it| it.shard).collect(),
+        };
+        self.broadcast(Stage::Staging, Self::all_voted, |_, it| {
+            (head.fence, head.is_locked) = (it.fence, it.is_locked);
+            (it.is_locked, it.is_prepared) = (true, true);
+            let (effects, mut guards) = (
+                std::mem::take(&mut it.effects),
+                std::mem::take(&mut it.guards),
+            );
+            if planted!(CopiesNotValidated) {
+                guards.clear();
+            }
+            Some(stage_args(id, &head, effects, &guards.as_args()))
+        })
+    }
+
+    /// Handles the reply to an RF.STAGE or RF.RESOLVE.
+    pub(super) fn voted(&mut self, at: usize, reply: &[u8]) -> Vec<Step> {
+        let is_sole = self.participants.len() == 1;
+        let participant = &mut self.participants[at];
+        // An error of RF.RESOLVE says nothing about the vote.
+        let is_unknown = is_error(reply, "UNKNOWN") && !planted!(LostVoteTakenForRefusal)
+            || is_error(reply, "") && participant.queries > 0;
+        if is_unknown && planted!(LostVoteTakenForConsent) {
+            participant.replies = STAGED.to_vec();
+        } else if is_unknown && participant.queries < QUERIES_MAX {
+            (participant.is_awaited, participant.queries) = (true, participant.queries + 1);
+            return vec![(at, resolve_args(self.id, self.layout.is_some()))];
+        } else if reply == STAGED || reply == COMMITTED || reply.starts_with(b"*") {
+            participant.is_prepared = !is_sole;
+            participant.replies = reply.to_vec();
+        } else if is_error(reply, "") && !is_unknown {
+            // The step was not logged, but may have locked the keys.
+            participant.is_prepared = false;
+            participant.is_locked = !is_error(reply, TAKEN) && !is_error(reply, LOST);
+            self.fail(at, reply);
+        } else if !is_unknown {
+            (participant.is_prepared, participant.is_locked) = (false, false);
+            participant.had_conflict |= reply == CHANGED;
+            participant.fence = integer(reply).map_or(participant.fence, |fence| fence as u64);
+            match reply {
+                WATCHED => self.failure = Some(CoordinatorAction::Watched),
+                ABORTED => _ = self.failure.get_or_insert(CoordinatorAction::RetryIfRecent),
+                _ => _ = self.failure.get_or_insert(CoordinatorAction::Retry),
+            }
+        }
+        self.when_all_replied(Self::all_voted)
+    }
+
+    fn all_voted(&mut self) -> Vec<Step> {
+        if self.failure.is_some() {
+            // This is safe even if ABORTED came from a shard that has long forgotten a commit: all
+            // shards have finished the transaction then.
+            return self.abort();
+        }
+        let replies = self.participants.iter().map(|it| &it.replies[..]);
+        let replies: Vec<&[u8]> = replies.collect();
+        if replies.iter().any(|it| it.is_empty()) {
+            // The participants collect the votes themselves.
+            return self.end(Some(CoordinatorAction::Unknown));
+        }
+        if let Some((layout, proto)) = &self.layout {
+            match layout.join(&replies, *proto) {
+                Some(reply) => self.reply = reply,
+                // A shard has finished the transaction by itself, and its replies are gone.
+                None => self.action = Some(CoordinatorAction::Unknown),
+            }
+        }
+        self.committed()
+    }
+}

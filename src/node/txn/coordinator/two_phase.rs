@@ -1,0 +1,145 @@
+//! Two-phase commit of a transaction whose keys are locked. Every released version speaks it.
+//!
+//! 1. Read-only participants confirm that their locks have held (RF.RELEASE). All the others but
+//!    one prepare their effects (RF.PREPARE). A blind write (MSET) locks and prepares in one step
+//!    (RF.TAKE).
+//! 2. The remaining one, the decider, commits with a single log entry (RF.COMMIT), and the client
+//!    gets its reply. The decider has the largest effects, because prepared effects are logged,
+//!    stored and read once more.
+//! 3. The prepared participants apply their effects (RF.FINISH), and the decider drops its commit
+//!    record (RF.FORGET).
+//!
+//! Locks exist only in the leaders' memory. If one is lost before 2, the transaction aborts and is
+//! retried. If the reply to 2 is lost, the decider is queried (RF.OUTCOME). If it has not
+//! committed, it never will, and the transaction is retried without the client noticing.
+
+use ringfort_commands::internal::two_phase::{commit_args, finish_args, prepare_args, take_args};
+use ringfort_store::TransactionId;
+
+use super::{
+    id_args, is_error, Coordinator, CoordinatorAction, Protocol, Stage, Step, QUERIES_MAX,
+};
+use crate::shard::locks::{LOST, TAKEN};
+
+impl Coordinator {
+    /// Takes over a transaction that `shard` has prepared. The query forces `decider` to decide.
+    pub fn in_doubt(id: TransactionId, decider: u16, shard: u16) -> (Self, Vec<Step>) {
+        let mut coordinator = Self::of_orphan(id, decider, &[shard]);
+        let steps = coordinator.send_to_decider(Stage::InDoubt, id_args("RF.OUTCOME", id));
+        (coordinator, steps)
+    }
+
+    pub(super) fn doubt_answered(&mut self, reply: &[u8]) -> Vec<Step> {
+        let commits = match reply {
+            b":1\r\n" => !planted!(DoubtDecidedAlone),
+            b":0\r\n" => false,
+            _ => return self.end(None),
+        };
+        // The commit record stays, because other participants may be in doubt too.
+        self.decider = 1;
+        self.send_to_decider(Stage::Forgetting, finish_args(self.id, commits))
+    }
+
+    /// Chooses the decider and prepares the others.
+    pub(super) fn prepare_all(&mut self) -> Vec<Step> {
+        let all = &self.participants;
+        let changed = (0..all.len()).filter(|&at| !all[at].effects.is_empty());
+        // Reversed, so that the first one wins a tie.
+        let decider = (changed.rev()).max_by_key(|&at| all[at].effects.payload_bytes());
+        if decider.is_some() {
+            self.protocol = Protocol::TwoPhase;
+        }
+        self.prepare(decider.unwrap_or(all.len()))
+    }
+
+    /// Has only the read-only participants confirm their locks. The others then stage.
+    pub(super) fn release_readers(&mut self) -> Vec<Step> {
+        let id = self.id;
+        self.broadcast(Stage::Preparing, Self::all_prepared, |_, it| {
+            it.effects.is_empty().then(|| id_args("RF.RELEASE", id))
+        })
+    }
+
+    pub(super) fn prepare(&mut self, decider: usize) -> Vec<Step> {
+        self.decider = decider;
+        let (id, shard) = (self.id, self.participants.get(decider));
+        let shard = shard.map_or(0, |it| it.shard);
+        self.broadcast(Stage::Preparing, Self::all_prepared, |at, it| {
+            it.effect_args = it.effects.words();
+            if at == decider {
+                return None;
+            }
+            let effects = std::mem::take(&mut it.effects);
+            it.is_prepared = !effects.is_empty();
+            Some(match (it.is_prepared, it.is_locked) {
+                (true, true) => prepare_args(id, shard, effects),
+                (true, false) => take_args(id, shard, effects),
+                (false, _) => id_args("RF.RELEASE", it.id(id)),
+            })
+        })
+    }
+
+    pub(super) fn prepared(&mut self, at: usize, reply: &[u8]) -> Vec<Step> {
+        let participant = &mut self.participants[at];
+        if !participant.is_prepared {
+            participant.is_locked = false;
+            if reply != b":1\r\n" {
+                self.fail(at, format!("-{LOST}").as_bytes());
+            }
+        } else if is_error(reply, "") {
+            // Only RF.TAKE can meet a conflicting lock, and then there is nothing to undo.
+            participant.is_prepared = !is_error(reply, TAKEN);
+            self.fail(at, reply);
+        }
+        self.when_all_replied(Self::all_prepared)
+    }
+
+    fn all_prepared(&mut self) -> Vec<Step> {
+        if self.failure.is_some() {
+            return self.abort();
+        }
+        let Some(decider) = self.participants.get_mut(self.decider) else {
+            // Nothing was changed, and all locks have held.
+            let reply = std::mem::take(&mut self.reply);
+            return self.end(Some(CoordinatorAction::Committed(reply)));
+        };
+        if self.protocol == Protocol::Parallel {
+            return self.stage_all();
+        }
+        let effects = std::mem::take(&mut decider.effects);
+        let prepared = self.participants.iter().filter(|it| it.is_prepared);
+        let others: Vec<u16> = prepared.map(|it| it.shard).collect();
+        self.send_to_decider(Stage::Committing, commit_args(self.id, &others, effects))
+    }
+
+    /// Handles the reply to RF.COMMIT.
+    pub(super) fn decided(&mut self, reply: &[u8]) -> Vec<Step> {
+        if !is_error(reply, "") || planted!(DecisionAnsweredEarly) {
+            self.committed()
+        } else if is_error(reply, "UNKNOWN") && !planted!(DecisionTakenForRefused) {
+            self.query(0)
+        } else {
+            self.fail(self.decider, reply);
+            self.abort()
+        }
+    }
+
+    fn query(&mut self, tries: u32) -> Vec<Step> {
+        self.send_to_decider(Stage::Querying { tries }, id_args("RF.OUTCOME", self.id))
+    }
+
+    pub(super) fn queried(&mut self, reply: &[u8], tries: u32) -> Vec<Step> {
+        match reply {
+            b":1\r\n" if planted!(TransactionRepeated) => {
+                self.end(Some(CoordinatorAction::RetryIfRecent))
+            }
+            b":1\r\n" => self.committed(),
+            // Either it did not commit and never will, or others have finished it and dropped the
+            // record. Aborting is safe in both cases: in the second no participant is prepared.
+            b":0\r\n" => self.give_up(CoordinatorAction::RetryIfRecent),
+            _ if tries + 1 < QUERIES_MAX => self.query(tries + 1),
+            // The prepared participants keep querying the decider themselves.
+            _ => self.end(Some(CoordinatorAction::Unknown)),
+        }
+    }
+}

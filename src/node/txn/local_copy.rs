@@ -1,0 +1,77 @@
+//! Supplies a transaction's values from this node's replica of a shard, whichever node leads it.
+//! Large values are copy-on-write, so this takes constant time.
+
+use ringfort_cluster::Monotonic;
+use ringfort_protocol::{OwnedArgs, Proto, Reply};
+
+use super::TxnHost;
+use crate::context::Context;
+use crate::request::target::ReplyTo;
+use crate::shard::values::{hand_over, LockReply, Stamps};
+
+const BEHIND: &[u8] = b"-TRYAGAIN the local replica is behind\r\n";
+
+/// How long locks are held for a replica to catch up. The leader then has to send the values.
+const WAIT_US_MAX: u64 = 500_000;
+
+/// A [`COPY`](super::coordinator::COPY) step.
+pub(super) struct LocalCopy {
+    shard: u16,
+    args: OwnedArgs,
+    target: ReplyTo,
+    until: Monotonic,
+}
+
+/// Runs a step on the worker of its shard, now or once the replica has caught up.
+pub(super) fn start(host: &mut impl TxnHost, shard: u16, args: OwnedArgs, target: ReplyTo) {
+    let copy = LocalCopy {
+        shard,
+        args,
+        target,
+        until: host.cx().monotonic().plus_us(WAIT_US_MAX),
+    };
+    host.task(host.cx().worker_of(shard), move |there| {
+        let (transactions, cx) = there.transactions_and_cx();
+        if !copy.try_reply(cx) {
+            transactions.copies.push(copy);
+        }
+    });
+}
+
+/// Replies to the steps whose replicas have caught up. Called at the end of each turn.
+pub(super) fn resume(host: &mut impl TxnHost) {
+    let (transactions, cx) = host.transactions_and_cx();
+    transactions.copies.retain(|copy| !copy.try_reply(cx));
+}
+
+impl LocalCopy {
+    /// Returns false if the replica has yet to reach the state in which the keys were locked.
+    fn try_reply(&self, cx: &mut Context) -> bool {
+        let (args, place, now) = (self.args.as_args(), cx.place(self.shard), cx.now());
+        let is_late = cx.monotonic() > self.until;
+        let (shard, locked) = (&mut cx.shards[place], Stamps::read(args.at(2)));
+        let mut call = shard.read_call(args, 0, now, 0, Proto::Resp2);
+        // At another time, other keys would have expired.
+        call.now = locked.map_or(call.now, |it| it.now);
+        let encoded = Stamps::encode(&shard.databases, &call, shard.applied().0);
+        let own = Stamps::read(&encoded).expect("it was just encoded");
+        // Without versions, only the stamp of a missing key proves anything.
+        let is_versioned = shard.databases.has_versions() || own.keys.iter().all(|it| *it == 0);
+        let is_usable = match locked {
+            Some(locked) => own.keys == locked.keys,
+            None => !args.from(4).any(|key| shard.may_change_soon(key)),
+        };
+        if is_usable && is_versioned && shard.standing.is_held {
+            let values = hand_over(&mut shard.databases, &call, &mut cx.io.locked_values);
+            let (values, stamps, mut reply) = (&values[..], &encoded[..], Vec::new());
+            LockReply { values, stamps }.write(&mut Reply::new(&mut reply, call.proto));
+            cx.io.complete_with(self.target, reply);
+        } else if locked.is_some_and(|it| own.index < it.index) && !is_late {
+            return false;
+        } else {
+            cx.io.complete(self.target, BEHIND);
+        }
+        cx.flush_wanted = true;
+        true
+    }
+}

@@ -1,0 +1,384 @@
+//! Keeps the order of a connection's commands where it matters, without waiting for each reply.
+//!
+//! A command is sent at once unless [`CommandOrder`] says that it must wait for an earlier one. It
+//! is then deferred, and so are all later writes of the connection. Transactions are deferred too,
+//! at least to the end of the turn. Once the earlier commands have their replies, the deferred ones
+//! are sent together. If they depend on each other, they run as one transaction, which keeps their
+//! order however many shards they use. So a pipeline takes two rounds, whatever its length.
+//!
+//! A node with one worker and no peers applies writes in order anyway, and skips all this.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use ringfort_cluster::{slot_of, Slot};
+use ringfort_commands::scripting::ScriptText;
+use ringfort_commands::transactions::packed::Items;
+use ringfort_commands::{for_each_key, Merge, Session, Spread};
+use ringfort_settings::PipelineOrder;
+use ringfort_store::hash_key;
+
+use super::batches::WEIGHT_MAX;
+use super::multi::may_read_more;
+use super::request::TransactionRequest;
+use super::{contention, TxnHost};
+use crate::context::Context;
+use crate::multikey::gather::{self, GatherRoute};
+use crate::multikey::gathered::named_keys;
+use crate::multikey::snapshot_reads;
+use crate::multikey::spread::{send_parts, split_and_join};
+use crate::reply::io::Forwarded;
+use crate::reply::order::{CommandOrder, Footprint};
+use crate::request::invocation::{ClientCall, Invocation};
+use crate::request::target::{ConnKey, Seq};
+
+/// The bytes of a script that tell it from others.
+const SCRIPT_TAG_BYTES: usize = 1024;
+
+/// The connections of a worker that have deferred commands.
+pub(super) type Pipelines = BTreeMap<(u32, u32), Pipeline>;
+
+#[derive(Default)]
+pub(super) struct Pipeline {
+    commands: VecDeque<Deferred>,
+    /// Calls of PUBLISH. Each waits for all replies before its own, and needs no transaction.
+    messages: VecDeque<(Seq, Forwarded)>,
+    /// The weight of all that was deferred since the pipeline was last empty.
+    weight: usize,
+    /// The commands wait for all replies before theirs.
+    waits: bool,
+}
+
+struct Deferred {
+    seq: Seq,
+    request: TransactionRequest,
+    route: Route,
+    footprint: Footprint,
+}
+
+/// How a command runs by itself.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Route {
+    Shard(u16),
+    Split(Merge),
+    Transaction,
+}
+
+/// What only the caller knows about the scripts of a command.
+#[derive(Default)]
+pub(crate) struct ScriptFacts {
+    /// They may use undeclared keys.
+    pub finds_keys: bool,
+    pub is_slow: bool,
+    /// The script that the call names by digest.
+    pub text: Option<ScriptText>,
+}
+
+/// Whether the order of this session's commands is kept here. Cluster clients expect none between
+/// slots, and memcached's commands send no signals.
+#[inline(always)]
+pub(crate) fn is_kept(cx: &Context, session: &Session) -> bool {
+    cx.turn.is_distributed && !session.is_cluster && !session.is_items
+}
+
+#[inline(always)]
+pub(crate) fn is_strict(cx: &Context) -> bool {
+    cx.live.pipeline_order == PipelineOrder::Strict
+}
+
+/// Like [`defers`], for a command with one key in `shard`.
+#[inline(always)]
+pub(crate) fn defers_simple(
+    host: &mut impl TxnHost,
+    session: &mut Session,
+    call: &ClientCall,
+    shard: u16,
+) -> bool {
+    let (cx, command) = (host.cx_mut(), call.invocation.command);
+    if !session.is_ordered && !is_strict(cx) {
+        let tag = command.id as u32 + 1;
+        if !command.is_write
+            || cx
+                .io
+                .outbox(call.conn)
+                .try_write(tag, shard, command.signals)
+        {
+            return false;
+        }
+    }
+    let is_deferred = defers(host, call, ScriptFacts::default());
+    update_session(host.cx_mut(), session, call.conn);
+    is_deferred
+}
+
+/// Tells the session how the last command constrains the next one.
+#[inline]
+pub(crate) fn update_session(cx: &mut Context, session: &mut Session, conn: ConnKey) {
+    let outbox = cx.io.outbox(conn);
+    session.waits_for_reply |= outbox.sequencing.waits;
+    session.is_ordered = outbox.is_ordered();
+}
+
+/// For a command that cannot be deferred: whether it has to run after all replies have arrived.
+pub(crate) fn must_wait(cx: &mut Context, call: &ClientCall) -> bool {
+    let (command, is_strict) = (call.invocation.command, is_strict(cx));
+    let outbox = cx.io.outbox(call.conn);
+    let footprint = Footprint {
+        is_write: command.is_write || is_strict,
+        signals: command.signals || is_strict,
+        ..Footprint::default()
+    };
+    let must_wait = outbox.is_ordered() || outbox.must_wait(&footprint);
+    if !must_wait {
+        outbox.note(&footprint);
+    }
+    must_wait
+}
+
+/// Defers a command on keys, unless it can be sent now. The caller must then do that.
+#[inline(never)]
+pub(crate) fn defers(host: &mut impl TxnHost, call: &ClientCall, scripts: ScriptFacts) -> bool {
+    let (transactions, cx) = host.transactions_and_cx();
+    let call = &call.in_place();
+    let (route, footprint) = classify(cx, &call.invocation, scripts.finds_keys);
+    let outbox = cx.io.outbox(call.conn);
+    let waits = outbox.must_wait(&footprint);
+    // The deferred commands wait only for what is before the first of them.
+    let follows = outbox.order.has_deferred && (footprint.is_write || footprint.may_repeat);
+    if !waits && !follows && route != Route::Transaction {
+        outbox.note(&footprint);
+        return false;
+    }
+    let seq = outbox.next_place();
+    outbox.note_deferred(&footprint);
+    let target = cx.io.target_of(call);
+    let mut request = TransactionRequest::new(cx, &call.invocation, target);
+    request.texts.extend(scripts.text);
+    request.is_batchable &= !scripts.is_slow;
+    let pipeline = transactions.pipelines.entry(key_of(call.conn)).or_default();
+    pipeline.waits |= waits;
+    pipeline.weight += request.weight();
+    if pipeline.weight >= WEIGHT_MAX || !request.is_batchable {
+        cx.io.hold_next(&target);
+    }
+    pipeline.commands.push_back(Deferred {
+        seq,
+        request,
+        route,
+        footprint,
+    });
+    cx.flush_wanted = true;
+    true
+}
+
+/// Defers a PUBLISH of a connection that waits for replies.
+pub(crate) fn defer_message(host: &mut impl TxnHost, call: &ClientCall) {
+    let (transactions, cx) = host.transactions_and_cx();
+    let outbox = cx.io.outbox(call.conn);
+    let seq = outbox.next_place();
+    outbox.note_write();
+    outbox.order.has_messages = true;
+    let message = Forwarded::new(&call.invocation, 0, cx.io.target_of(call));
+    let pipeline = transactions.pipelines.entry(key_of(call.conn)).or_default();
+    pipeline.weight += 1 + (call.invocation.args.payload_bytes() >> 10);
+    if pipeline.weight >= WEIGHT_MAX {
+        cx.io.hold_next(&message.target);
+    }
+    pipeline.messages.push_back((seq, message));
+}
+
+fn key_of(conn: ConnKey) -> (u32, u32) {
+    (conn.place, conn.uses)
+}
+
+fn classify(cx: &Context, call: &Invocation, finds_keys: bool) -> (Route, Footprint) {
+    let (command, args) = (call.command, &call.args);
+    let mut footprint = Footprint {
+        is_write: command.is_write,
+        signals: command.signals,
+        tag: command.id as u32 + 1,
+        has_unknown_keys: finds_keys || may_read_more(command, args),
+        ..Footprint::default()
+    };
+    for_each_key(command.command, args, |at, _| {
+        footprint.slots.push(slot_of(args.at(at)).0);
+    });
+    if command.command.keys_within.is_some() {
+        let mut commands = Items::new(*args).filter_map(|item| item.command());
+        (footprint.signals, footprint.tag) = (commands.any(|it| it.1.signals), 0);
+    } else if command.command.is_scripting() {
+        let script = args.at(1);
+        let hash = hash_key(
+            (0, script.len() as u64),
+            &script[..script.len().min(SCRIPT_TAG_BYTES)],
+        );
+        footprint.tag = hash as u32 | 1 << 31;
+    }
+    let mut shards = footprint
+        .slots
+        .iter()
+        .map(|it| cx.reader.map.shard_of(Slot(*it)).0);
+    // A command without keys only fails, or is a script, for which any shard will do.
+    let first = shards.next().unwrap_or(0);
+    let route = match command.command.spread {
+        _ if footprint.has_unknown_keys => Route::Transaction,
+        _ if shards.all(|shard| shard == first) => Route::Shard(first),
+        Spread::ByKey(merge) if merge != Merge::Ok => Route::Split(merge),
+        _ => Route::Transaction,
+    };
+    match route {
+        Route::Shard(shard) => footprint.shard = Some(shard),
+        Route::Split(_) => footprint.may_repeat = snapshot_reads::applies_to(cx, command),
+        Route::Transaction => footprint.may_repeat = true,
+    }
+    if is_strict(cx) {
+        (footprint.is_write, footprint.signals) = (true, true);
+        (footprint.tag, footprint.shard) = (0, None);
+    }
+    (route, footprint)
+}
+
+impl Pipeline {
+    /// Whether all commands before `seq` have their replies. A closed connection only counts them.
+    fn is_next(&self, cx: &Context, conn: ConnKey, seq: Seq) -> bool {
+        match cx.io.outbox_of(conn) {
+            Some(outbox) => outbox.first_unanswered() >= seq.0,
+            None => {
+                let firsts = [
+                    self.commands.front().map(|it| it.seq),
+                    self.messages.front().map(|it| it.0),
+                ];
+                let deferred = self.commands.len() + self.messages.len();
+                cx.io.lingering_replies(conn) <= deferred
+                    && firsts.iter().flatten().all(|it| it.0 >= seq.0)
+            }
+        }
+    }
+
+    fn has_due_message(&self, cx: &Context, conn: ConnKey) -> bool {
+        (self.messages.front()).is_some_and(|it| self.is_next(cx, conn, it.0))
+    }
+
+    fn has_due_commands(&self, cx: &Context, conn: ConnKey) -> bool {
+        (self.commands.front()).is_some_and(|it| !self.waits || self.is_next(cx, conn, it.seq))
+    }
+
+    /// The first command, and those after it that may share a transaction with it.
+    fn take_group(&mut self) -> Vec<Deferred> {
+        let batchable = self
+            .commands
+            .iter()
+            .take_while(|it| it.request.is_batchable);
+        let count = batchable.count().max(1);
+        self.waits = count < self.commands.len();
+        self.commands.drain(..count).collect()
+    }
+}
+
+fn connections(pipelines: &Pipelines) -> impl Iterator<Item = (ConnKey, &Pipeline)> {
+    (pipelines.iter()).map(|(&(place, uses), it)| (ConnKey { place, uses }, it))
+}
+
+/// Whether [`release`] has anything to do.
+pub(super) fn has_due(pipelines: &Pipelines, cx: &Context) -> bool {
+    connections(pipelines)
+        .any(|(conn, it)| it.has_due_commands(cx, conn) || it.has_due_message(cx, conn))
+}
+
+/// Sends the deferred commands that need not wait any longer. Called before each turn is proposed.
+#[inline]
+pub(crate) fn release(host: &mut impl TxnHost) {
+    if !host.transactions().pipelines.is_empty() {
+        release_all(host);
+    }
+}
+
+fn release_all(host: &mut impl TxnHost) {
+    // A turn that ended in between would find the pipelines half released.
+    let was_held = std::mem::replace(&mut host.cx_mut().turn.is_held, true);
+    let mut pipelines = std::mem::take(&mut host.transactions().pipelines);
+    pipelines.retain(|&(place, uses), pipeline| {
+        let conn = ConnKey { place, uses };
+        if host.cx().io.outbox_of(conn).is_none() && host.cx().io.lingering_replies(conn) == 0 {
+            // It was closed in place of an UNKNOWN reply, as if the server had crashed.
+            return false;
+        }
+        while pipeline.has_due_message(host.cx(), conn) {
+            let (_, message) = pipeline.messages.pop_front().expect("it is due");
+            host.publish(&message);
+        }
+        if pipeline.has_due_commands(host.cx(), conn) {
+            let is_next = pipeline.is_next(host.cx(), conn, pipeline.commands[0].seq);
+            let group = pipeline.take_group();
+            let is_all = pipeline.commands.is_empty() && pipeline.messages.is_empty();
+            send(host, conn, group, is_next, is_all);
+        }
+        let (has_commands, has_messages) =
+            (!pipeline.commands.is_empty(), !pipeline.messages.is_empty());
+        host.cx_mut()
+            .io
+            .set_deferred(conn, has_commands, has_messages);
+        has_commands || has_messages
+    });
+    host.transactions().pipelines = pipelines;
+    host.cx_mut().turn.is_held = was_held;
+}
+
+/// `is_next`: no earlier command is in flight. `is_all`: no later one is deferred.
+fn send(host: &mut impl TxnHost, conn: ConnKey, group: Vec<Deferred>, is_next: bool, is_all: bool) {
+    let (mut order, first) = (CommandOrder::default(), group[0].seq.0);
+    let are_independent = group.iter().all(|it| {
+        let must_wait = order.must_wait(first, &it.footprint);
+        order.note(first, it.seq, &it.footprint);
+        !must_wait && it.route != Route::Transaction
+    });
+    if !are_independent {
+        let mut members: Vec<_> = group.into_iter().map(|it| it.request).collect();
+        for request in &mut members {
+            // The delegate would not know the client's id for CLIENT TRACKING NOLOOP.
+            request.may_delegate = is_next && request.target.author == 0;
+        }
+        return transact(host, members);
+    }
+    if is_next && is_all {
+        host.cx_mut().io.set_order(conn, order);
+    }
+    for Deferred { request, route, .. } in &group {
+        let (call, target) = (&request.invocation(), request.target);
+        match *route {
+            Route::Shard(shard) => host.send(call, shard, target),
+            Route::Split(_) if snapshot_reads::applies_to(host.cx(), call.command) => {
+                snapshot_reads::start(host, call, target);
+            }
+            Route::Split(merge) => {
+                let (parts, join) = split_and_join(call, merge, |key| host.cx().shard_of(key));
+                send_parts(host, call, parts, join, target);
+            }
+            Route::Transaction => unreachable!("transactions are never independent"),
+        }
+    }
+}
+
+fn transact<H: TxnHost>(host: &mut H, members: Vec<TransactionRequest>) {
+    let is_alone = |it: &super::request::Claim| host.cx().shared.leadership.decides_alone(it.shard);
+    let needs_no_locks = |only: &TransactionRequest| {
+        only.claims.iter().all(is_alone)
+            && gather::route(host, &named_keys(&only.invocation())) != GatherRoute::Transaction
+    };
+    match &members[..] {
+        // This may end a turn, so it has to wait for the end of this one.
+        [only] if needs_no_locks(only) => {
+            let (args, target) = (only.with_texts(), only.target);
+            let call = Forwarded {
+                shard: 0,
+                database: only.database,
+                command: only.command,
+                target,
+                args,
+            };
+            host.task_after_turn(host.cx().number, move |host| {
+                gather::run_for(host, &call.invocation(), target)
+            });
+        }
+        _ => contention::submit(host, members),
+    }
+}

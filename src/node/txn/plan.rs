@@ -1,0 +1,203 @@
+//! Chooses how an attempt of a transaction fetches its keys and commits, and builds its
+//! coordinator.
+
+use std::collections::BTreeMap;
+
+use ringfort_cluster::ShardMap;
+use ringfort_commands::internal::two_phase::{Effect, Effects};
+use ringfort_commands::transactions::guards::VERSIONS_SINCE;
+use ringfort_commands::transactions::packed::versioned_guards;
+use ringfort_protocol::OwnedArgs;
+use ringfort_store::TransactionId;
+
+use super::coordinator::{Coordinator, Participant, Protocol, Step, STAGE_BYTES_MAX};
+use super::driver::{new_id, Transactions};
+use super::request::TransactionRequest;
+use crate::context::Context;
+use crate::multikey::cost::has_many_keys;
+use crate::multikey::exec_parts::split_exec;
+use crate::multikey::gathered::{databases_of, named_keys};
+use crate::multikey::spread::split;
+use crate::shard::values::LockOptions;
+use crate::shard::wanted;
+
+/// What a plan depends on, other than its request. Another thread may use it.
+#[derive(Clone, Copy)]
+pub(super) struct Cluster {
+    pub map: ShardMap,
+    pub databases: usize,
+    /// All nodes know key versions and parallel commit.
+    pub has_versions: bool,
+}
+
+impl Cluster {
+    pub fn of(cx: &Context) -> Self {
+        Self {
+            map: cx.reader.map,
+            databases: cx.databases(),
+            has_versions: cx.semantics() >= VERSIONS_SINCE && !planted!(UsesTwoPhaseCommit),
+        }
+    }
+}
+
+/// The coordinator of the next attempt, and its first steps.
+pub(super) fn start(
+    transactions: &Transactions,
+    cx: &mut Context,
+    request: &mut TransactionRequest,
+) -> (Coordinator, Vec<Step>) {
+    let (id, cluster) = (new_id(cx), Cluster::of(cx));
+    let mut coordinator = match by_commands(cx, id, request) {
+        Some(coordinator) if coordinator.participants.len() == 1 && !request.is_blind_write() => {
+            let whole = OwnedArgs::clone(&request.args);
+            return Coordinator::forward(id, coordinator.participants[0].shard, whole);
+        }
+        Some(coordinator) => coordinator,
+        None => {
+            if request.keys.is_empty() {
+                request.keys = named_keys(&request.invocation());
+            }
+            let participants = participants(transactions, cx, request, &request.keys);
+            let has_replicas = (participants.iter()).all(|it| cx.shared.leadership.holds(it.shard));
+            let protocol = match cluster.has_versions {
+                true if has_replicas && request.may_run_unlocked() => Protocol::Optimistic,
+                true => Protocol::Parallel,
+                false => Protocol::TwoPhase,
+            };
+            Coordinator::new(id, participants, protocol)
+        }
+    };
+    coordinator.releases_readers = request.names_unwritten_keys();
+    for participant in &mut coordinator.participants {
+        participant.fence = transactions.contention.fence(participant.shard);
+        participant.is_contended = request.contended.contains(&participant.shard);
+    }
+    let steps = coordinator.begin();
+    (coordinator, steps)
+}
+
+/// The coordinator of a request whose commands can run on their shards, if it is one.
+fn by_commands(
+    cx: &Context,
+    id: TransactionId,
+    request: &TransactionRequest,
+) -> Option<Coordinator> {
+    let (cluster, call) = (Cluster::of(cx), request.invocation());
+    if request.is_blind_write() {
+        return Some(of_blind_write(cluster, id, request));
+    }
+    if !cluster.has_versions || request.runs_scripts || has_many_keys(&call) {
+        return None;
+    }
+    let split = split_exec(&call, None, |key| cx.shard_of(key))?;
+    let is_small =
+        |(_, items): &(u16, OwnedArgs)| items.as_args().payload_bytes() <= STAGE_BYTES_MAX;
+    let is_local = |(shard, _): &(u16, OwnedArgs)| cx.shared.leadership.holds(*shard);
+    // Reads of locked keys need no log entries, and local replicas supply their large values.
+    let reads_locally = !call.command.is_write && split.parts.iter().all(is_local);
+    if !split.parts.iter().all(is_small) || reads_locally && split.parts.len() > 1 {
+        return None;
+    }
+    let participant = |(shard, items)| Participant::with_effects(shard, Effects::of_items(items));
+    let participants = split.parts.into_iter().map(participant).collect();
+    Some(Coordinator::of_parts(
+        id,
+        participants,
+        split.layout,
+        call.caller.proto,
+    ))
+}
+
+/// The coordinator of an MSET.
+fn of_blind_write(
+    cluster: Cluster,
+    id: TransactionId,
+    request: &TransactionRequest,
+) -> Coordinator {
+    let parts = split(&request.invocation(), |key| cluster.map.shard_of_key(key).0);
+    let is_small = |(_, args): &(u16, OwnedArgs)| args.as_args().payload_bytes() <= STAGE_BYTES_MAX;
+    let protocol = match cluster.has_versions && parts.iter().all(is_small) {
+        true => Protocol::Parallel,
+        false => Protocol::TwoPhase,
+    };
+    let database = request.database;
+    let participants = parts.into_iter().map(|(shard, args)| {
+        Participant::with_effects(shard, Effects::new(vec![Effect { database, args }]))
+    });
+    Coordinator::new(id, participants.collect(), protocol)
+}
+
+/// The coordinator of a very large request. It may be planned on any thread.
+pub(super) fn two_phase(
+    cluster: Cluster,
+    id: TransactionId,
+    request: &TransactionRequest,
+    has_replica: impl Fn(u16) -> bool,
+) -> Coordinator {
+    let old = Cluster {
+        has_versions: false,
+        ..cluster
+    };
+    match request.is_blind_write() {
+        true => of_blind_write(old, id, request),
+        false => {
+            let participants = locks(cluster, request, &request.keys, false, has_replica);
+            Coordinator::new(id, participants, Protocol::TwoPhase)
+        }
+    }
+}
+
+/// The participants that fetch `keys`, ordered by shard.
+pub(super) fn participants(
+    transactions: &Transactions,
+    cx: &Context,
+    request: &TransactionRequest,
+    keys: &[Vec<u8>],
+) -> Vec<Participant> {
+    let bare = request.needs_no_entries(&transactions.predictor);
+    let has_replica = |shard| !request.lacks_replica && cx.shared.leadership.holds(shard);
+    let mut participants = locks(Cluster::of(cx), request, keys, bare, has_replica);
+    for participant in &mut participants {
+        participant.fence = transactions.contention.fence(participant.shard);
+    }
+    participants
+}
+
+/// `bare`: large streams that have to travel are fetched without their entries.
+fn locks(
+    cluster: Cluster,
+    request: &TransactionRequest,
+    keys: &[Vec<u8>],
+    bare: bool,
+    has_replica: impl Fn(u16) -> bool,
+) -> Vec<Participant> {
+    let databases = databases_of(&request.invocation(), cluster.databases);
+    let database = match databases.len() {
+        1 => databases.start.to_string(),
+        _ => "*".to_string(),
+    };
+    let shard_of = |key: &[u8]| cluster.map.shard_of_key(key).0;
+    let has_replica = |shard| cluster.has_versions && has_replica(shard);
+    let mut by_shard: BTreeMap<u16, (OwnedArgs, Vec<_>)> = BTreeMap::new();
+    for key in keys {
+        let shard = shard_of(key);
+        let new = || match bare && !has_replica(shard) {
+            true => (OwnedArgs::new([wanted::bare(&database)]), Vec::new()),
+            false => (OwnedArgs::new([&database]), Vec::new()),
+        };
+        by_shard.entry(shard).or_insert_with(new).0.extend([key]);
+    }
+    for guard in versioned_guards(&request.args.as_args()) {
+        let lock = by_shard.get_mut(&shard_of(guard.key));
+        lock.into_iter().for_each(|(_, guards)| guards.push(guard));
+    }
+    let participants = by_shard.into_iter().map(|(shard, (lock, guards))| {
+        let mut participant = Participant::new(shard, lock);
+        // A guard with a version shows that all nodes are upgraded, even if this one has not heard.
+        if cluster.has_versions || !guards.is_empty() {
+            participant.lock_options = LockOptions::encode(has_replica(shard), &guards);
+        }
+        participant
+    });
+    participants.collect()
+}

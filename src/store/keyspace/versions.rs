@@ -1,0 +1,280 @@
+//! Key versions, which WATCH, memcached's CAS and optimistic transactions compare. They are
+//! replicated data: snapshots carry them and digests include them.
+//!
+//! Each write in the log has a random, non-zero 32-bit version, and every key that it changes
+//! stores that. A missing key stores nothing, so the keyspace also remembers the hashes of the
+//! keys that were created last. Before semantics version 5 all versions are 0.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use super::{is_due, Keyspace};
+use crate::table::TablePosition;
+use crate::Timestamp;
+
+/// How many creations are remembered. If more keys than this are created while a missing key is
+/// watched, and any key is removed, the watched key counts as changed.
+const CREATIONS_MAX: usize = 2048;
+
+/// The version state of one keyspace.
+#[derive(Default)]
+pub(crate) struct Versions {
+    /// The version of the running write.
+    pub current: u32,
+    /// The hash and previous version of the last key that the running write has opened for editing.
+    edited: Option<(u64, u32)>,
+    /// The running write has reported a keyspace event.
+    pub(super) has_notified: bool,
+    pub history: KeyHistory,
+    /// The hashes of the keys that prepared transactions will write, with their counts. Expiry and
+    /// eviction spare these keys.
+    pub pins: BTreeMap<u64, u32>,
+}
+
+/// The creations and removals of keys. The counters wrap.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct KeyHistory {
+    creations: u32,
+    removals: u32,
+    /// The low hash bits of the last created keys, oldest first.
+    created: VecDeque<u32>,
+}
+
+/// What WATCH remembers of a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyState {
+    /// The expiry time is included because memcached's `touch` keeps the version.
+    Present {
+        version: u32,
+        deadline: Option<Timestamp>,
+    },
+    /// With the counters of the keyspace's history.
+    Missing { creations: u32, removals: u32 },
+}
+
+impl KeyHistory {
+    #[inline]
+    fn note_creation(&mut self, hash: u32) {
+        if self.created.len() == CREATIONS_MAX {
+            self.created.pop_front();
+        }
+        self.created.push_back(hash);
+        self.creations = self.creations.wrapping_add(1);
+    }
+
+    /// Whether a key that is missing now may have existed since the counters had these values.
+    fn may_have_existed(&self, hash: u64, creations: u32, removals: u32) -> bool {
+        let since = self.creations.wrapping_sub(creations) as usize;
+        match self.created.len().checked_sub(since) {
+            Some(older) => self.created.range(older..).any(|it| *it == hash as u32),
+            None => removals != self.removals,
+        }
+    }
+
+    /// Empty if nothing has happened yet.
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let counters = [&self.creations, &self.removals].into_iter();
+        let numbers = counters.chain(&self.created);
+        match *self == Self::default() {
+            true => Vec::new(),
+            false => numbers.flat_map(|number| number.to_le_bytes()).collect(),
+        }
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Self {
+        let numbers = bytes.chunks_exact(4).flat_map(<[u8; 4]>::try_from);
+        let mut numbers = numbers.map(u32::from_le_bytes);
+        Self {
+            creations: numbers.next().unwrap_or(0),
+            removals: numbers.next().unwrap_or(0),
+            created: numbers.take(CREATIONS_MAX).collect(),
+        }
+    }
+}
+
+impl Versions {
+    #[inline]
+    pub(super) fn note_creation(&mut self, hash: u64) {
+        if self.current != 0 {
+            self.history.note_creation(hash as u32);
+        }
+    }
+
+    #[inline]
+    pub(crate) fn note_removal(&mut self) {
+        let removals = &mut self.history.removals;
+        *removals = removals.wrapping_add(u32::from(self.current != 0));
+    }
+
+    #[inline]
+    pub(super) fn is_pinned(&self, hash: u64) -> bool {
+        !self.pins.is_empty() && self.pins.contains_key(&hash)
+    }
+}
+
+impl Keyspace {
+    /// Sets the version of the following writes, and returns the previous one. With 0 they leave
+    /// no history.
+    #[inline]
+    pub fn use_version(&mut self, version: u32) -> u32 {
+        std::mem::replace(&mut self.versions.current, version)
+    }
+
+    /// See [`Databases::has_versions`](crate::Databases::has_versions).
+    pub fn has_versions(&self) -> bool {
+        self.versions.current != 0
+    }
+
+    /// Gives the entry at `place` the current version, in a way that can be undone.
+    #[inline]
+    pub(super) fn stamp_edit(&mut self, hash: u64, place: TablePosition) {
+        let (entry, versions) = (self.table.entry_mut(place), &mut self.versions);
+        if entry.version() != versions.current {
+            versions.edited = Some((hash, entry.version()));
+            entry.set_version(versions.current);
+        }
+    }
+
+    /// Starts a write command.
+    #[inline(always)]
+    pub fn begin_write(&mut self) {
+        (self.versions.edited, self.versions.has_notified) = (None, false);
+    }
+
+    /// Whether the running write has opened a key for editing without reporting a keyspace event.
+    /// The caller decides whether that key was changed.
+    #[inline(always)]
+    pub fn has_silent_edit(&self) -> bool {
+        self.versions.edited.is_some() && !self.versions.has_notified
+    }
+
+    /// The running write has left `key` as it was, so the key gets its version back.
+    pub fn undo_edit(&mut self, key: &[u8]) {
+        let hash = self.hash(key);
+        if let Some((_, version)) = self.versions.edited.take().filter(|it| it.0 == hash) {
+            self.set_version(key, version);
+        }
+    }
+
+    /// Overwrites the version of a key that the running write has changed or just loaded.
+    pub fn set_version(&mut self, key: &[u8], version: u32) {
+        if let Some((place, _)) = self.table.find(self.hash(key), key) {
+            self.table.entry_mut(place).set_version(version);
+        }
+    }
+
+    /// The state of a key, for [`Keyspace::is_unchanged`].
+    pub fn key_state(&self, key: &[u8], now: Timestamp) -> KeyState {
+        let history = &self.versions.history;
+        match self.find_live(key, now) {
+            Some(entry) => KeyState::Present {
+                version: entry.version(),
+                deadline: entry.deadline(),
+            },
+            None => KeyState::Missing {
+                creations: history.creations,
+                removals: history.removals,
+            },
+        }
+    }
+
+    /// Whether a key has been neither written nor removed since it was in `state`.
+    pub fn is_unchanged(&self, key: &[u8], state: KeyState, now: Timestamp) -> bool {
+        let KeyState::Missing {
+            creations,
+            removals,
+        } = state
+        else {
+            return self.key_state(key, now) == state;
+        };
+        let (hash, history) = (self.hash(key), &self.versions.history);
+        match self.table.find(hash, key) {
+            Some((_, entry)) if !is_due(entry, now) => false,
+            // It may have been created and have expired, without a removal so far.
+            Some(_) => !history.may_have_existed(hash, creations, !history.removals),
+            None => !history.may_have_existed(hash, creations, removals),
+        }
+    }
+
+    /// Whether a prepared transaction will write the key.
+    pub fn is_pinned(&self, key: &[u8]) -> bool {
+        !self.versions.pins.is_empty() && self.versions.is_pinned(self.hash(key))
+    }
+
+    /// An empty keyspace for a write that is applied on another thread. Its history is then
+    /// passed to [`Keyspace::append_history`].
+    pub fn for_offloaded_write(&self) -> Keyspace {
+        let mut keyspace = self.elsewhere();
+        keyspace.seed = self.seed;
+        keyspace
+    }
+
+    pub fn take_history(&mut self) -> KeyHistory {
+        std::mem::take(&mut self.versions.history)
+    }
+
+    pub fn append_history(&mut self, later: KeyHistory) {
+        let history = &mut self.versions.history;
+        let creations = history.creations.wrapping_add(later.creations);
+        (later.created.into_iter()).for_each(|hash| history.note_creation(hash));
+        history.creations = creations;
+        history.removals = history.removals.wrapping_add(later.removals);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Deadline, Limits};
+
+    const NOW: Timestamp = Timestamp(1_000);
+
+    fn keyspace() -> Keyspace {
+        Keyspace::new((1, 2), Limits::default())
+    }
+
+    fn set(keyspace: &mut Keyspace, key: &str, deadline: Deadline) {
+        keyspace.versions.current += 1;
+        keyspace.set_str(key.as_bytes(), b"v", deadline, NOW);
+    }
+
+    #[test]
+    fn a_write_of_the_same_value_is_a_change() {
+        let mut keyspace = keyspace();
+        set(&mut keyspace, "k", Deadline::None);
+        let state = keyspace.key_state(b"k", NOW);
+        set(&mut keyspace, "other", Deadline::None);
+        assert!(keyspace.is_unchanged(b"k", state, NOW));
+        set(&mut keyspace, "k", Deadline::None);
+        assert!(!keyspace.is_unchanged(b"k", state, NOW));
+    }
+
+    #[test]
+    fn a_missing_key_that_came_and_went_has_changed() {
+        let mut keyspace = keyspace();
+        let state = keyspace.key_state(b"k", NOW);
+        set(&mut keyspace, "other", Deadline::None);
+        keyspace.remove(b"other", NOW);
+        assert!(keyspace.is_unchanged(b"k", state, NOW));
+        set(&mut keyspace, "k", Deadline::None);
+        keyspace.remove(b"k", NOW);
+        assert!(!keyspace.is_unchanged(b"k", state, NOW));
+    }
+
+    #[test]
+    fn a_change_is_not_missed_when_the_history_overflows() {
+        let later = Timestamp(3_000);
+        let mut keyspace = keyspace();
+        let state = keyspace.key_state(b"k", NOW);
+        set(&mut keyspace, "expired", Deadline::At(Timestamp(2_000)));
+        set(&mut keyspace, "k", Deadline::None);
+        for number in 0..CREATIONS_MAX {
+            set(&mut keyspace, &number.to_string(), Deadline::None);
+        }
+        assert!(keyspace.is_unchanged(b"untouched", state, later));
+        assert!(!keyspace.is_unchanged(b"expired", state, later));
+        keyspace.remove(b"k", NOW);
+        assert!(!keyspace.is_unchanged(b"k", state, later));
+        let history = &keyspace.versions.history;
+        assert_eq!(KeyHistory::decode(&history.encode()), *history);
+    }
+}

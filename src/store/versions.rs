@@ -1,0 +1,135 @@
+//! The version state of a whole shard (`keyspace/versions.rs`), and how snapshots carry it: as keys
+//! of the `wall` keyspace, which exist only at the instant when a capture begins.
+
+use std::hash::Hasher;
+
+use siphasher::sip::SipHasher13;
+
+use super::keyspace::KeyHistory;
+use super::{Databases, Deadline, KeyState, Timestamp};
+
+/// Nothing here has a deadline, so any time will do.
+const ANY_TIME: Timestamp = Timestamp(0);
+
+/// Present once the shard has applied a write with a version.
+const MARKER: &[u8] = b"versions";
+
+fn history_key(database: usize) -> Vec<u8> {
+    format!("history {database}").into_bytes()
+}
+
+impl Databases {
+    /// Sets the version of the following writes in all databases.
+    #[inline(always)]
+    pub fn use_version(&mut self, version: u32) {
+        if (self.version == 0) != (version == 0) {
+            self.version = version;
+            // Reads see only one keyspace, and need to know whether there are versions.
+            self.iter_mut().for_each(|_| {});
+        }
+        self.version = version;
+    }
+
+    /// Whether the last write had a version. All later ones then have one too.
+    pub fn has_versions(&self) -> bool {
+        self.version != 0
+    }
+
+    /// A number that changes when the key changes in any database. It is 0 if the key is missing.
+    pub fn key_stamp(&self, key: &[u8], now: Timestamp) -> u64 {
+        let used = self.in_use().iter().zip(0u16..);
+        let stamps = used
+            .filter(|it| !it.0.is_empty())
+            .map(|(keyspace, number)| {
+                let KeyState::Present { version, deadline } = keyspace.key_state(key, now) else {
+                    return 0;
+                };
+                let mut hasher = SipHasher13::new();
+                hasher.write(&(u64::from(number) << 32 | u64::from(version)).to_le_bytes());
+                hasher.write(&deadline.map_or(0, |at| at.0).to_le_bytes());
+                hasher.finish()
+            });
+        stamps.fold(0, u64::wrapping_add)
+    }
+
+    /// Whether a prepared transaction will write the key in any database.
+    pub fn is_pinned(&self, key: &[u8]) -> bool {
+        self.has_txn_records() && self.in_use().iter().any(|it| it.is_pinned(key))
+    }
+
+    /// The keys and values under which a snapshot stores the version state.
+    pub(super) fn version_records(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
+        let histories = self.iter().map(|it| it.versions.history.encode());
+        let histories = histories.enumerate().filter(|(_, bytes)| !bytes.is_empty());
+        let marker = self.has_versions().then(|| (MARKER.into(), b"on".into()));
+        let histories = histories.map(|(number, bytes)| (history_key(number), bytes));
+        marker.into_iter().chain(histories).collect()
+    }
+
+    /// Runs `begin`, which starts a capture, with those records in place.
+    pub(super) fn with_version_records(&mut self, begin: impl FnOnce(&mut Self)) {
+        let records = self.version_records();
+        for (key, bytes) in &records {
+            (self.wall).set_bytes(key, bytes.clone(), true, Deadline::None, ANY_TIME);
+        }
+        begin(self);
+        for (key, _) in &records {
+            self.wall.remove(key, ANY_TIME);
+        }
+    }
+
+    /// Takes the version state out of the records of a snapshot.
+    pub(super) fn recall_versions(&mut self) {
+        if !self.wall.remove(MARKER, ANY_TIME) {
+            return;
+        }
+        // Any version but 0: the next write sets its own.
+        self.use_version(1);
+        for number in 0..self.count() {
+            let key = history_key(number);
+            if let Ok(Some(bytes)) = self.wall.peek_str(&key, ANY_TIME) {
+                let history = bytes.with_bytes(KeyHistory::decode);
+                self.keyspace_mut(number as u16).versions.history = history;
+                self.wall.remove(&key, ANY_TIME);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rdb::{put_record, KeyRecords};
+    use crate::{Copied, Digest, Limits};
+
+    #[test]
+    fn versions_and_history_survive_a_snapshot() {
+        let now = Timestamp(1_000);
+        let mut databases = Databases::new(2, (1, 2), Limits::default());
+        let missing = databases.keyspace(1).key_state(b"gone", now);
+        for (version, key) in [(7, b"kept"), (8, b"gone")] {
+            databases.use_version(version);
+            (databases.keyspace_mut(1)).set_str(key, b"v", Deadline::None, now);
+        }
+        databases.keyspace_mut(1).remove(b"gone", now);
+        let mut copied = Copied::default();
+        databases.begin_capture(put_record);
+        while !databases.capture_step(usize::MAX, &mut copied) {}
+        let mut loaded = Databases::new(2, (1, 2), Limits::default());
+        for record in KeyRecords::new(&copied.into_records()).map(Result::unwrap) {
+            let keyspace = loaded.place_of_record(record.database).unwrap();
+            keyspace.set_recorded(record, ANY_TIME);
+        }
+        loaded.recall();
+        assert!(loaded.has_versions() && loaded.digest() == databases.digest());
+        assert_eq!(
+            loaded.key_stamp(b"kept", now),
+            databases.key_stamp(b"kept", now)
+        );
+        assert!(!loaded.keyspace(1).is_unchanged(b"gone", missing, now));
+        assert!(loaded.keyspace(1).is_unchanged(b"never", missing, now));
+        let mut stepwise: Digest = loaded.begin_digest();
+        while !loaded.digest_step(usize::MAX, &mut stepwise) {}
+        assert!(stepwise == databases.digest());
+    }
+}
