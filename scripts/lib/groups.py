@@ -61,15 +61,21 @@ def _until(what, holds):
     raise servers.StartError(f"{what} not within {READY_SECONDS_MAX:.0f} s")
 
 
-def ringfort_cluster(directory, nodes=3, extra=(), durability="everysec"):
-    """Nodes that form one cluster by themselves; ready when every shard has as many voters as nodes, up to three."""
+def ringfort_cluster(directory, nodes=3, extra=(), durability="everysec", relay=None):
+    """Nodes that form one cluster by themselves; ready when every shard has as many voters as nodes, up to three.
+
+    `relay` maps a node's peer port to the port at which the others are to reach it.
+    """
     peer_ports = [servers.free_port() for _ in range(nodes)]
-    join = ",".join(f"127.0.0.1:{port}" for port in peer_ports)
+    announced = [relay(port) for port in peer_ports] if relay else peer_ports
+    join = ",".join(f"127.0.0.1:{port}" for port in announced)
     members = []
     for number, peer_port in enumerate(peer_ports):
         member = servers.ringfort(directory, durability=durability, extra=[
             "--peer-port", str(peer_port), "--join", join, "--bootstrap-expect", str(nodes), *extra,
         ])
+        if relay:
+            member.arguments += ["--announce-host", member.host, "--announce-peer-port", str(announced[number])]
         member.name = f"ringfort node {number + 1}"
         members.append(member)
     group = Group("ringfort", members, members[0].cluster_port, lambda group: _until("a settled cluster", lambda: settled(group)), cluster=True)
