@@ -11,17 +11,8 @@
 # RINGFORT_BIN names another program. One line for each program; exit code 1 when one failed, and then data and logs are kept.
 set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/lib/common.sh"
+source "$ROOT/scripts/lib/programs.sh"
 need_python
 use_ringfort
-
-home="${CARGO_TARGET_DIR:-$ROOT/target}/programs"
-[ -x "$home/bin/pip" ] || python3 -m venv "$home" || die "python3 -m venv failed. On Debian: apt-get install python3-venv"
-"$home/bin/pip" install --quiet --disable-pip-version-check --requirement "$ROOT/scripts/programs/requirements.txt" ||
-    die "pip could not install the programs"
-if command -v node >/dev/null && command -v npm >/dev/null; then
-    export NODE_PROGRAMS="$home/node"
-    mkdir -p "$NODE_PROGRAMS"
-    cp "$ROOT/scripts/programs/node/"* "$NODE_PROGRAMS/"
-    (cd "$NODE_PROGRAMS" && npm ci --silent --no-audit --no-fund --ignore-scripts) || die "npm could not install Bull and BullMQ"
-fi
-PYTHON_OF_PROGRAMS="$home/bin/python" exec python3 "$ROOT/scripts/programs.py" "$@"
+install_programs
+exec python3 "$ROOT/scripts/programs.py" "$@"

@@ -1,0 +1,17 @@
+# shellcheck shell=bash
+# Installs the libraries of scripts/programs under target/programs, in pinned versions. Sourced after common.sh, never run.
+
+# Exports PYTHON_OF_PROGRAMS, and NODE_PROGRAMS if Node.js and npm are installed.
+install_programs() {
+    local home="${CARGO_TARGET_DIR:-$ROOT/target}/programs"
+    [ -x "$home/bin/pip" ] || python3 -m venv "$home" || die "python3 -m venv failed. On Debian: apt-get install python3-venv"
+    "$home/bin/pip" install --quiet --disable-pip-version-check --requirement "$ROOT/scripts/programs/requirements.txt" ||
+        die "pip could not install the programs"
+    export PYTHON_OF_PROGRAMS="$home/bin/python"
+    if command -v node >/dev/null && command -v npm >/dev/null; then
+        export NODE_PROGRAMS="$home/node"
+        mkdir -p "$NODE_PROGRAMS"
+        cp "$ROOT/scripts/programs/node/"* "$NODE_PROGRAMS/"
+        (cd "$NODE_PROGRAMS" && npm ci --silent --no-audit --no-fund --ignore-scripts) || die "npm could not install Bull and BullMQ"
+    fi
+}
