@@ -23,14 +23,15 @@ import groups
 import guarded
 import peers
 import server as servers
+from multi_load import MultiLoad
 from resp import Client, ProtocolError, ReplyError, encode
 from subscribers import Subscribers
 
-ROWS = ["p1", "p16", "p64", "always", "cache", "memory", "restart", "tls1", "tls16", "rules", "tests", "eval", "full"]
+ROWS = ["p1", "p16", "p64", "always", "cache", "memory", "restart", "tls1", "tls16", "rules", "tests", "eval", "multi", "full"]
 CLUSTER_ROWS = ["c1", "c16", "c64", "cget", "cmset", "cpublish"]
 CLUSTER_LIMITS = {"c1": 0.85, "c16": 0.52, "c64": 0.3, "cget": 0.6, "cmset": 1.5, "cpublish": 1.2}
 LIMITS = {"p1": 1.0, "p16": 0.55, "p64": 0.35, "always": 0.5, "memory": 0.8, "restart": 1.0, "tests": 1.0,
-          "eval": 1.0, "cache": 1.0, "tls1": 0.85, "tls16": 0.6, "rules": 1.03}
+          "eval": 1.0, "multi": 1.0, "cache": 1.0, "tls1": 0.85, "tls16": 0.6, "rules": 1.03}
 KEYSPACE = 100_000
 KEYS = 1_000_000
 LIST_LENGTH = 100_000
@@ -216,6 +217,22 @@ def run_rules(options, table):
 def run_eval(options, table):
     pair = distinct([servers.redis(options.dir), ours(options)])
     with_servers(pair, lambda: measure(options, table, pair, "eval", 16, LIMITS["eval"]))
+
+
+def run_multi(options, table):
+    """Transactions that write to two shards, 16 to a pipeline."""
+    pair = distinct([servers.redis(options.dir), ours(options)])
+    load, samples = MultiLoad(KEYSPACE, 16), Samples()
+
+    def run():
+        for number in range(options.rounds):
+            for server in pair[:: -1 if number % 2 else 1]:
+                rate, cpu = load.run(server, options.seconds)
+                samples.cpu.setdefault(server.name, []).append(cpu)
+                samples.rate.setdefault(server.name, []).append(rate)
+        samples.add_to(table, "MULTI with SETs in two shards, pipeline 16", LIMITS["multi"])
+
+    with_servers(pair, run)
 
 
 def run_cache(options, table):
@@ -549,6 +566,8 @@ def main():
             run_default_tests(options, table)
         if "eval" in options.rows:
             run_eval(options, table)
+        if "multi" in options.rows:
+            run_multi(options, table)
         for full in (table, of_users):
             if full.rows:
                 full.print()
