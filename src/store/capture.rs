@@ -7,6 +7,7 @@
 
 use std::collections::VecDeque;
 
+use super::versions::is_counted;
 use super::digest::{Digest, Summing};
 use super::entry::KeyEntry;
 use super::rdb::put_access;
@@ -62,7 +63,7 @@ impl Sink {
                 copied,
             } => {
                 let access = with_access.then(|| entry.access());
-                copied.keys += 1;
+                copied.keys += u64::from(is_counted(database, entry.key()));
                 let long = entry.boxed_mut().and_then(Value::copy_of_long);
                 let (key, marks) = (entry.key(), entry.marks());
                 match long {

@@ -12,7 +12,7 @@ use super::{Timestamp, TransactionId, ValueRef};
 /// all databases: where the wall clock stands, and limits.
 const SHARES: u16 = u16::MAX;
 const CODES: u16 = u16::MAX - 1;
-const WALL: u16 = u16::MAX - 2;
+pub(super) const WALL: u16 = u16::MAX - 2;
 
 /// The databases of one shard, by number. These come first: every command goes through them.
 #[repr(C)]

@@ -10,6 +10,7 @@ use std::hash::Hasher;
 
 use siphasher::sip128::{Hasher128, SipHasher13};
 
+use super::versions::is_counted;
 use super::rdb::put_record;
 use super::{KeyMarks, Keyspace, Limits, Timestamp, ValueRef};
 
@@ -90,7 +91,7 @@ impl Summing {
         put_record(database, key, marks, value, &mut self.record);
         self.digest.join(Digest {
             sum: sum_of(&self.record, b'k'),
-            keys: 1,
+            keys: u64::from(is_counted(database, key)),
         });
         self.bytes += self.record.len();
         if self.record.capacity() > BUFFER_BYTES_KEPT {

@@ -32,7 +32,7 @@ const PREPARED: u8 = b'P';
 const STAGED: u8 = b'S';
 const PIN_BYTES: usize = 10;
 /// The key of the fence, in the `wall` keyspace.
-const FENCE: &[u8] = b"fence";
+pub(super) const FENCE: &[u8] = b"fence";
 /// A longer record is shared with its readers instead of copied.
 const LONG_BYTES: usize = 64 << 10;
 /// The kind and the decider.

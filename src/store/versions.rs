@@ -5,7 +5,9 @@ use std::hash::Hasher;
 
 use siphasher::sip::SipHasher13;
 
+use super::databases::WALL;
 use super::keyspace::KeyHistory;
+use super::transactions::FENCE;
 use super::{Databases, Deadline, KeyState, Timestamp};
 
 /// Nothing here has a deadline, so any time will do.
@@ -14,8 +16,16 @@ const ANY_TIME: Timestamp = Timestamp(0);
 /// Present once the shard has applied a write with a version.
 const MARKER: &[u8] = b"versions";
 
+const HISTORY: &str = "history ";
+
 fn history_key(database: usize) -> Vec<u8> {
-    format!("history {database}").into_bytes()
+    format!("{HISTORY}{database}").into_bytes()
+}
+
+/// Whether a record of a snapshot or digest counts as a key.
+#[inline]
+pub(super) fn is_counted(database: u16, key: &[u8]) -> bool {
+    database != WALL || !(key == MARKER || key == FENCE || key.starts_with(HISTORY.as_bytes()))
 }
 
 impl Databases {

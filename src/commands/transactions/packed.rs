@@ -236,6 +236,12 @@ pub fn can_run(command: &Command, args: &Args, databases: usize) -> bool {
     all_fit && items.is_at_end()
 }
 
+/// Whether a call is a transaction after WATCH.
+#[inline]
+pub fn has_guards(command: &Command, args: &Args) -> bool {
+    command.keys_within.is_some() && args.get(1) == Some(GUARD)
+}
+
 /// Whether a call holds others, of which some are scripts.
 pub fn holds_scripts(command: &Command, args: &Args) -> bool {
     let is_script = |item| match item {

@@ -1,7 +1,6 @@
 //! Commands packed into one, on a shard in memory; and what the connection remembers.
 
-use std::borrow::Cow;
-
+use super::guards::VERSIONS_SINCE;
 use super::packed::{can_run, Packing};
 use super::{Queue, QueuedCommand, WatchedKeys};
 use crate::testing::TestShard;
@@ -26,7 +25,7 @@ fn pack(guards: &[(u16, &str, &[u8])], lines: &[&str]) -> QueuedCommand {
     for (database, args) in &owned {
         let args = args.as_args();
         let command = registry().resolve(&args).expect("a command");
-        packing.command(*database, command, args.from(0).map(Cow::from));
+        packing.command(*database, command, args.from(0));
     }
     packing.take(false).expect("something was packed")
 }
@@ -74,8 +73,9 @@ fn random_choices_differ_from_command_to_command() {
 }
 
 #[test]
-fn a_state_is_that_of_value_and_deadline() {
+fn without_versions_a_state_is_that_of_value_and_deadline() {
     let mut shard = TestShard::new();
+    shard.semantics = VERSIONS_SINCE - 1;
     let state = |shard: &mut TestShard| shard.raw(&OwnedArgs::new(["RF.STATE", "k"]).as_args());
     let absent = state(&mut shard);
     assert_eq!(absent, b"*1\r\n$0\r\n\r\n");
@@ -96,8 +96,9 @@ fn a_state_is_that_of_value_and_deadline() {
 }
 
 #[test]
-fn a_watched_key_in_another_state_lets_nothing_run() {
+fn a_watched_key_with_another_fingerprint_lets_nothing_run() {
     let mut shard = TestShard::new();
+    shard.semantics = VERSIONS_SINCE - 1;
     shard.run("SET k 1");
     let reply = shard.raw(&OwnedArgs::new(["RF.STATE", "k"]).as_args());
     let state = &reply[9..25];

@@ -266,11 +266,11 @@ impl ReadingThread {
         }
     }
 
-    /// Whether `pipeline-order` is `strict`.
+    /// The order that a connection's commands have to keep. None if all keep theirs anyway.
     #[inline]
-    pub(crate) fn is_strict(&mut self) -> bool {
+    pub(crate) fn pipeline_order(&mut self) -> Option<PipelineOrder> {
         self.live.refresh();
-        self.live.pipeline_order == PipelineOrder::Strict
+        (self.shared.leadership.is_distributed()).then_some(self.live.pipeline_order)
     }
 
     /// Flushes batched counts to the statistics. To be called after the last read of a batch.

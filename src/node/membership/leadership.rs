@@ -3,7 +3,10 @@
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-pub struct Leadership(Vec<Role>);
+pub struct Leadership {
+    roles: Vec<Role>,
+    is_distributed: AtomicBool,
+}
 
 #[derive(Default)]
 struct Role {
@@ -14,7 +17,10 @@ struct Role {
 
 impl Leadership {
     pub fn new(shards: usize) -> Self {
-        Self((0..shards).map(|_| Role::default()).collect())
+        Self {
+            roles: (0..shards).map(|_| Role::default()).collect(),
+            is_distributed: AtomicBool::new(false),
+        }
     }
 
     pub fn leads(&self, shard: u16) -> bool {
@@ -37,6 +43,15 @@ impl Leadership {
         }
     }
 
+    /// Whether there are other workers or other nodes.
+    pub fn is_distributed(&self) -> bool {
+        self.is_distributed.load(Relaxed)
+    }
+
+    pub fn set_distributed(&self, is_distributed: bool) {
+        self.is_distributed.store(is_distributed, Relaxed);
+    }
+
     pub fn set_leads(&self, shard: u16, leads: bool) {
         if let Some(role) = self.role(shard) {
             role.leads.store(leads, Relaxed);
@@ -50,6 +65,6 @@ impl Leadership {
     }
 
     fn role(&self, shard: u16) -> Option<&Role> {
-        self.0.get(usize::from(shard))
+        self.roles.get(usize::from(shard))
     }
 }

@@ -8,7 +8,7 @@
 
 use ringfort_commands::internal::two_phase::Effect;
 use ringfort_commands::transactions::guards::{Guard, VERSIONS_SINCE};
-use ringfort_commands::transactions::packed::{versioned_guards, GUARD};
+use ringfort_commands::transactions::packed::{versioned_guards, has_guards};
 use ringfort_commands::{for_each_key, registry, scripting};
 use ringfort_durability::wal::RECORD_BYTES_MAX;
 use ringfort_protocol::{Args, OwnedArgs, Reply};
@@ -128,7 +128,7 @@ pub(crate) fn run_for<H: MultiKeyHost>(host: &mut H, invocation: &Invocation, ta
 fn run_in_parts(host: &mut impl MultiKeyHost, invocation: &Invocation, target: ReplyTo) -> bool {
     let (cx, args) = (host.cx(), &invocation.args);
     let may_split = invocation.command.command.keys_within.is_some()
-        && args.get(1) != Some(GUARD)
+        && !has_guards(invocation.command.command, args)
         && cx.semantics() >= VERSIONS_SINCE
         && !host.offload().is_behind(cx);
     let split = may_split.then(|| split_exec(invocation, Some(args.at(0)), |key| cx.shard_of(key)));

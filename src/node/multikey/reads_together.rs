@@ -1,6 +1,7 @@
 //! The fast path for reads that need several keys at once (SINTER, ZUNION, LCS). If all keys are
 //! readable here, the handler runs on the shards' own data. The general path is `gather`.
 
+use ringfort_commands::transactions::packed::has_guards;
 use ringfort_commands::{for_each_key, Call, Run};
 use ringfort_store::PlacedKey;
 use smallvec::SmallVec;
@@ -17,9 +18,10 @@ const KEYS_MAX: usize = 16;
 #[inline]
 pub(crate) fn find_keys(host: &impl Dispatcher, call: &ClientCall, keys: &mut LocalKeys) -> bool {
     let (command, args) = (call.invocation.command.command, &call.invocation.args);
-    // SORT derives further keys from what it reads.
+    // SORT derives further keys from what it reads, and the guards of WATCH need their own shards.
     let mut is_eligible = matches!(command.run, Run::Read(_))
         && command.more_keys.is_none()
+        && !has_guards(command, args)
         && !call.invocation.caller.untouched
         && !host.cx().io.is_waiting(call.conn);
     if !is_eligible {

@@ -2,6 +2,7 @@
 //! commands, and queues the reads that are too large for one turn.
 
 use ringfort_commands::scripting::PUT_OFF;
+use ringfort_commands::transactions::packed::has_guards;
 use ringfort_commands::{for_each_key, Call, Merge};
 use ringfort_protocol::{Args, OwnedArgs};
 use ringfort_store::{KeyEvents, Timestamp};
@@ -126,13 +127,17 @@ impl Shard {
         replies: &mut impl ReplySink,
     ) {
         let live = self.databases.keyspace_mut(call.database);
-        let mut keyspace = live.elsewhere();
+        let mut keyspace = match has_guards(pending.command.command, &call.args) {
+            true => live.for_offloaded_guards(),
+            false => live.elsewhere(),
+        };
         for_each_key(pending.command.command, &call.args, |at, _| {
             let key = call.args.at(at);
             if let Some(held) = live.lend(key, call.now) {
                 keyspace.set_held(key, held, call.now);
                 let used = live.access_of(key, call.now).unwrap_or_default();
                 keyspace.set_access_of(key, used, call.now);
+                keyspace.set_version(key, live.marks(key, call.now).version);
             }
         });
         replies.queue_large_read(LargeRead {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use ringfort_cluster::Monotonic;
 use ringfort_commands::scripting::{self, KeyPredictor, ScriptText};
 use ringfort_commands::transactions::packed::{
-    add_found_keys, holds_scripts, scripts_within, Item, Items, Packing, GUARD,
+    add_found_keys, holds_scripts, scripts_within, Item, Items, Packing, has_guards,
 };
 use ringfort_commands::{for_each_key, Merge, Registered, Run, Spread};
 use ringfort_protocol::replies::ReplyReader;
@@ -327,11 +327,10 @@ impl TransactionRequest {
 /// Whether a command behaves within an RF.EXEC as it does alone, and is small.
 fn is_batchable(call: &Invocation) -> bool {
     let (command, args) = (call.command.command, &call.args);
-    // A failed guard would fail the whole batch.
-    let has_guards = command.keys_within.is_some() && args.get(1) == Some(GUARD);
     args.len() <= BATCHED_ARGS_MAX
         && args.payload_bytes() <= BATCHED_BYTES_MAX
-        && !has_guards
+        // A failed guard would fail the whole batch.
+        && !has_guards(command, args)
         && !matches!(command.run, Run::Meta)
         && !may_read_more(call.command, args)
         && !scripting::was_put_off(args)

@@ -2,4 +2,5 @@
 
 pub(crate) mod bare_streams;
 pub(crate) mod model;
+mod pipelines;
 pub(crate) mod worker;

@@ -2,6 +2,8 @@
 //! Each thread builds its own entries and submits them once per turn. A batch that cannot simply
 //! join its shard's turn takes the general path, write by write.
 
+use ringfort_settings::PipelineOrder;
+
 use super::Worker;
 use crate::clients::ConnKey;
 use crate::context::{Context, Dispatcher};
@@ -38,8 +40,6 @@ pub struct ThreadTurn {
     number: u64,
     /// By place: see [`BACKOFF_WRITES`].
     backoff: Vec<u32>,
-    /// The worker's flag, as of the last submission. Writes then have to keep their order.
-    is_distributed: bool,
 }
 
 impl ThreadTurn {
@@ -54,7 +54,6 @@ impl ThreadTurn {
             bytes: 0,
             grows: false,
             number: 0,
-            is_distributed: true,
         }
     }
 
@@ -87,8 +86,7 @@ impl ThreadTurn {
             return 0;
         };
         thread.begin(requester.slice);
-        let is_plain = !requester.session.is_cluster;
-        let orders_all = is_plain && thread.is_strict();
+        let order = thread.pipeline_order().filter(|_| !requester.session.is_cluster);
         let (conn, run) = (requester.conn, (self.runs.len() as u64) << 32);
         let count = path.each_simple(requester.session, part, from, |at, prepared, invocation| {
             if let Some(next) = part.requests.get(at + PREFETCH_AHEAD) {
@@ -100,8 +98,7 @@ impl ThreadTurn {
                 uses: conn.uses,
                 seq: Seq(run | (at - from) as u64),
             };
-            let is_ordered =
-                self.is_distributed && (orders_all || is_plain && invocation.command.signals);
+            let is_ordered = order.is_some_and(|it| it == PipelineOrder::Strict || invocation.command.signals);
             prepared.is_simple_write() && !is_ordered && self.put_one(prepared, invocation, waiter)
         });
         if count > 0 {
@@ -149,7 +146,6 @@ impl ThreadTurn {
     pub fn submit(&mut self, worker: &mut Worker) {
         worker.cx.refresh_clock();
         worker.take_up_changes();
-        self.is_distributed = worker.cx.turn.is_distributed;
         // A shard without pending writes takes the batch without copying it.
         worker.end_turn_before();
         let reserve = |(conn, count)| reserve_replies(&mut worker.cx, conn, count);

@@ -53,6 +53,7 @@ impl Worker {
     /// Call when nodes may have joined or left.
     pub(super) fn update_turn_limit(&mut self) {
         self.cx.turn.is_distributed = self.has_others() || self.cx.reader.workers > 1;
+        (self.cx.shared.leadership).set_distributed(self.cx.turn.is_distributed);
         self.cx.turn.bytes_max = match self.has_others() || self.cx.log.sync_always {
             true => TURN_BYTES_MAX,
             false => CACHED_TURN_BYTES_MAX,

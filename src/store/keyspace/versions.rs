@@ -208,6 +208,13 @@ impl Keyspace {
         keyspace
     }
 
+    /// An empty keyspace in which copies of keys, with their versions, can be checked for changes.
+    pub fn for_offloaded_guards(&self) -> Keyspace {
+        let mut keyspace = self.for_offloaded_write();
+        keyspace.versions.history = self.versions.history.clone();
+        keyspace
+    }
+
     pub fn take_history(&mut self) -> KeyHistory {
         std::mem::take(&mut self.versions.history)
     }

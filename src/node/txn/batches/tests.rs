@@ -85,9 +85,9 @@ fn scripts_on_the_same_keys_form_one_batch_and_keep_their_order() {
     let running = worker.transactions.running.len();
     assert_eq!(running, 2, "keys of their own are no reason to wait");
     callers[0].send(worker, &["GET", &key]);
-    assert!(callers[0].has_to_wait(), "the GET is to be run again");
+    assert!(!callers[0].has_to_wait(), "the GET is deferred");
     finish(worker);
-    assert_eq!(callers[0].heard(worker), ":1 :2 :3 ");
+    assert_eq!(callers[0].heard(worker), ":1 :2 :3 $1 4 ");
     let heard = callers[1].heard(worker);
     assert!(heard.starts_with(":4 -ERR Wrong number of args"), "{heard}");
     assert_eq!(callers[2].heard(worker), ":1 ");
@@ -215,7 +215,7 @@ fn slow_script_leaves_its_batch_but_keeps_its_position() {
     caller.send(worker, &["EVAL", LONG, "1", &key]);
     assert!(caller.has_to_wait(), "it is known to take long");
     finish(worker);
-    assert_eq!(caller.heard(worker), ":4 ");
+    assert_eq!(caller.heard(worker), ":4 :5 ");
 }
 
 /// A batch is one transaction, whose reply format comes from its first member.

@@ -141,39 +141,21 @@ fn concurrent_msets_form_one_batch_and_keep_their_order() {
     callers[0].send(worker, &["MSET", &first, "3"]);
     callers[1].send(worker, &["MSET", &second, "4", &first, "4"]);
     assert!(!callers[1].has_to_wait());
-    // This malformed call must not affect the others.
-    callers[1].send(worker, &["MSET", &second, "5", &first]);
-    assert!(callers[1].has_to_wait());
     worker.flush();
     assert_eq!(worker.transactions.running.len(), 1);
+    // This malformed call must not affect the others.
+    callers[1].send(worker, &["MSET", &second, "5", &first]);
     run_turns(worker, 20);
     assert_eq!(callers[0].heard(worker), "+OK +OK +OK ");
-    assert_eq!(callers[1].heard(worker), "+OK ");
+    let arity = "-ERR wrong number of arguments for 'mset' command ";
+    assert_eq!(callers[1].heard(worker), format!("+OK {arity}"));
     callers[0].send(worker, &["MGET", &first, &second]);
-    worker.flush();
+    run_turns(worker, 20);
     assert_eq!(callers[0].heard(worker), "*2 $1 4 $1 4 ");
     assert!(worker.transactions.running.is_empty());
     let used = worker.cx.shared.stats.commands();
     let sets = used.iter().find(|used| used.name == "mset").unwrap();
-    assert_eq!((sets.calls, sets.failed), (4, 0));
-}
-
-/// The connection's other commands run after its MSETs have their replies.
-#[test]
-fn no_command_overtakes_an_mset_in_a_batch() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut alone = start_shared(dir.path());
-    let worker = &mut alone.worker;
-    let [first, second] = [0, 1].map(|shard| key_in(worker, shard));
-    let mut caller = FakeClient::of(worker);
-    caller.send(worker, &["MSET", &first, "1", &second, "1"]);
-    assert!(!caller.has_to_wait());
-    caller.send(worker, &["GET", &first]);
-    assert!(caller.has_to_wait(), "the GET is to be run again");
-    run_turns(worker, 20);
-    caller.send(worker, &["GET", &first]);
-    assert!(!caller.has_to_wait());
-    assert_eq!(caller.heard(worker), "+OK $1 1 ");
+    assert_eq!((sets.calls, sets.failed), (5, 1));
 }
 
 /// Regression: SCAN made no progress while the commit records of a dead coordinator existed.

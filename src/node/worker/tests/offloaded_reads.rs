@@ -278,9 +278,8 @@ fn a_value_that_is_gone_over_as_a_whole_is_gone_over_beside_the_worker() {
         watching.send(worker, &["WATCH", key]);
         watching.heard(worker);
         multi::fetch_watched(worker, &watching.session, watching.conn);
-        assert_eq!(watching.heard(worker), "", "WATCH {key}");
-        let state = answer(worker, &mut watching);
-        assert!(state.starts_with("*1 $16 "), "{state:?}");
+        // A version takes constant time, whatever the value.
+        assert!(watching.heard(worker).starts_with("*1 $13 V"), "WATCH {key}");
     }
     alone.stop();
 }

@@ -1,0 +1,174 @@
+//! The order of a connection's commands, and what they cost, on a worker whose two shards count as
+//! replicated.
+
+use super::worker::start_shared;
+use crate::testing::{key_in, Alone, FakeClient};
+use crate::txn::batches::tests::finish;
+use crate::Worker;
+
+struct Fixture {
+    alone: Alone,
+    /// A hash tag of each shard.
+    tags: [String; 2],
+    _dir: tempfile::TempDir,
+}
+
+impl Fixture {
+    fn new() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let alone = start_shared(dir.path());
+        let tags = [0, 1].map(|shard| format!("{{{}}}", key_in(&alone.worker, shard)));
+        Self {
+            alone,
+            tags,
+            _dir: dir,
+        }
+    }
+
+    fn worker(&mut self) -> &mut Worker {
+        &mut self.alone.worker
+    }
+
+    fn client(&mut self) -> FakeClient {
+        FakeClient::of(self.worker())
+    }
+
+    /// Sends commands that are separated by `;`. Keys begin with `A` or `B`, for their shard.
+    fn send(&mut self, client: &mut FakeClient, lines: &str) {
+        for line in lines.split("; ") {
+            let line = line.replace(" A", &format!(" {}", self.tags[0]));
+            let line = line.replace(" B", &format!(" {}", self.tags[1]));
+            let words: Vec<&str> = line.split(' ').collect();
+            client.send(self.worker(), &words);
+            assert!(!client.has_to_wait(), "{line}");
+        }
+    }
+
+    fn ask(&mut self, client: &mut FakeClient, lines: &str) -> String {
+        self.send(client, lines);
+        finish(self.worker());
+        client.heard(self.worker())
+    }
+
+    fn transactions(&mut self) -> u32 {
+        self.worker().transactions.last_number
+    }
+
+    /// Whether a write waits in the turn of the shard.
+    fn is_written(&mut self, shard: usize) -> bool {
+        self.worker().cx.shards[shard].has_writes()
+    }
+}
+
+#[test]
+fn a_signal_is_sent_only_after_the_earlier_writes_are_applied() {
+    let mut it = Fixture::new();
+    let mut client = it.client();
+    it.send(&mut client, "SET Adata 1; LPUSH Bqueue job");
+    assert!(it.is_written(0) && !it.is_written(1));
+    assert_eq!(it.ask(&mut client, "LLEN Bqueue"), "+OK :1 :1 ");
+    it.send(&mut client, "LPUSH Aqueue job; LPUSH Bqueue job");
+    assert!(it.is_written(0) && it.is_written(1), "a run stays parallel");
+}
+
+#[test]
+fn strict_order_defers_every_command() {
+    let mut it = Fixture::new();
+    let settings = &it.worker().cx.shared.settings;
+    settings.set(&[("pipeline-order", "strict")]).unwrap();
+    it.worker().take_up_changes();
+    let mut client = it.client();
+    it.send(&mut client, "SET Ax 1; SET Bx 2");
+    assert!(it.is_written(0) && !it.is_written(1));
+    assert_eq!(it.ask(&mut client, "GET Ax; INCR Bx"), "+OK +OK $1 1 :3 ");
+}
+
+#[test]
+fn the_transactions_of_a_pipeline_commit_together_and_in_order() {
+    let mut it = Fixture::new();
+    let mut client = it.client();
+    let lines = "MULTI; INCR Ax; PING; INCR Bx; EXEC; MSET Ay 1 By 2; INCR Ay; GET Bx; \
+                 DEL Ax By Bnone; MGET Ax Ay Bx; LPUSH Ay wrong";
+    let heard = it.ask(&mut client, lines);
+    let expected = "+OK +QUEUED +QUEUED +QUEUED *3 :1 +PONG :1 +OK :2 $1 1 :2 *3 $-1 $1 2 $1 1 -WRONGTYPE";
+    assert!(heard.starts_with(expected), "{heard}");
+    assert_eq!(it.transactions(), 1);
+}
+
+#[test]
+fn a_command_on_other_keys_does_not_wait_for_a_transaction() {
+    let mut it = Fixture::new();
+    let mut client = it.client();
+    it.send(&mut client, "MSET Ax 1 Bx 1");
+    it.worker().flush();
+    it.send(&mut client, "SET plain 1");
+    assert!(it.worker().transactions.pipelines.is_empty());
+    it.send(&mut client, "GET Ax");
+    assert!(!it.worker().transactions.pipelines.is_empty());
+    finish(it.worker());
+    assert_eq!(client.heard(it.worker()), "+OK +OK $1 1 ");
+}
+
+#[test]
+fn a_message_follows_the_writes_before_it_without_stopping_the_pipeline() {
+    let mut it = Fixture::new();
+    let (mut client, mut listener) = (it.client(), it.client());
+    it.ask(&mut listener, "SUBSCRIBE news");
+    it.send(&mut client, "SET Ax 1; PUBLISH news one; MSET Ax 2 Bx 2; PUBLISH news two");
+    assert_eq!(listener.heard(it.worker()), "");
+    finish(it.worker());
+    assert_eq!(client.heard(it.worker()), "+OK :1 +OK :1 ");
+    let messages = ["one", "two"].map(|text| format!("*3 $7 message $4 news $3 {text} "));
+    assert_eq!(listener.heard(it.worker()), messages.concat());
+}
+
+#[test]
+fn deferred_commands_run_although_their_client_has_gone() {
+    let mut it = Fixture::new();
+    let (mut client, mut other) = (it.client(), it.client());
+    it.send(&mut client, "SET Adata 1; LPUSH Bqueue job; PUBLISH news one");
+    it.worker().cx.io.close(client.conn);
+    finish(it.worker());
+    assert_eq!(it.ask(&mut other, "LLEN Bqueue"), ":1 ");
+    assert_eq!(it.worker().cx.io.lingering_replies(client.conn), 0);
+}
+
+/// Regression: a transaction copied and logged every value that it changed.
+#[test]
+fn a_small_change_to_a_large_value_logs_little() {
+    let mut it = Fixture::new();
+    let mut client = it.client();
+    let jobs: Vec<String> = (0..3_000).map(|job| format!("job:{job:030}")).collect();
+    it.ask(&mut client, &format!("RPUSH Aqueue {}", jobs.join(" ")));
+    let script = "redis.call('lpush',KEYS[1],redis.call('incr',KEYS[2]))";
+    for lines in [
+        "MULTI; LPUSH Aqueue job; SADD Bqueues mail; EXEC".to_string(),
+        "LMOVE Aqueue Bactive LEFT LEFT".to_string(),
+        format!("EVAL {script} 2 Aqueue Bid"),
+    ] {
+        it.send(&mut client, &lines);
+        let mut logged = 0;
+        for _ in 0..20 {
+            logged += it.worker().cx.shards[0].pending_bytes();
+            it.worker().flush();
+        }
+        assert!((1..1_000).contains(&logged) || lines.starts_with("MULTI") && logged < 1_000, "{lines}: {logged}");
+        assert!(!client.heard(it.worker()).contains('-') || lines.starts_with("EVAL"), "{lines}");
+    }
+    assert_eq!(it.ask(&mut client, "LLEN Aqueue"), ":3001 ");
+}
+
+/// Regression: the reply of a write was dropped if it had a string of between 256 KiB and 1 MiB.
+#[test]
+fn a_write_returns_a_string_of_any_size() {
+    let mut it = Fixture::new();
+    it.worker().cx.io.writes_elements_max = 4096;
+    let mut client = it.client();
+    let value = "x".repeat(300_000);
+    for (write, take) in [("SET", "GETEX"), ("SET", "GETDEL"), ("RPUSH", "LPOP")] {
+        client.send(it.worker(), &[write, "k", &value]);
+        finish(it.worker());
+        client.heard(it.worker());
+        assert!(it.ask(&mut client, &format!("{take} k")) == format!("$300000 {value} "), "{take}");
+    }
+}
