@@ -7,11 +7,11 @@
 
 use std::collections::VecDeque;
 
-use super::versions::is_counted;
 use super::digest::{Digest, Summing};
 use super::entry::KeyEntry;
 use super::rdb::put_access;
 use super::table::{KeyTable, TableSegment};
+use super::versions::is_counted;
 use super::{AccessHistory, KeyMarks, Value, ValueRef};
 
 /// Writes one key into a snapshot's buffer.

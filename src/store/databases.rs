@@ -179,8 +179,8 @@ impl Databases {
         // Whoever watches a key watches it in the database of that number.
         std::mem::swap(&mut a.watched, &mut b.watched);
         std::mem::swap(&mut a.versions, &mut b.versions);
-        a.versions.note_removal();
-        b.versions.note_removal();
+        a.versions.note_swap();
+        b.versions.note_swap();
         // The eviction policy belongs to the number, too.
         std::mem::swap(&mut a.access, &mut b.access);
         a.note_all_changed();

@@ -10,8 +10,8 @@ use std::hash::Hasher;
 
 use siphasher::sip128::{Hasher128, SipHasher13};
 
-use super::versions::is_counted;
 use super::rdb::put_record;
+use super::versions::is_counted;
 use super::{KeyMarks, Keyspace, Limits, Timestamp, ValueRef};
 
 /// A record's buffer is kept for the next one if it is not larger than this.

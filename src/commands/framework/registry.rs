@@ -67,6 +67,7 @@ const SIGNALS: &[&str] = &[
     "BRPOPLPUSH",
     "DEL",
     "DELEX",
+    "DELIFEQ",
     "GETDEL",
     "LINSERT",
     "LMOVE",

@@ -8,7 +8,7 @@
 
 use ringfort_commands::internal::two_phase::Effect;
 use ringfort_commands::transactions::guards::{Guard, VERSIONS_SINCE};
-use ringfort_commands::transactions::packed::{versioned_guards, has_guards};
+use ringfort_commands::transactions::packed::{has_guards, versioned_guards};
 use ringfort_commands::{for_each_key, registry, scripting};
 use ringfort_durability::wal::RECORD_BYTES_MAX;
 use ringfort_protocol::{Args, OwnedArgs, Reply};

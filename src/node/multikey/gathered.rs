@@ -26,6 +26,9 @@ pub struct GatheredOutcome {
     pub reply: Vec<u8>,
     /// Each with its shard.
     pub effects: Vec<(u16, Effect)>,
+    /// Restore the expiry times of the keys whose effects are commands. Two-phase commit needs them:
+    /// it does not keep a key from expiring, and a command would create it again without a TTL.
+    pub expiries: Vec<(u16, Effect)>,
     /// The large values in `effects`, so that local shards need not decode them from the log.
     pub values: Vec<(u16, Gathered)>,
     pub notifications: Notifications,
@@ -58,6 +61,7 @@ impl GatheredOutcome {
         Self {
             reply,
             effects: Vec::new(),
+            expiries: Vec::new(),
             values: Vec::new(),
             notifications: Notifications::default(),
             assumed: None,
@@ -168,6 +172,10 @@ impl ScratchDatabases {
             });
             if let Some(commands) = commands {
                 outcome.effects.extend(commands.into_iter().map(effect));
+                let deadline = self.databases.keyspace(database).marks(key, now).deadline;
+                let expiry = deadline
+                    .map(|at| OwnedArgs::new([b"PEXPIREAT", key, at.0.to_string().as_bytes()]));
+                outcome.expiries.extend(expiry.map(effect));
                 continue;
             }
             let (args, held) = self.new_value(database, key, now);

@@ -229,10 +229,9 @@ impl ReplyRouter {
         if let Some(client) = client.filter(|_| outbox.as_ref().is_some_and(Outbox::is_waiting)) {
             self.remember_departed(conn, &client);
         }
-        if let Some(outbox) = outbox
-            .as_ref()
-            .filter(|it| it.order.has_deferred || it.order.has_messages)
-        {
+        if let Some(outbox) = outbox.as_ref().filter(|it| {
+            (it.order.has_deferred || it.order.has_messages) && !it.order.drops_deferred
+        }) {
             // Its commands were received, so they run, and in order.
             self.lingering.push((conn, outbox.unanswered()));
         }
@@ -407,11 +406,14 @@ impl ReplyRouter {
         }
     }
 
-    /// How many replies a closed connection with deferred commands has yet to get. 0 if these
-    /// commands are to be dropped.
-    pub(crate) fn lingering_replies(&self, conn: ConnKey) -> usize {
-        let found = self.lingering.iter().find(|it| it.0 == conn);
-        found.map_or(0, |it| it.1)
+    /// How many replies a connection with deferred commands has yet to get, even if it is closed. 0
+    /// if these commands are to be dropped.
+    pub(crate) fn missing_replies(&self, conn: ConnKey) -> usize {
+        let lingering = || self.lingering.iter().find(|it| it.0 == conn);
+        match self.outbox_of(conn) {
+            Some(outbox) => outbox.unanswered(),
+            None => lingering().map_or(0, |it| it.1),
+        }
     }
 
     #[cold]
@@ -500,7 +502,10 @@ impl ReplyRouter {
                 }
                 match self.hangs_up(reply) {
                     true => {
-                        self.set_deferred(conn, false, false);
+                        match self.outbox_if_open(conn) {
+                            Some(outbox) => outbox.order.drops_deferred = true,
+                            None => self.lingering.retain(|it| it.0 != conn),
+                        }
                         self.hang_up(conn);
                     }
                     false => self.fill(conn, seq, reply),

@@ -46,6 +46,8 @@ pub struct CommandOrder {
     /// Commands, or calls of PUBLISH, wait in `txn::pipeline`.
     pub has_deferred: bool,
     pub has_messages: bool,
+    /// The connection is closed in place of an UNKNOWN reply, as if the server had crashed.
+    pub drops_deferred: bool,
 }
 
 struct UsedSlot {
@@ -64,7 +66,10 @@ impl CommandOrder {
                 self.slots.shrink_to(16);
             }
         }
-        !self.slots.is_empty() || self.unknown_keys_end > answered || self.has_deferred
+        !self.slots.is_empty()
+            || self.unknown_keys_end > answered
+            || self.has_deferred
+            || self.has_messages
     }
 
     #[inline(always)]

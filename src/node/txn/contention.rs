@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use ringfort_cluster::Monotonic;
 use ringfort_commands::transactions::packed::can_run;
-use ringfort_commands::{registry, Call, Registered, Spread};
+use ringfort_commands::{registry, Call, Registered};
 
 use super::coordinator::Coordinator;
 use super::request::TransactionRequest;
@@ -105,11 +105,10 @@ pub(super) fn submit(host: &mut impl TxnHost, members: Vec<TransactionRequest>) 
 pub(crate) fn accept(host: &mut impl TxnHost, call: &Invocation, target: ReplyTo) {
     let (args, cx) = (call.args.tail(), host.cx_mut());
     let is_valid = |it: &&Registered| {
-        let is_by_key = matches!(it.command.spread, Spread::Together | Spread::ByKey(_));
-        let names_keys = it.first_key.is_some() || it.command.keys_within.is_some();
-        (is_by_key && names_keys || it.command.is_scripting())
+        let names_keys = !it.command.keys.is_empty() || it.command.keys_within.is_some();
+        (names_keys || it.command.is_scripting())
             && it.runs_on_shards
-            && !it.command.name.starts_with("RF.AFTER")
+            && it.command.name != "RF.AFTER"
             && can_run(it.command, &args, cx.databases())
     };
     let Some(command) = registry().called(&args, None).filter(is_valid) else {

@@ -17,7 +17,7 @@ use ringfort_commands::{run_on, Call, CommandError, Registered};
 use ringfort_protocol::{Args, OwnedArgs, Proto, Reply};
 use ringfort_store::{Databases, EventFilter, Timestamp};
 
-use super::coordinator::Participant;
+use super::coordinator::{Participant, STAGE_BYTES_MAX};
 use super::request::TransactionRequest;
 use crate::multikey::cost::{visits_whole_values, work_of, KEY_COST_BYTES, OFFLOAD_COST_MIN};
 use crate::multikey::gathered::{GatheredOutcome, ScratchDatabases};
@@ -293,7 +293,7 @@ impl Work {
             outcome
         };
         Ok(WorkResult {
-            effects: effects_by_shard(&mut outcome),
+            effects: effects_by_shard(&mut outcome, false),
             outcome,
             lookups,
             took_ns: began.elapsed().as_nanos() as u64,
@@ -303,8 +303,19 @@ impl Work {
     }
 }
 
-/// Takes the effects out of `outcome` and joins those of each shard.
-pub(super) fn effects_by_shard(outcome: &mut GatheredOutcome) -> Vec<(u16, Effects)> {
+/// Takes the effects out of `outcome` and joins those of each shard. `may_stage`: they are
+/// committed in parallel unless they are large.
+pub(super) fn effects_by_shard(
+    outcome: &mut GatheredOutcome,
+    may_stage: bool,
+) -> Vec<(u16, Effects)> {
+    let bytes = outcome
+        .effects
+        .iter()
+        .map(|it| it.1.args.as_args().payload_bytes());
+    if !may_stage || bytes.sum::<usize>() > STAGE_BYTES_MAX / 2 {
+        outcome.effects.append(&mut outcome.expiries);
+    }
     let mut by_shard: BTreeMap<u16, Vec<Effect>> = BTreeMap::new();
     for (shard, effect) in std::mem::take(&mut outcome.effects) {
         by_shard.entry(shard).or_default().push(effect);

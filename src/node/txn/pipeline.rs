@@ -13,15 +13,17 @@ use std::collections::{BTreeMap, VecDeque};
 use ringfort_cluster::{slot_of, Slot};
 use ringfort_commands::scripting::ScriptText;
 use ringfort_commands::transactions::packed::Items;
-use ringfort_commands::{for_each_key, Merge, Session, Spread};
+use ringfort_commands::{for_each_key, Flags, Merge, Session, Spread};
 use ringfort_settings::PipelineOrder;
 use ringfort_store::hash_key;
 
 use super::batches::WEIGHT_MAX;
 use super::multi::may_read_more;
+use super::plan::Cluster;
 use super::request::TransactionRequest;
 use super::{contention, TxnHost};
 use crate::context::Context;
+use crate::multikey::cost::{visits_whole_values, OFFLOAD_COST_MIN};
 use crate::multikey::gather::{self, GatherRoute};
 use crate::multikey::gathered::named_keys;
 use crate::multikey::snapshot_reads;
@@ -153,7 +155,7 @@ pub(crate) fn defers(host: &mut impl TxnHost, call: &ClientCall, scripts: Script
     let target = cx.io.target_of(call);
     let mut request = TransactionRequest::new(cx, &call.invocation, target);
     request.texts.extend(scripts.text);
-    request.is_batchable &= !scripts.is_slow;
+    request.is_batchable &= !scripts.is_slow && !may_take_long(cx, &call.invocation);
     let pipeline = transactions.pipelines.entry(key_of(call.conn)).or_default();
     pipeline.waits |= waits;
     pipeline.weight += request.weight();
@@ -184,6 +186,31 @@ pub(crate) fn defer_message(host: &mut impl TxnHost, call: &ClientCall) {
         cx.io.hold_next(&message.target);
     }
     pipeline.messages.push_back((seq, message));
+}
+
+/// Whether a command may visit much of a large value, as far as the local replicas tell. Alone it
+/// would then run on another thread, which it cannot within a transaction.
+fn may_take_long(cx: &Context, call: &Invocation) -> bool {
+    let command = call.command.command;
+    let is_slow_read =
+        call.command.single_key.is_some() && !command.is_write() && !command.flags.has(Flags::FAST);
+    if !is_slow_read && !visits_whole_values(call) {
+        return false;
+    }
+    let mut bytes = 0;
+    for_each_key(command, &call.args, |at, _| {
+        let key = call.args.at(at);
+        if let Some(shard) = cx
+            .place_here(cx.shard_of(key))
+            .map(|place| &cx.shards[place])
+        {
+            let keyspace = shard.databases.keyspace(call.database);
+            bytes += keyspace
+                .key_bytes(key, shard.read_clock(cx.now()))
+                .unwrap_or(0);
+        }
+    });
+    bytes > OFFLOAD_COST_MIN
 }
 
 fn key_of(conn: ConnKey) -> (u32, u32) {
@@ -248,7 +275,7 @@ impl Pipeline {
                     self.messages.front().map(|it| it.0),
                 ];
                 let deferred = self.commands.len() + self.messages.len();
-                cx.io.lingering_replies(conn) <= deferred
+                cx.io.missing_replies(conn) <= deferred
                     && firsts.iter().flatten().all(|it| it.0 >= seq.0)
             }
         }
@@ -262,16 +289,38 @@ impl Pipeline {
         (self.commands.front()).is_some_and(|it| !self.waits || self.is_next(cx, conn, it.seq))
     }
 
-    /// The first command, and those after it that may share a transaction with it.
-    fn take_group(&mut self) -> Vec<Deferred> {
+    /// The first command, and those after it that may be sent with it. Without key versions, a
+    /// transaction fetches whole values, so plain commands are not made into one.
+    fn take_group(&mut self, has_versions: bool) -> Vec<Deferred> {
         let batchable = self
             .commands
             .iter()
             .take_while(|it| it.request.is_batchable);
-        let count = batchable.count().max(1);
-        self.waits = count < self.commands.len();
-        self.commands.drain(..count).collect()
+        let count = match self.commands[0].route {
+            _ if has_versions => batchable.count(),
+            Route::Transaction => batchable
+                .take_while(|it| it.route == Route::Transaction)
+                .count(),
+            _ => count_independent(batchable, &mut CommandOrder::default()),
+        };
+        self.waits = count.max(1) < self.commands.len();
+        self.commands.drain(..count.max(1)).collect()
     }
+}
+
+/// How many of the first commands can be sent at once. They are recorded in `order`.
+fn count_independent<'a>(
+    commands: impl Iterator<Item = &'a Deferred>,
+    order: &mut CommandOrder,
+) -> usize {
+    let mut first = None;
+    let independent = commands.take_while(|it| {
+        let first = *first.get_or_insert(it.seq.0);
+        let must_wait = order.must_wait(first, &it.footprint);
+        order.note(first, it.seq, &it.footprint);
+        !must_wait && it.route != Route::Transaction
+    });
+    independent.count()
 }
 
 fn connections(pipelines: &Pipelines) -> impl Iterator<Item = (ConnKey, &Pipeline)> {
@@ -298,8 +347,11 @@ fn release_all(host: &mut impl TxnHost) {
     let mut pipelines = std::mem::take(&mut host.transactions().pipelines);
     pipelines.retain(|&(place, uses), pipeline| {
         let conn = ConnKey { place, uses };
-        if host.cx().io.outbox_of(conn).is_none() && host.cx().io.lingering_replies(conn) == 0 {
-            // It was closed in place of an UNKNOWN reply, as if the server had crashed.
+        let io = &host.cx().io;
+        if (io.outbox_of(conn)).map_or_else(
+            || io.missing_replies(conn) == 0,
+            |it| it.order.drops_deferred,
+        ) {
             return false;
         }
         while pipeline.has_due_message(host.cx(), conn) {
@@ -307,10 +359,11 @@ fn release_all(host: &mut impl TxnHost) {
             host.publish(&message);
         }
         if pipeline.has_due_commands(host.cx(), conn) {
-            let is_next = pipeline.is_next(host.cx(), conn, pipeline.commands[0].seq);
-            let group = pipeline.take_group();
-            let is_all = pipeline.commands.is_empty() && pipeline.messages.is_empty();
-            send(host, conn, group, is_next, is_all);
+            let deferred = pipeline.commands.len() + pipeline.messages.len();
+            let is_idle = host.cx().io.missing_replies(conn) == deferred;
+            let group = pipeline.take_group(Cluster::of(host.cx()).has_versions);
+            let is_all = group.len() == deferred;
+            send(host, conn, group, is_idle, is_all);
         }
         let (has_commands, has_messages) =
             (!pipeline.commands.is_empty(), !pipeline.messages.is_empty());
@@ -323,23 +376,18 @@ fn release_all(host: &mut impl TxnHost) {
     host.cx_mut().turn.is_held = was_held;
 }
 
-/// `is_next`: no earlier command is in flight. `is_all`: no later one is deferred.
-fn send(host: &mut impl TxnHost, conn: ConnKey, group: Vec<Deferred>, is_next: bool, is_all: bool) {
-    let (mut order, first) = (CommandOrder::default(), group[0].seq.0);
-    let are_independent = group.iter().all(|it| {
-        let must_wait = order.must_wait(first, &it.footprint);
-        order.note(first, it.seq, &it.footprint);
-        !must_wait && it.route != Route::Transaction
-    });
-    if !are_independent {
+/// `is_idle`: the connection has no command in flight. `is_all`: it has no other one deferred.
+fn send(host: &mut impl TxnHost, conn: ConnKey, group: Vec<Deferred>, is_idle: bool, is_all: bool) {
+    let mut order = CommandOrder::default();
+    if count_independent(group.iter(), &mut order) < group.len() {
         let mut members: Vec<_> = group.into_iter().map(|it| it.request).collect();
         for request in &mut members {
             // The delegate would not know the client's id for CLIENT TRACKING NOLOOP.
-            request.may_delegate = is_next && request.target.author == 0;
+            request.may_delegate = is_idle && request.target.author == 0;
         }
         return transact(host, members);
     }
-    if is_next && is_all {
+    if is_idle && is_all {
         host.cx_mut().io.set_order(conn, order);
     }
     for Deferred { request, route, .. } in &group {

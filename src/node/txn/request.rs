@@ -6,7 +6,7 @@ use std::sync::Arc;
 use ringfort_cluster::Monotonic;
 use ringfort_commands::scripting::{self, KeyPredictor, ScriptText};
 use ringfort_commands::transactions::packed::{
-    add_found_keys, holds_scripts, scripts_within, Item, Items, Packing, has_guards,
+    add_found_keys, has_guards, holds_scripts, scripts_within, Item, Items, Packing,
 };
 use ringfort_commands::{for_each_key, Merge, Registered, Run, Spread};
 use ringfort_protocol::replies::ReplyReader;

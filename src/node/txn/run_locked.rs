@@ -12,7 +12,7 @@ use ringfort_commands::CommandError;
 use ringfort_store::list::Side;
 use ringfort_store::{Timestamp, ValueRef};
 
-use super::coordinator::{CoordinatorAction, Step};
+use super::coordinator::{CoordinatorAction, Protocol, Step};
 use super::driver::{RunningTransaction, Transactions, UNREADABLE};
 use super::offload::{effects_by_shard, Inputs};
 use super::request::TransactionRequest;
@@ -139,7 +139,10 @@ fn executed(
     outcome: Result<GatheredOutcome, CommandError>,
 ) -> Vec<Step> {
     let result = outcome.map(|mut outcome| {
-        let effects = effects_by_shard(&mut outcome);
+        let effects = effects_by_shard(
+            &mut outcome,
+            running.coordinator.protocol != Protocol::TwoPhase,
+        );
         (outcome, effects)
     });
     running.executed(request, result)

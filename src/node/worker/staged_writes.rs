@@ -86,7 +86,9 @@ impl ThreadTurn {
             return 0;
         };
         thread.begin(requester.slice);
-        let order = thread.pipeline_order().filter(|_| !requester.session.is_cluster);
+        let order = thread
+            .pipeline_order()
+            .filter(|_| !requester.session.is_cluster);
         let (conn, run) = (requester.conn, (self.runs.len() as u64) << 32);
         let count = path.each_simple(requester.session, part, from, |at, prepared, invocation| {
             if let Some(next) = part.requests.get(at + PREFETCH_AHEAD) {
@@ -98,7 +100,8 @@ impl ThreadTurn {
                 uses: conn.uses,
                 seq: Seq(run | (at - from) as u64),
             };
-            let is_ordered = order.is_some_and(|it| it == PipelineOrder::Strict || invocation.command.signals);
+            let is_ordered =
+                order.is_some_and(|it| it == PipelineOrder::Strict || invocation.command.signals);
             prepared.is_simple_write() && !is_ordered && self.put_one(prepared, invocation, waiter)
         });
         if count > 0 {

@@ -35,6 +35,8 @@ pub(crate) struct Versions {
 pub struct KeyHistory {
     creations: u32,
     removals: u32,
+    /// SWAPDB replaces keys by others, which may have the same versions.
+    swaps: u32,
     /// The low hash bits of the last created keys, oldest first.
     created: VecDeque<u32>,
 }
@@ -72,7 +74,7 @@ impl KeyHistory {
 
     /// Empty if nothing has happened yet.
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let counters = [&self.creations, &self.removals].into_iter();
+        let counters = [&self.creations, &self.removals, &self.swaps].into_iter();
         let numbers = counters.chain(&self.created);
         match *self == Self::default() {
             true => Vec::new(),
@@ -86,6 +88,7 @@ impl KeyHistory {
         Self {
             creations: numbers.next().unwrap_or(0),
             removals: numbers.next().unwrap_or(0),
+            swaps: numbers.next().unwrap_or(0),
             created: numbers.take(CREATIONS_MAX).collect(),
         }
     }
@@ -103,6 +106,12 @@ impl Versions {
     pub(crate) fn note_removal(&mut self) {
         let removals = &mut self.history.removals;
         *removals = removals.wrapping_add(u32::from(self.current != 0));
+    }
+
+    pub(crate) fn note_swap(&mut self) {
+        self.note_removal();
+        let swaps = &mut self.history.swaps;
+        *swaps = swaps.wrapping_add(u32::from(self.current != 0));
     }
 
     #[inline]
@@ -167,7 +176,7 @@ impl Keyspace {
         let history = &self.versions.history;
         match self.find_live(key, now) {
             Some(entry) => KeyState::Present {
-                version: entry.version(),
+                version: entry.version().wrapping_add(history.swaps),
                 deadline: entry.deadline(),
             },
             None => KeyState::Missing {

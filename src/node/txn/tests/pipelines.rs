@@ -90,7 +90,8 @@ fn the_transactions_of_a_pipeline_commit_together_and_in_order() {
     let lines = "MULTI; INCR Ax; PING; INCR Bx; EXEC; MSET Ay 1 By 2; INCR Ay; GET Bx; \
                  DEL Ax By Bnone; MGET Ax Ay Bx; LPUSH Ay wrong";
     let heard = it.ask(&mut client, lines);
-    let expected = "+OK +QUEUED +QUEUED +QUEUED *3 :1 +PONG :1 +OK :2 $1 1 :2 *3 $-1 $1 2 $1 1 -WRONGTYPE";
+    let expected =
+        "+OK +QUEUED +QUEUED +QUEUED *3 :1 +PONG :1 +OK :2 $1 1 :2 *3 $-1 $1 2 $1 1 -WRONGTYPE";
     assert!(heard.starts_with(expected), "{heard}");
     assert_eq!(it.transactions(), 1);
 }
@@ -114,7 +115,10 @@ fn a_message_follows_the_writes_before_it_without_stopping_the_pipeline() {
     let mut it = Fixture::new();
     let (mut client, mut listener) = (it.client(), it.client());
     it.ask(&mut listener, "SUBSCRIBE news");
-    it.send(&mut client, "SET Ax 1; PUBLISH news one; MSET Ax 2 Bx 2; PUBLISH news two");
+    it.send(
+        &mut client,
+        "SET Ax 1; PUBLISH news one; MSET Ax 2 Bx 2; PUBLISH news two",
+    );
     assert_eq!(listener.heard(it.worker()), "");
     finish(it.worker());
     assert_eq!(client.heard(it.worker()), "+OK :1 +OK :1 ");
@@ -126,11 +130,14 @@ fn a_message_follows_the_writes_before_it_without_stopping_the_pipeline() {
 fn deferred_commands_run_although_their_client_has_gone() {
     let mut it = Fixture::new();
     let (mut client, mut other) = (it.client(), it.client());
-    it.send(&mut client, "SET Adata 1; LPUSH Bqueue job; PUBLISH news one");
+    it.send(
+        &mut client,
+        "SET Adata 1; LPUSH Bqueue job; PUBLISH news one",
+    );
     it.worker().cx.io.close(client.conn);
     finish(it.worker());
     assert_eq!(it.ask(&mut other, "LLEN Bqueue"), ":1 ");
-    assert_eq!(it.worker().cx.io.lingering_replies(client.conn), 0);
+    assert_eq!(it.worker().cx.io.missing_replies(client.conn), 0);
 }
 
 /// Regression: a transaction copied and logged every value that it changed.
@@ -152,8 +159,14 @@ fn a_small_change_to_a_large_value_logs_little() {
             logged += it.worker().cx.shards[0].pending_bytes();
             it.worker().flush();
         }
-        assert!((1..1_000).contains(&logged) || lines.starts_with("MULTI") && logged < 1_000, "{lines}: {logged}");
-        assert!(!client.heard(it.worker()).contains('-') || lines.starts_with("EVAL"), "{lines}");
+        assert!(
+            (1..1_000).contains(&logged) || lines.starts_with("MULTI") && logged < 1_000,
+            "{lines}: {logged}"
+        );
+        assert!(
+            !client.heard(it.worker()).contains('-') || lines.starts_with("EVAL"),
+            "{lines}"
+        );
     }
     assert_eq!(it.ask(&mut client, "LLEN Aqueue"), ":3001 ");
 }
@@ -169,6 +182,9 @@ fn a_write_returns_a_string_of_any_size() {
         client.send(it.worker(), &[write, "k", &value]);
         finish(it.worker());
         client.heard(it.worker());
-        assert!(it.ask(&mut client, &format!("{take} k")) == format!("$300000 {value} "), "{take}");
+        assert!(
+            it.ask(&mut client, &format!("{take} k")) == format!("$300000 {value} "),
+            "{take}"
+        );
     }
 }

@@ -278,8 +278,10 @@ fn a_value_that_is_gone_over_as_a_whole_is_gone_over_beside_the_worker() {
         watching.send(worker, &["WATCH", key]);
         watching.heard(worker);
         multi::fetch_watched(worker, &watching.session, watching.conn);
-        // A version takes constant time, whatever the value.
-        assert!(watching.heard(worker).starts_with("*1 $13 V"), "WATCH {key}");
+        assert_eq!(watching.heard(worker), "", "WATCH {key}");
+        // The shard has no versions yet, so the state includes a fingerprint.
+        let state = answer(worker, &mut watching);
+        assert!(state.starts_with("*1 $29 V"), "{state:?}");
     }
     alone.stop();
 }
