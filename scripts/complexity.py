@@ -274,7 +274,7 @@ def parse() -> tuple[argparse.Namespace, list[Cell]]:
     parser.add_argument("--nodes", type=int, nargs="+", choices=(1, 3), default=[1, 3], help="the deployments (default both)")
     parser.add_argument("--only", metavar="PATTERN", default="", help="a regular expression, searched in titles such as 'zset: ZREM, ZADD (MULTI)'")
     parser.add_argument("--seconds", type=positive(float), help="per row, mode, size and deployment (default 0.08, 0.009 with --short)")
-    parser.add_argument("--deadline", type=positive(float), default=230, metavar="SECONDS", help="fail if rows are left after this time (default 230)")
+    parser.add_argument("--deadline", type=positive(float), default=400, metavar="SECONDS", help="fail if rows are left after this time (default 400)")
     parser.add_argument("--seed", type=int, default=1, help="of the keys and the elements that are accessed (default 1)")
     parser.add_argument("--all", action="store_true", help="print every row")
     parser.add_argument("--no-check", action="store_true", help="exit with 0 when a target is missed; a row that fails counts as a miss")

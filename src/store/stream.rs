@@ -1,5 +1,6 @@
 //! Streams: entries of fields and values in the order of their ids, and the groups of consumers that read them.
 
+mod consumers;
 mod group;
 mod id;
 mod node;

@@ -45,6 +45,13 @@ impl RecordedCommand {
     }
 }
 
+/// An effect that moves the value of `source` to `key`, as of the wall-clock time `now`. Both must
+/// be in one shard, and another effect must name `source`, so that it is locked.
+pub fn rename_effect(source: &[u8], key: &[u8], now: Timestamp) -> OwnedArgs {
+    let time = now.0.to_string();
+    OwnedArgs::new([b"RF.AT", key, time.as_bytes(), &[0; 8], b"RENAME", source, key])
+}
+
 /// Writes that do the same to the same value whenever they run, and change one key.
 const TIMELESS: &[&str] = &[
     "APPEND",
@@ -250,7 +257,8 @@ pub(super) fn run_at(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) ->
     };
     let mut unread = Vec::new();
     let unread = &mut Reply::new(&mut unread, call.proto);
-    keyspace.without_events(|keyspace| run_write((command, run), keyspace, &call, unread))?;
+    // It fails only if its key was evicted during two-phase commit, which must go on.
+    let _ = keyspace.without_events(|keyspace| run_write((command, run), keyspace, &call, unread));
     reply.ok();
     Ok(())
 }

@@ -111,7 +111,7 @@ fn full(stream: &StreamLog, call: &Call, reply: &mut Reply) -> CommandResult {
             reply.int(entry.deliveries as i64);
         }
         reply.bulk(b"consumers");
-        reply.array(group.consumers().count());
+        reply.array(group.consumer_count());
         group
             .consumers()
             .for_each(|consumer| write_consumer(group, consumer, count, reply));
@@ -179,7 +179,7 @@ pub(super) fn groups(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> Com
         reply.map(6);
         reply.bulk(b"name");
         reply.bulk(name);
-        field(reply, "consumers", group.consumers().count() as i64);
+        field(reply, "consumers", group.consumer_count() as i64);
         field(reply, "pending", group.pending() as i64);
         write_progress(stream, group, reply);
     }
@@ -192,7 +192,7 @@ pub(super) fn consumers(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> 
         .group(call.arg(3))
         .ok_or_else(|| no_group_in_key(call))?;
     let now_ms = keyspace.wall_ms(call.now);
-    reply.array(group.consumers().count());
+    reply.array(group.consumer_count());
     for consumer in group.consumers() {
         reply.map(4);
         reply.bulk(b"name");

@@ -215,3 +215,65 @@ fn a_reset_ends_the_transaction() {
     assert_eq!(connection.run("RESET"), "+RESET");
     assert!(connection.session.queue.is_none());
 }
+
+/// The command lines of each file of the conformance suite.
+fn conformance_files(dir: &std::path::Path, files: &mut Vec<Vec<String>>) {
+    for entry in std::fs::read_dir(dir).expect("the suite is there") {
+        let path = entry.expect("an entry").path();
+        if path.is_dir() {
+            conformance_files(&path, files);
+        } else if path.extension().is_some_and(|it| it == "resp") {
+            let text = std::fs::read(&path).expect("a file");
+            let text = String::from_utf8_lossy(&text);
+            let lines = text.lines().filter_map(|line| line.strip_prefix("> "));
+            files.push(lines.map(String::from).collect());
+        }
+    }
+}
+
+/// WATCH, CAS and optimistic transactions all rely on this.
+#[test]
+fn every_write_that_changes_a_key_changes_its_version() {
+    let (mut files, mut changes) = (Vec::new(), 0);
+    let suite = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/conformance");
+    conformance_files(suite.as_ref(), &mut files);
+    for lines in files {
+        let mut shard = TestShard::new();
+        for (line, version) in lines.iter().zip(1..) {
+            let args = OwnedArgs::new(line.split(' ').map(|word| word.trim_matches('"')));
+            let args = args.as_args();
+            let is_write = |it: &&crate::Registered| it.is_write && it.runs_on_shards && !it.command.is_scripting();
+            let Some(command) = registry().called(&args, None).filter(is_write) else {
+                continue;
+            };
+            let mut keys = Vec::new();
+            for_each_key(command.command, &args, |at, _| keys.push(args.at(at)));
+            let look = |shard: &TestShard, key: &[u8]| {
+                let keyspace = shard.databases.keyspace(0);
+                (keyspace.fingerprint(key, shard.now), keyspace.key_state(key, shard.now))
+            };
+            let before: Vec<_> = keys.iter().map(|key| look(&shard, key)).collect();
+            shard.databases.use_version(version);
+            shard.raw(&args);
+            for (key, (fingerprint, state)) in keys.iter().zip(before) {
+                let has_changed = look(&shard, key).0 != fingerprint;
+                let is_unchanged = shard.databases.keyspace(0).is_unchanged(key, state, shard.now);
+                assert!(!(has_changed && is_unchanged), "{line}");
+                changes += usize::from(has_changed);
+            }
+        }
+    }
+    assert!(changes > 1_000, "{changes}");
+}
+
+#[test]
+fn a_swap_of_databases_changes_keys_with_equal_versions() {
+    let mut shard = TestShard::new();
+    shard.databases.use_version(7);
+    run(&mut shard, &pack(&[], &["0 SET k a", "1 SET k b"]));
+    let state = shard.databases.keyspace(0).key_state(b"k", shard.now);
+    for _ in 0..2 {
+        shard.run("SWAPDB 0 1");
+        assert!(!shard.databases.keyspace(0).is_unchanged(b"k", state, shard.now));
+    }
+}

@@ -115,7 +115,7 @@ fn text_in(reply: &Bytes) -> Result<Option<Bytes>, HttpRefusal> {
         ("If-Match" = Option<String>, Header, description = "An ETag: only if the value matches; *: only if the key exists"),
         ("If-None-Match" = Option<String>, Header, description = "*: only if the key does not exist; an ETag: only if the value differs"),
     ),
-    request_body(content = Vec<u8>, content_type = "*/*", description = "The value, with any content type"),
+    request_body(description = "The value, with any content type", content(("*/*"))),
     responses(
         (status = 201, description = "Created; the key did not exist, as If-None-Match: * required", headers(("ETag" = String, description = "ETag of the new value"))),
         (status = 204, description = "Done", headers(("ETag" = String, description = "ETag of the new value"))),

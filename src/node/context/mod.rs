@@ -47,6 +47,8 @@ pub struct Context {
     pub io: ReplyRouter,
     /// The keyspace events that the shards led here record.
     pub(crate) events: EventFilter,
+    /// The COUNT of the last SCAN, and the number of runs of shards that it took.
+    pub(crate) scan_runs: (usize, usize),
 }
 
 impl Context {

@@ -4,14 +4,14 @@
 
 use std::sync::Arc;
 
-use ringfort_commands::internal::recording::{RecordedCommand, RecordedWrite};
+use ringfort_commands::internal::recording::{rename_effect, RecordedCommand, RecordedWrite};
 use ringfort_commands::internal::two_phase::Effect;
 use ringfort_commands::scripting::{put_wanted_keys, Said};
 use ringfort_commands::tally::{CommandTally, SlowCall};
 use ringfort_commands::transactions::guards::VERSIONS_SINCE;
 use ringfort_commands::{for_each_key, put_args, Further, Run};
 use ringfort_protocol::{OwnedArgs, Proto, Reply};
-use ringfort_store::{Databases, DetachedValue, Timestamp, Value};
+use ringfort_store::{Databases, DetachedValue, KeyMarks, Timestamp, Value};
 
 use crate::reply::io::Gathered;
 use crate::reply::io::KeyedEvent;
@@ -96,8 +96,8 @@ impl Notifications {
 
 pub struct ScratchDatabases {
     pub databases: Databases,
-    /// The keys that came with large values, each with its database.
-    large: Vec<(u16, Vec<u8>)>,
+    /// The keys that came with large values, as they were.
+    large: Vec<Gathered>,
 }
 
 impl ScratchDatabases {
@@ -113,11 +113,11 @@ impl ScratchDatabases {
     pub fn put(&mut self, found: Vec<Gathered>, now: Timestamp) {
         for mut value in found {
             value.held.share();
-            let is_large = matches!(value.held.value, Value::Shared(_));
+            if let Value::Shared(_) = value.held.value {
+                self.large.push(value.clone());
+            }
             let keyspace = self.databases.keyspace_mut(value.database);
             keyspace.set_held(&value.key, value.held, now);
-            self.large
-                .extend(is_large.then_some((value.database, value.key)));
         }
     }
 
@@ -178,6 +178,12 @@ impl ScratchDatabases {
                 outcome.expiries.extend(expiry.map(effect));
                 continue;
             }
+            let source = self.take_source(database, key, now, &shard_of);
+            if let Some(source) = source.filter(|_| semantics >= VERSIONS_SINCE) {
+                // It precedes the effect that removes or replaces the source.
+                outcome.effects.insert(0, effect(rename_effect(&source, key, now)));
+                continue;
+            }
             let (args, held) = self.new_value(database, key, now);
             outcome.effects.push(effect(args));
             let value = held.map(|held| Gathered {
@@ -208,6 +214,27 @@ impl ScratchDatabases {
         }
     }
 
+    /// The other key of the same shard and database from which `key` has got its large value,
+    /// unchanged. That value need not be logged.
+    fn take_source(&mut self, database: u16, key: &[u8], now: Timestamp, shard_of: impl Fn(&[u8]) -> u16) -> Option<Vec<u8>> {
+        let keyspace = self.databases.keyspace(database);
+        let value = keyspace.shared(key, now)?;
+        let is_it = |other: &Value| matches!(other, Value::Shared(it) if Arc::ptr_eq(it, value));
+        let mut before = self.large.iter().filter(|it| it.database == database);
+        // The old value of `key` could be the source of another key.
+        if before.clone().any(|it| it.key == key) {
+            return None;
+        }
+        let source = before.find(|it| is_it(&it.held.value))?;
+        let marks = KeyMarks { version: 0, ..keyspace.marks(key, now) };
+        let is_moved = shard_of(&source.key) == shard_of(key)
+            && source.held.marks() == marks
+            && !keyspace.contains(&source.key, now);
+        let source = is_moved.then(|| source.key.clone())?;
+        self.large.retain(|it| (it.database, &it.key) != (database, &source));
+        Some(source)
+    }
+
     /// The command that sets a key to its new state, and the value if it is large.
     fn new_value(
         &mut self,
@@ -232,10 +259,9 @@ impl ScratchDatabases {
         let Value::Shared(value) = &held.value else {
             return (args, None);
         };
-        let is_there_too = |(number, other): &(u16, Vec<u8>)| {
-            let shared = self.databases.keyspace(*number).shared(other, now);
-            (*number, &other[..]) != (database, key)
-                && shared.is_some_and(|it| Arc::ptr_eq(it, value))
+        let is_there_too = |other: &Gathered| {
+            let shared = self.databases.keyspace(other.database).shared(&other.key, now);
+            (other.database, &other.key[..]) != (database, key) && shared.is_some_and(|it| Arc::ptr_eq(it, value))
         };
         if self.large.iter().any(is_there_too) {
             // Copy now; otherwise the next write to either key would stall for the copy.

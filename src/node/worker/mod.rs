@@ -141,6 +141,7 @@ impl Worker {
                 log: WorkerLog::new(parts.wal, parts.sync_always),
                 io: parts.io,
                 events: EventFilter::default(),
+                scan_runs: (0, 0),
             },
             offload: Offload::default(),
             batched: BatchedCommands::default(),

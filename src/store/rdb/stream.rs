@@ -43,7 +43,7 @@ fn put_group(group: &ConsumerGroup, kind: u8, out: &mut Vec<u8>) {
         out.extend_from_slice(&entry.delivered_ms.to_le_bytes());
         put_len(out, entry.deliveries as usize);
     }
-    put_len(out, group.consumers().count());
+    put_len(out, group.consumer_count());
     for consumer in group.consumers() {
         put_blob(out, &consumer.name);
         out.extend_from_slice(&consumer.seen_ms.to_le_bytes());
@@ -222,7 +222,7 @@ mod tests {
             .collect();
         assert_eq!(ids, ["1797971348780-0", "1797971348780-1"]);
         let group = stream.group(b"g").expect("it had one");
-        assert_eq!((group.pending(), group.consumers().count()), (1, 1));
+        assert_eq!((group.pending(), group.consumer_count()), (1, 1));
         let ours = dump(Value::Stream(stream).as_value_ref(), false);
         assert_eq!(ours[0], super::kind::STREAM_3);
     }

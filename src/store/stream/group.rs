@@ -1,9 +1,7 @@
 //! A consumer group: how far it has read, who reads, and what was delivered and not acknowledged yet.
 
-use std::collections::BTreeMap;
-
+use super::consumers::Consumers;
 use super::{IdMap, StreamId};
-use crate::memory::allocation_bytes;
 use crate::Mover;
 
 /// An entry that was delivered to a consumer.
@@ -23,7 +21,7 @@ pub struct StreamConsumer {
     pub seen_ms: u64,
     /// ... and when it last got something.
     pub active_ms: Option<u64>,
-    pending: IdMap<()>,
+    pub(super) pending: IdMap<()>,
 }
 
 impl StreamConsumer {
@@ -47,12 +45,7 @@ pub struct ConsumerGroup {
     /// How many entries were delivered since the stream began, where that is known.
     pub entries_read: Option<u64>,
     pending: IdMap<PendingEntry>,
-    numbers: BTreeMap<Box<[u8]>, u32>,
-    /// By number; places of those that are gone are used again.
-    consumers: Vec<Option<StreamConsumer>>,
-    /// The unused places of `consumers`.
-    free: Vec<u32>,
-    name_bytes: usize,
+    consumers: Consumers,
 }
 
 impl ConsumerGroup {
@@ -68,60 +61,44 @@ impl ConsumerGroup {
     pub fn heap_bytes(&self) -> usize {
         // Each entry is pending at one consumer as well.
         let by_consumer = self.pending.len() * std::mem::size_of::<StreamId>();
-        let consumers = allocation_bytes(
-            self.consumers.capacity() * std::mem::size_of::<Option<StreamConsumer>>(),
-        );
-        self.pending.heap_bytes() + by_consumer + consumers + self.name_bytes
+        self.pending.heap_bytes() + by_consumer + self.consumers.heap_bytes()
     }
 
     pub fn allocations(&self) -> usize {
-        self.pending.pieces() + 3 * self.numbers.len()
+        self.pending.pieces() + 3 * self.consumers.len()
     }
 
     /// The consumers, by their names.
     pub fn consumers(&self) -> impl Iterator<Item = &StreamConsumer> {
-        let numbers = self.numbers.values();
-        numbers.filter_map(|number| self.consumers[*number as usize].as_ref())
+        self.consumers.iter()
+    }
+
+    pub fn consumer_count(&self) -> usize {
+        self.consumers.len()
     }
 
     pub fn consumer(&self, name: &[u8]) -> Option<&StreamConsumer> {
-        let number = *self.numbers.get(name)?;
-        self.consumers[number as usize].as_ref()
+        self.consumers.get(self.consumers.number_of(name)?)
     }
 
     pub fn consumer_mut(&mut self, name: &[u8]) -> Option<&mut StreamConsumer> {
-        let number = *self.numbers.get(name)?;
-        self.consumers[number as usize].as_mut()
+        let number = self.consumers.number_of(name)?;
+        self.consumers.slot_mut(number).as_mut()
     }
 
-    /// Adds a consumer; false where it is there.
+    /// Adds a consumer. Returns false if it exists.
     pub fn add_consumer(&mut self, name: &[u8], now_ms: u64) -> bool {
-        if self.numbers.contains_key(name) {
-            return false;
-        }
-        let free = self.free.pop().map(|number| number as usize);
-        let number = free.unwrap_or_else(|| {
-            self.consumers.push(None);
-            self.consumers.len() - 1
-        });
-        self.consumers[number] = Some(StreamConsumer {
-            name: name.into(),
-            seen_ms: now_ms,
-            ..StreamConsumer::default()
-        });
-        self.numbers.insert(name.into(), number as u32);
-        self.name_bytes += name_bytes(name);
-        true
+        self.consumers.number_of(name).is_none()
+            && self.consumers.add(StreamConsumer {
+                name: name.into(),
+                seen_ms: now_ms,
+                ..StreamConsumer::default()
+            })
     }
 
-    /// Removes a consumer with all that is pending at it; gives how much that was.
+    /// Removes a consumer and its pending entries, and returns their number.
     pub fn remove_consumer(&mut self, name: &[u8]) -> usize {
-        let Some(number) = self.numbers.remove(name) else {
-            return 0;
-        };
-        self.name_bytes -= name_bytes(name);
-        self.free.push(number);
-        let Some(gone) = self.consumers[number as usize].take() else {
+        let Some(gone) = self.consumers.remove(name) else {
             return 0;
         };
         for id in gone.pending_ids() {
@@ -172,13 +149,13 @@ impl ConsumerGroup {
 
     /// The name of the consumer that an entry was delivered to.
     pub fn owner(&self, entry: &PendingEntry) -> &[u8] {
-        let consumer = self.consumers[entry.consumer as usize].as_ref();
+        let consumer = self.consumers.get(entry.consumer);
         consumer.map_or(&[], |consumer| &consumer.name)
     }
 
     /// Notes an entry as delivered to a consumer, which is there. Whoever had it before has it no more.
     pub fn deliver(&mut self, id: StreamId, consumer: &[u8], delivered_ms: u64, deliveries: u64) {
-        let Some(&number) = self.numbers.get(consumer) else {
+        let Some(number) = self.consumers.number_of(consumer) else {
             return;
         };
         let entry = PendingEntry {
@@ -190,11 +167,11 @@ impl ConsumerGroup {
             if before.consumer == number {
                 return;
             }
-            if let Some(owner) = &mut self.consumers[before.consumer as usize] {
+            if let Some(owner) = self.consumers.slot_mut(before.consumer) {
                 owner.pending.remove(id);
             }
         }
-        if let Some(owner) = &mut self.consumers[number as usize] {
+        if let Some(owner) = self.consumers.slot_mut(number) {
             owner.pending.insert(id, ());
         }
     }
@@ -204,7 +181,7 @@ impl ConsumerGroup {
         let Some(entry) = self.pending.remove(id) else {
             return false;
         };
-        if let Some(owner) = &mut self.consumers[entry.consumer as usize] {
+        if let Some(owner) = self.consumers.slot_mut(entry.consumer) {
             owner.pending.remove(id);
         }
         true
@@ -212,21 +189,6 @@ impl ConsumerGroup {
 
     pub(super) fn defrag(&mut self, mover: &mut Mover<'_>) {
         self.pending.defrag(mover, |_, _| {});
-        mover.each(self.consumers.len(), |mover, number| {
-            if number == 0 {
-                mover.vec(&mut self.consumers);
-            }
-            if let Some(consumer) = &mut self.consumers[number] {
-                mover.slice(&mut consumer.name);
-            }
-        });
-        for consumer in self.consumers.iter_mut().flatten() {
-            consumer.pending.defrag(mover, |_, ()| {});
-        }
+        self.consumers.defrag(mover);
     }
-}
-
-fn name_bytes(name: &[u8]) -> usize {
-    // The consumer has its name, and so has the list of numbers.
-    2 * allocation_bytes(name.len()) + 32
 }

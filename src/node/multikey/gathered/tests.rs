@@ -111,7 +111,7 @@ fn filled() -> TestShard {
 
 #[test]
 fn a_gathered_command_behaves_as_on_one_shard() {
-    let lines = "RENAME long a|RENAME short b|RENAME z:many due|RENAMENX long short|RENAMENX due a|RENAME none a|COPY l:many c|COPY long due|\
+    let lines = "RENAME z:many a|RENAME long a|RENAME short b|RENAME z:many due|RENAMENX long short|RENAMENX due a|RENAME none a|COPY l:many c|COPY long due|\
         COPY long due REPLACE|MSETNX long 1 a 2|MSETNX a 1 b 2|ZUNIONSTORE z:few 2 z:many z:one|ZUNIONSTORE new 2 z:few z:many|\
         SINTERSTORE s:few s:many s:one|SDIFFSTORE s:many s:few s:one|SUNIONSTORE s:many s:many s:few|\
         LMOVE l:many l:few LEFT RIGHT|LMOVE l:few l:many RIGHT RIGHT|LMOVE l:many l:new RIGHT LEFT|LMOVE l:one l:many LEFT LEFT|\
@@ -144,6 +144,7 @@ fn a_small_change_has_small_effects() {
         "LMOVE l:many l:few LEFT RIGHT",
         "BRPOP none l:many 0",
         "SMOVE s:many s:few element:9",
+        "RENAME z:many new",
     ] {
         let args = OwnedArgs::new(line.split(' '));
         let invocation = Invocation {

@@ -3,7 +3,7 @@
 //!
 //! Each round queries several runs in parallel and keeps the replies that are contiguous. The first
 //! round queries one run, which is enough for a large keyspace. Later rounds grow while few keys
-//! are found.
+//! are found. A call that continues a scan starts with about as many runs as the last call used.
 
 use ringfort_cluster::ShardId;
 use ringfort_commands::scan::COUNT_MAX;
@@ -31,6 +31,8 @@ struct Progress {
     run_cost: usize,
     /// Runs of the next round.
     runs: usize,
+    /// Runs whose keys were taken.
+    taken: usize,
     is_done: bool,
 }
 
@@ -43,6 +45,7 @@ impl Progress {
             budget: count,
             run_cost: count.min(COUNT_MAX),
             runs: 1,
+            taken: 0,
             is_done: false,
         }
     }
@@ -57,7 +60,7 @@ impl Progress {
             }
             let (next, keys, count) = parse_step(reply)?;
             self.keys.extend_from_slice(keys);
-            self.count += count;
+            (self.count, self.taken) = (self.count + count, self.taken + 1);
             // A run does not report how many keys MATCH or TYPE filtered out.
             let cost = match Cursor::decode(next).hash {
                 0 => count,
@@ -68,7 +71,7 @@ impl Progress {
             self.cursor = next;
         }
         let keys_per_run = 1 + (self.count - before) / starts.len();
-        let useful = self.budget.min(COUNT_MAX) / keys_per_run;
+        let useful = self.budget.min(COUNT_MAX).div_ceil(keys_per_run);
         self.runs = useful.clamp(1, RUNS_MAX.min(GROWTH * self.runs));
         Ok(())
     }
@@ -77,6 +80,8 @@ impl Progress {
 struct ClientScan {
     request: Forwarded,
     led_only: bool,
+    /// The COUNT option.
+    count: usize,
     progress: Progress,
     time: RoundsTime,
 }
@@ -93,10 +98,15 @@ pub(crate) fn run(host: &mut impl MultiKeyHost, call: &ClientCall) {
         }
     };
     cx.io.hold_next(&target);
+    let mut progress = Progress::new(cursor, count);
+    if cursor != 0 && cx.scan_runs.0 == count {
+        progress.runs = (cx.scan_runs.1 * 3 / 2).clamp(1, RUNS_MAX);
+    }
     let scan = ClientScan {
         request: Forwarded::new(invocation, 0, target),
         led_only: invocation.caller.led_only,
-        progress: Progress::new(cursor, count),
+        count,
+        progress,
         time: RoundsTime::default(),
     };
     start_round(host, scan);
@@ -123,6 +133,7 @@ fn start_round<H: MultiKeyHost>(host: &mut H, mut scan: ClientScan) {
                 // After an error, return the keys found so far. If it lasts, the next call gets it.
                 Ok(Ok(())) | Err(_) => {}
             }
+            cx.scan_runs = (scan.count, progress.taken);
             cx.io.stats.add_latency(command.id, scan.time.nanos());
             let page = (progress.cursor, &progress.keys[..], progress.count);
             finish(cx, &scan.request, page, scan.time.nanos());
