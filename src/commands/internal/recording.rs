@@ -49,7 +49,15 @@ impl RecordedCommand {
 /// be in one shard, and another effect must name `source`, so that it is locked.
 pub fn rename_effect(source: &[u8], key: &[u8], now: Timestamp) -> OwnedArgs {
     let time = now.0.to_string();
-    OwnedArgs::new([b"RF.AT", key, time.as_bytes(), &[0; 8], b"RENAME", source, key])
+    OwnedArgs::new([
+        b"RF.AT",
+        key,
+        time.as_bytes(),
+        &[0; 8],
+        b"RENAME",
+        source,
+        key,
+    ])
 }
 
 /// Writes that do the same to the same value whenever they run, and change one key.

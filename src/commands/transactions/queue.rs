@@ -103,7 +103,11 @@ impl Queue {
 
 impl Part {
     fn push(&mut self, command: &'static Registered, args: &Args, payload: usize) {
-        self.bytes.reserve(payload);
+        // Most transactions fit in this, and then nothing is reallocated.
+        let is_first = self.commands.is_empty();
+        self.bytes
+            .reserve(if is_first { payload.max(512) } else { payload });
+        self.spans.reserve(if is_first { 16 } else { 0 });
         for arg in args.from(0) {
             let start = self.bytes.len() as u32;
             self.bytes.extend_from_slice(arg);

@@ -242,7 +242,9 @@ fn every_write_that_changes_a_key_changes_its_version() {
         for (line, version) in lines.iter().zip(1..) {
             let args = OwnedArgs::new(line.split(' ').map(|word| word.trim_matches('"')));
             let args = args.as_args();
-            let is_write = |it: &&crate::Registered| it.is_write && it.runs_on_shards && !it.command.is_scripting();
+            let is_write = |it: &&crate::Registered| {
+                it.is_write && it.runs_on_shards && !it.command.is_scripting()
+            };
             let Some(command) = registry().called(&args, None).filter(is_write) else {
                 continue;
             };
@@ -250,14 +252,20 @@ fn every_write_that_changes_a_key_changes_its_version() {
             for_each_key(command.command, &args, |at, _| keys.push(args.at(at)));
             let look = |shard: &TestShard, key: &[u8]| {
                 let keyspace = shard.databases.keyspace(0);
-                (keyspace.fingerprint(key, shard.now), keyspace.key_state(key, shard.now))
+                (
+                    keyspace.fingerprint(key, shard.now),
+                    keyspace.key_state(key, shard.now),
+                )
             };
             let before: Vec<_> = keys.iter().map(|key| look(&shard, key)).collect();
             shard.databases.use_version(version);
             shard.raw(&args);
             for (key, (fingerprint, state)) in keys.iter().zip(before) {
                 let has_changed = look(&shard, key).0 != fingerprint;
-                let is_unchanged = shard.databases.keyspace(0).is_unchanged(key, state, shard.now);
+                let is_unchanged = shard
+                    .databases
+                    .keyspace(0)
+                    .is_unchanged(key, state, shard.now);
                 assert!(!(has_changed && is_unchanged), "{line}");
                 changes += usize::from(has_changed);
             }
@@ -274,6 +282,9 @@ fn a_swap_of_databases_changes_keys_with_equal_versions() {
     let state = shard.databases.keyspace(0).key_state(b"k", shard.now);
     for _ in 0..2 {
         shard.run("SWAPDB 0 1");
-        assert!(!shard.databases.keyspace(0).is_unchanged(b"k", state, shard.now));
+        assert!(!shard
+            .databases
+            .keyspace(0)
+            .is_unchanged(b"k", state, shard.now));
     }
 }

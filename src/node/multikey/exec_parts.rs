@@ -16,22 +16,15 @@ pub(crate) struct ExecParts {
     pub layout: ExecLayout,
 }
 
-/// None if the call is no RF.EXEC, or a command needs keys of several shards at once. With `name`,
-/// each part is a command of that name.
-pub(crate) fn split_exec(
-    call: &Invocation,
-    name: Option<&[u8]>,
-    shard_of: impl Fn(&[u8]) -> u16,
-) -> Option<ExecParts> {
+/// None if the call is no RF.EXEC, or a command needs keys of several shards at once.
+pub(crate) fn split_exec(call: &Invocation, shard_of: impl Fn(&[u8]) -> u16) -> Option<ExecParts> {
     call.command.command.keys_within?;
     let (args, mut parts) = (&call.args, Vec::<(u16, OwnedArgs)>::new());
     let (mut items, mut sources) = (Items::new(*args), Vec::new());
     let mut add = |shard: u16, words: &mut dyn Iterator<Item = &[u8]>| {
         let found = parts.binary_search_by_key(&shard, |part| part.0);
         if let Err(at) = found {
-            let mut part = OwnedArgs::with_capacity(args.len().min(16), 128);
-            part.extend(name);
-            parts.insert(at, (shard, part));
+            parts.insert(at, (shard, OwnedArgs::with_capacity(16, 128)));
         }
         let (Ok(at) | Err(at)) = found;
         parts[at].1.extend(words);

@@ -7,8 +7,8 @@
 //! transaction.
 
 use ringfort_commands::internal::two_phase::Effect;
-use ringfort_commands::transactions::guards::{Guard, VERSIONS_SINCE};
-use ringfort_commands::transactions::packed::{has_guards, versioned_guards};
+use ringfort_commands::transactions::guards::Guard;
+use ringfort_commands::transactions::packed::versioned_guards;
 use ringfort_commands::{for_each_key, registry, scripting};
 use ringfort_durability::wal::RECORD_BYTES_MAX;
 use ringfort_protocol::{Args, OwnedArgs, Reply};
@@ -16,14 +16,11 @@ use ringfort_store::{Timestamp, ValueRef};
 use smallvec::SmallVec;
 
 use super::cost::{has_many_keys, visits_whole_values, work_of, OFFLOAD_COST_MIN};
-use super::exec_parts::{split_exec, ExecParts};
 use super::gathered::{databases_of, named_keys, GatheredOutcome};
 use super::many_keys::{prefetch, KeyLookup};
-use super::spread::send_parts;
 use super::{scratch, MultiKeyHost};
 use crate::context::{Context, Dispatcher};
 use crate::offload::OffloadHost;
-use crate::reply::collector::Join;
 use crate::reply::io::{Forwarded, Gathered};
 use crate::request::caller::Caller;
 use crate::request::invocation::{ClientCall, Invocation};
@@ -72,7 +69,7 @@ pub(crate) fn route(host: &impl OffloadHost, keys: &[Vec<u8>]) -> GatherRoute {
 }
 
 /// Whether a shard is on this worker, unreplicated, and free of transaction locks.
-pub(super) fn is_exclusive(cx: &Context, shard: u16) -> bool {
+pub(crate) fn is_exclusive(cx: &Context, shard: u16) -> bool {
     let place = cx.place_here(shard);
     place.is_some_and(|place| !cx.shards[place].is_locked())
         && cx.shared.leadership.decides_alone(shard)
@@ -97,9 +94,6 @@ pub(crate) fn run_for<H: MultiKeyHost>(host: &mut H, invocation: &Invocation, ta
     if has_many_keys(invocation) {
         return host.run_as_transaction(invocation, target);
     }
-    if run_in_parts(host, invocation, target) {
-        return;
-    }
     let keys = named_keys(invocation);
     match route(host, &keys) {
         GatherRoute::Here => run_here(host, invocation, keys, target),
@@ -121,23 +115,6 @@ pub(crate) fn run_for<H: MultiKeyHost>(host: &mut H, invocation: &Invocation, ta
             });
         }
     }
-}
-
-/// Runs an EXEC without WATCH whose commands can run on their own shards, if these are all
-/// [exclusive](is_exclusive). Its parts share a log record. Returns false if it is no such EXEC.
-fn run_in_parts(host: &mut impl MultiKeyHost, invocation: &Invocation, target: ReplyTo) -> bool {
-    let (cx, args) = (host.cx(), &invocation.args);
-    let may_split = invocation.command.command.keys_within.is_some()
-        && !has_guards(invocation.command.command, args)
-        && cx.semantics() >= VERSIONS_SINCE
-        && !host.offload().is_behind(cx);
-    let split = may_split.then(|| split_exec(invocation, Some(args.at(0)), |key| cx.shard_of(key)));
-    let is_local = |split: &ExecParts| split.parts.iter().all(|part| is_exclusive(cx, part.0));
-    let Some(ExecParts { parts, layout }) = split.flatten().filter(is_local) else {
-        return false;
-    };
-    send_parts(host, invocation, parts, Join::Exec(layout), target);
-    true
 }
 
 /// Runs a command that was routed [here](GatherRoute::Here). It still becomes a transaction if its

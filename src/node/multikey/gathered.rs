@@ -181,7 +181,9 @@ impl ScratchDatabases {
             let source = self.take_source(database, key, now, &shard_of);
             if let Some(source) = source.filter(|_| semantics >= VERSIONS_SINCE) {
                 // It precedes the effect that removes or replaces the source.
-                outcome.effects.insert(0, effect(rename_effect(&source, key, now)));
+                outcome
+                    .effects
+                    .insert(0, effect(rename_effect(&source, key, now)));
                 continue;
             }
             let (args, held) = self.new_value(database, key, now);
@@ -216,7 +218,13 @@ impl ScratchDatabases {
 
     /// The other key of the same shard and database from which `key` has got its large value,
     /// unchanged. That value need not be logged.
-    fn take_source(&mut self, database: u16, key: &[u8], now: Timestamp, shard_of: impl Fn(&[u8]) -> u16) -> Option<Vec<u8>> {
+    fn take_source(
+        &mut self,
+        database: u16,
+        key: &[u8],
+        now: Timestamp,
+        shard_of: impl Fn(&[u8]) -> u16,
+    ) -> Option<Vec<u8>> {
         let keyspace = self.databases.keyspace(database);
         let value = keyspace.shared(key, now)?;
         let is_it = |other: &Value| matches!(other, Value::Shared(it) if Arc::ptr_eq(it, value));
@@ -226,12 +234,16 @@ impl ScratchDatabases {
             return None;
         }
         let source = before.find(|it| is_it(&it.held.value))?;
-        let marks = KeyMarks { version: 0, ..keyspace.marks(key, now) };
+        let marks = KeyMarks {
+            version: 0,
+            ..keyspace.marks(key, now)
+        };
         let is_moved = shard_of(&source.key) == shard_of(key)
             && source.held.marks() == marks
             && !keyspace.contains(&source.key, now);
         let source = is_moved.then(|| source.key.clone())?;
-        self.large.retain(|it| (it.database, &it.key) != (database, &source));
+        self.large
+            .retain(|it| (it.database, &it.key) != (database, &source));
         Some(source)
     }
 
@@ -260,8 +272,12 @@ impl ScratchDatabases {
             return (args, None);
         };
         let is_there_too = |other: &Gathered| {
-            let shared = self.databases.keyspace(other.database).shared(&other.key, now);
-            (other.database, &other.key[..]) != (database, key) && shared.is_some_and(|it| Arc::ptr_eq(it, value))
+            let shared = self
+                .databases
+                .keyspace(other.database)
+                .shared(&other.key, now);
+            (other.database, &other.key[..]) != (database, key)
+                && shared.is_some_and(|it| Arc::ptr_eq(it, value))
         };
         if self.large.iter().any(is_there_too) {
             // Copy now; otherwise the next write to either key would stall for the copy.

@@ -26,12 +26,9 @@ pub enum Join {
     Each,
     /// The streams that have entries (XREAD).
     Streams,
-    /// Arrays with the replies of a transaction's commands.
-    Exec(ExecLayout),
 }
 
 /// How the replies of a transaction's shards make up that of EXEC.
-#[derive(PartialEq, Eq)]
 pub struct ExecLayout {
     /// The shard of each part, in ascending order.
     pub shards: SmallVec<[u16; 8]>,
@@ -39,7 +36,6 @@ pub struct ExecLayout {
     pub sources: Vec<ReplySource>,
 }
 
-#[derive(PartialEq, Eq)]
 pub enum ReplySource {
     Known(Vec<u8>),
     /// The next reply of this shard.
@@ -339,7 +335,6 @@ fn join(how: &Join, parts: &[&[u8]], proto: Proto) -> Option<Vec<u8>> {
             }
             found.iter().for_each(|(_, stream)| reply.raw(stream));
         }
-        Join::Exec(layout) => return layout.join(&parts().collect::<SmallVec<[_; 4]>>(), proto),
         Join::Each => {
             reply.array(parts().count());
             parts().for_each(|part| reply.bulk(part));

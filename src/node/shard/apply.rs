@@ -213,6 +213,7 @@ impl Shard {
             match applying.progress.attached.pop_if(|it| it.0 == at) {
                 Some((_, values)) => self.run_with(pending, &call, values),
                 None if self.run_write(pending, &call, elements_max) => {}
+                None if pending.is_atomic => _ = self.run_write(pending, &call, usize::MAX),
                 None => return Some((at, self.large_work(pending, &call))),
             }
             applying.progress.writes += 1;

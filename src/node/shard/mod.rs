@@ -346,6 +346,20 @@ impl Shard {
         Ok(added.bytes)
     }
 
+    /// As [`Shard::queue_write`], for one of several commands that are applied together.
+    pub(crate) fn queue_atomic_write(
+        &mut self,
+        database: u16,
+        args: &Args,
+        command: &'static Registered,
+        target: ReplyTo,
+    ) -> Result<usize, CommandError> {
+        let bytes = self.queue_write(database, args, command, None, target)?;
+        let added = self.turn.commands.list.last_mut();
+        added.expect("it was just added").is_atomic = true;
+        Ok(bytes)
+    }
+
     /// The first half of [`Shard::queue_write`]: appends the arguments to the entry.
     #[inline(always)]
     pub(super) fn add_write(&mut self, database: u16, args: &Args) -> Result<Added, CommandError> {

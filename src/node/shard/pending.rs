@@ -38,6 +38,8 @@ pub struct PendingCommand {
     pub(super) place: Option<u8>,
     /// A read that follows a write of its connection runs in order between the writes.
     pub(super) is_read: bool,
+    /// It is part of a transaction, so it must not be moved to another thread.
+    pub(super) is_atomic: bool,
 }
 
 impl PendingCommand {
@@ -57,6 +59,7 @@ impl PendingCommand {
             database,
             place: None,
             is_read: false,
+            is_atomic: false,
         }
     }
 

@@ -131,8 +131,8 @@ enum Stage {
     Querying { tries: u32 },
     /// RF.FINISH was sent.
     Finishing,
-    /// The last steps were sent.
-    Forgetting,
+    /// The RF.FINISH of an orphan was sent.
+    Ending,
     /// A prepared participant without a coordinator queries the decider.
     InDoubt,
     /// A staged participant without a coordinator collects the other votes.
@@ -269,7 +269,7 @@ impl Coordinator {
     /// Whether another transaction on its keys would meet a conflict if it started now.
     pub(super) fn blocks_others(&self) -> bool {
         match self.stage {
-            Stage::Forwarded | Stage::Forgetting | Stage::Over => false,
+            Stage::Forwarded | Stage::Ending | Stage::Over => false,
             // A step waits for locks that are about to end, unless its leader is of an old version.
             Stage::Finishing => self.protocol == Protocol::TwoPhase,
             _ => true,
@@ -293,7 +293,7 @@ impl Coordinator {
             // A participant that cannot be reached now finds out the outcome by itself.
             Stage::Finishing if is_error(reply, "") => self.end(None),
             Stage::Finishing => self.when_all_replied(Self::forget),
-            Stage::Forgetting => self.end(None),
+            Stage::Ending => self.end(None),
             Stage::Aborting => self.when_all_replied(Self::aborted),
             Stage::Executing | Stage::Over => Vec::new(),
         }
@@ -336,11 +336,14 @@ impl Coordinator {
 
     /// Drops the commit records, which no participant needs any more.
     fn forget(&mut self) -> Vec<Step> {
-        let step = id_args("RF.FORGET", self.id);
-        match self.protocol {
-            Protocol::TwoPhase => self.send_to_decider(Stage::Forgetting, step),
-            _ => self.broadcast(Stage::Forgetting, Self::aborted, |_, _| Some(step.clone())),
-        }
+        self.stage = Stage::Over;
+        let holders = match self.protocol {
+            Protocol::TwoPhase => self.decider..self.decider + 1,
+            _ => 0..self.participants.len(),
+        };
+        holders
+            .map(|at| (at, id_args("RF.FORGET", self.id)))
+            .collect()
     }
 
     /// Records why the transaction must abort. The first cause wins, unless a later one is an error

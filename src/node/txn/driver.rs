@@ -15,6 +15,7 @@ use super::batches::Batches;
 use super::contention::Contention;
 use super::coordinator::{Coordinator, CoordinatorAction, Protocol, Step, COPY, UNKNOWN};
 use super::local_copy::{self, LocalCopy};
+use super::multi::internal_command;
 use super::offload::{is_heavy, Inputs, Work, Worked};
 use super::orphans::{Orphans, OUTCOME_KNOWN_US};
 use super::pipeline::Pipelines;
@@ -57,6 +58,8 @@ pub struct Transactions {
     /// Predicts the undeclared keys of scripts.
     pub(crate) predictor: KeyPredictor,
     pub(super) orphans: Orphans,
+    /// By shard, the steps that drop commit records. They wait to share another step's log entry.
+    pub(super) forgets: BTreeMap<u16, Vec<OwnedArgs>>,
     /// The places of its shards that have a lock table.
     pub(super) locked: Vec<usize>,
     pool: std::sync::OnceLock<ThreadPool>,
@@ -271,6 +274,15 @@ fn send_steps(host: &mut impl TxnHost, number: u32, steps: Vec<Step>) {
         if name == COPY {
             local_copy::start(host, shard, args, target);
             continue;
+        } else if name == b"RF.FORGET" {
+            host.transactions()
+                .forgets
+                .entry(shard)
+                .or_default()
+                .push(args);
+            continue;
+        } else if name == b"RF.FINISH" || name == b"RF.STAGE" || name == b"RF.COMMIT" {
+            send_forgets(host, shard);
         }
         let step = Forwarded {
             shard,
@@ -280,6 +292,25 @@ fn send_steps(host: &mut impl TxnHost, number: u32, steps: Vec<Step>) {
             args,
         };
         steps::send(host, step, values, cost);
+    }
+}
+
+/// Sends the RF.FORGET steps that wait for a shard. If one is lost, its record becomes an orphan.
+pub(super) fn send_forgets(host: &mut impl TxnHost, shard: u16) {
+    for args in host
+        .transactions()
+        .forgets
+        .remove(&shard)
+        .unwrap_or_default()
+    {
+        let step = Forwarded {
+            shard,
+            database: 0,
+            command: internal_command(&args.as_args()),
+            target: ReplyTo::NOBODY,
+            args,
+        };
+        host.hand_over(step);
     }
 }
 

@@ -12,6 +12,7 @@ pub(crate) mod batches;
 pub(crate) mod contention;
 mod coordinator;
 pub mod driver;
+mod exec_in_turn;
 pub(crate) mod large_exec;
 mod local_copy;
 pub mod multi;

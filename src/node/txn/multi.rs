@@ -12,7 +12,7 @@ use ringfort_protocol::replies::{strings, ReplyReader};
 use ringfort_protocol::{Args, OwnedArgs, Reply};
 
 use super::pipeline::{self, ScriptFacts};
-use super::{large_exec, TxnHost};
+use super::{exec_in_turn, large_exec, TxnHost};
 use crate::context::Context;
 use crate::reply::collector::INVALID_PEER_REPLY;
 use crate::request::caller::Caller;
@@ -121,6 +121,9 @@ fn exec(host: &mut impl ExecHost, session: &mut Session, conn: ConnKey, wanted: 
         && (queue.commands()).all(|(it, args)| denial(session, it, &args).is_none())
     {
         return large_exec::exec(host, session, conn, wanted, *queue);
+    }
+    if wanted && exec_in_turn::run(host, session, conn, &queue) {
+        return;
     }
     let steps = pack(host, session, conn, &queue);
     if let Some(text) = misdirected(host.cx_mut(), session, &steps) {

@@ -54,8 +54,11 @@ impl Transactions {
     }
 }
 
-/// Expires stale locks and takes over orphans. To be called every [`SCAN_MS`].
+/// Drops old commit records, expires stale locks, and takes over orphans. To be called every [`SCAN_MS`].
 pub(crate) fn recover(host: &mut impl TxnHost) {
+    while let Some((&shard, _)) = host.transactions().forgets.first_key_value() {
+        driver::send_forgets(host, shard);
+    }
     let (transactions, cx) = host.transactions_and_cx();
     for place in 0..cx.shards.len() {
         if cx.shards[place].leads() {

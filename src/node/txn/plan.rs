@@ -89,7 +89,7 @@ fn by_commands(
     if !cluster.has_versions || request.runs_scripts || has_many_keys(&call) {
         return None;
     }
-    let split = split_exec(&call, None, |key| cx.shard_of(key))?;
+    let split = split_exec(&call, |key| cx.shard_of(key))?;
     let is_small =
         |(_, items): &(u16, OwnedArgs)| items.as_args().payload_bytes() <= STAGE_BYTES_MAX;
     let is_local = |(shard, _): &(u16, OwnedArgs)| cx.shared.leadership.holds(*shard);

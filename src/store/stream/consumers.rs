@@ -150,7 +150,10 @@ mod tests {
         assert!((0..2900).all(|number| consumers.remove(&name(number)).is_some()));
         assert!(consumers.remove(&name(0)).is_none() && consumers.add(named(b"")));
         for (it, len) in [(&consumers, 101), (&copy, 3000)] {
-            assert_eq!((it.len(), it.iter().count(), it.slot_count()), (len, len, 3000));
+            assert_eq!(
+                (it.len(), it.iter().count(), it.slot_count()),
+                (len, len, 3000)
+            );
             assert!(it.iter().map(|consumer| &consumer.name).is_sorted());
             let found = it.number_of(&name(2950)).and_then(|number| it.get(number));
             assert_eq!(*found.expect("it is there").name, name(2950));

@@ -48,7 +48,7 @@ impl Coordinator {
                 return self.when_all_replied(Self::aborted);
             }
         };
-        self.send_to_decider(Stage::Forgetting, finish_args(self.id, commits))
+        self.send_to_decider(Stage::Ending, finish_args(self.id, commits))
     }
 
     /// Commits a command that has run on locked keys and has effects.

@@ -37,7 +37,7 @@ impl Coordinator {
         };
         // The commit record stays, because other participants may be in doubt too.
         self.decider = 1;
-        self.send_to_decider(Stage::Forgetting, finish_args(self.id, commits))
+        self.send_to_decider(Stage::Ending, finish_args(self.id, commits))
     }
 
     /// Chooses the decider and prepares the others.

@@ -1,0 +1,66 @@
+//! The fast path for EXEC on a node with one worker and no peers. Commands on single keys join
+//! their shards' turns as they are. Nothing else runs in between, and one log record holds them
+//! all, so the transaction needs neither to be packed nor to have its replies merged.
+
+use ringfort_commands::transactions::Queue;
+use ringfort_commands::Session;
+use ringfort_protocol::Reply;
+use smallvec::SmallVec;
+
+use super::TxnHost;
+use crate::multikey::gather::is_exclusive;
+use crate::request::caller::Caller;
+use crate::request::target::ConnKey;
+
+/// Runs an EXEC whose reply is wanted. Returns false, having done nothing, if it cannot.
+pub(super) fn run(
+    host: &mut impl TxnHost,
+    session: &Session,
+    conn: ConnKey,
+    queue: &Queue,
+) -> bool {
+    let cx = host.cx();
+    // A push message could arrive between the elements of the reply.
+    let is_plain = session.watched.is_none()
+        && session.tracking.is_none()
+        && !session.subscribed.is_any()
+        && !(session.is_limited || session.is_cluster);
+    if !is_plain
+        || cx.turn.is_distributed
+        || cx.log.write_error.is_some()
+        || host.offload().is_behind(cx)
+    {
+        return false;
+    }
+    let places = queue.commands().map(|(command, args)| {
+        let key = command.single_key.filter(|_| command.is_simple)?;
+        let shard = cx.shard_of(args.at(key));
+        let is_ready = is_exclusive(cx, shard) && cx.shards[cx.place(shard)].leads();
+        is_ready.then(|| cx.place(shard))
+    });
+    let Some(places) = places.collect::<Option<SmallVec<[usize; 8]>>>() else {
+        return false;
+    };
+    let (caller, cx) = (Caller::of(session), host.cx_mut());
+    let mut header = cx.io.buffers.take();
+    Reply::new(&mut header, caller.proto).array(queue.len());
+    cx.answer(conn, true, &header);
+    cx.io.buffers.give_back(header);
+    let was_held = std::mem::replace(&mut cx.turn.is_held, true);
+    for ((command, args), place) in queue.commands().zip(places) {
+        let cx = host.cx_mut();
+        let (target, shard) = (cx.io.target(conn, caller, true), &mut cx.shards[place]);
+        let was_idle = shard.is_idle();
+        cx.io.stats.changes.add(u64::from(command.is_write));
+        let added = match command.is_write {
+            true => shard.queue_atomic_write(session.database, &args, command, target),
+            false => shard.queue_read(session.database, &args, command, target),
+        };
+        match added {
+            Ok(bytes) => host.mark_dirty(place, was_idle, bytes),
+            Err(error) => cx.complete_error(target, error.text()),
+        }
+    }
+    host.cx_mut().turn.is_held = was_held;
+    true
+}
