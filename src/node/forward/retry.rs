@@ -13,6 +13,8 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
 use ringfort_cluster::{Monotonic, NodeId, ReplicaId};
+use ringfort_commands::internal::two_phase::for_each_changed_key;
+use ringfort_commands::{for_each_key, Flags};
 
 use super::origins::Origins;
 use super::previous_leader::PreviousLeaders;
@@ -22,7 +24,7 @@ use crate::membership::shutdown::ShutdownHandshake;
 use crate::membership::topology::REMOVED;
 use crate::reply::io::Forwarded;
 use crate::request::invocation::Invocation;
-use crate::request::target::ReplyTo;
+use crate::request::target::{ReplyTo, Waiter};
 
 /// Limit on one worker's held and in-flight commands. Further commands are rejected.
 const HELD_BYTES_MAX: usize = 256 << 20;
@@ -39,6 +41,8 @@ const REDIRECTS_PER_TICK: u32 = 3;
 
 const UNKNOWN: &str =
     "UNKNOWN the shard's leader became unreachable; the command may or may not have been applied";
+const OVERTAKEN: &str =
+    "TRYAGAIN the shard's leader became unreachable, and a later write to the key may have been applied";
 const NO_LEADER: &str =
     "CLUSTERDOWN the shard has no reachable leader; the command was not applied";
 const TOO_MANY: &str =
@@ -525,12 +529,13 @@ impl Forwarding {
         self.retry_reads_fail_writes(|_, _| true);
     }
 
-    /// Gives up on the replies to the selected in-flight commands. Reads are held for a retry, and
-    /// writes are answered UNKNOWN.
+    /// Gives up on the replies to the selected in-flight commands. Reads are held for a retry if
+    /// that keeps their order, and writes are answered UNKNOWN.
     fn retry_reads_fail_writes(&mut self, select: impl Fn(&Sent, &ShutdownHandshake) -> bool) {
         let selected = self.sent.iter().filter(|it| select(it.1, &self.handshake));
         let mut requests: Vec<u64> = selected.map(|(request, _)| *request).collect();
         requests.sort_unstable();
+        let overtaken = self.overtaken_reads(&requests);
         for request in requests {
             let Some(Sent { held, to, .. }) = self.take_sent(request) else {
                 continue;
@@ -547,9 +552,37 @@ impl Forwarding {
                 || held.command.args.as_args().at(0) == b"RF.LOCK"
             {
                 self.fail(&held, UNKNOWN);
+            } else if overtaken.contains(&request) {
+                self.fail(&held, OVERTAKEN);
             } else {
                 self.hold_again(held);
             }
         }
+    }
+
+    /// The reads among lost `requests` whose retry could see a later write of their connection. A
+    /// step of a transaction, or a part of a command, may be from any connection.
+    fn overtaken_reads(&self, requests: &[u64]) -> BTreeSet<u64> {
+        let (mut written, mut overtaken) = (BTreeSet::new(), BTreeSet::new());
+        for request in requests.iter().rev() {
+            let held = &self.sent[request].held;
+            let (command, args) = (held.command.command.command, held.command.args.as_args());
+            let conn = match held.command.target.waiter {
+                Waiter::Client { conn, uses, .. } => Some((held.command.target.worker, conn, uses)),
+                _ => None,
+            };
+            let mut keys = Vec::new();
+            match held.is_write() && command.flags.has(Flags::PROTOCOL) {
+                true => for_each_changed_key(&args, |key| keys.push(key)),
+                false => _ = for_each_key(command, &args, |at, _| keys.push(args.at(at))),
+            }
+            let is_written = |key| written.contains(&(conn, key)) || written.contains(&(None, key));
+            if held.is_write() {
+                written.extend(keys.into_iter().map(|key| (conn, key)));
+            } else if conn.is_some() && keys.into_iter().any(is_written) {
+                overtaken.insert(*request);
+            }
+        }
+        overtaken
     }
 }

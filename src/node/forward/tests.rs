@@ -166,6 +166,10 @@ impl World {
         }
         let command = if may_wait(number) { "BLPOP" } else { "RPUSH" };
         let args = OwnedArgs::new([command, "key", &number.to_string()]);
+        self.submit_args(number, args);
+    }
+
+    fn submit_args(&mut self, number: u64, args: OwnedArgs) {
         let invocation = Invocation {
             command: registry().called(&args.as_args(), None).expect("a command"),
             args: args.as_args(),
@@ -459,6 +463,27 @@ fn a_command_that_is_blocked_at_the_leader_does_not_delay_a_refused_one() {
         world.tick();
     }
     assert_eq!(world.outcomes, BTreeMap::from([(8, Outcome::Applied)]));
+}
+
+/// Regression: after a pipelined GET and INCR had lost their link, the GET was retried and saw the
+/// INCR.
+#[test]
+fn a_read_is_not_retried_after_a_later_write_to_its_key() {
+    let mut world = World::new(false);
+    world.lead(Some(OTHERS[1]));
+    let lines = ["GET key", "GET other", "INCR key", "GET key"];
+    for (number, line) in (1..).zip(lines) {
+        world.submit_args(number, OwnedArgs::new(line.split(' ')));
+    }
+    world.cut(0, 0);
+    world.tick();
+    for _ in 0..2 {
+        world.run_there(1);
+        world.receive_reply(1);
+    }
+    use Outcome::{Applied, NotApplied, Unknown};
+    let outcomes: Vec<Outcome> = world.outcomes.into_values().collect();
+    assert_eq!(outcomes, [NotApplied, Applied, Unknown, Applied]);
 }
 
 /// The link to a paused process stays up. Commands for a shard without a local replica kept going
