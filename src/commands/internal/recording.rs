@@ -33,6 +33,10 @@ impl RecordedCommand {
         self.args.as_args().payload_bytes()
     }
 
+    pub fn is_timeless(&self) -> bool {
+        self.is_timeless
+    }
+
     /// The command as an effect on `key`, given the wall-clock time at which it ran. None if that
     /// needs RF.AT, and the cluster does not have it yet.
     pub fn into_effect(mut self, key: &[u8], now: Timestamp, has_at: bool) -> Option<OwnedArgs> {

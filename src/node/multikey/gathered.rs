@@ -2,6 +2,7 @@
 //! recorded writes become effects for their shards: commands, or the new value where that is
 //! smaller. Does no I/O: `gather` and `txn` fetch the values and apply the effects.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use ringfort_commands::internal::recording::{rename_effect, RecordedCommand, RecordedWrite};
@@ -11,7 +12,7 @@ use ringfort_commands::tally::{CommandTally, SlowCall};
 use ringfort_commands::transactions::guards::VERSIONS_SINCE;
 use ringfort_commands::{for_each_key, put_args, Further, Run};
 use ringfort_protocol::{OwnedArgs, Proto, Reply};
-use ringfort_store::{Databases, DetachedValue, KeyMarks, Timestamp, Value};
+use ringfort_store::{Databases, DetachedValue, KeyMarks, Timestamp, Value, ValueRef};
 
 use crate::reply::io::Gathered;
 use crate::reply::io::KeyedEvent;
@@ -28,7 +29,10 @@ pub struct GatheredOutcome {
     pub effects: Vec<(u16, Effect)>,
     /// Restore the expiry times of the keys whose effects are commands. Two-phase commit needs them:
     /// it does not keep a key from expiring, and a command would create it again without a TTL.
-    pub expiries: Vec<(u16, Effect)>,
+    expiries: Vec<(u16, Effect)>,
+    /// The shard and the new value of each key whose commands may have removed or postponed an
+    /// expiry time. Two-phase commit logs the value: the old one may be gone before the commands.
+    extended: BTreeMap<(u16, Vec<u8>), (u16, DetachedValue)>,
     /// The large values in `effects`, so that local shards need not decode them from the log.
     pub values: Vec<(u16, Gathered)>,
     pub notifications: Notifications,
@@ -62,9 +66,25 @@ impl GatheredOutcome {
             reply,
             effects: Vec::new(),
             expiries: Vec::new(),
+            extended: BTreeMap::new(),
             values: Vec::new(),
             notifications: Notifications::default(),
             assumed: None,
+        }
+    }
+
+    /// Makes the effects hold even if keys or fields expire before they are applied.
+    pub fn allow_for_expiry(&mut self) {
+        self.effects.append(&mut self.expiries);
+        if self.extended.is_empty() {
+            return;
+        }
+        // Every effect names its key first.
+        let key_of = |it: &Effect| (it.database, it.args.as_args().at(1).to_vec());
+        (self.effects).retain(|(_, effect)| !self.extended.contains_key(&key_of(effect)));
+        for ((database, key), (shard, held)) in std::mem::take(&mut self.extended) {
+            let args = put_args(&key, held.form, 0, |out| put_held(&held, out));
+            self.effects.push((shard, Effect { database, args }));
         }
     }
 
@@ -98,13 +118,19 @@ pub struct ScratchDatabases {
     pub databases: Databases,
     /// The keys that came with large values, as they were.
     large: Vec<Gathered>,
+    /// The keys that came with an expiry time, or with fields that have one.
+    expiring: BTreeSet<(u16, Vec<u8>)>,
 }
 
 impl ScratchDatabases {
     /// `databases` must be empty.
     pub fn new(databases: Databases, found: Vec<Gathered>, now: Timestamp) -> Self {
-        let large = Vec::new();
-        let mut table = Self { databases, large };
+        let (large, expiring) = Default::default();
+        let mut table = Self {
+            databases,
+            large,
+            expiring,
+        };
         table.put(found, now);
         table
     }
@@ -115,6 +141,13 @@ impl ScratchDatabases {
             value.held.share();
             if let Value::Shared(_) = value.held.value {
                 self.large.push(value.clone());
+            }
+            let has_expiring_fields = match value.held.value.as_value_ref() {
+                ValueRef::Hash(hash) => hash.deadline_bound().is_some(),
+                _ => false,
+            };
+            if value.held.deadline.is_some() || has_expiring_fields {
+                self.expiring.insert((value.database, value.key.clone()));
             }
             let keyspace = self.databases.keyspace_mut(value.database);
             keyspace.set_held(&value.key, value.held, now);
@@ -163,6 +196,7 @@ impl ScratchDatabases {
             let (database, key) = (writes[0].database, &writes[0].key[..]);
             let effect = |args| (shard_of(key), Effect { database, args });
             let commands = commands.filter(|it| self.are_cheaper(it, database, key, now));
+            let are_timeless = commands.iter().flatten().all(RecordedCommand::is_timeless);
             let commands = commands.and_then(|commands| {
                 let has_at = semantics >= VERSIONS_SINCE;
                 let commands = commands
@@ -176,6 +210,13 @@ impl ScratchDatabases {
                 let expiry = deadline
                     .map(|at| OwnedArgs::new([b"PEXPIREAT", key, at.0.to_string().as_bytes()]));
                 outcome.expiries.extend(expiry.map(effect));
+                if !are_timeless && self.expiring.contains(&(database, key.to_vec())) {
+                    let held = self.databases.keyspace_mut(database).lend(key, now);
+                    let held = held.filter(|it| !it.value.as_value_ref().is_bare());
+                    outcome
+                        .extended
+                        .extend(held.map(|held| ((database, key.to_vec()), (shard_of(key), held))));
+                }
                 continue;
             }
             let source = self.take_source(database, key, now, &shard_of);
@@ -240,6 +281,8 @@ impl ScratchDatabases {
         };
         let is_moved = shard_of(&source.key) == shard_of(key)
             && source.held.marks() == marks
+            // Under two-phase commit it could expire before it is moved.
+            && marks.deadline.is_none()
             && !keyspace.contains(&source.key, now);
         let source = is_moved.then(|| source.key.clone())?;
         self.large

@@ -314,7 +314,7 @@ pub(super) fn effects_by_shard(
         .iter()
         .map(|it| it.1.args.as_args().payload_bytes());
     if !may_stage || bytes.sum::<usize>() > STAGE_BYTES_MAX / 2 {
-        outcome.effects.append(&mut outcome.expiries);
+        outcome.allow_for_expiry();
     }
     let mut by_shard: BTreeMap<u16, Vec<Effect>> = BTreeMap::new();
     for (shard, effect) in std::mem::take(&mut outcome.effects) {
