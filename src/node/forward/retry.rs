@@ -38,6 +38,9 @@ const WAIT_TICKS_MAX: u64 = 10;
 const WAIT_US_PER_TICK: u64 = 100_000;
 /// Limits how often a shard follows leader hints: two nodes can name each other for a while.
 const REDIRECTS_PER_TICK: u32 = 3;
+/// The workers of a node may refuse commands slightly out of order. This many ticks after a
+/// refusal, the earlier commands count as accepted.
+const REFUSAL_TICKS: u64 = 2;
 
 const UNKNOWN: &str =
     "UNKNOWN the shard's leader became unreachable; the command may or may not have been applied";
@@ -104,6 +107,8 @@ struct Sent {
 struct Hint {
     /// The last node that refused one of its commands.
     refused_by: Option<NodeId>,
+    /// The number of that command, and the tick of its refusal.
+    refused: (u64, u64),
     /// The node that it named, or the one tried since. All commands go there until it refuses one,
     /// which keeps them in order.
     leader: Option<NodeId>,
@@ -321,6 +326,11 @@ impl Forwarding {
         shard: u16,
         view: &impl ForwardView,
     ) -> Option<VecDeque<Held>> {
+        // A node that keeps earlier commands waiting still takes itself for the leader.
+        let is_waiting = |sent: &&Sent| sent.held.shard() == shard && self.is_accepted(sent);
+        if let Some(node) = self.sent.values().find(is_waiting).map(|sent| sent.to) {
+            self.hints.entry(shard).or_default().leader = Some(node);
+        }
         let must_wait = self.awaits_previous_leader(shard, view)
             || self.expects_refusals(shard, view)
             || !self.count_redirect(shard, view);
@@ -429,6 +439,19 @@ impl Forwarding {
             sent.held.shard() == shard
                 && !sent.held.command.command.may_wait
                 && (sent.round <= refusals || next.is_some_and(|next| next != Some(sent.to)))
+                && !(self.is_accepted(sent) && self.next_node(shard, view) == Some(sent.to))
+        })
+    }
+
+    /// Whether its node has refused a later command, but not this one. It may wait there for a
+    /// lock, whose transaction in turn needs one of the held commands.
+    fn is_accepted(&self, sent: &Sent) -> bool {
+        self.hints.get(&sent.held.shard()).is_some_and(|hint| {
+            let (number, tick) = hint.refused;
+            hint.refused_by == Some(sent.to)
+                && !sent.held.command.command.may_wait
+                && sent.held.number < number
+                && self.previous_leaders.ticks >= tick + REFUSAL_TICKS
         })
     }
 
@@ -463,6 +486,7 @@ impl Forwarding {
         let shard = held.shard();
         let hint = self.hints.entry(shard).or_default();
         hint.refused_by = Some(to);
+        hint.refused = (held.number, self.previous_leaders.ticks);
         hint.leader = leader.filter(|leader| *leader != to);
         // With a local replica, `on_leader_change` triggers the retry instead of the hint.
         self.needs_retry |= hint.leader.is_some() && view.remote_replicas(shard).is_some();

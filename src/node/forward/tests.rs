@@ -465,6 +465,32 @@ fn a_command_that_is_blocked_at_the_leader_does_not_delay_a_refused_one() {
     assert_eq!(world.outcomes, BTreeMap::from([(8, Outcome::Applied)]));
 }
 
+/// Regression: a leader without its lease refused a command while an earlier one waited there for a
+/// lock. All later ones were held until that one was answered, including the step that the lock's
+/// transaction needed, so two transactions and their keys were stuck for ever.
+#[test]
+fn a_command_that_waits_for_a_lock_does_not_hold_back_a_refused_one() {
+    for has_replica in [false, true] {
+        let mut world = World::new(has_replica);
+        world.lead(Some(OTHERS[0]));
+        world.learn_leader(Some(OTHERS[0]));
+        world.submit(1);
+        world.submit(2);
+        let Some(Frame::Command { request, round, .. }) = world.others[0].frames.pop_back() else {
+            panic!("it was sent to the leader");
+        };
+        // The first command stays there without a reply.
+        world.others[0].frames.clear();
+        world.others[0].refuse(request, round, Some(OTHERS[0]));
+        for _ in 0..3 {
+            world.run_there(0);
+            world.receive_reply(0);
+            world.tick();
+        }
+        assert_eq!(world.outcomes, BTreeMap::from([(2, Outcome::Applied)]));
+    }
+}
+
 /// Regression: after a pipelined GET and INCR had lost their link, the GET was retried and saw the
 /// INCR.
 #[test]
