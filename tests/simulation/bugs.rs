@@ -71,7 +71,7 @@ bugs! {
     /// Some Raft messages reach the replica of another shard.
     MessageOfAnotherShard,
 
-    // Transactions.
+    // Transactions, in two-phase commit.
     /// The coordinator takes any reply to its commit for a success.
     DecisionAnsweredEarly,
     /// The commit record is dropped before the participants have finished.
@@ -92,6 +92,36 @@ bugs! {
     LocksEndBeforeApply,
     /// A shard prepares and commits although the locks are gone.
     LostLocksIgnored,
+
+    // Transactions, in parallel commit.
+    /// A staged shard without a coordinator commits although another one has not voted.
+    OrphanCommitsAlone,
+    /// It aborts, whatever the others have voted.
+    OrphanAbortsAlone,
+    /// Shards do not check that their keys still equal the copies on which a script has run.
+    CopiesNotValidated,
+    /// A vote whose reply is lost is taken for a refusal.
+    LostVoteTakenForRefusal,
+    /// It is taken for consent.
+    LostVoteTakenForConsent,
+    /// A new leader does not lock the keys of staged transactions.
+    StagedKeysNotLocked,
+    /// A shard that has denied its vote still accepts the late RF.STAGE.
+    FenceNotRaised,
+    /// EXEC ignores WATCH.
+    WatchIgnored,
+    /// It does so only if it locks its keys before it runs.
+    WatchIgnoredByLocks,
+
+    // Order.
+    /// The parts of an MGET or EXISTS run independently.
+    ReadSeesHalf,
+    /// A push does not wait for the earlier writes of its connection.
+    SignalOvertakes,
+    /// A command does not wait for its connection's transaction on the same key.
+    TransactionOvertaken,
+    /// A write is delegated to another node while an earlier read of its key is in flight.
+    DelegateOvertakesRead,
 
     // Blocking commands.
     /// Blocked clients are not woken when an applied entry changes their key.
@@ -141,6 +171,8 @@ impl Bug {
         (plan.consumers, plan.cache_policy, plan.answers_probes) = (0, None, false);
         (plan.founders, plan.spares, plan.shards) = (VOTERS, 0, 1);
         (plan.calm_at, plan.fault_every) = (10 * SECOND, 700 * MILLISECOND);
+        (plan.watchers, plan.pipeliners, plan.two_phase_machines) = (0, 0, 0);
+        (plan.has_large_values, plan.is_strict) = (false, false);
         plan.downtime_ms_max = 1000;
         let busy = |plan: &mut Plan| (plan.clients, plan.think_us) = (6, 30 * MILLISECOND);
         plan.faults = match self {
@@ -194,14 +226,50 @@ impl Bug {
             | LostLocksIgnored => {
                 busy(plan);
                 (plan.has_transactions, plan.shards) = (true, 2);
+                plan.two_phase_machines = u32::MAX;
                 (plan.segment_bytes, plan.log_bytes_max) = (4096, 4096);
                 vec![Crash, Crash, LeaderCutOff, Transfer]
+            }
+            OrphanCommitsAlone
+            | OrphanAbortsAlone
+            | LostVoteTakenForRefusal
+            | LostVoteTakenForConsent
+            | StagedKeysNotLocked => {
+                busy(plan);
+                (plan.has_transactions, plan.shards) = (true, 2);
+                vec![Crash, Crash, LeaderCutOff, Transfer]
+            }
+            // An RF.STAGE must be delayed until another shard has given up on its coordinator.
+            FenceNotRaised => {
+                (plan.clients, plan.think_us) = (12, 200 * MILLISECOND);
+                (plan.has_transactions, plan.shards) = (true, 3);
+                (plan.founders, plan.calm_at) = (VOTERS + 1, 14 * SECOND);
+                plan.fault_every = 1500 * MILLISECOND;
+                vec![Partition]
+            }
+            CopiesNotValidated | ReadSeesHalf | WatchIgnored | WatchIgnoredByLocks => {
+                (plan.has_transactions, plan.shards) = (true, 2);
+                (plan.clients, plan.think_us) = (8, 10 * MILLISECOND);
+                plan.watchers = 2 * usize::from(matches!(self, WatchIgnored | WatchIgnoredByLocks));
+                plan.calm_at = 4 * SECOND;
+                vec![Transfer]
+            }
+            DelegateOvertakesRead => {
+                (plan.pipeliners, plan.clients, plan.shards) = (6, 0, 3);
+                (plan.think_us, plan.calm_at) = (30 * MILLISECOND, 4 * SECOND);
+                (plan.founders, plan.network.delay_us) = (VOTERS + 2, (50, 8 * MILLISECOND));
+                vec![Partition]
+            }
+            SignalOvertakes | TransactionOvertaken => {
+                (plan.pipeliners, plan.clients, plan.shards) = (2, 0, 2);
+                (plan.think_us, plan.calm_at) = (30 * MILLISECOND, 6 * SECOND);
+                vec![Transfer, LeaderCutOff]
             }
             // A command must arrive between a commit and its completion at another shard.
             LockedKeyRead | LocksEndBeforeApply => {
                 (plan.has_transactions, plan.shards) = (true, 2);
                 (plan.clients, plan.think_us) = (8, 10 * MILLISECOND);
-                plan.calm_at = 6 * SECOND;
+                (plan.two_phase_machines, plan.calm_at) = (u32::MAX, 6 * SECOND);
                 vec![Crash, LeaderCutOff, BadNetwork, Transfer]
             }
             WakeUpLost | BlockedAtFormerLeader => {

@@ -1,11 +1,17 @@
 //! The clients. They connect to random nodes, send real commands in pipelines, and record what
 //! became of each: answered, certainly refused, or unknown. They never repeat a write.
 
+mod commands;
+mod expiry;
+mod jobs;
 mod ledger;
+mod pipelines;
 mod queues;
 mod registers;
 mod replies;
+mod twins;
 mod unchecked;
+mod watches;
 
 use std::collections::VecDeque;
 
@@ -17,15 +23,21 @@ use crate::cluster::CACHE_DATABASE;
 use crate::context::{Context, Event, MachineEvent, ProcessId};
 use crate::oracle::hash;
 use crate::plan::{MILLISECOND, SECOND};
+use jobs::{JobCall, Jobs};
 use ledger::{Ledger, LedgerCall};
+use pipelines::PipelineStep;
 use queues::{QueueCall, Queues};
 use registers::{RegisterCalls, Registers};
 use replies::{Outcome, Reply};
+use twins::TwinsCall;
+use watches::WatchCall;
 
 /// How long a client waits for replies before it connects to another node.
 const GIVE_UP_US: Micros = 2500 * MILLISECOND;
 /// Requests that the counter's client has under way at most.
 const COUNTER_PIPELINE_MAX: usize = 64;
+/// The longest pause before a request that depends on the previous reply.
+const FOLLOW_UP_US_MAX: Micros = 2 * MILLISECOND;
 
 pub enum ClientEvent {
     /// The client sends its next requests.
@@ -98,7 +110,7 @@ impl Context {
     }
 }
 
-/// One command, or the commands from MULTI to EXEC. The last reply is the outcome.
+/// One command, the commands from MULTI to EXEC, or a pipeline. The last reply is the outcome.
 struct Request {
     commands: Vec<Vec<String>>,
     call: Call,
@@ -109,6 +121,11 @@ enum Call {
     Registers(RegisterCalls),
     Ledger(LedgerCall),
     Queue(QueueCall),
+    Twins(TwinsCall),
+    Watch(WatchCall),
+    Job(JobCall),
+    Pipeline(Vec<PipelineStep>),
+    Rescue,
     Counter {
         is_increment: bool,
     },
@@ -130,9 +147,14 @@ fn words(line: &str) -> Vec<String> {
 
 /// A hash tag that belongs to shard `number` modulo the number of shards.
 fn tag_in_shard(shards: u16, number: usize) -> String {
+    prefixed_tag_in_shard("t", shards, number)
+}
+
+/// Tags with different prefixes are in different slots, and so do not order a pipeline.
+fn prefixed_tag_in_shard(prefix: &str, shards: u16, number: usize) -> String {
     let map = ShardMap::new(shards.into()).expect("a few shards");
     let wanted = ShardId((number % usize::from(shards)) as u16);
-    let mut tags = (0..).map(|tag| format!("t{tag}"));
+    let mut tags = (0..).map(|tag| format!("{prefix}{tag}"));
     let tag = tags.find(|tag| map.shard_of_key(tag.as_bytes()) == wanted);
     tag.expect("some tag fits")
 }
@@ -147,6 +169,11 @@ enum Role {
     Producer,
     Consumer,
     Cache,
+    Watcher,
+    /// Sends pipelines whose commands depend on their order.
+    Pipeliner,
+    /// Takes the jobs that pipeliners push to a queue, and looks for their data.
+    JobTaker(usize),
     /// Pushes one element for a consumer that still waits at the end.
     FinalPush(usize),
     // These repeat their read until it succeeds.
@@ -158,6 +185,8 @@ enum Role {
 struct Client {
     role: Role,
     socket: Option<usize>,
+    /// Its next request, which continues the last one on the same socket.
+    follow_up: Option<Request>,
     is_done: bool,
 }
 
@@ -168,6 +197,8 @@ struct Connection {
     input: String,
     /// Each with the number of replies that it still expects.
     pending: VecDeque<(usize, Request)>,
+    /// The replies to the first of them so far.
+    replies: Vec<Reply>,
     answered: usize,
     /// The highest value of the counter that an increment has returned on this connection.
     counter: i64,
@@ -181,6 +212,11 @@ pub struct Clients {
     registers: Registers,
     ledger: Option<Ledger>,
     queues: Queues,
+    jobs: Jobs,
+    /// The hash tag of each shard.
+    tags: Vec<String>,
+    /// Numbers the keys and values that are used only once.
+    last_number: u64,
     is_finishing: bool,
 }
 
@@ -194,6 +230,11 @@ impl Clients {
             registers: Registers::new(&plan),
             ledger: plan.has_transactions.then(|| Ledger::new(&plan)),
             queues: Queues::new(&plan),
+            jobs: Jobs::new(&plan),
+            tags: (0..plan.shards.into())
+                .map(|it| tag_in_shard(plan.shards, it))
+                .collect(),
+            last_number: 0,
             is_finishing: false,
         };
         let roles = [Role::Mixed, Role::Reader]
@@ -204,6 +245,12 @@ impl Clients {
             .chain(plan.has_counter.then_some(Role::Counter))
             .chain((plan.consumers > 0).then_some(Role::Producer))
             .chain(std::iter::repeat_n(Role::Consumer, plan.consumers))
+            .chain(std::iter::repeat_n(
+                Role::Watcher,
+                plan.watchers * usize::from(plan.has_transactions),
+            ))
+            .chain(std::iter::repeat_n(Role::Pipeliner, plan.pipeliners))
+            .chain((0..2).map(Role::JobTaker).filter(|_| plan.pipeliners > 0))
             .chain(plan.cache_policy.map(|_| Role::Cache));
         roles.for_each(|role| clients.add(role, context));
         clients
@@ -214,6 +261,7 @@ impl Clients {
         self.clients.push(Client {
             role,
             socket: None,
+            follow_up: None,
             is_done: false,
         });
         self.think(client, context);
@@ -265,6 +313,8 @@ impl Clients {
 
     fn think(&mut self, client: usize, context: &mut Context) {
         let think_us = match self.clients[client].role {
+            _ if self.clients[client].follow_up.is_some() => FOLLOW_UP_US_MAX,
+            Role::JobTaker(_) => context.plan.think_us / 4,
             Role::Counter => context.plan.think_us / 2,
             // Consumers block only if they keep up with it.
             Role::Producer => context.plan.think_us * 3,
@@ -279,15 +329,11 @@ impl Clients {
             role,
             socket,
             is_done,
+            ..
         } = self.clients[client];
-        let is_final = !matches!(
+        let is_final = matches!(
             role,
-            Role::Mixed
-                | Role::Reader
-                | Role::Counter
-                | Role::Producer
-                | Role::Consumer
-                | Role::Cache
+            Role::FinalPush(_) | Role::FinalKey(_) | Role::FinalLedger(_) | Role::FinalQueue(_)
         );
         if is_done || self.is_finishing && !is_final {
             self.clients[client].is_done = true;
@@ -306,9 +352,12 @@ impl Clients {
         if must_wait {
             return;
         }
-        let mut requests = Vec::new();
+        let follow_up = self.clients[client].follow_up.take();
+        let mut requests: Vec<Request> =
+            follow_up.filter(|_| socket.is_some()).into_iter().collect();
+        let is_follow_up = !requests.is_empty();
         let socket = match socket {
-            Some(socket) if waiting > 0 || !self.rng.one_in(20) => socket,
+            Some(socket) if waiting > 0 || is_follow_up || !self.rng.one_in(20) => socket,
             _ => {
                 if let Some(socket) = socket {
                     context.send_to_server(socket, MachineEvent::Hangup { socket });
@@ -323,6 +372,7 @@ impl Clients {
             }
         };
         let count = match role {
+            _ if is_follow_up => 0,
             Role::Mixed | Role::Reader | Role::Counter | Role::Producer => {
                 [1, 1, 2, 3][self.rng.index(4)]
             }
@@ -346,7 +396,16 @@ impl Clients {
 
     fn request(&mut self, client: usize, now: Micros) -> Request {
         let (rng, number) = (&mut self.rng, client as u32);
+        self.last_number += 1;
+        let (tags, unique) = (&self.tags[..], self.last_number);
         match (self.clients[client].role, &mut self.ledger) {
+            (Role::Mixed | Role::Reader, Some(_)) if rng.one_in(6) => {
+                twins::next(tags, unique, rng)
+            }
+            (Role::Mixed, Some(_)) if rng.one_in(8) => match rng.one_in(2) {
+                true => expiry::rescue(tags, unique, rng),
+                false => unchecked::across_shards(tags, rng),
+            },
             (Role::Mixed | Role::Reader, Some(ledger)) if rng.one_in(2) => {
                 ledger.next(number, now, rng)
             }
@@ -368,6 +427,13 @@ impl Clients {
             (Role::Producer, _) => self.queues.push(rng.index(self.queues.count()), rng),
             (Role::Consumer, _) => self.queues.pop(rng),
             (Role::Cache, _) => unchecked::on_cache(rng),
+            (Role::Watcher, ledger) => {
+                let ledger = ledger.as_ref().expect("watchers use its accounts");
+                watches::begin(ledger.two_accounts(rng), tags, unique, rng)
+            }
+            (Role::Pipeliner, _) if rng.one_in(2) => self.jobs.next(unique, rng),
+            (Role::Pipeliner, _) => pipelines::next(tags, self.jobs.data_key(), unique, rng),
+            (Role::JobTaker(queue), _) => self.jobs.take(queue),
             (Role::FinalPush(queue), _) => self.queues.push(queue, rng),
             (Role::FinalKey(key), _) => self.registers.get(number, key, now),
             (Role::FinalLedger(part), ledger) => ledger
@@ -432,12 +498,15 @@ impl Clients {
         let (mut rest, was_waiting) =
             (input.as_str(), !self.connections[socket].pending.is_empty());
         while let Some(reply) = Reply::take(&mut rest) {
-            let pending = &mut self.connections[socket].pending;
+            let Connection {
+                pending, replies, ..
+            } = &mut self.connections[socket];
             // The client has closed the socket.
             let Some((expected, _)) = pending.front_mut() else {
                 break;
             };
             *expected -= 1;
+            replies.push(reply.clone());
             if *expected == 0 {
                 let (_, request) = pending.pop_front().expect("it was just seen");
                 self.end(socket, request, reply.into(), context);
@@ -471,6 +540,7 @@ impl Clients {
         });
         let (connection, now) = (&mut self.connections[socket], context.now());
         connection.answered += 1;
+        let replies = std::mem::take(&mut connection.replies);
         let client = &mut self.clients[connection.client];
         client.is_done |= match client.role {
             Role::FinalPush(_) => true,
@@ -480,6 +550,7 @@ impl Clients {
             _ => false,
         };
         context.count(outcome.name(), 1);
+        let mut follow_up = None;
         let recorded = match &request.call {
             Call::Registers(calls) => self.registers.record(calls, &outcome, now),
             Call::Ledger(call) => {
@@ -487,12 +558,30 @@ impl Clients {
                 ledger.record(*call, &outcome, context)
             }
             Call::Queue(call) => self.queues.record(call, &outcome, context),
+            Call::Twins(call) => twins::record(*call, &outcome, context),
+            Call::Watch(call) => {
+                let next = watches::record(call, &replies, &outcome, &mut self.rng, context);
+                next.map(|next| follow_up = next)
+            }
+            Call::Job(call) => {
+                let next = self.jobs.record(*call, &replies, context);
+                next.map(|next| follow_up = next)
+            }
+            Call::Pipeline(steps) => pipelines::record(steps, &replies, context),
+            Call::Rescue => expiry::record(&replies, context),
             Call::Counter { is_increment } => {
                 connection.record_counter(*is_increment, &outcome, context)
             }
             Call::Unchecked => Ok(()),
         };
-        context.check(recorded.map_err(|problem| format!("{problem}: {request} -> {outcome:?}")));
+        if client.socket == Some(socket) {
+            client.follow_up = follow_up;
+        }
+        context.check(
+            recorded.map_err(|problem| {
+                format!("{problem}: {request} -> {:.400}", format!("{replies:?}"))
+            }),
+        );
     }
 
     /// The queues on which consumers wait, with their keys.
@@ -558,7 +647,11 @@ impl Connection {
 
 impl std::fmt::Display for Request {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let lines: Vec<String> = self.commands.iter().map(|it| it.join(" ")).collect();
-        write!(f, "{:.200}", lines.join("; "))
+        let lines: Vec<String> = self
+            .commands
+            .iter()
+            .map(|it| format!("{:.160}", it.join(" ")))
+            .collect();
+        write!(f, "{:.600}", lines.join("; "))
     }
 }

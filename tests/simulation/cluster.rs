@@ -80,6 +80,9 @@ pub fn settings(plan: &Plan, machine: usize, workers: usize) -> Settings {
             format!("{CACHE_DATABASE}={policy}"),
         ));
     }
+    if plan.is_strict {
+        flags.push(("pipeline-order", "strict".to_string()));
+    }
     if plan.bug == Some(Bug::DamageAccepted) {
         flags.push(("accept-data-loss", "yes".to_string()));
     }

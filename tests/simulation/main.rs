@@ -32,7 +32,7 @@ const FAILURES_MAX: usize = 20;
 const BUG_SEEDS_MAX: u64 = 1000;
 
 /// What must happen in an ordinary test run, or the checks would pass for lack of work.
-const MUST_HAPPEN: [&str; 14] = [
+const MUST_HAPPEN: [&str; 28] = [
     "snapshots",
     "snapshots received",
     "replicas started",
@@ -42,6 +42,20 @@ const MUST_HAPPEN: [&str; 14] = [
     "fast-path writes",
     "forward frames",
     "transactions",
+    "RF.COMMIT sent",
+    "RF.STAGE sent",
+    "RF.RESOLVE sent",
+    "RF.DELEGATE sent",
+    "values omitted",
+    "twins compared",
+    "watched transfers",
+    "undone changes seen",
+    "quiet watches",
+    "pipelines in order",
+    "jobs with data",
+    "strict reads",
+    "keys rescued",
+    "keys expired first",
     "increments in order",
     "elements consumed",
     "changes of users",

@@ -99,6 +99,8 @@ impl SimNode {
         let (machine, life) = (self.machine, self.life);
         let id = ProcessId { machine, life };
         let system = System::new(self.boot, context.rng.next_u64(), self.clock);
+        let is_forced = context.plan.two_phase_machines & 1 << machine != 0;
+        system.machine.forces_two_phase_commit.set(is_forced);
         system.enter(self.clock, context.now(), 0);
         let workers = 1 + context.rng.index(context.plan.workers_max);
         let settings = settings(&context.plan, machine, workers);

@@ -120,6 +120,16 @@ pub struct Plan {
     /// A paused process still answers liveness probes, as one with a busy worker does.
     pub answers_probes: bool,
     pub has_transactions: bool,
+    /// A bit mask of the machines that coordinate all transactions by two-phase commit.
+    pub two_phase_machines: u32,
+    /// Some lists are so large that leaders do not send them to a coordinator with a replica.
+    pub has_large_values: bool,
+    /// Clients that use WATCH. They need [`Plan::has_transactions`].
+    pub watchers: usize,
+    /// Clients that check the order within their pipelines.
+    pub pipeliners: usize,
+    /// `pipeline-order strict`.
+    pub is_strict: bool,
     /// A client sends increments without waiting for replies, and checks their order.
     pub has_counter: bool,
     /// Clients that wait in BLPOP.
@@ -145,6 +155,9 @@ impl Plan {
         let drawn = Fault::DRAWN.iter().copied();
         let mut faults: Vec<Fault> = drawn.filter(|_| rng.one_in(3)).collect();
         faults.push(Fault::DRAWN[rng.index(Fault::DRAWN.len())]);
+        // Many attempts at a fault are not possible. Each kind is frequent in one of any 21
+        // consecutive seeds, so that a short run does not depend on luck to see them all.
+        faults.extend([Fault::DRAWN[seed as usize % Fault::DRAWN.len()]; 4]);
         let mut plan = Self {
             seed,
             bug,
@@ -179,8 +192,13 @@ impl Plan {
             replace_after_ticks: [60, 100, 100_000][rng.index(3)],
             segment_bytes: rng.between(4, 24) * 1024,
             log_bytes_max: rng.between(4, 64) * 1024,
+            two_phase_machines: [0, 0, rng.next_u64() as u32, u32::MAX][rng.index(4)],
+            has_large_values: rng.one_in(3),
+            watchers: rng.index(2),
+            pipeliners: [0, 0, 0, 2][rng.index(4)],
+            is_strict: rng.one_in(4),
         };
-        if plan.has_transactions {
+        if plan.has_transactions || plan.pipeliners > 0 {
             plan.shards = plan.shards.max(2);
         }
         if let Some(bug) = bug {

@@ -21,3 +21,13 @@ pub(crate) fn scaled<T: From<u16> + std::ops::Div<Output = T>>(bytes: T) -> T {
     }
     bytes
 }
+
+/// Whether the simulator makes this node coordinate all transactions by two-phase commit.
+#[inline(always)]
+pub(crate) fn forces_two_phase_commit() -> bool {
+    #[cfg(feature = "testing")]
+    if simulated::with(|machine| machine.forces_two_phase_commit.get()) == Some(true) {
+        return true;
+    }
+    false
+}

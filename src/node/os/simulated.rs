@@ -27,6 +27,9 @@ pub struct ProcessStopped;
 pub struct Machine {
     /// Runs disk jobs inline. The simulator calls its periodic sync.
     pub disk_worker: DiskWorker,
+    /// Its coordinators use two-phase commit, as they do for large transactions and during an
+    /// upgrade.
+    pub forces_two_phase_commit: Cell<bool>,
     pub(super) boot_id: String,
     pub(super) monotonic_us: Cell<u64>,
     pub(super) wall_us: Cell<u64>,
@@ -41,6 +44,7 @@ impl Machine {
         let (counter, counter_source) = quanta::Clock::mock();
         Rc::new(Self {
             disk_worker: DiskWorker::inline(),
+            forces_two_phase_commit: Cell::new(false),
             boot_id,
             monotonic_us: Cell::new(0),
             wall_us: Cell::new(0),

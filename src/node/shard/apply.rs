@@ -257,6 +257,13 @@ impl Shard {
                     None => run_write(run, keyspace, call, &mut reply),
                 }
             }
+            Run::Databases(_)
+                if planted!(FenceNotRaised)
+                    && super::steps::finds_no_vote(&self.databases, call) =>
+            {
+                reply.raw(staged::ABORTED);
+                Ok(())
+            }
             Run::Databases(run) => {
                 // Transaction steps know their size before any change; scripts and EXEC do not.
                 let is_step = command.flags.has(Flags::PROTOCOL);

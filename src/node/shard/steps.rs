@@ -6,7 +6,7 @@ use ringfort_commands::internal::staged::{StageHead, WATCHED};
 use ringfort_commands::internal::two_phase;
 use ringfort_commands::{Call, Flags};
 use ringfort_protocol::Reply;
-use ringfort_store::TxnRecord;
+use ringfort_store::{Databases, TxnRecord};
 
 use super::commits::RecentCommits;
 use super::locks::{asker_of, key_of, Admission, Locks, LOST, TAKEN};
@@ -197,7 +197,7 @@ impl Shard {
         let (options, data) = (LockOptions::read(call.arg(2)), &mut self.databases);
         if options
             .as_ref()
-            .is_some_and(|it| !it.guards_hold(data, call.now))
+            .is_some_and(|it| !it.guards_hold(data, call.now) && !planted!(WatchIgnoredByLocks))
         {
             return reply.raw(WATCHED);
         }
@@ -215,4 +215,10 @@ impl Shard {
         let (values, stamps) = (&values[..], stamps.as_deref().unwrap_or_default());
         LockReply { values, stamps }.write(reply);
     }
+}
+
+/// Whether a call is an RF.RESOLVE for a transaction on which the shard has not voted.
+pub(super) fn finds_no_vote(databases: &Databases, call: &Call) -> bool {
+    let id = two_phase::id_of(&call.args).filter(|_| call.arg(0) == b"RF.RESOLVE");
+    id.is_some_and(|id| databases.txn_record(id).is_none())
 }

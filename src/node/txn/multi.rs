@@ -146,7 +146,7 @@ fn exec(host: &mut impl ExecHost, session: &mut Session, conn: ConnKey, wanted: 
 
 /// Packs the queued commands into as few steps as possible.
 fn pack(host: &mut impl ExecHost, session: &mut Session, conn: ConnKey, queue: &Queue) -> Steps {
-    let watched = session.watched.take();
+    let watched = session.watched.take().filter(|_| !planted!(WatchIgnored));
     let first_database = session.database;
     let mut steps = Vec::new();
     let (args, bytes) = queue.size();

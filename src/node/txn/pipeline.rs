@@ -383,7 +383,8 @@ fn send(host: &mut impl TxnHost, conn: ConnKey, group: Vec<Deferred>, is_idle: b
         let mut members: Vec<_> = group.into_iter().map(|it| it.request).collect();
         for request in &mut members {
             // The delegate would not know the client's id for CLIENT TRACKING NOLOOP.
-            request.may_delegate = is_idle && request.target.author == 0;
+            request.may_delegate =
+                (is_idle || planted!(DelegateOvertakesRead)) && request.target.author == 0;
         }
         return transact(host, members);
     }

@@ -35,7 +35,7 @@ impl Cluster {
         Self {
             map: cx.reader.map,
             databases: cx.databases(),
-            has_versions: cx.semantics() >= VERSIONS_SINCE && !planted!(UsesTwoPhaseCommit),
+            has_versions: cx.semantics() >= VERSIONS_SINCE && !crate::os::forces_two_phase_commit(),
         }
     }
 }

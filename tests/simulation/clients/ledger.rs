@@ -1,13 +1,14 @@
 //! Transactions across shards: transfers between accounts, whose sum must stay zero, and MULTI
-//! blocks that append to lists and read others. Together with plain commands on the same lists they
-//! must be strictly serializable. Every other list is a stream.
+//! blocks and scripts that append to lists and read others. Together with plain commands on the
+//! same lists they must be strictly serializable. Every other list is a stream.
 
 use ringfort_cluster::sim::history::CallId;
 use ringfort_cluster::sim::serial::{Access, ListElement, ListNumber, StepResult};
 use ringfort_cluster::sim::{check_transactions, History, Micros, Operation, SimRng};
 
+use super::commands::{atomically, multi, script};
 use super::replies::{Outcome, Reply, UNEXPECTED};
-use super::{tag_in_shard, words, Call, Request};
+use super::{tag_in_shard, Call, Request};
 use crate::context::Context;
 use crate::plan::Plan;
 
@@ -15,7 +16,12 @@ use crate::plan::Plan;
 const SLOTS: usize = 4;
 /// A list with this many elements is replaced: every read returns all of it.
 const ELEMENTS_MAX: usize = 16;
-const AMOUNT_MAX: u64 = 100;
+pub const AMOUNT_MAX: u64 = 100;
+/// With only two, a transfer that overwrites another one would keep the sum.
+const ACCOUNTS: usize = 4;
+/// The digits of an element that makes its list large. Leaders send at most 2 KB of values to a
+/// coordinator that has a replica.
+const LARGE_ELEMENT_DIGITS: usize = 2200;
 
 /// The second account is not among the keys that the call declares.
 const TRANSFER: &str =
@@ -47,13 +53,14 @@ pub struct Ledger {
     /// The key and the slot of every list.
     lists: Vec<(String, usize)>,
     last_element: ListElement,
+    has_large_values: bool,
     history: History<Vec<Access>, Vec<StepResult>>,
 }
 
 impl Ledger {
     pub fn new(plan: &Plan) -> Self {
         let tag = |number| tag_in_shard(plan.shards, number);
-        let accounts = (0..plan.shards.into()).map(|at| format!("account{{{}}}", tag(at)));
+        let accounts = (0..ACCOUNTS).map(|at| format!("account{at}{{{}}}", tag(at)));
         let slots = (0..SLOTS).map(|at| Slot {
             tag: tag(at),
             list: 0,
@@ -64,6 +71,7 @@ impl Ledger {
             slots: slots.collect(),
             lists: Vec::new(),
             last_element: 0,
+            has_large_values: plan.has_large_values,
             history: History::default(),
         };
         (0..SLOTS).for_each(|at| ledger.begin_list(at));
@@ -78,10 +86,14 @@ impl Ledger {
     }
 
     pub fn next(&mut self, client: u32, now: Micros, rng: &mut SimRng) -> Request {
-        match rng.below(10) {
-            0 | 1 => self.transfer(rng),
-            2 => self.total(),
-            3..=5 => {
+        match rng.below(12) {
+            0..=2 => self.transfer(rng),
+            3 => self.total(),
+            4 => {
+                let line = format!("MGET {}", self.accounts.join(" "));
+                Request::new(&line, Call::Ledger(LedgerCall::Total))
+            }
+            5..=7 => {
                 let at = rng.index(SLOTS);
                 let access = match rng.one_in(2) {
                     true => self.append(at),
@@ -95,7 +107,7 @@ impl Ledger {
             }
             _ => {
                 let steps = self.steps(rng);
-                self.on_lists(client, steps, now)
+                self.on_lists(client, steps, now, |lines| atomically(lines, rng))
             }
         }
     }
@@ -110,32 +122,48 @@ impl Ledger {
         let reads: Vec<Access> = lists.map(|(list, _)| Access::Read(list)).collect();
         match reads.is_empty() {
             true => self.total(),
-            false => self.on_lists(client, reads, now),
+            false => self.on_lists(client, reads, now, multi),
         }
     }
 
+    pub fn two_accounts(&self, rng: &mut SimRng) -> [String; 2] {
+        let from = rng.index(ACCOUNTS);
+        let to = (from + 1 + rng.index(ACCOUNTS - 1)) % ACCOUNTS;
+        [from, to].map(|at| self.accounts[at].clone())
+    }
+
     fn transfer(&self, rng: &mut SimRng) -> Request {
-        let from = rng.index(self.accounts.len());
-        let to = (from + 1 + rng.index(self.accounts.len() - 1)) % self.accounts.len();
-        let (from, to) = (&self.accounts[from], &self.accounts[to]);
+        let [from, to] = &self.two_accounts(rng);
         let amount = rng.between(1, AMOUNT_MAX).to_string();
-        if rng.one_in(3) {
-            let script = ["EVAL", TRANSFER, "1", from, to, &amount].map(String::from);
-            return Request {
-                commands: vec![script.to_vec()],
-                call: Call::Ledger(LedgerCall::Transfer),
-            };
-        }
         let lines = [
             format!("DECRBY {from} {amount}"),
             format!("INCRBY {to} {amount}"),
         ];
-        transaction(lines, LedgerCall::Transfer)
+        let commands = match rng.below(6) {
+            0 => vec![["EVAL", TRANSFER, "1", from, to, &amount]
+                .map(String::from)
+                .into()],
+            1 => vec![script(&lines, &[])],
+            // Its keys may be large, and may be in shards that are not written.
+            2 => {
+                let lists = self
+                    .slots
+                    .iter()
+                    .map(|it| &self.lists[it.list as usize].0[..]);
+                vec![script(&lines, &lists.collect::<Vec<_>>())]
+            }
+            _ => multi(&lines),
+        };
+        let call = Call::Ledger(LedgerCall::Transfer);
+        Request { commands, call }
     }
 
     fn total(&self) -> Request {
         let lines = self.accounts.iter().map(|it| format!("GET {it}"));
-        transaction(lines, LedgerCall::Total)
+        Request {
+            commands: multi(&lines.collect::<Vec<_>>()),
+            call: Call::Ledger(LedgerCall::Total),
+        }
     }
 
     fn append(&mut self, at: usize) -> Access {
@@ -158,18 +186,33 @@ impl Ledger {
         steps
     }
 
-    fn on_lists(&mut self, client: u32, steps: Vec<Access>, now: Micros) -> Request {
+    fn on_lists(
+        &mut self,
+        client: u32,
+        steps: Vec<Access>,
+        now: Micros,
+        commands_of: impl FnOnce(&[String]) -> Vec<Vec<String>>,
+    ) -> Request {
         let lines: Vec<String> = steps.iter().map(|step| self.line(*step)).collect();
         let (call, is_plain) = (self.history.call(client, steps, now), false);
-        transaction(lines, LedgerCall::Lists { call, is_plain })
+        Request {
+            commands: commands_of(&lines),
+            call: Call::Ledger(LedgerCall::Lists { call, is_plain }),
+        }
     }
 
     fn line(&self, access: Access) -> String {
         let (Access::Append(list, _) | Access::Read(list)) = access;
         let (key, is_stream) = (&self.lists[list as usize].0, list % 2 == 1);
         match access {
-            Access::Append(_, element) if is_stream => format!("XADD {key} * element {element}"),
-            Access::Append(_, element) => format!("RPUSH {key} {element}"),
+            Access::Append(_, element) => {
+                let is_large = self.has_large_values && element % ELEMENTS_MAX as ListElement == 1;
+                let digits = if is_large { LARGE_ELEMENT_DIGITS } else { 0 };
+                match is_stream {
+                    true => format!("XADD {key} * element {element:0digits$}"),
+                    false => format!("RPUSH {key} {element:0digits$}"),
+                }
+            }
             Access::Read(_) if is_stream => format!("XRANGE {key} - +"),
             Access::Read(_) => format!("LRANGE {key} 0 -1"),
         }
@@ -222,17 +265,6 @@ impl Ledger {
             let (anomaly, lines) = (&violation.anomaly, lines.collect::<String>());
             format!("transactions are not strictly serializable ({anomaly:?}){lines}")
         })
-    }
-}
-
-fn transaction(lines: impl IntoIterator<Item = String>, call: LedgerCall) -> Request {
-    let lines = ["MULTI".into()]
-        .into_iter()
-        .chain(lines)
-        .chain(["EXEC".into()]);
-    Request {
-        commands: lines.map(|line| words(&line)).collect(),
-        call: Call::Ledger(call),
     }
 }
 

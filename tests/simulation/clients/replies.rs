@@ -57,6 +57,11 @@ impl Reply {
         Some(reply)
     }
 
+    /// The reply, unless it says that the command has failed or may have.
+    pub fn answered(&self) -> Option<&Self> {
+        matches!(self.clone().into(), Outcome::Answered(_)).then_some(self)
+    }
+
     /// An integer, or the value of a key as one. A missing key is 0.
     pub fn number(&self) -> Option<i64> {
         match self {

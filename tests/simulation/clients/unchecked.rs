@@ -2,6 +2,7 @@
 
 use ringfort_cluster::sim::SimRng;
 
+use super::commands::atomically;
 use super::{Call, Request};
 
 /// Keys of the cache: about ten times what fits.
@@ -35,6 +36,29 @@ pub fn on_any_type(rng: &mut SimRng) -> Request {
         _ => format!("XADD stream{{{tag}}} MAXLEN 40 * field {value}"),
     };
     Request::new(&line, Call::Unchecked)
+}
+
+/// A transaction on keys of two shards that expire, or lose fields, while it runs.
+pub fn across_shards(tags: &[String], rng: &mut SimRng) -> Request {
+    let first = rng.index(tags.len());
+    let lines = [0, 1, 0].map(|at| {
+        let (tag, ms) = (&tags[(first + at) % tags.len()], rng.between(1, 200));
+        let other = &tags[(first + at + 1) % tags.len()];
+        match rng.below(9) {
+            0 | 1 => format!("SET brief{{{tag}}} {ms} PX {ms}"),
+            2 => format!("APPEND brief{{{tag}}} {ms}"),
+            3 => format!("PEXPIRE briefs{{{tag}}} {ms}"),
+            4 => format!("SADD briefs{{{tag}}} {ms} a b c"),
+            5 => format!("SPOP briefs{{{tag}}}"),
+            6 => format!("HSETEX fields{{{tag}}} PX {ms} FIELDS 1 f {ms}"),
+            7 => format!("HINCRBY fields{{{tag}}} f 1"),
+            _ => format!("COPY brief{{{tag}}} brief{{{other}}} REPLACE"),
+        }
+    });
+    Request {
+        commands: atomically(&lines, rng),
+        call: Call::Unchecked,
+    }
 }
 
 /// A read or a write of the cache. Low numbers are more popular.

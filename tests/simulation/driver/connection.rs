@@ -5,9 +5,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use ringfort::node::testing::take_replies;
+use ringfort::node::txn::multi::{fetch_watched, take_states};
 use ringfort::node::{
-    blocking, notify, Client, ConnKey, ParsedRequest, PartStop, PendingIo, PipelinePart, Requester,
-    Session, Slice, UnblockReason, PIPELINE_PART_MAX,
+    blocking, notify, Client, ConnKey, ParsedRequest, PartStop, Pending, PendingIo, PipelinePart,
+    Requester, Session, Slice, UnblockReason, PIPELINE_PART_MAX,
 };
 use ringfort::protocol::OwnedArgs;
 use ringfort_cluster::sim::Micros;
@@ -25,12 +26,21 @@ pub struct Connection {
     input: VecDeque<OwnedArgs>,
     /// Nothing more runs until all earlier commands are answered.
     is_barred: bool,
+    /// Nothing is run or sent until its WATCH is complete.
+    watch: Option<WatchStep>,
     /// When its blocking command times out.
     waits_until: Option<Micros>,
     /// The number of the thread's turn in which it has staged writes.
     staged_in: Option<u64>,
     /// The user of a connection of the ACL workload, which has no simulated socket.
     user: Option<String>,
+}
+
+/// What a WATCH waits for, as in `src/server/connection/transaction.rs`.
+#[derive(Clone, Copy)]
+enum WatchStep {
+    EarlierReplies,
+    States,
 }
 
 impl Connection {
@@ -80,6 +90,7 @@ impl SimWorker {
             client,
             input: VecDeque::new(),
             is_barred: false,
+            watch: None,
             waits_until: None,
             staged_in: None,
             user: None,
@@ -106,7 +117,8 @@ impl SimWorker {
 
     /// Runs as much of the input as may run now. False if the connection is to be closed.
     fn run(&mut self, connection: &mut Connection, context: &mut Context) -> bool {
-        while !connection.is_barred && !connection.input.is_empty() {
+        while self.finish_watch(connection) && !connection.is_barred && !connection.input.is_empty()
+        {
             let (mut input, mut spans, mut requests) = (Vec::new(), Vec::new(), Vec::new());
             for args in connection.input.iter().take(PIPELINE_PART_MAX) {
                 let (args, start, first) = (args.as_args(), input.len(), spans.len());
@@ -136,6 +148,32 @@ impl SimWorker {
             }
         }
         self.lock().cx.io.touch(connection.key);
+        true
+    }
+
+    /// Continues a WATCH. Returns false while it waits for replies.
+    fn finish_watch(&self, connection: &mut Connection) -> bool {
+        while let Some(step) = connection.watch {
+            let (worker, key) = (&mut *self.lock(), connection.key);
+            let outbox = worker.cx.io.outbox(key);
+            if outbox.is_waiting() {
+                return false;
+            }
+            match step {
+                WatchStep::EarlierReplies => {
+                    outbox.collect();
+                    worker.cx.refresh_clock();
+                    fetch_watched(worker, &connection.session, key);
+                    connection.watch = Some(WatchStep::States);
+                }
+                WatchStep::States => {
+                    let reply = take_states(&mut connection.session, &outbox.take_collected());
+                    outbox.set_composing(false);
+                    worker.cx.answer(key, true, &reply);
+                    (connection.watch, connection.session.waits_for_reply) = (None, false);
+                }
+            }
+        }
         true
     }
 
@@ -213,8 +251,12 @@ impl SimWorker {
                 connection.is_barred = true;
             }
             Some(PartStop::Closes) => return false,
+            Some(PartStop::Pending(Pending::Watch)) => {
+                worker.cx.io.outbox(*key).set_composing(true);
+                connection.watch = Some(WatchStep::EarlierReplies);
+            }
             Some(PartStop::Paused | PartStop::Pending(_)) => {
-                panic!("no workload has a command that the server completes")
+                panic!("no workload has another command that the server completes")
             }
         }
         true
@@ -226,6 +268,14 @@ impl SimWorker {
             let Some(socket) = self.socket_of(key) else {
                 continue;
             };
+            if self.connections[&socket].watch.is_some() {
+                self.lock().cx.io.seen(key);
+                if !self.lock().cx.io.outbox(key).is_waiting() {
+                    let connection = self.connections.remove(&socket).expect("it was just found");
+                    self.serve(socket, connection, context);
+                }
+                continue;
+            }
             let (replies, is_waiting) = {
                 let worker = &mut *self.lock();
                 worker.cx.io.seen(key);

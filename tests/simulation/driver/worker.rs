@@ -33,6 +33,16 @@ const TICKS_PER_FALSE_ALARM: u64 = 10;
 /// What arrives within this time may share a turn.
 const TURN_DELAY_US_MAX: Micros = 120;
 
+/// What forward frames are searched for, to show that the workloads reach each part of the
+/// transaction protocols. The last is the start of a reply to RF.LOCK without values.
+const COUNTED_IN_FRAMES: [(&str, &str); 5] = [
+    ("RF.COMMIT", "RF.COMMIT sent"),
+    ("RF.STAGE", "RF.STAGE sent"),
+    ("RF.RESOLVE", "RF.RESOLVE sent"),
+    ("RF.DELEGATE", "RF.DELEGATE sent"),
+    ("*2\r\n$0\r\n\r\n$", "values omitted"),
+];
+
 pub struct SimWorker {
     pub(super) process: ProcessId,
     number: usize,
@@ -238,7 +248,7 @@ impl SimWorker {
                     if channel == Channel::Raft {
                         raft::messages::receive_frame(worker, from.node, frame);
                     } else {
-                        context.count("forward frames", 1);
+                        count_forward_frame(&frame, context);
                         assert!(
                             forward_link::on_frame(worker, from, &frame),
                             "an unreadable frame"
@@ -328,6 +338,14 @@ impl SimWorker {
 
     pub(super) fn stop(self) {
         self.worker.into_inner().stop();
+    }
+}
+
+fn count_forward_frame(frame: &[u8], context: &mut Context) {
+    context.count("forward frames", 1);
+    let text = String::from_utf8_lossy(frame);
+    for (pattern, name) in COUNTED_IN_FRAMES {
+        context.count(name, text.contains(pattern).into());
     }
 }
 

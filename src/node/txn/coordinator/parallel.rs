@@ -40,7 +40,7 @@ impl Coordinator {
         let commits = match reply {
             COMMITTED => true,
             ABORTED => planted!(OrphanCommitsAlone),
-            STAGED if is_last && self.failure.is_none() => !planted!(OrphanAbortsAlone),
+            STAGED if is_last && self.failure.is_none() => true,
             STAGED if !is_last => return Vec::new(),
             // Another shard may still know the outcome. Otherwise the next scan tries again.
             _ => {
@@ -48,6 +48,7 @@ impl Coordinator {
                 return self.when_all_replied(Self::aborted);
             }
         };
+        let commits = commits && !planted!(OrphanAbortsAlone);
         self.send_to_decider(Stage::Ending, finish_args(self.id, commits))
     }
 
