@@ -9,7 +9,7 @@ use ringfort_cluster::{Index, Monotonic};
 use ringfort_commands::internal::staged::{for_each_key_of_record, StageHead};
 use ringfort_commands::internal::two_phase::{self, for_each_changed_key, PreparedStep};
 use ringfort_commands::transactions::packed::holds_scripts;
-use ringfort_commands::{for_each_key, Flags};
+use ringfort_commands::{for_each_key, Flags, Registered};
 use ringfort_protocol::Args;
 use ringfort_store::{hash_key, TransactionId, TxnRecord};
 
@@ -219,7 +219,8 @@ impl Locks {
         }
     }
 
-    /// Admits a command if its keys are free. Otherwise queues `command()`, a copy of it.
+    /// Admits a command if its keys are free, unless it is a signal that would overtake a write of
+    /// the same [`Writer`]. Otherwise queues `command()`, a copy of it.
     pub fn admit(
         &mut self,
         invocation: &Invocation,
@@ -227,13 +228,19 @@ impl Locks {
         command: impl FnOnce() -> Forwarded,
     ) -> Admission {
         let claim = claim_of(invocation);
-        if self.claims.is_free(claim.as_deref()) {
+        let is_free = self.claims.is_free(claim.as_deref());
+        if is_free && (self.waiting.is_empty() || !may_signal(invocation.command)) {
+            return Admission::GoesOn;
+        }
+        let command = command();
+        let is_from =
+            |writer| (self.waiting.iter()).any(|it| writer_of(&it.command) == Some(writer));
+        if is_free && !signaller_of(&command).is_some_and(is_from) {
             return Admission::GoesOn;
         }
         if self.waiting_bytes > WAITING_BYTES_MAX {
             return Admission::Refused(QUEUE_FULL);
         }
-        let command = command();
         // An RF.LOCK that is sent again after a lost connection replaces the first one.
         let same = locker(&command)
             .and_then(|id| (self.waiting.iter_mut()).find(|it| locker(&it.command) == Some(id)));
@@ -347,10 +354,13 @@ impl Locks {
         for hold in self.holds.values().filter(|hold| !hold.ends_soon) {
             lasting.add(Some(&hold.keys));
         }
+        let mut writers = BTreeSet::new();
         for waiting in &self.waiting {
             let claim = waiting.claim.as_deref();
-            if locker(&waiting.command).is_some() || !lasting.is_free(claim) {
+            let follows = signaller_of(&waiting.command).is_some_and(|it| writers.contains(&it));
+            if locker(&waiting.command).is_some() || follows || !lasting.is_free(claim) {
                 lasting.add(claim);
+                writers.extend(writer_of(&waiting.command));
             }
         }
         lasting.is_free(claim_of(step).as_deref())
@@ -396,9 +406,11 @@ impl Locks {
         for hold in self.holds.values() {
             self.claims.add(Some(&hold.keys));
         }
-        let mut ready = Vec::new();
+        let (mut ready, mut writers) = (Vec::new(), BTreeSet::new());
         for next in std::mem::take(&mut self.waiting) {
-            if !self.claims.is_free(next.claim.as_deref()) {
+            let follows = signaller_of(&next.command).is_some_and(|it| writers.contains(&it));
+            if follows || !self.claims.is_free(next.claim.as_deref()) {
+                writers.extend(writer_of(&next.command));
                 self.claims.add(next.claim.as_deref());
                 self.waiting.push_back(next);
                 continue;
@@ -466,6 +478,36 @@ impl Locks {
 fn locker(command: &Forwarded) -> Option<TransactionId> {
     let is_step = command.command.command.flags.has(Flags::PROTOCOL);
     two_phase::id_of(&command.args.as_args()).filter(|_| is_step)
+}
+
+/// The sender of a write, as far as a leader can tell: all connections of a remote worker are one.
+/// A pipeline sends a signal right after its writes to the same shard (`reply/order.rs`). If one of
+/// these waits for a lock, a change of leader would let a reader see the signal without it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Writer {
+    Local { worker: u16, conn: u32, uses: u32 },
+    Remote(Asker),
+}
+
+/// None for a read, a step, and a blocking command, after which its connection sends nothing.
+fn writer_of(write: &Forwarded) -> Option<Writer> {
+    let (command, worker) = (write.command, write.target.worker);
+    if !command.is_write || command.may_wait || command.command.flags.has(Flags::PROTOCOL) {
+        return None;
+    }
+    match write.target.waiter {
+        Waiter::Client { conn, uses, .. } => Some(Writer::Local { worker, conn, uses }),
+        _ => asker_of(&write.target).map(Writer::Remote),
+    }
+}
+
+/// An EXEC may contain a signal.
+fn may_signal(command: &Registered) -> bool {
+    command.signals || command.command.keys_within.is_some()
+}
+
+fn signaller_of(write: &Forwarded) -> Option<Writer> {
+    writer_of(write).filter(|_| may_signal(write.command))
 }
 
 fn cost(command: &Forwarded) -> usize {
@@ -563,6 +605,37 @@ mod tests {
         locks.hold(id, Hold::new(&of(3), vec![1], NOW));
         assert!(locks.revoke(id, Some((0, 3))) && !locks.holds(id));
         assert!(locks.revoke(id, None), "nothing is known of it");
+    }
+
+    /// Regression: a pipelined RPUSH passed the SET before it, which waited for a lock. After a
+    /// change of leader, a consumer of the list read the key before the SET had arrived again.
+    #[test]
+    fn a_signal_does_not_overtake_a_waiting_write_of_its_connection() {
+        let admit = |locks: &mut Locks, conn, line: &str| {
+            let args = OwnedArgs::new(line.split(' '));
+            let command = ringfort_commands::registry().called(&args.as_args(), None);
+            let command = command.expect("declared");
+            let call = Invocation::new(command, args.as_args(), 0, Caller::default());
+            let (uses, seq) = (0, crate::request::target::Seq(0));
+            let target = ReplyTo {
+                waiter: Waiter::Client { conn, uses, seq },
+                ..ReplyTo::NOBODY
+            };
+            locks.admit(&call, NOW, || Forwarded::new(&call, 0, target))
+        };
+        let [id, other] = [1, 2].map(|number| TransactionId([number; 16]));
+        let mut locks = Locks::default();
+        assert!(lock(&mut locks, id));
+        assert_eq!(admit(&mut locks, 1, "SET key 1"), Admission::Waits);
+        assert_eq!(admit(&mut locks, 1, "SET plain 1"), Admission::GoesOn);
+        assert_eq!(admit(&mut locks, 2, "RPUSH queue 1"), Admission::GoesOn);
+        assert_eq!(admit(&mut locks, 1, "RPUSH queue 1"), Admission::Waits);
+        locks.hold(other, Hold::new(&ReplyTo::NOBODY, vec![1], NOW));
+        assert!(locks.release(other) && locks.take_ready(NOW).is_empty());
+        assert!(locks.release(id));
+        let ready = locks.take_ready(NOW);
+        let names: Vec<&str> = ready.iter().map(|it| it.command.command.name).collect();
+        assert_eq!(names, ["SET", "RPUSH"]);
     }
 
     /// Regression: the lock was granted to an aborted transaction, which kept it for five seconds.
