@@ -93,6 +93,9 @@ impl std::ops::Index<usize> for Args<'_> {
 
 /// Arguments of more bytes grow by so many at a time.
 const LONG_BYTES: usize = 1 << 20;
+/// The room that empty arguments get for their first one.
+const FIRST_BYTES: usize = 128;
+const FIRST_ARGS: usize = 12;
 
 /// An argument vector that owns its bytes, for tests and for commands that the node makes itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -181,6 +184,11 @@ impl OwnedArgs {
 
     /// Puts one more argument behind those that are there: what `write` appends.
     pub fn extend_with(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
+        if self.buf.capacity() == 0 {
+            // Growing from nothing would reallocate five times for a typical command.
+            self.buf.reserve(FIRST_BYTES);
+            self.spans.reserve(FIRST_ARGS);
+        }
         let start = self.buf.len() as u32;
         write(&mut self.buf);
         self.spans.push((start, self.buf.len() as u32));

@@ -161,11 +161,10 @@ impl Databases {
     }
 
     pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Keyspace> {
-        let version = self.version;
-        self.keyspaces.iter_mut().map(move |keyspace| {
-            keyspace.versions.current = version;
-            keyspace
-        })
+        for keyspace in &mut self.keyspaces {
+            keyspace.versions.current = self.version;
+        }
+        self.keyspaces.iter_mut()
     }
 
     pub fn swap(&mut self, first: u16, second: u16) {

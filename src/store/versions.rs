@@ -35,7 +35,7 @@ impl Databases {
         if (self.version == 0) != (version == 0) {
             self.version = version;
             // Reads see only one keyspace, and need to know whether there are versions.
-            self.iter_mut().for_each(|_| {});
+            let _ = self.iter_mut();
         }
         self.version = version;
     }

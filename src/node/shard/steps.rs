@@ -6,7 +6,7 @@ use ringfort_commands::internal::staged::{StageHead, WATCHED};
 use ringfort_commands::internal::two_phase;
 use ringfort_commands::{Call, Flags};
 use ringfort_protocol::Reply;
-use ringfort_store::{Databases, TxnRecord};
+use ringfort_store::{Databases, Keyspace, TxnRecord, ValueRef};
 
 use super::commits::RecentCommits;
 use super::locks::{asker_of, key_of, Admission, Locks, LOST, TAKEN};
@@ -160,9 +160,15 @@ impl Shard {
     }
 
     /// Whether this replica knows of a write to the key that it has not applied. This is a guess.
+    /// Hash fields with a TTL count too, because their expiry does not change the key's stamp.
     pub fn may_change_soon(&self, key: &[u8]) -> bool {
+        let has_expiring_fields = |it: &Keyspace| match it.peek(key, self.applied_clock) {
+            Some(ValueRef::Hash(hash)) => hash.deadline_bound().is_some(),
+            _ => false,
+        };
         let mut bytes = 0;
         self.databases.is_pinned(key)
+            || self.databases.in_use().iter().any(has_expiring_fields)
             || self
                 .locks
                 .as_ref()

@@ -149,7 +149,7 @@ impl SharedCall {
 pub enum Worked {
     /// These keys have to be locked too.
     NeedsExtra(Box<Work>, Vec<Participant>),
-    Ran(Result<WorkResult, CommandError>),
+    Ran(Result<Box<WorkResult>, CommandError>),
     /// A participant's reply could not be decoded.
     Unreadable,
 }
@@ -228,7 +228,7 @@ impl Work {
         let extra = self.locked.take().map(|it| self.extra_participants(&it));
         match extra.filter(|extra| !extra.is_empty()) {
             Some(extra) => Worked::NeedsExtra(self, extra),
-            None => Worked::Ran(self.execute(busy)),
+            None => Worked::Ran(self.execute(busy).map(Box::new)),
         }
     }
 

@@ -94,9 +94,11 @@ impl Coordinator {
     fn step(&mut self, at: usize, name: &[u8], mode: &[u8]) -> Step {
         let participant = &mut self.participants[at];
         (participant.is_awaited, participant.is_copying) = (true, name == COPY);
-        let mut args = OwnedArgs::new([name, &participant.id(self.id).0, mode]);
+        let lock = participant.lock.as_args();
+        let mut args =
+            OwnedArgs::with_capacity(3 + lock.len(), 32 + mode.len() + lock.payload_bytes());
+        args.extend([name, &participant.id(self.id).0, mode]);
         if participant.effects.is_empty() {
-            let lock = participant.lock.as_args();
             args.extend(
                 lock.from(0)
                     .take(1)

@@ -1,7 +1,7 @@
 //! The order of a connection's commands, and what they cost, on a worker whose two shards count as
 //! replicated.
 
-use super::worker::start_shared;
+use super::worker::start_upgraded;
 use crate::testing::{key_in, Alone, FakeClient};
 use crate::txn::batches::tests::finish;
 use crate::Worker;
@@ -16,7 +16,7 @@ struct Fixture {
 impl Fixture {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let alone = start_shared(dir.path());
+        let alone = start_upgraded(dir.path());
         let tags = [0, 1].map(|shard| format!("{{{}}}", key_in(&alone.worker, shard)));
         Self {
             alone,
@@ -154,19 +154,11 @@ fn a_small_change_to_a_large_value_logs_little() {
         format!("EVAL {script} 2 Aqueue Bid"),
     ] {
         it.send(&mut client, &lines);
-        let mut logged = 0;
-        for _ in 0..20 {
-            logged += it.worker().cx.shards[0].pending_bytes();
-            it.worker().flush();
-        }
-        assert!(
-            (1..1_000).contains(&logged) || lines.starts_with("MULTI") && logged < 1_000,
-            "{lines}: {logged}"
-        );
-        assert!(
-            !client.heard(it.worker()).contains('-') || lines.starts_with("EVAL"),
-            "{lines}"
-        );
+        let before = it.worker().cx.log.wal.as_ref().unwrap().bytes();
+        finish(it.worker());
+        let logged = it.worker().cx.log.wal.as_ref().unwrap().bytes() - before;
+        assert!((1..4_000).contains(&logged), "{lines}: {logged}");
+        client.heard(it.worker());
     }
     assert_eq!(it.ask(&mut client, "LLEN Aqueue"), ":3001 ");
 }

@@ -9,7 +9,7 @@ use crate::request::invocation::Invocation;
 use crate::request::target::ReplyTo;
 use crate::testing::{key_in, Alone, FakeClient};
 use crate::Worker;
-use ringfort_commands::registry;
+use ringfort_commands::{registry, Call};
 use ringfort_protocol::OwnedArgs;
 use ringfort_store::{TransactionId, TxnRecord};
 
@@ -122,6 +122,15 @@ pub(crate) fn start_shared(dir: &std::path::Path) -> Alone {
     alone
 }
 
+/// The same, once all nodes know parallel commit.
+pub(crate) fn start_upgraded(dir: &std::path::Path) -> Alone {
+    let mut alone = start_shared(dir);
+    for shard in &mut alone.worker.cx.shards {
+        shard.use_semantics(Call::SEMANTICS_NEWEST);
+    }
+    alone
+}
+
 pub(crate) fn run_turns(worker: &mut Worker, turns: usize) {
     for _ in 0..turns {
         worker.flush();
@@ -131,7 +140,7 @@ pub(crate) fn run_turns(worker: &mut Worker, turns: usize) {
 #[test]
 fn concurrent_msets_form_one_batch_and_keep_their_order() {
     let dir = tempfile::tempdir().unwrap();
-    let mut alone = start_shared(dir.path());
+    let mut alone = start_upgraded(dir.path());
     let worker = &mut alone.worker;
     let [first, second] = [0, 1].map(|shard| key_in(worker, shard));
     let mut callers = [FakeClient::of(worker), FakeClient::of(worker)];
