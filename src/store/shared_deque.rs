@@ -100,12 +100,15 @@ impl<T> SharedDeque<T> {
         in_head + passed + partly.map_or(0, |it| it.elements.partition_point(&is_before))
     }
 
-    /// Bytes that the allocator holds, without what the elements own. Later chunks count as full.
+    /// Bytes that the allocator holds, without what the elements own. The unused capacity of later
+    /// chunks is left out: in a queue they are full.
     pub fn heap_bytes(&self) -> usize {
-        let chunk = allocation_bytes(ARC_BYTES + size_of::<VecDeque<T>>())
-            + allocation_bytes(CHUNK_MAX * size_of::<T>())
-            + size_of::<Chunk<T>>();
-        allocation_bytes(self.head.capacity() * size_of::<T>()) + (self.chunk_count() - 1) * chunk
+        let chunk = allocation_bytes(ARC_BYTES + size_of::<VecDeque<T>>()) + size_of::<Chunk<T>>();
+        let rest = self.rest.as_ref();
+        allocation_bytes(self.head.capacity() * size_of::<T>())
+            + rest.map_or(0, |rest| {
+                rest.chunks.len() * chunk + rest.len * size_of::<T>()
+            })
     }
 
     /// `element` moves what an element owns. It is not shown those of shared chunks.

@@ -260,3 +260,28 @@ fn requests_may_be_cut_anywhere() {
         );
     }
 }
+
+/// Regression: all placeholders had one CAS number, of 20 digits, so a stale write won.
+#[test]
+fn a_lease_does_not_outlive_a_delete() {
+    let both = Both::start(&["--threads", "1"]);
+    let mut items = both.connect();
+    let lease = |items: &mut TestConnection| {
+        let reply = ask(items, "mg k c N30\r\n");
+        let cas = reply
+            .strip_prefix("HD c")
+            .and_then(|it| it.strip_suffix(" W"));
+        cas.filter(|it| it.len() < 20).expect(&reply).to_string()
+    };
+    let stale = lease(&mut items);
+    assert_eq!(ask(&mut items, "md k\r\n"), "HD");
+    let fresh = lease(&mut items);
+    assert_eq!(
+        ask(&mut items, &format!("ms k 3 C{stale}\r\nold\r\n")),
+        "EX"
+    );
+    assert_eq!(
+        ask(&mut items, &format!("ms k 3 C{fresh}\r\nnew\r\n")),
+        "HD"
+    );
+}

@@ -53,11 +53,18 @@ const ITEMS_AT: usize = 3;
 /// In a record, the time and the seed precede the items.
 const RECORD_ITEMS_AT: usize = ITEMS_AT + 1;
 
+/// See [`StageHead::ran_at`].
+const RUN_AGE_MS_MAX: u64 = 1_000;
+const RUN_AHEAD_MS_MAX: u64 = 20;
+
 /// The options of an RF.STAGE.
 #[derive(Debug, PartialEq, Eq)]
 pub struct StageHead {
     /// The shard's fence, as far as the coordinator knows it.
     pub fence: u64,
+    /// The wall-clock time at which the commands ran on unlocked copies, or 0. It comes from the
+    /// coordinator's replicas, whose clocks may be wrong.
+    pub ran_at: Timestamp,
     /// The transaction has locked its keys earlier, and fails if it has lost them.
     pub is_locked: bool,
     pub wants_replies: bool,
@@ -65,9 +72,10 @@ pub struct StageHead {
 }
 
 impl StageHead {
-    /// The fence (u64), a byte of flags, and the participants (u16 each), all little-endian.
+    /// The fence and the time (u64 each), a byte of flags, and the participants (u16 each), all
+    /// little-endian.
     pub fn encode(&self) -> Vec<u8> {
-        let mut head = self.fence.to_le_bytes().to_vec();
+        let mut head = [self.fence, self.ran_at.0].map(u64::to_le_bytes).concat();
         head.push(u8::from(self.is_locked) | u8::from(self.wants_replies) << 1);
         head.extend(self.participants.iter().flat_map(|it| it.to_le_bytes()));
         head
@@ -75,10 +83,12 @@ impl StageHead {
 
     pub fn of(step: &Args) -> Option<Self> {
         let (fence, rest) = step.get(2)?.split_first_chunk()?;
+        let (ran_at, rest) = rest.split_first_chunk()?;
         let (flags, shards) = rest.split_first()?;
         let shards = shards.chunks_exact(2);
         Some(Self {
             fence: u64::from_le_bytes(*fence),
+            ran_at: Timestamp(u64::from_le_bytes(*ran_at)),
             is_locked: flags & 1 != 0,
             wants_replies: flags & 2 != 0,
             participants: shards
@@ -120,6 +130,8 @@ fn stage(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandRe
     } else if call.semantics < VERSIONS_SINCE {
         // This leader has not heard of the upgrade yet.
         reply.raw(CHANGED);
+    } else if !is_recent(head.ran_at, databases.wall_at(call.now)) {
+        reply.raw(CHANGED);
     } else if head.fence != databases.fence() {
         reply.int(databases.fence() as i64);
     } else if let Some(guard) = failed() {
@@ -134,7 +146,7 @@ fn stage(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandRe
         databases.put_txn_record(id, &TxnRecord::Committed { others: Vec::new() });
         reply.raw(COMMITTED);
     } else {
-        let pins = written_keys(items(), databases.count());
+        let pins = written_keys(items().filter(|it| !overwrites(*it)), databases.count());
         let stamp = [call.now.0, call.seed].map(u64::to_le_bytes);
         let words = std::iter::once(stamp.as_flattened()).chain(call.args.from(ITEMS_AT));
         databases.put_staged(id, &head.participants, &pins, |out| put_words(words, out));
@@ -145,8 +157,22 @@ fn stage(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandRe
     Ok(())
 }
 
+/// Whether commands that ran at `ran_at` have judged TTLs about as this shard does.
+fn is_recent(ran_at: Timestamp, now: Timestamp) -> bool {
+    let range = now.0.saturating_sub(RUN_AGE_MS_MAX)..=now.0 + RUN_AHEAD_MS_MAX;
+    ran_at == Timestamp(0) || range.contains(&ran_at.0)
+}
+
+/// Whether an item has the same effect and reply whatever its keys hold, and so needs no pins.
+fn overwrites(item: Item) -> bool {
+    matches!(item, Item::Command { args, .. } if args.at(0).eq_ignore_ascii_case(b"MSET"))
+}
+
 /// The keys of the writes among `items`, each with a database in which it may be written.
-fn written_keys(items: Items<'_>, databases: usize) -> SmallVec<[(u16, &[u8]); 8]> {
+fn written_keys<'a>(
+    items: impl Iterator<Item = Item<'a>>,
+    databases: usize,
+) -> SmallVec<[(u16, &'a [u8]); 8]> {
     let mut keys = SmallVec::new();
     for (database, command, args) in items.filter_map(Item::command) {
         let numbers = match command.command.run {
@@ -270,6 +296,7 @@ mod tests {
     fn stage(shard: &mut TestShard, fence: u64, participants: &[u16], items: &str) -> Vec<u8> {
         let head = StageHead {
             fence,
+            ran_at: Timestamp(0),
             is_locked: false,
             wants_replies: true,
             participants: participants.into(),
@@ -323,6 +350,23 @@ mod tests {
         assert!(!shard.databases.has_txn_records());
         assert_eq!(stage(&mut shard, 1, &[0], "0 2 INCR n"), COMMITTED);
         assert_eq!(shard.run("GET n"), "$1 1");
+    }
+
+    /// Regression: a node whose clock was an hour fast took a key for expired.
+    #[test]
+    fn commands_that_ran_by_a_wrong_clock_are_refused() {
+        let mut shard = TestShard::new();
+        for (ahead_ms, expected) in [(3_600_000, CHANGED), (-3_600_000, CHANGED), (-5, COMMITTED)] {
+            let head = StageHead {
+                fence: 0,
+                ran_at: Timestamp(shard.now.0.saturating_add_signed(ahead_ms)),
+                is_locked: false,
+                wants_replies: false,
+                participants: [0][..].into(),
+            };
+            let args = OwnedArgs::new([&b"RF.STAGE"[..], &ID.0, &head.encode()]);
+            assert_eq!(shard.raw(&args.as_args()), expected);
+        }
     }
 
     #[test]

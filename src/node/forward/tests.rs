@@ -560,3 +560,23 @@ fn circular_leader_hints_are_followed_a_few_times_per_tick() {
     world.tick();
     assert!(world.others.iter().any(|other| !other.frames.is_empty()));
 }
+
+/// Regression: the time spent blocked counted as a wait for a leader, so a command got CLUSTERDOWN
+/// as soon as its leader shut down.
+#[test]
+fn a_blocked_command_waits_for_the_next_leader_however_long_it_has_blocked() {
+    let mut world = World::new(true);
+    world.known.leader = Some(OTHERS[0]);
+    world.submit(7);
+    (0..20).for_each(|_| world.tick());
+    world.known.now = world.known.now.plus_us(10 * WAIT_US);
+    let Some(Frame::Command { request, .. }) = world.others[0].frames.pop_front() else {
+        panic!("it was sent");
+    };
+    world.known.leader = None;
+    world.forwarding.on_not_leader(request, None, &world.known);
+    world.tick();
+    world.known.leader = Some(OTHERS[1]);
+    world.retry();
+    assert!(world.outcomes.is_empty() && world.others[1].frames.len() == 1);
+}

@@ -15,7 +15,7 @@ mod two_phase;
 
 use ringfort_commands::internal::two_phase::{finish_args, Effects};
 use ringfort_protocol::{Args, OwnedArgs, Proto};
-use ringfort_store::TransactionId;
+use ringfort_store::{Timestamp, TransactionId};
 
 use crate::reply::collector::ExecLayout;
 use crate::shard::locks::{LOST, TAKEN};
@@ -174,6 +174,8 @@ pub struct Coordinator {
     /// If many participants turn out to be only read, they are released before the others stage.
     /// That takes another round trip, and saves three log entries for each of them.
     pub releases_readers: bool,
+    /// The wall-clock time of a run on unlocked copies; 0 for any other.
+    pub ran_at: Timestamp,
     /// How the shards' replies make up the client's, if they run its commands.
     layout: Option<(ExecLayout, Proto)>,
     stage: Stage,
@@ -193,6 +195,7 @@ impl Coordinator {
             participants,
             protocol,
             releases_readers: false,
+            ran_at: Timestamp(0),
             layout: None,
             stage: Stage::Over,
             decider: 0,

@@ -40,7 +40,11 @@ pub(super) fn execute_locked(
     if now == Timestamp(0) {
         now = cx.wall();
     }
-    if let Some((run, _)) = running.assumed.take().filter(|it| it.1 == values.len()) {
+    let assumed = running.assumed.take().filter(|it| it.1 == values.len());
+    if running.coordinator.protocol == Protocol::Optimistic {
+        running.coordinator.ran_at = assumed.as_ref().map_or(now, |(run, _)| run.now);
+    }
+    if let Some((run, _)) = assumed {
         // The new keys are missing, as the run has assumed.
         let outcome = scratch::confirm(cx, *run, &request.invocation());
         time_run(&mut cx.io, request);

@@ -130,7 +130,8 @@ fn a_large_value_takes_many_short_steps_that_miss_nothing() {
         let (whole, _) = pass(&mut databases, true, usize::MAX);
         for step_work in [1, 100] {
             let (counts, step_max) = pass(&mut databases, true, step_work);
-            assert!(step_max <= 250, "{name}: {step_max} blocks in one step");
+            // A piece of a stream has two blocks for each of its nodes.
+            assert!(step_max <= 300, "{name}: {step_max} blocks in one step");
             assert!(counts.hits >= whole.hits, "{name}: {counts:?}, {whole:?}");
             assert_eq!((counts.key_hits, counts.key_misses), (1, 0), "{name}");
         }

@@ -43,7 +43,10 @@ pub(in crate::txn) fn finish(worker: &mut Worker) -> usize {
     for turns in 0..10_000 {
         worker.receive();
         worker.flush();
-        if worker.transactions.running.is_empty() && worker.transactions.is_idle() {
+        if worker.transactions.running.is_empty()
+            && worker.transactions.is_idle()
+            && !worker.cx.flush_wanted
+        {
             return turns;
         }
         // Slow work runs on other threads, which need CPU time too.

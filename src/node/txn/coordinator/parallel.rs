@@ -69,6 +69,7 @@ impl Coordinator {
         });
         let mut head = StageHead {
             fence: 0,
+            ran_at: self.ran_at,
             is_locked: false,
             wants_replies: self.layout.is_some(),
             participants: all.iter().map(|it| it.shard).collect(),

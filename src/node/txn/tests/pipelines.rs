@@ -4,6 +4,7 @@
 use super::worker::start_upgraded;
 use crate::testing::{key_in, Alone, FakeClient};
 use crate::txn::batches::tests::finish;
+use crate::txn::pipeline;
 use crate::Worker;
 
 struct Fixture {
@@ -101,7 +102,7 @@ fn a_command_on_other_keys_does_not_wait_for_a_transaction() {
     let mut it = Fixture::new();
     let mut client = it.client();
     it.send(&mut client, "MSET Ax 1 Bx 1");
-    it.worker().flush();
+    pipeline::release(it.worker());
     it.send(&mut client, "SET plain 1");
     assert!(it.worker().transactions.pipelines.is_empty());
     it.send(&mut client, "GET Ax");

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 /// 62 entries make a leaf of 752 bytes: with the count of its owners the allocator's class of 768, well filled.
 pub(super) const LEAF_ENTRIES: usize = 62;
-/// 64 children of 40 bytes: an allocation of 2560 bytes.
+/// 64 children of 32 bytes: an allocation of 2048 bytes.
 pub(super) const INNER_CHILDREN: usize = 64;
 /// A node that a removal left this empty looks for a neighbour to join.
 const SPARSE_AT_MOST: usize = 16;

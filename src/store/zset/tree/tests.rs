@@ -35,7 +35,7 @@ impl ScoreTree {
 #[test]
 fn nodes_fill_their_allocations() {
     assert_eq!(size_of::<TreeLeaf>(), 752);
-    assert_eq!(size_of::<Child>(), 40);
+    assert_eq!(size_of::<Child>(), 32);
 }
 
 #[test]
