@@ -323,6 +323,17 @@ mod tests {
     }
 
     #[test]
+    fn mset_overwrites_a_key_that_expired_after_it_was_staged() {
+        let mut shard = TestShard::new();
+        shard.run("SET k old PX 100");
+        assert_eq!(stage(&mut shard, 0, &[0, 1], "0 3 MSET k new"), STAGED);
+        shard.advance(200);
+        assert_eq!(shard.run("RF.SWEEP 0 -1"), ":1", "the key is not pinned");
+        shard.raw(&finish_args(ID, true).as_args());
+        assert_eq!(shard.run("GET k"), "$3 new");
+    }
+
+    #[test]
     fn commands_run_later_as_they_did_when_they_were_staged() {
         let mut shard = TestShard::new();
         shard.run("SET n 1 PX 100");
