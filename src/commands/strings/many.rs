@@ -75,8 +75,10 @@ fn check_pairs(call: &Call, command: &str) -> CommandResult {
 }
 
 fn set_all(keyspace: &mut Keyspace, call: &Call) {
-    for at in (1..call.len()).step_by(2) {
-        keyspace.set_str(call.arg(at), call.arg(at + 1), Deadline::None, call.now);
-        keyspace.notify(STRING, "set", call.arg(at));
-    }
+    let pairs = (1..call.len()).step_by(2);
+    let pairs = pairs.map(|at| (call.arg(at), call.arg(at + 1)));
+    keyspace.write_each(pairs, |keyspace, key, value| {
+        keyspace.set_str(key, value, Deadline::None, call.now);
+        keyspace.notify(STRING, "set", key);
+    });
 }

@@ -1,5 +1,4 @@
-//! Lookups that begin ahead of time: their memory is prefetched before the command runs. Changes no
-//! data.
+//! Lookups that begin ahead of time: their memory is prefetched before the command runs.
 
 use smallvec::SmallVec;
 
@@ -10,6 +9,8 @@ use crate::shared_lookups::KnownHash;
 const TOGETHER: usize = 16;
 /// Batching does not pay for fewer.
 const TOGETHER_MIN: usize = 4;
+
+type Batch<'a, V> = SmallVec<[((&'a [u8], V), BegunLookup); TOGETHER]>;
 
 /// A lookup that has begun: the key's hash and, after the second step, the place in its segment at
 /// which its fingerprint was seen.
@@ -86,24 +87,46 @@ impl Keyspace {
         if keys.len() < TOGETHER_MIN {
             return keys.for_each(read);
         }
-        let mut begun: SmallVec<[(&[u8], BegunLookup); TOGETHER]> = SmallVec::new();
         while keys.len() > 0 {
-            begun.extend(keys.by_ref().take(TOGETHER).map(|key| {
-                let hash = self.hash(key);
-                self.prefetch_segment(hash);
-                (key, BegunLookup { hash, place: None })
-            }));
-            for (_, key) in &mut begun {
-                key.place = self.prefetch_place(key.hash);
-            }
-            for (_, key) in &begun {
-                if let Some(place) = key.place {
-                    self.prefetch_entry(key.hash, place);
-                }
-            }
-            for (key, begun) in begun.drain(..) {
+            for ((key, ()), begun) in self.begin_batch(keys.by_ref().map(|key| (key, ()))) {
                 self.expect_read(key, begun, |_| read(key));
             }
         }
+    }
+
+    /// [`Keyspace::expect_each`] for writes, each of a key and its value.
+    pub fn write_each<'a, V>(
+        &mut self,
+        mut pairs: impl ExactSizeIterator<Item = (&'a [u8], V)>,
+        mut write: impl FnMut(&mut Self, &'a [u8], V),
+    ) {
+        if pairs.len() < TOGETHER_MIN {
+            return pairs.for_each(|(key, value)| write(self, key, value));
+        }
+        while pairs.len() > 0 {
+            for ((key, value), begun) in self.begin_batch(pairs.by_ref()) {
+                self.expect(key, begun, |keyspace| write(keyspace, key, value));
+            }
+        }
+    }
+
+    /// Takes all three steps for the next [`TOGETHER`] keys.
+    #[inline]
+    fn begin_batch<'a, V>(&self, pairs: impl Iterator<Item = (&'a [u8], V)>) -> Batch<'a, V> {
+        let begin = |pair: (&'a [u8], V)| {
+            let hash = self.hash(pair.0);
+            self.prefetch_segment(hash);
+            (pair, BegunLookup { hash, place: None })
+        };
+        let mut batch: Batch<V> = pairs.take(TOGETHER).map(begin).collect();
+        for (_, begun) in &mut batch {
+            begun.place = self.prefetch_place(begun.hash);
+        }
+        for (_, begun) in &batch {
+            if let Some(place) = begun.place {
+                self.prefetch_entry(begun.hash, place);
+            }
+        }
+        batch
     }
 }
