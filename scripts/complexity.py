@@ -17,7 +17,7 @@ from dataclasses import dataclass
 
 import groups
 import measuring
-from complexity_rows import RENAME_ACROSS_SHARDS, VALUES, WHOLE_DATABASE, WHOLE_STRING, Command, Value, member
+from complexity_rows import MOVE, RENAME_ACROSS_SHARDS, VALUES, WHOLE_DATABASE, WHOLE_STRING, Command, Value, member
 from key_placement import Keys
 from measuring import Failed, positive, print_head, print_row, verdict
 from resp import ReplyError, encode
@@ -267,9 +267,14 @@ def measure(directory: str, cells: list[Cell], options: argparse.Namespace) -> i
     return len(errors) + sum(result.misses(options.ratio_max) for result in results)
 
 
+def handles_all_data(row: str, mode: str) -> bool:
+    """Whether a row's cost is known to grow with the data (docs/limits.md). Only the full run reports these."""
+    return row in (*WHOLE_STRING, *WHOLE_DATABASE, RENAME_ACROSS_SHARDS) or (row, mode) == (MOVE, SCRIPT)
+
+
 def parse() -> tuple[argparse.Namespace, list[Cell]]:
     parser = argparse.ArgumentParser(prog="complexity.sh", description="Compares the CPU time of O(1) and O(log N) commands on small and large values.")
-    parser.add_argument("--short", action="store_true", help=f"a ratio of {SHORT_RATIO_MAX:g}, without the rows that handle a whole string or database")
+    parser.add_argument("--short", action="store_true", help=f"a ratio of {SHORT_RATIO_MAX:g}, without the rows that handle a whole value or database")
     parser.add_argument("--elements", type=positive(int), help="of the large values (default 1000000, 50000 with --short)")
     parser.add_argument("--nodes", type=int, nargs="+", choices=(1, 3), default=[1, 3], help="the deployments (default both)")
     parser.add_argument("--only", metavar="PATTERN", default="", help="a regular expression, searched in titles such as 'zset: ZREM, ZADD (MULTI)'")
@@ -288,7 +293,7 @@ def parse() -> tuple[argparse.Namespace, list[Cell]]:
         only = re.compile(options.only, re.IGNORECASE)
     except re.error as error:
         parser.error(f"--only: {error}")
-    cells = [Cell(value, row, mode) for value in VALUES for row in value.rows for mode in MODES if not (options.short and row in WHOLE_STRING + WHOLE_DATABASE)]
+    cells = [Cell(value, row, mode) for value in VALUES for row in value.rows for mode in MODES if not (options.short and handles_all_data(row, mode))]
     cells = [cell for cell in cells if only.search(f"{cell.title()} ({cell.mode})")]
     if not cells:
         parser.error("--only matches no row")

@@ -79,6 +79,8 @@ WATCH = "!WATCH {key}; TYPE {key}; !UNWATCH"
 EXPIRE = "EXPIRE {key} 3600; PERSIST {key}"
 # The value moves to other shards' logs. Only a single node can avoid copying it.
 RENAME_ACROSS_SHARDS = "RENAME {key} {far}; RENAME {far} {key}"
+# In a script, this logs the value.
+MOVE = "MOVE {key} 1; !SELECT 1; MOVE {key} 0; !SELECT 0"
 
 # The request or the reply contains the whole value, so these grow with it on Redis too.
 WHOLE_STRING = [
@@ -165,7 +167,7 @@ VALUES = [
         "TTL {key}; PTTL {key}; EXPIRETIME {key}; PEXPIRETIME {key}",
         "EXISTS {key}; TYPE {key}; TOUCH {key}",
         "OBJECT ENCODING {key}; OBJECT REFCOUNT {key}; !OBJECT IDLETIME {key}",
-        "MOVE {key} 1; !SELECT 1; MOVE {key} 0; !SELECT 0",
+        MOVE,
         "RENAME {key} {near}; RENAMENX {near} {key}",
         RENAME_ACROSS_SHARDS,
     ]),
