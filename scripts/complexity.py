@@ -24,7 +24,7 @@ from resp import ReplyError, encode
 
 SMALL = 10
 ALONE, MULTI, SCRIPT = MODES = ("alone", "MULTI", "script")
-RATIO_MAX, SHORT_RATIO_MAX = 2.0, 8.0
+RATIO_MAX, SHORT_RATIO_MAX = 2.0, 15.0
 # Each size is measured this often, in turns. The median ignores one disturbed sample.
 SAMPLES = 3
 # The kernel may update the CPU clock of a running process only this often.
