@@ -8,7 +8,8 @@
 //!   unrelated entries that are seconds apart.
 //! - Otherwise the command is a transaction, in which each step starts after all shards have
 //!   completed the previous one. A shard that has prepared but not finished takes the outcome from
-//!   the deciding shard, or from the votes of all participants.
+//!   the deciding shard, or from the votes of all participants. The recovery of an orphan repeats
+//!   steps seconds later, so only a shard's first entry with a step counts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -57,7 +58,11 @@ impl CutFinder {
         }
         for (id, step) in &looked.steps {
             let steps = self.transactions.entry(*id).or_default();
-            steps.push((*step, place));
+            let is_same = |it: &&mut (TransactionStep, Place)| it.0 == *step && it.1 .0 == place.0;
+            match steps.iter_mut().find(is_same) {
+                Some((_, first)) => *first = place.min(*first),
+                None => steps.push((*step, place)),
+            }
         }
     }
 
@@ -183,6 +188,23 @@ mod tests {
         assert_eq!(found([Some(70_000), Some(73_000)]), 8);
         // An entry without commands, such as the first one of a leader.
         assert_eq!(found([None, Some(73_000)]), 8);
+    }
+
+    /// A coordinator died after only one shard had forgotten its transaction. Seven seconds later
+    /// the other shard finished it again, and a restore included those seven seconds.
+    #[test]
+    fn a_repeated_step_does_not_extend_the_cut() {
+        let mut entries: Vec<ShownEntry> = vec![
+            (1, (0, 3), &[(1, Finish)]),
+            (1, (1, 3), &[(1, Finish)]),
+            (2, (0, 4), &[(1, Forget)]),
+            (9, (0, 900), &[(1, Finish)]),
+            (9, (1, 900), &[(1, Forget)]),
+        ];
+        for _ in 0..2 {
+            assert_eq!(found(&[(0, 5), (1, 2)], &[], &entries), [(0, 5), (1, 3)]);
+            entries.reverse();
+        }
     }
 
     #[test]

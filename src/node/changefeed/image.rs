@@ -157,11 +157,13 @@ pub fn summarize(entry: &LogEntry) -> Result<EntrySummary, ImageError> {
     found.clock_ms = Some(batch.stamp().clock_ms);
     let (mut cursor, mut spans) = (batch.cursor(), Vec::new());
     while cursor.next_into(&mut spans).map_err(failed)?.is_some() {
-        let args: Vec<Span> = spans.drain(..).take(2).collect();
+        let args: Vec<Span> = spans.drain(..).take(3).collect();
         let args = Args::new(&entry.data, &args);
         let step = match args.at(0) {
             b"RF.PREPARE" | b"RF.TAKE" | b"RF.STAGE" => TransactionStep::Prepare,
             b"RF.COMMIT" => TransactionStep::Commit,
+            // An abort waits for no other shard, so it implies nothing about them.
+            b"RF.FINISH" if args.get(2) != Some(b"1") => continue,
             b"RF.FINISH" => TransactionStep::Finish,
             b"RF.FORGET" => TransactionStep::Forget,
             name => {
@@ -181,4 +183,31 @@ pub struct EntrySummary {
     pub steps: Vec<(TransactionId, TransactionStep)>,
     /// It holds a FLUSHALL, FLUSHDB or SWAPDB.
     pub flushes: bool,
+}
+
+#[cfg(test)]
+mod tests {
+    use ringfort_cluster::Term;
+
+    use super::*;
+
+    /// A stage step can be logged, and refused, long after the other shards have aborted. A restore
+    /// must not extend to it.
+    #[test]
+    fn an_abort_is_not_a_step_that_implies_others() {
+        let (aborted, committed) = (TransactionId([1; 16]), TransactionId([2; 16]));
+        let mut batch = BatchBuilder::new();
+        for args in [finish_args(aborted, false), finish_args(committed, true)] {
+            let (bytes, spans) = args.as_args().parts();
+            batch.push(0, bytes, spans, &mut Vec::new()).unwrap();
+        }
+        let entry = LogEntry {
+            index: Index(1),
+            term: Term(1),
+            kind: EntryKind::Commands,
+            data: batch.finish(Stamp::default(), 1),
+        };
+        let steps = summarize(&entry).unwrap().steps;
+        assert_eq!(steps, [(committed, TransactionStep::Finish)]);
+    }
 }
