@@ -255,6 +255,8 @@ def measure(directory: str, cells: list[Cell], options: argparse.Namespace) -> i
     try:
         for nodes in options.nodes:
             with measuring.running(measuring.ringfort(directory, nodes, SETTINGS)) as group:
+                # The rows choose their keys by the node that leads them.
+                groups.configure(group, "leaders-follow-writes", "no")
                 for result in Bench(group, options, deadline, errors).run(cells):
                     results.append(result)
         if not options.short:

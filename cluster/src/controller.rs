@@ -10,17 +10,21 @@
 
 mod assignments;
 mod clocks;
+mod leader_policy;
 mod look;
 mod members;
 mod order;
 mod report;
 mod under_way;
 mod vacancies;
+mod writer;
 
 pub use assignments::{replica_assignments, ReplicaAssignments, Since};
 pub use clocks::{ClockReading, CLOCKS_MIN, CLOCK_FAR_US};
+pub use leader_policy::{LeaderPolicy, LeaderReasons, LEADER_POLICY_SINCE};
 pub use order::{carry_out, check, BegunOrder, Order, OrderRefused, Task};
 pub use report::{GroupReport, LedGroup, NodeLoad, NodeReport, GROUPS_OF_REPORT_MAX};
+pub use writer::{Traffic, WriterState};
 
 use crate::bootstrap::member::is_described_by;
 use crate::codec::{self, CodecError};
@@ -126,6 +130,7 @@ pub enum ControllerAction {
 #[derive(Debug)]
 struct Heard {
     report: NodeReport,
+    traffic: Traffic,
     at: Monotonic,
 }
 
@@ -146,6 +151,7 @@ pub struct Controller {
     /// Since when all is being evened out.
     rebalancing: Option<Monotonic>,
     clocks: clocks::ClockReadings,
+    leaders: leader_policy::PolicyState,
 }
 
 /// The groups as their newest leaders see them, and in which terms these lead.
@@ -174,6 +180,7 @@ impl Controller {
             held: BTreeMap::new(),
             rebalancing: None,
             clocks: clocks::ClockReadings::default(),
+            leaders: leader_policy::PolicyState::default(),
         }
     }
 
@@ -198,7 +205,15 @@ impl Controller {
             let known = self.reports.get(&id);
             let says_the_same = known.is_some_and(|known| known.report.decides_as(&report));
             self.news_count += u64::from(!says_the_same);
-            self.reports.insert(id, Heard { report, at: now });
+            let (traffic, at) = (Traffic::default(), now);
+            self.reports.insert(
+                id,
+                Heard {
+                    report,
+                    traffic,
+                    at,
+                },
+            );
         }
     }
 
@@ -207,6 +222,8 @@ impl Controller {
     pub fn rebalance(&mut self, now: Monotonic) {
         self.rebalancing = Some(now);
         self.held.clear();
+        let until = now.plus_us(self.limits.hold_leader_us);
+        self.leaders.tracker.suspend(until);
     }
 
     /// Whether all is still being evened out.
@@ -241,6 +258,7 @@ impl Controller {
         let patience_us = self.limits.rebalance_us_max;
         self.rebalancing
             .take_if(|begun| now.since_us(*begun) >= patience_us);
+        self.update_leader_preference(now, topology);
         let look = self.look(now, since, topology);
         // Mostly nothing has changed since: what was decided still is, and is only repeated where it has had no effect.
         let decided = match self.decided.take() {
@@ -269,6 +287,7 @@ impl Controller {
             groups,
             held_leaders: self.held.keys().copied().collect(),
             followers_only: look.far_clocks.clone(),
+            preference: look.preference.clone(),
         };
         let mut limits = self.limits.placement;
         let wished = match self.rebalancing {

@@ -12,6 +12,7 @@
 
 mod forecast;
 mod leaders;
+mod preference;
 mod propose;
 mod shares;
 mod steps;
@@ -20,6 +21,7 @@ mod wishes;
 pub use forecast::{
     forecast, Forecast, ForecastRefused, Holds, Move, PlannedChange, FORECAST_NODES_MAX,
 };
+pub use preference::{LeaderPreference, PreferredWriter};
 pub use propose::{propose, Candidate};
 pub use steps::plan;
 pub use wishes::{rebalance, wishes};
@@ -40,6 +42,8 @@ pub struct Observed {
     pub held_leaders: BTreeSet<ShardId>,
     /// Nodes that are to lead nothing.
     pub followers_only: BTreeSet<NodeId>,
+    /// Nodes that should lead before others.
+    pub preference: LeaderPreference,
 }
 
 /// A group as its leader sees it.
@@ -186,6 +190,7 @@ struct Health<'a> {
     /// Silent for so long that they are to be replaced. In order.
     given_up: Vec<NodeId>,
     followers_only: &'a BTreeSet<NodeId>,
+    preference: &'a LeaderPreference,
 }
 
 impl<'a> Health<'a> {
@@ -212,6 +217,7 @@ impl<'a> Health<'a> {
             alive,
             given_up,
             followers_only: &observed.followers_only,
+            preference: &observed.preference,
         }
     }
 

@@ -293,7 +293,8 @@ def run(group, directory, programs):
 def main():
     """Each argument is the name of a client and, after `=`, the command line of its program; a prefix for its keys is added to it."""
     directory = servers.work_dir("clients")
-    group = groups.ringfort_cluster(directory, NODES, extra=["--requirepass", PASSWORD])
+    # Only the faults are to move leaders, and `redis-benchmark --cluster` needs several nodes with slots.
+    group = groups.ringfort_cluster(directory, NODES, extra=["--requirepass", PASSWORD, "--leaders-follow-writes", "no"])
     programs = []
     why = None
     try:

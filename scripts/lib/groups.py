@@ -103,13 +103,22 @@ def total(figures, name):
     return sum(value for key, value in figures.items() if key.split("{")[0] == name)
 
 
-def settled(group):
-    """Every shard has a leader, and each node leads about its share of them."""
+def settled(group, must_be_spread=False):
+    """Every shard has a leader, and each node leads about its share of them, or the leaders have followed the writes to one node."""
     wanted = len(group.members)
     figures = [metrics(member) for member in group.members]
     led, voters = ([total(figure, f"ringfort_worker_shards_{what}") for figure in figures] for what in ("led", "voting"))
     shards = sum(led)
-    return shards > 0 and all(count == shards for count in voters[:3]) and max(led) - min(led) <= max(2, shards / wanted / 4)
+    if any(figure.get("ringfort_leaders_on_writer") for figure in figures):
+        is_placed = not must_be_spread and any(leads == votes for leads, votes in zip(led, voters))
+    else:
+        is_placed = max(led) - min(led) <= max(2, shards / wanted / 4)
+    return shards > 0 and all(count == shards for count in voters[:3]) and is_placed
+
+
+def wait_until_spread(group):
+    """Leaders that have followed the writes spread again some seconds after these have ended."""
+    _until("spread leaders", lambda: settled(group, must_be_spread=True))
 
 
 def redis_replicated(directory, replicas=2):
@@ -125,3 +134,12 @@ def redis_replicated(directory, replicas=2):
         return info.count("state=online") == replicas
 
     return Group("redis", members, first.port, lambda group: _until("replicas", synced))
+
+
+def configure(group, name, value):
+    """Sets a live setting on every node. False if the program has no such setting."""
+    for member in group.members:
+        with member.client() as client:
+            if isinstance(client.pipeline([["CONFIG", "SET", name, value]])[0], ReplyError):
+                return False
+    return True

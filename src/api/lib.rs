@@ -23,7 +23,7 @@ pub use question::{Changed, OperatorAnswer, OperatorError, OperatorQuestion, Ref
 pub use queue::{refused, AdminQueue, AnswerFuture, PendingQuestion};
 pub use recover::{RecoverView, RecoveredGroup};
 pub use views::{
-    BackupLogView, ClusterView, Done, MovesView, NodeState, NodeView, PlanView, PlannedMove,
-    ReplicaState, ReplicaView, Role, ShardView, ShareView, VerifiedReplica, VerifiedShard,
-    VerifyView,
+    BackupLogView, ClusterView, Done, LeaderPlacementView, MovesView, NodeState, NodeView,
+    PlanView, PlannedMove, ReplicaState, ReplicaView, Role, ShardView, ShareView, VerifiedReplica,
+    VerifiedShard, VerifyView,
 };

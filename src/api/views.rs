@@ -27,6 +27,9 @@ pub struct ClusterView {
     /// Under-replicated shards: those with fewer live, caught-up voters than desired.
     pub shards_short: u32,
     pub moves: MovesView,
+    /// Why the leaders are where they are. Omitted if they are simply balanced over the nodes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub leader_placement: Option<LeaderPlacementView>,
     /// Human-readable problems. Empty if the cluster is healthy.
     pub problems: Vec<String>,
     /// The remedy for each of `problems`, in the same order. Empty if the problem text includes it.
@@ -42,6 +45,18 @@ pub struct ClusterView {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup_log: Option<BackupLogView>,
     pub nodes: Vec<NodeView>,
+}
+
+/// The effect of `leaders-follow-writes` and `leader-zone`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct LeaderPlacementView {
+    /// The id of the node that has the leaders because it receives nearly all writes.
+    pub node: Option<String>,
+    /// The zone that the leaders are pinned to.
+    pub zone: Option<String>,
+    /// A human-readable explanation.
+    pub reason: String,
 }
 
 /// The continuous backup, which the meta group leader writes.

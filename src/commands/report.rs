@@ -323,6 +323,8 @@ pub struct WorkerTotals {
     pub channels_denied: u64,
     /// Published messages that did not reach a worker or a node with subscribers.
     pub messages_dropped: u64,
+    /// Writes that this node received from clients other than those of the cluster port.
+    pub plain_port_writes: u64,
 }
 
 /// Means over the last second or two.
@@ -455,6 +457,8 @@ pub struct WorkerReport {
     pub shards_learning: u64,
     /// Of the shards that it leads, the copies on other nodes that lack more than the newest entries, or do not answer.
     pub copies_behind: u64,
+    /// 1 on the meta leader while the shard leaders follow one node's writes.
+    pub leaders_on_writer: u64,
     /// Of the running pass of defragmentation, 0 without one: its share of the worker's time, and its age.
     pub defrag_effort_percent: u64,
     pub defrag_current_ms: u64,

@@ -6,13 +6,22 @@ use std::pin::Pin;
 use std::task::Poll;
 use std::time::Duration;
 
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, Instant};
 
 /// A runtime for the current thread.
 pub fn runtime() -> std::io::Result<Runtime> {
     Builder::new_current_thread().enable_all().build()
+}
+
+/// The time that this thread's runtime has not been parked. CPU time would be too low on a shared
+/// machine.
+pub fn worked() -> Duration {
+    let runtime = Handle::try_current();
+    runtime.map_or(Duration::ZERO, |it| {
+        it.metrics().worker_total_busy_duration(0)
+    })
 }
 
 /// Erases a future's type, because tokio's task code is compiled once per type.

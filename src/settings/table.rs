@@ -78,7 +78,13 @@ impl Row {
 
     /// Whether all nodes must have one value, so that `CONFIG SET` stores a cluster value whatever `admin-scope` says.
     pub fn is_shared(&self) -> bool {
-        matches!(self.id, Id::ScriptInstructionsMax | Id::AclPasswordHash)
+        matches!(
+            self.id,
+            Id::ScriptInstructionsMax
+                | Id::AclPasswordHash
+                | Id::LeadersFollowWrites
+                | Id::LeaderZone
+        )
     }
 
     /// Whether an operator can set it at all.
@@ -194,6 +200,8 @@ settings! {
     Masterauth: "masterauth", SettingKind::Secret, "", Live, Cluster, "Password for the replication source; empty: none.";
     Zone: "zone", word(ZONE_BYTES_MAX), "", Startup, Cluster, "Failure domain of this node. Replicas are spread across zones; none: the node is its own failure domain.";
     Weight: "weight", int(1, 65535), "100", Startup, Cluster, "Capacity of this node relative to the others.";
+    LeadersFollowWrites: "leaders-follow-writes", SettingKind::Bool, "yes", Live, Cluster, "Move the shard leaders to a node that receives nearly all writes, so that it need not forward them. CONFIG SET applies to all nodes.";
+    LeaderZone: "leader-zone", word(ZONE_BYTES_MAX), "", Live, Cluster, "Zone in which the shard leaders stay while one of its nodes is up; none: any zone. CONFIG SET applies to all nodes.";
     ReplaceAfter: "replace-after", seconds(5, 30 * 86_400), "5m", Live, Cluster, "How long a node must be down before its replicas are rebuilt on other nodes, if there is room. The value on the meta group leader applies.";
     ResetLostShardsAfter: "reset-lost-shards-after", seconds(0, 30 * 86_400), "0", Live, Cluster, "How long a shard must be without a quorum before it restarts empty on the other nodes, at least 8s; 0: never. While this is set, a node that cannot reach the meta group stops serving. The value on the meta group leader applies.";
     AdminScope: "admin-scope", SettingKind::Choice(AdminScope::NAMES), "node", Live, Cluster, "Whether CONFIG SET and CLIENT LIST, KILL, PAUSE, UNPAUSE and UNBLOCK on the plain port cover this node or the whole cluster.";

@@ -337,6 +337,9 @@ pub struct Live {
     pub masterauth: String,
     /// Whether TLS is spoken to other servers.
     pub migrates_by_tls: bool,
+    pub leaders_follow_writes: bool,
+    /// Empty: any zone.
+    pub leader_zone: String,
     pub replace_after_seconds: u64,
     /// 0: never.
     pub reset_lost_shards_after_seconds: u64,
@@ -430,6 +433,8 @@ impl Live {
             masteruser: values.string(Id::Masteruser).to_string(),
             masterauth: values.string(Id::Masterauth).to_string(),
             migrates_by_tls: values.number(Id::TlsReplication) + values.number(Id::TlsCluster) != 0,
+            leaders_follow_writes: values.number(Id::LeadersFollowWrites) != 0,
+            leader_zone: values.string(Id::LeaderZone).to_string(),
             replace_after_seconds: u64(Id::ReplaceAfter),
             reset_lost_shards_after_seconds: u64(Id::ResetLostShardsAfter),
             admin_scope: AdminScope::from_position(values.number(Id::AdminScope)),

@@ -4,6 +4,7 @@ mod cache;
 mod cluster_port;
 mod cluster_settings;
 mod functions;
+mod leader_placement;
 mod new_addresses;
 mod new_cluster;
 mod nodes_down;

@@ -2,7 +2,7 @@
 //! every millisecond, and nearly none says anything new. Decides nothing.
 
 use super::{Controller, ControllerAction, NodeReport, Seen};
-use crate::placement::{counted_on, given_up, Observed};
+use crate::placement::{counted_on, given_up, LeaderPreference, Observed};
 use crate::topology::Topology;
 use crate::types::{Epoch, Monotonic, ShardId};
 use crate::NodeId;
@@ -20,6 +20,7 @@ pub(super) struct Look {
     given_up: BTreeSet<NodeId>,
     held: BTreeSet<ShardId>,
     pub far_clocks: BTreeSet<NodeId>,
+    pub preference: LeaderPreference,
     is_rebalancing: bool,
 }
 
@@ -49,13 +50,14 @@ impl Controller {
             given_up: given_up(topology, &observed, limits),
             held: self.held.keys().copied().collect(),
             far_clocks: self.far_clocks(topology, now),
+            preference: self.leaders.preference.clone(),
             is_rebalancing: self.rebalancing.is_some(),
         }
     }
 }
 
 impl NodeReport {
-    /// Whether the same follows from another report: loads are not decided upon, and of sizes only whether they are small.
+    /// Whether the same follows from another report: loads count only through the leader preference, and of sizes only whether they are small.
     pub(super) fn decides_as(&self, other: &Self) -> bool {
         let same_groups = || {
             let mut pairs = self.groups.iter().zip(&other.groups);

@@ -21,6 +21,7 @@ pub(super) struct LeaderCounts {
     weight: u64,
 }
 
+#[derive(Clone)]
 struct Leads {
     shards: u64,
     weight: u64,
@@ -59,6 +60,24 @@ impl LeaderCounts {
             shards,
             nodes,
         }
+    }
+
+    /// The counts of some nodes, as if the others and the shards that they lead did not exist.
+    /// `None` if there is no such node.
+    pub fn among(&self, includes: impl Fn(NodeId) -> bool) -> Option<Self> {
+        let mut part = Self {
+            nodes: BTreeMap::new(),
+            ..*self
+        };
+        for (&node, leads) in &self.nodes {
+            if includes(node) {
+                part.nodes.insert(node, leads.clone());
+            } else {
+                part.shards = part.shards.saturating_sub(leads.shards);
+                part.weight -= leads.weight * u64::from(leads.staying);
+            }
+        }
+        (!part.nodes.is_empty()).then_some(part)
     }
 
     /// How much a node leads for its weight, for comparison.
@@ -183,7 +202,7 @@ pub(super) fn balance(
 }
 
 /// Who else could lead a group now, and on which node.
-fn takers(group: &ObservedGroup) -> Vec<(NodeId, ReplicaId)> {
+pub(super) fn takers(group: &ObservedGroup) -> Vec<(NodeId, ReplicaId)> {
     if !group.is_at_rest() || !group.can_commit() {
         return Vec::new();
     }

@@ -1,7 +1,8 @@
 //! What to do next for each group to bring it where it is wished. One change at a time for each group (invariant 8), a
 //! bounded number of copies in all, and never one by which the group would depend on replicas that cannot be counted on.
 
-use super::leaders::{balance, LeaderCounts};
+use super::leaders::LeaderCounts;
+use super::preference::place_leaders;
 use super::{
     copy_weight, GroupSeen, Health, Observed, PlacementLimits, PlacementStep, SMALL_COPIES_AS_ONE,
 };
@@ -45,9 +46,8 @@ pub fn plan(
             Next::Nothing => idle.push(group),
         }
     }
-    let held = &observed.held_leaders;
     let is_at_rest = idle.len() == groups.len();
-    steps.extend(balance(&idle, held, &mut led, is_at_rest, limits));
+    steps.extend(place_leaders(&idle, observed, &mut led, is_at_rest, limits));
     steps.truncate(limits.steps_max);
     steps
 }
@@ -276,7 +276,8 @@ impl ObservedGroup<'_> {
         let to = ready.min_by_key(|&id| {
             let node = self.place.node_of(id);
             let must_not = node.is_some_and(|node| !self.health.may_lead(node));
-            (must_not, node.map(|node| led.fullness(node)), id)
+            let rank = node.map(|node| self.health.preference.rank(node));
+            (must_not, rank, node.map(|node| led.fullness(node)), id)
         })?;
         led.moved(self.shard, None, self.place.node_of(to));
         Some(PlacementStep::TransferLeader {

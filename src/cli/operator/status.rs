@@ -96,6 +96,9 @@ pub(super) fn render(cluster: &ClusterView, paint: Paint) -> String {
     );
     text.push_str(&shards_line(cluster, paint));
     text.push_str(&format!("{}\n", moves_line(cluster)));
+    if let Some(placement) = &cluster.leader_placement {
+        text.push_str(&format!("{}\n", clean(&placement.reason)));
+    }
     text.push_str(&backup_line(cluster));
     for (at, problem) in cluster.problems.iter().enumerate() {
         let line = format!("! {}", clean(problem));
@@ -304,6 +307,15 @@ mod tests {
         );
         assert!(has_problems(&cluster));
         assert!(render(&cluster, Paint(true)).contains("\x1b[31m"));
+    }
+
+    #[test]
+    fn gathered_leaders_are_explained_and_are_no_problem() {
+        let mut cluster = cluster();
+        let reason = "Leaders are pinned to zone a.";
+        cluster.leader_placement.get_or_insert_default().reason = reason.into();
+        assert_eq!(render(&cluster, Paint(false)).lines().nth(4), Some(reason));
+        assert!(!has_problems(&cluster));
     }
 
     #[test]

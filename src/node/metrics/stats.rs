@@ -64,6 +64,9 @@ pub struct WorkerStats {
     pub closed_for_output: Counter,
     /// Clients' commands only, not internal ones.
     pub commands_processed: Counter,
+    /// What this node's own clients sent, wherever it ran. `plain_port` includes memcached and REST.
+    pub plain_port: PortTraffic,
+    pub cluster_port: PortTraffic,
     pub input_bytes: Counter,
     pub output_bytes: Counter,
     pub reads: Counter,
@@ -101,6 +104,8 @@ pub struct WorkerStats {
     pub shards_learning: Counter,
     /// Lagging followers of the shards that this worker leads.
     pub copies_behind: Counter,
+    /// 1 on the meta leader's worker while the shard leaders follow one node's writes.
+    pub leaders_on_writer: Counter,
     /// Bytes of all keyspaces.
     pub memory_bytes: Counter,
     /// Bytes of disk that the next snapshots of this worker's shards need.
@@ -121,6 +126,13 @@ pub struct WorkerStats {
     commands: Box<[CommandCounters]>,
     errors: Mutex<BTreeMap<String, u64>>,
     databases: Mutex<Vec<DatabaseSize>>,
+}
+
+/// Commands that read or write data, and the writes among them.
+#[derive(Debug, Default)]
+pub struct PortTraffic {
+    pub commands: Counter,
+    pub writes: Counter,
 }
 
 #[derive(Debug, Default)]
@@ -167,6 +179,17 @@ impl WorkerStats {
             commands: internal.into_iter().map(of_command).collect(),
             ..Self::default()
         })
+    }
+
+    /// Counts data commands that a client of this node has sent. `commands` includes `writes`.
+    #[inline]
+    pub fn count_traffic(&self, is_cluster_port: bool, commands: usize, writes: usize) {
+        let port = match is_cluster_port {
+            true => &self.cluster_port,
+            false => &self.plain_port,
+        };
+        port.commands.add(commands as u64);
+        port.writes.add(writes as u64);
     }
 
     #[inline]
@@ -287,6 +310,7 @@ impl WorkerStats {
             shards_led: self.shards_led.get(),
             shards_voting: self.shards_voting.get(),
             shards_learning: self.shards_learning.get(),
+            leaders_on_writer: self.leaders_on_writer.get(),
             copies_behind: self.copies_behind.get(),
             defrag_effort_percent: self.defrag.effort_percent.get(),
             defrag_current_ms: self.defrag.current_ms.get(),
@@ -527,6 +551,7 @@ impl NodeStats {
             closed_for_output, commands_processed, input_bytes, output_bytes, reads, writes, turns,
             error_replies, expired_keys, expired_fields, auth_denied, certificates_denied,
             commands_denied, keys_denied, channels_denied, messages_dropped;
+            plain_port_writes: self.sum(|worker| &worker.plain_port.writes),
             defrag_hits: self.sum(|worker| &worker.defrag.hits),
             defrag_misses: self.sum(|worker| &worker.defrag.misses),
             defrag_key_hits: self.sum(|worker| &worker.defrag.key_hits),

@@ -25,6 +25,27 @@ impl Worker {
         client: &Client,
         part: &mut PipelinePart,
     ) -> (usize, Option<PartStop>) {
+        let (ran, stop) = self.run_until_stop(session, conn, client, part);
+        let (mut commands, mut writes) = (0, 0);
+        for command in part.requests[..ran]
+            .iter()
+            .filter_map(|it| it.prepared.command)
+        {
+            commands += usize::from(command.runs_on_shards);
+            writes += usize::from(command.is_write);
+        }
+        (self.cx.io.stats).count_traffic(session.is_cluster, commands, writes);
+        (ran, stop)
+    }
+
+    #[inline(always)]
+    fn run_until_stop(
+        &mut self,
+        session: &mut Session,
+        conn: ConnKey,
+        client: &Client,
+        part: &mut PipelinePart,
+    ) -> (usize, Option<PartStop>) {
         first_steps(part.requests, usize::MAX, |request, step| {
             self.prefetch(session, &mut request.prepared, step);
         });

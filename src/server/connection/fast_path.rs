@@ -100,6 +100,7 @@ impl Connection {
                     thread.refund_sampling(part.requests.len() - count);
                 }
             }
+            let read_count = count;
             if puts_writes && count < part.requests.len() {
                 let turn = &mut *local.writes.borrow_mut();
                 let put = turn.put(&mut asking, &part, count, &mut thread);
@@ -108,6 +109,7 @@ impl Connection {
             }
             if count > 0 {
                 self.handle.client.commands.add(count as u64);
+                (reads.stats).count_traffic(self.session.is_cluster, count, count - read_count);
                 *at = self.requests[count - 1].end;
             }
             if count < self.requests.len() || parsed.error.is_some() {

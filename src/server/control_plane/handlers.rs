@@ -8,7 +8,7 @@ use ringfort_cluster::bootstrap::member::{
     answer, join_answer, MemberAnswer, MemberView, ProposalOutcome,
 };
 use ringfort_cluster::bootstrap::FormingMessage;
-use ringfort_cluster::controller::NodeReport;
+use ringfort_cluster::controller::{NodeReport, Traffic};
 use ringfort_cluster::meta::MetaCommand;
 use ringfort_cluster::topology::{Node, Topology};
 use ringfort_cluster::NodeId;
@@ -47,10 +47,10 @@ impl ControlPlane {
         }
         match request {
             Request::Forming(message) => self.handle_forming(&message).await,
-            Request::Report(report) if report.node.id != from => {
+            Request::Report(report, _) if report.node.id != from => {
                 Response::Refused(format!("node {from} sent the report of another node"))
             }
-            Request::Report(report) => self.handle_report(*report),
+            Request::Report(report, traffic) => self.handle_report(*report, traffic),
             Request::Order(order) if order.to != self.me() => {
                 Response::Order(Err(format!("the order is addressed to node {}", order.to)))
             }
@@ -128,12 +128,12 @@ impl ControlPlane {
         }
     }
 
-    fn handle_report(&self, report: NodeReport) -> Response {
+    fn handle_report(&self, report: NodeReport, traffic: Option<Traffic>) -> Response {
         let topology = self.topology();
         let (is_leader, leader) = (self.is_leader(), self.leader());
         let newer = (report.epoch < topology.epoch).then(|| topology.encode().ok());
         if is_leader {
-            self.accept_report(report);
+            self.accept_report(report, traffic);
         }
         Response::Report(Box::new(ReportAnswer {
             taken: is_leader,
@@ -151,7 +151,7 @@ fn sender_of(request: &ControlRequest) -> Option<&Node> {
         ControlRequest::Forming(
             FormingMessage::Hello { about } | FormingMessage::Join { about },
         ) => Some(&about.node),
-        ControlRequest::Report(report) => Some(&report.node),
+        ControlRequest::Report(report, _) => Some(&report.node),
         _ => None,
     }
 }

@@ -6,7 +6,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ringfort_cluster::controller::{
-    Controller, ControllerAction, ControllerLimits, NodeReport, Order,
+    Controller, ControllerAction, ControllerLimits, LeaderPolicy, NodeReport, Order, Traffic,
+    WriterState,
 };
 use ringfort_cluster::heal::ShardResets;
 use ringfort_cluster::meta::MetaCommand;
@@ -19,6 +20,7 @@ use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout, Instant};
 
 use super::rpc::{encode, CallError};
+use super::status::leaders::explain;
 use super::ControlPlane;
 use crate::peer::control::{ControlRequest, Response};
 use crate::tasks::spawn_local;
@@ -61,6 +63,14 @@ impl ControlPlane {
         ControllerLimits::default().replacing_after(live.replace_after_seconds * 1_000_000)
     }
 
+    fn leader_policy(&self) -> LeaderPolicy {
+        let live = self.shared.settings.live();
+        LeaderPolicy {
+            follow_writes: live.leaders_follow_writes,
+            zone: Some(live.leader_zone.clone()).filter(|zone| !zone.is_empty()),
+        }
+    }
+
     /// Runs `act` on the current term's state. Returns `None` if this node is not the meta leader.
     pub(super) fn as_leader<T>(
         &self,
@@ -88,7 +98,7 @@ impl ControlPlane {
         Some(act(state, now))
     }
 
-    pub(super) fn accept_report(&self, report: NodeReport) {
+    pub(super) fn accept_report(&self, report: NodeReport, traffic: Option<Traffic>) {
         let node = report.node.id;
         let led = report.groups.iter().filter(|group| group.leads.is_some());
         if self.learn_leaders(led.map(|group| (group.shard, group.term, node))) {
@@ -102,6 +112,7 @@ impl ControlPlane {
                 state.acked.insert(node, report.epoch);
             }
             state.controller.heard(report, now);
+            (state.controller).heard_traffic(node, traffic.unwrap_or_default());
         });
         self.control_now.notify_one();
     }
@@ -119,9 +130,21 @@ impl ControlPlane {
 
     fn control_step(self: &Rc<Self>) {
         let (topology, limits) = (self.topology(), self.limits());
+        let mut is_on_writer = false;
         let decided = self.as_leader(|state, now| {
             state.controller.set_limits(limits);
+            state.controller.set_leader_policy(self.leader_policy());
+            let before = state.controller.leader_reasons().clone();
             let actions = state.controller.tick(now, &topology);
+            let reasons = state.controller.leader_reasons();
+            is_on_writer = matches!(reasons.writer, Some((_, WriterState::Leads)));
+            if *reasons != before {
+                let view = explain(&topology, reasons);
+                let reason = view
+                    .as_ref()
+                    .map_or("Leaders are balanced.", |it| &it.reason);
+                tracing::info!(reason, "leader placement changed");
+            }
             let nodes = topology.nodes.keys().copied();
             let down = nodes.filter(|id| !state.controller.is_up(*id, now));
             (
@@ -129,6 +152,8 @@ impl ControlPlane {
                 (!state.is_new(now, &limits)).then(|| down.collect()),
             )
         });
+        let stats = &self.shared.stats.workers()[self.local.number];
+        stats.leaders_on_writer.set(is_on_writer.into());
         let Some((actions, down)) = decided else {
             return;
         };

@@ -14,6 +14,7 @@ mod quorum_loss;
 mod report;
 mod rpc;
 mod status;
+mod traffic;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,6 +23,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use ringfort_cluster::bootstrap::{About, Setup};
+use ringfort_cluster::controller::Traffic;
 use ringfort_cluster::topology::{Leaders, Node, Topology, META_GROUP};
 use ringfort_cluster::{NodeId, ShardId};
 use ringfort_node::peer::{ControlHandler, LocalNode, WorkerLinks};
@@ -123,6 +125,8 @@ struct ControlPlane {
     setup: Setup,
     /// This node's replicas and the leaders they know, as last collected from the workers.
     account: RefCell<ReplicaReports>,
+    /// This node's traffic, as last measured.
+    traffic: Cell<Traffic>,
     leaders: RefCell<Leaders>,
     /// The nodes that the meta leader considers down.
     down: RefCell<BTreeSet<NodeId>>,
@@ -151,6 +155,7 @@ impl ControlPlane {
             home: parts.home,
             setup: parts.setup,
             account: RefCell::default(),
+            traffic: Cell::default(),
             leaders: RefCell::default(),
             down: RefCell::default(),
             leader_hint: Cell::default(),

@@ -10,10 +10,12 @@ use ringfort_cluster::{Epoch, NodeId, ShardId, Term};
 use ringfort_node::membership::view;
 use ringfort_node::metrics::report::ServingState;
 use ringfort_node::raft::meta::ReplicaReports;
-use ringfort_node::removal;
+use ringfort_node::{removal, Worker};
 use tokio::time::{sleep, timeout};
 
+use super::traffic::{BusyTimes, TrafficMeter};
 use super::ControlPlane;
+use crate::tasks::worked;
 
 /// The interval between observations, and so between reports, while nothing changes.
 const OBSERVE_INTERVAL: Duration = Duration::from_secs(1);
@@ -23,14 +25,17 @@ const COALESCE_WINDOW: Duration = Duration::from_millis(50);
 impl ControlPlane {
     pub(super) async fn observe_loop(self: Rc<Self>) {
         let (mut persisted, mut is_removed) = (Epoch::ZERO, false);
+        let mut meter = TrafficMeter::default();
         loop {
-            let mut account = ReplicaReports::default();
-            for part in self
-                .query_workers(|there| ReplicaReports::of(&there.cx))
-                .await
-            {
+            let (mut account, mut busy) = (ReplicaReports::default(), BusyTimes::new());
+            let query = |it: &mut Worker| (ReplicaReports::of(&it.cx), it.cx.number, worked());
+            for (part, worker, worked) in self.query_workers(query).await {
                 account.groups.extend(part.groups);
                 account.leaders.extend(part.leaders);
+                busy.insert(worker, worked);
+            }
+            if let Some(traffic) = meter.measure(&self.shared.stats, busy) {
+                self.traffic.set(traffic);
             }
             self.learn_leaders(account.leaders.iter().copied());
             *self.account.borrow_mut() = account;

@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringfort_cluster::controller::NodeReport;
+use ringfort_cluster::controller::{NodeReport, LEADER_POLICY_SINCE};
 use ringfort_cluster::topology::Topology;
 use ringfort_cluster::NodeId;
 
@@ -46,11 +46,13 @@ impl ControlPlane {
 
     async fn send_report(&self, rotation: &mut usize) {
         let report = self.own_report();
+        let traffic =
+            (self.topology().semantics >= LEADER_POLICY_SINCE).then(|| self.traffic.get());
         if self.is_leader() {
             self.shared.users.confirm();
-            return self.accept_report(report);
+            return self.accept_report(report, traffic);
         }
-        let Ok(request) = encode(&ControlRequest::Report(Box::new(report))) else {
+        let Ok(request) = encode(&ControlRequest::Report(Box::new(report), traffic)) else {
             return;
         };
         let mut candidates = self.report_candidates(*rotation);

@@ -5,6 +5,7 @@
 mod certificates;
 pub(super) mod dashboard;
 pub(super) mod health;
+pub(super) mod leaders;
 mod local_view;
 pub(super) mod overview;
 mod problems;

@@ -7,9 +7,8 @@ use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use tokio::runtime::Handle;
-
 use crate::connection::ClientThread;
+use crate::tasks::worked;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 /// A thread with this load is saturated. All loads are in percent of one CPU.
@@ -114,11 +113,6 @@ impl Meter {
         };
         (busy, spared, waiting)
     }
-}
-
-/// The time that this thread has not been parked. CPU time would be too low on a shared machine.
-fn worked() -> Duration {
-    Handle::current().metrics().worker_total_busy_duration(0)
 }
 
 /// The total idle time of all CPUs since boot.

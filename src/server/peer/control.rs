@@ -6,7 +6,7 @@ use ringfort_cluster::bootstrap::{
 };
 use ringfort_cluster::codec::{self, CodecError};
 use ringfort_cluster::controller::{
-    ClockReading, ControllerMessageError, NodeReport, Order, GROUPS_OF_REPORT_MAX,
+    ClockReading, ControllerMessageError, NodeReport, Order, Traffic, GROUPS_OF_REPORT_MAX,
 };
 use ringfort_cluster::heal::{HealAnswer, HealQuestion};
 use ringfort_cluster::recover::{RecoverAnswer, RecoverQuestion};
@@ -35,6 +35,7 @@ const CLOCK: u8 = 10;
 const BACKUP: u8 = 11;
 const FEED: u8 = 12;
 const HEAL: u8 = 13;
+const REPORT_WITH_TRAFFIC: u8 = 16;
 
 /// The largest admin request: the code of all functions that a cluster may have, in base64.
 const OPERATE_BYTES_MAX: usize = 2 << 20;
@@ -44,8 +45,8 @@ const OPERATE_BYTES_MAX: usize = 2 << 20;
 pub enum ControlRequest {
     /// Joining, forming or rejoining a cluster.
     Forming(FormingMessage),
-    /// A node's heartbeat to the meta leader.
-    Report(Box<NodeReport>),
+    /// A node's heartbeat to the meta leader. Sending its traffic requires semantics version 6.
+    Report(Box<NodeReport>, Option<Traffic>),
     /// For the leader of a group.
     Order(Order),
     /// A topology that is probably newer than the receiver's.
@@ -156,7 +157,11 @@ impl ControlRequest {
     pub fn encode(&self) -> Result<Vec<u8>, ControlError> {
         Ok(match self {
             Self::Forming(message) => tagged(FORMING, &message.encode()?),
-            Self::Report(report) => tagged(REPORT, &report.encode()?),
+            Self::Report(report, None) => tagged(REPORT, &report.encode()?),
+            Self::Report(report, Some(traffic)) => {
+                let parts = [codec::encode(traffic)?, report.encode()?];
+                tagged(REPORT_WITH_TRAFFIC, &parts.concat())
+            }
             Self::Order(order) => tagged(ORDER, &order.encode()?),
             Self::Offer(topology) => tagged(OFFER, &topology.encode()?),
             Self::Suspects(question) => tagged(SUSPECTS, &question.encode()?),
@@ -175,7 +180,14 @@ impl ControlRequest {
         let (kind, rest) = kind_of(bytes)?;
         Ok(match kind {
             FORMING => Self::Forming(FormingMessage::decode(rest)?),
-            REPORT => Self::Report(Box::new(NodeReport::decode(rest)?)),
+            REPORT => Self::Report(Box::new(NodeReport::decode(rest)?), None),
+            REPORT_WITH_TRAFFIC => {
+                let (traffic, length) = codec::decode_prefix::<Traffic>(rest)?;
+                Self::Report(
+                    Box::new(NodeReport::decode(&rest[length..])?),
+                    Some(traffic),
+                )
+            }
             ORDER => Self::Order(Order::decode(rest)?),
             OFFER => Self::Offer(Box::new(Topology::decode(rest)?)),
             SUSPECTS => Self::Suspects(SuspectsQuestion::decode(rest)?),

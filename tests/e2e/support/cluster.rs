@@ -79,6 +79,21 @@ impl TestCluster {
 
     /// With further flags for each node.
     pub fn start_with(further: &[(&str, &str)]) -> Self {
+        let mut cluster = Self::stopped();
+        (0..3).for_each(|at| cluster.start_node_with(at, further));
+        cluster
+    }
+
+    /// As [`TestCluster::start_with`], with a zone for each node.
+    pub fn start_in_zones(zones: [&str; 3], further: &[(&str, &str)]) -> Self {
+        let mut cluster = Self::stopped();
+        for (at, zone) in zones.into_iter().enumerate() {
+            cluster.start_node_with(at, &[further, &[("--zone", zone)]].concat());
+        }
+        cluster
+    }
+
+    fn stopped() -> Self {
         let member = |_| ClusterNode {
             port: free_port(),
             cluster_port: free_port(),
@@ -91,9 +106,7 @@ impl TestCluster {
         let peers = members.iter().map(|member| member.peer_port);
         let join: Vec<String> = peers.map(|port| format!("127.0.0.1:{port}")).collect();
         let join = join.join(",");
-        let mut cluster = Self { members, join };
-        (0..3).for_each(|at| cluster.start_node_with(at, further));
-        cluster
+        Self { members, join }
     }
 
     /// Starts a node, with the data that it had and further flags. These take the place of our own.

@@ -205,6 +205,7 @@ impl ControlPlane {
                 all.electing = controller.lately_led(LEADERLESS_GRACE_US, now).collect();
                 all.clocks = controller.clocks(&topology, now).collect();
                 all.majority_clock_us = controller.clock_of_most(&topology, now);
+                all.leader_reasons = controller.leader_reasons().clone();
                 all.backup_log = self.shared.backups.log_state();
                 Some(read(&all))
             });

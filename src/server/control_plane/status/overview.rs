@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringfort_cluster::controller::{ClockReading, GroupReport, LedGroup, NodeReport};
+use ringfort_cluster::controller::{
+    ClockReading, GroupReport, LeaderReasons, LedGroup, NodeReport,
+};
 use ringfort_cluster::topology::{
     GroupPlacement, Members, Node, PlacedReplica, Topology, META_GROUP,
 };
@@ -14,7 +16,7 @@ use ringfort_node::api::{
 use ringfort_node::changefeed::backups::BackupLogState;
 use ringfort_node::wall_clock;
 
-use super::{certificates, problems};
+use super::{certificates, leaders, problems};
 use crate::control_plane::admin::names::find_node;
 use crate::control_plane::admin::{find_shard, no_leader, OperatorResult};
 
@@ -47,6 +49,8 @@ pub(crate) struct Overview<'a> {
     /// Each node's clock offset from this node, and the offset that a majority agrees on.
     pub clocks: Vec<(NodeId, ClockReading)>,
     pub majority_clock_us: Option<i64>,
+    /// Known only to the meta leader.
+    pub leader_reasons: LeaderReasons,
     /// Unix time.
     pub now_ms: u64,
     /// The continuous backup, if this node runs it.
@@ -118,6 +122,7 @@ impl<'a> Overview<'a> {
             electing: BTreeSet::new(),
             clocks: Vec::new(),
             majority_clock_us: None,
+            leader_reasons: LeaderReasons::default(),
             now_ms: wall_clock().0,
             backup_log: None,
         }
@@ -209,6 +214,7 @@ impl<'a> Overview<'a> {
             shards_without_leader: degraded.leaderless.len() as u32,
             shards_short: (degraded.leaderless.len() + degraded.under_replicated.len()) as u32,
             moves: self.moves(),
+            leader_placement: leaders::explain(self.topology, &self.leader_reasons),
             problems: problems.lines,
             advice: problems.advice,
             warnings: problems::warnings(self),

@@ -9,8 +9,8 @@ use ringfort_node::auth::cluster_password::{differ, PublishedPassword};
 use ringfort_node::membership::clock_check::off;
 use ringfort_node::recovery::named_few;
 
-use super::certificates;
 use super::overview::{DegradedShards, Overview, Tallies};
+use super::{certificates, leaders};
 use crate::control_plane::admin::names::display_name;
 
 /// Shards that a line lists; beyond that it gives their number.
@@ -45,11 +45,12 @@ pub(super) fn find(all: &Overview, tallies: &Tallies, degraded: &DegradedShards)
     problems
 }
 
-/// What is not a problem yet: expiring certificates, and nodes with different passwords.
+/// What is not a problem yet: expiring certificates, nodes with different passwords, an unknown zone.
 pub(super) fn warnings(all: &Overview) -> Vec<String> {
     let nodes = all.topology.nodes.values();
     let expiring = |node| certificates::describe(all, node, false);
     let mut warnings: Vec<String> = nodes.clone().flat_map(expiring).collect();
+    warnings.extend(leaders::unknown_zone(all.topology, &all.leader_reasons));
     if differ(all.topology) {
         warnings.push("the nodes were started with different passwords, and each accepts only its own: give all the same requirepass, or set it for all with CONFIG SET requirepass".into());
     }

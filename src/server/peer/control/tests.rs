@@ -27,19 +27,25 @@ fn topology() -> Topology {
 
 fn requests() -> Vec<ControlRequest> {
     let again = FormingMessage::JoinAnswer(JoinAnswer::TryAgain);
+    let report = Box::new(NodeReport {
+        node: node(),
+        epoch: Epoch(4),
+        groups: Vec::new(),
+        lost: vec![(ShardId(1), ReplicaId(2))],
+        suspect: Vec::new(),
+        load: NodeLoad {
+            p99_us: 7,
+            ..NodeLoad::default()
+        },
+    });
+    let traffic = Traffic {
+        plain_writes: 70_000,
+        ..Traffic::default()
+    };
     vec![
         ControlRequest::Forming(again),
-        ControlRequest::Report(Box::new(NodeReport {
-            node: node(),
-            epoch: Epoch(4),
-            groups: Vec::new(),
-            lost: vec![(ShardId(1), ReplicaId(2))],
-            suspect: Vec::new(),
-            load: NodeLoad {
-                p99_us: 7,
-                ..NodeLoad::default()
-            },
-        })),
+        ControlRequest::Report(report.clone(), None),
+        ControlRequest::Report(report, Some(traffic)),
         ControlRequest::Order(Order {
             to: NodeId(1),
             shard: ShardId(1),
