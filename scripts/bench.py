@@ -22,13 +22,14 @@ import filled
 import groups
 import guarded
 import peers
+import plain_port
 import server as servers
 from multi_load import MultiLoad
 from resp import Client, ProtocolError, ReplyError, encode
 from subscribers import Subscribers
 
 ROWS = ["p1", "p16", "p64", "always", "cache", "memory", "restart", "tls1", "tls16", "rules", "tests", "eval", "multi", "full"]
-CLUSTER_ROWS = ["c1", "c16", "c64", "cget", "cmset", "cpublish"]
+CLUSTER_ROWS = ["c1", "c16", "c64", "cget", "cmset", "cpublish", *plain_port.ROWS]
 CLUSTER_LIMITS = {"c1": 0.85, "c16": 0.52, "c64": 0.3, "cget": 0.6, "cmset": 1.5, "cpublish": 1.2}
 LIMITS = {"p1": 1.0, "p16": 0.55, "p64": 0.35, "always": 0.5, "memory": 0.8, "restart": 1.0, "tests": 1.0,
           "eval": 1.0, "multi": 1.0, "cache": 1.0, "tls1": 0.85, "tls16": 0.6, "rules": 1.03}
@@ -71,10 +72,10 @@ class Table:
     def add(self, what, unit, redis, ringfort, limit, digits=2, note=""):
         """`redis` and `ringfort` are samples; the medians are compared."""
         ratio = statistics.median(ringfort) / statistics.median(redis)
-        verdict = "PASS" if ratio <= limit else "FAIL"
+        verdict = "" if limit is None else "PASS" if ratio <= limit else "FAIL"
         self.failed |= verdict == "FAIL"
         row = [what, unit, _spread(redis, digits), _spread(ringfort, digits), f"{ratio:.2f}",
-               f"{limit:.2f}", verdict, note]
+               "" if limit is None else f"{limit:.2f}", verdict, note]
         self.rows.append(row)
         if sys.stderr.isatty():
             print(f"  {what}: {ratio:.2f} {verdict}", file=sys.stderr, flush=True)
@@ -278,10 +279,19 @@ def run_cluster(options, table, rows):
         with_servers(pair, lambda: measure_gets(options, table, pair))
     if "cmset" in rows:
         pair = [groups.redis_replicated(options.dir), groups.plain(groups.ringfort_cluster(options.dir))]
-        with_servers(pair, lambda: measure(options, table, pair, "mset", 16, CLUSTER_LIMITS["cmset"], "three nodes, "))
+        with_servers(pair, lambda: measure_msets(options, table, pair))
     if "cpublish" in rows:
         pair = [servers.redis(options.dir), groups.plain(groups.ringfort_cluster(options.dir))]
         with_servers(pair, lambda: measure_publishing(options, table, pair))
+    plain = [row for row in rows if row in plain_port.ROWS]
+    if plain:
+        plain_port.run(options.dir, plain, options.rounds, options.seconds, table.add)
+
+
+def measure_msets(options, table, pair):
+    """All clients are at one node, so the leaders move there first."""
+    plain_port.gather_leaders(pair[1], lambda: benchmark(pair[1], ["-n", "20000", "-P", "16", "-t", "mset"]))
+    measure(options, table, pair, "mset", 16, CLUSTER_LIMITS["cmset"], "three nodes, ")
 
 
 def measure_publishing(options, table, pair):
@@ -507,7 +517,8 @@ def describe_machine():
 def parse_options():
     parser = argparse.ArgumentParser(prog="bench.sh", description="Compares ringfort with redis-server.")
     parser.add_argument("--quick", action="store_true", help="one short round, 100,000 keys: shows that it runs")
-    parser.add_argument("--cluster", action="store_true", help="three nodes against a redis with two replicas: rows " + ", ".join(CLUSTER_ROWS))
+    parser.add_argument("--cluster", action="store_true", help="three nodes against a redis with two replicas: rows " + ", ".join(CLUSTER_ROWS)
+                        + "; plain stands for those from get-one-1 on")
     parser.add_argument("--peers", action="store_true", help="beside every server of this protocol that can be had here")
     parser.add_argument("--rows", help="which rows, by comma (default: all of one node, or of the cluster)")
     parser.add_argument("--rounds", type=int, help="rounds of each measurement (default 3, quick 1; 15 beside all servers)")
@@ -522,6 +533,8 @@ def parse_options():
     if options.peers:
         known = sorted({"memory", *(what.split()[0].lower() for what, *_ in peers.ROWS)})
     options.rows = options.rows.split(",") if options.rows else known
+    if options.cluster:
+        options.rows = [row for name in options.rows for row in (plain_port.ROWS if name == "plain" else [name])]
     unknown = set(options.rows) - set(known)
     if unknown:
         parser.error(f"unknown rows {', '.join(sorted(unknown))}; there are {', '.join(known)}")

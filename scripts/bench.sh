@@ -3,6 +3,7 @@
 #
 #   scripts/bench.sh [--quick] [--rows p1,p16,p64,always,cache,memory,restart,tls1,tls16,rules,tests,eval,multi,full] [--rounds N] [--threads N] [--no-check]
 #   scripts/bench.sh --cluster [--rows c1,c16,c64,cget,cmset,cpublish] ...     three nodes against a redis with two replicas
+#   scripts/bench.sh --cluster --rows plain                                    only the plain port, against Redis 8.8 (REDIS8_SERVER): five minutes
 #   scripts/bench.sh --peers [--rounds N]                                      beside Redis 8 and kevy as well
 #
 # Needs redis-server and redis-benchmark (Debian: redis-server, redis-tools; for tls1 and tls16 built with TLS, as these are), Python 3 and cargo.

@@ -15,11 +15,12 @@ from dataclasses import dataclass
 import groups
 import hot_key
 import measuring
+import read_mix
 from delay_relay import DelayRelay
 from key_placement import Keys
 from measuring import Failed, positive, print_head, print_row, verdict
 from mixed_pipeline import INCR_TWO, OK, Command, Mix, Pipeline, multi
-from resp import Client, ReplyError, encode
+from resp import Client, encode
 
 NODES = 3
 # The leaders of a command's keys. The client uses node 0.
@@ -30,6 +31,10 @@ PIPELINE_LENGTH, MIXED_LENGTH = 20, 60
 PAUSE_ROUND_TRIPS = 2
 HOT_KEY_RTT_SECONDS = 0.002
 HOT_KEY_SHARE_MIN = 1 / 3
+READ_LEASES = "local-reads"
+# Until the leases that were granted before a change of that setting have ended.
+LEASE_SECONDS_MAX = 1.5
+READ_ROUND_TRIPS_MAX = 0.1
 INCR_ONE = "return redis.call('INCR', KEYS[1])"
 INCR_UNDECLARED = "return {redis.call('INCR', KEYS[1]), redis.call('INCR', ARGV[1])}"
 
@@ -60,11 +65,12 @@ class Probe:
 
     def set_order(self, order: str) -> bool:
         """Returns False if the program has no such setting."""
-        for member in self.group.members:
-            with member.client() as client:
-                if isinstance(client.pipeline([["CONFIG", "SET", "pipeline-order", order]])[0], ReplyError):
-                    return False
-        return True
+        return bool(groups.configure(self.group, "pipeline-order", order))
+
+    def set_read_leases(self, enabled: bool) -> None:
+        """Does nothing if the program has no such setting: its leaders then answer all reads."""
+        if groups.configure(self.group, READ_LEASES, "yes" if enabled else "no"):
+            time.sleep(LEASE_SECONDS_MAX)
 
     def round_trips(self, row: "Row", samples: int) -> float:
         # Leadership may have moved since the last row.
@@ -167,19 +173,21 @@ class Row:
     # For --short: far enough above the target for a busy machine, and below the cost of one commit after another.
     short_limit: float | None = None
     summarize: Callable[[list[float]], float] = statistics.mean
+    # For single reads, whose cost would otherwise depend on the leases that earlier rows have left.
+    without_leases: bool = False
 
 
 COMMANDS = [
-    Row("GET", Probe.get, ONE_KEY),
+    Row("GET, without read leases", Probe.get, ONE_KEY, without_leases=True),
     Row("SET", Probe.set, ONE_KEY),
-    Row("MGET of ten keys", Probe.mget, ONE_KEY),
+    Row("MGET of ten keys, without read leases", Probe.mget, ONE_KEY, without_leases=True),
     Row("MSET of ten keys", Probe.mset, ONE_KEY, 2.5),
     Row("MULTI, one key", Probe.transaction, ONE_KEY),
     Row("MULTI, two keys", Probe.transaction, TWO_KEYS, 2.5, 4),
     Row("EVAL, one key", Probe.script, ONE_KEY),
     Row("EVAL, two keys", Probe.script, TWO_KEYS, 2.5, 4),
     Row("EVAL, one declared and one undeclared key", Probe.undeclared, TWO_KEYS),
-    Row("WATCH, GET, then MULTI", Probe.watch, ONE_KEY),
+    Row("WATCH, GET, then MULTI, without read leases", Probe.watch, ONE_KEY, without_leases=True),
     Row("RENAME", Probe.rename, TWO_KEYS),
     Row("LPUSH, until BRPOP returns on another node", Probe.wake, ONE_KEY),
 ]
@@ -198,7 +206,11 @@ def print_round_trips(probe: Probe, title: str, rows: list[Row], options: argpar
     print_head(title, f"round trips of {probe.rtt_seconds * 1000:.1f} ms", *["with `pipeline-order strict`"] * with_strict, "limit", "")
     missed = 0
     for row in rows:
+        if row.without_leases:
+            probe.set_read_leases(False)
         figures = [probe.round_trips(row, options.samples)]
+        if row.without_leases:
+            probe.set_read_leases(True)
         if with_strict:
             probe.set_order("strict")
             figures.append(probe.round_trips(row, 1))
@@ -219,6 +231,20 @@ def check_replies(probe: Probe, has_strict: bool) -> None:
         for row in PIPELINES:
             probe.round_trips(row, 1)
         probe.set_order("default")
+
+
+def print_reads(probe: Probe, options: argparse.Namespace) -> int:
+    """Returns the number of missed targets. The mean depends on the machine's load, so --short checks only the replies."""
+    print_head(f"reads under {read_mix.WRITE_SHARE * 100:g} % writes, clients at every node", f"round trips of {probe.rtt_seconds * 1000:.1f} ms",
+               "reads", "below", "")
+    missed = 0
+    for title, keys in (("GET", 1), ("MGET of ten keys", 10)):
+        seconds = read_mix.measure(probe.group, keys, options.seconds, options.seed)
+        figure = statistics.fmean(seconds) / probe.rtt_seconds
+        holds = figure < READ_ROUND_TRIPS_MAX
+        missed += not options.short and not holds
+        print_row(title, f"{figure:.3f}", f"{len(seconds):,}", *(("", "") if options.short else (f"{READ_ROUND_TRIPS_MAX:g}", verdict(holds))))
+    return missed
 
 
 def print_hot_key(probe: Probe, options: argparse.Namespace) -> int:
@@ -243,6 +269,8 @@ def measure(directory: str, options: argparse.Namespace) -> int:
     relayed_port = relay.route(group.port)
     print(f"round_trips: seed {options.seed}")
     with relay, measuring.running(group):
+        # The rows cover every placement of their keys' leaders, and most send all writes to one node.
+        groups.configure(group, "leaders-follow-writes", "no")
         probe = Probe(group, relay, relayed_port, options.seed)
         has_strict = probe.set_order("default")
         if not has_strict:
@@ -255,20 +283,22 @@ def measure(directory: str, options: argparse.Namespace) -> int:
             if part in options.parts:
                 timed = [row for row in rows if row.short_limit or not options.short]
                 missed += print_round_trips(probe, title, timed, options, has_strict and rows is PIPELINES and not options.short)
+        if "reads" in options.parts:
+            missed += print_reads(probe, options)
         if "hot" in options.parts:
             missed += print_hot_key(probe, options)
         return missed
 
 
 def parse() -> argparse.Namespace:
-    parts = ["commands", "pipelines", "hot"]
+    parts = ["commands", "pipelines", "reads", "hot"]
     parser = argparse.ArgumentParser(prog="round_trips.sh", description="Measures round trips per command, and transactions on a hot key.")
     parser.add_argument("--short", action="store_true", help="check all replies, and a few rows against generous limits")
     parser.add_argument("--parts", nargs="+", choices=parts, default=parts, help="the tables to print (default all)")
     parser.add_argument("--seed", type=int, default=1, help="of the keys and the mixed pipelines (default 1)")
     parser.add_argument("--rtt-ms", type=positive(float), help="round trip between nodes, except for the hot key (default 20, 50 with --short)")
     parser.add_argument("--samples", type=positive(int), help="per placement of the keys; the median counts (default 3, 1 with --short)")
-    parser.add_argument("--seconds", type=positive(float), help="of each run on the hot key (default 4, 0.5 with --short)")
+    parser.add_argument("--seconds", type=positive(float), help="of each run of reads or on the hot key (default 4, 0.5 with --short)")
     parser.add_argument("--no-check", action="store_true", help="exit with 0 when a target is missed; wrong replies still fail")
     options = parser.parse_args()
     options.rtt_ms = options.rtt_ms or (50 if options.short else 20)
