@@ -68,6 +68,8 @@ pub enum OperatorQuestion {
     /// The arguments of a client's ACL SETUSER or DELUSER, with passwords replaced by digests.
     /// Answered by [`OperatorAnswer::Changed`]. Needs semantics version 3.
     Users { command: Vec<Packed> },
+    /// A client's SCRIPT FLUSH. Answered by [`OperatorAnswer::Changed`]. Needs semantics version 6.
+    FlushScripts,
     /// A node's announcement and, before semantics version 4, a client's CONFIG SET of shared
     /// settings. Answered by [`OperatorAnswer::Changed`]. Needs semantics version 2.
     Settings { set: Vec<Named> },
@@ -145,6 +147,7 @@ impl OperatorQuestion {
             | Self::Rebalance
             | Self::Functions { .. }
             | Self::Users { .. }
+            | Self::FlushScripts
             | Self::Settings { .. }
             | Self::Configure { .. }
             | Self::Clients { .. }

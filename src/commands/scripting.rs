@@ -21,7 +21,7 @@ mod table;
 mod terms;
 mod texts;
 
-pub use cache::{ScriptOrigin, Scripts};
+pub use cache::{parse_sha, ScriptBatch, ScriptOrigin, Scripts, Sha};
 pub use eval::{find_script, PreparedEval, WhenFull};
 pub use fcall::{as_asked, code_args, with_code, Callee};
 pub use finding::{while_assuming, while_finding, Hindrances};
@@ -29,6 +29,7 @@ pub use functions::{Functions, LibraryChange, COMMANDS as FUNCTIONS};
 pub use key_predictor::{take_lessons, ElementAt, KeyPredictor, KeySample};
 pub use listing::{is_stand_in, wanted_names, with_keys, WantedNames};
 pub use lua::{lua_bytes, take_published, Borrower, Loan, Said, PUT_OFF, WANTS};
+pub use script::{missing_script, write_existing, ScriptTask};
 pub use speculative_run::{as_a_whole, try_out, SpeculativeRun, TrialData, TrialOutcome};
 pub use table::COMMANDS;
 pub use terms::{

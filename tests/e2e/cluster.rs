@@ -10,5 +10,6 @@ mod new_cluster;
 mod nodes_down;
 mod operator_commands;
 mod rolling_restart;
+mod script_cache;
 mod self_healing;
 mod wall_clock;

@@ -71,6 +71,11 @@ pub trait Host {
     /// The scripts that clients can run by their digest.
     fn scripts(&self) -> &Scripts;
 
+    /// Whether there are other nodes that share their scripts with this one.
+    fn shares_scripts(&self) -> bool {
+        false
+    }
+
     /// The functions of the cluster, as this node knows them.
     fn functions(&self) -> Arc<Functions>;
 
@@ -226,6 +231,10 @@ pub enum Pending {
     },
     /// FCALL of a function that this node does not know: it learns what is new, and runs the command after that.
     UnknownFunction(OwnedArgs),
+    /// EVALSHA of a script that this node does not have: it asks the other nodes, and then runs the command.
+    UnknownScript(OwnedArgs),
+    /// SCRIPT LOAD, EXISTS and FLUSH in a cluster.
+    Scripts(crate::scripting::ScriptTask),
 }
 
 /// SHUTDOWN's options.

@@ -1,18 +1,30 @@
-//! The scripts that a node knows by their SHA-1: those that clients have loaded or run here since it started.
+//! A node's script cache: the scripts that clients have loaded or run, by their SHA-1.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
+use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Scripts that a node keeps, and the bytes of their text. Beyond that the oldest go, first those that nobody has loaded by SCRIPT
-/// LOAD: their clients send the text again when they hear NOSCRIPT.
-const SCRIPTS_MAX: usize = 10_000;
+use super::lua::sha1_hex;
+
+/// Scripts that only EVAL has cached. Beyond that the least recently used goes, as in Redis.
+const RUN_SCRIPTS_MAX: usize = 500;
+/// Redis does not limit loaded scripts. Here the least recently used go beyond these bounds, which
+/// cover all scripts, and their clients get NOSCRIPT.
+const SCRIPTS_MAX: usize = 100_000;
 const SCRIPT_BYTES_MAX: usize = 128 << 20;
 
 /// The SHA-1 of a script, as lower-case hexadecimal digits.
 pub type Sha = [u8; 40];
 
-/// How a script has come here.
+/// The digest that a client names, in any case. `None` if it is malformed.
+pub fn parse_sha(digits: &[u8]) -> Option<Sha> {
+    let mut sha: Sha = digits.try_into().ok()?;
+    sha.make_ascii_lowercase();
+    sha.iter().all(u8::is_ascii_hexdigit).then_some(sha)
+}
+
+/// How a script came into the cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ScriptOrigin {
     /// By EVAL.
@@ -21,26 +33,41 @@ pub enum ScriptOrigin {
     Loaded,
 }
 
+/// Scripts on their way to another node.
+#[derive(Debug, Default)]
+pub struct ScriptBatch {
+    /// The generation of the cache that they come from.
+    pub generation: u64,
+    pub scripts: Vec<(ScriptOrigin, Arc<[u8]>)>,
+    /// If the batch is full: the digest after which the next one starts.
+    pub resume_after: Option<Sha>,
+}
+
 /// All scripts that a node knows.
+///
+/// Each cluster-wide SCRIPT FLUSH starts a new *generation*. A cache holds scripts of one generation
+/// only, so a node that missed a flush cannot hand flushed scripts to others.
 #[derive(Default)]
 pub struct Scripts {
     known: Mutex<Known>,
-    /// Counts how often scripts were forgotten: what threads have noted before holds no more.
+    /// Counts how often scripts were removed, which invalidates what threads have noted.
     epoch: AtomicU64,
 }
 
 #[derive(Default)]
 struct Known {
-    scripts: HashMap<Sha, Script>,
+    run: BTreeMap<Sha, Script>,
+    loaded: BTreeMap<Sha, Script>,
     bytes: usize,
-    /// Of the next one.
-    number: u64,
+    /// Counts uses.
+    clock: u64,
+    generation: u64,
+    evicted: u64,
 }
 
 struct Script {
     body: Arc<[u8]>,
-    origin: ScriptOrigin,
-    number: u64,
+    used_at: u64,
 }
 
 impl Scripts {
@@ -48,79 +75,196 @@ impl Scripts {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Changes when scripts are forgotten.
+    /// Changes when scripts are removed.
     pub fn epoch(&self) -> u64 {
         self.epoch.load(Relaxed)
     }
 
-    pub fn insert(&self, sha: Sha, body: Arc<[u8]>, origin: ScriptOrigin) {
-        if self.known().insert(sha, body, origin) {
-            self.epoch.fetch_add(1, Relaxed);
-        }
+    /// Returns false if the script was already cached with this origin, or as loaded.
+    pub fn insert(&self, sha: Sha, body: Arc<[u8]>, origin: ScriptOrigin) -> bool {
+        self.insert_into(&mut self.known(), sha, body, origin)
     }
 
-    /// The text of a script, whose digest may be given in any case.
+    fn insert_into(
+        &self,
+        known: &mut Known,
+        sha: Sha,
+        body: Arc<[u8]>,
+        origin: ScriptOrigin,
+    ) -> bool {
+        let evicted = known.evicted;
+        let is_new = known.insert(sha, body, origin);
+        if known.evicted != evicted {
+            self.epoch.fetch_add(1, Relaxed);
+        }
+        is_new
+    }
+
+    /// The text of a script, whose digest may be given in any case. Counts as a use.
     pub fn get(&self, sha: &[u8]) -> Option<Arc<[u8]>> {
         let mut sha: Sha = sha.try_into().ok()?;
         sha.make_ascii_lowercase();
-        let known = self.known();
-        known.scripts.get(&sha).map(|script| script.body.clone())
+        self.known().touch(&sha).cloned()
     }
 
-    /// Forgets all.
+    /// Does not count as a use.
+    pub fn contains(&self, sha: &Sha) -> bool {
+        self.known().find(sha).is_some()
+    }
+
+    /// Removes all scripts from this node.
     pub fn flush(&self) {
-        let forgotten = std::mem::take(&mut *self.known());
-        self.epoch.fetch_add(1, Relaxed);
-        drop(forgotten);
+        self.clear(&mut self.known());
     }
 
-    /// Their number, and the bytes that they take.
+    /// Removes all scripts if `generation` is newer than the cache's.
+    pub fn advance(&self, generation: u64) {
+        let mut known = self.known();
+        if generation > known.generation {
+            known.generation = generation;
+            self.clear(&mut known);
+        }
+    }
+
+    fn clear(&self, known: &mut Known) {
+        known.run.clear();
+        known.loaded.clear();
+        known.bytes = 0;
+        self.epoch.fetch_add(1, Relaxed);
+    }
+
+    pub fn generation(&self) -> u64 {
+        self.known().generation
+    }
+
+    /// Copies scripts in digest order, starting behind `after`: those in `only`, or else all.
+    /// `size` is what a text takes of `bytes_max`. A script that exceeds it alone is left out.
+    pub fn export(
+        &self,
+        only: Option<&[Sha]>,
+        after: Option<Sha>,
+        bytes_max: usize,
+        size: fn(&[u8]) -> usize,
+    ) -> ScriptBatch {
+        let known = self.known();
+        let mut digests: Vec<&Sha> = match only {
+            Some(only) => only.iter().filter(|sha| Some(**sha) > after).collect(),
+            None => {
+                let range = (after.map_or(Unbounded, Excluded), Unbounded);
+                let all = known.loaded.range(range).chain(known.run.range(range));
+                all.map(|(sha, _)| sha).collect()
+            }
+        };
+        digests.sort();
+        let mut batch = ScriptBatch {
+            generation: known.generation,
+            ..ScriptBatch::default()
+        };
+        let (mut bytes, mut last) = (0, None);
+        for sha in digests {
+            let found = known.find(sha).filter(|(_, body)| size(body) <= bytes_max);
+            let Some((origin, body)) = found else {
+                continue;
+            };
+            bytes += size(body);
+            if bytes > bytes_max {
+                batch.resume_after = last;
+                break;
+            }
+            batch.scripts.push((origin, body.clone()));
+            last = Some(*sha);
+        }
+        batch
+    }
+
+    /// Caches the scripts of another node, unless they were flushed since.
+    pub fn import(&self, batch: ScriptBatch) {
+        self.advance(batch.generation);
+        for (origin, body) in batch.scripts {
+            let sha = sha1_hex(&body);
+            let mut known = self.known();
+            if known.generation == batch.generation {
+                self.insert_into(&mut known, sha, body, origin);
+            }
+        }
+    }
+
+    /// Their number, and the bytes of their text.
     pub fn size(&self) -> (usize, usize) {
         let known = self.known();
-        (known.scripts.len(), known.bytes)
+        (known.len(), known.bytes)
+    }
+
+    /// How many were removed to make room.
+    pub fn evicted(&self) -> u64 {
+        self.known().evicted
     }
 }
 
 impl Known {
-    /// Tells whether others had to go for it.
-    fn insert(&mut self, sha: Sha, body: Arc<[u8]>, origin: ScriptOrigin) -> bool {
-        self.number += 1;
-        let number = self.number;
-        if let Some(script) = self.scripts.get_mut(&sha) {
-            script.origin = script.origin.max(origin);
-            script.number = number;
-            return false;
-        }
-        self.bytes += body.len();
-        let script = Script {
-            body,
-            origin,
-            number,
-        };
-        self.scripts.insert(sha, script);
-        let is_full = self.scripts.len() > SCRIPTS_MAX || self.bytes > SCRIPT_BYTES_MAX;
-        if is_full {
-            self.make_room();
-        }
-        is_full
+    fn len(&self) -> usize {
+        self.run.len() + self.loaded.len()
     }
 
-    /// Many go at once, so that this is rare. The newest stays in any case.
+    fn find(&self, sha: &Sha) -> Option<(ScriptOrigin, &Arc<[u8]>)> {
+        let loaded = self.loaded.get(sha);
+        let loaded = loaded.map(|it| (ScriptOrigin::Loaded, &it.body));
+        loaded.or_else(|| Some((ScriptOrigin::Run, &self.run.get(sha)?.body)))
+    }
+
+    fn touch(&mut self, sha: &Sha) -> Option<&Arc<[u8]>> {
+        self.clock += 1;
+        let script = self.loaded.get_mut(sha).or_else(|| self.run.get_mut(sha))?;
+        script.used_at = self.clock;
+        Some(&script.body)
+    }
+
+    fn insert(&mut self, sha: Sha, body: Arc<[u8]>, origin: ScriptOrigin) -> bool {
+        self.touch(&sha);
+        if self.find(&sha).is_some_and(|(known, _)| known >= origin) {
+            return false;
+        }
+        if self.run.remove(&sha).is_none() {
+            self.bytes += body.len();
+        }
+        let used_at = self.clock;
+        let scripts = match origin {
+            ScriptOrigin::Run => &mut self.run,
+            ScriptOrigin::Loaded => &mut self.loaded,
+        };
+        scripts.insert(sha, Script { body, used_at });
+        if self.run.len() > RUN_SCRIPTS_MAX {
+            let oldest = self.run.iter().min_by_key(|(_, script)| script.used_at);
+            let oldest = *oldest.expect("there are some").0;
+            self.evict(&oldest);
+        }
+        if self.len() > SCRIPTS_MAX || self.bytes > SCRIPT_BYTES_MAX {
+            self.make_room();
+        }
+        true
+    }
+
+    /// Frees a tenth, so that this is rare. Loaded scripts go last, and the newest stays.
     fn make_room(&mut self) {
-        let scripts = self.scripts.iter();
-        let mut order: Vec<(ScriptOrigin, u64, Sha)> = scripts
-            .filter(|(_, script)| script.number != self.number)
-            .map(|(sha, script)| (script.origin, script.number, *sha))
+        let run = self.run.iter().map(|it| (ScriptOrigin::Run, it));
+        let loaded = self.loaded.iter().map(|it| (ScriptOrigin::Loaded, it));
+        let mut order: Vec<(ScriptOrigin, u64, Sha)> = (run.chain(loaded))
+            .filter(|(_, (_, script))| script.used_at != self.clock)
+            .map(|(origin, (sha, script))| (origin, script.used_at, *sha))
             .collect();
         order.sort_unstable();
         for (_, _, sha) in order {
-            if self.scripts.len() <= SCRIPTS_MAX / 10 * 9 && self.bytes <= SCRIPT_BYTES_MAX / 10 * 9
-            {
+            if self.len() <= SCRIPTS_MAX / 10 * 9 && self.bytes <= SCRIPT_BYTES_MAX / 10 * 9 {
                 break;
             }
-            if let Some(script) = self.scripts.remove(&sha) {
-                self.bytes -= script.body.len();
-            }
+            self.evict(&sha);
+        }
+    }
+
+    fn evict(&mut self, sha: &Sha) {
+        if let Some(script) = self.run.remove(sha).or_else(|| self.loaded.remove(sha)) {
+            self.bytes -= script.body.len();
+            self.evicted += 1;
         }
     }
 }
@@ -134,20 +278,33 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_go_and_loaded_ones_last() {
+    fn eval_keeps_the_most_recently_used_scripts_and_evicts_no_loaded_one() {
         let scripts = Scripts::default();
         let body: Arc<[u8]> = b"return 1"[..].into();
-        scripts.insert(sha(0), body.clone(), ScriptOrigin::Loaded);
-        for number in 1..=SCRIPTS_MAX {
+        scripts.insert(sha(0), body.clone(), ScriptOrigin::Run);
+        assert!(scripts.insert(sha(0), body.clone(), ScriptOrigin::Loaded));
+        assert!(!scripts.insert(sha(0), body.clone(), ScriptOrigin::Run));
+        for number in 1..=RUN_SCRIPTS_MAX + 1 {
             scripts.insert(sha(number), body.clone(), ScriptOrigin::Run);
+            assert!(scripts.get(&sha(1)).is_some());
         }
-        assert!(scripts.get(&sha(0)).is_some());
-        assert!(scripts.get(&sha(1)).is_none());
-        assert!(scripts.get(&sha(SCRIPTS_MAX)).is_some());
-        assert_eq!(
-            scripts.size(),
-            (SCRIPTS_MAX / 10 * 9, SCRIPTS_MAX / 10 * 9 * 8)
-        );
+        let kept = [0, 1, 2, 3].map(|number| scripts.contains(&sha(number)));
+        assert_eq!(kept, [true, true, false, true]);
+        assert_eq!((scripts.size(), scripts.evicted()), ((501, 501 * 8), 1));
+    }
+
+    #[test]
+    fn loaded_scripts_are_bounded_and_go_last() {
+        let scripts = Scripts::default();
+        let body: Arc<[u8]> = vec![b' '; 1 << 20].into();
+        for number in 0..127 {
+            scripts.insert(sha(number), body.clone(), ScriptOrigin::Loaded);
+        }
+        scripts.insert(sha(127), body.clone(), ScriptOrigin::Run);
+        scripts.insert(sha(128), body, ScriptOrigin::Run);
+        let kept = [0, 126, 127, 128].map(|number| scripts.contains(&sha(number)));
+        assert_eq!(kept, [false, true, false, true]);
+        assert_eq!(scripts.size(), (115, 115 << 20));
     }
 
     #[test]
@@ -160,5 +317,35 @@ mod tests {
         scripts.flush();
         assert!(scripts.get(&sha(0xabc)).is_none());
         assert_ne!(scripts.epoch(), epoch);
+    }
+
+    fn cache_of(texts: &[&str]) -> Scripts {
+        let scripts = Scripts::default();
+        for text in texts.iter().map(|text| text.as_bytes()) {
+            scripts.insert(sha1_hex(text), text.into(), ScriptOrigin::Loaded);
+        }
+        scripts
+    }
+
+    #[test]
+    fn batches_carry_every_script_that_fits_into_one() {
+        let from = cache_of(&["return 1", "return 2", "return 3", "return 'much too long'"]);
+        let to = Scripts::default();
+        let first = from.export(None, None, 16, <[u8]>::len);
+        let second = from.export(None, first.resume_after, 16, <[u8]>::len);
+        assert_eq!((first.scripts.len(), second.resume_after), (2, None));
+        to.import(first);
+        to.import(second);
+        assert_eq!(to.size(), (3, 24));
+    }
+
+    #[test]
+    fn a_cache_that_missed_a_flush_spreads_nothing_and_is_flushed_on_contact() {
+        let (stale, current) = (cache_of(&["return 1"]), Scripts::default());
+        current.advance(7);
+        current.import(stale.export(None, None, 100, <[u8]>::len));
+        stale.import(current.export(None, None, 100, <[u8]>::len));
+        assert_eq!((current.size().0, stale.size().0), (0, 0));
+        assert_eq!(stale.generation(), 7);
     }
 }

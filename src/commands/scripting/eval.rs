@@ -271,8 +271,8 @@ fn is_by_digest(call: &Call) -> bool {
     name.is_some_and(|name| name.eq_ignore_ascii_case(b"evalsha"))
 }
 
-/// SCRIPT LOAD: compiles a script and makes it known.
-pub fn load(body: &[u8], scripts: &Scripts) -> Result<[u8; 40], CommandError> {
+/// SCRIPT LOAD: compiles and caches a script. Returns its digest, and whether it is newly loaded.
+pub fn load(body: &[u8], scripts: &Scripts) -> Result<(Sha, bool), CommandError> {
     let compiled = lua::with(|lua| {
         let compiled = lua.compile(body);
         if let Ok(compiled) = &compiled {
@@ -281,6 +281,6 @@ pub fn load(body: &[u8], scripts: &Scripts) -> Result<[u8; 40], CommandError> {
         compiled
     });
     let compiled = compiled.map_err(CommandError::new)?;
-    scripts.insert(compiled.sha, compiled.body, ScriptOrigin::Loaded);
-    Ok(compiled.sha)
+    let is_new = scripts.insert(compiled.sha, compiled.body, ScriptOrigin::Loaded);
+    Ok((compiled.sha, is_new))
 }

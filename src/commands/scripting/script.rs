@@ -1,25 +1,76 @@
-//! SCRIPT: the scripts that a node knows, and the end of those that run too long.
+//! SCRIPT: the script cache, and the end of scripts that run too long.
 
-use crate::{Call, CommandError, CommandResult, Host};
-use ringfort_protocol::Reply;
+use crate::{Call, CommandError, CommandResult, Host, Pending, Registered, Session};
+use ringfort_protocol::{Args, OwnedArgs, Reply};
 use ringfort_store::Databases;
 
+use super::cache::{parse_sha, Scripts, Sha};
 use super::{busy, eval};
 
-pub fn load(host: &dyn Host, call: &Call, reply: &mut Reply) -> CommandResult {
-    reply.bulk(&eval::load(call.arg(2), host.scripts())?);
-    Ok(())
+/// The part of a command that involves the script caches of other nodes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ScriptTask {
+    /// SCRIPT LOAD of a new script: send it to the other nodes.
+    Share(Sha),
+    /// SCRIPT EXISTS with these arguments: fetch the scripts that this node lacks.
+    Exists(OwnedArgs),
+    /// EVALSHA was queued in MULTI: fetch its script, and reply QUEUED.
+    Queued(Sha),
+    /// SCRIPT FLUSH.
+    Flush,
 }
 
-pub fn exists(host: &dyn Host, call: &Call, reply: &mut Reply) -> CommandResult {
-    reply.array(call.len() - 2);
-    for sha in call.args.from(2) {
-        reply.int(host.scripts().get(sha).is_some().into());
+pub fn load(
+    session: &mut Session,
+    host: &dyn Host,
+    call: &Call,
+    reply: &mut Reply,
+) -> CommandResult {
+    let (sha, is_new) = eval::load(call.arg(2), host.scripts())?;
+    match is_new && host.shares_scripts() {
+        true => session.pending = Some(Pending::Scripts(ScriptTask::Share(sha))),
+        false => reply.bulk(&sha),
     }
     Ok(())
 }
 
-pub fn flush(host: &dyn Host, call: &Call, reply: &mut Reply) -> CommandResult {
+pub fn exists(
+    session: &mut Session,
+    host: &dyn Host,
+    call: &Call,
+    reply: &mut Reply,
+) -> CommandResult {
+    let mut digests = call.args.from(2).filter_map(parse_sha);
+    if digests.any(|sha| !host.scripts().contains(&sha)) && host.shares_scripts() {
+        let task = ScriptTask::Exists(OwnedArgs::copy_of(&call.args));
+        session.pending = Some(Pending::Scripts(task));
+    } else {
+        write_existing(host.scripts(), &call.args, reply);
+    }
+    Ok(())
+}
+
+/// Writes the reply to SCRIPT EXISTS from this node's cache.
+pub fn write_existing(scripts: &Scripts, args: &Args, reply: &mut Reply) {
+    reply.array(args.len() - 2);
+    for sha in args.from(2).map(parse_sha) {
+        reply.int(sha.is_some_and(|sha| scripts.contains(&sha)).into());
+    }
+}
+
+/// The digest in a call of EVALSHA or EVALSHA_RO, if this node does not have its script.
+pub fn missing_script(command: &Registered, args: &Args, scripts: &Scripts) -> Option<Sha> {
+    let is_by_digest = command.command.name.starts_with("EVALSHA");
+    let sha = parse_sha(args.get(1).filter(|_| is_by_digest)?)?;
+    (!scripts.contains(&sha)).then_some(sha)
+}
+
+pub fn flush(
+    session: &mut Session,
+    host: &dyn Host,
+    call: &Call,
+    reply: &mut Reply,
+) -> CommandResult {
     let is_known =
         call.len() == 2 || call.len() == 3 && (call.is_word(2, "SYNC") || call.is_word(2, "ASYNC"));
     if !is_known {
@@ -27,8 +78,12 @@ pub fn flush(host: &dyn Host, call: &Call, reply: &mut Reply) -> CommandResult {
             "ERR SCRIPT FLUSH only support SYNC|ASYNC option",
         ));
     }
-    host.scripts().flush();
-    reply.ok();
+    if host.shares_scripts() {
+        session.pending = Some(Pending::Scripts(ScriptTask::Flush));
+    } else {
+        host.scripts().flush();
+        reply.ok();
+    }
     Ok(())
 }
 

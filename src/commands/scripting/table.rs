@@ -162,7 +162,7 @@ static SCRIPT: &[Command] = &[
         summary: "Returns whether scripts are in the script cache.",
         arity: Arity::AtLeast(3),
         args: &[Arg::string("sha1").multiple()],
-        run: Run::Admin(script::exists),
+        run: Run::Session(script::exists),
         tips: &[
             "request_policy:all_shards",
             "response_policy:agg_logical_and",
@@ -182,7 +182,7 @@ static SCRIPT: &[Command] = &[
             ],
         )
         .optional()],
-        run: Run::Admin(script::flush),
+        run: Run::Session(script::flush),
         history: &[("6.2.0", "Accepts `ASYNC`, `SYNC`.")],
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
         ..SUBCOMMAND
@@ -210,7 +210,7 @@ static SCRIPT: &[Command] = &[
         arity: Arity::Exact(3),
         args: &[Arg::string("script")],
         flags: Flags::NOSCRIPT.and(Flags::STALE),
-        run: Run::Admin(script::load),
+        run: Run::Session(script::load),
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
         ..SUBCOMMAND
     },

@@ -138,6 +138,10 @@ impl Host for NodeHost {
         &self.shared.scripts
     }
 
+    fn shares_scripts(&self) -> bool {
+        self.shared.shares_scripts()
+    }
+
     fn functions(&self) -> Arc<Functions> {
         let shared = &self.shared;
         self.functions.current(&shared.functions, &shared.topology)

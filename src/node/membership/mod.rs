@@ -4,6 +4,7 @@ pub mod attributes;
 pub mod clock_check;
 pub(crate) mod leadership;
 pub mod own_address;
+pub mod script_generation;
 pub(crate) mod serving;
 pub mod shared_settings;
 pub(crate) mod shutdown;

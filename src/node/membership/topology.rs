@@ -9,8 +9,10 @@ use ringfort_cluster::topology::{Node, NodePorts, Topology, PEER_PORT_NONE};
 use ringfort_cluster::{Epoch, MetaError, NodeId, ReplicaId, ShardId};
 use tokio::sync::Notify;
 
+use ringfort_commands::scripting::Scripts;
 use ringfort_settings::{Settings, Startup};
 
+use super::script_generation::generation_in;
 use super::versioned::Versioned;
 use super::view::described;
 use crate::metrics::report::Identity;
@@ -50,6 +52,8 @@ pub struct TopologyCell {
     keeper: OnceLock<Keeper>,
     /// Follow the topology's cluster-wide values.
     settings: Option<Arc<Settings>>,
+    /// Follow the topology's script generation.
+    scripts: Arc<Scripts>,
     news: Notify,
 }
 
@@ -59,6 +63,11 @@ impl TopologyCell {
             settings: Some(settings),
             ..Self::default()
         }
+    }
+
+    /// The node's script cache, which is emptied when a topology records a SCRIPT FLUSH.
+    pub(crate) fn scripts(&self) -> Arc<Scripts> {
+        self.scripts.clone()
     }
 
     /// Stores a topology if it is newer and of the same cluster. Returns whether it did.
@@ -92,6 +101,7 @@ impl TopologyCell {
                 tracing::info!(setting = %name, %value, "applied a cluster-wide setting change");
             }
         }
+        self.scripts.advance(generation_in(topology));
         self.semantics
             .store(semantics_of(topology), Ordering::Release);
         true

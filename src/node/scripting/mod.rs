@@ -6,6 +6,7 @@ pub(crate) mod denials;
 pub mod functions;
 pub(crate) mod listing;
 pub mod scripts;
+pub mod sharing;
 pub(crate) mod speculation;
 
 use std::sync::Arc;

@@ -12,7 +12,7 @@ use crate::multikey::{gather, scratch};
 use crate::request::invocation::{ClientCall, Invocation};
 use crate::request::reader::PreparedCommand;
 use crate::request::target::{ConnKey, ReplyTo};
-use crate::txn::multi::{internal_command, is_script, OOM};
+use crate::txn::multi::{internal_command, is_script, script_to_fetch, OOM};
 use crate::txn::pipeline::{self, ScriptFacts};
 
 /// When a slow script may be interrupted and moved to another thread ([`super::speculation`]).
@@ -148,24 +148,25 @@ pub(crate) fn pack(
     }
 }
 
-/// Whether a call names a function that this node does not know. The node may have been away when
-/// it was loaded, or still be catching up. So the connection fetches the newest topology from the
-/// cluster's leader, and then uses [`call_function`].
-pub(crate) fn misses_function(
+/// Whether a call names a function or script that this node does not know, but others may. The
+/// connection then fetches the newest topology or the script, and uses [`run_after_fetch`].
+pub(crate) fn misses_code(
     host: &impl ScriptHost,
     session: &mut Session,
     call: &Invocation,
 ) -> bool {
-    let is_missing = call.command.command.name.starts_with("FCALL")
-        && host.functions().find(call.args.at(1)).is_none();
-    if is_missing {
+    let is_function = call.command.command.name.starts_with("FCALL");
+    if is_function && host.functions().find(call.args.at(1)).is_none() {
         session.pending = Some(Pending::UnknownFunction(OwnedArgs::copy_of(&call.args)));
+    } else if script_to_fetch(host.cx(), call.command, &call.args).is_some() {
+        session.pending = Some(Pending::UnknownScript(OwnedArgs::copy_of(&call.args)));
     }
-    is_missing
+    session.pending.is_some()
 }
 
-/// Runs an FCALL for a connection without pending replies, whether the function is known or not.
-pub fn call_function(host: &mut impl ScriptHost, session: &Session, conn: ConnKey, args: &Args) {
+/// Runs a call that [`misses_code`] held back, whether its code is known now or not. The connection
+/// has no pending replies.
+pub fn run_after_fetch(host: &mut impl ScriptHost, session: &Session, conn: ConnKey, args: &Args) {
     let command = registry().find(args.at(0)).expect("it was found before");
     let call = ClientCall::of(session, conn, command, *args);
     run(host, session, &call);
@@ -179,7 +180,7 @@ fn prepare(
     invocation: &Invocation,
     defer: Defer,
 ) -> Result<PreparedEval, CommandError> {
-    let known = (&host.cx().shared.scripts, &*host.functions());
+    let known = (&*host.cx().shared.scripts, &*host.functions());
     let mut script = scripting::prepare(invocation.command, &invocation.args, known)?;
     if script.no_cluster && invocation.caller.led_only {
         let text = "ERR Can not run script on cluster, 'no-cluster' flag is set.";
@@ -279,7 +280,7 @@ pub(crate) fn run_forwarded(
 
 /// What happens to a script call when memory is full.
 pub(crate) fn when_full(host: &impl ScriptHost, command: &Registered, args: &Args) -> WhenFull {
-    let known = (&host.cx().shared.scripts, &*host.functions());
+    let known = (&*host.cx().shared.scripts, &*host.functions());
     scripting::when_full(command, args, known)
 }
 
@@ -295,7 +296,7 @@ pub(crate) fn is_paused(
     let Some(pause) = pause.filter(|pause| prepared.waits_for(*pause, session)) else {
         return false;
     };
-    let known = (&cx.shared.scripts, &*host.functions());
+    let known = (&*cx.shared.scripts, &*host.functions());
     let only_reads = |it: &Registered| is_script(it) && scripting::only_reads(it, args, known);
     !(pause.writes_only && prepared.command.is_some_and(only_reads))
 }

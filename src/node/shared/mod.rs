@@ -45,6 +45,7 @@ use crate::peer::{LocalNode, PeerTls};
 use crate::reply::inbox::Inbox;
 use crate::reply::io::{Message, Task};
 use crate::scripting::functions::{ClusterFunctions, KnownToClients};
+use crate::scripting::sharing::ScriptRequests;
 use crate::snapshot::move_pace::MovePace;
 use crate::snapshot::status::SnapshotStatus;
 use crate::tls::ClientCertificates;
@@ -103,7 +104,8 @@ pub struct Shared {
     pub external_replicas: ExternalReplicas,
 
     // Scripting.
-    pub scripts: Scripts,
+    pub scripts: Arc<Scripts>,
+    pub script_requests: ScriptRequests,
     pub busy_scripts: BusyScripts,
     pub functions: Versioned<ClusterFunctions>,
     pub functions_known: KnownToClients,
@@ -120,6 +122,8 @@ impl Shared {
     /// `shards` includes the meta group.
     pub fn new(settings: Arc<Settings>, identity: Identity, shards: usize) -> Arc<Self> {
         let workers = settings.startup().workers;
+        let topology = TopologyCell::new(settings.clone());
+        let scripts = topology.scripts();
         Arc::new(Self {
             replication_id: Mutex::new(identity.replication_id.clone()),
             node_id: OnceLock::new(),
@@ -135,7 +139,7 @@ impl Shared {
             interests: Arc::default(),
             trackers: Arc::default(),
             events: LatestEventSetting::default(),
-            topology: TopologyCell::new(settings.clone()),
+            topology,
             view: ViewCell::default(),
             cluster_state: OnceLock::new(),
             leadership: Leadership::new(shards),
@@ -153,7 +157,8 @@ impl Shared {
             backups: BackupSource::new(workers, shards),
             replicaof: ReplicaofBridge::default(),
             external_replicas: ExternalReplicas::default(),
-            scripts: Scripts::default(),
+            scripts,
+            script_requests: ScriptRequests::default(),
             busy_scripts: BusyScripts::default(),
             functions: Versioned::default(),
             functions_known: KnownToClients::default(),

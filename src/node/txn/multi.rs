@@ -5,6 +5,7 @@
 
 use std::borrow::Cow;
 
+use ringfort_commands::scripting::{missing_script, ScriptTask, Sha};
 use ringfort_commands::transactions::packed::{may_find_keys, Packing};
 use ringfort_commands::transactions::{Queue, QueuedCommand, Steps};
 use ringfort_commands::{registry, Flags, Pending, Registered, ReplyMode, Run, Session, Spread};
@@ -89,7 +90,13 @@ pub(crate) fn queue(
     };
     let cx = host.cx_mut();
     match refusal {
-        None => cx.answer(conn, wanted, b"+QUEUED\r\n"),
+        None => match script_to_fetch(cx, command, args) {
+            Some(sha) => {
+                session.pending = Some(Pending::Scripts(ScriptTask::Queued(sha)));
+                session.wants_pending = wanted;
+            }
+            None => cx.answer(conn, wanted, b"+QUEUED\r\n"),
+        },
         Some(text) => {
             session.spoil_queue();
             cx.io.stats.rejected(command.id);
@@ -276,6 +283,15 @@ pub(crate) fn internal_command(args: &Args) -> &'static Registered {
 /// Whether a command runs a script or a function.
 pub(crate) fn is_script(command: &Registered) -> bool {
     command.command.is_scripting() && command.runs_on_shards
+}
+
+/// The digest in an EVALSHA whose script this node does not have, but another may.
+#[inline]
+pub(crate) fn script_to_fetch(cx: &Context, command: &Registered, args: &Args) -> Option<Sha> {
+    if !cx.turn.is_distributed || !is_script(command) {
+        return None;
+    }
+    missing_script(command, args, &cx.shared.scripts).filter(|_| cx.shared.shares_scripts())
 }
 
 /// Whether a call reads keys that come from patterns instead of its arguments.

@@ -75,7 +75,7 @@ impl Worker {
             session.wrote = u64::MAX;
         }
         let is_script = command.command.is_scripting();
-        if is_script && scripts::misses_function(self, session, &call.invocation) {
+        if is_script && scripts::misses_code(self, session, &call.invocation) {
             session.wants_pending = call.wanted;
             return;
         }

@@ -85,10 +85,16 @@ impl ExecHost for Worker {
 
     fn dispatch_step(&mut self, session: &mut Session, conn: ConnKey, args: &Args, caller: Caller) {
         self.dispatch(session, conn, args.parts(), self.prepare(args), caller);
-        // Nothing waits within a transaction, not even for a function that this node lacks.
-        let is_missing = |pending: &mut Pending| matches!(pending, Pending::UnknownFunction(_));
+        // Nothing waits within a transaction, not even for code that this node lacks. A script was
+        // fetched when its call was queued.
+        let is_missing = |pending: &mut Pending| {
+            matches!(
+                pending,
+                Pending::UnknownFunction(_) | Pending::UnknownScript(_)
+            )
+        };
         if session.pending.take_if(is_missing).is_some() {
-            scripts::call_function(self, session, conn, args);
+            scripts::run_after_fetch(self, session, conn, args);
         }
     }
 }

@@ -83,7 +83,10 @@ impl Connection {
         }
         let wanted = std::mem::replace(&mut self.session.wants_pending, true);
         let may_be_left = matches!(pending, Pending::Acknowledged(_));
-        let runs_commands = matches!(pending, Pending::Steps | Pending::UnknownFunction(_));
+        let runs_commands = matches!(
+            pending,
+            Pending::Steps | Pending::UnknownFunction(_) | Pending::UnknownScript(_)
+        );
         self.with_outbox(|outbox| {
             outbox.set_composing(true);
             outbox.keep_messages(runs_commands);
@@ -94,6 +97,7 @@ impl Connection {
             Pending::Info(args) => self.run_info(&args).await,
             Pending::Migrate(order) => self.migrate(&order).await,
             Pending::UnknownFunction(args) => self.call_function(&args).await,
+            Pending::UnknownScript(args) => self.call_script(&args).await,
             Pending::Login(args) => self.log_in(&args).await,
             pending => tokio::select! {
                 biased;

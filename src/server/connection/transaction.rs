@@ -1,10 +1,10 @@
 //! Commands that their connection runs in several steps with one reply: WATCH, stepwise EXEC, INFO,
-//! and FCALL of a function that this node does not have yet. Meanwhile the connection runs and
+//! and FCALL or EVALSHA of code that this node does not have yet. Meanwhile the connection runs and
 //! sends nothing else.
 
 use std::task::Poll;
 
-use ringfort_node::scripting::scripts;
+use ringfort_node::scripting::{scripts, sharing::parse_sha};
 use ringfort_node::txn::multi;
 use ringfort_node::{take_reply, take_states, ConnKey, Pending, Session, Worker};
 use ringfort_protocol::OwnedArgs;
@@ -12,6 +12,7 @@ use ringfort_protocol::OwnedArgs;
 use super::Connection;
 use crate::deferred::functions;
 use crate::local::on_all_workers;
+use crate::peer::scripts::fetch;
 
 impl Connection {
     /// Records the state of the watched keys.
@@ -28,9 +29,20 @@ impl Connection {
     /// Fetches the newest functions, and then calls one that was unknown.
     pub(super) async fn call_function(&mut self, args: &OwnedArgs) -> Vec<u8> {
         functions::sync_with_leader(&self.local.shared).await;
+        self.call_fetched(args).await
+    }
+
+    /// Asks the other nodes for the script of an EVALSHA, and then calls it.
+    pub(super) async fn call_script(&mut self, args: &OwnedArgs) -> Vec<u8> {
+        let sha = parse_sha(args.as_args().at(1));
+        Box::pin(fetch(&self.local.shared, sha.into_iter())).await;
+        self.call_fetched(args).await
+    }
+
+    async fn call_fetched(&mut self, args: &OwnedArgs) -> Vec<u8> {
         let was_blocked = self.handle.is_blocked.replace(true);
         let ask = |worker: &mut Worker, session: &mut Session, conn| {
-            scripts::call_function(worker, session, conn, &args.as_args());
+            scripts::run_after_fetch(worker, session, conn, &args.as_args());
         };
         let reply = self.capture_reply(ask).await;
         self.handle.is_blocked.set(was_blocked);

@@ -74,6 +74,10 @@ impl ControlPlane {
                 self.handle_blocking(move |node| Response::Feed(request.answer(node)))
                     .await
             }
+            Request::Scripts(request) => {
+                self.handle_blocking(move |node| Response::Scripts(request.answer(&node.scripts)))
+                    .await
+            }
             Request::Digest(request) => Response::Digest(self.handle_digest(request).await),
         }
     }

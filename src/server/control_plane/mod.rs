@@ -178,6 +178,7 @@ impl ControlPlane {
         spawn_local(plane.clone().meta_restart_loop());
         spawn_local(plane.clone().discovery_loop());
         spawn_local(plane.clone().activity_loop());
+        spawn_local(crate::peer::scripts::copy_from_peers(plane.shared.clone()));
 
         if let Some(requests) = plane.shared.desk.open() {
             spawn_local(plane.clone().serve_admin(requests));

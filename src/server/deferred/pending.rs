@@ -11,7 +11,7 @@ use ringfort_node::Dispatcher;
 use ringfort_node::{registry, Client, ConnKey, Pending, SlotCounts, SlotQuery, SlotWalk};
 use ringfort_protocol::OwnedArgs;
 
-use super::{functions, settings, users, wait_replicas};
+use super::{functions, scripts, settings, users, wait_replicas};
 use crate::local::{on_all_workers, Local};
 
 const SAVE_POLL: Duration = Duration::from_millis(2);
@@ -43,6 +43,8 @@ pub async fn run_deferred(
             local.shared.links.reply(&backlogs, proto)
         }
         Pending::Functions(args) => functions::change(local, client, args).await,
+        // Boxed, because every connection's task has room for this future.
+        Pending::Scripts(task) => Box::pin(scripts::run(&local.shared, task)).await,
         Pending::Users(args) => {
             let reply = users::change(local, &args).await;
             audit_command(client, &args, &reply);
@@ -68,6 +70,7 @@ pub async fn run_deferred(
         | Pending::Steps
         | Pending::Migrate(_)
         | Pending::Mirror(_)
+        | Pending::UnknownScript(_)
         | Pending::UnknownFunction(_) => {
             unreachable!("the connection itself does it")
         }

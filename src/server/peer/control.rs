@@ -17,6 +17,7 @@ use ringfort_cluster::{Epoch, NodeId, ShardId, Term};
 use ringfort_node::api::{OperatorAnswer, OperatorQuestion};
 use ringfort_node::changefeed::feed_rpc::{FeedRequest, FeedResponse};
 use ringfort_node::changefeed::legacy_rpc::{BackupRequest, BackupResponse};
+use ringfort_node::scripting::sharing::{ScriptPage, ScriptRequest};
 use ringfort_node::snapshot::digests::{DigestAnswer, DigestQuestion};
 
 /// The layout of a [`ReportAnswer`].
@@ -35,6 +36,7 @@ const CLOCK: u8 = 10;
 const BACKUP: u8 = 11;
 const FEED: u8 = 12;
 const HEAL: u8 = 13;
+const SCRIPTS: u8 = 14;
 const REPORT_WITH_TRAFFIC: u8 = 16;
 
 /// The largest admin request: the code of all functions that a cluster may have, in base64.
@@ -68,6 +70,8 @@ pub enum ControlRequest {
     Feed(FeedRequest),
     /// About leases and restarts of the meta group. Requires semantics version 4.
     Heal(HealQuestion),
+    /// For the receiver's script cache. Requires semantics version 6.
+    Scripts(ScriptRequest),
 }
 
 /// The response to the request of the same name.
@@ -87,6 +91,7 @@ pub enum Response {
     Backup(BackupResponse),
     Feed(FeedResponse),
     Heal(HealAnswer),
+    Scripts(ScriptPage),
     /// The receiver cannot serve the request.
     Refused(String),
 }
@@ -172,6 +177,7 @@ impl ControlRequest {
             Self::Digest(question) => tagged(DIGEST, &question.encode()),
             Self::Feed(question) => tagged(FEED, &codec::encode(question)?),
             Self::Heal(question) => tagged(HEAL, &question.encode()?),
+            Self::Scripts(request) => tagged(SCRIPTS, &codec::encode(request)?),
         })
     }
 
@@ -195,6 +201,7 @@ impl ControlRequest {
             CLOCK => Self::Clock(codec::decode(rest)?),
             BACKUP => Self::Backup(codec::decode(rest)?),
             FEED => Self::Feed(codec::decode(rest)?),
+            SCRIPTS => Self::Scripts(codec::decode(rest)?),
             HEAL => Self::Heal(HealQuestion::decode(rest)?),
             OPERATE if rest.len() > OPERATE_BYTES_MAX => {
                 return Err(ControlError::Invalid("request too long"));
@@ -233,6 +240,7 @@ impl Response {
             Self::Digest(answer) => tagged(DIGEST, &answer.encode()),
             Self::Feed(answer) => tagged(FEED, &codec::encode(answer)?),
             Self::Heal(answer) => tagged(HEAL, &answer.encode()?),
+            Self::Scripts(page) => tagged(SCRIPTS, &codec::encode(page)?),
             Self::Refused(text) => tagged(REFUSED, &codec::encode(&shortened(text))?),
         })
     }
@@ -255,6 +263,7 @@ impl Response {
             OPERATE => Self::Operate(Box::new(OperatorAnswer::from_json(rest)?)),
             DIGEST => Self::Digest(DigestAnswer::decode(rest)?),
             FEED => Self::Feed(codec::decode(rest)?),
+            SCRIPTS => Self::Scripts(codec::decode(rest)?),
             HEAL => Self::Heal(HealAnswer::decode(rest)?),
             REFUSED => Self::Refused(checked_reason(codec::decode(rest)?)?),
             kind => return Err(ControlError::Kind(kind)),

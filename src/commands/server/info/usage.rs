@@ -93,6 +93,7 @@ pub fn stats(source: &Source, lines: &mut Lines) {
     );
     let mean_us = totals.turn_us.checked_div(totals.turns).unwrap_or(0);
     lines.put("instantaneous_eventloop_duration_usec", mean_us);
+    lines.put("evicted_scripts", source.host.scripts().evicted());
     lines.put("acl_access_denied_auth", totals.auth_denied);
     lines.put("acl_access_denied_cmd", totals.commands_denied);
     lines.put("acl_access_denied_key", totals.keys_denied);
@@ -120,7 +121,6 @@ const NOT_HERE: &[&str] = &[
     "migrate_cached_sockets",
     "slave_expires_tracked_keys",
     "unexpected_error_replies",
-    "evicted_scripts",
 ];
 
 /// Those that clients call.

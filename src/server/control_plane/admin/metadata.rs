@@ -12,6 +12,7 @@ use ringfort_node::auth::cluster_password::newly_agreed;
 use ringfort_node::auth::logins::hashing;
 use ringfort_node::auth::users;
 use ringfort_node::membership::attributes::forget_gone;
+use ringfort_node::membership::script_generation::flush_scripts;
 use ringfort_node::membership::shared_settings::{configure, keep};
 use ringfort_node::scripting::functions;
 use ringfort_protocol::OwnedArgs;
@@ -49,6 +50,13 @@ impl ControlPlane {
         }
         let (epoch, reply, _) = self.run_command(command, functions::change).await?;
         changed(epoch, reply)
+    }
+
+    pub(super) async fn flush_scripts(&self) -> OperatorResult {
+        let compute = async |topology: Arc<Topology>| Ok((Some(flush_scripts(&topology)), ()));
+        let (epoch, ()) = self.commit_with_retry(compute).await?;
+        self.await_propagation(epoch).await;
+        changed(epoch, b"+OK\r\n".to_vec())
     }
 
     /// Success means that a revoked permission no longer works on any live node, so the change
