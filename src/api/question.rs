@@ -70,6 +70,9 @@ pub enum OperatorQuestion {
     Users { command: Vec<Packed> },
     /// A client's SCRIPT FLUSH. Answered by [`OperatorAnswer::Changed`]. Needs semantics version 6.
     FlushScripts,
+    /// A client's SENTINEL FAILOVER. Answered by [`OperatorAnswer::Changed`]. Needs semantics
+    /// version 6.
+    SwitchMaster,
     /// A node's announcement and, before semantics version 4, a client's CONFIG SET of shared
     /// settings. Answered by [`OperatorAnswer::Changed`]. Needs semantics version 2.
     Settings { set: Vec<Named> },
@@ -148,6 +151,7 @@ impl OperatorQuestion {
             | Self::Functions { .. }
             | Self::Users { .. }
             | Self::FlushScripts
+            | Self::SwitchMaster
             | Self::Settings { .. }
             | Self::Configure { .. }
             | Self::Clients { .. }

@@ -19,6 +19,8 @@ pub struct ListenAddresses<'a> {
     pub http: &'a [SocketAddr],
     /// The TLS counterparts of the three above.
     pub tls: &'a [Vec<SocketAddr>; 3],
+    /// Without and with TLS.
+    pub sentinel: &'a [Vec<SocketAddr>; 2],
 }
 
 /// Renders the banner for a node with these addresses.
@@ -81,6 +83,8 @@ fn object(settings: &Settings, places: ListenAddresses) -> String {
         ("clients_by_tls", clients_by_tls),
         ("cluster_by_tls", cluster_by_tls),
         ("https", https),
+        ("sentinel", &places.sentinel[0]),
+        ("sentinel_by_tls", &places.sentinel[1]),
     ] {
         if !addresses.is_empty() {
             object[name] = json!(addresses);
@@ -111,6 +115,12 @@ fn lines(settings: &Settings, places: ListenAddresses) -> String {
     }
     for address in places.memcached {
         text += &format!("  memcached:     {address}\n");
+    }
+    for (what, addresses) in ["Sentinel:", "TLS, Sentinel:"].iter().zip(places.sentinel) {
+        for address in addresses {
+            let name = &startup.sentinel.master_name;
+            text += &format!("  {what:<14} {address}    (master name: {name})\n");
+        }
     }
     for address in places.http {
         let here = from_here(*address);
@@ -157,6 +167,7 @@ mod tests {
                 cluster: &[],
                 memcached: &[],
                 http: &[],
+                sentinel: &[vec![], vec![]],
                 tls: &[vec![], vec![], at.to_vec()],
             },
         );
@@ -200,6 +211,7 @@ mod tests {
                 cluster: &at("10.0.0.7:7379"),
                 memcached: &at("127.0.0.1:11211"),
                 http: &at("[::]:8379"),
+                sentinel: &[vec![], vec![]],
                 tls: &[vec![], vec![], vec![]],
             },
         );

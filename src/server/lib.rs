@@ -1,7 +1,7 @@
 //! The node's I/O: listeners, client connections, links to other nodes, and the control plane.
 //!
 //! A module imports only from those before it: `tasks`, `local`, `arrival`, `accept`, `peer`,
-//! `lifecycle`, `deferred`, `control_plane`, `connection`, `event_loop`.
+//! `lifecycle`, `deferred`, `control_plane`, `connection`, `sentinel`, `event_loop`.
 
 mod accept;
 mod arrival;
@@ -12,6 +12,7 @@ mod event_loop;
 pub mod lifecycle;
 mod local;
 mod peer;
+mod sentinel;
 mod tasks;
 #[cfg(test)]
 mod tests;
@@ -30,3 +31,4 @@ pub use event_loop::turn::PeerSetup;
 pub use lifecycle::announce::announce;
 pub use lifecycle::shutdown::hand_over;
 pub use peer::feed_client::send_feed_request;
+pub use sentinel::{await_successor, SentinelThread};

@@ -150,6 +150,8 @@ const fn word(bytes_max: usize) -> SettingKind {
 const HOST_BYTES_MAX: usize = 255;
 const ZONE_BYTES_MAX: usize = 64;
 
+const MASTER_NAME_BYTES_MAX: usize = 255;
+
 const MIB: i64 = 1 << 20;
 const GIB: i64 = 1 << 30;
 const ANY: i64 = i64::MAX;
@@ -163,9 +165,12 @@ settings! {
     Unixsocketperm: "unixsocketperm", SettingKind::Text, "0", Startup, Network, "Permissions of the Unix socket in octal, for example 770; 0: use the umask.";
     MemcachedPort: "memcached-port", int(0, 65535), "0", Startup, Network, "Port for memcached clients, on the bind addresses; 0: disabled.";
     MemcachedItemSizeMax: "memcached-item-size-max", bytes(1024, GIB / 2), "1mb", Live, Network, "Maximum size of a value set by a memcached client.";
+    SentinelPort: "sentinel-port", int(0, 65535), "0", Startup, Network, "Port for Sentinel clients, on the bind addresses; 0: disabled.";
+    SentinelMasterName: "sentinel-master-name", word(MASTER_NAME_BYTES_MAX), "mymaster", Startup, Network, "Name under which Sentinel clients find the cluster.";
     HttpPort: "http-port", int(0, 65535), "8379", Startup, Network, "Port for health checks, metrics and the admin API; 0: disabled. Defaults to port + 2000.";
     HttpBind: "http-bind", SettingKind::Addresses, "127.0.0.1", Startup, Network, "Addresses to listen on for health checks, metrics and the admin API, independent of bind.";
     TlsPort: "tls-port", int(0, 65535), "0", Startup, Network, "Port for TLS clients, on the bind addresses; 0: disabled.";
+    TlsSentinelPort: "tls-sentinel-port", int(0, 65535), "0", Startup, Network, "Port for Sentinel clients that use TLS, which are sent to tls-port; 0: disabled.";
     TlsHttpPort: "tls-http-port", int(0, 65535), "0", Startup, Network, "HTTPS equivalent of http-port; 0: disabled.";
     TcpBacklog: "tcp-backlog", int(1, I32), "511", Startup, Network, "Maximum number of connections waiting to be accepted.";
     TcpKeepalive: "tcp-keepalive", int(0, I32), "300", Live, Network, "Idle seconds before TCP keepalive probes are sent; 0: disabled.";
@@ -184,6 +189,9 @@ settings! {
     AnnouncePort: "announce-port", int(0, 65535), "0", Startup, Cluster, "Port advertised to plain clients; 0: port.";
     AnnounceClusterPort: "announce-cluster-port", int(0, 65535), "0", Startup, Cluster, "Port advertised to cluster-aware clients; 0: cluster-port.";
     AnnounceTlsClusterPort: "announce-tls-cluster-port", int(0, 65535), "0", Startup, Cluster, "Port advertised to cluster-aware TLS clients; 0: tls-cluster-port.";
+    AnnounceTlsPort: "announce-tls-port", int(0, 65535), "0", Startup, Cluster, "Data port advertised to Sentinel clients that use TLS; 0: tls-port.";
+    AnnounceSentinelPort: "announce-sentinel-port", int(0, 65535), "0", Startup, Cluster, "Sentinel port advertised to Sentinel clients; 0: sentinel-port.";
+    AnnounceTlsSentinelPort: "announce-tls-sentinel-port", int(0, 65535), "0", Startup, Cluster, "Sentinel port advertised to Sentinel clients that use TLS; 0: tls-sentinel-port.";
     AnnouncePeerPort: "announce-peer-port", int(0, 65535), "0", Startup, Cluster, "Port advertised to other nodes; 0: peer-port.";
     Join: "join", SettingKind::HostPorts, "", Startup, Cluster, "Peer addresses of nodes in the cluster to join. All nodes can use the same list.";
     BootstrapExpect: "bootstrap-expect", int(0, 1024), "0", Startup, Cluster, "Number of nodes in join, including this one, that bootstrap a new cluster together; 0: bootstrap only if join is empty.";
@@ -268,6 +276,7 @@ settings! {
     ProtectedMode: "protected-mode", SettingKind::Bool, "yes", Live, Security, "Accept only local clients if no password is set.";
     ProxyProtocolFrom: "proxy-protocol-from", SettingKind::Networks, "", Startup, Security, "Load balancers trusted to send a PROXY protocol header on the client and HTTP ports; empty: none.";
     MetricsAuth: "metrics-auth", SettingKind::Bool, "no", Live, Security, "Require a user with the +@status permission for /metrics, as the REST API does.";
+    SentinelAuth: "sentinel-auth", SettingKind::Bool, "yes", Startup, Security, "Require the same login on the Sentinel ports as on port. With no, any client can read the nodes' addresses there.";
     TlsCertFile: "tls-cert-file", SettingKind::Text, "", Startup, Security, "Server certificate chain (PEM) presented to clients. Reloaded when the file changes.";
     TlsKeyFile: "tls-key-file", SettingKind::Text, "", Startup, Security, "Private key (PEM) of that certificate.";
     TlsKeyFilePass: "tls-key-file-pass", SettingKind::Secret, "", Startup, Security, "Passphrase of that key; empty: unencrypted.";

@@ -16,6 +16,7 @@ use super::memory::{clients_bytes_by_default, data_bytes_by_default, ClientsLimi
 use super::per_database::{PerDatabase, POLICY, QUOTA};
 use super::redis_data::RedisDataSettings;
 use super::renames::{parse_renames, RenamedCommand};
+use super::sentinel::SentinelSettings;
 use super::table::{Id, Row, TABLE};
 use super::tls::TlsSettings;
 use ipnet::IpNet;
@@ -193,6 +194,7 @@ pub struct Startup {
     pub tcp_backlog: u32,
     /// 0: none.
     pub memcached_port: u16,
+    pub sentinel: SentinelSettings,
     /// At least as many as `workers`.
     pub threads: usize,
     /// Of each worker, so many at least have clients.
@@ -258,6 +260,7 @@ impl Startup {
             tls: TlsSettings::from_values(values),
             tcp_backlog: values.number(Id::TcpBacklog) as u32,
             memcached_port: values.number(Id::MemcachedPort) as u16,
+            sentinel: SentinelSettings::from_values(values),
             threads: values.number(Id::Threads) as usize,
             threads_min: values.number(Id::ThreadsMin) as usize,
             workers: values.number(Id::Workers) as usize,

@@ -12,4 +12,5 @@ mod operator_commands;
 mod rolling_restart;
 mod script_cache;
 mod self_healing;
+mod sentinel;
 mod wall_clock;

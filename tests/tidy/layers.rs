@@ -8,7 +8,8 @@ const NODE: &str =
     recovery snapshot raft forward memory changefeed notify offload multikey txn scripting \
     blocking host dispatch worker handle";
 const SERVER: &str =
-    "tasks local arrival accept peer lifecycle deferred control_plane connection event_loop";
+    "tasks local arrival accept peer lifecycle deferred control_plane connection sentinel \
+    event_loop";
 
 /// The node-wide state holds a part of every subsystem, and every subsystem is handed it.
 const EXEMPT: &[&str] = &["shared", "Shared", "api", "testing"];

@@ -60,6 +60,10 @@ tls:
   # Whether clients must present a certificate: yes, no or optional.
   authClients: "no"
 
+sentinel:
+  # Answers Sentinel clients on port 26379, and with `tls.clients` also on 26380. See docs/sentinel.md.
+  enabled: false
+
 service:
   type: ClusterIP
   annotations: {}

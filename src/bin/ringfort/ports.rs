@@ -19,6 +19,8 @@ pub struct ReservedPorts {
     pub cluster: Option<Listener>,
     /// Not listening until the node serves: the memcached protocol has no LOADING reply.
     pub memcached: Option<Listener>,
+    /// Likewise, with its TLS counterpart: a client that is refused tries its next sentinel.
+    pub sentinel: Option<Listener>,
     pub http: Option<Listener>,
     pub tls: TlsPorts,
     pub peers: Vec<TcpListener>,
@@ -29,6 +31,7 @@ pub struct TlsPorts {
     pub clients: Option<Listener>,
     pub cluster: Option<Listener>,
     pub http: Option<Listener>,
+    pub sentinel: Option<Listener>,
 }
 
 impl ReservedPorts {
@@ -48,27 +51,30 @@ impl ReservedPorts {
             0 => Ok(None),
             port => explain(settings, bind(addresses, port, startup.tcp_backlog)).map(Some),
         };
-        let memcached = match startup.memcached_port {
-            0 => None,
-            port => {
-                let reserved = reserve(&startup.bind, port);
-                Some(explain(["memcached-port", "bind"], reserved)?)
-            }
+        let reserved = |setting, port| match port {
+            0 => Ok(None),
+            port => explain([setting, "bind"], reserve(&startup.bind, port)).map(Some),
         };
+        let memcached = reserved("memcached-port", startup.memcached_port)?;
         let (cluster_port, http_port) = (startup.cluster.cluster_port, startup.http_port);
         if !has_port(startup) && startup.unix_socket.is_none() {
             return Err(NO_PORT.into());
+        }
+        if let Some(mistake) = sentinel_mistake(startup) {
+            return Err(mistake.into());
         }
         let (tls, hosts, http_hosts) = (&startup.tls, &startup.bind, &startup.http_bind);
         Ok(Self {
             clients: optional(["port", "bind"], hosts, startup.port)?,
             cluster: optional(["cluster-port", "bind"], hosts, cluster_port)?,
             memcached,
+            sentinel: reserved("sentinel-port", startup.sentinel.port)?,
             http: optional(["http-port", "http-bind"], http_hosts, http_port)?,
             tls: TlsPorts {
                 clients: optional(["tls-port", "bind"], hosts, tls.port)?,
                 cluster: optional(["tls-cluster-port", "bind"], hosts, tls.cluster_port)?,
                 http: optional(["tls-http-port", "http-bind"], http_hosts, tls.http_port)?,
+                sentinel: reserved("tls-sentinel-port", tls.sentinel_port)?,
             },
             peers: peer_sockets(startup)?,
         })
@@ -133,6 +139,19 @@ fn has_port(startup: &Startup) -> bool {
 }
 const JOIN_NEEDS_PORT: &str = "join needs a peer-port, so that other nodes can reach this one";
 
+fn sentinel_mistake(startup: &Startup) -> Option<&'static str> {
+    let sentinel = &startup.sentinel;
+    if !sentinel.announced.has_sentinel() {
+        None
+    } else if [startup.port, startup.tls.port] == [0; 2] {
+        Some("a Sentinel port needs port or tls-port, to which it sends its clients")
+    } else if sentinel.master_name.is_empty() {
+        Some("sentinel-master-name must not be empty")
+    } else {
+        None
+    }
+}
+
 /// The errors that follow from the port and TLS settings alone.
 pub fn mistakes(startup: &Startup) -> Vec<String> {
     let cluster = &startup.cluster;
@@ -143,6 +162,7 @@ pub fn mistakes(startup: &Startup) -> Vec<String> {
     if cluster.peer_port == 0 && !cluster.join.is_empty() {
         mistakes.push(JOIN_NEEDS_PORT.to_string());
     }
+    mistakes.extend(sentinel_mistake(startup).map(String::from));
     let peers: Vec<IpAddr> = cluster.peer_bind.iter().map(|address| address.ip).collect();
     if let Err(error) = security(cluster, &peers) {
         mistakes.push(error.to_string());
@@ -187,7 +207,7 @@ pub fn probe(startup: &Startup, found: &mut Preflight) {
     }
 }
 
-fn all_ports(startup: &Startup) -> [(&'static str, &[BindAddress], u16); 8] {
+fn all_ports(startup: &Startup) -> [(&'static str, &[BindAddress], u16); 10] {
     let (cluster, tls) = (&startup.cluster, &startup.tls);
     [
         ("port", &startup.bind, startup.port),
@@ -198,6 +218,8 @@ fn all_ports(startup: &Startup) -> [(&'static str, &[BindAddress], u16); 8] {
         ("tls-cluster-port", &startup.bind, tls.cluster_port),
         ("tls-http-port", &startup.http_bind, tls.http_port),
         ("memcached-port", &startup.bind, startup.memcached_port),
+        ("sentinel-port", &startup.bind, startup.sentinel.port),
+        ("tls-sentinel-port", &startup.bind, tls.sentinel_port),
     ]
 }
 

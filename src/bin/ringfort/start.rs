@@ -18,9 +18,9 @@ use ringfort::server::lifecycle::bootstrap::{
     form, setup, Announcing, Formation, FormationError, Formed,
 };
 use ringfort::server::{
-    announce, drain_clients, hand_over, listen, load_initial_users, serve_http, sync_with_leader,
-    watch_health, Arrival, ArrivalSender, HandshakeThread, Listener, MetaService, PeerSetup, Port,
-    StartupServer, Workers,
+    announce, await_successor, drain_clients, hand_over, listen, load_initial_users, serve_http,
+    sync_with_leader, watch_health, Arrival, ArrivalSender, HandshakeThread, Listener, MetaService,
+    PeerSetup, Port, SentinelThread, StartupServer, Workers,
 };
 use ringfort::settings::{Settings, Startup};
 use ringfort_cluster::bootstrap::{Setup, Stored};
@@ -71,6 +71,8 @@ pub fn serve(settings: &Arc<Settings>) -> Result<(), AnyError> {
     let mut ports = ReservedPorts::bind(&startup)?;
     let cluster_addresses = addresses_of(ports.cluster.as_ref());
     let memcached_addresses = addresses_of(ports.memcached.as_ref());
+    let sentinel_addresses =
+        [&ports.sentinel, &ports.tls.sentinel].map(|it| addresses_of(it.as_ref()));
     let http_addresses = addresses_of(ports.http.as_ref());
     let tls_addresses = [&ports.tls.clients, &ports.tls.cluster, &ports.tls.http]
         .map(|listener| addresses_of(listener.as_ref()));
@@ -186,6 +188,7 @@ pub fn serve(settings: &Arc<Settings>) -> Result<(), AnyError> {
         if let Some(memcached) = &ports.memcached {
             memcached.listen(startup.tcp_backlog)?;
         }
+        let _sentinel = SentinelThread::open(ports.sentinel.take(), ports.tls.sentinel.take(), &shared)?;
         startup_server.hand_off(&shared, workers.entrances()).await?;
         let mut accepting = Vec::new();
         if let Some(clients) = ports.clients.take() {
@@ -215,6 +218,7 @@ pub fn serve(settings: &Arc<Settings>) -> Result<(), AnyError> {
             unix_socket,
             cluster: &cluster_addresses,
             memcached: &memcached_addresses,
+            sentinel: &sentinel_addresses,
             http: &http_addresses,
             tls: &tls_addresses,
         };
@@ -222,9 +226,13 @@ pub fn serve(settings: &Arc<Settings>) -> Result<(), AnyError> {
         wait_for_stop(&shared, &mut signals, logs.as_ref()).await;
         // First, so that load balancers stop sending clients here.
         shared.lifecycle.set_state(ServingState::Stopping);
+        let mut is_orderly = !shared.lifecycle.shutdown_requested().is_some_and(|how| how.now);
+        if is_orderly {
+            is_orderly = signals.unless_caught(await_successor(&shared)).await.is_some();
+        }
         end(accepting).await;
         drop(handshake_thread);
-        if !shared.lifecycle.shutdown_requested().is_some_and(|how| how.now) {
+        if is_orderly {
             tokio::select! {
                 () = async {
                     hand_over(&shared).await;

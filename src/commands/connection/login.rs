@@ -146,7 +146,7 @@ pub fn hello(
             host.track(session);
         }
     }
-    reply.map(7);
+    reply.map(if session.is_sentinel { 6 } else { 7 });
     reply.bulk(b"server");
     reply.bulk(b"redis");
     reply.bulk(b"version");
@@ -156,6 +156,12 @@ pub fn hello(
     reply.bulk(b"id");
     reply.int(session.id as i64);
     reply.bulk(b"mode");
+    if session.is_sentinel {
+        reply.bulk(b"sentinel");
+        reply.bulk(b"modules");
+        reply.array(0);
+        return Ok(());
+    }
     reply.bulk(if session.is_cluster {
         b"cluster"
     } else {

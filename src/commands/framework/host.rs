@@ -165,6 +165,11 @@ pub trait Host {
     /// The number of names with subscribers.
     fn count_topics(&self, reach: ClientReach, topic: Topic) -> u64;
 
+    /// The address of the node that Sentinel names, if this node has a Sentinel port and is another.
+    fn sentinel_master(&self, _is_tls: bool) -> Option<(String, u16)> {
+        None
+    }
+
     /// The server that this node follows, if it does (REPLICAOF).
     fn followed(&self) -> Option<FollowedServer> {
         None

@@ -44,6 +44,8 @@ pub struct Session {
     pub no_touch: bool,
     /// The connection came in by the cluster port.
     pub is_cluster: bool,
+    /// The connection came in by a Sentinel port.
+    pub is_sentinel: bool,
     /// The client speaks memcached's protocol, and its requests come as calls of commands made for that.
     pub is_items: bool,
     /// The client speaks TLS.
@@ -190,6 +192,7 @@ impl Session {
             no_evict: false,
             no_touch: false,
             is_cluster: false,
+            is_sentinel: false,
             is_items: false,
             is_tls: false,
             is_readonly: false,

@@ -120,6 +120,7 @@ impl Session {
             local_address: _,
             no_evict: _,
             is_tls: _,
+            is_sentinel: _,
             is_readonly: _,
             close_after_reply: _,
             pending: _,

@@ -45,12 +45,24 @@ impl FollowedLink {
     }
 }
 
-/// Clients of the cluster port are told of a cluster whose nodes are masters.
+/// The master that this node reports to a client. Clients of the cluster port are told of a cluster
+/// whose nodes are masters.
 pub fn followed(session: &Session, host: &dyn Host) -> Option<FollowedServer> {
-    match session.is_cluster {
-        true => None,
-        false => host.followed(),
+    if session.is_cluster {
+        return None;
     }
+    host.followed().or_else(|| {
+        // Sentinel clients check that a node has the role under which it was listed.
+        let (host, port) = host.sentinel_master(session.is_tls)?;
+        Some(FollowedServer {
+            host,
+            port,
+            link: FollowedLink::Connected,
+            offset: Some(0),
+            heard_seconds: Some(0),
+            ..FollowedServer::default()
+        })
+    })
 }
 
 pub fn replicaof(

@@ -1,5 +1,6 @@
 //! Runs clients' commands while no worker can: during start-up those that Redis allows while
 //! loading, and while scripts occupy all workers those that Redis allows during a script.
+//! The Sentinel ports use it for logins.
 
 use std::sync::Arc;
 
@@ -49,6 +50,8 @@ pub struct EarlyCommands {
     /// The flag that a command needs.
     allowed: Flags,
     names: Option<CommandNames>,
+    /// The cluster's current users are not known yet.
+    is_starting: bool,
 }
 
 impl EarlyCommands {
@@ -59,6 +62,7 @@ impl EarlyCommands {
             names: CommandNames::of(shared.settings.startup()),
             host: NodeHost::new(shared, 0),
             allowed: Flags::LOADING,
+            is_starting: true,
         }
     }
 
@@ -69,6 +73,17 @@ impl EarlyCommands {
             names: CommandNames::of(shared.settings.startup()),
             host: NodeHost::new(shared, 0),
             allowed: Flags::ALLOW_BUSY,
+            is_starting: false,
+        }
+    }
+
+    /// For the Sentinel ports, where `rename-command` does not apply.
+    pub fn for_sentinel(shared: Arc<Shared>) -> Self {
+        Self {
+            names: None,
+            host: NodeHost::new(shared, 0),
+            allowed: Flags::LOADING,
+            is_starting: false,
         }
     }
 
@@ -108,9 +123,7 @@ impl EarlyCommands {
         };
         // The verdict is valid for this command only.
         session.login = None;
-        // The cluster's current users are not known yet.
-        let starts = self.allowed == Flags::LOADING;
-        if starts
+        if self.is_starting
             && result
                 .as_ref()
                 .is_err_and(|error| error.text() == LoginRefusal::Wrong.text())

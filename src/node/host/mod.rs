@@ -23,6 +23,7 @@ use ringfort_store::Timestamp;
 
 use crate::auth::users::UsersReader;
 use crate::forward::unblock::UnblockReason;
+use crate::membership::sentinel::Roster;
 use crate::notify::{pubsub::PubSub, tracking::Caches, Notifier};
 use crate::os::clock::{steady_clock, wall_clock, wall_clock_us};
 use crate::request::target::ConnKey;
@@ -283,6 +284,12 @@ impl Host for NodeHost {
 
     fn count_topics(&self, reach: ClientReach, topic: Topic) -> u64 {
         self.shared.interests.count(reach, topic)
+    }
+
+    fn sentinel_master(&self, is_tls: bool) -> Option<(String, u16)> {
+        let roster = Roster::of(&self.shared);
+        let master = roster.master().filter(|_| roster.own().is_some())?;
+        (master.id != self.shared.node_id()).then(|| master.address(is_tls))
     }
 
     fn followed(&self) -> Option<FollowedServer> {

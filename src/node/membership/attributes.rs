@@ -5,7 +5,7 @@ use ringfort_cluster::meta::{MetaCommand, MetadataKey};
 use ringfort_cluster::topology::Topology;
 use ringfort_cluster::NodeId;
 use ringfort_commands::acl::password::is_hash;
-use ringfort_settings::Named;
+use ringfort_settings::{Named, SentinelPorts};
 
 /// The value of [`NodeAttribute::Password`] on a node without a password; otherwise it is a hash.
 pub(crate) const NO_PASSWORD: &str = "none";
@@ -23,14 +23,17 @@ pub enum NodeAttribute {
     PeerCertificateEnd,
     /// The hash of the `requirepass` that the node was started with.
     Password,
+    /// The node's [`SentinelPorts`]. Requires semantics version 6.
+    SentinelPorts,
 }
 
 impl NodeAttribute {
-    const ALL: [Self; 4] = [
+    const ALL: [Self; 5] = [
         Self::TlsPort,
         Self::CertificateEnd,
         Self::PeerCertificateEnd,
         Self::Password,
+        Self::SentinelPorts,
     ];
 
     /// The settings key is this prefix and the node's ID.
@@ -40,6 +43,7 @@ impl NodeAttribute {
             Self::CertificateEnd => "ringfort.tls-certificate-end.",
             Self::PeerCertificateEnd => "ringfort.peer-tls-certificate-end.",
             Self::Password => "ringfort.requirepass.",
+            Self::SentinelPorts => "ringfort.sentinel-ports.",
         }
     }
 
@@ -47,6 +51,7 @@ impl NodeAttribute {
         match self {
             Self::TlsPort => value.parse::<u16>().is_ok(),
             Self::CertificateEnd | Self::PeerCertificateEnd => value.parse::<i64>().is_ok(),
+            Self::SentinelPorts => SentinelPorts::from_text(value).is_some(),
             Self::Password => {
                 let hash = value.strip_suffix(OVERRULED).unwrap_or(value);
                 hash == NO_PASSWORD || is_hash(hash)

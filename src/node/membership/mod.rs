@@ -5,6 +5,7 @@ pub mod clock_check;
 pub(crate) mod leadership;
 pub mod own_address;
 pub mod script_generation;
+pub mod sentinel;
 pub(crate) mod serving;
 pub mod shared_settings;
 pub(crate) mod shutdown;

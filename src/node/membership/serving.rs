@@ -45,6 +45,11 @@ impl Readiness {
         self.last().map_or(0, |last| last.without_leader)
     }
 
+    /// Whether most shards have no reachable leader, however briefly.
+    pub fn is_in_outage(&self) -> bool {
+        self.last().is_some_and(|last| last.outage_since.is_some())
+    }
+
     /// Why the node is not ready: most shards have had no leader for longer than commands wait.
     pub fn refusal(&self) -> Option<String> {
         self.refusal_at(Instant::now())

@@ -55,6 +55,7 @@ pub struct TopologyCell {
     /// Follow the topology's script generation.
     scripts: Arc<Scripts>,
     news: Notify,
+    replaced: Notify,
 }
 
 impl TopologyCell {
@@ -76,6 +77,7 @@ impl TopologyCell {
         let is_taken = (self.newest)
             .update(|newest| self.accept(newest, &topology).then_some((topology, epoch)));
         if is_taken {
+            self.replaced.notify_waiters();
             self.wake();
         }
         is_taken
@@ -111,6 +113,17 @@ impl TopologyCell {
     #[inline]
     pub fn epoch(&self) -> Epoch {
         Epoch(self.newest.version())
+    }
+
+    /// Waits for a topology that is newer than `epoch`. Any number of tasks may wait.
+    pub async fn newer_than(&self, epoch: Epoch) {
+        loop {
+            let replaced = self.replaced.notified();
+            if self.epoch() > epoch {
+                return;
+            }
+            replaced.await;
+        }
     }
 
     /// The semantics version that all nodes support; zero before any topology is known.

@@ -26,6 +26,7 @@ use crate::health::lifecycle::Lifecycle;
 use crate::health::NodeHealth;
 use crate::membership::clock_check::ClockCheck;
 use crate::membership::leadership::Leadership;
+use crate::membership::sentinel::MasterCheck;
 use crate::membership::serving::Readiness;
 use crate::membership::topology::TopologyCell;
 use crate::membership::versioned::Versioned;
@@ -84,6 +85,7 @@ pub struct Shared {
     cluster_state: OnceLock<Arc<StateKeeper>>,
     pub leadership: Leadership,
     pub serving: Readiness,
+    pub sentinel_master: MasterCheck,
     pub clock_check: ClockCheck,
     /// Unset without a peer port.
     pub home: OnceLock<Arc<LocalNode>>,
@@ -144,6 +146,7 @@ impl Shared {
             cluster_state: OnceLock::new(),
             leadership: Leadership::new(shards),
             serving: Readiness::default(),
+            sentinel_master: MasterCheck::default(),
             clock_check: ClockCheck::default(),
             home: OnceLock::new(),
             peer_certificate: OnceLock::new(),

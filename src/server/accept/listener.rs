@@ -247,7 +247,7 @@ impl Acceptor {
     }
 
     fn refuse(&self, stream: &TcpStream, refusal: &[u8]) {
-        self.shared.stats.workers()[0].connections_rejected.add(1);
+        count_refusal(&self.shared);
         let refusal = match self.port {
             Port::Memcached => [&b"SERVER_ERROR "[..], &refusal[1..]].concat(),
             Port::Plain | Port::Cluster => refusal.to_vec(),
@@ -257,7 +257,11 @@ impl Acceptor {
     }
 }
 
-pub(super) async fn back_off(error: &io::Error) {
+pub(crate) fn count_refusal(shared: &Shared) {
+    shared.stats.workers()[0].connections_rejected.add(1);
+}
+
+pub(crate) async fn back_off(error: &io::Error) {
     tracing::warn!(%error, "cannot accept a connection; retrying");
     tokio::time::sleep(ACCEPT_PAUSE).await;
 }

@@ -11,14 +11,16 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::signal::unix::{signal, SignalKind};
 use tokio::sync::watch;
 use tokio::time::timeout;
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::{server::TlsStream, TlsAcceptor};
 
 use ringfort_node::clients::proxy_protocol::client_address;
 use ringfort_node::tls::ClientCertificates;
 use ringfort_node::{settings, ConnectionPermit, Shared};
 
 use super::busy_responder::free_thread;
-use super::listener::{back_off, is_protected_from, set_options, take_permit, Listener, PROTECTED};
+use super::listener::{
+    back_off, count_refusal, is_protected_from, set_options, take_permit, Listener, PROTECTED,
+};
 use crate::arrival::{Arrival, ArrivalSender, NewClient, Port};
 
 /// A client that takes longer for its handshake is disconnected.
@@ -121,7 +123,7 @@ async fn accept(listener: TcpListener, port: Port, handshaker: Arc<Handshaker>) 
             }
         };
         let Some(permit) = take_permit(&stream, &handshaker.shared) else {
-            handshaker.refused();
+            count_refusal(&handshaker.shared);
             continue;
         };
         next = (next + 1) % handshaker.workers.len();
@@ -131,48 +133,18 @@ async fn accept(listener: TcpListener, port: Port, handshaker: Arc<Handshaker>) 
 }
 
 impl Handshaker {
-    fn refused(&self) {
-        self.shared.stats.workers()[0].connections_rejected.add(1);
-    }
-
     async fn admit(
         &self,
-        mut stream: TcpStream,
+        stream: TcpStream,
         peer: SocketAddr,
         port: Port,
         permit: ConnectionPermit,
         to: usize,
     ) {
-        let keepalive = settings(&self.shared).live().tcp_keepalive_seconds;
-        set_options(&stream, peer.ip(), keepalive);
-        let Ok(peer) = client_address(settings(&self.shared), &mut stream, peer).await else {
+        let secured = secure(stream, peer, &self.certificates, &self.shared);
+        let Some((client, peer)) = secured.await else {
             return;
         };
-        let result = timeout(HANDSHAKE_TIMEOUT, self.handshake(stream)).await;
-        let mut client = match result.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into())) {
-            Ok(client) => client,
-            Err(error) => {
-                self.refused();
-                match is_about_certificate(&error) {
-                    true => {
-                        let logins = &self.shared.users.logins;
-                        logins.certificate_refused(peer, &error.to_string());
-                    }
-                    false => tracing::debug!(%peer, %error, "TLS handshake failed"),
-                }
-                return;
-            }
-        };
-        if is_protected_from(peer.ip(), &self.shared) {
-            self.refused();
-            // Best effort, and no longer than a handshake may take.
-            let last = async {
-                client.write_all(PROTECTED).await?;
-                client.shutdown().await
-            };
-            let _ = timeout(HANDSHAKE_TIMEOUT, last).await;
-            return;
-        }
         let (stream, tls) = client.into_inner();
         let Ok(stream) = stream.into_std() else {
             return;
@@ -183,27 +155,64 @@ impl Handshaker {
         // This fails only if the node is shutting down.
         let _ = self.workers[to].send(Arrival::Client(client)).await;
     }
+}
 
-    async fn handshake(
-        &self,
-        mut stream: TcpStream,
-    ) -> io::Result<tokio_rustls::server::TlsStream<TcpStream>> {
-        let mut first = [0];
-        stream.peek(&mut first).await?;
-        if first[0] != HANDSHAKE_RECORD {
-            stream.write_all(TLS_REQUIRED).await?;
-            stream.shutdown().await?;
-            // Closing a socket with unread input resets it, which could discard the reply.
-            let mut waste = [0; 4096];
-            while stream.read(&mut waste).await? > 0 {}
-            return Err(io::Error::new(
-                ErrorKind::InvalidData,
-                "the client does not use TLS",
-            ));
+/// Takes a new connection through the PROXY header, the handshake and protected mode. Returns it
+/// with its client's address, unless it was refused.
+pub(crate) async fn secure(
+    mut stream: TcpStream,
+    peer: SocketAddr,
+    certificates: &ClientCertificates,
+    shared: &Arc<Shared>,
+) -> Option<(TlsStream<TcpStream>, SocketAddr)> {
+    let keepalive = settings(shared).live().tcp_keepalive_seconds;
+    set_options(&stream, peer.ip(), keepalive);
+    let peer = client_address(settings(shared), &mut stream, peer);
+    let peer = peer.await.ok()?;
+    let result = timeout(HANDSHAKE_TIMEOUT, handshake(stream, certificates)).await;
+    let mut client = match result.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into())) {
+        Ok(client) => client,
+        Err(error) => {
+            count_refusal(shared);
+            match is_about_certificate(&error) {
+                true => (shared.users.logins).certificate_refused(peer, &error.to_string()),
+                false => tracing::debug!(%peer, %error, "TLS handshake failed"),
+            }
+            return None;
         }
-        let acceptor = TlsAcceptor::from(self.certificates.config());
-        acceptor.accept(stream).await
+    };
+    if is_protected_from(peer.ip(), shared) {
+        count_refusal(shared);
+        // Best effort, and no longer than a handshake may take.
+        let last = async {
+            client.write_all(PROTECTED).await?;
+            client.shutdown().await
+        };
+        let _ = timeout(HANDSHAKE_TIMEOUT, last).await;
+        return None;
     }
+    Some((client, peer))
+}
+
+async fn handshake(
+    mut stream: TcpStream,
+    certificates: &ClientCertificates,
+) -> io::Result<TlsStream<TcpStream>> {
+    let mut first = [0];
+    stream.peek(&mut first).await?;
+    if first[0] != HANDSHAKE_RECORD {
+        stream.write_all(TLS_REQUIRED).await?;
+        stream.shutdown().await?;
+        // Closing a socket with unread input resets it, which could discard the reply.
+        let mut waste = [0; 4096];
+        while stream.read(&mut waste).await? > 0 {}
+        return Err(io::Error::new(
+            ErrorKind::InvalidData,
+            "the client does not use TLS",
+        ));
+    }
+    let acceptor = TlsAcceptor::from(certificates.config());
+    acceptor.accept(stream).await
 }
 
 /// Whether the handshake failed because of a missing or invalid client certificate.

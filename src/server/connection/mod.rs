@@ -49,6 +49,7 @@ use input::QueryBuffer;
 use memcached::ItemInput;
 pub use moving::take_moved;
 use opening::deregister;
+pub(crate) use opening::log_in_by_certificate;
 pub use opening::take_over;
 pub use thread::ClientThread;
 

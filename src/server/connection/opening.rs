@@ -26,7 +26,11 @@ pub fn take_over(local: &Rc<ClientThread>, client: NewClient) {
 
 /// Logs the client in as the user that its certificate names. If that is no enabled user, the
 /// client stays `default`.
-fn log_in_by_certificate(shared: &Shared, tls: &ServerConnection, session: &mut Session) {
+pub(crate) fn log_in_by_certificate(
+    shared: &Shared,
+    tls: &ServerConnection,
+    session: &mut Session,
+) {
     let certificates = shared.certificates.get();
     let names = certificates.map(|certificates| certificates.users_named_by(tls));
     let Some(names) = names.filter(|names| !names.is_empty()) else {

@@ -13,6 +13,7 @@ use ringfort_cluster::meta::MetaCommand;
 use ringfort_cluster::topology::{Node, Topology};
 use ringfort_cluster::NodeId;
 use ringfort_node::auth::audit;
+use ringfort_node::membership::sentinel::Fitness;
 use ringfort_node::raft::meta::Proposed;
 use ringfort_node::Shared;
 use tokio::sync::mpsc;
@@ -78,6 +79,7 @@ impl ControlPlane {
                 self.handle_blocking(move |node| Response::Scripts(request.answer(&node.scripts)))
                     .await
             }
+            Request::Fitness => Response::Fitness(Fitness::of(&self.shared)),
             Request::Digest(request) => Response::Digest(self.handle_digest(request).await),
         }
     }

@@ -13,6 +13,7 @@ mod observe;
 mod quorum_loss;
 mod report;
 mod rpc;
+mod sentinel_master;
 mod status;
 mod traffic;
 
@@ -36,6 +37,7 @@ use tokio::time::{timeout, timeout_at, Instant};
 use crate::lifecycle::bootstrap::Announcing;
 use crate::local::Local;
 use crate::tasks::spawn_local;
+pub(crate) use sentinel_master::{DOWN_AFTER, NO_SUCCESSOR};
 pub use status::health::watch_health;
 
 /// A worker that takes longer to answer a query to all workers is left out of the result.
@@ -178,6 +180,7 @@ impl ControlPlane {
         spawn_local(plane.clone().meta_restart_loop());
         spawn_local(plane.clone().discovery_loop());
         spawn_local(plane.clone().activity_loop());
+        spawn_local(plane.clone().sentinel_master_loop());
         spawn_local(crate::peer::scripts::copy_from_peers(plane.shared.clone()));
 
         if let Some(requests) = plane.shared.desk.open() {

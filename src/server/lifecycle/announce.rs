@@ -1,5 +1,5 @@
-//! Publishes this node's attributes to the cluster: its TLS port, the expiry of its certificates,
-//! and a hash of its `requirepass`.
+//! Publishes this node's attributes to the cluster: its TLS and Sentinel ports, the expiry of its
+//! certificates, and a hash of its `requirepass`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,6 +11,7 @@ use ringfort_node::auth::cluster_password::{
 };
 use ringfort_node::auth::http_login::Users;
 use ringfort_node::membership::attributes::NodeAttribute;
+use ringfort_node::membership::sentinel::Roster;
 use ringfort_node::membership::shared_settings::not_yet;
 use ringfort_node::NodeHandle;
 use ringfort_node::{settings, wall_clock, Shared};
@@ -26,6 +27,7 @@ pub async fn announce(shared: Arc<Shared>) {
         let topology = shared.topology.current();
         if topology.is_formed() && not_yet(&topology).is_none() {
             let mut set = changed_tls_attributes(&shared, &topology);
+            set.extend(Roster::of(&shared).unpublished());
             set.extend(password.changed_attribute(&shared, &topology).await);
             if !set.is_empty() {
                 publish(&shared, set).await;

@@ -17,6 +17,7 @@ use ringfort_cluster::{Epoch, NodeId, ShardId, Term};
 use ringfort_node::api::{OperatorAnswer, OperatorQuestion};
 use ringfort_node::changefeed::feed_rpc::{FeedRequest, FeedResponse};
 use ringfort_node::changefeed::legacy_rpc::{BackupRequest, BackupResponse};
+use ringfort_node::membership::sentinel::Fitness;
 use ringfort_node::scripting::sharing::{ScriptPage, ScriptRequest};
 use ringfort_node::snapshot::digests::{DigestAnswer, DigestQuestion};
 
@@ -37,6 +38,7 @@ const BACKUP: u8 = 11;
 const FEED: u8 = 12;
 const HEAL: u8 = 13;
 const SCRIPTS: u8 = 14;
+const FITNESS: u8 = 15;
 const REPORT_WITH_TRAFFIC: u8 = 16;
 
 /// The largest admin request: the code of all functions that a cluster may have, in base64.
@@ -72,6 +74,8 @@ pub enum ControlRequest {
     Heal(HealQuestion),
     /// For the receiver's script cache. Requires semantics version 6.
     Scripts(ScriptRequest),
+    /// Whether the receiver can be the Sentinel master. Requires semantics version 6.
+    Fitness,
 }
 
 /// The response to the request of the same name.
@@ -92,6 +96,7 @@ pub enum Response {
     Feed(FeedResponse),
     Heal(HealAnswer),
     Scripts(ScriptPage),
+    Fitness(Fitness),
     /// The receiver cannot serve the request.
     Refused(String),
 }
@@ -178,6 +183,7 @@ impl ControlRequest {
             Self::Feed(question) => tagged(FEED, &codec::encode(question)?),
             Self::Heal(question) => tagged(HEAL, &question.encode()?),
             Self::Scripts(request) => tagged(SCRIPTS, &codec::encode(request)?),
+            Self::Fitness => tagged(FITNESS, &[]),
         })
     }
 
@@ -203,6 +209,7 @@ impl ControlRequest {
             FEED => Self::Feed(codec::decode(rest)?),
             SCRIPTS => Self::Scripts(codec::decode(rest)?),
             HEAL => Self::Heal(HealQuestion::decode(rest)?),
+            FITNESS if rest.is_empty() => Self::Fitness,
             OPERATE if rest.len() > OPERATE_BYTES_MAX => {
                 return Err(ControlError::Invalid("request too long"));
             }
@@ -241,6 +248,7 @@ impl Response {
             Self::Feed(answer) => tagged(FEED, &codec::encode(answer)?),
             Self::Heal(answer) => tagged(HEAL, &answer.encode()?),
             Self::Scripts(page) => tagged(SCRIPTS, &codec::encode(page)?),
+            Self::Fitness(fitness) => tagged(FITNESS, &codec::encode(fitness)?),
             Self::Refused(text) => tagged(REFUSED, &codec::encode(&shortened(text))?),
         })
     }
@@ -265,6 +273,7 @@ impl Response {
             FEED => Self::Feed(codec::decode(rest)?),
             SCRIPTS => Self::Scripts(codec::decode(rest)?),
             HEAL => Self::Heal(HealAnswer::decode(rest)?),
+            FITNESS => Self::Fitness(codec::decode(rest)?),
             REFUSED => Self::Refused(checked_reason(codec::decode(rest)?)?),
             kind => return Err(ControlError::Kind(kind)),
         })

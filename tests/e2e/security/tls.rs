@@ -425,3 +425,21 @@ fn a_node_says_what_is_missing_for_tls() {
     let foreign = [&foreign[..], &["--tls-auth-clients", "no"]].concat();
     assert!(says(&foreign).contains("do not match"));
 }
+
+#[test]
+fn a_tls_sentinel_port_checks_certificates_and_names_the_tls_port() {
+    let certs = tempfile::tempdir().expect("a directory");
+    let certs = certs.path().join("certs");
+    certificates(&certs);
+    let (data, sentinel) = (free_port(), free_port());
+    let ports = [("--tls-port", data), ("--tls-sentinel-port", sentinel)];
+    let _node = node(&certs, &ports, &[]);
+    let anonymous = ask(&mut secure(&certs, sentinel, false), "PING");
+    assert!(!anonymous.is_ok_and(|reply| reply == "+PONG"));
+    let mut client = secure(&certs, sentinel, true);
+    crate::support::cluster::until("it names a master", || {
+        ask(&mut client, "SENTINEL get-master-addr-by-name mymaster").unwrap() == "*2"
+    });
+    let address: Vec<String> = client.lines().take(4).map(Result::unwrap).collect();
+    assert_eq!([&address[1], &address[3]], ["127.0.0.1", &data.to_string()]);
+}

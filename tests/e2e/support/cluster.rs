@@ -93,7 +93,8 @@ impl TestCluster {
         cluster
     }
 
-    fn stopped() -> Self {
+    /// With ports and directories, but no processes yet.
+    pub fn stopped() -> Self {
         let member = |_| ClusterNode {
             port: free_port(),
             cluster_port: free_port(),

@@ -165,6 +165,14 @@ Lists are joined as in the node's TOML file.
 - name: RINGFORT_TLS_AUTH_CLIENTS
   value: {{ include "ringfort.setting" (list "tls-auth-clients" .Values.tls.authClients) | quote }}
 {{- end }}
+{{- if (.Values.sentinel).enabled }}
+- name: RINGFORT_SENTINEL_PORT
+  value: "26379"
+{{- if .Values.tls.clients }}
+- name: RINGFORT_TLS_SENTINEL_PORT
+  value: "26380"
+{{- end }}
+{{- end }}
 # For the copies that replicas outside get, which may be as large as all data.
 - name: TMPDIR
   value: /data

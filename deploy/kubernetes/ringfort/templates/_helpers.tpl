@@ -53,6 +53,10 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- define "ringfort.open" -}}
 {{- $ports := dict "redis" 6379 "cluster" 7379 "http" 8379 }}
 {{- if .Values.tls.clients }}{{ $ports = merge $ports (dict "redis-tls" 6380 "cluster-tls" 7380 "https" 8380) }}{{ end }}
+{{- if (.Values.sentinel).enabled }}
+  {{- $_ := set $ports "sentinel" 26379 }}
+  {{- if .Values.tls.clients }}{{ $_ := set $ports "sentinel-tls" 26380 }}{{ end }}
+{{- end }}
 {{- toJson $ports }}
 {{- end }}
 

@@ -13,6 +13,7 @@ use ringfort_node::auth::logins::hashing;
 use ringfort_node::auth::users;
 use ringfort_node::membership::attributes::forget_gone;
 use ringfort_node::membership::script_generation::flush_scripts;
+use ringfort_node::membership::sentinel::Roster;
 use ringfort_node::membership::shared_settings::{configure, keep};
 use ringfort_node::scripting::functions;
 use ringfort_protocol::OwnedArgs;
@@ -23,7 +24,7 @@ use tokio::time::{sleep, Instant};
 use super::names::display_name;
 use super::{conflict, done, invalid, unknown_outcome, OperatorResult};
 use crate::control_plane::leader::Leadership;
-use crate::control_plane::ControlPlane;
+use crate::control_plane::{ControlPlane, NO_SUCCESSOR};
 
 /// How often a change is recomputed after losing a race with another topology change.
 const ATTEMPTS_MAX: usize = 64;
@@ -55,6 +56,16 @@ impl ControlPlane {
     pub(super) async fn flush_scripts(&self) -> OperatorResult {
         let compute = async |topology: Arc<Topology>| Ok((Some(flush_scripts(&topology)), ()));
         let (epoch, ()) = self.commit_with_retry(compute).await?;
+        self.await_propagation(epoch).await;
+        changed(epoch, b"+OK\r\n".to_vec())
+    }
+
+    pub(super) async fn switch_master(&self) -> OperatorResult {
+        let roster = Roster::of(&self.shared);
+        let Some(successor) = self.successor(&roster, false).await else {
+            return changed(roster.epoch(), NO_SUCCESSOR.to_vec());
+        };
+        let epoch = self.commit(&roster.choose(successor)).await?.epoch;
         self.await_propagation(epoch).await;
         changed(epoch, b"+OK\r\n".to_vec())
     }

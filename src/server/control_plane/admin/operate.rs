@@ -168,6 +168,7 @@ impl ControlPlane {
             Question::Functions { command } => self.change_functions(command).await,
             Question::Users { command } => self.change_users(command).await,
             Question::FlushScripts => self.flush_scripts().await,
+            Question::SwitchMaster => self.switch_master().await,
             Question::Settings { set } => self.change_settings(set).await,
             Question::Configure { set, unset } => self.store_settings(set, unset).await,
             // `route` handles these on the node that receives them.

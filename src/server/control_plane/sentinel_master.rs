@@ -1,0 +1,148 @@
+//! Watches and replaces the node that Sentinel clients are sent to.
+//!
+//! Every node with a Sentinel port probes the master, and names it only while it is ready. The meta
+//! leader replaces a master that fails its own probes, and otherwise keeps it. A wrong choice cannot
+//! affect consistency, because any node can serve any command.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use ringfort_cluster::NodeId;
+use ringfort_node::membership::sentinel::{Fitness, Member, Roster};
+use ringfort_node::raft::meta::Proposed;
+use tokio::time::{sleep, Instant};
+
+use super::ControlPlane;
+use crate::peer::control::{ControlRequest, Response};
+
+/// A master that does not answer a probe within this time is replaced.
+pub(crate) const DOWN_AFTER: Duration = Duration::from_secs(1);
+pub(crate) const NO_SUCCESSOR: &[u8] = b"-NOGOODSLAVE No suitable replica to promote\r\n";
+
+const PROBE_INTERVAL: Duration = Duration::from_millis(200);
+/// In a large cluster, all but the meta leader probe less often: this many probes per interval.
+const PROBES_PER_INTERVAL_MAX: usize = 10;
+/// How long beyond the interval a successful probe vouches for the master.
+const PROBE_GRACE: Duration = Duration::from_millis(400);
+/// A timeout that fires this late shows that this node was stalled, not the master.
+const STALL: Duration = Duration::from_millis(250);
+/// How often a node whose master has failed checks whether it has become the meta leader.
+const LEADER_POLL: Duration = Duration::from_millis(25);
+
+impl ControlPlane {
+    pub(super) async fn sentinel_master_loop(self: Rc<Self>) {
+        loop {
+            let roster = Roster::of(&self.shared);
+            if roster.members().next().is_none() {
+                self.shared.topology.newer_than(roster.epoch()).await;
+                continue;
+            }
+            let master = roster.master().map(|master| master.id);
+            let has_failed = Cell::new(master.is_none());
+            tokio::select! {
+                biased;
+                () = self.master_changes(master) => {}
+                () = self.probe_master(master, &has_failed) => {}
+                () = self.replace_master(&has_failed) => {}
+            }
+        }
+    }
+
+    async fn master_changes(&self, master: Option<NodeId>) {
+        loop {
+            let roster = Roster::of(&self.shared);
+            if roster.master().map(|it| it.id) != master || roster.members().next().is_none() {
+                return;
+            }
+            self.shared.topology.newer_than(roster.epoch()).await;
+        }
+    }
+
+    /// Never returns.
+    async fn probe_master(&self, master: Option<NodeId>, has_failed: &Cell<bool>) {
+        let Some(master) = master else {
+            return std::future::pending().await;
+        };
+        let check = &self.shared.sentinel_master;
+        loop {
+            let rounds = match self.is_leader() {
+                true => 1,
+                false => (self.topology().nodes.len()).div_ceil(PROBES_PER_INTERVAL_MAX),
+            };
+            let (interval, began) = (PROBE_INTERVAL * rounds as u32, Instant::now());
+            let fitness = self.fitness_of(master).await;
+            if fitness.is_none() && began.elapsed() > DOWN_AFTER + STALL {
+                continue;
+            }
+            has_failed.set(matches!(fitness, None | Some(Fitness::Unfit)));
+            match fitness {
+                Some(Fitness::Ready) => check.confirm(master, interval + PROBE_GRACE),
+                // A stopping node still serves, and is replaced before the confirmation expires.
+                Some(Fitness::Unfit) => {}
+                Some(Fitness::Leaderless) | None => check.revoke(),
+            }
+            // Clients are waiting for the end of the elections.
+            let is_electing = fitness == Some(Fitness::Leaderless);
+            sleep(if is_electing { interval / 4 } else { interval }).await;
+        }
+    }
+
+    /// As the meta leader, replaces a master that has failed or is being drained. Never returns.
+    async fn replace_master(&self, has_failed: &Cell<bool>) {
+        loop {
+            let (roster, has_failed) = (Roster::of(&self.shared), has_failed.get());
+            let is_draining = roster.master().is_some_and(|master| master.is_draining);
+            if !(has_failed || is_draining) || !self.is_leader() {
+                sleep(if has_failed {
+                    LEADER_POLL
+                } else {
+                    PROBE_INTERVAL / 4
+                })
+                .await;
+                continue;
+            }
+            if let Some(successor) = self.successor(&roster, has_failed).await {
+                tracing::info!(node = %successor, "choosing a new Sentinel master");
+                if let Proposed::Refused(error) = self.propose(&roster.choose(successor)).await {
+                    tracing::warn!(error, "cannot store the Sentinel master; will retry");
+                }
+            }
+            sleep(PROBE_INTERVAL).await;
+        }
+    }
+
+    /// A member that can take over from the master. A draining one is the last resort, and only if
+    /// the change `is_urgent`.
+    pub(super) async fn successor(&self, roster: &Roster, is_urgent: bool) -> Option<NodeId> {
+        if !roster.is_shared() {
+            return None;
+        }
+        let master = roster.master().map(|master| master.id);
+        let is_eligible = |it: &Member| Some(it.id) != master && (is_urgent || !it.is_draining);
+        let mut candidates: Vec<Member> = roster.members().filter(is_eligible).collect();
+        // This node needs no probe, and is known to reach a majority.
+        candidates.sort_by_key(|it| {
+            let is_down = self.down.borrow().contains(&it.id);
+            (it.is_draining, it.id != self.me(), is_down)
+        });
+        for candidate in candidates {
+            let fitness = self.fitness_of(candidate.id).await;
+            if matches!(fitness, Some(Fitness::Ready | Fitness::Leaderless)) {
+                return Some(candidate.id);
+            }
+        }
+        None
+    }
+
+    /// `None` if the node does not answer.
+    async fn fitness_of(&self, node: NodeId) -> Option<Fitness> {
+        if node == self.me() {
+            return Some(Fitness::of(&self.shared));
+        }
+        match self.call(node, &ControlRequest::Fitness, DOWN_AFTER).await {
+            Ok(Response::Fitness(fitness)) => Some(fitness),
+            _ => None,
+        }
+    }
+}
