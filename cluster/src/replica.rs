@@ -39,6 +39,7 @@ mod log_store;
 mod membership;
 mod outputs;
 mod questions;
+mod read_lease;
 mod retention;
 mod snapshot;
 mod solo;
@@ -64,6 +65,7 @@ pub use outputs::{
     EntryKind, HardState, IncomingSnapshot, LogEntry, Message, MessageType, Outputs,
     SnapshotRequest,
 };
+pub use read_lease::{LeaseMessage, ReadLease};
 pub use retention::{LogAllowance, WRITE_DELAY_US_MAX};
 pub use snapshot::{snapshot_message, SnapshotPlace};
 
@@ -78,6 +80,7 @@ use heard::LastContact;
 use lease::{Lease, Promise};
 use log_store::LogStore;
 use raft::{RawNode, Ready, StateRole};
+use read_lease::{Grants, Holder};
 use snapshot::{Sending, Settling};
 use solo::Solo;
 use std::collections::VecDeque;
@@ -136,6 +139,10 @@ pub struct Replica {
     lease: Lease,
     promise: Promise,
     freshness: Freshness,
+    /// Read leases: the one that it holds, those that it has granted, and unsent messages about them.
+    holder: Holder,
+    grants: Grants,
+    lease_messages: Vec<Message>,
     heard: LastContact,
     was_restarted: bool,
     confined: Option<VoteRestriction>,
@@ -217,6 +224,9 @@ impl Replica {
             lease: Lease::default(),
             promise: Promise::default(),
             freshness: Freshness::default(),
+            holder: Holder::default(),
+            grants: Grants::default(),
+            lease_messages: Vec::new(),
             heard: LastContact::default(),
             was_restarted,
             confined: None,
@@ -303,13 +313,23 @@ impl Replica {
         if self.forcing.is_some() {
             return;
         }
-        if admit::is_sound(&message, &self.raw.raft) && self.keeps_promise(&message) {
-            let asks_for_snapshot = message.request_snapshot != 0;
-            let from = ReplicaId(message.from);
-            let _ = self.raw.step(follower::from_wire(message));
-            if asks_for_snapshot {
-                self.forget_request_of(from);
-            }
+        if !admit::is_sound(&message, &self.raw.raft) || !self.keeps_promise(&message) {
+            return;
+        }
+        let from = ReplicaId(message.from);
+        if let Some(message) = LeaseMessage::of(&message) {
+            return self.step_read_lease(from, message);
+        }
+        let asks_for_snapshot = message.request_snapshot != 0;
+        let is_acknowledgement = message.msg_type == MessageType::MsgAppendResponse
+            && !message.reject
+            && message.term == self.raw.raft.term;
+        match is_acknowledgement && !self.grants.is_empty() {
+            true => self.step_acknowledgement(message),
+            false => _ = self.raw.step(follower::from_wire(message)),
+        }
+        if asks_for_snapshot {
+            self.forget_request_of(from);
         }
     }
 
@@ -344,6 +364,8 @@ impl Replica {
     }
 
     fn ready_by_raft(&mut self, outputs: &mut Outputs) -> bool {
+        self.announce_commit_to_holders();
+        self.raw.raft.msgs.append(&mut self.lease_messages);
         if !self.raw.has_ready() {
             return false;
         }
@@ -356,6 +378,10 @@ impl Replica {
         let store = self.raw.raft.mut_store();
         for entry in ready.take_entries() {
             let entry = LogEntry::from_raft(entry);
+            if entry.kind == EntryKind::Membership {
+                // Invariant 13: the leader ends all read leases when it applies this entry.
+                self.holder.give_up();
+            }
             outputs.entries.push(entry.clone());
             store.append(entry);
         }
@@ -506,6 +532,7 @@ impl Replica {
             self.delivered
         );
         self.delivered = place.index;
+        self.holder.give_up();
         self.changes_due.clear();
         self.last_change = place.index;
         outputs.snapshot = Some(IncomingSnapshot {
@@ -527,6 +554,8 @@ impl Replica {
                     let request = self.request_snapshot(message);
                     outputs.snapshot_requests.extend(request);
                 }
+                // Invariant 13: no other leader while a read lease lasts. It is sent when the last one ends.
+                MessageType::MsgTimeoutNow if !self.grants.is_empty() => {}
                 _ => {
                     let message = follower::to_wire(message, self.raw.raft.term);
                     outputs.messages.push(message);

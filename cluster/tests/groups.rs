@@ -3,6 +3,7 @@
 //! it all. The same seed gives the same run.
 
 mod group;
+mod group_read_leases;
 mod group_recovery;
 
 use group::{SimGroup, FRESH_US, TICK_US};

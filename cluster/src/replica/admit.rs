@@ -2,6 +2,7 @@
 //! (invariant 11), so that what cannot be is found here.
 
 use super::follower::{context_of, QUESTIONS_PENDING_MAX};
+use super::read_lease::{LeaseMessage, READ_LEASE};
 use super::snapshot::SnapshotPlace;
 use super::{LogStore, Message};
 use crate::types::{Index, Term};
@@ -55,6 +56,7 @@ pub(super) fn is_sound(message: &Message, raft: &Raft<LogStore>) -> bool {
             let follows = raft.state == StateRole::Follower && message.from == raft.leader_id;
             follows && message.term == raft.term && context_of(message).is_some()
         }
+        READ_LEASE => message.term == raft.term && LeaseMessage::of(message).is_some(),
         // Only leaders take proposals, and only their own: a forwarded one could be applied twice. The others are
         // orders of the driver, not of a peer.
         _ => false,

@@ -154,6 +154,7 @@ impl Replica {
         let change: MembershipChange = codec::decode(&entry.data).map_err(unreadable)?;
         self.changes_due.pop_front();
         self.last_change = entry.index;
+        self.end_all_grants();
         // Who answered under the old membership says nothing about the new one.
         self.lease.reset();
         self.raw.raft.read_only.pending_read_index.clear();
@@ -260,7 +261,7 @@ impl Replica {
         })
     }
 
-    /// Hands the leadership to another voter. The lease is given up first, for the rest of this term. It fails after one
+    /// Hands the leadership to another voter. The lease is given up first, for the rest of this term, and read leases are revoked. It fails after one
     /// election timeout; this replica then stands for election again at once.
     ///
     /// # Errors
@@ -274,6 +275,7 @@ impl Replica {
         self.check_transfer(to)?;
         // Invariant 6: the lease first.
         self.give_up_lease();
+        self.revoke_grants();
         self.transfer = Some(LeadershipTransfer {
             to,
             term: self.raw.raft.term,

@@ -124,6 +124,7 @@ impl Replica {
         } else if self.may_tick_to_election() {
             self.raw.tick();
         }
+        self.tick_grants();
         self.look_after_transfer();
         self.look_after_snapshots();
         self.end_joint_state();

@@ -28,6 +28,7 @@ pub use decode::MessageReader;
 pub use encode::FrameBuilder;
 pub use stale::{judge, MessageVerdict, Mine};
 
+use super::read_lease::READ_LEASE;
 use super::Message;
 use crate::codec::CodecError;
 use crate::entry::ENTRY_BYTES_MAX;
@@ -140,10 +141,11 @@ enum Kind {
     ReadIndexResponse = 11,
     Gone = 12,
     Patient = 13,
+    ReadLease = 14,
 }
 
-/// All kinds, at the place of their number.
-const KINDS: [(Kind, MessageType); 12] = [
+/// The kinds of messages. All but the last are at the place of their number.
+const KINDS: [(Kind, MessageType); 13] = [
     (Kind::Heartbeat, MessageType::MsgHeartbeat),
     (Kind::HeartbeatResponse, MessageType::MsgHeartbeatResponse),
     (Kind::Append, MessageType::MsgAppend),
@@ -162,6 +164,7 @@ const KINDS: [(Kind, MessageType); 12] = [
     (Kind::Snapshot, MessageType::MsgSnapshot),
     (Kind::ReadIndex, MessageType::MsgReadIndex),
     (Kind::ReadIndexResponse, MessageType::MsgReadIndexResp),
+    (Kind::ReadLease, READ_LEASE),
 ];
 
 impl Kind {
@@ -202,6 +205,19 @@ impl Kind {
             Self::RequestVoteResponse | Self::RequestPreVoteResponse => {
                 &[SHARD, EPOCH, FROM, TO, TERM, COMMIT, COMMIT_TERM]
             }
+            Self::ReadLease => &[
+                SHARD,
+                EPOCH,
+                FROM,
+                TO,
+                TERM,
+                COMMIT,
+                INDEX,
+                LOG_TERM,
+                COMMIT_TERM,
+                REJECT_HINT,
+                REQUEST_SNAPSHOT,
+            ],
             Self::TimeoutNow | Self::Snapshot => &[SHARD, EPOCH, FROM, TO, TERM],
         }
     }

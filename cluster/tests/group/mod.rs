@@ -1,5 +1,6 @@
 //! A group of replicas with their disks, clocks and a network, all simulated and seeded. After every step it is checked that
 //! no leader that may read lacks anything that was acknowledged, and no replica anything of the time as of which it says to be fresh.
+//! In a group with readers, the log of a follower with a read lease must have all that any replica has applied.
 
 mod forced;
 
@@ -9,7 +10,7 @@ use ringfort_cluster::replica::{
     ChangeError, ChangeTicket, Config, EntryKind, Membership, MembershipChange, Message, Outputs,
     Replica, Restored, SnapshotPlace, SnapshotRequest,
 };
-use ringfort_cluster::{Index, Monotonic, ReplicaId, ShardId};
+use ringfort_cluster::{Index, Monotonic, ReplicaId, ShardId, Term};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub const TICK_US: u64 = 50_000;
@@ -86,6 +87,16 @@ pub struct SimGroup {
     acknowledged_at: Vec<u64>,
     changes: u64,
     seed: u64,
+    /// Followers request read leases, and now and then return them.
+    pub has_readers: bool,
+    /// The last entry that any replica has applied.
+    newest: (Index, Term),
+    /// How often a follower was found with a read lease.
+    pub leased_reads: u64,
+    /// Messages to this replica take this much longer.
+    pub slow: (u64, u64),
+    /// Appends to this replica are lost.
+    pub deaf: u64,
 }
 
 impl SimGroup {
@@ -103,6 +114,11 @@ impl SimGroup {
             acknowledgements: Vec::new(),
             acknowledged_at: Vec::new(),
             changes: 0,
+            has_readers: false,
+            newest: Default::default(),
+            leased_reads: 0,
+            slow: (0, 0),
+            deaf: 0,
             seed,
         };
         let voters = || ids.iter().copied().map(ReplicaId);
@@ -227,6 +243,25 @@ impl SimGroup {
         let node = &self.nodes[&id];
         let replica = node.replica.as_ref();
         replica.is_some_and(|replica| replica.can_read(node.now(self.time)))
+    }
+
+    pub fn has_read_lease(&self, id: u64) -> bool {
+        let node = &self.nodes[&id];
+        let lease = node.replica.as_ref().and_then(Replica::read_lease);
+        lease.is_some_and(|lease| node.now(self.time) < lease.until)
+    }
+
+    /// Invariant 13.
+    fn check_read_lease(&mut self, id: u64) {
+        if !self.has_read_lease(id) {
+            return;
+        }
+        self.leased_reads += 1;
+        let ((index, term), seed) = (self.newest, self.seed);
+        let replica = self.replica(id);
+        let has_it = replica.applied_index() >= index
+            || (replica.unapplied()).any(|entry| (entry.index, entry.term) == (index, term));
+        assert!(has_it, "seed {seed}: lease holder {id} lacks entry {index}");
     }
 
     pub fn propose(&mut self, id: u64) -> u64 {
@@ -447,6 +482,7 @@ impl SimGroup {
         let ids: Vec<u64> = self.nodes.keys().copied().collect();
         for id in ids {
             self.check_age(id);
+            self.check_read_lease(id);
             if !self.can_read(id) {
                 continue;
             }
@@ -462,6 +498,7 @@ impl SimGroup {
     fn tick_if_due(&mut self, id: u64) {
         let time = self.time;
         let late = self.draw() % (TICK_US / 2);
+        let returns_lease = self.has_readers && self.draw() % 100 == 0;
         let node = self.nodes.get_mut(&id).expect("a node");
         if !node.runs() || time < node.last_tick + TICK_US + late {
             return;
@@ -472,6 +509,11 @@ impl SimGroup {
             replica.tick(now);
             if !replica.is_fresh(now, FRESH_US / 2) {
                 replica.ask_how_fresh(now);
+            }
+            if returns_lease {
+                replica.release_read_lease();
+            } else if self.has_readers {
+                replica.request_read_lease(now);
             }
         }
     }
@@ -519,6 +561,7 @@ impl SimGroup {
                     self.acknowledgements.push(proposal);
                     self.acknowledged_at.push(self.time);
                 }
+                self.newest = self.newest.max((entry.index, entry.term));
                 replica.applied(entry.index);
             }
         }
@@ -560,6 +603,9 @@ impl SimGroup {
             return;
         };
         for message in outbox {
+            if message.to == self.deaf && !message.entries.is_empty() {
+                continue;
+            }
             let mut frame = FrameBuilder::new();
             frame.push(SHARD, epoch, &message).expect("small");
             let bytes = Bytes::from(frame.finish().concat());
@@ -599,6 +645,7 @@ impl SimGroup {
             1..=5 => 100_000 + self.draw() % 200_000,
             _ => self.draw() % 6_000,
         };
+        let delay = delay + if to == self.slow.0 { self.slow.1 } else { 0 };
         self.post.insert((self.time + delay, self.posted), post);
     }
 

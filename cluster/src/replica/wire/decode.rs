@@ -47,7 +47,8 @@ impl MessageReader {
         let damaged = || WireError::Damaged(start);
         let head = self.byte()?;
         let number = usize::from(head & KIND_MASK);
-        let (kind, msg_type) = match KINDS.get(number) {
+        let known = KINDS.get(number.min(KINDS.len() - 1));
+        let (kind, msg_type) = match known.filter(|(kind, _)| *kind as usize == number) {
             Some(&(kind, msg_type)) => (kind, Some(msg_type)),
             None if head == Kind::Patient as u8 => {
                 self.fields(Kind::Patient)?;

@@ -1,0 +1,167 @@
+//! Read leases, which let followers answer linearizable reads (docs/design.md, "Local reads").
+//!
+//! The leader commits no entry that a lease holder lacks, and no other leader is elected while a
+//! lease lasts (invariant 13). A holder's log therefore has every write that anyone can have seen.
+//! Which keys its unapplied entries change is for the driver to find out.
+//!
+//! `holder` is the follower's side, and `grants` the leader's. This file has their messages.
+
+mod grants;
+mod holder;
+
+pub(super) use grants::Grants;
+pub(super) use holder::Holder;
+pub use holder::ReadLease;
+
+use super::{Message, MessageType, Replica};
+use crate::types::{Index, Monotonic, ReplicaId};
+
+/// `raft` has no such messages. This type of its own never leaves a replica, so it stands in.
+pub(super) const READ_LEASE: MessageType = MessageType::MsgCheckQuorum;
+
+/// A message about a read lease. `asked` names a request: it is the follower's time of sending.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LeaseMessage {
+    /// A follower wants a lease, or a longer one.
+    Request { asked: Monotonic },
+    /// For `length_us` from now, the leader commits no entry after `base` that the follower lacks.
+    /// `clock_ms` is the shard's time; the driver fills it in with [`LeaseMessage::stamp`].
+    Grant {
+        asked: Monotonic,
+        base: Index,
+        length_us: u64,
+        clock_ms: u64,
+    },
+    /// The leader wants the lease back.
+    Revoke { asked: Monotonic },
+    /// The follower uses no grant for this request or an earlier one.
+    Release { asked: Monotonic },
+    /// The holder's log is committed up to here. Unlike an empty append, it is not answered.
+    Commit(Index),
+}
+
+impl LeaseMessage {
+    /// `None` for any other message.
+    #[inline]
+    #[must_use]
+    pub fn of(message: &Message) -> Option<Self> {
+        let asked = Monotonic(message.commit_term);
+        match (message.msg_type == READ_LEASE).then_some(message.reject_hint)? {
+            0 => Some(Self::Commit(Index(message.commit))),
+            1 => Some(Self::Request { asked }),
+            2 => Some(Self::Grant {
+                asked,
+                base: Index(message.index),
+                length_us: message.log_term,
+                clock_ms: message.request_snapshot,
+            }),
+            3 => Some(Self::Revoke { asked }),
+            4 => Some(Self::Release { asked }),
+            _ => None,
+        }
+    }
+
+    /// Puts the shard's time into an outgoing message, if that is a grant.
+    #[inline]
+    pub fn stamp(message: &mut Message, clock_ms: impl FnOnce() -> u64) {
+        if let Some(Self::Grant { .. }) = Self::of(message) {
+            message.request_snapshot = clock_ms();
+        }
+    }
+
+    fn to_message(self) -> Message {
+        let mut message = Message {
+            msg_type: READ_LEASE,
+            ..Message::default()
+        };
+        (message.reject_hint, message.commit_term) = match self {
+            Self::Commit(index) => {
+                message.commit = index.get();
+                (0, 0)
+            }
+            Self::Request { asked } => (1, asked.get()),
+            Self::Grant {
+                asked,
+                base,
+                length_us,
+                clock_ms,
+            } => {
+                (message.index, message.log_term) = (base.get(), length_us);
+                message.request_snapshot = clock_ms;
+                (2, asked.get())
+            }
+            Self::Revoke { asked } => (3, asked.get()),
+            Self::Release { asked } => (4, asked.get()),
+        };
+        message
+    }
+}
+
+impl Replica {
+    /// Handles a sound message of the current term.
+    pub(super) fn step_read_lease(&mut self, from: ReplicaId, message: LeaseMessage) {
+        match message {
+            LeaseMessage::Request { asked } => self.on_lease_request(from, asked),
+            LeaseMessage::Release { asked } => self.on_lease_release(from, asked),
+            _ if self.leader() != Some(from) => {}
+            LeaseMessage::Grant {
+                asked,
+                base,
+                length_us,
+                clock_ms,
+            } => self.on_lease_grant(asked, base, length_us, clock_ms),
+            LeaseMessage::Revoke { asked } => {
+                self.holder.give_up();
+                self.send_lease_message(from, LeaseMessage::Release { asked });
+            }
+            LeaseMessage::Commit(index) if index <= self.last_index() => {
+                self.raw.raft.raft_log.commit_to(index.get());
+            }
+            LeaseMessage::Commit(_) => {}
+        }
+    }
+
+    /// Queues a message for the next `ready`. `raft` must not get one while a write is under way.
+    fn send_lease_message(&mut self, to: ReplicaId, message: LeaseMessage) {
+        self.lease_messages.push(Message {
+            from: self.id().get(),
+            to: to.get(),
+            term: self.raw.raft.term,
+            ..message.to_message()
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_survive_their_encoding() {
+        let asked = Monotonic(77);
+        let grant = |clock_ms| LeaseMessage::Grant {
+            asked,
+            base: Index(5),
+            length_us: 400_000,
+            clock_ms,
+        };
+        for message in [
+            LeaseMessage::Request { asked },
+            grant(9),
+            LeaseMessage::Revoke { asked },
+            LeaseMessage::Release { asked },
+            LeaseMessage::Commit(Index(3)),
+        ] {
+            let mut encoded = message.to_message();
+            assert_eq!(LeaseMessage::of(&encoded), Some(message));
+            LeaseMessage::stamp(&mut encoded, || 10);
+            let stamped = if message == grant(9) {
+                grant(10)
+            } else {
+                message
+            };
+            assert_eq!(LeaseMessage::of(&encoded), Some(stamped));
+        }
+        assert_eq!(LeaseMessage::of(&Message::default()), None);
+    }
+}
