@@ -216,6 +216,7 @@ settings! {
     PipelineOrder: "pipeline-order", SettingKind::Choice(PipelineOrder::NAMES), "default", Live, Cluster, "Which commands of a pipeline wait for earlier ones in other shards. default: writes that signal other clients, such as LPUSH or DEL; strict: all commands, as in Redis.";
     CloseOnUnknown: "close-on-unknown", SettingKind::Bool, "no", Live, Cluster, "Close the connection instead of returning an error when a command's outcome is unknown, as if a Redis server had crashed.";
     UnavailableWaitMs: "unavailable-wait-ms", int(0, 600_000), "2000", Live, Cluster, "Milliseconds that a command waits for a shard that has no leader.";
+    LocalReads: "local-reads", SettingKind::Bool, "yes", Live, Cluster, "Answer linearizable reads from this node's follower replicas, under read leases. Writes then also wait for this node.";
     FollowerReadStalenessMs: "follower-read-staleness-ms", int(0, 3_600_000), "1000", Live, Cluster, "Maximum staleness, in milliseconds, of reads on a READONLY connection.";
 
     Profile: "profile", SettingKind::Choice(Profile::NAMES), "none", Startup, Data, "Preset of defaults. cache: maxmemory-policy allkeys-s3fifo, reset-lost-shards-after 10s, durability none, and maxmemory derived from system memory. Explicit settings override it.";

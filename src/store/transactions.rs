@@ -58,6 +58,15 @@ impl Databases {
         has_any
     }
 
+    /// Whether a transaction has prepared or staged effects here.
+    pub fn is_undecided(&self, id: TransactionId) -> bool {
+        let record = self.shares.peek(&id.0, ANY_TIME);
+        matches!(
+            record,
+            Some(ValueRef::Str(StrRef::Bytes([PREPARED | STAGED, ..])))
+        )
+    }
+
     /// The record of an unfinished transaction.
     pub fn txn_record(&self, id: TransactionId) -> Option<TxnRecord> {
         if let Some(bytes) = self.shares.brought(&id.0, ANY_TIME) {

@@ -34,6 +34,8 @@ pub struct Registered {
     pub is_special: bool,
     /// Whether it works on one key, whose shard runs it, and no more has to be known to send it there.
     pub is_simple: bool,
+    /// Whether it reads the keys that it names, in one database, and nothing else.
+    pub reads_named_keys: bool,
     /// Id of the command by which the rights to this one go: its own, or that of the one that it stands for.
     pub rights: usize,
     /// There may be nodes that do not know it; see [`Command::semantics`].
@@ -254,6 +256,7 @@ impl Registry {
             may_wait: command.waits.is_some(),
             is_special,
             is_simple: is_simple && !is_internal,
+            reads_named_keys: matches!(command.run, Run::Read(_)) && command.more_keys.is_none(),
             rights: known.map_or(id, |known| known.id),
             is_new: command.semantics > Call::SEMANTICS_FIRST,
             signals: SIGNALS.contains(&command.name)

@@ -4,6 +4,7 @@ use super::Context;
 use crate::reply::io::{Forwarded, Message, Task};
 use crate::request::invocation::Invocation;
 use crate::request::target::ReplyTo;
+use crate::shard::KeyToRead;
 use ringfort_store::BegunLookup;
 
 /// Whether this node may answer a linearizable read of a shard.
@@ -45,6 +46,10 @@ pub trait Dispatcher: Sized + 'static {
 
     /// Whether the applied state of the shard at `place` may answer a read.
     fn local_read(&self, place: usize, shard: u16) -> LocalRead;
+
+    /// Whether it may answer a read of one key at once. Unlike [`Dispatcher::local_read`], this can
+    /// be true at a follower.
+    fn may_read_key(&self, place: usize, key: KeyToRead) -> bool;
 
     /// Records that `bytes` were added to the turn of the shard at `place`. May end the turn.
     fn mark_dirty(&mut self, place: usize, was_idle: bool, bytes: usize);

@@ -1,4 +1,4 @@
-//! The one rule for when a linearizable read may be answered from this node's copy of a shard.
+//! The rules for when a linearizable read may be answered from this node's copy of a shard.
 //! Reads with bounded staleness have their own rule, in `worker/follower_reads.rs`.
 
 use ringfort_cluster::Monotonic;
@@ -6,9 +6,27 @@ use ringfort_cluster::Monotonic;
 use crate::context::LocalRead;
 use crate::forward::Forwarding;
 use crate::raft::healing::Healing;
-use crate::shard::Shard;
+use crate::shard::{KeyToRead, Shard};
 
-/// `number` is the shard's number on this node, and `now` must not be earlier than the arrival of
+/// Whether one key may be read now: at the leader, or at a follower with a read lease. The caller must
+/// keep the read from overtaking earlier commands of its connection.
+#[inline(always)]
+pub(crate) fn may_read_key(
+    shard: &Shard,
+    key: KeyToRead,
+    healing: &Healing,
+    forwarding: &Forwarding,
+    now: Monotonic,
+) -> bool {
+    match local_read(shard, shard.id.0, healing, forwarding, now) {
+        LocalRead::No if !shard.leads() => {
+            shard.may_read_as_follower(key, now) && healing.may_serve(now)
+        }
+        read => read == LocalRead::Now,
+    }
+}
+
+/// Whether the whole shard may be read, which only its leader can do. `number` is the shard's number on this node, and `now` must not be earlier than the arrival of
 /// the read. All inputs are `Sync`, so threads that do not hold the worker lock use it too.
 #[inline(always)]
 pub(crate) fn local_read(

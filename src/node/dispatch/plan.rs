@@ -2,16 +2,17 @@
 //! carries the plan out. docs/architecture.md lists the plans, and docs/benchmarks.md what each
 //! fast path saves.
 
-use ringfort_commands::{Merge, Spread};
+use ringfort_commands::{for_each_key, Merge, Spread};
 
 use crate::context::LocalRead;
 use crate::multikey::cost::has_many_keys;
-use crate::multikey::many_keys::{self, LocalKeys};
+use crate::multikey::many_keys::{self, KeyLookup, LocalKeys};
 use crate::multikey::spread::{target_shards, TargetShards};
 use crate::multikey::{gather, reads_together};
 use crate::offload::OffloadHost;
 use crate::request::invocation::ClientCall;
 use crate::request::reader::PreparedCommand;
+use crate::shard::KeyToRead;
 use crate::txn::multi::may_read_more;
 
 /// How a command runs. `place` is the index of a shard among those of this worker.
@@ -41,10 +42,12 @@ pub(crate) enum Plan {
     Blocking,
 
     // Fast paths. Each gives the same result as the general plan above it would.
-    /// Read one shard now, and write the reply straight to the connection.
+    /// Read the local replica of one shard now.
     Read {
         place: usize,
     },
+    /// Have another worker read its follower of this shard, if it can.
+    ReadOnWorker(u16),
     /// Append the write to the entry that a shard is building.
     Append {
         place: usize,
@@ -101,6 +104,7 @@ pub(crate) fn plan(
     let command = call.invocation.command;
     match prepared.shard() {
         _ if !command.runs_on_shards => Plan::Node,
+        Some(shard) if command.reads_named_keys => plan_read(host, call, prepared, shard, paths),
         Some(shard) if !prepared.is_here => Plan::Shard(shard),
         Some(shard) => {
             let place = usize::from(prepared.shard_place);
@@ -108,6 +112,34 @@ pub(crate) fn plan(
         }
         None if command.may_wait => Plan::Blocking,
         None => plan_by_keys(host, *call, paths, keys),
+    }
+}
+
+/// Plans a read of one key. It must see the writes to its slot that its connection sent before it.
+#[inline(always)]
+fn plan_read(
+    host: &impl OffloadHost,
+    call: &ClientCall,
+    prepared: &PreparedCommand,
+    shard: u16,
+    paths: Paths,
+) -> Plan {
+    let (cx, invocation) = (host.cx(), &call.invocation);
+    let (place, at) = (
+        usize::from(prepared.shard_place),
+        invocation.command.single_key,
+    );
+    let key = || KeyToRead {
+        database: invocation.database,
+        name: at.map_or(&[], |at| invocation.args.at(at)),
+        hash: prepared.hash,
+    };
+    let is_fast = paths == Paths::All && !invocation.caller.untouched;
+    match prepared.is_here {
+        _ if !is_fast || !cx.io.may_read(call.conn, prepared.slot) => Plan::Shard(shard),
+        true if host.may_read_key(place, key()) => Plan::Read { place },
+        false if !cx.shared.leadership.leads(shard) => Plan::ReadOnWorker(shard),
+        _ => Plan::Shard(shard),
     }
 }
 
@@ -119,9 +151,25 @@ pub(crate) fn plan_on_shard(
     paths: Paths,
 ) -> Plan {
     match host.cx().place_here(shard) {
+        Some(place) if paths == Paths::All && is_read_at_follower(host, call, place) => {
+            Plan::Read { place }
+        }
         Some(place) => plan_local(host, call, place, shard, None, paths),
         None => Plan::Shard(shard),
     }
+}
+
+/// Whether the shard at `place` is a follower that may answer the command.
+fn is_read_at_follower(host: &impl OffloadHost, call: &ClientCall, place: usize) -> bool {
+    let (cx, invocation) = (host.cx(), &call.invocation);
+    let (mut has_keys, mut may_read) = (false, true);
+    if invocation.command.reads_named_keys && !cx.shards[place].leads() {
+        for_each_key(invocation.command.command, &invocation.args, |at, _| {
+            has_keys = true;
+            may_read = may_read && KeyLookup::readable(host, invocation, at).is_some();
+        });
+    }
+    has_keys && may_read && !invocation.caller.untouched && !cx.io.is_waiting(call.conn)
 }
 
 /// Plans a command for a shard of this worker. `hash` is that of its key, if it has exactly one.

@@ -10,11 +10,10 @@ use ringfort_settings::{LiveView, PipelineOrder};
 use ringfort_store::{look_shared, Rng, Timestamp};
 
 use super::fast_path::FastPath;
-use super::local_read::local_read;
+use super::local_read::may_read_key;
 use crate::auth::users::UsersReader;
 use crate::clients::Client;
 use crate::context::clock::WorkerClock;
-use crate::context::LocalRead;
 use crate::forward::Forwarding;
 use crate::membership::view::ViewReader;
 use crate::metrics::hot_keys::HotKeySampler;
@@ -27,7 +26,7 @@ use crate::request::look_ahead::{first_steps, look_up};
 use crate::request::reader::PreparedCommand;
 use crate::request::target::ConnKey;
 use crate::request::{ParsedRequest, PipelinePart};
-use crate::shard::Shard;
+use crate::shard::{KeyToRead, Shard};
 use crate::Shared;
 
 /// The most requests that a thread runs before it locks the worker to consult the hot-key sampler.
@@ -126,20 +125,24 @@ impl ReadView<'_> {
             if let Some(later) = part.requests.get(at + ENTRIES_AHEAD) {
                 self.prefetch_entry(database, &later.prepared);
             }
-            let (shard, number) = (self.shard_of(prepared), prepared.shard);
-            let read = || local_read(shard, number, self.healing, self.forwarding, monotonic);
-            if command.is_write || command.is_new || read() != LocalRead::Now {
+            if !command.reads_named_keys || command.is_new || out.len() > REPLIES_BYTES_MAX {
                 return false;
             }
-            if out.len() > REPLIES_BYTES_MAX {
+            let (shard, hash) = (self.shard_of(prepared), prepared.hash);
+            let name = command.single_key.map_or(&[][..], |at| args.at(at));
+            let key = KeyToRead {
+                database,
+                name,
+                hash,
+            };
+            if !may_read_key(shard, key, self.healing, self.forwarding, monotonic) {
                 return false;
             }
             let (now, seed) = (thread.clock.now, thread.rng.next_u64());
             let call = shard.read_call(args, database, now, seed, invocation.caller.proto);
             let mark = out.len();
-            let key = command.single_key.map_or(&[][..], |at| args.at(at));
             let keyspace = shard.databases.keyspace(database);
-            let is_answered = keyspace.with_known_hash(key, prepared.hash, || {
+            let is_answered = keyspace.with_known_hash(name, hash, || {
                 shard.read_up_to(command, &call, ELEMENTS_AT_ONCE, out)
             });
             if !is_answered {

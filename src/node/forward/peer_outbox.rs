@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use fragile::Fragile;
 use ringfort_cluster::replica::wire::{FrameBuilder, WireError};
-use ringfort_cluster::replica::{Message, MessageType};
+use ringfort_cluster::replica::{LeaseMessage, Message, MessageType};
 use ringfort_cluster::{Epoch, NodeId, ShardId};
 
 use super::frames::{FrameKind, Frames};
@@ -46,6 +46,8 @@ struct ToNode {
     is_urgent: bool,
     /// `raft` contains entries.
     has_entries: bool,
+    /// `raft` tells a lease holder of a commit.
+    has_commit: bool,
     /// Since when `raft` has been delayed.
     kept_since: Option<u64>,
     /// Its Raft link has too large a backlog for more entries.
@@ -173,6 +175,7 @@ impl PeerOutbox {
             is_waiting: false,
             is_urgent: false,
             has_entries: false,
+            has_commit: false,
             kept_since: None,
             is_behind: false,
             frames: Frames::default(),
@@ -223,12 +226,14 @@ impl PeerOutbox {
             self.send_raft(at);
             pushed = push(&mut self.nodes[at].raft);
         }
+        let is_commit = matches!(LeaseMessage::of(message), Some(LeaseMessage::Commit(_)));
         let may_be_kept = match message.msg_type {
             MessageType::MsgAppendResponse => !message.reject,
             MessageType::MsgAppend => !is_awaited,
-            _ => false,
+            _ => is_commit,
         };
         let to = &mut self.nodes[at];
+        to.has_commit |= is_commit;
         to.is_urgent |= !may_be_kept || to.is_waiting || to.raft.bytes() >= KEPT_BYTES_MAX;
         to.has_entries |= !message.entries.is_empty();
         // A helper thread cannot send a full frame; Raft retransmits what is dropped.
@@ -254,6 +259,7 @@ impl PeerOutbox {
         };
         let to = &mut self.nodes[at];
         (to.is_urgent, to.has_entries, to.kept_since) = (false, false, None);
+        to.has_commit = false;
         let pieces: Vec<Bytes> = to.raft.finish();
         let sent = match pieces.is_empty() {
             true => Ok(()),
@@ -504,7 +510,9 @@ impl ToNode {
 
     /// Whether the Raft messages may be delayed for batching.
     fn keeps(&mut self, now: Option<u64>) -> bool {
-        let Some(now) = now.filter(|_| !self.is_urgent) else {
+        // A client that gets the reply to its write may read the key next.
+        let precedes_reply = self.has_commit && !self.frames.is_empty();
+        let Some(now) = now.filter(|_| !self.is_urgent && !precedes_reply) else {
             return false;
         };
         let since = *self.kept_since.get_or_insert(now);

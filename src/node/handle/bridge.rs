@@ -7,7 +7,8 @@ use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
-use crate::context::{Dispatcher, LocalRead};
+use crate::context::Dispatcher;
+use crate::shard::KeyToRead;
 use ringfort_commands::acl::User;
 use ringfort_commands::framework::gate;
 use ringfort_commands::{registry, Flags};
@@ -149,7 +150,12 @@ fn read_now(
         return None;
     }
     worker.cx.refresh_clock();
-    if worker.local_read(place, prepared.shard) != LocalRead::Now {
+    let key = KeyToRead {
+        database: client.database,
+        name: args.at(command.single_key?),
+        hash: prepared.hash,
+    };
+    if !command.reads_named_keys || !worker.may_read_key(place, key) {
         return None;
     }
     let (cx, mut out) = (&mut worker.cx, Vec::new());

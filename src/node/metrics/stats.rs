@@ -106,6 +106,8 @@ pub struct WorkerStats {
     pub copies_behind: Counter,
     /// 1 on the meta leader's worker while the shard leaders follow one node's writes.
     pub leaders_on_writer: Counter,
+    /// Followers of this worker that hold a read lease.
+    pub read_leases: Counter,
     /// Bytes of all keyspaces.
     pub memory_bytes: Counter,
     /// Bytes of disk that the next snapshots of this worker's shards need.
@@ -312,6 +314,7 @@ impl WorkerStats {
             shards_learning: self.shards_learning.get(),
             leaders_on_writer: self.leaders_on_writer.get(),
             copies_behind: self.copies_behind.get(),
+            read_leases: self.read_leases.get(),
             defrag_effort_percent: self.defrag.effort_percent.get(),
             defrag_current_ms: self.defrag.current_ms.get(),
             connected_clients: self.connected_clients.get(),

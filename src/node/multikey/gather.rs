@@ -3,8 +3,8 @@
 //! applied to the shards as effects.
 //!
 //! If all shards are unreplicated and on one worker, nothing can interleave and one log record
-//! holds all effects, so the command is atomic even across a crash. Any other case is a
-//! transaction.
+//! holds all effects, so the command is atomic even across a crash. A read-only script also runs here
+//! if the local replicas may answer all its keys at once. Any other case is a transaction.
 
 use ringfort_commands::internal::two_phase::Effect;
 use ringfort_commands::transactions::guards::Guard;
@@ -25,6 +25,7 @@ use crate::reply::io::{Forwarded, Gathered};
 use crate::request::caller::Caller;
 use crate::request::invocation::{ClientCall, Invocation};
 use crate::request::target::{ReplyTo, Waiter};
+use crate::shard::KeyToRead;
 
 const TOO_LARGE: &str =
     "ERR the values exceed the maximum size of a log record; the command was not applied";
@@ -68,6 +69,28 @@ pub(crate) fn route(host: &impl OffloadHost, keys: &[Vec<u8>]) -> GatherRoute {
     }
 }
 
+/// Whether the local replicas may answer a read of all these keys now.
+pub(crate) fn are_readable(host: &impl Dispatcher, call: &Invocation, keys: &[Vec<u8>]) -> bool {
+    let cx = host.cx();
+    keys.iter().all(|name| {
+        cx.place_here(cx.shard_of(name)).is_some_and(|place| {
+            let databases = &cx.shards[place].databases;
+            let hash = databases.keyspace(0).hash(name);
+            let mut numbers = databases_of(call, databases.in_use().len().max(1));
+            numbers.all(|database| {
+                host.may_read_key(
+                    place,
+                    KeyToRead {
+                        database,
+                        name,
+                        hash,
+                    },
+                )
+            })
+        })
+    })
+}
+
 /// Whether a shard is on this worker, unreplicated, and free of transaction locks.
 pub(crate) fn is_exclusive(cx: &Context, shard: u16) -> bool {
     let place = cx.place_here(shard);
@@ -87,6 +110,9 @@ pub(crate) fn has_exclusive_keys(cx: &Context, invocation: &Invocation) -> bool 
 pub(crate) fn run(host: &mut impl MultiKeyHost, call: &ClientCall) {
     let target = host.cx_mut().io.target_of(call);
     run_for(host, &call.invocation, target);
+    if call.invocation.caller.reads_alone && host.cx().io.is_waiting(call.conn) {
+        host.cx_mut().io.hold_next(&target);
+    }
 }
 
 /// Like [`run`], for any waiter.
@@ -95,8 +121,11 @@ pub(crate) fn run_for<H: MultiKeyHost>(host: &mut H, invocation: &Invocation, ta
         return host.run_as_transaction(invocation, target);
     }
     let keys = named_keys(invocation);
+    if invocation.caller.reads_alone && are_readable(host, invocation, &keys) {
+        return run_here(host, invocation, keys, target, true);
+    }
     match route(host, &keys) {
-        GatherRoute::Here => run_here(host, invocation, keys, target),
+        GatherRoute::Here => run_here(host, invocation, keys, target, false),
         GatherRoute::Transaction => host.run_as_transaction(invocation, target),
         GatherRoute::Worker(home) => {
             host.cx_mut().io.hold_next(&target);
@@ -117,20 +146,21 @@ pub(crate) fn run_for<H: MultiKeyHost>(host: &mut H, invocation: &Invocation, ta
     }
 }
 
-/// Runs a command that was routed [here](GatherRoute::Here). It still becomes a transaction if its
-/// values turn out to be large, or if it needs keys from elsewhere.
+/// Runs a command that was routed [here](GatherRoute::Here), or whose keys [`are_readable`]. It still
+/// becomes a transaction if its values turn out to be large, or if it needs keys from elsewhere.
 fn run_here<H: MultiKeyHost>(
     host: &mut H,
     invocation: &Invocation,
     mut keys: Keys,
     target: ReplyTo,
+    are_readable: bool,
 ) {
     let finds_keys = invocation.command.command.more_keys.is_some();
     let mut lookups = look_up(host.cx(), &keys, invocation.database);
     let may_change = |key: &KeyLookup| host.cx().shards[key.place].may_change(key.begun.hash);
     let mut is_here = true;
     // Earlier writes to the same keys must be applied first.
-    if finds_keys || lookups.iter().any(may_change) {
+    if !are_readable && (finds_keys || lookups.iter().any(may_change)) {
         host.flush();
         // Ending the turn may have started transactions that lock the keys.
         is_here = route(host, &keys) == GatherRoute::Here;

@@ -335,7 +335,9 @@ pub fn databases_of(invocation: &Invocation, count: usize) -> std::ops::Range<u1
     let command = invocation.command.command;
     let stays = command.stays_in_database;
     match command.run {
-        Run::Databases(_) if !stays.is_some_and(|stays| stays(&invocation.args)) => 0..count as u16,
+        Run::Databases(_) | Run::View(_) if !stays.is_some_and(|it| it(&invocation.args)) => {
+            0..count as u16
+        }
         _ => invocation.database..invocation.database + 1,
     }
 }

@@ -22,6 +22,7 @@ use crate::reply::io::Forwarded;
 use crate::request::invocation::{ClientCall, Invocation};
 use crate::request::look_ahead::{look_ahead, look_up};
 use crate::request::target::ReplyTo;
+use crate::shard::KeyToRead;
 
 /// Reading this many keys takes almost a millisecond.
 const KEYS_PER_TURN_MAX: usize = 2_000;
@@ -49,14 +50,26 @@ impl KeyLookup {
         Self { place, at, begun }
     }
 
-    /// The argument `at`, if its shard may be read here and now.
+    /// The argument `at`, if that key may be read here and now. Only the leader may decide from that
+    /// what a write does.
     #[inline]
-    pub(super) fn readable(host: &impl Dispatcher, args: &Args, at: usize) -> Option<Self> {
-        let (cx, key) = (host.cx(), args.at(at));
-        let shard = cx.shard_of(key);
-        let place = cx.place_here(shard)?;
-        let is_readable = host.local_read(place, shard) == LocalRead::Now;
-        is_readable.then(|| Self::new(cx, place, at, key))
+    pub(crate) fn readable(host: &impl Dispatcher, call: &Invocation, at: usize) -> Option<Self> {
+        let (cx, name) = (host.cx(), call.args.at(at));
+        let shard = cx.shard_of(name);
+        let lookup = Self::new(cx, cx.place_here(shard)?, at, name);
+        let (database, hash) = (call.database, lookup.begun.hash);
+        let is_readable = match call.command.is_write {
+            true => host.local_read(lookup.place, shard) == LocalRead::Now,
+            false => host.may_read_key(
+                lookup.place,
+                KeyToRead {
+                    database,
+                    name,
+                    hash,
+                },
+            ),
+        };
+        is_readable.then_some(lookup)
     }
 }
 
@@ -96,7 +109,7 @@ pub(crate) fn find_local_keys(
         true => !cx.events.misses,
         false => !invocation.caller.untouched && !cx.io.is_waiting(call.conn),
     };
-    let add = |at| KeyLookup::readable(host, &invocation.args, at).map(|key| keys.push(key));
+    let add = |at| KeyLookup::readable(host, invocation, at).map(|key| keys.push(key));
     may_run_now
         && has_independent_keys(invocation, merge)
         && (1..invocation.args.len()).try_for_each(add).is_some()

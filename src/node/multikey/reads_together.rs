@@ -19,8 +19,7 @@ const KEYS_MAX: usize = 16;
 pub(crate) fn find_keys(host: &impl Dispatcher, call: &ClientCall, keys: &mut LocalKeys) -> bool {
     let (command, args) = (call.invocation.command.command, &call.invocation.args);
     // SORT derives further keys from what it reads, and the guards of WATCH need their own shards.
-    let mut is_eligible = matches!(command.run, Run::Read(_))
-        && command.more_keys.is_none()
+    let mut is_eligible = call.invocation.command.reads_named_keys
         && !has_guards(command, args)
         && !call.invocation.caller.untouched
         && !host.cx().io.is_waiting(call.conn);
@@ -28,7 +27,7 @@ pub(crate) fn find_keys(host: &impl Dispatcher, call: &ClientCall, keys: &mut Lo
         return false;
     }
     for_each_key(command, args, |at, _| {
-        match KeyLookup::readable(host, args, at) {
+        match KeyLookup::readable(host, &call.invocation, at) {
             Some(key) if is_eligible && keys.len() < KEYS_MAX => keys.push(key),
             _ => is_eligible = false,
         }

@@ -15,6 +15,7 @@ use crate::request::invocation::{ClientCall, Invocation};
 use crate::request::target::ReplyTo;
 
 /// The shards that hold the keys of a command.
+#[derive(Clone, Copy)]
 pub enum TargetShards {
     None,
     One(u16),

@@ -14,7 +14,8 @@
 //! 4. Everything is invalidated whenever reports may have been lost: by a new leader, whose
 //!    predecessor may have failed before reporting; by a node whose link to another goes down or
 //!    comes back; and when a node acknowledges a tracking client late.
-//! 5. Followers can lag behind their leader's reports, so READONLY has no effect with tracking.
+//! 5. A follower with a read lease has each entry before the leader reports its keys, and answers
+//!    for them only after applying it. Other followers can lag, so READONLY has no effect here.
 //! 6. If there are too many keys to send or to keep, everything is invalidated.
 //!
 //! Invalidating everything sends `null`, as after FLUSHALL. Shards report this one by one, so it is

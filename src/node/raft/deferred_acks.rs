@@ -3,9 +3,9 @@
 //! A quorum commits an entry, so in a group of three one follower is enough. Messages to and from
 //! the other one are delayed by up to a millisecond, to share a frame with later traffic
 //! (`FrameBuilder::push_patient`). If the awaited follower is silent, a commit pays that delay
-//! once, or under load once in each direction.
+//! once, or under load once in each direction. A follower with a read lease is always awaited.
 
-use ringfort_cluster::replica::{Message, MessageType};
+use ringfort_cluster::replica::{LeaseMessage, Message, MessageType};
 use ringfort_cluster::{NodeId, ReplicaId};
 
 use crate::shard::Shard;
@@ -27,11 +27,14 @@ pub(super) fn is_awaited(
             if last != Some(shard.replica.last_index().get()) || !members.outgoing.is_empty() {
                 return true;
             }
+            if shard.replica.has_granted_read_lease(ReplicaId(message.to)) {
+                return true;
+            }
             let voters = members.voters.iter().filter_map(|&id| shard.node_of(id));
             members.voters.contains(&ReplicaId(message.to))
                 && is_in_quorum(voters, members.voters.len(), me, to, is_up)
         }
-        _ => true,
+        _ => !matches!(LeaseMessage::of(message), Some(LeaseMessage::Commit(_))),
     }
 }
 

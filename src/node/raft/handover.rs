@@ -65,11 +65,13 @@ impl RaftDriver {
     }
 }
 
-/// The number of groups still to be transferred after [`RaftDriver::start_handover`].
+/// The number of groups whose leadership or read lease is still to be given up after
+/// [`RaftDriver::start_handover`].
 pub fn groups_remaining(host: &mut impl RaftHost) -> usize {
     let parts = host.raft_parts();
     let has_started = (parts.raft.handover.as_ref()).is_some_and(|it| it.has_started);
     let remains = |place: &usize| match has_started {
+        _ if parts.cx.shards[*place].replica.has_requested_read_lease() => true,
         true => parts.cx.shards[*place].standing.is_leaving,
         false => successor(&parts, *place).is_some(),
     };

@@ -2,11 +2,12 @@
 
 use bytes::Bytes;
 use ringfort_cluster::replica::wire::{judge, MessageReader, MessageVerdict, Mine, Packet};
-use ringfort_cluster::replica::Message;
+use ringfort_cluster::replica::{LeaseMessage, Message};
 use ringfort_cluster::{Monotonic, NodeId, Replica, ReplicaId, ShardId};
 
 use super::deferred_acks::is_awaited;
 use super::{leadership, RaftHost, RaftParts};
+use crate::os::clock::steady_at;
 use crate::reply::io::Message as WorkerMessage;
 
 /// A worker's Raft channels to other nodes.
@@ -120,7 +121,11 @@ fn deliver(host: &mut impl RaftHost, place: usize, from: NodeId, packet: Packet,
             if shard.node_of(envelope.from).is_none() {
                 shard.standing.nodes.push((envelope.from, from));
             }
+            let is_grant = matches!(LeaseMessage::of(&message), Some(LeaseMessage::Grant { .. }));
             shard.replica.step(message, now);
+            if is_grant {
+                shard.follow_leader_clock(steady_at(now));
+            }
             leadership::refresh(host, place);
             host.cx_mut().mark_ready(place);
         }
@@ -137,10 +142,12 @@ fn deliver(host: &mut impl RaftHost, place: usize, from: NodeId, packet: Packet,
 
 /// Queues the messages that the replica at `place` has put into the turn's outputs.
 pub(super) fn send_outputs(mut parts: RaftParts, place: usize) {
-    let (me, shard) = (parts.cx.shared.node_id(), &mut parts.cx.shards[place]);
+    let (me, now) = (parts.cx.shared.node_id(), parts.cx.now());
+    let shard = &mut parts.cx.shards[place];
     // A fenced replica sends no heartbeats or votes, so the others elect a leader that can serve.
     let is_fenced = parts.raft.healing.fences(shard);
-    for message in parts.cx.turn.outputs.messages.drain(..) {
+    for mut message in parts.cx.turn.outputs.messages.drain(..) {
+        LeaseMessage::stamp(&mut message, || shard.read_clock(now).0);
         let to = ReplicaId(message.to);
         let is_sent = match (shard.node_of(to), &mut parts.transport) {
             (Some(node), Some(transport)) if !is_fenced => {

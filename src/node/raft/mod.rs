@@ -12,6 +12,7 @@ pub mod leadership;
 pub mod liveness;
 pub mod messages;
 pub mod meta;
+mod read_leases;
 pub mod recover;
 pub mod replicas;
 pub mod suspects;
@@ -44,6 +45,7 @@ pub struct RaftDriver {
     pub contacts: liveness::NodeContacts,
     /// Set while the worker gives up all its leaderships.
     handover: Option<handover::Handover>,
+    readers: read_leases::Readers,
     installation: install::Installation,
     gc: ReplicaGc,
     /// Lagging followers of the shards led here at the last count; `None` after a membership
@@ -111,6 +113,7 @@ impl RaftDriver {
             healing: healing::Healing::new(topology),
             contacts: Default::default(),
             handover: None,
+            readers: Default::default(),
             installation: Default::default(),
             gc: ReplicaGc::default(),
             lagging_followers: None,
@@ -175,6 +178,7 @@ pub(crate) fn tick(host: &mut impl RaftHost) -> Monotonic {
     let now = host.cx_mut().refresh_monotonic();
     healing::tick(host, now);
     liveness::excuse_loaded_nodes(host.raft_parts());
+    read_leases::tick(host.raft_parts(), now);
     let is_skewed = host.cx().shared.clock_check.is_far();
     for place in 0..host.cx().shards.len() {
         let shard = &mut host.cx_mut().shards[place];
@@ -206,7 +210,7 @@ pub(crate) fn take_ready_replicas(cx: &mut Context, active: &mut Vec<usize>) {
 }
 
 /// Acts on the outputs of the replica at `place`: messages to send, followers that need a
-/// snapshot, and a snapshot to install.
+/// snapshot, a snapshot to install, and new entries.
 pub(crate) fn handle_outputs(host: &mut impl RaftHost, place: usize) {
     messages::send_outputs(host.raft_parts(), place);
     let RaftParts { cx, snapshots, .. } = host.raft_parts();
@@ -216,6 +220,8 @@ pub(crate) fn handle_outputs(host: &mut impl RaftHost, place: usize) {
     if let Some(snapshot) = cx.turn.outputs.snapshot.take() {
         install::replace_data(host, place, &snapshot);
     }
+    let cx = host.cx_mut();
+    cx.shards[place].note_unapplied(&cx.turn.outputs.entries);
 }
 
 /// Pauses followers before the disk is full, and resumes them: they cannot refuse entries.

@@ -258,6 +258,12 @@ impl ReplyRouter {
         self.outbox_of(conn).is_some_and(Outbox::is_waiting)
     }
 
+    /// See [`Outbox::may_read`].
+    #[inline(always)]
+    pub(crate) fn may_read(&self, conn: ConnKey, slot: u16) -> bool {
+        self.outbox_of(conn).is_none_or(|it| it.may_read(slot))
+    }
+
     /// The client of a connection, unless it has been closed.
     pub(crate) fn client(&self, conn: ConnKey) -> Option<&Arc<Client>> {
         self.outboxes().entry(conn)?.client.as_ref()

@@ -5,6 +5,7 @@ use ringfort_store::word;
 use slab::Slab;
 
 use super::backlog::ReplyBacklog;
+use super::in_flight::SlotsInFlight;
 use super::order::{CommandOrder, Footprint};
 use super::pieces::{WaitingReply, SHARED_BYTES_MIN};
 use crate::request::target::Seq;
@@ -73,6 +74,7 @@ pub struct Sequencing {
 pub struct Outbox {
     pub sequencing: Sequencing,
     pub(crate) order: CommandOrder,
+    in_flight: SlotsInFlight,
     /// Replies are translated to the memcached protocol, so all must pass through `out`.
     pub is_translated: bool,
     /// Large replies, and output that the socket did not accept. It precedes `out`.
@@ -196,6 +198,22 @@ impl Outbox {
             shard,
             signals,
         )
+    }
+
+    /// Whether a read of this hash slot may run now, before the unanswered commands.
+    #[inline(always)]
+    pub(crate) fn may_read(&self, slot: u16) -> bool {
+        let next = self.next_place().0;
+        !self.is_waiting() || self.in_flight.is_free(self.first_unanswered(), next, slot)
+    }
+
+    /// Records the hash slot of a command that has just been dispatched, if it has reserved the
+    /// reply `seq`. Without a slot, it has already run.
+    #[inline]
+    pub(crate) fn note_slot(&mut self, seq: Seq, slot: Option<u16>) {
+        if self.is_waiting() && self.next_place().0 == seq.0 + 1 {
+            self.in_flight.record(self.first_unanswered(), seq.0, slot);
+        }
     }
 
     /// Drops the first `bytes` of `out`, which were sent, and moves the rest to the backlog.

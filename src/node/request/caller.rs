@@ -13,6 +13,8 @@ pub struct Caller {
     pub led_only: bool,
     /// The client has sent nothing after this command so far.
     pub is_last: bool,
+    /// It only reads, and its connection has no other command in flight until it is answered.
+    pub reads_alone: bool,
     /// The command is part of a transaction that has begun, so `maxmemory` does not reject it.
     pub has_begun: bool,
     /// The client's ID if it uses CLIENT TRACKING NOLOOP ([`Session::author`]).

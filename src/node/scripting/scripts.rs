@@ -7,6 +7,7 @@ use ringfort_commands::{registry, Call, CommandError, Pending, Registered, Sessi
 use ringfort_protocol::{Args, OwnedArgs, Reply};
 
 use super::ScriptHost;
+use crate::multikey::gathered::named_keys;
 use crate::multikey::spread::{target_shards, TargetShards};
 use crate::multikey::{gather, scratch};
 use crate::request::invocation::{ClientCall, Invocation};
@@ -36,7 +37,11 @@ pub(crate) fn run(host: &mut impl ScriptHost, session: &Session, call: &ClientCa
     };
     let mut prepared = prepare(host, session, invocation, defer);
     let finds_keys = (prepared.as_ref()).is_ok_and(|it| finds_keys(host, invocation, it));
-    if finds_keys && defer != Defer::Always {
+    let runs_locally = (prepared.as_ref()).is_ok_and(|it| reads_locally(host, call, it, shards));
+    let mut call = *call;
+    call.invocation.caller.reads_alone = runs_locally;
+    let call = &call;
+    if (finds_keys || runs_locally) && defer != Defer::Always {
         prepared = prepare(host, session, invocation, Defer::Always);
     }
     let cx = host.cx_mut();
@@ -57,6 +62,9 @@ pub(crate) fn run(host: &mut impl ScriptHost, session: &Session, call: &ClientCa
     };
     let args = script.args.as_ref().map(OwnedArgs::as_args);
     let call = &call.with(script.command, args.unwrap_or(invocation.args));
+    if runs_locally {
+        return gather::run(host, call);
+    }
     cx.io.outbox(call.conn).sequencing.waits |= script.may_be_put_off;
     let shards = match shards {
         // A single shard has every key that the script may use.
@@ -91,6 +99,32 @@ fn finds_keys(host: &impl ScriptHost, invocation: &Invocation, script: &Prepared
     !script.names_its_keys && !invocation.caller.led_only && host.cx().reader.map.shards() > 1
 }
 
+/// Whether a read-only script can run on copies from the local replicas, where it would otherwise go
+/// to another node or become a transaction.
+fn reads_locally(
+    host: &impl ScriptHost,
+    call: &ClientCall,
+    script: &PreparedEval,
+    shards: TargetShards,
+) -> bool {
+    let (cx, caller) = (host.cx(), call.invocation.caller);
+    let has_shortcut = match shards {
+        TargetShards::One(shard) => script.names_its_keys && cx.shared.leadership.leads(shard),
+        TargetShards::None => script.names_its_keys,
+        TargetShards::Several => false,
+    };
+    let is_eligible = !script.command.is_write && !has_shortcut && !caller.led_only;
+    let invocation = Invocation {
+        command: script.command,
+        ..call.invocation
+    };
+    is_eligible
+        && cx.turn.is_distributed
+        && cx.reader.map.shards() > 1
+        && !cx.io.is_waiting(call.conn)
+        && gather::are_readable(host, &invocation, &named_keys(&call.invocation))
+}
+
 /// Runs a script that [`finds_keys`], with the keys that its recent calls have used.
 fn run_with_undeclared_keys(
     host: &mut impl ScriptHost,
@@ -104,7 +138,7 @@ fn run_with_undeclared_keys(
     let usual = (script.sha).and_then(|sha| predictor.with_usual_keys(&sha, &args.as_args()));
     let args = usual.unwrap_or(args);
     let call = &call.with(script.command, args.as_args());
-    if pipeline::is_kept(cx, session) {
+    if pipeline::is_kept(cx, session) && !call.invocation.caller.reads_alone {
         let facts = ScriptFacts {
             finds_keys: true,
             is_slow: script.sha.is_none_or(|sha| predictor.takes_long(&sha)),

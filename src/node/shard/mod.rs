@@ -8,6 +8,7 @@ pub mod echoes;
 pub(crate) mod image;
 mod large_apply;
 pub mod large_write;
+mod leased_reads;
 pub mod locks;
 mod pending;
 mod reads;
@@ -17,6 +18,7 @@ pub mod staged;
 pub mod standing;
 mod steps;
 mod time;
+mod unapplied_keys;
 pub mod values;
 pub mod wanted;
 mod zero_copy;
@@ -34,6 +36,7 @@ use ringfort_protocol::Args;
 use ringfort_store::{prefetch, Databases, Timestamp};
 
 pub use large_apply::{Applied, LargeApply};
+pub use leased_reads::KeyToRead;
 pub use pending::PendingCommand;
 use pending::{hash_of, push_args, Added, Commands};
 pub(crate) use reads::answer_up_to;
@@ -116,6 +119,7 @@ pub struct Shard {
     /// How far the shard's time is ahead of this node's steady clock.
     ahead_ms: i64,
     pub databases: Databases,
+    leased_reads: leased_reads::LeasedReads,
     pub replica: Replica,
     /// The members of the group, as of `applied`.
     pub membership: Membership,
@@ -167,6 +171,7 @@ impl Shard {
             last_clock,
             ahead_ms: 0,
             leader_clock: time::LeaderClock::default(),
+            leased_reads: Default::default(),
             non_creating: 0,
             commits: commits::RecentCommits::default(),
             applied_clock: last_clock,
@@ -301,7 +306,7 @@ impl Shard {
         clock: Timestamp,
         topology: Option<Topology>,
     ) {
-        self.paused = None;
+        (self.paused, self.leased_reads) = Default::default();
         self.applied = (meta.index, meta.term);
         self.snapshot_index = meta.index;
         self.membership = meta.membership;
@@ -317,7 +322,7 @@ impl Shard {
     /// Drops the data and the replica. No command may be pending.
     pub(crate) fn vacate(&mut self, empty: Databases, placeholder: Replica) {
         self.replica = placeholder;
-        self.paused = None;
+        (self.paused, self.leased_reads) = Default::default();
         self.membership = self.replica.membership();
         let mut before = std::mem::replace(&mut self.databases, empty);
         self.databases.take_over(&mut before);

@@ -92,6 +92,7 @@ impl Shard {
             let checks = self.leader_clock.in_sync.saturating_add(1);
             self.leader_clock.in_sync = if is_in_sync { checks } else { 0 };
             self.ahead_ms = self.leader_clock.offset.ahead_ms(by_wall);
+            self.follow_leader_clock(now);
             return None;
         }
         let missing = by_wall.saturating_sub(self.ahead_ms);

@@ -185,6 +185,7 @@ impl Worker {
             shard.replica.applied(index);
             if !shard.standing.leads {
                 shard.observe_stamp(steady_clock());
+                shard.note_applied();
             }
             self.evictor.note_changed(place);
         }

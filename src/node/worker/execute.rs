@@ -6,12 +6,12 @@ use ringfort_store::BegunLookup;
 
 use super::Worker;
 use crate::context::{Context, Dispatcher, LocalRead};
-use crate::dispatch::local_read::local_read;
+use crate::dispatch::local_read::{local_read, may_read_key};
 use crate::dispatch::plan::{plan, plan_by_keys, plan_on_shard, plan_write, Paths, Plan};
 use crate::dispatch::{noop_writes, observe};
 use crate::forward::unblock::WaiterId;
 use crate::multikey::cost::has_many_keys;
-use crate::multikey::many_keys::{self, LocalKeys};
+use crate::multikey::many_keys::{self, KeyLookup, LocalKeys};
 use crate::multikey::{gather, random_key, reads_together, scan, scratch, snapshot_reads, spread};
 use crate::offload::large_reads;
 use crate::reply::io::{Forwarded, Message};
@@ -19,7 +19,7 @@ use crate::request::invocation::{ClientCall, Invocation};
 use crate::request::reader::PreparedCommand;
 use crate::request::target::{ReplyTo, Waiter};
 use crate::scripting::scripts;
-use crate::shard::PendingCommand;
+use crate::shard::{KeyToRead, PendingCommand, ReplySink};
 use crate::txn::multi::{EXEC_OOM, OOM};
 use crate::txn::pipeline::{self, ScriptFacts};
 use crate::txn::{contention, steps};
@@ -47,12 +47,17 @@ impl Worker {
         match prepared.shard().filter(|_| command.runs_on_shards) {
             Some(shard) => {
                 session.wrote |= u64::from(command.is_write) << (shard % 64);
-                if pipeline::is_kept(&self.cx, session)
-                    && pipeline::defers_simple(self, session, call, shard)
-                {
-                    return;
+                let is_kept = pipeline::is_kept(&self.cx, session);
+                let seq = is_kept.then(|| self.cx.io.outbox(call.conn).next_place());
+                let is_deferred = is_kept && pipeline::defers_simple(self, session, call, shard);
+                if !is_deferred {
+                    self.execute_on_shard(plan, call, prepared.key());
                 }
-                self.execute_on_shard(plan, call, prepared.key());
+                if let Some(seq) = seq {
+                    let has_run = !is_deferred && matches!(plan, Plan::Read { .. });
+                    let slot = (!has_run).then_some(prepared.slot);
+                    self.cx.io.outbox(call.conn).note_slot(seq, slot);
+                }
             }
             None => self.run_without_single_key(plan, session, *call, &mut keys),
         }
@@ -176,6 +181,7 @@ impl Worker {
         }
         match plan {
             Plan::Read { place } => self.read(call, place, key),
+            Plan::ReadOnWorker(shard) => self.read_on_worker(call, shard),
             Plan::Append { place, hash } => self.append(call, place, hash),
             Plan::Shard(shard) => {
                 let target = self.cx.io.target_of(call);
@@ -191,6 +197,10 @@ impl Worker {
     #[inline(always)]
     fn read(&mut self, call: &ClientCall, place: usize, key: Option<BegunLookup>) {
         let (cx, invocation) = (&mut self.cx, &call.invocation);
+        if cx.io.outbox(call.conn).is_waiting() {
+            let target = cx.io.target_of(call);
+            return self.read_for(invocation, place, key, target);
+        }
         let (command, database) = (invocation.command, invocation.database);
         let (seed, now, proto) = (cx.rng.next_u64(), cx.now(), invocation.caller.proto);
         let read = cx.shards[place].read_call(invocation.args, database, now, seed, proto);
@@ -202,6 +212,44 @@ impl Worker {
         let pending = PendingCommand::read(cx.io.target_of(call), command, database);
         cx.shards[place].offload_read(pending, &read, &mut cx.io);
         large_reads::start_queued(self);
+    }
+
+    /// Reads the applied state now, for a reply that cannot go straight to its connection.
+    #[inline(never)]
+    pub(super) fn read_for(
+        &mut self,
+        invocation: &Invocation,
+        place: usize,
+        key: Option<BegunLookup>,
+        target: ReplyTo,
+    ) {
+        let (cx, command, args) = (&mut self.cx, invocation.command, invocation.args);
+        let (seed, now, database) = (cx.rng.next_u64(), cx.now(), invocation.database);
+        let (shard, mut out) = (&mut cx.shards[place], cx.io.buffers.take());
+        let read = shard.read_call(args, database, now, seed, target.proto);
+        let pending = PendingCommand::read(target, command, database);
+        let is_answered = shard.read_at(command, &read, key.zip(command.single_key), &mut out);
+        match is_answered {
+            true => cx.io.reply(&pending, &args, &out),
+            false => shard.offload_read(pending, &read, &mut cx.io),
+        }
+        cx.io.buffers.give_back(out);
+        cx.flush_wanted |= target.worker != cx.number;
+        if !is_answered {
+            large_reads::start_queued(self);
+        }
+    }
+
+    #[inline(never)]
+    fn read_on_worker(&mut self, call: &ClientCall, shard: u16) {
+        let request = Forwarded::new(&call.invocation, shard, self.cx.io.target_of(call));
+        self.task(self.cx.worker_of(shard), move |there| {
+            let (invocation, at) = (request.invocation(), request.command.single_key);
+            match at.and_then(|at| KeyLookup::readable(there, &invocation, at)) {
+                Some(key) => there.read_for(&invocation, key.place, None, request.target),
+                None => there.run_forwarded(&request),
+            }
+        });
     }
 
     /// [`Worker::join_turn`] for a plain write. The reply target is built in its final place:
@@ -416,6 +464,14 @@ impl Dispatcher for Worker {
     fn local_read(&self, place: usize, shard: u16) -> LocalRead {
         let (replica, now) = (&self.cx.shards[place], self.cx.monotonic());
         local_read(replica, shard, &self.raft.healing, &self.forwarding, now)
+    }
+
+    #[inline(always)]
+    fn may_read_key(&self, place: usize, key: KeyToRead) -> bool {
+        let (shard, now) = (&self.cx.shards[place], self.cx.monotonic());
+        // Only a leader publishes key-miss events.
+        may_read_key(shard, key, &self.raft.healing, &self.forwarding, now)
+            && (!self.cx.events.misses || shard.leads())
     }
 
     #[inline]

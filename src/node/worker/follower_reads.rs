@@ -4,16 +4,13 @@
 //! read as missing by this node's clock, and are not removed (invariant 3).
 
 use ringfort_cluster::{Monotonic, Slot};
-use ringfort_commands::{Flags, Run, Session};
+use ringfort_commands::{Flags, Session};
 
 use super::Worker;
 use crate::context::{Context, Dispatcher};
 use crate::dispatch::cluster_port::Slots;
-use crate::offload::large_reads;
 use crate::reply::io::Forwarded;
-use crate::request::invocation::{ClientCall, Invocation};
-use crate::request::target::ReplyTo;
-use crate::shard::PendingCommand;
+use crate::request::invocation::ClientCall;
 
 /// Proofs are renewed for this long after the last follower read or READONLY.
 const RENEW_FOR_US: u64 = 10_000_000;
@@ -41,9 +38,8 @@ impl FollowerReads {
 /// Answers a read from this node's replica. False, with nothing done, if that is not possible.
 pub(super) fn run(worker: &mut Worker, session: &Session, call: &ClientCall) -> bool {
     let (invocation, command) = (&call.invocation, call.invocation.command.command);
-    let is_plain_read = matches!(command.run, Run::Read(_))
-        && !command.flags.has(Flags::CLUSTER_LIMITED)
-        && command.more_keys.is_none();
+    let is_plain_read =
+        invocation.command.reads_named_keys && !command.flags.has(Flags::CLUSTER_LIMITED);
     let shard = match Slots::of(invocation.command, &invocation.args) {
         Slots::One(slot) if is_plain_read && staleness_us(&worker.cx) > 0 => {
             worker.cx.reader.map.shard_of(Slot(slot)).0
@@ -60,7 +56,7 @@ pub(super) fn run(worker: &mut Worker, session: &Session, call: &ClientCall) -> 
     let may_read = is_fresh(worker, shard);
     if may_read {
         let target = worker.cx.io.target_of(call);
-        read(worker, invocation, shard, target);
+        worker.read_for(invocation, worker.cx.place(shard), None, target);
     }
     may_read
 }
@@ -68,7 +64,7 @@ pub(super) fn run(worker: &mut Worker, session: &Session, call: &ClientCall) -> 
 fn run_for_other_worker(worker: &mut Worker, request: &Forwarded, is_tls: bool) {
     let (invocation, target) = (request.invocation(), request.target);
     if is_fresh(worker, request.shard) {
-        return read(worker, &invocation, request.shard, target);
+        return worker.read_for(&invocation, worker.cx.place(request.shard), None, target);
     }
     let (cx, args) = (&mut worker.cx, &invocation.args);
     match cx
@@ -79,21 +75,6 @@ fn run_for_other_worker(worker: &mut Worker, request: &Forwarded, is_tls: bool) 
         // This node has become the leader.
         None => worker.run_forwarded(request),
     }
-}
-
-fn read(worker: &mut Worker, invocation: &Invocation, shard: u16, target: ReplyTo) {
-    let cx = &mut worker.cx;
-    let (seed, now, place) = (cx.rng.next_u64(), cx.now(), cx.place(shard));
-    let (command, args, database) = (invocation.command, invocation.args, invocation.database);
-    let (shard, mut out) = (&mut cx.shards[place], Vec::new());
-    let call = shard.read_call(args, database, now, seed, invocation.caller.proto);
-    if shard.read_at(command, &call, None, &mut out) {
-        cx.io.count_reply(command, &args, database, &out, &target);
-        return cx.io.complete_with(target, out);
-    }
-    let pending = PendingCommand::read(target, command, database);
-    shard.offload_read(pending, &call, &mut cx.io);
-    large_reads::start_queued(worker);
 }
 
 /// Whether the applied state is within the staleness bound. Also keeps the proof renewed.

@@ -64,6 +64,26 @@ impl Keyspace {
         Timestamp(self.wall_ms(now))
     }
 
+    /// Whether a key or one of its fields may have expired at the time that `horizon` gives. The key
+    /// has this hash.
+    #[inline]
+    pub fn may_expire_by(
+        &self,
+        key: &[u8],
+        hash: u64,
+        horizon: impl FnOnce() -> Timestamp,
+    ) -> bool {
+        let has_fields = !self.fields.first.is_empty();
+        if self.len_with_deadline() == 0 && !has_fields {
+            return false;
+        }
+        self.table.find(hash, key).is_some_and(|(_, entry)| {
+            let (horizon, field) = (horizon(), has_fields.then(|| deadline_bound(entry)));
+            entry.deadline().is_some_and(|at| at <= horizon)
+                || (field.flatten()).is_some_and(|at| at <= self.wall_now(horizon))
+        })
+    }
+
     /// Number of hashes with fields that have a deadline.
     pub fn len_with_field_deadline(&self) -> usize {
         self.fields.first.len()
