@@ -5,6 +5,7 @@ mod cluster_port;
 mod cluster_settings;
 mod functions;
 mod leader_placement;
+mod local_reads;
 mod new_addresses;
 mod new_cluster;
 mod nodes_down;

@@ -1,5 +1,5 @@
 //! Deliberate bugs, which show that the simulation finds what it claims to find. Most are in the
-//! node's own code, marked `planted!(Name)`; the three at the end of the list are made from outside.
+//! node's own code, marked `planted!(Name)`; those at the end of the list are made from outside.
 
 use ringfort::durability::DurabilityMode;
 use ringfort_cluster::controller::{carry_out, BegunOrder, Order, OrderRefused, Task};
@@ -7,7 +7,7 @@ use ringfort_cluster::replica::MembershipChange;
 use ringfort_cluster::sim::Mistake;
 use ringfort_cluster::{Monotonic, Replica};
 
-use crate::plan::{Fault, Plan, MILLISECOND, SECOND, VOTERS};
+use crate::plan::{Fault, Plan, DRIFT_PPM_MAX, MILLISECOND, SECOND, VOTERS};
 
 macro_rules! bugs {
     ($($(#[$doc:meta])* $name:ident,)*) => {
@@ -44,6 +44,16 @@ bugs! {
     ReadFromFollower,
     /// A leader serves reads while it transfers its leadership.
     LeaseKeptInTransfer,
+    /// A follower's read lease does not expire.
+    ReadLeaseNeverEnds,
+    /// A lease holder answers for keys that its unapplied entries change.
+    UnappliedWriteIgnored,
+    /// It answers for the keys of staged and prepared transactions.
+    UndecidedKeyRead,
+    /// Its own clock decides whether a key has expired.
+    ExpiryJudgedByFollower,
+    /// A local read does not wait for its connection's write to the same key.
+    ReadOvertakesWrite,
 
     // Forwarding.
     /// A forwarded write whose outcome is unknown is sent again.
@@ -160,6 +170,10 @@ bugs! {
     ReplicaIdReused,
     /// A leader proposes a change of several voters as several changes at once.
     ChangeUncheckedForOthers,
+    /// A leader commits entries that a lease holder lacks.
+    CommitIgnoresReadLeases,
+    /// It transfers its leadership while followers hold read leases.
+    TransferIgnoresReadLeases,
 }
 
 impl Bug {
@@ -172,7 +186,7 @@ impl Bug {
         (plan.founders, plan.spares, plan.shards) = (VOTERS, 0, 1);
         (plan.calm_at, plan.fault_every) = (10 * SECOND, 700 * MILLISECOND);
         (plan.watchers, plan.pipeliners, plan.two_phase_machines) = (0, 0, 0);
-        (plan.has_large_values, plan.is_strict) = (false, false);
+        (plan.has_large_values, plan.is_strict, plan.expiry_readers) = (false, false, 0);
         plan.downtime_ms_max = 1000;
         let busy = |plan: &mut Plan| (plan.clients, plan.think_us) = (6, 30 * MILLISECOND);
         plan.faults = match self {
@@ -192,6 +206,34 @@ impl Bug {
                     LeaseKeptInTransfer => vec![TransferCutOff],
                     _ => vec![Pause, LeaderCutOff],
                 }
+            }
+            ReadLeaseNeverEnds | UnappliedWriteIgnored | CommitIgnoresReadLeases => {
+                (plan.clients, plan.keys, plan.think_us) = (6, 1, 30 * MILLISECOND);
+                plan.calm_at = 6 * SECOND;
+                vec![Partition]
+            }
+            // A holder must be cut off just before a transfer between the other two.
+            TransferIgnoresReadLeases => {
+                (plan.clients, plan.keys, plan.think_us) = (10, 1, 30 * MILLISECOND);
+                (plan.calm_at, plan.fault_every) = (6 * SECOND, 150 * MILLISECOND);
+                vec![Partition, Transfer, Transfer]
+            }
+            UndecidedKeyRead => {
+                (plan.has_transactions, plan.shards) = (true, 2);
+                (plan.clients, plan.think_us) = (8, 20 * MILLISECOND);
+                plan.calm_at = 4 * SECOND;
+                vec![Partition]
+            }
+            ExpiryJudgedByFollower => {
+                (plan.expiry_readers, plan.clients) = (6, 0);
+                (plan.think_us, plan.calm_at) = (20 * MILLISECOND, 4 * SECOND);
+                plan.drift_ppm = DRIFT_PPM_MAX;
+                vec![ClockJump]
+            }
+            ReadOvertakesWrite => {
+                (plan.has_counter, plan.think_us) = (true, 10 * MILLISECOND);
+                plan.calm_at = 4 * SECOND;
+                vec![Transfer]
             }
             ForwardOvertakes => {
                 (plan.has_counter, plan.think_us) = (true, 10 * MILLISECOND);
@@ -310,6 +352,16 @@ impl Bug {
                 vec![Join, Leave, Join]
             }
         };
+    }
+}
+
+/// [`Bug::CommitIgnoresReadLeases`] and [`Bug::TransferIgnoresReadLeases`].
+pub fn forget_read_leases(bug: Option<Bug>, replica: &mut Replica) {
+    let is_transferring = replica.transferring_to().is_some();
+    if bug == Some(Bug::CommitIgnoresReadLeases)
+        || bug == Some(Bug::TransferIgnoresReadLeases) && is_transferring
+    {
+        replica.forget_read_leases(Mistake::on_purpose());
     }
 }
 

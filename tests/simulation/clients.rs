@@ -9,6 +9,7 @@ mod pipelines;
 mod queues;
 mod registers;
 mod replies;
+mod short_lived;
 mod twins;
 mod unchecked;
 mod watches;
@@ -29,6 +30,7 @@ use pipelines::PipelineStep;
 use queues::{QueueCall, Queues};
 use registers::{RegisterCalls, Registers};
 use replies::{Outcome, Reply};
+use short_lived::{ShortLived, ShortLivedCall};
 use twins::TwinsCall;
 use watches::WatchCall;
 
@@ -126,6 +128,7 @@ enum Call {
     Job(JobCall),
     Pipeline(Vec<PipelineStep>),
     Rescue,
+    ShortLived(ShortLivedCall),
     Counter {
         is_increment: bool,
     },
@@ -170,6 +173,8 @@ enum Role {
     Consumer,
     Cache,
     Watcher,
+    /// Reads a key while it expires.
+    ExpiryReader,
     /// Sends pipelines whose commands depend on their order.
     Pipeliner,
     /// Takes the jobs that pipeliners push to a queue, and looks for their data.
@@ -213,6 +218,7 @@ pub struct Clients {
     ledger: Option<Ledger>,
     queues: Queues,
     jobs: Jobs,
+    short_lived: ShortLived,
     /// The hash tag of each shard.
     tags: Vec<String>,
     /// Numbers the keys and values that are used only once.
@@ -231,6 +237,7 @@ impl Clients {
             ledger: plan.has_transactions.then(|| Ledger::new(&plan)),
             queues: Queues::new(&plan),
             jobs: Jobs::new(&plan),
+            short_lived: ShortLived::default(),
             tags: (0..plan.shards.into())
                 .map(|it| tag_in_shard(plan.shards, it))
                 .collect(),
@@ -249,6 +256,7 @@ impl Clients {
                 Role::Watcher,
                 plan.watchers * usize::from(plan.has_transactions),
             ))
+            .chain(std::iter::repeat_n(Role::ExpiryReader, plan.expiry_readers))
             .chain(std::iter::repeat_n(Role::Pipeliner, plan.pipeliners))
             .chain((0..2).map(Role::JobTaker).filter(|_| plan.pipeliners > 0))
             .chain(plan.cache_policy.map(|_| Role::Cache));
@@ -314,7 +322,7 @@ impl Clients {
     fn think(&mut self, client: usize, context: &mut Context) {
         let think_us = match self.clients[client].role {
             _ if self.clients[client].follow_up.is_some() => FOLLOW_UP_US_MAX,
-            Role::JobTaker(_) => context.plan.think_us / 4,
+            Role::JobTaker(_) | Role::ExpiryReader => context.plan.think_us / 4,
             Role::Counter => context.plan.think_us / 2,
             // Consumers block only if they keep up with it.
             Role::Producer => context.plan.think_us * 3,
@@ -426,6 +434,7 @@ impl Clients {
             }
             (Role::Producer, _) => self.queues.push(rng.index(self.queues.count()), rng),
             (Role::Consumer, _) => self.queues.pop(rng),
+            (Role::ExpiryReader, _) => self.short_lived.next(unique, now, rng),
             (Role::Cache, _) => unchecked::on_cache(rng),
             (Role::Watcher, ledger) => {
                 let ledger = ledger.as_ref().expect("watchers use its accounts");
@@ -568,6 +577,7 @@ impl Clients {
                 next.map(|next| follow_up = next)
             }
             Call::Pipeline(steps) => pipelines::record(steps, &replies, context),
+            Call::ShortLived(call) => self.short_lived.record(*call, &outcome, context),
             Call::Rescue => expiry::record(&replies, context),
             Call::Counter { is_increment } => {
                 connection.record_counter(*is_increment, &outcome, context)

@@ -32,13 +32,15 @@ const FAILURES_MAX: usize = 20;
 const BUG_SEEDS_MAX: u64 = 1000;
 
 /// What must happen in an ordinary test run, or the checks would pass for lack of work.
-const MUST_HAPPEN: [&str; 28] = [
+const MUST_HAPPEN: &[&str] = &[
     "snapshots",
     "snapshots received",
     "replicas started",
     "unknown",
     "refused",
     "fast-path reads",
+    "ticks with a read lease",
+    "expiries seen",
     "fast-path writes",
     "forward frames",
     "transactions",

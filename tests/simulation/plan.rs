@@ -13,7 +13,7 @@ pub const SECOND: Micros = 1000 * MILLISECOND;
 /// The Raft tick of production.
 pub const TICK_US: Micros = 50 * MILLISECOND;
 /// Two clocks may differ by twice this, which is just within the 10 % margin of a lease.
-const DRIFT_PPM_MAX: u64 = 45_000;
+pub const DRIFT_PPM_MAX: u64 = 45_000;
 
 const CACHE_POLICIES: [&str; 5] = [
     "allkeys-lru",
@@ -128,6 +128,8 @@ pub struct Plan {
     pub watchers: usize,
     /// Clients that check the order within their pipelines.
     pub pipeliners: usize,
+    /// Clients that read a key while it expires.
+    pub expiry_readers: usize,
     /// `pipeline-order strict`.
     pub is_strict: bool,
     /// A client sends increments without waiting for replies, and checks their order.
@@ -197,6 +199,7 @@ impl Plan {
             watchers: rng.index(2),
             pipeliners: [0, 0, 0, 2][rng.index(4)],
             is_strict: rng.one_in(4),
+            expiry_readers: [0, 0, 0, 3][rng.index(4)],
         };
         if plan.has_transactions || plan.pipeliners > 0 {
             plan.shards = plan.shards.max(2);

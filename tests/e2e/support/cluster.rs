@@ -19,6 +19,11 @@ pub fn ask(connection: &mut TestConnection, words: &[&str]) -> String {
     }
     let sent = connection.0.get_mut().write_all(request.as_bytes());
     sent.expect("the node listens");
+    next_reply(connection)
+}
+
+/// The next line that a node has sent, or the text of a string.
+pub fn next_reply(connection: &mut TestConnection) -> String {
     let mut line = String::new();
     connection.0.read_line(&mut line).expect("a reply");
     let line = line.trim_end();

@@ -21,7 +21,7 @@ use ringfort_cluster::{Epoch, NodeId, ReplicaId, Term};
 
 use super::connection::Connection;
 use super::snapshots::Transfer;
-use crate::bugs::{change_voters_one_by_one, Bug};
+use crate::bugs::{change_voters_one_by_one, forget_read_leases, Bug};
 use crate::cluster::machine_of;
 use crate::context::{Context, Event, ProcessId, Timer};
 use crate::links::{LinkEvent, WorkerLinks};
@@ -149,6 +149,9 @@ impl SimWorker {
             if !self.writes.is_empty() {
                 self.writes.submit(worker);
             }
+            for shard in &mut worker.cx.shards {
+                forget_read_leases(context.plan.bug, &mut shard.replica);
+            }
             many_keys::send_next_batch(worker);
             let some_wait = worker.flush_in_rounds();
             if worker.wants_turn() {
@@ -171,6 +174,9 @@ impl SimWorker {
         }
         raft::replicas::collect_garbage(worker);
         worker.tick_groups();
+        let now = worker.cx.monotonic();
+        let holders = (worker.cx.shards.iter()).filter(|it| it.holds_read_lease(now));
+        context.count("ticks with a read lease", holders.count() as u64);
         let silent = worker.raft.contacts.silent(worker.cx.monotonic());
         for node in silent {
             let listener = context.listeners[machine_of(node)];
