@@ -163,22 +163,35 @@ impl Fitness {
     }
 }
 
-/// The master that was last seen to be ready, and until when that holds on the steady clock.
+/// The results of this node's probes.
 #[derive(Default)]
-pub struct MasterCheck(Mutex<Option<(NodeId, u64)>>);
+pub struct MasterCheck {
+    /// The master that was last seen to be ready, and until when that holds on the steady clock.
+    ready: Mutex<Option<(NodeId, u64)>>,
+    /// The previous master, while it is not known to be a usable replica.
+    former: Mutex<Option<NodeId>>,
+}
 
 impl MasterCheck {
     pub fn confirm(&self, master: NodeId, valid_for: Duration) {
-        *self.0.locked() = Some((master, steady_clock().0 + valid_for.as_millis() as u64));
+        *self.ready.locked() = Some((master, steady_clock().0 + valid_for.as_millis() as u64));
     }
 
     pub fn revoke(&self) {
-        *self.0.locked() = None;
+        *self.ready.locked() = None;
     }
 
     pub fn is_confirmed(&self, master: NodeId) -> bool {
-        let checked = *self.0.locked();
+        let checked = *self.ready.locked();
         checked.is_some_and(|(node, until)| node == master && steady_clock().0 < until)
+    }
+
+    pub fn former(&self) -> Option<NodeId> {
+        *self.former.locked()
+    }
+
+    pub fn set_former(&self, node: Option<NodeId>) {
+        *self.former.locked() = node;
     }
 }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 use ringfort_cluster::NodeId;
 use ringfort_node::membership::sentinel::{Fitness, Member, Roster};
 use ringfort_node::raft::meta::Proposed;
-use tokio::time::{sleep, Instant};
+use tokio::time::{sleep, timeout, Instant};
 
 use super::ControlPlane;
 use crate::peer::control::{ControlRequest, Response};
@@ -29,6 +29,8 @@ const PROBE_GRACE: Duration = Duration::from_millis(400);
 const STALL: Duration = Duration::from_millis(250);
 /// How often a node whose master has failed checks whether it has become the meta leader.
 const LEADER_POLL: Duration = Duration::from_millis(25);
+/// By then a replaced master has exited or counts as down, unless it has recovered.
+const FORMER_MASTER_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl ControlPlane {
     pub(super) async fn sentinel_master_loop(self: Rc<Self>) {
@@ -45,8 +47,26 @@ impl ControlPlane {
                 () = self.master_changes(master) => {}
                 () = self.probe_master(master, &has_failed) => {}
                 () = self.replace_master(&has_failed) => {}
+                () = self.probe_former_master() => {}
             }
+            self.shared.sentinel_master.set_former(master);
         }
+    }
+
+    /// A replaced master is probably stopping or hung, although its links are still open. It is not
+    /// offered as a replica until it is ready. Never returns.
+    async fn probe_former_master(&self) {
+        let check = &self.shared.sentinel_master;
+        if let Some(former) = check.former() {
+            let recovery = async {
+                while self.fitness_of(former).await != Some(Fitness::Ready) {
+                    sleep(PROBE_INTERVAL).await;
+                }
+            };
+            let _ = timeout(FORMER_MASTER_TIMEOUT, recovery).await;
+            check.set_former(None);
+        }
+        std::future::pending().await
     }
 
     async fn master_changes(&self, master: Option<NodeId>) {

@@ -140,7 +140,9 @@ pub(super) fn is_up(shared: &Shared, node: NodeId) -> bool {
     }
     let view = shared.view.current();
     let known = view.node(node.to_string().as_bytes());
-    known.is_some_and(|known| known.is_up) && shared.links.has(node)
+    known.is_some_and(|known| known.is_up)
+        && shared.links.has(node)
+        && shared.sentinel_master.former() != Some(node)
 }
 
 type Fields = Vec<(&'static str, String)>;
