@@ -2,6 +2,8 @@
 # The deterministic simulation: many seeds on all cores, or the deliberate bugs that it must find.
 #
 #   scripts/sim.sh SEEDS [FIRST]     runs SEEDS seeds from FIRST (default 1); a single seed logs all events
+#   scripts/sim.sh --single-failures SEEDS [FIRST]
+#                                    one machine fails at a time, and clients of the others must get no error
 #   scripts/sim.sh --bugs            plants the deliberate bugs; each must be found within 1,000 seeds
 #
 # Prints seeds per second, faults by kind, and every failure with the command that repeats it. Needs cargo.
@@ -9,7 +11,7 @@ set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/lib/common.sh"
 need cargo "See https://rustup.rs"
 
-[ $# -ge 1 ] || die "usage: scripts/sim.sh SEEDS [FIRST] | --bugs"
+[ $# -ge 1 ] || die "usage: scripts/sim.sh [--single-failures] SEEDS [FIRST] | --bugs"
 cd "$ROOT"
 run() {
     cargo test --quiet --release --test simulation "$1" -- --exact --nocapture
@@ -18,7 +20,12 @@ if [ "$1" = --bugs ]; then
     run each_deliberate_bug_is_found
     exit
 fi
-[[ "$1" =~ ^[1-9][0-9]*$ ]] || die "SEEDS must be a number, not '$1'"
+test=no_seed_loses_an_acknowledged_write_or_shows_a_stale_one
+if [ "$1" = --single-failures ]; then
+    test=the_clients_of_other_machines_get_no_error_when_one_fails
+    shift
+fi
+[[ "${1:-}" =~ ^[1-9][0-9]*$ ]] || die "SEEDS must be a number, not '${1:-}'"
 [[ "${2:-1}" =~ ^[0-9]+$ ]] || die "FIRST must be a number, not '$2'"
 export RINGFORT_SIM_SEEDS="$1" RINGFORT_SIM_FIRST="${2:-1}"
-run no_seed_loses_an_acknowledged_write_or_shows_a_stale_one
+run "$test"

@@ -2,6 +2,7 @@
 
 pub mod echoes;
 pub mod recording;
+pub mod sessions;
 pub mod split;
 pub mod staged;
 pub mod two_phase;

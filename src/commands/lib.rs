@@ -94,6 +94,7 @@ static FAMILIES: &[&[Command]] = &[
     sets::COMMANDS,
     internal::two_phase::COMMANDS,
     internal::staged::COMMANDS,
+    internal::sessions::COMMANDS,
     streams::ENTRIES,
     streams::GROUPS,
     streams::WAITING,

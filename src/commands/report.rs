@@ -325,6 +325,8 @@ pub struct WorkerTotals {
     pub messages_dropped: u64,
     /// Writes that this node received from clients other than those of the cluster port.
     pub plain_port_writes: u64,
+    /// Lost replies to forwarded commands that were taken from their shards' records.
+    pub recovered_replies: u64,
 }
 
 /// Means over the last second or two.

@@ -6,7 +6,7 @@ use super::access::AccessRules;
 use super::capture::{Copied, Encode, KeyspaceCapture, Sink};
 use super::digest::{Digest, Summing};
 use super::{EventFilter, HashSeed, KeyEvents, KeyMarks, Keyspace, Limits, StrRef};
-use super::{Timestamp, TransactionId, ValueRef};
+use super::{Sessions, Timestamp, TransactionId, ValueRef, SESSIONS_KEY};
 
 /// The numbers under which snapshots and digests know what belongs to no database: shares of transactions, code of functions, and what holds for
 /// all databases: where the wall clock stands, and limits.
@@ -30,6 +30,7 @@ pub struct Databases {
     is_watched: bool,
     /// What is noted of all keys.
     event_filter: EventFilter,
+    pub sessions: Sessions,
     /// Of transactions over several shards; see [`super::transactions`].
     pub(super) shares: Box<Keyspace>,
     pub(super) settled: Option<Vec<TransactionId>>,
@@ -57,6 +58,7 @@ impl Databases {
             generation: 0,
             is_watched: false,
             event_filter: EventFilter::default(),
+            sessions: Sessions::default(),
             shares: Box::new(Keyspace::new(seed, limits)),
             settled: None,
             codes: Box::new(Keyspace::new(seed, limits)),
@@ -289,6 +291,26 @@ impl Databases {
             .for_each(|keyspace| keyspace.set_untouched(untouched));
     }
 
+    /// Runs reads that count neither as hits and misses nor as accesses.
+    pub fn without_traces<T>(&mut self, read: impl FnOnce(&mut Self) -> T) -> T {
+        let counts: Vec<_> = self.keyspaces.iter().map(Keyspace::lookup_counts).collect();
+        self.set_untouched(true);
+        let result = read(self);
+        self.set_untouched(false);
+        for (keyspace, counts) in self.keyspaces.iter_mut().zip(counts) {
+            keyspace.set_lookup_counts(counts);
+        }
+        result
+    }
+
+    /// The state outside of keyspaces, as records of the `wall` keyspace.
+    fn state_records(&self, with_replies: bool) -> Vec<(Vec<u8>, Vec<u8>)> {
+        let mut records = self.version_records();
+        let sessions = self.sessions.encode(with_replies);
+        records.extend(sessions.map(|bytes| (SESSIONS_KEY.to_vec(), bytes)));
+        records
+    }
+
     /// The databases and what stands beside them.
     fn all_mut(&mut self) -> impl Iterator<Item = &mut Keyspace> {
         let beside = [&mut *self.shares, &mut *self.codes, &mut *self.wall];
@@ -325,7 +347,8 @@ impl Databases {
     /// Begins a point-in-time copy; [`Databases::capture_step`] carries it on. One capture at a time: an earlier one that has not
     /// ended is given up.
     pub fn begin_capture(&mut self, encode: Encode) {
-        self.begin(|keyspace| Sink::records(encode, keyspace.access.rules.is_in_snapshots));
+        let sink = |it: &Keyspace| Sink::records(encode, it.access.rules.is_in_snapshots);
+        self.begin(true, sink);
     }
 
     /// Copies about `bytes_wanted` bytes more; true when everything has been handed out.
@@ -348,7 +371,7 @@ impl Databases {
     /// Begins to add up what is here at this instant, and gives the part that is known already; [`Databases::digest_step`] brings the
     /// others. A capture like that of [`Databases::begin_capture`].
     pub fn begin_digest(&mut self) -> Digest {
-        self.begin(|_| Sink::digest());
+        self.begin(false, |_| Sink::digest());
         Digest::of_limits(&self.limits)
     }
 
@@ -375,10 +398,11 @@ impl Databases {
         }
     }
 
-    fn begin(&mut self, sink: impl Fn(&Keyspace) -> Sink) {
+    fn begin(&mut self, with_replies: bool, sink: impl Fn(&Keyspace) -> Sink) {
         self.generation += 1;
         let generation = self.generation;
-        self.with_version_records(|databases| {
+        let records = self.state_records(with_replies);
+        self.with_records(records, |databases| {
             for (number, keyspace) in databases.all_numbered() {
                 keyspace.table.born_in = generation;
                 let capture = KeyspaceCapture::new(number, generation, sink(keyspace));
@@ -403,7 +427,7 @@ impl Databases {
                 summing.add(number, key, marks, value);
             });
         }
-        for (key, bytes) in self.version_records() {
+        for (key, bytes) in self.state_records(false) {
             let value = ValueRef::Str(StrRef::Bytes(&bytes));
             summing.add(WALL, &key, KeyMarks::default(), value);
         }

@@ -8,7 +8,7 @@ use siphasher::sip::SipHasher13;
 use super::databases::WALL;
 use super::keyspace::KeyHistory;
 use super::transactions::FENCE;
-use super::{Databases, Deadline, KeyState, Timestamp};
+use super::{Databases, Deadline, KeyState, Timestamp, SESSIONS_KEY};
 
 /// Nothing here has a deadline, so any time will do.
 const ANY_TIME: Timestamp = Timestamp(0);
@@ -25,7 +25,8 @@ fn history_key(database: usize) -> Vec<u8> {
 /// Whether a record of a snapshot or digest counts as a key.
 #[inline]
 pub(super) fn is_counted(database: u16, key: &[u8]) -> bool {
-    database != WALL || !(key == MARKER || key == FENCE || key.starts_with(HISTORY.as_bytes()))
+    database != WALL
+        || !([MARKER, FENCE, SESSIONS_KEY].contains(&key) || key.starts_with(HISTORY.as_bytes()))
 }
 
 impl Databases {
@@ -76,11 +77,14 @@ impl Databases {
         marker.into_iter().chain(histories).collect()
     }
 
-    /// Runs `begin`, which starts a capture, with those records in place.
-    pub(super) fn with_version_records(&mut self, begin: impl FnOnce(&mut Self)) {
-        let records = self.version_records();
-        for (key, bytes) in &records {
-            (self.wall).set_bytes(key, bytes.clone(), true, Deadline::None, ANY_TIME);
+    /// Runs `begin`, which starts a capture, with `records` in the `wall` keyspace.
+    pub(super) fn with_records(
+        &mut self,
+        mut records: Vec<(Vec<u8>, Vec<u8>)>,
+        begin: impl FnOnce(&mut Self),
+    ) {
+        for (key, bytes) in &mut records {
+            (self.wall).set_bytes(key, std::mem::take(bytes), true, Deadline::None, ANY_TIME);
         }
         begin(self);
         for (key, _) in &records {

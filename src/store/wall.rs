@@ -36,6 +36,7 @@ impl Databases {
         self.recall_limits();
         self.recall_versions();
         self.recall_pins();
+        self.recall_sessions();
     }
 
     fn recall_wall(&mut self) {

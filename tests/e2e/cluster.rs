@@ -3,6 +3,7 @@
 mod cache;
 mod cluster_port;
 mod cluster_settings;
+mod failover;
 mod functions;
 mod leader_placement;
 mod local_reads;

@@ -56,10 +56,24 @@ bugs! {
     ReadOvertakesWrite,
 
     // Forwarding.
-    /// A forwarded write whose outcome is unknown is sent again.
+    /// A forwarded write is sent again although its shard has recorded it.
     UnknownRepeated,
     /// A command is forwarded although earlier ones of its shard are still held.
     ForwardOvertakes,
+
+    // Exactly-once writes.
+    /// A shard is told to drop the records of writes whose replies have not arrived.
+    AcknowledgedEarly,
+    /// A blocking command that has taken an element leaves no record.
+    PopNotRecorded,
+    /// The sessions are lost with a snapshot.
+    SessionsNotInSnapshot,
+    /// A write that was found not applied, and was sent again, can still be applied.
+    LateCopyApplied,
+    /// A read is repeated after a later write of its pipeline was applied.
+    ReadNotLogged,
+    /// A deposed leader sends its clients' commands again although their entry was committed.
+    SurvivorResubmitted,
 
     // The write path.
     /// A SET is acknowledged when it is proposed.
@@ -243,6 +257,24 @@ impl Bug {
                 busy(plan);
                 vec![Crash, LeaderCutOff]
             }
+            // Replies must be lost, or commands delayed, while the leader goes on.
+            AcknowledgedEarly | LateCopyApplied | SurvivorResubmitted => {
+                busy(plan);
+                (plan.has_counter, plan.network.delay_us) = (true, (50, 8 * MILLISECOND));
+                plan.consumers = 3 * usize::from(self == LateCopyApplied);
+                plan.has_transactions = self == LateCopyApplied;
+                plan.shards = 2;
+                vec![Crash, LeaderCutOff, BadNetwork]
+            }
+            // A link must break between a commit and its reply, with the client's node unharmed.
+            PopNotRecorded | ReadNotLogged => {
+                (plan.clients, plan.think_us) = (0, 5 * MILLISECOND);
+                plan.consumers = 3 * usize::from(self == PopNotRecorded);
+                plan.pipeliners = 4 * usize::from(self == ReadNotLogged);
+                (plan.shards, plan.network.delay_us) = (2, (MILLISECOND, 8 * MILLISECOND));
+                (plan.downtime_ms_max, plan.calm_at) = (100, 8 * SECOND);
+                vec![Crash, LeaderCutOff]
+            }
             AnswerBeforeWrite | AnswerBeforeSync => {
                 plan.mode = DurabilityMode::Always;
                 vec![CrashInDiskCall, PowerCut]
@@ -326,6 +358,7 @@ impl Bug {
             | EntryAppliedTwice
             | SnapshotBehindItsIndex
             | SnapshotIncomplete
+            | SessionsNotInSnapshot
             | LogFreedTooEarly
             | LogTruncatedAtRecovery => {
                 busy(plan);

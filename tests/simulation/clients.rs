@@ -559,6 +559,18 @@ impl Clients {
             _ => false,
         };
         context.count(outcome.name(), 1);
+        if context
+            .failed
+            .is_some_and(|it| it != context.sockets[socket].machine)
+        {
+            let is_error = |it: &&Reply| it.answered().is_none();
+            let checked = replies.iter().find(is_error).map_or(Ok(()), |error| {
+                Err(format!(
+                    "a machine with a majority answers {request} with {error:?}"
+                ))
+            });
+            context.check(checked);
+        }
         let mut follow_up = None;
         let recorded = match &request.call {
             Call::Registers(calls) => self.registers.record(calls, &outcome, now),

@@ -137,6 +137,8 @@ pub struct Context {
     pub listeners: Vec<Option<Listener>>,
     pub links: Vec<Link>,
     pub sockets: Vec<Socket>,
+    /// With [`Plan::has_single_failures`], the machine that has failed last.
+    pub failed: Option<usize>,
     /// When the faults have ended.
     pub calm_since: Option<Micros>,
     /// The first check that has failed.
@@ -162,6 +164,7 @@ impl Context {
             listeners: vec![None; plan.machines()],
             links: Vec::new(),
             sockets: Vec::new(),
+            failed: None,
             calm_since: None,
             violation: None,
             faults: BTreeMap::new(),

@@ -20,10 +20,28 @@ impl Simulation {
         let fault = context.plan.faults[context.rng.index(context.plan.faults.len())];
         let machine = context.rng.index(self.nodes.len());
         context.log(|| format!("fault: {fault:?} at machine {machine}"));
+        if context.plan.has_single_failures {
+            return self.fail_one_machine(fault, machine);
+        }
         let next = context.rng.below(2 * context.plan.fault_every) + 1;
         context.agenda.after(next, Event::Fault);
         if self.inject(fault, machine) {
             self.context.count_fault(fault);
+        }
+    }
+
+    fn fail_one_machine(&mut self, fault: Fault, machine: usize) {
+        let context = &mut self.context;
+        context.agenda.after(context.plan.fault_every, Event::Fault);
+        context.count_fault(fault);
+        context.failed = Some(machine);
+        let longest = context.plan.downtime_ms_max * MILLISECOND;
+        match fault {
+            Fault::Crash => _ = self.crash_and_restart(machine, false),
+            Fault::Pause => {
+                self.nodes[machine].paused_until = context.now() + context.rng.below(longest);
+            }
+            _ => self.set_partition(Shape::Isolated(machine), 0, longest),
         }
     }
 

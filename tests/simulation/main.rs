@@ -26,6 +26,7 @@ use plan::{Fault, Plan};
 
 /// Seeds of an ordinary test run.
 const SEEDS: u64 = 24;
+const SINGLE_FAILURE_SEEDS: u64 = 4;
 /// A campaign stops after this many failures: more would say little more.
 const FAILURES_MAX: usize = 20;
 /// Every deliberate bug must be found within this many seeds.
@@ -43,6 +44,8 @@ const MUST_HAPPEN: &[&str] = &[
     "expiries seen",
     "fast-path writes",
     "forward frames",
+    "sessions settled",
+    "reads logged",
     "transactions",
     "RF.COMMIT sent",
     "RF.STAGE sent",
@@ -84,7 +87,7 @@ fn no_seed_loses_an_acknowledged_write_or_shows_a_stale_one() {
     let seeds = number("RINGFORT_SIM_SEEDS").unwrap_or(SEEDS);
     let first = number("RINGFORT_SIM_FIRST").unwrap_or(1);
     if seeds == 1 {
-        return print_story(first, chosen_bug());
+        return print_story(Plan::new(first, chosen_bug()));
     }
     let summary = campaign(first, seeds, None, FAILURES_MAX);
     summary.print();
@@ -102,8 +105,26 @@ fn no_seed_loses_an_acknowledged_write_or_shows_a_stale_one() {
     }
 }
 
-fn print_story(seed: u64, bug: Option<Bug>) {
-    let plan = Plan::new(seed, bug);
+#[test]
+fn the_clients_of_other_machines_get_no_error_when_one_fails() {
+    let seeds = number("RINGFORT_SIM_SEEDS").unwrap_or(SINGLE_FAILURE_SEEDS);
+    let first = number("RINGFORT_SIM_FIRST").unwrap_or(1);
+    if seeds == 1 {
+        return print_story(Plan::with_single_failures(first));
+    }
+    let failure = |seed| {
+        let failure = run(Plan::with_single_failures(seed), false).failure?;
+        Some(format!(
+            "{failure}\n    scripts/sim.sh --single-failures 1 {seed}"
+        ))
+    };
+    let failures = (first..first + seeds).filter_map(failure);
+    let failures: Vec<String> = failures.take(FAILURES_MAX).collect();
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+fn print_story(plan: Plan) {
+    let seed = plan.seed;
     println!("{plan:?}");
     let report = run(plan, true);
     report.story.iter().for_each(|line| println!("{line}"));

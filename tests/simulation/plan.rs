@@ -113,6 +113,8 @@ pub struct Plan {
     pub downtime_ms_max: u64,
     /// A few kinds in a run reach deeper than all of them at once.
     pub faults: Vec<Fault>,
+    /// One machine fails at a time, so the clients of all others must get no errors.
+    pub has_single_failures: bool,
     /// A leader and the replicas that it promotes are cut off during the change.
     pub cuts_changes: bool,
     /// Workers are sometimes told that another node's process has ended, whether it has or not.
@@ -177,6 +179,7 @@ impl Plan {
             fault_every: rng.between(200, 1500) * MILLISECOND,
             downtime_ms_max: 4000,
             faults,
+            has_single_failures: false,
             cuts_changes: rng.one_in(4),
             has_false_alarms: rng.one_in(2),
             answers_probes: rng.one_in(2),
@@ -208,6 +211,28 @@ impl Plan {
             bug.provoke(&mut plan);
         }
         plan
+    }
+
+    /// The same workloads, while one machine after another is killed, paused or cut off. Each is back
+    /// and has caught up before the next one fails.
+    pub fn with_single_failures(seed: u64) -> Self {
+        let plan = Self::new(seed, None);
+        Self {
+            has_single_failures: true,
+            faults: vec![Fault::Crash, Fault::Pause, Fault::Partition],
+            fault_every: 6 * SECOND,
+            calm_at: 16 * SECOND,
+            downtime_ms_max: 3000,
+            spares: 0,
+            replace_after_ticks: 100_000,
+            cuts_changes: false,
+            // Such a machine keeps its leaderships for longer than commands wait.
+            answers_probes: false,
+            cache_policy: None,
+            has_users: false,
+            think_us: plan.think_us / 2,
+            ..plan
+        }
     }
 
     pub fn machines(&self) -> usize {

@@ -68,7 +68,13 @@ impl Simulation {
             context.agenda.at(0, Event::Start { machine });
         }
         context.agenda.at(SECOND, Event::Operate);
-        context.agenda.at(SECOND, Event::Fault);
+        // A single failure must find a cluster in which every replica has started.
+        let first_fault = if context.plan.has_single_failures {
+            3
+        } else {
+            1
+        };
+        context.agenda.at(first_fault * SECOND, Event::Fault);
         context.agenda.at(context.plan.calm_at, Event::Calm);
         Self {
             nodes,

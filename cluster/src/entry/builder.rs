@@ -125,6 +125,11 @@ impl BatchBuilder {
         &self.buf
     }
 
+    /// As [`BatchBuilder::built`], for changing an argument in place.
+    pub fn built_mut(&mut self) -> &mut [u8] {
+        &mut self.buf
+    }
+
     /// Forgets the commands collected so far.
     #[inline]
     pub fn clear(&mut self) {

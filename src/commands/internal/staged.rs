@@ -5,12 +5,17 @@
 //! ```text
 //! RF.STAGE id head item...     the items are those of RF.EXEC (`transactions::packed`)
 //! RF.RESOLVE id replies        replies: 1 if the caller wants those of the commands
+//! RF.SEAL id receipts          see `sessions::Receipts`
 //! ```
+//!
+//! A transaction that runs forwarded writes must record their replies when it commits. One shard
+//! therefore stages it *tentatively*, and votes only with RF.SEAL, which brings the replies.
 
 use ringfort_protocol::{Args, OwnedArgs, Proto, Reply};
 use ringfort_store::{Databases, Timestamp, TransactionId, TxnRecord};
 use smallvec::SmallVec;
 
+use super::sessions::{Receipts, SESSIONS_SINCE};
 use super::two_phase::{id_of, put_words, PreparedStep, STEP};
 use crate::framework::spec::{Arity, Command, Run};
 use crate::transactions::guards::{is_stamp, VERSIONS_SINCE};
@@ -34,9 +39,17 @@ pub static COMMANDS: &[Command] = &[
         run: Run::Databases(resolve),
         ..STEP
     },
+    Command {
+        name: "RF.SEAL",
+        summary: "Commits a transaction that was staged tentatively, and records its replies.",
+        arity: Arity::Exact(3),
+        semantics: SESSIONS_SINCE,
+        run: Run::Databases(seal),
+        ..STEP
+    },
 ];
 
-// The replies of both commands. RF.STAGE may also reply with the shard's fence, as an integer.
+// The replies of these commands. RF.STAGE may also reply with the shard's fence, as an integer.
 /// The shard has voted for the transaction. The replies of its commands may take this one's place.
 pub const STAGED: &[u8] = b"+STAGED\r\n";
 /// The shard has applied the transaction.
@@ -47,6 +60,11 @@ pub const ABORTED: &[u8] = b"+ABORTED\r\n";
 pub const CHANGED: &[u8] = b"+CHANGED\r\n";
 /// A key was written since WATCH.
 pub const WATCHED: &[u8] = b"+WATCHED\r\n";
+/// The sender of a forwarded write has given it up, so the transaction has aborted.
+pub const SETTLED: &[u8] = b"+SETTLED\r\n";
+
+/// The last participant of a tentative RF.STAGE. It stands for the RF.SEAL.
+pub const TENTATIVE: u16 = u16::MAX;
 
 /// The index of the first item of an RF.STAGE.
 const ITEMS_AT: usize = 3;
@@ -232,6 +250,11 @@ pub(super) fn commit(databases: &mut Databases, call: &Call, step: &[u8]) {
 fn resolve(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandResult {
     let id = id_of(&call.args).ok_or(CommandError::new("ERR invalid transaction id"))?;
     match databases.txn_record(id) {
+        Some(record) if is_tentative(&record) => {
+            databases.remove_txn_record(id);
+            databases.settle(id);
+            reply.raw(ABORTED);
+        }
         Some(TxnRecord::Staged { .. }) => reply.raw(STAGED),
         Some(TxnRecord::Committed { .. }) => reply.raw(COMMITTED),
         _ => {
@@ -241,6 +264,35 @@ fn resolve(databases: &mut Databases, call: &Call, reply: &mut Reply) -> Command
             reply.raw(ABORTED);
         }
     }
+    Ok(())
+}
+
+/// Whether a record is that of an RF.STAGE that is not a vote yet.
+pub fn is_tentative(record: &TxnRecord) -> bool {
+    matches!(record, TxnRecord::Staged { participants, .. } if participants.ends_with(&[TENTATIVE]))
+}
+
+fn seal(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandResult {
+    let id = id_of(&call.args).ok_or(CommandError::new("ERR invalid transaction id"))?;
+    let receipts = Receipts(call.arg(2));
+    match databases.txn_record(id) {
+        Some(TxnRecord::Staged { participants, step }) if receipts.are_admitted(databases) => {
+            databases.remove_txn_record(id);
+            commit(databases, call, &step);
+            let mut others = participants;
+            others.pop_if(|last| *last == TENTATIVE);
+            databases.put_txn_record(id, &TxnRecord::Committed { others });
+            receipts.record(databases, call.now);
+            reply.raw(COMMITTED);
+        }
+        Some(TxnRecord::Staged { .. }) => {
+            databases.remove_txn_record(id);
+            reply.raw(SETTLED);
+        }
+        Some(TxnRecord::Committed { .. }) => reply.raw(COMMITTED),
+        _ => reply.raw(ABORTED),
+    }
+    databases.settle(id);
     Ok(())
 }
 

@@ -7,6 +7,7 @@ use ringfort_store::{
 };
 
 use super::held_in;
+use super::sessions::Receipts;
 use super::staged::{self, StageHead};
 use crate::framework::spec::{Arity, Command, CommandFamily, Flags, Run, Spread};
 use crate::long_work::expect_encoded;
@@ -188,10 +189,21 @@ pub fn take_args(id: TransactionId, decider: u16, effects: Effects) -> OwnedArgs
     effects.into_step("RF.TAKE", id, decider.to_string())
 }
 
-/// The arguments of RF.COMMIT; `others` are the shards that have prepared.
-pub fn commit_args(id: TransactionId, others: &[u16], effects: Effects) -> OwnedArgs {
+/// The arguments of RF.COMMIT; `others` are the shards that have prepared. Any receipts follow them
+/// after a semicolon.
+pub fn commit_args(
+    id: TransactionId,
+    others: &[u16],
+    receipts: Receipts,
+    effects: Effects,
+) -> OwnedArgs {
     let others: Vec<String> = others.iter().map(u16::to_string).collect();
-    effects.into_step("RF.COMMIT", id, others.join(","))
+    let mut head = others.join(",").into_bytes();
+    if !receipts.0.is_empty() {
+        head.push(b';');
+        head.extend_from_slice(receipts.0);
+    }
+    effects.into_step("RF.COMMIT", id, head)
 }
 
 /// The arguments of RF.STAGE. `guards` are items too.
@@ -389,12 +401,20 @@ pub fn prepared_in(args: &Args) -> Option<PreparedRecord> {
 
 fn commit(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandResult {
     let id = id(call)?;
-    let others = call.arg(2).split(|&byte| byte == b',');
+    let mut head = call.arg(2).splitn(2, |&byte| byte == b';');
+    let others = head.next().unwrap_or_default().split(|&byte| byte == b',');
+    let receipts = Receipts(head.next().unwrap_or_default());
     let others: Result<Vec<u16>, _> = others.filter(|text| !text.is_empty()).map(number).collect();
     let others = others?;
     check(databases, &call.args)?;
+    if !receipts.are_admitted(databases) {
+        databases.settle(id);
+        reply.raw(staged::SETTLED);
+        return Ok(());
+    }
     expect_values(databases, &call.args, reply)?;
     carry_out(databases, call, &call.args)?;
+    receipts.record(databases, call.now);
     databases.put_txn_record(id, &TxnRecord::Committed { others });
     databases.settle(id);
     reply.ok();
@@ -418,7 +438,8 @@ fn finish(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandR
             if commits {
                 staged::commit(databases, call, &step);
                 // Without it, the other participants could not tell this from an abort.
-                let others = participants;
+                let mut others = participants;
+                others.pop_if(|last| *last == staged::TENTATIVE);
                 databases.put_txn_record(id, &TxnRecord::Committed { others });
             }
         }
@@ -498,7 +519,12 @@ mod tests {
         for others in [vec![3, 60], Vec::new()] {
             run(
                 &mut shard,
-                &commit_args(ID, &others, Effects::new(vec![set("a", "1")])),
+                &commit_args(
+                    ID,
+                    &others,
+                    Receipts(&[]),
+                    Effects::new(vec![set("a", "1")]),
+                ),
             );
             assert_eq!(shard.databases.keyspace(1).len(), 1);
             let decided = TxnRecord::Committed { others };

@@ -14,7 +14,9 @@ use super::wait_queues::{BlockedCommand, BlockingKey, WaitQueues};
 use super::{is_nothing, is_retryable};
 use crate::context::Context;
 use crate::forward::unblock::{UnblockReason, WaiterId};
-use crate::request::target::ReplyTo;
+use crate::request::identity::IN_DOUBT;
+use crate::request::target::{ReplyTo, Waiter};
+use crate::shard::LEADER_LOST;
 
 /// What the worker has to do.
 pub(super) enum WaitAction {
@@ -58,6 +60,11 @@ impl Waiters {
     #[inline]
     pub(super) fn has_work(&self) -> bool {
         !self.ready.is_empty() || !self.lost_shards.is_empty()
+    }
+
+    /// Who waits for a blocked command.
+    pub fn waiter_of(&self, number: u64) -> Option<Waiter> {
+        Some(self.queues.get(number)?.target.waiter)
     }
 
     /// Takes the shards for [`Waiters::forward_idle`] and the keys for [`Waiters::serve`].
@@ -215,7 +222,9 @@ impl Waiters {
             && !reply.starts_with(b"-UNKNOWN ")
             && guessed_key.is_some_and(|key| is_wrong_type(command, &key, cx))
             && !has_wrong_destination(command, cx);
-        if !is_retryable && !is_nothing(&reply) && !is_wrong_guess {
+        if reply == LEADER_LOST && command.target.waiter.session_request().is_some() {
+            self.finish(number, IN_DOUBT.to_vec(), cx);
+        } else if !is_retryable && !is_nothing(&reply) && !is_wrong_guess {
             self.finish(number, reply, cx);
         } else if let Some(reason) = command.pending_unblock {
             self.unblock_when_idle(number, reason, cx);

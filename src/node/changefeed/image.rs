@@ -6,6 +6,7 @@ use ringfort_cluster::topology::Topology;
 use ringfort_cluster::{BatchBuilder, Index, LogEntry, Stamp};
 
 use ringfort_commands::audit::is_flush;
+use ringfort_commands::internal::staged::{is_tentative, TENTATIVE};
 use ringfort_commands::internal::two_phase::{finish_args, id_of};
 use ringfort_durability::snapshot::SnapshotMeta;
 use ringfort_protocol::{Args, Span};
@@ -99,7 +100,12 @@ impl ShardImage {
         let records = self.0.databases.txn_records().into_iter();
         let undecided = records.filter_map(|(id, record)| match record {
             TxnRecord::Prepared { decider, .. } => Some((id, vec![decider])),
-            TxnRecord::Staged { participants, .. } => Some((id, participants)),
+            TxnRecord::Staged {
+                mut participants, ..
+            } => {
+                participants.pop_if(|last| *last == TENTATIVE);
+                Some((id, participants))
+            }
             TxnRecord::Committed { .. } => None,
         });
         undecided.collect()
@@ -111,8 +117,9 @@ impl ShardImage {
         images: impl Iterator<Item = Option<&'a Self>>,
     ) -> bool {
         let records: Vec<_> = images.map(|it| it?.0.databases.txn_record(id)).collect();
+        let is_vote = |it: &TxnRecord| matches!(it, TxnRecord::Staged { .. }) && !is_tentative(it);
         (records.iter()).any(|it| matches!(it, Some(TxnRecord::Committed { .. })))
-            || (records.iter()).all(|it| matches!(it, Some(TxnRecord::Staged { .. })))
+            || (records.iter()).all(|it| it.as_ref().is_some_and(is_vote))
     }
 
     /// Commits or aborts a prepared transaction, as the shard's leader would have.
@@ -161,7 +168,7 @@ pub fn summarize(entry: &LogEntry) -> Result<EntrySummary, ImageError> {
         let args = Args::new(&entry.data, &args);
         let step = match args.at(0) {
             b"RF.PREPARE" | b"RF.TAKE" | b"RF.STAGE" => TransactionStep::Prepare,
-            b"RF.COMMIT" => TransactionStep::Commit,
+            b"RF.COMMIT" | b"RF.SEAL" => TransactionStep::Commit,
             // An abort waits for no other shard, so it implies nothing about them.
             b"RF.FINISH" if args.get(2) != Some(b"1") => continue,
             b"RF.FINISH" => TransactionStep::Finish,

@@ -1,11 +1,12 @@
 //! The leader's side: accepts or refuses the commands that other nodes forward, and sends replies.
 
 use ringfort_cluster::codec;
+use ringfort_commands::internal::sessions::ONCE;
 use ringfort_commands::transactions::packed::can_run;
 use ringfort_commands::{registry, Registered};
 
 use super::wire::{put_slow, ForwardOutcome, ForwardedCommand, RECORD_HEAD_BYTES};
-use super::ForwardHost;
+use super::{ForwardHost, LinkContext};
 use crate::peer::PeerWorker;
 use crate::reply::io::Forwarded;
 use crate::reply::pieces::WaitingReply;
@@ -28,6 +29,7 @@ pub fn accept(
             asker: origins.number_of(from),
             round: head.round,
             request: head.request,
+            session: head.session,
             report_from: head.report_from,
         },
         proto: head.proto,
@@ -38,6 +40,7 @@ pub fn accept(
         head.shard < cx.reader.map.shards()
             && usize::from(head.database) < cx.databases()
             && command.runs_on_shards
+            && command.command.name != ONCE
             && can_run(command.command, &args.as_args(), cx.databases())
     };
     let Some(command) = registry().called(&args.as_args(), None).filter(is_valid) else {
@@ -76,6 +79,27 @@ pub fn refuse(worker: &mut impl ForwardHost, target: ReplyTo, shard: u16) {
         }
         links.cx.flush_wanted = true;
     });
+}
+
+/// Tells another node who leads a shard.
+pub fn answer_probe(worker: &mut impl ForwardHost, from: PeerWorker, request: u64, shard: u16) {
+    let (forwarding, LinkContext { cx, .. }) = worker.forwarding();
+    let target = ReplyTo {
+        worker: cx.number,
+        waiter: Waiter::Remote {
+            asker: forwarding.origins.number_of(from),
+            // No command has this round, so none is refused because of it.
+            round: 0,
+            request,
+            session: 0,
+            report_from: Default::default(),
+        },
+        ..ReplyTo::NOBODY
+    };
+    if shard < cx.reader.map.shards() {
+        let owner = cx.worker_of(shard);
+        worker.task(owner, move |there| refuse(there, target, shard));
+    }
 }
 
 /// Sends this turn's replies to other nodes, preceded by their slow log entries.

@@ -1,5 +1,5 @@
-//! Forwards commands to the node that leads their shard (docs/design.md, "Errors say whether a
-//! command was applied").
+//! Forwards commands to the node that leads their shard (docs/design.md, "A write is applied
+//! exactly once").
 //!
 //! `retry` decides whether a command is sent, held, retried or answered UNKNOWN, and this file
 //! executes those decisions. `inbound` is the leader's side, and `wire` is the format.
@@ -19,18 +19,22 @@ pub(crate) mod unblock;
 pub(crate) mod wire;
 
 use ringfort_cluster::{Monotonic, NodeId, ReplicaId};
+use ringfort_commands::internal::sessions::SESSIONS_SINCE;
+use ringfort_commands::registry;
+use ringfort_protocol::OwnedArgs;
 
 use crate::context::{Context, Dispatcher, LocalRead};
 use crate::metrics::slowlog::TimedCommand;
 use crate::reply::io::Forwarded;
 use crate::reply::pieces::WaitingReply;
+use crate::request::identity::shard_of_request;
 use crate::request::invocation::Invocation;
 use crate::request::target::{ReplyTo, Waiter};
 use peer_outbox::PeerOutbox;
-pub use retry::Forwarding;
 use retry::{ForwardAction, ForwardView};
+pub use retry::{Forwarding, SESSION_IDLE_MS};
 use unblock::{answer_blocked, UnblockReason, WaiterId};
-use wire::{command_bytes, put_command, put_unblock, worker_of_id, ForwardOutcome};
+use wire::{command_bytes, put_command, put_probe, put_unblock, ForwardOutcome, Head};
 
 /// What forwarding needs from the worker.
 pub trait ForwardHost: Dispatcher {
@@ -67,6 +71,26 @@ impl ForwardView for LinkContext<'_> {
         self.cx.monotonic()
     }
 
+    fn wall_ms(&self) -> u64 {
+        self.cx.wall().0
+    }
+
+    fn wait_us(&self) -> u64 {
+        self.cx.live.unavailable_wait_ms.saturating_mul(1000)
+    }
+
+    fn has_sessions(&self) -> bool {
+        self.cx.semantics() >= SESSIONS_SINCE
+    }
+
+    fn leads(&self, shard: u16) -> bool {
+        self.cx.shards[self.cx.place(shard)].leads()
+    }
+
+    fn is_deposed(&self, shard: u16) -> bool {
+        self.cx.shards[self.cx.place(shard)].is_deposed()
+    }
+
     fn leader(&self, shard: u16) -> Option<NodeId> {
         self.cx.shards[self.cx.place(shard)].leader_node()
     }
@@ -93,9 +117,41 @@ pub fn submit(worker: &mut impl ForwardHost, invocation: &Invocation, shard: u16
         return inbound::refuse(worker, target, shard);
     }
     let (forwarding, links) = worker.forwarding();
-    let wait_us = links.cx.live.unavailable_wait_ms.saturating_mul(1000);
-    forwarding.send_or_hold(invocation, shard, target, wait_us, &links);
+    forwarding.send_or_hold(invocation, shard, target, &links);
     run_actions(worker);
+}
+
+/// Takes commands of one shard that this node has accepted as its leader, and certainly not applied.
+/// They go to the next leader before all that are held.
+#[cold]
+pub fn take_back(worker: &mut impl ForwardHost, commands: Vec<Forwarded>) {
+    let is_remote = |it: &Forwarded| matches!(it.target.waiter, Waiter::Remote { .. });
+    let (remote, own): (Vec<_>, Vec<_>) = commands.into_iter().partition(is_remote);
+    for command in remote {
+        inbound::refuse(worker, command.target, command.shard);
+    }
+    let (forwarding, links) = worker.forwarding();
+    forwarding.hold_first(own, &links);
+    links.cx.flush_wanted = true;
+}
+
+/// To be called on every Raft tick.
+pub fn tick(worker: &mut impl ForwardHost) {
+    let (forwarding, links) = worker.forwarding();
+    forwarding.tick(&links);
+    run_actions(worker);
+}
+
+/// Handles the replies of the shards that this node has asked itself to settle. To be called at the
+/// end of each turn.
+#[inline]
+pub fn deliver_settlements(worker: &mut impl ForwardHost) {
+    while let Some((request, reply)) = worker.cx_mut().io.queues.settlements.pop() {
+        // This turn is already ending.
+        let was_held = std::mem::replace(&mut worker.cx_mut().turn.is_held, true);
+        on_reply(worker, request, &reply);
+        worker.cx_mut().turn.is_held = was_held;
+    }
 }
 
 /// Retries the held commands in their original order.
@@ -104,6 +160,8 @@ pub fn retry_held(worker: &mut impl ForwardHost) {
         let (forwarding, links) = worker.forwarding();
         let mut queue = forwarding.take_queue(shard, &links).unwrap_or_default();
         let place = worker.cx().place(shard);
+        // `take_queue` adds actions when it gives up on a previous leader, even if nothing is held.
+        run_actions(worker);
         while let Some(held) = queue.front() {
             let runs_here = match held.is_write() {
                 true => worker.cx().shards[place].leads(),
@@ -114,8 +172,6 @@ pub fn retry_held(worker: &mut impl ForwardHost) {
             run_actions(worker);
         }
     }
-    // `take_queue` adds actions when it gives up on a previous leader, even if nothing is held.
-    run_actions(worker);
 }
 
 /// Unblocks a blocking command that is held here or was sent to another node.
@@ -124,16 +180,18 @@ pub fn unblock(worker: &mut impl ForwardHost, shard: u16, id: WaiterId, reason: 
     run_actions(worker);
 }
 
-/// A node is unreachable, so the outcome of the commands sent to it is unknown.
+/// A node is unreachable, so the commands sent to it may get no reply.
 pub fn on_node_lost(worker: &mut impl ForwardHost, node: NodeId) {
-    worker.forwarding().0.on_node_lost(node);
+    let (forwarding, links) = worker.forwarding();
+    forwarding.on_node_lost(node, &links);
     run_actions(worker);
     worker.cx_mut().flush_wanted = true;
 }
 
 /// This node was removed from the cluster, and the others will not answer it again.
 pub fn on_removed(worker: &mut impl ForwardHost) {
-    worker.forwarding().0.on_removed();
+    let (forwarding, links) = worker.forwarding();
+    forwarding.on_removed(&links);
     run_actions(worker);
     worker.cx_mut().flush_wanted = true;
     retry_held(worker);
@@ -167,12 +225,19 @@ pub fn on_outcome(worker: &mut impl ForwardHost, request: u64, outcome: &Forward
 }
 
 fn on_reply(worker: &mut impl ForwardHost, request: u64, reply: &[u8]) {
-    match worker.forwarding().0.on_reply(request, reply.len()) {
-        Some(sent) if sent.command.may_wait => answer_blocked(worker, sent.target, reply),
-        Some(sent) => worker.cx_mut().io.complete(sent.target, reply),
-        None => {}
+    let (forwarding, links) = worker.forwarding();
+    if let Some(command) = forwarding.on_reply(request, reply, &links) {
+        answer(worker, &command, reply);
     }
+    run_actions(worker);
     worker.cx_mut().flush_wanted = true;
+}
+
+fn answer(worker: &mut impl ForwardHost, command: &Forwarded, reply: &[u8]) {
+    match command.command.may_wait {
+        true => answer_blocked(worker, command.target, reply),
+        false => worker.cx_mut().io.complete(command.target, reply),
+    }
 }
 
 /// Handles the slow log entries of a forwarded command, which arrive before its reply.
@@ -189,13 +254,26 @@ pub fn on_slow_report(worker: &mut impl ForwardHost, request: u64, commands: Vec
 
 /// The worker that sent a request, if it is another worker of this node.
 fn other_owner(cx: &Context, request: u64) -> Option<u16> {
-    Some(worker_of_id(request)).filter(|&owner| owner != cx.number && owner < cx.reader.workers)
+    let shard = shard_of_request(request);
+    let owner = (shard < cx.reader.map.shards()).then(|| cx.worker_of(shard));
+    owner.filter(|&owner| owner != cx.number)
 }
 
 fn run_actions(worker: &mut impl ForwardHost) {
     while let Some(action) = worker.forwarding().0.take_action() {
         match action {
             ForwardAction::Send { to, request } => send(worker, to, request),
+            ForwardAction::Own { to, head, args } => send_own(worker, to, &head, args),
+            ForwardAction::Probe(to, request) => {
+                if let Some(peers) = worker.forwarding().1.to(to) {
+                    let shard = shard_of_request(request);
+                    peers.push_apart(to, |frame| put_probe(frame, request, shard));
+                }
+            }
+            ForwardAction::Answer(command, reply) => {
+                worker.cx().io.stats.recovered_replies.add(1);
+                answer(worker, &command, &reply);
+            }
             ForwardAction::Run(command) => worker.run_held(&command),
             ForwardAction::Fail(target, text) => worker.cx_mut().complete_error(target, text),
             ForwardAction::Unblocked(target, reason) => {
@@ -232,6 +310,30 @@ fn send(worker: &mut impl ForwardHost, to: NodeId, request: u64) {
     if target.author != 0 {
         worker.task(target.worker, move |there| {
             there.note_own_request(request, target.author);
+        });
+    }
+}
+
+fn send_own(worker: &mut impl ForwardHost, to: Option<NodeId>, head: &Head, args: OwnedArgs) {
+    let Some(to) = to else {
+        let command = registry().called(&args.as_args(), None);
+        let command = Forwarded {
+            shard: head.shard,
+            database: head.database,
+            command: command.expect("the commands of sessions are declared"),
+            target: ReplyTo {
+                worker: worker.cx().number,
+                waiter: Waiter::Settlement(head.request),
+                ..ReplyTo::NOBODY
+            },
+            args,
+        };
+        return worker.run_held(&command);
+    };
+    let args = args.as_args();
+    if let Some(peers) = worker.forwarding().1.peers {
+        peers.push_forward(to, command_bytes(&args), |frame| {
+            put_command(frame, head, &args);
         });
     }
 }

@@ -4,27 +4,38 @@
 //! - [`Forwarding::send_or_hold`] sends a command to its leader, or holds it if none is reachable.
 //! - [`Forwarding::on_not_leader`] holds a refused command again: it was certainly not applied.
 //! - [`Forwarding::retry_first`] retries a held command, until `unavailable-wait-ms` (CLUSTERDOWN).
-//! - [`Forwarding::retry_reads_fail_writes`] handles commands whose node is lost. A write may have
-//!   been applied, so it is answered UNKNOWN and never sent again.
+//! - `doubt` finds out what became of commands whose leader or link is lost, with the help of the
+//!   worker's `session`. [`Forwarding::give_up`] then answers or retries each of them.
 //!
-//! The commands of a shard keep their order. Nothing is sent to a new leader until the previous one
-//! has answered or timed out, and a refused command is retried before all later ones.
+//! The commands of a shard keep their order. Nothing is sent to a new leader until the outcomes of
+//! the earlier commands are known, and a refused command is retried before all later ones.
+//!
+//! Before semantics version 6 there are no sessions. The previous leader then gets some time to
+//! reply, and a write whose reply is lost is answered UNKNOWN.
+
+mod doubt;
+mod reads;
+mod session;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::hash::{BuildHasherDefault, Hasher};
 
 use ringfort_cluster::{Monotonic, NodeId, ReplicaId};
-use ringfort_commands::internal::two_phase::for_each_changed_key;
-use ringfort_commands::{for_each_key, Flags};
+use ringfort_commands::internal::sessions::is_recorded;
+use ringfort_protocol::OwnedArgs;
+use ringfort_store::{Rng, WriteOutcome};
 
 use super::origins::Origins;
 use super::previous_leader::PreviousLeaders;
 use super::unblock::{UnblockReason, WaiterId};
-use super::wire::{id_of_worker, is_command_too_large, Head, Unblock};
+use super::wire::{is_command_too_large, Head, Unblock};
 use crate::membership::shutdown::ShutdownHandshake;
 use crate::membership::topology::REMOVED;
 use crate::reply::io::Forwarded;
+use crate::request::identity::{shard_of_request, IN_DOUBT, SKIPPED};
 use crate::request::invocation::Invocation;
-use crate::request::target::{ReplyTo, Waiter};
+use crate::request::target::ReplyTo;
+pub use session::SESSION_IDLE_MS;
 
 /// Limit on one worker's held and in-flight commands. Further commands are rejected.
 const HELD_BYTES_MAX: usize = 256 << 20;
@@ -41,6 +52,11 @@ const REDIRECTS_PER_TICK: u32 = 3;
 /// The workers of a node may refuse commands slightly out of order. This many ticks after a
 /// refusal, the earlier commands count as accepted.
 const REFUSAL_TICKS: u64 = 2;
+/// The sequence numbers of requests whose replies are ignored, and of probes. No command has them.
+const UNANSWERED: u64 = 0;
+const PROBE: u64 = 1;
+/// Commands are numbered from here on, and those that are put first backwards.
+const FIRST_NUMBER: u64 = 1 << 62;
 
 const UNKNOWN: &str =
     "UNKNOWN the shard's leader became unreachable; the command may or may not have been applied";
@@ -55,6 +71,15 @@ const TOO_LARGE: &str = "ERR the command is too large to forward to the shard's 
 /// What the worker knows about leaders and links.
 pub trait ForwardView {
     fn now(&self) -> Monotonic;
+    fn wall_ms(&self) -> u64;
+    /// How long a command may wait for a leader.
+    fn wait_us(&self) -> u64;
+    /// Whether all nodes know sessions.
+    fn has_sessions(&self) -> bool;
+    /// Whether the local replica accepts writes.
+    fn leads(&self, shard: u16) -> bool;
+    /// Whether the local replica has lost its leadership, and may yet return earlier commands.
+    fn is_deposed(&self, shard: u16) -> bool;
     /// The shard's leader according to the local replica.
     fn leader(&self, shard: u16) -> Option<NodeId>;
     /// The shard's replicas, or `None` if one on this node takes part in the group.
@@ -66,9 +91,7 @@ pub trait ForwardView {
 /// A command that cannot run on this node.
 pub struct Held {
     command: Forwarded,
-    /// How long it may wait for a leader.
-    wait_us: u64,
-    /// The time and the tick at which that wait ends, once it has begun.
+    /// The time and the tick at which its wait for a leader ends, once it has begun.
     until: Option<(Monotonic, u64)>,
     /// Its position in submission order.
     number: u64,
@@ -83,6 +106,21 @@ impl Held {
 
     fn shard(&self) -> u16 {
         self.command.shard
+    }
+
+    fn may_block(&self) -> bool {
+        self.command.command.may_wait
+    }
+
+    /// Whether it may be sent again although it may have been applied.
+    fn is_repeatable(&self) -> bool {
+        match self.command.command.command.name {
+            "RF.FINISH" | "RF.RESOLVE" | "RF.FORGET" => true,
+            // The first copy could arrive late at a re-elected leader, and lock keys that have changed
+            // since the second. Its transaction restarts.
+            "RF.LOCK" => false,
+            _ => !self.is_write(),
+        }
     }
 
     fn cost(&self) -> usize {
@@ -100,6 +138,30 @@ struct Sent {
     held: Held,
     to: NodeId,
     round: u32,
+    tick: u64,
+    has_session: bool,
+    /// The sequence number under which the shard records its reply: that of a write, or of the logged
+    /// copy of a read.
+    record: Option<u64>,
+}
+
+/// Request IDs are not chosen by clients, so one multiplication is hash enough.
+#[derive(Default)]
+struct RequestHasher(u64);
+
+impl Hasher for RequestHasher {
+    fn write(&mut self, _: &[u8]) {
+        unreachable!("a request ID is a u64");
+    }
+
+    fn write_u64(&mut self, request: u64) {
+        let product = u128::from(request) * 0x9E37_79B9_7F4A_7C15;
+        self.0 = (product >> 64) as u64 ^ product as u64;
+    }
+
+    fn finish(&self) -> u64 {
+        self.0
+    }
 }
 
 /// The presumed leader of a shard that has no local replica.
@@ -123,6 +185,16 @@ pub enum ForwardAction {
         to: NodeId,
         request: u64,
     },
+    /// Send a command of the session itself, or run it if there is no node.
+    Own {
+        to: Option<NodeId>,
+        head: Head,
+        args: OwnedArgs,
+    },
+    /// Ask a node who leads the shard of this request.
+    Probe(NodeId, u64),
+    /// The reply to a command was lost, and its shard has recorded it.
+    Answer(Forwarded, Vec<u8>),
     /// Run the command locally: this node now leads its shard.
     Run(Forwarded),
     Fail(ReplyTo, &'static str),
@@ -136,11 +208,15 @@ pub enum ForwardAction {
 /// One worker's forwarding state.
 #[derive(Default)]
 pub struct Forwarding {
-    worker: u16,
-    next_request: u64,
-    next_number: u64,
+    session: u64,
+    /// By shard.
+    shards: Vec<session::ShardSession>,
+    doubts: BTreeMap<u16, doubt::Doubt>,
+    unlogged_reads: reads::UnloggedReads,
+    /// The numbers that commands have been given.
+    numbers: std::ops::Range<u64>,
     /// By request ID.
-    sent: HashMap<u64, Sent>,
+    sent: HashMap<u64, Sent, BuildHasherDefault<RequestHasher>>,
     /// The request IDs of the blocking commands in `sent`.
     blocked: HashMap<WaiterId, u64>,
     /// By shard, in submission order. Even an empty queue makes new commands wait.
@@ -164,11 +240,11 @@ pub struct Forwarding {
 }
 
 impl Forwarding {
-    /// Request IDs start at `seed`, so that a late reply from before a restart matches none.
-    pub fn new(worker: u16, seed: u64) -> Self {
+    /// `seed` must be random, and differ between workers.
+    pub fn new(seed: u64) -> Self {
         Self {
-            worker,
-            next_request: seed,
+            session: Rng::new(!seed).next_u64().max(1),
+            numbers: FIRST_NUMBER..FIRST_NUMBER,
             ..Self::default()
         }
     }
@@ -179,8 +255,12 @@ impl Forwarding {
     }
 
     /// To be called on every Raft tick.
-    pub fn tick(&mut self) {
+    pub(super) fn tick(&mut self, view: &impl ForwardView) {
         self.previous_leaders.ticks += 1;
+        if view.has_sessions() {
+            self.acknowledge(None, view);
+            self.probe_silent_leaders(view);
+        }
     }
 
     /// The size of all held and in-flight commands.
@@ -218,13 +298,12 @@ impl Forwarding {
         }
     }
 
-    /// Accepts a command that cannot run locally. It may wait `wait_us` for a leader.
+    /// Accepts a command that cannot run locally.
     pub(super) fn send_or_hold(
         &mut self,
         invocation: &Invocation,
         shard: u16,
         target: ReplyTo,
-        wait_us: u64,
         view: &impl ForwardView,
     ) {
         let error = if self.held_bytes > HELD_BYTES_MAX {
@@ -239,22 +318,50 @@ impl Forwarding {
         }
         let held = Held {
             command: Forwarded::new(invocation, shard, target),
-            wait_us,
-            until: Some(self.deadline(wait_us, view)),
-            number: self.next_number,
+            until: Some(self.deadline(view.wait_us(), view)),
+            number: self.numbers.end,
             unblocked: None,
         };
-        self.next_number += 1;
+        self.numbers.end += 1;
         self.held_bytes += held.cost();
+        let must_wait = self.has_waiting(shard) || view.is_deposed(shard);
         match self.next_node(shard, view) {
-            Some(to) if !self.has_waiting(shard) || planted!(ForwardOvertakes) => {
-                self.send(held, to, view)
-            }
+            Some(to) if !must_wait || planted!(ForwardOvertakes) => self.send(held, to, view),
             _ => {
                 self.held.entry(shard).or_default().push_back(held);
                 self.actions.push_back(ForwardAction::RenewLease(shard));
             }
         }
+    }
+
+    /// Holds commands of one shard that come before all that are held. Their memory was bounded
+    /// where they waited.
+    pub(super) fn hold_first(&mut self, commands: Vec<Forwarded>, view: &impl ForwardView) {
+        self.needs_retry = true;
+        for command in commands.into_iter().rev() {
+            self.numbers.start -= 1;
+            let held = Held {
+                command,
+                until: Some(self.deadline(view.wait_us(), view)),
+                number: self.numbers.start,
+                unblocked: None,
+            };
+            self.held_bytes += held.cost();
+            self.held.entry(held.shard()).or_default().push_front(held);
+        }
+    }
+
+    fn is_past(&self, (time, tick): (Monotonic, u64), view: &impl ForwardView) -> bool {
+        view.now() >= time && self.previous_leaders.ticks >= tick
+    }
+
+    fn is_usable(&self, node: NodeId, view: &impl ForwardView) -> bool {
+        view.has_link(node) && !self.handshake.has_left(node) && self.can_reply.contains(&node)
+    }
+
+    /// The round of the shard's next command; see `wire`.
+    fn round(&self, shard: u16) -> u32 {
+        1 + self.refusals.get(&shard).copied().unwrap_or(0)
     }
 
     fn deadline(&self, wait_us: u64, view: &impl ForwardView) -> (Monotonic, u64) {
@@ -267,9 +374,7 @@ impl Forwarding {
 
     /// The reachable node that should get the shard's commands.
     fn next_node(&self, shard: u16, view: &impl ForwardView) -> Option<NodeId> {
-        let is_usable = |node: &NodeId| {
-            view.has_link(*node) && !self.handshake.has_left(*node) && self.can_reply.contains(node)
-        };
+        let is_usable = |node: &NodeId| self.is_usable(*node, view);
         let Some(replicas) = view.remote_replicas(shard) else {
             return view.leader(shard).filter(is_usable);
         };
@@ -288,22 +393,38 @@ impl Forwarding {
         if view.remote_replicas(held.shard()).is_some() {
             self.hints.entry(held.shard()).or_default().leader = Some(to);
         }
-        self.next_request = self.next_request.wrapping_add(1);
-        let request = id_of_worker(self.worker, self.next_request);
-        let round = 1 + self.refusals.get(&held.shard()).copied().unwrap_or(0);
+        if held.is_write() && !self.unlogged_reads.is_empty() {
+            self.log_reads_before(&held, to, view);
+        }
+        let (identity, has_session) = (self.next_request(held.shard(), view), view.has_sessions());
+        let request = identity.request;
         if let Some(id) = held.waiter_id() {
             self.blocked.insert(id, request);
         }
-        self.sent.insert(request, Sent { held, to, round });
+        if has_session {
+            self.add_read(&held, request);
+        }
+        let is_recorded = has_session && is_recorded(held.command.command);
+        let sent = Sent {
+            to,
+            round: self.round(held.shard()),
+            tick: self.previous_leaders.ticks,
+            has_session,
+            record: is_recorded.then(|| identity.id().sequence),
+            held,
+        };
+        self.sent.insert(request, sent);
         self.actions.push_back(ForwardAction::Send { to, request });
     }
 
     /// An in-flight command and its wire header.
     pub(super) fn sent(&self, request: u64) -> Option<(Head, &Forwarded)> {
-        let Sent { held, round, .. } = self.sent.get(&request)?;
+        let sent = self.sent.get(&request)?;
+        let held = &sent.held;
         let head = Head {
             request,
-            round: *round,
+            session: if sent.has_session { self.session } else { 0 },
+            round: sent.round,
             shard: held.shard(),
             database: held.command.database,
             proto: held.command.target.proto,
@@ -326,6 +447,10 @@ impl Forwarding {
         shard: u16,
         view: &impl ForwardView,
     ) -> Option<VecDeque<Held>> {
+        if self.resolve_doubt(shard, view) || view.is_deposed(shard) {
+            self.fail_overdue(shard, view);
+            return None;
+        }
         // A node that keeps earlier commands waiting still takes itself for the leader.
         let is_waiting = |sent: &&Sent| sent.held.shard() == shard && self.is_accepted(sent);
         if let Some(node) = self.sent.values().find(is_waiting).map(|sent| sent.to) {
@@ -335,6 +460,18 @@ impl Forwarding {
             || self.expects_refusals(shard, view)
             || !self.count_redirect(shard, view);
         (!must_wait).then(|| self.held.remove(&shard)).flatten()
+    }
+
+    /// Fails the commands that have waited too long while their queue cannot be retried.
+    fn fail_overdue(&mut self, shard: u16, view: &impl ForwardView) {
+        let (mut queue, deadline) = (VecDeque::new(), self.deadline(view.wait_us(), view));
+        for mut held in self.held.remove(&shard).unwrap_or_default() {
+            match self.is_past(*held.until.get_or_insert(deadline), view) {
+                true => self.fail(&held, NO_LEADER),
+                false => queue.push_back(held),
+            }
+        }
+        self.held.insert(shard, queue);
     }
 
     /// Runs, sends or fails the first command of `queue`. If it has to keep waiting, holds the
@@ -348,22 +485,21 @@ impl Forwarding {
         let Some(mut held) = queue.pop_front() else {
             return;
         };
-        if held.until.is_none() {
+        let (is_new, deadline) = (held.until.is_none(), self.deadline(view.wait_us(), view));
+        if is_new {
             // These waits begin together, so that they do not add up for the commands after them.
             for later in queue.iter_mut() {
-                later
-                    .until
-                    .get_or_insert(self.deadline(later.wait_us, view));
+                later.until.get_or_insert(deadline);
             }
         }
-        let (time, tick) = *(held.until).get_or_insert(self.deadline(held.wait_us, view));
+        let until = *held.until.get_or_insert(deadline);
         let shard = held.shard();
         if self.is_removed {
             self.fail(&held, REMOVED);
         } else if runs_here {
             self.held_bytes -= held.cost();
             self.actions.push_back(ForwardAction::Run(held.command));
-        } else if view.now() >= time && self.previous_leaders.ticks >= tick {
+        } else if self.is_past(until, view) {
             self.fail(&held, NO_LEADER);
         } else if let Some(to) = self.next_node(shard, view) {
             self.send(held, to, view);
@@ -383,9 +519,10 @@ impl Forwarding {
 
     /// Counts a retry of a shard without a local replica. False if it exceeds this tick's limit.
     fn count_redirect(&mut self, shard: u16, view: &impl ForwardView) -> bool {
-        if view.remote_replicas(shard).is_none() {
-            return true;
-        }
+        view.remote_replicas(shard).is_none() || self.count_retry(shard)
+    }
+
+    fn count_retry(&mut self, shard: u16) -> bool {
         let tick = self.previous_leaders.ticks;
         let retries = &mut self.hints.entry(shard).or_default().retries;
         *retries = (tick, if retries.0 == tick { retries.1 + 1 } else { 1 });
@@ -400,10 +537,17 @@ impl Forwarding {
 
     /// The shard has a new leader, or none. The previous leader may never reply, but if it does,
     /// its replies are valid. The caller must schedule a turn.
-    pub fn on_leader_change(&mut self, shard: u16, leader: Option<NodeId>, now: Monotonic) {
+    pub fn on_leader_change(
+        &mut self,
+        shard: u16,
+        leader: Option<NodeId>,
+        view: &impl ForwardView,
+    ) {
         self.needs_retry |= leader.is_some();
-        if self.has_sent_elsewhere(shard, leader) {
-            self.previous_leaders.wait_for(shard, now);
+        if view.has_sessions() {
+            self.doubt_previous_leader(shard, leader, view);
+        } else if self.has_sent_elsewhere(shard, leader) {
+            self.previous_leaders.wait_for(shard, view.now());
             self.held.entry(shard).or_default();
         }
     }
@@ -414,11 +558,18 @@ impl Forwarding {
             return false;
         }
         let leader = view.leader(shard);
+        if view.has_sessions() {
+            // The cluster was upgraded during the wait.
+            self.previous_leaders.forget(shard);
+            self.doubt_previous_leader(shard, leader, view);
+            return self.doubts.contains_key(&shard);
+        }
         if self.previous_leaders.is_late(shard, view.now()) {
             // A node that is shutting down gracefully answers everything before it exits.
-            self.retry_reads_fail_writes(|sent, shutdown| {
+            let is_lost = |sent: &Sent, shutdown: &ShutdownHandshake| {
                 sent.held.shard() == shard && Some(sent.to) != leader && !shutdown.has_left(sent.to)
-            });
+            };
+            self.give_up(is_lost, |_| WriteOutcome::Unknown, view);
         }
         let is_awaited = self.has_sent_elsewhere(shard, leader);
         if !is_awaited {
@@ -460,17 +611,44 @@ impl Forwarding {
         if let Some(id) = sent.held.waiter_id() {
             self.blocked.remove(&id);
         }
+        if sent.has_session && sent.record.is_none() {
+            Self::remove_read(&mut self.unlogged_reads, &sent.held, request);
+        }
         Some(sent)
     }
 
-    /// Returns the command that a reply belongs to, or `None` if it was already given up.
-    pub(super) fn on_reply(&mut self, request: u64, reply_bytes: usize) -> Option<Forwarded> {
+    /// Returns the command that a reply belongs to, unless it was given up or is not answered yet.
+    pub(super) fn on_reply(
+        &mut self,
+        request: u64,
+        reply: &[u8],
+        view: &impl ForwardView,
+    ) -> Option<Forwarded> {
+        let shard = shard_of_request(request);
+        if !self.doubts.is_empty() && self.take_settling(shard, request).is_some() {
+            self.on_settled(shard, reply, view);
+            return None;
+        }
+        if reply == IN_DOUBT {
+            if self.sent.contains_key(&request) {
+                self.doubt(shard, view);
+            }
+            return None;
+        }
+        let sent = self.take_sent(request)?;
+        if reply == SKIPPED {
+            // The next sequence number may be behind the fence too.
+            self.doubt(shard, view).needs_fence = true;
+            self.hold_again(sent.held);
+            return None;
+        }
         self.reply_bytes_mean -= self.reply_bytes_mean.div_ceil(REPLIES_AVERAGED);
-        self.reply_bytes_mean += reply_bytes / REPLIES_AVERAGED;
-        let Sent { held, .. } = self.take_sent(request)?;
-        self.needs_retry |= self.previous_leaders.is_awaited(held.shard());
-        self.held_bytes -= held.cost();
-        Some(held.command)
+        self.reply_bytes_mean += reply.len() / REPLIES_AVERAGED;
+        self.needs_retry |= self.previous_leaders.is_awaited(shard);
+        self.held_bytes -= sent.held.cost();
+        self.note_answered(&sent, reply);
+        self.acknowledge_if_large(shard, view);
+        Some(sent.held.command)
     }
 
     /// A node refused a command because it does not lead the shard. `leader` is its hint.
@@ -480,10 +658,16 @@ impl Forwarding {
         leader: Option<NodeId>,
         view: &impl ForwardView,
     ) {
+        let shard = shard_of_request(request);
+        if let Some(to) = self.take_settling(shard, request) {
+            return self.on_settling_refused(shard, to, leader, view);
+        }
+        if self.on_probed(shard, request, leader, view) {
+            return;
+        }
         let Some(Sent { held, to, .. }) = self.take_sent(request) else {
             return;
         };
-        let shard = held.shard();
         let hint = self.hints.entry(shard).or_default();
         hint.refused_by = Some(to);
         hint.refused = (held.number, self.previous_leaders.ticks);
@@ -544,69 +728,64 @@ impl Forwarding {
         }
     }
 
-    pub(super) fn on_node_lost(&mut self, node: NodeId) {
-        self.retry_reads_fail_writes(|sent, _| sent.to == node);
+    pub(super) fn on_node_lost(&mut self, node: NodeId, view: &impl ForwardView) {
+        match view.has_sessions() {
+            true => self.doubt_node(node, view),
+            false => self.give_up(|sent, _| sent.to == node, |_| WriteOutcome::Unknown, view),
+        }
     }
 
-    pub(super) fn on_removed(&mut self) {
+    pub(super) fn on_removed(&mut self, view: &impl ForwardView) {
         self.is_removed = true;
-        self.retry_reads_fail_writes(|_, _| true);
+        self.doubts.clear();
+        self.give_up(|_, _| true, |_| WriteOutcome::Unknown, view);
     }
 
-    /// Gives up on the replies to the selected in-flight commands. Reads are held for a retry if
-    /// that keeps their order, and writes are answered UNKNOWN.
-    fn retry_reads_fail_writes(&mut self, select: impl Fn(&Sent, &ShutdownHandshake) -> bool) {
+    /// Stops waiting for the replies to the selected in-flight commands. `outcome_of` tells what the
+    /// shard has recorded under a sequence number. A command is answered from its record, or held for
+    /// a retry if that is safe and keeps its order. Otherwise it fails.
+    fn give_up<'a>(
+        &mut self,
+        select: impl Fn(&Sent, &ShutdownHandshake) -> bool,
+        outcome_of: impl Fn(u64) -> WriteOutcome<'a>,
+        view: &impl ForwardView,
+    ) {
         let selected = self.sent.iter().filter(|it| select(it.1, &self.handshake));
-        let mut requests: Vec<u64> = selected.map(|(request, _)| *request).collect();
+        let mut requests: Vec<_> = selected.map(|(id, it)| (it.held.number, *id)).collect();
         requests.sort_unstable();
-        let overtaken = self.overtaken_reads(&requests);
-        for request in requests {
-            let Some(Sent { held, to, .. }) = self.take_sent(request) else {
+        let take = |(_, request)| {
+            let sent = self.take_sent(request)?;
+            let outcome = sent.record.map_or(WriteOutcome::Unknown, &outcome_of);
+            Some((request, sent, outcome))
+        };
+        let lost: Vec<_> = requests.into_iter().filter_map(take).collect();
+        let applied = lost.iter();
+        let overtaken =
+            reads::overtaken(applied.map(|it| (&it.1.held, it.2 != WriteOutcome::NotApplied)));
+        for ((request, sent, outcome), is_overtaken) in lost.into_iter().zip(overtaken) {
+            if let WriteOutcome::Applied(reply) = outcome {
+                self.held_bytes -= sent.held.cost();
+                self.note_answered(&sent, reply);
+                (self.actions).push_back(ForwardAction::Answer(sent.held.command, reply.to_vec()));
                 continue;
-            };
+            }
+            // The write after a logged read may have been answered already.
+            let is_logged = sent.record.is_some() && outcome == WriteOutcome::Unknown;
+            let Sent { held, to, .. } = sent;
             // If it stayed blocked there, it would take the next element and lose it.
-            if held.command.command.may_wait {
+            if held.may_block() {
                 let unblock = Unblock::new(request, held.shard(), UnblockReason::Gone);
                 let action = ForwardAction::SendUnblock(to, unblock);
                 self.actions.push_back(action);
             }
-            // RF.LOCK is not retried either. The first copy could arrive late at a re-elected
-            // leader and lock keys that have changed since the second. Its transaction restarts.
-            if held.is_write() && !planted!(UnknownRepeated)
-                || held.command.args.as_args().at(0) == b"RF.LOCK"
-            {
+            let may_repeat = held.is_repeatable() && (view.has_sessions() || !held.is_write());
+            if outcome == WriteOutcome::Unknown && !may_repeat {
                 self.fail(&held, UNKNOWN);
-            } else if overtaken.contains(&request) {
+            } else if (is_overtaken || is_logged) && !planted!(ReadNotLogged) {
                 self.fail(&held, OVERTAKEN);
             } else {
                 self.hold_again(held);
             }
         }
-    }
-
-    /// The reads among lost `requests` whose retry could see a later write of their connection. A
-    /// step of a transaction, or a part of a command, may be from any connection.
-    fn overtaken_reads(&self, requests: &[u64]) -> BTreeSet<u64> {
-        let (mut written, mut overtaken) = (BTreeSet::new(), BTreeSet::new());
-        for request in requests.iter().rev() {
-            let held = &self.sent[request].held;
-            let (command, args) = (held.command.command.command, held.command.args.as_args());
-            let conn = match held.command.target.waiter {
-                Waiter::Client { conn, uses, .. } => Some((held.command.target.worker, conn, uses)),
-                _ => None,
-            };
-            let mut keys = Vec::new();
-            match held.is_write() && command.flags.has(Flags::PROTOCOL) {
-                true => for_each_changed_key(&args, |key| keys.push(key)),
-                false => _ = for_each_key(command, &args, |at, _| keys.push(args.at(at))),
-            }
-            let is_written = |key| written.contains(&(conn, key)) || written.contains(&(None, key));
-            if held.is_write() {
-                written.extend(keys.into_iter().map(|key| (conn, key)));
-            } else if conn.is_some() && keys.into_iter().any(is_written) {
-                overtaken.insert(*request);
-            }
-        }
-        overtaken
     }
 }

@@ -84,6 +84,27 @@ impl ForwardView for Known {
         self.now
     }
 
+    fn wall_ms(&self) -> u64 {
+        self.now.0 / 1000
+    }
+
+    fn wait_us(&self) -> u64 {
+        WAIT_US
+    }
+
+    /// The simulator covers sessions, but no older versions.
+    fn has_sessions(&self) -> bool {
+        false
+    }
+
+    fn leads(&self, _shard: u16) -> bool {
+        self.leader == Some(ME)
+    }
+
+    fn is_deposed(&self, _shard: u16) -> bool {
+        false
+    }
+
     fn leader(&self, _shard: u16) -> Option<NodeId> {
         self.leader.filter(|_| self.replicas.is_none())
     }
@@ -117,6 +138,7 @@ fn remote_target(request: u64, round: u32) -> ReplyTo {
             asker: 0,
             round,
             request,
+            session: 0,
             report_from: Default::default(),
         },
         ..ReplyTo::NOBODY
@@ -134,7 +156,7 @@ impl World {
     /// `has_replica`: whether the forwarding node has a replica of the shard.
     fn new(has_replica: bool) -> Self {
         let elsewhere = || OTHERS.map(|node| (ReplicaId(node.0 as u64), node)).to_vec();
-        let mut forwarding = Forwarding::new(0, 7);
+        let mut forwarding = Forwarding::new(7);
         for node in OTHERS {
             forwarding.set_can_reply(node, true);
         }
@@ -177,7 +199,7 @@ impl World {
             caller: Caller::default(),
         };
         self.forwarding
-            .send_or_hold(&invocation, SHARD, target(number), WAIT_US, &self.known);
+            .send_or_hold(&invocation, SHARD, target(number), &self.known);
         self.run_actions();
     }
 
@@ -208,6 +230,11 @@ impl World {
                     self.answer(number_of(&target), outcome);
                 }
                 ForwardAction::RenewLease(_) => {}
+                ForwardAction::Own { .. }
+                | ForwardAction::Probe(..)
+                | ForwardAction::Answer(..) => {
+                    panic!("older nodes do not know sessions")
+                }
                 ForwardAction::Unblocked(target, _) => {
                     self.answer(number_of(&target), Outcome::Ended)
                 }
@@ -274,7 +301,7 @@ impl World {
     fn receive_reply(&mut self, at: usize) {
         match self.others[at].replies.pop_front() {
             Some((request, Ok(outcome))) => {
-                if let Some(asked) = self.forwarding.on_reply(request, 0) {
+                if let Some(asked) = self.forwarding.on_reply(request, b"", &self.known) {
                     self.answer(number_of(&asked.target), outcome);
                 }
             }
@@ -306,8 +333,7 @@ impl World {
         let has_replica = self.known.replicas.is_none();
         if has_replica && self.known.leader != leader {
             self.known.leader = leader;
-            self.forwarding
-                .on_leader_change(SHARD, leader, self.known.now);
+            self.forwarding.on_leader_change(SHARD, leader, &self.known);
         }
     }
 
@@ -320,13 +346,13 @@ impl World {
         other.waiting.clear();
         other.origins.forget_rounds(0, 0);
         self.known.links[at] = false;
-        self.forwarding.on_node_lost(OTHERS[at]);
+        self.forwarding.on_node_lost(OTHERS[at], &self.known);
         self.run_actions();
     }
 
     fn tick(&mut self) {
         self.known.now = self.known.now.plus_us(50_000);
-        self.forwarding.tick();
+        self.forwarding.tick(&self.known);
         self.retry();
     }
 
@@ -527,7 +553,7 @@ fn a_node_that_cannot_reply_is_skipped_until_it_can() {
 #[test]
 fn a_new_process_forwards_only_to_nodes_that_have_connected_to_it() {
     let mut world = World::new(false);
-    world.forwarding = Forwarding::new(0, 7);
+    world.forwarding = Forwarding::new(7);
     is_held_until_a_node_can_reply(world);
 }
 

@@ -8,12 +8,16 @@
 //! go away   3 u8
 //! release   4 u8
 //! unblock   6 u8 | request u64 | shard u16 | reason u8
+//! command   7 u8 | session u64 | as above, from the request on
+//! probe     8 u8 | request u64 | shard u16
 //! eviction  16 u8 | length u32 | see `memory/eviction/message.rs`
 //! slow      17 u8 | request u64 | length u32 | `TimedCommand`s in bincode
 //! denial    18 u8 | 25 bytes | 2 x ( length u32 | bytes ), see `scripting/denial_wire.rs`
 //! ```
 //!
-//! Numbers are little-endian. `eviction` and `denial` exist from semantics version 4 on.
+//! Numbers are little-endian. `eviction` and `denial` exist from semantics version 4 on, and
+//! records 7 and 8 from version 6 on. `request/identity.rs` says what a request with a session
+//! consists of. A `probe` asks who leads a shard, and is always answered by a refusal.
 //!
 //! A node that does not lead the shard refuses the command with status 1 and names the leader, or 0
 //! if unknown; the command was certainly not applied. `round` counts the sender's refusals for the
@@ -41,6 +45,8 @@ const GO_AWAY: u8 = 3;
 const RELEASE: u8 = 4;
 const NOTIFICATIONS: u8 = 5;
 const UNBLOCK: u8 = 6;
+const SESSION_COMMAND: u8 = 7;
+const PROBE: u8 = 8;
 const EVICTION: u8 = 16;
 const SLOW: u8 = 17;
 pub const DENIAL: u8 = 18;
@@ -52,7 +58,7 @@ pub const RECORD_HEAD_BYTES: usize = 64;
 /// The largest record that fits in a frame.
 pub const RECORD_BYTES_MAX: usize = FRAME_BYTES_MAX - RECORD_HEAD_BYTES;
 
-/// A request ID. It contains the sending worker, because the reply can arrive at any worker.
+/// The ID of a Pub/Sub barrier. It contains the sending worker, because the reply can arrive at any worker.
 pub fn id_of_worker(worker: u16, counter: u64) -> u64 {
     u64::from(worker) << 48 | counter & ((1 << 48) - 1)
 }
@@ -83,6 +89,10 @@ pub enum ForwardRecord<'a> {
         commands: &'a [u8],
     },
     Unblock(Unblock),
+    Probe {
+        request: u64,
+        shard: u16,
+    },
     GoAway,
     Release,
     Notifications(&'a [u8]),
@@ -100,6 +110,8 @@ pub struct ForwardedCommand {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Head {
     pub request: u64,
+    /// 0 for none.
+    pub session: u64,
     pub round: u32,
     pub shard: u16,
     pub database: u16,
@@ -163,7 +175,12 @@ impl Notification for GapMarker {
 }
 
 pub fn put_command(out: &mut Vec<u8>, head: &Head, args: &Args) {
-    out.push(COMMAND);
+    if head.session == 0 {
+        out.push(COMMAND);
+    } else {
+        out.push(SESSION_COMMAND);
+        out.extend(head.session.to_le_bytes());
+    }
     out.extend(head.request.to_le_bytes());
     out.extend(head.round.to_le_bytes());
     out.extend(head.shard.to_le_bytes());
@@ -212,6 +229,12 @@ pub fn put_unblock(out: &mut Vec<u8>, unblock: Unblock) {
     out.push(unblock.reason as u8);
 }
 
+pub fn put_probe(out: &mut Vec<u8>, request: u64, shard: u16) {
+    out.push(PROBE);
+    out.extend(request.to_le_bytes());
+    out.extend(shard.to_le_bytes());
+}
+
 pub fn put_go_away(out: &mut Vec<u8>) {
     out.push(GO_AWAY);
 }
@@ -244,7 +267,15 @@ pub fn records(mut frame: &[u8]) -> impl Iterator<Item = Option<ForwardRecord<'_
 
 fn take_record<'a>(kind: u8, bytes: &mut &'a [u8]) -> Option<ForwardRecord<'a>> {
     Some(match kind {
-        COMMAND => ForwardRecord::Command(take_command(bytes)?),
+        COMMAND => ForwardRecord::Command(take_command(0, bytes)?),
+        SESSION_COMMAND => {
+            let session = u64::from_le_bytes(take_array(bytes)?);
+            ForwardRecord::Command(take_command(session, bytes)?)
+        }
+        PROBE => ForwardRecord::Probe {
+            request: u64::from_le_bytes(take_array(bytes)?),
+            shard: u16::from_le_bytes(take_array(bytes)?),
+        },
         REPLY => {
             let request = u64::from_le_bytes(take_array(bytes)?);
             let [status] = take_array(bytes)?;
@@ -286,7 +317,7 @@ fn take_record<'a>(kind: u8, bytes: &mut &'a [u8]) -> Option<ForwardRecord<'a>> 
     })
 }
 
-fn take_command(bytes: &mut &[u8]) -> Option<ForwardedCommand> {
+fn take_command(session: u64, bytes: &mut &[u8]) -> Option<ForwardedCommand> {
     let request = u64::from_le_bytes(take_array(bytes)?);
     let round = u32::from_le_bytes(take_array(bytes)?);
     let shard = u16::from_le_bytes(take_array(bytes)?);
@@ -294,6 +325,7 @@ fn take_command(bytes: &mut &[u8]) -> Option<ForwardedCommand> {
     let [proto, flags] = take_array(bytes)?;
     let head = Head {
         request,
+        session,
         round,
         shard,
         database,
@@ -322,6 +354,7 @@ mod tests {
         let mut frame = Vec::new();
         let head = Head {
             request: 7 << 48 | 9,
+            session: 0,
             round: 3,
             shard: 63,
             database: 15,
@@ -365,6 +398,21 @@ mod tests {
             (6, &ForwardOutcome::NotLeader(Some(NodeId(99))))
         );
         assert_eq!(outcomes[2], (7, &ForwardOutcome::NotLeader(None)));
+    }
+
+    #[test]
+    fn sessions_and_probes_round_trip() {
+        let frame = frame();
+        let Some(Some(ForwardRecord::Command(mut command))) = super::records(&frame).next() else {
+            panic!("it begins with a command")
+        };
+        command.head.session = u64::MAX - 1;
+        let (mut frame, request, shard) = (Vec::new(), 5, 63);
+        put_command(&mut frame, &command.head, &command.args.as_args());
+        put_probe(&mut frame, request, shard);
+        let probe = ForwardRecord::Probe { request, shard };
+        let expected = [Some(ForwardRecord::Command(command)), Some(probe)];
+        assert_eq!(super::records(&frame).collect::<Vec<_>>(), expected);
     }
 
     #[test]

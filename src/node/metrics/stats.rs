@@ -86,6 +86,8 @@ pub struct WorkerStats {
     pub channels_denied: Counter,
     /// Published messages dropped because a worker or node with subscribers lagged.
     pub messages_dropped: Counter,
+    /// Lost replies to forwarded commands that were taken from their shards' records.
+    pub recovered_replies: Counter,
     /// Commands handed to another worker.
     pub forwarded: Counter,
     pub log_appended_bytes: Counter,
@@ -553,7 +555,7 @@ impl NodeStats {
             connections_received, connections_rejected, evicted_clients, closed_for_input,
             closed_for_output, commands_processed, input_bytes, output_bytes, reads, writes, turns,
             error_replies, expired_keys, expired_fields, auth_denied, certificates_denied,
-            commands_denied, keys_denied, channels_denied, messages_dropped;
+            commands_denied, keys_denied, channels_denied, messages_dropped, recovered_replies;
             plain_port_writes: self.sum(|worker| &worker.plain_port.writes),
             defrag_hits: self.sum(|worker| &worker.defrag.hits),
             defrag_misses: self.sum(|worker| &worker.defrag.misses),

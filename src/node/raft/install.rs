@@ -2,9 +2,9 @@
 
 use ringfort_cluster::replica::{IncomingSnapshot, SnapshotPlace};
 
-use super::leadership::{self, NOT_PROPOSED};
-use super::{RaftHost, RaftParts};
+use super::{leadership, RaftHost, RaftParts};
 use crate::recovery::LoadedSnapshot;
+use crate::shard::{LEADER_LOST, NOT_PROPOSED};
 use crate::snapshot::catch_up::Header;
 
 /// The snapshot that a replica is being offered. Raft sees only its token, not its data.
@@ -63,6 +63,8 @@ pub(super) fn replace_data(host: &mut impl RaftHost, place: usize, snapshot: &In
     parts.snapshots.cancel(place, &cx.shared);
     let shard = &mut cx.shards[place];
     parts.snapshots.digests.on_data_replaced(place, shard);
+    // The snapshot does not tell what became of the entries that this replica has proposed.
+    shard.abandon(LEADER_LOST, &mut cx.io);
     shard.refuse(NOT_PROPOSED, &mut cx.io);
     loaded.replace_data_of(shard);
     shard.standing.taken_in = Some(snapshot.index);

@@ -3,19 +3,14 @@
 
 use super::{handover, RaftDriver, RaftHost, RaftParts};
 use crate::context::Context;
+use crate::shard::NOT_PROPOSED;
 use crate::snapshot::digests::propose_mark;
 
-/// The reply to commands that were proposed by a leader that has since been deposed.
-pub(crate) const LEADER_LOST: &[u8] = b"-UNKNOWN the shard's leader was lost while the command was under way: it may have been applied or not\r\n";
-/// The reply to queued commands that were never proposed.
-pub(crate) const NOT_PROPOSED: &[u8] =
-    b"-TRYAGAIN the shard's leader has changed; the command was not applied\r\n";
-
 /// Brings the cached role of the replica at `place` up to date. Call it after anything that can
-/// change the role. A deposed leader fails its pending commands: no other node can answer them.
+/// change the role.
 pub(crate) fn refresh(host: &mut impl RaftHost, place: usize) {
     let RaftParts { raft, cx, .. } = host.raft_parts();
-    let now = cx.monotonic();
+    let (now, patience_ends) = (cx.monotonic(), cx.patience_ends());
     let shard = &mut cx.shards[place];
     let (number, replica) = (shard.id.0, &shard.replica);
     cx.shared
@@ -33,14 +28,16 @@ pub(crate) fn refresh(host: &mut impl RaftHost, place: usize) {
     let previous_term = std::mem::replace(&mut shard.standing.term, term);
     let led = std::mem::replace(&mut shard.standing.leads, leads);
     let same_term = previous_term == term;
-    if previous_term.is_some() && !same_term && !planted!(WaitersKept) {
+    if let Some(term) = previous_term.filter(|_| !same_term && !planted!(WaitersKept)) {
         if planted!(UnknownToldAsFailed) {
             shard.abandon(NOT_PROPOSED, &mut cx.io);
         }
-        shard.abandon(LEADER_LOST, &mut cx.io);
+        shard.depose(term, patience_ends, &mut cx.io);
     }
+    shard.expire_deposed(now, &mut cx.io);
+    let mut unproposed = Vec::new();
     if led && !leads {
-        shard.refuse(NOT_PROPOSED, &mut cx.io);
+        unproposed = shard.take_turn(&mut cx.io);
         host.on_leadership_lost(number);
         if term.is_some() {
             // Log the shard's clock: keys that reads have seen as expired must stay expired under
@@ -50,7 +47,7 @@ pub(crate) fn refresh(host: &mut impl RaftHost, place: usize) {
     }
     let leader = host.cx().shards[place].leader_node();
     if led != leads || !same_term {
-        host.on_role_changed(place, leads, same_term);
+        host.on_role_changed(place, leads, same_term, unproposed);
     }
     if led != leads {
         host.cx().shared.leadership.set_leads(number, leads);

@@ -23,6 +23,7 @@ use ringfort_cluster::{Epoch, Monotonic, NodeId};
 
 use crate::context::{Context, Dispatcher};
 use crate::membership::shutdown::ShutdownHandshake;
+use crate::reply::io::Forwarded;
 use crate::request::invocation::Invocation;
 use crate::request::target::ReplyTo;
 use crate::shard::Shard;
@@ -85,8 +86,14 @@ pub trait RaftHost: Dispatcher {
     fn on_leadership_lost(&mut self, shard: u16);
 
     /// The replica at `place` has gained or lost leadership, or leads in another term. Unless
-    /// `same_term`, another replica may have led in between.
-    fn on_role_changed(&mut self, place: usize, leads: bool, same_term: bool);
+    /// `same_term`, another replica may have led in between. `unproposed` were in its turn.
+    fn on_role_changed(
+        &mut self,
+        place: usize,
+        leads: bool,
+        same_term: bool,
+        unproposed: Vec<Forwarded>,
+    );
 
     /// `shard` has a new leader, or none is known.
     fn on_leader_changed(&mut self, shard: u16, leader: Option<NodeId>);

@@ -5,9 +5,9 @@ use ringfort_cluster::{ReplicaId, ShardId};
 pub use ringfort_durability::ReplicaError;
 use ringfort_store::Databases;
 
-use super::leadership::{self, LEADER_LOST, NOT_PROPOSED};
-use super::{RaftHost, RaftParts};
+use super::{leadership, RaftHost, RaftParts};
 use crate::recovery::{newcomer, placeholder, SnapshotSize};
+use crate::shard::{LEADER_LOST, NOT_PROPOSED};
 use crate::snapshot::replica_gc::remove_now;
 
 /// Starts an empty replica, to which its leader will send a snapshot. Idempotent.

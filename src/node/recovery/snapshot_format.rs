@@ -132,6 +132,9 @@ impl LoadedSnapshot {
             if planted!(PromisesNotInSnapshot) && u32::from(record.database) >= databases_max {
                 continue;
             }
+            if planted!(SessionsNotInSnapshot) && record.key == ringfort_store::SESSIONS_KEY {
+                continue;
+            }
             // A key without access history counts as used when the snapshot was taken.
             (record.access).get_or_insert(AccessHistory::new(Timestamp(extra.last_clock_ms), 0));
             let keyspace = databases.place_of_record(record.database);

@@ -102,6 +102,8 @@ pub struct Queues {
     pub(crate) wakeups: Vec<(u64, u16)>,
     /// Replies to retries of blocked commands.
     pub(crate) retry_replies: Vec<(u64, Vec<u8>)>,
+    /// Replies to [`Waiter::Settlement`].
+    pub(crate) settlements: Vec<(u64, Vec<u8>)>,
     /// Replies for other nodes, with the origin and number of each request.
     pub(crate) remote_replies: Vec<(u16, u64, WaitingReply)>,
     /// Slow commands among those requests. They are sent before the replies.
@@ -529,6 +531,7 @@ impl ReplyRouter {
             }),
             Waiter::Awaited { number, shard } => self.queues.wakeups.push((number, shard)),
             Waiter::Blocked(number) => self.queues.retry_replies.push((number, reply.to_vec())),
+            Waiter::Settlement(request) => self.queues.settlements.push((request, reply.to_vec())),
             Waiter::Callback(number) => {
                 if let Some(callback) = self.callbacks.try_remove(number as usize) {
                     callback(reply);

@@ -3,6 +3,7 @@
 use ringfort_protocol::Proto;
 
 use super::caller::Caller;
+use super::identity::SessionRequest;
 pub use crate::clients::ConnKey;
 use crate::metrics::slowlog::ReportFrom;
 
@@ -29,6 +30,8 @@ pub enum Waiter {
         asker: u16,
         round: u32,
         request: u64,
+        /// 0 if that node has none, as before semantics version 6.
+        session: u64,
         /// The duration from which that node wants the command reported as slow.
         report_from: ReportFrom,
     },
@@ -38,6 +41,8 @@ pub enum Waiter {
     Awaited { number: u64, shard: u16 },
     /// A blocked command that is being retried.
     Blocked(u64),
+    /// This worker's own request about its session, at a shard that it now leads.
+    Settlement(u64),
     /// A callback registered with `ReplyRouter::call_back`.
     Callback(u32),
 }
@@ -45,6 +50,19 @@ pub enum Waiter {
 impl Waiter {
     pub fn is_nobody(&self) -> bool {
         matches!(self, Waiter::Nobody | Waiter::Eviction)
+    }
+
+    /// The request of another node that has a session.
+    #[inline]
+    pub fn session_request(&self) -> Option<SessionRequest> {
+        match *self {
+            Waiter::Remote {
+                session: session @ 1..,
+                request,
+                ..
+            } => Some(SessionRequest { session, request }),
+            _ => None,
+        }
     }
 
     pub fn is_effect(&self) -> bool {

@@ -9,12 +9,13 @@ use ringfort_commands::events::run_write;
 use ringfort_commands::internal::staged::{self, STAGED};
 use ringfort_commands::transactions::guards::VERSIONS_SINCE;
 use ringfort_commands::{scripting, tally, Call, CommandError, CommandResult, Flags, Run};
-use ringfort_protocol::Reply;
+use ringfort_protocol::{Proto, Reply};
 use ringfort_store::{brings, reach_values, Rng, Timestamp, REACHED_TOGETHER};
 
 use super::large_apply::{Progress, Work};
 use super::pending::{self, Commands, PendingCommand};
-use super::{InFlight, ReplySink, Shard};
+use super::{once, InFlight, ReplySink, Shard};
+use crate::request::identity::SKIPPED;
 use crate::request::look_ahead::{look_ahead, LookupStep};
 
 /// An entry that is being applied.
@@ -58,6 +59,9 @@ impl Shard {
         // Invariant 9: no gap, no repeat.
         let (index, last) = (entry.index, self.applied.0);
         assert!(index == last.next(), "invariant 9: {index} after {last}");
+        if self.deposed.is_some() {
+            self.check_deposed(entry.term, replies);
+        }
         if entry.kind == EntryKind::Membership {
             // The driver passes the change to the replica, which computes the same membership.
             let change: MembershipChange =
@@ -195,12 +199,24 @@ impl Shard {
                 self.run_read(pending, &args, applying.stamp, at, replies);
                 continue;
             }
+            let run = self.databases.sessions.run();
+            if run.is_some_and(|run| !self.databases.sessions.admits(run.first)) {
+                self.databases.sessions.advance();
+                applying.progress.writes += 1;
+                if applying.is_local {
+                    replies.answer(pending, SKIPPED);
+                }
+                continue;
+            }
             let call = Call {
                 args: pending.args_in(applying.entry, &commands.writes),
                 now: self.applied_clock,
                 seed: applying.seed(),
                 database: pending.database,
-                proto: pending.target.proto,
+                proto: run.map_or(pending.target.proto, |run| match run.is_resp3 {
+                    true => Proto::Resp3,
+                    false => Proto::Resp2,
+                }),
                 semantics: applying.semantics,
             };
             // Keys that the write changes get a version that is never 0.
@@ -217,6 +233,11 @@ impl Shard {
                 None => return Some((at, self.large_work(pending, &call))),
             }
             applying.progress.writes += 1;
+            if let Some(run) = run {
+                let (sessions, may_block) =
+                    (&mut self.databases.sessions, pending.command.may_wait);
+                once::record(sessions, run.first, may_block, &self.scratch, call.now);
+            }
             let pending = applying.is_local.then_some(pending);
             if self.databases.is_heard() {
                 self.collect_echoes();

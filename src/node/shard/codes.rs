@@ -10,7 +10,7 @@ use crate::request::target::ReplyTo;
 use ringfort_commands::scripting::{code_args, Callee};
 use ringfort_commands::{registry, CommandError, Registered};
 use ringfort_protocol::Args;
-use ringfort_store::Databases;
+use ringfort_store::{Databases, WriteId};
 
 /// Bytes of code that a shard stores. Beyond this it drops all of it.
 const CODE_BYTES_MAX: usize = 2 << 20;
@@ -80,10 +80,11 @@ impl Codes {
 }
 
 impl Shard {
-    /// As [`Shard::queue_write`], for a call of a function.
+    /// As [`Shard::queue_write_once`], for a call of a function.
     #[cold]
     pub fn queue_function(
         &mut self,
+        id: Option<WriteId>,
         database: u16,
         args: &Args,
         command: &'static Registered,
@@ -91,7 +92,7 @@ impl Shard {
     ) -> Result<usize, CommandError> {
         let callee = Callee::read(args.at(1)).filter(|callee| !callee.code.is_empty());
         let Some(callee) = callee else {
-            return self.queue_write(database, args, command, None, target);
+            return self.queue_write_once(id, database, args, command, None, target);
         };
         let applied = self.applied.0;
         let mut bytes = 0;
@@ -106,7 +107,7 @@ impl Shard {
         let mut spans = spans.to_vec();
         spans[1].1 -= callee.code.len() as u32;
         let call = Args::new(from, &spans);
-        Ok(bytes + self.queue_write(database, &call, command, None, target)?)
+        Ok(bytes + self.queue_write_once(id, database, &call, command, None, target)?)
     }
 }
 
@@ -130,7 +131,7 @@ mod tests {
         let command = registry().find(b"FCALL").unwrap();
         let asked = lone
             .shard
-            .queue_function(0, &args.as_args(), command, ReplyTo::NOBODY);
+            .queue_function(None, 0, &args.as_args(), command, ReplyTo::NOBODY);
         assert!(asked.is_ok());
     }
 

@@ -15,7 +15,7 @@ use ringfort_store::{
 
 use super::image::Image;
 use super::zero_copy::Attached;
-use super::{InFlight, PendingCommand, ReplySink, Shard};
+use super::{once, InFlight, PendingCommand, ReplySink, Shard};
 use crate::reply::io::Gathered;
 
 /// No key is expired at this time. Expired keys are copied too, so they end as they would in place.
@@ -68,6 +68,7 @@ enum Done {
 struct Written {
     database: u16,
     now: Timestamp,
+    may_block: bool,
     reply: Vec<u8>,
     changed: Vec<(Vec<u8>, NewValue)>,
     events: KeyEvents,
@@ -203,6 +204,7 @@ impl LargeWrite {
         Written {
             database: call.database,
             now: call.now,
+            may_block: self.command.may_wait,
             reply: out,
             changed: changed.collect(),
             events,
@@ -298,7 +300,14 @@ impl Shard {
     ) -> (Option<InFlight>, Progress) {
         let (mut turn, mut progress) = (paused.turn, paused.progress);
         let (reply, events) = match paused.done.expect("it resumes only with a result") {
-            Done::Written(written) => self.store_changes(written),
+            Done::Written(written) => {
+                let sessions = &mut self.databases.sessions;
+                if let Some(run) = sessions.run() {
+                    let (may_block, reply) = (written.may_block, &written.reply);
+                    once::record(sessions, run.first, may_block, reply, written.now);
+                }
+                self.store_changes(written)
+            }
             Done::Decoded(values) => {
                 let attached = turn.as_mut().map(|turn| &mut turn.attached);
                 let attached = attached.unwrap_or(&mut progress.attached);

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use hashbrown::hash_table::HashTable;
 use ringfort_cluster::{Index, Monotonic};
+use ringfort_commands::internal::sessions::{read_within, READ};
 use ringfort_commands::internal::staged::{for_each_key_of_record, StageHead};
 use ringfort_commands::internal::two_phase::{self, for_each_changed_key, PreparedStep};
 use ringfort_commands::transactions::packed::holds_scripts;
@@ -107,6 +108,13 @@ fn claim_of(invocation: &Invocation) -> Claim {
     let (command, args) = (invocation.command.command, &invocation.args);
     if command.flags.has(Flags::PROTOCOL) {
         return Some(keys_of_step(args));
+    }
+    if let Some((command, args)) = (command.name == READ).then(|| read_within(args)).flatten() {
+        return claim_of(&Invocation {
+            command,
+            args,
+            ..*invocation
+        });
     }
     // A script may use undeclared keys of its shard.
     if command.is_scripting() || holds_scripts(command, args) {
@@ -587,6 +595,7 @@ mod tests {
                 asker,
                 round: 0,
                 request: 0,
+                session: 0,
                 report_from: Default::default(),
             },
             ..ReplyTo::NOBODY

@@ -4,12 +4,14 @@
 mod apply;
 mod codes;
 mod commits;
+mod deposed;
 pub mod echoes;
 pub(crate) mod image;
 mod large_apply;
 pub mod large_write;
 mod leased_reads;
 pub mod locks;
+mod once;
 mod pending;
 mod reads;
 mod replies;
@@ -35,6 +37,7 @@ use ringfort_durability::snapshot::SnapshotMeta;
 use ringfort_protocol::Args;
 use ringfort_store::{prefetch, Databases, Timestamp};
 
+pub(crate) use deposed::{LEADER_LOST, NOT_PROPOSED};
 pub use large_apply::{Applied, LargeApply};
 pub use leased_reads::KeyToRead;
 pub use pending::PendingCommand;
@@ -44,6 +47,7 @@ pub use replies::ReplySink;
 use standing::GroupStanding;
 use zero_copy::Attached;
 
+use crate::reply::io::Forwarded;
 use crate::request::target::ReplyTo;
 
 const _: () = assert!(Call::SEMANTICS_NEWEST == SEMANTICS_VERSION);
@@ -68,6 +72,8 @@ struct InFlight {
     began_at: u64,
     semantics: u16,
     commands: Commands,
+    /// Its entry, in case that is lost. Empty if the group has no other member.
+    entry: Bytes,
     reads: Bytes,
     /// Later turns without writes. They wait, because their connections may have sent these writes.
     later: Vec<InFlight>,
@@ -88,7 +94,7 @@ impl InFlight {
 
 fn fail_all(commands: &[PendingCommand], reply: &[u8], replies: &mut impl ReplySink) {
     for pending in commands {
-        replies.reply(pending, &Args::new(&[], &[]), reply);
+        pending.abandon(reply, replies);
     }
 }
 
@@ -126,6 +132,11 @@ pub struct Shard {
     /// The state of the meta group, if this is its replica.
     pub meta: Option<Box<Topology>>,
     in_flight: VecDeque<InFlight>,
+    /// Set while `in_flight` is from a term in which this replica no longer leads.
+    deposed: Option<deposed::Deposed>,
+    /// The commands of such entries that were lost.
+    returned: Vec<Forwarded>,
+    open_run: Option<once::OpenRun>,
     /// The entry that waits for a large write on another thread.
     paused: Option<Box<large_apply::Paused>>,
     /// How often an entry was paused.
@@ -166,6 +177,9 @@ impl Shard {
             writes: BatchBuilder::new(),
             turn: Turn::default(),
             in_flight: VecDeque::new(),
+            deposed: None,
+            returned: Vec::new(),
+            open_run: None,
             paused: None,
             pauses: 0,
             last_clock,
@@ -251,15 +265,16 @@ impl Shard {
     /// Whether this turn or an entry in flight may create a key.
     pub fn may_create_keys(&mut self) -> bool {
         let list = &self.turn.commands.list;
-        let creates_none = |it: &&PendingCommand| it.is_read || it.command.only_takes;
+        let creates_none = |it: &&PendingCommand| it.command.only_takes || it.changes_no_key();
         self.non_creating += (list[self.non_creating..].iter().take_while(creates_none)).count();
         self.non_creating < list.len() || !self.is_drained()
     }
 
     /// Whether this turn may change a key with this hash, in any database.
     pub fn may_change(&self, hash: u64) -> bool {
-        let mut writes = self.turn.commands.list.iter().filter(|it| !it.is_read);
-        writes.any(|it| it.command.single_key.is_none() || it.hash == hash)
+        let mut writes = self.turn.commands.list.iter();
+        writes
+            .any(|it| (it.command.single_key.is_none() || it.hash == hash) && !it.changes_no_key())
     }
 
     #[inline]
@@ -407,6 +422,12 @@ impl Shard {
         Ok(added.bytes)
     }
 
+    /// Marks the read that was just added as the content of an RF.AFTER.
+    pub(crate) fn mark_snapshot_read(&mut self) {
+        let added = self.turn.commands.list.last_mut();
+        added.expect("it was just added").is_atomic = true;
+    }
+
     /// Ends the turn and proposes its entry. `now` is the steady clock. A turn without writes runs
     /// after the entries in flight, or at once if there are none.
     pub fn propose(&mut self, now: Timestamp, seed: u64, replies: &mut impl ReplySink) {
@@ -432,13 +453,14 @@ impl Shard {
         let clock_ms = self.read_clock(now).0;
         let stamp = Stamp { clock_ms, seed };
         let spare = std::mem::take(&mut self.turn.spare);
-        self.non_creating = 0;
+        (self.non_creating, self.open_run) = (0, None);
         InFlight {
             index: Index::ZERO,
             stamp,
             began_at: self.turn.began_at,
             semantics: self.semantics,
             commands: std::mem::replace(&mut self.turn.commands, spare),
+            entry: Bytes::new(),
             reads: match self.turn.reads.is_empty() {
                 true => Bytes::new(),
                 false => self.turn.reads.finish(stamp, self.semantics),
@@ -450,9 +472,12 @@ impl Shard {
     }
 
     #[inline(always)]
-    fn propose_entry(&mut self, entry: Bytes, turn: InFlight, replies: &mut impl ReplySink) {
+    fn propose_entry(&mut self, entry: Bytes, mut turn: InFlight, replies: &mut impl ReplySink) {
         let clock = Timestamp(turn.stamp.clock_ms);
         assert!(clock >= self.last_clock, "invariant 2"); // Invariant 2: time never goes back.
+        if !self.standing.decides_alone {
+            turn.entry = entry.clone();
+        }
         if let Err(error) = self.replica.propose(entry) {
             self.codes.invalidate(Some(self.replica.last_index()));
             let text = format!("-TRYAGAIN {error}; the command was not applied\r\n");
@@ -490,13 +515,14 @@ impl Shard {
         self.writes.clear();
         self.attached.clear();
         self.codes.invalidate(Some(self.replica.last_index()));
-        self.non_creating = 0;
+        (self.non_creating, self.open_run) = (0, None);
     }
 
     /// Fails the commands in flight after a loss of leadership. They may still be applied.
     pub fn abandon(&mut self, reply: &[u8], replies: &mut impl ReplySink) {
         self.codes.invalidate(Some(self.replica.last_index()));
         self.abandon_paused(reply, replies);
+        self.deposed = None;
         for turn in self.in_flight.drain(..) {
             turn.fail(0, reply, replies);
         }

@@ -5,10 +5,13 @@ use std::cell::Cell;
 
 use ringfort_cluster::entry::Cursor;
 use ringfort_cluster::{Batch, BatchBuilder};
+use ringfort_commands::internal::sessions::is_session_command;
 use ringfort_commands::{registry, CommandError, Flags, Registered};
 use ringfort_protocol::{Args, Span};
 use ringfort_store::{prefetch, BegunLookup, Databases};
 
+use super::{ReplySink, LEADER_LOST};
+use crate::request::identity::IN_DOUBT;
 use crate::request::look_ahead::{look_up, LookupStep};
 use crate::request::target::ReplyTo;
 
@@ -38,7 +41,8 @@ pub struct PendingCommand {
     pub(super) place: Option<u8>,
     /// A read that follows a write of its connection runs in order between the writes.
     pub(super) is_read: bool,
-    /// It is part of a transaction, so it must not be moved to another thread.
+    /// A write that is part of a transaction, and so must not be moved to another thread; or a read
+    /// that is part of a snapshot read.
     pub(super) is_atomic: bool,
 }
 
@@ -77,6 +81,18 @@ impl PendingCommand {
 
     pub(super) fn is_awaited(&self) -> bool {
         !self.target.waiter.is_nobody()
+    }
+
+    pub(super) fn changes_no_key(&self) -> bool {
+        self.is_read || is_session_command(self.command)
+    }
+
+    /// Answers it with an error, without running it.
+    pub(super) fn abandon(&self, reply: &[u8], replies: &mut impl ReplySink) {
+        match self.target.waiter.session_request() {
+            Some(_) if reply == LEADER_LOST => replies.answer(self, IN_DOUBT),
+            _ => replies.reply(self, &Args::new(&[], &[]), reply),
+        }
     }
 
     /// Whether it is the effect of a multi-shard command. Only those use a client command without

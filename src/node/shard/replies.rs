@@ -10,6 +10,11 @@ use ringfort_store::KeyEvents;
 pub trait ReplySink {
     fn reply(&mut self, pending: &PendingCommand, args: &Args, reply: &[u8]);
 
+    /// Takes the reply to a command that has not run, and does not count as a call.
+    fn answer(&mut self, pending: &PendingCommand, reply: &[u8]) {
+        self.reply(pending, &Args::new(&[], &[]), reply);
+    }
+
     /// Where to put locked values for a coordinator in this process. Called before the reply.
     fn value_sink(&mut self, _pending: &PendingCommand) -> Option<&mut Vec<Gathered>> {
         None

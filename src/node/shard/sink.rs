@@ -33,6 +33,10 @@ impl ReplySink for ReplyRouter {
         }
     }
 
+    fn answer(&mut self, pending: &PendingCommand, reply: &[u8]) {
+        self.complete(pending.target, reply);
+    }
+
     #[inline]
     fn elements_max(&self, pending: &PendingCommand) -> usize {
         self.large_replies.elements_max(pending.command)

@@ -2,6 +2,7 @@
 //! join the turn and what waits; routing is the worker's job.
 
 use ringfort_cluster::Monotonic;
+use ringfort_commands::internal::sessions::SESSION;
 use ringfort_commands::internal::staged::{StageHead, WATCHED};
 use ringfort_commands::internal::two_phase;
 use ringfort_commands::{Call, Flags};
@@ -47,6 +48,8 @@ impl Shard {
         if !call.command.command.flags.has(Flags::PROTOCOL) {
             // The node's own writes pass: expiry, eviction, and effects whose locks were checked.
             let is_own = target.waiter.is_nobody() || target.waiter.is_effect();
+            // So does the upkeep of sessions, for which the steps of a transaction may be held.
+            let is_own = is_own || call.command.command.name == SESSION;
             let is_own = is_own || planted!(LockedKeyRead) && !call.command.is_write;
             let locks = self.locks.as_deref_mut().filter(|_| !is_own);
             return locks.map_or(Admission::GoesOn, wait);
@@ -82,7 +85,7 @@ impl Shard {
             }
             b"RF.TAKE" | b"RF.PREPARE" => require(locks.bind(id), LOST),
             b"RF.COMMIT" => require(locks.bind(id) && locks.end_soon(id), LOST),
-            b"RF.FINISH" | b"RF.RELEASE" => {
+            b"RF.FINISH" | b"RF.SEAL" | b"RF.RELEASE" => {
                 locks.end_soon(id);
                 Admission::GoesOn
             }

@@ -3,6 +3,7 @@
 
 use ringfort_cluster::replica::EntryKind;
 use ringfort_cluster::{Batch, Index, LogEntry};
+use ringfort_commands::internal::sessions::is_session_command;
 use ringfort_commands::internal::two_phase::{for_each_changed_key, id_of};
 use ringfort_commands::{for_each_key, registry, Registered, Run, Spread};
 use ringfort_protocol::{Args, Span};
@@ -141,7 +142,8 @@ impl UnappliedKeys {
                 self.undecided.push(transaction);
             }
             // The keys of these are undecided until the transaction is finished.
-            (_, "RF.FINISH" | "RF.RESOLVE" | "RF.FORGET") => {}
+            (_, "RF.FINISH" | "RF.SEAL" | "RF.RESOLVE" | "RF.FORGET") => {}
+            _ if is_session_command(command) => {}
             // Keys that have expired, or are about to, are never read at a follower.
             (_, "RF.SWEEP" | "RF.SWEEPFIELDS") => {}
             _ => return false,

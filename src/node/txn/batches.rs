@@ -49,6 +49,8 @@ impl Kind {
 struct Batch {
     kind: Kind,
     members: Vec<TransactionRequest>,
+    /// See [`TransactionRequest::sealed_at`].
+    sealed_at: Option<u16>,
     weight: usize,
     /// The hashes of its members' claims.
     keys: Vec<u64>,
@@ -82,7 +84,11 @@ impl Batches {
         }
         let keys = members.iter().flat_map(|it| &it.claims).map(|it| it.hash);
         let weight_max = kind.mset.map_or(WEIGHT_MAX, |_| MSETS_WEIGHT_MAX);
-        let has_room = |batch: &Batch| batch.kind == kind && batch.weight + weight <= weight_max;
+        let sealed_at = members.iter().find_map(TransactionRequest::sealed_at);
+        let has_room = |batch: &Batch| {
+            let has_one_seal = batch.sealed_at.zip(sealed_at).is_none_or(|(a, b)| a == b);
+            batch.kind == kind && batch.weight + weight <= weight_max && has_one_seal
+        };
         let mut numbers = keys
             .clone()
             .filter_map(|key| self.by_key.get(&key).copied());
@@ -92,6 +98,7 @@ impl Batches {
         let batch = self.waiting.entry(number).or_insert_with(|| Batch {
             kind,
             members: Vec::new(),
+            sealed_at: None,
             weight: 0,
             keys: Vec::new(),
             since: now,
@@ -102,6 +109,7 @@ impl Batches {
             }
         }
         batch.weight += weight;
+        batch.sealed_at = batch.sealed_at.or(sealed_at);
         batch.members.append(&mut members);
     }
 

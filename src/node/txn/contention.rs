@@ -12,6 +12,7 @@ use super::coordinator::Coordinator;
 use super::request::TransactionRequest;
 use super::{batches, driver, TxnHost};
 use crate::context::Context;
+use crate::multikey::gathered::named_keys;
 use crate::request::invocation::Invocation;
 use crate::request::target::ReplyTo;
 
@@ -120,5 +121,10 @@ pub(crate) fn accept(host: &mut impl TxnHost, call: &Invocation, target: ReplyTo
         ..*call
     };
     let request = TransactionRequest::new(cx, &call, target);
+    // The shard that records its reply must take part in it, and a blind write needs no leader's help.
+    let takes_part = |shard| named_keys(&call).iter().any(|it| cx.shard_of(it) == shard);
+    if (request.sealed_at()).is_some_and(|shard| !takes_part(shard) || request.is_blind_write()) {
+        return cx.complete_error(target, INVALID);
+    }
     batches::add(host, vec![request]);
 }

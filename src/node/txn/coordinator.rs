@@ -7,10 +7,12 @@
 //! - It runs on keys that their leaders have locked (`locking`).
 //!
 //! It then commits with one round of log entries (`parallel`). Large transactions, and all of them
-//! until every node knows RF.STAGE, use two rounds (`two_phase`).
+//! until every node knows RF.STAGE, use two rounds (`two_phase`). One that runs writes which other
+//! nodes have delegated records their replies in the step that commits it (`sealing`).
 
 mod locking;
 mod parallel;
+mod sealing;
 mod two_phase;
 
 use ringfort_commands::internal::two_phase::{finish_args, Effects};
@@ -119,12 +121,14 @@ enum Stage {
     Locking,
     /// Extra participants are being locked; `next` is the first one that was not sent its step.
     LockingExtra { next: usize },
-    /// The driver runs the command.
+    /// The driver runs the command, or encodes its receipts.
     Executing,
     /// Participants prepare, or confirm their locks.
     Preparing,
     /// RF.STAGE was sent, and RF.RESOLVE where its reply was lost.
     Staging,
+    /// RF.SEAL was sent.
+    Sealing { tries: u32 },
     /// RF.COMMIT was sent.
     Committing,
     /// The reply to RF.COMMIT was lost.
@@ -148,6 +152,10 @@ enum Stage {
 pub enum CoordinatorAction {
     /// All values have arrived: run the command and call [`Coordinator::executed`].
     Execute,
+    /// The transaction can commit: call [`Coordinator::seal`].
+    Seal,
+    /// It has aborted, because the sender of a delegated write has given that write up.
+    Settled,
     /// The transaction has committed, with this reply.
     Committed(Vec<u8>),
     /// It has aborted, with this reply.
@@ -176,12 +184,16 @@ pub struct Coordinator {
     pub releases_readers: bool,
     /// The wall-clock time of a run on unlocked copies; 0 for any other.
     pub ran_at: Timestamp,
+    /// The shard that records the replies of its delegated writes, if it has any.
+    pub sealed_at: Option<u16>,
     /// How the shards' replies make up the client's, if they run its commands.
     layout: Option<(ExecLayout, Proto)>,
     stage: Stage,
     /// An index into `participants`; past their end if the command changed nothing.
     decider: usize,
     reply: Vec<u8>,
+    /// Its RF.SEAL, which may have to be sent again.
+    seal: OwnedArgs,
     /// What to do once the abort is complete.
     failure: Option<CoordinatorAction>,
     action: Option<CoordinatorAction>,
@@ -196,10 +208,12 @@ impl Coordinator {
             protocol,
             releases_readers: false,
             ran_at: Timestamp(0),
+            sealed_at: None,
             layout: None,
             stage: Stage::Over,
             decider: 0,
             reply: b"+OK\r\n".to_vec(),
+            seal: OwnedArgs::default(),
             failure: None,
             action: None,
         }
@@ -290,6 +304,7 @@ impl Coordinator {
             Stage::Preparing => self.prepared(at, reply),
             Stage::Staging => self.voted(at, reply),
             Stage::Resolving => self.resolved(reply),
+            Stage::Sealing { tries } => self.sealed(reply, tries),
             Stage::Committing => self.decided(reply),
             Stage::Querying { tries } => self.queried(reply, tries),
             Stage::InDoubt => self.doubt_answered(reply),

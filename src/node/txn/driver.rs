@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use ringfort_cluster::Monotonic;
+use ringfort_commands::internal::sessions::Receipts;
 use ringfort_commands::internal::two_phase::Effects;
 use ringfort_commands::scripting::KeyPredictor;
 use ringfort_commands::{registry, scripting, tally, CommandError};
@@ -29,6 +30,7 @@ use crate::multikey::scratch::empty_databases;
 use crate::os::pool::ThreadPool;
 use crate::os::region::free;
 use crate::reply::io::{Forwarded, Gathered};
+use crate::request::identity::{IN_DOUBT, SKIPPED};
 use crate::request::target::{ReplyTo, Waiter};
 
 /// Retries, within the time that a command may wait for a leader, before the client gets TRYAGAIN.
@@ -210,6 +212,11 @@ fn advance(host: &mut impl TxnHost, number: u32, mut steps: Vec<Step>) {
                     execute(host, number, running, request)
                 });
             }
+            Some(CoordinatorAction::Seal) => {
+                let request = running.request.as_ref().expect("it has no reply yet");
+                let receipts = request.receipts(running.coordinator.reply());
+                steps = running.coordinator.seal(Receipts(&receipts));
+            }
             Some(CoordinatorAction::Committed(reply)) => {
                 let notifications = std::mem::take(&mut running.notifications);
                 if let Some(request) = running.request.take() {
@@ -250,6 +257,7 @@ fn send_steps(host: &mut impl TxnHost, number: u32, steps: Vec<Step>) {
         let cost = running.coordinator.cost(at, &args.as_args());
         let mut values = Vec::new();
         if name == b"RF.COMMIT" || name == b"RF.STAGE" {
+            // Not for RF.SEAL: it may be a second copy.
             running.commit_sent_at = now;
         }
         if name == b"RF.COMMIT" || name == b"RF.FINISH" {
@@ -334,7 +342,17 @@ fn after_abort(
     };
     let (now, coordinator) = (cx.monotonic(), &attempt.coordinator);
     match action {
-        CoordinatorAction::Failed(reply) => return fail_members(cx, coordinator, request, reply),
+        CoordinatorAction::Failed(reply) => {
+            let failed = coordinator.participants.iter().filter(|it| it.has_failed);
+            let failed: Vec<u16> = failed.map(|it| it.shard).collect();
+            return fail_members(request, reply, |it| {
+                (named_keys(&it.invocation()).iter()).any(|key| failed.contains(&cx.shard_of(key)))
+            });
+        }
+        // Their senders send them again, unless they have given them up.
+        CoordinatorAction::Settled => {
+            return fail_members(request, SKIPPED.to_vec(), |it| it.sealed_at().is_some());
+        }
         CoordinatorAction::Unknown => return fail(request, UNKNOWN),
         CoordinatorAction::RetryIfRecent
             if now.since_us(attempt.commit_sent_at) >= OUTCOME_KNOWN_US =>
@@ -366,18 +384,12 @@ fn after_abort(
     }
 }
 
-/// Fails a request. Those members of a batch that use no failed shard run again.
+/// Fails a request. Those members of a batch that are not hit run again.
 fn fail_members(
-    cx: &Context,
-    attempt: &Coordinator,
     mut request: TransactionRequest,
     reply: Vec<u8>,
+    is_hit: impl Fn(&TransactionRequest) -> bool + Copy,
 ) -> Verdict {
-    let failed = attempt.participants.iter().filter(|it| it.has_failed);
-    let failed: Vec<u16> = failed.map(|it| it.shard).collect();
-    let is_hit = |it: &TransactionRequest| {
-        (named_keys(&it.invocation()).iter()).any(|key| failed.contains(&cx.shard_of(key)))
-    };
     let mut retried = None;
     if request.members.iter().any(is_hit) {
         let others;
@@ -417,11 +429,11 @@ fn respond(host: &mut impl TxnHost, mut request: TransactionRequest, reply: &[u8
     let next = request.take_next();
     let mut replies = ReplyReader::new(reply);
     let is_split = request.is_packed_batch() && replies.array().is_some();
-    let callers = match request.members.is_empty() {
-        true => std::slice::from_ref(&request),
-        false => &request.members[..],
-    };
-    for caller in callers {
+    for caller in request.callers() {
+        if reply == UNKNOWN && caller.sealed_at().is_some() {
+            io.complete(caller.target, IN_DOUBT);
+            continue;
+        }
         if is_split {
             // The errors among these were counted when the commands ran.
             let own = caller.take_reply(&mut replies);

@@ -55,8 +55,8 @@ pub trait TxnHost: MultiKeyHost {
     /// Adds a command to the turn of a shard that is led here, without checking its locks.
     fn join_turn(&mut self, invocation: &Invocation, place: usize, target: ReplyTo);
 
-    /// Forwards a command to the shard's leader, or queues it until there is one.
-    fn forward(&mut self, invocation: &Invocation, shard: u16, target: ReplyTo);
+    /// Sends commands that were accepted here, but have not run, to their shard's next leader.
+    fn take_back(&mut self, commands: Vec<Forwarded>);
 
     /// Runs a PUBLISH that has waited for earlier commands.
     fn publish(&mut self, call: &Forwarded);

@@ -47,8 +47,10 @@ pub(super) fn start(
     request: &mut TransactionRequest,
 ) -> (Coordinator, Vec<Step>) {
     let (id, cluster) = (new_id(cx), Cluster::of(cx));
+    let sealed_at = request.sealed_at();
+    let may_forward = !request.is_blind_write() && sealed_at.is_none();
     let mut coordinator = match by_commands(cx, id, request) {
-        Some(coordinator) if coordinator.participants.len() == 1 && !request.is_blind_write() => {
+        Some(coordinator) if coordinator.participants.len() == 1 && may_forward => {
             let whole = OwnedArgs::clone(&request.args);
             return Coordinator::forward(id, coordinator.participants[0].shard, whole);
         }
@@ -67,7 +69,8 @@ pub(super) fn start(
             Coordinator::new(id, participants, protocol)
         }
     };
-    coordinator.releases_readers = request.names_unwritten_keys();
+    coordinator.sealed_at = sealed_at;
+    coordinator.releases_readers = request.names_unwritten_keys() && sealed_at.is_none();
     for participant in &mut coordinator.participants {
         participant.fence = transactions.contention.fence(participant.shard);
         participant.is_contended = request.contended.contains(&participant.shard);

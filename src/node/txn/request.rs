@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use ringfort_cluster::Monotonic;
+use ringfort_commands::internal::sessions::Receipts;
 use ringfort_commands::scripting::{self, KeyPredictor, ScriptText};
 use ringfort_commands::transactions::packed::{
     add_found_keys, has_guards, holds_scripts, scripts_within, Item, Items, Packing,
@@ -24,6 +25,8 @@ use crate::request::target::{ReplyTo, Waiter};
 /// A command with more arguments or bytes runs alone.
 const BATCHED_ARGS_MAX: usize = 4096;
 const BATCHED_BYTES_MAX: usize = 64 << 10;
+/// Further replies of a transaction's delegated writes are not logged.
+const RECEIPTS_BYTES_MAX: usize = 4 << 20;
 /// The share of a batch that a script takes, in commands.
 const SCRIPT_WEIGHT: usize = 16;
 /// This many bytes, or arguments, weigh as much as a command.
@@ -204,6 +207,35 @@ impl TransactionRequest {
             reply.extend_from_slice(replies.value()?);
         }
         Some(reply)
+    }
+
+    /// The requests that get a reply: the members of a batch, or this one.
+    pub(super) fn callers(&self) -> &[Self] {
+        match self.members.is_empty() {
+            true => std::slice::from_ref(self),
+            false => &self.members,
+        }
+    }
+
+    /// The shard whose sessions record its delegated writes, if it has any. All were sent to it.
+    pub(super) fn sealed_at(&self) -> Option<u16> {
+        let mut targets = self.callers().iter().map(|it| it.target);
+        targets.find_map(|it| it.waiter.session_request().map(|it| it.shard()))
+    }
+
+    /// The encoded `Receipts` of its delegated writes, given the reply of the whole transaction.
+    pub(super) fn receipts(&self, reply: &[u8]) -> Vec<u8> {
+        let (mut replies, mut receipts) = (ReplyReader::new(reply), Vec::new());
+        let is_split = self.is_packed_batch() && replies.array().is_some();
+        for caller in self.callers() {
+            let own = is_split.then(|| caller.take_reply(&mut replies).unwrap_or_default());
+            if let Some(request) = caller.target.waiter.session_request() {
+                let reply = own.as_deref().unwrap_or(reply);
+                let fits = receipts.len() + reply.len() <= RECEIPTS_BYTES_MAX;
+                Receipts::put(&mut receipts, request.id(), if fits { reply } else { &[] });
+            }
+        }
+        receipts
     }
 
     /// Whether it is a batch in which each member has a reply of its own.

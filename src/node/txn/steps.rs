@@ -157,13 +157,13 @@ pub(crate) fn on_leader_change(
     if host.cx().shards[place].is_locked() {
         track_locks(host, place);
     }
-    for command in waiting {
-        match command.target.waiter {
-            // A blocking command finds the next leader by itself.
-            Waiter::Blocked(_) => host.cx_mut().complete_error(command.target, NOT_HERE),
-            _ => host.forward(&command.invocation(), command.shard, command.target),
-        }
+    // A blocking command finds the next leader by itself.
+    let is_blocked = |it: &Forwarded| matches!(it.target.waiter, Waiter::Blocked(_));
+    let (blocked, others): (Vec<_>, Vec<_>) = waiting.into_iter().partition(is_blocked);
+    for command in blocked {
+        host.cx_mut().complete_error(command.target, NOT_HERE);
     }
+    host.take_back(others);
 }
 
 impl Transactions {

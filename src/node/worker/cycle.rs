@@ -3,13 +3,15 @@
 use crate::context::Dispatcher;
 use crate::request::caller::Caller;
 
+use ringfort_commands::internal::sessions::expire_args;
 use ringfort_commands::{limits_args, registry, set_here, wall_args};
 use ringfort_protocol::{OwnedArgs, Proto, Reply};
 use ringfort_settings::{Live, Named};
-use ringfort_store::Limits;
+use ringfort_store::{Limits, Timestamp};
 
 use super::shard_totals::{publish_data, publish_replicas};
 use super::Worker;
+use crate::forward::SESSION_IDLE_MS;
 use crate::memory::budgets::enforce;
 use crate::notify;
 use crate::os::clock::look_at_wall_clock;
@@ -51,6 +53,7 @@ impl Worker {
         }
         if self.cx.clock.cycles % SECOND_CYCLES == 0 {
             self.busy_keys.second();
+            self.expire_sessions();
             if self.cx.number == 0 {
                 self.cx.shared.measure_writes();
             }
@@ -78,6 +81,18 @@ impl Worker {
         self.check_log_space();
         crate::raft::check_follower_space(&mut self.cx);
         self.cx.flush_wanted = true;
+    }
+
+    /// Has the shards that are led here drop the sessions that are no longer used.
+    fn expire_sessions(&mut self) {
+        for place in 0..self.cx.shards.len() {
+            let shard = &self.cx.shards[place];
+            let time =
+                Timestamp((shard.read_clock(self.cx.now()).0).saturating_sub(SESSION_IDLE_MS));
+            if shard.leads() && shard.databases.sessions.has_unused_since(time) {
+                self.propose_own(&expire_args(time), 0, shard.id.0);
+            }
+        }
     }
 
     /// Initializes the shards' clocks, which never go back before their last applied entry.

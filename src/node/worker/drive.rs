@@ -189,6 +189,9 @@ impl Worker {
             }
             self.evictor.note_changed(place);
         }
+        if let Some(commands) = self.cx.shards[place].take_lost_commands() {
+            crate::forward::take_back(self, commands);
+        }
         if self.cx.shards[place].is_paused() {
             large_applies::start(self, place);
         }

@@ -1,8 +1,9 @@
 //! Carries out the [`Plan`] of a command, and takes commands to their shard.
 
+use ringfort_commands::internal::sessions::is_recorded;
 use ringfort_commands::scripting::busy::SCRIPT_RUNS;
-use ringfort_commands::{streams, Flags, Merge, Run, Session};
-use ringfort_store::BegunLookup;
+use ringfort_commands::{streams, Flags, Merge, Registered, Run, Session};
+use ringfort_store::{BegunLookup, WriteId};
 
 use super::Worker;
 use crate::context::{Context, Dispatcher, LocalRead};
@@ -339,22 +340,25 @@ impl Worker {
         target: ReplyTo,
     ) {
         let (command, args, database) = (invocation.command, &invocation.args, invocation.database);
-        if command.is_special && command.command.name == "RF.AFTER" {
-            if let Some(read) = snapshot_reads::unwrap(&mut self.cx, invocation, place, target) {
-                self.join_turn(&read, place, None, target);
-            }
-            self.cx.flush_wanted = true;
-            return;
-        }
-        let shard = &mut self.cx.shards[place];
-        let was_idle = shard.is_idle();
+        let id = self.identity_of(command, &target);
+        let was_idle = self.cx.shards[place].is_idle();
         self.cx.io.stats.changes.add(u64::from(command.is_write));
-        let added = if !command.is_write {
+        let shard = &mut self.cx.shards[place];
+        let added = if command.is_special && command.command.name == "RF.AFTER" {
+            self.cx.flush_wanted = true;
+            let Some(read) = snapshot_reads::unwrap(&mut self.cx, invocation, place, target) else {
+                return;
+            };
+            let shard = &mut self.cx.shards[place];
+            let added = shard.queue_read(database, &read.args, read.command, target);
+            added.inspect(|_| shard.mark_snapshot_read())
+        } else if !command.is_write {
             shard.queue_read(database, args, command, target)
         } else if command.is_special && command.command.flags.has(Flags::BY_CODE) {
-            shard.queue_function(database, args, command, target)
+            shard.queue_function(id, database, args, command, target)
         } else {
-            shard.queue_write(database, args, command, key.map(|key| key.hash), target)
+            let hash = key.map(|key| key.hash);
+            shard.queue_write_once(id, database, args, command, hash, target)
         };
         match added {
             Ok(bytes) => self.mark_dirty(place, was_idle, bytes),
@@ -363,6 +367,17 @@ impl Worker {
         if self.blocking.is_used() && command.is_write {
             blocking::after_write(self, invocation, self.cx.shards[place].id.0, &target);
         }
+    }
+
+    /// The identity of a write that another node has forwarded.
+    #[inline]
+    fn identity_of(&self, command: &Registered, target: &ReplyTo) -> Option<WriteId> {
+        let waiter = match target.waiter {
+            Waiter::Blocked(number) => self.blocking.waiters.waiter_of(number)?,
+            waiter => waiter,
+        };
+        let request = waiter.session_request()?;
+        is_recorded(command).then(|| request.id())
     }
 
     #[inline(always)]

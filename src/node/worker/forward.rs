@@ -63,6 +63,9 @@ fn on_record(worker: &mut Worker, from: PeerWorker, record: ForwardRecord) -> Op
             forward::on_slow_report(worker, request, codec::decode(commands).ok()?);
         }
         ForwardRecord::Unblock(unblock) => on_unblock(worker, from, unblock),
+        ForwardRecord::Probe { request, shard } => {
+            inbound::answer_probe(worker, from, request, shard)
+        }
         ForwardRecord::GoAway => worker.task_everywhere(move |it| shutdown::on_go_away(it, node)),
         ForwardRecord::Release => worker.forwarding.handshake.released(from),
         ForwardRecord::Denial(it) => denials::record(&worker.cx, &denial_wire::decode_denial(it)?),

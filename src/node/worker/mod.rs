@@ -147,7 +147,7 @@ impl Worker {
             batched: BatchedCommands::default(),
             snapshots: parts.snapshots,
             peers: None,
-            forwarding: Forwarding::new(parts.number, parts.seed),
+            forwarding: Forwarding::new(parts.seed),
             follower_reads: FollowerReads::default(),
             blocking: Blocking::new(parts.number, parts.map),
             transactions: Transactions::default(),

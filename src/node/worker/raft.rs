@@ -5,9 +5,11 @@ use ringfort_cluster::{NodeId, Replica, ReplicaId, ShardId};
 
 use super::Worker;
 use crate::forward::peer_outbox::PeerOutbox;
+use crate::forward::ForwardHost;
 use crate::peer::Channel;
 use crate::raft::messages::RaftTransport;
 use crate::raft::{RaftHost, RaftParts};
+use crate::reply::io::Forwarded;
 use crate::request::invocation::Invocation;
 use crate::request::target::ReplyTo;
 use crate::{forward, notify};
@@ -44,13 +46,21 @@ impl RaftHost for Worker {
         self.blocking.waiters.on_leadership_lost(shard);
     }
 
-    fn on_role_changed(&mut self, place: usize, leads: bool, same_term: bool) {
+    fn on_role_changed(
+        &mut self,
+        place: usize,
+        leads: bool,
+        same_term: bool,
+        unproposed: Vec<Forwarded>,
+    ) {
+        // Each call puts its commands first, and those that wait for locks came later.
         crate::txn::steps::on_leader_change(self, place, leads, same_term);
+        forward::take_back(self, unproposed);
     }
 
     fn on_leader_changed(&mut self, shard: u16, leader: Option<NodeId>) {
-        let now = self.cx.monotonic();
-        self.forwarding.on_leader_change(shard, leader, now);
+        let (forwarding, links) = self.forwarding();
+        forwarding.on_leader_change(shard, leader, &links);
         self.cx.flush_wanted = true;
     }
 

@@ -3,7 +3,7 @@
 
 use super::{forward, Worker};
 use crate::forward::peer_outbox::PeerOutbox;
-use crate::forward::{inbound, retry_held, shutdown};
+use crate::forward::{deliver_settlements, inbound, retry_held, shutdown};
 use crate::memory::budgets::enforce;
 use crate::memory::eviction;
 use crate::multikey::snapshot_reads;
@@ -76,6 +76,7 @@ impl Worker {
         let is_written = self.write_turn(may_wait);
         eviction::driver::end_turn(self);
         snapshot_reads::repeat(self);
+        deliver_settlements(self);
         if txn::end_turn(self) {
             self.cx.flush_wanted |= self.blocking.has_work(&self.cx);
         }

@@ -38,8 +38,8 @@ impl TxnHost for Worker {
         Worker::join_turn(self, invocation, place, None, target);
     }
 
-    fn forward(&mut self, invocation: &Invocation, shard: u16, target: ReplyTo) {
-        crate::forward::submit(self, invocation, shard, target);
+    fn take_back(&mut self, commands: Vec<Forwarded>) {
+        crate::forward::take_back(self, commands);
     }
 
     fn publish(&mut self, call: &Forwarded) {

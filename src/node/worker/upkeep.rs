@@ -13,7 +13,7 @@ impl Worker {
     /// One Raft tick, and the timers that count in ticks.
     pub fn tick_groups(&mut self) {
         raft::handover::tick(self);
-        self.forwarding.tick();
+        crate::forward::tick(self);
         let now = raft::tick(self);
         self.follower_reads.tick(&mut self.cx, now);
         crate::forward::retry_held(self);

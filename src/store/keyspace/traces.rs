@@ -43,6 +43,15 @@ impl Keyspace {
         }
     }
 
+    /// The hits and misses since [`Keyspace::take_counts`].
+    pub(crate) fn lookup_counts(&self) -> (u64, u64) {
+        (self.hits.load(Relaxed), self.misses.load(Relaxed))
+    }
+
+    pub(crate) fn set_lookup_counts(&mut self, counts: (u64, u64)) {
+        (*self.hits.get_mut(), *self.misses.get_mut()) = counts;
+    }
+
     /// While set, looks and changes leave no mark of use (CLIENT NO-TOUCH). New values are marked as ever.
     pub fn set_untouched(&mut self, untouched: bool) {
         self.access.set_untouched(untouched);

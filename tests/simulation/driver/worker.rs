@@ -34,8 +34,10 @@ const TICKS_PER_FALSE_ALARM: u64 = 10;
 const TURN_DELAY_US_MAX: Micros = 120;
 
 /// What forward frames are searched for, to show that the workloads reach each part of the
-/// transaction protocols. The last is the start of a reply to RF.LOCK without values.
-const COUNTED_IN_FRAMES: [(&str, &str); 5] = [
+/// protocols. The last is the start of a reply to RF.LOCK without values.
+const COUNTED_IN_FRAMES: [(&str, &str); 7] = [
+    ("SETTLE", "sessions settled"),
+    ("RF.READ", "reads logged"),
     ("RF.COMMIT", "RF.COMMIT sent"),
     ("RF.STAGE", "RF.STAGE sent"),
     ("RF.RESOLVE", "RF.RESOLVE sent"),

@@ -4,6 +4,7 @@
 use super::*;
 use crate::request::caller::Caller;
 use ringfort_commands::internal::recording::record;
+use ringfort_commands::internal::sessions::Receipts;
 use ringfort_commands::internal::two_phase::{commit_args, Effect, Effects};
 use ringfort_commands::scripting::Terms;
 use ringfort_commands::testing::TestShard;
@@ -69,7 +70,7 @@ fn gather(shard: &mut TestShard, words: &[&str], gives: bool) -> (String, Vec<Ke
     if !effects.is_empty() {
         shard.databases.set_event_filter(EVENTS);
         let id = TransactionId([1; 16]);
-        let told = shard.raw(&commit_args(id, &[], Effects::new(effects)).as_args());
+        let told = shard.raw(&commit_args(id, &[], Receipts(&[]), Effects::new(effects)).as_args());
         assert_eq!(told, b"+OK\r\n");
         assert!(shard.databases.remove_txn_record(id));
         let said = shard.databases.take_news(None).events;

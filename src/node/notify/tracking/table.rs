@@ -1,6 +1,6 @@
 //! One worker's tracking clients and the keys that they have read. Maps changes to invalidations.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
 use indexmap::IndexMap;
 use ringfort_commands::{Session, TrackingMode};
@@ -140,6 +140,8 @@ pub struct TrackingTable {
     repeats: Repeats,
     /// The author of each forwarded request.
     own_requests: BTreeMap<u64, u32>,
+    /// Their ids, oldest first.
+    own_request_order: VecDeque<u64>,
 }
 
 impl TrackingTable {
@@ -197,8 +199,10 @@ impl TrackingTable {
 
     pub fn note_own_request(&mut self, request: u64, author: u32) {
         self.own_requests.insert(request, author);
-        if self.own_requests.len() > OWN_REQUESTS_MAX {
-            self.own_requests.pop_first();
+        self.own_request_order.push_back(request);
+        if self.own_request_order.len() > OWN_REQUESTS_MAX {
+            let oldest = self.own_request_order.pop_front();
+            self.own_requests.remove(&oldest.expect("there are many"));
         }
     }
 

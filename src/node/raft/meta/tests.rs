@@ -117,19 +117,10 @@ fn the_outcome_of_a_proposal_is_parsed_from_its_reply() {
 
 #[test]
 fn a_definite_failure_differs_from_an_unknown_outcome() {
-    for reply in [
-        NOT_LEADER,
-        crate::raft::leadership::NOT_PROPOSED,
-        b"-MISCONF full\r\n",
-    ] {
+    for reply in [NOT_LEADER, crate::shard::NOT_PROPOSED, b"-MISCONF full\r\n"] {
         assert!(matches!(Proposed::read(reply), Proposed::NotApplied(_)));
     }
-    for reply in [
-        crate::raft::leadership::LEADER_LOST,
-        b"+OK\r\n",
-        b"",
-        b"*2\r\n:1\r\n",
-    ] {
+    for reply in [crate::shard::LEADER_LOST, b"+OK\r\n", b"", b"*2\r\n:1\r\n"] {
         assert!(matches!(Proposed::read(reply), Proposed::Unknown(_)));
     }
 }

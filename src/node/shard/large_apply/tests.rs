@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::shard::tests::{Lone, RecordedReplies};
+use ringfort_commands::internal::sessions::Receipts;
 use ringfort_commands::internal::two_phase::{
     commit_args, finish_args, prepare_args, Effect, Effects,
 };
@@ -145,6 +146,7 @@ fn values_of_a_transaction_step_are_decoded_on_another_thread() {
         commit_args(
             second,
             &[],
+            Receipts(&[]),
             Effects::new(vec![effect("decided"), effect("too")]),
         ),
     ];

@@ -12,7 +12,7 @@
 //! coordinator.
 
 use ringfort_commands::internal::staged::{
-    resolve_args, StageHead, ABORTED, CHANGED, COMMITTED, STAGED, WATCHED,
+    resolve_args, StageHead, ABORTED, CHANGED, COMMITTED, STAGED, TENTATIVE, WATCHED,
 };
 use ringfort_commands::internal::two_phase::{finish_args, stage_args};
 use ringfort_protocol::replies::integer;
@@ -28,6 +28,11 @@ impl Coordinator {
     /// Takes over a transaction that `shard` has staged.
     pub fn unresolved(id: TransactionId, shard: u16, participants: &[u16]) -> (Self, Vec<Step>) {
         let mut coordinator = Self::of_orphan(id, shard, participants);
+        if participants.ends_with(&[TENTATIVE]) {
+            // This shard has not voted, so it may abort. An earlier RF.SEAL makes the step a no-op.
+            let steps = coordinator.send_to_decider(Stage::Ending, finish_args(id, false));
+            return (coordinator, steps);
+        }
         let steps = coordinator.broadcast(Stage::Resolving, Self::aborted, |_, it| {
             (it.shard != shard).then(|| resolve_args(id, false))
         });
@@ -74,7 +79,10 @@ impl Coordinator {
             wants_replies: self.layout.is_some(),
             participants: all.iter().map(|it| it.shard).collect(),
         };
-        self.broadcast(Stage::Staging, Self::all_voted, |_, it| {
+        let sealer = self.sealer();
+        self.broadcast(Stage::Staging, Self::all_voted, |at, it| {
+            head.participants.retain(|shard| *shard != TENTATIVE);
+            (head.participants).extend((sealer == Some(at)).then_some(TENTATIVE));
             (head.fence, head.is_locked) = (it.fence, it.is_locked);
             (it.is_locked, it.is_prepared) = (true, true);
             let (effects, mut guards) = (
@@ -90,7 +98,7 @@ impl Coordinator {
 
     /// Handles the reply to an RF.STAGE or RF.RESOLVE.
     pub(super) fn voted(&mut self, at: usize, reply: &[u8]) -> Vec<Step> {
-        let is_sole = self.participants.len() == 1;
+        let is_sole = self.participants.len() == 1 && self.sealed_at.is_none();
         let participant = &mut self.participants[at];
         // An error of RF.RESOLVE says nothing about the vote.
         let is_unknown = is_error(reply, "UNKNOWN") && !planted!(LostVoteTakenForRefusal)
@@ -136,10 +144,14 @@ impl Coordinator {
         if let Some((layout, proto)) = &self.layout {
             match layout.join(&replies, *proto) {
                 Some(reply) => self.reply = reply,
+                None if self.sealed_at.is_some() => return self.give_up(CoordinatorAction::Retry),
                 // A shard has finished the transaction by itself, and its replies are gone.
                 None => self.action = Some(CoordinatorAction::Unknown),
             }
         }
-        self.committed()
+        match self.sealer() {
+            Some(decider) => self.await_receipts(decider),
+            None => self.committed(),
+        }
     }
 }

@@ -13,6 +13,8 @@
 //! retried. If the reply to 2 is lost, the decider is queried (RF.OUTCOME). If it has not
 //! committed, it never will, and the transaction is retried without the client noticing.
 
+use ringfort_commands::internal::sessions::Receipts;
+use ringfort_commands::internal::staged::SETTLED;
 use ringfort_commands::internal::two_phase::{commit_args, finish_args, prepare_args, take_args};
 use ringfort_store::TransactionId;
 
@@ -46,6 +48,7 @@ impl Coordinator {
         let changed = (0..all.len()).filter(|&at| !all[at].effects.is_empty());
         // Reversed, so that the first one wins a tie.
         let decider = (changed.rev()).max_by_key(|&at| all[at].effects.payload_bytes());
+        let decider = decider.map(|largest| self.sealer().unwrap_or(largest));
         if decider.is_some() {
             self.protocol = Protocol::TwoPhase;
         }
@@ -98,23 +101,33 @@ impl Coordinator {
         if self.failure.is_some() {
             return self.abort();
         }
-        let Some(decider) = self.participants.get_mut(self.decider) else {
+        if self.decider >= self.participants.len() {
             // Nothing was changed, and all locks have held.
             let reply = std::mem::take(&mut self.reply);
             return self.end(Some(CoordinatorAction::Committed(reply)));
-        };
+        }
         if self.protocol == Protocol::Parallel {
             return self.stage_all();
         }
-        let effects = std::mem::take(&mut decider.effects);
+        match self.sealed_at {
+            Some(_) => self.await_receipts(self.decider),
+            None => self.commit(Receipts(&[])),
+        }
+    }
+
+    pub(super) fn commit(&mut self, receipts: Receipts) -> Vec<Step> {
+        let effects = std::mem::take(&mut self.participants[self.decider].effects);
         let prepared = self.participants.iter().filter(|it| it.is_prepared);
         let others: Vec<u16> = prepared.map(|it| it.shard).collect();
-        self.send_to_decider(Stage::Committing, commit_args(self.id, &others, effects))
+        let step = commit_args(self.id, &others, receipts, effects);
+        self.send_to_decider(Stage::Committing, step)
     }
 
     /// Handles the reply to RF.COMMIT.
     pub(super) fn decided(&mut self, reply: &[u8]) -> Vec<Step> {
-        if !is_error(reply, "") || planted!(DecisionAnsweredEarly) {
+        if reply == SETTLED {
+            self.give_up(CoordinatorAction::Settled)
+        } else if !is_error(reply, "") || planted!(DecisionAnsweredEarly) {
             self.committed()
         } else if is_error(reply, "UNKNOWN") && !planted!(DecisionTakenForRefused) {
             self.query(0)

@@ -39,6 +39,7 @@ const ASKER: ReplyTo = ReplyTo {
         asker: 0,
         round: 0,
         request: 0,
+        session: 0,
         report_from: crate::metrics::slowlog::ReportFrom::NEVER,
     },
     ..ReplyTo::NOBODY

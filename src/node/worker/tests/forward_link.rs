@@ -96,6 +96,7 @@ fn within(rng: &mut Rng) -> Vec<Vec<u8>> {
 fn head(rng: &mut Rng) -> Head {
     Head {
         request: rng.next_u64(),
+        session: 0,
         round: rng.below(3) as u32,
         shard: rng.below(4) as u16,
         database: [0, 0, 0, 1, 15, 16, u16::MAX][rng.below(7)],

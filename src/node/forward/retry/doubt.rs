@@ -1,0 +1,230 @@
+//! Finds out what became of in-flight commands whose replies may never come.
+//!
+//! A shard is *in doubt* when its leader changes or a link breaks while it has commands in flight.
+//! Its new commands are then held, and the current leader is asked to *settle* the session. That is a
+//! log entry after which no earlier command of the session can be applied, and which returns the
+//! recorded replies. The commands that have none were not applied, and are sent again in order.
+
+use std::collections::BTreeMap;
+
+use ringfort_cluster::{Monotonic, NodeId};
+use ringfort_commands::internal::sessions::{read_settlement, settle_args};
+use ringfort_store::WriteOutcome;
+
+use super::{ForwardAction, ForwardView, Forwarding, Sent, PROBE};
+
+/// Even with a shorter `unavailable-wait-ms`, a transfer of leadership must not fail commands.
+const DOUBT_US_MIN: u64 = 200_000;
+/// A shard without a local replica is probed on every tick once its leader has been silent for so
+/// many. Its replicas take longer to elect another one.
+const SILENT_TICKS: u64 = 6;
+/// The interval of probes while only blocking commands are in flight.
+const BLOCKED_PROBE_TICKS: u64 = 10;
+
+/// A shard in doubt.
+pub(super) struct Doubt {
+    /// The time and the tick at which its commands are given up.
+    until: (Monotonic, u64),
+    /// The request that is to settle it, and its node; `None` for this one.
+    request: Option<(u64, Option<NodeId>)>,
+    /// The sequence numbers that the request asks for.
+    wanted: Vec<u64>,
+    /// No request is sent before this tick.
+    retry_at: u64,
+    /// It must be settled even if no write is in flight: one was given up, or has met the fence.
+    pub needs_fence: bool,
+}
+
+impl Doubt {
+    /// The reply to its request will not come, or not soon.
+    fn drop_request(&mut self, is_lost: impl FnOnce(Option<NodeId>) -> bool) {
+        self.request.take_if(|(_, to)| is_lost(*to));
+    }
+}
+
+impl Forwarding {
+    /// Puts a shard in doubt, unless it is. The caller must schedule a turn.
+    pub(super) fn doubt(&mut self, shard: u16, view: &impl ForwardView) -> &mut Doubt {
+        let until = self.deadline(view.wait_us().max(DOUBT_US_MIN), view);
+        self.needs_retry = true;
+        self.held.entry(shard).or_default();
+        self.doubts.entry(shard).or_insert(Doubt {
+            until,
+            request: None,
+            wanted: Vec::new(),
+            retry_at: 0,
+            needs_fence: false,
+        })
+    }
+
+    /// `leader` is the shard's new leader, as far as is known.
+    pub(super) fn doubt_previous_leader(
+        &mut self,
+        shard: u16,
+        leader: Option<NodeId>,
+        view: &impl ForwardView,
+    ) {
+        if self.has_sent_elsewhere(shard, leader) || self.doubts.contains_key(&shard) {
+            let until = self.deadline(view.wait_us().max(DOUBT_US_MIN), view);
+            let doubt = self.doubt(shard, view);
+            doubt.drop_request(|to| to != leader || to.is_none());
+            // The shard has a majority, so it is worth waiting for even if this leader fails too.
+            doubt.until = if leader.is_some() { until } else { doubt.until };
+        }
+    }
+
+    pub(super) fn doubt_node(&mut self, node: NodeId, view: &impl ForwardView) {
+        for doubt in self.doubts.values_mut() {
+            doubt.drop_request(|to| to == Some(node));
+        }
+        let sent = self.sent.values().filter(|sent| sent.to == node);
+        for shard in sent.map(|sent| sent.held.shard()).collect::<Vec<_>>() {
+            self.doubt(shard, view);
+        }
+    }
+
+    /// Takes the next step for a shard that may be in doubt. Returns whether it still is.
+    pub(super) fn resolve_doubt(&mut self, shard: u16, view: &impl ForwardView) -> bool {
+        let Some(doubt) = self.doubts.get(&shard) else {
+            return false;
+        };
+        let is_of_shard = |sent: &Sent| sent.held.shard() == shard;
+        let records = self.sent.values().filter(|it| is_of_shard(it));
+        let mut wanted: Vec<u64> = records.filter_map(|it| it.record).collect();
+        let needs_fence = doubt.needs_fence || !wanted.is_empty();
+        if !needs_fence || self.is_past(doubt.until, view) {
+            self.give_up(|sent, _| is_of_shard(sent), |_| WriteOutcome::Unknown, view);
+            wanted.clear();
+        }
+        let doubt = self.doubts.get_mut(&shard).expect("it was just seen");
+        if !needs_fence {
+            self.doubts.remove(&shard);
+            return false;
+        }
+        doubt.needs_fence |= wanted.is_empty();
+        if doubt.request.is_none() && self.previous_leaders.ticks >= doubt.retry_at {
+            self.settle(shard, wanted, view);
+        }
+        true
+    }
+
+    fn settle(&mut self, shard: u16, wanted: Vec<u64>, view: &impl ForwardView) {
+        let to = self.next_node(shard, view);
+        if !view.leads(shard) && (to.is_none() || !self.count_retry(shard)) {
+            return;
+        }
+        let to = to.filter(|_| !view.leads(shard));
+        let request = self.next_request(shard, view);
+        let mut last = request.id();
+        if planted!(LateCopyApplied) {
+            last.sequence = 0;
+        }
+        let (head, args) = (self.own_head(request), settle_args(last, &wanted));
+        self.actions
+            .push_back(ForwardAction::Own { to, head, args });
+        if view.remote_replicas(shard).is_some() {
+            self.hints.entry(shard).or_default().leader = to;
+        }
+        let doubt = self.doubts.get_mut(&shard).expect("it is in doubt");
+        (doubt.request, doubt.wanted) = (Some((request.request, to)), wanted);
+    }
+
+    /// Takes the request that is to settle a shard, if it is this one. Returns its node.
+    pub(super) fn take_settling(&mut self, shard: u16, request: u64) -> Option<Option<NodeId>> {
+        let doubt = self.doubts.get_mut(&shard)?;
+        Some(doubt.request.take_if(|it| it.0 == request)?.1)
+    }
+
+    /// The request that [`Forwarding::take_settling`] has taken was refused by `to`.
+    pub(super) fn on_settling_refused(
+        &mut self,
+        shard: u16,
+        to: Option<NodeId>,
+        leader: Option<NodeId>,
+        view: &impl ForwardView,
+    ) {
+        // A node that names itself has just been elected, and will soon accept commands.
+        let hint = self.hints.entry(shard).or_default();
+        (hint.refused_by, hint.leader) = (to, leader);
+        *self.refusals.entry(shard).or_default() += 1;
+        self.needs_retry |=
+            leader.is_some() && (leader == to || view.remote_replicas(shard).is_some());
+    }
+
+    /// Handles the reply to the request that [`Forwarding::take_settling`] has taken.
+    pub(super) fn on_settled(&mut self, shard: u16, reply: &[u8], view: &impl ForwardView) {
+        let mut doubt = self.doubts.remove(&shard).expect("it had a request");
+        self.needs_retry = true;
+        let Some((fence, outcomes)) = read_settlement(reply) else {
+            // A leader with a full disk still serves reads, so the fence alone must not hold them.
+            doubt.needs_fence &= !reply.starts_with(b"-MISCONF");
+            doubt.retry_at = self.previous_leaders.ticks + 1;
+            self.doubts.insert(shard, doubt);
+            return;
+        };
+        let session = self.shard_session(shard);
+        session.sequence = session.sequence.max(fence);
+        let outcomes: BTreeMap<u64, WriteOutcome> =
+            doubt.wanted.into_iter().zip(outcomes).collect();
+        let outcome_of = |sequence| match outcomes.get(&sequence) {
+            Some(WriteOutcome::Applied(_)) if planted!(UnknownRepeated) => WriteOutcome::NotApplied,
+            outcome => outcome.copied().unwrap_or(WriteOutcome::Unknown),
+        };
+        self.give_up(|sent, _| sent.held.shard() == shard, outcome_of, view);
+        // The shard has a leader, so none of its commands has waited in vain.
+        for held in self.held.entry(shard).or_default() {
+            held.until = None;
+        }
+    }
+
+    /// Asks other replicas who leads the shards that have no local replica and a silent leader. A
+    /// paused or unreachable node keeps its links for longer than an election takes.
+    pub(super) fn probe_silent_leaders(&mut self, view: &impl ForwardView) {
+        let ticks = self.previous_leaders.ticks;
+        let is_silent = |sent: &&Sent| {
+            ticks >= sent.tick + SILENT_TICKS
+                && (!sent.held.may_block() || ticks % BLOCKED_PROBE_TICKS == 0)
+        };
+        let silent = self.sent.values().filter(is_silent);
+        let mut silent: BTreeMap<u16, NodeId> = silent.map(|it| (it.held.shard(), it.to)).collect();
+        for (&shard, doubt) in &self.doubts {
+            match doubt.request {
+                Some((_, Some(to))) => silent.insert(shard, to),
+                _ => silent.remove(&shard),
+            };
+        }
+        for (shard, silent) in silent {
+            let replicas = view.remote_replicas(shard).unwrap_or_default().iter();
+            let others = replicas.filter(|it| it.1 != silent && self.is_usable(it.1, view));
+            let request = self.request_of(shard, PROBE).request;
+            let probes: Vec<_> = others
+                .map(|it| ForwardAction::Probe(it.1, request))
+                .collect();
+            self.actions.extend(probes);
+        }
+    }
+
+    /// Handles a refusal if it answers a probe, and returns whether it does.
+    pub(super) fn on_probed(
+        &mut self,
+        shard: u16,
+        request: u64,
+        leader: Option<NodeId>,
+        view: &impl ForwardView,
+    ) -> bool {
+        let is_probe = request == self.request_of(shard, PROBE).request;
+        let leader = leader.filter(|it| self.is_usable(*it, view));
+        if is_probe && leader.is_some() && view.remote_replicas(shard).is_some() {
+            let is_awaited = |doubt: &Doubt| doubt.request.is_some_and(|it| it.1 == leader);
+            let is_news = match self.doubts.get(&shard) {
+                Some(doubt) => !is_awaited(doubt),
+                None => self.has_sent_elsewhere(shard, leader),
+            };
+            if is_news {
+                self.hints.entry(shard).or_default().leader = leader;
+                self.doubt(shard, view).request = None;
+            }
+        }
+        is_probe
+    }
+}

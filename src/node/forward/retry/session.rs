@@ -1,0 +1,183 @@
+//! The sender's side of a worker's session: numbers its commands, and tells each shard which replies
+//! have arrived, so that the shard can drop them.
+
+use std::collections::BTreeMap;
+
+use ringfort_commands::internal::sessions::acknowledge_args;
+use ringfort_protocol::replies::is_null;
+use ringfort_protocol::Proto;
+use ringfort_store::WriteId;
+
+use super::{ForwardAction, ForwardView, Forwarding, Sent};
+use crate::forward::wire::Head;
+use crate::os::scaled;
+use crate::request::identity::{SessionRequest, SEQUENCE_MAX, SEQUENCE_PER_MS};
+
+/// A shard drops a session that has not been used for this long.
+pub const SESSION_IDLE_MS: u64 = 300_000;
+/// A session is used this often while one of its commands is blocked.
+const KEEP_ALIVE_MS: u64 = SESSION_IDLE_MS / 5;
+/// Sequence numbers are consecutive until they are this far behind the wall clock.
+const SEQUENCE_LAG_MS: u64 = 1000;
+
+/// What a record costs at its shard in addition to the reply.
+const RECORD_BYTES: usize = 16;
+/// Records of this size are acknowledged on the next tick. Fewer are not worth a log entry.
+const ACK_BYTES: usize = 4 << 10;
+/// Records of this size are acknowledged at once.
+const ACK_AT_ONCE_BYTES: usize = 1 << 20;
+
+/// The session's state for one shard.
+#[derive(Default)]
+pub(super) struct ShardSession {
+    /// The last sequence number.
+    pub sequence: u64,
+    /// The size of the records that are no longer needed, and the highest sequence number of them.
+    answered_bytes: usize,
+    answered_last: u64,
+    /// Those among them that belong to blocking commands.
+    answered_blocking: Vec<u64>,
+    /// When it was last acknowledged, by the wall clock.
+    acknowledged_ms: u64,
+}
+
+/// The lowest sequence numbers whose records a shard must keep.
+#[derive(Clone, Copy)]
+struct Needed {
+    below: u64,
+    blocking_below: u64,
+}
+
+impl Forwarding {
+    #[inline]
+    pub(super) fn shard_session(&mut self, shard: u16) -> &mut ShardSession {
+        let at = usize::from(shard);
+        if at >= self.shards.len() {
+            self.shards.resize_with(at + 1, ShardSession::default);
+        }
+        &mut self.shards[at]
+    }
+
+    pub(super) fn request_of(&self, shard: u16, sequence: u64) -> SessionRequest {
+        let session = self.session;
+        SessionRequest::new(WriteId { session, sequence }, shard)
+    }
+
+    #[inline]
+    pub(super) fn next_request(&mut self, shard: u16, view: &impl ForwardView) -> SessionRequest {
+        // Whatever the clock shows, numbers must remain for the commands.
+        let clock = (view.wall_ms().saturating_mul(SEQUENCE_PER_MS)).min(SEQUENCE_MAX / 16 * 15);
+        let last = &mut self.shard_session(shard).sequence;
+        *last = match *last + SEQUENCE_LAG_MS * SEQUENCE_PER_MS < clock {
+            true => clock,
+            false => (*last).max(super::PROBE) + 1,
+        };
+        let sequence = *last;
+        self.request_of(shard, sequence)
+    }
+
+    /// The header of a command of the session itself.
+    pub(super) fn own_head(&self, request: SessionRequest) -> Head {
+        Head {
+            request: request.request,
+            session: request.session,
+            round: self.round(request.shard()),
+            shard: request.shard(),
+            database: 0,
+            proto: Proto::Resp2,
+            untouched: false,
+            report_from: crate::metrics::slowlog::ReportFrom::NEVER,
+        }
+    }
+
+    /// The record of a command is no longer needed.
+    #[inline]
+    pub(super) fn note_answered(&mut self, sent: &Sent, reply: &[u8]) {
+        let Some(sequence) = sent.record else {
+            return;
+        };
+        let (shard, may_block) = (sent.held.shard(), sent.held.may_block());
+        if may_block && (reply.is_empty() || is_null(reply)) {
+            return;
+        }
+        let session = self.shard_session(shard);
+        session.answered_bytes += RECORD_BYTES + reply.len();
+        match may_block {
+            true => session.answered_blocking.push(sequence),
+            false => session.answered_last = session.answered_last.max(sequence),
+        }
+    }
+
+    #[inline]
+    pub(super) fn acknowledge_if_large(&mut self, shard: u16, view: &impl ForwardView) {
+        if self.shard_session(shard).answered_bytes >= ACK_AT_ONCE_BYTES {
+            self.acknowledge(Some(shard), view);
+        }
+    }
+
+    /// Sends the acknowledgements that are due, to one shard or to all.
+    #[cold]
+    pub(super) fn acknowledge(&mut self, only: Option<u16>, view: &impl ForwardView) {
+        let all = only.map_or(0..self.shards.len() as u16, |it| it..it + 1);
+        let is_due = |shard: &u16| {
+            let bytes = self.shards[usize::from(*shard)].answered_bytes;
+            bytes >= scaled(ACK_BYTES) && !self.has_waiting(*shard)
+        };
+        let none_needed = |shard: u16| {
+            let below = self.shards[usize::from(shard)].sequence + 1;
+            let blocking_below = below;
+            Needed {
+                below,
+                blocking_below,
+            }
+        };
+        let due = all.filter(is_due).map(|it| (it, none_needed(it)));
+        let mut due: BTreeMap<u16, Needed> = due.collect();
+        let kept_alive_ms = view.wall_ms().saturating_sub(KEEP_ALIVE_MS);
+        for sent in self.sent.values().filter(|_| only.is_none()) {
+            let shard = sent.held.shard();
+            let is_old = |sequence| sequence / SEQUENCE_PER_MS < kept_alive_ms;
+            if sent.record.is_some_and(is_old)
+                && self.shards[usize::from(shard)].acknowledged_ms < kept_alive_ms
+            {
+                due.insert(shard, none_needed(shard));
+            }
+        }
+        if due.is_empty() {
+            return;
+        }
+        for sent in self.sent.values().filter(|_| !planted!(AcknowledgedEarly)) {
+            if let Some((needed, sequence)) = due.get_mut(&sent.held.shard()).zip(sent.record) {
+                let lowest = match sent.held.may_block() {
+                    true => &mut needed.blocking_below,
+                    false => &mut needed.below,
+                };
+                *lowest = sequence.min(*lowest);
+            }
+        }
+        for (shard, needed) in due {
+            self.send_acknowledgement(shard, needed, view);
+        }
+    }
+
+    /// It may get lost, because the next one covers the same records.
+    fn send_acknowledgement(&mut self, shard: u16, needed: Needed, view: &impl ForwardView) {
+        let to = self.next_node(shard, view);
+        if to.is_none() && !view.leads(shard) {
+            // Not at once again, with every reply.
+            self.shard_session(shard).answered_bytes = ACK_BYTES;
+            return;
+        }
+        let below = self.request_of(shard, needed.below).id();
+        let session = self.shard_session(shard);
+        let answered = std::mem::take(&mut session.answered_blocking);
+        let args = acknowledge_args(below, needed.blocking_below, &answered);
+        // An earlier command, such as one that waits for a lock, can hold the others back.
+        let is_complete = session.answered_last < needed.below;
+        session.answered_bytes = if is_complete { 0 } else { ACK_BYTES };
+        session.acknowledged_ms = view.wall_ms();
+        let head = self.own_head(self.request_of(shard, super::UNANSWERED));
+        self.actions
+            .push_back(ForwardAction::Own { to, head, args });
+    }
+}

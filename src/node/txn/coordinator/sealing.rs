@@ -1,0 +1,59 @@
+//! The commit of a transaction that runs writes which other nodes have delegated (RF.DELEGATE).
+//!
+//! If this node fails, the senders ask the shard to which they sent those writes for the outcome.
+//! So that shard decides: one entry of its log checks that no sender has given up, commits the
+//! transaction and records the replies. In two-phase commit that entry is the RF.COMMIT. In parallel
+//! commit the shard stages tentatively, and votes with RF.SEAL once all the replies are known.
+
+use ringfort_commands::internal::sessions::Receipts;
+use ringfort_commands::internal::staged::{ABORTED, COMMITTED, SETTLED};
+use ringfort_protocol::OwnedArgs;
+
+use super::{Coordinator, CoordinatorAction, Protocol, Stage, Step, QUERIES_MAX};
+
+impl Coordinator {
+    /// The index of the participant that must decide, if the transaction has delegated writes.
+    pub(super) fn sealer(&self) -> Option<usize> {
+        let shard = self.sealed_at?;
+        let at = self.participants.iter().position(|it| it.shard == shard);
+        Some(at.expect("a delegated write has a key in the shard that it was sent to"))
+    }
+
+    /// Only the decision is missing. Asks the driver for the receipts.
+    pub(super) fn await_receipts(&mut self, decider: usize) -> Vec<Step> {
+        (self.decider, self.stage) = (decider, Stage::Executing);
+        self.action = Some(CoordinatorAction::Seal);
+        Vec::new()
+    }
+
+    /// The reply that the transaction has if it commits.
+    pub fn reply(&self) -> &[u8] {
+        &self.reply
+    }
+
+    /// Answers [`CoordinatorAction::Seal`].
+    pub fn seal(&mut self, receipts: Receipts) -> Vec<Step> {
+        if self.protocol == Protocol::TwoPhase {
+            return self.commit(receipts);
+        }
+        self.seal = OwnedArgs::new([b"RF.SEAL", &self.id.0[..], receipts.0]);
+        self.send_to_decider(Stage::Sealing { tries: 0 }, self.seal.clone())
+    }
+
+    /// Handles the reply to RF.SEAL, which is idempotent.
+    pub(super) fn sealed(&mut self, reply: &[u8], tries: u32) -> Vec<Step> {
+        match reply {
+            COMMITTED => {
+                self.participants[self.decider].is_prepared = false;
+                self.committed()
+            }
+            SETTLED => self.give_up(CoordinatorAction::Settled),
+            ABORTED => self.give_up(CoordinatorAction::RetryIfRecent),
+            _ if tries + 1 < QUERIES_MAX => {
+                self.send_to_decider(Stage::Sealing { tries: tries + 1 }, self.seal.clone())
+            }
+            // The participants find out the outcome themselves.
+            _ => self.end(Some(CoordinatorAction::Unknown)),
+        }
+    }
+}
