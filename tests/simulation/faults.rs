@@ -61,7 +61,12 @@ impl Simulation {
             Fault::Join => self.join(machine),
             Fault::Leave => self.leave(machine),
             Fault::ChangeCutOff => false,
-            Fault::Transfer | Fault::TransferCutOff => self.transfer(fault, machine),
+            Fault::Transfer => self.transfer(fault, machine),
+            // Few machines lead anything, and a short run must not depend on luck to find one.
+            Fault::TransferCutOff => {
+                let machines = self.nodes.len();
+                (0..machines).any(|it| self.transfer(fault, (machine + it) % machines))
+            }
             Fault::CrashInDiskCall
             | Fault::FullDisk
             | Fault::FailedSync
