@@ -226,11 +226,10 @@ impl Bug {
                 plan.calm_at = 6 * SECOND;
                 vec![Partition]
             }
-            // A holder must be cut off just before a transfer between the other two.
+            // A holder must be cut off during a transfer between the other two.
             TransferIgnoresReadLeases => {
                 (plan.clients, plan.keys, plan.think_us) = (10, 1, 30 * MILLISECOND);
-                (plan.calm_at, plan.fault_every) = (6 * SECOND, 150 * MILLISECOND);
-                vec![Partition, Transfer, Transfer]
+                vec![TransferCutOff]
             }
             UndecidedKeyRead => {
                 (plan.has_transactions, plan.shards) = (true, 2);

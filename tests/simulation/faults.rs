@@ -200,6 +200,11 @@ impl Simulation {
                 .context
                 .rng
                 .below(2 * self.context.plan.network.delay_us.1);
+            // The leader, or a follower that may then keep its read lease.
+            let machine = match self.context.rng.one_in(2) {
+                true => machine,
+                false => self.context.rng.index(self.nodes.len()),
+            };
             self.context.agenda.after(after, Event::CutOff { machine });
         }
         true
