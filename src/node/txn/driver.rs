@@ -205,6 +205,11 @@ fn advance(host: &mut impl TxnHost, number: u32, mut steps: Vec<Step>) {
             transactions
                 .batches
                 .release(&std::mem::take(&mut running.claims));
+        } else if let Some(shard) = running.coordinator.sealing_shard() {
+            // The next batch on a hot key then overlaps with this one's last round.
+            let free: Vec<Claim>;
+            (free, running.claims) = running.claims.iter().partition(|it| it.shard == shard);
+            transactions.batches.release(&free);
         }
         match running.coordinator.take_action() {
             Some(CoordinatorAction::Execute) => {

@@ -19,6 +19,11 @@ impl Coordinator {
         Some(at.expect("a delegated write has a key in the shard that it was sent to"))
     }
 
+    /// The shard whose locks are about to end with RF.SEAL, while the other shards keep theirs.
+    pub(in crate::txn) fn sealing_shard(&self) -> Option<u16> {
+        self.sealed_at.filter(|_| matches!(self.stage, Stage::Sealing { .. }))
+    }
+
     /// Only the decision is missing. Asks the driver for the receipts.
     pub(super) fn await_receipts(&mut self, decider: usize) -> Vec<Step> {
         (self.decider, self.stage) = (decider, Stage::Executing);
