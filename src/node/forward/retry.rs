@@ -569,7 +569,7 @@ impl Forwarding {
             let is_lost = |sent: &Sent, shutdown: &ShutdownHandshake| {
                 sent.held.shard() == shard && Some(sent.to) != leader && !shutdown.has_left(sent.to)
             };
-            self.give_up(is_lost, |_| WriteOutcome::Unknown, view);
+            self.give_up(is_lost, |_| WriteOutcome::Unknown, None, view);
         }
         let is_awaited = self.has_sent_elsewhere(shard, leader);
         if !is_awaited {
@@ -625,8 +625,8 @@ impl Forwarding {
         view: &impl ForwardView,
     ) -> Option<Forwarded> {
         let shard = shard_of_request(request);
-        if !self.doubts.is_empty() && self.take_settling(shard, request).is_some() {
-            self.on_settled(shard, reply, view);
+        if let Some(leader) = self.take_settling(shard, request) {
+            self.on_settled(shard, leader, reply, view);
             return None;
         }
         if reply == IN_DOUBT {
@@ -731,23 +731,30 @@ impl Forwarding {
     pub(super) fn on_node_lost(&mut self, node: NodeId, view: &impl ForwardView) {
         match view.has_sessions() {
             true => self.doubt_node(node, view),
-            false => self.give_up(|sent, _| sent.to == node, |_| WriteOutcome::Unknown, view),
+            false => self.give_up(
+                |sent, _| sent.to == node,
+                |_| WriteOutcome::Unknown,
+                None,
+                view,
+            ),
         }
     }
 
     pub(super) fn on_removed(&mut self, view: &impl ForwardView) {
         self.is_removed = true;
         self.doubts.clear();
-        self.give_up(|_, _| true, |_| WriteOutcome::Unknown, view);
+        self.give_up(|_, _| true, |_| WriteOutcome::Unknown, None, view);
     }
 
     /// Stops waiting for the replies to the selected in-flight commands. `outcome_of` tells what the
     /// shard has recorded under a sequence number. A command is answered from its record, or held for
-    /// a retry if that is safe and keeps its order. Otherwise it fails.
+    /// a retry if that is safe and keeps its order. Otherwise it fails. `leader` is the other node
+    /// that has reported the outcomes, if one has.
     fn give_up<'a>(
         &mut self,
         select: impl Fn(&Sent, &ShutdownHandshake) -> bool,
         outcome_of: impl Fn(u64) -> WriteOutcome<'a>,
+        leader: Option<NodeId>,
         view: &impl ForwardView,
     ) {
         let selected = self.sent.iter().filter(|it| select(it.1, &self.handshake));
@@ -772,6 +779,9 @@ impl Forwarding {
             // The write after a logged read may have been answered already.
             let is_logged = sent.record.is_some() && outcome == WriteOutcome::Unknown;
             let Sent { held, to, .. } = sent;
+            // A deposed leader that has not logged a read has logged no later write to its key. One
+            // that still leads may yet log a transaction step, which no fence stops.
+            let is_cut_off = outcome == WriteOutcome::NotApplied && Some(to) != leader;
             // If it stayed blocked there, it would take the next element and lose it.
             if held.may_block() {
                 let unblock = Unblock::new(request, held.shard(), UnblockReason::Gone);
@@ -781,7 +791,7 @@ impl Forwarding {
             let may_repeat = held.is_repeatable() && (view.has_sessions() || !held.is_write());
             if outcome == WriteOutcome::Unknown && !may_repeat {
                 self.fail(&held, UNKNOWN);
-            } else if (is_overtaken || is_logged) && !planted!(ReadNotLogged) {
+            } else if (is_overtaken && !is_cut_off || is_logged) && !planted!(ReadNotLogged) {
                 self.fail(&held, OVERTAKEN);
             } else {
                 self.hold_again(held);

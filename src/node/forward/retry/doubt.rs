@@ -93,7 +93,12 @@ impl Forwarding {
         let mut wanted: Vec<u64> = records.filter_map(|it| it.record).collect();
         let needs_fence = doubt.needs_fence || !wanted.is_empty();
         if !needs_fence || self.is_past(doubt.until, view) {
-            self.give_up(|sent, _| is_of_shard(sent), |_| WriteOutcome::Unknown, view);
+            self.give_up(
+                |sent, _| is_of_shard(sent),
+                |_| WriteOutcome::Unknown,
+                None,
+                view,
+            );
             wanted.clear();
         }
         let doubt = self.doubts.get_mut(&shard).expect("it was just seen");
@@ -152,7 +157,13 @@ impl Forwarding {
     }
 
     /// Handles the reply to the request that [`Forwarding::take_settling`] has taken.
-    pub(super) fn on_settled(&mut self, shard: u16, reply: &[u8], view: &impl ForwardView) {
+    pub(super) fn on_settled(
+        &mut self,
+        shard: u16,
+        leader: Option<NodeId>,
+        reply: &[u8],
+        view: &impl ForwardView,
+    ) {
         let mut doubt = self.doubts.remove(&shard).expect("it had a request");
         self.needs_retry = true;
         let Some((fence, outcomes)) = read_settlement(reply) else {
@@ -170,7 +181,12 @@ impl Forwarding {
             Some(WriteOutcome::Applied(_)) if planted!(UnknownRepeated) => WriteOutcome::NotApplied,
             outcome => outcome.copied().unwrap_or(WriteOutcome::Unknown),
         };
-        self.give_up(|sent, _| sent.held.shard() == shard, outcome_of, view);
+        self.give_up(
+            |sent, _| sent.held.shard() == shard,
+            outcome_of,
+            leader,
+            view,
+        );
         // The shard has a leader, so none of its commands has waited in vain.
         for held in self.held.entry(shard).or_default() {
             held.until = None;

@@ -21,7 +21,8 @@ impl Coordinator {
 
     /// The shard whose locks are about to end with RF.SEAL, while the other shards keep theirs.
     pub(in crate::txn) fn sealing_shard(&self) -> Option<u16> {
-        self.sealed_at.filter(|_| matches!(self.stage, Stage::Sealing { .. }))
+        self.sealed_at
+            .filter(|_| matches!(self.stage, Stage::Sealing { .. }))
     }
 
     /// Only the decision is missing. Asks the driver for the receipts.
