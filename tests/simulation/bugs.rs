@@ -265,14 +265,19 @@ impl Bug {
                 plan.shards = 2;
                 vec![Crash, LeaderCutOff, BadNetwork]
             }
-            // A link must break between a commit and its reply, with the client's node unharmed.
+            // A leader must stop between a commit and its reply. Without crashes, few pops have an
+            // unknown outcome that would excuse a lost element.
             PopNotRecorded | ReadNotLogged => {
                 (plan.clients, plan.think_us) = (0, 5 * MILLISECOND);
                 plan.consumers = 3 * usize::from(self == PopNotRecorded);
                 plan.pipeliners = 4 * usize::from(self == ReadNotLogged);
                 (plan.shards, plan.network.delay_us) = (2, (MILLISECOND, 8 * MILLISECOND));
                 (plan.downtime_ms_max, plan.calm_at) = (100, 8 * SECOND);
-                vec![Crash, LeaderCutOff]
+                plan.are_consumers_patient = true;
+                match self {
+                    PopNotRecorded => vec![Pause],
+                    _ => vec![Crash, LeaderCutOff],
+                }
             }
             AnswerBeforeWrite | AnswerBeforeSync => {
                 plan.mode = DurabilityMode::Always;

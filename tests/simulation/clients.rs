@@ -391,6 +391,7 @@ impl Clients {
         self.send(socket, requests, context);
         // A consumer waits as long as it takes, but sometimes leaves.
         let patience_us = match role {
+            Role::Consumer if context.plan.are_consumers_patient => None,
             Role::Consumer => self.rng.one_in(12).then(|| self.rng.below(SECOND)),
             _ => Some(GIVE_UP_US),
         };

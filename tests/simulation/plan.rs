@@ -138,6 +138,8 @@ pub struct Plan {
     pub has_counter: bool,
     /// Clients that wait in BLPOP.
     pub consumers: usize,
+    /// They never leave while they wait.
+    pub are_consumers_patient: bool,
     pub has_users: bool,
     /// The eviction policy, if there is a full cache.
     pub cache_policy: Option<&'static str>,
@@ -180,6 +182,7 @@ impl Plan {
             downtime_ms_max: 4000,
             faults,
             has_single_failures: false,
+            are_consumers_patient: false,
             cuts_changes: rng.one_in(4),
             has_false_alarms: rng.one_in(2),
             answers_probes: rng.one_in(2),
