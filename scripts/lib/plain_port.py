@@ -74,8 +74,9 @@ def run(directory: str, names: Sequence[str], rounds: int, seconds: float, add_r
         member.binary = program
     try:
         with measuring.running(redis):
-            _fill(redis)
             for name in names:
+                # The mix expects these values, and a row of SETs replaces them.
+                _fill(redis)
                 # A new cluster, so that no row inherits the leaders or the leases of another.
                 with measuring.running(groups.plain(groups.ringfort_cluster(directory, NODES))) as cluster:
                     _fill(cluster)
