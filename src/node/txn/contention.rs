@@ -19,6 +19,9 @@ use crate::request::target::ReplyTo;
 /// A key counts as hot for this long after a conflict. Delegated requests meet none, so the only
 /// way to find out whether it still is hot is to try again.
 const HOT_US: u64 = 2_000_000;
+/// A key that this worker's own requests use twice within this time stays hot without that test,
+/// which would abort and retry all of them.
+const BUSY_US: u64 = 5_000;
 const HOT_KEYS_MAX: usize = 4096;
 /// Among more keys than this, the one that caused a conflict cannot be told from the others.
 const MARKED_KEYS_MAX: usize = 1024;
@@ -26,10 +29,37 @@ const MARKED_KEYS_MAX: usize = 1024;
 const INVALID: &str =
     "ERR cannot run the delegated command; check that all nodes run the same version";
 
+#[derive(Clone, Copy)]
+struct HotKey {
+    shard: u16,
+    until: Monotonic,
+    used_at: Monotonic,
+}
+
+impl HotKey {
+    fn new(shard: u16, now: Monotonic) -> Self {
+        Self {
+            shard,
+            until: now.plus_us(HOT_US),
+            used_at: Monotonic::ZERO,
+        }
+    }
+
+    /// Records a request on the key. Returns its shard if it is still hot.
+    fn on_request(&mut self, now: Monotonic) -> Option<u16> {
+        let is_busy = now.since_us(std::mem::replace(&mut self.used_at, now)) < BUSY_US;
+        let is_hot = now < self.until;
+        if is_hot && is_busy {
+            self.until = now.plus_us(HOT_US);
+        }
+        is_hot.then_some(self.shard)
+    }
+}
+
 #[derive(Default)]
 pub(super) struct Contention {
-    /// The shard of each hot key, by its claim, and until when it is hot.
-    hot: HashMap<u64, (u16, Monotonic)>,
+    /// By the hash of its claim.
+    hot: HashMap<u64, HotKey>,
     /// Those that are not 0, by shard.
     fences: BTreeMap<u16, u64>,
 }
@@ -57,20 +87,19 @@ impl Contention {
             if self.hot.len() >= HOT_KEYS_MAX {
                 self.hot.clear();
             }
-            let until = cx.monotonic().plus_us(HOT_US);
             let claims = request
                 .claims
                 .iter()
                 .filter(|it| conflicts.contains(&it.shard));
             self.hot
-                .extend(claims.map(|it| (it.hash, (it.shard, until))));
+                .extend(claims.map(|it| (it.hash, HotKey::new(it.shard, cx.monotonic()))));
         }
         request.contended.extend(&conflicts);
         !conflicts.is_empty()
     }
 
     /// The shard whose leader should coordinate the requests, unless that is this worker.
-    fn coordinator_of(&self, cx: &Context, members: &[TransactionRequest]) -> Option<u16> {
+    fn coordinator_of(&mut self, cx: &Context, members: &[TransactionRequest]) -> Option<u16> {
         // The terms of a script on copies have the newest semantics.
         let may_leave = !self.hot.is_empty() && cx.semantics() == Call::SEMANTICS_NEWEST;
         // A slow script must be able to leave its batch, which a delegated one would not be.
@@ -79,9 +108,8 @@ impl Contention {
             return None;
         }
         let claims = members.iter().flat_map(|it| it.claims.iter());
-        let hot = claims.filter_map(|claim| self.hot.get(&claim.hash));
-        let hot = hot.filter(|(_, until)| cx.monotonic() < *until);
-        let shard = hot.map(|(shard, _)| *shard).min()?;
+        let hot = claims.filter_map(|it| self.hot.get_mut(&it.hash)?.on_request(cx.monotonic()));
+        let shard = hot.min()?;
         let is_here = cx.shared.leadership.leads(shard) && cx.worker_of(shard) == cx.number;
         (!is_here).then_some(shard)
     }
@@ -127,4 +155,22 @@ pub(crate) fn accept(host: &mut impl TxnHost, call: &Invocation, target: ReplyTo
         return cx.complete_error(target, INVALID);
     }
     batches::add(host, vec![request]);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_stays_hot_only_while_requests_follow_each_other_closely() {
+        let last_hot_us = |interval_us: u64| {
+            let mut key = HotKey::new(7, Monotonic::ZERO);
+            let times = (0..3 * HOT_US).step_by(interval_us as usize);
+            times
+                .filter(|at| key.on_request(Monotonic(*at)) == Some(7))
+                .max()
+        };
+        assert_eq!(last_hot_us(BUSY_US), Some(HOT_US - BUSY_US));
+        assert_eq!(last_hot_us(1000), Some(3 * HOT_US - 1000));
+    }
 }

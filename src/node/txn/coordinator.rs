@@ -283,10 +283,13 @@ impl Coordinator {
         self.stage == Stage::Forwarded
     }
 
-    /// Whether another transaction on its keys would meet a conflict if it started now.
+    /// Whether a batch on its keys should wait, mostly because it would meet a conflict.
     pub(super) fn blocks_others(&self) -> bool {
         match self.stage {
             Stage::Forwarded | Stage::Ending | Stage::Over => false,
+            // Clients of other nodes send their next requests meanwhile, and join the waiting batch.
+            // Otherwise they would take turns with its clients, at half the throughput.
+            Stage::Finishing if self.sealed_at.is_some() => true,
             // A step waits for locks that are about to end, unless its leader is of an old version.
             Stage::Finishing => self.protocol == Protocol::TwoPhase,
             _ => true,
