@@ -25,6 +25,6 @@ pub use replica::{
     Config, HardState, LogEntry, Membership, MembershipChange, Outputs, ProposeError, Replica,
     Restored,
 };
-pub use slot::{slot_of, ShardMap, SLOTS};
+pub use slot::{slot_of, ShardMap, Split, SLOTS, SPLITS_SINCE};
 pub use topology::Topology;
 pub use types::{Epoch, Index, Monotonic, ReplicaId, ShardId, Slot, Term};

@@ -9,6 +9,7 @@ mod error;
 mod heal;
 mod record;
 mod recover;
+mod split;
 
 pub use error::MetaError;
 pub use heal::HealCommand;
@@ -16,7 +17,7 @@ pub use recover::{Recovery, EPOCHS_PASSED_OVER, IDS_PASSED_OVER};
 
 use crate::codec::{self, CodecError};
 use crate::topology::{ClusterId, DesiredPlacement, Members, Node};
-use crate::types::{Epoch, ReplicaId, ShardId};
+use crate::types::{Epoch, ReplicaId, ShardId, Slot};
 use crate::NodeId;
 use bincode::{Decode, Encode};
 
@@ -101,6 +102,11 @@ pub enum MetaCommand {
     },
     /// A step of self-healing. Proposed from [`HEAL_SEMANTICS`](crate::heal::HEAL_SEMANTICS) on.
     Heal(HealCommand),
+    /// The slots of `shard` from `at` on are to become a new shard. A split that has begun is always completed, and only one is
+    /// under way at a time. Proposed from [`SPLITS_SINCE`](crate::SPLITS_SINCE) on.
+    BeginSplit { shard: ShardId, at: Slot },
+    /// The parent has applied the split that creates `child`.
+    EndSplit { child: ShardId },
 }
 
 /// What an accepted command has done.

@@ -5,7 +5,9 @@
 
 use crate::crc16::crc16;
 use crate::types::{ShardId, Slot};
+use bincode::{Decode, Encode};
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 /// How many slots there are, as in Redis Cluster.
 pub const SLOTS: u16 = 16_384;
@@ -57,10 +59,43 @@ pub fn slot_of(key: &[u8]) -> Slot {
     Slot(crc16(hash_tag(key)) % SLOTS)
 }
 
-/// Which shard owns which slots: contiguous ranges of nearly equal length. Fixed for the life of a cluster.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// The semantics version from which shards can split.
+pub const SPLITS_SINCE: u16 = 7;
+
+/// The division of one shard. The parent keeps its slots below `at`, and a new shard gets the others.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct Split {
+    pub parent: ShardId,
+    pub at: Slot,
+}
+
+/// Which shard owns which slots: the even division with which the cluster was founded, and then its splits in order.
+///
+/// Each split adds the next shard id, so ids are dense but not in slot order. A cluster's maps differ only in how many of its
+/// splits they include, so [`ShardMap::shards`] is also a map's version. Cloning is cheap.
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ShardMap {
+    founding: u16,
     shards: u16,
+    /// `None` until the first split.
+    divided: Option<Arc<Divided>>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Divided {
+    splits: Vec<Split>,
+    /// By slot.
+    owners: Vec<ShardId>,
+    /// By shard.
+    shards: Vec<ShardSlots>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct ShardSlots {
+    first: u16,
+    last: u16,
+    /// The version of the first map in which the shard has these slots.
+    since: u16,
 }
 
 /// A number of shards that no cluster can have.
@@ -68,52 +103,172 @@ pub struct ShardMap {
 #[error("{0} shards: there must be at least 1 and at most 16384")]
 pub struct ShardCountError(pub u32);
 
+/// Why a split is impossible.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum SplitError {
+    #[error("no shard {0}")]
+    NoSuchShard(ShardId),
+    #[error("shard {0} has only one slot and cannot be split")]
+    OneSlot(ShardId),
+    #[error("shard {} cannot be split at slot {}: the new shard's first slot must be from {} to {last}", .split.parent, .split.at, .first + 1)]
+    Outside { split: Split, first: u16, last: u16 },
+}
+
 impl ShardMap {
-    /// A map over `shards` shards, from 1 to 16,384.
+    /// A map over `shards` shards of nearly equal length, from 1 to 16,384.
     ///
     /// # Errors
     /// When the number is outside that range.
     pub fn new(shards: u32) -> Result<Self, ShardCountError> {
         match u16::try_from(shards) {
-            Ok(count) if (1..=SLOTS).contains(&count) => Ok(Self { shards: count }),
+            Ok(shards) if (1..=SLOTS).contains(&shards) => Ok(Self {
+                founding: shards,
+                shards,
+                divided: None,
+            }),
             _ => Err(ShardCountError(shards)),
         }
     }
 
-    /// How many shards there are.
+    /// This map after one more split.
+    ///
+    /// # Errors
+    /// The split would leave one side without slots.
+    pub fn with_split(&self, split: Split) -> Result<Self, SplitError> {
+        self.with_splits(&[split])
+    }
+
+    /// This map after these splits, in order.
+    ///
+    /// # Errors
+    /// One of them would leave a side without slots.
+    pub fn with_splits(&self, splits: &[Split]) -> Result<Self, SplitError> {
+        if splits.is_empty() {
+            return Ok(self.clone());
+        }
+        let mut divided = self.divided.as_deref().cloned().unwrap_or_else(|| Divided {
+            splits: Vec::new(),
+            owners: (0..SLOTS).map(|slot| self.shard_of(Slot(slot))).collect(),
+            shards: self.iter().map(|it| self.founding_slots(it)).collect(),
+        });
+        splits.iter().try_for_each(|split| divided.add(*split))?;
+        Ok(Self {
+            founding: self.founding,
+            shards: divided.shards.len() as u16,
+            divided: Some(Arc::new(divided)),
+        })
+    }
+
+    /// How many shards there are. This is also the map's version.
+    #[inline]
     #[must_use]
-    pub const fn shards(self) -> u16 {
+    pub const fn shards(&self) -> u16 {
         self.shards
+    }
+
+    /// How many shards the cluster was founded with.
+    #[must_use]
+    pub const fn founding(&self) -> u16 {
+        self.founding
+    }
+
+    /// The splits so far. The one at position `n` created shard `founding() + n`.
+    #[must_use]
+    pub fn splits(&self) -> &[Split] {
+        self.divided.as_ref().map_or(&[], |it| &it.splits)
+    }
+
+    /// The split that created a shard; `None` for a founding shard.
+    #[must_use]
+    pub fn origin(&self, shard: ShardId) -> Option<Split> {
+        let at = shard.0.checked_sub(self.founding)?;
+        self.splits().get(usize::from(at)).copied()
     }
 
     /// The shard that owns a slot.
     #[inline]
     #[must_use]
-    pub const fn shard_of(self, slot: Slot) -> ShardId {
-        ShardId(((slot.0 as u32 * self.shards as u32) / SLOTS as u32) as u16)
+    pub fn shard_of(&self, slot: Slot) -> ShardId {
+        match &self.divided {
+            None => ShardId((u32::from(slot.0) * u32::from(self.shards) / u32::from(SLOTS)) as u16),
+            Some(divided) => divided.owners[slot.as_usize()],
+        }
     }
 
     /// The shard that owns a key.
     #[inline]
     #[must_use]
-    pub fn shard_of_key(self, key: &[u8]) -> ShardId {
+    pub fn shard_of_key(&self, key: &[u8]) -> ShardId {
         self.shard_of(slot_of(key))
     }
 
     /// The slots of a shard, first and last included; `None` when there is no such shard.
     #[must_use]
-    pub fn range(self, shard: ShardId) -> Option<RangeInclusive<u16>> {
-        if shard.0 >= self.shards {
-            return None;
-        }
-        // The first slot whose shard, rounded down, is this one: hence rounded up here.
-        let first = |shard: u32| (shard * u32::from(SLOTS)).div_ceil(u32::from(self.shards)) as u16;
-        Some(first(u32::from(shard.0))..=first(u32::from(shard.0) + 1) - 1)
+    pub fn range(&self, shard: ShardId) -> Option<RangeInclusive<u16>> {
+        self.slots(shard).map(|it| it.first..=it.last)
     }
 
-    /// All shards in order.
-    pub fn iter(self) -> impl ExactSizeIterator<Item = ShardId> {
+    /// Whether a shard had its present slots in the map of this version.
+    #[inline]
+    #[must_use]
+    pub fn is_unchanged_since(&self, shard: ShardId, version: u16) -> bool {
+        version >= self.shards || self.slots(shard).is_none_or(|it| it.since <= version)
+    }
+
+    /// The shards that own the slots which `shard` had in the map of this version, in ascending order.
+    #[must_use]
+    pub fn successors(&self, shard: ShardId, version: u16) -> Vec<ShardId> {
+        let mut found = vec![shard];
+        for child in (version.max(self.founding)..self.shards).map(ShardId) {
+            let parent = self.origin(child).map(|split| split.parent);
+            if parent.is_some_and(|parent| found.binary_search(&parent).is_ok()) {
+                found.push(child);
+            }
+        }
+        found
+    }
+
+    /// All shards in the order of their ids.
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = ShardId> {
         (0..self.shards).map(ShardId)
+    }
+
+    fn slots(&self, shard: ShardId) -> Option<ShardSlots> {
+        match &self.divided {
+            None => (shard.0 < self.shards).then(|| self.founding_slots(shard)),
+            Some(divided) => divided.shards.get(shard.as_usize()).copied(),
+        }
+    }
+
+    fn founding_slots(&self, shard: ShardId) -> ShardSlots {
+        // The first slot whose shard, rounded down, is this one: hence rounded up here.
+        let first = |of: u16| (u32::from(of) * u32::from(SLOTS)).div_ceil(self.founding.into());
+        ShardSlots {
+            first: first(shard.0) as u16,
+            last: first(shard.0 + 1) as u16 - 1,
+            since: 0,
+        }
+    }
+}
+
+impl Divided {
+    fn add(&mut self, split: Split) -> Result<(), SplitError> {
+        let child = ShardId(self.shards.len() as u16);
+        let parent = self.shards.get_mut(split.parent.as_usize());
+        let parent = parent.ok_or(SplitError::NoSuchShard(split.parent))?;
+        let (ShardSlots { first, last, .. }, at, since) = (*parent, split.at.0, child.0 + 1);
+        if first == last {
+            return Err(SplitError::OneSlot(split.parent));
+        }
+        if at <= first || at > last {
+            return Err(SplitError::Outside { split, first, last });
+        }
+        (parent.last, parent.since) = (at - 1, since);
+        let first = at;
+        self.shards.push(ShardSlots { first, last, since });
+        self.owners[usize::from(at)..=usize::from(last)].fill(child);
+        self.splits.push(split);
+        Ok(())
     }
 }
 
@@ -165,6 +320,61 @@ mod tests {
             assert_eq!(next, 16_384);
             assert_eq!(map.range(ShardId(map.shards())), None);
         }
+    }
+
+    fn split(parent: u16, at: u16) -> Split {
+        let (parent, at) = (ShardId(parent), Slot(at));
+        Split { parent, at }
+    }
+
+    #[test]
+    fn a_split_gives_the_upper_slots_to_the_next_id() {
+        let splits = [split(0, 4096), split(1, 9000), split(2, 5000)];
+        let map = ShardMap::new(2).unwrap().with_splits(&splits).unwrap();
+        let ranges: Vec<_> = map.iter().map(|it| map.range(it).unwrap()).collect();
+        let expected = [
+            0..=4095,
+            8192..=8999,
+            4096..=4999,
+            9000..=16383,
+            5000..=8191,
+        ];
+        assert_eq!(ranges, expected);
+        for (shard, range) in map.iter().zip(ranges) {
+            assert!(range.map(Slot).all(|slot| map.shard_of(slot) == shard));
+        }
+        assert_eq!((map.founding(), map.splits()), (2, &splits[..]));
+        assert_eq!(map.origin(ShardId(1)), None);
+        assert_eq!(map.origin(ShardId(3)), Some(splits[1]));
+    }
+
+    #[test]
+    fn an_older_map_is_stale_only_for_the_shards_that_have_split_since() {
+        let splits = [split(0, 4096), split(1, 9000), split(2, 5000)];
+        let map = ShardMap::new(2).unwrap().with_splits(&splits).unwrap();
+        let successors = |shard, version| map.successors(ShardId(shard), version);
+        assert_eq!(successors(0, 2), [0, 2, 4].map(ShardId));
+        assert_eq!(successors(0, 3), [ShardId(0)]);
+        assert_eq!(successors(2, 3), [2, 4].map(ShardId));
+        for version in 2..=5 {
+            for shard in 0..version {
+                let is_unchanged = map.is_unchanged_since(ShardId(shard), version);
+                assert_eq!(is_unchanged, successors(shard, version).len() == 1);
+            }
+        }
+    }
+
+    #[test]
+    fn both_sides_of_a_split_need_a_slot() {
+        let map = ShardMap::new(2).unwrap();
+        for at in [0, 8192, 16_384, u16::MAX] {
+            let error = map.with_split(split(0, at)).unwrap_err();
+            assert!(error.to_string().ends_with("from 1 to 8191"), "{error}");
+        }
+        let error = SplitError::NoSuchShard(ShardId(2));
+        assert_eq!(map.with_split(split(2, 1)), Err(error));
+        let error = SplitError::OneSlot(ShardId(0));
+        assert_eq!(map.with_splits(&[split(0, 1), split(0, 1)]), Err(error));
     }
 
     proptest! {

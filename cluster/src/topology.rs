@@ -18,7 +18,7 @@ pub use place::{
 };
 
 use crate::codec::{self, CodecError};
-use crate::slot::ShardMap;
+use crate::slot::{ShardMap, Split};
 use crate::types::{Epoch, ReplicaId, ShardId};
 use crate::NodeId;
 use bincode::{Decode, Encode};
@@ -70,6 +70,8 @@ pub const SHELF_BYTES_MAX: usize = 1024 * 1024;
 
 /// The layout of an encoded topology.
 const SCHEMA: u16 = 1;
+/// The same, followed by the splits. It is used only once a split has begun, which older nodes do not take part in.
+const SCHEMA_WITH_SPLITS: u16 = 2;
 
 /// The identity of a cluster, drawn when it is formed. Two clusters never become one.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
@@ -85,7 +87,7 @@ impl fmt::Display for ClusterId {
 pub type MetadataMap = BTreeMap<String, Vec<u8>>;
 
 /// Everything that the nodes of a cluster must agree upon. The default is the state before a cluster is formed.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Topology {
     /// Rises with every change. Zero: no cluster yet.
     pub epoch: Epoch,
@@ -104,6 +106,10 @@ pub struct Topology {
     pub settings: MetadataMap,
     pub users: MetadataMap,
     pub functions: MetadataMap,
+    /// The completed splits, in order. The last ones of `shards` are their children.
+    pub splits: Vec<Split>,
+    /// The split that is under way. Its child gets the next id.
+    pub splitting: Option<Split>,
 }
 
 impl Topology {
@@ -113,10 +119,37 @@ impl Topology {
         self.epoch > Epoch::ZERO
     }
 
-    /// Which shard owns which slots; `None` before the cluster is formed.
+    /// Which shard owns which slots after the completed splits; `None` before the cluster is formed.
     #[must_use]
     pub fn shard_map(&self) -> Option<ShardMap> {
-        ShardMap::new(u32::try_from(self.shards.len()).ok()?).ok()
+        let map = ShardMap::new(self.founding_shards().into()).ok()?;
+        map.with_splits(&self.splits).ok()
+    }
+
+    /// Like [`Topology::shard_map`], including the split that is under way.
+    #[must_use]
+    pub fn next_shard_map(&self) -> Option<ShardMap> {
+        let splitting = self.splitting.as_slice();
+        self.shard_map()?.with_splits(splitting).ok()
+    }
+
+    /// How many shards the cluster was founded with.
+    #[must_use]
+    pub fn founding_shards(&self) -> u16 {
+        u16::try_from(self.shards.len().saturating_sub(self.splits.len())).unwrap_or(0)
+    }
+
+    /// The split that is under way, and the id of its child.
+    #[must_use]
+    pub fn pending_child(&self) -> Option<(Split, ShardId)> {
+        Some((self.splitting?, ShardId(self.shards.len() as u16)))
+    }
+
+    /// Like [`Topology::place`]. The child of the split that is under way is where its parent is.
+    #[must_use]
+    pub fn place_or_parents(&self, shard: ShardId) -> Option<&GroupPlacement> {
+        let pending = self.pending_child().filter(|(_, child)| *child == shard);
+        self.place(pending.map_or(shard, |(split, _)| split.parent))
     }
 
     /// Where a shard, or the [`META_GROUP`], is.
@@ -166,8 +199,20 @@ impl Topology {
     /// # Errors
     /// Never for a state within the bounds of this module.
     pub fn encode(&self) -> Result<Vec<u8>, CodecError> {
-        let mut bytes = codec::encode(&SCHEMA)?;
-        codec::encode_into(self, &mut bytes)?;
+        let has_splits = !self.splits.is_empty() || self.splitting.is_some();
+        let schema = if has_splits {
+            SCHEMA_WITH_SPLITS
+        } else {
+            SCHEMA
+        };
+        let mut bytes = codec::encode(&schema)?;
+        let cluster = (self.epoch, self.cluster_id, self.replicas, self.semantics);
+        let placement = (&self.nodes, &self.removed, &self.shards, &self.meta);
+        let metadata = (&self.settings, &self.users, &self.functions);
+        codec::encode_into(&(cluster, placement, metadata), &mut bytes)?;
+        if has_splits {
+            codec::encode_into(&(&self.splits, self.splitting), &mut bytes)?;
+        }
         Ok(bytes)
     }
 
@@ -177,10 +222,33 @@ impl Topology {
     /// When the bytes are of another version, damaged, or hold a state that cannot be.
     pub fn decode(bytes: &[u8]) -> Result<Self, TopologyError> {
         let (schema, length) = codec::decode_prefix::<u16>(bytes)?;
-        if schema != SCHEMA {
-            return Err(TopologyError::Schema(schema));
-        }
-        let topology: Self = codec::decode(&bytes[length..])?;
+        let bytes = &bytes[length..];
+        let ((cluster, placement, metadata), (splits, splitting)) = match schema {
+            SCHEMA => (codec::decode(bytes)?, (Vec::new(), None)),
+            SCHEMA_WITH_SPLITS => {
+                let (first, length) = codec::decode_prefix(bytes)?;
+                (first, codec::decode(&bytes[length..])?)
+            }
+            _ => return Err(TopologyError::Schema(schema)),
+        };
+        let (epoch, cluster_id, replicas, semantics) = cluster;
+        let (nodes, removed, shards, meta) = placement;
+        let (settings, users, functions) = metadata;
+        let topology = Self {
+            epoch,
+            cluster_id,
+            replicas,
+            semantics,
+            nodes,
+            removed,
+            shards,
+            meta,
+            settings,
+            users,
+            functions,
+            splits,
+            splitting,
+        };
         topology.check()?;
         Ok(topology)
     }

@@ -283,7 +283,7 @@ impl Following<'_> {
             let state = Arc::new(StreamState::default());
             let connect = self.order.connect_cluster.clone();
             let who = (number, self.note.writer);
-            let mut cluster = ClusterSide::new(connect, state.clone(), self.map, who);
+            let mut cluster = ClusterSide::new(connect, state.clone(), self.map.clone(), who);
             let place = match is_new {
                 true => None,
                 false => cluster.take_over()?,
@@ -328,7 +328,7 @@ impl Following<'_> {
                 connect: self.order.connect_cluster.clone(),
                 state: state.clone(),
                 begins: begun,
-                map: self.map,
+                map: self.map.clone(),
                 is_new,
                 is_one_of_several: masters.len() > 1,
                 shift: DeadlineShift::of_all(),

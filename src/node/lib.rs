@@ -175,7 +175,7 @@ impl LoadedNode {
             parts.push(WorkerParts {
                 number,
                 workers,
-                map,
+                map: map.clone(),
                 shards,
                 io,
                 shared: shared.clone(),

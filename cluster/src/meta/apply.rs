@@ -62,6 +62,8 @@ impl Topology {
             MetaCommand::MarkLost { shard, replica } => self.mark_lost(*shard, *replica)?,
             MetaCommand::Recover(recovery) => self.recover(recovery)?,
             MetaCommand::Heal(command) => self.heal(command)?,
+            &MetaCommand::BeginSplit { shard, at } => self.begin_split(shard, at)?,
+            MetaCommand::EndSplit { child } => self.end_split(*child)?,
         };
         if changed {
             self.epoch = self.epoch.next();

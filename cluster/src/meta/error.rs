@@ -1,6 +1,6 @@
 //! Why a command of the meta group is refused, in words for whoever typed it.
 
-use crate::slot::ShardCountError;
+use crate::slot::{ShardCountError, SplitError};
 use crate::topology::{ClusterId, NodeError, ITEMS_MAX, NODES_MAX, REPLICAS_MAX, SHELF_BYTES_MAX};
 use crate::types::{Epoch, ReplicaId, ShardId};
 use crate::NodeId;
@@ -84,6 +84,14 @@ pub enum MetaError {
     Topology(String),
     #[error("{} has no replica {}", .0.name(), .1)]
     NoSuchReplica(ShardId, ReplicaId),
+    #[error("{0}")]
+    Split(#[from] SplitError),
+    #[error(
+        "shard {0} is being split, and only one shard splits at a time: retry when it is done"
+    )]
+    SplitUnderWay(ShardId),
+    #[error("shards cannot split until all nodes are upgraded")]
+    SplitsUnsupported,
 }
 
 fn counted(count: usize, one: &str, many: &str) -> String {

@@ -13,7 +13,7 @@ use crate::NodeId;
 /// Why bytes are not a topology.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TopologyError {
-    #[error("topology has schema version {0}, but this ringfort supports only version 1: it was written by a newer ringfort")]
+    #[error("topology has schema version {0}, but this ringfort supports up to version 2: it was written by a newer ringfort")]
     Schema(u16),
     #[error("topology cannot be read: {0}")]
     Codec(#[from] CodecError),
@@ -60,6 +60,7 @@ impl Topology {
                 (1..=usize::from(SLOTS)).contains(&self.shards.len()),
                 "number of shards",
             ),
+            (self.next_shard_map().is_some(), "splits"),
             (
                 (1..=NODES_MAX).contains(&self.nodes.len()),
                 "number of nodes",

@@ -245,7 +245,7 @@ impl Applier {
         let first = begin.offset;
         let mut reader = CommandReader::new(source);
         let mut waiting = Waiting {
-            commands: WaitingCommands::new(self.map),
+            commands: WaitingCommands::new(self.map.clone()),
             messages: CommandBatch::default(),
             reached: begin,
             reached_in_spool: before,

@@ -230,7 +230,7 @@ impl ImportNote {
         (summary, report): (&str, &str),
     ) -> Result<(), LinkError> {
         for number in 0..servers {
-            let names = position_keys(number, map);
+            let names = position_keys(number, map.clone());
             let names = names.iter().map(String::as_str);
             let words: Vec<&str> = std::iter::once("DEL").chain(names).collect();
             done(link, &words)?;
@@ -265,7 +265,7 @@ mod tests {
     #[test]
     fn each_shard_has_a_key_for_its_position() {
         let map = ShardMap::new(64).unwrap();
-        let keys = position_keys(3, map);
+        let keys = position_keys(3, map.clone());
         assert_eq!(keys.len(), 65);
         for (shard, key) in keys[..64].iter().enumerate() {
             assert_eq!(usize::from(map.shard_of_key(key.as_bytes()).0), shard);

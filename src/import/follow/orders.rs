@@ -168,13 +168,13 @@ pub fn end_without_source(
     let writer = now().as_micros() as u64;
     for number in 0..note.servers.max(1) {
         let state = Arc::new(StreamState::default());
-        let whole = position_keys(number, map).pop().unwrap_or_default();
+        let whole = position_keys(number, map.clone()).pop().unwrap_or_default();
         let found = link.ask(&[b"EXISTS", whole.as_bytes()]);
         if !matches!(found, Ok(Answer::Number(1))) {
             return Err("the connection was lost before the dump of the old server was fully received, so the imported data is incomplete. Remove it with FLUSHALL".into());
         }
         // From here on nobody else can write for this server.
-        let mut side = ClusterSide::new(connect.clone(), state, map, (number, writer));
+        let mut side = ClusterSide::new(connect.clone(), state, map.clone(), (number, writer));
         side.take_over()
             .map_err(|error: FollowError| error.to_string())?;
     }

@@ -224,7 +224,7 @@ impl BatchedCommands {
 #[cold]
 pub(crate) fn run_in_batches<H: MultiKeyHost>(host: &mut H, call: &ClientCall, merge: Merge) {
     let cx = host.cx_mut();
-    let (target, map) = (cx.io.target_of(call), cx.reader.map);
+    let (target, map) = (cx.io.target_of(call), cx.reader.map.clone());
     cx.io.hold_next(&target);
     let is_snapshot = snapshot_reads::applies_to(cx, call.invocation.command);
     let split = move |invocation: &Invocation, target: ReplyTo| {

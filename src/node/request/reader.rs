@@ -94,10 +94,10 @@ impl RequestReader {
             place: shard / workers,
         };
         Self {
+            locations: (0..=map.shards()).map(location).collect(),
             map,
             number,
             workers,
-            locations: (0..=map.shards()).map(location).collect(),
             hash_seed,
             names,
         }

@@ -496,7 +496,13 @@ fn execute(
         _ => running.coordinator.protocol = Protocol::TwoPhase,
     }
     let cx = host.cx_mut();
-    let new = || Box::new(Work::new(request, empty_databases(cx), cx.reader.map));
+    let new = || {
+        Box::new(Work::new(
+            request,
+            empty_databases(cx),
+            cx.reader.map.clone(),
+        ))
+    };
     let mut work = running.work.take().unwrap_or_else(new);
     work.add(std::mem::take(&mut running.inputs), cx.wall());
     (work.event_filter, work.seed) = (cx.events, cx.rng.next_u64());

@@ -22,7 +22,7 @@ use crate::shard::values::LockOptions;
 use crate::shard::wanted;
 
 /// What a plan depends on, other than its request. Another thread may use it.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 pub(super) struct Cluster {
     pub map: ShardMap,
     pub databases: usize,
@@ -33,7 +33,7 @@ pub(super) struct Cluster {
 impl Cluster {
     pub fn of(cx: &Context) -> Self {
         Self {
-            map: cx.reader.map,
+            map: cx.reader.map.clone(),
             databases: cx.databases(),
             has_versions: cx.semantics() >= VERSIONS_SINCE && !crate::os::forces_two_phase_commit(),
         }
@@ -139,7 +139,7 @@ pub(super) fn two_phase(
 ) -> Coordinator {
     let old = Cluster {
         has_versions: false,
-        ..cluster
+        ..cluster.clone()
     };
     match request.is_blind_write() {
         true => of_blind_write(old, id, request),

@@ -122,7 +122,13 @@ impl Worker {
         let first = parts.shards.first();
         let hash_seed = first.map_or_else(HashSeed::default, |shard| shard.databases.seed());
         let names = CommandNames::of(parts.shared.settings.startup()).map(Arc::new);
-        let reader = RequestReader::new(parts.map, parts.number, parts.workers, hash_seed, names);
+        let reader = RequestReader::new(
+            parts.map.clone(),
+            parts.number,
+            parts.workers,
+            hash_seed,
+            names,
+        );
         Self {
             host,
             evictor: Evictor::new(parts.number, parts.shared.eviction.clone()),

@@ -148,7 +148,7 @@ fn start_round<H: MultiKeyHost>(host: &mut H, mut scan: ClientScan) {
 
 /// `cursor`, followed by the start of each later shard at which the leader changes.
 fn run_starts(cx: &mut Context, cursor: u64, runs: usize) -> Vec<u64> {
-    let (view, map) = (cx.view.current(&cx.shared.view), cx.reader.map);
+    let (view, map) = (cx.view.current(&cx.shared.view), &cx.reader.map);
     let leader = |shard| {
         let slots = map.range(ShardId(shard))?;
         view.leader(*slots.start()).map(|node| &node.id)
