@@ -191,9 +191,15 @@ impl KeyspaceCapture {
     /// Copies `segment` if that has not been done yet; to be called before any change to it.
     #[inline]
     pub fn before_change(&mut self, segment: &mut TableSegment) {
-        if segment.copied_in != self.generation && self.aside.is_none() {
+        if self.awaits(segment) {
             self.copy(segment);
         }
+    }
+
+    /// Whether a segment of the keyspace's own table has yet to be copied.
+    #[inline]
+    pub fn awaits(&self, segment: &TableSegment) -> bool {
+        segment.copied_in != self.generation && self.aside.is_none()
     }
 
     fn copy(&mut self, segment: &mut TableSegment) {
@@ -222,12 +228,8 @@ impl KeyspaceCapture {
             if self.sink.bytes() >= bytes_wanted {
                 break;
             }
-            self.next = walked.segment_from(from).and_then(|(_, next)| next);
-            if let Some(segment) = walked.segment_for(from) {
-                if segment.copied_in != self.generation {
-                    self.copy(segment);
-                }
-            }
+            self.next = walked.range_from(from).and_then(|range| range.next);
+            walked.for_segments_of(from, |segment| self.before_change(segment));
         }
         if self.next.is_some() {
             self.aside = aside;

@@ -1,5 +1,7 @@
 //! All databases of one shard: what a snapshot holds and an entry is applied to.
 
+mod split;
+
 use std::sync::Arc;
 
 use super::access::AccessRules;
@@ -13,6 +15,9 @@ use super::{Sessions, Timestamp, TransactionId, ValueRef, SESSIONS_KEY};
 const SHARES: u16 = u16::MAX;
 const CODES: u16 = u16::MAX - 1;
 pub(super) const WALL: u16 = u16::MAX - 2;
+
+/// The key of the slot range, in the `wall` keyspace.
+pub(super) const SLOTS: &[u8] = b"slots";
 
 /// The databases of one shard, by number. These come first: every command goes through them.
 #[repr(C)]
@@ -40,6 +45,8 @@ pub struct Databases {
     pub(super) wall: Box<Keyspace>,
     pub(super) wall_ahead_ms: i64,
     scope: Option<KeyScope>,
+    /// See [`Databases::begin_sorting`].
+    is_sorting: bool,
 }
 
 /// Which keys data may hold: those of a shard, or those that were gathered.
@@ -65,6 +72,7 @@ impl Databases {
             wall: Box::new(Keyspace::new(seed, limits)),
             wall_ahead_ms: 0,
             scope: None,
+            is_sorting: false,
         }
     }
 

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use hashbrown::HashTable;
 
 use super::sharing::ARC_BYTES;
+use super::table::Side;
 use super::{Databases, Value};
 
 /// The largest size class that jemalloc keeps in slabs. Larger blocks have pages of their own, and gain nothing by a move.
@@ -43,6 +44,7 @@ pub struct MoveCounts {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct DefragCursor {
     database: usize,
+    side: Side,
     /// A hash in the current segment.
     hash: u64,
     /// Keys of that segment that are done.
@@ -63,7 +65,9 @@ impl Databases {
         }
         let table = &mut self.keyspace_mut(cursor.database as u16).table;
         mover.work_left = mover.step_work;
-        if let Some(segment) = table.segment_for(cursor.hash) {
+        let mut next = None;
+        if let Some(segment) = table.segment_for(cursor.side, cursor.hash) {
+            next = segment.end(cursor.hash);
             segment.expect_entries();
             for entry in segment.entries_mut().skip(cursor.keys) {
                 let hits = mover.counts.hits;
@@ -84,10 +88,16 @@ impl Databases {
                 }
             }
         }
-        table.defrag_segment(cursor.hash, mover);
-        let next = table.segment_from(cursor.hash).and_then(|(_, next)| next);
+        table.defrag_segment(cursor.side, cursor.hash, mover);
+        let has_child = table.segment_for(Side::Child, 0).is_some();
+        let (database, side) = match (next, cursor.side) {
+            (Some(_), side) => (cursor.database, side),
+            (None, Side::Parent) if has_child => (cursor.database, Side::Child),
+            (None, _) => (cursor.database + 1, Side::Parent),
+        };
         *cursor = DefragCursor {
-            database: cursor.database + usize::from(next.is_none()),
+            database,
+            side,
             hash: next.unwrap_or(0),
             ..DefragCursor::default()
         };

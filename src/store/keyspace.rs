@@ -16,6 +16,7 @@ mod items;
 mod key_events;
 mod names;
 mod over;
+mod sorting;
 mod traces;
 mod versions;
 mod walks;
@@ -30,7 +31,7 @@ use super::container::Container;
 use super::entry::{KeyEntry, KeyEntryContent, KeyMarks, INLINE_MAX};
 use super::freeing::free_table;
 use super::sip::{hash_key, HashSeed};
-use super::table::{KeyTable, TablePosition};
+use super::table::{KeyTable, Side, TablePosition};
 use super::value::{canonical_int, StrRef, Value, ValueRef};
 use super::{Limits, Timestamp, WrongType};
 use crate::shared_lookups::{known_hash, KnownHash};
@@ -99,7 +100,7 @@ pub struct Keyspace {
     pub(super) watched: Option<Box<watched::AwaitedKeys>>,
     pub access: AccessClock,
     /// Bytes of entries and what they own, table excluded.
-    entry_bytes: usize,
+    entry_bytes: sorting::EntryBytes,
     misses: AtomicU64,
     pub(super) versions: versions::Versions,
     placed: over::PlacedKeys,
@@ -123,7 +124,7 @@ impl Keyspace {
             table: KeyTable::new(),
             seed,
             limits,
-            entry_bytes: 0,
+            entry_bytes: sorting::EntryBytes::default(),
             capture: None,
             access: AccessClock::default(),
             expected: KnownHash::NONE,
@@ -260,12 +261,14 @@ impl Keyspace {
 
     /// Mean time to live of the keys that have a deadline, in milliseconds, from a few of them.
     pub fn ttl_ms_mean(&self, now: Timestamp) -> u64 {
-        const SEGMENTS_SAMPLED: usize = 8;
+        const RANGES_SAMPLED: usize = 8;
         if self.len_with_deadline() == 0 {
             return 0;
         }
-        let segments = self.table.segments().take(SEGMENTS_SAMPLED);
-        let deadlines = segments
+        let first = self.table.range_from(0);
+        let ranges = std::iter::successors(first, |range| self.table.range_from(range.next?));
+        let deadlines = (ranges.take(RANGES_SAMPLED))
+            .flat_map(|range| range.segments())
             .flat_map(|segment| segment.entries_with_deadline())
             .filter_map(|entry| entry.deadline());
         let (sum, count) = deadlines.fold((0u64, 0u64), |(sum, count), at| {
@@ -277,7 +280,7 @@ impl Keyspace {
     /// Bytes that all keys, values and the table take, by allocator size class.
     pub fn bytes(&self) -> usize {
         let indexes = self.fields.heap_bytes() + self.eviction.ghost.heap_bytes();
-        self.entry_bytes + self.table.heap_bytes() + indexes
+        self.entry_bytes.total() + self.table.heap_bytes() + indexes
     }
 
     /// Hits, misses and expired keys since the last call.
@@ -435,8 +438,9 @@ impl Keyspace {
         self.note_all_changed();
         self.versions.note_removal();
         let bytes = self.bytes();
-        let table = std::mem::take(&mut self.table);
-        self.entry_bytes = 0;
+        let emptied = self.table.emptied();
+        let table = std::mem::replace(&mut self.table, emptied);
+        self.entry_bytes = sorting::EntryBytes::default();
         self.fields.clear();
         self.eviction.ghost.clear();
         match &mut self.capture {
@@ -502,9 +506,7 @@ impl Keyspace {
     #[inline]
     fn capture_segment(&mut self, hash: u64) {
         if let Some(capture) = &mut self.capture {
-            if let Some(segment) = self.table.segment_for(hash) {
-                capture.before_change(segment);
-            }
+            (self.table).for_segments_of(hash, |segment| capture.before_change(segment));
         }
     }
 
@@ -515,10 +517,11 @@ impl Keyspace {
     /// Takes an entry out of the table and the accounting. The caller frees it.
     #[inline]
     fn unlink(&mut self, hash: u64, place: TablePosition) -> KeyEntry {
-        let entry = self.table.remove(hash, place);
+        let side = self.table.side_of(place);
+        let entry = self.table.remove(place);
         self.versions.note_removal();
         self.fields.forget(hash, &entry);
-        self.entry_bytes -= entry.total_bytes();
+        self.entry_bytes.change(side, entry.total_bytes(), 0);
         entry
     }
 
@@ -590,10 +593,16 @@ impl Keyspace {
         self.note_event(key, KeyspaceEvent::New);
         self.versions.note_creation(hash);
         let entry = KeyEntry::new(key, content, marks, self.first_access(hash, now));
-        self.entry_bytes += entry.total_bytes();
-        self.fields.note(hash, &entry);
+        self.link(self.table.side_for(key), hash, entry);
+    }
+
+    /// Adds an entry to the table and the accounting.
+    #[inline(always)]
+    fn link(&mut self, side: Side, hash: u64, entry: KeyEntry) {
+        self.entry_bytes.change(side, 0, entry.total_bytes());
+        self.fields.note(side, hash, &entry);
         let seed = self.seed;
-        self.table.insert(hash, entry, |key| hash_key(seed, key));
+        (self.table).insert(side, hash, entry, |key| hash_key(seed, key));
     }
 
     #[inline(never)]
@@ -607,10 +616,10 @@ impl Keyspace {
         access: AccessHistory,
     ) {
         let entry = KeyEntry::new(key, content, marks, access);
-        let old = self.table.entry(place);
-        self.entry_bytes = self.entry_bytes + entry.total_bytes() - old.total_bytes();
+        let (old, side) = (self.table.entry(place), self.table.side_of(place));
+        (self.entry_bytes).change(side, old.total_bytes(), entry.total_bytes());
         self.fields.forget(hash, old);
-        self.fields.note(hash, &entry);
+        self.fields.note(side, hash, &entry);
         self.table.replace(place, entry).free();
     }
 }

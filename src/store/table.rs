@@ -10,12 +10,15 @@
 //! - A snapshot copies segment by segment, each just before its first change.
 //! - A segment's earliest deadline shows whether any of its keys can have expired.
 //!
+//! While a shard prepares to split, its tables have a second side; see `table/sides.rs`.
+//!
 //! `hashbrown` is not used because it rehashes all at once and keeps no such order.
 //!
 //! After Fagin, Nievergelt, Pippenger, Strong: "Extendible hashing" (1979).
 
 mod defrag;
 mod segment;
+mod sides;
 
 use std::ptr::NonNull;
 use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
@@ -28,6 +31,8 @@ use super::word::same_bytes;
 use super::{Rng, Timestamp};
 pub use segment::TableSegment;
 use segment::{fingerprint, ones, PLACES};
+pub use sides::Side;
+use sides::Sorting;
 
 /// Two neighbours merge when both fit into one with this many entries.
 const MERGE_AT_MOST: u32 = 24;
@@ -46,16 +51,19 @@ pub struct TablePosition {
 /// The table. It owns its entries.
 #[repr(C)]
 pub struct KeyTable {
-    /// `1 << depth` pointers. A segment of a lesser depth occupies several adjacent slots.
+    /// `1 << depth` pointers for each side. A segment of a lesser depth occupies several adjacent
+    /// slots.
     directory: Vec<SegmentPtr>,
     depth: u8,
+    /// Where in its segment the next lookup is likely to find its key: see [`KeyTable::expect_at`].
+    likely: AtomicU8,
     /// Generation of the running snapshot, which must skip the first segment of an empty table.
     pub born_in: u32,
     len: usize,
     with_deadline: usize,
     segments: usize,
-    /// Where in its segment the next lookup is likely to find its key: see [`KeyTable::expect_at`].
-    likely: AtomicU8,
+    /// Present while the table has two sides.
+    sorting: Option<Box<Sorting>>,
 }
 
 /// A pointer to a segment that the table owns. Not a `Box`, because several slots may hold it.
@@ -98,6 +106,7 @@ impl KeyTable {
             segments: 0,
             born_in: 0,
             likely: AtomicU8::new(NOWHERE),
+            sorting: None,
         }
     }
 
@@ -148,9 +157,19 @@ impl KeyTable {
         Some(unsafe { pointer.0.as_mut() })
     }
 
-    /// The segment that holds (or would hold) keys with this hash.
-    pub fn segment_for(&mut self, hash: u64) -> Option<&mut TableSegment> {
-        self.segment_mut(self.slot_of(hash))
+    /// The segment of one side that covers this hash.
+    pub fn segment_for(&mut self, side: Side, hash: u64) -> Option<&mut TableSegment> {
+        self.segment_mut(self.slot_on(side, hash))
+    }
+
+    /// Visits the segments that hold (or would hold) keys with this hash, one for each side.
+    #[inline]
+    pub fn for_segments_of(&mut self, hash: u64, mut visit: impl FnMut(&mut TableSegment)) {
+        for side in Side::BOTH {
+            if let Some(segment) = self.segment_for(side, hash) {
+                visit(segment);
+            }
+        }
     }
 
     /// Prefetches the directory slot.
@@ -173,7 +192,8 @@ impl KeyTable {
         let segment = self.segment(self.slot_of(hash))?;
         let mask = segment.candidates(fingerprint(hash));
         if mask == 0 {
-            return None;
+            // The key may still be on the other side.
+            return self.sorting.is_some().then_some(AND_OTHERS);
         }
         let place = mask.trailing_zeros() as usize;
         prefetch(&segment.entries[place]);
@@ -235,8 +255,15 @@ impl KeyTable {
                 return Some((TablePosition { slot, index }, entry));
             }
         }
-        let (index, entry) = Self::find_in(segment, hash, key)?;
-        Some((TablePosition { slot, index }, entry))
+        match Self::find_in(segment, hash, key) {
+            Some((index, entry)) => Some((TablePosition { slot, index }, entry)),
+            None if self.sorting.is_none() => None,
+            None => {
+                let slot = self.slot_on(Side::Child, hash);
+                let (index, entry) = Self::find_in(self.segment(slot)?, hash, key)?;
+                Some((TablePosition { slot, index }, entry))
+            }
+        }
     }
 
     #[inline(never)]
@@ -286,6 +313,10 @@ impl KeyTable {
     ) {
         self.with_deadline += deadline.is_some() as usize;
         self.with_deadline -= had as usize;
+        if let Some(child) = self.child_counts(place.slot) {
+            child.with_deadline += deadline.is_some() as usize;
+            child.with_deadline -= had as usize;
+        }
         let segment = self.segment_mut(place.slot).expect("a valid position");
         if place.index < PLACES {
             segment.note_deadline(place.index, deadline);
@@ -294,33 +325,48 @@ impl KeyTable {
         }
     }
 
-    /// Adds an entry whose key is not in the table. `hash_of` rehashes the keys of a segment that
-    /// must split.
-    pub fn insert(&mut self, hash: u64, entry: KeyEntry, hash_of: impl Fn(&[u8]) -> u64) {
+    /// Adds an entry whose key is not in the table, on the side that [`KeyTable::side_for`] names.
+    /// `hash_of` rehashes the keys of a segment that must split.
+    pub fn insert(
+        &mut self,
+        side: Side,
+        hash: u64,
+        entry: KeyEntry,
+        hash_of: impl Fn(&[u8]) -> u64,
+    ) {
         if self.directory.is_empty() {
             let first = TableSegment::new(0, self.born_in);
             self.directory.push(SegmentPtr::leak(first));
             self.segments = 1;
+            if self.sorting.is_some() {
+                self.add_child_side();
+            }
         }
+        let has_deadline = entry.deadline().is_some() as usize;
         self.len += 1;
-        self.with_deadline += entry.deadline().is_some() as usize;
+        self.with_deadline += has_deadline;
+        if let Some(child) = self.child_counts(self.slot_on(side, hash)) {
+            child.len += 1;
+            child.with_deadline += has_deadline;
+        }
         loop {
-            let may_double = self.directory.len() <= self.len.max(DIRECTORY_FREE_SLOTS);
+            let may_double = 1 << self.depth <= self.len.max(DIRECTORY_FREE_SLOTS);
             let depth = self.depth;
-            let segment = self.segment_for(hash).expect("directory is not empty");
+            let segment = self.segment_for(side, hash);
+            let segment = segment.expect("directory is not empty");
             if segment.occupied != u64::MAX || (segment.depth == depth && !may_double) {
                 return segment.place_or_overflow(hash, entry);
             }
             if segment.depth == depth {
                 self.double_directory();
             }
-            self.split(hash, &hash_of);
+            self.split(self.slot_on(side, hash), &hash_of);
         }
     }
 
-    /// Splits the segment of `hash`, whose depth must be less than the directory's.
-    fn split(&mut self, hash: u64, hash_of: &impl Fn(&[u8]) -> u64) {
-        let segment = self.segment_for(hash).expect("only a full segment splits");
+    /// Splits the segment at `slot`, whose depth must be less than the directory's.
+    fn split(&mut self, slot: usize, hash_of: &impl Fn(&[u8]) -> u64) {
+        let segment = self.segment_mut(slot).expect("only a full segment splits");
         let depth = segment.depth + 1;
         let mut upper = TableSegment::new(depth, segment.copied_in);
         segment.depth = depth;
@@ -348,14 +394,17 @@ impl KeyTable {
             half.place_or_overflow(entry_hash, entry);
         }
         self.segments += 1;
-        let (first, span) = self.slots_of(hash, depth - 1);
+        if let Some(child) = self.child_counts(slot) {
+            child.segments += 1;
+        }
+        let (first, span) = self.slots_of(slot, depth - 1);
         self.directory[first + span / 2..first + span].fill(SegmentPtr::leak(upper));
     }
 
-    /// First directory slot, and number of slots, of the segment of `depth` that covers `hash`.
-    fn slots_of(&self, hash: u64, depth: u8) -> (usize, usize) {
+    /// First directory slot, and number of slots, of the segment of `depth` that covers `slot`.
+    fn slots_of(&self, slot: usize, depth: u8) -> (usize, usize) {
         let span = 1usize << (self.depth - depth);
-        (self.slot_of(hash) & !(span - 1), span)
+        (slot & !(span - 1), span)
     }
 
     fn double_directory(&mut self) {
@@ -368,40 +417,55 @@ impl KeyTable {
     }
 
     /// Takes the entry at `place` out. The caller frees it.
-    pub fn remove(&mut self, hash: u64, place: TablePosition) -> KeyEntry {
-        let segment = self.segment_mut(place.slot).expect("a valid position");
-        let entry = segment.take(place.index);
+    pub fn remove(&mut self, place: TablePosition) -> KeyEntry {
+        let entry = self.take(place);
+        let segment = self.segment(place.slot).expect("a valid position");
         if segment.occupied.count_ones() <= MERGE_AT_MOST / 2 {
-            self.merge(hash);
+            self.merge(place.slot, MERGE_AT_MOST);
         }
-        self.len -= 1;
-        self.with_deadline -= entry.deadline().is_some() as usize;
         entry
     }
 
-    /// Merges the segment of `hash` with its neighbour if the two are small enough.
-    fn merge(&mut self, hash: u64) {
-        let slot = self.slot_of(hash);
+    #[inline(always)]
+    fn take(&mut self, place: TablePosition) -> KeyEntry {
+        let segment = self.segment_mut(place.slot).expect("a valid position");
+        let entry = segment.take(place.index);
+        let had_deadline = entry.deadline().is_some() as usize;
+        self.len -= 1;
+        self.with_deadline -= had_deadline;
+        if let Some(child) = self.child_counts(place.slot) {
+            child.len -= 1;
+            child.with_deadline -= had_deadline;
+        }
+        entry
+    }
+
+    /// Merges the segment at `slot` with its neighbour if the two have at most `entries_max`
+    /// entries. Returns whether it did.
+    fn merge(&mut self, slot: usize, entries_max: u32) -> bool {
         let segment = self.segment(slot).expect("directory is not empty");
         if segment.depth == 0 {
-            return;
+            return false;
         }
-        let neighbour_slot = self.slot_of(hash ^ (1 << (64 - segment.depth)));
+        let neighbour_slot = slot ^ (1 << (self.depth - segment.depth));
         let neighbour = self.segment(neighbour_slot).expect("directory is full");
         let together = segment.occupied.count_ones() + neighbour.occupied.count_ones();
         // A snapshot that has copied only one of the two must still find them separate.
         if neighbour.depth != segment.depth
-            || together > MERGE_AT_MOST
+            || together > entries_max
             || neighbour.copied_in != segment.copied_in
             || segment.has_overflow()
             || neighbour.has_overflow()
         {
-            return;
+            return false;
         }
-        let (first, span) = self.slots_of(hash, segment.depth - 1);
+        let (first, span) = self.slots_of(slot, segment.depth - 1);
         let (kept, merged) = (self.directory[slot], self.directory[neighbour_slot]);
         self.directory[first..first + span].fill(kept);
         self.segments -= 1;
+        if let Some(child) = self.child_counts(slot) {
+            child.segments -= 1;
+        }
         // SAFETY: the neighbour was allocated as a box, and no slot points to it any more.
         let mut neighbour = unsafe { Box::from_raw(merged.0.as_ptr()) };
         let segment = self.segment_mut(slot).expect("directory is not empty");
@@ -411,17 +475,7 @@ impl KeyTable {
             let free = segment.occupied.trailing_ones() as usize;
             segment.place(free, low_byte, neighbour.take(index));
         }
-    }
-
-    /// The segment that covers hash `from`, and the first hash after it (`None` for the last one).
-    pub fn segment_from(&self, from: u64) -> Option<(&TableSegment, Option<u64>)> {
-        let segment = self.segment(self.slot_of(from))?;
-        let last = if segment.depth == 0 {
-            u64::MAX
-        } else {
-            from | (u64::MAX >> segment.depth)
-        };
-        Some((segment, last.checked_add(1)))
+        true
     }
 
     /// Rejection sampling: draws a segment and a place uniformly, and returns `None` if that place
@@ -449,9 +503,10 @@ impl KeyTable {
         wanted: usize,
         with_deadline: bool,
     ) -> impl Iterator<Item = &KeyEntry> {
-        let segment = self.segment_from(rng.next_u64());
+        let range = self.range_from(rng.next_u64());
+        let segment = range.map(|range| range.draw_segment(rng, with_deadline));
         let turned = rng.below(PLACES);
-        segment.into_iter().flat_map(move |(segment, _)| {
+        segment.into_iter().flat_map(move |segment| {
             let places = segment.places_for_eviction(with_deadline);
             let places = ones(places.rotate_right(turned as u32)).take(wanted);
             places.filter_map(move |index| segment.entries[(index + turned) % PLACES].as_ref())
@@ -464,30 +519,33 @@ impl KeyTable {
         hash: u64,
         hash_of: impl Fn(&[u8]) -> u64,
     ) -> Option<(TablePosition, &KeyEntry)> {
-        let slot = self.slot_of(hash);
-        let segment = self.segment(slot)?;
-        let overflow = PLACES..PLACES + segment.overflow.len();
-        let mut indexes = ones(segment.candidates(fingerprint(hash))).chain(overflow);
-        let index = indexes.find(|&index| hash_of(segment.entry(index).key()) == hash)?;
-        Some((TablePosition { slot, index }, segment.entry(index)))
+        Side::BOTH.into_iter().find_map(|side| {
+            let slot = self.slot_on(side, hash);
+            let segment = self.segment(slot)?;
+            let overflow = PLACES..PLACES + segment.overflow.len();
+            let mut indexes = ones(segment.candidates(fingerprint(hash))).chain(overflow);
+            let index = indexes.find(|&index| hash_of(segment.entry(index).key()) == hash)?;
+            Some((TablePosition { slot, index }, segment.entry(index)))
+        })
     }
 
-    /// Scans at most `budget` segments from hash `from` for one that may hold a deadline before
-    /// `now`. Returns the hash to continue from (`None` at the end), and a hash in that segment.
+    /// Scans at most `budget` ranges from hash `from` for one that may hold a deadline before
+    /// `now`. Returns the hash to continue from (`None` at the end), and a hash in that range.
     pub fn next_due(
         &self,
         mut from: u64,
         now: Timestamp,
         budget: usize,
+        hash_of: impl Fn(&[u8]) -> u64,
     ) -> (Option<u64>, Option<u64>) {
         for _ in 0..budget {
-            let Some((segment, next)) = self.segment_from(from) else {
+            let Some(range) = self.range_from(from) else {
                 return (None, None);
             };
-            if segment.earliest < now {
-                return (next, Some(from));
+            if range.may_have_expired(now, &hash_of) {
+                return (range.next, Some(from));
             }
-            match next {
+            match range.next {
                 Some(next) => from = next,
                 None => return (None, None),
             }
@@ -495,19 +553,18 @@ impl KeyTable {
         (Some(from), None)
     }
 
-    /// Offers `pick` each entry with a deadline in the segment at `from`. The caller must remove
-    /// the picked ones: the segment's earliest deadline is recomputed without them.
+    /// Offers `pick` each entry with a deadline in the segments at `from`. The caller must remove
+    /// the picked ones: a segment's earliest deadline is recomputed without them.
     pub fn pick_due(&mut self, from: u64, mut pick: impl FnMut(&KeyEntry) -> bool) {
-        let Some(segment) = self.segment_for(from) else {
-            return;
-        };
-        let mut earliest = Timestamp(u64::MAX);
-        for entry in segment.entries() {
-            if let Some(at) = entry.deadline().filter(|_| !pick(entry)) {
-                earliest = earliest.min(at);
+        self.for_segments_of(from, |segment| {
+            let mut earliest = Timestamp(u64::MAX);
+            for entry in segment.entries() {
+                if let Some(at) = entry.deadline().filter(|_| !pick(entry)) {
+                    earliest = earliest.min(at);
+                }
             }
-        }
-        segment.earliest = earliest;
+            segment.earliest = earliest;
+        });
     }
 
     /// Empties the table: frees all segments, and passes each entry to `free`.
@@ -526,7 +583,7 @@ impl KeyTable {
         *self = Self::new();
     }
 
-    /// All segments in order of their hash range.
+    /// All segments, side by side, in order of their hash range.
     pub fn segments(&self) -> impl Iterator<Item = &TableSegment> + '_ {
         let mut slot = 0;
         std::iter::from_fn(move || {

@@ -5,7 +5,7 @@ use std::hash::Hasher;
 
 use siphasher::sip::SipHasher13;
 
-use super::databases::WALL;
+use super::databases::{SLOTS, WALL};
 use super::keyspace::KeyHistory;
 use super::transactions::FENCE;
 use super::{Databases, Deadline, KeyState, Timestamp, SESSIONS_KEY};
@@ -26,7 +26,8 @@ fn history_key(database: usize) -> Vec<u8> {
 #[inline]
 pub(super) fn is_counted(database: u16, key: &[u8]) -> bool {
     database != WALL
-        || !([MARKER, FENCE, SESSIONS_KEY].contains(&key) || key.starts_with(HISTORY.as_bytes()))
+        || !([MARKER, FENCE, SESSIONS_KEY, SLOTS].contains(&key)
+            || key.starts_with(HISTORY.as_bytes()))
 }
 
 impl Databases {

@@ -177,6 +177,16 @@ fn keys_keep_their_order_their_ttl_and_their_access_bits() {
 }
 
 #[test]
+fn a_pass_visits_both_sides_of_a_table_that_is_being_sorted() {
+    let mut databases = many_keys();
+    let digest = databases.digest();
+    databases.begin_sorting(Arc::new(|key| key.ends_with(b"7")));
+    assert!(!databases.sort_step(1_000));
+    assert_eq!(pass(&mut databases, true, 7).0.key_hits, 3_000);
+    assert_eq!(databases.digest(), digest);
+}
+
+#[test]
 fn a_running_digest_and_writes_between_steps_are_not_disturbed() {
     let (mut databases, mut model) = (many_keys(), many_keys());
     let (expected, mut sum): (Digest, Digest) = (databases.digest(), databases.begin_digest());

@@ -91,11 +91,12 @@ impl<T: Container> Drop for Edit<'_, T> {
             let entry = self.keyspace.table.entry(self.place);
             entry.boxed().map_or(0, Value::total_bytes)
         };
-        self.keyspace.entry_bytes = self.keyspace.entry_bytes + bytes_after - self.bytes_before;
+        let side = self.keyspace.table.side_of(self.place);
+        (self.keyspace.entry_bytes).change(side, self.bytes_before, bytes_after);
         let bound = self.deadline_bound();
         if bound != self.bound_before {
             let fields = &mut self.keyspace.fields;
-            fields.change(self.hash, self.bound_before, bound);
+            fields.change(side, self.hash, self.bound_before, bound);
         }
         if !self.keeps_its_key() {
             let entry = self.keyspace.unlink(self.hash, self.place);

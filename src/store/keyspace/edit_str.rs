@@ -47,6 +47,7 @@ impl Keyspace {
             return Ok(result);
         };
         self.stamp_edit(hash, place);
+        let side = self.table.side_of(place);
         let entry = self.table.entry_mut(place);
         if let Some(value) = entry.boxed_mut() {
             let before = value.total_bytes();
@@ -54,7 +55,7 @@ impl Keyspace {
                 return Err(WrongType.into());
             };
             let result = edit(&mut bytes.into());
-            self.entry_bytes = self.entry_bytes + value.total_bytes() - before;
+            self.entry_bytes.change(side, before, value.total_bytes());
             entry.set_access(self.access.touched(entry.access(), now));
             return Ok(result);
         }

@@ -196,17 +196,22 @@ impl Keyspace {
         from: u64,
         with_deadline_only: bool,
     ) -> (impl Iterator<Item = EvictionCandidate<'_>>, u64) {
-        let (segment, next) = self.table.segment_from(from).unzip();
-        let entries = segment.into_iter().flat_map(move |segment| {
-            let entries = || segment.entries_for_eviction(with_deadline_only);
-            entries().for_each(|entry| prefetch(entry.lines().0));
-            entries()
+        let range = self.table.range_from(from);
+        let entries = range.into_iter().flat_map(move |range| {
+            range.segments().flat_map(move |segment| {
+                let entries = || segment.entries_for_eviction(with_deadline_only);
+                entries().for_each(|entry| prefetch(entry.lines().0));
+                let is_shared = range.is_shared(segment);
+                entries().filter(move |entry| {
+                    !is_shared || range.contains(hash_key(self.seed, entry.key()))
+                })
+            })
         });
         let candidates = entries.map(|entry| EvictionCandidate {
             entry,
             keyspace: self,
         });
-        (candidates, next.flatten().unwrap_or(0))
+        (candidates, range.and_then(|range| range.next).unwrap_or(0))
     }
 
     /// Up to `wanted` keys from a random place of the table.

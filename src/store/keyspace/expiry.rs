@@ -13,7 +13,7 @@ impl Keyspace {
         now: Timestamp,
         segments_max: usize,
     ) -> (Option<u64>, Option<u64>) {
-        self.table.next_due(from, now, segments_max)
+        (self.table).next_due(from, now, segments_max, |key| hash_key(self.seed, key))
     }
 
     /// Removes the keys due at `now` in the part of the hash range from `from` on that one segment covers
@@ -23,7 +23,7 @@ impl Keyspace {
         let mut at = Some(from);
         while let Some(hash) = at.filter(|&hash| hash <= to) {
             self.capture_segment(hash);
-            let Some((_, next)) = self.table.segment_from(hash) else {
+            let Some(next) = self.table.range_from(hash).map(|range| range.next) else {
                 break;
             };
             let seed = self.seed;
@@ -56,9 +56,7 @@ impl Keyspace {
 
     /// Last hash of the segment that covers `from`.
     pub fn segment_end(&self, from: u64) -> u64 {
-        match self.table.segment_from(from) {
-            Some((_, Some(next))) => next - 1,
-            _ => u64::MAX,
-        }
+        let next = self.table.range_from(from).and_then(|range| range.next);
+        next.map_or(u64::MAX, |next| next - 1)
     }
 }

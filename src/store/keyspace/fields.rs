@@ -4,13 +4,15 @@
 use super::Keyspace;
 use crate::entry::KeyEntry;
 use crate::pieced_map::PiecedMap;
+use crate::table::Side;
 use crate::{Container, Hash, Timestamp};
 
 /// Deadlines of fields, as far as others have to know of them.
 #[derive(Default)]
 pub(super) struct FieldDeadlines {
     /// Of each hash that has any the moment, by the wall clock, before which none is due ([`Hash::deadline_bound`]), and the hash of its key.
-    first: PiecedMap<(Timestamp, u64), ()>,
+    /// One map for each side of the table.
+    first: [PiecedMap<(Timestamp, u64), ()>; 2],
     /// Fields removed because theirs had passed.
     expired: u64,
 }
@@ -18,38 +20,79 @@ pub(super) struct FieldDeadlines {
 impl FieldDeadlines {
     /// An entry has come.
     #[inline]
-    pub fn note(&mut self, hash: u64, entry: &KeyEntry) {
+    pub fn note(&mut self, side: Side, hash: u64, entry: &KeyEntry) {
         if entry.boxed().is_some() {
-            self.change(hash, None, deadline_bound(entry));
+            self.change(side, hash, None, deadline_bound(entry));
         }
     }
 
     /// An entry goes.
     #[inline]
     pub fn forget(&mut self, hash: u64, entry: &KeyEntry) {
-        if !self.first.is_empty() && entry.boxed().is_some() {
-            self.change(hash, deadline_bound(entry), None);
+        if self.len() > 0 && entry.boxed().is_some() {
+            self.remove(hash, deadline_bound(entry));
         }
     }
 
     /// The bound of a hash is another one now.
-    pub fn change(&mut self, hash: u64, old: Option<Timestamp>, new: Option<Timestamp>) {
-        if let Some(old) = old {
-            self.first.remove((old, hash));
-        }
+    pub fn change(
+        &mut self,
+        side: Side,
+        hash: u64,
+        old: Option<Timestamp>,
+        new: Option<Timestamp>,
+    ) {
+        self.remove(hash, old);
         if let Some(new) = new {
-            self.first.insert((new, hash), ());
+            self.first[side as usize].insert((new, hash), ());
         }
     }
 
+    fn remove(&mut self, hash: u64, bound: Option<Timestamp>) {
+        if let Some(bound) = bound {
+            for first in self.first.iter_mut().filter(|first| !first.is_empty()) {
+                first.remove((bound, hash));
+            }
+        }
+    }
+
+    #[inline]
+    fn len(&self) -> usize {
+        self.first.iter().map(PiecedMap::len).sum()
+    }
+
+    /// The `max` earliest bounds before `now`, with the hashes of their keys, in order.
+    fn before(&self, now: Timestamp, max: usize) -> Vec<(Timestamp, u64)> {
+        let sides = self.first.iter().flat_map(|first| {
+            let bounds = first.iter().map(|(bound, ())| bound);
+            bounds.take_while(|(at, _)| *at < now).take(max)
+        });
+        let mut bounds: Vec<_> = sides.collect();
+        bounds.sort_unstable();
+        bounds.truncate(max);
+        bounds
+    }
+
+    fn earliest(&self) -> Option<(Timestamp, u64)> {
+        let sides = self.first.iter().filter_map(PiecedMap::first);
+        sides.map(|(bound, ())| bound).min()
+    }
+
     pub fn clear(&mut self) {
-        self.first = PiecedMap::default();
+        self.first = Default::default();
+    }
+
+    /// Takes out those of the child's side.
+    pub fn split_off(&mut self) -> Self {
+        let mut child = Self::default();
+        child.first[Side::Parent as usize] = std::mem::take(&mut self.first[Side::Child as usize]);
+        child
     }
 
     /// What the allocator holds for it.
     #[inline]
     pub fn heap_bytes(&self) -> usize {
-        self.first.heap_bytes()
+        self.first.iter().map(PiecedMap::heap_bytes).sum()
     }
 }
 
@@ -73,7 +116,7 @@ impl Keyspace {
         hash: u64,
         horizon: impl FnOnce() -> Timestamp,
     ) -> bool {
-        let has_fields = !self.fields.first.is_empty();
+        let has_fields = self.fields.len() > 0;
         if self.len_with_deadline() == 0 && !has_fields {
             return false;
         }
@@ -86,15 +129,13 @@ impl Keyspace {
 
     /// Number of hashes with fields that have a deadline.
     pub fn len_with_field_deadline(&self) -> usize {
-        self.fields.first.len()
+        self.fields.len()
     }
 
     /// How many hashes have fields that are due, among the first `max` that may.
     pub fn hashes_with_due_fields(&mut self, now: Timestamp, max: usize) -> usize {
         let now = self.wall_now(now);
-        let may_be = self.fields.first.iter().map(|(hash, ())| hash);
-        let may_be = may_be.take_while(|(at, _)| *at < now);
-        let may_be: Vec<_> = may_be.take(max).collect();
+        let may_be = self.fields.before(now, max);
         let due = may_be.iter().filter(|(at, hash)| {
             let next = self.renew_bound(*at, *hash);
             next.is_some_and(|next| next < now)
@@ -106,6 +147,7 @@ impl Keyspace {
     fn renew_bound(&mut self, bound: Timestamp, hash: u64) -> Option<Timestamp> {
         let found = self.table.find_hash(hash, |key| self.hash(key));
         let place = found.map(|(place, _)| place);
+        let side = place.map_or(Side::Parent, |place| self.table.side_of(place));
         let value = place.and_then(|place| self.table.entry_mut(place).boxed_mut());
         let next = value
             .as_deref()
@@ -119,9 +161,9 @@ impl Keyspace {
             if let Some(inner) = Hash::of_mut(value) {
                 inner.renew_deadline_bound();
             }
-            self.entry_bytes = self.entry_bytes + value.total_bytes() - before;
+            self.entry_bytes.change(side, before, value.total_bytes());
         }
-        self.fields.change(hash, Some(bound), next);
+        self.fields.change(side, hash, Some(bound), next);
         next
     }
 
@@ -135,8 +177,7 @@ impl Keyspace {
     ) -> usize {
         let (wall, mut removed, mut hashes) = (self.wall_now(now), 0, 0);
         while hashes < hashes_max && removed < fields_max {
-            let first = self.fields.first.first().map(|(hash, ())| hash);
-            let Some((at, hash)) = first.filter(|(at, _)| *at < wall) else {
+            let Some((at, hash)) = self.fields.earliest().filter(|(at, _)| *at < wall) else {
                 break;
             };
             // Replicas may differ in their bounds, and must not in what they remove.

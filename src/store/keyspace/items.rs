@@ -117,9 +117,9 @@ impl Keyspace {
             },
             (None, None) => unreachable!("only strings are stored unboxed"),
         };
-        self.entry_bytes -= entry.shell_bytes();
         let moved = KeyEntry::new(key, content, marks, entry.access());
-        self.entry_bytes += moved.shell_bytes();
+        let (before, side) = (entry.shell_bytes(), self.table.side_of(place));
+        self.entry_bytes.change(side, before, moved.shell_bytes());
         self.table.replace(place, moved).free();
     }
 }
@@ -186,7 +186,7 @@ mod tests {
             assert_eq!(flags(&keyspace, b"moved"), 1);
         }
         keyspace.remove(b"moved", NOW);
-        assert_eq!(keyspace.entry_bytes, 0);
+        assert_eq!(keyspace.entry_bytes(), 0);
     }
 
     #[test]

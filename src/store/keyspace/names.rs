@@ -85,17 +85,19 @@ impl Keyspace {
         from: u64,
         visit: &mut impl FnMut(&[u8]),
     ) -> Option<u64> {
-        let (segment, next) = self.table.segment_from(from)?;
-        segment.expect_entries();
-        // Segments may have been merged since.
-        let is_half_read = segment.begins_before(from);
-        for entry in segment.entries().filter(|entry| !is_due(entry, names.now)) {
-            let is_read = is_half_read && hash_key(self.seed, entry.key()) < from;
-            if !is_read && !names.touched.contains_key(entry.key()) {
-                visit(entry.key());
+        let range = self.table.range_from(from)?;
+        for segment in range.segments() {
+            segment.expect_entries();
+            // Segments may have been merged since, or be wider on one side of the table.
+            let is_covered = range.covers(segment);
+            for entry in segment.entries().filter(|entry| !is_due(entry, names.now)) {
+                let is_in_range = is_covered || range.contains(hash_key(self.seed, entry.key()));
+                if is_in_range && !names.touched.contains_key(entry.key()) {
+                    visit(entry.key());
+                }
             }
         }
-        next
+        range.next
     }
 
     /// `key` is about to come, to change or to go.

@@ -127,7 +127,7 @@ fn check(keyspace: &Keyspace, model: &Model, now: u64) {
         .segments()
         .flat_map(|segment| segment.entries());
     assert_eq!(
-        keyspace.entry_bytes,
+        keyspace.entry_bytes(),
         entries.map(|entry| entry.total_bytes()).sum::<usize>()
     );
     let with_deadline = keyspace

@@ -2,6 +2,7 @@
 
 use super::{is_due, Keyspace};
 use crate::entry::{KeyEntry, KeyMarks};
+use crate::table::TableSegment;
 use crate::{Rng, Timestamp, ValueRef};
 
 impl Keyspace {
@@ -17,13 +18,13 @@ impl Keyspace {
     ) -> Option<u64> {
         let mut seen = 0;
         loop {
-            let (segment, next) = self.table.segment_from(cursor)?;
-            segment.expect_entries();
-            let mut entries: Vec<(u64, &KeyEntry)> = segment
-                .entries()
+            let range = self.table.range_from(cursor)?;
+            range.segments().for_each(TableSegment::expect_entries);
+            let mut entries: Vec<(u64, &KeyEntry)> = (range.segments())
+                .flat_map(TableSegment::entries)
                 .filter(|entry| !is_due(entry, now))
                 .map(|entry| (self.hash(entry.key()), entry))
-                .filter(|&(hash, _)| hash >= cursor)
+                .filter(|&(hash, _)| range.contains(hash))
                 .collect();
             // By hash, then key: an order that does not depend on how the segment came to be.
             entries.sort_unstable_by(|a, b| (a.0, a.1.key()).cmp(&(b.0, b.1.key())));
@@ -31,7 +32,7 @@ impl Keyspace {
             for (_, entry) in &entries {
                 visit(entry.key(), entry.value());
             }
-            match next {
+            match range.next {
                 Some(next) if seen < wanted => cursor = next,
                 next => return next,
             }

@@ -158,6 +158,11 @@ impl TableSegment {
         u64::MAX.checked_shr(u32::from(self.depth)).unwrap_or(0) & from != 0
     }
 
+    /// The first hash after those that it covers, of which `hash` is one; `None` for the last segment.
+    pub fn end(&self, hash: u64) -> Option<u64> {
+        (hash | u64::MAX.checked_shr(u32::from(self.depth)).unwrap_or(0)).checked_add(1)
+    }
+
     pub(super) fn has_overflow(&self) -> bool {
         !self.overflow.is_empty()
     }

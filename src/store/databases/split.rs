@@ -1,0 +1,87 @@
+//! Splits the data of a shard in two. The keys are sorted beforehand, in slices. That is a local and
+//! physical change, which no command, digest or snapshot can observe, so replicas need not agree on
+//! how far it has come.
+
+use super::{Databases, KeyScope, SLOTS};
+use crate::{Deadline, Keyspace, StrRef, Timestamp, ValueRef};
+
+/// Nothing beside the databases has a deadline, so any time will do.
+const ANY_TIME: Timestamp = Timestamp(0);
+
+impl Databases {
+    /// The first and last slot of the shard, if a split has set them. They are replicated data.
+    pub fn slots(&self) -> Option<(u16, u16)> {
+        match self.wall.peek(SLOTS, ANY_TIME)? {
+            ValueRef::Str(StrRef::Int(both)) => Some(((both >> 16) as u16, both as u16)),
+            _ => None,
+        }
+    }
+
+    pub fn set_slots(&mut self, first: u16, last: u16) {
+        let both = i64::from(first) << 16 | i64::from(last);
+        self.wall.set_int(SLOTS, both, Deadline::None, ANY_TIME);
+    }
+
+    /// Prepares for [`Databases::split_off`]. `moves` says whether a key goes to the child. A second
+    /// call replaces the rule, and the sorting starts over.
+    pub fn begin_sorting(&mut self, moves: KeyScope) {
+        self.is_sorting = true;
+        for keyspace in &mut self.keyspaces {
+            keyspace.table.begin_sorting(moves.clone());
+        }
+    }
+
+    /// True from [`Databases::begin_sorting`] until [`Databases::split_off`].
+    pub fn is_sorting(&self) -> bool {
+        self.is_sorting
+    }
+
+    /// Whether the sorting has begun and is complete. It then stays complete under any write.
+    pub fn is_sorted(&self) -> bool {
+        self.is_sorting && self.iter().all(|it| it.table.next_unsorted().is_none())
+    }
+
+    /// Examines about `keys_max` keys, and returns [`Databases::is_sorted`]. It does not overtake a
+    /// running capture, so it makes no progress while that makes none.
+    pub fn sort_step(&mut self, keys_max: usize) -> bool {
+        let mut keys_left = keys_max;
+        let mut keyspaces = self.keyspaces.iter_mut();
+        self.is_sorting && keyspaces.all(|keyspace| keyspace.sort_step(&mut keys_left))
+    }
+
+    /// Returns the child's data, and keeps the parent's. Finishes the sorting first, and gives up a
+    /// running capture. Walks over key names become void. The caller sets the scope and the slots of
+    /// both.
+    ///
+    /// The child gets copies of the limits, function code, wall offset, access rules, fence and key
+    /// history. Transaction records, sessions and watched keys stay here.
+    ///
+    /// # Panics
+    /// Unless [`Databases::begin_sorting`] was called.
+    pub fn split_off(&mut self) -> Databases {
+        assert!(self.is_sorting, "a split begins with `begin_sorting`");
+        self.end_capture();
+        self.sort_step(usize::MAX);
+        self.is_sorting = false;
+        let mut child = Databases::new(0, self.seed, self.limits);
+        child.keyspaces = self.keyspaces.iter_mut().map(Keyspace::split_off).collect();
+        (child.reach, child.version) = (self.reach, self.version);
+        // The child's segments carry the marks of this shard's captures.
+        child.generation = self.generation;
+        child.wall_ahead_ms = self.wall_ahead_ms;
+        copy_keys(&self.codes, &mut child.codes);
+        copy_keys(&self.wall, &mut child.wall);
+        child.wall.remove(SLOTS, ANY_TIME);
+        child
+    }
+}
+
+fn copy_keys(from: &Keyspace, to: &mut Keyspace) {
+    from.for_each(ANY_TIME, |key, _, _| {
+        let value = from.held(key, ANY_TIME).expect("just listed");
+        to.set_held(key, value, ANY_TIME);
+    });
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,69 @@
+//! Sorts the keys of one database onto the two sides of its table, and splits it there. Moving a key
+//! between the sides is not a change of data, so nothing is noted or versioned.
+
+use super::names::KeyNamesWalk;
+use super::{hash_key, Keyspace};
+use crate::table::Side;
+
+/// Bytes of entries and what they own, on each side of the table.
+#[derive(Default)]
+pub(super) struct EntryBytes([usize; 2]);
+
+impl EntryBytes {
+    /// An entry that took `before` bytes now takes `after`.
+    #[inline(always)]
+    pub fn change(&mut self, side: Side, before: usize, after: usize) {
+        self.0[side as usize] = self.0[side as usize] + after - before;
+    }
+
+    #[inline]
+    pub fn total(&self) -> usize {
+        self.0[0] + self.0[1]
+    }
+}
+
+impl Keyspace {
+    #[cfg(test)]
+    pub(crate) fn entry_bytes(&self) -> usize {
+        self.entry_bytes.total()
+    }
+
+    /// Sorts segments until `keys_left` is used up. Returns whether the keyspace is sorted.
+    pub(crate) fn sort_step(&mut self, keys_left: &mut usize) -> bool {
+        let mut misplaced = Vec::new();
+        while let Some((side, from)) = self.table.next_unsorted() {
+            // Ahead of a capture, sorting would copy the whole table into the capture's buffer.
+            let segment = self.table.segment_for(side, from);
+            let capture = self.capture.as_ref().zip(segment);
+            if *keys_left == 0 || capture.is_some_and(|(it, segment)| it.awaits(segment)) {
+                return false;
+            }
+            let examined = self.table.take_misplaced(side, from, &mut misplaced);
+            *keys_left = keys_left.saturating_sub(examined.max(1));
+            for entry in misplaced.drain(..) {
+                let hash = hash_key(self.seed, entry.key());
+                self.capture_segment(hash);
+                self.entry_bytes.change(side, entry.total_bytes(), 0);
+                self.fields.forget(hash, &entry);
+                self.link(side.other(), hash, entry);
+            }
+        }
+        true
+    }
+
+    /// Takes the child's keys out of a sorted keyspace.
+    pub(crate) fn split_off(&mut self) -> Keyspace {
+        let mut child = Keyspace::new(self.seed, self.limits);
+        child.table = self.table.split_off();
+        let bytes = std::mem::take(&mut self.entry_bytes.0[Side::Child as usize]);
+        child.entry_bytes.change(Side::Parent, 0, bytes);
+        child.fields = self.fields.split_off();
+        (child.wall_ahead_ms, child.access) = (self.wall_ahead_ms, self.access.clone());
+        child.versions.current = self.versions.current;
+        child.versions.history = self.versions.history.clone();
+        if let Some(watched) = &mut self.watched {
+            watched.names.iter_mut().for_each(KeyNamesWalk::all_changed);
+        }
+        child
+    }
+}
