@@ -16,6 +16,7 @@ mod members;
 mod order;
 mod report;
 mod under_way;
+mod usage;
 mod vacancies;
 mod writer;
 
@@ -24,6 +25,7 @@ pub use clocks::{ClockReading, CLOCKS_MIN, CLOCK_FAR_US};
 pub use leader_policy::{LeaderPolicy, LeaderReasons, LEADER_POLICY_SINCE};
 pub use order::{carry_out, check, BegunOrder, Order, OrderRefused, Task};
 pub use report::{GroupReport, LedGroup, NodeLoad, NodeReport, GROUPS_OF_REPORT_MAX};
+pub use usage::{DatabaseBytes, DiskUsage, NodeUsage, ShardLoad, ShardUsage, USAGE_SINCE};
 pub use writer::{Traffic, WriterState};
 
 use crate::bootstrap::member::is_described_by;
@@ -131,6 +133,8 @@ pub enum ControllerAction {
 struct Heard {
     report: NodeReport,
     traffic: Traffic,
+    /// The newest that the node has sent.
+    usage: Option<NodeUsage>,
     at: Monotonic,
 }
 
@@ -206,11 +210,13 @@ impl Controller {
             let says_the_same = known.is_some_and(|known| known.report.decides_as(&report));
             self.news_count += u64::from(!says_the_same);
             let (traffic, at) = (Traffic::default(), now);
+            let usage = self.reports.remove(&id).and_then(|known| known.usage);
             self.reports.insert(
                 id,
                 Heard {
                     report,
                     traffic,
+                    usage,
                     at,
                 },
             );

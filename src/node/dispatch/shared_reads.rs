@@ -148,6 +148,7 @@ impl ReadView<'_> {
             if !is_answered {
                 return false;
             }
+            shard.load.count_shared_read(seed);
             let reply = &out[mark..];
             let is_error = reply.first() == Some(&b'-');
             if !is_error && is_timed_with_next(part, at, reply) && thread.count_untimed(command) {

@@ -21,6 +21,7 @@ use crate::metrics::report::ServingState;
 pub use crate::metrics::worker_health::ServerError;
 use crate::os::lock::Lock;
 use config_view::node_settings;
+pub(crate) use monitor::low_disk_bytes;
 pub use monitor::{kind, HealthMonitor};
 
 #[derive(Default)]

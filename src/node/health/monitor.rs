@@ -236,7 +236,7 @@ impl HealthMonitor {
             ),
             _ if size == 0 => return None,
             _ if free < DISK_FULL_BYTES => (Severity::Error, format!("has a full disk ({space})")),
-            _ if free < DISK_LOW_BYTES.min(size / DISK_LOW_PART) => {
+            _ if free < low_disk_bytes(size) => {
                 (Severity::Warning, format!("is low on disk space ({space})"))
             }
             _ => return None,
@@ -368,6 +368,11 @@ fn of_script(script: &LongScript) -> NodeProblem {
         detail: script.excerpt.clone(),
         ..problem(kind, severity, cause, advice)
     }
+}
+
+/// The free space below which a disk of this size is low on space.
+pub(crate) fn low_disk_bytes(size_bytes: u64) -> u64 {
+    DISK_LOW_BYTES.min(size_bytes / DISK_LOW_PART)
 }
 
 fn is_memory_low(sample: &HealthSample) -> bool {

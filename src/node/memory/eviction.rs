@@ -19,7 +19,7 @@ mod usage;
 use std::sync::Arc;
 
 use ringfort_settings::{Live, MaxmemoryPolicy};
-use ringfort_store::{AccessRules, Rng, Timestamp, ACCESS_TICK_MS};
+use ringfort_store::{AccessRules, Keyspace, Rng, Timestamp, ACCESS_TICK_MS};
 
 use crate::shard::Shard;
 use history::HistoryFetch;
@@ -27,7 +27,7 @@ use limit::MemoryLimit;
 use message::Body;
 pub use message::{EvictionMessage, EvictionResponse};
 use pool::{Demand, EvictionPool, PoolContext, PoolKey, PoolSamples};
-use usage::{NodeUsage, UsageCounter};
+use usage::{DatabaseUsage, NodeUsage, UsageCounter};
 
 /// The first semantics version with RF.EVICT, with messages about eviction, and with access history
 /// in snapshots.
@@ -313,12 +313,21 @@ impl Evictor {
     /// Bytes that eviction could free on this node in some of the pools. An estimate under
     /// `volatile-*` policies.
     fn evictable_bytes(&self, is_wanted: impl Fn(PoolKey) -> bool) -> u64 {
-        let Some(live) = &self.live else { return 0 };
         let evictable = self.usage.databases().filter_map(|(database, usage)| {
-            let key = Some(PoolKey::of(database, live)).filter(|key| is_wanted(*key))?;
-            let pool = self.pools.iter().find(|pool| pool.key == key)?;
+            let pool = self.pool_of(database).filter(|pool| is_wanted(pool.key))?;
             Some(pool.evictable_bytes(&usage))
         });
         evictable.sum()
+    }
+
+    /// The same for one keyspace of `database`.
+    pub fn evictable_bytes_in(&self, database: u16, keyspace: &Keyspace) -> u64 {
+        let pool = self.pool_of(database);
+        pool.map_or(0, |pool| pool.evictable_bytes(&DatabaseUsage::of(keyspace)))
+    }
+
+    fn pool_of(&self, database: u16) -> Option<&EvictionPool> {
+        let key = PoolKey::of(database, self.live.as_ref()?);
+        self.pools.iter().find(|pool| pool.key == key)
     }
 }

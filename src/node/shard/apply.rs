@@ -187,6 +187,7 @@ impl Shard {
         replies: &mut impl ReplySink,
     ) -> Option<(usize, Work)> {
         let elements_max = replies.writes_elements_max();
+        let writes_before = applying.progress.writes;
         for at in applying.progress.at..commands.list.len() {
             let advance = |it: &mut PendingCommand, step| it.look_up(&self.databases, step);
             look_ahead(&mut commands.list, at, applying.is_prefetched, advance);
@@ -247,6 +248,7 @@ impl Shard {
                 replies.reply(pending, &call.args, &self.scratch);
             }
         }
+        (self.load).count_writes(applying.progress.writes - writes_before);
         None
     }
 

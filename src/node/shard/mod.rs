@@ -10,6 +10,7 @@ pub(crate) mod image;
 mod large_apply;
 pub mod large_write;
 mod leased_reads;
+mod load;
 pub mod locks;
 mod once;
 mod pending;
@@ -143,6 +144,7 @@ pub struct Shard {
     pauses: u64,
     /// The reply of the command being applied.
     scratch: Vec<u8>,
+    pub load: load::LoadMeter,
     codes: codes::Codes,
     /// Values for the writes of this turn.
     attached: Vec<Attached>,
@@ -191,6 +193,7 @@ impl Shard {
             applied_clock: last_clock,
             applied,
             scratch: Vec::new(),
+            load: Default::default(),
             codes: codes::Codes::default(),
             attached: Vec::new(),
             locks: None,
@@ -341,7 +344,7 @@ impl Shard {
         self.membership = self.replica.membership();
         let mut before = std::mem::replace(&mut self.databases, empty);
         self.databases.take_over(&mut before);
-        self.meta = None;
+        (self.meta, self.load) = Default::default();
         self.applied = (Index::ZERO, Term(0));
         self.applied_clock = Timestamp(0);
         (self.ahead_ms, self.leader_clock) = Default::default();

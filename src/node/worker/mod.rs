@@ -27,6 +27,7 @@ pub(crate) mod tests;
 mod turn;
 mod txn;
 mod upkeep;
+pub(crate) mod usage;
 mod users;
 
 use std::rc::Rc;

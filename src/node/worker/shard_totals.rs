@@ -11,11 +11,11 @@ pub(crate) fn publish_data(shards: &mut [Shard], now: Timestamp, stats: &WorkerS
     let mut sizes: Vec<DatabaseSize> = Vec::new();
     let (mut bytes, mut applied) = (0, 0);
     for shard in shards {
-        let now = shard.read_clock(now);
+        let (clock, mut reads) = (shard.read_clock(now), 0);
         bytes += shard.databases.bytes();
         applied += shard.applied().0 .0;
         for (number, keyspace) in shard.databases.iter_mut().enumerate() {
-            take_counts(keyspace, number as u16, stats);
+            reads += take_counts(keyspace, number as u16, stats);
             if keyspace.is_empty() {
                 continue;
             }
@@ -23,7 +23,7 @@ pub(crate) fn publish_data(shards: &mut [Shard], now: Timestamp, stats: &WorkerS
                 number: number as u32,
                 keys: keyspace.len() as u64,
                 expires: keyspace.len_with_deadline() as u64,
-                ttl_ms_mean: keyspace.ttl_ms_mean(now),
+                ttl_ms_mean: keyspace.ttl_ms_mean(clock),
                 with_timed_fields: keyspace.len_with_field_deadline() as u64,
                 bytes: keyspace.bytes() as u64,
             };
@@ -32,17 +32,20 @@ pub(crate) fn publish_data(shards: &mut [Shard], now: Timestamp, stats: &WorkerS
                 None => sizes.push(size),
             }
         }
+        shard.load.update(reads, now);
     }
     stats.publish_databases(sizes);
     stats.memory_bytes.set(bytes as u64);
     stats.entries_applied.set(applied);
 }
 
-fn take_counts(keyspace: &mut Keyspace, database: u16, stats: &WorkerStats) {
+/// Returns the number of lookups by reads.
+fn take_counts(keyspace: &mut Keyspace, database: u16, stats: &WorkerStats) -> u64 {
     let (hits, misses, expired) = keyspace.take_counts();
     stats.count_lookups(database, (hits, misses));
     stats.expired_keys.add(expired);
     stats.expired_fields.add(keyspace.take_expired_fields());
+    hits + misses
 }
 
 /// The roles of the replicas of the `count` data shards, which excludes the meta group.

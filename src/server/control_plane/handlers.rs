@@ -8,7 +8,7 @@ use ringfort_cluster::bootstrap::member::{
     answer, join_answer, MemberAnswer, MemberView, ProposalOutcome,
 };
 use ringfort_cluster::bootstrap::FormingMessage;
-use ringfort_cluster::controller::{NodeReport, Traffic};
+use ringfort_cluster::controller::{NodeReport, NodeUsage, Traffic};
 use ringfort_cluster::meta::MetaCommand;
 use ringfort_cluster::topology::{Node, Topology};
 use ringfort_cluster::NodeId;
@@ -48,10 +48,12 @@ impl ControlPlane {
         }
         match request {
             Request::Forming(message) => self.handle_forming(&message).await,
-            Request::Report(report, _) if report.node.id != from => {
+            Request::Report(report, ..) if report.node.id != from => {
                 Response::Refused(format!("node {from} sent the report of another node"))
             }
-            Request::Report(report, traffic) => self.handle_report(*report, traffic),
+            Request::Report(report, traffic, usage) => {
+                self.handle_report(*report, traffic, usage.map(|it| *it))
+            }
             Request::Order(order) if order.to != self.me() => {
                 Response::Order(Err(format!("the order is addressed to node {}", order.to)))
             }
@@ -134,12 +136,17 @@ impl ControlPlane {
         }
     }
 
-    fn handle_report(&self, report: NodeReport, traffic: Option<Traffic>) -> Response {
+    fn handle_report(
+        &self,
+        report: NodeReport,
+        traffic: Option<Traffic>,
+        usage: Option<NodeUsage>,
+    ) -> Response {
         let topology = self.topology();
         let (is_leader, leader) = (self.is_leader(), self.leader());
         let newer = (report.epoch < topology.epoch).then(|| topology.encode().ok());
         if is_leader {
-            self.accept_report(report, traffic);
+            self.accept_report(report, traffic, usage);
         }
         Response::Report(Box::new(ReportAnswer {
             taken: is_leader,
@@ -157,7 +164,7 @@ fn sender_of(request: &ControlRequest) -> Option<&Node> {
         ControlRequest::Forming(
             FormingMessage::Hello { about } | FormingMessage::Join { about },
         ) => Some(&about.node),
-        ControlRequest::Report(report, _) => Some(&report.node),
+        ControlRequest::Report(report, ..) => Some(&report.node),
         _ => None,
     }
 }

@@ -6,8 +6,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ringfort_cluster::controller::{
-    Controller, ControllerAction, ControllerLimits, LeaderPolicy, NodeReport, Order, Traffic,
-    WriterState,
+    Controller, ControllerAction, ControllerLimits, LeaderPolicy, NodeReport, NodeUsage, Order,
+    Traffic, WriterState,
 };
 use ringfort_cluster::heal::ShardResets;
 use ringfort_cluster::meta::MetaCommand;
@@ -98,7 +98,12 @@ impl ControlPlane {
         Some(act(state, now))
     }
 
-    pub(super) fn accept_report(&self, report: NodeReport, traffic: Option<Traffic>) {
+    pub(super) fn accept_report(
+        &self,
+        report: NodeReport,
+        traffic: Option<Traffic>,
+        usage: Option<NodeUsage>,
+    ) {
         let node = report.node.id;
         let led = report.groups.iter().filter(|group| group.leads.is_some());
         if self.learn_leaders(led.map(|group| (group.shard, group.term, node))) {
@@ -113,6 +118,9 @@ impl ControlPlane {
             }
             state.controller.heard(report, now);
             (state.controller).heard_traffic(node, traffic.unwrap_or_default());
+            if let Some(usage) = usage {
+                state.controller.heard_usage(node, usage);
+            }
         });
         self.control_now.notify_one();
     }

@@ -24,7 +24,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use ringfort_cluster::bootstrap::{About, Setup};
-use ringfort_cluster::controller::Traffic;
+use ringfort_cluster::controller::{NodeUsage, Traffic};
 use ringfort_cluster::topology::{Leaders, Node, Topology, META_GROUP};
 use ringfort_cluster::{NodeId, ShardId};
 use ringfort_node::peer::{ControlHandler, LocalNode, WorkerLinks};
@@ -129,6 +129,8 @@ struct ControlPlane {
     account: RefCell<ReplicaReports>,
     /// This node's traffic, as last measured.
     traffic: Cell<Traffic>,
+    /// This node's limits and the usage of its replicas, as last collected.
+    usage: RefCell<NodeUsage>,
     leaders: RefCell<Leaders>,
     /// The nodes that the meta leader considers down.
     down: RefCell<BTreeSet<NodeId>>,
@@ -158,6 +160,7 @@ impl ControlPlane {
             setup: parts.setup,
             account: RefCell::default(),
             traffic: Cell::default(),
+            usage: RefCell::default(),
             leaders: RefCell::default(),
             down: RefCell::default(),
             leader_hint: Cell::default(),

@@ -9,8 +9,9 @@ use std::time::Duration;
 use ringfort_cluster::{Epoch, NodeId, ShardId, Term};
 use ringfort_node::membership::view;
 use ringfort_node::metrics::report::ServingState;
+use ringfort_node::os::process;
 use ringfort_node::raft::meta::ReplicaReports;
-use ringfort_node::{removal, Worker};
+use ringfort_node::{node_usage, removal, Worker};
 use tokio::time::{sleep, timeout};
 
 use super::traffic::{BusyTimes, TrafficMeter};
@@ -28,12 +29,23 @@ impl ControlPlane {
         let mut meter = TrafficMeter::default();
         loop {
             let (mut account, mut busy) = (ReplicaReports::default(), BusyTimes::new());
-            let query = |it: &mut Worker| (ReplicaReports::of(&it.cx), it.cx.number, worked());
-            for (part, worker, worked) in self.query_workers(query).await {
+            let query = |it: &mut Worker| {
+                (
+                    ReplicaReports::of(&it.cx),
+                    it.usage(),
+                    it.cx.number,
+                    worked(),
+                )
+            };
+            let mut usages = Vec::new();
+            for (part, usage, worker, worked) in self.query_workers(query).await {
                 account.groups.extend(part.groups);
                 account.leaders.extend(part.leaders);
+                usages.push(usage);
                 busy.insert(worker, worked);
             }
+            let disk = process::disk(&self.shared.settings.startup().dir);
+            *self.usage.borrow_mut() = node_usage(&self.shared, usages, &disk);
             if let Some(traffic) = meter.measure(&self.shared.stats, busy) {
                 self.traffic.set(traffic);
             }

@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringfort_cluster::controller::{NodeReport, LEADER_POLICY_SINCE};
+use ringfort_cluster::controller::{NodeReport, LEADER_POLICY_SINCE, USAGE_SINCE};
 use ringfort_cluster::topology::Topology;
 use ringfort_cluster::NodeId;
 
@@ -46,13 +46,15 @@ impl ControlPlane {
 
     async fn send_report(&self, rotation: &mut usize) {
         let report = self.own_report();
-        let traffic =
-            (self.topology().semantics >= LEADER_POLICY_SINCE).then(|| self.traffic.get());
+        let semantics = self.topology().semantics;
+        let traffic = (semantics >= LEADER_POLICY_SINCE).then(|| self.traffic.get());
+        let usage = (semantics >= USAGE_SINCE).then(|| self.usage.borrow().clone());
         if self.is_leader() {
             self.shared.users.confirm();
-            return self.accept_report(report, traffic);
+            return self.accept_report(report, traffic, usage);
         }
-        let Ok(request) = encode(&ControlRequest::Report(Box::new(report), traffic)) else {
+        let request = ControlRequest::Report(Box::new(report), traffic, usage.map(Box::new));
+        let Ok(request) = encode(&request) else {
             return;
         };
         let mut candidates = self.report_candidates(*rotation);

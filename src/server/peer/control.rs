@@ -6,7 +6,8 @@ use ringfort_cluster::bootstrap::{
 };
 use ringfort_cluster::codec::{self, CodecError};
 use ringfort_cluster::controller::{
-    ClockReading, ControllerMessageError, NodeReport, Order, Traffic, GROUPS_OF_REPORT_MAX,
+    ClockReading, ControllerMessageError, NodeReport, NodeUsage, Order, Traffic,
+    GROUPS_OF_REPORT_MAX,
 };
 use ringfort_cluster::heal::{HealAnswer, HealQuestion};
 use ringfort_cluster::recover::{RecoverAnswer, RecoverQuestion};
@@ -40,6 +41,7 @@ const HEAL: u8 = 13;
 const SCRIPTS: u8 = 14;
 const FITNESS: u8 = 15;
 const REPORT_WITH_TRAFFIC: u8 = 16;
+const REPORT_WITH_USAGE: u8 = 17;
 
 /// The largest admin request: the code of all functions that a cluster may have, in base64.
 const OPERATE_BYTES_MAX: usize = 2 << 20;
@@ -49,8 +51,9 @@ const OPERATE_BYTES_MAX: usize = 2 << 20;
 pub enum ControlRequest {
     /// Joining, forming or rejoining a cluster.
     Forming(FormingMessage),
-    /// A node's heartbeat to the meta leader. Sending its traffic requires semantics version 6.
-    Report(Box<NodeReport>, Option<Traffic>),
+    /// A node's heartbeat to the meta leader. Sending its traffic requires semantics version 6, and
+    /// its usage version 7.
+    Report(Box<NodeReport>, Option<Traffic>, Option<Box<NodeUsage>>),
     /// For the leader of a group.
     Order(Order),
     /// A topology that is probably newer than the receiver's.
@@ -167,10 +170,14 @@ impl ControlRequest {
     pub fn encode(&self) -> Result<Vec<u8>, ControlError> {
         Ok(match self {
             Self::Forming(message) => tagged(FORMING, &message.encode()?),
-            Self::Report(report, None) => tagged(REPORT, &report.encode()?),
-            Self::Report(report, Some(traffic)) => {
+            Self::Report(report, None, None) => tagged(REPORT, &report.encode()?),
+            Self::Report(report, Some(traffic), None) => {
                 let parts = [codec::encode(traffic)?, report.encode()?];
                 tagged(REPORT_WITH_TRAFFIC, &parts.concat())
+            }
+            Self::Report(report, traffic, Some(usage)) => {
+                let parts = (traffic, report.encode()?, usage.encode()?);
+                tagged(REPORT_WITH_USAGE, &codec::encode(&parts)?)
             }
             Self::Order(order) => tagged(ORDER, &order.encode()?),
             Self::Offer(topology) => tagged(OFFER, &topology.encode()?),
@@ -192,13 +199,21 @@ impl ControlRequest {
         let (kind, rest) = kind_of(bytes)?;
         Ok(match kind {
             FORMING => Self::Forming(FormingMessage::decode(rest)?),
-            REPORT => Self::Report(Box::new(NodeReport::decode(rest)?), None),
+            REPORT => Self::Report(Box::new(NodeReport::decode(rest)?), None, None),
             REPORT_WITH_TRAFFIC => {
                 let (traffic, length) = codec::decode_prefix::<Traffic>(rest)?;
                 Self::Report(
                     Box::new(NodeReport::decode(&rest[length..])?),
                     Some(traffic),
+                    None,
                 )
+            }
+            REPORT_WITH_USAGE => {
+                // Later versions can append further parts.
+                let ((traffic, report, usage), _) =
+                    codec::decode_prefix::<(_, Vec<u8>, Vec<u8>)>(rest)?;
+                let (report, usage) = (NodeReport::decode(&report)?, NodeUsage::decode(&usage)?);
+                Self::Report(Box::new(report), traffic, Some(Box::new(usage)))
             }
             ORDER => Self::Order(Order::decode(rest)?),
             OFFER => Self::Offer(Box::new(Topology::decode(rest)?)),

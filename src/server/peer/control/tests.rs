@@ -3,7 +3,7 @@
 use super::*;
 use proptest::prelude::*;
 use ringfort_cluster::bootstrap::JoinAnswer;
-use ringfort_cluster::controller::{NodeLoad, Task};
+use ringfort_cluster::controller::{NodeLoad, ShardUsage, Task};
 use ringfort_cluster::topology::{ClusterId, Node, NodePorts};
 use ringfort_cluster::{MetaCommand, ReplicaId};
 use ringfort_node::api::Done;
@@ -42,10 +42,16 @@ fn requests() -> Vec<ControlRequest> {
         plain_writes: 70_000,
         ..Traffic::default()
     };
+    let usage = NodeUsage {
+        memory_limit_bytes: Some(1 << 30),
+        shards: vec![ShardUsage::default()],
+        ..NodeUsage::default()
+    };
     vec![
         ControlRequest::Forming(again),
-        ControlRequest::Report(report.clone(), None),
-        ControlRequest::Report(report, Some(traffic)),
+        ControlRequest::Report(report.clone(), None, None),
+        ControlRequest::Report(report.clone(), Some(traffic), None),
+        ControlRequest::Report(report, Some(traffic), Some(Box::new(usage))),
         ControlRequest::Order(Order {
             to: NodeId(1),
             shard: ShardId(1),

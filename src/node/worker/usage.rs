@@ -1,0 +1,72 @@
+//! Collects the node's limits and the usage of its replicas, for the report to the controller.
+
+use ringfort_cluster::controller::{DatabaseBytes, DiskUsage, NodeUsage, ShardUsage};
+use ringfort_commands::report::DiskReport;
+
+use super::Worker;
+use crate::health::low_disk_bytes;
+use crate::memory::eviction::BASE_BYTES;
+use crate::shard::Shard;
+use crate::Shared;
+
+/// One worker's part of a [`NodeUsage`].
+pub struct WorkerUsage {
+    bytes: u64,
+    has_log: bool,
+    shards: Vec<ShardUsage>,
+}
+
+impl Worker {
+    pub fn usage(&self) -> WorkerUsage {
+        let is_data = |shard: &&Shard| shard.standing.is_held && shard.meta.is_none();
+        let held = self.cx.shards.iter().filter(is_data);
+        WorkerUsage {
+            bytes: held.clone().map(|it| it.databases.bytes() as u64).sum(),
+            has_log: self.cx.log.wal.is_some(),
+            shards: held.filter_map(|shard| self.usage_of(shard)).collect(),
+        }
+    }
+
+    /// `None` if there is nothing to report.
+    fn usage_of(&self, shard: &Shard) -> Option<ShardUsage> {
+        let nothing = ShardUsage {
+            shard: shard.replica.shard(),
+            ..ShardUsage::default()
+        };
+        let mut usage = ShardUsage {
+            load: shard.load.load(self.cx.now()),
+            ..nothing.clone()
+        };
+        let keyspaces = (0..=u16::MAX).zip(shard.databases.in_use());
+        for (database, keyspace) in keyspaces.filter(|(_, it)| !it.is_empty()) {
+            let evictable_bytes = self.evictor.evictable_bytes_in(database, keyspace);
+            usage.evictable_bytes += evictable_bytes;
+            if self.cx.live.quota_bytes_of(database).is_some() {
+                usage.databases.push(DatabaseBytes {
+                    database,
+                    bytes: keyspace.bytes() as u64,
+                    evictable_bytes,
+                });
+            }
+        }
+        (usage != nothing).then_some(usage)
+    }
+}
+
+/// Combines the parts of all workers. `disk` is the file system of the data directory.
+pub fn node_usage(shared: &Shared, parts: Vec<WorkerUsage>, disk: &DiskReport) -> NodeUsage {
+    let live = shared.settings.live();
+    let quota = |database| Some((database, live.quota_bytes_of(database)?));
+    let uses_disk = disk.size_bytes > 0 && parts.iter().any(|part| part.has_log);
+    let snapshot_bytes = shared.stats.sum(|worker| &worker.snapshot_need_bytes);
+    NodeUsage {
+        memory_limit_bytes: Some(live.maxmemory_bytes).filter(|bytes| *bytes > 0),
+        memory_used_bytes: BASE_BYTES + parts.iter().map(|part| part.bytes).sum::<u64>(),
+        disk: uses_disk.then(|| DiskUsage {
+            free_bytes: disk.free_bytes,
+            reserved_bytes: snapshot_bytes + low_disk_bytes(disk.size_bytes),
+        }),
+        quotas: live.database_quotas.databases().filter_map(quota).collect(),
+        shards: parts.into_iter().flat_map(|part| part.shards).collect(),
+    }
+}
