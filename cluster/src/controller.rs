@@ -15,6 +15,7 @@ mod look;
 mod members;
 mod order;
 mod report;
+mod skew;
 mod under_way;
 mod usage;
 mod vacancies;
@@ -25,6 +26,7 @@ pub use clocks::{ClockReading, CLOCKS_MIN, CLOCK_FAR_US};
 pub use leader_policy::{LeaderPolicy, LeaderReasons, LEADER_POLICY_SINCE};
 pub use order::{carry_out, check, BegunOrder, Order, OrderRefused, Task};
 pub use report::{GroupReport, LedGroup, NodeLoad, NodeReport, GROUPS_OF_REPORT_MAX};
+pub use skew::{middle_slot, Skew, SlotShare};
 pub use usage::{DatabaseBytes, DiskUsage, NodeUsage, ShardLoad, ShardUsage, USAGE_SINCE};
 pub use writer::{Traffic, WriterState};
 

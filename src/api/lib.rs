@@ -12,6 +12,7 @@ mod packed;
 mod question;
 mod queue;
 mod recover;
+mod splits;
 mod views;
 
 pub use backup::{BackupStart, FeedView, ReachedView};
@@ -22,6 +23,7 @@ pub use packed::{shown, Packed};
 pub use question::{Changed, OperatorAnswer, OperatorError, OperatorQuestion, Refusal};
 pub use queue::{refused, AdminQueue, AnswerFuture, PendingQuestion};
 pub use recover::{RecoverView, RecoveredGroup};
+pub use splits::{SampledKey, SplitView};
 pub use views::{
     BackupLogView, ClusterView, Done, LeaderPlacementView, MovesView, NodeState, NodeView,
     PlanView, PlannedMove, ReplicaState, ReplicaView, Role, ShardView, ShareView, VerifiedReplica,

@@ -11,6 +11,7 @@ use super::dashboard::{DashboardView, NodeActivity};
 use super::health::HealthReport;
 use super::packed::Packed;
 use super::recover::RecoverView;
+use super::splits::{SampledKey, SplitView};
 use super::views::{ClusterView, Done, NodeView, PlanView, ShardView, VerifyView};
 
 /// An admin request. A node (`node`, `to`) is identified by its 40-digit ID, a unique prefix of the
@@ -62,6 +63,16 @@ pub enum OperatorQuestion {
     Rebalance,
     /// Transfers leadership of the shard to the node, which must have a voting replica.
     Transfer { shard: u32, to: String },
+    /// Splits the shard at this slot, or where its bytes are halved. Answered by
+    /// [`OperatorAnswer::Split`]. This and the samples need semantics version 7.
+    Split {
+        shard: u32,
+        #[serde(default)]
+        at: Option<u16>,
+    },
+    /// A sample by size of the keys in the receiving node's replica. Answered by
+    /// [`OperatorAnswer::Sample`].
+    SampleBytes { shard: u32 },
     /// The arguments of a client's FUNCTION LOAD, DELETE, FLUSH or RESTORE; a no-op if empty.
     /// Answered by [`OperatorAnswer::Changed`].
     Functions { command: Vec<Packed> },
@@ -156,6 +167,7 @@ impl OperatorQuestion {
             | Self::Configure { .. }
             | Self::Clients { .. }
             | Self::NodeClients { .. }
+            | Self::Split { .. }
             | Self::Transfer { .. } => true,
             Self::Recover {
                 accept_data_loss, ..
@@ -168,6 +180,7 @@ impl OperatorQuestion {
             | Self::Dashboard
             | Self::Activity
             | Self::Config { .. }
+            | Self::SampleBytes { .. }
             | Self::NodeSettings
             | Self::PlanAdd { .. }
             | Self::PlanRemove { .. }
@@ -191,6 +204,8 @@ pub enum OperatorAnswer {
     Clients(Vec<(String, Result<String, String>)>),
     NodeClients(String),
     Plan(PlanView),
+    Split(SplitView),
+    Sample(Vec<SampledKey>),
     Done(Done),
     Changed(Changed),
     Verify(VerifyView),

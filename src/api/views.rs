@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::config::SettingView;
+use super::splits::SplitView;
 
 /// The state of the cluster as seen by the meta group leader, or by a single node if there is no
 /// leader.
@@ -27,6 +28,9 @@ pub struct ClusterView {
     /// Under-replicated shards: those with fewer live, caught-up voters than desired.
     pub shards_short: u32,
     pub moves: MovesView,
+    /// The split in progress. Omitted if there is none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub splitting: Option<SplitView>,
     /// Why the leaders are where they are. Omitted if they are simply balanced over the nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub leader_placement: Option<LeaderPlacementView>,

@@ -14,6 +14,7 @@ mod progress;
 mod recover;
 mod remove;
 mod shards;
+mod split;
 mod status;
 mod table;
 mod target;
@@ -102,6 +103,11 @@ enum Order {
     Transfer {
         shard: u32,
         to: String,
+    },
+    Split {
+        shard: u32,
+        at: Option<u16>,
+        within: Duration,
     },
     Verify {
         shard: Option<u32>,
@@ -228,6 +234,9 @@ fn carry_out(
         Order::Rebalance => order::rebalance(&session, terminal),
         Order::Top => top::top(&session, terminal),
         Order::Transfer { shard, to } => order::transfer(&session, terminal, *shard, &named(to)),
+        Order::Split { shard, at, within } => {
+            split::split(&session, terminal, *shard, *at, *within)
+        }
         Order::Verify { shard, within } => verify::verify(&session, terminal, *shard, *within),
         Order::Backup(order) => backup::carry_out(&session, terminal, order),
         Order::PreStop(end) => kubernetes::pre_stop(&session, terminal, end),

@@ -57,6 +57,7 @@ pub(super) const INDEX: &str = "/v1/cluster                 cluster health, node
 /v1/nodes/{node}/drain      POST: move all replicas off the node; .../undrain cancels
 /v1/shards                  all shards and their replicas; /v1/shards/{shard} for one
 /v1/shards/{shard}/transfer POST: transfer leadership to another node
+/v1/shards/{shard}/split    POST: split the shard in two
 /v1/plan/add                preview adding nodes; /v1/plan/remove/{node} for a removal
 /v1/config                  live settings on all nodes; POST changes several, PUT and DELETE /v1/config/{name} one
 /v1/rebalance               POST: rebalance replicas and leaders
@@ -93,6 +94,7 @@ fn api() -> OpenApiRouter<Node> {
         .routes(routes!(shards::shards))
         .routes(routes!(shards::shard))
         .routes(routes!(shards::transfer))
+        .routes(routes!(shards::split))
         .routes(routes!(shards::rebalance))
         .routes(routes!(shards::verify))
         .routes(routes!(backup::begin))

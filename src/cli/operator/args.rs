@@ -17,6 +17,8 @@ use super::{config, target, Format, Leave, OperatorCommand, OperatorTarget, Orde
 
 const WATCH_DEFAULT: &str = "2";
 const VERIFY_WITHIN: &str = "1h";
+const SPLIT_WITHIN: &str = "10m";
+const SLOT_MAX: i64 = 16_383;
 /// Maximum number of nodes that a plan may add.
 const ADDED_MAX: i64 = 1000;
 const LOST_MAX: usize = 1000;
@@ -109,7 +111,31 @@ fn shard() -> Command {
     family(
         "shard",
         "Manage a single shard",
-        "  ringfort shard transfer 17 3f2a91b0",
+        "  ringfort shard transfer 17 3f2a91b0\n  ringfort shard split 17",
+    )
+    .subcommand(
+        command(
+            "split",
+            "Split a shard in two, on the nodes that hold it; shards cannot be merged again",
+            "  ringfort shard split 17\n  ringfort shard split 17 --at 4480",
+        )
+        .arg(number("shard").help("Shard number"))
+        .arg(
+            Arg::new("at")
+                .long("at")
+                .value_name("SLOT")
+                .value_parser(value_parser!(u16).range(0..=SLOT_MAX))
+                .help("First slot of the new shard [default: the slot that best halves the data]"),
+        )
+        .arg(
+            Arg::new("timeout")
+                .long("timeout")
+                .value_name("DURATION")
+                .value_parser(parse_duration)
+                .default_value(SPLIT_WITHIN)
+                .help("Maximum time to wait; the split continues afterwards"),
+        )
+        .arg(output()),
     )
     .subcommand(
         command(
@@ -504,6 +530,11 @@ fn order(first: &str, second: &str, matches: &ArgMatches) -> Option<Order> {
         ("shard", "transfer") => Order::Transfer {
             shard: shard()?,
             to: node(),
+        },
+        ("shard", "split") => Order::Split {
+            shard: shard()?,
+            at: matches.get_one("at").copied(),
+            within: *matches.get_one("timeout")?,
         },
         ("node", "list") => Order::NodeList,
         ("node", "show") => Order::NodeShow { node: node() },

@@ -1,4 +1,4 @@
-//! `ringfort shards`: lists all shards, or the replicas of one.
+//! `ringfort shards`: lists all shards in the order of their slots, or the replicas of one.
 
 use super::failure::{CommandFailure, Completion};
 use super::status::seen_by;
@@ -105,6 +105,8 @@ fn render(shards: &[ShardView], paint: Paint) -> String {
         ("", Left),
         ("OTHER REPLICAS", Left),
     ]);
+    let mut shards: Vec<&ShardView> = shards.iter().collect();
+    shards.sort_by_key(|shard| shard.slots);
     for shard in shards {
         let moving = match shard.moving {
             true => Cell::new("moving", Mood::Doubtful),
@@ -229,7 +231,7 @@ mod tests {
             ..ShardView::default()
         };
         assert_eq!(
-            render(&[leaderless, shard()], Paint(false)),
+            render(&[shard(), leaderless], Paint(false)),
             "SHARD  SLOTS      LEADER    TERM     SIZE    LAG          OTHER REPLICAS\n    \
                  9  0-0        none         0      0 B      0          b2000000 (down)\n   \
                 17  4352-4607  a1000000     3  1.0 MiB  4,000  moving  b2000000 c3000000 (catching up)\n"

@@ -11,7 +11,7 @@ use super::text::{
 };
 use super::watch::{observe, Stop};
 use super::{config, Format, Session};
-use ringfort_http::api::{ClusterView, NodeState, NodeView};
+use ringfort_http::api::{ClusterView, NodeState, NodeView, SplitView};
 
 const CLUSTER: &str = "/v1/cluster";
 
@@ -96,6 +96,7 @@ pub(super) fn render(cluster: &ClusterView, paint: Paint) -> String {
     );
     text.push_str(&shards_line(cluster, paint));
     text.push_str(&format!("{}\n", moves_line(cluster)));
+    text.extend(split_line(cluster).map(|line| line + "\n"));
     if let Some(placement) = &cluster.leader_placement {
         text.push_str(&format!("{}\n", clean(&placement.reason)));
     }
@@ -176,6 +177,16 @@ pub(super) fn moves_line(cluster: &ClusterView) -> String {
         "{copying} catching up, {} queued{left}",
         count(moves.waiting.into())
     )
+}
+
+/// Describes the split in progress.
+pub(super) fn split_line(cluster: &ClusterView) -> Option<String> {
+    let SplitView {
+        shard, child, at, ..
+    } = cluster.splitting.as_ref()?;
+    Some(format!(
+        "Shard {shard} is splitting: its slots from {at} on become shard {child}."
+    ))
 }
 
 /// How many digits of the nodes' ids are shown.

@@ -183,6 +183,8 @@ fn wrong_usage_ends_with_two() {
         "plan",
         "plan add --count 0",
         "shard transfer 1",
+        "shard split",
+        "shard split 1 --at 16384",
         "status -o xml",
         "recover --accept-data-loss",
         "node remove x --timeout soon",

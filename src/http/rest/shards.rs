@@ -4,7 +4,9 @@ use axum::Json;
 use serde::Deserialize;
 use utoipa::ToSchema;
 
-use ringfort_node::api::{Done, OperatorAnswer, OperatorQuestion, ShardView, VerifyView};
+use ringfort_node::api::{
+    Done, OperatorAnswer, OperatorQuestion, ShardView, SplitView, VerifyView,
+};
 
 use super::failure::HttpRefusal;
 use super::intake::{Body, PathName};
@@ -19,6 +21,14 @@ pub(super) struct TransferBody {
     to: String,
 }
 
+/// Where to split a shard.
+#[derive(Debug, Default, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct SplitBody {
+    /// The first slot of the new shard. If omitted, the slot that best halves the shard's data.
+    at: Option<u16>,
+}
+
 /// Which shards to compare.
 #[derive(Debug, Default, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
@@ -29,7 +39,7 @@ pub(super) struct VerifyBody {
 
 /// All shards, with the location and state of their replicas.
 #[utoipa::path(get, path = "/v1/shards", tag = "shards",
-    responses((status = 200, description = "The shards in order", body = Vec<ShardView>), HttpRefusal))]
+    responses((status = 200, description = "The shards, sorted by number", body = Vec<ShardView>), HttpRefusal))]
 pub(super) async fn shards(asker: Asker) -> Result<Json<Vec<ShardView>>, HttpRefusal> {
     match asker.ask(OperatorQuestion::Shards).await? {
         OperatorAnswer::Shards(shards) => Ok(Json(shards)),
@@ -60,6 +70,23 @@ pub(super) async fn transfer(
 ) -> Result<Json<Done>, HttpRefusal> {
     let shard = name.shard()?;
     order(&asker, OperatorQuestion::Transfer { shard, to }).await
+}
+
+/// Splits a shard in two, on the nodes that hold it. Waits up to 10 seconds for the end of the
+/// split, which continues if `done` is false. A request with `at` can safely be repeated.
+#[utoipa::path(post, path = "/v1/shards/{shard}/split", tag = "shards", request_body = SplitBody,
+    params(("shard" = u32, Path, description = "Shard number, starting at 0")),
+    responses((status = 200, description = "The split has begun or is complete", body = SplitView), HttpRefusal))]
+pub(super) async fn split(
+    asker: Asker,
+    name: PathName,
+    Body(SplitBody { at }): Body<SplitBody>,
+) -> Result<Json<SplitView>, HttpRefusal> {
+    let shard = name.shard()?;
+    match asker.ask(OperatorQuestion::Split { shard, at }).await? {
+        OperatorAnswer::Split(view) => Ok(Json(view)),
+        other => Err(HttpRefusal::other(&other)),
+    }
 }
 
 /// Rebalances leaders and replicas more evenly than automatic placement does.

@@ -362,6 +362,8 @@ fn a_body_that_makes_no_sense_is_refused_and_nothing_is_asked() {
         ("/v1/shards/3/transfer", "{}"),
         ("/v1/shards/x/transfer", r#"{"to": "abcd"}"#),
         ("/v1/shards/-1/transfer", r#"{"to": "abcd"}"#),
+        ("/v1/shards/3/split", r#"{"at": -1}"#),
+        ("/v1/shards/3/split", r#"{"slot": 5}"#),
         ("/v1/verify", r#"{"shard": -1}"#),
         ("/v1/verify", "\u{0}"),
     ] {

@@ -142,6 +142,11 @@ fn order_of(question: &OperatorQuestion) -> String {
         OperatorQuestion::Remove { node } => format!("remove {node}"),
         OperatorQuestion::Rebalance => "rebalance".into(),
         OperatorQuestion::Transfer { shard, to } => format!("transfer shard {shard} to {to}"),
+        OperatorQuestion::Split { shard, at: None } => format!("split shard {shard}"),
+        OperatorQuestion::Split {
+            shard,
+            at: Some(at),
+        } => format!("split shard {shard} at slot {at}"),
         OperatorQuestion::Recover { lost, .. } => format!("recover without {}", lost.join(", ")),
         OperatorQuestion::Configure { set, unset } => config_change(set, unset),
         // Client commands are logged by the node that received them.

@@ -1,7 +1,8 @@
-//! Counters, the slow log and hot keys.
+//! Counters, the slow log, hot keys and samples of keys.
 
 pub(crate) mod database_counters;
 pub(crate) mod hot_keys;
+pub mod key_sample;
 pub(crate) mod memory_peak;
 pub(crate) mod rates;
 pub mod report;

@@ -7,6 +7,7 @@ pub(super) mod names;
 mod operate;
 mod orders;
 mod plans;
+pub(super) mod split;
 mod verify;
 
 use ringfort_cluster::topology::Topology;

@@ -13,6 +13,7 @@ mod observe;
 mod quorum_loss;
 mod report;
 mod rpc;
+mod samples;
 mod sentinel_master;
 mod status;
 mod traffic;

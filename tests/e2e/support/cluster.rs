@@ -51,8 +51,35 @@ pub fn until(what: &str, mut holds: impl FnMut() -> bool) {
 
 /// The status and the text of a page of an HTTP port.
 pub fn page(port: u16, path: &str) -> Option<(u16, String)> {
+    exchange(port, &format!("GET {path}"), "")
+}
+
+/// Splits a shard through a node's HTTP port, and waits until that node knows that the split is complete. Returns the new shard.
+/// Without `at`, the cluster chooses the slot.
+#[allow(dead_code)]
+pub fn split_shard(http_port: u16, shard: u64, mut at: Option<u64>) -> u64 {
+    let (request, mut child) = (format!("POST /v1/shards/{shard}/split"), None);
+    until("the shard is split", || {
+        let body = serde_json::json!({ "at": at }).to_string();
+        let Some((status, text)) = exchange(http_port, &request, &body) else {
+            return false;
+        };
+        let is_early = status == 503 || text.contains("try again") || text.contains("retry");
+        assert!(status == 200 || is_early, "{status} {text}");
+        let split: serde_json::Value = serde_json::from_str(&text).unwrap_or_default();
+        // With the same slot, a repeated request waits for the same split.
+        (at, child) = (at.or(split["at"].as_u64()), split["child"].as_u64());
+        split["done"] == true
+    });
+    child.expect("the number of the new shard")
+}
+
+fn exchange(port: u16, request: &str, body: &str) -> Option<(u16, String)> {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).ok()?;
-    let request = format!("GET {path} HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: close\r\n\r\n");
+    let request = format!(
+        "{request} HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: close\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
+        body.len()
+    );
     stream.write_all(request.as_bytes()).ok()?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer).ok()?;

@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use console::measure_text_width;
 
 use super::super::failure::CommandFailure;
-use super::super::status::{address, digits, moves_line, p99, sorted, state};
+use super::super::status::{address, digits, moves_line, p99, sorted, split_line, state};
 use super::super::table::{Align, Cell, Mood, Paint, TextTable};
 use super::super::text::{bytes, clean, count, counted, short};
 use ringfort_http::api::{ClusterView, NodeView, ShardView};
@@ -143,6 +143,7 @@ impl View {
             ),
             moves_line(cluster),
         ];
+        lines.extend(split_line(cluster));
         if let Some(trouble) = &self.trouble {
             let text = clean(trouble.lines().next().unwrap_or_default());
             lines.push(paint.apply(&format!("! stale data: {text}"), Mood::Bad));

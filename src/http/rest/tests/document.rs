@@ -37,6 +37,7 @@ const ROUTES: &[(&str, &str)] = &[
     ("get", "/v1/shards"),
     ("get", "/v1/shards/{shard}"),
     ("post", "/v1/shards/{shard}/transfer"),
+    ("post", "/v1/shards/{shard}/split"),
     ("post", "/v1/verify"),
     ("post", "/v1/backup"),
     ("get", "/v1/backup/log/{worker}"),

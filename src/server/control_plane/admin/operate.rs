@@ -69,6 +69,7 @@ impl ControlPlane {
             Question::Shards => Ok(self.all_shards().await),
             Question::Dashboard => Ok(self.dashboard().await),
             Question::Verify { shard } => self.verify(*shard).await,
+            Question::Split { shard, at } => self.split(*shard, *at).await,
             Question::Config { pattern } => self.config(pattern).await,
             Question::Configure { set, unset } => self.configure(set, unset).await,
             Question::Clients { command } => Ok(self.run_on_other_nodes(command).await),
@@ -148,6 +149,9 @@ impl ControlPlane {
             Question::Activity => Ok(OperatorAnswer::Activity(self.own_activity().await)),
             Question::NodeSettings => Ok(OperatorAnswer::NodeSettings(node_settings(&self.shared))),
             Question::NodeClients { command } => self.run_for_other_node(command),
+            Question::SampleBytes { shard } => {
+                (self.sample_own_bytes(*shard).await).map(OperatorAnswer::Sample)
+            }
             _ if !self.is_leader() => Err(no_leader()),
             Question::Cluster
             | Question::Node { .. }
@@ -158,6 +162,7 @@ impl ControlPlane {
             Question::Undrain { node } => self.undrain(node).await,
             Question::Remove { node } => self.remove(node).await,
             Question::Transfer { shard, to } => self.transfer(*shard, to).await,
+            Question::Split { shard, at } => self.begin_split(*shard, *at).await,
             Question::PlanAdd {
                 count,
                 weight,

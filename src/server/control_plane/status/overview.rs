@@ -8,7 +8,7 @@ use ringfort_cluster::controller::{
 use ringfort_cluster::topology::{
     GroupPlacement, Members, Node, PlacedReplica, Topology, META_GROUP,
 };
-use ringfort_cluster::{NodeId, ReplicaId, ShardId};
+use ringfort_cluster::{NodeId, ReplicaId, ShardId, ShardMap};
 use ringfort_node::api::{
     BackupLogView, ClusterView, DashboardView, MovesView, NodeActivity, NodeState, NodeView,
     OperatorAnswer, OperatorQuestion, ReplicaState, ReplicaView, Role, ShardView,
@@ -18,7 +18,7 @@ use ringfort_node::wall_clock;
 
 use super::{certificates, leaders, problems};
 use crate::control_plane::admin::names::find_node;
-use crate::control_plane::admin::{find_shard, no_leader, OperatorResult};
+use crate::control_plane::admin::{find_shard, no_leader, split, OperatorResult};
 
 /// Keeps a response between nodes below its size limit.
 const SHARDS_PER_PAGE: usize = 2048;
@@ -214,6 +214,7 @@ impl<'a> Overview<'a> {
             shards_without_leader: degraded.leaderless.len() as u32,
             shards_short: (degraded.leaderless.len() + degraded.under_replicated.len()) as u32,
             moves: self.moves(),
+            splitting: (self.topology.splitting).and_then(|it| split::view(self.topology, it)),
             leader_placement: leaders::explain(self.topology, &self.leader_reasons),
             problems: problems.lines,
             advice: problems.advice,
@@ -319,12 +320,14 @@ impl<'a> Overview<'a> {
 
     fn shard_views(&self, first: usize, count: usize) -> Vec<ShardView> {
         let shards = self.shards().skip(first).take(count);
-        shards.filter_map(|(shard, _)| self.shard(shard)).collect()
+        let map = self.topology.shard_map();
+        let view = |(shard, _)| self.shard(map.as_ref()?, shard);
+        shards.filter_map(view).collect()
     }
 
-    fn shard(&self, shard: ShardId) -> Option<ShardView> {
+    fn shard(&self, map: &ShardMap, shard: ShardId) -> Option<ShardView> {
         let place = self.topology.shards.get(shard.as_usize())?;
-        let slots = self.topology.shard_map()?.range(shard)?;
+        let slots = map.range(shard)?;
         let (leader, members) = (self.leader_of(shard), self.members(shard, place));
         let voting = members.voters.iter().filter_map(|id| place.node_of(*id));
         let desired: BTreeSet<NodeId> = place.wish.voters.iter().copied().collect();

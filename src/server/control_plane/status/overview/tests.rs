@@ -216,7 +216,8 @@ fn a_node_that_is_silent_is_down_and_what_it_led_has_no_leader() {
     );
     assert!(text.contains("no leader for shard"), "{text}");
     let shard = overview(&topology, &reports, &[1])
-        .shard(ShardId(0))
+        .shard_views(0, 1)
+        .pop()
         .unwrap();
     let down = shard
         .replicas
@@ -279,7 +280,8 @@ fn a_copy_that_lags_is_shown_with_the_entries_that_it_lacks() {
         view.problems
     );
     let shard = overview(&topology, &reports, &[])
-        .shard(ShardId(2))
+        .shard_views(2, 1)
+        .pop()
         .unwrap();
     assert_eq!(shard.slots, (8192, 12287));
     let behind = shard
@@ -334,7 +336,7 @@ fn copies_that_are_to_be_made_and_filled_are_counted_with_their_bytes() {
     assert_eq!(view.moves.bytes_left, 100 * u64::from(to_make));
     let all = overview(&topology, &reports, &[]);
     let moving = shards
-        .filter(|shard| all.shard(*shard).unwrap().moving)
+        .filter(|shard| all.shard_views(shard.as_usize(), 1)[0].moving)
         .count();
     assert_eq!(moving as u32, to_make);
 }
@@ -358,7 +360,7 @@ fn a_node_drains_until_nothing_needs_it() {
     };
     let all = reports(&topology, &[]);
     let leaving =
-        (0..SHARDS).filter_map(|shard| overview(&topology, &all, &[]).shard(ShardId(shard)));
+        (0..SHARDS).flat_map(|shard| overview(&topology, &all, &[]).shard_views(shard.into(), 1));
     assert_eq!(
         leaving.filter(is_held_by_it).count() as u32,
         view_of(&view, 4).holds

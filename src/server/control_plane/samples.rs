@@ -1,0 +1,64 @@
+//! Samples the keys of a shard, to find where it divides best.
+
+use std::time::Duration;
+
+use ringfort_cluster::ShardId;
+use ringfort_node::api::{OperatorAnswer, OperatorQuestion, SampledKey};
+use ringfort_node::metrics::key_sample::ByteWalk;
+use ringfort_node::Worker;
+use tokio::time::{sleep, Instant};
+
+use super::admin::{conflict, find_shard, OperatorResult};
+use super::rpc::CallError;
+use super::ControlPlane;
+use crate::peer::control::{ControlRequest, Response};
+
+/// A walk ends after this long, which is enough for more than ten million keys.
+const WALK_MAX: Duration = Duration::from_secs(4);
+/// The pause between its steps, during which the worker serves clients.
+const WALK_PAUSE: Duration = Duration::from_millis(1);
+const WALK_TIMEOUT: Duration = Duration::from_secs(7);
+
+impl ControlPlane {
+    /// A sample of a shard's keys by size, from its leader.
+    pub(super) async fn sample_bytes(&self, shard: ShardId) -> OperatorResult<Vec<SampledKey>> {
+        let leader = self.leaders.borrow().leader(&self.topology(), shard);
+        let leader = leader.ok_or_else(|| conflict(format!("shard {shard} has no leader")))?;
+        if leader == self.me() {
+            return self.sample_own_bytes(shard.0.into()).await;
+        }
+        let shard = shard.0.into();
+        let request = ControlRequest::Operate(Box::new(OperatorQuestion::SampleBytes { shard }));
+        let error = match self.call(leader, &request, WALK_TIMEOUT).await {
+            Ok(Response::Operate(answer)) => match *answer {
+                OperatorAnswer::Sample(keys) => return Ok(keys),
+                OperatorAnswer::Refused(error) => return Err(conflict(error.reason)),
+                _ => CallError::Unexpected,
+            },
+            other => other.err().unwrap_or(CallError::Unexpected),
+        };
+        let reason = format!("the leader of shard {shard} does not answer: {error}");
+        Err(conflict(reason))
+    }
+
+    /// The same from this node's replica.
+    pub(super) async fn sample_own_bytes(&self, shard: u32) -> OperatorResult<Vec<SampledKey>> {
+        let shard = find_shard(&self.topology(), shard)?;
+        let (mut walk, deadline) = (ByteWalk::START, Instant::now() + WALK_MAX);
+        loop {
+            let step = move |there: &mut Worker| {
+                let place = there.cx.held_place(shard)?;
+                Some((walk.step(&there.cx.shards[place].databases), walk))
+            };
+            let stepped = self.query_group(shard, step).await;
+            let stepped = stepped.map_err(|error| conflict(error.to_string()))?;
+            let has_moved = || conflict(format!("shard {shard} has moved to another node"));
+            let (is_complete, rest) = stepped.ok_or_else(has_moved)?;
+            if is_complete || Instant::now() >= deadline {
+                return Ok(rest.into_keys());
+            }
+            walk = rest;
+            sleep(WALK_PAUSE).await;
+        }
+    }
+}
