@@ -5,18 +5,20 @@
 //! |---|---|
 //! | `NODES` | how many nodes there are when it is formed (100) |
 //! | `SHARDS` | how many shards (1,024) |
-//! | `MIB` | the size of each (128) |
+//! | `MIB` | their mean size (128) |
+//! | `SKEW` | the size of the largest, as a multiple of the smallest, with Zipf's law in between (1: all alike) |
 //!
 //! | column | says |
 //! |---|---|
-//! | `% moved`, `125/N` | copies made, of all there are; what one node that joins N may have moved |
+//! | `% moved`, `125/N` | bytes copied, of all there are; what one node that joins N may have moved |
 //! | `most held`, `most led` | by one node, and how many times the mean of all that are up that is |
+//! | `fullest` | the most bytes on one node, against that mean |
 //! | `wishes`, `plan` | computing one: the mean and the longest |
 
 #[path = "../tests/placement/model.rs"]
 mod model;
 
-use model::{computed, node, PlacementTally, PlacementWorld, Spent};
+use model::{computed, node, zipf_sizes, PlacementTally, PlacementWorld, Spent};
 use ringfort_cluster::placement::PlacementLimits;
 use ringfort_cluster::{MetaCommand, NodeId};
 use std::collections::BTreeSet;
@@ -34,6 +36,22 @@ struct Asked {
     nodes: u128,
     shards: u32,
     shard_mib: u64,
+    skew: u64,
+}
+
+impl Asked {
+    fn sizes(&self) -> Vec<u64> {
+        let (shards, mean_bytes) = (self.shards as usize, self.shard_mib << 20);
+        match self.skew {
+            1 => vec![mean_bytes; shards],
+            skew => zipf_sizes(shards, mean_bytes, (shards / (skew - 1) as usize).max(1), 1),
+        }
+    }
+
+    /// Of all replicas.
+    fn bytes(&self) -> f64 {
+        (self.shard_mib << 20) as f64 * f64::from(self.shards) * f64::from(REPLICAS)
+    }
 }
 
 fn main() {
@@ -41,7 +59,7 @@ fn main() {
     let args = std::env::args().skip(1).filter(|arg| arg != "--bench");
     let numbers: Result<Vec<u64>, _> = args.map(|arg| arg.parse()).collect();
     let Ok(numbers) = numbers else {
-        eprintln!("usage: placement [NODES [SHARDS [MIB]]]");
+        eprintln!("usage: placement [NODES [SHARDS [MIB [SKEW]]]]");
         std::process::exit(2);
     };
     let number = |at: usize, default| numbers.get(at).copied().unwrap_or(default);
@@ -49,7 +67,8 @@ fn main() {
     let asked = Asked {
         nodes: number(0, 100).clamp(20, 1000).into(),
         shards: number(1, 1024).clamp(1, 16384) as u32,
-        shard_mib: number(2, 128),
+        shard_mib: number(2, 128).clamp(1, 1 << 16),
+        skew: number(3, 1).max(1),
     };
     run(&asked);
 }
@@ -58,13 +77,14 @@ fn run(asked: &Asked) {
     let Asked { nodes, shards, .. } = *asked;
     let began = computed();
     println!(
-        "{nodes} nodes in {ZONES} zones, {shards} shards x {REPLICAS} of {} MiB; time of the processor alone",
-        asked.shard_mib
+        "{nodes} nodes in {ZONES} zones, {shards} shards x {REPLICAS} of {} MiB on average, skew {}; time of the processor alone",
+        asked.shard_mib, asked.skew
     );
     println!("{}", heading());
     let mut world = PlacementWorld::new(shards, REPLICAS, member(1));
+    world.set_sizes(&asked.sizes());
     let mut most = (0.0, 0);
-    measured(asked, &mut world, "form", |world| most = form(world, nodes));
+    measured(asked, &mut world, "form", |world| most = form(asked, world));
     world.limits = PlacementLimits {
         replace_after_ticks: world.limits.replace_after_ticks,
         ..PlacementLimits::default()
@@ -89,15 +109,15 @@ fn run(asked: &Asked) {
     let title = format!("a zone of {} is lost", zone.len());
     measured(asked, &mut world, &title, |world| lose(world, &zone));
     println!("nodes joined one by one up to {ONE_BY_ONE}, then {AT_ONCE} at a time, each decided about on its own");
-    println!("the N-th node of those that form it moved at most {:.2}/N of all copies (N = {}); allowed: 1.25/N", most.0, most.1);
+    println!("the N-th node of those that form it moved at most {:.2}/N of all bytes (N = {}); allowed: 1.25/N", most.0, most.1);
     println!(
         "with all that the model does: {:.0} s",
         (computed() - began).as_secs_f64()
     );
 }
 
-/// Lets nodes join a cluster of one. Gives what the one moved that moved most, as a part of an N-th of all copies, and its N.
-fn form(world: &mut PlacementWorld, nodes: u128) -> (f64, u128) {
+/// Lets nodes join a cluster of one. Gives what the one moved that moved most, as a part of an N-th of all bytes, and its N.
+fn form(asked: &Asked, world: &mut PlacementWorld) -> (f64, u128) {
     // Nodes that join at once, as after a power cut of all: the limits of daily work would only make the table wait.
     world.limits = PlacementLimits {
         copies_max: 4096,
@@ -107,14 +127,13 @@ fn form(world: &mut PlacementWorld, nodes: u128) -> (f64, u128) {
         steps_max: 4096,
         ..world.limits
     };
-    let all = world.topology.shards.len() * usize::from(REPLICAS);
     let mut most = (0.0, 0);
-    for id in 2..=nodes {
+    for id in 2..=asked.nodes {
         join(world, id);
-        let before = world.tally.wished;
+        let before = world.tally.wished_bytes;
         world.round();
         // The first nodes get copies that were not there before.
-        let moved = (world.tally.wished - before) as f64 * id as f64 / all as f64;
+        let moved = (world.tally.wished_bytes - before) as f64 * id as f64 / asked.bytes();
         if id > u128::from(REPLICAS) && moved > most.0 {
             most = (moved, id);
         }
@@ -194,7 +213,7 @@ fn check(world: &PlacementWorld) {
 
 fn heading() -> String {
     format!(
-        "{:<23} {:>6} {:>7} {:>7} {:>9} {:>6} {:>7} {:>6} {:>11} {:>11} {:>14} {:>14} {:>7}",
+        "{:<23} {:>6} {:>7} {:>7} {:>9} {:>6} {:>7} {:>6} {:>7} {:>11} {:>11} {:>14} {:>14} {:>7}",
         "",
         "plans",
         "steps",
@@ -203,6 +222,7 @@ fn heading() -> String {
         "GiB",
         "% moved",
         "125/N",
+        "fullest",
         "most held",
         "most led",
         "wishes, ms",
@@ -221,16 +241,16 @@ fn line(asked: &Asked, world: &PlacementWorld, title: &str) -> String {
         let mean = all as f64 / up().count() as f64;
         format!("{most} ({:.2})", most as f64 / mean)
     };
-    let all = world.topology.shards.len() * usize::from(REPLICAS);
     format!(
-        "{title:<23} {:>6} {:>7} {:>7} {:>9} {:>6} {:>7.3} {:>6.3} {:>11} {:>11} {:>14} {:>14} {:>7.2}",
+        "{title:<23} {:>6} {:>7} {:>7} {:>9} {:>6} {:>7.3} {:>6.3} {:>7.3} {:>11} {:>11} {:>14} {:>14} {:>7.2}",
         tally.plans.calls,
         tally.steps,
         tally.copies,
         tally.transfers,
-        tally.copies as u64 * asked.shard_mib / 1024,
-        tally.copies as f64 * 100.0 / all as f64,
+        tally.copied_bytes >> 30,
+        tally.copied_bytes as f64 * 100.0 / asked.bytes(),
         125.0 / up().count() as f64,
+world.fullest(),
         worst(|load| load.0),
         worst(|load| load.1),
         times(&tally.wishes),

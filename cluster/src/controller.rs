@@ -9,9 +9,11 @@
 //! Nothing here is remembered for long: a new leader of the meta group begins with a new `Controller`, waits for reports, and goes on.
 
 mod assignments;
+mod capacity;
 mod clocks;
 mod leader_policy;
 mod look;
+mod measure;
 mod members;
 mod order;
 mod report;
@@ -19,6 +21,7 @@ mod skew;
 mod under_way;
 mod usage;
 mod vacancies;
+mod weights;
 mod writer;
 
 pub use assignments::{replica_assignments, ReplicaAssignments, Since};
@@ -34,13 +37,15 @@ use crate::bootstrap::member::is_described_by;
 use crate::codec::{self, CodecError};
 use crate::meta::{MetaCommand, Recovery};
 use crate::placement::{
-    given_up, plan, rebalance, wishes, GroupSeen, Observed, PlacementLimits, PlacementStep,
+    given_up, plan_with_reservations, wishes_and_shortage, GroupSeen, Observed, PlacementLimits,
+    PlacementStep,
 };
 use crate::topology::{Members, ReplicaIdState, Topology, NODES_MAX};
 use crate::types::{Monotonic, ReplicaId, ShardId, Term};
 use crate::NodeId;
 use crate::SLOTS;
 use bincode::{Decode, Encode};
+use capacity::Measured;
 use look::{Decided, Look};
 use std::collections::{BTreeMap, BTreeSet};
 use under_way::UnderWay;
@@ -158,6 +163,7 @@ pub struct Controller {
     rebalancing: Option<Monotonic>,
     clocks: clocks::ClockReadings,
     leaders: leader_policy::PolicyState,
+    capacity: capacity::CapacityState,
 }
 
 /// The groups as their newest leaders see them, and in which terms these lead.
@@ -187,6 +193,7 @@ impl Controller {
             rebalancing: None,
             clocks: clocks::ClockReadings::default(),
             leaders: leader_policy::PolicyState::default(),
+            capacity: capacity::CapacityState::default(),
         }
     }
 
@@ -269,10 +276,13 @@ impl Controller {
         self.update_leader_preference(now, topology);
         let look = self.look(now, since, topology);
         // Mostly nothing has changed since: what was decided still is, and is only repeated where it has had no effect.
-        let decided = match self.decided.take() {
-            Some(decided) if decided.look == look => decided,
+        let last = self.decided.take().filter(|decided| decided.look == look);
+        let is_due = last.is_none() || self.is_measurement_due(now, topology);
+        let measured = is_due.then(|| self.measure_for_decision(now, topology));
+        let decided = match last {
+            Some(decided) if measured.as_ref().is_none_or(|it| *it == decided.measured) => decided,
             _ => {
-                let decided = self.decide(now, since, look, topology);
+                let decided = self.decide(now, since, look, measured.unwrap_or_default(), topology);
                 self.vacancies.note(&decided.seen, now);
                 decided
             }
@@ -287,7 +297,14 @@ impl Controller {
         actions
     }
 
-    fn decide(&self, now: Monotonic, since: Monotonic, look: Look, topology: &Topology) -> Decided {
+    fn decide(
+        &mut self,
+        now: Monotonic,
+        since: Monotonic,
+        look: Look,
+        measured: Measured,
+        topology: &Topology,
+    ) -> Decided {
         let doubted = self.doubted(now, topology);
         let Seen { terms, groups } = self.seen(now, topology, &doubted);
         let observed = Observed {
@@ -296,24 +313,30 @@ impl Controller {
             held_leaders: self.held.keys().copied().collect(),
             followers_only: look.far_clocks.clone(),
             preference: look.preference.clone(),
+            usage: measured.usage,
         };
         let mut limits = self.limits.placement;
-        let wished = match self.rebalancing {
-            Some(_) => rebalance(topology, &observed, &limits),
-            None => wishes(topology, &observed, &limits),
+        // A new controller places nothing before it knows the limits of the nodes that are up.
+        let awaits_limits = observed.silent_ticks.len() < topology.nodes.len()
+            && self.reports.values().any(|heard| heard.usage.is_some());
+        let (wished, shortage) = match awaits_limits {
+            true => Default::default(),
+            false => wishes_and_shortage(topology, &observed, &limits, self.rebalancing.is_some()),
         };
+        self.capacity.shortage = shortage;
         if self.rebalancing.is_some() {
             limits.leader_slack_percent = 0;
         }
-        let steps = match wished[..] {
-            [] => plan(topology, &observed, &limits),
-            _ => Vec::new(),
-        };
+        let mut steps = Vec::new();
+        if wished.is_empty() {
+            (steps, self.capacity.reservations) =
+                plan_with_reservations(topology, &observed, &limits);
+        }
         // Of a group of which nothing is heard one cannot say that it is where it should be.
         let all_heard = topology
             .places()
             .all(|(shard, _)| observed.groups.contains_key(&shard));
-        let is_even = wished.is_empty() && steps.is_empty() && all_heard;
+        let is_even = wished.is_empty() && steps.is_empty() && all_heard && !awaits_limits;
         let seen = Seen {
             terms,
             groups: observed.groups,
@@ -322,11 +345,22 @@ impl Controller {
         let mut actions: Vec<ControllerAction> = news.map(ControllerAction::Propose).collect();
         actions.extend(strangers(topology, &seen).map(ControllerAction::Propose));
         actions.extend(newer_semantics(topology).map(ControllerAction::Propose));
+        actions.extend(
+            measured
+                .weights
+                .iter()
+                .cloned()
+                .map(ControllerAction::Propose),
+        );
         actions.extend(wished.into_iter().map(ControllerAction::Propose));
         let steps = steps.into_iter();
         actions.extend(steps.filter_map(|step| act(step, topology, &seen)));
         Decided {
             look,
+            measured: Measured {
+                usage: observed.usage,
+                weights: measured.weights,
+            },
             seen,
             actions,
             is_even,

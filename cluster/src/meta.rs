@@ -56,7 +56,8 @@ pub enum MetaCommand {
     },
     /// A node that belongs to the cluster describes itself anew.
     Update { node: Node },
-    /// A node is to hold nothing any more. Refused where the others are too few for all replicas, unless forced.
+    /// A node is to hold nothing any more. Refused where the others are too few for all replicas, unless forced. A forced one also
+    /// gives up replicas for which the others have no room.
     Leave { node: NodeId, force: bool },
     /// Takes a `Leave` back.
     Stay { node: NodeId },

@@ -11,20 +11,26 @@
 //! [`MetaCommand::Allot`]: crate::meta::MetaCommand::Allot
 
 mod forecast;
+mod leader_load;
 mod leaders;
 mod preference;
 mod propose;
+mod room;
 mod shares;
 mod steps;
+mod usage;
 mod wishes;
 
 pub use forecast::{
-    forecast, Forecast, ForecastRefused, Holds, Move, PlannedChange, FORECAST_NODES_MAX,
+    forecast, Forecast, ForecastRefused, Holds, MemoryForecast, Move, PlannedChange,
+    FORECAST_NODES_MAX,
 };
 pub use preference::{LeaderPreference, PreferredWriter};
 pub use propose::{propose, Candidate};
-pub use steps::plan;
-pub use wishes::{rebalance, wishes};
+pub use room::{Reservation, Reservations, Shortage, FILL_PERCENT_MAX};
+pub use steps::{plan, plan_with_reservations};
+pub use usage::{Capacity, Footprint, Limit, LoadRange, Resource, ShardFigures, Usage};
+pub use wishes::{rebalance, wishes, wishes_and_shortage};
 
 use crate::topology::{Members, Topology};
 use crate::types::{Epoch, ReplicaId, ShardId};
@@ -44,6 +50,8 @@ pub struct Observed {
     pub followers_only: BTreeSet<NodeId>,
     /// Nodes that should lead before others.
     pub preference: LeaderPreference,
+    /// `None` in a cluster whose nodes do not report it: replicas and leaders are then balanced by count, without limits.
+    pub usage: Option<Usage>,
 }
 
 /// A group as its leader sees it.
@@ -191,6 +199,7 @@ struct Health<'a> {
     given_up: Vec<NodeId>,
     followers_only: &'a BTreeSet<NodeId>,
     preference: &'a LeaderPreference,
+    usage: Option<&'a Usage>,
 }
 
 impl<'a> Health<'a> {
@@ -218,6 +227,7 @@ impl<'a> Health<'a> {
             given_up,
             followers_only: &observed.followers_only,
             preference: &observed.preference,
+            usage: observed.usage.as_ref(),
         }
     }
 

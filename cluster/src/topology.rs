@@ -2,6 +2,7 @@
 //! functions of the whole cluster. Every node keeps a copy. It changes through `meta` alone, and knows nothing of
 //! how it travels.
 
+mod capacity;
 mod check;
 mod leaders;
 mod node;

@@ -50,6 +50,17 @@ groups:
             partitioned. `ringfort status` lists these nodes. Restart them. If they are permanently lost, run `ringfort
             recover` to continue without them.
 
+      - alert: RingfortShardsWithoutRoom
+        expr: max by (job) (ringfort_shards_without_room) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "no node has room for a replica of {{ $value }} shards"
+          description: >-
+            These shards stay under-replicated, or cannot leave a draining node, because a copy would take the other nodes
+            too close to a memory limit or fill their disks. `ringfort status` says what to add.
+
       - alert: RingfortCopiesBehind
         expr: sum by (job) (ringfort_copies_behind) > 0
         for: 10m

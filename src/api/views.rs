@@ -27,6 +27,8 @@ pub struct ClusterView {
     pub shards_without_leader: u32,
     /// Under-replicated shards: those with fewer live, caught-up voters than desired.
     pub shards_short: u32,
+    /// Shards that need a replica for which no node has the memory or the disk space.
+    pub shards_without_room: u32,
     pub moves: MovesView,
     /// The split in progress. Omitted if there is none.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -135,6 +137,10 @@ pub struct NodeView {
     /// Memory used by the process, and by its keys.
     pub memory_bytes: u64,
     pub data_bytes: u64,
+    /// Its `maxmemory`; null if it has none, or that is unknown.
+    pub memory_limit_bytes: Option<u64>,
+    /// Free space for its data directory; null if it stores no data there, or that is unknown.
+    pub disk_free_bytes: Option<u64>,
     pub ops_per_sec: u64,
     pub clients: u32,
     /// Recent 99th percentile latency of client commands; null if unknown.
@@ -228,8 +234,13 @@ pub struct PlanView {
     pub bytes_per_sec: u64,
     pub seconds: u64,
     pub nodes: Vec<ShareView>,
-    /// Why the change would be refused.
+    /// Why the change would be refused. If that is a lack of room, `nodes` shows what the nodes would
+    /// have to hold.
     pub refused: Option<String>,
+    /// Shards that would need a replica for which no node has room.
+    pub shards_without_room: u32,
+    /// What they would lack, and what to add. Null if the change would be refused.
+    pub warning: Option<String>,
 }
 
 /// A replica that would be created, or removed if `to` is null.
@@ -253,6 +264,13 @@ pub struct ShareView {
     pub holds_after: u32,
     pub bytes_before: u64,
     pub bytes_after: u64,
+    /// Its `maxmemory`, and what counts against that. Null if it has no limit. A new node is assumed
+    /// to have as much for its weight as the others.
+    pub memory_limit_bytes: Option<u64>,
+    pub memory_before_bytes: Option<u64>,
+    pub memory_after_bytes: Option<u64>,
+    /// What it would evict to make room.
+    pub evicted_bytes: u64,
 }
 
 /// The request was accepted.

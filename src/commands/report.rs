@@ -461,6 +461,8 @@ pub struct WorkerReport {
     pub copies_behind: u64,
     /// 1 on the meta leader while the shard leaders follow one node's writes.
     pub leaders_on_writer: u64,
+    /// On the meta leader: shards that lack a replica for which no node has room.
+    pub shards_without_room: u64,
     /// Followers that hold a read lease.
     pub read_leases: u64,
     /// Of the running pass of defragmentation, 0 without one: its share of the worker's time, and its age.

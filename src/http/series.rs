@@ -137,6 +137,7 @@ pub(super) static SINGLE: &[Single] = &[
     ("ringfort_workers", Gauge, "Worker threads", |p| p.report.workers.len() as f64),
     ("ringfort_shards_led", Gauge, "Shards that this node leads", |p| sum(p, |w| w.shards_led)),
     ("ringfort_leaders_on_writer", Gauge, "1 on the meta group leader while the shard leaders are kept on a node that receives nearly all writes; otherwise 0", |p| sum(p, |w| w.leaders_on_writer)),
+    ("ringfort_shards_without_room", Gauge, "On the meta group leader, shards that need a replica for which no node has the memory or disk space; otherwise 0", |p| sum(p, |w| w.shards_without_room)),
     ("ringfort_plain_port_writes", Counter, "Writes that this node received outside the cluster port; leaders move to a node that receives nearly all", |p| p.report.totals.plain_port_writes as f64),
     ("ringfort_shards_voting", Gauge, "Voting replicas on this node", |p| sum(p, |w| w.shards_voting)),
     ("ringfort_shards_learning", Gauge, "Non-voting replicas on this node, usually catching up", |p| sum(p, |w| w.shards_learning)),

@@ -207,7 +207,7 @@ settings! {
     Masteruser: "masteruser", SettingKind::Text, "", Live, Cluster, "User for authenticating to the replication source; none: default.";
     Masterauth: "masterauth", SettingKind::Secret, "", Live, Cluster, "Password for the replication source; empty: none.";
     Zone: "zone", word(ZONE_BYTES_MAX), "", Startup, Cluster, "Failure domain of this node. Replicas are spread across zones; none: the node is its own failure domain.";
-    Weight: "weight", int(1, 65535), "100", Startup, Cluster, "Capacity of this node relative to the others.";
+    Weight: "weight", int(1, 65535), "100", Startup, Cluster, "Capacity of this node relative to the others. If it is not set, and the cluster was created by this version or a later one, it follows maxmemory.";
     LeadersFollowWrites: "leaders-follow-writes", SettingKind::Bool, "yes", Live, Cluster, "Move the shard leaders to a node that receives nearly all writes, so that it need not forward them. CONFIG SET applies to all nodes.";
     LeaderZone: "leader-zone", word(ZONE_BYTES_MAX), "", Live, Cluster, "Zone in which the shard leaders stay while one of its nodes is up; none: any zone. CONFIG SET applies to all nodes.";
     ReplaceAfter: "replace-after", seconds(5, 30 * 86_400), "5m", Live, Cluster, "How long a node must be down before its replicas are rebuilt on other nodes, if there is room. The value on the meta group leader applies.";

@@ -1,6 +1,7 @@
 //! Several nodes: bootstrap, failures, restarts, settings and the operator's commands.
 
 mod cache;
+mod capacity;
 mod cluster_port;
 mod cluster_settings;
 mod failover;

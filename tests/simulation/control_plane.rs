@@ -8,8 +8,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use ringfort::node::{look_at_wall_clock, monotonic_clock};
-use ringfort_cluster::controller::{Controller, ControllerAction, NodeReport, Order};
+use ringfort_cluster::controller::{Controller, ControllerAction, NodeReport, NodeUsage, Order};
 use ringfort_cluster::meta::MetaCommand;
+use ringfort_cluster::placement::Reservation;
 use ringfort_cluster::sim::Micros;
 use ringfort_cluster::topology::Node;
 use ringfort_cluster::{Epoch, NodeId, Term, Topology};
@@ -29,7 +30,7 @@ const REPORT_US_MAX: Micros = 700 * MILLISECOND;
 /// `is_relayed`: a node that is not the leader has passed it on, and no other will.
 pub enum ControlMessage {
     Report {
-        report: Box<NodeReport>,
+        report: Box<(NodeReport, NodeUsage)>,
         is_relayed: bool,
     },
     Propose {
@@ -37,6 +38,7 @@ pub enum ControlMessage {
         is_relayed: bool,
     },
     Order(Order),
+    Reserve(Vec<Reservation>),
     Topology(Arc<Topology>),
     /// The leader has taken a report.
     Taken {
@@ -74,7 +76,7 @@ impl Process {
         if self.is_shutting_down {
             return;
         }
-        let report = self.report();
+        let report = (self.report(), self.usage());
         if self.is_removed() || self.meta_term().is_none() {
             self.control.controller = None;
             // The server turns to other nodes when the leader does not answer. Here some reports
@@ -89,7 +91,11 @@ impl Process {
         self.shared.users.confirm();
         self.spread_topology(context);
         let (_, controller) = self.control.controller.as_mut().expect("it leads");
-        for action in controller.tick(monotonic_clock(), &topology) {
+        let actions = controller.tick(monotonic_clock(), &topology);
+        for (node, reservations) in controller.reservations_due(monotonic_clock()) {
+            context.send_control(machine, node, ControlMessage::Reserve(reservations));
+        }
+        for action in actions {
             match action {
                 ControllerAction::Propose(command) => self.propose(&command, context),
                 ControllerAction::Order(order) => {
@@ -100,7 +106,7 @@ impl Process {
     }
 
     /// As the leader of the meta group.
-    fn take_report(&mut self, report: NodeReport, context: &Context) {
+    fn take_report(&mut self, (report, usage): (NodeReport, NodeUsage), context: &Context) {
         let term = self.meta_term().expect("it leads");
         let control = &mut self.control;
         if control.controller.as_ref().is_none_or(|it| it.0 != term) {
@@ -110,7 +116,9 @@ impl Process {
         }
         control.users.known.insert(report.node.id, report.epoch);
         let (_, controller) = control.controller.as_mut().expect("it was just made");
+        let node = report.node.id;
         controller.heard(report, monotonic_clock());
+        controller.heard_usage(node, usage);
     }
 
     /// Sends the topology to the nodes that have reported an older one.
@@ -143,15 +151,15 @@ impl Process {
                 let at = context.now();
                 context.send_control(
                     machine,
-                    report.node.id,
+                    report.0.node.id,
                     ControlMessage::Taken { at, topology },
                 );
             }
             ControlMessage::Report { report, is_relayed } => {
-                if report.epoch < topology.epoch {
+                if report.0.epoch < topology.epoch {
                     context.send_control(
                         machine,
-                        report.node.id,
+                        report.0.node.id,
                         ControlMessage::Topology(topology),
                     );
                 }
@@ -190,6 +198,7 @@ impl Process {
                     );
                 }
             }
+            ControlMessage::Reserve(reservations) => self.reserve_room(reservations.clone()),
             ControlMessage::Order(order) => _ = self.obey(order, context),
             ControlMessage::ChangeUsers { request, origin } => {
                 self.begin_user_change(request, *origin, context);

@@ -214,6 +214,16 @@ impl Process {
         }
     }
 
+    /// The simulated disks have no size that placement could respect.
+    pub fn usage(&self) -> ringfort_cluster::controller::NodeUsage {
+        let parts = self.workers.iter().map(|worker| worker.lock().usage());
+        ringfort::node::node_usage(&self.shared, parts.collect(), &Default::default())
+    }
+
+    pub fn reserve_room(&self, reservations: Vec<ringfort_cluster::placement::Reservation>) {
+        self.workers[0].lock().reserve_room(reservations);
+    }
+
     /// The outcome shows in the topology.
     pub fn propose(&mut self, command: &MetaCommand, context: &mut Context) {
         context.log(|| format!("proposed to the meta group: {command:?}"));

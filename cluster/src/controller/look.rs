@@ -1,6 +1,7 @@
 //! What a decision of the steward rests on, so that it is not made again while all of that is as it was. With many nodes a report comes
 //! every millisecond, and nearly none says anything new. Decides nothing.
 
+use super::capacity::Measured;
 use super::{Controller, ControllerAction, NodeReport, Seen};
 use crate::placement::{counted_on, given_up, LeaderPreference, Observed};
 use crate::topology::Topology;
@@ -29,6 +30,7 @@ pub(super) struct Look {
 pub(super) struct Decided {
     /// Upon what.
     pub look: Look,
+    pub measured: Measured,
     pub seen: Seen,
     pub actions: Vec<ControllerAction>,
     /// There is nothing more to move.
@@ -57,7 +59,7 @@ impl Controller {
 }
 
 impl NodeReport {
-    /// Whether the same follows from another report: loads count only through the leader preference, and of sizes only whether they are small.
+    /// Whether the same follows from another report: sizes and loads are [`Measured`] at intervals instead.
     pub(super) fn decides_as(&self, other: &Self) -> bool {
         let same_groups = || {
             let mut pairs = self.groups.iter().zip(&other.groups);

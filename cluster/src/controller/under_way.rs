@@ -8,8 +8,9 @@ use crate::NodeId;
 use std::collections::BTreeMap;
 
 /// What a proposal is about: of each there is one at a time.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum About {
+    Item(String),
     Node(NodeId),
     Group(ShardId),
     Lost(ShardId, crate::ReplicaId),
@@ -83,6 +84,7 @@ impl UnderWay {
 fn about(command: &MetaCommand) -> Option<About> {
     match command {
         MetaCommand::Update { node } => Some(About::Node(node.id)),
+        MetaCommand::SetItem { name, .. } => Some(About::Item(name.clone())),
         MetaCommand::RaiseSemantics { .. } => Some(About::Semantics),
         MetaCommand::MarkLost { shard, replica } => Some(About::Lost(*shard, *replica)),
         MetaCommand::Allot { shard, .. } | MetaCommand::RecordMembership { shard, .. } => {

@@ -16,8 +16,11 @@ pub const USAGE_SINCE: u32 = crate::SPLITS_SINCE as u32;
 pub struct NodeUsage {
     /// `maxmemory`.
     pub memory_limit_bytes: Option<u64>,
-    /// What counts against `maxmemory`.
+    /// What counts against `maxmemory`, and the part of that which belongs to no replica.
     pub memory_used_bytes: u64,
+    pub memory_base_bytes: u64,
+    /// The node was started without a `weight`.
+    pub has_default_weight: bool,
     /// `None` if the node stores no data on disk.
     pub disk: Option<DiskUsage>,
     /// The databases that have a quota, and its bytes.
@@ -98,6 +101,10 @@ impl Controller {
     /// [`Controller::heard`].
     pub fn heard_usage(&mut self, node: NodeId, usage: NodeUsage) {
         if let Some(heard) = self.reports.get_mut(&node) {
+            let before = heard.usage.as_ref().map(|it| it.memory_limit_bytes);
+            if before.is_some_and(|limit| limit != usage.memory_limit_bytes) {
+                self.capacity.limit_changed_at = Some(heard.at);
+            }
             heard.usage = Some(usage);
         }
     }

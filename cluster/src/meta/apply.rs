@@ -166,7 +166,7 @@ impl Topology {
 
     fn leave(&mut self, id: NodeId, force: bool) -> ApplyResult {
         if self.node(id)?.draining {
-            return Ok(false);
+            return Ok(force && self.set_drain_forced(id, true));
         }
         let left = self.staying().filter(|node| node.id != id).count();
         let needed = usize::from(self.replicas).min(left + 1);
@@ -178,11 +178,13 @@ impl Topology {
             }
             _ => {}
         }
+        self.set_drain_forced(id, force);
         Ok(self.set_draining(id, true))
     }
 
     fn stay(&mut self, id: NodeId) -> ApplyResult {
         let draining = self.node(id)?.draining;
+        self.set_drain_forced(id, false);
         Ok(draining && self.set_draining(id, false))
     }
 
@@ -211,6 +213,7 @@ impl Topology {
     /// Never let in again.
     pub(super) fn note_removed(&mut self, id: NodeId) {
         self.nodes.remove(&id);
+        self.forget_capacity(id);
         if self.removed.len() >= NODES_REMOVED_MAX {
             let oldest = self.removed.iter().min_by_key(|&(_, epoch)| epoch);
             if let Some(oldest) = oldest.map(|(&id, _)| id) {

@@ -1,7 +1,10 @@
 //! What would move if nodes came or one went, told before anything moves. Pure: it decides on a copy of the topology what the placement
 //! would decide, and compares. Knows nothing of how long it takes, nor of the steps on the way.
 
-use super::{wishes, Observed, PlacementLimits};
+use super::room::Ledger;
+use super::{
+    wishes_and_shortage, Capacity, Limit, Observed, PlacementLimits, Resource, Shortage, Usage,
+};
 use crate::meta::{MetaCommand, MetaError};
 use crate::topology::{Node, NodePorts, Topology};
 use crate::types::ShardId;
@@ -13,6 +16,9 @@ pub const FORECAST_NODES_MAX: usize = 64;
 
 /// Of this number and the node's place in the list its id is made: like a drawn one, it tells nothing of its order on the ring.
 const NEW_ID: u128 = 0x9E37_79B9_7F4A_7C15_F39C_C060_5CED_C835;
+
+/// How often the placement is asked until it has nothing more to change. Each time it does a bounded amount of work.
+const DECISIONS_MAX: usize = 8;
 
 /// What an operator thinks of doing.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,6 +48,15 @@ pub struct Holds {
     pub bytes: u64,
 }
 
+/// What counts against a node's `maxmemory`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct MemoryForecast {
+    pub limit_bytes: u64,
+    pub used_bytes: u64,
+    /// What it would evict to stay within the limit.
+    pub evicted_bytes: u64,
+}
+
 /// Why a change would not be made.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ForecastRefused {
@@ -49,6 +64,9 @@ pub enum ForecastRefused {
     Meta(#[from] MetaError),
     #[error("{0} nodes are too many for one forecast; the limit is {FORECAST_NODES_MAX}")]
     TooMany(usize),
+    /// The forecast shows what the other nodes would have to hold.
+    #[error("the other nodes have no room for its replicas")]
+    NoRoom,
 }
 
 /// What would happen.
@@ -63,7 +81,12 @@ pub struct Forecast {
     /// What every node holds now, or will when all is done that is decided already.
     pub holds_before: BTreeMap<NodeId, Holds>,
     pub holds_after: BTreeMap<NodeId, Holds>,
-    /// Why nothing of it would happen. The rest is as if nothing were done then.
+    /// For the nodes that have a limit. New nodes are taken to have as much for their weight as the others.
+    pub memory_before: BTreeMap<NodeId, MemoryForecast>,
+    pub memory_after: BTreeMap<NodeId, MemoryForecast>,
+    /// The replicas for which there would be no room.
+    pub shortage: Shortage,
+    /// Why nothing of it would happen. Unless that is a lack of room, the rest is as if nothing were done.
     pub refused: Option<ForecastRefused>,
 }
 
@@ -86,6 +109,7 @@ impl Forecast {
 ///
 /// `bytes` is the size of each shard and `leaders` the node that leads it, as far as they are known. `given_up` are the nodes that have
 /// been silent for so long that they are being replaced ([`Controller::given_up`](crate::steward::Steward::given_up)): nothing goes there.
+/// Without `usage`, all shards count the same and nodes have no limits.
 #[must_use]
 pub fn forecast(
     topology: &Topology,
@@ -93,55 +117,179 @@ pub fn forecast(
     bytes: &BTreeMap<ShardId, u64>,
     leaders: &BTreeMap<ShardId, NodeId>,
     given_up: &BTreeSet<NodeId>,
+    usage: Option<&Usage>,
 ) -> Forecast {
-    let mut before = topology.clone();
-    decide(&mut before, given_up);
+    let mut before = Trial {
+        topology: Topology {
+            splitting: None,
+            ..topology.clone()
+        },
+        usage: usage.map(|usage| Usage {
+            is_load_sustained: false,
+            is_provisional: false,
+            ..usage.clone()
+        }),
+        given_up,
+        new_nodes: Vec::new(),
+        shortage: Shortage::default(),
+    };
+    before.decide();
     let mut after = before.clone();
-    let mut new_nodes = Vec::new();
-    let refused = make(change, &mut after, &mut new_nodes, given_up).err();
-    if refused.is_some() {
-        after = before.clone();
-        new_nodes.clear();
+    let refused = after.make(change).err();
+    match refused {
+        None => {}
+        Some(ForecastRefused::NoRoom) => after.decide_without_limits(),
+        Some(_) => after = before.clone(),
     }
     let size = |shard: ShardId| bytes.get(&shard).copied().unwrap_or(0);
     Forecast {
-        moves: moves(&before, &after, size),
-        leaders: leaders_that_go(&after, leaders),
-        holds_before: holds(&before, size),
-        holds_after: holds(&after, size),
-        new_nodes,
+        moves: moves(&before.topology, &after.topology, size),
+        leaders: leaders_that_go(&after.topology, leaders),
+        holds_before: holds(&before.topology, size),
+        holds_after: holds(&after.topology, size),
+        memory_before: before.memory(),
+        memory_after: after.memory(),
+        shortage: after.shortage,
+        new_nodes: after.new_nodes,
         refused,
     }
 }
 
-/// Makes the change on a copy of the topology.
-fn make(
-    change: &PlannedChange,
-    topology: &mut Topology,
-    new_nodes: &mut Vec<NodeId>,
-    given_up: &BTreeSet<NodeId>,
-) -> Result<(), ForecastRefused> {
-    match change {
-        PlannedChange::Remove { node, force } => {
-            let (node, force) = (*node, *force);
-            topology.apply(&MetaCommand::Leave { node, force })?;
-            decide(topology, given_up);
-        }
-        PlannedChange::Add { nodes } if nodes.len() > FORECAST_NODES_MAX => {
-            return Err(ForecastRefused::TooMany(nodes.len()));
-        }
-        PlannedChange::Add { nodes } => {
-            for (weight, zone) in nodes {
-                let node = newcomer(topology, *weight, zone);
-                new_nodes.push(node.id);
-                let cluster_id = None;
-                topology.apply(&MetaCommand::Join { cluster_id, node })?;
-                // Each is decided about before the next comes, as it is when operators start them.
-                decide(topology, given_up);
+/// A copy of the cluster to try a change on.
+#[derive(Clone)]
+struct Trial<'a> {
+    topology: Topology,
+    usage: Option<Usage>,
+    given_up: &'a BTreeSet<NodeId>,
+    new_nodes: Vec<NodeId>,
+    /// As of the last decision.
+    shortage: Shortage,
+}
+
+impl Trial<'_> {
+    fn make(&mut self, change: &PlannedChange) -> Result<(), ForecastRefused> {
+        match change {
+            &PlannedChange::Remove { node, force } => {
+                self.topology.apply(&MetaCommand::Leave { node, force })?;
+                self.decide();
+                if shards(&self.topology).any(|(_, nodes)| nodes.contains(&node)) {
+                    return Err(ForecastRefused::NoRoom);
+                }
+            }
+            PlannedChange::Add { nodes } if nodes.len() > FORECAST_NODES_MAX => {
+                return Err(ForecastRefused::TooMany(nodes.len()));
+            }
+            PlannedChange::Add { nodes } => {
+                for (weight, zone) in nodes {
+                    let node = newcomer(&self.topology, *weight, zone);
+                    self.new_nodes.push(node.id);
+                    if let Some(usage) = &mut self.usage {
+                        let capacity = typical_capacity(&self.topology, usage, *weight);
+                        usage.nodes.insert(node.id, capacity);
+                    }
+                    let cluster_id = None;
+                    self.topology
+                        .apply(&MetaCommand::Join { cluster_id, node })?;
+                    // Each is decided about before the next comes, as it is when operators start them.
+                    self.decide();
+                }
             }
         }
+        Ok(())
     }
-    Ok(())
+
+    /// Decides what the leader of the meta group would.
+    fn decide(&mut self) {
+        let silent = |id: &NodeId| {
+            (
+                *id,
+                if self.given_up.contains(id) {
+                    u64::MAX
+                } else {
+                    0
+                },
+            )
+        };
+        let observed = Observed {
+            silent_ticks: self.topology.nodes.keys().map(silent).collect(),
+            usage: self.usage.take(),
+            ..Observed::default()
+        };
+        let limits = PlacementLimits::default();
+        for _ in 0..DECISIONS_MAX {
+            let commands;
+            (commands, self.shortage) =
+                wishes_and_shortage(&self.topology, &observed, &limits, false);
+            for command in &commands {
+                // What is wished is sound: it names nodes and groups of this very topology.
+                let applied = self.topology.apply(command);
+                debug_assert!(applied.is_ok(), "{applied:?}");
+            }
+            if commands.is_empty() {
+                break;
+            }
+        }
+        self.usage = observed.usage;
+    }
+
+    /// Places the replicas for which there is no room too.
+    fn decide_without_limits(&mut self) {
+        let (usage, shortage) = (self.usage.clone(), self.shortage.clone());
+        let nodes = self.usage.iter_mut().flat_map(|it| it.nodes.values_mut());
+        nodes.for_each(|capacity| capacity.limits.clear());
+        self.decide();
+        (self.usage, self.shortage) = (usage, shortage);
+    }
+
+    /// Once every shard is where it is wished.
+    fn memory(&self) -> BTreeMap<NodeId, MemoryForecast> {
+        let Some(usage) = &self.usage else {
+            return BTreeMap::new();
+        };
+        let mut ledger = Ledger::empty(usage);
+        for (shard, nodes) in shards(&self.topology) {
+            nodes.into_iter().for_each(|node| ledger.add(node, shard));
+        }
+        let of_node = |&node: &NodeId| {
+            let mut accounts = ledger.accounts(node).iter();
+            let account = accounts.find(|it| it.limit.resource == Resource::Memory)?;
+            let (limit_bytes, total) = (account.limit.bytes, account.total);
+            let used_bytes = total.bytes.min(limit_bytes).max(total.pinned_bytes);
+            let evicted_bytes = total.bytes - used_bytes;
+            Some((
+                node,
+                MemoryForecast {
+                    limit_bytes,
+                    used_bytes,
+                    evicted_bytes,
+                },
+            ))
+        };
+        self.topology.nodes.keys().filter_map(of_node).collect()
+    }
+}
+
+/// The memory limit and the quotas of the median node, scaled to `weight`, on a disk that is large enough.
+fn typical_capacity(topology: &Topology, usage: &Usage, weight: u16) -> Capacity {
+    let scaled = |node: &Node| {
+        let limits = usage.nodes.get(&node.id)?.limits.iter();
+        let scale = f64::from(weight) / f64::from(topology.weight_of(node));
+        let limits = limits
+            .filter(|it| it.resource != Resource::Disk)
+            .map(|it| Limit {
+                bytes: (it.bytes as f64 * scale) as u64,
+                used_bytes: it.base_bytes,
+                ..*it
+            });
+        Some(Capacity {
+            limits: limits.collect(),
+            awaited: Vec::new(),
+        })
+    };
+    let mut all: Vec<Capacity> = topology.nodes.values().filter_map(scaled).collect();
+    all.sort_by_key(|it| it.limit(Resource::Memory).map_or(u64::MAX, |it| it.bytes));
+    let median = all.len() / 2;
+    all.into_iter().nth(median).unwrap_or_default()
 }
 
 /// A node under an id and an address that nobody has.
@@ -157,20 +305,6 @@ fn newcomer(topology: &Topology, weight: u16, zone: &str) -> Node {
         zone: zone.to_owned(),
         semantics: topology.semantics,
         ..Node::new(id, format!("new-{id}"), NodePorts::default())
-    }
-}
-
-/// Decides what the leader of the meta group would.
-fn decide(topology: &mut Topology, given_up: &BTreeSet<NodeId>) {
-    let silent = |id: &NodeId| (*id, if given_up.contains(id) { u64::MAX } else { 0 });
-    let observed = Observed {
-        silent_ticks: topology.nodes.keys().map(silent).collect(),
-        ..Observed::default()
-    };
-    for command in wishes(topology, &observed, &PlacementLimits::default()) {
-        // What is wished is sound: it names nodes and groups of this very topology.
-        let applied = topology.apply(&command);
-        debug_assert!(applied.is_ok(), "{applied:?}");
     }
 }
 

@@ -1,8 +1,9 @@
-//! Spreads leaders over nodes by weight. Sticky: a leader moves only when that clearly evens things out, so that it never
+//! Spreads leaders over nodes by weight: their load first, then their number. Sticky: a leader moves only when that clearly evens things out, so that it never
 //! moves back.
 
+use super::leader_load::spread_load;
 use super::steps::ObservedGroup;
-use super::{Health, PlacementLimits, PlacementStep};
+use super::{Health, LoadRange, PlacementLimits, PlacementStep, ShardFigures};
 use crate::topology::META_GROUP;
 use crate::types::{ReplicaId, ShardId};
 use crate::NodeId;
@@ -12,31 +13,51 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 /// From so many of the nodes that lead too much a chain of transfers is looked for.
 const CHAIN_BEGINNINGS_MAX: usize = 8;
 
-/// How many shards each node leads. The meta group does not count: it is no load.
-pub(super) struct LeaderCounts {
+/// Leaders move off a node that leads this many percent of its share of the load.
+const OVERLOADED_PERCENT: u64 = 120;
+/// A transfer that only evens out the counts may take a node up to this many.
+const BEARABLE_PERCENT: u64 = 105;
+/// Commands per second beyond a node's share that are too few to matter.
+const EXCESS_LOAD_MIN: u64 = 100;
+/// A shard with less than this part of the mean load is led anywhere, and one with twice as much is worth a transfer.
+const QUIET_PART: u64 = 8;
+
+/// How many shards each node leads, and their load. The meta group does not count: it is no load.
+pub(super) struct LeaderCounts<'a> {
+    /// By shard. Empty if the load is unknown.
+    figures: &'a [ShardFigures],
+    /// Of all groups that are led.
+    load: u64,
+    /// Every shard has a leader that stays for now, so the loads are all accounted for.
+    is_steady: bool,
     nodes: BTreeMap<NodeId, Leads>,
     /// Of all groups that are led.
     shards: u64,
-    /// Of all nodes that stay.
+    /// Of all nodes that stay, and of those of them that are alive.
     weight: u64,
+    live_weight: u64,
 }
 
 #[derive(Clone)]
 struct Leads {
     shards: u64,
+    load: LoadRange,
     weight: u64,
     staying: bool,
     /// It could take from others now.
     alive: bool,
 }
 
-impl LeaderCounts {
-    pub fn count(groups: &[ObservedGroup], health: &Health) -> Self {
+impl<'a> LeaderCounts<'a> {
+    pub fn count(groups: &[ObservedGroup], health: &Health<'a>) -> Self {
+        let figures = health.usage.map_or(&[][..], |usage| &usage.shards);
+        let load_of = |shard: ShardId| figures.get(shard.as_usize()).map(|it| it.load);
         let mut nodes: BTreeMap<NodeId, Leads> = (health.topology.nodes.values())
             .map(|node| {
                 let leads = Leads {
                     shards: 0,
-                    weight: u64::from(node.weight.max(1)),
+                    load: LoadRange::default(),
+                    weight: u64::from(health.topology.weight_of(node)),
                     staying: !node.draining && health.may_lead(node.id),
                     alive: health.is_alive(node.id),
                 };
@@ -52,10 +73,20 @@ impl LeaderCounts {
                 (group.sender().filter(stays)).and_then(|node| nodes.get_mut(&node))
             {
                 leads.shards += 1;
+                leads.load = leads.load.plus(load_of(group.shard).unwrap_or_default());
             }
         }
         let staying = nodes.values().filter(|leads| leads.staying);
+        let counted: u64 = nodes.values().map(|leads| leads.shards).sum();
         Self {
+            figures,
+            load: nodes.values().map(|leads| leads.load.mean()).sum(),
+            is_steady: counted == figures.len() as u64 && groups.iter().all(|it| !it.seen.changing),
+            live_weight: staying
+                .clone()
+                .filter(|it| it.alive)
+                .map(|it| it.weight)
+                .sum(),
             weight: staying.map(|leads| leads.weight).sum(),
             shards,
             nodes,
@@ -74,7 +105,9 @@ impl LeaderCounts {
                 part.nodes.insert(node, leads.clone());
             } else {
                 part.shards = part.shards.saturating_sub(leads.shards);
+                part.load = part.load.saturating_sub(leads.load.mean());
                 part.weight -= leads.weight * u64::from(leads.staying);
+                part.live_weight -= leads.weight * u64::from(leads.staying && leads.alive);
             }
         }
         (!part.nodes.is_empty()).then_some(part)
@@ -92,12 +125,76 @@ impl LeaderCounts {
         if shard == META_GROUP {
             return;
         }
+        let load = self.load_of(shard);
         if let Some(leads) = from.and_then(|node| self.nodes.get_mut(&node)) {
             leads.shards = leads.shards.saturating_sub(1);
+            leads.load = leads.load.minus(load);
         }
         if let Some(leads) = to.and_then(|node| self.nodes.get_mut(&node)) {
             leads.shards += 1;
+            leads.load = leads.load.plus(load);
         }
+    }
+
+    pub fn load_of(&self, shard: ShardId) -> LoadRange {
+        let figures = self.figures.get(shard.as_usize());
+        figures.map(|it| it.load).unwrap_or_default()
+    }
+
+    /// The load that a node leads for its weight, for comparison.
+    pub fn heat(&self, node: NodeId) -> u64 {
+        let leads = self.nodes.get(&node);
+        leads.map_or(u64::MAX, |it| heat(it.load.mean(), it))
+    }
+
+    /// A node's share of the load. Nodes that are down have none.
+    fn fair_load(&self, leads: &Leads) -> u64 {
+        let share = u128::from(self.load) * u128::from(leads.weight);
+        (share / u128::from(self.live_weight.max(1))) as u64
+    }
+
+    pub fn is_overloaded(&self, node: NodeId) -> bool {
+        self.nodes.get(&node).is_some_and(|leads| {
+            let (load, fair) = (leads.load.mean(), self.fair_load(leads));
+            load > (fair * OVERLOADED_PERCENT / 100).max(fair + 2 * EXCESS_LOAD_MIN)
+        })
+    }
+
+    fn quiet_load(&self) -> u64 {
+        self.load / self.shards.max(1) / QUIET_PART
+    }
+
+    pub fn is_worth_moving(&self, shard: ShardId) -> bool {
+        self.load_of(shard).mean() > 2 * self.quiet_load()
+    }
+
+    /// Whether the transfer of a shard clearly evens out the load of two nodes.
+    pub fn evens_out_load(&self, shard: ShardId, from: NodeId, to: NodeId) -> bool {
+        let both = self.nodes.get(&from).zip(self.nodes.get(&to));
+        both.is_some_and(|(from, to)| {
+            let load = self.load_of(shard);
+            to.staying && load.evens_out((from.load, from.weight), (to.load, to.weight))
+        })
+    }
+
+    /// Whether a node may take a shard, and perhaps pass on another, to relieve `giver` of a leadership. If not, the balance by load
+    /// would take it away again.
+    fn can_bear(
+        &self,
+        node: NodeId,
+        taken: ShardId,
+        given: Option<ShardId>,
+        giver: NodeId,
+    ) -> bool {
+        let given = given.map_or(0, |shard| self.load_of(shard).mean());
+        let gained = self.load_of(taken).mean().saturating_sub(given);
+        self.nodes.get(&node).is_some_and(|leads| {
+            let (load, fair) = (leads.load.mean() + gained, self.fair_load(leads));
+            gained <= self.quiet_load()
+                || load <= (fair * BEARABLE_PERCENT / 100).max(fair + EXCESS_LOAD_MIN)
+                || heat(load, leads) < self.heat(giver)
+                || !self.is_staying(giver)
+        })
     }
 
     fn is_staying(&self, node: NodeId) -> bool {
@@ -150,6 +247,10 @@ impl LeaderCounts {
     }
 }
 
+fn heat(load: u64, leads: &Leads) -> u64 {
+    load.saturating_mul(1 << 16) / leads.weight
+}
+
 /// Transfers that balance the leaders of groups for which there is nothing else to do. Only when that is so for all groups, leaders move over
 /// nodes in between too.
 pub(super) fn balance(
@@ -159,11 +260,21 @@ pub(super) fn balance(
     is_at_rest: bool,
     limits: &PlacementLimits,
 ) -> Vec<PlacementStep> {
-    let mut steps = Vec::new();
-    let slack = led.even_split() * limits.leader_slack_percent / 100;
-    let mut givers = led.givers(slack);
     let movable =
         |group: &&&ObservedGroup| group.shard != META_GROUP && !held.contains(&group.shard);
+    let mut steps = Vec::new();
+    if led.is_steady && led.nodes.keys().any(|node| led.is_overloaded(*node)) {
+        steps = spread_load(
+            idle.iter().filter(movable).copied().collect(),
+            led,
+            limits.transfers_max,
+        );
+        if !steps.is_empty() {
+            return steps;
+        }
+    }
+    let slack = led.even_split() * limits.leader_slack_percent / 100;
+    let mut givers = led.givers(slack);
     for group in idle.iter().filter(movable) {
         if givers.is_empty() || steps.len() >= limits.transfers_max {
             break;
@@ -173,6 +284,7 @@ pub(super) fn balance(
         };
         let best = (takers(group).into_iter())
             .filter(|&(node, _)| led.is_better(from, node, slack))
+            .filter(|&(node, _)| led.can_bear(node, group.shard, None, from))
             .min_by_key(|&(node, id)| (led.fullness(node), id));
         if let Some((node, to)) = best {
             led.moved(group.shard, Some(from), Some(node));
@@ -227,13 +339,21 @@ fn chain(
     let mut queue = VecDeque::from([from]);
     while let Some(node) = queue.pop_front() {
         for group in by_leader.get(&node).into_iter().flatten() {
+            let shard = group.shard;
+            let taken = came.get(&node).map(|(_, step)| step.shard());
+            if taken.is_some_and(|taken| !led.can_bear(node, taken, Some(shard), from)) {
+                continue;
+            }
             for (next, to) in takers(group) {
+                let is_end = led.evens_out(from, next, slack);
+                if is_end && !led.can_bear(next, shard, None, from) {
+                    continue;
+                }
                 if next == from || !led.is_staying(next) || !seen.insert(next) {
                     continue;
                 }
-                let shard = group.shard;
                 came.insert(next, (node, PlacementStep::TransferLeader { shard, to }));
-                if led.evens_out(from, next, slack) {
+                if is_end {
                     let mut steps = Vec::new();
                     let mut at = next;
                     while let Some((before, step)) = came.remove(&at) {

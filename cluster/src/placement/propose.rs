@@ -10,15 +10,29 @@
 //!    stand against it, as near as chains of moves come);
 //! 4. what need not move stays, so a new node takes over no more than its share, and only from others;
 //! 5. what moves goes where the ring would have it.
+//!
+//! `bounded` adds the nodes' limits to this, and `weighted` replaces 3 where the shards differ in size.
 
+mod bounded;
+mod weighted;
+
+pub(super) use bounded::propose_bounded;
+
+use super::room::{Ledger, Purpose};
 use super::shares::{share_out, UNIT};
+use super::usage::Resource;
 use crate::ring::Ring;
 use crate::types::ShardId;
 use crate::NodeId;
+use std::cell::Cell;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 
 /// How many chains of moves are tried to even out what single moves cannot.
 pub(super) const CHAINS_MAX: usize = 256;
+
+/// How many pairs of a shard and a node each search among unequal shards may look at. The next proposal continues from there.
+const WORK_MAX: usize = 1 << 20;
 
 /// A node that may hold replicas.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -48,18 +62,11 @@ pub(super) fn propose_with(
     replicas: usize,
     chains_max: usize,
 ) -> Vec<Vec<NodeId>> {
-    let mut candidates: Vec<&Candidate> = candidates.iter().collect();
-    candidates.sort_by_key(|candidate| candidate.id);
-    candidates.dedup_by_key(|candidate| candidate.id);
-    let mut board = Board::new(held, &candidates, replicas.min(candidates.len()));
+    let mut board = Board::new(held, candidates, replicas);
     board.release_surplus();
     board.fill();
-    board.pull_to_floors();
-    board.push_from_ceilings();
-    board.chain(chains_max);
-    (board.sets.iter())
-        .map(|set| set.iter().map(|&node| candidates[node].id).collect())
-        .collect()
+    board.balance_counts(chains_max);
+    (0..held.len()).map(|shard| board.nodes_of(shard)).collect()
 }
 
 /// The least number of replicas of a shard that some zone must take, so that all find room.
@@ -69,8 +76,11 @@ fn zone_quota(sizes: &[usize], replicas: usize) -> usize {
         .unwrap_or(replicas)
 }
 
-struct Board {
+struct Board<'a> {
     shards: Vec<ShardId>,
+    /// The candidates, in order.
+    ids: Vec<NodeId>,
+    weights: Vec<u64>,
     replicas: usize,
     ring: Ring,
     /// For each shard the nodes of its replicas, in order.
@@ -78,13 +88,30 @@ struct Board {
     /// For each node the shards that it holds, in order.
     holds: Vec<Vec<usize>>,
     zone_of: Vec<usize>,
+    zone_sizes: Vec<usize>,
     zone_quota: usize,
-    /// For each node its share, in [`UNIT`]s.
+    /// What each shard counts for: 1, unless they are weighed.
+    costs: Vec<u64>,
+    /// For each node the costs of its shards.
+    loads: Vec<u64>,
+    /// For each node its share of the costs, in [`UNIT`]s.
     shares: Vec<u64>,
+    /// The nodes' limits, and their use once all moves are done.
+    ledger: Option<Ledger<'a>>,
+    /// Nodes whose limits are unknown. They get only what no other can take.
+    is_closed: Vec<bool>,
+    /// The shard that is being split, and must not move.
+    frozen: Option<usize>,
+    /// What is left of [`WORK_MAX`].
+    work: Cell<usize>,
 }
 
-impl Board {
-    fn new(held: &[(ShardId, Vec<NodeId>)], candidates: &[&Candidate], replicas: usize) -> Self {
+impl Board<'_> {
+    fn new(held: &[(ShardId, Vec<NodeId>)], candidates: &[Candidate], replicas: usize) -> Self {
+        let mut candidates: Vec<&Candidate> = candidates.iter().collect();
+        candidates.sort_by_key(|candidate| candidate.id);
+        candidates.dedup_by_key(|candidate| candidate.id);
+        let replicas = replicas.min(candidates.len());
         let offset = |id: &NodeId| candidates.binary_search_by_key(id, |node| node.id).ok();
         let in_order = |nodes: &[NodeId]| {
             let mut set: Vec<usize> = nodes.iter().filter_map(offset).collect();
@@ -115,26 +142,60 @@ impl Board {
             .iter()
             .map(|node| node.weight.max(1).into())
             .collect();
-        let quota = zone_quota(&sizes, replicas);
-        let shares = shares(held.len(), replicas, &zone_of, &sizes, &weights, quota);
-        let weights: Vec<_> = candidates
+        let on_ring: Vec<_> = candidates
             .iter()
             .map(|node| (node.id, node.weight))
             .collect();
-        Self {
+        let mut board = Self {
             shards: held.iter().map(|(shard, _)| *shard).collect(),
+            ids: candidates.iter().map(|node| node.id).collect(),
+            weights,
             replicas,
-            ring: Ring::new(&weights),
+            ring: Ring::new(&on_ring),
+            costs: vec![1; held.len()],
+            loads: holds.iter().map(|held| held.len() as u64).collect(),
             sets,
             holds,
             zone_of,
-            zone_quota: quota,
-            shares,
-        }
+            zone_quota: zone_quota(&sizes, replicas),
+            zone_sizes: sizes,
+            shares: Vec::new(),
+            ledger: None,
+            is_closed: vec![false; candidates.len()],
+            frozen: None,
+            work: Cell::new(WORK_MAX),
+        };
+        board.shares = shares(&board, held.len() as u64, |_| u64::MAX);
+        board
+    }
+
+    fn nodes_of(&self, shard: usize) -> Vec<NodeId> {
+        self.sets[shard]
+            .iter()
+            .map(|&node| self.ids[node])
+            .collect()
+    }
+
+    /// The shards that lack a replica and may get one, the largest first.
+    fn incomplete_shards(&self) -> Vec<usize> {
+        let lacks =
+            |&shard: &usize| self.sets[shard].len() < self.replicas && self.frozen != Some(shard);
+        let mut shards: Vec<usize> = (0..self.sets.len()).filter(lacks).collect();
+        shards.sort_by_key(|&shard| Reverse(self.costs[shard]));
+        shards
+    }
+
+    /// Takes from the budget of the current search. False if nothing was left.
+    fn spend(&self, work: usize) -> bool {
+        self.work.replace(self.work.get().saturating_sub(work)) > 0
+    }
+
+    fn begin_search(&self) {
+        self.work.set(WORK_MAX);
     }
 
     fn load(&self, node: usize) -> u64 {
-        self.holds[node].len() as u64
+        self.loads[node]
     }
 
     fn floor(&self, node: usize) -> u64 {
@@ -150,13 +211,26 @@ impl Board {
         u128::from(self.load(node)) * u128::from(UNIT) * 1000 / u128::from(self.shares[node].max(1))
     }
 
-    /// Whether a shard may have a replica on a node once it has left another.
+    /// Whether a shard may have a replica on a node once it has left another, and there is room for it without eviction.
     fn fits(&self, shard: usize, node: usize, leaving: Option<usize>) -> bool {
+        self.is_allowed(shard, node, leaving)
+            && !self.is_closed[node]
+            && self.obstacle(shard, node, Purpose::Balance).is_none()
+    }
+
+    /// The same, whatever room there is.
+    fn is_allowed(&self, shard: usize, node: usize, leaving: Option<usize>) -> bool {
         let set = &self.sets[shard];
         let same_zone = |other: &&usize| {
             Some(**other) != leaving && self.zone_of[**other] == self.zone_of[node]
         };
-        !set.contains(&node) && set.iter().filter(same_zone).count() < self.zone_quota
+        !set.contains(&node)
+            && set.iter().filter(same_zone).count() < self.zone_quota
+            && self.frozen != Some(shard)
+    }
+
+    fn obstacle(&self, shard: usize, node: usize, purpose: Purpose) -> Option<Resource> {
+        (self.ledger.as_ref()?).obstacle(self.ids[node], self.shards[shard], purpose)
     }
 
     fn take(&mut self, shard: usize, node: usize) {
@@ -167,6 +241,10 @@ impl Board {
             if let Err(at) = list.binary_search(&item) {
                 list.insert(at, item);
             }
+        }
+        self.loads[node] += self.costs[shard];
+        if let Some(ledger) = &mut self.ledger {
+            ledger.add(self.ids[node], self.shards[shard]);
         }
     }
 
@@ -179,12 +257,28 @@ impl Board {
                 list.remove(at);
             }
         }
+        self.loads[node] -= self.costs[shard];
+        if let Some(ledger) = &mut self.ledger {
+            ledger.remove(self.ids[node], self.shards[shard]);
+        }
+    }
+
+    fn shift(&mut self, shard: usize, from: usize, to: usize) {
+        self.leave(shard, from);
+        self.take(shard, to);
+    }
+
+    /// Gives every node its share of the replicas, rounded down or up.
+    fn balance_counts(&mut self, chains_max: usize) {
+        self.pull_to_floors();
+        self.push_from_ceilings();
+        self.chain(chains_max);
     }
 
     /// Gives up what a shard has too much of, in all or in a zone, where it is fullest.
     fn release_surplus(&mut self) {
         for shard in 0..self.sets.len() {
-            loop {
+            while self.frozen != Some(shard) {
                 let set = &self.sets[shard];
                 let crowded = |node: &usize| {
                     let same = |other: &&usize| self.zone_of[**other] == self.zone_of[*node];
@@ -206,7 +300,7 @@ impl Board {
     /// Finds a node for every replica that is missing: the first on the shard's walk that has less than its share
     /// rounded down, else rounded up.
     fn fill(&mut self) {
-        for shard in 0..self.sets.len() {
+        for shard in self.incomplete_shards() {
             while self.sets[shard].len() < self.replicas {
                 let fits = |node: &usize| self.fits(shard, *node, None);
                 let below = |bound: fn(&Self, usize) -> u64| {
@@ -249,8 +343,7 @@ impl Board {
                         .filter(|&from| self.fits(shard, node, Some(from)))
                         .max_by_key(|&from| (self.fullness(from), from));
                     if let Some(from) = giver {
-                        self.leave(shard, from);
-                        self.take(shard, node);
+                        self.shift(shard, from, node);
                     }
                 }
             }
@@ -271,8 +364,7 @@ impl Board {
                     self.load(to) < self.ceiling(to) && self.fits(shard, to, Some(node))
                 });
                 if let Some(to) = taker {
-                    self.leave(shard, node);
-                    self.take(shard, to);
+                    self.shift(shard, node, to);
                 }
             }
         }
@@ -302,8 +394,7 @@ impl Board {
                 // From the end: what a node gives on makes the room for what it takes.
                 Some(path) => {
                     for (shard, from, to) in path.into_iter().rev() {
-                        self.leave(shard, from);
-                        self.take(shard, to);
+                        self.shift(shard, from, to);
                     }
                 }
                 None => stuck[end] = true,
@@ -365,30 +456,24 @@ fn trace(came: &[Option<(usize, usize)>], mut node: usize) -> Vec<(usize, usize,
     moves
 }
 
-/// Every node's share: over the zones by weight, as far as a zone may take replicas, and in the zones over the nodes.
-fn shares(
-    shards: usize,
-    replicas: usize,
-    zone_of: &[usize],
-    sizes: &[usize],
-    weights: &[u64],
-    quota: usize,
-) -> Vec<u64> {
-    let shards = shards as u64;
-    let mut zones: Vec<(u64, u64)> = (sizes.iter())
-        .map(|&size| (0, shards * size.min(quota) as u64))
-        .collect();
-    for (node, &zone) in zone_of.iter().enumerate() {
-        zones[zone].0 += weights[node];
-    }
-    let of_zones = share_out(shards * replicas as u64 * UNIT, &zones);
-    let mut shares = vec![0; weights.len()];
-    let mut members = vec![Vec::new(); sizes.len()];
-    for (node, &zone) in zone_of.iter().enumerate() {
+/// Every node's share, if one replica of each shard costs `total`: over the zones by weight, as far as a zone may take replicas, and in
+/// the zones over the nodes, none beyond its `cap`.
+fn shares(board: &Board, total: u64, cap: impl Fn(usize) -> u64) -> Vec<u64> {
+    let mut members = vec![Vec::new(); board.zone_sizes.len()];
+    for (node, &zone) in board.zone_of.iter().enumerate() {
         members[zone].push(node);
     }
+    let part = |&node: &usize| (board.weights[node], cap(node).min(total));
+    let of_zone = |nodes: &Vec<usize>| {
+        let (weights, caps) =
+            (nodes.iter().map(part)).fold((0, 0), |sum, it| (sum.0 + it.0, sum.1 + it.1));
+        (weights, u64::min(caps, total * board.zone_quota as u64))
+    };
+    let zones: Vec<(u64, u64)> = members.iter().map(of_zone).collect();
+    let of_zones = share_out(total * board.replicas as u64 * UNIT, &zones);
+    let mut shares = vec![0; board.weights.len()];
     for (nodes, share) in members.into_iter().zip(of_zones) {
-        let parts: Vec<(u64, u64)> = nodes.iter().map(|&node| (weights[node], shards)).collect();
+        let parts: Vec<(u64, u64)> = nodes.iter().map(part).collect();
         for (node, share) in nodes.into_iter().zip(share_out(share, &parts)) {
             shares[node] = share;
         }

@@ -3,6 +3,7 @@
 
 use super::leaders::LeaderCounts;
 use super::preference::place_leaders;
+use super::room::{Admissions, Reservations};
 use super::{
     copy_weight, GroupSeen, Health, Observed, PlacementLimits, PlacementStep, SMALL_COPIES_AS_ONE,
 };
@@ -21,6 +22,16 @@ pub fn plan(
     observed: &Observed,
     limits: &PlacementLimits,
 ) -> Vec<PlacementStep> {
+    plan_with_reservations(topology, observed, limits).0
+}
+
+/// The same, and the room that nodes must keep free for the copies that are running or wait for it.
+#[must_use]
+pub fn plan_with_reservations(
+    topology: &Topology,
+    observed: &Observed,
+    limits: &PlacementLimits,
+) -> (Vec<PlacementStep>, Reservations) {
     let health = Health::new(topology, observed, limits);
     let mut groups: Vec<ObservedGroup> = (topology.places())
         .filter_map(|(shard, place)| {
@@ -37,7 +48,17 @@ pub fn plan(
     // Everything else depends on the meta group.
     groups.sort_by_key(|group| group.shard != META_GROUP);
     let mut led = LeaderCounts::count(&groups, &health);
-    let mut copies = Copies::under_way(&groups);
+    let replica_on = |node, shard| {
+        let (place, seen) = (topology.place(shard)?, observed.groups.get(&shard)?);
+        Some((place, seen, place.replica_on(node)))
+    };
+    let has_begun = |node, shard| {
+        replica_on(node, shard).is_none_or(|(_, seen, replica)| {
+            seen.changing || replica.is_some_and(|id| seen.members.all().contains(&id))
+        })
+    };
+    let admissions = (health.usage).map(|usage| Admissions::new(topology, usage, has_begun));
+    let mut copies = Copies::under_way(&groups, admissions);
     let (mut steps, mut idle) = (Vec::new(), Vec::new());
     for group in &groups {
         match group.step(&mut copies, limits, &mut led) {
@@ -49,21 +70,30 @@ pub fn plan(
     let is_at_rest = idle.len() == groups.len();
     steps.extend(place_leaders(&idle, observed, &mut led, is_at_rest, limits));
     steps.truncate(limits.steps_max);
-    steps
+    let is_missing = |node, shard| {
+        replica_on(node, shard).is_some_and(|(place, seen, replica)| {
+            let has_data = |id| seen.caught_up.contains(&id) || place.members.voters.contains(&id);
+            health.is_alive(node) && !replica.is_some_and(has_data)
+        })
+    };
+    let reservations = copies.admissions.map(|it| it.into_reservations(is_missing));
+    (steps, reservations.unwrap_or_default())
 }
 
 /// The copies that are being made, by their [`copy_weight`].
-struct Copies {
+struct Copies<'a> {
     all: usize,
     /// By the node that gets them.
     to: BTreeMap<NodeId, usize>,
     /// By the node that sends them.
     from: BTreeMap<NodeId, usize>,
+    admissions: Option<Admissions<'a>>,
 }
 
-impl Copies {
-    fn under_way(groups: &[ObservedGroup]) -> Self {
+impl<'a> Copies<'a> {
+    fn under_way(groups: &[ObservedGroup], admissions: Option<Admissions<'a>>) -> Self {
         let mut copies = Self {
+            admissions,
             all: 0,
             to: BTreeMap::new(),
             from: BTreeMap::new(),
@@ -89,7 +119,7 @@ impl Copies {
         }
     }
 
-    /// Takes room for one more.
+    /// Takes room for one more. False if there is none, or if the node has to evict first.
     fn begin(&mut self, group: &ObservedGroup, to: NodeId, limits: &PlacementLimits) -> bool {
         // The topology is small and needed everywhere: it does not wait.
         if group.shard == META_GROUP {
@@ -104,10 +134,23 @@ impl Copies {
         let room = has_room(self.all, limits.copies_max)
             && has_room(of(&self.to, to), limits.copies_of_node_max)
             && group.sender().is_none_or(sends);
-        if room {
-            self.count(group, to);
+        // An id that is allotted has been admitted, and cannot be withdrawn.
+        let is_new = group.place.replica_on(to).is_none();
+        let could_fit = |it: &mut Admissions| !is_new || it.could_fit(to, group.shard);
+        if !room || !self.admissions.as_mut().is_none_or(could_fit) {
+            return false;
         }
-        room
+        self.count(group, to);
+        self.reserve(group, to)
+    }
+
+    /// Whether the node has the memory and the disk space for the copy now.
+    fn reserve(&mut self, group: &ObservedGroup, to: NodeId) -> bool {
+        let admissions = self
+            .admissions
+            .as_mut()
+            .filter(|_| group.shard != META_GROUP);
+        admissions.is_none_or(|it| it.reserve(to, group.shard))
     }
 }
 
@@ -174,7 +217,7 @@ impl ObservedGroup<'_> {
         }
         // Nearly all groups are, nearly always.
         if self.is_where_wished() {
-            return self.add_stranded().map_or(Next::Nothing, Next::Do);
+            return self.add_stranded(copies).map_or(Next::Nothing, Next::Do);
         }
         // What cannot commit must not be changed, and what we do not understand neither.
         if !self.can_commit() {
@@ -315,12 +358,12 @@ impl ObservedGroup<'_> {
 
     /// Adds a replica that was allotted, but is no longer desired, so that it can be removed. Its
     /// id cannot simply be withdrawn: a delayed order could still add it.
-    fn add_stranded(&self) -> Option<PlacementStep> {
+    fn add_stranded(&self, copies: &mut Copies) -> Option<PlacementStep> {
         let (place, members) = (self.place, &self.seen.members);
         let is_member = |id| members.voters.contains(id) || members.learners.contains(id);
         let mut others = place.replicas.keys().filter(|id| !is_member(id));
         let (replica, node) = others.find_map(|&id| Some((id, self.usable_node(id)?)))?;
-        self.can_commit().then_some(PlacementStep::AddLearner {
+        (self.can_commit() && copies.reserve(self, node)).then_some(PlacementStep::AddLearner {
             shard: self.shard,
             node,
             replica,
@@ -331,9 +374,11 @@ impl ObservedGroup<'_> {
     /// Adds a learner on a wished node that has no replica yet.
     fn add(&self, copies: &mut Copies, limits: &PlacementLimits) -> Option<PlacementStep> {
         let (place, members) = (self.place, self.seen.members.all());
+        let splitting = self.health.topology.splitting;
+        let is_splitting = splitting.is_some_and(|split| split.parent == self.shard);
         for node in place.wish.nodes() {
             let there = place.replica_on(node);
-            let lacks = !there.is_some_and(|id| members.contains(&id));
+            let lacks = there.map_or(!is_splitting, |id| !members.contains(&id));
             if lacks && self.health.is_alive(node) && copies.begin(self, node, limits) {
                 return Some(PlacementStep::AddLearner {
                     shard: self.shard,

@@ -1,7 +1,7 @@
 //! Decides where every group should be, and who should vote there. Knows nothing of how to get there.
 
-use super::propose::{propose_with, CHAINS_MAX};
-use super::{propose, Candidate, Health, Observed, PlacementLimits};
+use super::propose::{propose_bounded, propose_with, CHAINS_MAX};
+use super::{propose, Candidate, Health, Observed, PlacementLimits, Shortage};
 use crate::meta::{MetaCommand, WISHES_MAX};
 use crate::topology::{DesiredPlacement, GroupPlacement, Node, Topology, META_GROUP};
 use crate::types::ShardId;
@@ -31,12 +31,7 @@ pub fn wishes(
     observed: &Observed,
     limits: &PlacementLimits,
 ) -> Vec<MetaCommand> {
-    if !topology.is_formed() {
-        return Vec::new();
-    }
-    let health = Health::new(topology, observed, limits);
-    let shards = wished_shards(&health, CHAINS_MAX);
-    commands(topology, shards, wished_meta(&health))
+    wishes_and_shortage(topology, observed, limits, false).0
 }
 
 /// The wishes that spread copies and votes as evenly as they can be, with as few moves as that takes. An operator's word: by itself
@@ -47,13 +42,32 @@ pub fn rebalance(
     observed: &Observed,
     limits: &PlacementLimits,
 ) -> Vec<MetaCommand> {
+    wishes_and_shortage(topology, observed, limits, true).0
+}
+
+/// [`wishes`] or [`rebalance`], and the replicas for which no node has room. These stay wished where they are, even on a node that is
+/// down or draining.
+#[must_use]
+pub fn wishes_and_shortage(
+    topology: &Topology,
+    observed: &Observed,
+    limits: &PlacementLimits,
+    is_rebalancing: bool,
+) -> (Vec<MetaCommand>, Shortage) {
     if !topology.is_formed() {
-        return Vec::new();
+        return Default::default();
     }
     let health = Health::new(topology, observed, limits);
-    let mut shards = wished_shards(&health, CHAINS_OF_REBALANCE_MAX);
-    spread_votes(&health, &mut shards);
-    commands(topology, shards, wished_meta(&health))
+    let chains_max = match is_rebalancing {
+        true => CHAINS_OF_REBALANCE_MAX,
+        false => CHAINS_MAX,
+    };
+    let (mut shards, shortage) = wished_shards(&health, chains_max);
+    if is_rebalancing {
+        spread_votes(&health, &mut shards);
+    }
+    shards.retain(|(shard, _)| topology.splitting.is_none_or(|it| it.parent != *shard));
+    (commands(topology, shards, wished_meta(&health)), shortage)
 }
 
 /// What differs from the wishes that stand, as commands.
@@ -88,30 +102,47 @@ fn candidates(health: &Health, replicas: u8) -> (Vec<Candidate>, usize) {
         .filter(|node| counted_on < replicas || !health.is_given_up(node.id))
         .map(|node| Candidate {
             id: node.id,
-            weight: node.weight,
+            weight: health.topology.weight_of(node),
             zone: node.zone.clone(),
         });
     (candidates.collect(), replicas)
 }
 
-fn wished_shards(health: &Health, chains_max: usize) -> Vec<(ShardId, DesiredPlacement)> {
-    let (candidates, replicas) = candidates(health, health.topology.replicas);
-    let shards = || (0..).map(ShardId).zip(&health.topology.shards);
-    let held: Vec<(ShardId, Vec<NodeId>)> = shards()
-        .map(|(shard, place)| (shard, place.wish.nodes().collect()))
-        .collect();
-    let sets = propose_with(&held, &candidates, replicas, chains_max);
-    (shards().zip(sets))
-        .map(|((shard, place), nodes)| (shard, with_roles(place, nodes)))
-        .collect()
+fn wished_shards(
+    health: &Health,
+    chains_max: usize,
+) -> (Vec<(ShardId, DesiredPlacement)>, Shortage) {
+    let topology = health.topology;
+    let (candidates, replicas) = candidates(health, topology.replicas);
+    let shards = || (0..).map(ShardId).zip(&topology.shards);
+    let (sets, shortage) = match health.usage {
+        Some(usage) => propose_bounded(topology, usage, &candidates, replicas, chains_max),
+        None => {
+            let held: Vec<(ShardId, Vec<NodeId>)> = shards()
+                .map(|(shard, place)| (shard, place.wish.nodes().collect()))
+                .collect();
+            (
+                propose_with(&held, &candidates, replicas, chains_max),
+                Shortage::default(),
+            )
+        }
+    };
+    let wished = (shards().zip(sets))
+        // A shard that has no copy left and fits nowhere keeps its wish, which cannot be empty.
+        .filter(|(_, nodes)| !nodes.is_empty())
+        .map(|((shard, place), nodes)| (shard, with_roles(place, nodes, replicas)));
+    (wished.collect(), shortage)
 }
 
-/// An odd number votes. What is wished of the same nodes already stays; else those that vote go on doing so where others only learn.
-fn with_roles(place: &GroupPlacement, mut nodes: Vec<NodeId>) -> DesiredPlacement {
+/// An odd number votes, except that a shard with fewer than its `replicas` keeps the voters that it can: a single one would acknowledge
+/// writes alone. What is wished of the same nodes already stays; else those that vote go on doing so where others only learn.
+fn with_roles(place: &GroupPlacement, mut nodes: Vec<NodeId>, replicas: usize) -> DesiredPlacement {
     let wish = &place.wish;
+    let kept = wish.voters.len().min(odd(replicas)).min(nodes.len());
+    let voters = odd(nodes.len()).max(kept);
     let is_wished = |node: &NodeId| wish.voters.contains(node) || wish.learners.contains(node);
     let as_many = wish.voters.len() + wish.learners.len() == nodes.len();
-    if as_many && wish.voters.len() == odd(nodes.len()) && nodes.iter().all(is_wished) {
+    if as_many && wish.voters.len() == voters && nodes.iter().all(is_wished) {
         return wish.clone();
     }
     let votes = |node: &NodeId| {
@@ -119,7 +150,7 @@ fn with_roles(place: &GroupPlacement, mut nodes: Vec<NodeId>) -> DesiredPlacemen
         replica.is_some_and(|id| place.members.voters.contains(&id))
     };
     nodes.sort_by_key(|node| (!votes(node), !place.wish.voters.contains(node), *node));
-    let learners = nodes.split_off(odd(nodes.len()));
+    let learners = nodes.split_off(voters);
     DesiredPlacement::new(&nodes, &learners)
 }
 
@@ -128,7 +159,7 @@ fn with_roles(place: &GroupPlacement, mut nodes: Vec<NodeId>) -> DesiredPlacemen
 fn spread_votes(health: &Health, shards: &mut [(ShardId, DesiredPlacement)]) {
     let weight = |node: &NodeId| {
         let node = health.topology.nodes.get(node);
-        node.map_or(1, |node| u64::from(node.weight.max(1)))
+        node.map_or(1, |node| u64::from(health.topology.weight_of(node)))
     };
     let mut votes: BTreeMap<NodeId, u64> = BTreeMap::new();
     for node in shards.iter().flat_map(|(_, wish)| &wish.voters) {

@@ -75,6 +75,7 @@ fn told(world: &PlacementWorld, change: &PlannedChange) -> Forecast {
         &sizes(world),
         &leaders(world),
         &nobody,
+        None,
     )
 }
 
@@ -184,7 +185,7 @@ fn nothing_is_told_to_go_to_a_node_that_is_given_up() {
     let (node, force) = (NodeId(1), false);
     let change = PlannedChange::Remove { node, force };
     let (sizes, leaders) = (sizes(&world), leaders(&world));
-    let forecast = forecast(&world.topology, &change, &sizes, &leaders, &silent);
+    let forecast = forecast(&world.topology, &change, &sizes, &leaders, &silent, None);
     assert!(forecast.refused.is_none());
     assert_eq!(forecast.holds_before[&NodeId(2)].replicas, 0, "is replaced");
     assert!(forecast.moves.iter().all(|one| one.from == Some(node)));

@@ -1,11 +1,13 @@
 //! The placement against a model of a cluster: scripts that anyone can read, and random joins, losses and departures.
 
+mod capacity;
 mod forecast;
 mod leaders;
 mod model;
 #[path = "../script/mod.rs"]
 mod script;
 mod scripts;
+mod skew;
 
 use model::{node, PlacementWorld};
 use proptest::prelude::*;

@@ -3,12 +3,14 @@
 //! deciding costs. `benches/placement.rs` uses it too, with many nodes.
 
 use ringfort_cluster::placement::{
-    plan, wishes, GroupSeen, Observed, PlacementLimits, PlacementStep,
+    plan, wishes, Capacity, Footprint, GroupSeen, Observed, PlacementLimits, PlacementStep,
+    ShardFigures, Usage,
 };
+use ringfort_cluster::sim::SimRng;
 use ringfort_cluster::topology::{
     ClusterId, DesiredPlacement, Members, Node, NodePorts, META_GROUP,
 };
-use ringfort_cluster::{Epoch, MetaCommand, NodeId, ReplicaId, ShardId, Topology};
+use ringfort_cluster::{Epoch, MetaCommand, NodeId, ReplicaId, ShardId, Slot, Topology};
 use rustix::time::{clock_gettime, ClockId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -24,6 +26,9 @@ pub struct PlacementTally {
     pub wished: usize,
     /// Copies of shards that were begun.
     pub copies: usize,
+    /// Their sizes, and those of `wished`, if shards have sizes.
+    pub copied_bytes: u64,
+    pub wished_bytes: u64,
     pub transfers: usize,
     pub wishes: Spent,
     pub plans: Spent,
@@ -89,6 +94,19 @@ pub fn node(id: u128, zone: &str) -> Node {
     }
 }
 
+/// Sizes with this mean that follow Zipf's law, in no order. The ranks start at `first_rank`: the higher that is, the less the largest
+/// stands out.
+pub fn zipf_sizes(shards: usize, mean_bytes: u64, first_rank: usize, seed: u64) -> Vec<u64> {
+    let weights: Vec<f64> = (0..shards)
+        .map(|at| 1.0 / (first_rank + at) as f64)
+        .collect();
+    let scale = (mean_bytes * shards as u64) as f64 / weights.iter().sum::<f64>();
+    let mut sizes: Vec<u64> = weights.iter().map(|it| (it * scale) as u64).collect();
+    let mut rng = SimRng::new(seed);
+    (1..shards).for_each(|at| sizes.swap(at, rng.index(at + 1)));
+    sizes
+}
+
 impl PlacementWorld {
     /// A cluster of one node.
     pub fn new(shards: u32, replicas: u8, first: Node) -> Self {
@@ -133,6 +151,66 @@ impl PlacementWorld {
         world
     }
 
+    /// Splits a shard at once. Its child starts with the same members and leader.
+    #[allow(dead_code, reason = "not every user of the model tries this")]
+    pub fn split(&mut self, shard: ShardId, at: Slot) {
+        let child = ShardId(self.topology.shards.len() as u16);
+        for command in [
+            MetaCommand::BeginSplit { shard, at },
+            MetaCommand::EndSplit { child },
+        ] {
+            self.apply(&command).expect("it can be split there");
+        }
+        self.set_group(child, self.groups[&shard].clone());
+    }
+
+    /// Gives the shards these sizes. The nodes have no limits.
+    pub fn set_sizes(&mut self, sizes: &[u64]) {
+        let figures = |&bytes: &u64| ShardFigures {
+            data: Footprint::pinned(bytes),
+            peak_bytes: bytes,
+            ..ShardFigures::default()
+        };
+        let unlimited = |id: &NodeId| (*id, Capacity::default());
+        self.observed.usage = Some(Usage {
+            shards: sizes.iter().map(figures).collect(),
+            nodes: self.topology.nodes.keys().map(unlimited).collect(),
+            is_skewed: sizes.iter().any(|bytes| *bytes != sizes[0]),
+            ..Usage::default()
+        });
+    }
+
+    #[allow(dead_code, reason = "not every user of the model sets limits or loads")]
+    pub fn usage(&mut self) -> &mut Usage {
+        self.observed.usage.as_mut().expect("the shards have sizes")
+    }
+
+    fn bytes_of(&self, shard: ShardId) -> u64 {
+        let usage = self.observed.usage.as_ref();
+        let figures = usage.and_then(|usage| usage.shards.get(shard.as_usize()));
+        figures.map_or(0, |it| it.data.bytes)
+    }
+
+    /// The bytes of the replicas on each node.
+    pub fn bytes_held(&self) -> BTreeMap<NodeId, u64> {
+        let mut held: BTreeMap<NodeId, u64> =
+            self.topology.nodes.keys().map(|id| (*id, 0)).collect();
+        for (shard, place) in (0..).map(ShardId).zip(&self.topology.shards) {
+            for replica in place.replicas.values().filter(|it| !it.lost) {
+                *held.entry(replica.node).or_default() += self.bytes_of(shard);
+            }
+        }
+        held
+    }
+
+    /// The bytes of the fullest node that is up, against the mean of these nodes.
+    pub fn fullest(&self) -> f64 {
+        let mut held = self.bytes_held();
+        held.retain(|node, _| !self.down.contains(node));
+        let mean = held.values().sum::<u64>() as f64 / held.len() as f64;
+        held.values().max().map_or(0.0, |most| *most as f64 / mean)
+    }
+
     /// The one place where a group changes: what is seen of it changes too.
     fn set_group(&mut self, shard: ShardId, group: ModelGroup) {
         self.restless.insert(shard);
@@ -155,6 +233,9 @@ impl PlacementWorld {
         let reply = self.topology.apply(command);
         if let MetaCommand::Join { node, .. } = command {
             self.observed.silent_ticks.entry(node.id).or_default();
+            if let Some(usage) = &mut self.observed.usage {
+                usage.nodes.entry(node.id).or_default();
+            }
         }
         reply
             .map(|reply| reply.changed)
@@ -292,10 +373,11 @@ impl PlacementWorld {
         for command in &decided {
             if let MetaCommand::SetWishes { wishes } = command {
                 count += wishes.len();
-                self.tally.wished += wishes
-                    .iter()
-                    .map(|wish| self.new_places(wish))
-                    .sum::<usize>();
+                for wish in wishes {
+                    let places = self.new_places(wish);
+                    self.tally.wished += places;
+                    self.tally.wished_bytes += places as u64 * self.bytes_of(wish.0);
+                }
             }
             assert_eq!(self.apply(command), Ok(true), "a wish is sound, and new");
         }
@@ -368,6 +450,7 @@ impl PlacementWorld {
                 group.members.learners.push(replica);
                 group.members.learners.sort_unstable();
                 self.tally.copies += usize::from(shard != META_GROUP);
+                self.tally.copied_bytes += self.bytes_of(shard);
             }
             PlacementStep::ChangeVoters {
                 promote,

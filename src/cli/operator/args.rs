@@ -182,7 +182,9 @@ fn leave(command: Command) -> Command {
             Arg::new("force")
                 .long("force")
                 .action(ArgAction::SetTrue)
-                .help("Proceed even if too few nodes remain for the replication factor"),
+                .help(
+                    "Proceed even if too few nodes remain, or they have no room for some replicas",
+                ),
         )
         .arg(
             Arg::new("no-wait")
@@ -468,6 +470,12 @@ fn kubernetes() -> Command {
                 .help("Maximum time to wait for the node to drain (90s, 10m, 2h)"),
         )
         .arg(
+            Arg::new("force")
+                .long("force")
+                .action(ArgAction::SetTrue)
+                .help("Remove the node as `node remove --force` does"),
+        )
+        .arg(
             Arg::new("account")
                 .long("account")
                 .value_name("DIR")
@@ -565,6 +573,7 @@ fn order(first: &str, second: &str, matches: &ArgMatches) -> Option<Order> {
         },
         ("kubernetes", "pre-stop") => Order::PreStop(PodEnd {
             account: matches.get_one::<PathBuf>("account")?.clone(),
+            is_forced: flag("force"),
             within: matches.get_one::<Duration>("timeout").copied(),
         }),
         ("backup", second) => Order::Backup(backup_order((first, second), matches)?),

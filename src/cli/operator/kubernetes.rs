@@ -27,6 +27,7 @@ const ANSWER_BYTES_MAX: u64 = 4 << 20;
 pub(super) struct PodEnd {
     pub(super) account: PathBuf,
     pub(super) within: Option<Duration>,
+    pub(super) is_forced: bool,
 }
 
 /// Removes this pod's node from the cluster if the pod is being deleted permanently.
@@ -45,7 +46,7 @@ pub(super) fn pre_stop(
     }
     let leave = Leave {
         node: own_name()?,
-        is_forced: false,
+        is_forced: end.is_forced,
         waits: true,
         within: end.within,
     };

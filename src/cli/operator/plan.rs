@@ -47,6 +47,9 @@ fn print(
     answer: &HttpAnswer<PlanView>,
 ) -> Result<Completion, CommandFailure> {
     session.print(terminal, answer, |paint| render(&answer.value, paint))?;
+    if let Some(warning) = &answer.value.warning {
+        terminal.note(&format!("Afterwards, {}", clean(warning)))?;
+    }
     match &answer.value.refused {
         Some(reason) => {
             terminal.note(&format!("The change would be refused: {}", clean(reason)))?;
@@ -102,9 +105,18 @@ fn render(plan: &PlanView, paint: Paint) -> String {
         ("CHANGE", Right),
         ("DATA", Right),
         ("AFTER", Right),
+        ("MAXMEMORY", Right),
+        ("USED", Right),
+        ("AFTER", Right),
+        ("EVICTS", Right),
     ]);
     for share in &plan.nodes {
         let change = i64::from(share.holds_after) - i64::from(share.holds_before);
+        let percent = |used: Option<u64>| match used.zip(share.memory_limit_bytes) {
+            Some((used, limit)) => format!("{:.0} %", used as f64 * 100.0 / limit.max(1) as f64),
+            None => String::new(),
+        };
+        let evicted = Some(share.evicted_bytes).filter(|it| *it > 0);
         table.row(vec![
             short(&share.node, digits).into(),
             count(share.holds_before.into()).into(),
@@ -115,6 +127,14 @@ fn render(plan: &PlanView, paint: Paint) -> String {
             },
             bytes(share.bytes_before).into(),
             bytes(share.bytes_after).into(),
+            share
+                .memory_limit_bytes
+                .map(bytes)
+                .unwrap_or_default()
+                .into(),
+            percent(share.memory_before_bytes).into(),
+            percent(share.memory_after_bytes).into(),
+            evicted.map(bytes).unwrap_or_default().into(),
         ]);
     }
     format!("Plan: {}.\n\n{}", summary(plan), table.render(paint))
@@ -133,6 +153,7 @@ mod tests {
             holds_after: holds.1,
             bytes_before: bytes.0,
             bytes_after: bytes.1,
+            ..ShareView::default()
         }
     }
 
@@ -161,6 +182,23 @@ mod tests {
              b2000000        64     64       0     0 B     0 B\n\
              new-1            0     48     +48     0 B  12 GiB\n"
         );
+    }
+
+    #[test]
+    fn a_plan_shows_the_memory_of_nodes_with_a_limit() {
+        let node = ShareView {
+            memory_limit_bytes: Some(100 << 20),
+            memory_before_bytes: Some(86 << 20),
+            memory_after_bytes: Some(107 << 20),
+            ..share(id("a1"), (38, 48), (0, 0))
+        };
+        let plan = PlanView {
+            nodes: vec![node],
+            ..PlanView::default()
+        };
+        let text = render(&plan, Paint(false));
+        assert!(text.contains("MAXMEMORY  USED  AFTER\n"), "{text}");
+        assert!(text.ends_with("100 MiB  86 %  107 %\n"), "{text}");
     }
 
     #[test]

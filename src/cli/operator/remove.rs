@@ -118,6 +118,9 @@ fn begin(
             return Err(CommandFailure::refused(clean(reason)));
         }
         terminal.print(&format!("{name} is draining: {}.\n", summary(&plan)))?;
+        if let Some(warning) = &plan.warning {
+            terminal.note(&format!("Afterwards, {}", clean(warning)))?;
+        }
     }
     order_drain(session, &node.id, leave.is_forced)?;
     Ok(node)

@@ -14,7 +14,8 @@ use super::Asker;
 #[derive(Debug, Default, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct DrainBody {
-    /// Proceed even if too few nodes remain for the replication factor.
+    /// Proceed even if too few nodes remain for the replication factor, or they have no room for some
+    /// replicas. Those shards are then under-replicated until there is room.
     force: bool,
 }
 
@@ -57,6 +58,7 @@ pub(super) async fn node(
 }
 
 /// Drains a node: transfers its leaders, then moves its replicas. The node keeps serving clients.
+/// Refused with 409 if the other nodes are too few or have no room, unless forced.
 #[utoipa::path(post, path = "/v1/nodes/{node}/drain", tag = "nodes", request_body = DrainBody,
     params(("node" = String, Path, description = "Node ID (40 hexadecimal digits), ID prefix, or host:port")),
     responses((status = 200, description = "The drain has started", body = Done), HttpRefusal))]

@@ -395,7 +395,8 @@ fn rate(errors: Option<RecentErrors>) -> String {
     errors.map(text).unwrap_or_default()
 }
 
-fn size_text(bytes: u64) -> String {
+/// A size as people read it.
+pub fn size_text(bytes: u64) -> String {
     match bytes {
         ..0x10_0000 => format!("{bytes} bytes"),
         _ => format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20)),

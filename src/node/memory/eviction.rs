@@ -12,12 +12,14 @@ mod limit;
 mod message;
 mod policy;
 mod pool;
+mod reserved;
 #[cfg(test)]
 mod tests;
 mod usage;
 
 use std::sync::Arc;
 
+use ringfort_cluster::placement::{Reservation, Resource};
 use ringfort_settings::{Live, MaxmemoryPolicy};
 use ringfort_store::{AccessRules, Keyspace, Rng, Timestamp, ACCESS_TICK_MS};
 
@@ -27,6 +29,7 @@ use limit::MemoryLimit;
 use message::Body;
 pub use message::{EvictionMessage, EvictionResponse};
 use pool::{Demand, EvictionPool, PoolContext, PoolKey, PoolSamples};
+use reserved::{NodeReservations, ReservedBytes};
 use usage::{DatabaseUsage, NodeUsage, UsageCounter};
 
 /// The first semantics version with RF.EVICT, with messages about eviction, and with access history
@@ -51,6 +54,7 @@ pub trait EvictionHost {
 pub struct NodeEviction {
     usage: NodeUsage,
     samples: PoolSamples,
+    reservations: NodeReservations,
 }
 
 /// The outcome of [`Evictor::step`].
@@ -76,6 +80,8 @@ pub struct Evictor {
     limit: Option<MemoryLimit>,
     /// By database, ascending.
     quotas: Vec<(u16, MemoryLimit)>,
+    /// What is kept free below these limits.
+    reserved: ReservedBytes,
     /// Every database that may be evicted is in exactly one.
     pools: Vec<EvictionPool>,
     history: HistoryFetch,
@@ -130,6 +136,11 @@ impl Evictor {
         self.usage.invalidate();
     }
 
+    /// Replaces what all workers of the node keep free for incoming replicas.
+    pub fn reserve(&self, reservations: Vec<Reservation>, now: Timestamp) {
+        self.node.reservations.replace(reservations, now);
+    }
+
     /// Whether memory has any limit. Without one only [`Evictor::cycle`] has anything to do.
     #[inline]
     pub fn is_limited(&self) -> bool {
@@ -172,7 +183,11 @@ impl Evictor {
         let freed = self.pools.iter_mut().map(|pool| pool.settle(host, now));
         let growth = (used + freed.sum::<u64>()).saturating_sub(before);
 
-        let node_deficit = self.limit.as_mut().map_or(0, |it| it.deficit(used, growth));
+        let needed = self.reserved.added_to(used, Resource::Memory);
+        let node_deficit = self
+            .limit
+            .as_mut()
+            .map_or(0, |it| it.deficit(needed, growth));
         let mut step = EvictionStep::default();
         let mut evictable_in_all = None;
         for at in 0..self.pools.len() {
@@ -180,7 +195,11 @@ impl Evictor {
             let mut quotas = self.quotas.iter_mut();
             let quota = quotas.find(|(database, _)| key.database == Some(*database));
             let own_deficit = quota.map_or(0, |(database, quota)| {
-                quota.deficit(self.usage.of(*database).bytes, growth)
+                let used = self.usage.of(*database).bytes;
+                quota.deficit(
+                    self.reserved.added_to(used, Resource::Quota(*database)),
+                    growth,
+                )
             });
             if own_deficit == 0 && node_deficit == 0 {
                 continue;

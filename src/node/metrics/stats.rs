@@ -108,6 +108,8 @@ pub struct WorkerStats {
     pub copies_behind: Counter,
     /// 1 on the meta leader's worker while the shard leaders follow one node's writes.
     pub leaders_on_writer: Counter,
+    /// On the meta leader: shards that lack a replica for which no node has room.
+    pub shards_without_room: Counter,
     /// Followers of this worker that hold a read lease.
     pub read_leases: Counter,
     /// Bytes of all keyspaces.
@@ -315,6 +317,7 @@ impl WorkerStats {
             shards_voting: self.shards_voting.get(),
             shards_learning: self.shards_learning.get(),
             leaders_on_writer: self.leaders_on_writer.get(),
+            shards_without_room: self.shards_without_room.get(),
             copies_behind: self.copies_behind.get(),
             read_leases: self.read_leases.get(),
             defrag_effort_percent: self.defrag.effort_percent.get(),

@@ -253,7 +253,8 @@ fn new_topology(
         value: Some(format!("{hash_seed:016x}").into_bytes()),
     };
     topology.apply(&seed).map_err(StartError::from)?;
-    // The seed is part of the initial state, not a change to it.
+    topology.weigh_by_memory();
+    // Both are part of the initial state, not a change to it.
     topology.epoch = INITIAL_EPOCH;
     Ok(topology)
 }

@@ -1,7 +1,10 @@
-//! Collects the node's limits and the usage of its replicas, for the report to the controller.
+//! Collects the node's limits and the usage of its replicas for the controller, and takes its
+//! reservations.
 
 use ringfort_cluster::controller::{DatabaseBytes, DiskUsage, NodeUsage, ShardUsage};
+use ringfort_cluster::placement::Reservation;
 use ringfort_commands::report::DiskReport;
+use ringfort_settings::Id;
 
 use super::Worker;
 use crate::health::low_disk_bytes;
@@ -25,6 +28,12 @@ impl Worker {
             has_log: self.cx.log.wal.is_some(),
             shards: held.filter_map(|shard| self.usage_of(shard)).collect(),
         }
+    }
+
+    /// Has the node keep this room free for incoming replicas, instead of what it kept before.
+    pub fn reserve_room(&mut self, reservations: Vec<Reservation>) {
+        let now = self.cx.refresh_clock();
+        self.evictor.reserve(reservations, now);
     }
 
     /// `None` if there is nothing to report.
@@ -62,6 +71,8 @@ pub fn node_usage(shared: &Shared, parts: Vec<WorkerUsage>, disk: &DiskReport) -
     NodeUsage {
         memory_limit_bytes: Some(live.maxmemory_bytes).filter(|bytes| *bytes > 0),
         memory_used_bytes: BASE_BYTES + parts.iter().map(|part| part.bytes).sum::<u64>(),
+        memory_base_bytes: BASE_BYTES,
+        has_default_weight: shared.settings.origin(Id::Weight).is_none(),
         disk: uses_disk.then(|| DiskUsage {
             free_bytes: disk.free_bytes,
             reserved_bytes: snapshot_bytes + low_disk_bytes(disk.size_bytes),

@@ -81,6 +81,11 @@ impl ControlPlane {
                 self.handle_blocking(move |node| Response::Scripts(request.answer(&node.scripts)))
                     .await
             }
+            Request::Reserve(reservations) => {
+                self.local
+                    .update(|worker| worker.reserve_room(reservations));
+                Response::Reserve
+            }
             Request::Fitness => Response::Fitness(Fitness::of(&self.shared)),
             Request::Digest(request) => Response::Digest(self.handle_digest(request).await),
         }

@@ -11,6 +11,7 @@ use ringfort_cluster::controller::{
 };
 use ringfort_cluster::heal::ShardResets;
 use ringfort_cluster::meta::MetaCommand;
+use ringfort_cluster::placement::Reservation;
 use ringfort_cluster::topology::Topology;
 use ringfort_cluster::{Epoch, Monotonic, NodeId, Term};
 use ringfort_node::monotonic_clock;
@@ -21,6 +22,7 @@ use tokio::time::{sleep, timeout, Instant};
 
 use super::rpc::{encode, CallError};
 use super::status::leaders::explain;
+use super::status::room;
 use super::ControlPlane;
 use crate::peer::control::{ControlRequest, Response};
 use crate::tasks::spawn_local;
@@ -138,12 +140,22 @@ impl ControlPlane {
 
     fn control_step(self: &Rc<Self>) {
         let (topology, limits) = (self.topology(), self.limits());
-        let mut is_on_writer = false;
+        let (mut is_on_writer, mut without_room, mut reservations) = (false, 0, Vec::new());
         let decided = self.as_leader(|state, now| {
             state.controller.set_limits(limits);
             state.controller.set_leader_policy(self.leader_policy());
             let before = state.controller.leader_reasons().clone();
+            let had_room = state.controller.shortage().shards.is_empty();
             let actions = state.controller.tick(now, &topology);
+            reservations = state.controller.reservations_due(now);
+            let shortage = state.controller.shortage();
+            without_room = shortage.shards.len() as u64;
+            if let Some((problem, advice)) = had_room
+                .then(|| room::explain(&topology, shortage))
+                .flatten()
+            {
+                tracing::warn!(problem, advice, "replicas cannot be placed");
+            }
             let reasons = state.controller.leader_reasons();
             is_on_writer = matches!(reasons.writer, Some((_, WriterState::Leads)));
             if *reasons != before {
@@ -162,6 +174,10 @@ impl ControlPlane {
         });
         let stats = &self.shared.stats.workers()[self.local.number];
         stats.leaders_on_writer.set(is_on_writer.into());
+        stats.shards_without_room.set(without_room);
+        for (node, reservations) in reservations {
+            spawn_local(self.clone().reserve(node, reservations));
+        }
         let Some((actions, down)) = decided else {
             return;
         };
@@ -215,6 +231,19 @@ impl ControlPlane {
             tracing::debug!(%node, %group, error, "order failed");
         }
         self.control_now.notify_one();
+    }
+
+    /// The controller repeats a reservation that is lost.
+    async fn reserve(self: Rc<Self>, node: NodeId, reservations: Vec<Reservation>) {
+        if node == self.me() {
+            return self
+                .local
+                .update(|worker| worker.reserve_room(reservations));
+        }
+        let request = ControlRequest::Reserve(reservations);
+        if let Err(error) = self.call(node, &request, ORDER_TIMEOUT).await {
+            tracing::debug!(%node, %error, "cannot reserve room for incoming replicas");
+        }
     }
 
     /// Has an order carried out by the node that it is addressed to, which may be this one.

@@ -9,6 +9,7 @@ pub(super) mod leaders;
 mod local_view;
 pub(super) mod overview;
 mod problems;
+pub(super) mod room;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -10,6 +10,7 @@ use ringfort_cluster::controller::{
     GROUPS_OF_REPORT_MAX,
 };
 use ringfort_cluster::heal::{HealAnswer, HealQuestion};
+use ringfort_cluster::placement::Reservation;
 use ringfort_cluster::recover::{RecoverAnswer, RecoverQuestion};
 use ringfort_cluster::suspects::{SuspectsAnswer, SuspectsQuestion};
 use ringfort_cluster::topology::{Topology, TopologyError, NODES_MAX};
@@ -42,6 +43,7 @@ const SCRIPTS: u8 = 14;
 const FITNESS: u8 = 15;
 const REPORT_WITH_TRAFFIC: u8 = 16;
 const REPORT_WITH_USAGE: u8 = 17;
+const RESERVE: u8 = 24;
 
 /// The largest admin request: the code of all functions that a cluster may have, in base64.
 const OPERATE_BYTES_MAX: usize = 2 << 20;
@@ -79,6 +81,8 @@ pub enum ControlRequest {
     Scripts(ScriptRequest),
     /// Whether the receiver can be the Sentinel master. Requires semantics version 6.
     Fitness,
+    /// The room that the receiver must keep free for incoming replicas. Requires semantics version 7.
+    Reserve(Vec<Reservation>),
 }
 
 /// The response to the request of the same name.
@@ -100,6 +104,7 @@ pub enum Response {
     Heal(HealAnswer),
     Scripts(ScriptPage),
     Fitness(Fitness),
+    Reserve,
     /// The receiver cannot serve the request.
     Refused(String),
 }
@@ -191,6 +196,7 @@ impl ControlRequest {
             Self::Heal(question) => tagged(HEAL, &question.encode()?),
             Self::Scripts(request) => tagged(SCRIPTS, &codec::encode(request)?),
             Self::Fitness => tagged(FITNESS, &[]),
+            Self::Reserve(reservations) => tagged(RESERVE, &codec::encode(reservations)?),
         })
     }
 
@@ -225,6 +231,10 @@ impl ControlRequest {
             SCRIPTS => Self::Scripts(codec::decode(rest)?),
             HEAL => Self::Heal(HealQuestion::decode(rest)?),
             FITNESS if rest.is_empty() => Self::Fitness,
+            RESERVE => match codec::decode::<Vec<Reservation>>(rest)? {
+                all if all.len() <= GROUPS_OF_REPORT_MAX => Self::Reserve(all),
+                _ => return Err(ControlError::Invalid("too many reservations")),
+            },
             OPERATE if rest.len() > OPERATE_BYTES_MAX => {
                 return Err(ControlError::Invalid("request too long"));
             }
@@ -264,6 +274,7 @@ impl Response {
             Self::Heal(answer) => tagged(HEAL, &answer.encode()?),
             Self::Scripts(page) => tagged(SCRIPTS, &codec::encode(page)?),
             Self::Fitness(fitness) => tagged(FITNESS, &codec::encode(fitness)?),
+            Self::Reserve => tagged(RESERVE, &[]),
             Self::Refused(text) => tagged(REFUSED, &codec::encode(&shortened(text))?),
         })
     }
@@ -289,6 +300,7 @@ impl Response {
             SCRIPTS => Self::Scripts(codec::decode(rest)?),
             HEAL => Self::Heal(HealAnswer::decode(rest)?),
             FITNESS => Self::Fitness(codec::decode(rest)?),
+            RESERVE if rest.is_empty() => Self::Reserve,
             REFUSED => Self::Refused(checked_reason(codec::decode(rest)?)?),
             kind => return Err(ControlError::Kind(kind)),
         })

@@ -74,7 +74,8 @@ pub fn split_shard(http_port: u16, shard: u64, mut at: Option<u64>) -> u64 {
     child.expect("the number of the new shard")
 }
 
-fn exchange(port: u16, request: &str, body: &str) -> Option<(u16, String)> {
+/// Sends a request, such as `POST /path`, to an HTTP port. Returns the status and the text of the response.
+pub fn exchange(port: u16, request: &str, body: &str) -> Option<(u16, String)> {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).ok()?;
     let request = format!(
         "{request} HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: close\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",

@@ -1,7 +1,7 @@
 //! Connects the [`Evictor`] to a worker: admits writes, proposes evictions or sends them to the
 //! leader, and exchanges access reports with the other replicas.
 
-use ringfort_cluster::NodeId;
+use ringfort_cluster::{Index, NodeId};
 use ringfort_protocol::OwnedArgs;
 
 use super::{Body, EvictionHost, EvictionMessage, Evictor, EVICTION_SINCE};
@@ -67,6 +67,9 @@ pub(crate) fn end_turn(host: &mut impl MemoryHost) {
 fn evict(host: &mut impl MemoryHost) {
     let (evictor, cx, peers) = host.eviction_parts();
     let (now, mut rng, begun) = (cx.now(), cx.rng.fork(), cx.io.ticks.raw());
+    let has_arrived =
+        |shard| (cx.held_place(shard)).is_some_and(|at| cx.shards[at].applied().0 > Index::ZERO);
+    (evictor.node.reservations).copy_to(&mut evictor.reserved, now, has_arrived);
     let step = evictor.step(&Replicas(cx, peers.as_deref()), now, &mut rng);
     if !step.is_near_limit {
         return;

@@ -322,3 +322,21 @@ fn memory_is_counted_where_it_changes() {
         );
     }
 }
+
+#[test]
+fn room_for_an_incoming_replica_is_kept_free_until_it_arrives() {
+    use ringfort_cluster::ShardId;
+    let mut cache = Cache::start("allkeys-lru");
+    let reserve = |cache: &mut Cache, shard| {
+        let bytes = vec![(Resource::Memory, ROOM_BYTES / 2)];
+        let shard = ShardId(shard);
+        cache
+            .worker()
+            .reserve_room(vec![Reservation { shard, bytes }]);
+        assert_eq!(cache.set("key:", 0..1500, &[]), 0);
+        cache.bytes_of(0)
+    };
+    assert!(reserve(&mut cache, 16_000) <= ROOM_BYTES / 2);
+    // The node has the data of this one.
+    assert!(reserve(&mut cache, 0) >= ROOM_BYTES * 9 / 10);
+}

@@ -213,6 +213,9 @@ impl ControlPlane {
                 all.clocks = controller.clocks(&topology, now).collect();
                 all.majority_clock_us = controller.clock_of_most(&topology, now);
                 all.leader_reasons = controller.leader_reasons().clone();
+                all.shortage = controller.shortage().clone();
+                let usage = |id: &_| Some((*id, controller.usage_of(*id)?));
+                all.usage = topology.nodes.keys().filter_map(usage).collect();
                 all.backup_log = self.shared.backups.log_state();
                 Some(read(&all))
             });

@@ -25,6 +25,7 @@ const TRANSFER_POLL: Duration = Duration::from_millis(50);
 impl ControlPlane {
     pub(super) async fn drain(&self, name: &str, force: bool) -> OperatorResult {
         let (node, name) = self.resolve(name)?;
+        self.check_room_to_drain(node, force).await?;
         let reply = self.commit(&MetaCommand::Leave { node, force }).await?;
         let state = match reply.changed {
             true => "draining: its leaderships move first, then its replicas",

@@ -4,14 +4,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfort_cluster::placement::{
-    copy_weight, forecast, Forecast, Holds, Move, PlacementLimits, PlannedChange,
+    copy_weight, forecast, Forecast, ForecastRefused, Holds, Move, PlacementLimits, PlannedChange,
     FORECAST_NODES_MAX, SMALL_BYTES, SMALL_COPIES_AS_ONE,
 };
-use ringfort_cluster::topology::{Node, NodePorts};
+use ringfort_cluster::topology::{Node, NodePorts, Topology};
 use ringfort_cluster::{NodeId, ShardId};
 use ringfort_node::api::{OperatorAnswer, PlanView, PlannedMove, ShareView};
 
-use super::{invalid, unavailable, OperatorResult};
+use super::{conflict, invalid, no_leader, unavailable, OperatorResult};
+use crate::control_plane::status::room;
 use crate::control_plane::ControlPlane;
 
 /// The time to move an almost empty replica. It is added, filled and promoted, and the old one is
@@ -40,8 +41,44 @@ impl ControlPlane {
         self.plan(PlannedChange::Remove { node, force }).await
     }
 
-    async fn plan(&self, change: PlannedChange) -> OperatorResult {
+    /// Refuses to drain a node whose replicas do not fit on the others.
+    pub(super) async fn check_room_to_drain(
+        &self,
+        node: NodeId,
+        force: bool,
+    ) -> OperatorResult<()> {
         let topology = self.topology();
+        // A repeated request changes nothing.
+        if !topology.has_usage() || topology.nodes.get(&node).is_some_and(|it| it.draining) {
+            return Ok(());
+        }
+        let change = PlannedChange::Remove { node, force };
+        let (forecast, _) = self.forecast(change.clone()).await?;
+        match refusal(&topology, &change, &forecast) {
+            Some(reason) if forecast.refused == Some(ForecastRefused::NoRoom) => {
+                Err(conflict(reason))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    async fn plan(&self, change: PlannedChange) -> OperatorResult {
+        let (forecast, leaders) = self.forecast(change.clone()).await?;
+        let (topology, live) = (self.topology(), self.shared.settings.live());
+        let bytes_per_sec = match live.move_bytes_per_sec {
+            0 => live.snapshot_send_bytes_per_sec,
+            per_node => per_node,
+        };
+        let lack =
+            room::explain(&topology, &forecast.shortage).filter(|_| forecast.refused.is_none());
+        Ok(OperatorAnswer::Plan(PlanView {
+            refused: refusal(&topology, &change, &forecast),
+            warning: lack.map(|(problem, advice)| format!("{problem}. {advice}")),
+            ..view(&forecast, &leaders, bytes_per_sec)
+        }))
+    }
+
+    async fn forecast(&self, change: PlannedChange) -> OperatorResult<(Forecast, ShardLeaders)> {
         let observed = self.with_overview(|all| {
             let led = (all.shards()).filter_map(|(id, _)| Some((id, all.leader_of(id)?)));
             Ok(led
@@ -49,21 +86,44 @@ impl ControlPlane {
                 .unzip())
         });
         let (bytes, leaders): (BTreeMap<ShardId, u64>, ShardLeaders) = observed.await?;
-        let given_up = self.as_leader(|state, now| state.controller.given_up(now, &topology));
-        let given_up = given_up.unwrap_or_default();
-        let bytes_per_sec = {
-            let live = self.shared.settings.live();
-            match live.move_bytes_per_sec {
-                0 => live.snapshot_send_bytes_per_sec,
-                per_node => per_node,
-            }
-        };
+        let topology = self.topology();
+        let known = self.as_leader(|state, now| {
+            let controller = &mut state.controller;
+            (
+                controller.given_up(now, &topology),
+                controller.measure(now, &topology),
+            )
+        });
+        let (given_up, usage) = known.ok_or_else(no_leader)?;
         let plan = tokio::task::spawn_blocking(move || {
-            let forecast = forecast(&topology, &change, &bytes, &leaders, &given_up);
-            OperatorAnswer::Plan(view(&forecast, &leaders, bytes_per_sec))
+            let forecast = forecast(
+                &topology,
+                &change,
+                &bytes,
+                &leaders,
+                &given_up,
+                usage.as_ref(),
+            );
+            (forecast, leaders)
         });
         (plan.await).map_err(|_| unavailable("the plan could not be computed"))
     }
+}
+
+/// Why the change would be refused, with the remedy if that is a lack of room.
+fn refusal(topology: &Topology, change: &PlannedChange, forecast: &Forecast) -> Option<String> {
+    let refused = forecast.refused.as_ref()?;
+    let lack = room::explain(topology, &forecast.shortage);
+    let Some((problem, advice)) = lack.filter(|_| *refused == ForecastRefused::NoRoom) else {
+        return Some(refused.to_string());
+    };
+    let force = match change {
+        PlannedChange::Remove { force: true, .. } => {
+            "Even --force does not drop the only replica of a shard."
+        }
+        _ => "With --force, these shards lose a replica until there is room.",
+    };
+    Some(format!("without this node, {problem}. {advice} {force}"))
 }
 
 /// A lower bound for the duration: the time that the busiest sender needs (each replica is copied
@@ -100,12 +160,17 @@ fn view(forecast: &Forecast, leaders: &ShardLeaders, bytes_per_sec: u64) -> Plan
     let share = |id: &NodeId| {
         let [before, after]: [Holds; 2] =
             [before, after].map(|it| it.get(id).copied().unwrap_or_default());
+        let memory = forecast.memory_after.get(id);
         ShareView {
             node: name(id),
             holds_before: count(before.replicas),
             holds_after: count(after.replicas),
             bytes_before: before.bytes,
             bytes_after: after.bytes,
+            memory_limit_bytes: memory.map(|it| it.limit_bytes),
+            memory_before_bytes: forecast.memory_before.get(id).map(|it| it.used_bytes),
+            memory_after_bytes: memory.map(|it| it.used_bytes),
+            evicted_bytes: memory.map_or(0, |it| it.evicted_bytes),
         }
     };
     let nodes: BTreeSet<&NodeId> = before.keys().chain(after.keys()).collect();
@@ -120,13 +185,14 @@ fn view(forecast: &Forecast, leaders: &ShardLeaders, bytes_per_sec: u64) -> Plan
         seconds: seconds(forecast, leaders, bytes_per_sec),
         nodes: nodes.into_iter().map(share).collect(),
         refused: forecast.refused.as_ref().map(ToString::to_string),
+        shards_without_room: count(forecast.shortage.shards.len()),
+        warning: None,
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ringfort_cluster::placement::ForecastRefused;
 
     #[test]
     fn a_plan_numbers_new_nodes_and_estimates_its_duration() {
@@ -145,6 +211,7 @@ mod tests {
             holds_before: [(old, holds(4, 4_000))].into(),
             holds_after: [(old, holds(2, 2_000)), (new, holds(1, 1_000))].into(),
             refused: Some(ForecastRefused::TooMany(65)),
+            ..Forecast::default()
         };
         let led = [(ShardId(3), old)].into();
         // Nothing to send takes a round all the same.

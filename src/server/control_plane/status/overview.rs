@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfort_cluster::controller::{
-    ClockReading, GroupReport, LeaderReasons, LedGroup, NodeReport,
+    ClockReading, GroupReport, LeaderReasons, LedGroup, NodeReport, NodeUsage,
 };
+use ringfort_cluster::placement::Shortage;
 use ringfort_cluster::topology::{
     GroupPlacement, Members, Node, PlacedReplica, Topology, META_GROUP,
 };
@@ -51,6 +52,8 @@ pub(crate) struct Overview<'a> {
     pub majority_clock_us: Option<i64>,
     /// Known only to the meta leader.
     pub leader_reasons: LeaderReasons,
+    pub shortage: Shortage,
+    pub usage: BTreeMap<NodeId, &'a NodeUsage>,
     /// Unix time.
     pub now_ms: u64,
     /// The continuous backup, if this node runs it.
@@ -123,6 +126,8 @@ impl<'a> Overview<'a> {
             clocks: Vec::new(),
             majority_clock_us: None,
             leader_reasons: LeaderReasons::default(),
+            shortage: Shortage::default(),
+            usage: BTreeMap::new(),
             now_ms: wall_clock().0,
             backup_log: None,
         }
@@ -213,6 +218,7 @@ impl<'a> Overview<'a> {
             shards: self.topology.shards.len() as u32,
             shards_without_leader: degraded.leaderless.len() as u32,
             shards_short: (degraded.leaderless.len() + degraded.under_replicated.len()) as u32,
+            shards_without_room: self.shortage.shards.len() as u32,
             moves: self.moves(),
             splitting: (self.topology.splitting).and_then(|it| split::view(self.topology, it)),
             leader_placement: leaders::explain(self.topology, &self.leader_reasons),
@@ -254,6 +260,7 @@ impl<'a> Overview<'a> {
     fn node(&self, node: &Node, tallies: &Tallies) -> NodeView {
         let tally = tallies.get(&node.id).copied().unwrap_or_default();
         let load = self.report(node.id).map(|it| it.load).unwrap_or_default();
+        let usage = self.usage.get(&node.id);
         NodeView {
             id: node.id.to_string(),
             host: node.host.clone(),
@@ -262,7 +269,7 @@ impl<'a> Overview<'a> {
             peer_port: node.open_peer_port(),
             http_port: node.http_port,
             zone: node.zone.clone(),
-            weight: node.weight,
+            weight: self.topology.weight_of(node),
             version: node.version.clone(),
             state: match () {
                 () if node.draining && tally.holds + tally.needed_by == 0 => NodeState::Drained,
@@ -280,6 +287,8 @@ impl<'a> Overview<'a> {
             lag_entries_max: tally.lag_entries_max,
             memory_bytes: load.memory_bytes,
             data_bytes: tally.data_bytes,
+            memory_limit_bytes: usage.and_then(|it| it.memory_limit_bytes),
+            disk_free_bytes: usage.and_then(|it| Some(it.disk?.free_bytes)),
             ops_per_sec: load.ops_per_sec,
             clients: load.clients,
             p99_us: (load.p99_us > 0).then_some(load.p99_us),

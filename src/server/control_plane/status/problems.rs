@@ -10,7 +10,7 @@ use ringfort_node::membership::clock_check::off;
 use ringfort_node::recovery::named_few;
 
 use super::overview::{DegradedShards, Overview, Tallies};
-use super::{certificates, leaders};
+use super::{certificates, leaders, room};
 use crate::control_plane::admin::names::display_name;
 
 /// Shards that a line lists; beyond that it gives their number.
@@ -37,6 +37,9 @@ pub(super) fn find(all: &Overview, tallies: &Tallies, degraded: &DegradedShards)
     for node in all.topology.nodes.values() {
         let is_needed = tallies.get(&node.id).is_some_and(|it| it.needed_by > 0);
         problems.check_node(all, node, is_needed);
+    }
+    if let Some((problem, advice)) = room::explain(all.topology, &all.shortage) {
+        problems.add(problem, &advice);
     }
     problems.check_shards(all, degraded);
     problems.check_placement(all);

@@ -49,6 +49,10 @@ fn requests() -> Vec<ControlRequest> {
     };
     vec![
         ControlRequest::Forming(again),
+        ControlRequest::Reserve(vec![Reservation {
+            shard: ShardId(1),
+            bytes: vec![(ringfort_cluster::placement::Resource::Quota(3), 9)],
+        }]),
         ControlRequest::Report(report.clone(), None, None),
         ControlRequest::Report(report.clone(), Some(traffic), None),
         ControlRequest::Report(report, Some(traffic), Some(Box::new(usage))),

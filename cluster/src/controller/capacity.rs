@@ -1,0 +1,92 @@
+//! The controller's part in placement by capacity: when the usage is measured again, which nodes are
+//! told to make room, and what it can tell operators.
+
+use super::measure::History;
+use super::Controller;
+use crate::meta::MetaCommand;
+use crate::placement::{Reservation, Reservations, Shortage, Usage};
+use crate::topology::Topology;
+use crate::types::Monotonic;
+use crate::NodeId;
+
+/// Usage changes all the time. By itself it causes one decision per second at most, and fewer in a
+/// cluster with thousands of shards, where each takes longer.
+const MEASURE_US_MIN: u64 = 1_000_000;
+const MEASURE_US_PER_SHARD: u64 = 500;
+/// A cluster-wide change of `maxmemory` reaches the reports one by one, so weights wait this long.
+const LIMITS_SETTLE_US: u64 = 5_000_000;
+
+#[derive(Debug, Default)]
+pub(super) struct CapacityState {
+    pub history: History,
+    pub limit_changed_at: Option<Monotonic>,
+    measured_at: Option<Monotonic>,
+    /// As of the last decision.
+    pub shortage: Shortage,
+    pub reservations: Reservations,
+    /// What the nodes were last told, and when.
+    told: Reservations,
+    told_at: Option<Monotonic>,
+}
+
+/// The input of a decision that changes without news.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Measured {
+    pub usage: Option<Usage>,
+    /// Weights to store.
+    pub weights: Vec<MetaCommand>,
+}
+
+impl Controller {
+    pub(super) fn is_measurement_due(&self, now: Monotonic, topology: &Topology) -> bool {
+        let every_us = MEASURE_US_MIN.max(topology.shards.len() as u64 * MEASURE_US_PER_SHARD);
+        (self.capacity.measured_at).is_none_or(|at| now.since_us(at) >= every_us)
+    }
+
+    pub(super) fn measure_for_decision(&mut self, now: Monotonic, topology: &Topology) -> Measured {
+        self.capacity.measured_at = Some(now);
+        let Some(mut usage) = self.measure(now, topology) else {
+            return Measured::default();
+        };
+        let mut weights = self.weight_changes(topology);
+        usage.is_provisional |= !weights.is_empty();
+        if (self.capacity.limit_changed_at).is_some_and(|at| now.since_us(at) < LIMITS_SETTLE_US) {
+            weights.clear();
+        }
+        let usage = Some(usage);
+        Measured { usage, weights }
+    }
+
+    /// The replicas for which no node has room, as of the last tick.
+    #[must_use]
+    pub fn shortage(&self) -> &Shortage {
+        &self.capacity.shortage
+    }
+
+    /// What to tell nodes now about the room that they must keep free. Each list replaces the node's
+    /// last one. Call it after [`Controller::tick`]; the lists are repeated, and a node forgets them
+    /// if they are not.
+    pub fn reservations_due(&mut self, now: Monotonic) -> Vec<(NodeId, Vec<Reservation>)> {
+        let (state, repeat_us) = (&mut self.capacity, self.limits.repeat_after_us);
+        let shards = |all: &Reservations, node: &NodeId| {
+            let of_node = all.get(node).into_iter().flatten();
+            of_node.map(|it| it.shard).collect::<Vec<_>>()
+        };
+        let repeats = state.told_at.is_none_or(|at| now.since_us(at) >= repeat_us);
+        if repeats {
+            state.told_at = Some(now);
+        }
+        let mut due = state.reservations.clone();
+        for node in state.told.keys() {
+            due.entry(*node).or_default();
+        }
+        due.retain(|node, _| {
+            repeats || shards(&state.told, node) != shards(&state.reservations, node)
+        });
+        state.told.clone_from(&state.reservations);
+        due.into_iter().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,253 @@
+//! Whether a replica fits on a node: by memory, disk and the quotas of databases. Knows nothing of
+//! balance.
+
+use super::usage::{Footprint, Limit, Resource, Usage};
+use crate::topology::Topology;
+use crate::types::ShardId;
+use crate::NodeId;
+use bincode::{Decode, Encode};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Placement fills a memory limit or quota up to this part. The rest is left for new writes.
+pub const FILL_PERCENT_MAX: u64 = 90;
+
+/// Replicas for which no node has room.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Shortage {
+    pub shards: BTreeSet<ShardId>,
+    /// Of all these replicas.
+    pub bytes: u64,
+    /// What the nodes that could otherwise take them lack.
+    pub resources: BTreeSet<Resource>,
+}
+
+/// The room that a node is to keep free, by eviction, for a replica on its way there.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct Reservation {
+    pub shard: ShardId,
+    pub bytes: Vec<(Resource, u64)>,
+}
+
+/// The reservations of each node that has any.
+pub type Reservations = BTreeMap<NodeId, Vec<Reservation>>;
+
+/// Why a replica is placed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    /// For a better balance, which is not worth evicting keys.
+    Balance,
+    /// The shard lacks a replica.
+    Repair,
+}
+
+/// What the replicas on each node add up to, against each of its limits.
+pub(super) struct Ledger<'a> {
+    usage: &'a Usage,
+    nodes: BTreeMap<NodeId, Vec<Account>>,
+}
+
+pub(super) struct Account {
+    pub limit: Limit,
+    pub total: Footprint,
+    /// How far a repair may fill it with data that cannot be evicted.
+    repair_bytes_max: u64,
+}
+
+impl Account {
+    /// How far a move for balance may fill it.
+    pub fn fill_bytes_max(&self) -> u64 {
+        fill_bytes_max(&self.limit)
+    }
+}
+
+fn fill_bytes_max(limit: &Limit) -> u64 {
+    match limit.resource {
+        // The node has already subtracted its reserve.
+        Resource::Disk => limit.bytes,
+        _ => (u128::from(limit.bytes) * u128::from(FILL_PERCENT_MAX) / 100) as u64,
+    }
+}
+
+impl<'a> Ledger<'a> {
+    /// Without any replica.
+    pub fn empty(usage: &'a Usage) -> Self {
+        let account = |limit: &Limit| Account {
+            limit: *limit,
+            total: Footprint::pinned(limit.base_bytes),
+            repair_bytes_max: fill_bytes_max(limit),
+        };
+        let limited = usage.nodes.iter().filter(|(_, it)| !it.limits.is_empty());
+        let nodes = limited.map(|(id, it)| (*id, it.limits.iter().map(account).collect()));
+        Self {
+            usage,
+            nodes: nodes.collect(),
+        }
+    }
+
+    /// Counts the replicas that exist or are being copied.
+    pub fn new(topology: &Topology, usage: &'a Usage) -> Self {
+        let mut ledger = Self::empty(usage);
+        for (shard, place) in (0..).map(ShardId).zip(&topology.shards) {
+            for replica in place.replicas.values().filter(|it| !it.lost) {
+                ledger.add(replica.node, shard);
+            }
+        }
+        ledger.waive_headroom(topology);
+        ledger
+    }
+
+    /// If a node holds all shards, another copy of them on a node that is at least as large does
+    /// not make the cluster refuse writes any sooner. So a full cluster of three can be repaired.
+    fn waive_headroom(&mut self, topology: &Topology) {
+        let holders = topology.shards.iter().take(1);
+        let holders = holders.flat_map(|place| place.replicas.values().map(|it| it.node));
+        let holds_all = |node: &NodeId| {
+            let mut places = topology.shards.iter();
+            places.all(|place| place.replica_on(*node).is_some())
+        };
+        let capacities = holders.filter(holds_all);
+        let capacities = capacities.filter_map(|node| self.usage.nodes.get(&node));
+        for smaller in capacities.flat_map(|it| &it.limits) {
+            for account in self.nodes.values_mut().flatten() {
+                let limit = account.limit;
+                if limit.resource == smaller.resource && limit.bytes >= smaller.bytes {
+                    account.repair_bytes_max = limit.bytes;
+                }
+            }
+        }
+    }
+
+    pub fn accounts(&self, node: NodeId) -> &[Account] {
+        self.nodes.get(&node).map_or(&[], Vec::as_slice)
+    }
+
+    pub fn add(&mut self, node: NodeId, shard: ShardId) {
+        self.book(node, shard, u64::saturating_add);
+    }
+
+    pub fn remove(&mut self, node: NodeId, shard: ShardId) {
+        self.book(node, shard, u64::saturating_sub);
+    }
+
+    fn book(&mut self, node: NodeId, shard: ShardId, apply: fn(u64, u64) -> u64) {
+        for Account { limit, total, .. } in self.nodes.get_mut(&node).into_iter().flatten() {
+            let demand = self.usage.shards[shard.as_usize()].demand(limit.resource);
+            total.bytes = apply(total.bytes, demand.bytes);
+            total.pinned_bytes = apply(total.pinned_bytes, demand.pinned_bytes);
+        }
+    }
+
+    /// What the node lacks for another replica, if anything.
+    pub fn obstacle(&self, node: NodeId, shard: ShardId, purpose: Purpose) -> Option<Resource> {
+        let figures = &self.usage.shards[shard.as_usize()];
+        let fits = |account: &&Account| {
+            let (resource, total) = (account.limit.resource, account.total);
+            let demand = figures.demand(resource);
+            let is_quota = matches!(resource, Resource::Quota(_));
+            // A small cache that is always at its quota must not pin the other databases.
+            let is_minor = is_quota && demand.bytes <= figures.data.bytes / 2;
+            if is_quota && demand.bytes == 0 {
+                true
+            } else if purpose == Purpose::Balance && !is_minor {
+                total.bytes + demand.bytes <= account.fill_bytes_max()
+            } else {
+                // A replica arrives whole: the node cannot evict from it any earlier.
+                total.pinned_bytes + demand.bytes <= account.limit.bytes
+                    && total.pinned_bytes + demand.pinned_bytes <= account.repair_bytes_max
+            }
+        };
+        let lacking = self.accounts(node).iter().find(|it| !fits(it));
+        lacking.map(|account| account.limit.resource)
+    }
+}
+
+/// Decides which copies may start now, by what the nodes use at present and what is on its way.
+pub(super) struct Admissions<'a> {
+    topology: &'a Topology,
+    usage: &'a Usage,
+    /// Most plans start no copy, and need none.
+    ledger: Option<Ledger<'a>>,
+    incoming: BTreeMap<NodeId, Vec<ShardId>>,
+}
+
+impl<'a> Admissions<'a> {
+    /// `has_begun` tells whether the copy of an awaited replica may already be running.
+    pub fn new(
+        topology: &'a Topology,
+        usage: &'a Usage,
+        has_begun: impl Fn(NodeId, ShardId) -> bool,
+    ) -> Self {
+        let mut incoming: BTreeMap<NodeId, Vec<ShardId>> = BTreeMap::new();
+        for (&node, capacity) in &usage.nodes {
+            for &shard in capacity.awaited.iter().filter(|it| has_begun(node, **it)) {
+                incoming.entry(node).or_default().push(shard);
+            }
+        }
+        Self {
+            topology,
+            usage,
+            ledger: None,
+            incoming,
+        }
+    }
+
+    fn ledger(&mut self) -> &mut Ledger<'a> {
+        let new = || Ledger::new(self.topology, self.usage);
+        self.ledger.get_or_insert_with(new)
+    }
+
+    fn incoming(&self, node: NodeId, resource: Resource) -> impl Iterator<Item = Footprint> + '_ {
+        let shards = self.incoming.get(&node).into_iter().flatten();
+        shards.map(move |shard| self.usage.shards[shard.as_usize()].demand(resource))
+    }
+
+    /// Whether the node has room for a new replica, or can make it by eviction.
+    pub fn could_fit(&mut self, node: NodeId, shard: ShardId) -> bool {
+        if (self.ledger().obstacle(node, shard, Purpose::Repair)).is_some() {
+            return false;
+        }
+        // The other incoming replicas arrive whole too.
+        let mut accounts = self.ledger.iter().flat_map(|ledger| ledger.accounts(node));
+        accounts.all(|Account { limit, total, .. }| {
+            let others = self.incoming(node, limit.resource);
+            let evictable: u64 = others.map(|it| it.bytes - it.pinned_bytes).sum();
+            let own = self.usage.shards[shard.as_usize()].demand(limit.resource);
+            own.bytes == 0 || total.pinned_bytes + evictable + own.bytes <= limit.bytes
+        })
+    }
+
+    /// Reserves room for a replica, and returns whether that room is free already.
+    pub fn reserve(&mut self, node: NodeId, shard: ShardId) -> bool {
+        let place = &self.topology.shards[shard.as_usize()];
+        if place.replica_on(node).is_none() {
+            self.ledger().add(node, shard);
+        }
+        self.incoming.entry(node).or_default().push(shard);
+        let figures = &self.usage.shards[shard.as_usize()];
+        let limits = self.usage.nodes.get(&node).into_iter();
+        limits.flat_map(|it| &it.limits).all(|limit| {
+            let incoming: u64 = self.incoming(node, limit.resource).map(|it| it.bytes).sum();
+            figures.demand(limit.resource).bytes == 0 || limit.used_bytes + incoming <= limit.bytes
+        })
+    }
+
+    /// What the nodes must keep free for the replicas that are still `is_missing` there.
+    pub fn into_reservations(self, is_missing: impl Fn(NodeId, ShardId) -> bool) -> Reservations {
+        let mut all = Reservations::new();
+        for (node, shards) in self.incoming {
+            let limits = self.usage.nodes.get(&node).into_iter();
+            let resources = limits.flat_map(|it| &it.limits).map(|it| it.resource);
+            let resources = resources.filter(|it| *it != Resource::Disk);
+            for shard in shards.into_iter().filter(|it| is_missing(node, *it)) {
+                let figures = &self.usage.shards[shard.as_usize()];
+                // A sixteenth more, for the writes that the shard takes meanwhile.
+                let room = |it| (it, figures.demand(it).bytes / 16 * 17);
+                let bytes: Vec<_> = resources.clone().map(room).collect();
+                if !bytes.is_empty() {
+                    (all.entry(node).or_default()).push(Reservation { shard, bytes });
+                }
+            }
+        }
+        all
+    }
+}

@@ -1,0 +1,103 @@
+//! What the topology stores for placement by capacity. It is kept among the cluster's settings,
+//! because the node record that older versions read has no fields for it.
+
+use super::{Node, Topology};
+use crate::meta::{MetaCommand, MetadataKey};
+use crate::{NodeId, SLOTS};
+
+/// Present if default weights follow memory limits. Once the limits differ, its value is the limit
+/// that the usual weight stands for.
+const WEIGHT_UNIT: &str = "ringfort.weight-unit";
+/// Before a node's id: the weight that follows from its limit, unless that is the one it announces.
+const WEIGHT: &str = "ringfort.weight.";
+/// Before the id of a node that gives up its replicas even if they fit nowhere else.
+const FORCED_DRAIN: &str = "ringfort.forced-drain.";
+
+impl Topology {
+    /// Makes default weights follow memory limits. Only for a cluster that is being founded: in any
+    /// other it would move data.
+    pub fn weigh_by_memory(&mut self) {
+        if self.has_usage() {
+            self.settings.insert(WEIGHT_UNIT.into(), Vec::new());
+        }
+    }
+
+    /// Whether all nodes report their usage.
+    #[must_use]
+    pub fn has_usage(&self) -> bool {
+        self.semantics >= u32::from(crate::SPLITS_SINCE)
+    }
+
+    pub(crate) fn weighs_by_memory(&self) -> bool {
+        self.settings.contains_key(WEIGHT_UNIT)
+    }
+
+    pub(crate) fn weight_unit_bytes(&self) -> Option<u64> {
+        self.stored_number(WEIGHT_UNIT).filter(|bytes| *bytes > 0)
+    }
+
+    /// How much a node should hold, relative to the others. At least 1.
+    #[must_use]
+    pub fn weight_of(&self, node: &Node) -> u16 {
+        let stored = self.stored_number(&format!("{WEIGHT}{}", node.id));
+        stored.unwrap_or(node.weight).max(1)
+    }
+
+    pub(crate) fn set_weight_unit(bytes: u64) -> MetaCommand {
+        store_number(WEIGHT_UNIT.into(), Some(bytes))
+    }
+
+    pub(crate) fn set_weight(node: &Node, weight: u16) -> MetaCommand {
+        let stored = (weight != node.weight).then_some(weight.into());
+        store_number(format!("{WEIGHT}{}", node.id), stored)
+    }
+
+    /// Whether a draining node gives up even the replicas that fit nowhere else.
+    #[must_use]
+    pub fn is_drain_forced(&self, node: NodeId) -> bool {
+        self.settings.contains_key(&format!("{FORCED_DRAIN}{node}"))
+    }
+
+    /// Returns whether that is a change.
+    pub(crate) fn set_drain_forced(&mut self, node: NodeId, is_forced: bool) -> bool {
+        let name = format!("{FORCED_DRAIN}{node}");
+        if !is_forced {
+            return self.settings.remove(&name).is_some();
+        }
+        let is_new = self.has_usage() && self.settings.insert(name.clone(), Vec::new()).is_none();
+        if is_new && !super::shelf_fits(&self.settings) {
+            self.settings.remove(&name);
+            return false;
+        }
+        is_new
+    }
+
+    /// For a node that has been removed.
+    pub(crate) fn forget_capacity(&mut self, node: NodeId) {
+        self.set_drain_forced(node, false);
+        self.settings.remove(&format!("{WEIGHT}{node}"));
+    }
+
+    /// The number of slots of each shard. Without splits, all count as equally wide.
+    pub(crate) fn slot_counts(&self) -> Vec<u64> {
+        let Some(map) = self.shard_map().filter(|_| !self.splits.is_empty()) else {
+            let shards = self.shards.len();
+            return vec![u64::from(SLOTS) / shards.max(1) as u64; shards];
+        };
+        let width = |shard| map.range(crate::ShardId(shard)).map_or(0, |it| it.count());
+        (0..map.shards()).map(|it| width(it) as u64).collect()
+    }
+
+    fn stored_number<T: std::str::FromStr>(&self, name: &str) -> Option<T> {
+        let text = std::str::from_utf8(self.settings.get(name)?);
+        text.ok()?.parse().ok()
+    }
+}
+
+fn store_number(name: String, value: Option<u64>) -> MetaCommand {
+    MetaCommand::SetItem {
+        shelf: MetadataKey::Settings,
+        name,
+        value: value.map(|it| it.to_string().into_bytes()),
+    }
+}
