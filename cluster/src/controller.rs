@@ -18,6 +18,7 @@ mod members;
 mod order;
 mod report;
 mod skew;
+mod splits;
 mod under_way;
 mod usage;
 mod vacancies;
@@ -30,6 +31,7 @@ pub use leader_policy::{LeaderPolicy, LeaderReasons, LEADER_POLICY_SINCE};
 pub use order::{carry_out, check, BegunOrder, Order, OrderRefused, Task};
 pub use report::{GroupReport, LedGroup, NodeLoad, NodeReport, GROUPS_OF_REPORT_MAX};
 pub use skew::{middle_slot, Skew, SlotShare};
+pub use splits::SplitProgress;
 pub use usage::{DatabaseBytes, DiskUsage, NodeUsage, ShardLoad, ShardUsage, USAGE_SINCE};
 pub use writer::{Traffic, WriterState};
 
@@ -164,6 +166,7 @@ pub struct Controller {
     clocks: clocks::ClockReadings,
     leaders: leader_policy::PolicyState,
     capacity: capacity::CapacityState,
+    splits: splits::SplitState,
 }
 
 /// The groups as their newest leaders see them, and in which terms these lead.
@@ -194,6 +197,7 @@ impl Controller {
             clocks: clocks::ClockReadings::default(),
             leaders: leader_policy::PolicyState::default(),
             capacity: capacity::CapacityState::default(),
+            splits: splits::SplitState::default(),
         }
     }
 
@@ -288,8 +292,10 @@ impl Controller {
             }
         };
         self.under_way.forget(now, &self.limits, &decided.seen);
+        let split = self.split_action(now, topology, &decided.seen);
         let begin = |action: &&ControllerAction| self.under_way.begin(action, now, &self.limits);
-        let actions = decided.actions.iter().filter(begin).cloned().collect();
+        let actions = split.iter().chain(&decided.actions);
+        let actions = actions.filter(begin).cloned().collect();
         if decided.is_even && self.rebalancing.take().is_some() {
             return actions;
         }

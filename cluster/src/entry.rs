@@ -13,6 +13,7 @@ mod adopt;
 mod builder;
 mod decode;
 mod mark;
+mod split;
 #[cfg(test)]
 mod tests;
 
@@ -20,6 +21,7 @@ pub use adopt::{entry_in, laid_out};
 pub use builder::BatchBuilder;
 pub use decode::{Batch, Cursor};
 pub use mark::{mark, mark_of};
+pub use split::{ChildShard, SlotBounds, SplitEntry};
 
 use bincode::{Decode, Encode};
 

@@ -29,6 +29,7 @@
 mod admit;
 mod busy;
 mod change;
+mod child;
 mod config;
 mod fast_failover;
 mod follower;

@@ -159,6 +159,21 @@ impl ShardMap {
         })
     }
 
+    /// The map of an earlier version.
+    #[must_use]
+    pub fn as_of(&self, version: u16) -> Self {
+        if version >= self.shards {
+            return self.clone();
+        }
+        let splits = &self.splits()[..usize::from(version.saturating_sub(self.founding))];
+        let founded = Self {
+            founding: self.founding,
+            shards: self.founding,
+            divided: None,
+        };
+        founded.with_splits(splits).expect("they were valid")
+    }
+
     /// How many shards there are. This is also the map's version.
     #[inline]
     #[must_use]
@@ -206,6 +221,12 @@ impl ShardMap {
     #[must_use]
     pub fn range(&self, shard: ShardId) -> Option<RangeInclusive<u16>> {
         self.slots(shard).map(|it| it.first..=it.last)
+    }
+
+    /// The first and the last slot of a shard.
+    #[must_use]
+    pub fn bounds(&self, shard: ShardId) -> Option<(u16, u16)> {
+        self.slots(shard).map(|it| (it.first, it.last))
     }
 
     /// Whether a shard had its present slots in the map of this version.

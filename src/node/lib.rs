@@ -57,6 +57,7 @@ pub use context::{Context, Dispatcher};
 pub use dispatch::shared_reads::{ReadingThread, Requester};
 pub use forward::unblock::UnblockReason;
 pub use handle::NodeHandle;
+pub use membership::shard_numbers::META_NUMBER;
 pub use membership::topology::{described_node, peers_of, removal};
 pub use multikey::slots::{SlotCounts, SlotQuery, SlotWalk};
 pub use os::background::STACK_BYTES;
@@ -91,6 +92,7 @@ pub use ringfort_store::rdb::for_older_redis;
 use metrics::slowlog::Slow;
 use recovery::{Directory, NodeStorage};
 use reply::io::ReplyRouter;
+use request::reader::ShardLocations;
 use snapshot::writer::WorkerSnapshots;
 
 /// The most outstanding commands per connection. Beyond this, the connection is not read.
@@ -132,13 +134,13 @@ impl LoadedNode {
             membership::view::of_topology(known, &Leaders::default(), loaded.node_id, &nobody);
         shared.view.publish(Arc::new(view));
         let workers = startup.workers as u16;
-        let map = known
-            .shard_map()
+        let maps = (known.shard_map().zip(known.next_shard_map()))
             .ok_or_else(|| StartError("the stored topology has no shards".into()))?;
-        for (shard, present) in (0..).zip(&loaded.snapshots) {
-            shared.snapshots.set_size(shard, *present);
+        for (shard, present) in loaded.shards.iter().zip(&loaded.snapshots) {
+            shared.snapshots.set_size(shard.id.0, *present);
         }
         for shard in &loaded.shards {
+            shared.backups.add_shard(shard.file_id.0);
             // Before any worker serves, because the other workers read this.
             shared
                 .leadership
@@ -151,8 +153,9 @@ impl LoadedNode {
                 .set_covered(shard.id.0, shard.snapshot_index);
         }
         let mut by_worker: Vec<Vec<shard::Shard>> = (0..workers).map(|_| Vec::new()).collect();
+        let locations = ShardLocations::new(&maps.1, workers);
         for shard in loaded.shards {
-            by_worker[usize::from(shard.id.0 % workers)].push(shard);
+            by_worker[usize::from(locations.of(shard.id.0).worker)].push(shard);
         }
         let mut parts = Vec::new();
         for (number, mut shards) in by_worker.into_iter().enumerate() {
@@ -176,7 +179,7 @@ impl LoadedNode {
             parts.push(WorkerParts {
                 number,
                 workers,
-                map: map.clone(),
+                maps: maps.clone(),
                 shards,
                 io,
                 shared: shared.clone(),

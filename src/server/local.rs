@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use ringfort_node::metrics::stats::WorkerStats;
-use ringfort_node::{RequestReader, Shared, SharedWorker, Worker};
+use ringfort_node::{Shared, SharedWorker, Worker};
 use tokio::sync::mpsc;
 
 /// A worker, as seen from one of its threads.
@@ -11,7 +11,6 @@ use tokio::sync::mpsc;
 pub struct Local {
     pub worker: Arc<SharedWorker>,
     pub shared: Arc<Shared>,
-    pub reader: Arc<RequestReader>,
     /// The worker's number.
     pub number: usize,
     /// The thread's number within the worker; 0 is the main thread.
@@ -20,14 +19,13 @@ pub struct Local {
 
 impl Local {
     pub fn new(worker: Arc<SharedWorker>, thread: usize) -> Self {
-        let (shared, reader, number) = {
+        let (shared, number) = {
             let cx = &worker.lock().cx;
-            (cx.shared.clone(), cx.reader.clone(), usize::from(cx.number))
+            (cx.shared.clone(), usize::from(cx.number))
         };
         Self {
             worker,
             shared,
-            reader,
             number,
             thread,
         }

@@ -177,6 +177,18 @@ bugs! {
     /// A damaged log is cut, and its replicas go on.
     DamageAccepted,
 
+    // Splits.
+    /// A command that was routed before a split runs on the parent, whatever its keys.
+    StaleRouteAccepted,
+    /// Commands go to the child while earlier ones are still on their way to the parent.
+    SplitOvertakes,
+    /// A shard splits while transactions are staged or prepared in it.
+    SplitIgnoresTransactions,
+    /// The log does not say that the split is committed before the child's first entry.
+    SplitNotRecorded,
+    /// The parent replaces its snapshot before the child has one.
+    ParentSavedFirst,
+
     // Made by the simulator.
     /// A node that has lost its disk comes back as the founder that it once was.
     WipedVoterReturns,
@@ -201,7 +213,7 @@ impl Bug {
         (plan.calm_at, plan.fault_every) = (10 * SECOND, 700 * MILLISECOND);
         (plan.watchers, plan.pipeliners, plan.two_phase_machines) = (0, 0, 0);
         (plan.has_large_values, plan.is_strict, plan.expiry_readers) = (false, false, 0);
-        plan.downtime_ms_max = 1000;
+        (plan.downtime_ms_max, plan.splits) = (1000, 0);
         let busy = |plan: &mut Plan| (plan.clients, plan.think_us) = (6, 30 * MILLISECOND);
         plan.faults = match self {
             RightsUncheckedOnFastPath | RightsNotReloaded | RightsAnsweredEarly => {
@@ -378,6 +390,24 @@ impl Bug {
                 busy(plan);
                 plan.segment_bytes = 4096;
                 vec![FlippedBit]
+            }
+            StaleRouteAccepted | SplitOvertakes => {
+                (plan.has_counter, plan.think_us) = (true, 5 * MILLISECOND);
+                (plan.shards, plan.splits, plan.calm_at) = (3, 3, 6 * SECOND);
+                plan.network.delay_us = (MILLISECOND, 8 * MILLISECOND);
+                vec![Transfer]
+            }
+            SplitIgnoresTransactions => {
+                (plan.has_transactions, plan.clients) = (true, 8);
+                (plan.think_us, plan.calm_at) = (10 * MILLISECOND, 6 * SECOND);
+                (plan.shards, plan.splits) = (4, 2);
+                vec![Transfer]
+            }
+            SplitNotRecorded | ParentSavedFirst => {
+                (plan.shards, plan.splits, plan.clients) = (4, 6, 2);
+                (plan.fault_every, plan.downtime_ms_max) = (300 * MILLISECOND, 100);
+                plan.mode = DurabilityMode::Always;
+                vec![PowerCut, CrashInDiskCall]
             }
             MembershipForgotten => vec![Crash, Wipe],
             WipedVoterReturns | ReplicaIdReused => vec![Wipe, LeaderCutOff],

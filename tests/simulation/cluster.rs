@@ -40,7 +40,7 @@ pub fn founding_topology(plan: &Plan) -> Topology {
     let (first, others) = (founders[0].clone(), &founders[1..]);
     initial_topology(
         ClusterId(plan.seed as u128 + 1),
-        plan.shards.into(),
+        plan.founding_shards().into(),
         VOTERS as u8,
         first,
         others,
@@ -62,7 +62,7 @@ pub fn settings(plan: &Plan, machine: usize, workers: usize) -> Settings {
     let mut flags = vec![
         ("dir", DATA_DIR.to_string()),
         ("durability", durability.to_string()),
-        ("shards", plan.shards.to_string()),
+        ("shards", plan.founding_shards().to_string()),
         ("databases", "2".to_string()),
         ("workers", workers.to_string()),
         ("threads", workers.to_string()),

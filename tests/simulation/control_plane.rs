@@ -13,12 +13,12 @@ use ringfort_cluster::meta::MetaCommand;
 use ringfort_cluster::placement::Reservation;
 use ringfort_cluster::sim::Micros;
 use ringfort_cluster::topology::Node;
-use ringfort_cluster::{Epoch, NodeId, Term, Topology};
+use ringfort_cluster::{Epoch, NodeId, ShardMap, Slot, Term, Topology, SLOTS};
 
 use crate::cluster::{controller_limits, describe, machine_of};
 use crate::context::{Context, Event, MachineEvent};
 use crate::driver::Process;
-use crate::plan::{MILLISECOND, TICK_US, VOTERS};
+use crate::plan::{Fault, MILLISECOND, TICK_US, VOTERS};
 use crate::simulation::Simulation;
 use user_changes::UserChanges;
 pub use user_changes::{ChangeAnswer, ChangeRequest};
@@ -296,6 +296,7 @@ impl Simulation {
         let Some(topology) = self.newest_topology() else {
             return;
         };
+        self.split_a_shard(&topology);
         for &Node {
             id: node, draining, ..
         } in topology.nodes.values()
@@ -306,6 +307,24 @@ impl Simulation {
                 self.command(MetaCommand::Leave { node, force: true });
             }
         }
+    }
+
+    fn split_a_shard(&mut self, topology: &Topology) {
+        let (plan, is_calm) = (&self.context.plan, self.context.is_calm());
+        let is_due = topology.splits.len() < plan.splits.into() && topology.splitting.is_none();
+        if !is_due || is_calm || !self.context.rng.one_in(3) {
+            return;
+        }
+        let map = topology.shard_map().expect("it is formed");
+        let ranges = ShardMap::new(plan.shards.into()).expect("a few shards");
+        let mut firsts = ranges
+            .iter()
+            .filter_map(|it| Some(Slot(ranges.bounds(it)?.0)));
+        let inside = firsts.find(|at| map.bounds(map.shard_of(*at)).is_some_and(|it| it.0 < at.0));
+        let at = inside.unwrap_or_else(|| Slot(self.context.rng.below(SLOTS.into()) as u16));
+        let shard = map.shard_of(at);
+        self.context.count_fault(Fault::ShardSplit);
+        self.command(MetaCommand::BeginSplit { shard, at });
     }
 
     /// That the topology calls a node suspect is not enough: a late report of the old node makes

@@ -58,7 +58,7 @@ impl Process {
             started: steady_clock(),
             ..Identity::default()
         };
-        let shared = Shared::new(Arc::new(settings), identity, topology.shards.len() + 1);
+        let shared = Shared::new(Arc::new(settings), identity);
         shared.topology.offer(topology.clone());
         let state = directory.state.clone();
         shared.topology.set_keeper(Box::new(move |topology| {
@@ -90,9 +90,10 @@ impl Process {
         &mut self.workers[number % count]
     }
 
+    /// A shard that was split off may not be known yet. Any worker then refuses what concerns it.
     fn worker_number(&self, group: ShardId) -> usize {
         let number = self.workers[0].lock().cx.worker_of_group(group);
-        number.expect("a group of this cluster").into()
+        number.unwrap_or(0).into()
     }
 
     /// To be called after each step: sends what it has produced, and schedules what it asks for.
@@ -189,7 +190,7 @@ impl Process {
     }
 
     fn meta_worker(&self) -> &SimWorker {
-        &self.workers[self.topology().shards.len() % self.workers.len()]
+        &self.workers[self.worker_number(META_GROUP)]
     }
 
     /// The term in which this node leads the meta group, if it does.
@@ -241,7 +242,7 @@ impl Process {
                 // The network parts before all replicas know of the change.
                 let topology = self.topology();
                 let place = topology
-                    .place(order.shard)
+                    .place_or_parents(order.shard)
                     .expect("a group of this cluster");
                 let promoted = promote.iter().filter_map(|id| place.node_of(*id));
                 let machines = promoted.fold(1 << machine, |all, node| all | 1 << machine_of(node));

@@ -76,6 +76,9 @@ impl Simulation {
                 ));
             }
         }
+        if let Some(split) = topology.splitting {
+            return Some(format!("{split:?} has not ended"));
+        }
         let mut places = topology.places();
         places.find_map(|(group, place)| self.unsettled_group(group, place))
     }

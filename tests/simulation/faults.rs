@@ -60,7 +60,7 @@ impl Simulation {
             Fault::Pause => self.pause(machine),
             Fault::Join => self.join(machine),
             Fault::Leave => self.leave(machine),
-            Fault::ChangeCutOff => false,
+            Fault::ChangeCutOff | Fault::ShardSplit => false,
             Fault::Transfer => self.transfer(fault, machine),
             // Few machines lead anything, and a short run must not depend on luck to find one.
             Fault::TransferCutOff => {

@@ -32,6 +32,28 @@ impl Losses {
         }
     }
 
+    /// The first members of a child are where the parent's are, and have lost what those have.
+    /// Returns whether this is the first time that it has members.
+    pub fn split(&mut self, parent: ShardId, child: ShardId, membership: &Membership) -> bool {
+        let is_known = self
+            .memberships
+            .get(&child)
+            .is_some_and(|it| !it.is_unknown());
+        if is_known || membership.is_unknown() {
+            return false;
+        }
+        for &id in membership.voters.iter().chain(&membership.learners) {
+            if let Some(&machine) = self.machines.get(&(parent, id)) {
+                self.machines.insert((child, id), machine);
+            }
+            if self.unsound.contains(&(parent, id)) {
+                self.unsound.insert((child, id));
+            }
+        }
+        self.note_membership(child, membership);
+        true
+    }
+
     /// Whether a machine may lose all its data: every group keeps a quorum of sound voters, even if
     /// a learner takes a sound voter's place just now.
     pub fn may_lose(&self, machine: usize) -> bool {

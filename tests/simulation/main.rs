@@ -53,6 +53,7 @@ const MUST_HAPPEN: &[&str] = &[
     "RF.DELEGATE sent",
     "values omitted",
     "twins compared",
+    "shards split",
     "watched transfers",
     "undone changes seen",
     "quiet watches",

@@ -57,6 +57,8 @@ pub enum Fault {
     TransferCutOff,
     /// A partition during a change of voters. It is not drawn: see [`Plan::cuts_changes`].
     ChangeCutOff,
+    /// A shard is split. It is not drawn: see [`Plan::splits`].
+    ShardSplit,
     /// A spare machine joins the cluster.
     Join,
     /// A node is drained and removed.
@@ -99,7 +101,11 @@ pub struct Plan {
     pub spares: usize,
     /// Each process draws its number of workers, up to this.
     pub workers_max: usize,
+    /// The workloads spread their keys over so many equal ranges of slots.
     pub shards: u16,
+    /// Shards that are split during the run. The cluster is founded with fewer, and the first splits
+    /// separate those ranges.
+    pub splits: u16,
     /// String keys that are checked for linearizability.
     pub keys: usize,
     /// Clients of those keys and of the transactions. Other workloads have their own.
@@ -206,8 +212,9 @@ impl Plan {
             pipeliners: [0, 0, 0, 2][rng.index(4)],
             is_strict: rng.one_in(4),
             expiry_readers: [0, 0, 0, 3][rng.index(4)],
+            splits: [0, 0, 1, 3][rng.index(4)],
         };
-        if plan.has_transactions || plan.pipeliners > 0 {
+        if plan.has_transactions || plan.pipeliners > 0 || plan.splits > 0 {
             plan.shards = plan.shards.max(2);
         }
         if let Some(bug) = bug {
@@ -236,6 +243,10 @@ impl Plan {
             think_us: plan.think_us / 2,
             ..plan
         }
+    }
+
+    pub fn founding_shards(&self) -> u16 {
+        self.shards.saturating_sub(self.splits).max(1)
     }
 
     pub fn machines(&self) -> usize {

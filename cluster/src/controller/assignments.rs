@@ -42,15 +42,20 @@ pub fn replica_assignments(
         return due;
     }
     for (&shard, &id) in here {
-        let place = topology.place(shard);
+        let place = topology.place_or_parents(shard);
         let given_up = place.and_then(|place| place.replicas.get(&id));
         let given_up = given_up.is_some_and(|held| held.lost || held.node != me);
-        if given_up || topology.fate(shard, id) == ReplicaIdState::Removed {
+        if given_up || place.is_some_and(|place| place.fate(id) == ReplicaIdState::Removed) {
             due.drop.push((shard, id));
         }
     }
-    for (shard, id, held) in topology.held_by(me) {
-        if held.lost || here.get(&shard) == Some(&id) {
+    // The child of a split starts empty beside its parent, under the same id.
+    let child = topology
+        .pending_child()
+        .and_then(|(split, child)| Some((child, topology.place(split.parent)?.replica_on(me)?)));
+    let held = topology.held_by(me).filter(|(.., held)| !held.lost);
+    for (shard, id) in held.map(|(shard, id, _)| (shard, id)).chain(child) {
+        if here.get(&shard) == Some(&id) {
             continue;
         }
         match since {

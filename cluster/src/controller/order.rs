@@ -38,6 +38,8 @@ pub enum Task {
     Remove(ReplicaId),
     /// Hand the leadership over.
     TransferLeader(ReplicaId),
+    /// Log the split that is under way, which creates this shard.
+    Split(ShardId),
 }
 
 /// What carrying out an order has begun.
@@ -46,6 +48,8 @@ pub enum BegunOrder {
     /// The ticket tells what becomes of the change.
     Change(ChangeTicket),
     Transfer,
+    /// The node logs the entry, when the shard has no transaction in progress.
+    Split,
 }
 
 /// Why an order is not carried out. Nothing has changed; the next report makes a new one.
@@ -57,6 +61,10 @@ pub enum OrderRefused {
     OtherTerm(Term),
     #[error("command is based on membership {based_on}, but the current one is {now}")]
     OtherMembership { based_on: Epoch, now: Epoch },
+    #[error("the shard is being split")]
+    Splitting,
+    #[error("the shard is not ready to be split")]
+    NotReadyToSplit,
     #[error("{0}")]
     Change(#[from] ChangeError),
     #[error("{0}")]
@@ -108,6 +116,9 @@ pub fn check(order: &Order, replica: &Replica) -> Result<(), OrderRefused> {
     }
     match order.task {
         Task::TransferLeader(to) => Ok(replica.check_transfer(to)?),
+        Task::Split(_) if replica.is_changing() || replica.transferring_to().is_some() => {
+            Err(OrderRefused::NotReadyToSplit)
+        }
         _ => Ok(()),
     }
 }
@@ -129,6 +140,7 @@ pub fn carry_out(
             replica.transfer_leadership(*to, now)?;
             return Ok(BegunOrder::Transfer);
         }
+        Task::Split(_) => return Ok(BegunOrder::Split),
         Task::ChangeVoters { promote, demote } => match (&promote[..], &demote[..]) {
             // One vote alone needs no joint state.
             ([id], []) => MembershipChange::Promote(*id),

@@ -16,6 +16,7 @@ enum About {
     Lost(ShardId, crate::ReplicaId),
     Wishes(ShardId),
     Semantics,
+    Split,
 }
 
 #[derive(Debug, Default)]
@@ -86,6 +87,7 @@ fn about(command: &MetaCommand) -> Option<About> {
         MetaCommand::Update { node } => Some(About::Node(node.id)),
         MetaCommand::SetItem { name, .. } => Some(About::Item(name.clone())),
         MetaCommand::RaiseSemantics { .. } => Some(About::Semantics),
+        MetaCommand::EndSplit { .. } => Some(About::Split),
         MetaCommand::MarkLost { shard, replica } => Some(About::Lost(*shard, *replica)),
         MetaCommand::Allot { shard, .. } | MetaCommand::RecordMembership { shard, .. } => {
             Some(About::Group(*shard))

@@ -1,7 +1,9 @@
 //! The limits, sizes and load that a node adds to its report from semantics version 7 on. Knows
 //! nothing of what follows from them.
 
-use super::{decode, encode, Controller, ControllerMessageError, GROUPS_OF_REPORT_MAX};
+use super::{
+    decode, encode, Controller, ControllerMessageError, SplitProgress, GROUPS_OF_REPORT_MAX,
+};
 use crate::types::{Monotonic, ShardId};
 use crate::NodeId;
 use bincode::{Decode, Encode};
@@ -27,6 +29,8 @@ pub struct NodeUsage {
     pub quotas: Vec<(u16, u64)>,
     /// Replicas for which all figures are zero are left out.
     pub shards: Vec<ShardUsage>,
+    /// Its part in the split that is under way.
+    pub split: Option<SplitProgress>,
 }
 
 /// The file system of a node's data directory.
@@ -100,6 +104,7 @@ impl Controller {
     /// Takes in the usage that came with a node's latest report. Call it after
     /// [`Controller::heard`].
     pub fn heard_usage(&mut self, node: NodeId, usage: NodeUsage) {
+        self.heard_split(node, usage.split);
         if let Some(heard) = self.reports.get_mut(&node) {
             let before = heard.usage.as_ref().map(|it| it.memory_limit_bytes);
             if before.is_some_and(|limit| limit != usage.memory_limit_bytes) {

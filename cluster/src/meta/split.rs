@@ -4,7 +4,7 @@ use super::apply::ApplyResult;
 use super::MetaError;
 use crate::slot::{Split, SPLITS_SINCE};
 use crate::topology::Topology;
-use crate::types::{ShardId, Slot};
+use crate::types::{Epoch, ShardId, Slot};
 
 impl Topology {
     pub(super) fn begin_split(&mut self, parent: ShardId, at: Slot) -> ApplyResult {
@@ -25,7 +25,7 @@ impl Topology {
     }
 
     /// The child has the members that the parent had when it applied the split. Those are the recorded ones: the split is ordered
-    /// for the recorded membership, and the controller records no later one before this command.
+    /// for the recorded membership, and the parent's leader refuses to change it until it has seen this command.
     pub(super) fn end_split(&mut self, child: ShardId) -> ApplyResult {
         if child.as_usize() < self.shards.len() {
             return Ok(false);
@@ -35,6 +35,10 @@ impl Topology {
         let mut place = self.shards[split.parent.as_usize()].clone();
         let members = place.members.all();
         place.replicas.retain(|id, _| members.contains(id));
+        // Even if the parent was reset, the child's replicas must not start as those of an empty group.
+        for replica in place.replicas.values_mut() {
+            replica.based_on = Epoch::ZERO;
+        }
         self.shards.push(place);
         self.splits.push(split);
         self.splitting = None;

@@ -37,7 +37,11 @@ impl Leaders {
     /// view of cluster clients never has a hole. `None` only for a shard that is not there, or has lost all.
     #[must_use]
     pub fn leader(&self, topology: &Topology, shard: ShardId) -> Option<NodeId> {
-        let known = self.heard.get(shard.as_usize()).copied().flatten();
+        let heard = |shard: ShardId| self.heard.get(shard.as_usize()).copied().flatten();
+        // A new shard is first led by its parent's leader.
+        let split = shard.0.checked_sub(topology.founding_shards());
+        let split = split.and_then(|at| topology.splits.get(usize::from(at)));
+        let known = heard(shard).or_else(|| heard(split?.parent));
         if let Some((_, node)) = known.filter(|(_, node)| topology.nodes.contains_key(node)) {
             return Some(node);
         }

@@ -11,7 +11,7 @@ use ringfort::backup::{
     back_up, moment_text, private, step_back, BackupNews, BackupOptions, ClusterNodes, Follow,
 };
 use ringfort::node::changefeed::backups::BackupLogState;
-use ringfort::node::{wall_clock, Shared};
+use ringfort::node::{wall_clock, Shared, META_NUMBER};
 use ringfort::object_store;
 use ringfort::server::send_feed_request;
 use ringfort::settings::BackupLogSettings;
@@ -62,8 +62,7 @@ fn run(shared: &Arc<Shared>, settings: &BackupLogSettings) {
 }
 
 fn is_responsible(shared: &Shared) -> bool {
-    let meta_group = shared.topology.current().shards.len() as u16;
-    shared.leadership.leads(meta_group) && shared.lifecycle.shutdown_requested().is_none()
+    shared.leadership.leads(META_NUMBER) && shared.lifecycle.shutdown_requested().is_none()
 }
 
 fn update_state(shared: &Shared, change: impl FnOnce(&mut BackupLogState)) {

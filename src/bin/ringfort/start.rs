@@ -116,9 +116,7 @@ pub fn serve(settings: &Arc<Settings>) -> Result<(), AnyError> {
     else {
         return Ok(());
     };
-    // Including the meta group.
-    let shards = membership.topology.shards.len() + 1;
-    let shared = Shared::new(settings.clone(), identity, shards);
+    let shared = Shared::new(settings.clone(), identity);
     shared.topology.offer(Arc::new(membership.topology.clone()));
     if membership.topology.nodes.len() > 1 {
         shared.clients.use_own_range(&shared.identity.run_id);
@@ -189,6 +187,8 @@ pub fn serve(settings: &Arc<Settings>) -> Result<(), AnyError> {
             memcached.listen(startup.tcp_backlog)?;
         }
         let _sentinel = SentinelThread::open(ports.sentinel.take(), ports.tls.sentinel.take(), &shared)?;
+        // The first client may send REPLICAOF.
+        replicaof::start(&shared, workers.entrances())?;
         startup_server.hand_off(&shared, workers.entrances()).await?;
         let mut accepting = Vec::new();
         if let Some(clients) = ports.clients.take() {
@@ -211,7 +211,6 @@ pub fn serve(settings: &Arc<Settings>) -> Result<(), AnyError> {
         let handshake_thread = certificates.map(open).transpose()?;
         shared.topology.set_founding(false);
         accepting.push(tokio::spawn(announce(shared.clone())));
-        replicaof::start(&shared, workers.entrances())?;
         continuous_backup::start(&shared)?;
         let places = ListenAddresses {
             clients: &shared.identity.listeners,

@@ -204,9 +204,7 @@ fn find(node: &Node, shard: u32, at_least: u64) -> Result<Option<Outgoing>, Http
     let backups = node.backups();
     let backups = backups.ok_or_else(|| unavailable("this node is loading its data"))?;
     match u16::try_from(shard) {
-        Ok(shard) if usize::from(shard) < backups.shards() => {
-            backups.snapshot(shard, at_least).map_err(unavailable)
-        }
+        Ok(shard) if backups.has(shard) => backups.snapshot(shard, at_least).map_err(unavailable),
         _ => Err(OperatorError::new(Refusal::NotFound, "there is no such shard").into()),
     }
 }

@@ -10,17 +10,19 @@ use ringfort_protocol::OwnedArgs;
 use super::{internal_invocation, run_multi_shard_actions, with_multi_shard};
 use super::{Blocking, BlockingHost};
 use crate::context::Context;
-use crate::forward::unblock::{UnblockReason, WaiterId};
+use crate::forward::unblock::{answer_blocked, UnblockReason, WaiterId};
 use crate::multikey::scratch;
 use crate::multikey::spread::{send_parts, split_and_join, target_shards, TargetShards};
 use crate::reply::io::Forwarded;
 use crate::request::invocation::{ClientCall, Invocation};
-use crate::request::target::{ConnKey, ReplyTo};
+use crate::request::target::{ConnKey, ReplyTo, Waiter};
 
 /// A connection whose command is blocked.
 pub(super) struct BlockedClient {
     conn: ConnKey,
     location: Location,
+    /// Why it is to be unblocked. The request can miss a command that is moving to another shard.
+    unblocked: Option<UnblockReason>,
     /// `None` blocks indefinitely.
     timeout_ms: Option<u64>,
     /// Kept because the user may lose the permission to run it. Its `shard` is unused.
@@ -33,8 +35,8 @@ enum Location {
     Shard(u16, WaiterId),
     /// Its number among this worker's multi-shard commands.
     MultiShard(u64),
-    /// Its `$` stream IDs are being resolved. An unblock request is kept until they are.
-    Resolving(Option<UnblockReason>),
+    /// Its `$` stream IDs are being resolved.
+    Resolving,
 }
 
 impl Blocking {
@@ -101,7 +103,8 @@ pub fn begin(worker: &mut impl BlockingHost, session: &mut Session, call: &Clien
     session.waits_for_reply = true;
     let client = BlockedClient {
         conn: call.conn,
-        location: Location::Resolving(None),
+        location: Location::Resolving,
+        unblocked: None,
         timeout_ms,
         call: Forwarded::new(invocation, 0, cx.io.target_of(call)),
     };
@@ -160,9 +163,10 @@ fn on_last_ids(worker: &mut impl BlockingHost, conn: ConnKey, target: ReplyTo, r
     let Some(client) = blocking.client(conn) else {
         return; // It has disconnected.
     };
-    let Location::Resolving(pending_unblock) = client.location else {
+    if !matches!(client.location, Location::Resolving) {
         return;
-    };
+    }
+    let pending_unblock = client.unblocked;
     let args = with_last_ids(&client.call.args.as_args(), &ids);
     let Forwarded {
         command, database, ..
@@ -178,6 +182,27 @@ fn on_last_ids(worker: &mut impl BlockingHost, conn: ConnKey, target: ReplyTo, r
     }
     recheck_permissions(worker, conn);
     worker.cx_mut().flush_wanted = true;
+}
+
+/// Starts a command again whose shard has split, and which has taken nothing.
+pub fn restart(worker: &mut impl BlockingHost, target: ReplyTo) {
+    let Waiter::Client { conn, uses, .. } = target.waiter else {
+        return;
+    };
+    let client = worker.blocking().0.client(ConnKey { place: conn, uses });
+    let reason = match client.map(|it| (it.unblocked, it)) {
+        Some((None, client)) => {
+            let call = Forwarded::new(&client.call.invocation(), 0, target);
+            let client = BlockedClient {
+                call: Forwarded::new(&call.invocation(), 0, target),
+                ..*client
+            };
+            return start_waiting(worker, client, &call.invocation());
+        }
+        Some((Some(reason), _)) => reason,
+        None => UnblockReason::Gone,
+    };
+    answer_blocked(worker, target, &reason.reply(target.proto));
 }
 
 /// To be called for each connection when the users have changed; see `revoked`.
@@ -198,7 +223,7 @@ pub fn recheck_permissions(worker: &mut impl BlockingHost, conn: ConnKey) {
     }
     match *location {
         Location::MultiShard(number) => blocking.multi_shard.revoke(number),
-        Location::Resolving(_) => {}
+        Location::Resolving => {}
         Location::Shard(..) => {
             // Replace it by probes, which take nothing. Its reply is redirected to the new wait.
             let waits = &mut blocking.multi_shard;
@@ -217,12 +242,13 @@ pub fn unblock_client(worker: &mut impl BlockingHost, conn: ConnKey, reason: Unb
     let Some(client) = worker.blocking().0.client(conn) else {
         return;
     };
+    client.unblocked.get_or_insert(reason);
     match client.location {
         Location::Shard(shard, id) => worker.task(worker.cx().worker_of(shard), move |there| {
             super::unblock(there, shard, id, reason);
         }),
         Location::MultiShard(number) => with_multi_shard(worker, |it| it.unblock(number, reason)),
-        Location::Resolving(_) => client.location = Location::Resolving(Some(reason)),
+        Location::Resolving => {}
     }
     worker.cx_mut().flush_wanted = true;
 }

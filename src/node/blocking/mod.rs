@@ -35,7 +35,7 @@ use crate::request::caller::Caller;
 use crate::request::invocation::Invocation;
 use crate::request::target::{ReplyTo, Waiter};
 use client::BlockedClient;
-pub use client::{begin, on_disconnect, recheck_permissions, unblock_client};
+pub use client::{begin, on_disconnect, recheck_permissions, restart, unblock_client};
 use multi_shard::{MultiShardAction, MultiShardWaits, PartChange};
 use wait_queues::{BlockedCommand, BlockingKey};
 use waiters::{WaitAction, Waiters};
@@ -195,6 +195,11 @@ pub fn unblock(worker: &mut impl BlockingHost, shard: u16, id: WaiterId, reason:
     if !with_waiters(worker, |waiters, cx| waiters.unblock(id, reason, cx)) {
         forward::unblock(worker, shard, id, reason);
     }
+}
+
+/// A shard has split, and `map` is the worker's new map.
+pub fn on_split(worker: &mut impl BlockingHost, map: ShardMap) {
+    with_multi_shard(worker, |waits| waits.set_map(map));
 }
 
 /// Cancels the commands of a remote worker that has disconnected, so that they take no data.

@@ -144,19 +144,34 @@ impl MultiShardWaits {
         number
     }
 
-    fn new_wait(&mut self, invocation: &Invocation, target: ReplyTo) -> (u64, MultiShardWait) {
-        let mut parts: Vec<Part> = Vec::new();
-        for key in blocking_keys(invocation) {
-            let shard = self.map.shard_of_key(&key).0;
-            match parts.iter_mut().find(|part| part.shard == shard) {
-                Some(part) => part.keys.push(key),
-                None => parts.push(Part {
-                    shard,
-                    keys: vec![key],
-                    is_probing: false,
-                }),
+    /// Divides the keys of all commands by a new map.
+    pub fn set_map(&mut self, map: ShardMap) {
+        let has_moved =
+            |part: &Part| (part.keys.iter()).any(|it| map.shard_of_key(it).0 != part.shard);
+        let moved = self
+            .waits
+            .iter()
+            .filter(|(_, it)| it.parts.iter().any(has_moved));
+        let mut numbers: Vec<u64> = moved.map(|(number, _)| *number).collect();
+        numbers.sort_unstable();
+        self.map = map;
+        for number in numbers {
+            let wait = self.waits.get_mut(&number).expect("it was just found");
+            let queued = wait.queued_shards();
+            let parts = parts_of(&self.map, &wait.call.invocation());
+            // A probe with keys that have moved is answered, and is then sent again.
+            let before = std::mem::replace(&mut wait.parts, parts);
+            for part in &mut wait.parts {
+                part.is_probing = (before.iter()).any(|it| it.shard == part.shard && it.is_probing);
             }
+            wait.uses_probes = true;
+            self.change_parts(number, queued, PartChange::Remove);
+            self.actions.push_back(MultiShardAction::RunLater(number));
         }
+    }
+
+    fn new_wait(&mut self, invocation: &Invocation, target: ReplyTo) -> (u64, MultiShardWait) {
+        let parts = parts_of(&self.map, invocation);
         let wait = MultiShardWait {
             call: Arc::new(Forwarded::new(invocation, 0, target)),
             parts,
@@ -304,6 +319,22 @@ impl MultiShardWait {
         let parts = self.parts.iter().filter(|_| !self.uses_probes);
         parts.map(|part| part.shard).collect()
     }
+}
+
+fn parts_of(map: &ShardMap, invocation: &Invocation) -> Vec<Part> {
+    let mut parts: Vec<Part> = Vec::new();
+    for key in blocking_keys(invocation) {
+        let shard = map.shard_of_key(&key).0;
+        match parts.iter_mut().find(|part| part.shard == shard) {
+            Some(part) => part.keys.push(key),
+            None => parts.push(Part {
+                shard,
+                keys: vec![key],
+                is_probing: false,
+            }),
+        }
+    }
+    parts
 }
 
 fn probe_for(call: &Forwarded, part: &Part) -> Option<Probe> {

@@ -10,6 +10,7 @@ use ringfort_cluster::Index;
 
 use super::feed::{Feed, FeedLost, FeedPosition, FeedStart};
 use super::feed_rpc::FeedKind;
+use crate::membership::shard_numbers::ShardTable;
 use crate::os::clock::steady_clock;
 use crate::os::lock::Lock;
 use crate::snapshot::catch_up::{Outgoing, SnapshotFiles};
@@ -22,11 +23,17 @@ pub struct BackupSource {
     feeds: Vec<[Feed; 2]>,
     /// By worker; set when its entry feed first starts.
     files: Vec<OnceLock<SnapshotFiles>>,
-    /// By shard: a reader needs a newer snapshot than there is.
-    wanted: Vec<AtomicBool>,
+    /// By the number in its files: a reader needs a newer snapshot of the shard than there is.
+    wanted: ShardTable<Wanted>,
     /// Snapshots in transfer and when they were last read, by shard and requested index.
     pinned: Mutex<BTreeMap<(u16, u64), (Outgoing, u64)>>,
     log: Mutex<Option<BackupLogState>>,
+}
+
+#[derive(Default)]
+struct Wanted {
+    is_known: AtomicBool,
+    is_wanted: AtomicBool,
 }
 
 /// The progress of the continuous backup (`backup-log`) that this node runs. Times are Unix
@@ -49,11 +56,11 @@ impl BackupLogState {
 }
 
 impl BackupSource {
-    pub fn new(workers: usize, shards: usize) -> Self {
+    pub fn new(workers: usize) -> Self {
         Self {
             feeds: (0..workers).map(|_| Default::default()).collect(),
             files: (0..workers).map(|_| OnceLock::new()).collect(),
-            wanted: (0..shards).map(|_| AtomicBool::new(false)).collect(),
+            wanted: ShardTable::default(),
             pinned: Mutex::default(),
             log: Mutex::default(),
         }
@@ -110,39 +117,46 @@ impl BackupSource {
         let _ = self.files[usize::from(worker)].set(files);
     }
 
-    /// The number of shards, including the meta group.
-    pub fn shards(&self) -> usize {
-        self.wanted.len()
+    /// Whether a shard or the meta group has this number in its files.
+    pub fn has(&self, shard: u16) -> bool {
+        (self.wanted.get(shard)).is_some_and(|it| it.is_known.load(Relaxed))
+    }
+
+    /// A worker has a place for the shard with this number in its files.
+    pub(crate) fn add_shard(&self, shard: u16) {
+        self.wanted.entry(shard).is_known.store(true, Relaxed);
     }
 
     /// The shard's newest snapshot, if it covers `at_least`. Otherwise requests a new one.
     pub fn snapshot(&self, shard: u16, at_least: u64) -> Result<Option<Outgoing>, String> {
         for files in self.files.iter().filter_map(OnceLock::get) {
-            if let Some(file) = files.newest_from(shard, Index(at_least))? {
+            if let Some(file) = files.newest_from(files.file_number(shard), Index(at_least))? {
                 return Ok(Some(Arc::new(file)));
             }
         }
-        if let Some(wanted) = self.wanted.get(usize::from(shard)) {
-            wanted.store(true, Relaxed);
+        if let Some(wanted) = self.wanted.get(shard) {
+            wanted.is_wanted.store(true, Relaxed);
         }
         Ok(None)
     }
 
     /// Requests snapshots of all shards at once, which is faster than one after the other.
     pub fn want_all(&self) {
-        self.wanted.iter().for_each(|it| it.store(true, Relaxed));
+        self.wanted
+            .values()
+            .for_each(|it| it.is_wanted.store(true, Relaxed));
     }
 
     /// A snapshot was read to its end. Without durability it existed only for that, and is deleted.
     pub fn snapshot_read(&self, shard: u16) {
         let files = self.files.iter().filter_map(OnceLock::get);
-        files.for_each(|files| files.clear_sent(shard));
+        files.for_each(|files| files.clear_sent(files.file_number(shard)));
     }
 
     /// Whether a reader has requested a snapshot of the shard. Clears the request.
     #[inline]
     pub(crate) fn take_request(&self, shard: u16) -> bool {
-        let wanted = &self.wanted[usize::from(shard)];
+        let wanted = &self.wanted.entry(shard).is_wanted;
         wanted.load(Relaxed) && wanted.swap(false, Relaxed)
     }
 

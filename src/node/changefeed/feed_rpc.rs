@@ -180,7 +180,7 @@ pub(super) fn snapshot_part(
     index: u64,
     offset: u64,
 ) -> Option<FeedResponse> {
-    if shard as usize >= source.shards() {
+    if !u16::try_from(shard).is_ok_and(|shard| source.has(shard)) {
         return Some(FeedResponse::Lost);
     }
     let shard = shard as u16;

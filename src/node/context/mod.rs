@@ -15,6 +15,7 @@ use ringfort_protocol::{Proto, ProtocolError, Reply};
 use ringfort_settings::LiveView;
 use ringfort_store::{EventFilter, Rng, Timestamp};
 
+use crate::membership::shard_numbers::{file_number, META_NUMBER};
 use crate::membership::view::ViewReader;
 use crate::os::clock::{monotonic_clock, wall_ahead_ms};
 use crate::reply::io::ReplyRouter;
@@ -31,15 +32,17 @@ use turn::WorkerTurn;
 pub struct Context {
     /// The worker's number on this node.
     pub number: u16,
-    /// Maps requests to shards, and shards to workers. It never changes.
+    /// Maps requests to shards, and shards to workers. Only `worker::splits` replaces it.
     pub reader: Arc<RequestReader>,
     pub shared: Arc<Shared>,
     pub live: LiveView,
     pub(crate) view: ViewReader,
     pub(crate) clock: WorkerClock,
     pub rng: Rng,
-    /// Shard `s` is at index `s / workers`, which is called its place.
+    /// A shard's index is called its place. Splits add places.
     pub shards: Vec<Shard>,
+    /// The places of the shards for which `worker::splits` has work.
+    pub(crate) splitting: Vec<usize>,
     pub(crate) turn: WorkerTurn,
     /// When this becomes true, the server must end a turn soon.
     pub flush_wanted: bool,
@@ -116,12 +119,12 @@ impl Context {
         self.reader.map.shard_of(slot_of(key)).0
     }
 
-    /// The group's shard number on this node. The meta group follows the last shard.
+    /// The group's shard number on this node, if it has a place here.
     #[inline]
     pub fn local_number(&self, group: ShardId) -> Option<u16> {
         match group {
-            META_GROUP => Some(self.reader.map.shards()),
-            ShardId(number) if number < self.reader.map.shards() => Some(number),
+            META_GROUP => Some(META_NUMBER),
+            ShardId(number) if number < self.reader.next_map.shards() => Some(number),
             _ => None,
         }
     }
@@ -141,6 +144,27 @@ impl Context {
     pub fn held_place(&self, group: ShardId) -> Option<usize> {
         let place = self.place_of_group(group);
         place.filter(|&place| self.shards[place].standing.is_held)
+    }
+
+    /// The number in memory of a group in the log.
+    pub(crate) fn number_of_file(&self, shard: ShardId) -> u16 {
+        file_number(shard.0, self.reader.map.founding())
+    }
+
+    /// The shard at `place` has something to do for a split.
+    pub(crate) fn note_splitting(&mut self, place: usize) {
+        if !self.splitting.contains(&place) {
+            self.splitting.push(place);
+            self.flush_wanted = true;
+        }
+    }
+
+    /// Whether a restart needs the snapshot and the log of this shard to recover one that was split
+    /// off it. They must be kept until that one has a snapshot.
+    pub(crate) fn has_unsaved_child(&self, place: usize) -> bool {
+        let parent = Some(self.shards[place].id);
+        !self.reader.next_map.splits().is_empty()
+            && (self.shards.iter()).any(|it| it.recovered_from() == parent)
     }
 
     /// Makes this turn process the replica's outputs.

@@ -49,6 +49,7 @@ const UNTIMED_BYTES_MAX: usize = 512;
 #[derive(Clone, Copy)]
 pub struct ReadView<'a> {
     pub(crate) shards: &'a [Shard],
+    pub(crate) map_version: u16,
     pub(crate) healing: &'a Healing,
     pub(crate) forwarding: &'a Forwarding,
     pub(crate) outboxes: Outboxes<'a>,
@@ -89,7 +90,10 @@ impl ReadView<'_> {
         let Some(path) = thread.fast_path(requester) else {
             return 0;
         };
-        if !self.admits(requester) {
+        let first = part.requests.first();
+        if first.is_none_or(|it| it.prepared.map_version != self.map_version)
+            || !self.admits(requester)
+        {
             return 0;
         }
         let database = requester.session.database;

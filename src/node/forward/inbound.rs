@@ -1,11 +1,11 @@
 //! The leader's side: accepts or refuses the commands that other nodes forward, and sends replies.
 
-use ringfort_cluster::codec;
+use ringfort_cluster::{codec, ShardId, SLOTS};
 use ringfort_commands::internal::sessions::ONCE;
 use ringfort_commands::transactions::packed::can_run;
-use ringfort_commands::{registry, Registered};
+use ringfort_commands::{registry, Registered, Spread};
 
-use super::wire::{put_slow, ForwardOutcome, ForwardedCommand, RECORD_HEAD_BYTES};
+use super::wire::{put_map_version, put_slow, ForwardOutcome, ForwardedCommand, RECORD_HEAD_BYTES};
 use super::{ForwardHost, LinkContext};
 use crate::peer::PeerWorker;
 use crate::reply::io::Forwarded;
@@ -15,11 +15,13 @@ use crate::request::target::{ReplyTo, Waiter};
 const INVALID: &str =
     "ERR the shard's leader cannot run the forwarded command; check that all nodes run the same version";
 
-/// Returns the command if it may run on this node. Otherwise answers it.
+/// Returns the command if it may run on this node. Otherwise answers it. `map_version` is that of
+/// the map by which it was routed.
 pub fn accept(
     worker: &mut impl ForwardHost,
     from: PeerWorker,
     ForwardedCommand { head, args }: ForwardedCommand,
+    map_version: u16,
 ) -> Option<Forwarded> {
     let (forwarding, links) = worker.forwarding();
     let (cx, origins) = (links.cx, &mut forwarding.origins);
@@ -37,7 +39,7 @@ pub fn accept(
         author: 0,
     };
     let is_valid = |command: &&Registered| {
-        head.shard < cx.reader.map.shards()
+        head.shard < cx.reader.map.shards().max(map_version).min(SLOTS)
             && usize::from(head.database) < cx.databases()
             && command.runs_on_shards
             && command.command.name != ONCE
@@ -47,7 +49,15 @@ pub fn accept(
         cx.complete_error(target, INVALID);
         return None;
     };
-    if origins.was_refused(&target, head.shard) || !cx.shared.leadership.leads(head.shard) {
+    let map = &cx.reader.map;
+    let is_routed = head.shard < map.shards()
+        && map.is_unchanged_since(ShardId(head.shard), map_version)
+        // A scan continues with the other shards of this node, so it has to know them all.
+        && (command.command.spread != Spread::Cursor || map_version <= map.shards());
+    if !is_routed
+        || origins.was_refused(&target, head.shard)
+        || !cx.shared.leadership.leads(head.shard)
+    {
         refuse(worker, target, head.shard);
         return None;
     }
@@ -66,7 +76,7 @@ pub fn refuse(worker: &mut impl ForwardHost, target: ReplyTo, shard: u16) {
         return;
     };
     let (forwarding, links) = worker.forwarding();
-    let place = links.cx.place_here(shard);
+    let place = links.cx.place_of_group(ShardId(shard));
     let leader = place.and_then(|place| links.cx.shards[place].leader_node());
     forwarding.origins.refuse(&target, shard);
     // Only the worker that received the command knows its origin.
@@ -75,6 +85,11 @@ pub fn refuse(worker: &mut impl ForwardHost, target: ReplyTo, shard: u16) {
         forwarding.origins.refuse(&target, shard);
         if let Some(peers) = links.peers {
             let node = forwarding.origins.get(asker).node;
+            // The command may have been refused because its sender has not heard of a split.
+            let map = &links.cx.reader.map;
+            if !map.splits().is_empty() && peers.can_forward(node) {
+                peers.push_forward(node, RECORD_HEAD_BYTES, |frame| put_map_version(frame, map));
+            }
             peers.push_reply(node, request, &ForwardOutcome::NotLeader(leader));
         }
         links.cx.flush_wanted = true;

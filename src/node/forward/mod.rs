@@ -8,6 +8,7 @@ pub(crate) mod codec;
 pub(crate) mod frames;
 pub(crate) mod inbound;
 pub(crate) mod links;
+pub(crate) mod misrouted;
 mod origins;
 pub(crate) mod peer_outbox;
 mod previous_leader;
@@ -18,10 +19,13 @@ mod tests;
 pub(crate) mod unblock;
 pub(crate) mod wire;
 
+use std::collections::BTreeMap;
+
 use ringfort_cluster::{Monotonic, NodeId, ReplicaId};
 use ringfort_commands::internal::sessions::SESSIONS_SINCE;
-use ringfort_commands::registry;
+use ringfort_commands::{for_each_key, registry};
 use ringfort_protocol::OwnedArgs;
+use ringfort_settings::PipelineOrder;
 
 use crate::context::{Context, Dispatcher, LocalRead};
 use crate::metrics::slowlog::TimedCommand;
@@ -30,17 +34,23 @@ use crate::reply::pieces::WaitingReply;
 use crate::request::identity::shard_of_request;
 use crate::request::invocation::Invocation;
 use crate::request::target::{ReplyTo, Waiter};
+use misrouted::{is_misrouted, SPLIT_APART};
 use peer_outbox::PeerOutbox;
-use retry::{ForwardAction, ForwardView};
+use retry::{ForwardAction, ForwardView, Released};
 pub use retry::{Forwarding, SESSION_IDLE_MS};
 use unblock::{answer_blocked, UnblockReason, WaiterId};
-use wire::{command_bytes, put_command, put_probe, put_unblock, ForwardOutcome, Head};
+use wire::{
+    command_bytes, put_command, put_map_version, put_probe, put_unblock, ForwardOutcome, Head,
+};
 
 /// What forwarding needs from the worker.
 pub trait ForwardHost: Dispatcher {
     fn forwarding(&mut self) -> (&mut Forwarding, LinkContext<'_>);
     /// Runs a held command whose shard this node now leads.
     fn run_held(&mut self, command: &Forwarded);
+    /// Sends on a command that [`is_misrouted`].
+    fn reroute(&mut self, invocation: &Invocation, shard: u16, target: ReplyTo);
+
     /// Records that a forwarded request belongs to a NOLOOP tracking client of this worker.
     fn note_own_request(&mut self, request: u64, author: u32);
 }
@@ -91,6 +101,10 @@ impl ForwardView for LinkContext<'_> {
         self.cx.shards[self.cx.place(shard)].is_deposed()
     }
 
+    fn is_drained(&self, shard: u16) -> bool {
+        self.cx.shards[self.cx.place(shard)].is_drained() && !self.is_deposed(shard)
+    }
+
     fn leader(&self, shard: u16) -> Option<NodeId> {
         self.cx.shards[self.cx.place(shard)].leader_node()
     }
@@ -115,6 +129,9 @@ pub fn submit(worker: &mut impl ForwardHost, invocation: &Invocation, shard: u16
     // A command is never forwarded twice, or two nodes could bounce it. Its origin holds it.
     if matches!(target.waiter, Waiter::Remote { .. }) {
         return inbound::refuse(worker, target, shard);
+    }
+    if is_misrouted(worker.cx(), invocation, shard, &target) {
+        return worker.reroute(invocation, shard, target);
     }
     let (forwarding, links) = worker.forwarding();
     forwarding.send_or_hold(invocation, shard, target, &links);
@@ -156,6 +173,11 @@ pub fn deliver_settlements(worker: &mut impl ForwardHost) {
 
 /// Retries the held commands in their original order.
 pub fn retry_held(worker: &mut impl ForwardHost) {
+    let (forwarding, links) = worker.forwarding();
+    let released = forwarding.release_families(&links);
+    if !released.is_empty() {
+        route_again(worker, released);
+    }
     for shard in worker.forwarding().0.begin_retry() {
         let (forwarding, links) = worker.forwarding();
         let mut queue = forwarding.take_queue(shard, &links).unwrap_or_default();
@@ -163,6 +185,13 @@ pub fn retry_held(worker: &mut impl ForwardHost) {
         // `take_queue` adds actions when it gives up on a previous leader, even if nothing is held.
         run_actions(worker);
         while let Some(held) = queue.front() {
+            let command = held.command();
+            if is_misrouted(worker.cx(), &command.invocation(), shard, &command.target) {
+                let held = queue.pop_front().expect("it was just seen");
+                let command = worker.forwarding().0.release(held);
+                worker.reroute(&command.invocation(), shard, command.target);
+                continue;
+            }
             let runs_here = match held.is_write() {
                 true => worker.cx().shards[place].leads(),
                 false => worker.local_read(place, shard) != LocalRead::No,
@@ -171,6 +200,41 @@ pub fn retry_held(worker: &mut impl ForwardHost) {
             forwarding.retry_first(&mut queue, runs_here, &links);
             run_actions(worker);
         }
+    }
+}
+
+/// Routes the commands that were held during a split by the new map.
+#[cold]
+fn route_again(worker: &mut impl ForwardHost, released: Vec<Released>) {
+    let is_strict = worker.cx().live.pipeline_order == PipelineOrder::Strict;
+    // By connection: the shards and the commands of its writes.
+    let mut writes = BTreeMap::new();
+    for Released {
+        command,
+        predates_split,
+    } in released
+    {
+        let (call, target) = (command.invocation(), command.target);
+        // A connection may have relied on one shard to keep a signal behind its earlier writes.
+        if let (Waiter::Client { conn, uses, .. }, true) = (target.waiter, predates_split) {
+            let mut shard = command.shard;
+            for_each_key(call.command.command, &call.args, |at, _| {
+                shard = worker.cx().shard_of(call.args.at(at));
+            });
+            let earlier: &mut Vec<_> = writes.entry((target.worker, conn, uses)).or_default();
+            let overtakes = |&(of, id): &(u16, usize)| {
+                of != shard && (is_strict || call.command.signals && id != call.command.id)
+            };
+            if earlier.iter().any(overtakes) && !call.command.may_wait {
+                worker.cx_mut().complete_error(target, SPLIT_APART);
+                continue;
+            }
+            if (call.command.is_write || is_strict) && !earlier.contains(&(shard, call.command.id))
+            {
+                earlier.push((shard, call.command.id));
+            }
+        }
+        submit(worker, &call, command.shard, target);
     }
 }
 
@@ -305,6 +369,7 @@ fn send(worker: &mut impl ForwardHost, to: NodeId, request: u64) {
     let (args, target) = (sent.args.as_args(), sent.target);
     head.report_from = cx.io.report_from(&target);
     peers.push_forward(to, command_bytes(&args), |frame| {
+        put_map_version(frame, &cx.reader.map);
         put_command(frame, &head, &args);
     });
     if target.author != 0 {
@@ -331,8 +396,10 @@ fn send_own(worker: &mut impl ForwardHost, to: Option<NodeId>, head: &Head, args
         return worker.run_held(&command);
     };
     let args = args.as_args();
-    if let Some(peers) = worker.forwarding().1.peers {
+    let LinkContext { cx, peers } = worker.forwarding().1;
+    if let Some(peers) = peers {
         peers.push_forward(to, command_bytes(&args), |frame| {
+            put_map_version(frame, &cx.reader.map);
             put_command(frame, head, &args);
         });
     }

@@ -16,6 +16,7 @@
 mod doubt;
 mod reads;
 mod session;
+mod splits;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::hash::{BuildHasherDefault, Hasher};
@@ -36,6 +37,7 @@ use crate::request::identity::{shard_of_request, IN_DOUBT, SKIPPED};
 use crate::request::invocation::Invocation;
 use crate::request::target::ReplyTo;
 pub use session::SESSION_IDLE_MS;
+pub(super) use splits::Released;
 
 /// Limit on one worker's held and in-flight commands. Further commands are rejected.
 const HELD_BYTES_MAX: usize = 256 << 20;
@@ -80,6 +82,8 @@ pub trait ForwardView {
     fn leads(&self, shard: u16) -> bool;
     /// Whether the local replica has lost its leadership, and may yet return earlier commands.
     fn is_deposed(&self, shard: u16) -> bool;
+    /// Whether the local replica has no command that it has proposed and not applied.
+    fn is_drained(&self, shard: u16) -> bool;
     /// The shard's leader according to the local replica.
     fn leader(&self, shard: u16) -> Option<NodeId>;
     /// The shard's replicas, or `None` if one on this node takes part in the group.
@@ -102,6 +106,10 @@ pub struct Held {
 impl Held {
     pub fn is_write(&self) -> bool {
         self.command.command.is_write
+    }
+
+    pub fn command(&self) -> &Forwarded {
+        &self.command
     }
 
     fn shard(&self) -> u16 {
@@ -213,8 +221,11 @@ pub struct Forwarding {
     shards: Vec<session::ShardSession>,
     doubts: BTreeMap<u16, doubt::Doubt>,
     unlogged_reads: reads::UnloggedReads,
+    families: splits::Families,
     /// The numbers that commands have been given.
     numbers: std::ops::Range<u64>,
+    /// Those from before the last split was announced.
+    before_split: std::ops::Range<u64>,
     /// By request ID.
     sent: HashMap<u64, Sent, BuildHasherDefault<RequestHasher>>,
     /// The request IDs of the blocking commands in `sent`.
@@ -447,7 +458,10 @@ impl Forwarding {
         shard: u16,
         view: &impl ForwardView,
     ) -> Option<VecDeque<Held>> {
-        if self.resolve_doubt(shard, view) || view.is_deposed(shard) {
+        if self.resolve_doubt(shard, view)
+            || view.is_deposed(shard)
+            || self.families.contains_key(&shard)
+        {
             self.fail_overdue(shard, view);
             return None;
         }
@@ -608,6 +622,7 @@ impl Forwarding {
 
     fn take_sent(&mut self, request: u64) -> Option<Sent> {
         let sent = self.sent.remove(&request)?;
+        self.needs_retry |= !self.families.is_empty();
         if let Some(id) = sent.held.waiter_id() {
             self.blocked.remove(&id);
         }

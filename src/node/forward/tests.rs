@@ -105,6 +105,10 @@ impl ForwardView for Known {
         false
     }
 
+    fn is_drained(&self, shard: u16) -> bool {
+        !self.is_deposed(shard)
+    }
+
     fn leader(&self, _shard: u16) -> Option<NodeId> {
         self.leader.filter(|_| self.replicas.is_none())
     }

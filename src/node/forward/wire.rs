@@ -10,6 +10,7 @@
 //! unblock   6 u8 | request u64 | shard u16 | reason u8
 //! command   7 u8 | session u64 | as above, from the request on
 //! probe     8 u8 | request u64 | shard u16
+//! map       9 u8 | version u16
 //! eviction  16 u8 | length u32 | see `memory/eviction/message.rs`
 //! slow      17 u8 | request u64 | length u32 | `TimedCommand`s in bincode
 //! denial    18 u8 | 25 bytes | 2 x ( length u32 | bytes ), see `scripting/denial_wire.rs`
@@ -23,6 +24,9 @@
 //! if unknown; the command was certainly not applied. `round` counts the sender's refusals for the
 //! shard. After refusing one command of a round a node refuses the rest, which keeps their order.
 //!
+//! Once a shard has split, `map` precedes every command and refusal, and names the version of the
+//! sender's shard map. A command is refused if its shard has split since that version.
+//!
 //! A node that is shutting down sends `go away`. Each remote worker replies `release` once all its
 //! commands are answered, and sends no more until the link is re-established. `unblock` ends a
 //! blocked command, which still gets a reply. `go away`, `unblock` and notifications have frames of
@@ -31,7 +35,7 @@
 //! The lowest bit of `flags` is CLIENT NO-TOUCH. The others are a [`ReportFrom`], which older
 //! versions ignore. Only a command that sets it gets a `slow` record, before its reply.
 
-use ringfort_cluster::NodeId;
+use ringfort_cluster::{NodeId, ShardMap};
 use ringfort_protocol::{Args, OwnedArgs, Proto};
 
 use super::codec::{put_sized, take_array, take_sized};
@@ -47,6 +51,7 @@ const NOTIFICATIONS: u8 = 5;
 const UNBLOCK: u8 = 6;
 const SESSION_COMMAND: u8 = 7;
 const PROBE: u8 = 8;
+const MAP_VERSION: u8 = 9;
 const EVICTION: u8 = 16;
 const SLOW: u8 = 17;
 pub const DENIAL: u8 = 18;
@@ -93,6 +98,7 @@ pub enum ForwardRecord<'a> {
         request: u64,
         shard: u16,
     },
+    MapVersion(u16),
     GoAway,
     Release,
     Notifications(&'a [u8]),
@@ -171,6 +177,15 @@ impl Notification for GapMarker {
 
     fn put(&self, out: &mut Vec<u8>) {
         out.push(*self as u8);
+    }
+}
+
+/// Appends nothing before the first split, because older nodes do not know this record.
+#[inline]
+pub fn put_map_version(out: &mut Vec<u8>, map: &ShardMap) {
+    if map.shards() > map.founding() {
+        out.push(MAP_VERSION);
+        out.extend(map.shards().to_le_bytes());
     }
 }
 
@@ -287,6 +302,7 @@ fn take_record<'a>(kind: u8, bytes: &mut &'a [u8]) -> Option<ForwardRecord<'a>> 
             };
             ForwardRecord::Reply { request, outcome }
         }
+        MAP_VERSION => ForwardRecord::MapVersion(u16::from_le_bytes(take_array(bytes)?)),
         GO_AWAY => ForwardRecord::GoAway,
         RELEASE => ForwardRecord::Release,
         NOTIFICATIONS => ForwardRecord::Notifications(std::mem::take(bytes)),

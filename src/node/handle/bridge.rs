@@ -143,8 +143,9 @@ fn read_now(
     worker: &mut Worker,
     client: &HttpClient,
     args: &Args,
-    prepared: PreparedCommand,
+    mut prepared: PreparedCommand,
 ) -> Option<Vec<u8>> {
+    worker.cx.reader.relocate(&mut prepared);
     let (command, place) = (prepared.command?, usize::from(prepared.shard_place));
     if command.is_new && !gate::is_known_to_all(command.command, &worker.host) {
         return None;

@@ -185,7 +185,7 @@ mod tests {
             (early.state(), early.report().state),
             (waiting.clone(), waiting)
         );
-        let shared = Shared::new(settings, Identity::default(), 2);
+        let shared = Shared::new(settings, Identity::default());
         early.hand_to(shared.clone());
         assert_eq!(early.state(), ServingState::Loading);
         shared.lifecycle.set_state(ServingState::Ready);

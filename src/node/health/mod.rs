@@ -17,6 +17,7 @@ use std::sync::Mutex;
 
 use super::Shared;
 use crate::api::{AdminQueue, HealthReport, NodeProblem, Severity};
+use crate::membership::shard_numbers::META_NUMBER;
 use crate::metrics::report::ServingState;
 pub use crate::metrics::worker_health::ServerError;
 use crate::os::lock::Lock;
@@ -140,8 +141,7 @@ pub fn health_report(shared: &Shared) -> HealthReport {
         leads: (0..shards)
             .filter(|shard| shared.leadership.leads(*shard))
             .collect(),
-        // The meta group has the number after the last shard.
-        leads_meta: shared.leadership.leads(shards),
+        leads_meta: shared.leadership.leads(META_NUMBER),
         memory_bytes: load.memory_bytes,
         data_bytes: shared.stats.sum(|worker| &worker.memory_bytes),
         ops_per_sec: load.ops_per_sec,

@@ -3,8 +3,11 @@
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
+use super::shard_numbers::ShardTable;
+
+#[derive(Default)]
 pub struct Leadership {
-    roles: Vec<Role>,
+    roles: ShardTable<Role>,
     is_distributed: AtomicBool,
 }
 
@@ -16,30 +19,29 @@ struct Role {
 }
 
 impl Leadership {
-    pub fn new(shards: usize) -> Self {
-        Self {
-            roles: (0..shards).map(|_| Role::default()).collect(),
-            is_distributed: AtomicBool::new(false),
-        }
-    }
-
     pub fn leads(&self, shard: u16) -> bool {
-        self.role(shard).is_some_and(|it| it.leads.load(Relaxed))
+        self.roles
+            .get(shard)
+            .is_some_and(|it| it.leads.load(Relaxed))
     }
 
     /// Whether this node has the shard's only replica.
     pub fn decides_alone(&self, shard: u16) -> bool {
-        self.role(shard).is_some_and(|it| it.is_alone.load(Relaxed))
+        self.roles
+            .get(shard)
+            .is_some_and(|it| it.is_alone.load(Relaxed))
     }
 
     /// Whether this node has a replica of the shard.
     pub fn holds(&self, shard: u16) -> bool {
-        self.role(shard).is_some_and(|it| it.is_held.load(Relaxed))
+        self.roles
+            .get(shard)
+            .is_some_and(|it| it.is_held.load(Relaxed))
     }
 
     pub fn set_holds(&self, shard: u16, is_held: bool) {
-        if let Some(role) = self.role(shard).filter(|_| self.holds(shard) != is_held) {
-            role.is_held.store(is_held, Relaxed);
+        if self.holds(shard) != is_held {
+            self.roles.entry(shard).is_held.store(is_held, Relaxed);
         }
     }
 
@@ -53,18 +55,10 @@ impl Leadership {
     }
 
     pub fn set_leads(&self, shard: u16, leads: bool) {
-        if let Some(role) = self.role(shard) {
-            role.leads.store(leads, Relaxed);
-        }
+        self.roles.entry(shard).leads.store(leads, Relaxed);
     }
 
     pub fn set_alone(&self, shard: u16, is_alone: bool) {
-        if let Some(role) = self.role(shard) {
-            role.is_alone.store(is_alone, Relaxed);
-        }
-    }
-
-    fn role(&self, shard: u16) -> Option<&Role> {
-        self.roles.get(usize::from(shard))
+        self.roles.entry(shard).is_alone.store(is_alone, Relaxed);
     }
 }

@@ -7,6 +7,7 @@ pub mod own_address;
 pub mod script_generation;
 pub mod sentinel;
 pub(crate) mod serving;
+pub mod shard_numbers;
 pub mod shared_settings;
 pub(crate) mod shutdown;
 pub mod topology;

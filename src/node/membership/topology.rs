@@ -1,7 +1,7 @@
 //! The newest topology that this node knows, shared by all its threads. `raft::topology` applies it
 //! to a worker.
 
-use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use ringfort_cluster::entry::SEMANTICS_VERSION;
@@ -46,6 +46,12 @@ pub struct TopologyCell {
     newest: Versioned<Topology>,
     /// The semantics version of `newest`.
     semantics: AtomicU16,
+    /// See [`TopologyCell::map_version`].
+    map_version: AtomicU16,
+    /// The number of shards once the split that is under way has ended.
+    next_shards: AtomicU16,
+    /// How often one of these two has grown.
+    map_changes: AtomicU32,
     doubts: Mutex<Doubts>,
     /// See [`TopologyCell::set_founding`].
     is_founding: AtomicBool,
@@ -73,10 +79,13 @@ impl TopologyCell {
 
     /// Stores a topology if it is newer and of the same cluster. Returns whether it did.
     pub fn offer(&self, topology: Arc<Topology>) -> bool {
-        let epoch = topology.epoch.0;
+        let (epoch, shards) = (topology.epoch.0, topology.shards.len() as u16);
+        let next_shards = shards + u16::from(topology.splitting.is_some());
         let is_taken = (self.newest)
             .update(|newest| self.accept(newest, &topology).then_some((topology, epoch)));
         if is_taken {
+            self.raise(&self.next_shards, next_shards);
+            self.note_map_version(shards);
             self.replaced.notify_waiters();
             self.wake();
         }
@@ -113,6 +122,32 @@ impl TopologyCell {
     #[inline]
     pub fn epoch(&self) -> Epoch {
         Epoch(self.newest.version())
+    }
+
+    /// The newest version of the shard map that is known to be in effect. A split takes effect when
+    /// its shard commits it, and the topology records that only later.
+    pub fn map_version(&self) -> u16 {
+        self.map_version.load(Ordering::Acquire)
+    }
+
+    /// A local replica or another node has shown that this version is in effect.
+    #[inline]
+    pub fn note_map_version(&self, version: u16) {
+        self.raise(&self.map_version, version);
+    }
+
+    /// A number that changes when the workers may have to replace their shard maps.
+    #[inline]
+    pub fn map_changes(&self) -> u32 {
+        self.map_changes.load(Ordering::Acquire)
+    }
+
+    #[inline]
+    fn raise(&self, known: &AtomicU16, to: u16) {
+        if known.load(Ordering::Acquire) < to {
+            known.fetch_max(to, Ordering::AcqRel);
+            self.map_changes.fetch_add(1, Ordering::AcqRel);
+        }
     }
 
     /// Waits for a topology that is newer than `epoch`. Any number of tasks may wait.

@@ -39,8 +39,8 @@ pub trait MultiKeyHost: OffloadHost {
     /// Ends the turn, and runs `task` once this worker's earlier writes are applied.
     fn after_writes(&mut self, task: impl FnOnce(&mut Self) + Send + 'static);
 
-    /// Sends a SCAN to the leader of `shard`, or queues it until there is one.
-    fn forward_scan(&mut self, invocation: &Invocation, shard: u16, target: ReplyTo);
+    /// Sends a command to its shard's leader, and holds it until the next retry if that is here.
+    fn forward(&mut self, invocation: &Invocation, shard: u16, target: ReplyTo);
 
     /// Adds to a script's arguments the results of the KEYS and SCAN calls that it needs. `then`
     /// gets the new arguments, or an error reply.

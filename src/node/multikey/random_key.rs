@@ -9,44 +9,66 @@ use ringfort_protocol::Reply;
 use super::spread::{await_replies, send_dbsize, shards_for};
 use crate::context::{Context, Dispatcher};
 use crate::reply::io::{Forwarded, RoundsTime};
+use crate::request::caller::Caller;
 use crate::request::invocation::{ClientCall, Invocation};
 
 pub(crate) fn run(host: &mut impl Dispatcher, call: &ClientCall) {
     let target = host.cx_mut().io.target_of(call);
     host.cx_mut().io.hold_next(&target);
     let request = Forwarded::new(&call.invocation, 0, target);
-    let time = RoundsTime::default();
-    let shards = shards_for(host.cx(), call.invocation.caller);
+    let (caller, time) = (call.invocation.caller, RoundsTime::default());
+    let map_version = 0;
+    start(
+        host,
+        Draw {
+            request,
+            caller,
+            time,
+            map_version,
+        },
+    );
+}
+
+struct Draw {
+    request: Forwarded,
+    caller: Caller,
+    time: RoundsTime,
+    /// The version of the shard map when the sizes were asked for.
+    map_version: u16,
+}
+
+fn start(host: &mut impl Dispatcher, mut it: Draw) {
+    it.map_version = host.cx().reader.map.shards();
+    let (shards, database) = (shards_for(host.cx(), it.caller), it.request.database);
     if shards.is_empty() {
-        return draw(host, request, Vec::new(), time);
+        return draw(host, it, Vec::new());
     }
     let queried = shards.clone();
-    let targets = await_replies(host, shards.len(), time.clone(), move |host, replies| {
+    let targets = await_replies(host, shards.len(), it.time.clone(), move |host, replies| {
         let size = |reply: &&[u8]| integer(reply).unwrap_or(0).max(0) as usize;
         match replies.map(|replies| queried.into_iter().zip(replies.iter().map(size))) {
-            Ok(sizes) => draw(host, request, sizes.collect(), time),
-            Err(error) => host.cx_mut().io.complete(target, error),
+            Ok(sizes) => draw(host, it, sizes.collect()),
+            Err(error) => host.cx_mut().io.complete(it.request.target, error),
         }
     });
     for (part, shard) in shards.into_iter().enumerate() {
-        send_dbsize(host, shard, call.invocation.database, targets.of(part));
+        send_dbsize(host, shard, database, targets.of(part));
     }
 }
 
 /// `sizes` lists the candidate shards with their numbers of keys.
-fn draw<D: Dispatcher>(
-    host: &mut D,
-    request: Forwarded,
-    mut sizes: Vec<(u16, usize)>,
-    time: RoundsTime,
-) {
+fn draw<D: Dispatcher>(host: &mut D, it: Draw, mut sizes: Vec<(u16, usize)>) {
     let cx = host.cx_mut();
     cx.flush_wanted = true;
     let total: usize = sizes.iter().map(|(_, keys)| keys).sum();
-    if total == 0 {
+    let request = &it.request;
+    if total == 0 && it.map_version != cx.reader.map.shards() {
+        // The keys may have moved to a new shard.
+        return start(host, it);
+    } else if total == 0 {
         let mut null = Vec::new();
         Reply::new(&mut null, request.target.proto).null();
-        return finish(cx, &request, &time, &null);
+        return finish(cx, request, &it.time, &null);
     }
     let (drawn, mut keys_so_far) = (cx.rng.below(total), 0);
     let at = sizes.iter().position(|(_, keys)| {
@@ -55,12 +77,17 @@ fn draw<D: Dispatcher>(
     });
     let (shard, _) = sizes.swap_remove(at.expect("the draw is below the total"));
     let (command, args, database) = (request.command, request.args.clone(), request.database);
-    let targets = await_replies(host, 1, time.clone(), move |host, replies| match replies {
-        Ok(&[key]) if !is_null(key) => finish(host.cx_mut(), &request, &time, key),
-        // The shard's keys have expired or were deleted meanwhile.
-        Ok(_) => draw(host, request, sizes, time),
-        Err(error) => host.cx_mut().io.complete(request.target, error),
-    });
+    let targets = await_replies(
+        host,
+        1,
+        it.time.clone(),
+        move |host, replies| match replies {
+            Ok(&[key]) if !is_null(key) => finish(host.cx_mut(), &it.request, &it.time, key),
+            // The shard's keys have expired or were deleted meanwhile.
+            Ok(_) => draw(host, it, sizes),
+            Err(error) => host.cx_mut().io.complete(it.request.target, error),
+        },
+    );
     let invocation = Invocation::for_reply(&targets.of(0), command, args.as_args(), database);
     host.send(&invocation, shard, targets.of(0));
 }

@@ -119,7 +119,7 @@ fn resume<H: MultiKeyHost>(host: &mut H, mut scan: Scan) {
             if first.is_ok_and(|first| first != scan.cursor.encode()) {
                 break;
             }
-            return host.forward_scan(&scan.request.invocation(), shard, scan.request.target);
+            return host.forward(&scan.request.invocation(), shard, scan.request.target);
         }
         if scan.waited_for != Some(shard) && cx.shards[place].databases.has_prepared() {
             return wait_for_transactions(host, scan);

@@ -84,8 +84,12 @@ impl SlotQuery for SlotWalk {
         (!is_done).then(|| map.shard_of(Slot(self.slot)).0)
     }
 
-    fn step(&mut self, shard: &Shard, _: &ShardMap, now: Timestamp) {
-        let Some(cursor) = self.cursor else { return };
+    fn step(&mut self, shard: &Shard, map: &ShardMap, now: Timestamp) {
+        // The shard may just have been split.
+        let is_owner = map.shard_of(Slot(self.slot)) == shard.id;
+        let Some(cursor) = self.cursor.filter(|_| is_owner) else {
+            return;
+        };
         let keyspace = shard.databases.keyspace(self.database);
         let now = shard.read_clock(now);
         self.cursor = keyspace.scan(cursor, SLICE_KEYS, now, |key, _| self.take(key));

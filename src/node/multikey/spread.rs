@@ -1,6 +1,7 @@
 //! Splits a command into one part per shard, by key or by broadcast. A [`Collector`] merges the
 //! replies.
 
+use ringfort_cluster::ShardMap;
 use ringfort_commands::{for_each_key, registry, streams, Begin, Find, Merge};
 use ringfort_protocol::replies::strings;
 use ringfort_protocol::{Args, OwnedArgs, Span};
@@ -32,11 +33,21 @@ pub(crate) struct KeyPlace {
 pub(crate) type KeyPlaces = SmallVec<[KeyPlace; 16]>;
 type Spans = SmallVec<[Span; 32]>;
 
+/// Keys that a split is about to separate count as being in several shards.
 #[inline]
 pub(crate) fn target_shards(cx: &Context, invocation: &Invocation) -> TargetShards {
+    let (map, next_map) = (&cx.reader.map, &cx.reader.next_map);
+    match shards_by(next_map, invocation) {
+        TargetShards::One(shard) if shard >= map.shards() => shards_by(map, invocation),
+        shards => shards,
+    }
+}
+
+#[inline]
+pub(crate) fn shards_by(map: &ShardMap, invocation: &Invocation) -> TargetShards {
     let mut shards = TargetShards::None;
     for_each_key(invocation.command.command, &invocation.args, |at, _| {
-        let shard = || cx.shard_of(invocation.args.at(at));
+        let shard = || map.shard_of_key(invocation.args.at(at)).0;
         match shards {
             TargetShards::None => shards = TargetShards::One(shard()),
             TargetShards::One(first) if first != shard() => shards = TargetShards::Several,

@@ -29,7 +29,8 @@ pub fn apply_setting(cx: &mut Context, echoes: bool) {
 #[inline]
 pub fn update_filter(cx: &mut Context, place: usize, echoes: bool) {
     let shard = &mut cx.shards[place];
-    let filter = match shard.leads() {
+    // The entries before a split are applied when the leader accepts no more commands.
+    let filter = match shard.leads() || shard.standing.splitting.is_some() {
         true => EventFilter {
             changes: cx.shared.trackers.is_any(),
             ..cx.events

@@ -6,6 +6,7 @@ use ringfort_settings::PipelineOrder;
 
 use super::OffloadHost;
 use crate::context::Dispatcher;
+use crate::forward::misrouted::is_misrouted;
 use crate::request::caller::Caller;
 use crate::request::reader::PreparedCommand;
 use crate::request::target::ConnKey;
@@ -73,7 +74,9 @@ fn propose(host: &mut impl OffloadHost) {
         let place = cx.place(shard);
         if cx.log.is_writing_async() || !cx.shards[place].is_idle() {
             host.offload_mut().writes.push(write);
-        } else if host.accepts_plain_write(&write.invocation(), place, shard) {
+        } else if host.accepts_plain_write(&write.invocation(), place, shard)
+            && !is_misrouted(cx, &write.invocation(), shard, &write.to.target)
+        {
             host.propose_large_write(place, write);
         } else {
             host.run_forwarded(&write.copied());

@@ -78,6 +78,7 @@ impl Healing {
         let is_unchanged = self.persisted.as_ref().is_some_and(|last| {
             (&last.meta.members, &last.nodes) == (&next.meta.members, &next.nodes)
                 && (&last.users, &last.functions) == (&next.users, &next.functions)
+                && (&last.splits, last.splitting) == (&next.splits, next.splitting)
                 && last.settings == next.settings
         });
         if is_unchanged {

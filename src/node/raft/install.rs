@@ -24,6 +24,9 @@ pub fn offer(
 ) -> bool {
     let RaftParts { raft, cx, .. } = host.raft_parts();
     let (now, place) = (cx.refresh_monotonic(), cx.place(shard));
+    if cx.has_unsaved_child(place) {
+        return false;
+    }
     let held = &mut cx.shards[place];
     // Without log space the replica is not driven, so it would accept the snapshot too late.
     if !held.standing.is_held || held.replica.id() != header.to || !cx.log.may_follow {

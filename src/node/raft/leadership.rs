@@ -20,10 +20,13 @@ pub(crate) fn refresh(host: &mut impl RaftHost, place: usize) {
     let is_transferring = replica.transferring_to().is_some();
     let ordered = &mut shard.standing.ordered;
     ordered.take_if(|ordered| ordered.is_over(term, is_transferring, now));
+    (shard.standing.splitting).take_if(|it| Some(it.term) != term);
+    let is_misaligned = term.is_some() && shard.standing.is_misaligned;
     let leads = term.is_some()
         && (replica.has_applied_own_term() || planted!(ProposesTooEarly))
         && !is_transferring
         && !shard.standing.is_handing_over()
+        && !shard.is_closed_for_split()
         && !raft.healing.fences(shard);
     let previous_term = std::mem::replace(&mut shard.standing.term, term);
     let led = std::mem::replace(&mut shard.standing.leads, leads);
@@ -44,6 +47,9 @@ pub(crate) fn refresh(host: &mut impl RaftHost, place: usize) {
             // the next leader, whatever its clock shows.
             let _ = propose_mark(host.cx_mut(), place, 0);
         }
+    }
+    if is_misaligned {
+        host.cx_mut().note_splitting(place);
     }
     let leader = host.cx().shards[place].leader_node();
     if led != leads || !same_term {
@@ -80,7 +86,9 @@ impl RaftDriver {
         let shard = &mut cx.shards[place];
         shard.standing.decides_alone = shard.decides_alone();
         // Multi-shard commands read a shard that is marked as alone without checking any lease.
-        let is_alone = shard.standing.decides_alone && self.healing.leases_since().is_none();
+        let is_alone = shard.standing.decides_alone
+            && self.healing.leases_since().is_none()
+            && !shard.is_closed_for_split();
         cx.shared.leadership.set_alone(shard.id.0, is_alone);
         self.lagging_followers = None;
     }

@@ -6,9 +6,12 @@ use ringfort_cluster::replica::{LeaseMessage, Message};
 use ringfort_cluster::{Monotonic, NodeId, Replica, ReplicaId, ShardId};
 
 use super::deferred_acks::is_awaited;
-use super::{leadership, RaftHost, RaftParts};
+use super::{children, leadership, RaftHost, RaftParts};
 use crate::os::clock::steady_at;
 use crate::reply::io::Message as WorkerMessage;
+
+/// Beyond this many committed bytes behind a split, a follower accepts no more entries.
+const DELAYED_BYTES_MAX: usize = 64 << 20;
 
 /// A worker's Raft channels to other nodes.
 pub trait RaftTransport {
@@ -72,7 +75,8 @@ fn route(host: &mut impl RaftHost, from: NodeId, packet: Packet, now: Monotonic)
     };
     let cx = host.cx_mut();
     let Some(number) = cx.local_number(group) else {
-        return tracing::warn!(node = %from, %group, "Raft message for an unknown group; dropped");
+        // It may have been split off a moment ago.
+        return tracing::debug!(node = %from, %group, "Raft message for an unknown group; dropped");
     };
     let number =
         number ^ u16::from(planted!(MessageOfAnotherShard) && number < 2 && cx.rng.below(20) == 0);
@@ -121,6 +125,14 @@ fn deliver(host: &mut impl RaftHost, place: usize, from: NodeId, packet: Packet,
             if shard.node_of(envelope.from).is_none() {
                 shard.standing.nodes.push((envelope.from, from));
             }
+            // Entries would pile up behind a split that cannot be applied yet.
+            if shard.delayed_bytes() > DELAYED_BYTES_MAX && !message.entries.is_empty() {
+                return;
+            }
+            let Some(message) = children::hold_early(parts.cx, place, message, now) else {
+                return;
+            };
+            let shard = &mut parts.cx.shards[place];
             let is_grant = matches!(LeaseMessage::of(&message), Some(LeaseMessage::Grant { .. }));
             shard.replica.step(message, now);
             if is_grant {

@@ -3,7 +3,9 @@
 
 use std::sync::Arc;
 
-use ringfort_cluster::controller::{self, BegunOrder, GroupReport, Order, OrderRefused, Task};
+use ringfort_cluster::controller::{
+    self, BegunOrder, GroupReport, Order, OrderRefused, SplitProgress, Task,
+};
 use ringfort_cluster::meta::{MetaCommand, MetaReply};
 use ringfort_cluster::topology::{Topology, META_GROUP};
 use ringfort_cluster::{Epoch, NodeId, ShardId, Term};
@@ -11,7 +13,7 @@ use ringfort_commands::registry;
 use ringfort_protocol::replies::ReplyReader;
 use ringfort_protocol::OwnedArgs;
 
-use super::{handover, RaftDriver, RaftHost};
+use super::{children, handover, RaftDriver, RaftHost};
 use crate::context::Context;
 use crate::reply::io::Callback;
 use crate::request::caller::Caller;
@@ -135,8 +137,26 @@ pub fn execute_order(host: &mut impl RaftHost, order: &Order) -> Result<BegunOrd
     let cx = host.cx_mut();
     let place = cx.held_place(order.shard);
     let place = place.ok_or(OrderRefused::OtherShard(order.shard))?;
-    if let Task::TransferLeader(to) = order.task {
-        return handover::accept_order(host, place, order, to).map(|()| BegunOrder::Transfer);
+    let (shard, pending) = (&cx.shards[place], children::pending_split(cx));
+    let pending = pending.filter(|it| it.0 == place).map(|it| it.1);
+    // The topology gives a child its parent's membership, which must not change until it has.
+    let has_split = pending.is_some_and(|it| it.slots == shard.slots());
+    match order.task {
+        _ if shard.standing.splitting.is_some() || shard.delayed_split().is_some() => {
+            return Err(OrderRefused::Splitting);
+        }
+        Task::TransferLeader(to) => {
+            return handover::accept_order(host, place, order, to).map(|()| BegunOrder::Transfer);
+        }
+        Task::Split(child) => {
+            controller::check(order, &shard.replica)?;
+            let is_ready = children::split_progress(cx) == Some(SplitProgress::Ready(child));
+            let entry = pending.filter(|_| is_ready && !shard.standing.is_handing_over());
+            host.begin_split(place, entry.ok_or(OrderRefused::NotReadyToSplit)?);
+            return Ok(BegunOrder::Split);
+        }
+        _ if has_split || shard.standing.is_misaligned => return Err(OrderRefused::Splitting),
+        _ => {}
     }
     let now = cx.refresh_monotonic();
     let begun = controller::carry_out(order, &mut cx.shards[place].replica, now);

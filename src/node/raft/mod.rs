@@ -4,6 +4,7 @@
 //! replica's role is a function over [`RaftHost`], because the subsystems above must be notified
 //! at once. The consensus algorithm and all placement decisions are in `ringfort_cluster`.
 
+pub(crate) mod children;
 mod deferred_acks;
 pub mod handover;
 pub mod healing;
@@ -18,6 +19,7 @@ pub mod replicas;
 pub mod suspects;
 pub mod topology;
 
+use ringfort_cluster::entry::SplitEntry;
 use ringfort_cluster::topology::Topology;
 use ringfort_cluster::{Epoch, Monotonic, NodeId};
 
@@ -78,6 +80,9 @@ pub trait RaftHost: Dispatcher {
 
     /// Proposes the configured encoding limits in the shards led here that have other ones.
     fn propose_limits(&mut self);
+
+    /// Has the leader at `place` log a split, once its transactions allow that.
+    fn begin_split(&mut self, place: usize, entry: SplitEntry);
 
     /// The replica at `place` has started to accept commands.
     fn on_leadership_gained(&mut self, place: usize);

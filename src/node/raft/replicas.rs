@@ -60,7 +60,7 @@ pub fn drop_replica(
     let place = end_replica(host, group, id)?;
     let RaftParts { raft, cx, .. } = host.raft_parts();
     if cx.shared.cluster_state().is_littered(group) {
-        raft.gc.add(group, cx.shards[place].id);
+        raft.gc.add(group, cx.shards[place].file_id);
         collect_garbage(host);
     }
     Ok(())

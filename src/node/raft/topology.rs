@@ -21,6 +21,8 @@ pub struct ReplicaChanges {
     pub drop: Vec<(ShardId, ReplicaId)>,
     /// To be started empty.
     pub start: Vec<(ShardId, ReplicaId)>,
+    /// A replica is to be dropped later, when the shard that was split off it has a snapshot.
+    is_partial: bool,
 }
 
 impl ReplicaChanges {
@@ -47,7 +49,17 @@ impl ReplicaChanges {
         let (mut drop, mut start) = (assigned.drop, assigned.start);
         drop.extend(replica_assignments(&topology, me, &only_recorded, Since::Running).drop);
         start.retain(|it| cx.place_of_group(it.0).is_some() && !doubts.has(*it));
+        let is_needed =
+            |group| (cx.place_of_group(group)).is_some_and(|at| cx.has_unsaved_child(at));
+        let needed: Vec<ShardId> = drop
+            .iter()
+            .map(|it| it.0)
+            .filter(|it| is_needed(*it))
+            .collect();
+        drop.retain(|it| !needed.contains(&it.0));
+        start.retain(|it| !needed.contains(&it.0));
         Self {
+            is_partial: !needed.is_empty(),
             topology,
             drop,
             start,
@@ -101,7 +113,7 @@ pub fn apply(host: &mut impl RaftHost) -> Option<ReplicaChanges> {
     let is_upgrade = cx.shards.iter().any(|it| semantics > it.semantics());
     for shard in &mut cx.shards {
         shard.use_semantics(semantics);
-        if let Some(placement) = topology.place(shard.replica.shard()) {
+        if let Some(placement) = topology.place_or_parents(shard.replica.shard()) {
             shard.standing.nodes = nodes_of(placement, &shard.standing.nodes);
         }
     }
@@ -113,6 +125,9 @@ pub fn apply(host: &mut impl RaftHost) -> Option<ReplicaChanges> {
     let peers = topology.nodes.keys().filter(|node| **node != me).count();
     open_files::keep_back(cx.reader.workers.into(), peers);
     raft.topology_epoch = topology.epoch;
+    if changes.is_partial {
+        raft.retry_topology();
+    }
     if topology.removed.contains_key(&me) && !std::mem::replace(&mut raft.is_removed, true) {
         host.on_node_removed();
     }
@@ -135,7 +150,10 @@ pub fn apply(host: &mut impl RaftHost) -> Option<ReplicaChanges> {
 }
 
 /// The node of each replica in `placement`, and of the `known` ones that are too new to be in it.
-fn nodes_of(placement: &GroupPlacement, known: &[(ReplicaId, NodeId)]) -> Vec<(ReplicaId, NodeId)> {
+pub(crate) fn nodes_of(
+    placement: &GroupPlacement,
+    known: &[(ReplicaId, NodeId)],
+) -> Vec<(ReplicaId, NodeId)> {
     let placed = placement.replicas.iter().map(|(&id, it)| (id, it.node));
     let is_newer = |(id, _): &&(_, _)| placement.fate(*id) == ReplicaIdState::Unknown;
     placed

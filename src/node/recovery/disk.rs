@@ -44,7 +44,9 @@ impl NodeStorage {
             expects_small_writes: is_everysec,
             ..WalOptions::new(self.worker.clone())
         };
-        let states = shards.iter().map(|it| (it.id, it.replica.hard_state()));
+        let states = shards
+            .iter()
+            .map(|it| (it.file_id, it.replica.hard_state()));
         let (states, disk, dir) = (
             Vec::from_iter(states),
             self.disk.clone(),
@@ -53,8 +55,12 @@ impl NodeStorage {
         let wal = Wal::open(disk, &dir, worker.into(), options, &self.recovered, &states);
         let mut wal = wal.map_err(StartError::from)?;
         // The entries of a dropped replica must never be mistaken for those of its successor.
-        let orphans = || shards.iter().filter(|it| self.orphans.contains(&it.id));
-        match wal.forget(&Vec::from_iter(orphans().map(|shard| shard.id))) {
+        let orphans = || {
+            shards
+                .iter()
+                .filter(|it| self.orphans.contains(&it.file_id))
+        };
+        match wal.forget(&Vec::from_iter(orphans().map(|shard| shard.file_id))) {
             Ok(()) => orphans().for_each(|shard| self.state.tidied(shard.replica.shard())),
             // A full node must be able to start, so that data can be deleted.
             Err(error) if error.is_full() => tracing::warn!(

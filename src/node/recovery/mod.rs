@@ -2,6 +2,7 @@
 //! rebuilds each shard from its snapshot and the log. Entries are replayed by [`Shard::apply`],
 //! exactly as they were first applied.
 
+mod children;
 mod directory;
 mod disk;
 mod disk_space;
@@ -39,6 +40,7 @@ use replay::ShardReplay;
 use replicas::RecoveryInputs;
 use snapshots::RecoveredSnapshots;
 
+pub use children::ChildFate;
 pub(crate) use directory::random_seed;
 pub use directory::{found, found_alone, hash_seed, open_directory, open_directory_on, Directory};
 pub use disk::NodeStorage;
@@ -47,8 +49,8 @@ pub use disk_space::SnapshotSize;
 pub use inspect::{check_writable_directory, inspect_directory};
 pub use rebuild::{named, named_few};
 pub use redis_files::data_of_redis;
-pub use replicas::{group_of, restored};
-pub(crate) use replicas::{new_databases, newcomer, placeholder};
+pub use replicas::restored;
+pub(crate) use replicas::{child_replica, empty_shard, new_databases, newcomer, placeholder};
 pub use snapshot_format::{describe, read_snapshot, BadRecords, LoadedSnapshot, SnapshotExtra};
 
 const SYNC_EVERY: Duration = Duration::from_secs(1);
@@ -72,14 +74,14 @@ impl StartError {
 /// The recovered state of a node.
 pub struct Loaded {
     pub node_id: NodeId,
-    /// The shards in order, followed by the meta group.
+    /// The founding shards, the meta group, and then the shards that were split off.
     pub shards: Vec<Shard>,
     /// `None` with `--durability none`.
     pub disk: Option<NodeStorage>,
     /// The directory's lock, unless `disk` holds it.
     pub lock: Option<DiskLock>,
     pub keys: u64,
-    /// By shard.
+    /// In the same order.
     pub snapshots: Vec<SnapshotSize>,
     pub state: Arc<StateKeeper>,
     /// Replicas whose data is gone. They never start again.
@@ -200,7 +202,7 @@ fn recover_files(
     let mut rebuild = Rebuild::new(inputs, lost_power);
     let mut found = RecoveredSnapshots::load(disk, &snapshot_dir, shards, &mut rebuild)?;
     for &number in &found.skipped {
-        let shard = &mut shards[number.as_usize()];
+        let shard = &mut shards[inputs.position(number)];
         // The other replicas rely on what this one has acknowledged, so it cannot restart empty.
         if inputs.has_others(shard) {
             lost.extend(inputs.mark_lost(shard)?);
@@ -209,7 +211,7 @@ fn recover_files(
     let last_stop = LastStop::of(last, &marker.boot_id);
     let (recovered, mut orphans) = replay(disk, &log_dir, last_stop, &found, shards, &mut rebuild)?;
     for shard in shards.iter_mut() {
-        if inputs.has_lost_founding_log(shard, recovered.hard_states().get(&shard.id)) {
+        if inputs.has_lost_founding_log(shard, recovered.hard_states().get(&shard.file_id)) {
             lost.extend(inputs.mark_lost(shard)?);
         }
     }
@@ -235,8 +237,8 @@ fn recover_files(
     inputs.start_all(shards, Some(&recovered), &mut rebuild)?;
     rebuild.persist()?;
     for (&number, &replica) in &rebuild.discarded {
-        shards[number.as_usize()] = inputs.empty(number);
-        found.remove(disk, &snapshot_dir, number)?;
+        shards[inputs.position(number)] = inputs.empty(number);
+        found.remove(disk, &snapshot_dir, inputs, number)?;
         orphans.insert(number);
         lost.push(replica);
     }
@@ -270,7 +272,8 @@ fn replay(
     let absent = inputs.numbers().filter(|it| !rebuild.keeps(*it)).collect();
     let mut reload = |number| snapshots.reload(disk, inputs, number);
     let replay = ShardReplay::new(shards, options.accept_data_loss, &mut reload);
-    let (replay, rebuild) = (RefCell::new(replay.without(absent)), RefCell::new(rebuild));
+    let replay = replay.without(absent).with_splits(inputs);
+    let (replay, rebuild) = (RefCell::new(replay), RefCell::new(rebuild));
     let recovered = recover_sparing(
         disk,
         dir,
@@ -280,7 +283,7 @@ fn replay(
         || {
             let (mut rebuild, mut replay) = (rebuild.borrow_mut(), replay.borrow_mut());
             while let Some((number, gap)) = replay.take_gap() {
-                rebuild.incomplete(&replay.shards[number.as_usize()], gap)?;
+                rebuild.incomplete(&replay.shards[inputs.position(number)], gap)?;
                 replay.discard(number);
             }
             rebuild.persist()
@@ -301,7 +304,7 @@ fn new_marker(inputs: &RecoveryInputs) -> Marker {
             Durability::None => DurabilityMode::None,
         },
         threads: startup.workers as u32,
-        shards: u32::from(inputs.shards()),
+        shards: u32::from(inputs.map.founding()),
         databases: startup.databases,
         hash_seed: inputs.seed,
         node_id: inputs.node_id,
@@ -324,7 +327,7 @@ fn check_settings(
     let (dir, shards, databases) = (startup.dir.display(), last.shards, last.databases);
     // In a cluster, `--shards` is ignored: it applies only to founding one.
     let is_flag_wrong = topology.nodes.len() == 1 && shards != u32::from(startup.shards);
-    if is_flag_wrong || shards as usize != topology.shards.len() {
+    if is_flag_wrong || shards != u32::from(topology.founding_shards()) {
         return Err(StartError(format!(
             "shards: {dir} was made with {shards} shards, and that number cannot change: start \
              with --shards {shards}, or with another --dir"

@@ -53,7 +53,8 @@ impl<'a> Rebuild<'a> {
         let all = || self.inputs.numbers().collect();
         let mut numbers = log.shards.clone().unwrap_or_else(all);
         numbers.retain(|number| self.keeps(*number));
-        let with_members = |it: &ShardId| (*it, &replay.shards[it.as_usize()].membership);
+        let with_members =
+            |it: &ShardId| (*it, &replay.shards[self.inputs.position(*it)].membership);
         let (path, offset, what) = (
             log.damage.path.display(),
             log.damage.offset,
@@ -70,7 +71,7 @@ impl<'a> Rebuild<'a> {
     /// Discards a replica whose files are intact but incomplete. If that is not safe, returns
     /// `error`.
     pub fn incomplete(&mut self, shard: &Shard, error: StartError) -> Result<(), StartError> {
-        let is_discarded = self.discard(&[(shard.id, &shard.membership)], &error.0);
+        let is_discarded = self.discard(&[(shard.file_id, &shard.membership)], &error.0);
         is_discarded.then_some(()).ok_or(error)
     }
 
@@ -124,7 +125,7 @@ impl<'a> Rebuild<'a> {
     /// Whether a majority of the group's voters are intact replicas on other nodes. Of the
     /// replica's `membership` and the topology's, the newer one counts.
     fn has_quorum_without(&self, group: ShardId, own: ReplicaId, membership: &Membership) -> bool {
-        let Some(place) = self.inputs.topology.place(group) else {
+        let Some(place) = self.inputs.topology.place_or_parents(group) else {
             return false;
         };
         let is_newer = !membership.is_unknown() && membership.epoch > place.changed;

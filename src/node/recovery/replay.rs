@@ -8,12 +8,19 @@ use ringfort_cluster::{HardState, Index, LogEntry, ShardId};
 use ringfort_durability::wal::{EntryRun, RecordItem};
 use ringfort_protocol::Args;
 
-use super::StartError;
+use super::replicas::RecoveryInputs;
+use super::{ChildFate, StartError};
+use crate::membership::shard_numbers::file_number;
+use crate::shard::split::split_in;
 use crate::shard::{PendingCommand, ReplySink, Shard};
 
 /// Applies committed entries as they are read. The rest are kept for the replica's Raft log.
 pub struct ShardReplay<'a> {
     pub(super) shards: &'a mut [Shard],
+    /// The position of each shard, by its number in the log.
+    positions: BTreeMap<ShardId, usize>,
+    /// Without them, replay ends at a split.
+    inputs: Option<&'a RecoveryInputs<'a>>,
     /// The operator allows skipping missing entries.
     accept_data_loss: bool,
     reload: &'a mut dyn FnMut(ShardId) -> Result<Shard, StartError>,
@@ -33,6 +40,8 @@ impl<'a> ShardReplay<'a> {
         reload: &'a mut dyn FnMut(ShardId) -> Result<Shard, StartError>,
     ) -> Self {
         Self {
+            positions: shards.iter().map(|it| it.file_id).zip(0..).collect(),
+            inputs: None,
             shards,
             accept_data_loss,
             reload,
@@ -46,6 +55,12 @@ impl<'a> ShardReplay<'a> {
     #[must_use]
     pub fn without(self, absent: BTreeSet<ShardId>) -> Self {
         Self { absent, ..self }
+    }
+
+    #[must_use]
+    pub(super) fn with_splits(self, inputs: &'a RecoveryInputs<'a>) -> Self {
+        let inputs = Some(inputs);
+        Self { inputs, ..self }
     }
 
     /// Replays one item of a record.
@@ -62,6 +77,14 @@ impl<'a> ShardReplay<'a> {
             RecordItem::HardState { shard, state } => {
                 if self.absent.contains(shard) && *state != HardState::default() {
                     self.orphans.insert(*shard);
+                }
+                // A split must be applied before the first entry of its child is read.
+                if let Some(&at) = self.positions.get(shard) {
+                    let entries = self.shards[at].unapplied.iter();
+                    let mut committed = entries.take_while(|it| it.index <= state.commit);
+                    if committed.any(|it| split_in(it).is_some()) && !self.absent.contains(shard) {
+                        self.apply_up_to(at, state.commit);
+                    }
                 }
             }
             RecordItem::Forget(shard) => self.forget(*shard)?,
@@ -98,10 +121,12 @@ impl<'a> ShardReplay<'a> {
     fn forget(&mut self, number: ShardId) -> Result<(), StartError> {
         self.orphans.remove(&number);
         self.gaps.remove(&number);
-        let shard = self.shards.get_mut(number.as_usize());
-        if let Some(shard) = shard.filter(|_| !self.absent.contains(&number)) {
+        let at = self.positions.get(&number);
+        if let Some(&at) = at.filter(|_| !self.absent.contains(&number)) {
+            let shard = &mut self.shards[at];
             shard.unapplied.clear();
-            if shard.applied().0 > shard.snapshot_index {
+            // What a split has given it belongs to the recorded replica.
+            if shard.applied().0 > shard.snapshot_index && shard.recovered_from().is_none() {
                 *shard = (self.reload)(number)?;
             }
         }
@@ -110,7 +135,7 @@ impl<'a> ShardReplay<'a> {
 
     /// An entry whose index was seen before replaces that entry and all that followed it.
     fn entries(&mut self, run: &EntryRun) -> Result<(), StartError> {
-        let Some(shard) = self.shards.get_mut(run.shard.as_usize()) else {
+        let Some(&at) = self.positions.get(&run.shard) else {
             return Err(StartError(format!(
                 "the log contains entries of shard {}, which does not exist: check that wal/ \
                  belongs to this node, or restore the data directory from a backup",
@@ -121,6 +146,7 @@ impl<'a> ShardReplay<'a> {
             return Ok(());
         }
         for entry in run.entries() {
+            let shard = &mut self.shards[at];
             // Truncate even if the snapshot covers the entry: its writer knew of no later one.
             (shard.unapplied).retain(|earlier| earlier.index < entry.index);
             let last = shard.unapplied.last();
@@ -146,14 +172,56 @@ impl<'a> ShardReplay<'a> {
                 kind: entry.kind,
                 data: Bytes::copy_from_slice(entry.data),
             });
-            let mut unapplied = std::mem::take(&mut shard.unapplied);
-            let committed = unapplied.partition_point(|entry| entry.index <= run.commit);
-            for entry in unapplied.drain(..committed) {
-                shard.apply(&entry, &mut NoReplies);
-            }
-            shard.unapplied = unapplied;
+            self.apply_up_to(at, run.commit);
         }
         Ok(())
+    }
+
+    /// Applies the entries of a shard up to `commit`, or up to a split that has to wait.
+    fn apply_up_to(&mut self, at: usize, commit: Index) {
+        let mut unapplied = std::mem::take(&mut self.shards[at].unapplied);
+        let committed = unapplied.iter().take_while(|entry| entry.index <= commit);
+        let applied = committed.take_while(|entry| self.apply(at, entry)).count();
+        unapplied.drain(..applied);
+        self.shards[at].unapplied = unapplied;
+    }
+
+    fn apply(&mut self, at: usize, entry: &LogEntry) -> bool {
+        let child = split_in(entry).and_then(|split| split.child);
+        let (fate, position) = match child {
+            Some(child) => self.fate(at, child.id),
+            None => (ChildFate::Dropped, 0),
+        };
+        if fate != ChildFate::Unknown {
+            let shard = &mut self.shards[at];
+            shard.apply(entry, &mut NoReplies);
+            let parent = Some(shard.id);
+            if let Some(child) = shard.take_child().filter(|_| fate == ChildFate::Kept) {
+                self.shards[position].begin_as(child, parent);
+            }
+        }
+        fate != ChildFate::Unknown
+    }
+
+    /// The fate of a child of the shard at `at`, and its position.
+    fn fate(&self, at: usize, child: ShardId) -> (ChildFate, usize) {
+        let (parent, unknown) = (&self.shards[at], (ChildFate::Unknown, 0));
+        let Some(inputs) = self.inputs else {
+            return unknown;
+        };
+        let number = ShardId(file_number(child.0, inputs.map.founding()));
+        let found = self
+            .positions
+            .get(&number)
+            .zip(inputs.replica(parent.file_id));
+        let Some((&position, id)) = found else {
+            return unknown;
+        };
+        let known = (inputs.topology, inputs.state, inputs.node_id);
+        match ChildFate::of(known, (id, &parent.membership), &self.shards[position]) {
+            ChildFate::Kept if self.absent.contains(&number) => (ChildFate::Dropped, position),
+            fate => (fate, position),
+        }
     }
 }
 

@@ -2,35 +2,38 @@
 //! entries that they acknowledged.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use ringfort_cluster::controller::{replica_assignments, Since};
 use ringfort_cluster::replica::Membership;
 use ringfort_cluster::topology::{Topology, META_GROUP};
 use ringfort_cluster::{
-    slot_of, Config, Epoch, HardState, Index, NodeId, Replica, ReplicaId, Restored, ShardId,
-    ShardMap, Term,
+    Config, Epoch, HardState, Index, NodeId, Replica, ReplicaId, Restored, ShardId, ShardMap,
+    Split, Term,
 };
 use ringfort_durability::wal::Recovered;
 use ringfort_durability::StateKeeper;
 use ringfort_settings::Startup;
-use ringfort_store::{Databases, KeyScope, Limits, Timestamp};
+use ringfort_store::{Databases, Limits, Timestamp};
 
 use super::directory::{hash_seed, Directory};
 use super::rebuild::Rebuild;
 use super::StartError;
+use crate::membership::shard_numbers::{file_number, group_of, META_NUMBER};
 use crate::os::clock::wall_clock;
 use crate::os::scaled;
+use crate::shard::split::SplitChild;
 use crate::shard::Shard;
 
 /// The ID of a placeholder. No real replica has it.
 const PLACEHOLDER: ReplicaId = ReplicaId(u64::MAX);
 
 /// Everything that recovery knows before it reads snapshots and the log. Shards are identified by
-/// their number on this node, which differs from the group's ID for the meta group.
+/// their number in its files ([`file_number`]).
 pub(super) struct RecoveryInputs<'a> {
     pub startup: &'a Startup,
     pub topology: &'a Topology,
+    /// Includes the split that is under way.
+    pub map: ShardMap,
     pub state: &'a StateKeeper,
     pub seed: u64,
     pub node_id: NodeId,
@@ -50,6 +53,8 @@ impl<'a> RecoveryInputs<'a> {
         Ok(Self {
             startup,
             topology,
+            map: (topology.next_shard_map())
+                .ok_or_else(|| StartError("the stored topology has no shards".into()))?,
             state: &directory.state,
             limits,
             seed: hash_seed(topology),
@@ -59,30 +64,28 @@ impl<'a> RecoveryInputs<'a> {
         })
     }
 
-    /// The number of shards, without the meta group.
-    pub fn shards(&self) -> u16 {
-        self.topology.shards.len() as u16
+    /// The numbers of all groups, in the order of [`Loaded::shards`](super::Loaded::shards).
+    pub fn numbers(&self) -> impl Iterator<Item = ShardId> {
+        let (founding, shards) = (self.map.founding(), self.map.shards());
+        let numbers = (0..founding).chain([META_NUMBER]).chain(founding..shards);
+        numbers.map(move |number| ShardId(file_number(number, founding)))
     }
 
-    /// The numbers of all shards, including the meta group.
-    pub fn numbers(&self) -> impl Iterator<Item = ShardId> {
-        (0..=self.shards()).map(ShardId)
+    /// The position of a number among these. It is past their end if no group has the number.
+    pub fn position(&self, number: ShardId) -> usize {
+        match self.group(number) {
+            META_GROUP => number.as_usize(),
+            shard => shard.as_usize() + usize::from(shard.0 >= self.map.founding()),
+        }
     }
 
     pub fn group(&self, number: ShardId) -> ShardId {
-        group_of(number, self.shards())
+        group_of(file_number(number.0, self.map.founding()))
     }
 
     /// This node's replica of a shard, according to its cluster state.
     pub fn replica(&self, number: ShardId) -> Option<ReplicaId> {
         self.state.replica(self.group(number))
-    }
-
-    /// The keys that belong to a shard; `None` if all do.
-    pub fn scope(&self, number: ShardId) -> Option<KeyScope> {
-        let map = ShardMap::new(self.shards().into()).ok()?;
-        (map.shards() > 1 && number.0 < map.shards())
-            .then(|| -> KeyScope { Arc::new(move |key| map.shard_of(slot_of(key)) == number) })
     }
 
     /// A group's founding membership, if the local replica is part of it.
@@ -100,10 +103,8 @@ impl<'a> RecoveryInputs<'a> {
             true => Limits::default(),
             false => self.limits,
         };
-        let mut databases = new_databases(self.startup.databases, self.seed, limits);
-        databases.set_scope(self.scope(number));
-        let start = (Index::ZERO, Term(0));
-        let mut shard = Shard::new(number, databases, placeholder(group), start, Timestamp(0));
+        let databases = new_databases(self.startup.databases, self.seed, limits);
+        let mut shard = empty_shard(&self.map, number, databases);
         if let Some(initial) = initial {
             shard.membership = initial;
             let founding = self.founding.as_ref().filter(|_| group == META_GROUP);
@@ -114,16 +115,16 @@ impl<'a> RecoveryInputs<'a> {
 
     /// Whether the shard's group has other replicas, by its own membership or by the topology.
     pub fn has_others(&self, shard: &Shard) -> bool {
-        let (of, own) = (&shard.membership, self.replica(shard.id));
+        let (of, own) = (&shard.membership, self.replica(shard.file_id));
         let members = [&of.voters, &of.outgoing, &of.learners, &of.learners_next];
-        let place = self.topology.place(self.group(shard.id));
+        let place = self.topology.place_or_parents(self.group(shard.file_id));
         let placed = place.into_iter().flat_map(|place| place.replicas.keys());
         (members.into_iter().flatten().chain(placed)).any(|id| Some(*id) != own)
     }
 
     /// Empties a shard that has lost what it acknowledged, and retires its replica for good.
     pub fn mark_lost(&self, shard: &mut Shard) -> Result<Option<(ShardId, ReplicaId)>, StartError> {
-        let (group, replica) = (self.group(shard.id), self.replica(shard.id));
+        let (group, replica) = (self.group(shard.file_id), self.replica(shard.file_id));
         if let Some(id) = replica {
             tracing::error!(
                 group = %group.name(),
@@ -134,7 +135,7 @@ impl<'a> RecoveryInputs<'a> {
             let saved = self.state.change(|state| state.give_up(group, id));
             saved.map_err(StartError::from)?;
         }
-        *shard = self.empty(shard.id);
+        *shard = self.empty(shard.file_id);
         Ok(replica.map(|id| (group, id)))
     }
 
@@ -142,7 +143,7 @@ impl<'a> RecoveryInputs<'a> {
     /// not found the group a second time. `state` is its hard state in the log.
     pub fn has_lost_founding_log(&self, shard: &Shard, state: Option<&HardState>) -> bool {
         let is_empty = shard.applied().0 == Index::ZERO && shard.unapplied.is_empty();
-        let lacks_log = match self.initial_membership(shard.id) {
+        let lacks_log = match self.initial_membership(shard.file_id) {
             // It may have been waiting for the other founders, without a vote or an entry. But
             // every log has a hard state for each of its groups.
             Some(initial) if has_several(&initial) => state.is_none() && !self.is_new_founder,
@@ -154,9 +155,9 @@ impl<'a> RecoveryInputs<'a> {
 
     /// Durably marks all replicas as suspect whose groups have other members.
     pub fn mark_suspects(&self, shards: &[Shard]) -> Result<(), StartError> {
-        let is_suspect = |it: &&Shard| self.replica(it.id).is_some() && self.has_others(it);
+        let is_suspect = |it: &&Shard| self.replica(it.file_id).is_some() && self.has_others(it);
         let suspects = shards.iter().filter(is_suspect);
-        let groups: Vec<ShardId> = suspects.map(|shard| self.group(shard.id)).collect();
+        let groups: Vec<ShardId> = suspects.map(|shard| self.group(shard.file_id)).collect();
         let saved = self.state.change(|state| state.suspects.extend(&groups));
         saved.map_err(StartError::from)
     }
@@ -170,10 +171,10 @@ impl<'a> RecoveryInputs<'a> {
     ) -> Result<(), StartError> {
         let (started, mut newest) = (wall_clock(), Timestamp(0));
         for shard in shards {
-            let (group, Some(id)) = (self.group(shard.id), self.replica(shard.id)) else {
+            let (group, Some(id)) = (self.group(shard.file_id), self.replica(shard.file_id)) else {
                 continue;
             };
-            let hard_state = recovered.and_then(|it| it.hard_states().get(&shard.id));
+            let hard_state = recovered.and_then(|it| it.hard_states().get(&shard.file_id));
             let membership = match planted!(MembershipForgotten) {
                 true => Membership::of_voters((1..=3).map(ReplicaId)),
                 false => shard.membership.clone(),
@@ -207,8 +208,20 @@ impl<'a> RecoveryInputs<'a> {
     pub fn all_lost(&self, lost: &[(ShardId, ReplicaId)]) -> Vec<(ShardId, ReplicaId)> {
         let here = self.state.state().replicas;
         let missing = replica_assignments(self.topology, self.node_id, &here, Since::Restart).lost;
-        let all: BTreeSet<_> = missing.iter().chain(lost).copied().collect();
+        let missing = missing
+            .iter()
+            .filter(|it| !self.is_yet_to_start(it.0, it.1));
+        let all: BTreeSet<_> = missing.chain(lost).copied().collect();
         all.into_iter().collect()
+    }
+
+    /// Whether a replica that is not recorded is that of a child which has never started here. If
+    /// it had, the cluster state that records its parent would know of it.
+    fn is_yet_to_start(&self, group: ShardId, id: ReplicaId) -> bool {
+        self.state.tombstone(group) < Some(id)
+            && self.map.origin(group).is_some_and(|Split { parent, .. }| {
+                self.state.replica(parent) == Some(id) || self.is_yet_to_start(parent, id)
+            })
     }
 }
 
@@ -216,12 +229,28 @@ fn has_several(membership: &Membership) -> bool {
     membership.voters.len() + membership.learners.len() > 1
 }
 
-/// The group that has this number on a node: the meta group follows the last shard.
-pub fn group_of(number: ShardId, shards: u16) -> ShardId {
-    match number.0 == shards {
-        true => META_GROUP,
-        false => number,
-    }
+/// A shard without data or a replica, which has this number in its files.
+pub(crate) fn empty_shard(map: &ShardMap, number: ShardId, databases: Databases) -> Shard {
+    let (group, start) = (
+        file_number(number.0, map.founding()),
+        (Index::ZERO, Term(0)),
+    );
+    let replica = placeholder(group_of(group));
+    let mut shard = Shard::new(number, databases, replica, start, Timestamp(0));
+    identify(&mut shard, map);
+    shard
+}
+
+/// Gives a shard that is known by the number in its files its number in memory, and its slots.
+pub(super) fn identify(shard: &mut Shard, map: &ShardMap) {
+    shard.id = ShardId(file_number(shard.file_id.0, map.founding()));
+    shard.set_founding_slots(map.as_of(0).bounds(shard.id));
+}
+
+/// The replica of a shard that was just split off. `before` is the state of the empty one.
+pub(crate) fn child_replica(child: &SplitChild, id: ReplicaId, before: HardState) -> Replica {
+    let restored = Restored::of_child(child.start, child.membership.clone(), before);
+    Replica::new(&config(child.shard.id, id), restored).expect("the parent's state was valid")
 }
 
 /// Stands in where this node has no replica. It knows no members, so it never votes or campaigns.

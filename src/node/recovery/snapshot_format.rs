@@ -96,7 +96,7 @@ pub fn describe(shard: &Shard) -> SnapshotMeta {
         topology: shard.meta.as_deref().cloned(),
     };
     SnapshotMeta {
-        shard: shard.id,
+        shard: shard.file_id,
         index,
         term,
         membership: shard.membership.clone(),

@@ -8,13 +8,13 @@ use ringfort_durability::snapshot::{find_snapshots, remove_snapshots, SnapshotFi
 use ringfort_durability::{SharedDisk, SnapshotReader};
 
 use super::rebuild::Rebuild;
-use super::replicas::{placeholder, RecoveryInputs};
+use super::replicas::{identify, placeholder, RecoveryInputs};
 use super::{read_snapshot, SnapshotSize, StartError};
 use crate::shard::Shard;
 
 #[derive(Default)]
 pub(super) struct RecoveredSnapshots {
-    /// By shard.
+    /// In the order of the shards.
     pub sizes: Vec<SnapshotSize>,
     /// Shards whose unreadable snapshot was skipped under `--accept-data-loss`.
     pub skipped: Vec<ShardId>,
@@ -33,7 +33,7 @@ impl RecoveredSnapshots {
         found.sizes.resize(shards.len(), SnapshotSize::default());
         for file in find_snapshots(disk, dir).map_err(StartError::from)? {
             let (number, path) = (file.shard, &file.path);
-            let Some(shard) = shards.get_mut(number.as_usize()) else {
+            let Some(shard) = shards.get_mut(inputs.position(number)) else {
                 return Err(StartError(format!(
                     "{} is a snapshot of shard {number}, which does not exist: move the file out \
                      of the data directory",
@@ -52,7 +52,7 @@ impl RecoveredSnapshots {
             };
             match load_shard(disk, &file, inputs) {
                 Ok(loaded) => {
-                    (*shard, found.sizes[number.as_usize()]) = loaded;
+                    (*shard, found.sizes[inputs.position(number)]) = loaded;
                     found.files.insert(number, file);
                 }
                 // The file is removed later, once the discard is durable.
@@ -92,8 +92,14 @@ impl RecoveredSnapshots {
     }
 
     /// Removes the snapshots of a discarded replica.
-    pub fn remove(&mut self, disk: &SharedDisk, dir: &Path, of: ShardId) -> Result<(), StartError> {
-        self.sizes[of.as_usize()] = SnapshotSize::default();
+    pub fn remove(
+        &mut self,
+        disk: &SharedDisk,
+        dir: &Path,
+        inputs: &RecoveryInputs,
+        of: ShardId,
+    ) -> Result<(), StartError> {
+        self.sizes[inputs.position(of)] = SnapshotSize::default();
         remove_snapshots(disk, dir, of).map_err(StartError::from)
     }
 }
@@ -106,7 +112,7 @@ fn load_shard(
     let loaded = read_snapshot(disk, file, inputs.startup.databases, inputs.seed)?;
     let (bytes, number) = (loaded.bytes, loaded.meta.shard);
     let mut shard = loaded.into_shard(placeholder(inputs.group(number)));
-    shard.databases.set_scope(inputs.scope(number));
+    identify(&mut shard, &inputs.map);
     let size = SnapshotSize {
         bytes,
         memory_bytes: shard.databases.bytes() as u64,

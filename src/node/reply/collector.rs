@@ -110,14 +110,19 @@ impl SnapshotRead {
 pub struct PartTargets {
     pub(super) worker: u16,
     pub(super) collector: u32,
+    pub(super) map_version: u16,
     pub(super) caller: Caller,
 }
 
 impl PartTargets {
     #[inline]
     pub fn of(&self, part: usize) -> ReplyTo {
-        let (collector, part) = (self.collector, part as u32);
-        ReplyTo::new(self.worker, Waiter::Part { collector, part }, self.caller)
+        let waiter = Waiter::Part {
+            collector: self.collector,
+            part: part as u32,
+            map_version: self.map_version,
+        };
+        ReplyTo::new(self.worker, waiter, self.caller)
     }
 }
 

@@ -44,6 +44,8 @@ pub(crate) const UNBLOCKED: &[u8] = b"-UNBLOCKED client unblocked via CLIENT UNB
 /// The reply path of one worker, known as `cx.io`.
 pub struct ReplyRouter {
     pub worker: u16,
+    /// The version of the worker's shard map.
+    pub(crate) map_version: u16,
     connections: Vec<Connection>,
     /// Unused indexes of `connections`.
     free: Vec<u32>,
@@ -171,6 +173,7 @@ impl ReplyRouter {
         let ticks = crate::os::clock::tick_counter();
         Self {
             worker,
+            map_version: 0,
             connections: Vec::new(),
             free: Vec::new(),
             redirected: Vec::new(),
@@ -377,6 +380,7 @@ impl ReplyRouter {
         PartTargets {
             worker: self.worker,
             collector: self.collectors.insert(collector) as u32,
+            map_version: self.map_version,
             caller,
         }
     }
@@ -406,6 +410,12 @@ impl ReplyRouter {
                 .lingering
                 .retain(|it| it.0 != conn || commands || messages),
         }
+    }
+
+    /// A shard is about to split, so no signal may rely on its order any more.
+    pub(crate) fn forget_shards_of_writes(&mut self) {
+        let outboxes = self.connections.iter_mut().flat_map(|it| &mut it.outbox);
+        outboxes.for_each(|outbox| outbox.order.forget_shard());
     }
 
     pub(crate) fn set_order(&mut self, conn: ConnKey, order: CommandOrder) {
@@ -542,7 +552,9 @@ impl ReplyRouter {
                     self.complete_with(target, reply);
                 }
             }
-            Waiter::Part { collector, part } => {
+            Waiter::Part {
+                collector, part, ..
+            } => {
                 if self.collectors[collector as usize].add(part, reply) {
                     let whole = self.collectors.remove(collector as usize);
                     self.complete_collected(whole);

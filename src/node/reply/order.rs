@@ -94,6 +94,11 @@ impl CommandOrder {
             || self.is_constrained(answered) && conflicts(self) && !planted!(TransactionOvertaken)
     }
 
+    /// The unanswered writes may end up in different shards.
+    pub fn forget_shard(&mut self) {
+        self.shard = None;
+    }
+
     /// Records the command whose reply is `seq`.
     pub fn note(&mut self, answered: u64, seq: Seq, command: &Footprint) {
         if command.is_write {

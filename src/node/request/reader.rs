@@ -2,28 +2,65 @@
 
 use std::sync::Arc;
 
-use ringfort_cluster::{slot_of, ShardMap};
+use ringfort_cluster::{slot_of, ShardMap, Slot};
 use ringfort_commands::{registry, CommandNames, Flags, Pause, Registered, Session};
 use ringfort_protocol::Args;
 use ringfort_store::{hash_key, BegunLookup, HashSeed};
 
-/// Prepares requests for one worker. It is immutable.
+use crate::membership::shard_numbers::META_NUMBER;
+
+/// Prepares requests for one worker. It is immutable; a split replaces it.
 pub struct RequestReader {
+    /// Where commands are sent.
     pub map: ShardMap,
+    /// The same after the split that is under way. Whether keys are in one shard is decided by this
+    /// map, so that no command in flight has keys on both sides of a split.
+    pub next_map: ShardMap,
     /// The worker's number.
     pub(crate) number: u16,
     pub workers: u16,
-    /// By shard, followed by the meta group. A lookup is cheaper than a division.
-    locations: Vec<ShardLocation>,
+    locations: ShardLocations,
     pub(crate) hash_seed: HashSeed,
     /// From `rename-command`.
     pub(crate) names: Option<Arc<CommandNames>>,
 }
 
+/// The worker and the place of each group. The founding shards and then the meta group are dealt out
+/// in turn. A shard that was split off stays on its parent's worker, whose log has its beginning.
+pub(crate) struct ShardLocations {
+    shards: Vec<ShardLocation>,
+    meta: ShardLocation,
+}
+
 #[derive(Clone, Copy)]
-struct ShardLocation {
-    worker: u16,
+pub(crate) struct ShardLocation {
+    pub worker: u16,
     place: u16,
+}
+
+impl ShardLocations {
+    pub fn new(map: &ShardMap, workers: u16) -> Self {
+        let mut counts = vec![0; workers.into()];
+        let mut add = |worker: u16| {
+            let place = counts[usize::from(worker)];
+            counts[usize::from(worker)] += 1;
+            ShardLocation { worker, place }
+        };
+        let mut shards: Vec<_> = (0..map.founding()).map(|it| add(it % workers)).collect();
+        let meta = add(map.founding() % workers);
+        for split in map.splits() {
+            shards.push(add(shards[split.parent.as_usize()].worker));
+        }
+        Self { shards, meta }
+    }
+
+    #[inline]
+    pub fn of(&self, number: u16) -> ShardLocation {
+        match number {
+            META_NUMBER => self.meta,
+            _ => self.shards[usize::from(number)],
+        }
+    }
 }
 
 /// A request's command and, if it has exactly one key, what is known about that key.
@@ -35,6 +72,8 @@ pub struct PreparedCommand {
     has_shard: bool,
     pub(crate) slot: u16,
     pub(crate) shard: u16,
+    /// The version of the map that `shard` is from.
+    pub(crate) map_version: u16,
     /// Whether that shard is on this worker. Only then are the fields below valid.
     pub(crate) is_here: bool,
     pub(crate) shard_place: u16,
@@ -83,19 +122,16 @@ impl PreparedCommand {
 
 impl RequestReader {
     pub(crate) fn new(
-        map: ShardMap,
+        (map, next_map): (ShardMap, ShardMap),
         number: u16,
         workers: u16,
         hash_seed: HashSeed,
         names: Option<Arc<CommandNames>>,
     ) -> Self {
-        let location = |shard: u16| ShardLocation {
-            worker: shard % workers,
-            place: shard / workers,
-        };
         Self {
-            locations: (0..=map.shards()).map(location).collect(),
+            locations: ShardLocations::new(&next_map, workers),
             map,
+            next_map,
             number,
             workers,
             hash_seed,
@@ -103,28 +139,44 @@ impl RequestReader {
         }
     }
 
+    /// The same reader with other maps.
+    pub(crate) fn with_maps(&self, maps: (ShardMap, ShardMap)) -> Self {
+        let names = self.names.clone();
+        Self::new(maps, self.number, self.workers, self.hash_seed, names)
+    }
+
     /// The index of a shard among those of its worker.
     #[inline]
     pub(crate) fn place(&self, shard: u16) -> usize {
-        usize::from(self.locations[usize::from(shard)].place)
+        usize::from(self.locations.of(shard).place)
     }
 
     #[inline]
     pub fn worker_of(&self, shard: u16) -> u16 {
-        self.locations[usize::from(shard)].worker
+        self.locations.of(shard).worker
     }
 
-    /// The number of this worker's shards.
-    pub(crate) fn shards_here(&self) -> usize {
-        let own = self.locations.iter().filter(|it| it.worker == self.number);
-        own.count()
+    /// Updates a request that another thread may have prepared before a split. Its worker is the same.
+    #[inline]
+    pub(crate) fn relocate(&self, prepared: &mut PreparedCommand) {
+        prepared.map_version = self.map.shards();
+        if prepared.has_shard {
+            prepared.shard = self.map.shard_of(Slot(prepared.slot)).0;
+        }
+        if prepared.is_here {
+            (prepared.shard_place, prepared.place) =
+                (self.locations.of(prepared.shard).place, None);
+        }
     }
 
     /// [`RequestReader::prepare`] for a client's request. A renamed command is left to the worker.
     #[inline(always)]
     pub fn prepare_asked(&self, args: &Args, before: Option<&PreparedCommand>) -> PreparedCommand {
         match &self.names {
-            Some(names) if names.changes(args.at(0)) => PreparedCommand::default(),
+            Some(names) if names.changes(args.at(0)) => PreparedCommand {
+                map_version: self.map.shards(),
+                ..PreparedCommand::default()
+            },
             _ => self.prepare(args, before),
         }
     }
@@ -135,13 +187,14 @@ impl RequestReader {
         let command = registry().called(args, before.and_then(|before| before.command));
         let mut prepared = PreparedCommand {
             command,
+            map_version: self.map.shards(),
             ..PreparedCommand::default()
         };
         if let Some(key) = command.and_then(|it| args.get(it.single_key?)) {
             let slot = slot_of(key);
             (prepared.slot, prepared.shard) = (slot.0, self.map.shard_of(slot).0);
             prepared.has_shard = true;
-            let location = self.locations[usize::from(prepared.shard)];
+            let location = self.locations.shards[usize::from(prepared.shard)];
             if location.worker == self.number {
                 prepared.hash = hash_key(self.hash_seed, key);
                 (prepared.shard_place, prepared.is_here) = (location.place, true);

@@ -20,8 +20,12 @@ pub enum Waiter {
     Eviction,
     /// A connection: the fields of its [`ConnKey`], and the position of the reply.
     Client { conn: u32, uses: u32, seq: Seq },
-    /// The collector of a command that was split across shards.
-    Part { collector: u32, part: u32 },
+    /// The collector of a command that was split across shards, by the map of this version.
+    Part {
+        collector: u32,
+        part: u32,
+        map_version: u16,
+    },
     /// A multi-shard command whose reply is held until its effects are applied. The number is its
     /// key in `HeldReplies`.
     Effect(u32),

@@ -68,7 +68,7 @@ pub(crate) fn run(host: &mut impl ScriptHost, session: &Session, call: &ClientCa
     cx.io.outbox(call.conn).sequencing.waits |= script.may_be_put_off;
     let shards = match shards {
         // A single shard has every key that the script may use.
-        TargetShards::None if cx.reader.map.shards() == 1 => TargetShards::One(0),
+        TargetShards::None if cx.reader.next_map.shards() == 1 => TargetShards::One(0),
         shards => shards,
     };
     if !matches!(shards, TargetShards::None) && pipeline::is_kept(cx, session) {
@@ -96,7 +96,7 @@ pub(crate) fn run(host: &mut impl ScriptHost, session: &Session, call: &ClientCa
 
 /// Whether a script may use undeclared keys of other shards. The cluster port does not allow that.
 fn finds_keys(host: &impl ScriptHost, invocation: &Invocation, script: &PreparedEval) -> bool {
-    !script.names_its_keys && !invocation.caller.led_only && host.cx().reader.map.shards() > 1
+    !script.names_its_keys && !invocation.caller.led_only && host.cx().reader.next_map.shards() > 1
 }
 
 /// Whether a read-only script can run on copies from the local replicas, where it would otherwise go
@@ -120,7 +120,7 @@ fn reads_locally(
     };
     is_eligible
         && cx.turn.is_distributed
-        && cx.reader.map.shards() > 1
+        && cx.reader.next_map.shards() > 1
         && !cx.io.is_waiting(call.conn)
         && gather::are_readable(host, &invocation, &named_keys(&call.invocation))
 }
@@ -232,7 +232,7 @@ fn prepare(
     };
     let user = session.user.as_ref().filter(|_| session.is_limited);
     let rights = user.and_then(|user| user.rights());
-    let may_flush = cx.reader.map.shards() == 1 && script.command.is_write;
+    let may_flush = cx.reader.next_map.shards() == 1 && script.command.is_write;
     let names_caller = (may_flush || rights.is_some()) && semantics >= ScriptCaller::SEMANTICS;
     let caller = names_caller.then(|| ScriptCaller::encode(cx.shared.node_id().0, session));
     let names = cx.reader.names.as_ref().map(|names| names.text());

@@ -12,15 +12,16 @@ use ringfort_commands::scripting::busy::{self, Entered, SCRIPT_RUNS};
 use ringfort_commands::scripting::{
     as_a_whole, try_out, with_code, Borrower, Loan, SpeculativeRun, Terms, TrialData, TrialOutcome,
 };
-use ringfort_commands::{tally, Call, CommandError, Merge};
+use ringfort_commands::{for_each_key, tally, Call, CommandError, Merge};
 use ringfort_protocol::OwnedArgs;
 use ringfort_store::Timestamp;
 
 use super::ScriptHost;
 use crate::context::Context;
 use crate::context::LocalRead;
+use crate::forward::misrouted::is_misrouted;
 use crate::multikey::scratch::empty_databases;
-use crate::multikey::spread::{self, TargetShards};
+use crate::multikey::spread;
 use crate::os::background::STACK_BYTES;
 use crate::reply::io::Forwarded;
 use crate::request::invocation::{ClientCall, Invocation};
@@ -89,11 +90,11 @@ fn speculate<H: ScriptHost>(
 #[cold]
 pub(crate) fn start_deferred<H: ScriptHost>(host: &mut H) {
     for mut script in std::mem::take(&mut host.cx_mut().io.queues.deferred_scripts) {
-        let number = match spread::target_shards(host.cx(), &script.invocation()) {
-            TargetShards::One(shard) => shard,
-            // A single shard has every key that the script may use.
-            TargetShards::None | TargetShards::Several => 0,
-        };
+        // Without keys, it runs on a single shard, which has every key that it may use.
+        let (call, mut number) = (script.invocation(), 0);
+        for_each_key(call.command.command, &call.args, |at, _| {
+            number = host.cx().shard_of(call.args.at(at));
+        });
         script.shard = number;
         let cx = host.cx();
         let shard = &cx.shards[cx.place(number)];
@@ -130,9 +131,10 @@ fn lend(cx: &Context, shard: u16, mut pending: PendingLoan) {
 fn validate(host: &mut impl ScriptHost, script: &Forwarded, result: SpeculativeRun, loan: &Loan) {
     let place = host.cx().place(script.shard);
     let shard = &host.cx().shards[place];
-    let is_current = loan.was_always_of(shard.version())
-        && host.local_read(place, script.shard) == LocalRead::Now;
     let invocation = script.invocation();
+    let is_current = loan.was_always_of(shard.version())
+        && host.local_read(place, script.shard) == LocalRead::Now
+        && !is_misrouted(host.cx(), &invocation, script.shard, &script.target);
     match result.outcome {
         TrialOutcome::Stopped | TrialOutcome::Killed => reply(host, script, result),
         TrialOutcome::Ended if is_current => reply(host, script, result),

@@ -14,6 +14,7 @@ use ringfort_store::{brings, reach_values, Rng, Timestamp, REACHED_TOGETHER};
 
 use super::large_apply::{Progress, Work};
 use super::pending::{self, Commands, PendingCommand};
+use super::split::split_in;
 use super::{once, InFlight, ReplySink, Shard};
 use crate::request::identity::SKIPPED;
 use crate::request::look_ahead::{look_ahead, LookupStep};
@@ -70,7 +71,9 @@ impl Shard {
                 self.membership = next;
             }
         }
-        if entry.kind == EntryKind::Commands && !self.apply_batch(entry, replies) {
+        if let Some(split) = split_in(entry) {
+            self.apply_split(entry, split);
+        } else if entry.kind == EntryKind::Commands && !self.apply_batch(entry, replies) {
             return false;
         }
         self.applied = (entry.index, entry.term);

@@ -61,6 +61,8 @@ pub struct Locks {
     waiting_bytes: usize,
     /// A claim has ended since the last [`Locks::take_ready`].
     is_released: bool,
+    /// A split has claimed the whole shard.
+    is_closed: bool,
 }
 
 /// The locks of one transaction.
@@ -194,7 +196,24 @@ impl Locks {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.holds.is_empty() && self.waiting.is_empty()
+        self.holds.is_empty() && self.waiting.is_empty() && !self.is_closed
+    }
+
+    /// Whether a transaction has proposed or prepared effects.
+    pub(crate) fn has_bound(&self) -> bool {
+        self.holds.values().any(|hold| hold.is_bound)
+    }
+
+    /// While it is closed, only transactions that have their locks go on. Everything else waits.
+    pub(crate) fn set_closed(&mut self, is_closed: bool) {
+        match (std::mem::replace(&mut self.is_closed, is_closed), is_closed) {
+            (false, true) => self.claims.add(None),
+            (true, false) => {
+                self.claims.remove(None);
+                self.is_released = true;
+            }
+            _ => {}
+        }
     }
 
     fn hold(&mut self, id: TransactionId, hold: Hold) {
@@ -409,7 +428,7 @@ impl Locks {
             return Vec::new();
         }
         // Rebuild the claims: first those of the holders, then those of the queue, in order.
-        self.claims.all = 0;
+        self.claims.all = usize::from(self.is_closed);
         self.claims.keys.clear();
         for hold in self.holds.values() {
             self.claims.add(Some(&hold.keys));
@@ -477,6 +496,7 @@ impl Locks {
     /// This replica stops serving: returns all waiting commands. Within the same term, bound locks
     /// stay, because it may serve again before their effects are applied.
     pub(super) fn step_down(&mut self, is_same_term: bool) -> Vec<Forwarded> {
+        self.set_closed(false);
         self.release_if(|_, hold| !is_same_term || !hold.is_bound);
         self.dismiss(|_| true)
     }

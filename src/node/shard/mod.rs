@@ -17,6 +17,7 @@ mod pending;
 mod reads;
 mod replies;
 mod sink;
+pub mod split;
 pub mod staged;
 pub mod standing;
 mod steps;
@@ -107,8 +108,10 @@ pub struct Shard {
     /// The entry being built from the writes of this turn.
     writes: BatchBuilder,
     turn: Turn,
-    /// Its number in this node's log and snapshots. The meta group comes after the last shard.
+    /// Its number on this node; see [`shard_numbers`](crate::membership::shard_numbers).
     pub id: ShardId,
+    /// Its number in the log and in snapshots.
+    pub file_id: ShardId,
     /// The semantics version of new entries: the cluster's, and never below an applied entry's.
     semantics: u16,
     /// The last index that a durable snapshot covers.
@@ -156,6 +159,7 @@ pub struct Shard {
     /// This many of the turn's first commands are known to create no key.
     non_creating: usize,
     commits: commits::RecentCommits,
+    split: split::SplitState,
 }
 
 impl Shard {
@@ -168,8 +172,9 @@ impl Shard {
         last_clock: Timestamp,
     ) -> Self {
         databases.recall();
-        Self {
+        let mut shard = Self {
             id,
+            file_id: id,
             semantics: SEMANTICS_FIRST,
             databases,
             standing: GroupStanding::default(),
@@ -200,7 +205,12 @@ impl Shard {
             snapshot_index: Index(0),
             unapplied: Vec::new(),
             echoes: Vec::new(),
+            split: split::SplitState::default(),
+        };
+        if let Some(slots) = shard.databases.slots() {
+            shard.set_routed_slots(Some(slots));
         }
+        shard
     }
 
     /// Prefetches the fields that adding a write touches.
@@ -335,6 +345,7 @@ impl Shard {
         self.applied_clock = clock;
         self.last_clock = self.last_clock.max(clock);
         self.meta = topology.map(Box::new).or(self.meta.take());
+        self.reset_split_state();
     }
 
     /// Drops the data and the replica. No command may be pending.
@@ -349,6 +360,7 @@ impl Shard {
         self.applied_clock = Timestamp(0);
         (self.ahead_ms, self.leader_clock) = Default::default();
         self.snapshot_index = Index::ZERO;
+        self.reset_split_state();
     }
 
     /// Adds a write to the turn's entry and returns its size. `hash` is that of its first key.

@@ -1,7 +1,8 @@
 //! A replica's role in its Raft group, cached for the request path. `raft` keeps it up to date.
 
 use ringfort_cluster::controller::Order;
-use ringfort_cluster::{Index, Monotonic, NodeId, ReplicaId, Term};
+use ringfort_cluster::entry::SplitEntry;
+use ringfort_cluster::{Epoch, Index, Monotonic, NodeId, ReplicaId, Term};
 use ringfort_store::Digest;
 
 use super::Shard;
@@ -16,6 +17,8 @@ pub struct GroupStanding {
     pub(crate) leader: Option<NodeId>,
     /// A leadership transfer that the controller has ordered. It accepts no commands meanwhile.
     pub(crate) ordered: Option<Box<Ordered>>,
+    /// A split that it is about to log as the leader, or has logged.
+    pub(crate) splitting: Option<Box<Splitting>>,
     /// Its part in a comparison of the replicas.
     pub(crate) awaited: Awaited,
     /// The index of a snapshot that replaced the data in this round.
@@ -26,6 +29,8 @@ pub struct GroupStanding {
     pub(crate) is_stirred: bool,
     /// The node is shutting down: it accepts no commands and transfers its leadership.
     pub(crate) is_leaving: bool,
+    /// Its slots are not those by which its worker routes commands, so it serves nothing.
+    pub(crate) is_misaligned: bool,
     /// This node has a replica of the shard.
     pub is_held: bool,
     /// It leads and has applied everything that was ever committed, so it may propose.
@@ -45,6 +50,15 @@ impl Shard {
     pub(crate) fn decides_alone(&self) -> bool {
         let members = &self.membership;
         members.is_one_voter() && members.learners.is_empty() && self.standing.is_held
+    }
+
+    /// Whether a split keeps it from accepting commands.
+    #[inline]
+    pub(crate) fn is_closed_for_split(&self) -> bool {
+        let splitting = self.standing.splitting.as_ref();
+        self.standing.is_misaligned
+            || splitting.is_some_and(|it| it.is_proposed)
+            || self.delayed_bytes() > 0
     }
 
     /// Whether the applied state may be read now (invariant 6).
@@ -77,6 +91,18 @@ pub(crate) struct Ordered {
     /// The deadline for starting it.
     pub(crate) until: Monotonic,
     pub(crate) has_begun: bool,
+}
+
+/// A split at the leader.
+#[derive(Clone, Debug)]
+pub(crate) struct Splitting {
+    pub(crate) entry: SplitEntry,
+    /// It is void in any other term, and under any other membership.
+    pub(crate) term: Term,
+    pub(crate) based_on: Epoch,
+    /// The deadline for the transactions in progress.
+    pub(crate) until: Monotonic,
+    pub(crate) is_proposed: bool,
 }
 
 /// A shard's state in a comparison of its replicas. Checked after each applied entry.

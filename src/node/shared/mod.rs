@@ -121,8 +121,7 @@ pub struct Shared {
 }
 
 impl Shared {
-    /// `shards` includes the meta group.
-    pub fn new(settings: Arc<Settings>, identity: Identity, shards: usize) -> Arc<Self> {
+    pub fn new(settings: Arc<Settings>, identity: Identity) -> Arc<Self> {
         let workers = settings.startup().workers;
         let topology = TopologyCell::new(settings.clone());
         let scripts = topology.scripts();
@@ -144,20 +143,20 @@ impl Shared {
             topology,
             view: ViewCell::default(),
             cluster_state: OnceLock::new(),
-            leadership: Leadership::new(shards),
+            leadership: Leadership::default(),
             serving: Readiness::default(),
             sentinel_master: MasterCheck::default(),
             clock_check: ClockCheck::default(),
             home: OnceLock::new(),
             peer_certificate: OnceLock::new(),
             links: LinksTable::default(),
-            snapshots: SnapshotStatus::new(shards, identity.started),
+            snapshots: SnapshotStatus::new(identity.started),
             move_pace: MovePace::default(),
             long_records: AtomicUsize::new(0),
             active_expire: AtomicBool::new(true),
             eviction: Arc::default(),
             readers: ThreadPool::fifo("ringfort-read", workers, READS_QUEUED_MAX),
-            backups: BackupSource::new(workers, shards),
+            backups: BackupSource::new(workers),
             replicaof: ReplicaofBridge::default(),
             external_replicas: ExternalReplicas::default(),
             scripts,

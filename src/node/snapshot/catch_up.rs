@@ -83,6 +83,9 @@ pub fn check_offer(cx: &Context, from: NodeId, header: &Header) -> Result<u16, S
     if shard.applied().0 >= header.index {
         return Err(SnapshotAnswer::NotNeeded);
     }
+    if cx.has_unsaved_child(place) {
+        return refuse(format!("{name} has just been split on this node"));
+    }
     if !cx.log.may_follow {
         return refuse("the disk of this node is nearly full".into());
     }
@@ -98,6 +101,7 @@ impl WorkerSnapshots {
             is_durable: self.is_durable,
             databases: cx.databases() as u32,
             seed: cx.reader.hash_seed.0,
+            founding: cx.reader.map.founding(),
         }
     }
 

@@ -10,7 +10,8 @@ mod wire;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use ringfort_cluster::entry::{mark, mark_of, HEADER_BYTES};
+use bytes::Bytes;
+use ringfort_cluster::entry::{mark, mark_of};
 use ringfort_cluster::replica::EntryKind;
 use ringfort_cluster::{Index, LogEntry, Stamp};
 use ringfort_durability::wal::{record_bytes, Purpose};
@@ -234,19 +235,31 @@ pub(crate) fn check_for_mark(shard: &mut Shard, entry: &LogEntry) {
 /// Proposes a mark: an entry that holds only the shard's clock and `token`. The writes of the
 /// current turn follow it.
 pub(crate) fn propose_mark(cx: &mut Context, place: usize, token: u64) -> Result<Index, String> {
+    propose_stamped(cx, place, |clock_ms| {
+        mark(Stamp {
+            clock_ms,
+            seed: token,
+        })
+    })
+}
+
+/// Proposes a small entry outside of a turn. `build` gets the shard's clock.
+pub(crate) fn propose_stamped(
+    cx: &mut Context,
+    place: usize,
+    build: impl FnOnce(u64) -> Bytes,
+) -> Result<Index, String> {
+    let now = cx.refresh_clock();
+    let clock = cx.shards[place].read_clock(now);
+    let entry = build(clock.0);
     if let Some(wal) = &mut cx.log.wal {
-        let bytes = record_bytes(2, 1, HEADER_BYTES);
+        let bytes = record_bytes(2, 1, entry.len());
         let reserved = wal.reserve(bytes, Purpose::Grows);
         reserved.map_err(|error| error.to_string())?;
         cx.io.stats.log_appended_bytes.add(bytes as u64);
     }
-    let now = cx.refresh_clock();
     let shard = &mut cx.shards[place];
-    let clock = shard.read_clock(now);
-    let proposed = shard.replica.propose(mark(Stamp {
-        clock_ms: clock.0,
-        seed: token,
-    }));
+    let proposed = shard.replica.propose(entry);
     proposed.map_err(|error| error.to_string())?;
     // Invariant 2: no later stamp is older.
     shard.last_clock = clock;

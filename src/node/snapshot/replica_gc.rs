@@ -113,7 +113,7 @@ pub(crate) fn remove_now(
     snapshots: &WorkerSnapshots,
     place: usize,
 ) -> Result<(), ReplicaError> {
-    let (group, number) = (cx.shards[place].replica.shard(), cx.shards[place].id);
+    let (group, number) = (cx.shards[place].replica.shard(), cx.shards[place].file_id);
     let failed = |error: String| ReplicaError::Log(group, error);
     let removal = loop {
         match submit_removal(snapshots, number) {

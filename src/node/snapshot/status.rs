@@ -7,6 +7,7 @@ use std::sync::Mutex;
 use ringfort_cluster::Index;
 use ringfort_store::Timestamp;
 
+use crate::membership::shard_numbers::ShardTable;
 use crate::metrics::stats::NodeStats;
 use crate::os::lock::Lock;
 use crate::recovery::SnapshotSize;
@@ -14,7 +15,7 @@ use crate::recovery::SnapshotSize;
 #[derive(Default)]
 pub struct SnapshotStatus {
     /// By shard: the last index that its durable snapshot covers, and that snapshot's size.
-    shards: Vec<(AtomicU64, Mutex<SnapshotSize>)>,
+    shards: ShardTable<(AtomicU64, Mutex<SnapshotSize>)>,
     /// Snapshots that are queued or being written.
     pub running: AtomicUsize,
     last_ms: AtomicU64,
@@ -23,28 +24,27 @@ pub struct SnapshotStatus {
 }
 
 impl SnapshotStatus {
-    pub fn new(shards: usize, started: Timestamp) -> Self {
+    pub fn new(started: Timestamp) -> Self {
         Self {
-            shards: (0..shards).map(|_| Default::default()).collect(),
             last_ms: AtomicU64::new(started.0),
             ..Self::default()
         }
     }
 
     pub fn covered(&self, shard: u16) -> Index {
-        Index(self.shards[usize::from(shard)].0.load(Acquire))
+        Index(self.shards.entry(shard).0.load(Acquire))
     }
 
     pub fn set_covered(&self, shard: u16, index: Index) {
-        self.shards[usize::from(shard)].0.store(index.0, Release);
+        self.shards.entry(shard).0.store(index.0, Release);
     }
 
     pub fn size(&self, shard: u16) -> SnapshotSize {
-        *self.shards[usize::from(shard)].1.locked()
+        *self.shards.entry(shard).1.locked()
     }
 
     pub fn set_size(&self, shard: u16, size: SnapshotSize) {
-        *self.shards[usize::from(shard)].1.locked() = size;
+        *self.shards.entry(shard).1.locked() = size;
     }
 
     /// Records a snapshot that this node has written.
@@ -64,8 +64,6 @@ impl SnapshotStatus {
     }
 
     pub fn total_bytes(&self) -> u64 {
-        (0..self.shards.len())
-            .map(|it| self.size(it as u16).bytes)
-            .sum()
+        self.shards.values().map(|it| it.1.locked().bytes).sum()
     }
 }

@@ -21,6 +21,7 @@ use ringfort_store::{AccessHistory, CapturedLongValue, Copied, Timestamp};
 use super::catch_up::WantedSnapshot;
 use super::digests::Digests;
 use crate::context::Context;
+use crate::membership::shard_numbers::file_number;
 use crate::os::process::system_memory_bytes;
 use crate::os::scaled;
 use crate::recovery::{describe, snapshot_reserve, NodeStorage, SnapshotSize};
@@ -144,6 +145,30 @@ impl WorkerSnapshots {
         }
     }
 
+    /// Has the disk thread sync the log, unless it is busy.
+    pub(crate) fn sync_log_soon(&self, cx: &Context) {
+        if let Some(wal) = cx
+            .log
+            .wal
+            .as_ref()
+            .filter(|wal| wal.synced() < wal.written())
+        {
+            let syncer = wal.syncer();
+            // A failure is kept, and the log's next write reports it.
+            let _ = self.disk_worker.submit(move || drop(syncer.sync()));
+        }
+    }
+
+    /// The shard at `place` is about to be split, which ends its capture.
+    pub(crate) fn interrupt(&mut self, cx: &mut Context, place: usize) {
+        self.cancel(place, &cx.shared);
+        (self.digests).cancel(place, &mut cx.shards[place], "the shard was split");
+        // Its last snapshot has the keys of both shards.
+        if self.is_durable {
+            self.queue(cx, place);
+        }
+    }
+
     fn is_backing_off(&self) -> bool {
         self.retry_at.is_some_and(|at| at > Instant::now())
     }
@@ -169,8 +194,8 @@ impl WorkerSnapshots {
         if self.log_bytes(wal) <= log_bytes_max(cx) && !self.is_short_of_space {
             return;
         }
-        let oldest = wal.oldest_holders(&|shard: ShardId| cx.shared.snapshots.covered(shard.0));
-        for place in oldest.into_iter().filter_map(|it| cx.place_here(it.0)) {
+        let oldest = wal.oldest_holders(&|it| cx.shared.snapshots.covered(cx.number_of_file(it)));
+        for place in (oldest.into_iter()).filter_map(|it| cx.place_here(cx.number_of_file(it))) {
             self.queue(cx, place);
         }
         self.release_log(cx);
@@ -182,8 +207,9 @@ impl WorkerSnapshots {
         if !shard.standing.is_held {
             return;
         }
-        let is_for_backup = cx.shared.backups.take_request(shard.id.0);
-        if is_for_backup || self.is_durable && shard.replica.wants_snapshot() {
+        let is_for_backup = cx.shared.backups.take_request(shard.file_id.0);
+        let is_needed = is_for_backup || shard.recovered_from().is_some();
+        if is_needed || self.is_durable && shard.replica.wants_snapshot() {
             self.queue_unless_failing(cx, place);
         } else if shard.replica.wants_snapshot() {
             // A snapshot in memory is costly: truncate the log now, and build one only to send it.
@@ -246,9 +272,10 @@ impl WorkerSnapshots {
 
     /// Frees the log segments that durable snapshots cover.
     pub(crate) fn release_log(&self, cx: &mut Context) {
+        let founding = cx.reader.map.founding();
         let covered = |shard: ShardId| match planted!(LogFreedTooEarly) {
             true => ringfort_cluster::Index(u64::MAX),
-            false => cx.shared.snapshots.covered(shard.0),
+            false => cx.shared.snapshots.covered(file_number(shard.0, founding)),
         };
         if let Some(old) = &self.old {
             old.release(&covered);
@@ -281,7 +308,8 @@ impl WorkerSnapshots {
     }
 
     fn start_next(&mut self, cx: &mut Context) -> Option<Running> {
-        let place = self.queue.pop_front()?;
+        let is_free = |place: &usize| !cx.has_unsaved_child(*place) || planted!(ParentSavedFirst);
+        let place = self.queue.remove(self.queue.iter().position(is_free)?)?;
         let shard = &mut cx.shards[place];
         if self.is_short_of_space {
             (self.digests).cancel(

@@ -178,7 +178,7 @@ impl Alone {
             ("enable-debug-command", "yes"),
         ];
         let settings = Arc::new(Builder::new().flags(flags).unwrap().build());
-        let shared = Shared::new(settings, Identity::default(), 3);
+        let shared = Shared::new(settings, Identity::default());
         let mut node = LoadedNode::load_alone(shared).unwrap();
         let parts = node.take_parts().remove(0);
         let worker = Worker::start(parts);

@@ -9,7 +9,7 @@ use ringfort_commands::transactions::packed::can_run;
 use ringfort_commands::{registry, Call, Registered};
 
 use super::coordinator::Coordinator;
-use super::request::TransactionRequest;
+use super::request::{Claim, TransactionRequest};
 use super::{batches, driver, TxnHost};
 use crate::context::Context;
 use crate::multikey::gathered::named_keys;
@@ -31,28 +31,26 @@ const INVALID: &str =
 
 #[derive(Clone, Copy)]
 struct HotKey {
-    shard: u16,
     until: Monotonic,
     used_at: Monotonic,
 }
 
 impl HotKey {
-    fn new(shard: u16, now: Monotonic) -> Self {
+    fn new(now: Monotonic) -> Self {
         Self {
-            shard,
             until: now.plus_us(HOT_US),
             used_at: Monotonic::ZERO,
         }
     }
 
-    /// Records a request on the key. Returns its shard if it is still hot.
-    fn on_request(&mut self, now: Monotonic) -> Option<u16> {
+    /// Records a request on the key. Returns whether it is still hot.
+    fn on_request(&mut self, now: Monotonic) -> bool {
         let is_busy = now.since_us(std::mem::replace(&mut self.used_at, now)) < BUSY_US;
         let is_hot = now < self.until;
         if is_hot && is_busy {
             self.until = now.plus_us(HOT_US);
         }
-        is_hot.then_some(self.shard)
+        is_hot
     }
 }
 
@@ -92,7 +90,7 @@ impl Contention {
                 .iter()
                 .filter(|it| conflicts.contains(&it.shard));
             self.hot
-                .extend(claims.map(|it| (it.hash, HotKey::new(it.shard, cx.monotonic()))));
+                .extend(claims.map(|it| (it.hash, HotKey::new(cx.monotonic()))));
         }
         request.contended.extend(&conflicts);
         !conflicts.is_empty()
@@ -108,8 +106,10 @@ impl Contention {
             return None;
         }
         let claims = members.iter().flat_map(|it| it.claims.iter());
-        let hot = claims.filter_map(|it| self.hot.get_mut(&it.hash)?.on_request(cx.monotonic()));
-        let shard = hot.min()?;
+        let is_hot = |it: &&Claim| {
+            (self.hot.get_mut(&it.hash)).is_some_and(|key| key.on_request(cx.monotonic()))
+        };
+        let shard = claims.filter(is_hot).map(|it| it.shard).min()?;
         let is_here = cx.shared.leadership.leads(shard) && cx.worker_of(shard) == cx.number;
         (!is_here).then_some(shard)
     }
@@ -164,11 +164,9 @@ mod tests {
     #[test]
     fn a_key_stays_hot_only_while_requests_follow_each_other_closely() {
         let last_hot_us = |interval_us: u64| {
-            let mut key = HotKey::new(7, Monotonic::ZERO);
+            let mut key = HotKey::new(Monotonic::ZERO);
             let times = (0..3 * HOT_US).step_by(interval_us as usize);
-            times
-                .filter(|at| key.on_request(Monotonic(*at)) == Some(7))
-                .max()
+            times.filter(|at| key.on_request(Monotonic(*at))).max()
         };
         assert_eq!(last_hot_us(BUSY_US), Some(HOT_US - BUSY_US));
         assert_eq!(last_hot_us(1000), Some(3 * HOT_US - 1000));

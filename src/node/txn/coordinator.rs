@@ -19,6 +19,7 @@ use ringfort_commands::internal::two_phase::{finish_args, Effects};
 use ringfort_protocol::{Args, OwnedArgs, Proto};
 use ringfort_store::{Timestamp, TransactionId};
 
+use crate::forward::misrouted::MISROUTED;
 use crate::reply::collector::ExecLayout;
 use crate::shard::locks::{LOST, TAKEN};
 pub(super) use locking::COPY;
@@ -186,6 +187,8 @@ pub struct Coordinator {
     pub ran_at: Timestamp,
     /// The shard that records the replies of its delegated writes, if it has any.
     pub sealed_at: Option<u16>,
+    /// The version of the shard map by which its keys were assigned to the participants.
+    pub map_version: u16,
     /// How the shards' replies make up the client's, if they run its commands.
     layout: Option<(ExecLayout, Proto)>,
     stage: Stage,
@@ -209,6 +212,7 @@ impl Coordinator {
             releases_readers: false,
             ran_at: Timestamp(0),
             sealed_at: None,
+            map_version: 0,
             layout: None,
             stage: Stage::Over,
             decider: 0,
@@ -302,6 +306,7 @@ impl Coordinator {
             return Vec::new();
         }
         match self.stage {
+            Stage::Forwarded if reply == MISROUTED => self.end(Some(CoordinatorAction::Retry)),
             Stage::Forwarded => self.end(Some(CoordinatorAction::Committed(reply.to_vec()))),
             Stage::Locking | Stage::LockingExtra { .. } => self.locked(at, reply),
             Stage::Preparing => self.prepared(at, reply),

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use ringfort_cluster::Monotonic;
+use ringfort_cluster::{Monotonic, ShardId};
 use ringfort_commands::internal::sessions::Receipts;
 use ringfort_commands::internal::two_phase::Effects;
 use ringfort_commands::scripting::KeyPredictor;
@@ -135,6 +135,15 @@ pub(super) fn new_id(cx: &mut Context) -> TransactionId {
 /// Starts an attempt.
 pub(super) fn begin(host: &mut impl TxnHost, mut request: TransactionRequest) {
     let (transactions, cx) = host.transactions_and_cx();
+    let has_left = |shard: &u16| {
+        let has_split = !cx.reader.map.is_unchanged_since(ShardId(*shard), 0);
+        has_split && (named_keys(&request.invocation()).iter()).all(|it| cx.shard_of(it) != *shard)
+    };
+    if request.sealed_at().as_ref().is_some_and(has_left) {
+        // The shard that would record its delegated writes has lost their keys in a split.
+        let is_delegated = |it: &TransactionRequest| it.sealed_at().is_some();
+        return fail_members(request, SKIPPED.to_vec(), is_delegated).carry_out(host);
+    }
     let (coordinator, steps) = plan::start(transactions, cx, &mut request);
     run(host, coordinator, Some(request), steps);
 }
@@ -480,6 +489,13 @@ fn execute(
     running: &mut RunningTransaction,
     request: &mut TransactionRequest,
 ) -> Vec<Step> {
+    // Its effects are assigned to shards by the current map.
+    let (map, coordinator) = (&host.cx().reader.map, &mut running.coordinator);
+    let version = std::mem::replace(&mut coordinator.map_version, map.shards());
+    let mut shards = coordinator.participants.iter().map(|it| ShardId(it.shard));
+    if !shards.all(|shard| map.is_unchanged_since(shard, version)) {
+        return coordinator.give_up(CoordinatorAction::Retry);
+    }
     let replies = running.coordinator.take_values();
     running.inputs.encoded.extend(replies);
     if !is_heavy(request, &running.inputs) {

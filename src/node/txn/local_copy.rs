@@ -61,7 +61,7 @@ impl LocalCopy {
             Some(locked) => own.keys == locked.keys,
             None => !args.from(4).any(|key| shard.may_change_soon(key)),
         };
-        if is_usable && is_versioned && shard.standing.is_held {
+        if is_usable && is_versioned && shard.standing.is_held && !shard.standing.is_misaligned {
             let values = hand_over(&mut shard.databases, &call, &mut cx.io.locked_values);
             let (values, stamps, mut reply) = (&values[..], &encoded[..], Vec::new());
             LockReply { values, stamps }.write(&mut Reply::new(&mut reply, call.proto));

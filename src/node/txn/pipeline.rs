@@ -87,17 +87,20 @@ pub(crate) fn is_strict(cx: &Context) -> bool {
     cx.live.pipeline_order == PipelineOrder::Strict
 }
 
-/// Like [`defers`], for a command with one key in `shard`.
+/// Like [`defers`], for a command with one key in `slot`.
 #[inline(always)]
 pub(crate) fn defers_simple(
     host: &mut impl TxnHost,
     session: &mut Session,
     call: &ClientCall,
-    shard: u16,
+    slot: u16,
 ) -> bool {
     let (cx, command) = (host.cx_mut(), call.invocation.command);
     if !session.is_ordered && !is_strict(cx) {
-        let tag = command.id as u32 + 1;
+        let (tag, shard) = (
+            command.id as u32 + 1,
+            cx.reader.next_map.shard_of(Slot(slot)).0,
+        );
         if !command.is_write
             || cx
                 .io
@@ -243,17 +246,20 @@ fn classify(cx: &Context, call: &Invocation, finds_keys: bool) -> (Route, Footpr
     let mut shards = footprint
         .slots
         .iter()
-        .map(|it| cx.reader.map.shard_of(Slot(*it)).0);
+        .map(|it| cx.reader.next_map.shard_of(Slot(*it)).0);
     // A command without keys only fails, or is a script, for which any shard will do.
     let first = shards.next().unwrap_or(0);
     let route = match command.command.spread {
         _ if footprint.has_unknown_keys => Route::Transaction,
-        _ if shards.all(|shard| shard == first) => Route::Shard(first),
+        _ if shards.all(|shard| shard == first) => {
+            let slot = footprint.slots.first();
+            Route::Shard(slot.map_or(0, |it| cx.reader.map.shard_of(Slot(*it)).0))
+        }
         Spread::ByKey(merge) if merge != Merge::Ok => Route::Split(merge),
         _ => Route::Transaction,
     };
     match route {
-        Route::Shard(shard) => footprint.shard = Some(shard),
+        Route::Shard(_) => footprint.shard = Some(first),
         Route::Split(_) => footprint.may_repeat = snapshot_reads::applies_to(cx, command),
         Route::Transaction => footprint.may_repeat = true,
     }

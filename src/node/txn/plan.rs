@@ -69,7 +69,7 @@ pub(super) fn start(
             Coordinator::new(id, participants, protocol)
         }
     };
-    coordinator.sealed_at = sealed_at;
+    (coordinator.sealed_at, coordinator.map_version) = (sealed_at, cluster.map.shards());
     coordinator.releases_readers = request.names_unwritten_keys() && sealed_at.is_none();
     for participant in &mut coordinator.participants {
         participant.fence = transactions.contention.fence(participant.shard);
@@ -144,8 +144,11 @@ pub(super) fn two_phase(
     match request.is_blind_write() {
         true => of_blind_write(old, id, request),
         false => {
+            let map_version = cluster.map.shards();
             let participants = locks(cluster, request, &request.keys, false, has_replica);
-            Coordinator::new(id, participants, Protocol::TwoPhase)
+            let mut coordinator = Coordinator::new(id, participants, Protocol::TwoPhase);
+            coordinator.map_version = map_version;
+            coordinator
         }
     }
 }

@@ -6,6 +6,7 @@ use ringfort_commands::internal::two_phase;
 use super::driver::Transactions;
 use super::TxnHost;
 use crate::context::Context;
+use crate::forward::misrouted::is_misrouted;
 use crate::reply::io::{Forwarded, Gathered};
 use crate::request::invocation::Invocation;
 use crate::request::target::{ReplyTo, Waiter};
@@ -81,7 +82,9 @@ pub(crate) fn send(host: &mut impl TxnHost, step: Forwarded, values: Vec<Gathere
 fn add_write(host: &mut impl TxnHost, step: Forwarded, values: Vec<Gathered>) {
     let (place, target) = (host.cx().place(step.shard), step.target);
     track_locks(host, place);
-    if !host.runs_here(&step.invocation(), place, step.shard) {
+    if !host.runs_here(&step.invocation(), place, step.shard)
+        || is_misrouted(host.cx(), &step.invocation(), step.shard, &target)
+    {
         return host.run_forwarded(&step);
     }
     let cx = host.cx_mut();

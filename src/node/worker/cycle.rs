@@ -133,9 +133,10 @@ impl Worker {
         }
     }
 
-    /// Applies changes of settings and users. It costs two loads if there are none.
+    /// Applies changes of the shard map, settings and users. It costs three loads if there are none.
     #[inline]
     pub fn take_up_changes(&mut self) {
+        self.take_up_map();
         if self.cx.live.refresh() {
             self.take_up_settings();
         }

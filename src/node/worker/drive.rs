@@ -108,11 +108,11 @@ impl Worker {
         };
         let commit = shard.replica.known_commit_if_persisted();
         for entry in &self.cx.turn.outputs.entries {
-            wal.push(shard.id, commit, entry);
+            wal.push(shard.file_id, commit, entry);
         }
         let hard_state = self.cx.turn.outputs.hard_state;
         if let Some(state) = hard_state.filter(|_| !planted!(VoteNotWritten)) {
-            wal.push_hard_state(shard.id, state);
+            wal.push_hard_state(shard.file_id, state);
         }
         true
     }
@@ -155,7 +155,12 @@ impl Worker {
         notify::events::update_filter(&mut self.cx, place, self.feeds.echoes.is_on());
         let shard = &mut self.cx.shards[place];
         let mut last = shard.standing.taken_in.take();
+        let mut is_delayed = false;
         for entry in &self.cx.turn.outputs.committed {
+            if shard.delays(entry) {
+                is_delayed = true;
+                continue;
+            }
             self.feeds.feed.note(shard.replica.shard(), entry);
             if !shard.apply(entry, &mut self.cx.io) {
                 continue;
@@ -188,6 +193,13 @@ impl Worker {
                 shard.note_applied();
             }
             self.evictor.note_changed(place);
+        }
+        if is_delayed {
+            // The followers should apply a split at the same time as their leader.
+            self.cx.shards[place].replica.announce_commit();
+            self.raft.refresh_membership(&mut self.cx, place);
+            self.cx.note_splitting(place);
+            self.cx.mark_ready(place);
         }
         if let Some(commands) = self.cx.shards[place].take_lost_commands() {
             crate::forward::take_back(self, commands);

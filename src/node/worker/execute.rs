@@ -10,6 +10,7 @@ use crate::context::{Context, Dispatcher, LocalRead};
 use crate::dispatch::local_read::{local_read, may_read_key};
 use crate::dispatch::plan::{plan, plan_by_keys, plan_on_shard, plan_write, Paths, Plan};
 use crate::dispatch::{noop_writes, observe};
+use crate::forward::misrouted::is_misrouted;
 use crate::forward::unblock::WaiterId;
 use crate::multikey::cost::has_many_keys;
 use crate::multikey::many_keys::{self, KeyLookup, LocalKeys};
@@ -50,7 +51,8 @@ impl Worker {
                 session.wrote |= u64::from(command.is_write) << (shard % 64);
                 let is_kept = pipeline::is_kept(&self.cx, session);
                 let seq = is_kept.then(|| self.cx.io.outbox(call.conn).next_place());
-                let is_deferred = is_kept && pipeline::defers_simple(self, session, call, shard);
+                let is_deferred =
+                    is_kept && pipeline::defers_simple(self, session, call, prepared.slot);
                 if !is_deferred {
                     self.execute_on_shard(plan, call, prepared.key());
                 }
@@ -440,6 +442,9 @@ impl Dispatcher for Worker {
                 steps::on_step_held(&mut self.cx, place, invocation);
             }
             return forward::submit(self, invocation, shard, target);
+        }
+        if key.is_none() && is_misrouted(&self.cx, invocation, shard, &target) {
+            return self.reroute(invocation, shard, target);
         }
         if command.is_special {
             return self.run_special(invocation, shard, target);

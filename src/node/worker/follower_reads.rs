@@ -9,6 +9,7 @@ use ringfort_commands::{Flags, Session};
 use super::Worker;
 use crate::context::{Context, Dispatcher};
 use crate::dispatch::cluster_port::Slots;
+use crate::forward::misrouted::is_misrouted;
 use crate::reply::io::Forwarded;
 use crate::request::invocation::ClientCall;
 
@@ -63,7 +64,9 @@ pub(super) fn run(worker: &mut Worker, session: &Session, call: &ClientCall) -> 
 
 fn run_for_other_worker(worker: &mut Worker, request: &Forwarded, is_tls: bool) {
     let (invocation, target) = (request.invocation(), request.target);
-    if is_fresh(worker, request.shard) {
+    if !is_misrouted(&worker.cx, &invocation, request.shard, &target)
+        && is_fresh(worker, request.shard)
+    {
         return worker.read_for(&invocation, worker.cx.place(request.shard), None, target);
     }
     let (cx, args) = (&mut worker.cx, &invocation.args);
@@ -85,6 +88,7 @@ fn is_fresh(worker: &mut Worker, shard: u16) -> bool {
     let shard = &cx.shards[place];
     // A prepared transaction may be committed elsewhere, and a wrong clock misjudges TTLs.
     let is_fresh = shard.standing.is_held
+        && !shard.standing.is_misaligned
         && worker.raft.healing.may_serve(now)
         && !cx.shared.clock_check.is_far()
         && shard.replica.is_fresh(now, staleness_us(cx))

@@ -1,7 +1,7 @@
 //! Connects the Forward link to the worker's subsystems: hands each record of a frame to its
 //! subsystem, and tells the subsystems when a link goes up or down.
 
-use ringfort_cluster::{codec, NodeId};
+use ringfort_cluster::{codec, NodeId, ShardId};
 use ringfort_commands::Spread;
 
 use super::Worker;
@@ -13,6 +13,8 @@ use crate::memory::eviction;
 use crate::multikey::scan;
 use crate::peer::PeerWorker;
 use crate::reply::io::Forwarded;
+use crate::request::invocation::Invocation;
+use crate::request::target::ReplyTo;
 use crate::scripting::{denial_wire, denials};
 use crate::{blocking, notify};
 
@@ -34,6 +36,10 @@ impl ForwardHost for Worker {
         }
     }
 
+    fn reroute(&mut self, invocation: &Invocation, shard: u16, target: ReplyTo) {
+        Worker::reroute(self, invocation, shard, target);
+    }
+
     fn note_own_request(&mut self, request: u64, author: u32) {
         self.host.notifier.caches.note_own_request(request, author);
     }
@@ -41,16 +47,35 @@ impl ForwardHost for Worker {
 
 /// Processes a frame from another node. Returns false if it contains a malformed record.
 pub fn on_frame(worker: &mut Worker, from: PeerWorker, frame: &[u8]) -> bool {
-    records(frame).all(|record| record.and_then(|it| on_record(worker, from, it)).is_some())
+    let mut version = 0;
+    records(frame).all(|it| {
+        it.and_then(|it| on_record(worker, from, it, &mut version))
+            .is_some()
+    })
 }
 
-fn on_record(worker: &mut Worker, from: PeerWorker, record: ForwardRecord) -> Option<()> {
+/// `version` is that of the sender's shard map, if the frame has named one.
+fn on_record(
+    worker: &mut Worker,
+    from: PeerWorker,
+    record: ForwardRecord,
+    version: &mut u16,
+) -> Option<()> {
     let node = from.node;
     match record {
+        ForwardRecord::MapVersion(named) => {
+            *version = named;
+            worker.cx.shared.topology.note_map_version(named);
+            worker.take_up_map();
+        }
         ForwardRecord::Command(command) => {
-            match inbound::accept(worker, from, command) {
+            match inbound::accept(worker, from, command, *version) {
                 Some(command) if command.command.command.spread == Spread::Cursor => {
                     scan::run_for(worker, &command.invocation(), command.target, false);
+                }
+                // Only its keys would show the other worker that its shard has split meanwhile.
+                Some(command) if command.command.first_key.is_none() => {
+                    hand_over_checked(worker, command, *version);
                 }
                 Some(command) => worker.hand_over(command),
                 None => {}
@@ -81,6 +106,17 @@ fn on_record(worker: &mut Worker, from: PeerWorker, record: ForwardRecord) -> Op
         }
     }
     Some(())
+}
+
+fn hand_over_checked(worker: &mut Worker, command: Forwarded, version: u16) {
+    worker.task(
+        worker.cx.worker_of(command.shard),
+        move |there| match (there.cx.reader.map).is_unchanged_since(ShardId(command.shard), version)
+        {
+            true => there.run_forwarded(&command),
+            false => inbound::refuse(there, command.target, command.shard),
+        },
+    );
 }
 
 fn on_unblock(worker: &mut Worker, from: PeerWorker, unblock: Unblock) {

@@ -18,8 +18,10 @@ mod node_commands;
 mod offload;
 mod raft;
 mod requests;
+mod shard_map;
 mod shard_totals;
 pub(crate) mod shared_worker;
+mod splits;
 pub(crate) mod staged_writes;
 mod sync;
 #[cfg(test)]
@@ -87,6 +89,7 @@ pub struct Worker {
     pub host: NodeHost,
     pub forwarding: Forwarding,
     follower_reads: FollowerReads,
+    splits: splits::Splits,
     pub(super) evictor: Evictor,
     pub(super) expiry: Expiry,
     defrag: Defragmenter,
@@ -105,7 +108,8 @@ pub struct Worker {
 pub struct WorkerParts {
     pub number: u16,
     pub workers: u16,
-    pub map: ShardMap,
+    /// [`RequestReader::map`] and [`RequestReader::next_map`].
+    pub maps: (ShardMap, ShardMap),
     pub shards: Vec<Shard>,
     pub io: ReplyRouter,
     pub shared: Arc<Shared>,
@@ -124,7 +128,7 @@ impl Worker {
         let hash_seed = first.map_or_else(HashSeed::default, |shard| shard.databases.seed());
         let names = CommandNames::of(parts.shared.settings.startup()).map(Arc::new);
         let reader = RequestReader::new(
-            parts.map.clone(),
+            parts.maps.clone(),
             parts.number,
             parts.workers,
             hash_seed,
@@ -143,6 +147,7 @@ impl Worker {
                 clock: WorkerClock::new(),
                 rng: Rng::new(parts.seed),
                 shards: parts.shards,
+                splitting: Vec::new(),
                 turn: WorkerTurn::default(),
                 flush_wanted: false,
                 log: WorkerLog::new(parts.wal, parts.sync_always),
@@ -156,7 +161,8 @@ impl Worker {
             peers: None,
             forwarding: Forwarding::new(parts.seed),
             follower_reads: FollowerReads::default(),
-            blocking: Blocking::new(parts.number, parts.map),
+            splits: Default::default(),
+            blocking: Blocking::new(parts.number, parts.maps.0),
             transactions: Transactions::default(),
             expiry: Expiry::default(),
             defrag: Defragmenter::default(),
@@ -219,9 +225,13 @@ impl Worker {
     /// Starts the replicas and applies the settings. The worker is then ready to serve.
     pub fn start(parts: WorkerParts) -> Self {
         let mut worker = Self::new(parts);
+        worker.cx.io.map_version = worker.cx.reader.map.shards();
+        worker.align_shards();
+        worker.take_up_map();
         worker.begin_with_clock();
         let mut places = crate::raft::start(&mut worker);
         worker.drive(&mut places);
+        worker.advance_splits();
         (0..worker.cx.shards.len())
             .for_each(|place| worker.raft.publish_topology(&worker.cx, place));
         worker.take_up_settings();

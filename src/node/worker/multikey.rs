@@ -29,7 +29,7 @@ impl MultiKeyHost for Worker {
         large_applies::after_all(self, task);
     }
 
-    fn forward_scan(&mut self, invocation: &Invocation, shard: u16, target: ReplyTo) {
+    fn forward(&mut self, invocation: &Invocation, shard: u16, target: ReplyTo) {
         crate::forward::submit(self, invocation, shard, target);
     }
 

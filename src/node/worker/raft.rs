@@ -1,5 +1,6 @@
 //! Connects [`crate::raft`] to the worker: its transport, and who is notified of which event.
 
+use ringfort_cluster::entry::SplitEntry;
 use ringfort_cluster::replica::Message;
 use ringfort_cluster::{NodeId, Replica, ReplicaId, ShardId};
 
@@ -36,6 +37,10 @@ impl RaftHost for Worker {
 
     fn propose_limits(&mut self) {
         self.take_up_limits();
+    }
+
+    fn begin_split(&mut self, place: usize, entry: SplitEntry) {
+        self.close_for_split(place, entry);
     }
 
     fn on_leadership_gained(&mut self, place: usize) {
@@ -81,6 +86,7 @@ impl RaftHost for Worker {
     fn on_snapshot_installed(&mut self, place: usize) {
         self.evictor.set_access_rules(&mut self.cx.shards[place]);
         self.evictor.note_missed_reads(place);
+        self.note_split_in_data(place);
     }
 }
 

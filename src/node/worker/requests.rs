@@ -25,6 +25,10 @@ impl Worker {
         client: &Client,
         part: &mut PipelinePart,
     ) -> (usize, Option<PartStop>) {
+        let (reader, version) = (&self.cx.reader, self.cx.reader.map.shards());
+        if (part.requests.first()).is_some_and(|it| it.prepared.map_version != version) {
+            (part.requests.iter_mut()).for_each(|it| reader.relocate(&mut it.prepared));
+        }
         let (ran, stop) = self.run_until_stop(session, conn, client, part);
         let (mut commands, mut writes) = (0, 0);
         for command in part.requests[..ran]

@@ -30,6 +30,7 @@ impl Viewable for Worker {
     fn view(&self) -> ReadView<'_> {
         ReadView {
             shards: &self.cx.shards,
+            map_version: self.cx.reader.map.shards(),
             healing: &self.raft.healing,
             forwarding: &self.forwarding,
             outboxes: self.cx.io.outboxes(),
@@ -44,6 +45,7 @@ impl Viewable for Worker {
 
 pub struct SharedWorker {
     worker: ViewLock<Worker>,
+    /// As of the start: what it prepares has to be [relocated](RequestReader::relocate).
     pub(crate) reader: Arc<RequestReader>,
     shared: Arc<Shared>,
     number: usize,

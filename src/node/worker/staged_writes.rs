@@ -27,6 +27,8 @@ const BACKOFF_WRITES: u32 = 1_000;
 /// The writes that one thread has staged.
 pub struct ThreadTurn {
     worker: u16,
+    /// The version of the shard map by which the writes were staged.
+    map_version: u16,
     /// By the place of the shard.
     shards: Vec<StagedWrites>,
     /// The places that have staged writes.
@@ -44,11 +46,11 @@ pub struct ThreadTurn {
 
 impl ThreadTurn {
     pub fn new(reader: &RequestReader) -> Self {
-        let count = reader.shards_here();
         Self {
             worker: reader.number,
-            shards: (0..count).map(|_| StagedWrites::default()).collect(),
-            backoff: vec![0; count],
+            map_version: reader.map.shards(),
+            shards: Vec::new(),
+            backoff: Vec::new(),
             dirty: Vec::new(),
             runs: Vec::new(),
             bytes: 0,
@@ -85,14 +87,25 @@ impl ThreadTurn {
         let Some(path) = thread.fast_path(requester) else {
             return 0;
         };
+        let Some(first) = part.requests.get(from) else {
+            return 0;
+        };
+        if self.is_empty() {
+            self.map_version = first.prepared.map_version;
+        } else if self.map_version != first.prepared.map_version {
+            return 0;
+        }
         thread.begin(requester.slice);
         let order = thread
             .pipeline_order()
             .filter(|_| !requester.session.is_cluster);
         let (conn, run) = (requester.conn, (self.runs.len() as u64) << 32);
         let count = path.each_simple(requester.session, part, from, |at, prepared, invocation| {
-            if let Some(next) = part.requests.get(at + PREFETCH_AHEAD) {
-                self.shards[usize::from(next.prepared.shard_place)].prefetch_next();
+            let next = part.requests.get(at + PREFETCH_AHEAD);
+            if let Some(next) =
+                next.and_then(|it| self.shards.get(usize::from(it.prepared.shard_place)))
+            {
+                next.prefetch_next();
             }
             // Run and offset stand in for the reply's sequence number until `submit`.
             let waiter = Waiter::Client {
@@ -119,6 +132,10 @@ impl ThreadTurn {
         waiter: Waiter,
     ) -> bool {
         let place = usize::from(prepared.shard_place);
+        if place >= self.shards.len() {
+            self.shards.resize_with(place + 1, StagedWrites::default);
+            self.backoff.resize(place + 1, 0);
+        }
         if self.backoff[place] > 0 {
             self.backoff[place] -= 1;
             return false;
@@ -162,6 +179,7 @@ impl ThreadTurn {
         if !may_join {
             self.backoff.fill(BACKOFF_WRITES);
         }
+        let may_join = may_join && self.map_version == worker.cx.reader.map.shards();
         for place in self.dirty.drain(..).map(usize::from) {
             let (writes, shard) = (&mut self.shards[place], worker.cx.shards[place].id.0);
             writes.for_each_target(|target| {

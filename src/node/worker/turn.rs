@@ -26,6 +26,9 @@ impl Worker {
     /// then due within a millisecond.
     pub fn flush_in_rounds(&mut self) -> bool {
         self.end_turn(true);
+        if !self.cx.splitting.is_empty() {
+            self.advance_splits();
+        }
         let (turn, peers) = (&self.cx.turn, self.peers.as_ref());
         !turn.dirty.is_empty()
             || turn.has_pending_invalidations

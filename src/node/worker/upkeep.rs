@@ -12,6 +12,8 @@ use crate::snapshot::writer::reload;
 impl Worker {
     /// One Raft tick, and the timers that count in ticks.
     pub fn tick_groups(&mut self) {
+        self.take_up_map();
+        self.prepare_split();
         raft::handover::tick(self);
         crate::forward::tick(self);
         let now = raft::tick(self);
@@ -20,8 +22,12 @@ impl Worker {
         self.cx.flush_wanted = true;
     }
 
-    /// A slice of a snapshot or of a digest.
+    /// A slice of a split, and one of a snapshot or of a digest.
     pub fn background_step(&mut self) -> bool {
+        self.sort_step() | self.capture_step()
+    }
+
+    fn capture_step(&mut self) -> bool {
         let has_snapshots = self.snapshots.pending() > 0;
         let digests = &mut self.snapshots.digests;
         let has_digests = digests.maintain(&mut self.cx.shards);

@@ -1,7 +1,9 @@
 //! Collects the node's limits and the usage of its replicas for the controller, and takes its
 //! reservations.
 
-use ringfort_cluster::controller::{DatabaseBytes, DiskUsage, NodeUsage, ShardUsage};
+use ringfort_cluster::controller::{
+    DatabaseBytes, DiskUsage, NodeUsage, ShardUsage, SplitProgress,
+};
 use ringfort_cluster::placement::Reservation;
 use ringfort_commands::report::DiskReport;
 use ringfort_settings::Id;
@@ -9,6 +11,7 @@ use ringfort_settings::Id;
 use super::Worker;
 use crate::health::low_disk_bytes;
 use crate::memory::eviction::BASE_BYTES;
+use crate::raft::children::split_progress;
 use crate::shard::Shard;
 use crate::Shared;
 
@@ -17,6 +20,7 @@ pub struct WorkerUsage {
     bytes: u64,
     has_log: bool,
     shards: Vec<ShardUsage>,
+    split: Option<SplitProgress>,
 }
 
 impl Worker {
@@ -25,6 +29,7 @@ impl Worker {
         let held = self.cx.shards.iter().filter(is_data);
         WorkerUsage {
             bytes: held.clone().map(|it| it.databases.bytes() as u64).sum(),
+            split: split_progress(&self.cx),
             has_log: self.cx.log.wal.is_some(),
             shards: held.filter_map(|shard| self.usage_of(shard)).collect(),
         }
@@ -78,6 +83,7 @@ pub fn node_usage(shared: &Shared, parts: Vec<WorkerUsage>, disk: &DiskReport) -
             reserved_bytes: snapshot_bytes + low_disk_bytes(disk.size_bytes),
         }),
         quotas: live.database_quotas.databases().filter_map(quota).collect(),
+        split: parts.iter().find_map(|part| part.split),
         shards: parts.into_iter().flat_map(|part| part.shards).collect(),
     }
 }

@@ -145,7 +145,7 @@ impl StartupServer {
         ports: &[(Port, &Listener)],
     ) -> io::Result<Self> {
         // Only for this phase: the node's real state is created once its shards are known.
-        let shared = Shared::new(settings.clone(), identity.clone(), 1);
+        let shared = Shared::new(settings.clone(), identity.clone());
         let listeners = ports
             .iter()
             .map(|(port, listener)| Ok((*port, listener.try_clone()?)));

@@ -24,6 +24,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -561,6 +562,7 @@ impl Connection {
             error: None,
             is_more: false,
         };
+        let reader = self.local.reader.borrow();
         while at < input.len() {
             if self.requests.len() == part_max {
                 parsed.is_more = true;
@@ -571,7 +573,7 @@ impl Connection {
                 Parsed::Command { consumed } => {
                     let args = Args::new(&input[at..], &self.spans[first..]);
                     let before = self.requests.last().map(|request| &request.prepared);
-                    let prepared = self.local.reader.prepare_asked(&args, before);
+                    let prepared = reader.prepare_asked(&args, before);
                     self.requests.push(ParsedRequest {
                         start: at,
                         end: at + consumed,
@@ -598,6 +600,9 @@ impl Connection {
 
     /// Runs the parsed requests, and advances `at` past the last one that ran.
     fn run_part(&mut self, worker: &mut Worker, input: &[u8], at: &mut usize) -> Ran {
+        if !Arc::ptr_eq(&self.local.reader.borrow(), &worker.cx.reader) {
+            self.local.reader.replace(worker.cx.reader.clone());
+        }
         let mut part = PipelinePart {
             input,
             spans: &self.spans,

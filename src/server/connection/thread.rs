@@ -3,9 +3,10 @@
 use std::cell::{Cell, LazyCell, RefCell};
 use std::ops::Deref;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ringfort_node::{ConnKey, ThreadTurn};
+use ringfort_node::{ConnKey, RequestReader, ThreadTurn};
 use ringfort_settings::LiveView;
 
 use super::batch_write::ThreadRing;
@@ -20,6 +21,8 @@ use crate::local::Local;
 pub struct ClientThread {
     local: Local,
     pub(super) live: RefCell<LiveView>,
+    /// The worker's, as of the last time that this thread ran requests under its lock.
+    pub(super) reader: RefCell<Arc<RequestReader>>,
     /// The queues of all threads of this worker.
     pub siblings: Vec<ArrivalSender>,
     /// The target thread, and how many connections are still to move there.
@@ -51,6 +54,7 @@ impl Deref for ClientThread {
 impl ClientThread {
     pub fn new(local: Local, siblings: Vec<ArrivalSender>) -> Rc<Self> {
         let seed = local.worker.lock().cx.rng.next_u64();
+        let reader = local.worker.lock().cx.reader.clone();
         let stats = local.shared.stats.reading()[local.stats_index()].clone();
         Rc::new(Self {
             live: RefCell::new(LiveView::new(local.shared.settings.clone())),
@@ -60,7 +64,8 @@ impl ClientThread {
             coalescer: RefCell::new(Coalescer::new(Instant::now())),
             reads: Reads::new(local.shared.clone(), stats, seed),
             ring: Cell::default(),
-            writes: RefCell::new(ThreadTurn::new(&local.reader)),
+            writes: RefCell::new(ThreadTurn::new(&reader)),
+            reader: RefCell::new(reader),
             has_slices: Default::default(),
             is_draining: Cell::new(false),
             read_buffer: LazyCell::new(|| RefCell::new(vec![0; SHARED_READ_BYTES])),

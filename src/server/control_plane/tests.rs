@@ -15,7 +15,7 @@ use ringfort_commands::cluster::RedisClusterView;
 use ringfort_node::metrics::report::Identity;
 use ringfort_node::raft::meta::Proposed;
 use ringfort_node::shard::Shard;
-use ringfort_node::{peers_of, raft, wall_clock, LoadedNode, Shared, WorkerParts};
+use ringfort_node::{peers_of, raft, wall_clock, LoadedNode, Shared, WorkerParts, META_NUMBER};
 use ringfort_store::{Databases, Limits};
 
 use crate::lifecycle::bootstrap::{form, Formation, Formed};
@@ -34,7 +34,8 @@ fn meta_shard(voters: &[u64]) -> Shard {
     let databases = Databases::new(1, (1, 2), Limits::default());
     let nowhere = (Index::ZERO, ClusterTerm(0));
     let time = wall_clock();
-    let mut shard = Shard::new(ShardId(SHARDS), databases, replica, nowhere, time);
+    let mut shard = Shard::new(ShardId(META_NUMBER), databases, replica, nowhere, time);
+    shard.file_id = ShardId(SHARDS);
     shard.membership = Membership::of_voters(voters());
     shard.meta = Some(Box::default());
     shard.standing.is_held = true;
@@ -50,7 +51,9 @@ fn give_replicas(parts: &mut [WorkerParts], is_first: bool) {
     }
     // The node may already have an entry for the meta group.
     for parts in parts.iter_mut() {
-        parts.shards.retain(|shard| shard.id != ShardId(SHARDS));
+        parts
+            .shards
+            .retain(|shard| shard.id != ShardId(META_NUMBER));
     }
     let home = usize::from(SHARDS) % parts.len();
     let mut shard = meta_shard(&[1]);
@@ -79,7 +82,7 @@ fn start(id: u128, workers: u16, join: Option<&TestNode>) -> TestNode {
             peers: Vec::new(),
             bootstrap_expect: None,
         };
-        let shared = Shared::new(settings, Identity::default(), usize::from(SHARDS) + 1);
+        let shared = Shared::new(settings, Identity::default());
         shared.set_node_id(id);
         let home = local_node(id);
         let formation = Formation {

@@ -120,9 +120,13 @@ async fn save(local: &Local) -> Vec<u8> {
 
 /// Answers a query about slots in slices, on the workers that have their keys.
 async fn walk(local: &Local, mut question: impl SlotQuery) -> Vec<u8> {
-    while let Some(shard) = question.next_shard(&local.reader.map) {
+    loop {
+        let reader = local.worker.lock().cx.reader.clone();
+        let Some(shard) = question.next_shard(&reader.map) else {
+            return question.reply();
+        };
         let (done, walked) = oneshot::channel();
-        let home = local.reader.worker_of(shard);
+        let home = reader.worker_of(shard);
         local.worker.lock().task(home, move |there| {
             // The scan must see earlier writes.
             there.flush();
@@ -143,5 +147,4 @@ async fn walk(local: &Local, mut question: impl SlotQuery) -> Vec<u8> {
             Err(_) => return b"-ERR the node is shutting down\r\n".to_vec(),
         };
     }
-    question.reply()
 }

@@ -3,11 +3,13 @@
 //! first, so the leaders have applied all its writes by then.
 
 use std::collections::BTreeMap;
+use std::iter::successors;
 use std::time::Duration;
 
 use tokio::sync::mpsc::unbounded_channel;
 use tokio::time::{sleep, timeout, Instant};
 
+use ringfort_cluster::ShardId;
 use ringfort_node::blocking::wait_replicas::{query, ReplicationStatus};
 use ringfort_node::{Acknowledged, Client, ConnKey};
 
@@ -71,8 +73,12 @@ fn left(deadline: Option<Instant>) -> Duration {
 /// The shards that a connection may have written to. All shards if it wrote nothing: the reply then
 /// counts the replicas.
 fn shards(local: &Local, wrote: u64) -> impl Iterator<Item = u16> {
-    let count = local.worker.lock().cx.reader.map.shards();
-    (0..count).filter(move |shard| wrote == 0 || wrote >> (shard % 64) & 1 == 1)
+    let map = local.worker.lock().cx.reader.map.clone();
+    (0..map.shards()).filter(move |shard| {
+        // Its keys may have been written before it was split off.
+        let mut ancestors = successors(Some(ShardId(*shard)), |it| Some(map.origin(*it)?.parent));
+        wrote == 0 || ancestors.any(|it| wrote >> (it.0 % 64) & 1 == 1)
+    })
 }
 
 async fn ask_all(local: &Local, known: &mut Known, deadline: Option<Instant>) {

@@ -270,7 +270,7 @@ pub(crate) fn three(workers: [u16; 3]) -> Vec<TestNode> {
             ("unavailable-wait-ms", "5000".into()),
         ];
         TestNode::boot(ports[me as usize - 1], flags, move |settings, _, _| {
-            let shared = Shared::new(settings, Identity::default(), usize::from(SHARDS) + 1);
+            let shared = Shared::new(settings, Identity::default());
             shared.set_node_id(NodeId(me.into()));
             let mut loaded = LoadedNode::load_alone(shared.clone()).unwrap();
             let mut parts = loaded.take_parts();

@@ -96,7 +96,7 @@ impl SimWorker {
             stages_writes: seed % 2 == 0,
             transfers: Vec::new(),
             turn_at: None,
-            seen: vec![ReplicaState::default(); worker.cx.shards.len()],
+            seen: Vec::new(),
             worker: SharedWorker::new(worker, 1),
         }
     }
@@ -112,7 +112,12 @@ impl SimWorker {
     pub(super) fn end_step(&mut self, context: &mut Context) {
         self.links.transmit(context);
         let worker = self.worker.lock();
+        (self.seen).resize(worker.cx.shards.len(), ReplicaState::default());
         for (shard, seen) in worker.cx.shards.iter().zip(&mut self.seen) {
+            if let Some(split) = worker.cx.reader.next_map.origin(shard.id) {
+                let is_first = (context.losses).split(split.parent, shard.id, &shard.membership);
+                context.count("shards split", is_first.into());
+            }
             seen.update(shard, self.process.machine, context);
         }
         let is_woken = pin!(self.worker.wake(0).notified()).enable();

@@ -34,7 +34,7 @@ impl EvictionHost for Replicas<'_> {
         let is_linked = |node| peers.is_some_and(|peers| peers.can_forward(node));
         let may_send = shard.semantics() >= EVICTION_SINCE;
         // The meta group has no keys.
-        shard.id.0 != cx.reader.map.shards()
+        shard.id.0 < cx.reader.map.shards()
             && (shard.leads() || may_send && shard.leader_node().is_some_and(is_linked))
     }
 }

@@ -10,7 +10,7 @@ use ringfort_commands::scan::COUNT_MAX;
 
 use super::{finish, parse_arguments, parse_step, run_for, with_cursor, Cursor};
 use crate::context::Context;
-use crate::multikey::spread::await_replies;
+use crate::multikey::spread::{await_replies, send_dbsize};
 use crate::multikey::MultiKeyHost;
 use crate::reply::io::{Forwarded, RoundsTime};
 use crate::request::invocation::{ClientCall, Invocation};
@@ -82,6 +82,8 @@ struct ClientScan {
     led_only: bool,
     /// The COUNT option.
     count: usize,
+    /// The number of shards when the call began.
+    shards: u16,
     progress: Progress,
     time: RoundsTime,
 }
@@ -106,6 +108,7 @@ pub(crate) fn run(host: &mut impl MultiKeyHost, call: &ClientCall) {
         request: Forwarded::new(invocation, 0, target),
         led_only: invocation.caller.led_only,
         count,
+        shards: cx.reader.map.shards(),
         progress,
         time: RoundsTime::default(),
     };
@@ -133,10 +136,10 @@ fn start_round<H: MultiKeyHost>(host: &mut H, mut scan: ClientScan) {
                 // After an error, return the keys found so far. If it lasts, the next call gets it.
                 Ok(Ok(())) | Err(_) => {}
             }
-            cx.scan_runs = (scan.count, progress.taken);
-            cx.io.stats.add_latency(command.id, scan.time.nanos());
-            let page = (progress.cursor, &progress.keys[..], progress.count);
-            finish(cx, &scan.request, page, scan.time.nanos());
+            match progress.cursor {
+                0 => end_scan(host, scan),
+                _ => answer(cx, &scan),
+            }
         },
     );
     for (part, args) in calls.iter().enumerate() {
@@ -144,6 +147,38 @@ fn start_round<H: MultiKeyHost>(host: &mut H, mut scan: ClientScan) {
         let invocation = Invocation::for_reply(&target, command, args.as_args(), database);
         run_for(host, &invocation, target, led_only);
     }
+}
+
+/// The last shard is scanned. But a split may have moved keys to a new one, which comes after it.
+fn end_scan<H: MultiKeyHost>(host: &mut H, scan: ClientScan) {
+    let reader = &host.cx().reader;
+    let pending = reader.next_map.origin(ShardId(reader.map.shards()));
+    let Some(split) = pending.filter(|_| !scan.led_only) else {
+        return answer(host.cx_mut(), &scan);
+    };
+    // If it has split, this node knows by the time that the parent answers.
+    let database = scan.request.database;
+    let probe = await_replies(host, 1, scan.time.clone(), move |host, reply| match reply {
+        Ok(_) => answer(host.cx_mut(), &scan),
+        Err(error) => host.cx_mut().io.complete(scan.request.target, error),
+    });
+    send_dbsize(host, split.parent.0, database, probe.of(0));
+}
+
+fn answer(cx: &mut Context, scan: &ClientScan) {
+    let (progress, nanos) = (&scan.progress, scan.time.nanos());
+    let cursor = match progress.cursor {
+        0 if cx.reader.map.shards() > scan.shards => Cursor::start_of(scan.shards).encode(),
+        cursor => cursor,
+    };
+    cx.scan_runs = (scan.count, progress.taken);
+    cx.io.stats.add_latency(scan.request.command.id, nanos);
+    finish(
+        cx,
+        &scan.request,
+        (cursor, &progress.keys, progress.count),
+        nanos,
+    );
 }
 
 /// `cursor`, followed by the start of each later shard at which the leader changes.

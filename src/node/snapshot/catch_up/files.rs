@@ -11,6 +11,7 @@ use ringfort_durability::snapshot::{
 use ringfort_durability::{SharedDisk, SnapshotReader};
 
 use super::wire::Header;
+use crate::membership::shard_numbers::file_number;
 use crate::recovery::{read_snapshot, LoadedSnapshot};
 
 /// A handle to a worker's snapshot files.
@@ -21,6 +22,8 @@ pub struct SnapshotFiles {
     /// The number of databases and the hash seed, for loading a snapshot.
     pub(super) databases: u32,
     pub(super) seed: u64,
+    /// The number of founding shards.
+    pub(super) founding: u16,
     /// The files are kept for a restart, and not only until they have been transferred.
     pub(super) is_durable: bool,
 }
@@ -37,6 +40,11 @@ pub struct ReceivedSnapshot {
 }
 
 impl SnapshotFiles {
+    /// See [`file_number`]. All other methods take numbers in memory.
+    pub fn file_number(&self, shard: u16) -> u16 {
+        file_number(shard, self.founding)
+    }
+
     /// Like [`SnapshotFiles::newest_from`], if replica `to` is in the snapshot's membership.
     ///
     /// # Errors
@@ -57,7 +65,7 @@ impl SnapshotFiles {
     /// # Errors
     /// The file cannot be read.
     pub fn newest_from(&self, shard: u16, at_least: Index) -> Result<Option<OutgoingFile>, String> {
-        let newest = OutgoingFile::newest(&self.disk, &self.dir, ShardId(shard));
+        let newest = OutgoingFile::newest(&self.disk, &self.dir, ShardId(self.file_number(shard)));
         let newest = newest.map_err(|error| error.to_string())?;
         Ok(newest.filter(|file| file.meta().index >= at_least))
     }
@@ -72,7 +80,7 @@ impl SnapshotFiles {
         header: &Header,
         number: u64,
     ) -> Result<ReceivedSnapshot, String> {
-        let shard = ShardId(shard);
+        let shard = ShardId(self.file_number(shard));
         let to = (shard, header.index);
         let file = IncomingFile::begin(&self.disk, &self.dir, to, number, header.bytes);
         Ok(ReceivedSnapshot {
@@ -87,19 +95,34 @@ impl SnapshotFiles {
     /// that one too.
     pub fn clear_below(&self, shard: u16, index: Index) {
         let below = if self.is_durable { index } else { index.next() };
-        remove_older(&self.disk, &self.dir, ShardId(shard), below);
+        remove_older(
+            &self.disk,
+            &self.dir,
+            ShardId(self.file_number(shard)),
+            below,
+        );
     }
 
     /// On a diskless node, frees the snapshots of a shard after they have been sent.
     pub fn clear_sent(&self, shard: u16) {
         if !self.is_durable {
-            remove_older(&self.disk, &self.dir, ShardId(shard), Index(u64::MAX));
+            remove_older(
+                &self.disk,
+                &self.dir,
+                ShardId(self.file_number(shard)),
+                Index(u64::MAX),
+            );
         }
     }
 
     /// Removes a received snapshot that the replica has rejected.
     pub fn remove(&self, shard: u16, index: Index) {
-        if let Err(error) = remove_snapshot(&self.disk, &self.dir, ShardId(shard), index) {
+        if let Err(error) = remove_snapshot(
+            &self.disk,
+            &self.dir,
+            ShardId(self.file_number(shard)),
+            index,
+        ) {
             tracing::warn!(shard, %error, "cannot remove a rejected snapshot");
         }
     }

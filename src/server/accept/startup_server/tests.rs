@@ -22,8 +22,7 @@ fn load(patience: &str, meanwhile: impl Fn(&mut TestClient), afterwards: impl Fn
     let settings = Arc::new(Builder::new().flags(flags).expect("settings").build());
     let startup = settings.startup().clone();
     let listener = bind(&startup.bind, 0, 64).expect("a port");
-    let shards = usize::from(startup.shards) + 1;
-    let shared = Shared::new(settings.clone(), Identity::default(), shards);
+    let shared = Shared::new(settings.clone(), Identity::default());
     let early = StartingNode::new(settings.clone());
     early.hand_to(shared.clone());
     let doors = [(Port::Plain, &listener)];

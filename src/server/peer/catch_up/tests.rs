@@ -72,7 +72,7 @@ fn shared(dir: &std::path::Path, durability: &str) -> Arc<Shared> {
         ("durability", durability),
     ];
     let settings = Builder::new().flags(flags).unwrap().build();
-    Shared::new(Arc::new(settings), Identity::default(), 2)
+    Shared::new(Arc::new(settings), Identity::default())
 }
 
 /// A node. The leader is the one voter of its shard; the follower waits for its first snapshot.

@@ -1,0 +1,58 @@
+//! Recognizes a command that was routed before its shard split, and now concerns another shard.
+
+use ringfort_cluster::ShardId;
+use ringfort_commands::internal::two_phase::for_each_changed_key;
+use ringfort_commands::{for_each_key, registry, Merge, Spread};
+
+use crate::context::Context;
+use crate::request::invocation::Invocation;
+use crate::request::target::{ReplyTo, Waiter};
+
+/// The reply to such a step of a transaction. It is an error that no command or script can return.
+pub const MISROUTED: &[u8] = b"-TRYAGAIN\r\n\x01misrouted";
+
+pub const SPLIT_APART: &str =
+    "TRYAGAIN the shard was split while the command was waiting; the command was not applied";
+
+/// Whether a command for `shard` has to be routed again.
+#[inline]
+pub fn is_misrouted(cx: &Context, call: &Invocation, shard: u16, target: &ReplyTo) -> bool {
+    let map = &cx.reader.map;
+    !map.is_unchanged_since(ShardId(shard), map.founding())
+        // The node's own commands are planned and added to a turn in one step.
+        && !target.waiter.is_nobody()
+        && concerns_others(cx, call, shard, target)
+        && !planted!(StaleRouteAccepted)
+}
+
+fn concerns_others(cx: &Context, call: &Invocation, shard: u16, target: &ReplyTo) -> bool {
+    let (command, args) = (call.command.command, &call.args);
+    if let Some(at) = call.command.single_key {
+        return cx.shard_of(args.at(at)) != shard;
+    }
+    let (mut has_own, mut has_others) = (false, false);
+    let mut visit = |key: &[u8]| match cx.shard_of(key) == shard {
+        true => has_own = true,
+        false => has_others = true,
+    };
+    match (command.name, command.spread, target.waiter) {
+        ("RF.LOCK", ..) => args.from(4).for_each(visit),
+        ("RF.STAGE" | "RF.PREPARE" | "RF.TAKE" | "RF.COMMIT", ..) => {
+            for_each_changed_key(args, visit);
+        }
+        // The shard only has to take part in the transaction.
+        ("RF.DELEGATE", ..) => {
+            let args = args.tail();
+            if let Some(called) = registry().called(&args, None) {
+                for_each_key(called.command, &args, |at, _| visit(args.at(at)));
+            }
+            return has_others && !has_own;
+        }
+        (_, Spread::Everywhere(merge), Waiter::Part { map_version, .. }) => {
+            let is_unchanged = (cx.reader.map).is_unchanged_since(ShardId(shard), map_version);
+            return !is_unchanged && merge != Merge::Killed;
+        }
+        _ => _ = for_each_key(command, args, |at, _| visit(args.at(at))),
+    }
+    has_others
+}

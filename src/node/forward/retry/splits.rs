@@ -1,0 +1,91 @@
+//! Keeps the order of commands across a split.
+//!
+//! Commands that were routed to the parent may be held here, or be in flight and about to be refused.
+//! So the parent and its children form a *family*, whose new commands are all held until the earlier
+//! ones have come back. All of them are then routed again, in their original order.
+
+use std::collections::BTreeMap;
+
+use ringfort_cluster::{ShardId, ShardMap};
+
+use super::{ForwardView, Forwarding, Held};
+use crate::reply::io::Forwarded;
+use crate::request::target::Waiter;
+
+/// The oldest shard of its family, for each shard whose commands are held.
+pub(super) type Families = BTreeMap<u16, u16>;
+
+/// A held command that is to be routed again.
+pub struct Released {
+    pub command: Forwarded,
+    /// Its connection has ordered it without knowing of the split.
+    pub predates_split: bool,
+}
+
+impl Forwarding {
+    /// From now on, connections order their commands by the map after a split.
+    pub fn on_split_announced(&mut self) {
+        self.before_split = self.numbers.clone();
+    }
+
+    /// The worker's map has changed from `version` to `map`.
+    pub fn on_split(&mut self, map: &ShardMap, version: u16, is_here: impl Fn(u16) -> bool) {
+        for child in (version..map.shards()).filter(|child| is_here(*child)) {
+            let parent = map
+                .origin(ShardId(child))
+                .expect("it was split off")
+                .parent
+                .0;
+            let leader = self.hints.get(&parent).and_then(|hint| hint.leader);
+            self.hints.entry(child).or_default().leader = leader;
+            if planted!(SplitOvertakes) {
+                continue;
+            }
+            let oldest = *self.families.entry(parent).or_insert(parent);
+            self.families.insert(child, oldest);
+            self.held.entry(parent).or_default();
+            self.held.entry(child).or_default();
+        }
+        self.needs_retry = true;
+    }
+
+    /// Takes the held commands of the families that have nothing else to wait for, in order.
+    pub(in crate::forward) fn release_families(
+        &mut self,
+        view: &impl ForwardView,
+    ) -> Vec<Released> {
+        if self.families.is_empty() {
+            return Vec::new();
+        }
+        // A transaction keeps its own order. It may also be waiting for one of the held steps.
+        let sent = self.sent.values().map(|sent| &sent.held.command);
+        let sent = sent.filter(|it| !matches!(it.target.waiter, Waiter::Transaction { .. }));
+        let shards = self.families.keys().copied();
+        let undecided = shards.filter(|it| self.doubts.contains_key(it) || !view.is_drained(*it));
+        let awaited = sent.map(|it| it.shard).chain(undecided);
+        let waiting: Vec<u16> = awaited
+            .filter_map(|it| self.families.get(&it).copied())
+            .collect();
+
+        let mut all: Vec<Held> = Vec::new();
+        self.families.retain(|shard, oldest| {
+            if !waiting.contains(oldest) {
+                // The empty queue keeps them waiting until the usual retry.
+                all.extend(self.held.entry(*shard).or_default().drain(..));
+            }
+            waiting.contains(oldest)
+        });
+        all.sort_unstable_by_key(|held| held.number);
+        let release = |held: Held| Released {
+            predates_split: self.before_split.contains(&held.number),
+            command: self.release(held),
+        };
+        all.into_iter().map(release).collect()
+    }
+
+    /// A held command is no longer this state's concern.
+    pub(in crate::forward) fn release(&mut self, held: Held) -> Forwarded {
+        self.held_bytes -= held.cost();
+        held.command
+    }
+}

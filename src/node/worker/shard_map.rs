@@ -1,0 +1,169 @@
+//! Replaces a worker's shard map when a shard has split, and sends the commands that were routed by
+//! the old map to where their keys are now.
+
+use std::sync::Arc;
+
+use ringfort_cluster::{ShardId, ShardMap};
+use ringfort_commands::{Merge, Spread};
+use ringfort_protocol::OwnedArgs;
+use ringfort_store::Databases;
+
+use super::Worker;
+use crate::blocking;
+use crate::context::Dispatcher;
+use crate::forward::misrouted::{MISROUTED, SPLIT_APART};
+use crate::forward::{self, inbound};
+use crate::membership::shard_numbers::{file_number, META_NUMBER};
+use crate::multikey::snapshot_reads;
+use crate::multikey::spread::{each_stream, send_parts, shards_by, split_and_join, TargetShards};
+use crate::raft::leadership;
+use crate::raft::topology::nodes_of;
+use crate::recovery::empty_shard;
+use crate::reply::collector::{Join, NEWER};
+use crate::request::invocation::Invocation;
+use crate::request::target::{ReplyTo, Waiter};
+
+impl Worker {
+    /// Adopts the newest maps that the node knows. It costs one load if there are none.
+    #[inline]
+    pub(super) fn take_up_map(&mut self) {
+        let changes = self.cx.shared.topology.map_changes();
+        // The commands of one record must all be routed by one map.
+        if changes != self.splits.map_changes && !self.cx.turn.is_held {
+            self.splits.map_changes = changes;
+            self.follow_maps();
+        }
+    }
+
+    #[cold]
+    fn follow_maps(&mut self) {
+        let (old, cell) = (self.cx.reader.clone(), &self.cx.shared.topology);
+        let known = cell.current().next_shard_map();
+        let known = known.filter(|it| it.shards() > old.next_map.shards());
+        let next_map = known.unwrap_or_else(|| old.next_map.clone());
+        let version = cell.map_version().max(old.map.shards());
+        let map = next_map.as_of(version);
+        let is_announced = next_map.shards() > old.next_map.shards();
+        let has_split = map.shards() > old.map.shards();
+        if !is_announced && !has_split {
+            return;
+        }
+
+        self.cx.reader = Arc::new(old.with_maps((map.clone(), next_map.clone())));
+        self.cx.io.map_version = map.shards();
+        if is_announced {
+            (old.next_map.shards()..next_map.shards()).for_each(|it| self.add_place(it));
+            self.cx.io.forget_shards_of_writes();
+            self.forwarding.on_split_announced();
+            self.raft.retry_topology();
+        }
+        if has_split {
+            let reader = &self.cx.reader;
+            let is_here = |shard| reader.worker_of(shard) == reader.number;
+            self.forwarding.on_split(&map, old.map.shards(), is_here);
+        }
+        self.align_shards();
+        if has_split {
+            blocking::on_split(self, map);
+            forward::retry_held(self);
+        }
+        // A snapshot may have shown a split that this worker could not place until now.
+        self.take_up_map();
+    }
+
+    /// Adds the place of a shard that is being split off, if it belongs to this worker.
+    fn add_place(&mut self, number: u16) {
+        let cx = &mut self.cx;
+        let Some(place) = cx.place_here(number) else {
+            return;
+        };
+        assert_eq!(place, cx.shards.len(), "places are added in order");
+        let (map, first) = (&cx.reader.next_map, &cx.shards[0]);
+        let databases = Databases::new(
+            cx.databases(),
+            cx.reader.hash_seed,
+            *first.databases.limits(),
+        );
+        let file_id = ShardId(file_number(number, map.founding()));
+        let mut shard = empty_shard(map, file_id, databases);
+        shard.use_semantics(first.semantics());
+        if let Some(placement) = cx.shared.topology.current().place_or_parents(shard.id) {
+            shard.standing.nodes = nodes_of(placement, &[]);
+        }
+        self.evictor.set_access_rules(&mut shard);
+        cx.shared.backups.add_shard(file_id.0);
+        // Shards are large, and most workers never get another one.
+        cx.shards.reserve_exact(1);
+        cx.shards.push(shard);
+    }
+
+    /// Tells the shards which slots the map gives them.
+    pub(super) fn align_shards(&mut self) {
+        let map: ShardMap = self.cx.reader.map.clone();
+        for place in 0..self.cx.shards.len() {
+            let shard = &mut self.cx.shards[place];
+            let was_misaligned = shard.standing.is_misaligned;
+            if shard.id.0 != META_NUMBER {
+                shard.set_routed_slots(map.bounds(shard.id));
+            }
+            if shard.standing.is_misaligned != was_misaligned {
+                self.raft.refresh_membership(&mut self.cx, place);
+                leadership::refresh(self, place);
+            }
+            self.note_split_in_data(place);
+        }
+    }
+
+    /// The data of the shard at `place` may be from after the split that is under way.
+    pub(super) fn note_split_in_data(&self, place: usize) {
+        let (shard, map) = (&self.cx.shards[place], &self.cx.reader.next_map);
+        let slots = shard.databases.slots();
+        if shard.standing.is_misaligned && slots.is_some() && slots == map.bounds(shard.id) {
+            self.cx.shared.topology.note_map_version(map.shards());
+        }
+    }
+
+    /// Sends on a command that is [misrouted](crate::forward::misrouted), and certainly not applied.
+    #[cold]
+    pub(super) fn reroute(&mut self, call: &Invocation, shard: u16, target: ReplyTo) {
+        let command = call.command.command;
+        let is_blocking = command.waits.is_some_and(|it| it.is_wanted(&call.args));
+        self.cx.flush_wanted = true;
+        match (
+            target.waiter,
+            shards_by(&self.cx.reader.map, call),
+            command.spread,
+        ) {
+            (Waiter::Remote { .. }, ..) => inbound::refuse(self, target, shard),
+            // These plan again, by the new map.
+            (Waiter::Transaction { .. } | Waiter::Awaited { .. }, ..) => {
+                self.cx.io.complete(target, MISROUTED);
+            }
+            (Waiter::Client { .. }, ..) if is_blocking => {
+                self.task(target.worker, move |there| blocking::restart(there, target));
+            }
+            _ if command.name == "RF.AFTER" => {
+                let refusal = format!("{NEWER}{shard} 0\r\n");
+                self.cx.io.complete(target, refusal.as_bytes());
+            }
+            (_, TargetShards::One(shard), _) => self.send(call, shard, target),
+            (Waiter::Part { map_version, .. }, TargetShards::None, Spread::Everywhere(merge)) => {
+                let shards = self.cx.reader.map.successors(ShardId(shard), map_version);
+                let part = |shard: ShardId| (shard.0, OwnedArgs::copy_of(&call.args));
+                let parts = shards.into_iter().map(part).collect();
+                send_parts(self, call, parts, Join::Merge(merge), target);
+            }
+            _ if snapshot_reads::applies_to(&self.cx, call.command) => {
+                snapshot_reads::start(self, call, target);
+            }
+            (.., Spread::ByKey(merge)) if merge != Merge::Ok => {
+                let (parts, join) = split_and_join(call, merge, |key| self.cx.shard_of(key));
+                send_parts(self, call, parts, join, target);
+            }
+            (.., Spread::EachStream) => each_stream(self, call, target),
+            // It was planned before this node knew of the split. As a transaction, it could be
+            // overtaken by the commands that its connection has sent since.
+            _ => self.cx.complete_error(target, SPLIT_APART),
+        }
+    }
+}

@@ -1,0 +1,253 @@
+//! Takes a worker's shards through their splits (docs/design.md, "Splits").
+//!
+//! The leader logs the split when no transaction is in progress. Every replica delays the committed
+//! entry until its keys are sorted and the child has a place. It then applies the entry and
+//! [adopts](super::shard_map) the new map in one step, between two turns.
+
+use ringfort_cluster::controller::SplitProgress;
+use ringfort_cluster::entry::SplitEntry;
+use ringfort_cluster::{HardState, Index, Stamp};
+use ringfort_durability::wal::{record_bytes, Purpose};
+
+use super::Worker;
+use crate::os::process::stop_the_process;
+use crate::os::scaled;
+use crate::raft::{children, leadership};
+use crate::recovery::ChildFate;
+use crate::shard::split::includes;
+use crate::shard::standing::Splitting;
+use crate::snapshot::digests::propose_stamped;
+use crate::txn::steps;
+
+/// Keys that are sorted in one slice.
+const SLICE_KEYS: usize = 4096;
+/// How long commands wait for the transactions in progress at the first attempt. It doubles with
+/// every attempt that fails.
+const DRAIN_US_MIN: u64 = 40_000;
+const DRAIN_US_MAX: u64 = 1_280_000;
+
+#[derive(Default)]
+pub(super) struct Splits {
+    /// [`TopologyCell::map_changes`](crate::membership::topology::TopologyCell::map_changes), as
+    /// last seen.
+    pub map_changes: u32,
+    /// As of the last tick.
+    progress: Option<SplitProgress>,
+    /// Of the last attempt, if it has failed.
+    drain_us: u64,
+}
+
+impl Worker {
+    /// Prepares for the split that is under way. To be called on every tick.
+    pub(super) fn prepare_split(&mut self) {
+        let Some((place, split)) = children::pending_split(&self.cx) else {
+            return;
+        };
+        let shard = &mut self.cx.shards[place];
+        if shard.delayed_split().is_none() && !shard.membership.is_unknown() {
+            shard.begin_sorting(split.slots);
+            self.cx.note_splitting(place);
+        }
+        let progress = children::split_progress(&self.cx);
+        if std::mem::replace(&mut self.splits.progress, progress) != progress {
+            self.cx.shared.topology.wake();
+        }
+        if matches!(progress, Some(SplitProgress::Ready(_))) {
+            // The split waits for an fsync, which is short if there is little left to write.
+            self.snapshots.sync_log_soon(&self.cx);
+        }
+    }
+
+    /// A slice of sorting keys. Returns whether another should follow soon.
+    pub(super) fn sort_step(&mut self) -> bool {
+        let cx = &mut self.cx;
+        let mut places = cx.splitting.iter().copied();
+        let Some(place) = places.find(|&place| cx.shards[place].has_unsorted_keys()) else {
+            return false;
+        };
+        if cx.shards[place].databases.sort_step(scaled(SLICE_KEYS)) {
+            cx.shared.topology.wake();
+            cx.flush_wanted = true;
+        }
+        true
+    }
+
+    /// The leader at `place` is to log `entry`. Commands wait while it waits for transactions.
+    pub(super) fn close_for_split(&mut self, place: usize, entry: SplitEntry) {
+        self.splits.drain_us = (2 * self.splits.drain_us).clamp(DRAIN_US_MIN, DRAIN_US_MAX);
+        let until = self.cx.refresh_monotonic().plus_us(self.splits.drain_us);
+        let shard = &mut self.cx.shards[place];
+        shard.standing.splitting = Some(Box::new(Splitting {
+            entry,
+            term: shard.replica.term(),
+            based_on: shard.replica.epoch(),
+            until,
+            is_proposed: false,
+        }));
+        if shard.is_locked() {
+            shard.locks_mut().set_closed(true);
+            steps::track_locks(self, place);
+        }
+        self.cx.note_splitting(place);
+        self.cx.flush_wanted = true;
+    }
+
+    /// Takes the next steps of all splits. No turn may be ending.
+    #[cold]
+    pub(super) fn advance_splits(&mut self) {
+        for place in self.cx.splitting.clone() {
+            self.narrow_if_reset(place);
+            self.propose_split(place);
+            while self.apply_split(place) {}
+        }
+        let cx = &mut self.cx;
+        cx.splitting.retain(|&place| {
+            let shard = &cx.shards[place];
+            shard.standing.splitting.is_some()
+                || shard.delayed_split().is_some()
+                || shard.has_unsorted_keys()
+                || shard.standing.is_misaligned && shard.replica.is_leader()
+        });
+    }
+
+    /// A shard that was restarted empty does not know of its splits, so its leader has to log them.
+    fn narrow_if_reset(&mut self, place: usize) {
+        let (shard, map) = (&self.cx.shards[place], &self.cx.reader.map);
+        let is_current = shard.replica.is_leader() && shard.replica.has_applied_own_term();
+        let is_busy = shard.standing.splitting.is_some() || shard.delayed_split().is_some();
+        if !shard.standing.is_misaligned || !is_current || is_busy {
+            return;
+        }
+        // The controller orders the split that is under way again.
+        let completed = self.cx.shared.topology.current().shards.len() as u16;
+        let slots = map.as_of(completed).bounds(shard.id);
+        if let Some(slots) = slots.filter(|slots| !includes(*slots, shard.slots())) {
+            self.close_for_split(place, SplitEntry { slots, child: None });
+        }
+    }
+
+    fn propose_split(&mut self, place: usize) {
+        let is_waiting = |worker: &Self| {
+            let splitting = worker.cx.shards[place].standing.splitting.as_deref();
+            splitting.filter(|it| !it.is_proposed).cloned()
+        };
+        let is_alone = self.cx.shards[place].standing.decides_alone;
+        if is_alone && is_waiting(self).is_some() {
+            // Its turn may have a part of a command, which must stay in one record with the others.
+            self.flush();
+        }
+        let Some(splitting) = is_waiting(self) else {
+            return;
+        };
+        let now = self.cx.refresh_monotonic();
+        let shard = &mut self.cx.shards[place];
+        let is_void = shard.replica.epoch() != splitting.based_on || shard.replica.is_changing();
+        let has_transactions =
+            shard.databases.has_prepared() || shard.locks.as_ref().is_some_and(|it| it.has_bound());
+        let has_transactions = has_transactions && !planted!(SplitIgnoresTransactions);
+        // A transaction that was prepared before a reset cannot end while the shard is misaligned.
+        let may_propose = !is_void && (!has_transactions || splitting.entry.child.is_none());
+        let semantics = shard.semantics();
+        let entry = |clock_ms| (splitting.entry).encode(Stamp { clock_ms, seed: 0 }, semantics);
+        let is_proposed = may_propose && propose_stamped(&mut self.cx, place, entry).is_ok();
+
+        let shard = &mut self.cx.shards[place];
+        if !is_proposed {
+            let is_over = is_void || now >= splitting.until;
+            shard.standing.splitting.take_if(|_| is_over);
+            shard
+                .locks
+                .iter_mut()
+                .for_each(|it| it.set_closed(!is_over));
+            self.cx.flush_wanted |= is_over;
+            return;
+        }
+        shard.standing.splitting = Some(Box::new(Splitting {
+            is_proposed: true,
+            ..splitting
+        }));
+        self.splits.drain_us = 0;
+        self.raft.refresh_membership(&mut self.cx, place);
+        leadership::refresh(self, place);
+        if is_alone {
+            self.flush();
+        }
+    }
+
+    /// Applies the delayed split of the shard at `place`, if it is ready. Returns whether it did.
+    fn apply_split(&mut self, place: usize) -> bool {
+        let shard = &mut self.cx.shards[place];
+        let Some((index, split)) = shard.delayed_split() else {
+            return false;
+        };
+        if shard.applied().0.next() != index {
+            return false;
+        }
+        shard.begin_sorting(split.slots);
+        let is_sorted =
+            shard.is_sorted_for(split.slots) || shard.databases.sort_step(scaled(SLICE_KEYS));
+        if !is_sorted || children::fate(&self.cx, place, &split) == ChildFate::Unknown {
+            return false;
+        }
+        // Blocked commands leave the shard while it is closed. Their keys may be about to move.
+        self.await_log();
+        self.end_turn(false);
+        self.await_log();
+        let is_unchanged = self.cx.shards[place].delayed_split() == Some((index, split));
+        if !is_unchanged || !self.make_durable(place, index) {
+            return false;
+        }
+
+        let fate = children::fate(&self.cx, place, &split);
+        self.snapshots.interrupt(&mut self.cx, place);
+        self.cx.turn.outputs.committed = self.cx.shards[place].release_split();
+        let was_held = std::mem::replace(&mut self.cx.turn.is_held, true);
+        self.apply_all(place);
+        self.cx.turn.outputs.committed.clear();
+        let child = self.cx.shards[place].take_child();
+        if let Some(child) = child.filter(|_| fate == ChildFate::Kept) {
+            let child = children::begin(self, place, child);
+            self.evictor.set_access_rules(&mut self.cx.shards[child]);
+            self.evictor.note_changed(child);
+        }
+        self.cx.turn.is_held = was_held;
+
+        let (group, (first, last)) = (self.cx.shards[place].id.name(), split.slots);
+        let child = split.child.map(|it| it.id.0);
+        tracing::info!(%group, first, last, child, "split applied");
+        if let Some(child) = child {
+            self.cx.shared.topology.note_map_version(child + 1);
+        }
+        self.take_up_map();
+        self.raft.refresh_membership(&mut self.cx, place);
+        leadership::refresh(self, place);
+        self.cx.mark_ready(place);
+        self.cx.shared.topology.wake();
+        self.forwarding.needs_retry = true;
+        self.end_turn(false);
+        true
+    }
+
+    /// Syncs a record which says that the split at `index` is committed, in every durability mode.
+    /// A restart must find it before the child's entries. And once another node has seen the split,
+    /// a power failure must not undo it. Returns false if the log is full.
+    fn make_durable(&mut self, place: usize, commit: Index) -> bool {
+        let (shard, wal) = (&self.cx.shards[place], self.cx.log.wal.as_mut());
+        let Some(wal) = wal.filter(|_| !planted!(SplitNotRecorded)) else {
+            return true;
+        };
+        if wal.reserve(record_bytes(1, 0, 0), Purpose::Frees).is_err() {
+            return false;
+        }
+        let state = HardState {
+            commit,
+            ..shard.replica.hard_state()
+        };
+        wal.begin();
+        wal.push_hard_state(shard.file_id, state);
+        let synced = wal.write().and_then(|_| wal.sync());
+        synced.unwrap_or_else(|error| stop_the_process(&error));
+        self.cx.io.stats.log_syncs.add(1);
+        true
+    }
+}
