@@ -125,6 +125,8 @@ fn form(asked: &Asked, world: &mut PlacementWorld) -> (f64, u128) {
         copies_from_node_max: 1024,
         transfers_max: 4096,
         steps_max: 4096,
+        // Leaders are evened out once, at the end.
+        leader_slack_percent: 1 << 32,
         ..world.limits
     };
     let mut most = (0.0, 0);
@@ -141,6 +143,7 @@ fn form(asked: &Asked, world: &mut PlacementWorld) -> (f64, u128) {
             world.settle(ROUNDS_MAX);
         }
     }
+    world.limits.leader_slack_percent = PlacementLimits::default().leader_slack_percent;
     world.settle(ROUNDS_MAX);
     most
 }
