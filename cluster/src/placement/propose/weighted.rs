@@ -135,6 +135,9 @@ impl Board<'_> {
         // The least level of a giver before and after, and the taker's most before and after.
         let passes = [
             (1.0 + COMFORT, 1.0 - COMFORT, LOW_GOAL, HIGH_GOAL),
+            // A node of large shards would soon pass `HIGH`, and then need a costlier exchange.
+            (HIGH - 0.02, LOW, LOW_GOAL, HIGH_GOAL),
+            (HIGH - 0.01, LOW - 0.1, LOW_GOAL, HIGH_GOAL),
             (0.0, LOW_GOAL, LOW_GOAL, HIGH_GOAL),
             (0.0, LOW + 0.02, LOW_GOAL, HIGH_GOAL),
             (0.0, 0.0, LOW, f64::INFINITY),
