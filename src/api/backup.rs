@@ -11,8 +11,12 @@ pub struct BackupStart {
     /// ID of the responding node.
     pub node: String,
     pub version: String,
-    /// Number of shards in the cluster. This is also the group number of the meta group.
+    /// Number of shards with which the cluster was founded. This is also the group number of the
+    /// meta group. The shard with this id, which a split creates, has the group number 16384.
     pub shards: u32,
+    /// Number of completed splits, each of which has added a shard.
+    #[serde(default)]
+    pub splits: u32,
     pub databases: u32,
     /// The node's clock, in Unix milliseconds.
     pub clock_ms: u64,

@@ -3,6 +3,8 @@
 //! The entries of a group are numbered, so a gap between two of them is evident. Entries that are missing at the end are not: the group may have been
 //! idle. A group is therefore complete up to a time only if its entries continue without a gap to a checkpoint of that time or later, or to an entry that
 //! was written clearly later.
+//!
+//! A shard that splits off after its parent's snapshot is followed from the record of that split on.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,6 +12,7 @@ use ringfort_cluster::heal::is_first_after_restart;
 use ringfort_cluster::{LogEntry, ShardId, Term};
 use ringfort_node::changefeed::feed::FedEntry;
 use ringfort_node::changefeed::image::{summarize, EntrySummary};
+use ringfort_node::changefeed::split_record::SplitRecord;
 
 use super::format::{moment_text, GroupBackup, Manifest};
 use super::log_files::{LogFile, LOG};
@@ -40,6 +43,15 @@ impl LogCursor {
         Self {
             index: snapshot.from,
             term: snapshot.meta().map_or(Term(0), |meta| meta.term),
+            has_ended: false,
+        }
+    }
+
+    /// For the child of a split.
+    pub fn after(split: &SplitRecord) -> Self {
+        Self {
+            index: split.index.0,
+            term: split.term,
             has_ended: false,
         }
     }
@@ -83,6 +95,8 @@ pub(super) struct Proof {
     pub complete_ms: Option<u64>,
     /// The intact files that were read, in order.
     pub files: Vec<LogFile>,
+    /// The splits whose children have no snapshot, by child.
+    pub splits: BTreeMap<ShardId, SplitRecord>,
 }
 
 struct GroupLog {
@@ -98,6 +112,7 @@ struct LogCheck<'a> {
     store: &'a dyn BackupStore,
     claim: &'a LogClaim<'a>,
     groups: BTreeMap<ShardId, GroupLog>,
+    splits: BTreeMap<ShardId, SplitRecord>,
     pending: Vec<Checkpoint>,
     /// With the time at which each file was begun.
     damaged: Vec<(u64, BackupError)>,
@@ -105,7 +120,8 @@ struct LogCheck<'a> {
     mentioned: BTreeSet<String>,
 }
 
-/// Checks a claim against `all` files of the log. `visit` gets each group's entries after its snapshot, in order and up to the first gap.
+/// Checks a claim against `all` files of the log. `visit` gets each group's entries after its snapshot, in order and up to the first gap. For a
+/// shard without a snapshot they begin with the record of its split.
 ///
 /// # Errors
 /// When the store cannot be read. Damage is a verdict.
@@ -140,6 +156,7 @@ pub(super) fn prove(
         verdict: check.verdict(&absent),
         complete_ms: check.complete_ms(),
         files,
+        splits: check.splits,
     })
 }
 
@@ -165,6 +182,7 @@ impl<'a> LogCheck<'a> {
             store,
             claim,
             groups: groups.collect(),
+            splits: BTreeMap::new(),
             pending: claim.end.iter().cloned().collect(),
             damaged: Vec::new(),
             mentioned: last_files.chain(&claim.base.last_file).cloned().collect(),
@@ -182,6 +200,9 @@ impl<'a> LogCheck<'a> {
         let content = file.open(self.store, cluster)?;
         for fed in &content.entries {
             let Some(log) = self.groups.get_mut(&fed.group) else {
+                if SplitRecord::of(fed).is_some_and(|split| self.follow_child(split)) {
+                    visit(file, fed, &EntrySummary::default());
+                }
                 continue;
             };
             if !log.cursor.advance(&fed.entry) {
@@ -210,12 +231,38 @@ impl<'a> LogCheck<'a> {
         Ok(())
     }
 
+    /// False unless replaying the parent's log leads to the split.
+    fn follow_child(&mut self, split: SplitRecord) -> bool {
+        let (base, index) = (self.claim.base, split.index.0);
+        let is_in_snapshot = (base.snapshot_of(split.parent)).is_some_and(|it| it.from >= index);
+        let parent = self.groups.get(&split.parent);
+        let Some(parent) = parent.filter(|it| !is_in_snapshot && it.cursor.index >= index) else {
+            return false;
+        };
+        let listed = base.replayed.iter().find(|it| it.group == split.child.0);
+        let log = GroupLog {
+            cursor: LogCursor::after(&split),
+            required: listed.map_or(0, |it| it.logged),
+            complete_ms: parent.complete_ms,
+            after_gap: None,
+        };
+        self.groups.insert(split.child, log);
+        self.splits.insert(split.child, split);
+        true
+    }
+
     fn pass_checkpoints(&mut self) {
         self.pending.retain(|checkpoint| {
-            let mut is_pending = false;
+            // It is kept for the shards whose splits are still to come.
+            let mut listed = checkpoint.reached.keys();
+            let mut is_pending = listed.any(|group| !self.groups.contains_key(&ShardId(*group)));
             for (group, log) in &mut self.groups {
-                let index = checkpoint.reached.get(&group.0);
-                if index.is_some_and(|index| *index <= log.cursor.index) {
+                let is_passed = match checkpoint.reached.get(&group.0) {
+                    Some(index) => *index <= log.cursor.index,
+                    // It has split off since.
+                    None => self.splits.contains_key(group),
+                };
+                if is_passed {
                     log.complete_ms = log.complete_ms.max(checkpoint.at_ms);
                 }
                 is_pending |= log.complete_ms < checkpoint.at_ms;

@@ -10,12 +10,14 @@
 //!   completed the previous one. A shard that has prepared but not finished takes the outcome from
 //!   the deciding shard, or from the votes of all participants. The recovery of an orphan repeats
 //!   steps seconds later, so only a shard's first entry with a step counts.
+//! - A shard that has split off is included if and only if its parent's split is.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfort_cluster::ShardId;
 use ringfort_node::changefeed::feed::FedEntry;
 use ringfort_node::changefeed::image::{EntrySummary, TransactionStep};
+use ringfort_node::changefeed::split_record::SplitRecord;
 use ringfort_store::TransactionId;
 
 /// The last entry of each shard that is in.
@@ -66,8 +68,8 @@ impl CutFinder {
         }
     }
 
-    /// The cut, after all was shown.
-    pub fn find(self) -> MomentCut {
+    /// The cut, after all was shown. `splits`: those whose children have no snapshot, by child.
+    pub fn find(self, splits: &BTreeMap<ShardId, SplitRecord>) -> MomentCut {
         let Self {
             mut cut,
             turns,
@@ -101,6 +103,12 @@ impl CutFinder {
                 };
                 let before = steps.iter().filter(|(step, _)| *step < last);
                 before.for_each(|(_, place)| take(&mut cut, *place));
+            }
+            for split in splits.values() {
+                let both = [split.parent, split.child].map(|group| (group, split.index.0));
+                if both.iter().any(|place| is_in(&cut, place)) {
+                    both.into_iter().for_each(|place| take(&mut cut, place));
+                }
             }
             if !has_grown {
                 return cut;
@@ -150,7 +158,7 @@ mod tests {
             };
             finder.show(7, &fed(*turn, *place), &looked);
         }
-        let cut = finder.find().into_iter();
+        let cut = finder.find(&BTreeMap::new()).into_iter();
         cut.map(|(group, index)| (group.0, index)).collect()
     }
 
@@ -182,7 +190,7 @@ mod tests {
                 };
                 finder.show(7, &fed(1, place), &looked);
             }
-            finder.find()[&ShardId(1)]
+            finder.find(&BTreeMap::new())[&ShardId(1)]
         };
         assert_eq!(found([Some(70_000), Some(70_003)]), 9);
         assert_eq!(found([Some(70_000), Some(73_000)]), 8);
@@ -205,6 +213,32 @@ mod tests {
             assert_eq!(found(&[(0, 5), (1, 2)], &[], &entries), [(0, 5), (1, 3)]);
             entries.reverse();
         }
+    }
+
+    #[test]
+    fn a_child_and_the_split_of_its_parent_are_in_together() {
+        let split = SplitRecord {
+            parent: ShardId(0),
+            child: ShardId(2),
+            index: Index(5),
+            term: Term(1),
+        };
+        let found = |begins: [u64; 2]| {
+            let mut finder = CutFinder::new((0..).map(ShardId).zip(begins).collect(), [].into());
+            for (place, step) in [((2, 7), Prepare), ((1, 3), Commit)] {
+                let looked = EntrySummary {
+                    steps: vec![(TransactionId([1; 16]), step)],
+                    ..EntrySummary::default()
+                };
+                finder.show(7, &fed(1, place), &looked);
+            }
+            let cut = finder.find(&[(split.child, split)].into());
+            cut.into_values().collect::<Vec<_>>()
+        };
+        assert_eq!(found([4, 2]), [4, 2]);
+        assert_eq!(found([5, 2]), [5, 2, 5]);
+        // Shard 1 has committed what the child has prepared.
+        assert_eq!(found([4, 3]), [5, 3, 7]);
     }
 
     #[test]

@@ -1,13 +1,18 @@
 //! The interface through which a backup reads from nodes, and the threads that read their change
 //! feeds. Stores nothing.
 
+use std::collections::BTreeSet;
 use std::io::Read;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::mpsc::SyncSender;
+use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use ringfort_api::BackupStart;
+use ringfort_api::{BackupStart, FeedView};
+use ringfort_cluster::topology::META_GROUP;
+use ringfort_cluster::ShardId;
+use ringfort_node::changefeed::feed_rpc::numbered_group;
 use ringfort_node::changefeed::feed_wire::{BadFeed, FedHead, FedHeads, FeedSum};
 
 use super::format::GroupBackup;
@@ -48,6 +53,28 @@ pub trait Nodes: Sync {
     ) -> Result<Box<dyn Read + Send>, BackupError>;
 }
 
+/// The groups of a feed, each with its last index.
+pub fn positions<'a>(
+    start: &'a BackupStart,
+    feed: &'a FeedView,
+) -> impl Iterator<Item = (ShardId, u64)> + 'a {
+    (feed.reached.iter()).map(|it| (numbered_group(it.shard, start.shards), it.index))
+}
+
+/// The shards that any of these nodes knows of. A node applies a split before its topology has it.
+pub fn shards_in(starts: &[BackupStart]) -> BTreeSet<ShardId> {
+    let counts = starts.iter().map(|start| start.shards + start.splits);
+    let listed = (0..counts.max().unwrap_or(0) as u16).map(ShardId);
+    let held = feeds_of(starts).flat_map(|(start, feed)| positions(start, feed));
+    let held = held.map(|(group, _)| group).filter(|it| *it != META_GROUP);
+    listed.chain(held).collect()
+}
+
+/// The feeds of all these nodes.
+pub fn feeds_of(starts: &[BackupStart]) -> impl Iterator<Item = (&BackupStart, &FeedView)> {
+    (starts.iter()).flat_map(|start| start.feeds.iter().map(move |feed| (start, feed)))
+}
+
 /// The cluster's clock, continued by ours from one reading.
 #[derive(Clone, Copy)]
 pub(super) struct ClusterClock(u64, Instant);
@@ -72,6 +99,10 @@ pub(super) struct ReadFeed {
     pub worker: u16,
     pub run: u64,
     pub from: u64,
+    /// Identifies this reader: a feed may be read again from an earlier position.
+    pub reader: u64,
+    /// Set when another reader has taken over.
+    pub is_retired: Arc<AtomicBool>,
 }
 
 /// Entries that were looked through once, from the first to the last: a node has just written them, and to go back to such memory takes long.
@@ -118,8 +149,9 @@ impl SeenEntries {
 
 /// What the threads have to say.
 pub(super) enum Heard {
+    /// With the number of their reader.
     Entries(u64, Vec<SeenEntries>),
-    /// A feed has ended, and why.
+    /// The feed of a reader has ended, and why.
     Ended(u64, String),
     Snapshot(Result<(GroupBackup, u64), BackupError>),
     PruneFailed(BackupError),
@@ -132,13 +164,13 @@ pub(super) fn read_feed(
     heard: &SyncSender<Heard>,
     is_over: &AtomicBool,
 ) {
-    while !is_over.load(Relaxed) {
+    while !is_over.load(Relaxed) && !feed.is_retired.load(Relaxed) {
         let ended = match nodes.log(&feed.node, feed.worker, feed.run, feed.from) {
             Ok(LogRead::Entries(pieces)) if pieces.iter().all(Bytes::is_empty) => continue,
             Ok(LogRead::Entries(pieces)) => {
                 let seen: Vec<_> = pieces.into_iter().map(SeenEntries::of).collect();
                 feed.from += seen.iter().map(|it| it.heads.len() as u64).sum::<u64>();
-                if heard.send(Heard::Entries(feed.run, seen)).is_err() {
+                if heard.send(Heard::Entries(feed.reader, seen)).is_err() {
                     return;
                 }
                 continue;
@@ -149,7 +181,7 @@ pub(super) fn read_feed(
             Err(error) => error.to_string(),
         };
         let _ = heard.send(Heard::Ended(
-            feed.run,
+            feed.reader,
             format!("node {}: {ended}", feed.node),
         ));
         return;

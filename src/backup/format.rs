@@ -10,9 +10,12 @@
 //! leases/, pruning.json     see lease.rs and prune.rs
 //! ```
 //!
+//! A split is a record in the log (`changefeed/split_record.rs`). A manifest lists a shard that split
+//! off during the backup under `replayed`, unless it has a snapshot of it.
+//!
 //! Times are milliseconds since 1970, in 14 digits, so that names sort chronologically.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use base64::engine::general_purpose::STANDARD;
 use base64::Engine;
@@ -29,6 +32,8 @@ use super::{BackupError, BackupStore};
 
 /// Raised by a change that older versions would misread.
 const FORMAT: u32 = 1;
+/// That of a manifest of a cluster that has split.
+const FORMAT_WITH_SPLITS: u32 = 2;
 const HEAD: &str = "ringfort-backup.json";
 const NEWEST: &str = "newest-backup.json";
 const BACKUPS: &str = "backups";
@@ -38,6 +43,7 @@ const BACKUPS: &str = "backups";
 pub(super) struct StoreHead {
     format: u32,
     pub cluster: String,
+    /// With which the cluster was founded.
     pub shards: u32,
 }
 
@@ -55,6 +61,17 @@ pub struct Manifest {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) last_file: Option<String>,
     pub groups: Vec<GroupBackup>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) replayed: Vec<ReplayedShard>,
+}
+
+/// A shard without a snapshot: its keys are in that of the shard from which it split off.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct ReplayedShard {
+    pub group: u16,
+    /// As in [`GroupBackup`]. `None` if it split off after the moment of the backup.
+    pub until: Option<u64>,
+    pub logged: u64,
 }
 
 /// What a backup has of one group.
@@ -127,7 +144,28 @@ impl Manifest {
             databases,
             last_file: None,
             groups: Vec::new(),
+            replayed: Vec::new(),
         }
+    }
+
+    /// Older versions can read it unless the cluster has more than its `founding` shards.
+    pub(super) fn choose_format(&mut self, founding: u32) {
+        if self.groups.len() + self.replayed.len() > founding as usize + 1 {
+            self.format = FORMAT_WITH_SPLITS;
+        }
+    }
+
+    pub(super) fn snapshot_of(&self, group: ShardId) -> Option<&GroupBackup> {
+        let found = self.groups.binary_search_by_key(&group.0, |it| it.group);
+        found.ok().map(|at| &self.groups[at])
+    }
+
+    /// The last entry of each group at the moment of the backup.
+    pub(super) fn cut(&self) -> BTreeMap<ShardId, u64> {
+        let groups = self.groups.iter().map(|it| (ShardId(it.group), it.until));
+        let replayed = self.replayed.iter();
+        let replayed = replayed.filter_map(|it| Some((ShardId(it.group), it.until?)));
+        groups.chain(replayed).collect()
     }
 
     pub(super) fn name(moment_ms: u64) -> String {
@@ -187,11 +225,10 @@ impl Manifest {
         store: &dyn BackupStore,
         head: &StoreHead,
     ) -> Result<(), BackupError> {
-        let found: BTreeSet<u32> = self.groups.iter().map(|it| it.group.into()).collect();
-        if found
-            .into_iter()
-            .eq((0..head.shards).chain([META_GROUP.0.into()]))
-        {
+        let mut shards = (0..head.shards).map(|shard| ShardId(shard as u16));
+        let is_listed = |group| self.snapshot_of(group).is_some();
+        let is_sorted = self.groups.is_sorted_by(|a, b| a.group < b.group);
+        if is_sorted && shards.all(is_listed) && is_listed(META_GROUP) {
             return Ok(());
         }
         let what = format!("does not list the {} shards that {HEAD} names", head.shards);
@@ -208,9 +245,10 @@ impl Manifest {
 
     pub(super) fn checkpoint(&self) -> Checkpoint {
         let reached = self.groups.iter().map(|it| (it.group, it.logged()));
+        let replayed = self.replayed.iter().map(|it| (it.group, it.logged));
         Checkpoint {
             at_ms: self.moment_ms,
-            reached: reached.collect(),
+            reached: reached.chain(replayed).collect(),
             last_file: self.last_file.clone(),
         }
     }
@@ -315,9 +353,9 @@ fn read<T: Versioned + for<'a> Deserialize<'a>>(
     let damaged = |what: String| BackupError::damaged(store, name, what);
     let value: T = serde_json::from_slice(&text).map_err(|error| damaged(error.to_string()))?;
     match value.format() {
-        0..=FORMAT => Ok(Some(value)),
+        0..=FORMAT_WITH_SPLITS => Ok(Some(value)),
         newer => Err(BackupError::Missing(format!(
-            "{}: has backup format {newer}, but this version supports only {FORMAT}; use a newer ringfort",
+            "{}: has backup format {newer}, but this version supports only up to {FORMAT_WITH_SPLITS}; use a newer ringfort",
             store.place(name)
         ))),
     }

@@ -4,6 +4,9 @@
 //! The change feeds start before the snapshots, so there is no gap between them. At the end, every
 //! node is queried twice for its position. The log up to the second answer contains everything that
 //! the state at the first answer can depend on (`cut.rs`).
+//!
+//! A shard that splits off meanwhile needs a snapshot only if its parent's was taken after the split.
+//! Otherwise a restore gets it by replaying the parent's log.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
@@ -14,18 +17,18 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use ringfort_api::BackupStart;
-use ringfort_cluster::heal::is_first_after_restart;
 use ringfort_cluster::topology::META_GROUP;
 use ringfort_cluster::ShardId;
 use ringfort_node::changefeed::feed_wire::FeedSum;
 
-use super::feeds::{read_feed, ClusterClock, Heard, Nodes, ReadFeed, SeenEntries};
-use super::format::{claim, GroupBackup, Manifest};
+use super::feeds::{read_feed, shards_in, ClusterClock, Heard, Nodes, ReadFeed, SeenEntries};
+use super::format::{claim, GroupBackup, Manifest, ReplayedShard};
 use super::lease::{Activity, StoreLease};
 use super::log_writer::LogWriter;
 use super::prune::{self, PruneOrder};
 use super::resume::resumable;
 use super::snapshots::{fetch, FetchLimit, SnapshotToFetch};
+use super::sources::Sources;
 use super::spans::{Checkpoint, SpanRecord};
 use super::transfer::lock;
 use super::{private, BackupError, BackupStore, LogSpan};
@@ -80,15 +83,6 @@ pub enum BackupNews {
     Warning(String),
 }
 
-/// From where the entries of a group come.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct Source {
-    node: String,
-    /// That of the feed.
-    run: u64,
-    alone: bool,
-}
-
 /// Makes a backup. With [`Follow`] it goes on from where another one has stopped a moment ago, if nothing is missing in between, and ends when `stop` is set
 /// or the log has a gap: then it is to be called again.
 ///
@@ -108,7 +102,7 @@ pub fn back_up(
     let (sender, heard) = sync_channel(WAITING_MAX);
     let is_over = AtomicBool::new(false);
     let queue = Mutex::new(VecDeque::new());
-    let limit = &FetchLimit::new(store.parallelism(), first.shards);
+    let limit = &FetchLimit::new(store.parallelism(), first.shards + first.splits);
     let place = options.scratch.clone().unwrap_or_else(std::env::temp_dir);
     let scratch =
         private::temporary_directory(&place).map_err(|error| BackupError::BackupStore {
@@ -152,12 +146,10 @@ pub fn back_up(
             nodes,
             store,
             follow: options.follow,
-            shards: first.shards,
+            founding: first.shards,
             databases: first.databases,
             version: first.version.clone(),
-            sources: BTreeMap::new(),
-            last: BTreeMap::new(),
-            runs: BTreeSet::new(),
+            sources: Sources::default(),
             log: LogWriter::new(store, &first.cluster),
             clock: ClusterClock::showing(first.clock_ms),
             prune_orders,
@@ -205,14 +197,11 @@ struct Gathering<'a> {
     nodes: &'a dyn Nodes,
     store: &'a dyn BackupStore,
     follow: Option<Follow>,
-    shards: u32,
+    /// How many shards the cluster was founded with.
+    founding: u32,
     databases: u32,
     version: String,
-    sources: BTreeMap<ShardId, Source>,
-    /// The last entry of each group that is in the log, or was there before it began.
-    last: BTreeMap<ShardId, u64>,
-    /// Of the feeds that are being read.
-    runs: BTreeSet<u64>,
+    sources: Sources,
     log: LogWriter<'a>,
     clock: ClusterClock,
     prune_orders: Sender<PruneOrder>,
@@ -237,20 +226,24 @@ impl Gathering<'_> {
         tell: &mut dyn FnMut(&BackupNews),
     ) -> Result<(), BackupError> {
         self.go_on(starts)?;
-        let groups = (0..self.shards).map(|shard| ShardId(shard as u16));
-        let groups: Vec<ShardId> = groups.chain([META_GROUP]).collect();
-        self.choose(starts, &groups, read)?;
+        let groups = match self.resumed {
+            // Shards that have split off since then are announced by the feeds.
+            Some(_) => self.sources.last.keys().copied().collect(),
+            None => shards_in(starts).into_iter().chain([META_GROUP]).collect(),
+        };
+        self.sources.observe(starts);
+        self.sources.choose(starts, groups, read)?;
         if self.resumed.is_none() {
             self.begin_backup(tell)?;
         }
         loop {
             match heard.recv_timeout(LOOK_EVERY) {
-                Ok(Heard::Entries(run, pieces)) => {
+                Ok(Heard::Entries(reader, pieces)) => {
                     for seen in &pieces {
-                        self.take_entries(run, seen)?;
+                        self.take_entries(reader, seen)?;
                     }
                 }
-                Ok(Heard::Ended(run, reason)) => self.replace(run, &reason, read)?,
+                Ok(Heard::Ended(reader, reason)) => self.replace(reader, &reason, read)?,
                 Ok(Heard::Snapshot(fetched)) => {
                     let (group, written) = fetched?;
                     if let Some(running) = &mut self.running {
@@ -258,6 +251,7 @@ impl Gathering<'_> {
                         running.groups.push(group);
                         running.written_bytes += written;
                     }
+                    self.fetch_children();
                 }
                 Ok(Heard::PruneFailed(error)) => tell(&BackupNews::Warning(format!(
                     "pruning failed and will be retried after the next full backup: {error}"
@@ -277,10 +271,10 @@ impl Gathering<'_> {
                 (self.running.as_ref()).is_some_and(|running| running.missing.is_empty());
             let is_due = has_snapshots || self.span.is_some();
             if self.round.is_none() && is_due && Instant::now() >= self.next_round {
-                self.ask(None, has_snapshots)?;
+                self.ask(None, has_snapshots, read)?;
             }
             let reached = self.span.map(|span| span.until_ms);
-            if let Some(report) = self.look_at_round()? {
+            if let Some(report) = self.look_at_round(read)? {
                 tell(&BackupNews::Done(report));
                 if self.follow.is_none() {
                     return Ok(());
@@ -309,15 +303,14 @@ impl Gathering<'_> {
             return Ok(());
         };
         let now_ms = self.clock.now_ms();
-        let Some((record, backup_ms)) = resumable(self.store, starts, (self.shards, now_ms))?
-        else {
+        let Some((record, backup_ms)) = resumable(self.store, starts, now_ms)? else {
             return Ok(());
         };
         let age = Duration::from_millis(now_ms.saturating_sub(backup_ms));
         self.next_backup = Some(Instant::now() + follow.every.saturating_sub(age));
         self.span = Some(record.span);
         let reached = record.reached.iter();
-        self.last = reached.map(|(id, index)| (ShardId(*id), *index)).collect();
+        self.sources.last = reached.map(|(id, index)| (ShardId(*id), *index)).collect();
         self.log.continue_after(record.last_file.as_deref());
         self.resumed = Some((record, Instant::now() + GOES_ON_WITHIN));
         // The other writer may have been interrupted at it.
@@ -343,85 +336,6 @@ impl Gathering<'_> {
         let _ = self.prune_orders.send(order);
     }
 
-    fn group_of(&self, shard: u32) -> ShardId {
-        match shard {
-            last if last == self.shards => META_GROUP,
-            shard => ShardId(shard as u16),
-        }
-    }
-
-    fn shard_of(&self, group: ShardId) -> u32 {
-        match group {
-            META_GROUP => self.shards,
-            ShardId(shard) => shard.into(),
-        }
-    }
-
-    /// Finds feeds for these groups, as few as will do, and has them read.
-    fn choose(
-        &mut self,
-        starts: &[BackupStart],
-        groups: &[ShardId],
-        read: &dyn Fn(ReadFeed),
-    ) -> Result<(), BackupError> {
-        let mut missing: BTreeSet<ShardId> = groups.iter().copied().collect();
-        let mut copies: BTreeMap<ShardId, usize> = BTreeMap::new();
-        let feeds = starts
-            .iter()
-            .flat_map(|start| start.feeds.iter().map(move |feed| (start, feed)));
-        let feeds: Vec<_> = feeds.collect();
-        for (_, feed) in &feeds {
-            for reached in &feed.reached {
-                *copies.entry(self.group_of(reached.shard)).or_default() += 1;
-            }
-        }
-        while !missing.is_empty() {
-            let has = |feed: &ringfort_api::FeedView| {
-                let reached = feed.reached.iter();
-                reached
-                    .filter(|reached| missing.contains(&self.group_of(reached.shard)))
-                    .count()
-            };
-            let most = feeds
-                .iter()
-                .max_by_key(|(_, feed)| has(feed))
-                .filter(|(_, feed)| has(feed) > 0);
-            let Some((start, feed)) = most else {
-                let shard = missing.first().map_or(0, |group| self.shard_of(*group));
-                return Err(BackupError::Nodes(format!(
-                    "no reachable node has a replica of shard {shard}; list the HTTP addresses of all nodes with --http"
-                )));
-            };
-            // Where the log goes on from another feed, that one may still have what is missing.
-            let goes_on = feed
-                .reached
-                .iter()
-                .any(|reached| self.last.contains_key(&self.group_of(reached.shard)));
-            for reached in &feed.reached {
-                let group = self.group_of(reached.shard);
-                if missing.remove(&group) {
-                    let source = Source {
-                        node: start.node.clone(),
-                        run: feed.run,
-                        alone: copies.get(&group) == Some(&1),
-                    };
-                    self.sources.insert(group, source);
-                    self.last.entry(group).or_insert(reached.index);
-                }
-            }
-            if !self.runs.insert(feed.run) {
-                continue;
-            }
-            read(ReadFeed {
-                node: start.node.clone(),
-                worker: feed.worker,
-                run: feed.run,
-                from: if goes_on { feed.first } else { feed.next },
-            });
-        }
-        Ok(())
-    }
-
     /// Postpones it while pruning removes pieces.
     fn begin_backup(&mut self, tell: &mut dyn FnMut(&BackupNews)) -> Result<(), BackupError> {
         let lease = StoreLease::acquire(self.store, Activity::Backup, self.clock.now_ms())?;
@@ -438,14 +352,10 @@ impl Gathering<'_> {
         self.next_backup = None;
         // Older versions prune every file that was begun before the oldest backup.
         self.log.close_all()?;
-        let missing: BTreeSet<ShardId> = self.sources.keys().copied().collect();
-        let wanted = self.sources.iter().map(|(group, source)| SnapshotToFetch {
-            group: *group,
-            shard: self.shard_of(*group),
-            alone: source.alone,
-            node: source.node.clone(),
-            from: self.last.get(group).copied().unwrap_or_default(),
-        });
+        let missing = self.sources.groups();
+        let wanted = missing
+            .iter()
+            .map(|group| self.sources.snapshot_of(*group, self.founding));
         lock(self.queue).extend(wanted);
         self.running = Some(Running {
             lease,
@@ -458,60 +368,38 @@ impl Gathering<'_> {
         Ok(())
     }
 
+    /// Requests the snapshots of new shards whose parents' snapshots no longer have their keys.
+    fn fetch_children(&mut self) {
+        let Some(running) = &mut self.running else {
+            return;
+        };
+        let fetched = running.groups.iter();
+        let fetched: BTreeMap<_, _> = fetched.map(|it| (ShardId(it.group), it.from)).collect();
+        for (child, split) in &self.sources.splits {
+            let is_needed = fetched.get(&split.parent) >= Some(&split.index.0);
+            if is_needed && !fetched.contains_key(child) && running.missing.insert(*child) {
+                lock(self.queue).push_back(self.sources.snapshot_of(*child, self.founding));
+                if let Some(round) = &mut self.round {
+                    round.ends_backup = false;
+                }
+            }
+        }
+    }
+
     /// They go into the log as they came: whoever restores looks at their checksums.
-    fn take_entries(&mut self, run: u64, seen: &SeenEntries) -> Result<(), BackupError> {
-        let now_ms = self.clock.now_ms();
-        // The last entry of each group that comes from there.
-        let mut reached = vec![None; self.shards as usize + 1];
-        for (group, source) in &self.sources {
-            if source.run == run {
-                let last = self.last.get(group).copied();
-                reached[self.shard_of(*group) as usize] = Some(last.unwrap_or_default());
-            }
+    fn take_entries(&mut self, reader: u64, seen: &SeenEntries) -> Result<(), BackupError> {
+        let (new, now_ms) = (self.sources.take(reader, seen)?, self.clock.now_ms());
+        for place in new.places {
+            self.add_to_log(new.run, seen, place, now_ms);
         }
-        // Of those that are wanted and were not written yet.
-        let mut wanted = 0..0;
-        for head in &seen.heads {
-            let place = reached.get_mut(self.shard_of(head.group) as usize);
-            let Some(last) = place.and_then(Option::as_mut) else {
-                continue;
-            };
-            let index = head.index.0;
-            if *last > 0 && is_first_after_restart(head.index, head.term) {
-                let shard = head.group.name();
-                return Err(BackupError::Nodes(format!("{shard} has restarted empty")));
-            }
-            if index <= *last {
-                continue;
-            }
-            if index > *last + 1 {
-                return Err(BackupError::Nodes(format!(
-                    "the log of shard {} has a gap after entry {last}",
-                    head.group.0
-                )));
-            }
-            *last = index;
-            if wanted.end == head.place.start {
-                wanted.end = head.place.end;
-                continue;
-            }
-            let before = std::mem::replace(&mut wanted, head.place.clone());
-            self.add_to_log(run, seen, before, now_ms);
-        }
-        self.add_to_log(run, seen, wanted, now_ms);
-        for (shard, last) in reached.into_iter().enumerate() {
-            if let Some(last) = last {
-                self.last.insert(self.group_of(shard as u32), last);
-            }
+        if new.has_split {
+            self.fetch_children();
         }
         let unsound = |error| BackupError::Nodes(format!("a node sent invalid log data: {error}"));
         seen.error.map(unsound).map_or(Ok(()), Err)
     }
 
     fn add_to_log(&mut self, run: u64, seen: &SeenEntries, place: Range<usize>, now_ms: u64) {
-        if place.is_empty() {
-            return;
-        }
         if place.len() == seen.bytes.len() {
             return self.log.add(run, seen.bytes.clone(), &seen.sum, now_ms);
         }
@@ -523,20 +411,13 @@ impl Gathering<'_> {
     /// Another feed takes the place of one that has ended.
     fn replace(
         &mut self,
-        run: u64,
+        reader: u64,
         reason: &str,
         read: &dyn Fn(ReadFeed),
     ) -> Result<(), BackupError> {
-        let orphans: Vec<ShardId> = self
-            .sources
-            .iter()
-            .filter(|(_, source)| source.run == run)
-            .map(|(group, _)| *group)
-            .collect();
-        if orphans.is_empty() {
+        let Some((run, orphans)) = self.sources.of_reader(reader) else {
             return Ok(());
-        }
-        self.runs.remove(&run);
+        };
         // A group's entries must be in the order of the file names, whichever feed brings them.
         self.log.close_all()?;
         let mut starts = self.nodes.begin()?;
@@ -544,25 +425,24 @@ impl Gathering<'_> {
         for start in &mut starts {
             start.feeds.retain(|feed| feed.run != run);
         }
-        self.choose(&starts, &orphans, read)
-            .map_err(|_| BackupError::Nodes(reason.into()))
+        let chosen = self.sources.choose(&starts, orphans, read);
+        chosen.map_err(|_| BackupError::Nodes(reason.into()))
     }
 
-    /// Asks all nodes how far they are.
+    /// Asks all nodes how far they are, and follows the replicas that have moved.
     fn ask(
         &mut self,
         before: Option<(BTreeMap<ShardId, u64>, u64)>,
         ends_backup: bool,
+        read: &dyn Fn(ReadFeed),
     ) -> Result<(), BackupError> {
         let starts = self.nodes.begin()?;
-        let mut wanted: BTreeMap<ShardId, u64> = BTreeMap::new();
-        for reached in starts
-            .iter()
-            .flat_map(|start| &start.feeds)
-            .flat_map(|feed| &feed.reached)
-        {
-            let most = wanted.entry(self.group_of(reached.shard)).or_default();
-            *most = reached.index.max(*most);
+        self.sources.observe(&starts);
+        let moved = self.sources.moved(&starts);
+        if !moved.is_empty() {
+            self.log.close_all()?;
+            // Their new nodes may answer next time. Until then the round waits for their entries.
+            let _ = self.sources.choose(&starts, moved, read);
         }
         let clock_ms = starts
             .iter()
@@ -571,7 +451,7 @@ impl Gathering<'_> {
             .unwrap_or_default();
         self.clock = ClusterClock::showing(clock_ms);
         self.round = Some(Round {
-            wanted,
+            wanted: self.sources.applied.clone(),
             clock_ms,
             before,
             asked_at: Instant::now(),
@@ -581,12 +461,18 @@ impl Gathering<'_> {
     }
 
     /// Whether the log has all that the nodes had when they were asked. Behind the second question a backup is done.
-    fn look_at_round(&mut self) -> Result<Option<BackupReport>, BackupError> {
+    fn look_at_round(
+        &mut self,
+        read: &dyn Fn(ReadFeed),
+    ) -> Result<Option<BackupReport>, BackupError> {
         let Some(round) = &self.round else {
             return Ok(None);
         };
         let lacks = |(group, wanted): &(&ShardId, &u64)| {
-            self.last.get(group).is_none_or(|last| last < wanted)
+            self.sources
+                .last
+                .get(group)
+                .is_none_or(|last| last < wanted)
         };
         if let Some((group, _)) = round.wanted.iter().find(lacks) {
             let is_late = (self.resumed.as_ref()).is_some_and(|(_, until)| *until < Instant::now());
@@ -602,14 +488,19 @@ impl Gathering<'_> {
             return Ok(None);
         };
         let Some((until, moment_ms)) = round.before else {
-            self.ask(Some((round.wanted, round.clock_ms)), round.ends_backup)?;
+            self.ask(
+                Some((round.wanted, round.clock_ms)),
+                round.ends_backup,
+                read,
+            )?;
             return Ok(None);
         };
         self.next_round = Instant::now() + ROUND_EVERY;
         self.resumed = None;
+        let last = self.sources.last.iter();
         let checkpoint = Checkpoint {
             at_ms: moment_ms,
-            reached: self.last.iter().map(|(id, last)| (id.0, *last)).collect(),
+            reached: last.map(|(id, last)| (id.0, *last)).collect(),
             last_file: self.log.newest_file(),
         };
         self.log.flush(Some(checkpoint.clone()), self.span)?;
@@ -645,8 +536,17 @@ impl Gathering<'_> {
                 .copied()
                 .unwrap_or_default();
             group.until = reached.max(group.from);
-            group.logged = self.last.get(&ShardId(group.group)).copied();
+            group.logged = self.sources.last.get(&ShardId(group.group)).copied();
         }
+        let others = self.sources.last.iter();
+        let others = others.filter(|(group, _)| manifest.snapshot_of(**group).is_none());
+        let replayed = others.map(|(group, logged)| ReplayedShard {
+            group: group.0,
+            until: until.get(group).copied(),
+            logged: *logged,
+        });
+        manifest.replayed = replayed.collect();
+        manifest.choose_format(self.founding);
         manifest.last_file = self.log.newest_file();
         running.lease.renew(self.clock.now_ms())?;
         manifest.write(self.store)?;
@@ -667,5 +567,7 @@ impl Gathering<'_> {
     }
 }
 
+#[cfg(test)]
+mod split_tests;
 #[cfg(test)]
 mod tests;

@@ -1,4 +1,7 @@
 //! Reconstructs a cluster's data at a point in time from snapshots and the log.
+//!
+//! A shard that split off after the snapshots arises from the replay of its parent's log, and is in
+//! memory together with it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufWriter, Write};
@@ -8,10 +11,11 @@ use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread;
 
 use ringfort_cluster::topology::{Topology, META_GROUP};
-use ringfort_cluster::{slot_of, ShardId, ShardMap};
+use ringfort_cluster::{ShardId, ShardMap, SLOTS};
 use ringfort_node::changefeed::image::{summarize, ShardImage};
 use ringfort_node::changefeed::saved_config::SavedConfig;
 use ringfort_node::changefeed::snapshot_keys::SnapshotKeys;
+use ringfort_node::changefeed::split_record::SplitRecord;
 use ringfort_node::scripting::functions::codes_in;
 use ringfort_store::rdb::RdbWriter;
 use ringfort_store::{KeyMarks, ValueRef};
@@ -33,6 +37,10 @@ pub struct Moment<'v> {
     store: &'v dyn BackupStore,
     backup: Manifest,
     cut: MomentCut,
+    /// The splits whose children have no snapshot, by child.
+    splits: BTreeMap<ShardId, SplitRecord>,
+    /// The shards with which the cluster was founded. One that has split since knows its own slots.
+    founding: ShardMap,
     /// Milliseconds since 1970.
     pub at_ms: u64,
     /// The newest time that the store claims to have.
@@ -48,7 +56,7 @@ pub struct Moment<'v> {
     files: Vec<LogFile>,
     /// That of the moment, once it has been read.
     topology: OnceLock<Topology>,
-    /// The one key that is wanted, and its shard.
+    /// The one key that is wanted, and the shard whose snapshot covers its slot.
     only: Option<(ShardId, Vec<u8>)>,
     /// Transactions that were under way are left as they were.
     is_unsettled: bool,
@@ -62,7 +70,7 @@ type ShardImages = BTreeMap<ShardId, ShardImage>;
 enum LoadedPart {
     Images(ShardImages),
     /// Of one to which nothing was written between its snapshot and the moment.
-    Keys(Box<SnapshotKeys>),
+    Keys(ShardId, Box<SnapshotKeys>),
 }
 
 /// The data at a point in time. `key`: only the shard of that one. The log of every shard is proven complete up to that point.
@@ -77,8 +85,7 @@ pub fn restore<'v>(
     let catalog = Catalog::read(store)?;
     let (backup, at_ms) = catalog.resolve(point)?;
     let cluster = catalog.head.cluster.clone();
-    let groups = backup.groups.iter();
-    let mut cut: MomentCut = groups.map(|it| (ShardId(it.group), it.until)).collect();
+    let mut cut = backup.cut();
     let (base, mut flushes) = (cut.clone(), FlushFinder::default());
     let mut last_file_ms = at_ms.saturating_add(NEAR_MS);
     let claim = catalog.claim(&backup, at_ms)?;
@@ -87,15 +94,18 @@ pub fn restore<'v>(
         &catalog.files,
         &claim,
         |file, fed, looked| {
-            let (last, index) = (cut.entry(fed.group).or_default(), fed.entry.index.0);
+            // The first entry of a shard that is not in the cut yet is the record of its split.
+            let index = fed.entry.index.0;
+            let last = cut.entry(fed.group).or_insert(index);
             let is_before =
                 at_ms > backup.moment_ms && looked.clock_ms.is_none_or(|it| it <= at_ms);
             *last += u64::from(is_before && index == *last + 1);
-            if index <= *last {
+            if index <= *last && SplitRecord::of(fed).is_none() {
                 last_file_ms = last_file_ms.max(file.begun_ms);
             }
             let flushed_ms = looked.clock_ms.filter(|_| looked.flushes);
-            if let Some(flushed_ms) = flushed_ms.filter(|_| index > base[&fed.group]) {
+            let is_after_base = base.get(&fed.group).is_none_or(|until| index > *until);
+            if let Some(flushed_ms) = flushed_ms.filter(|_| is_after_base) {
                 flushes.note(fed.group, (index, flushed_ms), index <= *last);
             }
         },
@@ -108,17 +118,22 @@ pub fn restore<'v>(
     let mut files = proof.files;
     files.retain(|file| file.begun_ms <= last_file_ms);
     let flushed_ms = flushes.exclude_partial(&mut cut);
-    let cut = complete_commands((store, &cluster), &files, (&backup, at_ms), cut)?;
-    let map = ShardMap::new(catalog.head.shards);
-    let map = map.map_err(|error| BackupError::damaged(store, "", error))?;
-    let meta = backup
-        .groups
-        .iter()
-        .find(|it| ShardId(it.group) == META_GROUP);
+    let splits = proof.splits;
+    // A parent precedes its children in this order.
+    for split in splits.values() {
+        if cut.get(&split.parent) < Some(&split.index.0) {
+            cut.remove(&split.child);
+        }
+    }
+    let cut = complete_commands((store, &cluster), &files, (&backup, at_ms), cut, &splits)?;
+    let meta = backup.snapshot_of(META_GROUP);
     let meta = meta.map(|meta| load(store, meta, backup.databases, 0, &mut Vec::new()));
-    Ok(Moment {
+    let founding = ShardMap::new(catalog.head.shards);
+    let mut moment = Moment {
         store,
         hash_seed: meta.transpose()?.and_then(|it| it.hash_seed()).unwrap_or(0),
+        splits,
+        founding: founding.map_err(|error| BackupError::damaged(store, "", error))?,
         backup,
         cut,
         at_ms,
@@ -128,10 +143,14 @@ pub fn restore<'v>(
         cluster,
         files,
         topology: OnceLock::new(),
-        only: key.map(|key| (map.shard_of(slot_of(key)), key.to_vec())),
+        only: None,
         is_unsettled: false,
         checked: Mutex::default(),
-    })
+    };
+    if let Some(key) = key {
+        moment.only = Some((moment.snapshot_with(key)?, key.to_vec()));
+    }
+    Ok(moment)
 }
 
 /// Extends a cut until no command over several shards is in it by half.
@@ -140,9 +159,14 @@ fn complete_commands(
     files: &[LogFile],
     (backup, at_ms): (&Manifest, u64),
     cut: MomentCut,
+    splits: &BTreeMap<ShardId, SplitRecord>,
 ) -> Result<MomentCut, BackupError> {
-    let alone = backup.groups.iter().filter(|group| group.alone);
-    let mut finder = CutFinder::new(cut, alone.map(|it| ShardId(it.group)).collect());
+    let groups = backup.groups.iter().map(|group| ShardId(group.group));
+    let alone = groups.chain(splits.keys().copied()).filter(|group| {
+        let snapshot = backup.snapshot_of(ancestor_with_snapshot(splits, *group));
+        snapshot.is_some_and(|it| it.alone)
+    });
+    let mut finder = CutFinder::new(cut, alone.collect());
     let is_near =
         |file: &&LogFile| at_ms == backup.moment_ms || file.begun_ms + 2 * NEAR_MS >= at_ms;
     for file in files.iter().filter(is_near) {
@@ -152,7 +176,15 @@ fn complete_commands(
             finder.show(file.run, &fed, &looked);
         }
     }
-    Ok(finder.find())
+    Ok(finder.find(splits))
+}
+
+/// The shard itself, or the one from whose snapshot it arises.
+fn ancestor_with_snapshot(splits: &BTreeMap<ShardId, SplitRecord>, mut shard: ShardId) -> ShardId {
+    while let Some(split) = splits.get(&shard) {
+        shard = split.parent;
+    }
+    shard
 }
 
 /// Ends the transactions that were under way, as their deciders have decided.
@@ -204,7 +236,22 @@ impl Moment<'_> {
         &self.cut
     }
 
-    /// The shards of which something is wanted, in parts that are in memory together.
+    /// The shard whose snapshot covers the slot of a key.
+    fn snapshot_with(&self, key: &[u8]) -> Result<ShardId, BackupError> {
+        if self.backup.groups.len() == usize::from(self.founding.shards()) + 1 {
+            return Ok(self.founding.shard_of_key(key));
+        }
+        // A split begins in the topology before its child can have a snapshot.
+        let map = self.topology()?.next_shard_map();
+        let map = map.unwrap_or_else(|| self.founding.clone());
+        let mut shard = map.shard_of_key(key);
+        while let (None, Some(split)) = (self.backup.snapshot_of(shard), map.origin(shard)) {
+            shard = split.parent;
+        }
+        Ok(shard)
+    }
+
+    /// The shards with a snapshot of which something is wanted, in parts that are in memory together.
     fn parts(&self) -> Vec<BTreeSet<ShardId>> {
         if let Some((shard, _)) = self.only {
             return vec![[shard].into()];
@@ -260,13 +307,13 @@ impl Moment<'_> {
             let buffer = std::mem::take(buffer);
             let keys = load_keys(self.store, group, self.backup.databases, buffer)?;
             if let Some(keys) = keys {
-                return Ok(LoadedPart::Keys(keys.into()));
+                return Ok(LoadedPart::Keys(ShardId(group.group), keys.into()));
             }
         }
         self.images(part, buffer).map(LoadedPart::Images)
     }
 
-    /// The data of some groups up to the cut; transactions may be under way in them.
+    /// The data of some groups with a snapshot, and of the shards that have split off them, up to the cut; transactions may be under way in them.
     fn unsettled_images(
         &self,
         wanted: &BTreeSet<ShardId>,
@@ -277,7 +324,8 @@ impl Moment<'_> {
         for group in &backup.groups {
             let id = ShardId(group.group);
             if wanted.contains(&id) {
-                let image = load(store, group, backup.databases, self.hash_seed, buffer)?;
+                let mut image = load(store, group, backup.databases, self.hash_seed, buffer)?;
+                image.set_founding_slots(self.founding.bounds(id));
                 images.insert(id, image);
                 if !self.is_unchanged(group) {
                     cursors.insert(id, LogCursor::new(group));
@@ -300,6 +348,14 @@ impl Moment<'_> {
                         let what = format!("{}: {error}", group.name());
                         BackupError::damaged(store, &file.name, what)
                     })?;
+                    // A child that has a snapshot is restored from that.
+                    let child = image.take_child();
+                    if let Some((id, child)) = child.filter(|it| backup.snapshot_of(it.0).is_none())
+                    {
+                        images.insert(id, child);
+                        let split = self.splits.get(&id).filter(|_| self.cut.contains_key(&id));
+                        cursors.extend(split.map(|split| (id, LogCursor::after(split))));
+                    }
                 }
             }
         }
@@ -329,7 +385,7 @@ impl Moment<'_> {
             let undecided = images.values().flat_map(ShardImage::undecided);
             let deciders: BTreeSet<ShardId> = undecided
                 .flat_map(|(_, deciders)| deciders)
-                .map(ShardId)
+                .map(|decider| ancestor_with_snapshot(&self.splits, ShardId(decider)))
                 .collect();
             if deciders.is_subset(&needed) {
                 break images;
@@ -339,7 +395,8 @@ impl Moment<'_> {
         if !self.is_unsettled {
             settle(self.store, &mut images)?;
         }
-        images.retain(|group, _| wanted.contains(group));
+        let others: BTreeSet<_> = needed.difference(wanted).collect();
+        images.retain(|group, _| !others.contains(&ancestor_with_snapshot(&self.splits, *group)));
         Ok(images)
     }
 
@@ -387,13 +444,14 @@ impl Moment<'_> {
         let parts = Mutex::new(self.planned_parts().into_iter().enumerate());
         let next = || parts.lock().unwrap_or_else(PoisonError::into_inner).next();
         let count = || {
-            let (mut keys, mut last, mut buffer) = (0, None, Vec::new());
+            let (mut keys, mut slots, mut last, mut buffer) = (0, 0, None, Vec::new());
             while let Some((number, part)) = next() {
                 // Its memory is needed.
-                if let Some((_, LoadedPart::Keys(keys))) = last.take() {
+                if let Some((_, LoadedPart::Keys(_, keys))) = last.take() {
                     buffer = keys.into_buffer();
                 }
                 let loaded = self.load(&part, &mut buffer)?;
+                slots += self.slots_in(&loaded);
                 self.show_part(&loaded, &mut |_, _, _, _| {
                     keys += 1;
                     Ok(())
@@ -401,14 +459,41 @@ impl Moment<'_> {
                 last = Some((number, loaded));
             }
             self.checked().extend(last);
-            Ok(keys)
+            Ok((keys, slots))
         };
         thread::scope(|scope| {
             let other = scope.spawn(count);
-            let keys: Result<u64, BackupError> = count();
-            let others = other.join().unwrap_or_else(|panic| resume_unwind(panic));
-            Ok(keys? + others?)
+            let own: Result<(u64, usize), BackupError> = count();
+            let other = other.join().unwrap_or_else(|panic| resume_unwind(panic));
+            let (own, other) = (own?, other?);
+            self.check_slots(own.1 + other.1)?;
+            Ok(own.0 + other.0)
         })
+    }
+
+    /// How many slots the shards of a part own.
+    fn slots_in(&self, part: &LoadedPart) -> usize {
+        let count = |(first, last): (u16, u16)| (first..=last).len();
+        match part {
+            LoadedPart::Keys(shard, keys) => {
+                let slots = keys.slots().or(self.founding.bounds(*shard));
+                slots.map_or(SLOTS.into(), count)
+            }
+            LoadedPart::Images(images) => images.values().map(ShardImage::slots).map(count).sum(),
+        }
+    }
+
+    /// A shard that split off unnoticed would be missing silently. There may be more slots: a shard that
+    /// was restarted empty claims too many until its leader has narrowed it.
+    fn check_slots(&self, slots: usize) -> Result<(), BackupError> {
+        if self.only.is_some() || slots >= usize::from(SLOTS) {
+            return Ok(());
+        }
+        let name = Manifest::name(self.backup.moment_ms);
+        let what = format!(
+            "its shards cover only {slots} of the {SLOTS} slots; restore a different backup with --at"
+        );
+        Err(BackupError::damaged(self.store, &name, what))
     }
 
     fn checked(&self) -> MutexGuard<'_, BTreeMap<usize, LoadedPart>> {
@@ -440,15 +525,17 @@ impl Moment<'_> {
                 // Until nobody wants more.
                 loaded.all(|part| sender.send(part).is_ok())
             });
+            let mut slots = 0;
             for part in checked.into_values().map(Ok).chain(read) {
                 let part = part?;
+                slots += self.slots_in(&part);
                 self.show_part(&part, &mut visit)?;
-                if let LoadedPart::Keys(keys) = part {
+                if let LoadedPart::Keys(_, keys) = part {
                     // Behind the last one nobody takes it.
                     let _ = shown.send(keys.into_buffer());
                 }
             }
-            Ok(())
+            self.check_slots(slots)
         })
     }
 
@@ -463,7 +550,7 @@ impl Moment<'_> {
             _ => visit(database, key, marks, value),
         };
         match part {
-            LoadedPart::Keys(keys) => keys.for_each(visit).map_err(BackupError::Output),
+            LoadedPart::Keys(_, keys) => keys.for_each(visit).map_err(BackupError::Output),
             LoadedPart::Images(images) => {
                 let mut images = images.values();
                 images.try_for_each(|image| show_keys(image, &mut visit))
@@ -537,6 +624,8 @@ mod tests {
                 store: &store,
                 backup,
                 cut,
+                splits: BTreeMap::new(),
+                founding: ShardMap::new(1).unwrap(),
                 at_ms: 2,
                 latest_ms: 2,
                 flushed_ms: None,

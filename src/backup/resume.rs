@@ -1,8 +1,8 @@
 //! Decides whether a log can be continued where its last writer stopped, without a new full backup.
 
-use ringfort_api::{BackupStart, FeedView};
-use ringfort_cluster::topology::META_GROUP;
+use ringfort_api::BackupStart;
 
+use super::feeds::{feeds_of, positions};
 use super::format::Manifest;
 use super::spans::{LogSpan, SpanRecord};
 use super::{BackupError, BackupStore};
@@ -14,7 +14,7 @@ const RESUMES_WITHIN_MS: u64 = 14_000;
 pub(super) fn resumable(
     store: &dyn BackupStore,
     starts: &[BackupStart],
-    (shards, now_ms): (u32, u64),
+    now_ms: u64,
 ) -> Result<Option<(SpanRecord, u64)>, BackupError> {
     let newest = (Manifest::moments(store)?.pop()).zip(LogSpan::starts(store)?.pop());
     let Some((backup_ms, from_ms)) = newest else {
@@ -26,16 +26,11 @@ pub(super) fn resumable(
         Err(BackupError::Damaged { .. }) => return Ok(None),
         Err(error) => return Err(error),
     };
-    let feeds: Vec<&FeedView> = starts.iter().flat_map(|start| &start.feeds).collect();
     let continues = |(group, last): (&u16, &u64)| {
-        let shard = match *group == META_GROUP.0 {
-            true => shards,
-            false => u32::from(*group),
-        };
         let copies = || {
-            feeds.iter().filter_map(|feed| {
-                let reached = feed.reached.iter().find(|it| it.shard == shard)?;
-                Some((reached.index, feed.next > feed.first))
+            feeds_of(starts).filter_map(|(start, feed)| {
+                let (_, index) = positions(start, feed).find(|(id, _)| id.0 == *group)?;
+                Some((index, feed.next > feed.first))
             })
         };
         // A worker that has just begun to keep entries has no earlier ones.

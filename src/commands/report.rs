@@ -247,6 +247,9 @@ pub struct ClusterReport {
     pub figures: ClusterFigures,
     /// Of which this node finds none that it can reach.
     pub shards_without_leader: u64,
+    pub founding_shards: u16,
+    /// The first slot of each shard that has split off, in order.
+    pub split_slots: Vec<u16>,
 }
 
 /// Channels, patterns and shard channels that clients of this node are subscribed to.

@@ -13,6 +13,7 @@ mod note;
 mod old_server;
 mod orders;
 mod position;
+mod shard_map;
 mod spool;
 mod state;
 mod users;
@@ -135,7 +136,7 @@ pub fn follow(
         order,
         addresses: Arc::new(Mutex::new(masters)),
         link: None,
-        map: ShardMap::new(1).map_err(|error| FollowError::Refused(error.to_string()))?,
+        map: Arc::new(Mutex::new(ShardMap::new(1).expect("a valid count"))),
         note: ImportNote::default(),
         servers: Vec::new(),
         samples: Arc::default(),
@@ -172,7 +173,8 @@ struct Following<'a> {
     order: &'a FollowOrder,
     addresses: Arc<Mutex<Vec<OldMaster>>>,
     link: Option<ServerLink>,
-    map: ShardMap,
+    /// The cluster's, as of the last heartbeat.
+    map: Arc<Mutex<ShardMap>>,
     note: ImportNote,
     servers: Vec<Followed>,
     samples: Arc<Mutex<SampleTally>>,
@@ -188,6 +190,20 @@ impl Following<'_> {
     fn masters(&self) -> Vec<OldMaster> {
         let addresses = self.addresses.lock();
         addresses.unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn map(&self) -> ShardMap {
+        let map = self.map.lock();
+        map.unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Learns of splits. After a failover the node may know fewer than the last one.
+    fn refresh_map(&mut self) {
+        let splits = self.map().splits().len();
+        let found = self.ask(shard_map::read_info).ok().flatten();
+        if let Some(map) = found.filter(|map| map.splits().len() > splits) {
+            *self.map.lock().unwrap_or_else(PoisonError::into_inner) = map;
+        }
     }
 
     /// Asks the cluster, on a new connection where the last one broke.
@@ -228,11 +244,10 @@ impl Following<'_> {
         let source = format!("{}:{}", self.order.host, self.order.port);
         let found = self.ask(|link| {
             let (note, is_empty) = orders::look_at_cluster(link)?;
-            let shards = link.ask_for_list(&[b"CONFIG", b"GET", b"shards"])?;
-            Ok((note, is_empty, shards))
+            Ok((note, is_empty, shard_map::read(link)?))
         });
-        let (earlier, is_empty, shards) = found.map_err(FollowError::Unreachable)?;
-        self.map = shard_map(&shards)?;
+        let (earlier, is_empty, map) = found.map_err(FollowError::Unreachable)?;
+        self.map = Arc::new(Mutex::new(map?));
         let is_new = earlier.is_none();
         if is_new && !is_empty && !self.order.replaces {
             return Err(FollowError::Refused(
@@ -283,7 +298,7 @@ impl Following<'_> {
             let state = Arc::new(StreamState::default());
             let connect = self.order.connect_cluster.clone();
             let who = (number, self.note.writer);
-            let mut cluster = ClusterSide::new(connect, state.clone(), self.map.clone(), who);
+            let mut cluster = ClusterSide::new(connect, state.clone(), self.map(), who);
             let place = match is_new {
                 true => None,
                 false => cluster.take_over()?,
@@ -391,6 +406,7 @@ impl Following<'_> {
                 };
                 self.note.pause_left = pending.as_ref().and_then(|it| it.catch_up.pause_left());
                 self.count_evictions();
+                self.refresh_map();
                 if let (Some(request), None) = (self.beat()?, &pending) {
                     *pending = self.begin_end(request)?;
                 }
@@ -584,22 +600,6 @@ fn put_back_deadlines(connect: &ConnectTo) {
     while put_back() != Ok(true) {
         sleep(PAUSE);
     }
-}
-
-/// Of the answer to CONFIG GET.
-fn shard_map(answer: &[Answer]) -> Result<ShardMap, FollowError> {
-    let number = match answer {
-        [_, _, Answer::Text(number)] => std::str::from_utf8(number).ok(),
-        [Answer::Error(error)] => {
-            return Err(FollowError::Refused(format!(
-                "cannot get the cluster's shard count: {error}"
-            )))
-        }
-        _ => None,
-    };
-    let number = number.and_then(|number| number.parse().ok());
-    let map = number.and_then(|number| ShardMap::new(number).ok());
-    map.ok_or_else(|| FollowError::Refused("the target is not a ringfort server".into()))
 }
 
 fn now() -> Duration {

@@ -1,21 +1,25 @@
 //! Reads the effects of all shards, each from one node, preferably this one. Any replica will do,
-//! because all produce the same effects.
+//! because all produce the same effects. A shard that splits off is read from its parent's feed, which
+//! keeps the changes of each key in order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::mpsc::{sync_channel, Receiver, RecvTimeoutError, SyncSender};
-use std::sync::Arc;
-use std::time::Duration;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use ringfort_api::BackupStart;
-use ringfort_backup::ClusterNodes;
+use ringfort_backup::{feeds_of, positions, shards_in, ClusterNodes};
 use ringfort_cluster::{NodeId, ShardId};
 use ringfort_node::changefeed::feed::{FedEntry, FeedPosition};
 use ringfort_node::changefeed::feed_rpc::FeedKind;
 use ringfort_node::changefeed::feed_wire::FedEntries;
+use ringfort_node::changefeed::split_record::SplitRecord;
 
 /// Batches in the queue from the reader threads.
 const QUEUED_MAX: usize = 8;
+/// How long after the topology a feed may announce a split.
+const SPLIT_DELAY_MAX: Duration = Duration::from_secs(30);
 
 type Batch = Result<Vec<FedEntry>, String>;
 
@@ -25,7 +29,8 @@ struct Source {
     node: NodeId,
     worker: u16,
     at: FeedPosition,
-    shards: BTreeSet<ShardId>,
+    /// Its reader thread adds the children of splits.
+    shards: Arc<Mutex<BTreeSet<ShardId>>>,
 }
 
 /// The merged feeds, with one reader thread each. Dropping it stops the threads.
@@ -33,22 +38,28 @@ pub struct EffectFeeds {
     sources: Vec<Source>,
     batches: Receiver<Batch>,
     stop: Arc<AtomicBool>,
-    /// Per shard, the last entry before the start of the feed.
+    /// A shard of the topology that no feed has announced, and since when.
+    unannounced: Option<(ShardId, Instant)>,
+    /// Per shard, the last entry that any node had applied at the start. So a child that is read from
+    /// one node is not followed by older entries of its parent from another.
     pub reached: BTreeMap<ShardId, u64>,
 }
 
 impl EffectFeeds {
     pub fn begin(nodes: &ClusterNodes) -> Result<Self, String> {
         let starts = nodes.start_all(FeedKind::Effects)?;
-        let shards = starts.first().map_or(0, |start| start.shards);
-        let mut missing: BTreeSet<ShardId> = (0..shards as u16).map(ShardId).collect();
+        let mut missing = shards_in(&starts);
         let (sender, batches) = sync_channel(QUEUED_MAX);
         let mut all = Self {
             sources: Vec::new(),
             batches,
             stop: Arc::default(),
-            reached: BTreeMap::new(),
+            unannounced: None,
+            reached: missing.iter().map(|shard| (*shard, 0)).collect(),
         };
+        for (shard, index) in feeds_of(&starts).flat_map(|(start, feed)| positions(start, feed)) {
+            (all.reached.entry(shard)).and_modify(|reached| *reached = index.max(*reached));
+        }
         // This node is the last one.
         for start in starts.iter().rev() {
             all.choose_sources(start, &mut missing)?;
@@ -73,14 +84,8 @@ impl EffectFeeds {
     ) -> Result<(), String> {
         let node = start.node.parse().map_err(|_| "invalid node id")?;
         for feed in &start.feeds {
-            let mut shards = BTreeSet::new();
-            for reached in &feed.reached {
-                let shard = ShardId(reached.shard as u16);
-                if missing.remove(&shard) {
-                    shards.insert(shard);
-                    self.reached.insert(shard, reached.index);
-                }
-            }
+            let held = positions(start, feed).map(|(shard, _)| shard);
+            let shards: BTreeSet<ShardId> = held.filter(|shard| missing.remove(shard)).collect();
             if !shards.is_empty() {
                 let (worker, run, from) = (feed.worker, feed.run, feed.next);
                 let at = FeedPosition { run, from };
@@ -88,7 +93,7 @@ impl EffectFeeds {
                     node,
                     worker,
                     at,
-                    shards,
+                    shards: Arc::new(Mutex::new(shards)),
                 });
             }
         }
@@ -105,27 +110,44 @@ impl EffectFeeds {
     }
 
     /// Fails if a shard has moved away from its source node, whose feed would just go quiet.
-    pub fn check_replicas(&self, nodes: &ClusterNodes) -> Result<(), String> {
-        for Source {
-            node,
-            worker,
-            at,
-            shards,
-        } in &self.sources
-        {
+    pub fn check_replicas(&mut self, nodes: &ClusterNodes) -> Result<(), String> {
+        let mut followed = BTreeSet::new();
+        for source in &self.sources {
+            // Before the request, whose response then has every child that is in here.
+            let shards = source.shards().clone();
+            followed.extend(shards.iter().copied());
             // A node that does not answer is reported by its reader thread.
-            let Ok(start) = nodes.start(*node, FeedKind::Effects) else {
+            let Ok(start) = nodes.start(source.node, FeedKind::Effects) else {
                 continue;
             };
             let feeds = start.feeds.iter();
-            let feed = feeds.filter(|it| it.worker == *worker && it.run == at.run);
-            let held = feed.flat_map(|feed| &feed.reached);
-            let held: BTreeSet<ShardId> = held.map(|held| ShardId(held.shard as u16)).collect();
+            let feed = feeds.filter(|it| it.worker == source.worker && it.run == source.at.run);
+            let held = feed.flat_map(|feed| positions(&start, feed));
+            let held: BTreeSet<ShardId> = held.map(|(shard, _)| shard).collect();
             if let Some(shard) = shards.difference(&held).next() {
+                let node = source.node;
                 return Err(format!("shard {shard} has moved away from node {node}"));
             }
         }
-        Ok(())
+        self.check_splits(nodes, &followed)
+    }
+
+    /// Fails if a source has skipped a split, by installing a snapshot of the parent.
+    fn check_splits(
+        &mut self,
+        nodes: &ClusterNodes,
+        followed: &BTreeSet<ShardId>,
+    ) -> Result<(), String> {
+        let shards = nodes.node.topology.current().shards.len() as u16;
+        let missing = (0..shards).map(ShardId).find(|it| !followed.contains(it));
+        let before = self.unannounced.filter(|it| Some(it.0) == missing);
+        self.unannounced = before.or(missing.map(|shard| (shard, Instant::now())));
+        match self.unannounced {
+            Some((shard, since)) if since.elapsed() > SPLIT_DELAY_MAX => Err(format!(
+                "the replica that is read has skipped the split that created shard {shard}"
+            )),
+            _ => Ok(()),
+        }
     }
 }
 
@@ -136,6 +158,10 @@ impl Drop for EffectFeeds {
 }
 
 impl Source {
+    fn shards(&self) -> MutexGuard<'_, BTreeSet<ShardId>> {
+        self.shards.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn run(mut self, nodes: &ClusterNodes, sender: &SyncSender<Batch>, stop: &AtomicBool) {
         while !stop.load(Relaxed) {
             let batch = self.read(nodes);
@@ -153,7 +179,12 @@ impl Source {
         let entries: Result<Vec<_>, _> = FedEntries::new(bytes.ok_or_else(lost)?.into()).collect();
         let mut entries = entries.map_err(|error| error.to_string())?;
         self.at.from += entries.len() as u64;
-        entries.retain(|it| self.shards.contains(&it.group));
+        let mut shards = self.shards();
+        entries.retain(|fed| {
+            let split = SplitRecord::of(fed).filter(|split| shards.contains(&split.parent));
+            shards.extend(split.map(|split| split.child));
+            shards.contains(&fed.group)
+        });
         Ok(entries)
     }
 }

@@ -11,6 +11,7 @@ use ringfort_cluster::{Epoch, ShardId};
 use ringfort_commands::MirrorTraits;
 use ringfort_node::changefeed::feed::FedEntry;
 use ringfort_node::changefeed::psync::{RdbFile, ReplicationStream};
+use ringfort_node::changefeed::split_record::SplitRecord;
 use ringfort_node::scripting::functions::codes_in;
 use ringfort_node::shard::echoes::{writes_in, EchoedWrite};
 use ringfort_node::steady_clock;
@@ -40,7 +41,7 @@ pub fn run(
         stream.put_copy(copy);
         return Ok(());
     }
-    let feeds = EffectFeeds::begin(nodes)?;
+    let mut feeds = EffectFeeds::begin(nodes)?;
     let mut writer = StreamWriter {
         nodes,
         traits,
@@ -56,7 +57,7 @@ pub fn run(
         false => writer.full_sync(&feeds)?,
     };
     stream.put_copy(copy);
-    writer.stream_changes(&feeds)
+    writer.stream_changes(&mut feeds)
 }
 
 struct StreamWriter<'a> {
@@ -90,11 +91,8 @@ impl StreamWriter<'_> {
                 .map_err(StreamError::Copy)
         });
         let made = made?;
-        for (shard, index) in &made.reached {
-            if let Some(reached) = self.reached.get_mut(shard) {
-                *reached = *index;
-            }
-        }
+        // The copy may have shards that split off while it was made.
+        self.reached.extend(made.reached);
         self.functions = made.functions;
         for fed in waiting {
             self.take(&fed)?;
@@ -138,7 +136,7 @@ impl StreamWriter<'_> {
         }
     }
 
-    fn stream_changes(&mut self, feeds: &EffectFeeds) -> Result<(), StreamError> {
+    fn stream_changes(&mut self, feeds: &mut EffectFeeds) -> Result<(), StreamError> {
         let (mut pinged, mut checked) = (Instant::now(), Instant::now());
         loop {
             for fed in feeds.next(POLL_INTERVAL)? {
@@ -165,6 +163,10 @@ impl StreamWriter<'_> {
     /// Appends a shard's next entry, and skips those that the copy covers.
     fn take(&mut self, fed: &FedEntry) -> Result<(), StreamError> {
         let index = fed.entry.index.0;
+        if SplitRecord::of(fed).is_some() {
+            self.reached.entry(fed.group).or_insert(index);
+            return Ok(());
+        }
         let reached = self.reached.entry(fed.group).or_default();
         if index <= *reached && !is_first_after_restart(fed.entry.index, fed.entry.term) {
             return Ok(());

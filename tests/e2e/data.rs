@@ -6,3 +6,4 @@ mod follow;
 mod import;
 mod migrate;
 mod replicaof;
+mod splits;

@@ -75,6 +75,7 @@ const SECTIONS: &[(&str, &str, Shown, Write)] = &[
     ("keyspace", "Keyspace", Shown::Default, usage::keyspace),
     ("databases", "Databases", Shown::Default, usage::databases),
     ("ringfort", "Ringfort", Shown::Default, sections::ringfort),
+    ("shardmap", "Shardmap", Shown::All, sections::shardmap),
 ];
 
 /// The text of INFO, line by line.

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use std::io::Read;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use ringfort_cluster::ShardMap;
@@ -89,7 +89,8 @@ pub struct Applier {
     pub connect: ConnectTo,
     pub state: Arc<StreamState>,
     pub begins: Receiver<Result<StreamBegin, FollowError>>,
-    pub map: ShardMap,
+    /// The cluster's latest, which `cluster` may not have adopted yet.
+    pub map: Arc<Mutex<ShardMap>>,
     /// Nothing of this server is in the cluster, so its dump can be loaded.
     pub is_new: bool,
     /// The server has only some of the keys.
@@ -245,7 +246,7 @@ impl Applier {
         let first = begin.offset;
         let mut reader = CommandReader::new(source);
         let mut waiting = Waiting {
-            commands: WaitingCommands::new(self.map.clone()),
+            commands: WaitingCommands::new(self.cluster.map().clone()),
             messages: CommandBatch::default(),
             reached: begin,
             reached_in_spool: before,
@@ -258,6 +259,7 @@ impl Applier {
             let is_due = waiting.is_full() || !source.has_some() && !source.stream().has_more();
             if waiting.begun.is_none() && is_due {
                 self.carry_out(&mut waiting)?;
+                self.follow_splits(&mut waiting)?;
             }
             match reader.advance() {
                 Ok(true) => {}
@@ -461,6 +463,21 @@ impl Applier {
         }
         if std::mem::take(&mut waiting.is_answer_wanted) {
             self.state.wants_answer.store(true, Relaxed);
+        }
+        Ok(())
+    }
+
+    /// Changes to the latest shard map. Nothing must be waiting.
+    fn follow_splits(&mut self, waiting: &mut Waiting) -> Result<(), FollowError> {
+        let map = self
+            .map
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone();
+        if self.cluster.can_adopt(&map, waiting.reached.offset) {
+            let lanes = std::mem::take(&mut self.lanes);
+            self.cluster.adopt(map.clone(), &lanes, &waiting.reached)?;
+            waiting.commands = WaitingCommands::new(map);
         }
         Ok(())
     }

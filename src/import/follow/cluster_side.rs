@@ -1,6 +1,10 @@
 //! Applies commands to the cluster in transactions that also record the replication offset, in one
 //! key per shard. Each command is therefore applied exactly once, whatever fails.
+//!
+//! After a split the import changes to the new shard map at a position that all shards have reached.
+//! The key for all shards records which map is in use.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
 use std::thread::sleep;
@@ -74,6 +78,9 @@ pub struct ClusterSide {
     connect: ConnectTo,
     link: Option<ServerLink>,
     state: Arc<StreamState>,
+    /// Which of several servers is followed.
+    number: usize,
+    map: ShardMap,
     /// Of each shard, and behind them that of all.
     keys: Vec<PositionKey>,
     writer: u64,
@@ -94,7 +101,7 @@ impl ClusterSide {
         map: ShardMap,
         (number, writer): (usize, u64),
     ) -> Self {
-        let names = position_keys(number, map).into_iter();
+        let names = position_keys(number, map.clone()).into_iter();
         let keys = names.map(|name| PositionKey {
             name: name.into_bytes(),
             position: None,
@@ -103,6 +110,8 @@ impl ClusterSide {
             connect,
             link: None,
             state,
+            number,
+            map,
             keys: keys.collect(),
             writer,
             turn: 0,
@@ -119,6 +128,8 @@ impl ClusterSide {
             connect: self.connect.clone(),
             link: None,
             state: self.state.clone(),
+            number: self.number,
+            map: self.map.clone(),
             keys: self.keys.clone(),
             writer: self.writer,
             // No two of them write the same one.
@@ -128,6 +139,51 @@ impl ClusterSide {
             guarded: None,
         };
         (0..count).map(lane).collect()
+    }
+
+    /// By which commands are to be grouped.
+    pub fn map(&self) -> &ShardMap {
+        &self.map
+    }
+
+    /// Whether the import can change to `map`, when everything up to `offset` is carried out.
+    pub fn can_adopt(&self, map: &ShardMap, offset: u64) -> bool {
+        // After a restart, some shards may be further than that.
+        map.shards() > self.map.shards()
+            && !(0..self.whole()).any(|shard| self.has(shard, offset + 1))
+    }
+
+    /// Changes to a map with more shards. The lanes end.
+    ///
+    /// # Errors
+    /// When it is stopped, or somebody else has changed the position.
+    pub fn adopt(
+        &mut self,
+        map: ShardMap,
+        lanes: &[Self],
+        reached: &StreamPosition,
+    ) -> Result<(), FollowError> {
+        // In two steps: a failed write of the new map is retried with the previous position.
+        self.note_whole(reached)?;
+        for shard in (0..self.whole()).filter(|_| !lanes.is_empty()) {
+            let lane = &lanes[shard % lanes.len()];
+            self.keys[shard] = lane.keys[shard].clone();
+            self.turn = self.turn.max(lane.turn);
+        }
+        self.use_map(map);
+        self.note_whole(reached)
+    }
+
+    /// The keys that both maps have keep their positions.
+    fn use_map(&mut self, map: ShardMap) {
+        let known = self.keys.drain(..).map(|key| (key.name, key.position));
+        let mut known: BTreeMap<_, _> = known.collect();
+        let names = position_keys(self.number, map.clone()).into_iter();
+        self.keys.extend(names.map(|name| PositionKey {
+            position: known.remove(name.as_bytes()).flatten(),
+            name: name.into_bytes(),
+        }));
+        (self.map, self.guarded) = (map, None);
     }
 
     /// Another one has written this for a shard.
@@ -189,22 +245,38 @@ impl ClusterSide {
     /// When it is stopped.
     pub fn take_over(&mut self) -> Result<Option<StreamPosition>, FollowError> {
         // The one for all comes first: what its writer still does for single shards is found there afterwards.
-        for at in (0..self.keys.len()).rev() {
+        let latest = self.map.clone();
+        loop {
+            let Some(found) = self.look(self.whole())? else {
+                return Ok(None);
+            };
+            if found.splits > latest.splits().len() {
+                return Err(FollowError::Refused("this node does not report all shard splits that the import has seen: let the user run INFO, or try again".into()));
+            }
+            if found.splits != self.map.splits().len() {
+                self.use_map(latest.as_of(latest.founding() + found.splits as u16));
+            } else if self.take_key(self.whole(), Some(found)) {
+                break;
+            }
+        }
+        for at in (0..self.whole()).rev() {
             loop {
                 let found = self.look(at)?;
-                if found.is_none() && at == self.whole() {
-                    return Ok(None);
-                }
-                self.keys[at].position.clone_from(&found);
-                let found = found.unwrap_or_default();
-                self.turn = self.turn.max(found.turn);
-                let own = self.next_position(&found);
-                if self.write_position(at, &own) {
+                if self.take_key(at, found) {
                     break;
                 }
             }
         }
         Ok(self.keys[self.whole()].position.clone())
+    }
+
+    /// Writes what was just found there again, as its new writer. Whether that has succeeded.
+    fn take_key(&mut self, at: usize, found: Option<StreamPosition>) -> bool {
+        self.keys[at].position.clone_from(&found);
+        let found = found.unwrap_or_default();
+        self.turn = self.turn.max(found.turn);
+        let own = self.next_position(&found);
+        self.write_position(at, &own)
     }
 
     /// Writes the position for all shards whatever stands there. `is_new`: nothing is left of what the single shards had.
@@ -443,6 +515,7 @@ impl ClusterSide {
         StreamPosition {
             writer: self.writer,
             turn: self.turn,
+            splits: self.map.splits().len(),
             ..reached.clone()
         }
     }

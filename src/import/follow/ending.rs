@@ -154,7 +154,7 @@ impl Following<'_> {
             Some(Err(why)) => end.errors.push(format!("later writes may be missing, because the final check of the old server failed: {why}")),
         }
         end.pause_left = ending.catch_up.pause_left();
-        let (servers, map) = (ending.streams.len(), self.map.clone());
+        let (servers, map) = (ending.streams.len(), self.map());
         let (summary, report) = end.encode();
         self.insist(|link| ImportNote::end(link, servers, map.clone(), (&summary, &report)))?;
         Ok(end)

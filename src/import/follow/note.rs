@@ -42,6 +42,7 @@ mod field {
 }
 
 /// The keys that have the positions in the history of one server: each shard's lies in that shard, and the last one counts for all of them.
+/// After a split they are the same keys, and one more.
 pub fn position_keys(number: usize, map: ShardMap) -> Vec<String> {
     let mut names = vec![None; usize::from(map.shards())];
     let mut missing = names.len();
@@ -271,5 +272,9 @@ mod tests {
             assert_eq!(usize::from(map.shard_of_key(key.as_bytes()).0), shard);
         }
         assert_eq!(keys[64], "ringfort:import:3");
+        let (parent, at) = (ringfort_cluster::ShardId(0), ringfort_cluster::Slot(100));
+        let split = map.with_split(ringfort_cluster::Split { parent, at });
+        let later = position_keys(3, split.unwrap());
+        assert!(later.len() == 66 && keys.iter().all(|key| later.contains(key)));
     }
 }

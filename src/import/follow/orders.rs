@@ -162,9 +162,8 @@ pub fn end_without_source(
 ) -> Result<Vec<String>, String> {
     let mut link = ServerLink::new(connect()?);
     let note = wait_until_applied(&mut link, progress)?;
-    let shards = link.ask_for_list(&[b"CONFIG", b"GET", b"shards"]);
-    let shards = shards.map_err(|error| error.to_string())?;
-    let map = shard_map(&shards).map_err(|error| error.to_string())?;
+    let map = shard_map::read(&mut link).map_err(|error| error.to_string())?;
+    let map = map.map_err(|error| error.to_string())?;
     let writer = now().as_micros() as u64;
     for number in 0..note.servers.max(1) {
         let state = Arc::new(StreamState::default());

@@ -15,6 +15,8 @@ pub struct StreamPosition {
     /// Who has written it, and for the how manieth time: so a transaction that got lost on its way changes nothing any more when it arrives.
     pub writer: u64,
     pub turn: u64,
+    /// How many splits the shard map had by which the positions of single shards are kept.
+    pub splits: usize,
 }
 
 impl fmt::Display for StreamPosition {
@@ -25,8 +27,9 @@ impl fmt::Display for StreamPosition {
             database,
             writer,
             turn,
+            splits,
         } = self;
-        write!(f, "{id} {offset} {database} {writer} {turn}")
+        write!(f, "{id} {offset} {database} {writer} {turn} {splits}")
     }
 }
 
@@ -42,6 +45,8 @@ impl StreamPosition {
             database: number()?,
             writer: number()?,
             turn: number()?,
+            // Earlier versions omit it.
+            splits: number().unwrap_or(0) as usize,
         })
     }
 }
@@ -58,9 +63,12 @@ mod tests {
             database: 3,
             writer: 4,
             turn: 5,
+            splits: 6,
         };
         let text = position.to_string();
         assert_eq!(StreamPosition::read(text.as_bytes()), Some(position));
+        let older = StreamPosition::read(b"8f 1 0 4 5");
+        assert_eq!(older.map(|position| position.splits), Some(0));
         for damaged in ["", "id", "id x 0 1 1", "id 1 0 1"] {
             assert_eq!(StreamPosition::read(damaged.as_bytes()), None, "{damaged}");
         }

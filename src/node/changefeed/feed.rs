@@ -14,6 +14,7 @@ use super::backups::BackupSource;
 use super::feed_memory::FeedMemory;
 use super::feed_rpc::FeedKind;
 use super::feed_wire::{put_entry, FedHeads};
+use super::split_record::SplitRecord;
 use crate::context::Context;
 use crate::os::lock::Lock;
 use crate::shard::Shard;
@@ -333,7 +334,8 @@ impl FeedWriter {
 
     /// Starts the feed as run `run` if it has a reader, and stops it if not. True if it has
     /// started.
-    fn poll_reader(&mut self, feed: &Feed, now_ms: u64, run: u64, shards: &[Shard]) -> bool {
+    fn poll_reader(&mut self, feed: &Feed, now_ms: u64, run: u64, cx: &Context) -> bool {
+        let (shards, map) = (&cx.shards, &cx.reader.next_map);
         let is_wanted = feed.is_wanted(now_ms);
         if !is_wanted && !self.is_on {
             return false;
@@ -347,7 +349,11 @@ impl FeedWriter {
         if !self.is_on && shards.iter().any(Shard::is_paused) {
             return false;
         }
-        let held = shards.iter().filter(|shard| shard.standing.is_held);
+        // The replica of a child exists before the split that gives it its data.
+        let is_unborn = |it: &Shard| it.applied().0 == Index::ZERO && map.origin(it.id).is_some();
+        let held = shards
+            .iter()
+            .filter(|it| it.standing.is_held && !is_unborn(it));
         let held = held.map(|shard| (shard.replica.shard(), shard.applied().0));
         let mut retained = feed.retained.locked();
         let before = std::mem::take(&mut retained.reached);
@@ -394,6 +400,25 @@ impl WorkerFeeds {
         self.echoes.end_turn(source.feed(FeedKind::Effects, worker));
     }
 
+    /// Announces the child that an entry has just split off `parent`, if it has.
+    #[inline]
+    pub(crate) fn note_child(&mut self, parent: &Shard, index: Index) {
+        if !self.feed.is_on && !self.echoes.is_on {
+            return;
+        }
+        if let Some(child) = parent.child_of_entry(index) {
+            let record = SplitRecord {
+                parent: parent.id,
+                child: child.shard.id,
+                index,
+                term: child.start.1,
+            };
+            for feed in [&mut self.feed, &mut self.echoes] {
+                feed.note(record.child, &record.to_entry());
+            }
+        }
+    }
+
     /// Starts feeds that have gained a reader and stops those that have lost theirs; called once
     /// per cycle. Returns true if the entry feed has started: its reader needs the snapshot files.
     pub(crate) fn poll_readers(&mut self, cx: &mut Context) -> bool {
@@ -404,8 +429,8 @@ impl WorkerFeeds {
         source.expire_pins(now);
         let [entries, effects] =
             [FeedKind::Entries, FeedKind::Effects].map(|it| source.feed(it, worker));
-        let has_started = self.feed.poll_reader(entries, now, run, &cx.shards);
-        if self.echoes.poll_reader(effects, now, run, &cx.shards) {
+        let has_started = self.feed.poll_reader(entries, now, run, cx);
+        if self.echoes.poll_reader(effects, now, run, cx) {
             // Left over from a large write that began under an earlier reader.
             cx.shards
                 .iter_mut()

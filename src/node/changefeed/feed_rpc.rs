@@ -11,6 +11,7 @@ use ringfort_cluster::ShardId;
 use super::backups::BackupSource;
 use super::feed::{FeedLost, FeedPosition};
 use crate::api::{BackupStart, FeedView, ReachedView};
+use crate::membership::shard_numbers::file_number;
 use crate::metrics::report::{ServingState, RINGFORT_VERSION};
 use crate::os::clock::wall_clock;
 use crate::Shared;
@@ -130,11 +131,7 @@ pub(crate) fn try_begin(node: &Shared, kind: FeedKind) -> Option<BackupStart> {
     }
     let feeds = node.backups.start(kind)?;
     let topology = node.topology.current();
-    let shards = topology.shards.len() as u32;
-    let number = |group| match group {
-        META_GROUP => shards,
-        ShardId(shard) => shard.into(),
-    };
+    let founding = topology.founding_shards();
     let feeds = feeds.into_iter().zip(0..).map(|(start, worker)| FeedView {
         worker,
         run: start.run,
@@ -142,7 +139,7 @@ pub(crate) fn try_begin(node: &Shared, kind: FeedKind) -> Option<BackupStart> {
         next: start.next,
         reached: (start.reached.into_iter())
             .map(|(group, index)| ReachedView {
-                shard: number(group),
+                shard: group_number(group, founding.into()),
                 index: index.0,
             })
             .collect(),
@@ -151,11 +148,29 @@ pub(crate) fn try_begin(node: &Shared, kind: FeedKind) -> Option<BackupStart> {
         cluster: topology.cluster_id.to_string(),
         node: node.node_id().to_string(),
         version: RINGFORT_VERSION.into(),
-        shards,
+        shards: founding.into(),
+        splits: topology.splits.len() as u32,
         databases: node.settings.startup().databases,
         clock_ms: wall_clock().0,
         feeds: feeds.collect(),
     })
+}
+
+/// The number by which [`BackupStart`] and snapshot requests name a group: that of its files, which
+/// no split changes.
+pub fn group_number(group: ShardId, founding: u32) -> u32 {
+    match group {
+        META_GROUP => founding,
+        ShardId(shard) => file_number(shard, founding as u16).into(),
+    }
+}
+
+/// The reverse of [`group_number`].
+pub fn numbered_group(number: u32, founding: u32) -> ShardId {
+    match number == founding {
+        true => META_GROUP,
+        false => ShardId(file_number(number as u16, founding as u16)),
+    }
 }
 
 /// A single entry may exceed a response. It is then read alone, and returned in parts.

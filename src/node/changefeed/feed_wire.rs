@@ -5,6 +5,8 @@
 //! file     entries | crc u32
 //! ```
 //!
+//! A split appears as an entry too; see [`split_record`](super::split_record).
+//!
 //! The checksum (CRC-32, as in zlib) covers the whole file. Entries on the wire have none: the
 //! connection has one, and computing one per entry would slow down the worker.
 

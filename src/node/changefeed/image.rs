@@ -1,9 +1,9 @@
 //! Rebuilds a shard offline from a backup: a snapshot and the entries after it.
 
-use ringfort_cluster::entry::Batch;
+use ringfort_cluster::entry::{Batch, SlotBounds};
 use ringfort_cluster::replica::EntryKind;
 use ringfort_cluster::topology::Topology;
-use ringfort_cluster::{BatchBuilder, Index, LogEntry, Stamp};
+use ringfort_cluster::{BatchBuilder, Index, LogEntry, ShardId, Stamp, Term};
 
 use ringfort_commands::audit::is_flush;
 use ringfort_commands::internal::staged::{is_tentative, TENTATIVE};
@@ -49,6 +49,25 @@ impl ShardImage {
         let loaded = LoadedSnapshot::of_records(meta, records, databases, seed)?;
         let replica = placeholder(loaded.meta.shard);
         Ok(Self(loaded.into_shard(replica)))
+    }
+
+    /// Sets the slots that it has unless a split has set others. Scripts and splits depend on them.
+    pub fn set_founding_slots(&mut self, slots: Option<SlotBounds>) {
+        self.0.set_founding_slots(slots);
+    }
+
+    pub fn slots(&self) -> SlotBounds {
+        self.0.slots()
+    }
+
+    /// The shard that the last entry has split off, with its id.
+    pub fn take_child(&mut self) -> Option<(ShardId, Self)> {
+        let child = self.0.take_child()?;
+        let (id, start) = (child.shard.id, (Index::ZERO, Term(0)));
+        let empty = Databases::new(0, self.0.databases.seed(), *self.0.databases.limits());
+        let mut shard = Shard::new(id, empty, placeholder(id), start, self.clock());
+        shard.begin_as(child, None);
+        Some((id, Self(shard)))
     }
 
     /// The last applied entry.

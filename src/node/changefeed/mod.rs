@@ -11,3 +11,4 @@ pub mod psync;
 pub mod replicaof;
 pub mod saved_config;
 pub mod snapshot_keys;
+pub mod split_record;

@@ -85,6 +85,11 @@ impl SnapshotKeys {
         Ok(())
     }
 
+    /// See [`Databases::slots`].
+    pub fn slots(&self) -> Option<(u16, u16)> {
+        self.metadata.slots()
+    }
+
     /// Returns the buffer for reuse.
     pub fn into_buffer(self) -> Vec<u8> {
         self.records

@@ -201,6 +201,12 @@ impl Shard {
         });
     }
 
+    /// The child that the entry at `index` has split off, until it is taken.
+    #[inline]
+    pub(crate) fn child_of_entry(&self, index: Index) -> Option<&SplitChild> {
+        self.split.child.as_deref().filter(|it| it.start.0 == index)
+    }
+
     /// The shard that the last split has split off.
     pub fn take_child(&mut self) -> Option<SplitChild> {
         self.split.child.take().map(|child| *child)

@@ -37,6 +37,7 @@ impl Shared {
         identity.replication_id = self.replication_id.locked().clone();
         // The start time in terms of the current wall clock.
         identity.started = Timestamp(identity.started.0.saturating_add_signed(wall_ahead_ms()));
+        let topology = self.topology.current();
         InfoReport {
             now: wall_clock(),
             state: self.state(),
@@ -51,9 +52,11 @@ impl Shared {
             disk: process::disk(&self.settings.startup().dir),
             log: self.log_report(),
             cluster: ClusterReport {
-                id: self.topology.current().cluster_id.to_string(),
+                id: topology.cluster_id.to_string(),
                 figures: self.view.current().figures(),
                 shards_without_leader: self.serving.without_leader() as u64,
+                founding_shards: topology.founding_shards(),
+                split_slots: topology.splits.iter().map(|split| split.at.0).collect(),
             },
             totals: self.stats.totals(),
             rates: self.stats.rates(),

@@ -170,6 +170,7 @@ impl Worker {
                 let entry = LogEntry { data, ..*entry };
                 self.feeds.echoes.add(shard.replica.shard(), &entry);
             }
+            self.feeds.note_child(shard, entry.index);
             check_for_mark(shard, entry);
             #[cfg(feature = "testing")]
             crate::testing::note_applied(shard, entry);

@@ -8,7 +8,7 @@ use crate::support::cluster::{ask, until, TestCluster};
 use crate::support::ports::free_port;
 use crate::support::NodeProcess;
 
-fn done(words: &[&str]) -> String {
+pub(super) fn done(words: &[&str]) -> String {
     let mut command = Command::new(env!("CARGO_BIN_EXE_ringfort"));
     let output = command.args(words).env_remove("RINGFORT_HTTP").output();
     let output = output.expect("the command runs");
@@ -22,18 +22,18 @@ fn done(words: &[&str]) -> String {
     text
 }
 
-fn json(words: &[&str]) -> serde_json::Value {
+pub(super) fn json(words: &[&str]) -> serde_json::Value {
     let text = done(&[words, &["-o", "json"]].concat());
     serde_json::from_str(&text).expect("JSON")
 }
 
-fn now_ms() -> u64 {
+pub(super) fn now_ms() -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     now.expect("after 1970").as_millis() as u64
 }
 
 /// Waits until every moment up to now can be restored, and gives this one.
-fn backed_up(http: &str) -> u64 {
+pub(super) fn backed_up(http: &str) -> u64 {
     // What was just written may have a later moment: the clock of a node is 2 ms off the wall clock at most.
     std::thread::sleep(Duration::from_millis(5));
     let moment_ms = now_ms();
@@ -69,7 +69,7 @@ fn check(place: &str, moments: &[(u64, String)]) {
     }
 }
 
-fn count(place: &str, what: &str) -> usize {
+pub(super) fn count(place: &str, what: &str) -> usize {
     let listed = json(&["backup", "list", place]);
     listed[what].as_array().map_or(0, Vec::len)
 }

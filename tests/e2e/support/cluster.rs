@@ -56,7 +56,6 @@ pub fn page(port: u16, path: &str) -> Option<(u16, String)> {
 
 /// Splits a shard through a node's HTTP port, and waits until that node knows that the split is complete. Returns the new shard.
 /// Without `at`, the cluster chooses the slot.
-#[allow(dead_code)]
 pub fn split_shard(http_port: u16, shard: u64, mut at: Option<u64>) -> u64 {
     let (request, mut child) = (format!("POST /v1/shards/{shard}/split"), None);
     until("the shard is split", || {

@@ -201,6 +201,14 @@ pub fn cluster(source: &Source, lines: &mut Lines) {
     lines.flag("cluster_enabled", source.session.is_cluster);
 }
 
+/// Which shard owns which slots: an even division, and then the first slot of each shard that has split off, in order.
+pub fn shardmap(source: &Source, lines: &mut Lines) {
+    let cluster = &source.report.cluster;
+    let slots: Vec<String> = cluster.split_slots.iter().map(u16::to_string).collect();
+    lines.put("founding_shards", cluster.founding_shards);
+    lines.put("split_slots", slots.join(","));
+}
+
 /// What Redis has no field for.
 pub fn ringfort(source: &Source, lines: &mut Lines) {
     let (report, log) = (&source.report, &source.report.log);

@@ -14,7 +14,7 @@ use ringfort_node::api::{OperatorAnswer, VerifiedShard};
 use ringfort_node::snapshot::digests::{DigestAnswer, DigestAsk, DigestQuestion};
 use tokio::time::{sleep, Instant};
 
-use self::compare::{is_marker_lost, note_skipped, should_retry, verified, view};
+use self::compare::{is_incomplete, is_marker_lost, note_skipped, should_retry, verified, view};
 use self::compare::{Progress, ReplicaCheck};
 use super::{conflict, find_shard, unavailable, OperatorResult};
 use crate::control_plane::rpc::CallError;
@@ -51,21 +51,28 @@ impl ControlPlane {
                 "this node has not received the topology yet; try again",
             ));
         }
-        let shards = match only {
+        let mut shards = match only {
             Some(shard) => vec![find_shard(&topology, shard)?],
             None => (0..topology.shards.len() as u16).map(ShardId).collect(),
         };
         let busy = |_| conflict("this node is already running a verification; wait until it ends");
         let _permit = self.verifying.try_acquire().map_err(busy)?;
         let deadline = Instant::now() + TOTAL_TIMEOUT;
-        let checks = shards.iter().map(|it| self.verify_shard(*it, deadline));
-        let results = join_bounded(checks, SHARDS_IN_FLIGHT_MAX).await;
+        let mut results = Vec::new();
+        while !shards.is_empty() {
+            let checks = shards.iter().map(|it| self.verify_shard(*it, deadline));
+            results.extend(join_bounded(checks, SHARDS_IN_FLIGHT_MAX).await);
+            // A shard that has split off meanwhile may have taken keys that were not compared.
+            let children = (results.len() as u16..self.topology().shards.len() as u16).map(ShardId);
+            shards = children.filter(|_| only.is_none()).collect();
+        }
         Ok(OperatorAnswer::Verify(view(results)))
     }
 
     async fn verify_shard(&self, shard: ShardId, deadline: Instant) -> VerifiedShard {
         let mut attempts = 0;
         loop {
+            let splits = self.topology().splits.len();
             let comparison = Comparison {
                 plane: self,
                 shard,
@@ -79,7 +86,15 @@ impl ControlPlane {
             let current = current.iter().map(|check| check.replica).collect();
             attempts += 1;
             let is_last = attempts == ATTEMPTS_MAX || Instant::now() + RETRY_DELAY >= deadline;
-            if is_last || !should_retry(&replicas, &result, &current) {
+            // A split cancels the digests of the replicas that have not finished.
+            let topology = self.topology();
+            let mut since = topology
+                .splits
+                .iter()
+                .skip(splits)
+                .chain(&topology.splitting);
+            let is_cut_short = since.any(|it| it.parent == shard) && is_incomplete(&result);
+            if is_last || !(is_cut_short || should_retry(&replicas, &result, &current)) {
                 return result;
             }
             sleep(RETRY_DELAY).await;

@@ -128,7 +128,12 @@ pub fn should_retry(
         _ => shown.digest.is_none(),
     };
     let mut pairs = replicas.iter().zip(&result.replicas);
-    verdict(result) == Verdict::Incomplete && (replicas.is_empty() || pairs.any(is_transient))
+    is_incomplete(result) && (replicas.is_empty() || pairs.any(is_transient))
+}
+
+/// Whether a digest is missing, and the others are equal.
+pub fn is_incomplete(result: &VerifiedShard) -> bool {
+    verdict(result) == Verdict::Incomplete
 }
 
 /// The result for a shard, at the index that most replicas have digested.

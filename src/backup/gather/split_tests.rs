@@ -1,0 +1,141 @@
+//! Backups of fake nodes whose only shard splits, or moves, at a chosen step.
+
+use std::io::{Cursor, Read};
+
+use bytes::Bytes;
+use ringfort_api::{FeedView, ReachedView};
+use ringfort_cluster::replica::EntryKind;
+use ringfort_cluster::{Index, LogEntry, Membership, Term};
+use ringfort_durability::snapshot::SnapshotMeta;
+use ringfort_durability::{RealDisk, SnapshotWriter};
+use ringfort_node::changefeed::feed_wire::put_entry;
+use ringfort_node::changefeed::split_record::SplitRecord;
+
+use super::super::{survey, DirectoryStore, LogRead};
+use super::*;
+
+/// The numbers by which nodes name these groups.
+const META: u32 = 1;
+const CHILD: u32 = 16_384;
+const SPLIT: SplitRecord = SplitRecord {
+    parent: ShardId(0),
+    child: ShardId(1),
+    index: Index(6),
+    term: Term(1),
+};
+
+/// Shard 0 is at index 5 until its snapshot is requested. It then splits, and the child applies one
+/// entry.
+#[derive(Default)]
+struct SplittingNodes {
+    has_split: AtomicBool,
+    /// The index of the parent's snapshot.
+    snapshot_index: u64,
+    /// The child moves from node `b` to node `a` before its entry.
+    child_moves: bool,
+}
+
+impl SplittingNodes {
+    fn start(&self, node: &str, run: u64, groups: &[(u32, u64)]) -> BackupStart {
+        let reached = groups
+            .iter()
+            .map(|&(shard, index)| ReachedView { shard, index });
+        BackupStart {
+            cluster: "c".into(),
+            node: node.into(),
+            shards: 1,
+            databases: 1,
+            clock_ms: 1_000,
+            feeds: vec![FeedView {
+                run,
+                reached: reached.collect(),
+                ..FeedView::default()
+            }],
+            ..BackupStart::default()
+        }
+    }
+}
+
+impl Nodes for SplittingNodes {
+    fn begin(&self) -> Result<Vec<BackupStart>, BackupError> {
+        Ok(match (self.has_split.load(Relaxed), self.child_moves) {
+            (false, _) => vec![self.start("b", 7, &[(0, 5), (META, 0)])],
+            (true, false) => vec![self.start("b", 7, &[(0, 6), (CHILD, 7), (META, 0)])],
+            (true, true) => vec![
+                self.start("a", 8, &[(CHILD, 7)]),
+                self.start("b", 7, &[(0, 6), (META, 0)]),
+            ],
+        })
+    }
+
+    fn log(&self, node: &str, _: u16, _: u64, from: u64) -> Result<LogRead, BackupError> {
+        let empty = |index| LogEntry {
+            index: Index(index),
+            term: Term(1),
+            kind: EntryKind::Empty,
+            data: Bytes::new(),
+        };
+        let all = [(0, empty(6)), (1, SPLIT.to_entry()), (1, empty(7))];
+        let entries = match (self.has_split.load(Relaxed), node) {
+            (false, _) => &all[..0],
+            (true, "a") => &all[2..],
+            (true, _) => &all[..3 - usize::from(self.child_moves)],
+        };
+        let mut bytes = Vec::new();
+        for (group, entry) in entries.iter().skip(from as usize) {
+            put_entry(0, ShardId(*group), entry, &mut bytes);
+        }
+        std::thread::sleep(Duration::from_millis(5));
+        Ok(LogRead::Entries(vec![bytes.into()]))
+    }
+
+    fn snapshot(&self, _: &str, shard: u32, _: u64) -> Result<Box<dyn Read + Send>, BackupError> {
+        self.has_split.fetch_or(shard == 0, Relaxed);
+        let index = match shard {
+            0 => self.snapshot_index,
+            META => 0,
+            _ => 7,
+        };
+        let meta = SnapshotMeta {
+            shard: ShardId(0),
+            index: Index(index),
+            term: Term(1),
+            membership: Membership::default(),
+            semantics: 1,
+            extra: Vec::new(),
+        };
+        let dir = tempfile::tempdir().unwrap();
+        let writer = SnapshotWriter::begin(std::sync::Arc::new(RealDisk), dir.path(), meta);
+        let file = writer.unwrap().finish(0).unwrap();
+        Ok(Box::new(Cursor::new(std::fs::read(file.path).unwrap())))
+    }
+}
+
+/// Takes a backup, and checks that its log is complete.
+fn manifest_of(nodes: &SplittingNodes) -> Manifest {
+    let dir = tempfile::tempdir().unwrap();
+    let (store, stop) = (
+        DirectoryStore::new(dir.path().into()),
+        AtomicBool::new(false),
+    );
+    back_up(nodes, &store, &BackupOptions::default(), &stop, &mut |_| ()).unwrap();
+    let found = survey(&store, true).unwrap();
+    assert_eq!((found.problems, found.backups.len()), (Vec::new(), 1));
+    Manifest::read(&store, found.backups[0].moment_ms).unwrap()
+}
+
+#[test]
+fn a_child_has_a_snapshot_only_if_that_of_its_parent_lacks_its_keys() {
+    for (snapshot_index, child_moves) in [(5, false), (6, false), (5, true)] {
+        let manifest = manifest_of(&SplittingNodes {
+            snapshot_index,
+            child_moves,
+            ..SplittingNodes::default()
+        });
+        let has_snapshot = manifest.snapshot_of(SPLIT.child).is_some();
+        assert_eq!(has_snapshot, snapshot_index == 6);
+        assert_eq!(manifest.replayed.len(), usize::from(!has_snapshot));
+        let cut = [(SPLIT.parent, 6), (SPLIT.child, 7), (META_GROUP, 0)];
+        assert_eq!(manifest.cut(), cut.into());
+    }
+}

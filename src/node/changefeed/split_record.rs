@@ -1,0 +1,50 @@
+//! The record with which a feed announces a new shard. It follows the parent's entry that caused the
+//! split, and precedes the child's entries, so a reader needs no topology to follow a split.
+//!
+//! It is an empty entry of the child, with the index and term at which the child begins:
+//!
+//! ```text
+//! data     "split of" | parent u16     (little-endian)
+//! ```
+
+use ringfort_cluster::replica::EntryKind;
+use ringfort_cluster::{Index, LogEntry, ShardId, Term};
+
+use super::feed::FedEntry;
+
+const PREFIX: &[u8] = b"split of";
+
+/// A shard was split off its parent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SplitRecord {
+    pub parent: ShardId,
+    pub child: ShardId,
+    /// The parent's entry that caused the split. The child's log continues after it.
+    pub index: Index,
+    pub term: Term,
+}
+
+impl SplitRecord {
+    /// `None` for an entry of a log.
+    pub fn of(fed: &FedEntry) -> Option<Self> {
+        let entry = &fed.entry;
+        let parent = entry.data.strip_prefix(PREFIX)?.try_into().ok()?;
+        let parent = ShardId(u16::from_le_bytes(parent));
+        (entry.kind == EntryKind::Empty && parent < fed.group).then_some(Self {
+            parent,
+            child: fed.group,
+            index: entry.index,
+            term: entry.term,
+        })
+    }
+
+    /// The entry, which belongs to the child.
+    pub fn to_entry(self) -> LogEntry {
+        LogEntry {
+            index: self.index,
+            term: self.term,
+            kind: EntryKind::Empty,
+            data: [PREFIX, &self.parent.0.to_le_bytes()].concat().into(),
+        }
+    }
+}
