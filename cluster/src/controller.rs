@@ -11,6 +11,7 @@
 mod assignments;
 mod capacity;
 mod clocks;
+mod delta;
 mod leader_policy;
 mod look;
 mod measure;
@@ -27,6 +28,7 @@ mod writer;
 
 pub use assignments::{replica_assignments, ReplicaAssignments, Since};
 pub use clocks::{ClockReading, CLOCKS_MIN, CLOCK_FAR_US};
+pub use delta::{ReportDelta, ReportLists, DELTAS_SINCE};
 pub use leader_policy::{LeaderPolicy, LeaderReasons, LEADER_POLICY_SINCE};
 pub use order::{carry_out, check, BegunOrder, Order, OrderRefused, Task};
 pub use report::{GroupReport, LedGroup, NodeLoad, NodeReport, GROUPS_OF_REPORT_MAX};

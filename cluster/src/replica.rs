@@ -34,6 +34,7 @@ mod config;
 mod fast_failover;
 mod follower;
 mod forced;
+mod fortify;
 mod heard;
 mod lease;
 mod log_store;
@@ -44,6 +45,7 @@ mod read_lease;
 mod retention;
 mod snapshot;
 mod solo;
+pub mod support;
 #[cfg(test)]
 mod tests;
 mod ticks;
@@ -77,6 +79,7 @@ use config::ReplicaTiming;
 use fast_failover::FastFailover;
 use follower::Freshness;
 use forced::Forcing;
+use fortify::Ties;
 use heard::LastContact;
 use lease::{Lease, Promise};
 use log_store::LogStore;
@@ -139,6 +142,7 @@ pub struct Replica {
     leader_busy_until: Monotonic,
     lease: Lease,
     promise: Promise,
+    ties: Ties,
     freshness: Freshness,
     /// Read leases: the one that it holds, those that it has granted, and unsent messages about them.
     holder: Holder,
@@ -224,6 +228,7 @@ impl Replica {
             leader_busy_until: Monotonic::ZERO,
             lease: Lease::default(),
             promise: Promise::default(),
+            ties: Ties::default(),
             freshness: Freshness::default(),
             holder: Holder::default(),
             grants: Grants::default(),
@@ -329,6 +334,7 @@ impl Replica {
             true => self.step_acknowledgement(message),
             false => _ = self.raw.step(follower::from_wire(message)),
         }
+        self.review_role();
         if asks_for_snapshot {
             self.forget_request_of(from);
         }

@@ -468,6 +468,8 @@ pub struct WorkerReport {
     pub shards_without_room: u64,
     /// Followers that hold a read lease.
     pub read_leases: u64,
+    /// Raft groups that are not idle.
+    pub groups_active: u64,
     /// Of the running pass of defragmentation, 0 without one: its share of the worker's time, and its age.
     pub defrag_effort_percent: u64,
     pub defrag_current_ms: u64,

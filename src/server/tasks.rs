@@ -90,6 +90,27 @@ pub async fn poll_until<T>(
     }
 }
 
+/// Periodic tasks wake at multiples of this, the Raft tick.
+const GRID: Duration = Duration::from_millis(50);
+
+/// The multiple of [`GRID`] that is nearest to `period` from now. Periodic tasks that sleep until then
+/// share their wake-ups, which are most of an idle node's CPU time. Short periods are kept exactly.
+pub(crate) fn next_period(period: Duration) -> tokio::time::Instant {
+    static ORIGIN: std::sync::OnceLock<tokio::time::Instant> = std::sync::OnceLock::new();
+    let now = tokio::time::Instant::now();
+    if period < GRID {
+        return now + period;
+    }
+    let latest = now + period + GRID / 2;
+    let since_origin = latest.saturating_duration_since(*ORIGIN.get_or_init(|| now));
+    latest - Duration::from_nanos((since_origin.as_nanos() % GRID.as_nanos()) as u64)
+}
+
+/// Sleeps until [`next_period`].
+pub(crate) async fn sleep_period(period: Duration) {
+    tokio::time::sleep_until(next_period(period)).await;
+}
+
 #[cfg(test)]
 mod tests {
     use std::cell::Cell;

@@ -6,6 +6,7 @@ mod cluster_port;
 mod cluster_settings;
 mod failover;
 mod functions;
+mod idle_groups;
 mod leader_placement;
 mod local_reads;
 mod new_addresses;

@@ -3,6 +3,7 @@
 
 use ringfort::durability::DurabilityMode;
 use ringfort_cluster::controller::{carry_out, BegunOrder, Order, OrderRefused, Task};
+use ringfort_cluster::replica::support::{Flaw, Supports};
 use ringfort_cluster::replica::MembershipChange;
 use ringfort_cluster::sim::Mistake;
 use ringfort_cluster::{Monotonic, Replica};
@@ -54,6 +55,8 @@ bugs! {
     ExpiryJudgedByFollower,
     /// A local read does not wait for its connection's write to the same key.
     ReadOvertakesWrite,
+    /// A leader changes a shard's clock, and goes on renewing the standing read leases.
+    StandingLeaseIgnoresSlew,
 
     // Forwarding.
     /// A forwarded write is sent again although its shard has recorded it.
@@ -200,6 +203,12 @@ bugs! {
     CommitIgnoresReadLeases,
     /// It transfers its leadership while followers hold read leases.
     TransferIgnoresReadLeases,
+    /// A worker answers pings, and its tied followers promise nothing by that.
+    PongPromisesNothing,
+    /// The lease of a fortified leader does not expire.
+    FortifiedLeaseNeverEnds,
+    /// A leader does not wait for the end of the standing read leases that its worker has renewed.
+    RenewalNotRecorded,
 }
 
 impl Bug {
@@ -214,6 +223,7 @@ impl Bug {
         (plan.watchers, plan.pipeliners, plan.two_phase_machines) = (0, 0, 0);
         (plan.has_large_values, plan.is_strict, plan.expiry_readers) = (false, false, 0);
         (plan.downtime_ms_max, plan.splits) = (1000, 0);
+        (plan.idle_us, plan.refuses_when_cut) = (0, false);
         let busy = |plan: &mut Plan| (plan.clients, plan.think_us) = (6, 30 * MILLISECOND);
         plan.faults = match self {
             RightsUncheckedOnFastPath | RightsNotReloaded | RightsAnsweredEarly => {
@@ -221,7 +231,7 @@ impl Bug {
                 vec![Transfer]
             }
             // A read must be sent to a paused leader after its successor has acknowledged a write.
-            ReadWithoutLease => {
+            ReadWithoutLease | FortifiedLeaseNeverEnds => {
                 (plan.clients, plan.keys, plan.think_us) = (8, 1, 200 * MILLISECOND);
                 plan.fault_every = 3 * SECOND;
                 vec![Pause]
@@ -238,6 +248,18 @@ impl Bug {
                 plan.calm_at = 6 * SECOND;
                 vec![Partition]
             }
+            RenewalNotRecorded => {
+                (plan.clients, plan.keys, plan.think_us) = (10, 2, 60 * MILLISECOND);
+                (plan.fault_every, plan.has_false_alarms) = (2 * SECOND, false);
+                vec![Partition]
+            }
+            // The followers must take a leader that is cut off for dead, and so not wait for it.
+            PongPromisesNothing => {
+                (plan.clients, plan.keys, plan.think_us) = (2, 1, SECOND);
+                (plan.fault_every, plan.has_false_alarms) = (2 * SECOND, false);
+                plan.refuses_when_cut = true;
+                vec![LeaderCutOff]
+            }
             // A holder must be cut off during a transfer between the other two.
             TransferIgnoresReadLeases => {
                 (plan.clients, plan.keys, plan.think_us) = (10, 1, 30 * MILLISECOND);
@@ -249,10 +271,14 @@ impl Bug {
                 plan.calm_at = 4 * SECOND;
                 vec![Partition]
             }
-            ExpiryJudgedByFollower => {
+            ExpiryJudgedByFollower | StandingLeaseIgnoresSlew => {
                 (plan.expiry_readers, plan.clients) = (6, 0);
                 (plan.think_us, plan.calm_at) = (20 * MILLISECOND, 4 * SECOND);
                 plan.drift_ppm = DRIFT_PPM_MAX;
+                if self == StandingLeaseIgnoresSlew {
+                    (plan.calm_at, plan.has_false_alarms) = (8 * SECOND, false);
+                    plan.think_us = 60 * MILLISECOND;
+                }
                 vec![ClockJump]
             }
             ReadOvertakesWrite => {
@@ -420,6 +446,17 @@ impl Bug {
             }
         };
     }
+}
+
+/// The bugs in the pings and pongs between workers.
+pub fn plant_flaw(bug: Option<Bug>, supports: &mut Supports) {
+    let flaw = match bug {
+        Some(Bug::PongPromisesNothing) => Flaw::PongPromisesNothing,
+        Some(Bug::FortifiedLeaseNeverEnds) => Flaw::LeaseNeverEnds,
+        Some(Bug::RenewalNotRecorded) => Flaw::RenewalNotRecorded,
+        _ => return,
+    };
+    supports.plant(flaw, Mistake::on_purpose());
 }
 
 /// [`Bug::CommitIgnoresReadLeases`] and [`Bug::TransferIgnoresReadLeases`].

@@ -23,7 +23,7 @@ use ringfort_cluster::{ShardId, ShardMap};
 use crate::cluster::CACHE_DATABASE;
 use crate::context::{Context, Event, MachineEvent, ProcessId};
 use crate::oracle::hash;
-use crate::plan::{MILLISECOND, SECOND};
+use crate::plan::{IDLE_PERIOD_US, MILLISECOND, SECOND};
 use jobs::{JobCall, Jobs};
 use ledger::{Ledger, LedgerCall};
 use pipelines::PipelineStep;
@@ -329,7 +329,13 @@ impl Clients {
             _ => context.plan.think_us,
         };
         let next = Event::Client(ClientEvent::Next { client });
-        context.agenda.after(self.rng.below(think_us) + 1, next);
+        let pause_us = self.rng.below(think_us) + 1;
+        let left_us = IDLE_PERIOD_US - (context.now() + pause_us) % IDLE_PERIOD_US;
+        let rests = left_us <= context.plan.idle_us
+            && context.now() + left_us < context.plan.calm_at
+            && self.clients[client].follow_up.is_none();
+        let rest_us = if rests { left_us + pause_us } else { 0 };
+        context.agenda.after(pause_us + rest_us, next);
     }
 
     fn next(&mut self, client: usize, context: &mut Context) {

@@ -41,6 +41,8 @@ const MUST_HAPPEN: &[&str] = &[
     "refused",
     "fast-path reads",
     "ticks with a read lease",
+    "ticks of idle leaders",
+    "ticks of idle lease holders",
     "expiries seen",
     "fast-path writes",
     "forward frames",

@@ -55,6 +55,18 @@ impl Oracle {
         }
     }
 
+    /// Invariant 6: a replica that holds a leader's lease in `term` has no successor.
+    pub fn holds_lease(&mut self, shard: ShardId, term: Term) {
+        let mut later = self
+            .leaders
+            .range((shard, Term(term.0 + 1))..=(shard, Term(u64::MAX)));
+        if let Some((&(_, next), _)) = later.next() {
+            self.fail(format!(
+                "shard {shard} has a lease of term {term} and a leader of term {next}"
+            ));
+        }
+    }
+
     /// A replica has applied an entry; `shard` is its state afterwards.
     pub fn applied(&mut self, shard: &Shard, entry: &LogEntry) {
         let key = (shard.id, entry.index);

@@ -15,6 +15,9 @@ pub const TICK_US: Micros = 50 * MILLISECOND;
 /// Two clocks may differ by twice this, which is just within the 10 % margin of a lease.
 pub const DRIFT_PPM_MAX: u64 = 45_000;
 
+/// The clients work in the first part of such a period, and may rest in the second.
+pub const IDLE_PERIOD_US: Micros = 5 * SECOND;
+
 const CACHE_POLICIES: [&str; 5] = [
     "allkeys-lru",
     "allkeys-s3fifo",
@@ -125,6 +128,8 @@ pub struct Plan {
     pub cuts_changes: bool,
     /// Workers are sometimes told that another node's process has ended, whether it has or not.
     pub has_false_alarms: bool,
+    /// A partition refuses connections, as a firewall may, so the other side takes a process for dead.
+    pub refuses_when_cut: bool,
     /// A paused process still answers liveness probes, as one with a busy worker does.
     pub answers_probes: bool,
     pub has_transactions: bool,
@@ -152,6 +157,8 @@ pub struct Plan {
     pub network: NetworkSettings,
     /// The longest pause between two requests of a client.
     pub think_us: Micros,
+    /// All clients rest for this long in each [`IDLE_PERIOD_US`], so that faults meet idle groups.
+    pub idle_us: Micros,
     /// How much faster or slower than true time a clock may run.
     pub drift_ppm: u64,
     /// A node that is silent for this long is replaced.
@@ -213,9 +220,16 @@ impl Plan {
             is_strict: rng.one_in(4),
             expiry_readers: [0, 0, 0, 3][rng.index(4)],
             splits: [0, 0, 1, 3][rng.index(4)],
+            idle_us: [0, 0, 3 * SECOND][rng.index(3)],
+            refuses_when_cut: rng.one_in(6),
         };
         if plan.has_transactions || plan.pipeliners > 0 || plan.splits > 0 {
             plan.shards = plan.shards.max(2);
+        }
+        if plan.idle_us > 0 {
+            // Supports must last, and with more shards than keys some are never used.
+            (plan.fault_every, plan.has_false_alarms) = (plan.fault_every + SECOND / 2, false);
+            plan.shards += 2;
         }
         if let Some(bug) = bug {
             bug.provoke(&mut plan);

@@ -39,6 +39,8 @@ pub struct ShardResets {
     leaderless: BTreeMap<ShardId, Monotonic>,
     abandoned: BTreeMap<ShardId, Abandoned>,
     proposed: (Vec<HealCommand>, Monotonic),
+    /// The epoch of a topology without abandoned shards, which need not be searched again.
+    intact_at: Option<Epoch>,
 }
 
 /// A shard that waits for its reset.
@@ -61,6 +63,7 @@ impl ShardResets {
             check_ins: BTreeMap::new(),
             leaderless: BTreeMap::new(),
             abandoned: BTreeMap::new(),
+            intact_at: None,
             proposed: (Vec::new(), now),
         }
     }
@@ -84,8 +87,10 @@ impl ShardResets {
         self.check_ins
             .retain(|node, _| topology.nodes.contains_key(node));
         let (mut abandon, mut reset, mut votes) = (Vec::new(), Vec::new(), None);
+        let is_intact = self.intact_at.replace(topology.epoch) == Some(topology.epoch);
         for (shard, place) in (0..).map(ShardId).zip(&topology.shards) {
-            if place.is_abandoned() {
+            if !is_intact && place.is_abandoned() {
+                self.intact_at = None;
                 self.leaderless.remove(&shard);
                 if reset.len() < WISHES_MAX && self.has_stopped(now, topology, shard, place) {
                     let votes = votes.get_or_insert_with(|| count_votes(topology));

@@ -23,6 +23,7 @@ impl Replica {
             }
             return;
         }
+        self.ties.excused_until = now.plus_us(WORD_US);
         let last = self.heard.last_or_since(self.raw.raft.term, id);
         if last.is_some_and(|last| now < last.plus_us(BUSY_US_MAX)) {
             // By this `raft` decides whether the leader still has a majority.

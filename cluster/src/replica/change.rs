@@ -157,6 +157,9 @@ impl Replica {
         self.end_all_grants();
         // Who answered under the old membership says nothing about the new one.
         self.lease.reset();
+        if self.is_leader() {
+            self.drop_ties();
+        }
         self.raw.raft.read_only.pending_read_index.clear();
         self.raw.raft.read_only.read_index_queue.clear();
         if let Some(membership) = self.apply_while_forcing(entry.index, &change) {

@@ -154,6 +154,14 @@ pub(super) struct ReplicaTiming {
     pub snapshot_timeout_us: u64,
 }
 
+impl ReplicaTiming {
+    /// The part of a granted read lease that its holder uses. The leader counts from a later moment,
+    /// but its clock may be faster (invariant 13).
+    pub fn usable_us(&self, granted_us: u64) -> u64 {
+        granted_us.min(self.lease_us).saturating_mul(self.lease_us) / self.election_timeout_us
+    }
+}
+
 /// What a replica finds on its disk when it starts; `Restored::fresh` for one that has never run.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Restored {

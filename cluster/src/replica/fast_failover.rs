@@ -29,6 +29,7 @@ impl Replica {
         if led && !self.hurries() {
             let gone = Some((id, self.raw.raft.term));
             self.haste = FastFailover { gone, waited: 0 };
+            self.drop_ties();
         }
     }
 

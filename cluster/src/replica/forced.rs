@@ -58,6 +58,7 @@ impl Replica {
             return false;
         };
         let (state, before) = (self.hard_state(), self.membership());
+        self.drop_ties();
         self.begin_alone(state, forced, force.term);
         let appended = self.append_change(&change);
         let at = appended.expect("a new leader has room for an entry").index;

@@ -17,14 +17,14 @@ pub(super) struct LastContact {
 }
 
 impl LastContact {
-    fn note(&mut self, term: u64, from: ReplicaId, now: Monotonic) {
+    pub(super) fn note(&mut self, term: u64, from: ReplicaId, now: Monotonic) {
         if self.term != term {
             self.term = term;
             self.since = now;
             self.at.clear();
         }
         match self.at.iter_mut().find(|(id, _)| *id == from) {
-            Some((_, at)) => *at = now,
+            Some((_, at)) => *at = now.max(*at),
             None => self.at.push((from, now)),
         }
     }
@@ -67,7 +67,7 @@ impl Replica {
     pub(super) fn answers(&self, id: ReplicaId) -> bool {
         let since = self.heard.last(self.raw.raft.term, id);
         let lately = |at: Monotonic| self.now < at.plus_us(self.timing.election_timeout_us);
-        id == self.id() || since.is_some_and(lately)
+        id == self.id() || since.is_some_and(lately) || self.ties.support_of(id).is_some()
     }
 
     /// Whether a member that may be silent now has answered this leader so lately, or this leader is so new, that it may soon be back where it

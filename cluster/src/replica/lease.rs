@@ -76,6 +76,17 @@ impl Lease {
         self.round = None;
     }
 
+    /// Takes over a lease that rests on other promises.
+    pub(super) fn extend(&mut self, term: u64, until: Monotonic) {
+        if self.term != term {
+            self.reset();
+            self.term = term;
+        }
+        if self.given_up != Some(term) {
+            self.until = self.until.max(until);
+        }
+    }
+
     fn holds(&self, term: u64, now: Monotonic) -> bool {
         self.term == term && now < self.until
     }
@@ -141,14 +152,18 @@ impl Replica {
     #[inline]
     #[must_use]
     pub fn lease_valid(&self, now: Monotonic) -> bool {
-        self.is_leader() && (self.one_voter || self.lease.holds(self.raw.raft.term, now))
+        let term = self.raw.raft.term;
+        self.is_leader()
+            && (self.one_voter || self.lease.holds(term, now) || self.ties.lease_holds(term, now))
     }
 
     /// The end of the lease, for metrics and tests; `None` without one.
     #[must_use]
     pub fn lease_end(&self) -> Option<Monotonic> {
-        let valid = self.is_leader() && self.lease.term == self.raw.raft.term;
-        (valid && self.lease.until > Monotonic::ZERO).then_some(self.lease.until)
+        let term = self.raw.raft.term;
+        let own = (self.lease.term == term).then_some(self.lease.until);
+        let end = own.max(self.ties.lease_end(term));
+        end.filter(|end| self.is_leader() && *end > Monotonic::ZERO)
     }
 
     /// Puts a round into the heartbeats that the next tick sends, at no further cost.
@@ -216,6 +231,7 @@ impl Replica {
     /// No lease any more in this term (invariant 6).
     pub(super) fn give_up_lease(&mut self) {
         self.lease.give_up(self.raw.raft.term);
+        self.drop_ties();
         let pending = &mut self.raw.raft.read_only;
         pending.pending_read_index.clear();
         pending.read_index_queue.clear();
@@ -277,6 +293,7 @@ impl Replica {
     }
 
     pub(super) fn has_promised(&self) -> bool {
-        self.now < self.promise.until
+        let shared = self.ties.promised_until().max(self.grants.standing_until());
+        self.now < self.promise.until.max(shared)
     }
 }

@@ -4,7 +4,11 @@
 //! lease lasts (invariant 13). A holder's log therefore has every write that anyone can have seen.
 //! Which keys its unapplied entries change is for the driver to find out.
 //!
-//! `holder` is the follower's side, and `grants` the leader's. This file has their messages.
+//! A lease of a follower that is tied to its leader (`fortify.rs`) becomes *standing*: the pongs
+//! between their workers renew it.
+//!
+//! `holder` is the follower's side, and `grants` the leader's. This file has their messages, and
+//! those about ties.
 
 mod grants;
 mod holder;
@@ -19,7 +23,8 @@ use crate::types::{Index, Monotonic, ReplicaId};
 /// `raft` has no such messages. This type of its own never leaves a replica, so it stands in.
 pub(super) const READ_LEASE: MessageType = MessageType::MsgCheckQuorum;
 
-/// A message about a read lease. `asked` names a request: it is the follower's time of sending.
+/// A message about a read lease or a tie. `asked` names a request: it is the follower's time of
+/// sending. `token` is that of the follower's worker in a support.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LeaseMessage {
     /// A follower wants a lease, or a longer one.
@@ -38,6 +43,18 @@ pub enum LeaseMessage {
     Release { asked: Monotonic },
     /// The holder's log is committed up to here. Unlike an empty append, it is not answered.
     Commit(Index),
+    /// The leader asks a follower to tie itself to a support.
+    Offer { token: u64 },
+    /// The follower has done so.
+    Accept { token: u64 },
+    /// Follows a grant, which is renewed with the support from now on. `clock_ms` and `steady_ms` are
+    /// the shard's time and the leader's steady clock at one moment; the driver fills them in.
+    Standing {
+        asked: Monotonic,
+        token: u64,
+        clock_ms: u64,
+        steady_ms: u64,
+    },
 }
 
 impl LeaseMessage {
@@ -45,7 +62,7 @@ impl LeaseMessage {
     #[inline]
     #[must_use]
     pub fn of(message: &Message) -> Option<Self> {
-        let asked = Monotonic(message.commit_term);
+        let (asked, token) = (Monotonic(message.commit_term), message.index);
         match (message.msg_type == READ_LEASE).then_some(message.reject_hint)? {
             0 => Some(Self::Commit(Index(message.commit))),
             1 => Some(Self::Request { asked }),
@@ -57,15 +74,27 @@ impl LeaseMessage {
             }),
             3 => Some(Self::Revoke { asked }),
             4 => Some(Self::Release { asked }),
+            5 => Some(Self::Offer { token }),
+            6 => Some(Self::Accept { token }),
+            7 => Some(Self::Standing {
+                asked,
+                token,
+                clock_ms: message.request_snapshot,
+                steady_ms: message.log_term,
+            }),
             _ => None,
         }
     }
 
-    /// Puts the shard's time into an outgoing message, if that is a grant.
+    /// Puts the shard's time and the steady clock into an outgoing message, if that is a grant.
     #[inline]
-    pub fn stamp(message: &mut Message, clock_ms: impl FnOnce() -> u64) {
-        if let Some(Self::Grant { .. }) = Self::of(message) {
-            message.request_snapshot = clock_ms();
+    pub fn stamp(message: &mut Message, steady_ms: u64, clock_ms: impl FnOnce() -> u64) {
+        match Self::of(message) {
+            Some(Self::Grant { .. }) => message.request_snapshot = clock_ms(),
+            Some(Self::Standing { .. }) => {
+                (message.request_snapshot, message.log_term) = (clock_ms(), steady_ms);
+            }
+            _ => {}
         }
     }
 
@@ -92,6 +121,24 @@ impl LeaseMessage {
             }
             Self::Revoke { asked } => (3, asked.get()),
             Self::Release { asked } => (4, asked.get()),
+            Self::Offer { token } => {
+                message.index = token;
+                (5, 0)
+            }
+            Self::Accept { token } => {
+                message.index = token;
+                (6, 0)
+            }
+            Self::Standing {
+                asked,
+                token,
+                clock_ms,
+                steady_ms,
+            } => {
+                (message.index, message.log_term) = (token, steady_ms);
+                message.request_snapshot = clock_ms;
+                (7, asked.get())
+            }
         };
         message
     }
@@ -103,7 +150,14 @@ impl Replica {
         match message {
             LeaseMessage::Request { asked } => self.on_lease_request(from, asked),
             LeaseMessage::Release { asked } => self.on_lease_release(from, asked),
+            LeaseMessage::Accept { token } => self.on_tie_accepted(from, token),
             _ if self.leader() != Some(from) => {}
+            LeaseMessage::Standing {
+                asked,
+                token,
+                clock_ms,
+                steady_ms,
+            } => self.on_standing_lease(from, asked, token, clock_ms.wrapping_sub(steady_ms)),
             LeaseMessage::Grant {
                 asked,
                 base,
@@ -117,12 +171,12 @@ impl Replica {
             LeaseMessage::Commit(index) if index <= self.last_index() => {
                 self.raw.raft.raft_log.commit_to(index.get());
             }
-            LeaseMessage::Commit(_) => {}
+            LeaseMessage::Commit(_) | LeaseMessage::Offer { .. } => {}
         }
     }
 
     /// Queues a message for the next `ready`. `raft` must not get one while a write is under way.
-    fn send_lease_message(&mut self, to: ReplicaId, message: LeaseMessage) {
+    pub(super) fn send_lease_message(&mut self, to: ReplicaId, message: LeaseMessage) {
         self.lease_messages.push(Message {
             from: self.id().get(),
             to: to.get(),
@@ -145,20 +199,29 @@ mod tests {
             length_us: 400_000,
             clock_ms,
         };
+        let standing = |clock_ms, steady_ms| LeaseMessage::Standing {
+            asked,
+            token: 8,
+            clock_ms,
+            steady_ms,
+        };
         for message in [
             LeaseMessage::Request { asked },
             grant(9),
             LeaseMessage::Revoke { asked },
             LeaseMessage::Release { asked },
             LeaseMessage::Commit(Index(3)),
+            LeaseMessage::Offer { token: 8 },
+            LeaseMessage::Accept { token: 8 },
+            standing(1, 2),
         ] {
             let mut encoded = message.to_message();
             assert_eq!(LeaseMessage::of(&encoded), Some(message));
-            LeaseMessage::stamp(&mut encoded, || 10);
-            let stamped = if message == grant(9) {
-                grant(10)
-            } else {
-                message
+            LeaseMessage::stamp(&mut encoded, 4, || 10);
+            let stamped = match message {
+                LeaseMessage::Grant { .. } => grant(10),
+                LeaseMessage::Standing { .. } => standing(10, 4),
+                _ => message,
             };
             assert_eq!(LeaseMessage::of(&encoded), Some(stamped));
         }

@@ -45,7 +45,7 @@ impl Replica {
     /// catching-up follower is used: without backpressure the log would outrun every snapshot, and the follower would never catch up.
     #[must_use]
     pub fn write_delay_us(&self, bytes: usize) -> u64 {
-        if self.allowance == LogAllowance::UNLIMITED {
+        if self.allowance.catching_up == usize::MAX {
             return 0;
         }
         let limit = self.allowance.catching_up.min(self.log_bytes_max);

@@ -4,6 +4,7 @@ mod busy;
 mod confined;
 mod follower;
 mod forced;
+mod fortified;
 mod several;
 mod solo;
 mod tail;

@@ -118,12 +118,16 @@ impl Replica {
     }
 
     pub(super) fn tick_now(&mut self) {
-        if self.is_leader() {
+        self.review_ties();
+        if self.ties.is_fortified() {
+            self.tick_fortified();
+        } else if self.is_leader() {
             self.join_round_to_heartbeat();
             self.raw.tick();
-        } else if self.may_tick_to_election() {
+        } else if !self.ties.is_tied_follower() && self.may_tick_to_election() {
             self.raw.tick();
         }
+        self.review_role();
         self.tick_grants();
         self.look_after_transfer();
         self.look_after_snapshots();

@@ -8,6 +8,8 @@
 //!          Snapshot  length varint | place (codec) | length varint | token
 //! ```
 //!
+//! A Beat record is a ping or a pong between two workers, and belongs to no shard.
+//!
 //! A record without fields, Patient, ends a frame whose answers may wait for company.
 //!
 //! A field is written as its difference from the same field of the record before, and not at all when there is none:
@@ -29,6 +31,7 @@ pub use encode::FrameBuilder;
 pub use stale::{judge, MessageVerdict, Mine};
 
 use super::read_lease::READ_LEASE;
+use super::support::Beat;
 use super::Message;
 use crate::codec::CodecError;
 use crate::entry::ENTRY_BYTES_MAX;
@@ -69,6 +72,8 @@ pub enum Packet {
     Message(Envelope, Message),
     /// A replica is gone for good (invariant 7), said by a node to another.
     Gone { shard: ShardId, replica: ReplicaId },
+    /// A message from worker to worker. Requires semantics version 7.
+    Beat(Beat),
     /// Nobody waits for the answers to this frame: they may leave with what is sent next. See [`FrameBuilder::push_patient`].
     Patient,
 }
@@ -123,6 +128,9 @@ type Fields = [u64; FIELDS];
 const REJECT_FLAG: u8 = 0x10;
 /// A message with the context of a round; a candidate that the leader chose.
 const CONTEXT_FLAG: u8 = 0x20;
+/// In a beat, the two flags stand for these.
+const READERS_FLAG: u8 = REJECT_FLAG;
+const PONG_FLAG: u8 = CONTEXT_FLAG;
 const KIND_MASK: u8 = 0x0F;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -142,6 +150,7 @@ enum Kind {
     Gone = 12,
     Patient = 13,
     ReadLease = 14,
+    Beat = 15,
 }
 
 /// The kinds of messages. All but the last are at the place of their number.
@@ -173,6 +182,7 @@ impl Kind {
         match self {
             Self::Patient => &[],
             Self::Gone => &[SHARD, FROM],
+            Self::Beat => &[EPOCH, FROM, TO, TERM, COMMIT, CONTEXT, INDEX],
             Self::Heartbeat | Self::HeartbeatResponse => {
                 &[SHARD, EPOCH, FROM, TO, TERM, COMMIT, CONTEXT]
             }

@@ -2,7 +2,8 @@
 //! are written on demand. Callers run on threads that may block on the disk.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use bytes::Bytes;
@@ -25,6 +26,8 @@ pub struct BackupSource {
     files: Vec<OnceLock<SnapshotFiles>>,
     /// By the number in its files: a reader needs a newer snapshot of the shard than there is.
     wanted: ShardTable<Wanted>,
+    /// Counts the requests, so that workers need not search `wanted` on every cycle.
+    requests: AtomicU64,
     /// Snapshots in transfer and when they were last read, by shard and requested index.
     pinned: Mutex<BTreeMap<(u16, u64), (Outgoing, u64)>>,
     log: Mutex<Option<BackupLogState>>,
@@ -61,6 +64,7 @@ impl BackupSource {
             feeds: (0..workers).map(|_| Default::default()).collect(),
             files: (0..workers).map(|_| OnceLock::new()).collect(),
             wanted: ShardTable::default(),
+            requests: AtomicU64::new(0),
             pinned: Mutex::default(),
             log: Mutex::default(),
         }
@@ -136,6 +140,7 @@ impl BackupSource {
         }
         if let Some(wanted) = self.wanted.get(shard) {
             wanted.is_wanted.store(true, Relaxed);
+            self.requests.fetch_add(1, Release);
         }
         Ok(None)
     }
@@ -145,12 +150,18 @@ impl BackupSource {
         self.wanted
             .values()
             .for_each(|it| it.is_wanted.store(true, Relaxed));
+        self.requests.fetch_add(1, Release);
     }
 
     /// A snapshot was read to its end. Without durability it existed only for that, and is deleted.
     pub fn snapshot_read(&self, shard: u16) {
         let files = self.files.iter().filter_map(OnceLock::get);
         files.for_each(|files| files.clear_sent(files.file_number(shard)));
+    }
+
+    /// A number that grows with every request for a snapshot.
+    pub(crate) fn requests(&self) -> u64 {
+        self.requests.load(Acquire)
     }
 
     /// Whether a reader has requested a snapshot of the shard. Clears the request.

@@ -17,6 +17,8 @@ pub struct WorkerClock {
     read_at: u64,
     /// When the shards' clocks were last adjusted to the wall clock.
     pub followed_at: Timestamp,
+    /// How far the wall clock was ahead of the steady one then.
+    pub followed_ahead_ms: i64,
     /// The number of cycles so far.
     pub cycles: u32,
 }
@@ -29,6 +31,7 @@ impl WorkerClock {
             monotonic,
             read_at: 0,
             followed_at: Timestamp(0),
+            followed_ahead_ms: 0,
             cycles: 0,
         }
     }

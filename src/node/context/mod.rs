@@ -1,6 +1,7 @@
 //! The state that every subsystem of a worker is handed ([`Context`]), and the few operations that
 //! subsystems may ask of the worker ([`Dispatcher`]). Knows no subsystem.
 
+pub(crate) mod active;
 pub(crate) mod clock;
 mod dispatcher;
 pub(crate) mod log;
@@ -23,10 +24,13 @@ use crate::request::reader::RequestReader;
 use crate::request::target::{ConnKey, ReplyTo};
 use crate::shard::Shard;
 use crate::Shared;
+use active::ActiveShards;
 use clock::WorkerClock;
 pub use dispatcher::{Dispatcher, LocalRead};
 use log::WorkerLog;
 use turn::WorkerTurn;
+
+const CACHED_SHARDS_MAX: usize = 128;
 
 /// A worker's shards, log, clocks and reply buffers.
 pub struct Context {
@@ -43,6 +47,7 @@ pub struct Context {
     pub shards: Vec<Shard>,
     /// The places of the shards for which `worker::splits` has work.
     pub(crate) splitting: Vec<usize>,
+    pub active: ActiveShards,
     pub(crate) turn: WorkerTurn,
     /// When this becomes true, the server must end a turn soon.
     pub flush_wanted: bool,
@@ -169,10 +174,35 @@ impl Context {
 
     /// Makes this turn process the replica's outputs.
     pub fn mark_ready(&mut self, place: usize) {
+        self.active.wake(place);
         if !std::mem::replace(&mut self.shards[place].standing.is_stirred, true) {
             self.turn.ready_replicas.push(place);
         }
         self.flush_wanted = true;
+    }
+
+    /// Prefetches the shard at `place` for its part in a Raft round, if the worker has too many for
+    /// the processor's cache.
+    #[inline]
+    pub fn prefetch_replica(&self, place: Option<usize>) {
+        if self.shards.len() > CACHED_SHARDS_MAX {
+            place
+                .and_then(|it| self.shards.get(it))
+                .inspect(|it| it.prefetch_all());
+        }
+    }
+
+    /// The shards that periodic tasks visit.
+    pub fn active_shards(&self) -> impl Iterator<Item = &Shard> {
+        (self.active.places().iter()).map(|&place| &self.shards[place])
+    }
+
+    /// Whether the node has seen a command since `seen` was last passed here. Reads wake no shard, so
+    /// the tasks that follow them ask this before they visit all.
+    pub fn has_new_commands(&mut self, seen: &mut u64) -> bool {
+        self.io.settle();
+        let count = self.shared.stats.commands_seen();
+        std::mem::replace(seen, count) != count
     }
 
     /// Sends a reply after those that the connection is still waiting for.

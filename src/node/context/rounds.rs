@@ -30,10 +30,19 @@ impl Rounds {
         !self.open.is_empty()
     }
 
-    fn open(&mut self, place: usize, index: Index, now: u64) {
-        self.open.retain(|&(other, _)| other != place);
-        self.open.push((place, index));
-        self.since = now;
+    /// Adds entries to the round. A shard's newest one replaces its earlier one.
+    fn open(&mut self, entries: impl Iterator<Item = (usize, Index)>, now: impl FnOnce() -> u64) {
+        let earlier = self.open.len();
+        self.open.extend(entries);
+        if self.open.len() == earlier {
+            return;
+        }
+        self.since = now();
+        if earlier > 0 {
+            self.open.reverse();
+            self.open.sort_by_key(|(place, _)| *place);
+            self.open.dedup_by_key(|(place, _)| *place);
+        }
     }
 
     /// Whether the `bytes` of writes in the `dirty` shards should wait for the current round.
@@ -58,12 +67,12 @@ impl Rounds {
     /// Starts a round with the entries that the `dirty` shards have just proposed.
     #[inline]
     pub fn begin(&mut self, shards: &[Shard], dirty: &[usize], io: &ReplyRouter) {
-        for &place in dirty {
+        let entries = dirty.iter().filter_map(|&place| {
             let shard = &shards[place];
-            if has_rounds(shard) && shard.replica.is_leader() {
-                self.open(place, shard.replica.last_index(), io.nanos());
-            }
-        }
+            (has_rounds(shard) && shard.replica.is_leader())
+                .then(|| (place, shard.replica.last_index()))
+        });
+        self.open(entries, || io.nanos());
     }
 }
 
@@ -73,6 +82,8 @@ fn has_rounds(shard: &Shard) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::iter::once;
+
     use super::*;
 
     const US: u64 = 1_000;
@@ -80,8 +91,8 @@ mod tests {
     #[test]
     fn a_round_goes_on_until_every_shard_of_it_has_its_entry() {
         let mut rounds = Rounds::default();
-        rounds.open(3, Index(7), 0);
-        rounds.open(4, Index(9), 0);
+        rounds.open(once((3, Index(7))), || 0);
+        rounds.open(once((4, Index(9))), || 0);
         assert!(rounds.goes_on(10 * US, |place, index| (place, index) == (4, Index(9))));
         assert!(!rounds.goes_on(20 * US, |place, _| {
             assert_eq!(place, 4, "what has ended is not asked for again");
@@ -92,7 +103,7 @@ mod tests {
     #[test]
     fn nobody_waits_for_a_round_that_takes_more_than_a_millisecond() {
         let mut rounds = Rounds::default();
-        rounds.open(3, Index(7), 5 * US);
+        rounds.open(once((3, Index(7))), || 5 * US);
         assert!(rounds.goes_on(1_005 * US, |_, _| true));
         assert!(!rounds.goes_on(1_006 * US, |_, _| true));
         assert!(!rounds.goes_on(1_007 * US, |_, _| true));
@@ -101,8 +112,8 @@ mod tests {
     #[test]
     fn a_shard_that_proposes_again_has_one_place_in_the_round() {
         let mut rounds = Rounds::default();
-        rounds.open(3, Index(7), 0);
-        rounds.open(3, Index(8), US);
+        rounds.open(once((3, Index(7))), || 0);
+        rounds.open(once((3, Index(8))), || US);
         assert!(!rounds.goes_on(2 * US, |_, index| index == Index(7)));
     }
 }

@@ -43,6 +43,11 @@ pub const BASE_BYTES: u64 = 512 << 10;
 pub trait EvictionHost {
     fn places(&self) -> usize;
 
+    /// The places whose shards may have changed lately.
+    fn active_places(&self) -> impl Iterator<Item = usize> {
+        0..self.places()
+    }
+
     fn shard(&self, place: usize) -> &Shard;
 
     /// Whether an eviction request for this shard would reach its leader.
@@ -89,8 +94,12 @@ pub struct Evictor {
     is_node_full: bool,
     /// Databases in which it exceeds the quota.
     full_databases: Vec<u16>,
+    /// The periods of the pools when all shards last got their access rules.
+    ruled_periods: Vec<u8>,
     /// When the next access reports go to the other replicas.
     reports_due_at: Timestamp,
+    /// For [`Context::has_new_commands`](crate::context::Context::has_new_commands).
+    commands_seen: u64,
     /// When the other workers were last woken to evict.
     woke_others_at: Timestamp,
 }
@@ -232,9 +241,9 @@ impl Evictor {
         step
     }
 
-    /// To be called ten times a second: counts all shards again, and adapts to the workload.
+    /// To be called ten times a second: counts the active shards again, and adapts to the workload.
     pub fn cycle(&mut self, host: &impl EvictionHost, now: Timestamp, rng: &mut Rng) {
-        (0..host.places()).for_each(|place| self.usage.note_changed(place));
+        (host.active_places()).for_each(|place| self.usage.note_changed(place));
         let quotas = self.quotas.iter_mut().map(|(_, quota)| quota);
         quotas.chain(&mut self.limit).for_each(MemoryLimit::adapt);
         if let Some(live) = &self.live {

@@ -8,6 +8,7 @@ use ringfort_commands::FIELDS_SWEPT;
 use ringfort_protocol::OwnedArgs;
 use ringfort_store::Timestamp;
 
+use crate::context::Context;
 use crate::shard::Shard;
 
 /// The part of each 100 ms cycle that expiry may take.
@@ -17,6 +18,8 @@ const SLICE: Duration = Duration::from_millis(1);
 const SWEEPS_PER_SLICE: usize = 64;
 /// Segments scanned between two clock readings.
 const SEGMENTS_PER_STEP: usize = 256;
+/// An idle shard in which nothing expires within this time is not scanned again until then.
+const LOOK_AHEAD_MS: u64 = 5_000;
 
 /// The position of the expiry scan.
 #[derive(Default)]
@@ -28,6 +31,10 @@ pub(crate) struct Expiry {
     places_left: usize,
     /// Of the cycle's budget.
     spent: Duration,
+    /// By place: nothing in it expires before this time of the steady clock, unless it changes.
+    clear_until: Vec<Timestamp>,
+    /// The same for the part of the current shard that has been scanned.
+    scanned_clear_until: Option<Timestamp>,
 }
 
 /// A command that removes expired data, for the shard's leader to propose.
@@ -39,7 +46,15 @@ pub(crate) struct Sweep {
 
 impl Expiry {
     /// Starts a scan of all shards, unless the previous one is incomplete.
-    pub fn begin_cycle(&mut self, shards: usize) {
+    pub fn begin_cycle(&mut self, cx: &Context) {
+        let shards = cx.shards.len();
+        self.clear_until.resize(shards, Timestamp(0));
+        for &place in cx.active.places() {
+            self.clear_until[place] = Timestamp(0);
+            if place == self.place % shards {
+                self.scanned_clear_until = None;
+            }
+        }
         self.spent = Duration::ZERO;
         if self.places_left == 0 {
             self.places_left = shards;
@@ -62,6 +77,17 @@ impl Expiry {
         let (ends, mut sweeps, mut finds) = (Instant::now() + SLICE, Vec::new(), 0);
         while self.places_left > 0 {
             let place = self.place % shards.len();
+            if self
+                .clear_until
+                .get(place)
+                .is_some_and(|until| now < *until)
+            {
+                (self.place, self.places_left) = (place + 1, self.places_left - 1);
+                continue;
+            }
+            if (self.database, self.hash) == (0, 0) {
+                self.scanned_clear_until = Some(Timestamp(now.0 + LOOK_AHEAD_MS));
+            }
             while usize::from(self.database) < shards[place].databases.in_use().len() {
                 if finds == SWEEPS_PER_SLICE || Instant::now() >= ends {
                     return sweeps;
@@ -69,6 +95,9 @@ impl Expiry {
                 let before = sweeps.len();
                 self.scan_keyspace(&mut shards[place], now, &mut sweeps);
                 finds += usize::from(sweeps.len() > before);
+            }
+            if let Some(until) = self.clear_until.get_mut(place) {
+                *until = self.scanned_clear_until.take().unwrap_or(Timestamp(0));
             }
             (self.place, self.database, self.hash) = (place + 1, 0, 0);
             self.places_left -= 1;
@@ -88,9 +117,18 @@ impl Expiry {
             })
         };
         let keyspace = shard.databases.keyspace(database);
-        let (next, due) = match keyspace.len_with_deadline() {
+        let next_due = |by| match keyspace.len_with_deadline() {
             0 => (None, None),
-            _ => keyspace.next_due(self.hash, now, SEGMENTS_PER_STEP),
+            _ => keyspace.next_due(self.hash, by, SEGMENTS_PER_STEP),
+        };
+        let horizon = Timestamp(now.0.saturating_add(LOOK_AHEAD_MS));
+        let ahead = self.scanned_clear_until.map(|_| next_due(horizon));
+        let (next, due) = match ahead {
+            Some((next, None)) => (next, None),
+            _ => {
+                self.scanned_clear_until = None;
+                next_due(now)
+            }
         };
         if let Some(from) = due {
             // Protocol integers are signed; see `internal::sweep`.
@@ -109,6 +147,8 @@ impl Expiry {
             for _ in 0..hashes.div_ceil(hashes_each) {
                 add(OwnedArgs::new(["RF.SWEEPFIELDS"]));
             }
+            let mut has_fields_due = || keyspace.hashes_with_due_fields(horizon, 1) > 0;
+            self.scanned_clear_until.take_if(|_| has_fields_due());
             self.database += 1;
         }
     }
@@ -133,10 +173,36 @@ mod tests {
         let pause: &[&str] = &["CLIENT", "PAUSE", "600000", "WRITE"];
         for (command, left) in [(pause, 1), (&["CLIENT", "UNPAUSE"], 0)] {
             client.send(worker, command);
-            worker.expiry.begin_cycle(worker.cx.shards.len());
+            worker.expiry.begin_cycle(&worker.cx);
             while worker.expire_step() {}
             assert_eq!(worker.cx.shards[0].databases.keyspace(0).len(), left);
         }
+        alone.stop();
+    }
+
+    #[test]
+    fn an_idle_shard_is_scanned_only_when_a_key_is_about_to_expire() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut alone = Alone::start(dir.path(), "none");
+        let worker = &mut alone.worker;
+        let now = worker.cx.refresh_clock();
+        let after = |ms| Timestamp(now.0 + ms);
+        let keyspace = worker.cx.shards[0].databases.keyspace_mut(0);
+        keyspace.set_str(b"k", b"v", Deadline::At(after(LOOK_AHEAD_MS + 900)), now);
+        let (mut expiry, cx) = (Expiry::default(), &mut worker.cx);
+        (0..100).for_each(|_| cx.active.end_cycle(|_| false));
+        let mut sweeps_at = |ms| {
+            expiry.begin_cycle(cx);
+            let mut sweeps = 0;
+            while !expiry.is_cycle_over() {
+                sweeps += expiry.scan(&mut cx.shards, after(ms)).len();
+            }
+            (sweeps, expiry.clear_until[0])
+        };
+        assert_eq!(sweeps_at(0), (0, after(LOOK_AHEAD_MS)));
+        assert_eq!(sweeps_at(100), (0, after(LOOK_AHEAD_MS)));
+        assert_eq!(sweeps_at(LOOK_AHEAD_MS), (0, Timestamp(0)));
+        assert_eq!(sweeps_at(LOOK_AHEAD_MS + 1000).0, 1);
         alone.stop();
     }
 
@@ -155,7 +221,7 @@ mod tests {
         }
         let left = |worker: &Worker| worker.cx.shards[0].databases.keyspace(0).len();
         let mut slices = 0;
-        worker.expiry.begin_cycle(worker.cx.shards.len());
+        worker.expiry.begin_cycle(&worker.cx);
         loop {
             let before = left(worker);
             let is_more = worker.expire_step();
@@ -163,7 +229,7 @@ mod tests {
             assert!(before - left(worker) <= SWEEPS_PER_SLICE * 64 + 64);
             slices += 1;
             match is_more {
-                true => worker.expiry.begin_cycle(worker.cx.shards.len()),
+                true => worker.expiry.begin_cycle(&worker.cx),
                 false => break,
             }
         }

@@ -112,6 +112,8 @@ pub struct WorkerStats {
     pub shards_without_room: Counter,
     /// Followers of this worker that hold a read lease.
     pub read_leases: Counter,
+    /// Groups that the periodic tasks visit.
+    pub groups_active: Counter,
     /// Bytes of all keyspaces.
     pub memory_bytes: Counter,
     /// Bytes of disk that the next snapshots of this worker's shards need.
@@ -320,6 +322,7 @@ impl WorkerStats {
             shards_without_room: self.shards_without_room.get(),
             copies_behind: self.copies_behind.get(),
             read_leases: self.read_leases.get(),
+            groups_active: self.groups_active.get(),
             defrag_effort_percent: self.defrag.effort_percent.get(),
             defrag_current_ms: self.defrag.current_ms.get(),
             connected_clients: self.connected_clients.get(),
@@ -418,6 +421,12 @@ impl NodeStats {
     /// One figure, added up over the workers: `stats.sum(|worker| &worker.log_bytes)`.
     pub fn sum(&self, figure: impl Fn(&WorkerStats) -> &Counter) -> u64 {
         self.all().map(|worker| figure(worker).get()).sum()
+    }
+
+    /// A number that grows whenever a command arrives or runs, on any thread.
+    pub fn commands_seen(&self) -> u64 {
+        let ports = self.all().flat_map(|it| [&it.plain_port, &it.cluster_port]);
+        ports.map(|port| port.commands.get()).sum::<u64>() + self.sum(|it| &it.commands_processed)
     }
 
     pub fn max(&self, figure: impl Fn(&WorkerStats) -> &Counter) -> u64 {

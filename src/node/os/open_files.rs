@@ -15,6 +15,8 @@ const OTHERS_MIN: u64 = 2;
 const OF_WORKER: u64 = 16;
 /// Files that a worker needs for each other node: a connection of each kind, and its replacement.
 const OF_LINKS: u64 = 4;
+/// The meta leader also keeps a connection for the reports of each other node.
+const OF_REPORTS: u64 = 1;
 
 /// The reason given to an HTTP client when clients have used up their files.
 pub const NO_FILES_LEFT: &str =
@@ -52,7 +54,10 @@ fn reserved_of(limit: u64) -> u64 {
 pub fn keep_back(threads: usize, others: usize) {
     let threads = threads as u64;
     let of_workers = threads * OF_WORKER / 2;
-    KEPT.store(of_workers + threads * OF_LINKS * others as u64, Relaxed);
+    KEPT.store(
+        of_workers + (threads * OF_LINKS + OF_REPORTS) * others as u64,
+        Relaxed,
+    );
 }
 
 /// Whether a newly accepted connection leaves enough files for the node and for probes. The system

@@ -1,5 +1,7 @@
-//! RPCs between nodes: one request and one response, on their own connection.
+//! RPCs between nodes: one request and one response, on their own connection. Periodic ones reuse
+//! a connection, because a handshake costs more than they do.
 
+use std::cell::Cell;
 use std::io;
 use std::time::Duration;
 
@@ -16,6 +18,9 @@ use super::{LocalNode, PeerWorker, Purpose};
 pub const CONTROL_BYTES_MAX: usize = 8 << 20;
 /// Concurrent requests per worker; further ones are rejected as busy.
 pub const CONTROL_INFLIGHT_MAX: usize = 64;
+
+/// Kept connections per worker: two for each node of the largest cluster.
+pub(super) const KEPT_CONNECTIONS_MAX: usize = 2 * ringfort_cluster::topology::NODES_MAX;
 
 #[derive(Debug, thiserror::Error)]
 pub enum RpcError {
@@ -45,31 +50,84 @@ pub async fn ask(
     request: &[u8],
     limit: Duration,
 ) -> Result<(NodeId, Vec<u8>), RpcError> {
-    let bytes = request.len();
-    if bytes > CONTROL_BYTES_MAX {
-        return Err(RpcError::TooLarge { bytes });
+    let deadline = deadline_of(request, limit)?;
+    let (mut stream, found) = dial_by(deadline, home, target, Purpose::Control).await?;
+    Ok((found, exchange(&mut stream, request, deadline).await?))
+}
+
+/// A connection for periodic requests. Concurrent ones open another, and one of the two is kept.
+#[derive(Default)]
+pub struct KeptConnection(Cell<Option<(NodeId, PeerStream)>>);
+
+impl KeptConnection {
+    /// Like [`ask`], for a node with semantics version 7. The request must be safe to repeat: it is
+    /// sent again if the kept connection turns out to be closed.
+    pub async fn ask(
+        &self,
+        home: &LocalNode,
+        target: DialTarget<'_>,
+        request: &[u8],
+        limit: Duration,
+    ) -> Result<Vec<u8>, RpcError> {
+        let deadline = deadline_of(request, limit)?;
+        let mut kept = self.0.take().filter(|(node, _)| *node == target.node);
+        loop {
+            let is_reused = kept.is_some();
+            let (mut stream, node) = match kept.take() {
+                Some((node, stream)) => (stream, node),
+                None => dial_by(deadline, home, target, Purpose::Reports).await?,
+            };
+            match exchange(&mut stream, request, deadline).await {
+                Ok(response) => {
+                    self.0.set(Some((node, stream)));
+                    return Ok(response);
+                }
+                Err(RpcError::NoResponse(_)) if is_reused => {}
+                Err(error) => return Err(error),
+            }
+        }
     }
-    let deadline = Instant::now() + limit;
-    let (mut stream, found) = timeout_at(deadline, dial(home, target, Purpose::Control))
-        .await
-        .unwrap_or(Err(DialError::TooSlow))?;
+}
+
+fn deadline_of(request: &[u8], limit: Duration) -> Result<Instant, RpcError> {
+    match request.len() {
+        bytes if bytes > CONTROL_BYTES_MAX => Err(RpcError::TooLarge { bytes }),
+        _ => Ok(Instant::now() + limit),
+    }
+}
+
+async fn dial_by(
+    deadline: Instant,
+    home: &LocalNode,
+    target: DialTarget<'_>,
+    purpose: Purpose,
+) -> Result<(PeerStream, NodeId), DialError> {
+    let dialed = timeout_at(deadline, dial(home, target, purpose)).await;
+    dialed.unwrap_or(Err(DialError::TooSlow))
+}
+
+async fn exchange(
+    stream: &mut PeerStream,
+    request: &[u8],
+    deadline: Instant,
+) -> Result<Vec<u8>, RpcError> {
     let exchange = async {
-        send_frame(&mut stream, request).await?;
-        FrameReader::new(CONTROL_BYTES_MAX).read(&mut stream).await
+        send_frame(stream, request).await?;
+        FrameReader::new(CONTROL_BYTES_MAX).read(stream).await
     };
     let response = timeout_at(deadline, exchange).await;
-    Ok((found, response.map_err(|_| RpcError::TooSlow)??.to_vec()))
+    Ok(response.map_err(|_| RpcError::TooSlow)??.to_vec())
 }
 
 /// The server side of [`ask`]. The handler runs to completion even if the caller has gone.
 pub(super) async fn answer(
-    mut stream: PeerStream,
+    stream: &mut PeerStream,
     from: PeerWorker,
     handler: &ControlHandler,
     step: Duration,
 ) -> Result<(), FrameError> {
     let mut reader = FrameReader::new(CONTROL_BYTES_MAX);
-    let request = timeout(step, reader.read(&mut stream)).await;
+    let request = timeout(step, reader.read(stream)).await;
     let request = request.map_err(io::Error::from)??;
     let response = handler(from.node, request.to_vec()).await;
     let bytes = response.len();
@@ -77,8 +135,7 @@ pub(super) async fn answer(
         let bytes_max = CONTROL_BYTES_MAX;
         return Err(FrameError::TooLong { bytes, bytes_max });
     }
-    let sent = timeout(step, send_frame(&mut stream, &response)).await;
+    let sent = timeout(step, send_frame(stream, &response)).await;
     sent.map_err(io::Error::from)??;
-    stream.close_gracefully(step).await;
     Ok(())
 }

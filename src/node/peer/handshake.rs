@@ -71,6 +71,7 @@ impl Purpose {
             Self::Control => 3,
             Self::Snapshot => 4,
             Self::Health => 5,
+            Self::Reports => 6,
         }
     }
 
@@ -81,6 +82,7 @@ impl Purpose {
             3 => Self::Control,
             4 => Self::Snapshot,
             5 => Self::Health,
+            6 => Self::Reports,
             _ => return None,
         })
     }

@@ -53,6 +53,11 @@ impl LinksTable {
         self.workers.locked().insert(node, workers);
     }
 
+    /// 0 if it is not known.
+    pub fn workers_of(&self, node: NodeId) -> u16 {
+        self.workers.locked().get(&node).copied().unwrap_or(0)
+    }
+
     /// Whether a node can reply to the commands of the local `worker`. The worker that receives
     /// them there replies on its own link; if it is not known which one that is, any link counts.
     pub(crate) fn can_reply(&self, node: NodeId, worker: u16) -> bool {

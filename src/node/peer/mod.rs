@@ -30,6 +30,7 @@
 //!                        acceptor sends data only after that
 //! Forward link dialer    frames; an empty one is a ping
 //! control      dialer    one frame, the request      acceptor  one frame, the response
+//! reports      the same, repeatedly
 //! health       acceptor  one frame, the report
 //! snapshot     dialer    one frame, the header; one frame per chunk; an empty frame as the end
 //!              acceptor  one frame, the response, which may come before the end
@@ -82,7 +83,7 @@ use tokio::runtime::Handle;
 
 pub use crate::tls::SecurityError;
 pub use accept::{accept_loop, AcceptedPeer};
-pub use control::{ask, RpcError, CONTROL_BYTES_MAX, CONTROL_INFLIGHT_MAX};
+pub use control::{ask, KeptConnection, RpcError, CONTROL_BYTES_MAX, CONTROL_INFLIGHT_MAX};
 pub use dial::{is_there, DialError, DialTarget};
 pub use frame::{FrameError, Payload, FRAME_BYTES_MAX};
 pub use handshake::HandshakeError;
@@ -122,6 +123,8 @@ impl Channel {
 enum Purpose {
     Link(Channel),
     Control,
+    /// Like `Control`, for any number of requests in turn. Requires semantics version 7.
+    Reports,
     Snapshot,
     Health,
 }

@@ -9,7 +9,7 @@ use ringfort_cluster::NodeId;
 
 use super::accept::AcceptedPeer;
 use super::connection::{CloseReason, Direction, PeerConnection};
-use super::control::{answer, CONTROL_INFLIGHT_MAX};
+use super::control::{answer, CONTROL_INFLIGHT_MAX, KEPT_CONNECTIONS_MAX};
 use super::frame::FrameError;
 use super::handshake::{send, AuthenticatedDialer, VERDICT_BYTES};
 use super::inbound::{hand_over, Inbound};
@@ -32,6 +32,7 @@ pub struct PeerServer {
     /// The links that borrow two-way connections. Weak, so that connections do not keep them alive.
     links: Weak<WorkerLinks>,
     requests: Rc<Cell<usize>>,
+    kept: Rc<Cell<usize>>,
     streams: Rc<Cell<usize>>,
 }
 
@@ -70,6 +71,7 @@ impl PeerServer {
             inbound: Rc::default(),
             links: Weak::new(),
             requests: Rc::default(),
+            kept: Rc::default(),
             streams: Rc::default(),
         })
     }
@@ -99,6 +101,11 @@ impl PeerServer {
                 Purpose::Control => {
                     if let Err(error) = serving.request(parked, &dialer).await {
                         tracing::info!(%node, %error, "could not answer a peer request");
+                    }
+                }
+                Purpose::Reports => {
+                    if let Err(error) = serving.repeated_requests(parked, &dialer).await {
+                        tracing::debug!(%node, %error, "a peer's connection for reports has ended");
                     }
                 }
                 Purpose::Snapshot => {
@@ -163,11 +170,32 @@ impl PeerServer {
         dialer: &AuthenticatedDialer,
     ) -> Result<(), FrameError> {
         let admitted = self.admit(parked, dialer, &self.requests, CONTROL_INFLIGHT_MAX);
-        match admitted.await? {
-            Some((stream, _permit)) => {
-                answer(stream, dialer.from, &self.control, self.home.timing.step).await
-            }
-            None => Ok(()),
+        if let Some((mut stream, _permit)) = admitted.await? {
+            let step = self.home.timing.step;
+            answer(&mut stream, dialer.from, &self.control, step).await?;
+            stream.close_gracefully(step).await;
+        }
+        Ok(())
+    }
+
+    /// Answers until the connection is closed, or has been unused for a step's timeout.
+    async fn repeated_requests(
+        &self,
+        parked: Parked,
+        dialer: &AuthenticatedDialer,
+    ) -> Result<(), FrameError> {
+        let admitted = self.admit(parked, dialer, &self.kept, KEPT_CONNECTIONS_MAX);
+        let Some((mut stream, _permit)) = admitted.await? else {
+            return Ok(());
+        };
+        loop {
+            answer(
+                &mut stream,
+                dialer.from,
+                &self.control,
+                self.home.timing.step,
+            )
+            .await?;
         }
     }
 

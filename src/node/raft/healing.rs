@@ -111,13 +111,15 @@ pub(super) fn tick(host: &mut impl RaftHost, now: Monotonic) {
     }
     check_lease(host);
     let RaftParts { raft, cx, .. } = host.raft_parts();
-    let unconfigured = &mut raft.healing.unconfigured;
-    let leads_any = unconfigured.iter().any(|&place| cx.shards[place].leads());
-    unconfigured.retain(|&place| {
-        let shard = &cx.shards[place];
-        let is_new = shard.applied().0.get() == 0;
-        !shard.leads() && (is_new || *shard.databases.limits() == Limits::default())
-    });
+    let (unconfigured, mut leads_any) = (&mut raft.healing.unconfigured, false);
+    for place in cx.active.places() {
+        let shard = &cx.shards[*place];
+        let has_defaults =
+            || shard.applied().0.get() == 0 || *shard.databases.limits() == Limits::default();
+        if shard.leads() || !has_defaults() {
+            leads_any |= !unconfigured.is_empty() && unconfigured.remove(place) && shard.leads();
+        }
+    }
     if leads_any {
         host.propose_limits();
     }
@@ -137,6 +139,8 @@ pub(crate) fn check_lease(host: &mut impl RaftHost) {
 fn toggle_fence(host: &mut impl RaftHost) {
     let RaftParts { raft, cx, .. } = host.raft_parts();
     raft.healing.is_fenced ^= true;
+    raft.supports.end_all();
+    cx.active.wake_all();
     match (cx.number, raft.healing.is_fenced) {
         (0, true) => tracing::warn!(
             "lease expired: the leader of the meta group is unreachable; this node stops serving \

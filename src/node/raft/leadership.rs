@@ -53,6 +53,7 @@ pub(crate) fn refresh(host: &mut impl RaftHost, place: usize) {
     }
     let leader = host.cx().shards[place].leader_node();
     if led != leads || !same_term {
+        host.cx_mut().active.wake(place);
         host.on_role_changed(place, leads, same_term, unproposed);
     }
     if led != leads {
@@ -91,5 +92,6 @@ impl RaftDriver {
             && !shard.is_closed_for_split();
         cx.shared.leadership.set_alone(shard.id.0, is_alone);
         self.lagging_followers = None;
+        cx.active.wake(place);
     }
 }

@@ -11,6 +11,8 @@ use crate::context::Context;
 
 /// More than two heartbeat intervals, and less than half an election timeout.
 const SILENT_US: u64 = 220_000;
+/// The same while the pings between idle workers are all the traffic.
+const IDLE_SILENT_US: u64 = 320_000;
 /// A link is loaded if this many bytes are queued on it, or arrive within [`LOAD_WINDOW_US`]. The
 /// heartbeats of one group then queue behind the entries of others.
 const LOADED_BYTES: usize = 1 << 20;
@@ -59,12 +61,12 @@ impl NodeContacts {
         }
     }
 
-    /// The nodes to probe: they are either dead or busy. Call it on every tick.
-    pub fn silent(&mut self, now: Monotonic) -> Vec<NodeId> {
+    pub(super) fn silent(&mut self, now: Monotonic, is_idle: bool) -> Vec<NodeId> {
+        let limit_us = if is_idle { IDLE_SILENT_US } else { SILENT_US };
         let silence_us = |contact: &Contact| now.since_us(contact.heard_at);
         // A longer silence is no longer excused as being busy.
         self.0.retain(|contact| silence_us(contact) < BUSY_US_MAX);
-        let silent = self.0.iter().filter(|it| silence_us(it) >= SILENT_US);
+        let silent = self.0.iter().filter(|it| silence_us(it) >= limit_us);
         silent.map(|contact| contact.node).collect()
     }
 
@@ -99,10 +101,13 @@ pub fn node_is_busy(cx: &mut Context, node: NodeId) {
 
 /// A node's process appears to have exited: the groups that it led need not wait for a timeout.
 pub fn node_is_gone(cx: &mut Context, node: NodeId) {
-    for shard in &mut cx.shards {
+    let now = cx.refresh_monotonic();
+    for (place, shard) in cx.shards.iter_mut().enumerate() {
         let is_led_by_it = shard.leader_node() == Some(node);
         if let Some(leader) = shard.replica.leader().filter(|_| is_led_by_it) {
+            shard.replica.follow_supports(now);
             shard.replica.note_gone(leader);
+            cx.active.wake(place);
         }
     }
 }
@@ -118,12 +123,13 @@ mod tests {
         let at = |ms: u64| Monotonic(ms * 1_000);
         contacts.heard(one, at(0));
         contacts.heard(other, at(0));
-        assert_eq!(contacts.silent(at(200)), []);
+        assert_eq!(contacts.silent(at(200), false), []);
         contacts.heard(other, at(200));
-        assert_eq!(contacts.silent(at(300)), [one]);
-        assert_eq!(contacts.silent(at(4_900)), [one, other]);
-        assert_eq!(contacts.silent(at(5_100)), [other]);
-        assert_eq!(contacts.silent(at(9_000)), []);
+        assert_eq!(contacts.silent(at(300), true), []);
+        assert_eq!(contacts.silent(at(300), false), [one]);
+        assert_eq!(contacts.silent(at(4_900), false), [one, other]);
+        assert_eq!(contacts.silent(at(5_100), false), [other]);
+        assert_eq!(contacts.silent(at(9_000), false), []);
     }
 
     /// Regression: a leader was deposed because its heartbeats queued behind other groups' entries.

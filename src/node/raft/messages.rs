@@ -1,12 +1,14 @@
 //! Delivers Raft messages from other nodes to local replicas, and queues outgoing ones.
 
 use bytes::Bytes;
+use ringfort_cluster::replica::support::Beat;
 use ringfort_cluster::replica::wire::{judge, MessageReader, MessageVerdict, Mine, Packet};
 use ringfort_cluster::replica::{LeaseMessage, Message};
 use ringfort_cluster::{Monotonic, NodeId, Replica, ReplicaId, ShardId};
 
 use super::deferred_acks::is_awaited;
-use super::{children, leadership, RaftHost, RaftParts};
+use super::{children, leadership, support, RaftHost, RaftParts};
+use crate::context::Context;
 use crate::os::clock::steady_at;
 use crate::reply::io::Message as WorkerMessage;
 
@@ -27,6 +29,9 @@ pub trait RaftTransport {
     /// Tells `node` that its `replica` was removed from `group`.
     fn send_removed(&mut self, node: NodeId, group: ShardId, replica: ReplicaId);
 
+    /// Queues a ping or a pong, if `node` is connected.
+    fn send_beat(&mut self, node: NodeId, beat: &Beat);
+
     /// `node` is waiting for responses: they must not be delayed.
     fn expedite(&mut self, node: NodeId);
 }
@@ -42,7 +47,12 @@ pub fn receive_frame(host: &mut impl RaftHost, from: NodeId, frame: Bytes) {
         Err(error) => return invalid(error),
     };
     let mut is_awaited = true;
-    for packet in reader {
+    let mut reader = reader.peekable();
+    while let Some(packet) = reader.next() {
+        if let Some(Ok(Packet::Message(next, _))) = reader.peek() {
+            host.cx()
+                .prefetch_replica(host.cx().place_of_group(next.shard));
+        }
         match packet {
             Ok(Packet::Patient) => is_awaited = false,
             Ok(packet) => route(host, from, packet, now),
@@ -71,6 +81,10 @@ fn route(host: &mut impl RaftHost, from: NodeId, packet: Packet, now: Monotonic)
     let group = match &packet {
         Packet::Message(envelope, _) => envelope.shard,
         Packet::Gone { shard, .. } => *shard,
+        Packet::Beat(beat) if beat.to_worker == host.cx().number => {
+            return support::receive(host.raft_parts(), from, beat, now);
+        }
+        Packet::Beat(beat) => return pass_on(host.cx_mut(), beat.to_worker, from, packet),
         Packet::Patient => return,
     };
     let cx = host.cx_mut();
@@ -83,14 +97,21 @@ fn route(host: &mut impl RaftHost, from: NodeId, packet: Packet, now: Monotonic)
     if let Some(place) = cx.place_here(number) {
         return deliver(host, place, from, packet, now);
     }
-    let worker = usize::from(cx.worker_of(number));
-    cx.io.outgoing[worker].push(WorkerMessage::Raft(from, Box::new(packet)));
-    cx.flush_wanted = true;
+    pass_on(cx, cx.worker_of(number), from, packet);
+}
+
+/// The sender of a beat may not know yet that this node has restarted with fewer workers.
+fn pass_on(cx: &mut Context, worker: u16, from: NodeId, packet: Packet) {
+    if worker < cx.reader.workers {
+        cx.io.outgoing[usize::from(worker)].push(WorkerMessage::Raft(from, Box::new(packet)));
+        cx.flush_wanted = true;
+    }
 }
 
 fn deliver(host: &mut impl RaftHost, place: usize, from: NodeId, packet: Packet, now: Monotonic) {
     let parts = host.raft_parts();
     parts.raft.contacts.heard(from, now);
+    let may_tie = parts.raft.may_tie(parts.cx, place);
     let shard = &mut parts.cx.shards[place];
     let mine = shard.standing.is_held.then(|| Mine {
         id: shard.replica.id(),
@@ -102,7 +123,7 @@ fn deliver(host: &mut impl RaftHost, place: usize, from: NodeId, packet: Packet,
             let group = shard.name();
             return tracing::warn!(%group, %replica, "local replica was removed from its group");
         }
-        Packet::Gone { .. } | Packet::Patient => return,
+        Packet::Gone { .. } | Packet::Beat(_) | Packet::Patient => return,
     };
     // Snapshots are streamed separately. A bare message would refer to data that is not here.
     if message.get_snapshot().get_metadata().index > 0 {
@@ -133,10 +154,19 @@ fn deliver(host: &mut impl RaftHost, place: usize, from: NodeId, packet: Packet,
                 return;
             };
             let shard = &mut parts.cx.shards[place];
-            let is_grant = matches!(LeaseMessage::of(&message), Some(LeaseMessage::Grant { .. }));
-            shard.replica.step(message, now);
-            if is_grant {
-                shard.follow_leader_clock(steady_at(now));
+            match LeaseMessage::of(&message) {
+                Some(LeaseMessage::Offer { token }) => {
+                    if let Some(support) =
+                        parts.raft.supports.named(from, token).filter(|_| may_tie)
+                    {
+                        shard.replica.accept_tie(&message, support, now);
+                    }
+                }
+                Some(LeaseMessage::Grant { .. }) => {
+                    shard.replica.step(message, now);
+                    shard.follow_leader_clock(steady_at(now));
+                }
+                _ => shard.replica.step(message, now),
             }
             leadership::refresh(host, place);
             host.cx_mut().mark_ready(place);
@@ -159,7 +189,7 @@ pub(super) fn send_outputs(mut parts: RaftParts, place: usize) {
     // A fenced replica sends no heartbeats or votes, so the others elect a leader that can serve.
     let is_fenced = parts.raft.healing.fences(shard);
     for mut message in parts.cx.turn.outputs.messages.drain(..) {
-        LeaseMessage::stamp(&mut message, || shard.read_clock(now).0);
+        LeaseMessage::stamp(&mut message, now.0, || shard.read_clock(now).0);
         let to = ReplicaId(message.to);
         let is_sent = match (shard.node_of(to), &mut parts.transport) {
             (Some(node), Some(transport)) if !is_fenced => {

@@ -16,13 +16,16 @@ pub mod meta;
 mod read_leases;
 pub mod recover;
 pub mod replicas;
+mod support;
 pub mod suspects;
 pub mod topology;
 
 use ringfort_cluster::entry::SplitEntry;
+use ringfort_cluster::replica::support::Supports;
 use ringfort_cluster::topology::Topology;
 use ringfort_cluster::{Epoch, Monotonic, NodeId};
 
+use crate::context::log::WorkerLog;
 use crate::context::{Context, Dispatcher};
 use crate::membership::shutdown::ShutdownHandshake;
 use crate::reply::io::Forwarded;
@@ -45,7 +48,8 @@ pub struct RaftDriver {
     /// The cluster has removed this node.
     pub is_removed: bool,
     pub healing: healing::Healing,
-    pub contacts: liveness::NodeContacts,
+    contacts: liveness::NodeContacts,
+    pub supports: Supports,
     /// Set while the worker gives up all its leaderships.
     handover: Option<handover::Handover>,
     readers: read_leases::Readers,
@@ -54,6 +58,8 @@ pub struct RaftDriver {
     /// Lagging followers of the shards led here at the last count; `None` after a membership
     /// change.
     lagging_followers: Option<usize>,
+    /// Their number by place, as of each shard's last visit.
+    lagging_by_place: Vec<usize>,
     warned_at: Option<Monotonic>,
 }
 
@@ -117,18 +123,20 @@ pub trait RaftHost: Dispatcher {
 }
 
 impl RaftDriver {
-    /// For a worker of a node that starts with this topology.
-    pub(crate) fn new(topology: &Topology) -> Self {
+    /// For a worker of a node that starts with this topology. `seed` is random.
+    pub(crate) fn new(topology: &Topology, worker: u16, seed: u64) -> Self {
         Self {
             topology_epoch: Epoch::ZERO,
             is_removed: false,
             healing: healing::Healing::new(topology),
             contacts: Default::default(),
+            supports: Supports::new(worker, seed),
             handover: None,
             readers: Default::default(),
             installation: Default::default(),
             gc: ReplicaGc::default(),
             lagging_followers: None,
+            lagging_by_place: Vec::new(),
             warned_at: None,
         }
     }
@@ -151,14 +159,25 @@ impl RaftDriver {
         if self.lagging_followers == Some(0) && !is_due {
             return;
         }
-        let is_led = |shard: &&Shard| shard.id.0 < cx.reader.map.shards() && shard.leads();
-        let led = cx.shards.iter().filter(is_led);
-        let lagging = led.map(|shard| shard.replica.copies_behind()).sum();
+        self.lagging_by_place.resize(cx.shards.len(), 0);
+        for &place in cx.active.places() {
+            let shard = &cx.shards[place];
+            self.lagging_by_place[place] = match shard.meta.is_none() && shard.leads() {
+                true => shard.replica.copies_behind(),
+                false => 0,
+            };
+        }
+        let lagging = self.lagging_by_place.iter().sum();
         let before = self.lagging_followers.replace(lagging);
         if before.is_none_or(|before| lagging < before) {
             cx.shared.topology.wake();
         }
         cx.io.stats.copies_behind.set(lagging as u64);
+    }
+
+    /// The nodes to probe: they are either dead or busy. Call it on every tick.
+    pub fn silent_nodes(&mut self, now: Monotonic) -> Vec<NodeId> {
+        self.contacts.silent(now, self.supports.is_idle())
     }
 }
 
@@ -185,20 +204,32 @@ pub(crate) fn start(host: &mut impl RaftHost) -> Vec<usize> {
     places
 }
 
-/// Advances time for all replicated groups. Returns the time of the tick.
+/// Advances time for the active replicated groups. Returns the time of the tick.
 pub(crate) fn tick(host: &mut impl RaftHost) -> Monotonic {
     let now = host.cx_mut().refresh_monotonic();
     healing::tick(host, now);
     liveness::excuse_loaded_nodes(host.raft_parts());
+    support::tick(host.raft_parts(), now);
     read_leases::tick(host.raft_parts(), now);
     let is_skewed = host.cx().shared.clock_check.is_far();
-    for place in 0..host.cx().shards.len() {
-        let shard = &mut host.cx_mut().shards[place];
-        if is_replicated(shard) {
-            shard.replica.stand_back(is_skewed);
-            shard.replica.tick(now);
+    for at in 0..host.cx().active.places().len() {
+        let RaftParts { raft, cx, .. } = host.raft_parts();
+        let place = cx.active.places()[at];
+        if !is_replicated(&cx.shards[place]) {
+            continue;
+        }
+        raft.fortify(cx, place);
+        let shard = &mut cx.shards[place];
+        let needs_tick = !shard.replica.is_quiescent();
+        shard.replica.stand_back(is_skewed);
+        shard.replica.tick(now);
+        // Commands in flight and transfers have timeouts.
+        let has_timeouts = !shard.is_drained() || shard.standing.is_handing_over();
+        if needs_tick {
+            cx.mark_ready(place);
+        }
+        if needs_tick || has_timeouts {
             leadership::refresh(host, place);
-            host.cx_mut().mark_ready(place);
         }
     }
     now
@@ -206,19 +237,30 @@ pub(crate) fn tick(host: &mut impl RaftHost) -> Monotonic {
 
 /// Adds to `active` the replicas that a tick or a message has made ready and that can be driven.
 pub(crate) fn take_ready_replicas(cx: &mut Context, active: &mut Vec<usize>) {
+    if cx.turn.ready_replicas.is_empty() {
+        return;
+    }
+    // Those that are in both lists are added again below.
+    active.retain(|&place| {
+        let shard = &cx.shards[place];
+        !(shard.standing.is_stirred && shard.standing.is_held && may_drive(shard, &cx.log))
+    });
     cx.turn.ready_replicas.retain(|&place| {
         let shard = &mut cx.shards[place];
-        // A follower without log space stays silent; the others can still form a quorum.
-        let is_paused = !cx.log.may_follow && !shard.replica.is_leader();
-        if is_paused || shard.replica.is_writing() {
+        if !may_drive(shard, &cx.log) {
             return true;
         }
         shard.standing.is_stirred = false;
-        if shard.standing.is_held && !active.contains(&place) {
+        if shard.standing.is_held {
             active.push(place);
         }
         false
     });
+}
+
+fn may_drive(shard: &Shard, log: &WorkerLog) -> bool {
+    // A follower without log space stays silent; the others can still form a quorum.
+    (log.may_follow || shard.replica.is_leader()) && !shard.replica.is_writing()
 }
 
 /// Acts on the outputs of the replica at `place`: messages to send, followers that need a
@@ -237,13 +279,16 @@ pub(crate) fn handle_outputs(host: &mut impl RaftHost, place: usize) {
 }
 
 /// Pauses followers before the disk is full, and resumes them: they cannot refuse entries.
-pub(crate) fn check_follower_space(cx: &mut Context) {
+pub(crate) fn check_follower_space(raft: &mut RaftDriver, cx: &mut Context) {
     let is_paused = &cx.io.stats.health.replication_paused;
-    if !cx.shards.iter().any(is_replicated) {
-        return is_paused.set(0);
-    }
     let free_bytes = cx.log.wal.as_ref().map_or(u64::MAX, |wal| wal.room());
     let may_follow = free_bytes >= FOLLOWER_SPACE_BYTES_MIN;
+    if may_follow && cx.log.may_follow || !cx.shards.iter().any(is_replicated) {
+        return is_paused.set(0);
+    }
+    if cx.log.may_follow {
+        raft.supports.end_all();
+    }
     is_paused.set(u64::from(!may_follow));
     match (
         std::mem::replace(&mut cx.log.may_follow, may_follow),

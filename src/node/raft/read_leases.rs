@@ -1,6 +1,7 @@
 //! Decides whether a worker's followers want read leases at all. Each shard then weighs its own
 //! reads against its writes (`shard/leased_reads.rs`).
 
+use ringfort_cluster::topology::META_GROUP;
 use ringfort_cluster::Monotonic;
 
 use super::RaftParts;
@@ -11,26 +12,51 @@ const READ_LEASES_SINCE: u16 = 6;
 /// Leases are kept for this long after the last read. One read counts for all shards, because a
 /// client that reads one key is about to read others.
 const IDLE_US_MAX: u64 = 10_000_000;
+/// Idle shards are searched for reads at most this often while leases are kept anyway.
+const SEARCH_INTERVAL_US: u64 = 1_000_000;
 
 #[derive(Default)]
 pub(super) struct Readers {
     expected_until: Monotonic,
+    /// For [`Context::has_new_commands`](crate::context::Context::has_new_commands).
+    commands_seen: u64,
+    pub(super) want_leases: bool,
+    /// Whether each place had a lease at its last visit. That of an idle shard is standing.
+    holds: Vec<bool>,
 }
 
 pub(super) fn tick(RaftParts { raft, cx, .. }: RaftParts, now: Monotonic) {
-    if cx.shards.iter().any(Shard::has_follower_reads) {
-        raft.readers.expected_until = now.plus_us(IDLE_US_MAX);
+    let readers = &mut raft.readers;
+    let is_due = readers.expected_until <= now.plus_us(IDLE_US_MAX - SEARCH_INTERVAL_US);
+    let mut has_reads = cx.active_shards().any(Shard::has_follower_reads);
+    if !has_reads
+        && is_due
+        && cx.turn.is_distributed
+        && cx.has_new_commands(&mut readers.commands_seen)
+    {
+        for shard in &mut cx.shards {
+            has_reads |= shard.take_follower_reads();
+        }
+    }
+    if has_reads {
+        readers.expected_until = now.plus_us(IDLE_US_MAX);
     }
     // A node that is about to stop must not leave writes waiting for it.
-    let is_useful = now < raft.readers.expected_until
+    let is_useful = now < readers.expected_until
         && cx.live.local_reads
         && raft.handover.is_none()
         && cx.semantics() >= READ_LEASES_SINCE;
-    let count = cx.reader.map.shards();
-    let mut held = 0;
-    for shard in cx.shards.iter_mut().filter(|shard| shard.id.0 < count) {
-        shard.tick_read_lease(is_useful, now);
-        held += u64::from(shard.holds_read_lease(now));
+    if std::mem::replace(&mut readers.want_leases, is_useful) != is_useful {
+        cx.active.wake_all();
     }
-    cx.io.stats.read_leases.set(held);
+    readers.holds.resize(cx.shards.len(), false);
+    for &place in cx.active.places() {
+        let shard = &mut cx.shards[place];
+        if shard.replica.shard() != META_GROUP {
+            shard.tick_read_lease(is_useful, now);
+            readers.holds[place] = shard.holds_read_lease(now);
+        }
+    }
+    let held = readers.holds.iter().filter(|holds| **holds).count();
+    cx.io.stats.read_leases.set(held as u64);
 }

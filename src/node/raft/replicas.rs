@@ -111,6 +111,7 @@ fn end_replica(
     shard.standing.is_held = false;
     shard.standing.decides_alone = false;
     shard.standing.taken_in = None;
+    cx.active.wake(place);
     leadership::refresh(host, place);
     host.on_shard_cleared(place);
     let (shared, shard) = (&host.cx().shared, &host.cx().shards[place]);

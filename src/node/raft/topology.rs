@@ -117,6 +117,7 @@ pub fn apply(host: &mut impl RaftHost) -> Option<ReplicaChanges> {
             shard.standing.nodes = nodes_of(placement, &shard.standing.nodes);
         }
     }
+    cx.active.wake_all();
     if is_upgrade {
         host.propose_limits();
     }

@@ -156,6 +156,17 @@ impl RequestReader {
         self.locations.of(shard).worker
     }
 
+    /// The worker of a group on a node with this many, as [`ShardLocations::new`] places it.
+    pub(crate) fn worker_among(&self, mut number: u16, workers: u16) -> u16 {
+        if number == META_NUMBER {
+            return self.next_map.founding() % workers;
+        }
+        while let Some(split) = self.next_map.origin(ringfort_cluster::ShardId(number)) {
+            number = split.parent.0;
+        }
+        number % workers
+    }
+
     /// Updates a request that another thread may have prepared before a split. Its worker is the same.
     #[inline]
     pub(crate) fn relocate(&self, prepared: &mut PreparedCommand) {

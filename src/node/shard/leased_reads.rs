@@ -60,7 +60,7 @@ impl Shard {
             return false;
         };
         // Only the leader's clock decides when a key expires.
-        let horizon = || latest_leader_time(lease, now).max(self.read_clock(steady_at(now)));
+        let horizon = || latest_leader_time(&lease, now).max(self.read_clock(steady_at(now)));
         let keyspace = self.databases.keyspace(key.database);
         (now < lease.until || planted!(ReadLeaseNeverEnds))
             && !unapplied.contains(key.hash, self.applied.0)
@@ -75,6 +75,16 @@ impl Shard {
     /// Whether a client has tried to read this follower since the last tick.
     pub fn has_follower_reads(&self) -> bool {
         self.standing.is_held && self.leased_reads.reads.load(Relaxed) > 0
+    }
+
+    /// The same for a shard that gets no ticks. Resets the count.
+    pub fn take_follower_reads(&mut self) -> bool {
+        std::mem::take(self.leased_reads.reads.get_mut()) > 0 && self.standing.is_held
+    }
+
+    /// Whether the next ticks may request a lease that it does not have now.
+    pub(super) fn awaits_read_lease(&self) -> bool {
+        self.leased_reads.is_write_heavy
     }
 
     /// Requests, renews or returns the read lease. To be called on every tick. `is_useful`: the node

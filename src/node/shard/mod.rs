@@ -221,6 +221,15 @@ impl Shard {
         prefetch(&self.standing.leads);
     }
 
+    /// Prefetches the whole struct. With many shards, it has left the cache since its last entry.
+    #[inline]
+    pub fn prefetch_all(&self) {
+        let start = std::ptr::from_ref(self).cast::<u8>();
+        for offset in (0..size_of::<Self>()).step_by(align_of::<Self>()) {
+            prefetch(start.wrapping_add(offset));
+        }
+    }
+
     /// The second prefetch step: the ends of the buffers that a write is appended to.
     #[inline]
     pub fn prefetch_write_tails(&self) {
@@ -252,6 +261,24 @@ impl Shard {
     #[inline]
     pub fn is_quiescent(&self) -> bool {
         self.is_idle() && self.is_drained()
+    }
+
+    /// Whether the worker's periodic tasks must go on visiting it, although nothing has woken it.
+    pub fn needs_upkeep(&self, wall_ahead_ms: i64) -> bool {
+        let standing = &self.standing;
+        let has_transactions = self.is_locked() || self.leads() && self.databases.has_txn_records();
+        standing.is_held
+            && (!self.is_quiescent()
+                || !self.replica.is_quiescent()
+                || self.replica.wants_snapshot()
+                || standing.is_leaving
+                || standing.ordered.is_some()
+                || standing.splitting.is_some()
+                || self.delayed_split().is_some()
+                || self.recovered_from().is_some()
+                || has_transactions
+                || self.awaits_read_lease()
+                || !self.has_followed_clock(wall_ahead_ms))
     }
 
     /// Frees the memory that large turns have needed, unless a turn is open.

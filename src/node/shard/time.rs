@@ -73,7 +73,7 @@ impl Shard {
             _ if known.in_sync >= IN_SYNC_CHECKS_MIN => Offset::Exactly(ahead),
             _ => Offset::AtLeast(ahead),
         };
-        self.ahead_ms = self.ahead_ms.max(ahead);
+        self.set_ahead_ms(self.ahead_ms.max(ahead));
     }
 
     /// Slews the shard's time towards the wall clock, which is `wall_ahead_ms` ahead of the steady
@@ -91,7 +91,7 @@ impl Shard {
                 self.replica.leader().is_some() && self.replica.last_index() == self.applied.0;
             let checks = self.leader_clock.in_sync.saturating_add(1);
             self.leader_clock.in_sync = if is_in_sync { checks } else { 0 };
-            self.ahead_ms = self.leader_clock.offset.ahead_ms(by_wall);
+            self.set_ahead_ms(self.leader_clock.offset.ahead_ms(by_wall));
             self.follow_leader_clock(now);
             return None;
         }
@@ -101,7 +101,7 @@ impl Shard {
             // Slowing down must not move the time back behind what a read has seen.
             self.last_clock = self.read_clock(now);
             let step = (since_ms as i64 / SLEW_RATIO).max(1);
-            self.ahead_ms += missing.clamp(-step, step);
+            self.set_ahead_ms(self.ahead_ms + missing.clamp(-step, step));
         }
         self.leader_clock.offset = Offset::Exactly(self.ahead_ms);
         (!is_slewed).then(|| wall_ahead_ms.saturating_sub(self.ahead_ms))
@@ -111,7 +111,22 @@ impl Shard {
     /// expiry times are kept.
     pub fn follow_clock_forward(&mut self, wall_ahead_ms: i64) {
         let by_wall = wall_ahead_ms.saturating_sub(self.databases.wall_ahead_ms());
-        self.ahead_ms = self.ahead_ms.max(by_wall);
+        self.set_ahead_ms(self.ahead_ms.max(by_wall));
+    }
+
+    /// Whether [`Shard::follow_clock`] has nothing left to do for this reading of the wall clock.
+    pub(super) fn has_followed_clock(&self, wall_ahead_ms: i64) -> bool {
+        let by_wall = wall_ahead_ms.saturating_sub(self.databases.wall_ahead_ms());
+        !self.leads() || self.meta.is_some() || by_wall == self.ahead_ms
+    }
+
+    /// The holders of standing read leases derive the shard's time from the previous value.
+    #[inline]
+    fn set_ahead_ms(&mut self, ahead_ms: i64) {
+        let has_changed = std::mem::replace(&mut self.ahead_ms, ahead_ms) != ahead_ms;
+        if has_changed && !planted!(StandingLeaseIgnoresSlew) {
+            self.replica.end_standing_grants();
+        }
     }
 }
 

@@ -62,6 +62,10 @@ pub struct WorkerSnapshots {
     retry_at: Option<Instant>,
     /// The reserve is updated when the log passes this many appended bytes or leaves this segment.
     reserve_valid_until: (u64, u64),
+    /// By place, as of each shard's last visit: its bytes in memory, and its last snapshot.
+    sizes: Vec<(u64, SnapshotSize)>,
+    /// The requests of backups that have been looked at.
+    requests_seen: u64,
     /// The log needs all the remaining disk space.
     is_short_of_space: bool,
     /// See [`OVERLONG_LOG_FACTOR`].
@@ -109,6 +113,8 @@ impl WorkerSnapshots {
             running: None,
             queue: VecDeque::new(),
             retry_at: None,
+            sizes: Vec::new(),
+            requests_seen: 0,
             reserve_valid_until: (0, 0),
             is_short_of_space: false,
             is_log_overlong: false,
@@ -184,14 +190,20 @@ impl WorkerSnapshots {
     /// Once per cycle: queues the snapshots that were requested and, if the log is too long, those
     /// of the shards with its oldest entries.
     pub(crate) fn cycle(&mut self, cx: &mut Context) {
-        (0..cx.shards.len()).for_each(|place| self.queue_if_requested(cx, place));
+        let requests = cx.shared.backups.requests();
+        if std::mem::replace(&mut self.requests_seen, requests) != requests {
+            (0..cx.shards.len()).for_each(|place| self.queue_if_requested(cx, place));
+        }
+        for at in 0..cx.active.places().len() {
+            self.queue_if_requested(cx, cx.active.places()[at]);
+        }
         self.update_reserve(cx);
         let Some(wal) = &cx.log.wal else { return };
         if self.pending() > 0 || self.is_backing_off() {
             return;
         }
         self.retry_at = None;
-        if self.log_bytes(wal) <= log_bytes_max(cx) && !self.is_short_of_space {
+        if self.log_bytes(wal) <= self.log_bytes_max(cx) && !self.is_short_of_space {
             return;
         }
         let oldest = wal.oldest_holders(&|it| cx.shared.snapshots.covered(cx.number_of_file(it)));
@@ -230,14 +242,14 @@ impl WorkerSnapshots {
     /// Updates the disk space that the log must leave for snapshots, and how urgent they are.
     pub(crate) fn update_reserve(&mut self, cx: &Context) {
         let Some(wal) = &cx.log.wal else { return };
-        let size = |it: &Shard| {
-            (
-                it.databases.bytes() as u64,
-                cx.shared.snapshots.size(it.id.0),
-            )
-        };
+        self.sizes.resize(cx.shards.len(), Default::default());
+        for &place in cx.active.places() {
+            let shard = &cx.shards[place];
+            let last = cx.shared.snapshots.size(shard.id.0);
+            self.sizes[place] = (shard.databases.bytes() as u64, last);
+        }
         let (stats, workers) = (&cx.io.stats, &cx.shared.stats);
-        (stats.snapshot_need_bytes).set(snapshot_reserve(cx.shards.iter().map(size)));
+        (stats.snapshot_need_bytes).set(snapshot_reserve(self.sizes.iter().copied()));
         (wal.headroom()).set(workers.sum(|worker| &worker.snapshot_need_bytes));
         let other_logs = workers.sum(|worker| &worker.log_bytes) - stats.log_bytes.get();
         // The logs may use half of the space available to them; the other half is for the writes
@@ -246,7 +258,7 @@ impl WorkerSnapshots {
         let spare = wal.room().checked_sub(all_logs);
         // While writes are refused, snapshot whatever has changed: after FLUSHALL that frees space.
         self.is_short_of_space = spare.is_none() || cx.log.write_error.is_some();
-        let log_bytes_max = log_bytes_max(cx);
+        let log_bytes_max = self.log_bytes_max(cx);
         self.is_log_overlong = self.log_bytes(wal) > OVERLONG_LOG_FACTOR * log_bytes_max;
         let interval = reserve_update_bytes(spare.unwrap_or(0), log_bytes_max);
         self.reserve_valid_until = (stats.log_appended_bytes.get() + interval, wal.sequence());
@@ -256,6 +268,13 @@ impl WorkerSnapshots {
     pub(crate) fn old_log(&self, worker: u16) -> (u64, u64) {
         let old = self.old.as_ref().filter(|_| worker == 0);
         old.map_or((0, 0), |old| (old.bytes(), old.segments()))
+    }
+
+    /// The log size that triggers snapshots. It is at least the size of the data, so that snapshots
+    /// never write more than the log does.
+    fn log_bytes_max(&self, cx: &Context) -> u64 {
+        let data: u64 = self.sizes.iter().map(|(bytes, _)| bytes).sum();
+        (scaled(cx.live.wal_max_bytes) / u64::from(cx.reader.workers)).max(data)
     }
 
     fn log_bytes(&self, wal: &Wal) -> u64 {
@@ -353,6 +372,7 @@ impl WorkerSnapshots {
     ) {
         cx.shared.snapshots.running.fetch_sub(1, AcqRel);
         let wall = cx.wall();
+        cx.active.wake(running.place);
         let shard = &mut cx.shards[running.place];
         match result {
             Ok(_) if !self.is_durable => cx.io.stats.snapshots_taken.add(1),
@@ -451,14 +471,7 @@ impl Running {
     }
 }
 
-/// The log size that triggers snapshots. It is at least the size of the data, so that snapshots
-/// never write more than the log does.
-fn log_bytes_max(cx: &Context) -> u64 {
-    let data: usize = cx.shards.iter().map(|it| it.databases.bytes()).sum();
-    (scaled(cx.live.wal_max_bytes) / u64::from(cx.reader.workers)).max(data as u64)
-}
-
-/// Log bytes until the next update of the reserve, which visits every shard and so costs as much
+/// Log bytes until the next update of the reserve, which visits every active shard and so costs as much
 /// as hundreds of writes.
 fn reserve_update_bytes(spare_bytes: u64, log_bytes_max: u64) -> u64 {
     let bytes = (spare_bytes / 256).min(log_bytes_max / 8);

@@ -60,12 +60,14 @@ pub(crate) fn recover(host: &mut impl TxnHost) {
         driver::send_forgets(host, shard);
     }
     let (transactions, cx) = host.transactions_and_cx();
-    for place in 0..cx.shards.len() {
+    for at in 0..cx.active.places().len() {
+        let place = cx.active.places()[at];
         if cx.shards[place].leads() {
             steps::expire_locks(cx, place);
         }
     }
-    for (shard, id, record) in transactions.find_orphans(cx.shards.iter().filter(|it| it.leads())) {
+    for (shard, id, record) in transactions.find_orphans(cx.active_shards().filter(|it| it.leads()))
+    {
         let (coordinator, steps) = match record {
             TxnRecord::Committed { others } => Coordinator::after_commit(id, shard, &others),
             TxnRecord::Prepared { decider, .. } => Coordinator::in_doubt(id, decider, shard),

@@ -1,5 +1,6 @@
 //! A worker's periodic work: settings, clocks, expiry and statistics.
 
+use crate::context::active::SWEEP_SECONDS;
 use crate::context::Dispatcher;
 use crate::request::caller::Caller;
 
@@ -18,13 +19,14 @@ use crate::os::clock::look_at_wall_clock;
 use crate::reply::io::Callback;
 use crate::request::invocation::Invocation;
 use crate::request::target::ReplyTo;
-use crate::shard::Shard;
 use crate::txn::orphans;
 
 /// The interval between cycles, as with Redis' default `hz` of 10.
 pub const CYCLE_MS: u64 = 100;
 /// Statistics are published at this interval in cycles, and on request.
 const STATS_CYCLES: u32 = 5;
+/// With `maxmemory`, they are published on every cycle while one shard in this many is active.
+const ACTIVE_PART: usize = 8;
 const SECOND_CYCLES: u32 = (1000 / CYCLE_MS) as u32;
 
 /// The first semantics version with RF.WALL.
@@ -34,22 +36,35 @@ impl Worker {
     /// Call every [`CYCLE_MS`].
     pub fn cycle(&mut self) {
         self.cx.refresh_clock();
+        self.cx.clock.cycles = self.cx.clock.cycles.wrapping_add(1);
+        self.cx.active.adopt(self.cx.shards.len());
+        if self.cx.clock.cycles % SECOND_CYCLES == 0 {
+            (self.cx.active).sweep((self.cx.clock.cycles / SECOND_CYCLES) as usize);
+            // How much log a replica keeps depends on how long its followers have been silent.
+            for &place in self.cx.active.places() {
+                (self.cx.shards[place].replica).follow_supports(self.cx.clock.monotonic);
+            }
+        }
         self.follow_clock();
         self.take_up_changes();
         self.update_turn_limit();
-        self.expiry.begin_cycle(self.cx.shards.len());
+        self.expiry.begin_cycle(&self.cx);
         self.expire_step();
         self.evictor.run_cycle(&mut self.cx, self.peers.as_mut());
         self.cx.io.stats.health.cycles.add(1);
-        self.cx.clock.cycles = self.cx.clock.cycles.wrapping_add(1);
         let is_due = self.cx.clock.cycles % STATS_CYCLES == 0;
         self.raft.count_lagging_followers(&self.cx, is_due);
-        // With `maxmemory`, each worker depends on the others' current usage.
+        self.published.is_stale |= self.cx.active.has_work();
         if self.cx.live.maxmemory_bytes > 0 || is_due {
             // Turn buffers count against `maxmemory`. They would cause evictions, which enlarge
             // turns further.
-            self.cx.shards.iter_mut().for_each(Shard::shrink_turn);
-            self.publish();
+            for &place in self.cx.active.places() {
+                self.cx.shards[place].shrink_turn();
+            }
+            if self.take_totals_due(is_due) {
+                self.publish_shards();
+            }
+            self.publish_worker();
         }
         if self.cx.clock.cycles % SECOND_CYCLES == 0 {
             self.busy_keys.second();
@@ -79,14 +94,33 @@ impl Worker {
         self.snapshots.cycle(&mut self.cx);
         self.snapshots.remove_spare_segments(&self.cx);
         self.check_log_space();
-        crate::raft::check_follower_space(&mut self.cx);
+        crate::raft::check_follower_space(&mut self.raft, &mut self.cx);
+        let (shards, ahead_ms) = (&self.cx.shards, self.cx.clock.followed_ahead_ms);
+        (self.cx.active).end_cycle(|place| shards[place].needs_upkeep(ahead_ms));
+        (self.cx.io.stats.groups_active).set(self.cx.active.places().len() as u64);
         self.cx.flush_wanted = true;
+    }
+
+    /// Whether to add up all shards now. That is done at the interval of the statistics if anything
+    /// has happened, in between only if many shards are active, and otherwise once per sweep.
+    fn take_totals_due(&mut self, is_stats_cycle: bool) -> bool {
+        let (cx, published) = (&mut self.cx, &mut self.published);
+        let is_due = match is_stats_cycle {
+            true => {
+                cx.has_new_commands(&mut published.commands_seen)
+                    || published.is_stale
+                    || cx.clock.cycles % (SECOND_CYCLES * SWEEP_SECONDS as u32) == 0
+            }
+            false => cx.active.places().len() * ACTIVE_PART >= cx.shards.len(),
+        };
+        published.is_stale &= !is_due;
+        is_due
     }
 
     /// Has the shards that are led here drop the sessions that are no longer used.
     fn expire_sessions(&mut self) {
-        for place in 0..self.cx.shards.len() {
-            let shard = &self.cx.shards[place];
+        for at in 0..self.cx.active.places().len() {
+            let shard = &self.cx.shards[self.cx.active.places()[at]];
             let time =
                 Timestamp((shard.read_clock(self.cx.now()).0).saturating_sub(SESSION_IDLE_MS));
             if shard.leads() && shard.databases.sessions.has_unused_since(time) {
@@ -117,8 +151,11 @@ impl Worker {
         // Only a verified wall clock is written to the log.
         let is_alone = self.cx.shared.topology.current().nodes.len() <= 1;
         let may_note = is_alone || self.cx.shared.clock_check.is_right(ahead_ms);
-        for place in 0..self.cx.shards.len() {
-            let shard = &mut self.cx.shards[place];
+        if std::mem::replace(&mut self.cx.clock.followed_ahead_ms, ahead_ms) != ahead_ms {
+            self.cx.active.wake_all();
+        }
+        for at in 0..self.cx.active.places().len() {
+            let shard = &mut self.cx.shards[self.cx.active.places()[at]];
             let Some(noted) = shard.follow_clock(now, ahead_ms, since_ms) else {
                 continue;
             };
@@ -180,6 +217,7 @@ impl Worker {
 
     /// Applies the live settings. Those that affect stored data go through the log.
     pub fn take_up_settings(&mut self) {
+        self.cx.active.wake_all();
         self.evictor.configure(self.cx.shared.settings.live());
         for shard in &mut self.cx.shards {
             self.evictor.set_access_rules(shard);
@@ -235,10 +273,19 @@ impl Worker {
 
     /// Publishes the worker's current statistics.
     pub fn publish(&mut self) {
-        self.cx.io.settle();
+        self.publish_shards();
+        self.publish_worker();
+    }
+
+    fn publish_shards(&mut self) {
         let (stats, now) = (&self.cx.io.stats, self.cx.now());
         publish_data(&mut self.cx.shards, now, stats);
         publish_replicas(&self.cx.shards, self.cx.reader.map.shards(), stats);
+    }
+
+    fn publish_worker(&mut self) {
+        self.cx.io.settle();
+        let stats = &self.cx.io.stats;
         if let Some(wal) = &self.cx.log.wal {
             let (bytes, segments) = self.snapshots.old_log(self.cx.number);
             stats.log_bytes.set(wal.bytes() + bytes);

@@ -31,19 +31,21 @@ impl Worker {
             if let Some(wal) = &mut self.cx.log.wal {
                 wal.begin();
             }
-            active.retain(|&place| {
+            let mut left = 0;
+            for at in 0..active.len() {
+                self.cx.prefetch_replica(active.get(at + 1).copied());
+                let place = active[at];
                 if bytes > TURN_BYTES_MAX && !self.cx.shards[place].standing.decides_alone {
                     self.cx.turn.put_off.push(place);
                     self.cx.mark_ready(place);
-                    return false;
-                }
-                let is_ready = self.collect_ready(place);
-                if is_ready {
+                } else if self.collect_ready(place) {
                     let entries = self.cx.turn.outputs.entries.iter();
                     bytes += entries.map(|entry| entry.data.len()).sum::<usize>();
+                    active[left] = place;
+                    left += 1;
                 }
-                is_ready
-            });
+            }
+            active.truncate(left);
             self.send_early();
             if self.write_async(active) {
                 break;

@@ -157,6 +157,7 @@ pub fn on_incoming_up(worker: &mut Worker, peer: PeerWorker) {
     worker.forwarding.handshake.caller_connected(peer);
     worker.task_everywhere(move |there| {
         (0..there.cx.shards.len()).for_each(|place| there.evictor.note_missed_reads(place));
+        there.cx.active.wake_all();
         let can_reply = there.cx.shared.links.can_reply(peer.node, there.cx.number);
         there.forwarding.set_can_reply(peer.node, can_reply);
         there.forwarding.needs_retry |= there.forwarding.handshake.forget(peer.node);

@@ -94,6 +94,7 @@ pub struct Worker {
     pub(super) expiry: Expiry,
     defrag: Defragmenter,
     log_shares: LogShares,
+    published: shard_totals::Published,
     pub blocking: Blocking,
     pub(super) transactions: Transactions,
     pub busy_keys: HotKeySampler,
@@ -137,7 +138,7 @@ impl Worker {
         Self {
             host,
             evictor: Evictor::new(parts.number, parts.shared.eviction.clone()),
-            raft: RaftDriver::new(&parts.shared.topology.current()),
+            raft: RaftDriver::new(&parts.shared.topology.current(), parts.number, parts.seed),
             cx: Context {
                 number: parts.number,
                 reader: Arc::new(reader),
@@ -148,6 +149,7 @@ impl Worker {
                 rng: Rng::new(parts.seed),
                 shards: parts.shards,
                 splitting: Vec::new(),
+                active: Default::default(),
                 turn: WorkerTurn::default(),
                 flush_wanted: false,
                 log: WorkerLog::new(parts.wal, parts.sync_always),
@@ -167,6 +169,7 @@ impl Worker {
             expiry: Expiry::default(),
             defrag: Defragmenter::default(),
             log_shares: LogShares::default(),
+            published: Default::default(),
             feeds: WorkerFeeds::default(),
             busy_keys: HotKeySampler::new(parts.seed, hash_seed),
             #[cfg(test)]
@@ -228,6 +231,7 @@ impl Worker {
         worker.cx.io.map_version = worker.cx.reader.map.shards();
         worker.align_shards();
         worker.take_up_map();
+        worker.cx.active.adopt(worker.cx.shards.len());
         worker.begin_with_clock();
         let mut places = crate::raft::start(&mut worker);
         worker.drive(&mut places);

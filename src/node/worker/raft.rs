@@ -1,6 +1,7 @@
 //! Connects [`crate::raft`] to the worker: its transport, and who is notified of which event.
 
 use ringfort_cluster::entry::SplitEntry;
+use ringfort_cluster::replica::support::Beat;
 use ringfort_cluster::replica::Message;
 use ringfort_cluster::{NodeId, Replica, ReplicaId, ShardId};
 
@@ -105,6 +106,12 @@ impl RaftTransport for PeerOutbox {
 
     fn send_removed(&mut self, node: NodeId, group: ShardId, replica: ReplicaId) {
         let _ = self.raft_to(node).push_gone(group, replica);
+    }
+
+    fn send_beat(&mut self, node: NodeId, beat: &Beat) {
+        if self.is_connected(node) {
+            let _ = self.raft_to(node).push_beat(beat);
+        }
     }
 
     fn expedite(&mut self, node: NodeId) {

@@ -6,6 +6,15 @@ use ringfort_store::{Keyspace, Timestamp};
 use crate::metrics::stats::WorkerStats;
 use crate::shard::Shard;
 
+/// Decides when the totals may be out of date.
+#[derive(Default)]
+pub(crate) struct Published {
+    /// A shard has been active since.
+    pub is_stale: bool,
+    /// For [`Context::has_new_commands`](crate::context::Context::has_new_commands).
+    pub commands_seen: u64,
+}
+
 /// Keys and bytes, and the keyspaces' counters since the last call.
 pub(crate) fn publish_data(shards: &mut [Shard], now: Timestamp, stats: &WorkerStats) {
     let mut sizes: Vec<DatabaseSize> = Vec::new();

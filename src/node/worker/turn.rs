@@ -177,6 +177,7 @@ impl Worker {
         // A shard with only reads needs no room in the log.
         dirty.retain(|&place| {
             let has_writes = cx.shards[place].has_writes();
+            cx.active.wake(place);
             if !has_writes {
                 cx.shards[place].propose(now, cx.rng.next_u64(), &mut cx.io);
                 if cx.shards[place].is_locked() && !cx.shards[place].standing.decides_alone {
@@ -204,7 +205,8 @@ impl Worker {
         }
         let cx = &mut self.cx;
         let is_written = !dirty.is_empty() || cx.log.write_error.is_none();
-        for &place in &dirty {
+        for (at, &place) in dirty.iter().enumerate() {
+            cx.prefetch_replica(dirty.get(at + 1).copied());
             cx.shards[place].propose(now, cx.rng.next_u64(), &mut cx.io);
         }
         if waiting.is_empty() {

@@ -14,6 +14,7 @@ impl Worker {
     pub fn tick_groups(&mut self) {
         self.take_up_map();
         self.prepare_split();
+        self.cx.active.adopt(self.cx.shards.len());
         raft::handover::tick(self);
         crate::forward::tick(self);
         let now = raft::tick(self);
@@ -89,5 +90,6 @@ impl Worker {
             std::thread::sleep(Duration::from_millis(1));
         }
         self.cx.shards.iter_mut().for_each(reload);
+        self.cx.active.wake_all();
     }
 }

@@ -9,8 +9,10 @@ use ringfort_cluster::controller::{ClockReading, CLOCKS_MIN};
 use ringfort_cluster::NodeId;
 use ringfort_node::{look_at_wall_clock, wall_clock_us};
 
+use super::rpc::encode;
 use super::ControlPlane;
 use crate::peer::control::{ClockAnswer, ControlRequest, Response};
+use crate::tasks::sleep_period;
 
 const COMPARE_INTERVAL: Duration = Duration::from_secs(1);
 const CLOCK_TIMEOUT: Duration = Duration::from_millis(700);
@@ -29,7 +31,7 @@ impl ControlPlane {
     pub(super) async fn clock_loop(self: Rc<Self>) {
         let mut last = None;
         loop {
-            tokio::time::sleep(COMPARE_INTERVAL).await;
+            sleep_period(COMPARE_INTERVAL).await;
             let wall_ahead_ms = look_at_wall_clock();
             if self.topology().nodes.len() <= 1 {
                 self.shared.clock_check.compared_with_one(0, wall_ahead_ms);
@@ -97,9 +99,10 @@ impl ControlPlane {
         leader: NodeId,
         previous: Option<ClockReading>,
     ) -> Option<(ClockReading, Option<i64>)> {
-        let request = ControlRequest::Clock(previous);
-        let before = wall_clock_us();
-        let Ok(Response::Clock(answer)) = self.call(leader, &request, CLOCK_TIMEOUT).await else {
+        let request = encode(&ControlRequest::Clock(previous)).ok()?;
+        let (address, before) = (self.address_of(leader)?, wall_clock_us());
+        let call = self.call_periodically(leader, &address, &request, CLOCK_TIMEOUT);
+        let Ok(Response::Clock(answer)) = call.await else {
             return None;
         };
         // The leader read its clock at some point during the round trip.

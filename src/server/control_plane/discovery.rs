@@ -13,7 +13,7 @@ use ringfort_cluster::NodeId;
 use super::rpc::{encode, CallError};
 use super::ControlPlane;
 use crate::peer::control::{ControlRequest, Response};
-use crate::tasks::spawn_local;
+use crate::tasks::{sleep_period, spawn_local};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A search starts each time that this many consecutive checks found an unreachable node.
@@ -42,7 +42,7 @@ impl ControlPlane {
     pub(super) async fn discovery_loop(self: Rc<Self>) {
         let (mut failed_checks, mut rotation) = (0u32, 0usize);
         loop {
-            tokio::time::sleep(CHECK_INTERVAL).await;
+            sleep_period(CHECK_INTERVAL).await;
             let others = self.other_nodes(&self.topology()).into_iter();
             let (linked, missing): (Vec<_>, Vec<_>) = others.partition(|id| self.has_link(*id));
             failed_checks = if missing.is_empty() {

@@ -8,7 +8,7 @@ use ringfort_cluster::bootstrap::member::{
     answer, join_answer, MemberAnswer, MemberView, ProposalOutcome,
 };
 use ringfort_cluster::bootstrap::FormingMessage;
-use ringfort_cluster::controller::{NodeReport, NodeUsage, Traffic};
+use ringfort_cluster::controller::{NodeReport, NodeUsage, ReportLists, Traffic};
 use ringfort_cluster::meta::MetaCommand;
 use ringfort_cluster::topology::{Node, Topology};
 use ringfort_cluster::NodeId;
@@ -19,7 +19,7 @@ use ringfort_node::Shared;
 use tokio::sync::mpsc;
 
 use super::{ControlPlane, IncomingRequest};
-use crate::peer::control::{ControlRequest, ReportAnswer, Response};
+use crate::peer::control::{ControlRequest, ReportAnswer, Response, ShortReport};
 use crate::tasks::spawn_local;
 
 impl ControlPlane {
@@ -43,6 +43,52 @@ impl ControlPlane {
                 return Response::Refused(error.to_string());
             }
         };
+        match request {
+            Request::ShortReport(short, report) => {
+                self.handle_short_report(from, &short, *report).await
+            }
+            request => self.handle_request(from, request).await,
+        }
+    }
+
+    /// Completes a report from the previous one, and leaves out of the answer what the sender has.
+    async fn handle_short_report(
+        &self,
+        from: NodeId,
+        short: &ShortReport,
+        mut request: ControlRequest,
+    ) -> Response {
+        let ControlRequest::Report(report, _, Some(usage), ..) = &mut request else {
+            return Response::Refused("the request is not a report".into());
+        };
+        let topology = self.topology();
+        let is_restored = self.as_leader(|state, _| {
+            let lists =
+                ReportLists::restore(state.lists.remove(&from), &short.delta, report, usage);
+            let is_restored = lists.is_some();
+            state.lists.extend(lists.map(|lists| (from, lists)));
+            state
+                .lists
+                .retain(|node, _| topology.nodes.contains_key(node));
+            is_restored
+        });
+        if is_restored == Some(false) {
+            return Response::ShortReport(None);
+        }
+        match self.handle_request(from, request).await {
+            Response::Report(mut answer) => {
+                let version = self.leaders_version.get();
+                if short.leaders == Some(version) {
+                    answer.leaders.clear();
+                }
+                Response::ShortReport(Some((version, answer)))
+            }
+            refused => refused,
+        }
+    }
+
+    async fn handle_request(&self, from: NodeId, request: ControlRequest) -> Response {
+        use ControlRequest as Request;
         if let Some(node) = sender_of(&request).filter(|node| node.id == from) {
             self.home.address_book.says(from, node.peer_address());
         }
@@ -54,6 +100,7 @@ impl ControlPlane {
             Request::Report(report, traffic, usage) => {
                 self.handle_report(*report, traffic, usage.map(|it| *it))
             }
+            Request::ShortReport(..) => Response::Refused("the request is not a report".into()),
             Request::Order(order) if order.to != self.me() => {
                 Response::Order(Err(format!("the order is addressed to node {}", order.to)))
             }

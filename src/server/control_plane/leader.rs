@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ringfort_cluster::controller::{
     Controller, ControllerAction, ControllerLimits, LeaderPolicy, NodeReport, NodeUsage, Order,
-    Traffic, WriterState,
+    ReportLists, Traffic, WriterState,
 };
 use ringfort_cluster::heal::ShardResets;
 use ringfort_cluster::meta::MetaCommand;
@@ -18,14 +18,14 @@ use ringfort_node::monotonic_clock;
 use ringfort_node::raft;
 use ringfort_node::raft::meta::Proposed;
 use tokio::sync::oneshot;
-use tokio::time::{sleep, timeout, Instant};
+use tokio::time::{sleep, timeout, timeout_at, Instant};
 
 use super::rpc::{encode, CallError};
 use super::status::leaders::explain;
 use super::status::room;
 use super::ControlPlane;
 use crate::peer::control::{ControlRequest, Response};
-use crate::tasks::spawn_local;
+use crate::tasks::{next_period, spawn_local};
 
 /// The interval of the control loop while nothing changes, and the shortest one.
 const CONTROL_INTERVAL_MAX: Duration = Duration::from_millis(250);
@@ -46,6 +46,8 @@ pub(super) struct Leadership {
     sent: BTreeMap<NodeId, Epoch>,
     /// The newest topology that each node has acknowledged.
     pub acked: BTreeMap<NodeId, Epoch>,
+    /// The last report of each node that shortens them.
+    pub lists: BTreeMap<NodeId, ReportLists>,
     /// The nodes with a topology push in flight.
     pushing: BTreeSet<NodeId>,
     /// The wall clock's offset from the steady clock at the last clock comparison.
@@ -93,6 +95,7 @@ impl ControlPlane {
                 leased_nodes: 0,
                 sent: BTreeMap::new(),
                 acked: BTreeMap::new(),
+                lists: BTreeMap::new(),
                 pushing: BTreeSet::new(),
                 wall_ahead_ms: None,
             }
@@ -129,12 +132,15 @@ impl ControlPlane {
 
     pub(super) async fn control_loop(self: Rc<Self>) {
         loop {
-            let _ = timeout(CONTROL_INTERVAL_MAX, self.control_now.notified()).await;
+            let due = next_period(CONTROL_INTERVAL_MAX);
+            let _ = timeout_at(due, self.control_now.notified()).await;
             let is_paused = self.control_paused_until.get() > Some(Instant::now());
             if !is_paused && self.shared.lifecycle.shutdown_requested().is_none() {
                 self.control_step();
             }
-            sleep(CONTROL_INTERVAL_MIN).await;
+            if self.is_leader() {
+                sleep(CONTROL_INTERVAL_MIN).await;
+            }
         }
     }
 

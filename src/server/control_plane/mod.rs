@@ -28,7 +28,7 @@ use ringfort_cluster::bootstrap::{About, Setup};
 use ringfort_cluster::controller::{NodeUsage, Traffic};
 use ringfort_cluster::topology::{Leaders, Node, Topology, META_GROUP};
 use ringfort_cluster::{NodeId, ShardId};
-use ringfort_node::peer::{ControlHandler, LocalNode, WorkerLinks};
+use ringfort_node::peer::{ControlHandler, KeptConnection, LocalNode, WorkerLinks};
 use ringfort_node::raft;
 use ringfort_node::raft::meta::ReplicaReports;
 use ringfort_node::{Dispatcher, Shared, Worker};
@@ -133,6 +133,10 @@ struct ControlPlane {
     /// This node's limits and the usage of its replicas, as last collected.
     usage: RefCell<NodeUsage>,
     leaders: RefCell<Leaders>,
+    /// Changes with them. It starts at the time, so that no other process has the same.
+    leaders_version: Cell<u64>,
+    /// For reports and clock readings.
+    to_leader: KeptConnection,
     /// The nodes that the meta leader considers down.
     down: RefCell<BTreeSet<NodeId>>,
     /// The meta leader according to other nodes.
@@ -163,6 +167,8 @@ impl ControlPlane {
             traffic: Cell::default(),
             usage: RefCell::default(),
             leaders: RefCell::default(),
+            leaders_version: Cell::new(ringfort_node::wall_clock_us()),
+            to_leader: KeptConnection::default(),
             down: RefCell::default(),
             leader_hint: Cell::default(),
             leadership: RefCell::default(),

@@ -82,6 +82,7 @@ impl ControlPlane {
         for (shard, term, node) in led {
             changed |= leaders.heard(&topology, shard, term, node);
         }
+        (self.leaders_version).set(self.leaders_version.get() + u64::from(changed));
         changed
     }
 

@@ -4,26 +4,47 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringfort_cluster::controller::{NodeReport, LEADER_POLICY_SINCE, USAGE_SINCE};
+use ringfort_cluster::controller::{
+    NodeReport, ReportLists, DELTAS_SINCE, LEADER_POLICY_SINCE, USAGE_SINCE,
+};
 use ringfort_cluster::topology::Topology;
 use ringfort_cluster::NodeId;
 
 use super::rpc::{encode, CallError};
 use super::ControlPlane;
-use crate::peer::control::{ControlRequest, ReportAnswer, Response};
+use crate::peer::control::{ControlRequest, ReportAnswer, Response, ShortReport};
 
 const REPORT_TIMEOUT: Duration = Duration::from_millis(700);
 /// Nodes tried per report. The next report continues with others.
 const ATTEMPTS_MAX: usize = 3;
 
+/// What the meta leader and this node know from their last exchange.
+struct Exchanged {
+    leader: NodeId,
+    lists: ReportLists,
+    leaders_version: u64,
+}
+
+/// The state of the reporting loop.
+struct Reporter {
+    rotation: usize,
+    /// Of the last report. It starts at the time, so that it does not repeat after a restart.
+    version: u64,
+    last: Option<Exchanged>,
+}
+
 impl ControlPlane {
     pub(super) async fn report_loop(self: Rc<Self>) {
-        let mut rotation = 0;
+        let mut reporter = Reporter {
+            rotation: 0,
+            version: ringfort_node::wall_clock_us(),
+            last: None,
+        };
         loop {
             self.report_now.notified().await;
             // A stopping node goes silent, or it would be given back the leaderships it hands over.
             if self.shared.lifecycle.shutdown_requested().is_none() {
-                self.send_report(&mut rotation).await;
+                self.send_report(&mut reporter).await;
             }
         }
     }
@@ -44,7 +65,7 @@ impl ControlPlane {
         }
     }
 
-    async fn send_report(&self, rotation: &mut usize) {
+    async fn send_report(&self, reporter: &mut Reporter) {
         let report = self.own_report();
         let semantics = self.topology().semantics;
         let traffic = (semantics >= LEADER_POLICY_SINCE).then(|| self.traffic.get());
@@ -54,16 +75,13 @@ impl ControlPlane {
             return self.accept_report(report, traffic, usage);
         }
         let request = ControlRequest::Report(Box::new(report), traffic, usage.map(Box::new));
-        let Ok(request) = encode(&request) else {
-            return;
-        };
-        let mut candidates = self.report_candidates(*rotation);
-        *rotation = rotation.wrapping_add(ATTEMPTS_MAX - 1);
+        let mut candidates = self.report_candidates(reporter.rotation);
+        reporter.rotation = reporter.rotation.wrapping_add(ATTEMPTS_MAX - 1);
         for _ in 0..ATTEMPTS_MAX {
             let Some((node, address)) = candidates.pop() else {
                 return;
             };
-            match self.call_at(node, &address, &request, REPORT_TIMEOUT).await {
+            match self.report_to(node, &address, &request, reporter).await {
                 Ok(Response::Report(answer)) => {
                     self.apply_report_answer(&answer);
                     if answer.taken {
@@ -81,6 +99,51 @@ impl ControlPlane {
                     }
                     tracing::debug!(address, %error, "cannot send the report");
                 }
+            }
+        }
+    }
+
+    /// Sends a report, without what the node has from the previous one.
+    async fn report_to(
+        &self,
+        node: NodeId,
+        address: &str,
+        whole: &ControlRequest,
+        reporter: &mut Reporter,
+    ) -> Result<Response, CallError> {
+        let may_shorten = self.topology().semantics >= DELTAS_SINCE && self.leader() == Some(node);
+        let mut last = reporter.last.take().filter(|last| last.leader == node);
+        loop {
+            let mut request = whole.clone();
+            let (true, ControlRequest::Report(report, _, Some(usage), ..)) =
+                (may_shorten, &mut request)
+            else {
+                return self
+                    .call_at(node, address, &encode(whole)?, REPORT_TIMEOUT)
+                    .await;
+            };
+            reporter.version += 1;
+            let base = last.as_ref().map(|last| &last.lists);
+            let (lists, delta) = ReportLists::shorten(base, reporter.version, report, usage);
+            let leaders = last.take().map(|last| last.leaders_version);
+            let request =
+                ControlRequest::ShortReport(ShortReport { delta, leaders }, Box::new(request));
+            let request = encode(&request)?;
+            match self
+                .call_periodically(node, address, &request, REPORT_TIMEOUT)
+                .await?
+            {
+                Response::ShortReport(Some((leaders_version, answer))) => {
+                    reporter.last = answer.taken.then_some(Exchanged {
+                        leader: node,
+                        lists,
+                        leaders_version,
+                    });
+                    return Ok(Response::Report(answer));
+                }
+                // It has lost the previous report, for example with its term.
+                Response::ShortReport(None) if leaders.is_some() => {}
+                _ => return Err(CallError::Unexpected),
             }
         }
     }

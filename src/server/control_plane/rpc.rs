@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ringfort_cluster::controller::DELTAS_SINCE;
 use ringfort_cluster::topology::Node;
 use ringfort_cluster::NodeId;
 use ringfort_node::api::{OperatorAnswer, OperatorQuestion};
@@ -37,6 +38,13 @@ pub(super) fn encode(request: &ControlRequest) -> Result<Vec<u8>, CallError> {
     })
 }
 
+fn decode(bytes: &[u8]) -> Result<Response, CallError> {
+    match Response::decode(bytes)? {
+        Response::Refused(reason) => Err(CallError::Rejected(reason)),
+        response => Ok(response),
+    }
+}
+
 impl ControlPlane {
     /// Sends a request to a member of the cluster.
     pub(super) async fn call(
@@ -57,17 +65,36 @@ impl ControlPlane {
         request: &[u8],
         limit: Duration,
     ) -> Result<Response, CallError> {
-        // If the other node has as many workers, this is the one that runs its control plane.
-        let worker = self.local.number as u16;
-        let target = DialTarget {
+        let (_, bytes) = ask(&self.home, self.target(node, address), request, limit).await?;
+        decode(&bytes)
+    }
+
+    /// Like [`ControlPlane::call_at`], for a periodic request that is safe to repeat.
+    pub(super) async fn call_periodically(
+        &self,
+        node: NodeId,
+        address: &str,
+        request: &[u8],
+        limit: Duration,
+    ) -> Result<Response, CallError> {
+        if self.topology().semantics < DELTAS_SINCE || self.leader() != Some(node) {
+            return self.call_at(node, address, request, limit).await;
+        }
+        let target = self.target(node, address);
+        decode(
+            &self
+                .to_leader
+                .ask(&self.home, target, request, limit)
+                .await?,
+        )
+    }
+
+    fn target<'a>(&self, node: NodeId, address: &'a str) -> DialTarget<'a> {
+        DialTarget {
             address,
             node,
-            worker,
-        };
-        let (_, bytes) = ask(&self.home, target, request, limit).await?;
-        match Response::decode(&bytes)? {
-            Response::Refused(reason) => Err(CallError::Rejected(reason)),
-            response => Ok(response),
+            // If the other node has as many workers, this is the one that runs its control plane.
+            worker: self.local.number as u16,
         }
     }
 

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use crate::connection::ClientThread;
-use crate::tasks::worked;
+use crate::tasks::{sleep_period, worked};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 /// A thread with this load is saturated. All loads are in percent of one CPU.
@@ -48,7 +48,7 @@ pub async fn watch(local: Rc<ClientThread>, is_permanent: bool) {
     let mut meter = Meter::new();
     let (mut idle_samples, mut contended_samples) = (0, 0);
     loop {
-        tokio::time::sleep(SAMPLE_INTERVAL).await;
+        sleep_period(SAMPLE_INTERVAL).await;
         let (own, spare, waited) = meter.read(local.worker.waited());
         let busy = local.worker.note_busy(local.thread, own);
         let open = local.connections();

@@ -17,7 +17,7 @@ use crate::control_plane::MetaService;
 use crate::local::Local;
 use crate::peer::catch_up;
 use crate::peer::links::{self, WorkerPeers};
-use crate::tasks::{abort_all, spawn_local};
+use crate::tasks::{abort_all, next_period, sleep_period, spawn_local};
 
 /// How long writes wait for the previous Raft round if nothing else triggers a turn.
 const ROUND_WAIT: Duration = Duration::from_millis(1);
@@ -233,22 +233,26 @@ fn send_replies(local: &ClientThread, touched: &mut Vec<ConnKey>) {
 }
 
 async fn clock(local: Rc<ClientThread>, peers: Option<Rc<WorkerPeers>>) {
-    let mut cycle = tokio::time::interval(Duration::from_millis(CYCLE_MS));
-    // Do not make up for a pause with a burst of cycles.
-    cycle.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut due = std::pin::pin!(tokio::time::sleep(Duration::ZERO));
     let mut has_more = false;
     loop {
-        if has_more {
+        let is_due = if has_more {
             let pause = SLICE_PAUSE.div_f64(local.shared.move_pace.share());
             tokio::select! {
-                _ = cycle.tick() => run_cycle(&local, peers.as_deref()),
-                () = tokio::time::sleep(pause) => {}
+                () = &mut due => true,
+                () = tokio::time::sleep(pause) => false,
             }
         } else {
             tokio::select! {
-                _ = cycle.tick() => run_cycle(&local, peers.as_deref()),
-                () = local.has_slices.notified() => {}
+                () = &mut due => true,
+                () = local.has_slices.notified() => false,
             }
+        };
+        if is_due {
+            // A pause is not made up for with a burst of cycles.
+            due.as_mut()
+                .reset(next_period(Duration::from_millis(CYCLE_MS)));
+            run_cycle(&local, peers.as_deref());
         }
         let mut worker = local.worker.lock();
         has_more = worker.background_step() | worker.expire_step();
@@ -269,14 +273,14 @@ async fn clock(local: Rc<ClientThread>, peers: Option<Rc<WorkerPeers>>) {
 async fn defragment(local: Rc<ClientThread>) {
     loop {
         let pause = local.worker.lock().defrag_step();
-        tokio::time::sleep(pause).await;
+        sleep_period(pause).await;
     }
 }
 
 /// Enforces client limits on a further thread. The main thread does that in `run_cycle`.
 async fn enforce_limits(local: Rc<ClientThread>) {
     loop {
-        tokio::time::sleep(LIMITS_EVERY).await;
+        sleep_period(LIMITS_EVERY).await;
         if local.connections() > 0 {
             connection::close_over_limit(&local);
             connection::close_idle(&local);

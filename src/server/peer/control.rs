@@ -6,7 +6,7 @@ use ringfort_cluster::bootstrap::{
 };
 use ringfort_cluster::codec::{self, CodecError};
 use ringfort_cluster::controller::{
-    ClockReading, ControllerMessageError, NodeReport, NodeUsage, Order, Traffic,
+    ClockReading, ControllerMessageError, NodeReport, NodeUsage, Order, ReportDelta, Traffic,
     GROUPS_OF_REPORT_MAX,
 };
 use ringfort_cluster::heal::{HealAnswer, HealQuestion};
@@ -44,6 +44,7 @@ const FITNESS: u8 = 15;
 const REPORT_WITH_TRAFFIC: u8 = 16;
 const REPORT_WITH_USAGE: u8 = 17;
 const RESERVE: u8 = 24;
+const SHORT_REPORT: u8 = 20;
 
 /// The largest admin request: the code of all functions that a cluster may have, in base64.
 const OPERATE_BYTES_MAX: usize = 2 << 20;
@@ -56,6 +57,8 @@ pub enum ControlRequest {
     /// A node's heartbeat to the meta leader. Sending its traffic requires semantics version 6, and
     /// its usage version 7.
     Report(Box<NodeReport>, Option<Traffic>, Option<Box<NodeUsage>>),
+    /// A [`ControlRequest::Report`] without what its receiver knows. Requires semantics version 7.
+    ShortReport(ShortReport, Box<ControlRequest>),
     /// For the leader of a group.
     Order(Order),
     /// A topology that is probably newer than the receiver's.
@@ -90,6 +93,9 @@ pub enum ControlRequest {
 pub enum Response {
     Forming(Box<FormingMessage>),
     Report(Box<ReportAnswer>),
+    /// The answer and the version of its leaders, which are left out if the sender has them. `None`:
+    /// the report builds on one that the receiver does not have.
+    ShortReport(Option<(u64, Box<ReportAnswer>)>),
     /// The reason if the order was not carried out.
     Order(Result<(), String>),
     /// The receiver's epoch after the offer.
@@ -107,6 +113,14 @@ pub enum Response {
     Reserve,
     /// The receiver cannot serve the request.
     Refused(String),
+}
+
+/// What a shortened report leaves out, and what its answer may.
+#[derive(Debug, Clone, PartialEq, Eq, bincode::Encode, bincode::Decode)]
+pub struct ShortReport {
+    pub delta: ReportDelta,
+    /// The version of the leaders in the last answer.
+    pub leaders: Option<u64>,
 }
 
 /// A reading of the meta leader's clock.
@@ -184,6 +198,10 @@ impl ControlRequest {
                 let parts = (traffic, report.encode()?, usage.encode()?);
                 tagged(REPORT_WITH_USAGE, &codec::encode(&parts)?)
             }
+            Self::ShortReport(short, report) => {
+                let parts = [codec::encode(short)?, report.encode()?];
+                tagged(SHORT_REPORT, &parts.concat())
+            }
             Self::Order(order) => tagged(ORDER, &order.encode()?),
             Self::Offer(topology) => tagged(OFFER, &topology.encode()?),
             Self::Suspects(question) => tagged(SUSPECTS, &question.encode()?),
@@ -221,6 +239,13 @@ impl ControlRequest {
                 let (report, usage) = (NodeReport::decode(&report)?, NodeUsage::decode(&usage)?);
                 Self::Report(Box::new(report), traffic, Some(Box::new(usage)))
             }
+            SHORT_REPORT => {
+                let (short, length) = codec::decode_prefix::<ShortReport>(rest)?;
+                if kind_of(&rest[length..])?.0 != REPORT_WITH_USAGE {
+                    return Err(ControlError::Invalid("not a report"));
+                }
+                Self::ShortReport(short, Box::new(Self::decode(&rest[length..])?))
+            }
             ORDER => Self::Order(Order::decode(rest)?),
             OFFER => Self::Offer(Box::new(Topology::decode(rest)?)),
             SUSPECTS => Self::Suspects(SuspectsQuestion::decode(rest)?),
@@ -254,10 +279,11 @@ impl Response {
     pub fn encode(&self) -> Result<Vec<u8>, ControlError> {
         Ok(match self {
             Self::Forming(message) => tagged(FORMING, &message.encode()?),
-            Self::Report(answer) => {
-                let mut bytes = codec::encode(&SCHEMA)?;
-                codec::encode_into(&**answer, &mut bytes)?;
-                tagged(REPORT, &bytes)
+            Self::Report(answer) => tagged(REPORT, &answer.encode()?),
+            Self::ShortReport(None) => tagged(SHORT_REPORT, &[]),
+            Self::ShortReport(Some((version, answer))) => {
+                let parts = [codec::encode(version)?, answer.encode()?];
+                tagged(SHORT_REPORT, &parts.concat())
             }
             Self::Order(done) => {
                 let refused = done.as_ref().err().map(|text| shortened(text));
@@ -285,6 +311,12 @@ impl Response {
         Ok(match kind {
             FORMING => Self::forming(FormingMessage::decode(rest)?),
             REPORT => Self::Report(Box::new(ReportAnswer::decode(rest)?)),
+            SHORT_REPORT if rest.is_empty() => Self::ShortReport(None),
+            SHORT_REPORT => {
+                let (version, length) = codec::decode_prefix::<u64>(rest)?;
+                let answer = ReportAnswer::decode(&rest[length..])?;
+                Self::ShortReport(Some((version, Box::new(answer))))
+            }
             ORDER => match codec::decode(rest)? {
                 Some(reason) => Self::Order(Err(checked_reason(reason)?)),
                 None => Self::Order(Ok(())),
@@ -308,6 +340,12 @@ impl Response {
 }
 
 impl ReportAnswer {
+    fn encode(&self) -> Result<Vec<u8>, ControlError> {
+        let mut bytes = codec::encode(&SCHEMA)?;
+        codec::encode_into(self, &mut bytes)?;
+        Ok(bytes)
+    }
+
     fn decode(bytes: &[u8]) -> Result<Self, ControlError> {
         let (schema, length) = codec::decode_prefix::<u16>(bytes)?;
         if schema != SCHEMA {

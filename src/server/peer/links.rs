@@ -21,7 +21,7 @@ use ringfort_node::{forward, forward_link};
 
 use super::catch_up::{self, CatchUp};
 use crate::local::Local;
-use crate::tasks::spawn_local;
+use crate::tasks::{next_period, spawn_local};
 
 /// The Raft tick interval: `Config::tick_us`.
 const TICK: Duration = Duration::from_millis(50);
@@ -265,13 +265,11 @@ async fn ticks(peers: Rc<WorkerPeers>) {
     let local = &peers.local;
     let following = Rc::new(Cell::new(false));
     let probing: Rc<RefCell<BTreeSet<NodeId>>> = Rc::default();
-    let mut tick = tokio::time::interval(TICK);
-    // Invariant 6: ticks missed during a pause are not replayed.
-    tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut last = Instant::now();
+    let (mut last, mut due) = (Instant::now(), tokio::time::Instant::now());
     loop {
-        tick.tick().await;
-
+        tokio::time::sleep_until(due).await;
+        // Invariant 6: ticks missed during a pause are not replayed.
+        due = next_period(TICK);
         let since = std::mem::replace(&mut last, Instant::now()).elapsed();
         if since > LATE {
             let (worker, ms) = (local.number, since.as_millis());
@@ -292,7 +290,7 @@ async fn ticks(peers: Rc<WorkerPeers>) {
             let worker = &mut *local.worker.lock();
             raft::replicas::collect_garbage(worker);
             worker.tick_groups();
-            worker.raft.contacts.silent(worker.cx.monotonic())
+            worker.raft.silent_nodes(worker.cx.monotonic())
         };
         for node in silent {
             if probing.borrow_mut().insert(node) {

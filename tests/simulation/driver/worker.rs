@@ -21,7 +21,7 @@ use ringfort_cluster::{Epoch, NodeId, ReplicaId, Term};
 
 use super::connection::Connection;
 use super::snapshots::Transfer;
-use crate::bugs::{change_voters_one_by_one, forget_read_leases, Bug};
+use crate::bugs::{change_voters_one_by_one, forget_read_leases, plant_flaw, Bug};
 use crate::cluster::machine_of;
 use crate::context::{Context, Event, ProcessId, Timer};
 use crate::links::{LinkEvent, WorkerLinks};
@@ -180,17 +180,37 @@ impl SimWorker {
             self.follow_topology(worker);
         }
         raft::replicas::collect_garbage(worker);
+        plant_flaw(context.plan.bug, &mut worker.raft.supports);
         worker.tick_groups();
         let now = worker.cx.monotonic();
         let holders = (worker.cx.shards.iter()).filter(|it| it.holds_read_lease(now));
         context.count("ticks with a read lease", holders.count() as u64);
-        let silent = worker.raft.contacts.silent(worker.cx.monotonic());
+        for (place, shard) in worker.cx.shards.iter().enumerate() {
+            let replica = &shard.replica;
+            if replica.lease_end() > Some(ringfort::node::monotonic_clock()) {
+                (context.oracle.borrow_mut()).holds_lease(replica.shard(), replica.term());
+            }
+            if !shard.standing.decides_alone && !worker.cx.active.places().contains(&place) {
+                context.count("ticks of idle leaders", shard.may_read(now).into());
+                context.count(
+                    "ticks of idle lease holders",
+                    shard.holds_read_lease(now).into(),
+                );
+            }
+        }
+        let silent = worker.raft.silent_nodes(worker.cx.monotonic());
         for node in silent {
             let listener = context.listeners[machine_of(node)];
             let is_there = listener.is_some_and(|it| it.node == node)
                 && context.connects(self.process.machine, machine_of(node));
             if is_there && context.plan.answers_probes {
                 raft::liveness::node_is_busy(&mut worker.cx, node);
+            }
+        }
+        for node in self.links.nodes() {
+            let is_cut = || !context.connects(self.process.machine, machine_of(node));
+            if context.plan.refuses_when_cut && is_cut() {
+                raft::liveness::node_is_gone(&mut worker.cx, node);
             }
         }
         if context.plan.has_false_alarms && context.rng.one_in(TICKS_PER_FALSE_ALARM) {

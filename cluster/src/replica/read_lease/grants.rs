@@ -3,7 +3,10 @@
 //! `raft` sees a follower's acknowledgement of an entry only once every lease holder has
 //! acknowledged it too. To `raft` that is a delayed message, so none of its own rules change.
 
+use std::sync::Arc;
+
 use super::LeaseMessage;
+use crate::replica::support::Support;
 use crate::replica::{Message, MessageType, Replica};
 use crate::sim::Mistake;
 use crate::types::{Index, Monotonic, ReplicaId};
@@ -33,9 +36,19 @@ struct Grant {
     delays: Option<(u64, Monotonic)>,
     delay_us_mean: u64,
     is_revoked: bool,
+    /// The support that renews it. It cannot expire before that has ended.
+    standing: Option<Arc<Support>>,
 }
 
 impl Grant {
+    fn is_standing(&self) -> bool {
+        self.standing.as_ref().is_some_and(|it| !it.has_ended())
+    }
+
+    fn end_standing(&self) {
+        self.standing.iter().for_each(|support| support.end());
+    }
+
     fn is_slow(&self, now: Monotonic) -> bool {
         let is_late = |(_, since)| now.since_us(since) > DELAY_US_MAX;
         self.delay_us_mean > DELAY_US_MEAN_MAX || self.delays.is_some_and(is_late)
@@ -76,6 +89,31 @@ impl Grants {
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.grants.is_empty()
+    }
+
+    /// Whether no grant or ban needs a tick.
+    pub fn are_standing(&self) -> bool {
+        let is_calm = |grant: &Grant| grant.is_standing() && grant.delays.is_none();
+        self.banned_until.is_empty() && self.grants.iter().all(is_calm)
+    }
+
+    /// The end of the last renewal of a standing lease. The leader supports no candidate until then.
+    pub fn standing_until(&self) -> Monotonic {
+        let supports = self.grants.iter().filter_map(|it| it.standing.as_ref());
+        let ends = supports.map(|support| support.granted_until.get());
+        ends.max().unwrap_or_default()
+    }
+
+    /// Takes over the last renewal of the supports that have ended. Returns the latest.
+    fn settle_standing(&mut self) -> Monotonic {
+        let mut latest = Monotonic::ZERO;
+        for grant in &mut self.grants {
+            if let Some(support) = grant.standing.take_if(|it| it.has_ended()) {
+                grant.until = grant.until.max(support.granted_until.get());
+                latest = latest.max(grant.until);
+            }
+        }
+        latest
     }
 
     /// The last index that may be committed in `term`.
@@ -123,8 +161,10 @@ impl Replica {
                 delays: None,
                 delay_us_mean: 0,
                 is_revoked: false,
+                standing: None,
             });
         }
+        self.promise.until = self.promise.until.max(self.grants.settle_standing());
         let is_renewable = |it: &&mut Grant| it.holder == holder && it.term == term;
         let grant = self.grants.grants.iter_mut().find(is_renewable);
         let Some(grant) = grant.filter(|it| !it.is_revoked) else {
@@ -133,13 +173,36 @@ impl Replica {
         (grant.asked, grant.until) = (grant.asked.max(asked), grant.until.max(until));
         // This replica is part of the quorum behind its lease, even if it steps down.
         self.promise.until = self.promise.until.max(until);
-        let grant = LeaseMessage::Grant {
+        let granted = LeaseMessage::Grant {
             asked,
             base: grant.base,
             length_us: until.since_us(now),
             clock_ms: 0,
         };
-        self.send_lease_message(holder, grant);
+        // Invariant 13: the renewals so far must end within this lease too.
+        let (ties, support) = (&self.ties, self.ties.support_of(holder));
+        let is_covered = |it: &&Arc<Support>| Some(it.granted_until.get()) <= ties.lease_end(term);
+        let support = support.filter(|_| ties.is_fortified()).filter(is_covered);
+        let token = support.map(|support| {
+            grant.standing = Some(support.clone());
+            support.peer_token()
+        });
+        self.send_lease_message(holder, granted);
+        if let Some(token) = token {
+            let standing = LeaseMessage::Standing {
+                asked,
+                token,
+                clock_ms: 0,
+                steady_ms: 0,
+            };
+            self.send_lease_message(holder, standing);
+        }
+    }
+
+    /// Stops the renewal of the standing read leases. To be called when the shard's time no longer
+    /// has the distance from the steady clock that their holders were told.
+    pub fn end_standing_grants(&mut self) {
+        self.grants.grants.iter().for_each(Grant::end_standing);
     }
 
     pub(super) fn on_lease_release(&mut self, holder: ReplicaId, asked: Monotonic) {
@@ -207,10 +270,12 @@ impl Replica {
         for grant in &mut grants.grants {
             if !grant.is_revoked && grant.is_slow(now) {
                 grant.is_revoked = true;
+                grant.end_standing();
                 (grants.banned_until).push((grant.holder, now.plus_us(BAN_US)));
             }
         }
-        self.end_grants(|grant| grant.until <= now);
+        self.promise.until = self.promise.until.max(grants.settle_standing());
+        self.end_grants(|grant| grant.standing.is_none() && grant.until <= now);
         self.send_revocations();
     }
 

@@ -1,8 +1,11 @@
 //! A follower's side of a read lease: it requests, holds and returns one.
 
+use std::sync::Arc;
+
 use super::LeaseMessage;
+use crate::replica::support::Support;
 use crate::replica::Replica;
-use crate::types::{Index, Monotonic};
+use crate::types::{Index, Monotonic, ReplicaId};
 
 /// Grants are accepted for this many recent requests. An older one would have expired anyway.
 const REQUESTS_KEPT: usize = 5;
@@ -26,6 +29,23 @@ struct Held {
     term: u64,
     /// Entries up to here may have been committed without this replica.
     base: Index,
+    /// The support that renews it, and how far the shard's time is ahead of the leader's steady clock.
+    standing: Option<(Arc<Support>, u64)>,
+}
+
+impl Held {
+    #[inline]
+    fn latest(&self) -> ReadLease {
+        let Some((support, ahead_ms)) = &self.standing else {
+            return self.lease;
+        };
+        let mut renewed = support.read_lease();
+        renewed.leader_clock_ms = renewed.leader_clock_ms.wrapping_add(*ahead_ms);
+        match renewed.asked > self.lease.asked && renewed.until > self.lease.until {
+            true => renewed,
+            false => self.lease,
+        }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -41,6 +61,16 @@ impl Holder {
         self.held = None;
         self.requests.clear();
     }
+
+    /// Whether a lease is wanted that only further requests can obtain or renew.
+    pub fn needs_renewal(&self) -> bool {
+        !self.requests.is_empty() && !self.is_standing()
+    }
+
+    fn is_standing(&self) -> bool {
+        let standing = self.held.as_ref().and_then(|held| held.standing.as_ref());
+        standing.is_some_and(|(support, _)| !support.has_ended())
+    }
 }
 
 impl Replica {
@@ -48,9 +78,9 @@ impl Replica {
     /// seen is applied here or is among the entries that [`ready`](Self::ready) has handed out.
     #[inline]
     #[must_use]
-    pub fn read_lease(&self) -> Option<&ReadLease> {
+    pub fn read_lease(&self) -> Option<ReadLease> {
         let held = self.holder.held.as_ref()?;
-        (held.term == self.raw.raft.term && held.base <= self.applied).then_some(&held.lease)
+        (held.term == self.raw.raft.term && held.base <= self.applied).then(|| held.latest())
     }
 
     /// Asks the leader for a read lease or its renewal. To be called on every tick for as long as one
@@ -60,6 +90,9 @@ impl Replica {
         let Some(leader) = self.leader().filter(|leader| *leader != self.id()) else {
             return;
         };
+        if self.holder.is_standing() {
+            return;
+        }
         let (requests, interval_us) = (&mut self.holder.requests, self.timing.tick_us * 3 / 2);
         let is_recent = (requests.last()).is_some_and(|last| asked < last.plus_us(interval_us));
         // A replica that is not driven must not pile up requests.
@@ -96,12 +129,8 @@ impl Replica {
         length_us: u64,
         leader_clock_ms: u64,
     ) {
-        // The leader counts from a later moment, but its clock may be faster (invariant 13).
-        let timing = &self.timing;
-        let length_us = length_us.min(timing.lease_us);
-        let length_us = length_us.saturating_mul(timing.lease_us) / timing.election_timeout_us;
         let lease = ReadLease {
-            until: asked.plus_us(length_us),
+            until: asked.plus_us(self.timing.usable_us(length_us)),
             asked,
             received: self.now,
             leader_clock_ms,
@@ -109,7 +138,30 @@ impl Replica {
         let (term, holder) = (self.raw.raft.term, &mut self.holder);
         let is_older = |held: &Held| held.term != term || held.lease.asked < asked;
         if holder.requests.contains(&asked) && holder.held.as_ref().is_none_or(is_older) {
-            holder.held = Some(Held { lease, term, base });
+            holder.held = Some(Held {
+                lease,
+                term,
+                base,
+                standing: None,
+            });
+        }
+    }
+
+    pub(super) fn on_standing_lease(
+        &mut self,
+        leader: ReplicaId,
+        asked: Monotonic,
+        token: u64,
+        ahead_ms: u64,
+    ) {
+        let support = self
+            .ties
+            .support_of(leader)
+            .filter(|it| it.token() == token);
+        // The grant of another request may have another base.
+        let is_it = |held: &&mut Held| held.term == self.raw.raft.term && held.lease.asked == asked;
+        if let Some((held, support)) = self.holder.held.as_mut().filter(is_it).zip(support) {
+            held.standing = Some((support.clone(), ahead_ms));
         }
     }
 }

@@ -4,13 +4,14 @@
 use super::{
     expected, first_expectation, Envelope, Fields, Kind, Packet, WireError, COMMIT, COMMIT_TERM,
     CONTEXT, CONTEXT_FLAG, ENTRIES_MAX, EPOCH, FIELDS, FRAME_BYTES_MAX, FROM, INDEX, KINDS,
-    KIND_MASK, LOG_TERM, REJECT_FLAG, REJECT_HINT, REQUEST_SNAPSHOT, SHARD, TERM, TO,
-    TOKEN_BYTES_MAX, WIRE_VERSION,
+    KIND_MASK, LOG_TERM, PONG_FLAG, READERS_FLAG, REJECT_FLAG, REJECT_HINT, REQUEST_SNAPSHOT,
+    SHARD, TERM, TO, TOKEN_BYTES_MAX, WIRE_VERSION,
 };
 use crate::codec;
 use crate::replica::lease::CAMPAIGN_TRANSFER;
+use crate::replica::support::{Beat, BeatKind};
 use crate::replica::{Message, SnapshotPlace};
-use crate::types::{Epoch, ReplicaId, ShardId};
+use crate::types::{Epoch, Monotonic, ReplicaId, ShardId};
 use bytes::Bytes;
 use raft::eraftpb::{Entry, EntryType, MessageType, Snapshot};
 
@@ -53,6 +54,10 @@ impl MessageReader {
             None if head == Kind::Patient as u8 => {
                 self.fields(Kind::Patient)?;
                 return Ok(Packet::Patient);
+            }
+            None if number == Kind::Beat as usize => {
+                let beat = beat_of(head, &self.fields(Kind::Beat)?);
+                return beat.map(Packet::Beat).ok_or_else(damaged);
             }
             None if number == Kind::Gone as usize => (Kind::Gone, None),
             None => return Err(damaged()),
@@ -220,6 +225,28 @@ fn message_of(msg_type: MessageType, fields: &Fields) -> Message {
         request_snapshot: fields[REQUEST_SNAPSHOT],
         ..Default::default()
     }
+}
+
+/// `None` if a flag or a worker's number is impossible.
+fn beat_of(head: u8, fields: &Fields) -> Option<Beat> {
+    let kind = match head & !KIND_MASK {
+        flags @ (0 | READERS_FLAG) => BeatKind::Ping {
+            has_readers: flags != 0,
+        },
+        PONG_FLAG => BeatKind::Pong {
+            read_lease_us: fields[COMMIT],
+            steady_ms: fields[INDEX],
+        },
+        _ => return None,
+    };
+    Some(Beat {
+        from_worker: fields[EPOCH].try_into().ok()?,
+        to_worker: fields[TERM].try_into().ok()?,
+        from_token: fields[FROM],
+        to_token: fields[TO],
+        pinged: Monotonic(fields[CONTEXT]),
+        kind,
+    })
 }
 
 /// The context of a message; `None` when the flags are not those of its kind.

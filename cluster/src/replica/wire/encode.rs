@@ -4,11 +4,12 @@
 use super::{
     expected, first_expectation, Fields, Kind, WireError, COMMIT, COMMIT_TERM, CONTEXT,
     CONTEXT_FLAG, ENTRIES_MAX, EPOCH, FRAME_BYTES_MAX, FRAME_BYTES_SOFT, FROM, INDEX, KINDS,
-    LOG_TERM, REJECT_FLAG, REJECT_HINT, REQUEST_SNAPSHOT, SHARD, TERM, TO, TOKEN_BYTES_MAX,
-    WIRE_VERSION,
+    LOG_TERM, PONG_FLAG, READERS_FLAG, REJECT_FLAG, REJECT_HINT, REQUEST_SNAPSHOT, SHARD, TERM, TO,
+    TOKEN_BYTES_MAX, WIRE_VERSION,
 };
 use crate::codec;
 use crate::replica::lease::CAMPAIGN_TRANSFER;
+use crate::replica::support::{Beat, BeatKind};
 use crate::replica::{Message, SnapshotPlace};
 use crate::types::{Epoch, ReplicaId, ShardId};
 use bytes::{BufMut, Bytes, BytesMut};
@@ -110,6 +111,31 @@ impl FrameBuilder {
         let mut fields = Fields::default();
         (fields[SHARD], fields[FROM]) = (u64::from(shard.get()), replica.get());
         self.put_record(Kind::Gone, 0, &fields);
+        self.is_awaited = true;
+        Ok(())
+    }
+
+    /// Adds a ping or a pong.
+    ///
+    /// # Errors
+    /// [`WireError::Full`].
+    pub fn push_beat(&mut self, beat: &Beat) -> Result<(), WireError> {
+        self.make_room(RECORD_BYTES_MAX)?;
+        let mut fields = Fields::default();
+        (fields[EPOCH], fields[TERM]) = (beat.from_worker.into(), beat.to_worker.into());
+        (fields[FROM], fields[TO]) = (beat.from_token, beat.to_token);
+        fields[CONTEXT] = beat.pinged.get();
+        let flags = match beat.kind {
+            BeatKind::Ping { has_readers } => u8::from(has_readers) * READERS_FLAG,
+            BeatKind::Pong {
+                read_lease_us,
+                steady_ms,
+            } => {
+                (fields[COMMIT], fields[INDEX]) = (read_lease_us, steady_ms);
+                PONG_FLAG
+            }
+        };
+        self.put_record(Kind::Beat, flags, &fields);
         self.is_awaited = true;
         Ok(())
     }

@@ -24,12 +24,12 @@ pub(crate) fn cycle(
     transaction_bytes: usize,
 ) {
     let budgets = budgets(cx);
-    let (log, catch_up_log) = log_shares.divide(&mut cx.shards, &budgets);
+    let (log, catch_up_log) = log_shares.divide(&mut cx.shards, cx.active.places(), &budgets);
     let links = peers.as_mut().map_or(0, |peers| {
         peers.set_link_budget(budgets.link);
         peers.link_bytes()
     });
-    let locks = cx.shards.iter().filter_map(|shard| shard.locks.as_ref());
+    let locks = cx.active_shards().filter_map(|shard| shard.locks.as_ref());
     let locks: usize = locks.map(|locks| locks.waiting_bytes()).sum();
     let gauges = &cx.shared.overhead.workers[usize::from(cx.number)];
     gauges.log.set(log as u64);

@@ -13,10 +13,27 @@ const IDLE_CYCLES: u32 = 10;
 /// One part in this many is for the short tails that all replicas keep. Leaders share the rest.
 const IN_SYNC_PART: usize = 3;
 
+/// Without a budget, the short tails of the shards that are being written share this much. Memory
+/// that is reused soon is still in the processor's cache.
+const TAILS_BYTES: usize = 8 << 20;
+const TAIL_BYTES_MIN: usize = 8 << 10;
+
 #[derive(Default)]
 pub(crate) struct LogShares {
     /// By the shard's place.
-    activity: Vec<LogActivity>,
+    logs: Vec<ReplicaLog>,
+    /// The last result of [`LogShares::divide`].
+    bytes: (usize, usize),
+}
+
+/// A replica's log as of its last visit. That of an idle shard does not change.
+#[derive(Clone, Copy, Default)]
+struct ReplicaLog {
+    activity: LogActivity,
+    bytes: usize,
+    is_held: bool,
+    leads: bool,
+    serves_catch_up: bool,
 }
 
 /// How much a shard has written lately.
@@ -38,6 +55,10 @@ impl LogActivity {
         };
         self.recent_bytes -= self.recent_bytes.div_ceil(IDLE_CYCLES as usize);
         self.recent_bytes = self.recent_bytes.saturating_add(appended_bytes);
+        if self.is_idle() {
+            // It is about to get no more visits.
+            self.recent_bytes = 0;
+        }
     }
 
     /// The demand of a leader that holds `log_bytes`. Doubling lets a growing log reach its share
@@ -53,51 +74,71 @@ impl LogActivity {
 }
 
 impl LogShares {
-    /// Once per cycle: sets each replica's allowance. Returns the bytes that count against `log`
-    /// and against `catch_up_log`.
-    pub fn divide(&mut self, shards: &mut [Shard], budgets: &MemoryBudgets) -> (usize, usize) {
+    /// Once per cycle: sets the allowances of the replicas at the `active` places. Returns the bytes
+    /// that count against `log` and against `catch_up_log`.
+    pub fn divide(
+        &mut self,
+        shards: &mut [Shard],
+        active: &[usize],
+        budgets: &MemoryBudgets,
+    ) -> (usize, usize) {
+        self.logs.resize(shards.len(), ReplicaLog::default());
+        if active.is_empty() {
+            return self.bytes;
+        }
+        for &place in active {
+            let (log, shard) = (&mut self.logs[place], &mut shards[place]);
+            let replica = &mut shard.replica;
+            (log.activity).note(replica.last_index(), replica.take_appended_bytes());
+            (log.bytes, log.serves_catch_up) = (replica.log_bytes(), replica.serves_catch_up());
+            (log.is_held, log.leads) = (shard.standing.is_held, replica.is_leader());
+        }
         match budgets.log {
             u64::MAX => {
-                let replicas = shards.iter_mut().map(|shard| &mut shard.replica);
-                replicas.for_each(|replica| replica.set_log_allowance(LogAllowance::UNLIMITED));
+                let written = active
+                    .iter()
+                    .filter(|&&it| !self.logs[it].activity.is_idle());
+                let allowance = LogAllowance {
+                    in_sync: (TAILS_BYTES / written.count().max(1)).max(TAIL_BYTES_MIN),
+                    ..LogAllowance::UNLIMITED
+                };
+                for &place in active {
+                    shards[place].replica.set_log_allowance(allowance);
+                }
             }
-            _ => self.limit(shards, budgets),
+            _ => self.limit(shards, active, budgets),
         }
-        (log_bytes(shards, false), log_bytes(shards, true))
+        for &place in active {
+            self.logs[place].bytes = shards[place].replica.log_bytes();
+        }
+        self.bytes = (self.log_bytes(false), self.log_bytes(true));
+        self.bytes
     }
 
-    fn limit(&mut self, shards: &mut [Shard], budgets: &MemoryBudgets) {
+    fn limit(&self, shards: &mut [Shard], active: &[usize], budgets: &MemoryBudgets) {
         let bytes = |budget: u64| usize::try_from(budget).unwrap_or(usize::MAX);
         let (log, catch_up) = (bytes(budgets.log), bytes(budgets.catch_up_log));
-        let held = shards.iter().filter(|shard| shard.standing.is_held).count();
+        let held = self.logs.iter().filter(|it| it.is_held).count();
         let tail = log / IN_SYNC_PART / held.max(1);
-        self.activity.resize(shards.len(), LogActivity::default());
-        let demand = |(shard, activity): (&mut Shard, &mut LogActivity)| {
-            let replica = &mut shard.replica;
-            activity.note(replica.last_index(), replica.take_appended_bytes());
-            match replica.is_leader() {
-                true if replica.serves_catch_up() => tail,
-                true => activity.demand(replica.log_bytes()) + tail,
-                false => 0,
-            }
+        let demand = |it: &ReplicaLog| match it.leads {
+            true if it.serves_catch_up => tail,
+            true => it.activity.demand(it.bytes) + tail,
+            false => 0,
         };
-        let demands: Vec<usize> = shards
-            .iter_mut()
-            .zip(&mut self.activity)
-            .map(demand)
-            .collect();
+        let demands: Vec<usize> = self.logs.iter().map(demand).collect();
         let shares = fair_shares(log - tail * held, &demands);
 
-        let serving = shards.iter().filter(|it| it.replica.serves_catch_up());
+        let serving = self.logs.iter().filter(|it| it.serves_catch_up);
         let catch_up_share = catch_up / serving.count().max(1);
-        let catch_up_free = catch_up.saturating_sub(log_bytes(shards, true));
+        let catch_up_free = catch_up.saturating_sub(self.log_bytes(true));
 
-        for ((shard, share), activity) in shards.iter_mut().zip(shares).zip(&self.activity) {
-            let (replica, is_idle) = (&mut shard.replica, activity.is_idle());
-            let own = usize::from(replica.serves_catch_up()) * replica.log_bytes();
-            replica.set_log_allowance(LogAllowance {
+        for &place in active {
+            let (log, shard) = (&self.logs[place], &mut shards[place]);
+            let own = usize::from(log.serves_catch_up) * log.bytes;
+            let is_idle = log.activity.is_idle();
+            shard.replica.set_log_allowance(LogAllowance {
                 in_sync: if is_idle { 0 } else { tail },
-                lagging: tail + share,
+                lagging: tail + shares[place],
                 catching_up: catch_up_share.max(own + catch_up_free).min(catch_up),
             });
             if is_idle {
@@ -105,12 +146,14 @@ impl LogShares {
             }
         }
     }
-}
 
-fn log_bytes(shards: &[Shard], serves_catch_up: bool) -> usize {
-    let replicas = shards.iter().map(|shard| &shard.replica);
-    let replicas = replicas.filter(|replica| replica.serves_catch_up() == serves_catch_up);
-    replicas.map(|replica| replica.log_bytes()).sum()
+    fn log_bytes(&self, serves_catch_up: bool) -> usize {
+        let logs = self
+            .logs
+            .iter()
+            .filter(|it| it.serves_catch_up == serves_catch_up);
+        logs.map(|log| log.bytes).sum()
+    }
 }
 
 /// Max-min fair shares of `budget`: small demands are met, and large ones split the rest equally. A

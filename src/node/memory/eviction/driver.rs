@@ -9,6 +9,9 @@ use crate::context::{Context, Dispatcher};
 use crate::forward::peer_outbox::PeerOutbox;
 use crate::shard::Shard;
 
+/// An idle worker looks for missed access history at this interval, in cycles.
+const HISTORY_CYCLES: u32 = 10;
+
 /// What eviction needs from the worker.
 pub(crate) trait MemoryHost: Dispatcher {
     /// The outbox is `None` without a peer port.
@@ -23,6 +26,10 @@ struct Replicas<'a>(&'a Context, Option<&'a PeerOutbox>);
 impl EvictionHost for Replicas<'_> {
     fn places(&self) -> usize {
         self.0.shards.len()
+    }
+
+    fn active_places(&self) -> impl Iterator<Item = usize> {
+        self.0.active.places().iter().copied()
     }
 
     fn shard(&self, place: usize) -> &Shard {
@@ -141,8 +148,18 @@ impl Evictor {
         let health = &cx.io.stats.health;
         health.unevictable_bytes.set(unevictable);
         health.full_database.set(full_database.unwrap_or(0));
-        if !self.pools.is_empty() {
+        if self.pools.is_empty() {
+            return;
+        }
+        let periods = self.pools.iter().map(|pool| pool.period_log2);
+        if !periods.clone().eq(self.ruled_periods.iter().copied()) {
+            self.ruled_periods = periods.collect();
             (cx.shards.iter_mut()).for_each(|shard| self.set_access_rules(shard));
+        }
+        for &place in cx.active.places() {
+            self.set_access_rules(&mut cx.shards[place]);
+        }
+        if cx.active.has_work() || cx.clock.cycles % HISTORY_CYCLES == 0 {
             self.fetch_history(cx, peers);
         }
     }
@@ -164,8 +181,13 @@ impl Evictor {
     }
 
     /// Sends the reads that this worker has served to the other replicas of their shards.
-    fn report_reads(&mut self, cx: &Context, peers: &mut PeerOutbox) {
+    fn report_reads(&mut self, cx: &mut Context, peers: &mut PeerOutbox) {
         self.reports_due_at.0 = cx.now().0 + self.report_interval_ms();
+        if self.pools.is_empty()
+            || !(cx.has_new_commands(&mut self.commands_seen) || cx.active.has_work())
+        {
+            return;
+        }
         let me = cx.shared.node_id();
         for shard in &cx.shards {
             for bytes in EvictionMessage::reads_of(shard).map(|it| it.encode()) {

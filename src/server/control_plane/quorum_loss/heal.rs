@@ -22,7 +22,7 @@ use tokio::time::{sleep, Instant};
 
 use crate::control_plane::ControlPlane;
 use crate::peer::control::{ControlRequest, Response};
-use crate::tasks::join_all;
+use crate::tasks::{join_all, sleep_period};
 
 const CHECK_IN_POLL: Duration = Duration::from_millis(200);
 /// The interval between check-ins, unless the topology changes.
@@ -76,12 +76,14 @@ impl ControlPlane {
 
     pub(crate) async fn check_in_loop(self: Rc<Self>) {
         let mut last_granted: Option<(Instant, CheckIn)> = None;
-        let mut persisted = Epoch::ZERO;
+        let (mut persisted, mut unwanted_at) = (Epoch::ZERO, None);
         loop {
-            sleep(CHECK_IN_POLL).await;
+            sleep_period(CHECK_IN_POLL).await;
             let topology = self.topology();
-            let is_wanted = topology.leases_since().is_some()
-                || topology.shards.iter().any(|place| place.has_lost_replica());
+            let is_wanted = unwanted_at != Some(topology.epoch)
+                && (topology.leases_since().is_some()
+                    || topology.shards.iter().any(|place| place.has_lost_replica()));
+            unwanted_at = (!is_wanted).then_some(topology.epoch);
             let is_due = last_granted.is_none_or(|(at, last)| {
                 at.elapsed() >= CHECK_IN_INTERVAL || last.follows < topology.epoch
             });

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use crate::control_plane::ControlPlane;
 use crate::peer::control::{ControlRequest, Response};
-use crate::tasks::join_all;
+use crate::tasks::{join_all, sleep_period};
 
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -35,7 +35,7 @@ impl ControlPlane {
     pub(crate) async fn suspects_loop(self: Rc<Self>) {
         let (mut rotation, mut logged_at) = (0usize, None);
         loop {
-            tokio::time::sleep(ROUND_INTERVAL).await;
+            sleep_period(ROUND_INTERVAL).await;
             let mut groups = self.groups_in_doubt();
             if groups.is_empty() {
                 continue;

@@ -11,7 +11,7 @@ use ringfort_node::Shared;
 use tokio::time::{sleep, Instant};
 
 use super::serve_status;
-use crate::tasks::join_bounded;
+use crate::tasks::{join_bounded, sleep_period};
 
 /// The first semantics version whose nodes serve a health report.
 const HEALTH_SINCE: u32 = 4;
@@ -51,14 +51,14 @@ async fn monitor(shared: &Shared) {
     while shared.lifecycle.shutdown_requested().is_none() {
         let elapsed = std::mem::replace(&mut last, Instant::now()).elapsed();
         monitor.run(shared, elapsed);
-        sleep(SAMPLE_INTERVAL).await;
+        sleep_period(SAMPLE_INTERVAL).await;
     }
 }
 
 /// Finds out whether a critical problem affects only this node. A healthy node sends no request.
 async fn compare(shared: &Shared) {
     loop {
-        sleep(SAMPLE_INTERVAL).await;
+        sleep_period(SAMPLE_INTERVAL).await;
         if !shared.health.has_critical_problem() {
             continue;
         }

@@ -1,0 +1,69 @@
+//! Carries the pings and pongs between this worker and those of other nodes, and wakes the replicas
+//! that a new or ended support concerns. The protocol is in `ringfort_cluster::replica::support`.
+
+use ringfort_cluster::replica::support::{Beat, Peer};
+use ringfort_cluster::{Monotonic, NodeId};
+
+use super::{is_replicated, RaftDriver, RaftParts};
+use crate::context::Context;
+use crate::os::clock::steady_at;
+
+/// The first semantics version whose nodes know supports.
+const SUPPORTS_SINCE: u16 = 7;
+
+/// Runs before the replicas tick.
+pub(super) fn tick(parts: RaftParts, now: Monotonic) {
+    let (has_work, has_readers) = (parts.cx.active.has_work(), parts.raft.readers.want_leases);
+    parts.raft.supports.tick(now, has_work, has_readers);
+    act(parts, now);
+}
+
+pub(super) fn receive(parts: RaftParts, from: NodeId, beat: &Beat, now: Monotonic) {
+    parts.raft.contacts.heard(from, now);
+    (parts.raft.supports).receive(from, beat, now, steady_at(now).0);
+    act(parts, now);
+}
+
+fn act(parts: RaftParts, now: Monotonic) {
+    let (supports, cx) = (&mut parts.raft.supports, parts.cx);
+    if supports.take_changes() {
+        for (place, shard) in cx.shards.iter_mut().enumerate() {
+            if is_replicated(shard) && shard.replica.follow_supports(now) {
+                cx.active.wake(place);
+            }
+        }
+    }
+    let mut transport = parts.transport;
+    for (node, beat) in supports.take_beats() {
+        transport
+            .iter_mut()
+            .for_each(|it| it.send_beat(node, &beat));
+        cx.flush_wanted = true;
+    }
+}
+
+impl RaftDriver {
+    /// Whether the replica at `place` may be tied to a support. One that cannot send or follow must
+    /// look dead to its group, whatever its worker answers.
+    pub(super) fn may_tie(&self, cx: &Context, place: usize) -> bool {
+        cx.log.may_follow && !self.healing.fences(&cx.shards[place])
+    }
+
+    /// Has the replica at `place` offer ties, if it leads.
+    pub(super) fn fortify(&mut self, cx: &mut Context, place: usize) {
+        let shard = &cx.shards[place];
+        if !shard.standing.leads || shard.semantics() < SUPPORTS_SINCE || !self.may_tie(cx, place) {
+            return;
+        }
+        let (shard, links) = (&mut cx.shards[place], &cx.shared.links);
+        let (number, nodes, supports) = (shard.id.0, &shard.standing.nodes, &mut self.supports);
+        shard.replica.fortify(|member| {
+            let &(_, node) = nodes.iter().find(|(id, _)| *id == member)?;
+            // Until a node has connected, its first worker stands in: it will notice the return.
+            let worker = cx
+                .reader
+                .worker_among(number, links.workers_of(node).max(1));
+            supports.with(Peer { node, worker })
+        });
+    }
+}
