@@ -19,6 +19,7 @@ mod members;
 mod order;
 mod report;
 mod skew;
+mod split_policy;
 mod splits;
 mod under_way;
 mod usage;
@@ -33,6 +34,10 @@ pub use leader_policy::{LeaderPolicy, LeaderReasons, LEADER_POLICY_SINCE};
 pub use order::{carry_out, check, BegunOrder, Order, OrderRefused, Task};
 pub use report::{GroupReport, LedGroup, NodeLoad, NodeReport, GROUPS_OF_REPORT_MAX};
 pub use skew::{middle_slot, Skew, SlotShare};
+pub use split_policy::{
+    splits_for_nodes, ClusterFigures, Finding, Measure, NodeFigures, Remedy, ShardFigures,
+    SplitPolicy, SplitRules, SplitStep,
+};
 pub use splits::SplitProgress;
 pub use usage::{DatabaseBytes, DiskUsage, NodeUsage, ShardLoad, ShardUsage, USAGE_SINCE};
 pub use writer::{Traffic, WriterState};

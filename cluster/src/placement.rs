@@ -14,6 +14,7 @@ mod forecast;
 mod leader_load;
 mod leaders;
 mod preference;
+mod presplit;
 mod propose;
 mod room;
 mod shares;
@@ -26,6 +27,7 @@ pub use forecast::{
     FORECAST_NODES_MAX,
 };
 pub use preference::{LeaderPreference, PreferredWriter};
+pub use presplit::assume_split;
 pub use propose::{propose, Candidate};
 pub use room::{Reservation, Reservations, Shortage, FILL_PERCENT_MAX};
 pub use steps::{plan, plan_with_reservations};

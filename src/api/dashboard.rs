@@ -21,6 +21,8 @@ pub struct DashboardView {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct ShardBrief {
+    /// First and last slot. Null while the cluster leader runs an older version.
+    pub slots: Option<(u16, u16)>,
     /// Null if the shard has no known leader.
     pub leader: Option<u16>,
     /// The nodes that have a replica, including the leader.
@@ -97,6 +99,7 @@ impl ShardBrief {
         };
         let leader = held().find(|replica| replica.role == Role::Leader);
         Self {
+            slots: Some(shard.slots),
             leader: shard.leader.as_ref().and_then(place),
             copies: held().filter_map(|replica| place(&replica.node)).collect(),
             unready: held()
@@ -187,6 +190,7 @@ mod tests {
         };
         let view = DashboardView::new(cluster, &[shard], NodeActivity::default());
         let expected = ShardBrief {
+            slots: Some((0, 0)),
             leader: Some(2),
             copies: vec![0, 2, 1],
             unready: vec![0, 1],

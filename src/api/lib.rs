@@ -23,7 +23,7 @@ pub use packed::{shown, Packed};
 pub use question::{Changed, OperatorAnswer, OperatorError, OperatorQuestion, Refusal};
 pub use queue::{refused, AdminQueue, AnswerFuture, PendingQuestion};
 pub use recover::{RecoverView, RecoveredGroup};
-pub use splits::{SampledKey, SplitView};
+pub use splits::{CauseKind, SampledKey, SkewCause, SkewKind, SkewedShard, SplitView};
 pub use views::{
     BackupLogView, ClusterView, Done, LeaderPlacementView, MovesView, NodeState, NodeView,
     PlanView, PlannedMove, ReplicaState, ReplicaView, Role, ShardView, ShareView, VerifiedReplica,

@@ -73,6 +73,9 @@ pub enum OperatorQuestion {
     /// A sample by size of the keys in the receiving node's replica. Answered by
     /// [`OperatorAnswer::Sample`].
     SampleBytes { shard: u32 },
+    /// A sample of the keys in these slots that the receiving node's clients have just requested.
+    /// Answered by [`OperatorAnswer::Sample`].
+    SampleRequests { slots: (u16, u16) },
     /// The arguments of a client's FUNCTION LOAD, DELETE, FLUSH or RESTORE; a no-op if empty.
     /// Answered by [`OperatorAnswer::Changed`].
     Functions { command: Vec<Packed> },
@@ -181,6 +184,7 @@ impl OperatorQuestion {
             | Self::Activity
             | Self::Config { .. }
             | Self::SampleBytes { .. }
+            | Self::SampleRequests { .. }
             | Self::NodeSettings
             | Self::PlanAdd { .. }
             | Self::PlanRemove { .. }

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::config::SettingView;
-use super::splits::SplitView;
+use super::splits::{SkewedShard, SplitView};
 
 /// The state of the cluster as seen by the meta group leader, or by a single node if there is no
 /// leader.
@@ -33,6 +33,8 @@ pub struct ClusterView {
     /// The split in progress. Omitted if there is none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub splitting: Option<SplitView>,
+    /// Up to four oversized and four hot shards. They do not count as problems.
+    pub skewed_shards: Vec<SkewedShard>,
     /// Why the leaders are where they are. Omitted if they are simply balanced over the nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub leader_placement: Option<LeaderPlacementView>,
@@ -223,6 +225,11 @@ pub struct ShardView {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct PlanView {
+    /// The splits that would give the nodes enough shards. All other figures count the shards
+    /// after them.
+    pub splits: Vec<SplitView>,
+    /// Set if nodes would have no shard to lead, and the cluster does not split by itself.
+    pub too_few_shards: bool,
     pub moves: Vec<PlannedMove>,
     /// Replicas to create, and their percentage of all replicas.
     pub copies: u32,

@@ -250,6 +250,14 @@ pub struct ClusterReport {
     pub founding_shards: u16,
     /// The first slot of each shard that has split off, in order.
     pub split_slots: Vec<u16>,
+    pub is_splitting: bool,
+}
+
+impl ClusterReport {
+    /// The current number of shards.
+    pub fn shards(&self) -> usize {
+        usize::from(self.founding_shards) + self.split_slots.len()
+    }
 }
 
 /// Channels, patterns and shard channels that clients of this node are subscribed to.
@@ -466,6 +474,9 @@ pub struct WorkerReport {
     pub leaders_on_writer: u64,
     /// On the meta leader: shards that lack a replica for which no node has room.
     pub shards_without_room: u64,
+    /// On the meta leader: the shards that `status` lists as oversized, and as hot.
+    pub shards_oversized: u64,
+    pub shards_hot: u64,
     /// Followers that hold a read lease.
     pub read_leases: u64,
     /// Raft groups that are not idle.

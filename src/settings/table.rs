@@ -84,6 +84,9 @@ impl Row {
                 | Id::AclPasswordHash
                 | Id::LeadersFollowWrites
                 | Id::LeaderZone
+                | Id::AutoSplit
+                | Id::ShardMaxBytes
+                | Id::HotShardOps
         )
     }
 
@@ -210,6 +213,9 @@ settings! {
     Weight: "weight", int(1, 65535), "100", Startup, Cluster, "Capacity of this node relative to the others. If it is not set, and the cluster was created by this version or a later one, it follows maxmemory.";
     LeadersFollowWrites: "leaders-follow-writes", SettingKind::Bool, "yes", Live, Cluster, "Move the shard leaders to a node that receives nearly all writes, so that it need not forward them. CONFIG SET applies to all nodes.";
     LeaderZone: "leader-zone", word(ZONE_BYTES_MAX), "", Live, Cluster, "Zone in which the shard leaders stay while one of its nodes is up; none: any zone. CONFIG SET applies to all nodes.";
+    AutoSplit: "auto-split", SettingKind::Bool, "yes", Live, Cluster, "Split shards that are too large or too busy, or too few for the nodes. A cluster with one shard is split only by `ringfort shard split`. CONFIG SET applies to all nodes.";
+    ShardMaxBytes: "shard-max-bytes", bytes(MIB, ANY), "1gb", Live, Cluster, "Size above which a shard is oversized and is split. A smaller shard is too if it keeps the nodes from being balanced. CONFIG SET applies to all nodes.";
+    HotShardOps: "hot-shard-ops", int(1, I32), "2500", Live, Cluster, "Commands per second above which a shard is hot and is split, if it also has more than half of a node's share of the load. CONFIG SET applies to all nodes.";
     ReplaceAfter: "replace-after", seconds(5, 30 * 86_400), "5m", Live, Cluster, "How long a node must be down before its replicas are rebuilt on other nodes, if there is room. The value on the meta group leader applies.";
     ResetLostShardsAfter: "reset-lost-shards-after", seconds(0, 30 * 86_400), "0", Live, Cluster, "How long a shard must be without a quorum before it restarts empty on the other nodes, at least 8s; 0: never. While this is set, a node that cannot reach the meta group stops serving. The value on the meta group leader applies.";
     AdminScope: "admin-scope", SettingKind::Choice(AdminScope::NAMES), "node", Live, Cluster, "Whether CONFIG SET and CLIENT LIST, KILL, PAUSE, UNPAUSE and UNBLOCK on the plain port cover this node or the whole cluster.";
@@ -221,7 +227,7 @@ settings! {
 
     Profile: "profile", SettingKind::Choice(Profile::NAMES), "none", Startup, Data, "Preset of defaults. cache: maxmemory-policy allkeys-s3fifo, reset-lost-shards-after 10s, durability none, and maxmemory derived from system memory. Explicit settings override it.";
     Dir: "dir", SettingKind::Text, "./ringfort-data", Startup, Data, "Data directory of this node.";
-    Shards: "shards", int(1, 16384), "64", Startup, Data, "Number of shards; fixed once the data directory exists.";
+    Shards: "shards", int(1, 16384), "64", Startup, Data, "Initial number of shards. Applies when the cluster is created; shards split as it grows.";
     Databases: "databases", int(1, 65536), "16", Startup, Data, "Number of databases. Can be increased at a later start, but not decreased.";
     Durability: "durability", SettingKind::Choice(Durability::NAMES), "everysec", Startup, Data, "When a write is synced to disk: before it is acknowledged, within a second, or never.";
     WalSegmentBytes: "wal-segment-bytes", bytes(64 << 10, GIB), "16mb", Startup, Data, "Size of a write-ahead log segment. A segment can grow to 16 times this size while the disk is too busy to create the next.";

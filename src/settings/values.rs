@@ -343,6 +343,9 @@ pub struct Live {
     pub leaders_follow_writes: bool,
     /// Empty: any zone.
     pub leader_zone: String,
+    pub auto_split: bool,
+    pub shard_max_bytes: u64,
+    pub hot_shard_ops: u64,
     pub replace_after_seconds: u64,
     /// 0: never.
     pub reset_lost_shards_after_seconds: u64,
@@ -439,6 +442,9 @@ impl Live {
             migrates_by_tls: values.number(Id::TlsReplication) + values.number(Id::TlsCluster) != 0,
             leaders_follow_writes: values.number(Id::LeadersFollowWrites) != 0,
             leader_zone: values.string(Id::LeaderZone).to_string(),
+            auto_split: values.number(Id::AutoSplit) != 0,
+            shard_max_bytes: u64(Id::ShardMaxBytes),
+            hot_shard_ops: u64(Id::HotShardOps),
             replace_after_seconds: u64(Id::ReplaceAfter),
             reset_lost_shards_after_seconds: u64(Id::ResetLostShardsAfter),
             admin_scope: AdminScope::from_position(values.number(Id::AdminScope)),

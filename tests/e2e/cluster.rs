@@ -1,5 +1,6 @@
 //! Several nodes: bootstrap, failures, restarts, settings and the operator's commands.
 
+mod auto_split;
 mod cache;
 mod capacity;
 mod cluster_port;

@@ -10,6 +10,8 @@ use super::text::{bytes, clean, count, counted, digits_to_tell_apart, duration, 
 use super::Session;
 use ringfort_http::api::PlanView;
 
+const SHARDS_NAMED_MAX: usize = 8;
+
 pub(super) fn add(
     session: &Session,
     terminal: &mut Terminal,
@@ -46,7 +48,9 @@ fn print(
     terminal: &mut Terminal,
     answer: &HttpAnswer<PlanView>,
 ) -> Result<Completion, CommandFailure> {
-    session.print(terminal, answer, |paint| render(&answer.value, paint))?;
+    session.print(terminal, answer, |paint| {
+        splits_line(&answer.value) + &render(&answer.value, paint)
+    })?;
     if let Some(warning) = &answer.value.warning {
         terminal.note(&format!("Afterwards, {}", clean(warning)))?;
     }
@@ -92,6 +96,30 @@ fn pace(plan: &PlanView) -> String {
         0 => format!("; at least {time}"),
         pace => format!("; at least {time} at {}/s", bytes(pace)),
     }
+}
+
+/// Describes the splits that new nodes need.
+fn splits_line(plan: &PlanView) -> String {
+    if plan.too_few_shards {
+        return "Some nodes would lead no shard, because this cluster does not split by itself (it has one shard, or auto-split is off). Use `ringfort shard split`.\n".into();
+    }
+    let (Some(first), Some(last)) = (plan.splits.first(), plan.splits.last()) else {
+        return String::new();
+    };
+    let mut parents: Vec<u32> = plan.splits.iter().map(|split| split.shard).collect();
+    parents.retain(|shard| *shard < first.child);
+    parents.sort_unstable();
+    parents.dedup();
+    let named = parents.iter().take(SHARDS_NAMED_MAX).map(u32::to_string);
+    let more = (parents.len() > SHARDS_NAMED_MAX).then(|| "...".to_string());
+    format!(
+        "{} of {} {} would raise the number of shards from {} to {}. The figures count the shards after that.\n",
+        counted(plan.splits.len() as u64, "split", "splits"),
+        if parents.len() == 1 { "shard" } else { "shards" },
+        named.chain(more).collect::<Vec<_>>().join(", "),
+        count(first.child.into()),
+        count(u64::from(last.child) + 1),
+    )
 }
 
 /// Renders the summary and a table of the nodes before and after.

@@ -11,7 +11,9 @@ use super::text::{
 };
 use super::watch::{observe, Stop};
 use super::{config, Format, Session};
-use ringfort_http::api::{ClusterView, NodeState, NodeView, SplitView};
+use ringfort_http::api::{
+    CauseKind, ClusterView, NodeState, NodeView, SkewKind, SkewedShard, SplitView,
+};
 
 const CLUSTER: &str = "/v1/cluster";
 
@@ -115,6 +117,10 @@ pub(super) fn render(cluster: &ClusterView, paint: Paint) -> String {
         let line = format!("! {}", clean(warning));
         text.push_str(&format!("{}\n", paint.apply(&line, Mood::Doubtful)));
     }
+    for shard in &cluster.skewed_shards {
+        let line = paint.apply(&skew_line(shard), Mood::Doubtful);
+        text.push_str(&format!("{line}\n  {}\n", clean(&shard.advice)));
+    }
     let differing = cluster.differing_settings.as_deref();
     text.push_str(&config::differences(differing.unwrap_or_default(), paint));
     text.push('\n');
@@ -187,6 +193,41 @@ pub(super) fn split_line(cluster: &ClusterView) -> Option<String> {
     Some(format!(
         "Shard {shard} is splitting: its slots from {at} on become shard {child}."
     ))
+}
+
+/// Describes a hot or oversized shard, and its cause.
+pub(super) fn skew_line(skewed: &SkewedShard) -> String {
+    let (what, verb, whole) = match skewed.kind {
+        SkewKind::Oversized => (
+            format!("oversized ({}", bytes(skewed.amount)),
+            "holds",
+            "data",
+        ),
+        SkewKind::Hot => (
+            format!("hot ({} ops/s", count(skewed.amount)),
+            "gets",
+            "requests",
+        ),
+    };
+    let line = format!(
+        "Shard {} is {what}, {} % of all)",
+        skewed.shard, skewed.percent
+    );
+    let Some(cause) = &skewed.cause else {
+        return line + ".";
+    };
+    let (slot, name) = (cause.slot, cause.name.as_deref().map(clean));
+    let mut name = match (cause.kind, name) {
+        (CauseKind::Key, Some(name)) => format!("key \"{name}\""),
+        (CauseKind::Key, None) => format!("a key in slot {slot}"),
+        (CauseKind::HashTag, Some(name)) => format!("hash tag {{{name}}}"),
+        (CauseKind::HashTag, None) => format!("a hash tag in slot {slot}"),
+        (CauseKind::Slot, _) => format!("slot {slot}"),
+    };
+    if let Some(database @ 1..) = cause.database {
+        name += &format!(" in database {database}");
+    }
+    format!("{line}: {name} {verb} {} % of its {whole}.", cause.percent)
 }
 
 /// How many digits of the nodes' ids are shown.
@@ -326,6 +367,25 @@ mod tests {
         let reason = "Leaders are pinned to zone a.";
         cluster.leader_placement.get_or_insert_default().reason = reason.into();
         assert_eq!(render(&cluster, Paint(false)).lines().nth(4), Some(reason));
+        assert!(!has_problems(&cluster));
+    }
+
+    #[test]
+    fn splits_and_skewed_shards_are_shown_and_are_no_problem() {
+        let mut cluster = cluster();
+        let splitting = r#"{"shard": 3, "child": 64, "at": 900}"#;
+        cluster.splitting = serde_json::from_str(splitting).unwrap();
+        let skewed = r#"[
+            {"shard": 7, "kind": "oversized", "amount": 47185920, "percent": 60, "advice": "No.",
+             "cause": {"kind": "hash_tag", "name": "a\u001b", "percent": 98, "database": 2}},
+            {"shard": 9, "kind": "hot", "amount": 41000, "percent": 80, "advice": "Yes.",
+             "cause": {"kind": "key", "slot": 2400, "percent": 51}}]"#;
+        cluster.skewed_shards = serde_json::from_str(skewed).unwrap();
+        let text = render(&cluster, Paint(false));
+        let expected = "Shard 3 is splitting: its slots from 900 on become shard 64.\n\
+            Shard 7 is oversized (45 MiB, 60 % of all): hash tag {a?} in database 2 holds 98 % of its data.\n  No.\n\
+            Shard 9 is hot (41,000 ops/s, 80 % of all): a key in slot 2400 gets 51 % of its requests.\n  Yes.\n";
+        assert!(text.contains(expected), "{text}");
         assert!(!has_problems(&cluster));
     }
 

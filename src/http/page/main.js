@@ -6,7 +6,7 @@ import { ask, isLoggedIn, logIn, logOut, Refused } from "./api.js";
 import { byId, show } from "./dom.js";
 import { showFigures } from "./figures.js";
 import { short } from "./format.js";
-import { hover, showNodes, sortBy } from "./nodes.js";
+import { bandOrder, hover, showNodes, sortBy } from "./nodes.js";
 import { showShards } from "./shards.js";
 import { showHeadline, showVerdict } from "./verdict.js";
 
@@ -132,7 +132,7 @@ function shardAt(event) {
   if (!band || !view) return null;
   const { left, width } = band.getBoundingClientRect();
   const at = Math.floor(((event.clientX - left) / width) * view.shards.length);
-  return Math.min(Math.max(at, 0), view.shards.length - 1);
+  return bandOrder(view)[Math.min(Math.max(at, 0), view.shards.length - 1)];
 }
 
 document.addEventListener("click", (event) => {

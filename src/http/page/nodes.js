@@ -1,4 +1,4 @@
-// The node table. Each row has a band of all shards that marks the node's leaders and replicas.
+// The node table. Each row has a band of all shards, in the order of their slots, that marks the node's leaders and replicas.
 
 import { bar, byId, el, show, svg } from "./dom.js";
 import { address, bytes, count, micros, seconds, short } from "./format.js";
@@ -41,12 +41,24 @@ function place(node) {
 }
 
 /**
+ * The shard numbers in the order of the bands. All shards are drawn equally wide, so that one with a single slot stays visible.
  * @param {Dashboard} view
- * @param {number | null} picked the shard that is marked in all bands
  */
-export function showNodes(view, picked) {
-  const { cluster, shards, user } = view;
-  const told = bandText(view, hovered ?? picked);
+export function bandOrder({ shards }) {
+  const first = (/** @type {number} */ shard) => shards[shard].slots?.[0] ?? shard;
+  return [...shards.keys()].sort((a, b) => first(a) - first(b));
+}
+
+/**
+ * @param {Dashboard} view
+ * @param {number | null} marked the shard that is marked in all bands
+ */
+export function showNodes(view, marked) {
+  const { cluster, user } = view;
+  const told = bandText(view, hovered ?? marked);
+  const numbers = bandOrder(view);
+  const shards = numbers.map((number) => view.shards[number]);
+  const picked = marked !== null && marked < shards.length ? numbers.indexOf(marked) : null;
   const column = COLUMNS.find((column) => column.id === sorted.by);
   const order = cluster.nodes.map((node, at) => ({ node, at, value: column?.value?.(node) ?? "", place: place(node) }));
   order.sort((a, b) => {
@@ -92,8 +104,8 @@ export function showNodes(view, picked) {
  */
 function bandText({ cluster, shards }, shard) {
   if (shard === null || !shards[shard]) return `Shards 0 to ${shards.length - 1}`;
-  const { leader } = shards[shard];
-  return `Shard ${shard}, ${leader === null ? "no leader" : `leader ${address(cluster.nodes[leader])}`}`;
+  const { leader, slots } = shards[shard];
+  return `Shard ${shard}, ${slots ? `slots ${slots.join("-")}, ` : ""}${leader === null ? "no leader" : `leader ${address(cluster.nodes[leader])}`}`;
 }
 
 /**

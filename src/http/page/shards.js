@@ -84,7 +84,7 @@ function showOne({ cluster, shards, user }, growth, chosen) {
     );
     return el("tr", { "data-key": node.id }, el("th", { scope: "row" }, address(node)), el("td", {}, does), el("td", { class: "number" }, !isLeader && isReady && button));
   });
-  const facts = [bytes(shard.bytes), `${rate(growth[chosen])} writes/s`, shard.moving && "moving"].filter(Boolean);
+  const facts = [shard.slots && `slots ${shard.slots.join("-")}`, bytes(shard.bytes), `${rate(growth[chosen])} writes/s`, shard.moving && "moving"].filter(Boolean);
   show(
     byId("one-shard"),
     el("table", {}, el("caption", {}, `Shard ${chosen}: ${facts.join(", ")}`), el("tbody", {}, ...copies)),

@@ -27,6 +27,15 @@ export interface NodeView {
   uptime_s: number;
 }
 
+export interface SkewedShard {
+  shard: number;
+  kind: "oversized" | "hot";
+  amount: number;
+  percent: number;
+  cause: { kind: "key" | "hash_tag" | "slot"; slot: number; percent: number; name: string | null } | null;
+  advice: string;
+}
+
 export interface ClusterView {
   id: string;
   leader: string;
@@ -34,6 +43,8 @@ export interface ClusterView {
   replicas: number;
   shards: number;
   moves: { copying: number; waiting: number; bytes_left: number };
+  splitting?: { shard: number; child: number; at: number };
+  skewed_shards?: SkewedShard[];
   problems: string[];
   advice: string[];
   warnings: string[];
@@ -42,6 +53,7 @@ export interface ClusterView {
 
 /** Nodes are told by their places among the cluster's nodes. */
 export interface ShardBrief {
+  slots?: [number, number] | null;
   leader: number | null;
   copies: number[];
   unready?: number[];

@@ -1,7 +1,7 @@
 // The health summary: problems, warnings and their remedies.
 
 import { byId, el, show } from "./dom.js";
-import { bytes, counted } from "./format.js";
+import { bytes, count, counted } from "./format.js";
 
 /** @typedef {import("./types.js").ClusterView} ClusterView */
 
@@ -29,7 +29,22 @@ function summary(cluster) {
     const left = moves.bytes_left > 0 ? `, ${bytes(moves.bytes_left)} left` : "";
     parts.push(`${counted(moves.copying, "replica is", "replicas are")} catching up, ${moves.waiting} queued${left}.`);
   }
+  if (cluster.splitting) parts.push(`Shard ${cluster.splitting.shard} is splitting.`);
   return parts.join(" ");
+}
+
+/**
+ * A hot or oversized shard, and its cause.
+ * @param {import("./types.js").SkewedShard} skewed
+ */
+function skew({ shard, kind, amount, percent, cause, advice }) {
+  const [size, verb, whole] = kind === "hot" ? [`${count(amount)} ops/s`, "gets", "requests"] : [bytes(amount), "holds", "data"];
+  let text = `Shard ${shard} is ${kind} (${size}, ${percent} % of all)`;
+  if (cause) {
+    const named = cause.kind === "key" ? `key "${cause.name}"` : `hash tag {${cause.name}}`;
+    text += `: ${cause.name === null ? `slot ${cause.slot}` : named} ${verb} ${cause.percent} % of its ${whole}`;
+  }
+  return el("li", { class: "doubtful" }, el("p", {}, `${text}.`), el("p", { class: "quiet" }, ...withCode(advice)));
 }
 
 /**
@@ -52,7 +67,7 @@ export function showVerdict(cluster) {
     el("li", { class: "bad" }, el("p", {}, sentence(what)), cluster.advice[at] && el("p", { class: "quiet" }, ...withCode(cluster.advice[at])));
   /** @param {string} what */
   const warning = (what) => el("li", { class: "doubtful" }, el("p", {}, sentence(what)));
-  const items = [...cluster.problems.map(problem), ...cluster.warnings.map(warning)];
+  const items = [...cluster.problems.map(problem), ...cluster.warnings.map(warning), ...(cluster.skewed_shards ?? []).map(skew)];
   show(
     byId("verdict"),
     el("p", { class: "summary" }, summary(cluster)),

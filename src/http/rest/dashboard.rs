@@ -43,8 +43,8 @@ struct Heard {
 #[derive(Serialize, ToSchema)]
 pub(super) struct DashboardBody<'a> {
     user: UserRights,
-    cluster: &'a ClusterView,
-    /// In order, starting at shard 0.
+    cluster: ClusterView,
+    /// Sorted by number, starting at shard 0.
     shards: &'a [ShardBrief],
     /// Hot keys from a sample of requests, busiest first. Includes only keys that the user may
     /// read.
@@ -120,6 +120,8 @@ fn write(view: &DashboardView, user: &User) -> Result<Vec<u8>, HttpRefusal> {
     let sees_slow = may_run(user, &["SLOWLOG", "GET"]);
     let keys = view.activity.keys.iter();
     let keys = keys.filter(|busy| user.may_browse(&busy.key.0, busy.database));
+    let mut cluster = view.cluster.clone();
+    cluster.redact(|key, database| user.may_browse(key, database));
     let body = DashboardBody {
         user: UserRights {
             name: user.name_text(),
@@ -128,7 +130,7 @@ fn write(view: &DashboardView, user: &User) -> Result<Vec<u8>, HttpRefusal> {
             why_no_slow_commands: (!sees_slow)
                 .then(|| no_right(user, "see slow commands", "+slowlog")),
         },
-        cluster: &view.cluster,
+        cluster,
         shards: &view.shards,
         busy_keys: keys
             .take(KEYS_MAX)

@@ -30,7 +30,10 @@ pub(super) struct NoBody {}
     responses((status = 200, description = "The state of the cluster", body = ClusterView), HttpRefusal))]
 pub(super) async fn cluster(asker: Asker) -> Result<Json<ClusterView>, HttpRefusal> {
     match asker.ask(OperatorQuestion::Cluster).await? {
-        OperatorAnswer::Cluster(view) => Ok(Json(*view)),
+        OperatorAnswer::Cluster(mut view) => {
+            view.redact(|key, database| asker.user.may_browse(key, database));
+            Ok(Json(*view))
+        }
         other => Err(HttpRefusal::other(&other)),
     }
 }

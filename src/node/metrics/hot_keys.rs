@@ -1,18 +1,20 @@
 //! Finds the most requested keys by sampling a few hundred requests per second and worker, whatever
 //! the load. Counts decay, so the result reflects about the last minute.
 
+use std::ops::RangeInclusive;
+
 use ringfort_commands::{for_each_key, Registered};
 use ringfort_protocol::Args;
 use ringfort_store::{hash_key, HashSeed, Rng};
 
-use crate::api::{BusyKey, Packed};
+use super::key_sample::KEY_BYTES_MAX;
+use super::recent_keys::RecentKeys;
+use crate::api::{BusyKey, Packed, SampledKey};
 
 /// Keys tracked per worker.
 const KEYS_MAX: usize = 128;
 /// Keys reported per worker.
 const REPORTED_MAX: usize = 32;
-/// Longer keys are ignored.
-const KEY_BYTES_MAX: usize = 512;
 const KEYS_OF_REQUEST_MAX: usize = 16;
 const SAMPLES_PER_SEC: u32 = 256;
 /// A key with fewer samples may be noise.
@@ -34,6 +36,7 @@ pub struct HotKeySampler {
     keys: Vec<CountedKey>,
     /// The decayed length of the observed period.
     seconds: f64,
+    recent: Box<RecentKeys>,
 }
 
 /// Counts are of requests, not of samples.
@@ -61,6 +64,7 @@ impl HotKeySampler {
             hash_seed,
             keys: Vec::new(),
             seconds: 1.0,
+            recent: Box::new(RecentKeys::new()),
         }
     }
 
@@ -100,8 +104,12 @@ impl HotKeySampler {
         let mut left = KEYS_OF_REQUEST_MAX;
         for_each_key(command.command, args, |at, _| {
             let key = args.at(at);
-            if left > 0 && key.len() <= KEY_BYTES_MAX {
-                left -= 1;
+            if left == 0 {
+                return;
+            }
+            left -= 1;
+            self.recent.record(key, database, self.every);
+            if key.len() <= KEY_BYTES_MAX {
                 self.note(
                     hash_key(self.hash_seed, key),
                     key,
@@ -147,6 +155,7 @@ impl HotKeySampler {
         let every = self.requests / u64::from(SAMPLES_PER_SEC);
         self.every = u32::try_from(every.max(1)).unwrap_or(u32::MAX / 2);
         (self.seen, self.requests) = (0, 0);
+        self.recent.second();
         // If the load has dropped, the pending skip could last for minutes.
         self.skip = self.skip.min(2 * self.every as usize - 1);
         self.seconds = self.seconds * DECAY_PER_SEC + 1.0;
@@ -172,6 +181,11 @@ impl HotKeySampler {
             writes_per_sec: counted.writes.min(own(counted)) / self.seconds,
         };
         busy.into_iter().map(report).collect()
+    }
+
+    /// A sample of the last seconds' requests for keys in these slots.
+    pub fn recent_in(&self, slots: &RangeInclusive<u16>) -> Vec<SampledKey> {
+        self.recent.sample(slots)
     }
 
     /// Hands up to `most` skips to a thread that serves requests without the worker's lock.

@@ -5,6 +5,7 @@ pub(crate) mod hot_keys;
 pub mod key_sample;
 pub(crate) mod memory_peak;
 pub(crate) mod rates;
+mod recent_keys;
 pub mod report;
 pub mod slow_commands;
 pub mod slowlog;

@@ -110,6 +110,9 @@ pub struct WorkerStats {
     pub leaders_on_writer: Counter,
     /// On the meta leader: shards that lack a replica for which no node has room.
     pub shards_without_room: Counter,
+    /// On the meta leader's worker: the shards that `status` lists as oversized, and as hot.
+    pub shards_oversized: Counter,
+    pub shards_hot: Counter,
     /// Followers of this worker that hold a read lease.
     pub read_leases: Counter,
     /// Groups that the periodic tasks visit.
@@ -320,6 +323,8 @@ impl WorkerStats {
             shards_learning: self.shards_learning.get(),
             leaders_on_writer: self.leaders_on_writer.get(),
             shards_without_room: self.shards_without_room.get(),
+            shards_oversized: self.shards_oversized.get(),
+            shards_hot: self.shards_hot.get(),
             copies_behind: self.copies_behind.get(),
             read_leases: self.read_leases.get(),
             groups_active: self.groups_active.get(),

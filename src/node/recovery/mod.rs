@@ -329,8 +329,8 @@ fn check_settings(
     let is_flag_wrong = topology.nodes.len() == 1 && shards != u32::from(startup.shards);
     if is_flag_wrong || shards != u32::from(topology.founding_shards()) {
         return Err(StartError(format!(
-            "shards: {dir} was made with {shards} shards, and that number cannot change: start \
-             with --shards {shards}, or with another --dir"
+            "shards: {dir} was made with {shards} shards, and this setting is only the initial \
+             number: start with --shards {shards}, and use `ringfort shard split` to get more"
         )));
     }
     if databases > startup.databases {

@@ -57,6 +57,7 @@ impl Shared {
                 shards_without_leader: self.serving.without_leader() as u64,
                 founding_shards: topology.founding_shards(),
                 split_slots: topology.splits.iter().map(|split| split.at.0).collect(),
+                is_splitting: topology.splitting.is_some(),
             },
             totals: self.stats.totals(),
             rates: self.stats.rates(),

@@ -20,6 +20,7 @@ use ringfort_node::raft::meta::Proposed;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout, timeout_at, Instant};
 
+use super::auto_split::AutoSplit;
 use super::rpc::{encode, CallError};
 use super::status::leaders::explain;
 use super::status::room;
@@ -40,6 +41,7 @@ pub(super) struct Leadership {
     since: Monotonic,
     pub controller: Controller,
     pub resets: ShardResets,
+    pub auto_split: AutoSplit,
     /// The number of nodes with confirmed leases at the last check.
     pub leased_nodes: usize,
     /// The newest topology sent to each node.
@@ -92,6 +94,7 @@ impl ControlPlane {
                 since: now,
                 controller: Controller::new(self.limits()),
                 resets: ShardResets::new(now),
+                auto_split: AutoSplit::default(),
                 leased_nodes: 0,
                 sent: BTreeMap::new(),
                 acked: BTreeMap::new(),

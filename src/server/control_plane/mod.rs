@@ -5,6 +5,7 @@
 //! loop (`leader`). This module only does I/O: `ringfort_cluster::controller` makes the decisions.
 
 mod admin;
+mod auto_split;
 mod clocks;
 mod discovery;
 mod handlers;
@@ -184,6 +185,7 @@ impl ControlPlane {
         spawn_local(plane.clone().observe_loop());
         spawn_local(plane.clone().report_loop());
         spawn_local(plane.clone().control_loop());
+        spawn_local(plane.clone().auto_split_loop());
         spawn_local(plane.clone().clock_loop());
         spawn_local(plane.clone().suspects_loop());
         spawn_local(plane.clone().check_in_loop());

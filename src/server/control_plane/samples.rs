@@ -1,8 +1,9 @@
-//! Samples the keys of a shard, to find where it divides best.
+//! Samples the keys of a shard by size or by requests, to find where it divides best.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use ringfort_cluster::ShardId;
+use ringfort_cluster::{ShardId, SPLITS_SINCE};
 use ringfort_node::api::{OperatorAnswer, OperatorQuestion, SampledKey};
 use ringfort_node::metrics::key_sample::ByteWalk;
 use ringfort_node::Worker;
@@ -18,8 +19,32 @@ const WALK_MAX: Duration = Duration::from_secs(4);
 /// The pause between its steps, during which the worker serves clients.
 const WALK_PAUSE: Duration = Duration::from_millis(1);
 const WALK_TIMEOUT: Duration = Duration::from_secs(7);
+const REQUESTS_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl ControlPlane {
+    /// A sample of the recent requests for keys in these slots. A request is sampled on the node
+    /// that receives it, so all nodes are asked.
+    pub(super) async fn sample_requests(&self, slots: &RangeInclusive<u16>) -> Vec<SampledKey> {
+        let mut keys = self.sample_own_requests(slots.clone()).await;
+        let slots = (*slots.start(), *slots.end());
+        let question = OperatorQuestion::SampleRequests { slots };
+        let answers = self.broadcast(question, SPLITS_SINCE.into(), REQUESTS_TIMEOUT);
+        for (node, answer) in answers.await {
+            match answer {
+                Ok(OperatorAnswer::Sample(more)) => keys.extend(more),
+                Ok(_) => {}
+                Err(error) => tracing::debug!(node = %node.id, error, "cannot sample requests"),
+            }
+        }
+        keys
+    }
+
+    /// The same for this node's clients.
+    pub(super) async fn sample_own_requests(&self, slots: RangeInclusive<u16>) -> Vec<SampledKey> {
+        let samples = self.query_workers(move |there| there.busy_keys.recent_in(&slots));
+        samples.await.concat()
+    }
+
     /// A sample of a shard's keys by size, from its leader.
     pub(super) async fn sample_bytes(&self, shard: ShardId) -> OperatorResult<Vec<SampledKey>> {
         let leader = self.leaders.borrow().leader(&self.topology(), shard);

@@ -10,6 +10,7 @@ mod local_view;
 pub(super) mod overview;
 mod problems;
 pub(super) mod room;
+pub(super) mod skew;
 
 use std::sync::Arc;
 use std::time::Duration;

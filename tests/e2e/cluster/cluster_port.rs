@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, HashSet};
 use std::io::{BufRead, Read, Write};
 
+use crate::support::cluster::{exchange, split_shard, until, TestCluster};
 use crate::support::connection::{connect_to, TestConnection};
 use crate::support::ports::free_port;
 use crate::support::NodeProcess;
@@ -233,4 +234,76 @@ fn what_is_announced_is_what_clients_are_told() {
     assert_eq!(slots[5..7], ["a.example", ":30001"]);
     let nodes = one(&mut connection, "CLUSTER NODES");
     assert!(nodes.contains(" a.example:30001@"), "{nodes}");
+}
+
+#[test]
+fn clients_follow_the_slots_of_a_new_shard_to_its_leader() {
+    let cluster = TestCluster::start();
+    until("the cluster is whole", || cluster.is_whole());
+    let http = cluster.members[0].http_port;
+    let mut nodes = [0, 1, 2].map(|at| connect_to(cluster.members[at].cluster_port));
+    let ids = nodes.each_mut().map(|it| one(it, "CLUSTER MYID"));
+    let ports = [0, 1, 2].map(|at| cluster.members[at].cluster_port);
+    // On a busy machine an election can undo a transfer, so each attempt below repeats it.
+    let lead = |shard: u64, at: usize| {
+        let request = format!("POST /v1/shards/{shard}/transfer");
+        let body = format!(r#"{{"to": "{}"}}"#, ids[at]);
+        exchange(http, &request, &body).is_some_and(|it| it.0 == 200)
+    };
+    // Shard 2 has slots 4096 to 6143, among them 4998 of `key2` and 5061 of `bar`.
+    let mut subscriber = connect_to(ports[0]);
+    until("the first node has the keys and the subscriber", || {
+        lead(2, 0)
+            && one(&mut nodes[0], "SET key2 stays") == "+OK"
+            && one(&mut nodes[0], "MSET bar moves {bar}2 too") == "+OK"
+            && ask(&mut subscriber, "SSUBSCRIBE bar") == ["*3", "ssubscribe", "bar", ":1"]
+    });
+
+    assert_eq!(split_shard(http, 2, Some(5061)), 8);
+    let moved = |slot, at: usize| format!("-MOVED {slot} 127.0.0.1:{}", ports[at]);
+    let replies = [
+        (0, "GET bar", moved(5061, 1)),
+        (1, "GET bar", "moves".into()),
+        (2, "GET bar", moved(5061, 1)),
+        (0, "GET key2", "stays".into()),
+        (1, "GET key2", moved(4998, 0)),
+        (1, "CLUSTER COUNTKEYSINSLOT 5061", ":2".into()),
+        (0, "CLUSTER COUNTKEYSINSLOT 4998", ":1".into()),
+        (0, "CLUSTER GETKEYSINSLOT 4998 9", "*1key2".into()),
+    ];
+    until("each half is served by its leader", || {
+        let is_right =
+            |(at, line, reply): &(usize, &str, String)| one(&mut nodes[*at], line) == *reply;
+        lead(2, 0) && lead(8, 1) && replies.iter().all(is_right)
+    });
+    // Adjacent shards with one leader are listed as one range, so only the new border is certain.
+    let has = |reply: &[String], words: &[&str]| reply.windows(words.len()).any(|it| it == words);
+    until("all nodes list the new range", || {
+        let are_led = lead(2, 0) && lead(8, 1);
+        let [slots, shards] = ["CLUSTER SLOTS", "CLUSTER SHARDS"]
+            .map(|line| nodes.each_mut().map(|it| ask(it, line)));
+        let listed = one(&mut nodes[2], "CLUSTER NODES");
+        let lists = |at: usize, text| {
+            listed
+                .lines()
+                .any(|it| it.starts_with(&ids[at]) && it.contains(text))
+        };
+        are_led
+            && [&slots, &shards]
+                .iter()
+                .all(|it| it[0] == it[1] && it[1] == it[2])
+            && has(
+                &slots[0],
+                &[":5060", "*4", "127.0.0.1", &format!(":{}", ports[0])],
+            )
+            && has(&slots[0], &["*3", ":5061"])
+            && has(&shards[0], &[":5060"])
+            && has(&shards[0], &[":5061"])
+            && lists(0, "-5060")
+            && lists(1, " 5061-")
+    });
+    until("the new leader publishes", || {
+        lead(8, 1) && one(&mut nodes[1], "SPUBLISH bar hello").starts_with(':')
+    });
+    assert_eq!(reply(&mut subscriber), ["*3", "smessage", "bar", "hello"]);
 }

@@ -6,10 +6,12 @@ use std::collections::HashMap;
 use console::measure_text_width;
 
 use super::super::failure::CommandFailure;
-use super::super::status::{address, digits, moves_line, p99, sorted, split_line, state};
+use super::super::status::{
+    address, digits, moves_line, p99, skew_line, sorted, split_line, state,
+};
 use super::super::table::{Align, Cell, Mood, Paint, TextTable};
 use super::super::text::{bytes, clean, count, counted, short};
-use ringfort_http::api::{ClusterView, NodeView, ShardView};
+use ringfort_http::api::{ClusterView, NodeView, ShardView, SkewKind};
 
 /// The minimum and maximum width of a bar.
 const BAR_CHARS: (usize, usize) = (4, 24);
@@ -157,6 +159,13 @@ impl View {
                 "! and {} more: see `ringfort status`",
                 cluster.problems.len() - PROBLEMS_MAX
             ));
+        }
+        // The worst of each kind comes first.
+        for kind in [SkewKind::Hot, SkewKind::Oversized] {
+            if let Some(shard) = cluster.skewed_shards.iter().find(|it| it.kind == kind) {
+                lines.push(paint.apply(&skew_line(shard), Mood::Doubtful));
+                lines.push(format!("  {}", clean(&shard.advice)));
+            }
         }
         lines
     }

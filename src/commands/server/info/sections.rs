@@ -228,7 +228,7 @@ pub fn ringfort(source: &Source, lines: &mut Lines) {
         lines.put("master_trouble", trouble);
     }
     lines.put("durability", startup.durability.name());
-    lines.put("shards", startup.shards);
+    lines.put("shards", report.cluster.shards());
     lines.put("workers", report.workers.len());
     lines.put("wal_bytes", log.bytes);
     lines.put("wal_segments", log.segments);

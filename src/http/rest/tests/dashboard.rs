@@ -1,6 +1,8 @@
 //! Tests the permissions and the caching of the dashboard route.
 
-use ringfort_node::api::{BusyKey, DashboardView, NodeActivity, Packed, SlowCommand};
+use ringfort_node::api::{
+    BusyKey, DashboardView, NodeActivity, Packed, SkewCause, SkewedShard, SlowCommand,
+};
 
 use super::*;
 
@@ -61,6 +63,48 @@ fn users_see_what_they_may_and_are_told_why_not_more() {
         "user 'sees' has no permission to see slow commands; grant +slowlog with ACL SETUSER";
     assert_eq!(nothing["user"]["why_no_slow_commands"], reason);
     assert!(nothing["user"]["why_no_keys"].is_string());
+}
+
+#[test]
+fn the_key_behind_a_hot_shard_is_named_only_to_users_who_may_read_it() {
+    let served = serve(&[("requirepass", "word")]);
+    let hash = ringfort_commands::acl::password::sha256_hex(b"word");
+    *served.node.users.lock().unwrap() = vec![
+        ("sees", format!("on #{hash} ~* -@all +@status")),
+        ("owner", format!("on #{hash} ~a:* -@all +@status +@browse")),
+        ("other", format!("on #{hash} ~b:* -@all +@status +@browse")),
+    ];
+    let cause = Some(SkewCause {
+        name: Some("secret".into()),
+        database: Some(0),
+        sampled_key: Some(Packed(b"a:{secret}".into())),
+        ..SkewCause::default()
+    });
+    let cluster = ClusterView {
+        skewed_shards: vec![SkewedShard {
+            cause,
+            ..SkewedShard::default()
+        }],
+        ..ClusterView::default()
+    };
+    let dashboard = DashboardView::new(cluster.clone(), &[], NodeActivity::default());
+    for (request, answer) in [
+        ("GET /v1/cluster", OperatorAnswer::Cluster(cluster.into())),
+        (
+            "GET /v1/dashboard",
+            OperatorAnswer::Dashboard(dashboard.into()),
+        ),
+    ] {
+        served.answers(answer);
+        for user in ["sees", "owner", "other"] {
+            let (_, _, body) = served.request(request, &[&basic(user, "word")], "");
+            assert!(
+                body.contains("\"cause\":{") && !body.contains("sampled_key"),
+                "{body}"
+            );
+            assert_eq!(body.contains("secret"), user == "owner", "{user}: {body}");
+        }
+    }
 }
 
 #[test]

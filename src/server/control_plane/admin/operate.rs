@@ -152,6 +152,9 @@ impl ControlPlane {
             Question::SampleBytes { shard } => {
                 (self.sample_own_bytes(*shard).await).map(OperatorAnswer::Sample)
             }
+            Question::SampleRequests { slots } => Ok(OperatorAnswer::Sample(
+                self.sample_own_requests(slots.0..=slots.1).await,
+            )),
             _ if !self.is_leader() => Err(no_leader()),
             Question::Cluster
             | Question::Node { .. }
@@ -216,6 +219,7 @@ impl ControlPlane {
                 all.shortage = controller.shortage().clone();
                 let usage = |id: &_| Some((*id, controller.usage_of(*id)?));
                 all.usage = topology.nodes.keys().filter_map(usage).collect();
+                all.skewed_shards = state.auto_split.skewed_shards();
                 all.backup_log = self.shared.backups.log_state();
                 Some(read(&all))
             });

@@ -3,13 +3,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ringfort_cluster::controller::splits_for_nodes;
 use ringfort_cluster::placement::{
-    copy_weight, forecast, Forecast, ForecastRefused, Holds, Move, PlacementLimits, PlannedChange,
-    FORECAST_NODES_MAX, SMALL_BYTES, SMALL_COPIES_AS_ONE,
+    assume_split, copy_weight, forecast, Forecast, ForecastRefused, Holds, Move, PlacementLimits,
+    PlannedChange, FORECAST_NODES_MAX, SMALL_BYTES, SMALL_COPIES_AS_ONE,
 };
 use ringfort_cluster::topology::{Node, NodePorts, Topology};
-use ringfort_cluster::{NodeId, ShardId};
-use ringfort_node::api::{OperatorAnswer, PlanView, PlannedMove, ShareView};
+use ringfort_cluster::{NodeId, ShardId, Split};
+use ringfort_node::api::{OperatorAnswer, PlanView, PlannedMove, ShareView, SplitView};
 
 use super::{conflict, invalid, no_leader, unavailable, OperatorResult};
 use crate::control_plane::status::room;
@@ -36,6 +37,19 @@ impl ControlPlane {
         self.plan(PlannedChange::Add { nodes }).await
     }
 
+    /// The splits that a change would cause, and whether nodes would lead nothing for lack of them.
+    fn splits_for(&self, topology: &Topology, change: &PlannedChange) -> (Vec<Split>, bool) {
+        let figures = self.as_leader(|state, now| state.controller.split_figures(now, topology));
+        let (PlannedChange::Add { nodes }, Some(figures)) = (change, figures.flatten()) else {
+            return (Vec::new(), false);
+        };
+        let (nodes, shards) = (figures.nodes.len() + nodes.len(), figures.map.shards());
+        match self.split_rules().splits_with(shards) {
+            true => (splits_for_nodes(&figures.map, nodes), false),
+            false => (Vec::new(), usize::from(shards) < nodes),
+        }
+    }
+
     pub(super) async fn plan_remove(&self, name: &str, force: bool) -> OperatorResult {
         let (node, _) = self.resolve(name)?;
         self.plan(PlannedChange::Remove { node, force }).await
@@ -53,7 +67,7 @@ impl ControlPlane {
             return Ok(());
         }
         let change = PlannedChange::Remove { node, force };
-        let (forecast, _) = self.forecast(change.clone()).await?;
+        let (forecast, _) = self.forecast(change.clone(), &[]).await?;
         match refusal(&topology, &change, &forecast) {
             Some(reason) if forecast.refused == Some(ForecastRefused::NoRoom) => {
                 Err(conflict(reason))
@@ -63,8 +77,16 @@ impl ControlPlane {
     }
 
     async fn plan(&self, change: PlannedChange) -> OperatorResult {
-        let (forecast, leaders) = self.forecast(change.clone()).await?;
         let (topology, live) = (self.topology(), self.shared.settings.live());
+        let (splits, too_few_shards) = self.splits_for(&topology, &change);
+        let (forecast, leaders) = self.forecast(change.clone(), &splits).await?;
+        let split_view = |(split, child): (&Split, u32)| SplitView {
+            shard: split.parent.0.into(),
+            child,
+            at: split.at.0,
+            done: false,
+        };
+        let splits = splits.iter().zip(topology.shards.len() as u32..);
         let bytes_per_sec = match live.move_bytes_per_sec {
             0 => live.snapshot_send_bytes_per_sec,
             per_node => per_node,
@@ -72,20 +94,26 @@ impl ControlPlane {
         let lack =
             room::explain(&topology, &forecast.shortage).filter(|_| forecast.refused.is_none());
         Ok(OperatorAnswer::Plan(PlanView {
+            splits: splits.map(split_view).collect(),
+            too_few_shards,
             refused: refusal(&topology, &change, &forecast),
             warning: lack.map(|(problem, advice)| format!("{problem}. {advice}")),
             ..view(&forecast, &leaders, bytes_per_sec)
         }))
     }
 
-    async fn forecast(&self, change: PlannedChange) -> OperatorResult<(Forecast, ShardLeaders)> {
+    async fn forecast(
+        &self,
+        change: PlannedChange,
+        splits: &[Split],
+    ) -> OperatorResult<(Forecast, ShardLeaders)> {
         let observed = self.with_overview(|all| {
             let led = (all.shards()).filter_map(|(id, _)| Some((id, all.leader_of(id)?)));
             Ok(led
                 .map(|(id, it)| ((id, it.report.bytes), (id, it.node)))
                 .unzip())
         });
-        let (bytes, leaders): (BTreeMap<ShardId, u64>, ShardLeaders) = observed.await?;
+        let (mut bytes, mut leaders): (BTreeMap<ShardId, u64>, ShardLeaders) = observed.await?;
         let topology = self.topology();
         let known = self.as_leader(|state, now| {
             let controller = &mut state.controller;
@@ -94,8 +122,20 @@ impl ControlPlane {
                 controller.measure(now, &topology),
             )
         });
-        let (given_up, usage) = known.ok_or_else(no_leader)?;
+        let (given_up, mut usage) = known.ok_or_else(no_leader)?;
+        let splits = splits.to_vec();
         let plan = tokio::task::spawn_blocking(move || {
+            let mut topology = Topology::clone(&topology);
+            topology.splitting = None;
+            for split in splits {
+                assume_split(
+                    split,
+                    &mut topology,
+                    &mut bytes,
+                    &mut leaders,
+                    usage.as_mut(),
+                );
+            }
             let forecast = forecast(
                 &topology,
                 &change,
@@ -176,6 +216,8 @@ fn view(forecast: &Forecast, leaders: &ShardLeaders, bytes_per_sec: u64) -> Plan
     let nodes: BTreeSet<&NodeId> = before.keys().chain(after.keys()).collect();
     let replicas: usize = before.values().map(|holds| holds.replicas).sum();
     PlanView {
+        splits: Vec::new(),
+        too_few_shards: false,
         moves: forecast.moves.iter().map(planned).collect(),
         copies: count(forecast.copies()),
         copies_percent: 100.0 * forecast.copies() as f64 / replicas.max(1) as f64,

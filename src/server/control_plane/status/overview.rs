@@ -12,7 +12,7 @@ use ringfort_cluster::topology::{
 use ringfort_cluster::{NodeId, ReplicaId, ShardId, ShardMap};
 use ringfort_node::api::{
     BackupLogView, ClusterView, DashboardView, MovesView, NodeActivity, NodeState, NodeView,
-    OperatorAnswer, OperatorQuestion, ReplicaState, ReplicaView, Role, ShardView,
+    OperatorAnswer, OperatorQuestion, ReplicaState, ReplicaView, Role, ShardView, SkewedShard,
 };
 use ringfort_node::changefeed::backups::BackupLogState;
 use ringfort_node::wall_clock;
@@ -54,6 +54,7 @@ pub(crate) struct Overview<'a> {
     pub leader_reasons: LeaderReasons,
     pub shortage: Shortage,
     pub usage: BTreeMap<NodeId, &'a NodeUsage>,
+    pub skewed_shards: Vec<SkewedShard>,
     /// Unix time.
     pub now_ms: u64,
     /// The continuous backup, if this node runs it.
@@ -128,6 +129,7 @@ impl<'a> Overview<'a> {
             leader_reasons: LeaderReasons::default(),
             shortage: Shortage::default(),
             usage: BTreeMap::new(),
+            skewed_shards: Vec::new(),
             now_ms: wall_clock().0,
             backup_log: None,
         }
@@ -221,6 +223,7 @@ impl<'a> Overview<'a> {
             shards_without_room: self.shortage.shards.len() as u32,
             moves: self.moves(),
             splitting: (self.topology.splitting).and_then(|it| split::view(self.topology, it)),
+            skewed_shards: self.skewed_shards.clone(),
             leader_placement: leaders::explain(self.topology, &self.leader_reasons),
             problems: problems.lines,
             advice: problems.advice,

@@ -1,0 +1,119 @@
+//! Gathers what the split policy needs from the nodes' reports.
+
+use super::Measure;
+use crate::controller::{Controller, LedGroup};
+use crate::slot::{ShardMap, SPLITS_SINCE};
+use crate::topology::{GroupPlacement, Topology};
+use crate::types::{Monotonic, ShardId, Term};
+use crate::NodeId;
+use std::collections::BTreeSet;
+
+/// A cluster as the split policy sees it.
+#[derive(Debug, Clone)]
+pub struct ClusterFigures {
+    pub map: ShardMap,
+    pub replicas: u8,
+    /// By shard.
+    pub shards: Vec<ShardFigures>,
+    /// The nodes that are neither leaving nor being replaced.
+    pub nodes: Vec<NodeFigures>,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+pub struct ShardFigures {
+    pub bytes: u64,
+    pub commands_per_sec: u64,
+    /// It has a leader, and none of its replicas is being added, catching up or briefly down.
+    pub is_stable: bool,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub struct NodeFigures {
+    pub weight: u16,
+    pub memory_limit_bytes: Option<u64>,
+}
+
+impl ClusterFigures {
+    pub(super) fn shard(&self, shard: ShardId) -> ShardFigures {
+        let figures = self.shards.get(shard.as_usize());
+        figures.copied().unwrap_or_default()
+    }
+
+    pub(super) fn total(&self, measure: Measure) -> u64 {
+        let amounts = self.shards.iter().map(|shard| shard.of(measure));
+        amounts.fold(0, u64::saturating_add)
+    }
+}
+
+impl ShardFigures {
+    pub(super) fn of(self, measure: Measure) -> u64 {
+        match measure {
+            Measure::Bytes => self.bytes,
+            Measure::Load => self.commands_per_sec,
+        }
+    }
+}
+
+impl Controller {
+    /// `None` until all nodes can split.
+    #[must_use]
+    pub fn split_figures(&self, now: Monotonic, topology: &Topology) -> Option<ClusterFigures> {
+        if topology.semantics < u32::from(SPLITS_SINCE) {
+            return None;
+        }
+        let given_up = self.given_up(now, topology);
+        let mut shards = vec![ShardFigures::default(); topology.shards.len()];
+        // The leader of the newest term knows best. Without one, any replica's size is better than none.
+        let mut best: Vec<Option<(bool, Term)>> = vec![None; shards.len()];
+        for (node, heard) in &self.reports {
+            for group in &heard.report.groups {
+                let at = group.shard.as_usize();
+                let place = topology.shards.get(at);
+                let Some(place) = place.filter(|it| it.node_of(group.replica) == Some(*node))
+                else {
+                    continue;
+                };
+                let led = group.leads.as_ref().filter(|_| self.is_fresh(heard, now));
+                let rank = Some((led.is_some(), group.term));
+                if rank > best[at] {
+                    best[at] = rank;
+                    shards[at].bytes = group.bytes;
+                    shards[at].is_stable =
+                        led.is_some_and(|led| self.is_stable(now, place, led, &given_up));
+                }
+            }
+        }
+        for (shard, load) in self.shard_loads(now) {
+            if let Some(figures) = shards.get_mut(shard.as_usize()) {
+                figures.commands_per_sec = load.commands_per_sec();
+            }
+        }
+        let nodes = topology.staying();
+        let nodes = nodes.filter(|node| !node.suspect && !given_up.contains(&node.id));
+        let nodes = nodes.map(|node| NodeFigures {
+            weight: topology.weight_of(node),
+            memory_limit_bytes: self.usage_of(node.id).and_then(|it| it.memory_limit_bytes),
+        });
+        Some(ClusterFigures {
+            map: topology.shard_map()?,
+            replicas: topology.replicas,
+            shards,
+            nodes: nodes.collect(),
+        })
+    }
+
+    fn is_stable(
+        &self,
+        now: Monotonic,
+        place: &GroupPlacement,
+        led: &LedGroup,
+        given_up: &BTreeSet<NodeId>,
+    ) -> bool {
+        let mut replicas = place.replicas.iter();
+        !led.changing
+            && replicas.all(|(id, placed)| {
+                let is_in_sync = led.caught_up.contains(id) && self.is_up(placed.node, now);
+                is_in_sync || placed.lost || given_up.contains(&placed.node)
+            })
+    }
+}

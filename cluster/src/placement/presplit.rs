@@ -1,0 +1,60 @@
+//! Carries out splits on a copy of the cluster, so that a forecast places the shards that will exist.
+
+use super::{Footprint, Usage};
+use crate::meta::MetaCommand;
+use crate::slot::Split;
+use crate::topology::Topology;
+use crate::types::ShardId;
+use crate::NodeId;
+use std::collections::BTreeMap;
+
+/// Applies a split to the inputs of [`forecast`](super::forecast()). Each side is assumed to get half of the data and of the load.
+pub fn assume_split(
+    split: Split,
+    topology: &mut Topology,
+    bytes: &mut BTreeMap<ShardId, u64>,
+    leaders: &mut BTreeMap<ShardId, NodeId>,
+    usage: Option<&mut Usage>,
+) {
+    let (shard, at, child) = (
+        split.parent,
+        split.at,
+        ShardId(topology.shards.len() as u16),
+    );
+    let begun = topology.apply(&MetaCommand::BeginSplit { shard, at });
+    if begun
+        .and_then(|_| topology.apply(&MetaCommand::EndSplit { child }))
+        .is_err()
+    {
+        return;
+    }
+    let half = bytes.get(&shard).map_or(0, |bytes| bytes / 2);
+    bytes.extend([(shard, half), (child, half)]);
+    let leader = leaders.get(&shard).map(|node| (child, *node));
+    leaders.extend(leader);
+    let Some(usage) = usage else {
+        return;
+    };
+    let mut figures = usage
+        .shards
+        .get(shard.as_usize())
+        .cloned()
+        .unwrap_or_default();
+    let databases = figures.databases.iter_mut().map(|(_, data)| data);
+    for Footprint {
+        bytes,
+        pinned_bytes,
+    } in databases.chain([&mut figures.data])
+    {
+        (*bytes, *pinned_bytes) = (*bytes / 2, *pinned_bytes / 2);
+    }
+    for amount in [
+        &mut figures.peak_bytes,
+        &mut figures.load.low,
+        &mut figures.load.high,
+    ] {
+        *amount /= 2;
+    }
+    usage.shards.resize(child.as_usize() + 1, figures.clone());
+    usage.shards[shard.as_usize()] = figures;
+}
