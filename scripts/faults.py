@@ -107,7 +107,7 @@ class Run:
         why = None
         if kind.network and self.network is None:
             why = "--no-network" if self.options.no_network else self.no_network or "one redis-server stands in"
-        elif stand_in and kind.name in ("wipe", "damage-log", "damage-snapshot", "full-disk", "move"):
+        elif stand_in and kind.name in ("wipe", "damage-log", "damage-snapshot", "full-disk", "move", "split", "split-kill"):
             why = "one redis-server stands in"
         elif (kind.needs_whole or kind.between) and self.options.nodes < 3:
             why = "needs three nodes"

@@ -4,14 +4,19 @@ A fault is a function of the run (`run.cluster`, `run.random`, `run.hold`) that 
 of the data away, so all others must be complete before.
 """
 
+import contextlib
+import http.client
 import os
 import signal
+import threading
 import time
 from typing import Callable, NamedTuple
 
 import fault_load
 import fault_network
+import operator_api
 import server as servers
+import shard_split
 from resp import ProtocolError, ReplyError
 
 REBUILD_SECONDS_MAX = 60.0
@@ -115,6 +120,41 @@ def move(run):
     run.hold(0.1, 1.0)
     node.start()
     return f"{node.name} moved to port {node.port}"
+
+
+def _split_point(run):
+    """A shard that has several slots, and one at which it can be split."""
+    try:
+        shards = operator_api.of_any(run.cluster.nodes, "GET", "/v1/shards")
+    except (http.client.HTTPException, operator_api.Refused) as error:
+        raise servers.StartError(f"the shards cannot be listed: {error}") from error
+    shard = run.random.choice([shard for shard in shards if shard["slots"][0] < shard["slots"][1]])
+    return shard, run.random.randint(shard["slots"][0] + 1, shard["slots"][1])
+
+
+@kind("split", needs_whole=True)
+def split(run):
+    shard, at = _split_point(run)
+    return shard_split.split(run.cluster.nodes, shard["shard"], at, run.options.settle_seconds)
+
+
+@kind("split-kill", needs_whole=True)
+def split_kill(run):
+    """A node is killed during a split or just after it. The split must end all the same."""
+    shard, at = _split_point(run)
+    asked, victim = _any(run), _any(run)
+
+    def begin():
+        with contextlib.suppress(OSError, http.client.HTTPException, operator_api.Refused):
+            operator_api.call(asked, "POST", f"/v1/shards/{shard['shard']}/split", {"at": at})
+
+    request = threading.Thread(target=begin)
+    request.start()
+    seconds = run.hold(0.0, 0.5)
+    killed = _kill_and_restart(run, [victim])
+    request.join()
+    said = shard_split.split(run.cluster.nodes, shard["shard"], at, run.options.settle_seconds)
+    return f"{killed}, {seconds:.2f} s into a split. {said}"
 
 
 @kind("pause")
