@@ -298,7 +298,7 @@ def parse() -> argparse.Namespace:
     parser.add_argument("parts", nargs="*", metavar="PART", help=f"{', '.join(PARTS)}; by default all")
     parser.add_argument("--seed", type=int, default=random.SystemRandom().randrange(1 << 32))
     parser.add_argument("--short", action="store_true", help="little data, growth to four nodes only, and by default without `tags`; implies --report-only")
-    parser.add_argument("--report-only", action="store_true", help="waits, memory, shares and errors that a retry cures decide nothing: for small or busy machines")
+    parser.add_argument("--report-only", action="store_true", help="waits, memory, shares and passing errors decide nothing: for small or busy machines")
     parser.add_argument("--nodes", type=int, choices=range(4, 65), metavar="N", help=f"the size that `grow` reaches (default {FULL.nodes})")
     parser.add_argument("--mib", type=int, choices=range(1, 1 << 16), metavar="N", help="the data of each part, in MiB")
     parser.add_argument("--rate", type=int, choices=range(1, 1 << 20), metavar="N", help=f"commands per second of the cluster client (default {FULL.rate})")
