@@ -77,9 +77,9 @@ class Run:
             raise Failed(f"{what}: " + "\n  ".join(faults[:10]))
 
     @contextlib.contextmanager
-    def cluster(self, name: str, nodes: int, shards: int) -> Iterator[Cluster]:
+    def cluster(self, name: str, nodes: int, shards: int, *flags: str) -> Iterator[Cluster]:
         directory = os.path.join(self.directory, name)
-        cluster = Cluster(directory, nodes, shards=shards, wal=("16mb", "256mb"))
+        cluster = Cluster(directory, nodes, shards=shards, wal=("16mb", "256mb"), more=flags)
         try:
             cluster.start()
             if not self.settle(cluster, 0.0):
@@ -240,7 +240,8 @@ class Observer(threading.Thread):
 
 
 def large(run: Run) -> None:
-    with run.cluster("large", 3, 1) as cluster, run.cluster_client(cluster, run.scale.large_mib) as load:
+    # Further splits would follow, because three nodes need three shards.
+    with run.cluster("large", 3, 1, "--auto-split", "no") as cluster, run.cluster_client(cluster, run.scale.large_mib) as load:
         time.sleep(run.scale.calm_seconds)
         load.ask("phase before")
         time.sleep(run.scale.calm_seconds)
