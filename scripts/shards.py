@@ -21,8 +21,8 @@ HEADER_BYTES = 14 + 20 + 32
 SETS = 300_000
 RUNS = 3
 RUN_SECONDS_MAX = 600
-# Groups become idle about two seconds after their last work.
-SETTLE_SECONDS = 5
+# Read leases are kept for ten seconds, and groups become idle about two seconds later.
+SETTLE_SECONDS = 15
 
 
 def sent_bytes(pids: list[int]) -> list[int]:

@@ -26,9 +26,9 @@ const SILENT_TICKS_MAX: u32 = 8;
 /// a rebalance, they stay with heartbeats.
 const STEADY_TICKS: u32 = 6;
 /// The interval between two rounds of pings while a worker has work, and while it has none. Rounds
-/// start at ticks, so these are just below two and four of them.
+/// start at ticks, so these are just below two and five of them.
 const BUSY_INTERVAL_US: u64 = 90_000;
-const IDLE_INTERVAL_US: u64 = 190_000;
+const IDLE_INTERVAL_US: u64 = 240_000;
 /// Tokens are below this. They count up from a random start, so a restart does not repeat one.
 const TOKEN_LIMIT: u64 = 1 << 48;
 /// The pairs that one worker keeps. Pings of further workers are ignored, which leaves their groups

@@ -12,7 +12,7 @@ use crate::context::Context;
 /// More than two heartbeat intervals, and less than half an election timeout.
 const SILENT_US: u64 = 220_000;
 /// The same while the pings between idle workers are all the traffic.
-const IDLE_SILENT_US: u64 = 320_000;
+const IDLE_SILENT_US: u64 = 350_000;
 /// A link is loaded if this many bytes are queued on it, or arrive within [`LOAD_WINDOW_US`]. The
 /// heartbeats of one group then queue behind the entries of others.
 const LOADED_BYTES: usize = 1 << 20;

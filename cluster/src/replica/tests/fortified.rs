@@ -9,7 +9,7 @@ use crate::NodeId;
 
 const TICK_US: u64 = 50_000;
 
-struct Worker {
+struct Member {
     replica: Replica,
     supports: Supports,
     is_awake: bool,
@@ -17,7 +17,7 @@ struct Worker {
 }
 
 struct Group {
-    workers: Vec<Worker>,
+    workers: Vec<Member>,
     now: Monotonic,
     /// The directions in which frames are lost.
     cut: Vec<(usize, usize)>,
@@ -30,7 +30,7 @@ impl Group {
     /// Worker 0 leads, and the group is quiescent.
     fn of(voters_count: u64) -> Self {
         let ids: Vec<u64> = (1..=voters_count).collect();
-        let worker = |&id: &u64| Worker {
+        let worker = |&id: &u64| Member {
             replica: Replica::new(&Config::new(ShardId(0), ReplicaId(id)), voters(&ids)).unwrap(),
             supports: Supports::new(0, id << 20),
             is_awake: true,
@@ -166,7 +166,7 @@ impl Group {
     }
 }
 
-impl Worker {
+impl Member {
     fn receive(&mut self, from: NodeId, packet: Packet, now: Monotonic) {
         match packet {
             Packet::Beat(beat) => {
