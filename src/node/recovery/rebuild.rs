@@ -50,8 +50,12 @@ impl<'a> Rebuild<'a> {
     /// Discards all replicas that a corrupt log may affect, if that is safe. Returns whether it
     /// did.
     pub fn corrupt_log(&mut self, log: &DamagedLog, replay: &mut ShardReplay) -> bool {
-        let all = || self.inputs.numbers().collect();
-        let mut numbers = log.shards.clone().unwrap_or_else(all);
+        // A shard that was split off after the log began is not listed, but has written to it.
+        let is_affected = |number: &ShardId| {
+            let mut lineage = std::iter::successors(Some(*number), |it| self.inputs.parent(*it));
+            (log.shards.as_ref()).is_none_or(|listed| lineage.any(|it| listed.contains(&it)))
+        };
+        let mut numbers: Vec<ShardId> = self.inputs.numbers().filter(is_affected).collect();
         numbers.retain(|number| self.keeps(*number));
         let with_members =
             |it: &ShardId| (*it, &replay.shards[self.inputs.position(*it)].membership);

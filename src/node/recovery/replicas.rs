@@ -83,6 +83,12 @@ impl<'a> RecoveryInputs<'a> {
         group_of(file_number(number.0, self.map.founding()))
     }
 
+    /// The number of the shard that this one was split off.
+    pub fn parent(&self, number: ShardId) -> Option<ShardId> {
+        let split = self.map.origin(self.group(number))?;
+        Some(ShardId(file_number(split.parent.0, self.map.founding())))
+    }
+
     /// This node's replica of a shard, according to its cluster state.
     pub fn replica(&self, number: ShardId) -> Option<ReplicaId> {
         self.state.replica(self.group(number))
