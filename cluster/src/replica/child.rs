@@ -32,6 +32,12 @@ impl Restored {
 }
 
 impl Replica {
+    /// Lets a new child vote at once, so that its leadership can be transferred. It must never have run before, because it would have
+    /// forgotten its promises (invariant 5).
+    pub fn begin_without_promises(&mut self) {
+        self.was_restarted = false;
+    }
+
     /// Makes a new child the leader of its first term, unless it knows of a later one. The caller must ensure that this happens at most
     /// once for the child, even across restarts.
     pub fn lead_first_term(&mut self) {

@@ -347,6 +347,28 @@ fn a_restarted_voter_grants_no_vote_for_one_election_timeout() {
     assert_eq!(outputs.hard_state.unwrap().vote, ReplicaId(1));
 }
 
+/// Regression: it counted as restarted, so a transfer right after a split ended in an election.
+#[test]
+fn a_new_child_votes_at_once() {
+    let members = voters(&[1, 2, 3]).membership;
+    let state = Restored::of_child((Index(20), Term(3)), members, HardState::default());
+    let mut replica = Replica::new(&config(2), state).unwrap();
+    replica.begin_without_promises();
+    let ask = Message {
+        msg_type: MessageType::MsgRequestVote,
+        to: 2,
+        from: 1,
+        term: 4,
+        index: 20,
+        log_term: 3,
+        ..Default::default()
+    };
+    let mut outputs = Outputs::default();
+    replica.step(ask, ticks(0));
+    assert!(replica.ready(&mut outputs));
+    assert_eq!(outputs.hard_state.unwrap().vote, ReplicaId(1));
+}
+
 #[test]
 fn conflicting_entries_of_an_old_leader_are_voided() {
     let state = Restored {

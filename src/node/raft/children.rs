@@ -112,8 +112,12 @@ pub(crate) fn begin(host: &mut impl RaftHost, parent: usize, child: SplitChild) 
     let parent = cx.log.wal.as_ref().map(|_| cx.shards[parent].id);
     let shard = &mut cx.shards[place];
     let before = shard.replica.hard_state();
-    let is_first_leader = child.shard.leader == shard.replica.id() && before.term == Term::ZERO;
+    let is_new = before.term == Term::ZERO;
+    let is_first_leader = is_new && child.shard.leader == shard.replica.id();
     shard.replica = child_replica(&child, shard.replica.id(), before);
+    if is_new {
+        shard.replica.begin_without_promises();
+    }
     shard.begin_as(child, parent);
 
     // A suspect replica stays inactive.
