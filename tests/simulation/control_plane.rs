@@ -13,7 +13,7 @@ use ringfort_cluster::meta::MetaCommand;
 use ringfort_cluster::placement::Reservation;
 use ringfort_cluster::sim::Micros;
 use ringfort_cluster::topology::Node;
-use ringfort_cluster::{Epoch, NodeId, ShardMap, Slot, Term, Topology, SLOTS};
+use ringfort_cluster::{Epoch, NodeId, ShardId, ShardMap, Slot, Term, Topology, SLOTS};
 
 use crate::cluster::{controller_limits, describe, machine_of};
 use crate::context::{Context, Event, MachineEvent};
@@ -63,6 +63,12 @@ pub struct ControlState {
 }
 
 impl Process {
+    /// Whether it runs the controller, and that finds no node with room for a replica of the shard.
+    pub fn lacks_room_for(&self, shard: ShardId) -> bool {
+        let controller = self.control.controller.as_ref();
+        controller.is_some_and(|(_, it)| it.shortage().shards.contains(&shard))
+    }
+
     fn report_or_control(&mut self, any_node: NodeId, context: &mut Context) {
         let (machine, topology) = (self.id.machine, self.topology());
         if std::mem::replace(&mut self.control.stored, topology.epoch) != topology.epoch {

@@ -4,7 +4,7 @@
 use ringfort::node::shard::Shard;
 use ringfort::store::Timestamp;
 use ringfort_cluster::controller::GroupReport;
-use ringfort_cluster::topology::{GroupPlacement, Members, ReplicaIdState};
+use ringfort_cluster::topology::{GroupPlacement, Members, ReplicaIdState, META_GROUP};
 use ringfort_cluster::{Index, NodeId, ReplicaId, ShardId};
 
 use crate::cluster::{cache_quota_bytes, CACHE_DATABASE};
@@ -79,11 +79,31 @@ impl Simulation {
         if let Some(split) = topology.splitting {
             return Some(format!("{split:?} has not ended"));
         }
+        // The node that is to be replaced then remains a member, and so a learner of the meta group.
+        let lacks_room = topology.places().any(|it| self.is_too_large(it.0));
+        let is_exempt = |group| lacks_room && (group == META_GROUP || self.is_too_large(group));
         let mut places = topology.places();
-        places.find_map(|(group, place)| self.unsettled_group(group, place))
+        places.find_map(|(group, place)| {
+            self.unsettled_group(group, Some(place).filter(|_| !is_exempt(group)))
+        })
     }
 
-    fn unsettled_group(&self, group: ShardId, placement: &GroupPlacement) -> Option<String> {
+    /// A shard's cache can outgrow the smallest quota while that machine is away. It then stays
+    /// under-replicated, and the controller must report that.
+    fn is_too_large(&self, group: ShardId) -> bool {
+        let sizes = self.map_replicas(|it| {
+            (it.replica.shard() == group).then(|| it.databases.keyspace(CACHE_DATABASE).bytes())
+        });
+        sizes.into_iter().flatten().max() > Some(cache_quota_bytes(0) / 2)
+            && self.processes().any(|it| it.lacks_room_for(group))
+    }
+
+    /// Without a placement, only the replicas that run have to agree.
+    fn unsettled_group(
+        &self,
+        group: ShardId,
+        placement: Option<&GroupPlacement>,
+    ) -> Option<String> {
         let replicas = self.map_replicas(|shard| {
             (shard.replica.shard() == group).then(|| (shard.replica.id(), shard.applied().0))
         });
@@ -108,9 +128,14 @@ impl Simulation {
 /// `replicas`: all that run, with their applied indexes.
 fn unsettled_at(
     leader: &Shard,
-    placement: &GroupPlacement,
+    placement: Option<&GroupPlacement>,
     replicas: &[(ReplicaId, Index)],
 ) -> Option<String> {
+    let Some(placement) = placement else {
+        let is_behind = |(_, at): &&(_, Index)| *at > Index::ZERO && *at != leader.applied().0;
+        let behind = replicas.iter().find(is_behind);
+        return behind.map(|(id, _)| format!("replica {id} is behind"));
+    };
     let membership = leader.replica.membership();
     let members = Members::from(&membership);
     let nodes_of = |ids: &[ReplicaId]| {

@@ -2,7 +2,7 @@
 //! balance.
 
 use super::usage::{Footprint, Limit, Resource, Usage};
-use crate::topology::Topology;
+use crate::topology::{Members, Topology};
 use crate::types::ShardId;
 use crate::NodeId;
 use bincode::{Decode, Encode};
@@ -137,6 +137,36 @@ impl<'a> Ledger<'a> {
         }
     }
 
+    /// The limit that a replica has outgrown between its allotment, since when it is counted, and its copy.
+    fn outgrown(&self, node: NodeId, shard: ShardId) -> Option<Resource> {
+        let is_outgrown = |Account { limit, total, .. }: &&Account| {
+            let own = self.usage.shards[shard.as_usize()].demand(limit.resource);
+            let others = total.pinned_bytes.saturating_sub(own.pinned_bytes);
+            own.bytes > 0 && others + own.bytes > limit.bytes
+        };
+        let account = self.accounts(node).iter().find(is_outgrown);
+        account.map(|it| it.limit.resource)
+    }
+
+    /// The allotted replicas whose copies cannot start, because they no longer fit.
+    pub fn stalled(&self, topology: &Topology) -> Shortage {
+        let mut shortage = Shortage::default();
+        for (shard, place) in (0..).map(ShardId).zip(&topology.shards) {
+            let Members {
+                voters, learners, ..
+            } = &place.members;
+            let replicas = place.replicas.iter().filter(|(_, it)| !it.lost);
+            let allotted =
+                replicas.filter(|(id, _)| !voters.contains(id) && !learners.contains(id));
+            for resource in allotted.filter_map(|(_, it)| self.outgrown(it.node, shard)) {
+                shortage.shards.insert(shard);
+                shortage.bytes += self.usage.shards[shard.as_usize()].data.bytes;
+                shortage.resources.insert(resource);
+            }
+        }
+        shortage
+    }
+
     /// What the node lacks for another replica, if anything.
     pub fn obstacle(&self, node: NodeId, shard: ShardId, purpose: Purpose) -> Option<Resource> {
         let figures = &self.usage.shards[shard.as_usize()];
@@ -221,6 +251,9 @@ impl<'a> Admissions<'a> {
         let place = &self.topology.shards[shard.as_usize()];
         if place.replica_on(node).is_none() {
             self.ledger().add(node, shard);
+        } else if self.ledger().outgrown(node, shard).is_some() {
+            // The node would evict all that it can, in vain.
+            return false;
         }
         self.incoming.entry(node).or_default().push(shard);
         let figures = &self.usage.shards[shard.as_usize()];

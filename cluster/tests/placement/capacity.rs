@@ -101,6 +101,44 @@ fn shards_stay_under_replicated_until_a_node_with_room_joins() {
     }
 }
 
+/// Regression: the node evicted all its other data for it, and nothing was reported.
+#[test]
+fn a_replica_that_outgrows_its_node_before_the_copy_is_reported_and_reserves_nothing() {
+    let mut world = filled(3, 50, Resource::Memory);
+    let node = NodeId(4);
+    lose(&mut world, 3);
+    join(&mut world, 4);
+    limit(&mut world, 4, Resource::Memory, LIMIT);
+    while world.round().0 > 0 {}
+    let is_missing = |it: &ShardId| {
+        world
+            .topology
+            .place(*it)
+            .unwrap()
+            .replica_on(node)
+            .is_none()
+    };
+    let shard = (0..60).map(ShardId).find(is_missing).unwrap();
+    let replica = world.topology.place(shard).unwrap().next_replica;
+    let allot = MetaCommand::Allot {
+        shard,
+        node,
+        replica,
+    };
+    world.apply(&allot).unwrap();
+    world.usage().shards[shard.as_usize()].data = Footprint {
+        bytes: 2 * LIMIT,
+        pinned_bytes: 0,
+    };
+
+    world.settle(ROUNDS_MAX);
+    let (topology, observed, limits) = (&world.topology, world.observe(), &world.limits);
+    let shortage = wishes_and_shortage(topology, observed, limits, false).1;
+    assert_eq!(shortage.shards, [shard].into());
+    let (steps, reservations) = plan_with_reservations(topology, observed, limits);
+    assert!(steps.is_empty() && reservations.is_empty());
+}
+
 #[test]
 fn a_removal_that_does_not_fit_is_refused_and_a_forced_one_drops_replicas() {
     let mut world = filled(5, 86, Resource::Memory);

@@ -28,6 +28,7 @@ pub(in crate::placement) fn propose_bounded(
     chains_max: usize,
 ) -> (Vec<Vec<NodeId>>, Shortage) {
     let mut ledger = Ledger::new(topology, usage);
+    let stalled = ledger.stalled(topology);
     let held = feasible_wishes(topology, &mut ledger);
     let mut board = Board::new(&held, candidates, replicas);
     board.ledger = Some(ledger);
@@ -40,7 +41,7 @@ pub(in crate::placement) fn propose_bounded(
         true => board.fill_by_cost(),
         false => board.fill(),
     }
-    let shortage = board.repair(usage);
+    let mut shortage = board.repair(usage);
     // A replica that cannot be replaced stays where it is.
     let mut kept: Vec<(usize, NodeId)> = Vec::new();
     for shard in shortage.shards.iter().map(|it| it.as_usize()) {
@@ -70,6 +71,9 @@ pub(in crate::placement) fn propose_bounded(
     for (shard, id) in kept {
         sets[shard].push(id);
     }
+    shortage.shards.extend(stalled.shards);
+    shortage.bytes += stalled.bytes;
+    shortage.resources.extend(stalled.resources);
     (sets, shortage)
 }
 
