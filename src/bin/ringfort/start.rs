@@ -117,6 +117,7 @@ pub fn serve(settings: &Arc<Settings>) -> Result<(), AnyError> {
         return Ok(());
     };
     let shared = Shared::new(settings.clone(), identity);
+    startup_server.share_client_ids(&shared);
     shared.topology.offer(Arc::new(membership.topology.clone()));
     if membership.topology.nodes.len() > 1 {
         shared.clients.use_own_range(&shared.identity.run_id);

@@ -9,7 +9,7 @@ use std::collections::HashMap;
 use std::sync::atomic::{
     AtomicBool, AtomicI32, AtomicI64, AtomicU64, AtomicU8, AtomicUsize, Ordering::Relaxed,
 };
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use ringfort_commands::{registry, ClientReport, Registered, Session, CLIENT_COUNTER_BITS};
 use ringfort_protocol::{Args, Proto};
@@ -298,6 +298,8 @@ impl Slow {
 #[derive(Default)]
 pub struct Clients {
     next_id: AtomicU64,
+    /// The registry whose counter is used instead.
+    ids_from: OnceLock<Arc<Clients>>,
     by_id: Mutex<HashMap<u64, Arc<Client>>>,
     /// The bytes that count against `maxmemory-clients`.
     pub(super) held: AtomicU64,
@@ -365,23 +367,27 @@ impl Clients {
         let random = random.and_then(Result::ok).unwrap_or_default();
         let prefix = 1 + (random >> OFFSET_BITS) % PREFIXES;
         let first = (prefix << CLIENT_COUNTER_BITS) + random % (1 << OFFSET_BITS);
-        self.next_id.fetch_max(first, Relaxed);
+        self.counter().fetch_max(first, Relaxed);
     }
 
     /// A number for a new connection, ascending from 1 or within the node's own range.
     pub fn next_id(&self) -> u64 {
-        self.next_id.fetch_add(1, Relaxed) + 1
+        self.counter().fetch_add(1, Relaxed) + 1
     }
 
     /// The last id that was assigned.
     pub fn numbered(&self) -> usize {
-        self.next_id.load(Relaxed) as usize
+        self.counter().load(Relaxed) as usize
     }
 
-    /// Continues after the ids that `earlier` has assigned.
-    pub fn continue_ids_of(&self, earlier: &Clients) {
-        let given = earlier.next_id.load(Relaxed);
-        self.next_id.fetch_max(given, Relaxed);
+    /// Draws ids from the counter of `earlier`, whose connections will move here. To be called
+    /// before the first id is assigned.
+    pub fn share_ids_with(&self, earlier: &Arc<Clients>) {
+        self.ids_from.get_or_init(|| earlier.clone());
+    }
+
+    fn counter(&self) -> &AtomicU64 {
+        self.ids_from.get().map_or(&self.next_id, |it| &it.next_id)
     }
 
     pub fn add(&self, client: Arc<Client>) {
@@ -416,6 +422,19 @@ impl Clients {
 mod tests {
     use super::*;
     use ringfort_commands::Tracking;
+
+    /// Regression: a connection that was accepted while the node loaded had the id of a REST
+    /// request, and left the registry with it.
+    #[test]
+    fn two_registries_that_share_ids_assign_none_twice() {
+        let (earlier, node) = (Arc::new(Clients::default()), Clients::default());
+        assert_eq!(earlier.next_id(), 1);
+        node.share_ids_with(&earlier);
+        assert_eq!(
+            [node.next_id(), earlier.next_id(), node.next_id()],
+            [2, 3, 4]
+        );
+    }
 
     fn first_id(run_id: &str) -> u64 {
         let clients = Clients::default();

@@ -162,6 +162,11 @@ impl StartupServer {
         })
     }
 
+    /// Keeps the ids of the node's first connections apart from those that are accepted here.
+    pub fn share_client_ids(&self, node: &Shared) {
+        node.clients.share_ids_with(&self.shared.clients);
+    }
+
     /// Ends the start-up phase and hands all clients to the workers.
     ///
     /// # Errors
@@ -172,7 +177,6 @@ impl StartupServer {
         let clients = clients.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
         // Exactly here: after the last LOADING reply, and before the first command is served.
         shared.lifecycle.loaded();
-        shared.clients.continue_ids_of(&self.shared.clients);
         distribute(shared, clients, workers).await;
         Ok(())
     }

@@ -28,6 +28,7 @@ fn load(patience: &str, meanwhile: impl Fn(&mut TestClient), afterwards: impl Fn
     let doors = [(Port::Plain, &listener)];
     let server = StartupServer::open(&settings, &Identity::default(), early, &doors);
     let server = server.expect("a thread");
+    server.share_client_ids(&shared);
     let mut client = TestClient::of(listener.addresses()[0].port());
     meanwhile(&mut client);
     let mut node = LoadedNode::load_alone(shared.clone()).expect("an empty directory");
