@@ -5,8 +5,7 @@ use ringfort_protocol::Reply;
 use ringfort_settings::glob;
 use ringfort_store::NamesStep;
 
-use super::MultiKeyHost;
-use crate::context::Context;
+use crate::context::{Context, Dispatcher};
 use crate::reply::deferred::KeyWalk;
 use crate::reply::pieces::WaitingReply;
 
@@ -15,7 +14,7 @@ const SLICE_NS: u64 = 1_000_000;
 const SEGMENTS_PER_STEP: usize = 32;
 
 /// Runs one slice of the oldest walks. Returns whether any remain.
-pub fn step(host: &mut impl MultiKeyHost) -> bool {
+pub fn step(host: &mut impl Dispatcher) -> bool {
     if host.cx().io.queues.key_walks.is_empty() {
         return false;
     }
@@ -29,7 +28,7 @@ pub fn step(host: &mut impl MultiKeyHost) -> bool {
             host.cx_mut().io.finish_read(request, reply, walk.took_ns);
         } else {
             // The shard's data was replaced or split, or its replica removed: route the command again.
-            host.forward(&request.invocation(), request.shard, request.target);
+            host.ask(&request.invocation(), request.shard, None, request.target);
         }
         host.cx_mut().flush_wanted = true;
     }

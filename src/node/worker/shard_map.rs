@@ -153,8 +153,9 @@ impl Worker {
                 let parts = shards.into_iter().map(part).collect();
                 send_parts(self, call, parts, Join::Merge(merge), target);
             }
+            // It may have to be repeated, and would then see its connection's later writes.
             _ if snapshot_reads::applies_to(&self.cx, call.command) => {
-                snapshot_reads::start(self, call, target);
+                self.cx.complete_error(target, SPLIT_APART);
             }
             (.., Spread::ByKey(merge)) if merge != Merge::Ok => {
                 let (parts, join) = split_and_join(call, merge, |key| self.cx.shard_of(key));
