@@ -18,4 +18,5 @@ mod rolling_restart;
 mod script_cache;
 mod self_healing;
 mod sentinel;
+mod split_clients;
 mod wall_clock;

@@ -32,7 +32,9 @@ fn ids(members: &[TestNode]) -> Vec<NodeId> {
 }
 
 fn is_led(member: &TestNode) -> bool {
-    (0..=SHARDS as u16).all(|shard| member.shared().leadership.leads(shard))
+    (0..SHARDS as u16)
+        .chain([ringfort_node::META_NUMBER])
+        .all(|shard| member.shared().leadership.leads(shard))
 }
 
 /// Waits for the writes to reach every node, not only a majority.
@@ -90,7 +92,9 @@ fn one_of_three_recovers_all_data_and_grows_again() {
         let why = members[0].shared().lifecycle.failure().unwrap_or_default();
         why.contains("was removed from the cluster") && why.contains("start it with an empty --dir")
     });
-    assert!((0..=SHARDS as u16).all(|shard| !members[0].shared().leadership.leads(shard)));
+    assert!((0..SHARDS as u16)
+        .chain([ringfort_node::META_NUMBER])
+        .all(|shard| !members[0].shared().leadership.leads(shard)));
     drop(members);
     check_keys(&survivors);
 

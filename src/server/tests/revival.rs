@@ -57,7 +57,9 @@ fn after_a_power_cut_of_all_nodes_they_wait_for_each_other_and_serve_what_was_th
         for member in &members[..2] {
             let shared = member.shared();
             assert_eq!(shared.topology.doubts().suspect.len(), suspects.len());
-            assert!((0..=SHARDS as u16).all(|shard| !shared.leadership.leads(shard)));
+            assert!((0..SHARDS as u16)
+                .chain([ringfort_node::META_NUMBER])
+                .all(|shard| !shared.leadership.leads(shard)));
         }
         std::thread::sleep(Duration::from_millis(50));
     }

@@ -62,6 +62,7 @@ fn a_continuous_backup_restores_the_times_around_splits_and_a_failover() {
     let mut cluster = TestCluster::start_with(&[
         ("--backup-log", log),
         ("--shards", "2"),
+        ("--auto-split", "no"),
         ("--unavailable-wait-ms", "60000"),
     ]);
     until("each shard has three copies", || cluster.has_all_votes(2));

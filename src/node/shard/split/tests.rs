@@ -1,3 +1,5 @@
+//! What a split entry does to one shard.
+
 use ringfort_cluster::{ReplicaId, Stamp};
 
 use super::*;

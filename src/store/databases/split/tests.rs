@@ -14,6 +14,7 @@ const KEYS: usize = 3_000;
 
 /// The deadline of each key, by database.
 type Model = [BTreeMap<Vec<u8>, Option<Timestamp>>; 2];
+type Names = Vec<Vec<u8>>;
 
 fn databases(seed: u64) -> Databases {
     Databases::new(2, (seed, 2), Limits::default())
@@ -138,7 +139,7 @@ fn check_accounting(databases: &mut Databases, model: &Model) {
 #[derive(Default)]
 struct Readers {
     capture: Option<(Digest, Copied)>,
-    names: Option<(Vec<Vec<u8>>, Vec<Vec<u8>>)>,
+    names: Option<(Names, Names)>,
 }
 
 impl Readers {
@@ -153,7 +154,8 @@ impl Readers {
                 self.capture = None;
             }
             Some((digest, copied)) => {
-                if databases.capture_step(copied.work_bytes() + 1, copied) {
+                let is_complete = databases.capture_step(copied.work_bytes() + 1, copied);
+                if is_complete {
                     assert_eq!(load(std::mem::take(copied)).digest(), *digest);
                     self.capture = None;
                 }
