@@ -149,6 +149,25 @@ impl Worker {
         if !was_alone || !self.cx.shards[place].standing.leads {
             leadership::refresh(self, place);
         }
+        if self.forwarding.has_waiting(self.cx.shards[place].id.0) {
+            self.serve_held_soon(place);
+        }
+    }
+
+    /// A new leader holds reads until it has a lease, and later commands behind them. They must not
+    /// have to wait for a tick.
+    #[cold]
+    fn serve_held_soon(&mut self, place: usize) {
+        let now = self.cx.refresh_monotonic();
+        let shard = &mut self.cx.shards[place];
+        if !shard.leads() {
+            return;
+        }
+        if shard.replica.lease_valid(now) {
+            (self.forwarding.needs_retry, self.cx.flush_wanted) = (true, true);
+        } else if shard.replica.renew_lease(now) {
+            self.cx.mark_ready(place);
+        }
     }
 
     /// Applies the committed entries in order, and notifies the subsystems that follow them.
