@@ -386,7 +386,7 @@ impl Gathering<'_> {
         }
     }
 
-    /// They go into the log as they came: whoever restores looks at their checksums.
+    /// Entries are written to the log unchanged. A restore verifies their checksums.
     fn take_entries(&mut self, reader: u64, seen: &SeenEntries) -> Result<(), BackupError> {
         let (new, now_ms) = (self.sources.take(reader, seen)?, self.clock.now_ms());
         for place in new.places {

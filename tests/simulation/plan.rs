@@ -104,7 +104,7 @@ pub struct Plan {
     pub spares: usize,
     /// Each process draws its number of workers, up to this.
     pub workers_max: usize,
-    /// The workloads spread their keys over so many equal ranges of slots.
+    /// The workloads spread their keys over this many equal ranges of slots.
     pub shards: u16,
     /// Shards that are split during the run. The cluster is founded with fewer, and the first splits
     /// separate those ranges.

@@ -120,7 +120,7 @@ impl Controller {
         sources
     }
 
-    /// A shard that nobody reports is taken to be of average size.
+    /// A shard that no node reports is assumed to be of average size.
     fn sizes(&self, sources: &[Option<Source>]) -> Vec<ShardFigures> {
         let known = || {
             sources

@@ -221,7 +221,7 @@ impl Trial<'_> {
             (commands, self.shortage) =
                 wishes_and_shortage(&self.topology, &observed, &limits, false);
             for command in &commands {
-                // What is wished is sound: it names nodes and groups of this very topology.
+                // The desired placement is valid: it names only nodes and groups of this topology.
                 let applied = self.topology.apply(command);
                 debug_assert!(applied.is_ok(), "{applied:?}");
             }
@@ -241,7 +241,7 @@ impl Trial<'_> {
         (self.usage, self.shortage) = (usage, shortage);
     }
 
-    /// Once every shard is where it is wished.
+    /// Once every shard has reached its desired placement.
     fn memory(&self) -> BTreeMap<NodeId, MemoryForecast> {
         let Some(usage) = &self.usage else {
             return BTreeMap::new();

@@ -102,7 +102,7 @@ struct Board<'a> {
     is_closed: Vec<bool>,
     /// The shard that is being split, and must not move.
     frozen: Option<usize>,
-    /// What is left of [`WORK_MAX`].
+    /// The remaining search budget, out of [`WORK_MAX`].
     work: Cell<usize>,
 }
 

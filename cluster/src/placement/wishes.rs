@@ -45,7 +45,7 @@ pub fn rebalance(
     wishes_and_shortage(topology, observed, limits, true).0
 }
 
-/// [`wishes`] or [`rebalance`], and the replicas for which no node has room. These stay wished where they are, even on a node that is
+/// [`wishes`] or [`rebalance`], and the replicas for which no node has room. These keep their present placement, even on a node that is
 /// down or draining.
 #[must_use]
 pub fn wishes_and_shortage(

@@ -126,7 +126,7 @@ impl Replica {
             if ties.to(member).is_some_and(|tie| tie.is_offered) {
                 continue;
             }
-            // Asked anew each time, because the member's node may restart with other workers.
+            // Looked up every time, because the member's node may restart with other workers.
             let support = support_with(member);
             ties.all.retain(|tie| tie.member != member);
             ties.all.extend(support.map(|support| Tie {

@@ -156,7 +156,7 @@ impl ClusterSide {
     /// Changes to a map with more shards. The lanes end.
     ///
     /// # Errors
-    /// When it is stopped, or somebody else has changed the position.
+    /// The import was stopped, or another client has changed its position.
     pub fn adopt(
         &mut self,
         map: ShardMap,
@@ -308,7 +308,7 @@ impl ClusterSide {
     /// Notes how far all shards are.
     ///
     /// # Errors
-    /// When it is stopped, or somebody else has changed the position.
+    /// The import was stopped, or another client has changed its position.
     pub fn note_whole(&mut self, reached: &StreamPosition) -> Result<(), FollowError> {
         let whole = self.whole();
         let (nothing, keys) = (CommandBatch::default(), [whole]);
@@ -352,7 +352,7 @@ impl ClusterSide {
     /// Sees to it that what was begun is carried out, however long that takes, and gives what the shards have noted.
     ///
     /// # Errors
-    /// When it is stopped, or somebody else has changed the position.
+    /// The import was stopped, or another client has changed its position.
     pub fn finish(
         &mut self,
         batch: &CommandBatch,

@@ -85,7 +85,7 @@ pub fn refuse(worker: &mut impl ForwardHost, target: ReplyTo, shard: u16) {
         forwarding.origins.refuse(&target, shard);
         if let Some(peers) = links.peers {
             let node = forwarding.origins.get(asker).node;
-            // The command may have been refused because its sender has not heard of a split.
+            // The command may have been refused because its sender has an older shard map.
             let map = &links.cx.reader.map;
             if !map.splits().is_empty() && peers.can_forward(node) {
                 peers.push_forward(node, RECORD_HEAD_BYTES, |frame| put_map_version(frame, map));

@@ -77,13 +77,13 @@ pub(in crate::placement) fn propose_bounded(
     (sets, shortage)
 }
 
-/// The nodes that have a replica which is no longer wished for.
+/// The nodes that have a replica, but are no longer in the desired placement.
 fn leaving(place: &GroupPlacement) -> impl Iterator<Item = NodeId> + '_ {
     let nodes = place.replicas.values().filter(|it| !it.lost);
     (nodes.map(|it| it.node)).filter(|node| !place.wish.nodes().any(|it| it == *node))
 }
 
-/// The wished nodes that have no replica yet.
+/// The nodes of the desired placement that have no replica yet.
 fn pending(place: &GroupPlacement) -> impl Iterator<Item = NodeId> + '_ {
     (place.wish.nodes()).filter(|node| place.replica_on(*node).is_none())
 }
