@@ -25,7 +25,7 @@ impl<'a> Call<'a> {
     /// The rules that every handler has ever known.
     pub const SEMANTICS_FIRST: u16 = 1;
     /// The newest rules that the handlers know.
-    pub const SEMANTICS_NEWEST: u16 = 7;
+    pub const SEMANTICS_NEWEST: u16 = 8;
 
     /// Whether to answer as Redis 8.2 where that differs from 7.2, whose answers the first release gives.
     #[inline]
