@@ -47,6 +47,7 @@ impl BlockingType {
             | CommandFamily::Scripting
             | CommandFamily::Stream
             | CommandFamily::Geo
+            | CommandFamily::Bloom
             | CommandFamily::VectorSet => None,
         }
     }
@@ -93,9 +94,7 @@ impl BlockingKeyState {
             Some(ValueRef::ZSet(zset)) => {
                 BlockingKeyState::Elements(BlockingType::ZSet, zset.len())
             }
-            Some(
-                ValueRef::Str(_) | ValueRef::Hash(_) | ValueRef::Set(_) | ValueRef::VectorSet(_),
-            ) => BlockingKeyState::Other,
+            Some(_) => BlockingKeyState::Other,
         }
     }
 }

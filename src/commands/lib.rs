@@ -6,6 +6,7 @@ pub mod acl_log;
 pub mod audit;
 mod bitmaps;
 pub mod blocking;
+mod bloom;
 pub mod by_http;
 pub mod cluster;
 mod connection;
@@ -71,6 +72,7 @@ pub use wait::Acknowledged;
 // One family a line.
 static FAMILIES: &[&[Command]] = &[
     bitmaps::COMMANDS,
+    bloom::COMMANDS,
     cluster::COMMANDS,
     connection::COMMANDS,
     generic::DATABASES,

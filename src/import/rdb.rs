@@ -8,7 +8,7 @@ mod tests;
 
 use std::io::Read;
 
-use ringfort_store::rdb::{kind, string_in};
+use ringfort_store::rdb::{kind, reads_module, string_in, ModuleId};
 
 use crate::source::{ByteSource, SourceError};
 use crate::tally::shown;
@@ -321,9 +321,12 @@ impl<R: Read> RdbReader<R> {
             kind,
         })?;
         if kind == kind::MODULE {
-            let id = self.value.get().and_then(module_of);
-            if let Some(name) = id.filter(|name| name != "vectorset") {
-                return Ok(ValueFound::OfModule(name));
+            let id = self
+                .value
+                .get()
+                .and_then(|value| ModuleId::of_body(&value[1..]));
+            if let Some(id) = id.filter(|&id| !reads_module(id)) {
+                return Ok(ValueFound::OfModule(id.name()));
             }
         }
         Ok(self.note(read))
@@ -355,7 +358,7 @@ impl<R: Read> RdbReader<R> {
         let id = self.length()?;
         self.scratch.clear();
         shape::module_parts(&mut self.source, &mut self.scratch)?;
-        Ok(Found::ModuleData(module_name(id)))
+        Ok(Found::ModuleData(ModuleId(id).name()))
     }
 
     /// Each of them has a name of four bytes.
@@ -442,20 +445,4 @@ fn read_string<R: Read>(
     let string = string_in(string).ok_or(RdbProblem::Packed)?;
     out.extend_from_slice(&string);
     Ok(())
-}
-
-/// The module of a value that one has written.
-fn module_of(value: &[u8]) -> Option<String> {
-    let id = match *value.get(1..)? {
-        [0x81, ref id @ ..] => u64::from_be_bytes(id.get(..8)?.try_into().ok()?),
-        _ => 0,
-    };
-    Some(module_name(id))
-}
-
-/// Six bits for each of nine letters, and the version of what it writes.
-fn module_name(id: u64) -> String {
-    const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-    let letter = |at: u32| char::from(LETTERS[(id >> (10 + 6 * (8 - at)) & 63) as usize]);
-    (0..9).map(letter).collect()
 }

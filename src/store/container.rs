@@ -2,14 +2,14 @@
 //! live inside their entry and are read and written as bytes.
 
 use super::value::Value;
-use super::{Hash, List, Set, SetView, Stream, Timestamp, VectorSet, ZSet, ZSetView};
+use super::{Bloom, Hash, List, Set, SetView, Stream, Timestamp, VectorSet, ZSet, ZSetView};
 
 /// A value of so many allocations is read elsewhere where all of it is wanted: it takes a good part of a millisecond.
 const LONG_ALLOCATIONS: usize = 16 * 1024;
 /// Those of a list are 8 KiB each.
 const LONG_LIST_NODES: usize = 128;
-/// Vectors are long, whatever their number.
-const LONG_VECTORS_BYTES: usize = 1 << 20;
+/// For types whose cost follows their bytes, not their elements.
+const LONG_BYTES: usize = 1 << 20;
 
 /// A container type that a key can hold. Its bytes are declared beside: [`super::rdb`].
 pub trait Container: Default + Clone {
@@ -17,6 +17,8 @@ pub trait Container: Default + Clone {
     const TYPE_NAME: &'static str;
     /// Whether a key stays when the last element goes.
     const MAY_BE_EMPTY: bool;
+    /// The first semantics version whose nodes can hold it. RESTORE refuses it before.
+    const SEMANTICS: u16 = 1;
 
     fn of(value: &Value) -> Option<&Self>;
     /// For change: a copy where somebody else still looks at it.
@@ -66,7 +68,7 @@ pub trait Container: Default + Clone {
 /// All container types. What goes over them goes by this list.
 macro_rules! containers {
     ($then:ident! $($rest:tt)*) => {
-        $then!(@[List Hash Set ZSet Stream VectorSet] $($rest)*)
+        $then!(@[List Hash Set ZSet Stream VectorSet Bloom] $($rest)*)
     };
 }
 
@@ -155,6 +157,22 @@ impl Container for List {
     }
 }
 
+impl Container for Bloom {
+    const TYPE_NAME: &'static str = "MBbloom--";
+    const MAY_BE_EMPTY: bool = true;
+    const SEMANTICS: u16 = 8;
+    in_value!(Bloom);
+
+    fn allocations(&self) -> usize {
+        // Freeing large blocks costs by the kilobyte.
+        self.heap_bytes().div_ceil(1024)
+    }
+
+    fn is_long(&self) -> bool {
+        self.heap_bytes() > LONG_BYTES
+    }
+}
+
 impl Container for Hash {
     const TYPE_NAME: &'static str = "hash";
     const MAY_BE_EMPTY: bool = false;
@@ -199,6 +217,7 @@ impl Container for Set {
 impl Container for Stream {
     const TYPE_NAME: &'static str = "stream";
     const MAY_BE_EMPTY: bool = true;
+    const SEMANTICS: u16 = 3;
     in_value!(Stream);
 
     fn allocations(&self) -> usize {
@@ -214,6 +233,7 @@ impl Container for Stream {
 impl Container for VectorSet {
     const TYPE_NAME: &'static str = "vectorset";
     const MAY_BE_EMPTY: bool = false;
+    const SEMANTICS: u16 = 3;
     in_value!(VectorSet);
 
     fn allocations(&self) -> usize {
@@ -221,7 +241,7 @@ impl Container for VectorSet {
     }
 
     fn is_long(&self) -> bool {
-        self.heap_bytes() > LONG_VECTORS_BYTES
+        self.heap_bytes() > LONG_BYTES
     }
 }
 

@@ -2,6 +2,7 @@
 //! and no random source (invariant 2): time and chance come in as arguments.
 
 mod access;
+mod bloom;
 mod capture;
 mod codes;
 mod zero_copy;
@@ -22,6 +23,7 @@ pub mod list;
 pub mod listpack;
 mod member_table;
 pub mod memory;
+mod murmur;
 mod pieced_map;
 mod prefetch;
 pub mod rdb;
@@ -46,6 +48,10 @@ mod zset;
 pub use access::{
     AccessClock, AccessCounting, AccessHistory, AccessRules, ACCESS_TICK_MS, S3FIFO_COUNT_MAX,
 };
+pub use bloom::{
+    Bloom, BloomBits, BloomFull, BloomHashing, BloomLayer, BloomScaling, BLOOM_BYTES_MAX,
+    BLOOM_LAYERS_MAX,
+};
 pub use capture::{CapturedLongValue, Copied, Encode};
 pub use container::Container;
 pub use databases::{Databases, KeyScope};
@@ -64,6 +70,7 @@ pub use keyspace::{
 };
 pub use limits::{Limits, LIMITS_ALWAYS_HELD};
 pub use list::List;
+pub use murmur::murmur64a;
 pub use prefetch::prefetch;
 pub use reach::{reach_values, REACHED_TOGETHER};
 pub use sessions::{Sessions, WriteId, WriteOutcome, WriteRun, SESSIONS_KEY};

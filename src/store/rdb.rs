@@ -5,6 +5,7 @@
 //! everything that its RESTORE reads is read here, and what is written here it reads. Streams of Redis 8.6 and 8.8
 //! are read, too. All input is checked: sizes before anything is allocated, packed layouts element by element.
 
+mod bloom;
 mod containers;
 mod crc64;
 mod decode;
@@ -13,6 +14,7 @@ mod file;
 mod functions;
 mod legacy;
 mod lzf;
+mod module;
 mod older;
 mod record;
 mod stream;
@@ -22,11 +24,14 @@ mod timed_hash;
 mod vectors;
 mod wire;
 
+pub use bloom::{bloom_header, BloomHeader};
+pub use containers::reads_module;
 pub use crc64::{crc64, RunningCrc64};
 pub use decode::{decode_value, Decoding};
 pub use encode::{encode_value, Form};
 pub use file::RdbWriter;
 pub use functions::{dump_functions, restore_functions, BadFunctions};
+pub use module::ModuleId;
 pub use older::{for_older_mirror, for_older_redis};
 pub(crate) use record::put_access;
 pub use record::{put_record, short_string, KeyRecord, KeyRecords};
@@ -171,7 +176,6 @@ pub fn restore(payload: &[u8], limits: &Limits, is_old: bool) -> Result<Value, R
     };
     let value = checked(payload, version_max)?;
     match decode_value(value, Decoding::Natural(limits)) {
-        Ok(Value::Stream(_) | Value::VectorSet(_)) if is_old => Err(RestoreError::BadFormat),
         Ok(Value::Hash(hash)) if is_old && hash.next_deadline().is_some() => {
             Err(RestoreError::BadFormat)
         }

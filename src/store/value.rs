@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::container::Container;
 use super::memory::allocation_bytes;
-use super::{Hash, List, Set, Stream, VectorSet, ZSet};
+use super::{Bloom, Hash, List, Set, Stream, VectorSet, ZSet};
 
 /// An owned value.
 #[derive(Clone, Debug)]
@@ -19,6 +19,7 @@ pub enum Value {
     ZSet(ZSet),
     Stream(Stream),
     VectorSet(VectorSet),
+    Bloom(Bloom),
     /// One of these that a command over several shards works on as well. Whoever changes it here has it for himself first ([`Value::own`]).
     Shared(Arc<Value>),
     /// A long string in the log entry that has brought it. Boxed: each container carries this enum's size.
@@ -38,6 +39,7 @@ pub enum ValueRef<'a> {
     ZSet(&'a ZSet),
     Stream(&'a Stream),
     VectorSet(&'a VectorSet),
+    Bloom(&'a Bloom),
 }
 
 /// A string, or the integer it was stored as.
@@ -110,6 +112,7 @@ impl Value {
             Value::ZSet(zset) => ValueRef::ZSet(zset),
             Value::Stream(stream) => ValueRef::Stream(stream),
             Value::VectorSet(set) => ValueRef::VectorSet(set),
+            Value::Bloom(filter) => ValueRef::Bloom(filter),
             Value::Shared(value) => value.as_value_ref(),
             Value::Brought(bytes) => ValueRef::Str(StrRef::Bytes(bytes)),
         }
@@ -219,6 +222,16 @@ impl ValueRef<'_> {
     /// Whether it is a stream most of whose entries are elsewhere ([`StreamLog::be_bare`](super::StreamLog::be_bare)).
     pub fn is_bare(&self) -> bool {
         matches!(self, ValueRef::Stream(stream) if stream.is_bare)
+    }
+
+    /// See [`Container::SEMANTICS`].
+    pub fn semantics(&self) -> u16 {
+        fn of<T: Container>(_: &T) -> u16 {
+            T::SEMANTICS
+        }
+        of_container!(ValueRef, *self, container => of(container),
+            ValueRef::Str(_) => 1,
+        )
     }
 
     /// The name that TYPE answers.

@@ -395,7 +395,12 @@ pub fn subcommand_syntax(args: &Args) -> String {
 }
 
 fn unknown_command(args: &Args) -> String {
-    let mut text = format!("ERR unknown command '{}'", printable(args.at(0), 128));
+    let name = printable(args.at(0), 128);
+    let mut text = format!("ERR unknown command '{name}'");
+    // The start stays Redis': clients probe for modules by it.
+    if let Some(feature) = missing_module(&name) {
+        return format!("{text}: ringfort does not support {feature}");
+    }
     if args.len() > 1 {
         text.push_str(", with args beginning with: ");
     }
@@ -408,6 +413,19 @@ fn unknown_command(args: &Args) -> String {
         text.push_str(&format!("'{}' ", printable(arg, room)));
     }
     text
+}
+
+/// The feature of Redis 8 that an unknown command belongs to.
+fn missing_module(command: &str) -> Option<&'static str> {
+    Some(match &command.split_once('.')?.0.to_ascii_uppercase()[..] {
+        "FT" => "search (FT.*)",
+        "TS" => "time series (TS.*)",
+        "CF" => "cuckoo filters (CF.*)",
+        "CMS" => "count-min sketches (CMS.*)",
+        "TOPK" => "top-k lists (TOPK.*)",
+        "TDIGEST" => "t-digests (TDIGEST.*)",
+        _ => return None,
+    })
 }
 
 fn printable(bytes: &[u8], bytes_max: usize) -> String {

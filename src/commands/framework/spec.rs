@@ -289,6 +289,7 @@ pub enum CommandFamily {
     Stream,
     Geo,
     VectorSet,
+    Bloom,
 }
 
 impl CommandFamily {
@@ -310,7 +311,7 @@ impl CommandFamily {
             CommandFamily::Scripting => "scripting",
             CommandFamily::Stream => "stream",
             CommandFamily::Geo => "geo",
-            CommandFamily::VectorSet => "module",
+            CommandFamily::VectorSet | CommandFamily::Bloom => "module",
         }
     }
 }
@@ -415,6 +416,7 @@ bit_set! {
     LIST = 5, "list";
     HASH = 6, "hash";
     STRING = 7, "string";
+    ARRAY = 24, "array";
     BITMAP = 8, "bitmap";
     HYPERLOGLOG = 9, "hyperloglog";
     GEO = 10, "geo";
@@ -428,6 +430,8 @@ bit_set! {
     CONNECTION = 18, "connection";
     TRANSACTION = 19, "transaction";
     SCRIPTING = 20, "scripting";
+    BLOOM = 25, "bloom";
+    JSON = 26, "json";
     /// Ours: to see the state of the cluster by HTTP. No command belongs to it.
     STATUS = 21, "status";
     /// Ours: to operate the cluster by HTTP. No command belongs to it.

@@ -6,7 +6,7 @@ use crate::long_work::expect_encoded;
 use crate::streams::SINCE_SEMANTICS;
 use crate::{Call, CommandError, CommandResult};
 use ringfort_protocol::Reply;
-use ringfort_store::rdb::{dump as dump_value, restore as restore_value};
+use ringfort_store::rdb::{dump as dump_value, restore as restore_value, RestoreError};
 use ringfort_store::{Deadline, Keyspace, Timestamp};
 
 pub fn dump(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
@@ -32,6 +32,13 @@ pub fn restore(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> Comma
     };
     expect_encoded(reply, call.arg(3).len())?;
     let value = restore_value(call.arg(3), keyspace.limits(), is_old(call))
+        // Older nodes cannot read the type, and answer this.
+        .and_then(
+            |value| match value.as_value_ref().semantics() <= call.semantics {
+                true => Ok(value),
+                false => Err(RestoreError::BadFormat),
+            },
+        )
         .map_err(|error| CommandError::new(format!("ERR {error}")))?;
     let deadline = match (ttl, options.absolute) {
         (0, _) => None,

@@ -7,11 +7,14 @@
 //! The highest bit of the last estimate says that the registers have changed since. Dense registers have 6 bits each and
 //! lie one behind the other, the lowest bit first. [`super::sparse`] draws the sparse ones.
 
-use ringfort_store::EditedStr;
+use ringfort_store::{murmur64a, EditedStr};
 
 use super::super::CommandError;
 use super::sparse::{self, CutRun, RunPlace};
 use super::{CORRUPTED, NOT_ONE};
+
+/// Redis' seed.
+const HASH_SEED: u64 = 0xADC8_3B19;
 
 pub const REGISTERS: usize = 1 << INDEX_BITS;
 /// Bits of an element's hash that choose its register.
@@ -84,7 +87,7 @@ pub fn outdate_estimate(bytes: &mut [u8]) {
 
 /// The register of an element, and the value that it has at least when it has seen the element.
 pub fn place_of(element: &[u8]) -> (usize, u8) {
-    let hash = murmur64a(element);
+    let hash = murmur64a(element, HASH_SEED);
     // One more than the zeros before the first 1; the bit above all others ends the count.
     let rest = (hash >> INDEX_BITS) | 1 << (u64::BITS - INDEX_BITS);
     let value = rest.trailing_zeros() as u8 + 1;
@@ -186,28 +189,4 @@ pub fn make_dense(bytes: &mut Vec<u8>) -> Result<(), CommandError> {
     })?;
     *bytes = dense;
     Ok(())
-}
-
-/// MurmurHash64A by Austin Appleby, with the seed that Redis has.
-fn murmur64a(bytes: &[u8]) -> u64 {
-    const SEED: u64 = 0xADC8_3B19;
-    const FACTOR: u64 = 0xC6A4_A793_5BD1_E995;
-    let mixed = |word: u64| word ^ (word >> 47);
-    let words = bytes.chunks_exact(8);
-    let rest = words.remainder();
-    let mut hash = SEED ^ (bytes.len() as u64).wrapping_mul(FACTOR);
-    for word in words {
-        let word = u64::from_le_bytes(word.try_into().expect("eight bytes"));
-        let word = mixed(word.wrapping_mul(FACTOR)).wrapping_mul(FACTOR);
-        hash = (hash ^ word).wrapping_mul(FACTOR);
-    }
-    if !rest.is_empty() {
-        // The end of a word that was read already costs no loop over the rest.
-        let word = match bytes.last_chunk() {
-            Some(last) => u64::from_le_bytes(*last) >> (u64::BITS as usize - 8 * rest.len()),
-            None => (rest.iter().rev()).fold(0, |word, &byte| word << 8 | u64::from(byte)),
-        };
-        hash = (hash ^ word).wrapping_mul(FACTOR);
-    }
-    mixed(mixed(hash).wrapping_mul(FACTOR))
 }

@@ -114,18 +114,22 @@ fn list_modules(_: &dyn Host, _: &Call, reply: &mut Reply) -> CommandResult {
     Ok(())
 }
 
-/// Vector sets are a module in Redis, and clients may look for it.
+/// The Redis modules whose commands are built in, with their versions. Clients look for them.
+pub(super) const MODULES: &[(&str, i64)] = &[("vectorset", 1), ("bf", 80_200)];
+
 pub fn put_modules(reply: &mut Reply) {
-    reply.array(1);
-    reply.map(4);
-    reply.bulk(b"name");
-    reply.bulk(b"vectorset");
-    reply.bulk(b"ver");
-    reply.int(1);
-    reply.bulk(b"path");
-    reply.bulk(b"");
-    reply.bulk(b"args");
-    reply.array(0);
+    reply.array(MODULES.len());
+    for (name, version) in MODULES {
+        reply.map(4);
+        reply.bulk(b"name");
+        reply.bulk(name.as_bytes());
+        reply.bulk(b"ver");
+        reply.int(*version);
+        reply.bulk(b"path");
+        reply.bulk(b"");
+        reply.bulk(b"args");
+        reply.array(0);
+    }
 }
 
 fn refuse_modules(_: &dyn Host, _: &Call, _: &mut Reply) -> CommandResult {

@@ -1,18 +1,22 @@
 //! Which type bytes are whose: the encoding of each container type, declared once.
 
+use super::bloom::{self, put_bloom, read_bloom};
 use super::decode::{read_hash, read_list, read_set, read_zset, Decoding};
 use super::encode::{put_hash, put_list, put_set, put_zset, Form};
 use super::kind;
+use super::module::ModuleId;
 use super::stream::{put_stream, read_stream};
 use super::timed_hash::{put_timed_hash, read_timed_hash};
-use super::vectors::{put_vectors, read_vectors};
+use super::vectors::{self, put_vectors, read_vectors};
 use super::wire::{BadFormat, Reader};
-use crate::{Container, Hash, List, Set, Stream, Value, VectorSet, ZSet};
+use crate::{Bloom, Container, Hash, List, Set, Stream, Value, VectorSet, ZSet};
 
 /// How the values of a type are written and read.
 pub trait StoredContainer: Container {
     /// The type bytes in front of them.
     const KINDS: &'static [u8];
+    /// For [`kind::MODULE`], which several types share: the ids of this one.
+    const MODULES: &'static [ModuleId] = &[];
 
     /// Appends type byte and body.
     fn put(&self, form: Form, out: &mut Vec<u8>);
@@ -27,11 +31,35 @@ pub fn read_container(
     reader: &mut Reader<'_>,
     decoding: Decoding<'_>,
 ) -> Result<Value, BadFormat> {
+    let module = match kind {
+        kind::MODULE => Some(ModuleId::of_body(reader.rest()).ok_or(BadFormat)?),
+        _ => None,
+    };
     let mut read = Err(BadFormat);
-    each_container!(T => if T::KINDS.contains(&kind) {
+    each_container!(T => if T::KINDS.contains(&kind) && module.is_none_or(|id| T::MODULES.contains(&id)) {
         read = T::read(kind, reader, decoding).map(T::into_value);
     });
     read
+}
+
+/// Whether values with this id can be read.
+pub fn reads_module(id: ModuleId) -> bool {
+    let mut is_known = false;
+    each_container!(T => is_known |= T::MODULES.contains(&id));
+    is_known
+}
+
+impl StoredContainer for Bloom {
+    const KINDS: &'static [u8] = &[kind::MODULE];
+    const MODULES: &'static [ModuleId] = bloom::MODULES;
+
+    fn put(&self, _: Form, out: &mut Vec<u8>) {
+        put_bloom(self, out);
+    }
+
+    fn read(_: u8, reader: &mut Reader<'_>, _: Decoding<'_>) -> Result<Self, BadFormat> {
+        read_bloom(reader)
+    }
 }
 
 impl StoredContainer for List {
@@ -109,6 +137,7 @@ impl StoredContainer for Stream {
 
 impl StoredContainer for VectorSet {
     const KINDS: &'static [u8] = &[kind::MODULE];
+    const MODULES: &'static [ModuleId] = &[vectors::MODULE];
 
     fn put(&self, form: Form, out: &mut Vec<u8>) {
         put_vectors(self, form, out);

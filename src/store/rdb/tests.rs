@@ -53,6 +53,7 @@ fn show(value: &Value) -> String {
                 (0..set.len()).map(element).collect(),
             )
         }
+        Value::Bloom(filter) => ("bloom", vec![filter.items().to_string()]),
         Value::Shared(value) => return show(value),
         Value::Brought(_) => unreachable!("it is no log entry"),
     };

@@ -1,18 +1,16 @@
-//! Vector sets, as Redis 8 writes those of its module: numbers and strings, each behind a byte that says which of the two it is.
+//! Vector sets, as module values of Redis 8.
 
 use std::borrow::Cow;
 
 use super::encode::Form;
-use super::kind;
-use super::wire::{put_blob, put_len, BadFormat, Reader};
+use super::module::{
+    end, number, put_bytes, put_end, put_number, put_start, read_id, string, ModuleId,
+};
+use super::wire::{BadFormat, Reader};
 use crate::vectors::{Quantisation, StoredVector, VectorForm, VectorsReader, VECTOR_DIMENSION_MAX};
 use crate::VectorSet;
 
-/// The module's name "vectorset", six bits a letter, and the version of its format, 0.
-const MODULE: usize = 0xBDE7_2DA2_BB1E_B400;
-const END: usize = 0;
-const NUMBER: usize = 2;
-const STRING: usize = 5;
+pub(super) const MODULE: ModuleId = ModuleId::new(b"vectorset", 0);
 
 const HAS_MATRIX: usize = 1;
 const HAS_ATTRIBUTES: usize = 2;
@@ -23,24 +21,13 @@ const MATRIX_MAX: usize = 1 << 24;
 const LINK_BYTES_FOR_EACH: usize = 64;
 const LINK_BYTES_ALWAYS: usize = 64 << 20;
 
-fn put_number(out: &mut Vec<u8>, number: usize) {
-    put_len(out, NUMBER);
-    put_len(out, number);
-}
-
-fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
-    put_len(out, STRING);
-    put_blob(out, bytes);
-}
-
 /// Two floats in one number.
 fn joined(low: f32, high: f32) -> usize {
     (u64::from(high.to_bits()) << 32 | u64::from(low.to_bits())) as usize
 }
 
 pub(super) fn put_vectors(set: &VectorSet, form: Form, out: &mut Vec<u8>) {
-    out.push(kind::MODULE);
-    put_len(out, MODULE);
+    put_start(out, MODULE);
     let VectorForm {
         dimension,
         reduced_from,
@@ -87,21 +74,7 @@ pub(super) fn put_vectors(set: &VectorSet, form: Form, out: &mut Vec<u8>) {
         }
         put_number(out, joined(vector.length, vector.range.unwrap_or_default()));
     }
-    put_len(out, END);
-}
-
-fn number(reader: &mut Reader<'_>) -> Result<usize, BadFormat> {
-    match reader.len()? {
-        NUMBER => reader.len(),
-        _ => Err(BadFormat),
-    }
-}
-
-fn string<'a>(reader: &mut Reader<'a>) -> Result<Cow<'a, [u8]>, BadFormat> {
-    match reader.len()? {
-        STRING => reader.string(),
-        _ => Err(BadFormat),
-    }
+    put_end(out);
 }
 
 fn within(number: usize, bounds: std::ops::RangeInclusive<usize>) -> Result<usize, BadFormat> {
@@ -112,9 +85,7 @@ fn within(number: usize, bounds: std::ops::RangeInclusive<usize>) -> Result<usiz
 }
 
 pub(super) fn read_vectors(reader: &mut Reader<'_>) -> Result<VectorSet, BadFormat> {
-    if reader.len()? != MODULE {
-        return Err(BadFormat);
-    }
+    read_id(reader)?;
     let dimension = within(number(reader)?, 1..=VECTOR_DIMENSION_MAX)?;
     let count = within(number(reader)?, 1..=usize::MAX)?;
     let settled = number(reader)?;
@@ -163,10 +134,8 @@ pub(super) fn read_vectors(reader: &mut Reader<'_>) -> Result<VectorSet, BadForm
         };
         set.push(stored).ok_or(BadFormat)?;
     }
-    match reader.len()? {
-        END => set.finish().ok_or(BadFormat),
-        _ => Err(BadFormat),
-    }
+    end(reader)?;
+    set.finish().ok_or(BadFormat)
 }
 
 /// How many components are given. The matrix must be the one that all sets have; our own do not always write it.

@@ -110,6 +110,11 @@ impl<'a> Reader<'a> {
         self.rest.len()
     }
 
+    /// The bytes that are still to be read.
+    pub fn rest(&self) -> &'a [u8] {
+        self.rest
+    }
+
     pub fn take(&mut self, len: usize) -> Result<&'a [u8], BadFormat> {
         let (taken, rest) = self.rest.split_at_checked(len).ok_or(BadFormat)?;
         self.rest = rest;
@@ -125,7 +130,7 @@ impl<'a> Reader<'a> {
         Ok(self.take(1)?[0])
     }
 
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], BadFormat> {
+    pub fn array<const N: usize>(&mut self) -> Result<[u8; N], BadFormat> {
         self.take(N)?.try_into().map_err(|_| BadFormat)
     }
 
@@ -205,6 +210,10 @@ impl<'a> Reader<'a> {
 
     pub fn u16(&mut self) -> Result<u16, BadFormat> {
         self.array().map(u16::from_le_bytes)
+    }
+
+    pub fn u32(&mut self) -> Result<u32, BadFormat> {
+        self.array().map(u32::from_le_bytes)
     }
 
     pub fn u64(&mut self) -> Result<u64, BadFormat> {

@@ -88,6 +88,11 @@ fn value_digest(value: ValueRef<'_>) -> u128 {
             }
             hash.finish()
         }
+        ValueRef::Bloom(_) => {
+            let mut hash = Hash::new(b'f');
+            hash.bytes(&ringfort_store::rdb::dump(value, false));
+            hash.finish()
+        }
         // Without the graph, which chance has made.
         ValueRef::VectorSet(set) => unordered(b'v', 0..set.len(), |hash, index| {
             hash.bytes(set.element(index));

@@ -191,10 +191,11 @@ pub fn cpu(source: &Source, lines: &mut Lines) {
 }
 
 pub fn modules(_: &Source, lines: &mut Lines) {
-    lines.put(
-        "module",
-        "name=vectorset,ver=1,api=1,filters=0,usedby=[],using=[],options=[handle-io-errors|handle-repl-async-load]",
-    );
+    const REST: &str =
+        "api=1,filters=0,usedby=[],using=[],options=[handle-io-errors|handle-repl-async-load]";
+    for (name, version) in crate::server::by_hand::MODULES {
+        lines.put("module", format_args!("name={name},ver={version},{REST}"));
+    }
 }
 
 pub fn cluster(source: &Source, lines: &mut Lines) {
