@@ -16,6 +16,7 @@ from contextlib import contextmanager
 from typing import Any
 
 import memcache
+import memcached_binary
 import pylibmc
 from pymemcache import serde
 from pymemcache.client.base import Client
@@ -144,6 +145,55 @@ def try_clients(where: str, port: int) -> None:
     for name, try_client in CLIENTS.items():
         try_client(port)
         say(f"{name} works on {where}")
+    try_ruby_and_php(where, port)
+    with memcached() as (other_port, _):
+        responses = memcached_binary.compare(port, other_port, seed=1, batches=20)
+        assert check_exporter_fields(port) == check_exporter_fields(other_port)
+    say(f"{responses} binary responses and the counters in stats are memcached's on {where}")
+
+
+def try_ruby_and_php(where: str, port: int, *login: str) -> None:
+    for name, program, script in [("Dalli and Rails' store", "ruby", "client.rb"), ("php-memcached and PHP sessions", "php", "client.php")]:
+        subprocess.run([program, os.path.join(ROOT, "scripts/memcached", script), f"{HOST}:{port}", *login], timeout=LOAD_SECONDS_MAX, check=True)
+        say(f"{name} work on {where}")
+
+
+def check_exporter_fields(port: int) -> dict[str, int]:
+    """Reads what Prometheus' memcached_exporter reads. It reports a server as down if one of the four commands fails, if a field is not a number, or if
+    `cmd_set` or a `cas_` counter is missing. Returns the counters after some known requests."""
+    client = Client((HOST, port), timeout=ANSWER_SECONDS, default_noreply=False)
+    client.raw_command("stats reset")
+    client.set("counted", "5")
+    token = client.gets("counted")[1]
+    assert [client.cas(key, "6", token) for key in ("counted", "counted", "none")] == [True, False, None]
+    for key in ("counted", "none"):
+        client.incr(key, 1)
+        client.decr(key, 1)
+        client.get_many([key, "other"])
+        client.touch(key, 100)
+        client.delete(key)
+    fields = {}
+    for command in ("stats", "stats slabs", "stats items", "stats settings"):
+        lines = client.raw_command(command, b"END\r\n").decode().splitlines()
+        fields[command] = dict(line.removeprefix("STAT ").split(" ", 1) for line in lines)
+    general = fields["stats"]
+    assert int(fields["stats settings"]["maxconns"]) > 0
+    assert int(fields["stats slabs"]["total_malloced"]) > 0
+    for name, value in general.items():
+        pattern = r"\d+\.\d{6}" if name.startswith("rusage_") else r"\d+"
+        assert name in ("version", "libevent") or re.fullmatch(pattern, value), (name, value)
+    outcomes = [f"{command}_{outcome}" for command in ("get", "delete", "incr", "decr", "cas", "touch") for outcome in ("hits", "misses")]
+    return {name: int(general[name]) for name in [*outcomes, "cas_badval", "cmd_get", "cmd_set", "cmd_touch", "total_items"]}
+
+
+def try_sasl(node_port: int, port: int) -> None:
+    """Gives the cluster a password, for good."""
+    with socket.create_connection((HOST, node_port), timeout=LOAD_SECONDS_MAX) as link, link.makefile("rb") as replies:
+        for command in (b"ACL SETUSER reader on >pw ~a* +get", b"CONFIG SET requirepass secret"):
+            link.sendall(command + b"\r\n")
+            assert replies.readline() == b"+OK\r\n"
+    memcached_binary.check_sasl(port)
+    try_ruby_and_php("a port with SASL", port, "default", "secret")
 
 
 def memaslap(port: int, sets: float, more: list[str], directory: str) -> dict[str, int]:
@@ -245,6 +295,7 @@ def run(directory: str, is_short: bool) -> None:
         await_port(port)
         try_clients("one node", port)
         try_load("one node", port, 2 if is_short else 10, directory)
+        try_sasl(node.port, port)
     finally:
         node.kill()
     group = groups.ringfort_cluster(directory)
@@ -258,6 +309,7 @@ def run(directory: str, is_short: bool) -> None:
         try_clients("three nodes", ports[1])
         try_load("three nodes", ports[2], 2 if is_short else 10, directory)
         kill_leaders(group, ports, 1 if is_short else 6)
+        try_sasl(group.members[1].port, ports[1])
     finally:
         group.kill()
 
@@ -268,8 +320,8 @@ def cpu_seconds(process_id: int) -> float:
 
 
 # What memcached-load is told: what to do, and with how many keys at once.
-BENCH = {"set": ["set", "1"], "get": ["get", "1"], "get of 10 keys": ["get", "10"]}
-OPERATIONS = 200_000
+BENCH = {"set": ["set", "1"], "get": ["get", "1"], "get of 10 keys": ["get", "10"], "binary set": ["binary-set", "1"], "binary get": ["binary-get", "1"]}
+OPERATIONS = int(os.environ.get("MEMCACHED_OPERATIONS", "200000"))
 
 
 def load(port: int, what: str, keys: str) -> int:

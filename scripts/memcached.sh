@@ -5,13 +5,16 @@
 #   scripts/memcached.sh [--short]        (at most a minute)
 #   scripts/memcached.sh --bench          CPU time of gets and sets, beside memcached
 #
-# Needs memcached and libmemcached-tools, Python 3 with venv, PyPI and cargo. The clients are installed under target/memcached, in versions that are written
+# Needs memcached, libmemcached-tools, libsasl2-modules, ruby-dalli, ruby-activesupport, php-cli and php-memcached,
+# Python 3 with venv, PyPI and cargo. The clients are installed under target/memcached, in versions that are written
 # down. RINGFORT_BIN names another program. Exit code 1 when anything was wrong.
 set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/lib/common.sh"
 need_python
 need memcached "On Debian: apt-get install memcached"
 need memcaslap "On Debian: apt-get install libmemcached-tools"
+need ruby "On Debian: apt-get install ruby-dalli ruby-activesupport"
+need php "On Debian: apt-get install php-cli php-memcached libsasl2-modules"
 use_ringfort
 
 home="${CARGO_TARGET_DIR:-$ROOT/target}/memcached"

@@ -16,6 +16,7 @@ pub struct ListenAddresses<'a> {
     pub unix_socket: Option<&'a std::path::Path>,
     pub cluster: &'a [SocketAddr],
     pub memcached: &'a [SocketAddr],
+    pub tls_memcached: &'a [SocketAddr],
     pub http: &'a [SocketAddr],
     /// The TLS counterparts of the three above.
     pub tls: &'a [Vec<SocketAddr>; 3],
@@ -79,6 +80,7 @@ fn object(settings: &Settings, places: ListenAddresses) -> String {
         ("clients", places.clients),
         ("cluster", places.cluster),
         ("memcached", places.memcached),
+        ("memcached_by_tls", places.tls_memcached),
         ("http", places.http),
         ("clients_by_tls", clients_by_tls),
         ("cluster_by_tls", cluster_by_tls),
@@ -115,6 +117,9 @@ fn lines(settings: &Settings, places: ListenAddresses) -> String {
     }
     for address in places.memcached {
         text += &format!("  memcached:     {address}\n");
+    }
+    for address in places.tls_memcached {
+        text += &format!("  memcached:     {address}    (TLS)\n");
     }
     for (what, addresses) in ["Sentinel:", "TLS, Sentinel:"].iter().zip(places.sentinel) {
         for address in addresses {
@@ -165,6 +170,7 @@ mod tests {
                 unix_socket: None,
                 clients: &at,
                 cluster: &[],
+                tls_memcached: &[],
                 memcached: &[],
                 http: &[],
                 sentinel: &[vec![], vec![]],
@@ -209,6 +215,7 @@ mod tests {
                 unix_socket: None,
                 clients: &at("0.0.0.0:6379"),
                 cluster: &at("10.0.0.7:7379"),
+                tls_memcached: &[],
                 memcached: &at("127.0.0.1:11211"),
                 http: &at("[::]:8379"),
                 sentinel: &[vec![], vec![]],

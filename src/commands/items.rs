@@ -1,9 +1,11 @@
 //! What the port for memcached's clients asks of shards, beside commands that it shares with Redis' clients. Nobody else can call it, but for RF.KEEP, by
-//! which a backup comes back. `asked` makes calls of what these clients ask, and `answered` text of the replies.
+//! which a backup comes back. `asked` makes calls of what these clients ask, and `answered` and `binary` responses of the replies.
 
 mod answered;
 mod asked;
+mod binary;
 mod change;
+mod counters;
 mod read;
 mod stats;
 #[cfg(test)]
@@ -15,9 +17,13 @@ use crate::framework::spec::{
 
 pub use answered::ItemAnswers;
 pub use asked::{ask, Asked};
+pub use counters::ItemCounters;
+pub use stats::ItemNode;
 
 /// Nodes of the last release cannot keep what belongs to an item.
 const SEMANTICS: u16 = 3;
+/// Of the commands for the binary touch and for the `u` flag of `mg`.
+const LATER_SEMANTICS: u16 = 8;
 
 const BASE: Command = Command {
     since: "8.2.0",
@@ -75,6 +81,14 @@ pub static COMMANDS: &[Command] = &[
         ..READ
     },
     Command {
+        name: "RF.PEEK",
+        summary: "Returns a string with its metadata, without recording the access.",
+        arity: Arity::Exact(3),
+        semantics: LATER_SEMANTICS,
+        run: Run::Read(read::peek),
+        ..READ
+    },
+    Command {
         name: "RF.STORE",
         summary: "Conditionally sets a string and its memcached flags.",
         keys: &[KeySpec::one(1, KeyFlags::OW_UPDATE)],
@@ -126,6 +140,27 @@ pub static COMMANDS: &[Command] = &[
         keys: &[KeySpec::one(1, KeyFlags::RW_ACCESS_UPDATE)],
         stands_for: Some("GETEX"),
         run: Run::Write(change::get_and_touch),
+        ..BASE
+    },
+    Command {
+        name: "RF.PEEKEX",
+        summary: "Works like RF.GAT, without recording the access.",
+        arity: Arity::Exact(6),
+        keys: &[KeySpec::one(1, KeyFlags::RW_ACCESS_UPDATE)],
+        semantics: LATER_SEMANTICS,
+        stands_for: Some("GETEX"),
+        run: Run::Write(change::peek_and_touch),
+        ..BASE
+    },
+    Command {
+        name: "RF.TOUCHITEM",
+        summary: "Changes the TTL of a key, and returns its memcached flags and CAS token.",
+        arity: Arity::Exact(3),
+        keys: &[KeySpec::one(1, KeyFlags::RW_UPDATE)],
+        flags: Flags::WRITE.and(Flags::FAST).and(Flags::INTERNAL),
+        semantics: LATER_SEMANTICS,
+        stands_for: Some("EXPIRE"),
+        run: Run::Write(change::touch_item),
         ..BASE
     },
     Command {

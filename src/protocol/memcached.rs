@@ -1,16 +1,20 @@
-//! memcached's text protocol: from bytes to requests. Knows what a request says, not what becomes of it.
+//! memcached's requests, and the parser of its text protocol. `binary` parses the binary protocol.
 //!
 //! Format: `doc/protocol.txt` of memcached 1.6, <https://github.com/memcached/memcached/blob/master/doc/protocol.txt>.
 
+mod binary;
 mod meta;
 #[cfg(test)]
 mod tests;
 mod words;
 
+pub use binary::{binary_response_body, BinaryCommand, BinaryHeader, BinaryStatus};
 pub use meta::{MetaFlags, MetaKind, MetaRequest};
 pub use words::ItemKeys;
 use words::{number, Words};
 
+/// The version of memcached whose protocols are implemented.
+pub const MEMCACHED_VERSION: &str = "1.6.18";
 /// The longest key, as in memcached.
 pub const ITEM_KEY_BYTES_MAX: usize = 250;
 /// The longest line, of those that name no list of keys.
@@ -27,11 +31,20 @@ pub enum ItemRequest<'a> {
         /// To be changed with the look.
         exptime: Option<i64>,
     },
+    /// A binary get. It returns the CAS token, and its key may contain any byte.
+    GetOne {
+        key: &'a [u8],
+        exptime: Option<i64>,
+    },
     Store(StoreRequest<'a>),
     Count {
         key: &'a [u8],
         delta: u64,
         is_up: bool,
+        /// The CAS token that the item must have.
+        version: Option<u64>,
+        /// The value and the expiration with which a missing key is created.
+        initial: Option<(u64, i64)>,
         is_quiet: bool,
     },
     Touch {
@@ -41,12 +54,18 @@ pub enum ItemRequest<'a> {
     },
     Delete {
         key: &'a [u8],
+        /// The CAS token that the item must have.
+        version: Option<u64>,
         is_quiet: bool,
     },
     Flush {
         is_quiet: bool,
     },
-    Stats,
+    Stats(StatsGroup),
+    Login {
+        user: &'a [u8],
+        password: &'a [u8],
+    },
     Quit,
     Meta(MetaRequest<'a>),
     /// Nothing is done, and this is answered.
@@ -54,13 +73,48 @@ pub enum ItemRequest<'a> {
         text: &'static str,
         is_quiet: bool,
     },
-    /// As `Say`, for a string that is too long. What the key held is out of date.
+    /// `Say` for the binary protocol.
+    Respond {
+        status: BinaryStatus,
+        text: &'static str,
+        /// The connection is closed after the response.
+        closes: bool,
+    },
+    /// A store of a value that is too large.
     TooLarge {
-        key: &'a [u8],
+        /// The key of a `set`, whose old value must not be served any longer.
+        stale_key: Option<&'a [u8]>,
         is_quiet: bool,
     },
     /// The last answer: where the next request would begin nobody knows.
     Hopeless(&'static str),
+}
+
+/// The argument of `stats`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StatsGroup {
+    General,
+    Settings,
+    Items,
+    Slabs,
+    Sizes,
+    Connections,
+    Reset,
+}
+
+impl StatsGroup {
+    fn named(name: &[u8]) -> Option<Self> {
+        Some(match name {
+            b"" => Self::General,
+            b"settings" => Self::Settings,
+            b"items" => Self::Items,
+            b"slabs" => Self::Slabs,
+            b"sizes" => Self::Sizes,
+            b"conns" => Self::Connections,
+            b"reset" => Self::Reset,
+            _ => return None,
+        })
+    }
 }
 
 /// A string on its way to its key.
@@ -92,6 +146,12 @@ pub enum ParsedItem<'a> {
         request: ItemRequest<'a>,
         consumed: usize,
     },
+    /// A request in the binary protocol.
+    Binary {
+        header: BinaryHeader,
+        request: ItemRequest<'a>,
+        consumed: usize,
+    },
     /// Bytes of a string that nobody wants.
     Skipped {
         consumed: usize,
@@ -106,6 +166,8 @@ pub struct ItemParser {
     pub value_bytes_max: usize,
     /// So many bytes that follow belong to a string that was refused.
     unwanted: usize,
+    /// As in memcached, the first byte of a connection selects the protocol.
+    is_binary: Option<bool>,
 }
 
 pub(crate) const BAD_LINE: &str = "CLIENT_ERROR bad command line format";
@@ -127,6 +189,11 @@ enum Data<'a> {
 }
 
 impl ItemParser {
+    /// Whether the rest of a refused value is still to arrive.
+    pub fn is_skipping(&self) -> bool {
+        self.unwanted > 0
+    }
+
     /// Reads the request at the beginning of `input`.
     #[inline]
     pub fn parse<'a>(&mut self, input: &'a [u8]) -> ParsedItem<'a> {
@@ -134,6 +201,11 @@ impl ItemParser {
             let consumed = self.unwanted.min(input.len());
             self.unwanted -= consumed;
             return ParsedItem::Skipped { consumed };
+        }
+        let has_magic = || Some(*input.first()? == binary::REQUEST_MAGIC);
+        self.is_binary = self.is_binary.or_else(has_magic);
+        if self.is_binary == Some(true) {
+            return self.parse_binary(input);
         }
         let Some(end) = memchr::memchr(b'\n', input) else {
             return unfinished(input);
@@ -200,7 +272,14 @@ impl ItemParser {
         let bytes = bytes as usize;
         if bytes > self.value_bytes_max {
             self.unwanted = bytes + 2;
-            return of_line(ItemRequest::TooLarge { key, is_quiet }, end);
+            let stale_key = (mode == StoreMode::Set && !has_version).then_some(key);
+            return of_line(
+                ItemRequest::TooLarge {
+                    stale_key,
+                    is_quiet,
+                },
+                end,
+            );
         }
         let (value, consumed) = match data(input, end, bytes) {
             Data::Whole(value, consumed) => (value, consumed),
@@ -241,8 +320,14 @@ impl ItemParser {
             Ok(request) if bytes <= self.value_bytes_max => request,
             Ok(_) => {
                 self.unwanted = bytes + 2;
-                let is_quiet = false;
-                return of_line(ItemRequest::TooLarge { key, is_quiet }, end);
+                let (stale_key, is_quiet) = (Some(key), false);
+                return of_line(
+                    ItemRequest::TooLarge {
+                        stale_key,
+                        is_quiet,
+                    },
+                    end,
+                );
             }
             Err(text) => {
                 self.unwanted = bytes + 2;
@@ -335,11 +420,9 @@ fn of_one_line<'a>(name: &[u8], rest: &'a [u8]) -> ItemRequest<'a> {
             (Some(level), _) if number::<u32>(level).is_some() => say("OK"),
             _ => say(BAD_LINE),
         },
-        b"stats" => match words.next() {
-            None => ItemRequest::Stats,
-            Some(b"reset") => say("RESET"),
-            Some(b"settings" | b"items" | b"slabs" | b"sizes" | b"conns") => say("END"),
-            Some(_) => say(NO_COMMAND),
+        b"stats" => match StatsGroup::named(words.next().unwrap_or_default()) {
+            Some(group) => ItemRequest::Stats(group),
+            None => say(NO_COMMAND),
         },
         b"quit" => ItemRequest::Quit,
         b"shutdown" => say("ERROR: shutdown not enabled"),
@@ -376,6 +459,8 @@ fn number_of_key<'a>(name: &[u8], mut words: Words<'a>) -> ItemRequest<'a> {
             key,
             delta,
             is_up,
+            version: None,
+            initial: None,
             is_quiet,
         },
         None => say(BAD_DELTA),
@@ -394,10 +479,12 @@ fn delete(mut words: Words<'_>) -> ItemRequest<'_> {
     match further {
         [None | Some(b"0"), None, _] => ItemRequest::Delete {
             key,
+            version: None,
             is_quiet: false,
         },
         [Some(b"noreply"), None, _] | [Some(b"0"), Some(b"noreply"), None] => ItemRequest::Delete {
             key,
+            version: None,
             is_quiet: true,
         },
         [_, _, Some(_)] => say(NO_COMMAND),

@@ -156,6 +156,15 @@ impl<'a> Reply<'a> {
         self.line(b'+', text.as_bytes());
     }
 
+    /// A simple string in two parts.
+    #[inline]
+    pub fn simple_of(&mut self, [head, rest]: [&str; 2]) {
+        self.out.push(b'+');
+        for part in [head, rest, "\r\n"] {
+            self.out.extend_from_slice(part.as_bytes());
+        }
+    }
+
     /// An error; `text` starts with its code (`ERR ...`). CR and LF are cut off its ends and become spaces
     /// within, as in Redis.
     pub fn error(&mut self, text: &str) {

@@ -33,6 +33,16 @@ pub enum Port {
     Memcached,
 }
 
+impl Port {
+    /// A RESP error with which a connection is refused, in the protocol of this port.
+    pub(crate) fn refusal(self, error: &[u8]) -> Vec<u8> {
+        match self {
+            Self::Memcached => [&b"SERVER_ERROR "[..], &error[1..]].concat(),
+            Self::Plain | Self::Cluster => error.to_vec(),
+        }
+    }
+}
+
 /// A client that no worker has served yet.
 pub struct NewClient {
     /// May be a Unix socket if there is a `handoff`: reading, writing and closing are the same.

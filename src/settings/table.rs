@@ -173,6 +173,7 @@ settings! {
     HttpPort: "http-port", int(0, 65535), "8379", Startup, Network, "Port for health checks, metrics and the admin API; 0: disabled. Defaults to port + 2000.";
     HttpBind: "http-bind", SettingKind::Addresses, "127.0.0.1", Startup, Network, "Addresses to listen on for health checks, metrics and the admin API, independent of bind.";
     TlsPort: "tls-port", int(0, 65535), "0", Startup, Network, "Port for TLS clients, on the bind addresses; 0: disabled.";
+    TlsMemcachedPort: "tls-memcached-port", int(0, 65535), "0", Startup, Network, "Port for memcached clients that use TLS, on the bind addresses; 0: disabled.";
     TlsSentinelPort: "tls-sentinel-port", int(0, 65535), "0", Startup, Network, "Port for Sentinel clients that use TLS, which are sent to tls-port; 0: disabled.";
     TlsHttpPort: "tls-http-port", int(0, 65535), "0", Startup, Network, "HTTPS equivalent of http-port; 0: disabled.";
     TcpBacklog: "tcp-backlog", int(1, I32), "511", Startup, Network, "Maximum number of connections waiting to be accepted.";

@@ -16,11 +16,12 @@ pub struct TlsIdentity {
 /// Ports and certificates for clients that speak TLS.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsSettings {
-    /// For plain clients, cluster-aware ones, HTTP, and Sentinel clients; 0: none.
+    /// For plain clients, cluster-aware ones, HTTP, Sentinel and memcached clients; 0: none.
     pub port: u16,
     pub cluster_port: u16,
     pub http_port: u16,
     pub sentinel_port: u16,
+    pub memcached_port: u16,
     /// Under which cluster-aware clients reach `cluster_port`; 0: under itself.
     pub announce_cluster_port: u16,
     /// What clients are shown.
@@ -50,6 +51,7 @@ impl TlsSettings {
             cluster_port: port(Id::TlsClusterPort),
             http_port: port(Id::TlsHttpPort),
             sentinel_port: port(Id::TlsSentinelPort),
+            memcached_port: port(Id::TlsMemcachedPort),
             announce_cluster_port: port(Id::AnnounceTlsClusterPort),
             towards_servers: match text(Id::TlsClientCertFile).is_empty() {
                 true => own.clone(),
@@ -81,6 +83,10 @@ impl TlsSettings {
 
     /// Whether anybody is to speak TLS here.
     pub fn is_wanted(&self) -> bool {
-        self.port > 0 || self.cluster_port > 0 || self.http_port > 0 || self.sentinel_port > 0
+        self.port > 0
+            || self.cluster_port > 0
+            || self.http_port > 0
+            || self.sentinel_port > 0
+            || self.memcached_port > 0
     }
 }

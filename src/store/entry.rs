@@ -42,6 +42,8 @@ const FLAG_ITEM_FLAGS: u8 = 0b1_0000;
 const ITEM_FLAGS_BYTES: usize = 8;
 /// The length of the key does not fit into the header.
 const FLAG_LONG_KEY: u8 = 0b10_0000;
+/// A memcached client has read the value. Like the access history, this is not replicated.
+const FLAG_FETCHED: u8 = 0b1000_0000;
 
 const KEY_LEN_SHIFT: u32 = 8;
 const ACCESS_SHIFT: u32 = 24;
@@ -111,7 +113,7 @@ pub struct KeyEntry(NonNull<u8>);
 unsafe impl Send for KeyEntry where Value: Send {}
 
 // SAFETY: the only write through `&self` is that of the header word, which is atomic, as are all
-// reads of it. Concurrent writes differ only in the access bits.
+// reads of it. Concurrent writes differ only in the access bits and `FLAG_FETCHED`.
 unsafe impl Sync for KeyEntry where Value: Sync {}
 
 impl KeyEntry {
@@ -419,6 +421,20 @@ impl KeyEntry {
     }
 
     #[inline]
+    pub fn is_fetched(&self) -> bool {
+        self.flags() & FLAG_FETCHED != 0
+    }
+
+    /// Takes `&self` like [`KeyEntry::set_access`].
+    #[inline]
+    pub fn set_fetched(&self, is_fetched: bool) {
+        if self.is_fetched() != is_fetched {
+            let word = self.word() ^ u64::from(FLAG_FETCHED);
+            self.shared_word().store(word, Relaxed);
+        }
+    }
+
+    #[inline]
     pub fn value(&self) -> ValueRef<'_> {
         match self.boxed() {
             Some(value) => value.as_value_ref(),
@@ -562,6 +578,7 @@ impl KeyEntry {
             // SAFETY: the entry has this field, as checked above.
             unsafe { (self.0.as_ptr().add(at) as *mut u64).write_unaligned(item_flags) };
         }
+        self.set_fetched(false);
         self.set_version(version);
         self.set_deadline_in_place(deadline)
     }

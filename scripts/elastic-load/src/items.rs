@@ -1,6 +1,6 @@
 //! The load of `scripts/memcached.sh --bench`, which speaks memcached's protocol: connections that each ask one thing at a time.
 //!
-//! `memcached-load HOST:PORT fill|set|get OPERATIONS KEYS-AT-ONCE` prints how many operations a second there were.
+//! `memcached-load HOST:PORT fill|set|get|binary-set|binary-get OPERATIONS KEYS-AT-ONCE` prints how many operations a second there were.
 
 #![forbid(unsafe_code)]
 
@@ -10,6 +10,7 @@ use std::rc::Rc;
 use std::time::Instant;
 
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::tcp::OwnedReadHalf;
 use tokio::net::TcpStream;
 use tokio::task::LocalSet;
 
@@ -26,7 +27,9 @@ struct Order {
 }
 
 fn usage() -> ! {
-    eprintln!("memcached-load HOST:PORT fill|set|get OPERATIONS KEYS-AT-ONCE");
+    eprintln!(
+        "memcached-load HOST:PORT fill|set|get|binary-set|binary-get OPERATIONS KEYS-AT-ONCE"
+    );
     std::process::exit(2);
 }
 
@@ -41,6 +44,37 @@ fn order() -> Order {
         what: what.clone(),
         operations: number(operations),
         keys_at_once: number(keys_at_once).clamp(1, 100),
+    }
+}
+
+/// Appends a request of the binary protocol.
+fn put_packet(opcode: u8, [extras, key, value]: [&[u8]; 3], out: &mut Vec<u8>) {
+    let body_bytes = (extras.len() + key.len() + value.len()) as u32;
+    out.extend_from_slice(&[
+        0x80,
+        opcode,
+        0,
+        key.len() as u8,
+        extras.len() as u8,
+        0,
+        0,
+        0,
+    ]);
+    for part in [&body_bytes.to_be_bytes(), &[0; 12][..], extras, key, value] {
+        out.extend_from_slice(part);
+    }
+}
+
+/// Reads a binary response, which must report success.
+async fn read_packet(read: &mut BufReader<OwnedReadHalf>, body: &mut Vec<u8>) -> io::Result<()> {
+    let mut header = [0; 24];
+    read.read_exact(&mut header).await?;
+    let bytes = u32::from_be_bytes([header[8], header[9], header[10], header[11]]);
+    body.resize(bytes as usize, 0);
+    read.read_exact(body).await?;
+    match header[6..8] {
+        [0, 0] => Ok(()),
+        _ => Err(io::Error::other(String::from_utf8_lossy(body).into_owned())),
     }
 }
 
@@ -64,6 +98,16 @@ async fn ask(order: Rc<Order>, done: Rc<Cell<u64>>, mut chance: u64) -> io::Resu
             }
         };
         request.clear();
+        if let Some(what) = order.what.strip_prefix("binary-") {
+            let key = format!("key:{:012}", key());
+            match what {
+                "get" => put_packet(0x00, [b"", key.as_bytes(), b""], &mut request),
+                _ => put_packet(0x01, [&[0; 8], key.as_bytes(), &VALUE], &mut request),
+            }
+            write.write_all(&request).await?;
+            read_packet(&mut read, &mut line).await?;
+            continue;
+        }
         if order.what == "get" {
             request.extend_from_slice(b"get");
             for _ in 0..order.keys_at_once {

@@ -32,6 +32,7 @@ pub struct TlsPorts {
     pub cluster: Option<Listener>,
     pub http: Option<Listener>,
     pub sentinel: Option<Listener>,
+    pub memcached: Option<Listener>,
 }
 
 impl ReservedPorts {
@@ -75,6 +76,7 @@ impl ReservedPorts {
                 cluster: optional(["tls-cluster-port", "bind"], hosts, tls.cluster_port)?,
                 http: optional(["tls-http-port", "http-bind"], http_hosts, tls.http_port)?,
                 sentinel: reserved("tls-sentinel-port", tls.sentinel_port)?,
+                memcached: reserved("tls-memcached-port", tls.memcached_port)?,
             },
             peers: peer_sockets(startup)?,
         })
@@ -207,7 +209,7 @@ pub fn probe(startup: &Startup, found: &mut Preflight) {
     }
 }
 
-fn all_ports(startup: &Startup) -> [(&'static str, &[BindAddress], u16); 10] {
+fn all_ports(startup: &Startup) -> [(&'static str, &[BindAddress], u16); 11] {
     let (cluster, tls) = (&startup.cluster, &startup.tls);
     [
         ("port", &startup.bind, startup.port),
@@ -218,6 +220,7 @@ fn all_ports(startup: &Startup) -> [(&'static str, &[BindAddress], u16); 10] {
         ("tls-cluster-port", &startup.bind, tls.cluster_port),
         ("tls-http-port", &startup.http_bind, tls.http_port),
         ("memcached-port", &startup.bind, startup.memcached_port),
+        ("tls-memcached-port", &startup.bind, tls.memcached_port),
         ("sentinel-port", &startup.bind, startup.sentinel.port),
         ("tls-sentinel-port", &startup.bind, tls.sentinel_port),
     ]

@@ -71,6 +71,7 @@ pub fn serve(settings: &Arc<Settings>) -> Result<(), AnyError> {
     let mut ports = ReservedPorts::bind(&startup)?;
     let cluster_addresses = addresses_of(ports.cluster.as_ref());
     let memcached_addresses = addresses_of(ports.memcached.as_ref());
+    let tls_memcached_addresses = addresses_of(ports.tls.memcached.as_ref());
     let sentinel_addresses =
         [&ports.sentinel, &ports.tls.sentinel].map(|it| addresses_of(it.as_ref()));
     let http_addresses = addresses_of(ports.http.as_ref());
@@ -184,7 +185,7 @@ pub fn serve(settings: &Arc<Settings>) -> Result<(), AnyError> {
         // Ends with the runtime: `status` is answered while the node hands its shards over.
         tokio::spawn(watch_health(shared.clone()));
         // A client that has seen the node ready on another port must not be refused on this one.
-        if let Some(memcached) = &ports.memcached {
+        for memcached in ports.memcached.iter().chain(&ports.tls.memcached) {
             memcached.listen(startup.tcp_backlog)?;
         }
         let _sentinel = SentinelThread::open(ports.sentinel.take(), ports.tls.sentinel.take(), &shared)?;
@@ -206,7 +207,7 @@ pub fn serve(settings: &Arc<Settings>) -> Result<(), AnyError> {
         if let Some(memcached) = ports.memcached.take() {
             accepting.extend(memcached.accept(Port::Memcached, &shared, workers.entrances())?);
         }
-        let secured = [(Port::Plain, ports.tls.clients.take()), (Port::Cluster, ports.tls.cluster.take())];
+        let secured = [(Port::Plain, ports.tls.clients.take()), (Port::Cluster, ports.tls.cluster.take()), (Port::Memcached, ports.tls.memcached.take())];
         let secured = secured.into_iter().filter_map(|(port, listener)| Some((port, listener?)));
         let open = |certificates| HandshakeThread::open(secured.collect(), certificates, &shared, workers.entrances());
         let handshake_thread = certificates.map(open).transpose()?;
@@ -218,6 +219,7 @@ pub fn serve(settings: &Arc<Settings>) -> Result<(), AnyError> {
             unix_socket,
             cluster: &cluster_addresses,
             memcached: &memcached_addresses,
+            tls_memcached: &tls_memcached_addresses,
             sentinel: &sentinel_addresses,
             http: &http_addresses,
             tls: &tls_addresses,

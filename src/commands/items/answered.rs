@@ -1,19 +1,26 @@
-//! Makes text for memcached's clients of the replies to their calls. Knows no sockets.
+//! Matches the replies to commands with the requests of a memcached client, and writes those of the
+//! text protocol. Knows no sockets.
 
 use std::collections::VecDeque;
 
-use ringfort_protocol::memcached::{ItemKeys, MetaFlags, MetaKind, MetaRequest};
+use ringfort_protocol::memcached::{
+    BinaryHeader, BinaryStatus, ItemKeys, MetaFlags, MetaKind, MetaRequest, StatsGroup,
+};
 use ringfort_protocol::replies::{Frame, ReplyReader};
 
 use super::asked::Calls;
+use super::binary;
+use super::counters::{ItemCounters, Operation};
 use super::read::{Whole, ITEM_HEAD_BYTES};
-use super::stats;
+use super::stats::{self, ItemNode};
 
 /// What the reply to a call means.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ItemAnswer {
     /// Whatever it is, the text that was noted is answered.
     Text,
+    /// Likewise in the binary protocol, with this status.
+    Status(BinaryStatus),
     Item,
     Items,
     Gets,
@@ -27,12 +34,21 @@ pub enum ItemAnswer {
     Touch,
     Delete,
     Flush,
-    Stats,
+    Stats(StatsGroup),
     Login,
     Meta(MetaKind),
 }
 
+/// The request that a command belongs to.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Origin {
+    pub operation: Operation,
+    /// `None` in the text protocol.
+    pub binary: Option<BinaryHeader>,
+}
+
 struct Expected {
+    origin: Origin,
     answer: ItemAnswer,
     is_quiet: bool,
     text_bytes: u32,
@@ -66,9 +82,16 @@ fn next_reply(bytes: &[u8]) -> Option<(Frame<'_>, &[u8])> {
 
 impl ItemAnswers {
     #[inline]
-    pub(super) fn expect(&mut self, answer: ItemAnswer, text: &[u8], is_quiet: bool) {
+    pub(super) fn expect(
+        &mut self,
+        origin: Origin,
+        answer: ItemAnswer,
+        text: &[u8],
+        is_quiet: bool,
+    ) {
         self.texts.extend_from_slice(text);
         self.expected.push_back(Expected {
+            origin,
             answer,
             is_quiet,
             text_bytes: text.len() as u32,
@@ -86,6 +109,7 @@ impl ItemAnswers {
             Calls {
                 calls,
                 answers: self,
+                origin: Origin::default(),
             }
             .win(&key);
         }
@@ -97,7 +121,8 @@ impl ItemAnswers {
     }
 
     /// Appends the text for `replies`, which are whole. False where they make no sense: then nothing that follows does.
-    pub fn translate(&mut self, mut replies: &[u8], out: &mut Vec<u8>) -> bool {
+    pub fn translate(&mut self, mut replies: &[u8], node: &ItemNode, out: &mut Vec<u8>) -> bool {
+        let counters = &node.counters[node.worker];
         while !replies.is_empty() {
             let Some((expected, (reply, rest))) =
                 self.expected.pop_front().zip(next_reply(replies))
@@ -109,6 +134,11 @@ impl ItemAnswers {
             let (text, mark) = (&self.texts[self.gone..end], out.len());
             self.gone = end;
             replies = rest;
+            counters.count(expected.origin.operation, reply);
+            if let Some(header) = expected.origin.binary {
+                binary::write(header, (expected.answer, text), reply, node, out);
+                continue;
+            }
             match (expected.answer, reply) {
                 (ItemAnswer::Item, Frame::Bulk(item)) => {
                     write_item(text, item, out);
@@ -117,10 +147,19 @@ impl ItemAnswers {
                 (ItemAnswer::Item, Frame::Null) => out.extend_from_slice(b"END\r\n"),
                 (ItemAnswer::Stored, Frame::Status(b"OK")) => out.extend_from_slice(b"STORED\r\n"),
                 (answer, Frame::Array(count)) => {
-                    match write_items(answer == ItemAnswer::Gets, (text, count), replies, out) {
+                    match write_items(
+                        answer == ItemAnswer::Gets,
+                        (text, count),
+                        replies,
+                        counters,
+                        out,
+                    ) {
                         Some(rest) => replies = rest,
                         None => return false,
                     }
+                }
+                (ItemAnswer::Stats(group), Frame::Bulk(info)) => {
+                    write_stats(group, info, node, out)
                 }
                 (ItemAnswer::Meta(kind), reply) => {
                     self.won.extend(write_meta(kind, text, &reply, out));
@@ -180,11 +219,13 @@ fn write_items<'a>(
     with_version: bool,
     (keys, count): (&[u8], usize),
     mut replies: &'a [u8],
+    counters: &ItemCounters,
     out: &mut Vec<u8>,
 ) -> Option<&'a [u8]> {
     for key in ItemKeys::again(keys).take(count) {
         let (reply, rest) = next_reply(replies)?;
         replies = rest;
+        counters.count(Operation::Get, reply);
         match reply {
             Frame::Bulk(item) if with_version => {
                 let item = Whole::read(item)?;
@@ -196,6 +237,16 @@ fn write_items<'a>(
     }
     out.extend_from_slice(b"END\r\n");
     Some(replies)
+}
+
+fn write_stats(group: StatsGroup, info: &[u8], node: &ItemNode, out: &mut Vec<u8>) {
+    stats::report(group, info, node, &mut |name, value| {
+        line(out, format!("STAT {name} {value}").as_bytes());
+    });
+    match group {
+        StatsGroup::Reset => line(out, b"RESET"),
+        _ => line(out, b"END"),
+    }
 }
 
 fn line(out: &mut Vec<u8>, text: &[u8]) {
@@ -249,7 +300,6 @@ fn write_other(
         (ItemAnswer::Touch, Frame::Int(1)) => line(out, b"TOUCHED"),
         (ItemAnswer::Delete, Frame::Int(1)) => line(out, b"DELETED"),
         (ItemAnswer::Flush, _) => line(out, b"OK"),
-        (ItemAnswer::Stats, Frame::Bulk(info)) => stats::write(info, out),
         _ => line(out, b"NOT_FOUND"),
     }
     false
@@ -337,6 +387,7 @@ fn write_flags(
             (_, None) => continue,
             (b'c', Some(item)) => item.version.to_string().into_bytes(),
             (b'f', Some(item)) => item.flags().to_string().into_bytes(),
+            (b'h', Some(item)) => vec![b'0' + u8::from(item.was_fetched())],
             (b'l', Some(item)) => item.idle_seconds.to_string().into_bytes(),
             (b's', Some(item)) => item.string.len().to_string().into_bytes(),
             (b't', Some(item)) => match item.seconds_left {

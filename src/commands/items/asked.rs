@@ -2,10 +2,12 @@
 //! sockets.
 
 use ringfort_protocol::memcached::{
-    ItemKeys, ItemParser, ItemRequest, MetaKind, MetaRequest, ParsedItem, StoreMode, StoreRequest,
+    BinaryCommand, BinaryHeader, BinaryStatus, ItemKeys, ItemParser, ItemRequest, MetaKind,
+    MetaRequest, ParsedItem, StoreMode, StoreRequest,
 };
 
-use super::answered::{ItemAnswer, ItemAnswers};
+use super::answered::{ItemAnswer, ItemAnswers, Origin};
+use super::counters::Operation;
 
 /// More calls are not made at once, unless one request alone needs more.
 const CALLS_BYTES_MAX: usize = 256 << 10;
@@ -31,21 +33,34 @@ pub fn ask(
 ) -> Asked {
     let mut consumed = 0;
     while consumed < input.len() {
-        match parser.parse(&input[consumed..]) {
-            ParsedItem::Request {
+        let (binary, request, bytes) = match parser.parse(&input[consumed..]) {
+            ParsedItem::Request { request, consumed } => (None, request, consumed),
+            ParsedItem::Binary {
+                header,
                 request,
-                consumed: bytes,
-            } => {
+                consumed,
+            } => (Some(header), request, consumed),
+            ParsedItem::Skipped { consumed: bytes } => {
                 consumed += bytes;
-                let mut to = Calls { calls, answers };
-                match is_known {
-                    true => to.request(&request),
-                    false => to.login(&request),
-                }
+                continue;
             }
-            ParsedItem::Skipped { consumed: bytes } => consumed += bytes,
             ParsedItem::Incomplete => break,
+        };
+        consumed += bytes;
+        let request = match is_known {
+            true => request,
+            false => before_login(binary, request),
+        };
+        let origin = Origin {
+            operation: Operation::of(&request),
+            binary,
+        };
+        Calls {
+            calls,
+            answers,
+            origin,
         }
+        .request(&request);
         if !is_known && !calls.is_empty() || calls.len() >= CALLS_BYTES_MAX {
             let is_more = consumed < input.len();
             return Asked { consumed, is_more };
@@ -60,9 +75,15 @@ pub fn ask(
 pub(super) struct Calls<'a> {
     pub calls: &'a mut Vec<u8>,
     pub answers: &'a mut ItemAnswers,
+    pub origin: Origin,
 }
 
 impl Calls<'_> {
+    #[inline]
+    fn expect(&mut self, answer: ItemAnswer, text: &[u8], is_quiet: bool) {
+        self.answers.expect(self.origin, answer, text, is_quiet);
+    }
+
     fn call(&mut self, args: &[&[u8]]) {
         self.header(b'*', args.len());
         args.iter().for_each(|arg| self.arg(arg));
@@ -95,8 +116,9 @@ impl Calls<'_> {
                 let key = keys.iter().next().expect("just counted");
                 self.calls.extend_from_slice(b"*2\r\n$7\r\nRF.ITEM\r\n");
                 self.arg(key);
-                self.answers.expect(ItemAnswer::Item, key, false);
+                self.expect(ItemAnswer::Item, key, false);
             }
+            ItemRequest::GetOne { key, exptime } => self.get_one(key, exptime),
             ItemRequest::Store(ref store) => self.store(store),
             _ => self.other(request),
         }
@@ -113,46 +135,84 @@ impl Calls<'_> {
                 key,
                 delta,
                 is_up,
+                version,
+                initial,
                 is_quiet,
             } => {
                 let name: &[u8] = if is_up { b"RF.INCR" } else { b"RF.DECR" };
-                let delta = delta.to_string();
-                self.call(&[name, key, delta.as_bytes(), b"-", b"-", b"-", b"-"]);
-                self.answers.expect(ItemAnswer::Count, b"", is_quiet);
+                let (initial, exptime) = initial.unzip();
+                let [a, b, c, d] = &mut [itoa::Buffer::new(); 4];
+                let (delta, version) = (a.format(delta).as_bytes(), or_dash(b, version));
+                let (initial, exptime) = (or_dash(c, initial), or_dash(d, exptime));
+                self.call(&[name, key, delta, version, initial, exptime, b"-"]);
+                self.expect(ItemAnswer::Count, b"", is_quiet);
             }
             ItemRequest::Touch {
                 key,
                 exptime,
                 is_quiet,
             } => {
-                self.call(&[b"RF.TOUCH", key, exptime.to_string().as_bytes()]);
-                self.answers.expect(ItemAnswer::Touch, b"", is_quiet);
+                let name: &[u8] = match self.origin.binary {
+                    Some(_) => b"RF.TOUCHITEM",
+                    None => b"RF.TOUCH",
+                };
+                self.call(&[name, key, exptime.to_string().as_bytes()]);
+                self.expect(ItemAnswer::Touch, b"", is_quiet);
             }
-            ItemRequest::Delete { key, is_quiet } => {
-                self.call(&[b"DEL", key]);
-                self.answers.expect(ItemAnswer::Delete, b"", is_quiet);
+            ItemRequest::Delete {
+                key,
+                version,
+                is_quiet,
+            } => {
+                match version.map(|version| version.to_string()) {
+                    Some(version) => self.call(&[b"RF.ERASE", key, version.as_bytes(), b"-", b"-"]),
+                    None => self.call(&[b"DEL", key]),
+                }
+                self.expect(ItemAnswer::Delete, b"", is_quiet);
             }
             ItemRequest::Flush { is_quiet } => {
                 self.call(&[b"FLUSHDB"]);
-                self.answers.expect(ItemAnswer::Flush, b"", is_quiet);
+                self.expect(ItemAnswer::Flush, b"", is_quiet);
             }
-            ItemRequest::Stats => {
-                self.call(&[b"INFO", b"default", b"commandstats"]);
-                self.answers.expect(ItemAnswer::Stats, b"", false);
+            ItemRequest::Stats(group) => {
+                self.call(&[b"INFO"]);
+                self.expect(ItemAnswer::Stats(group), b"", false);
+            }
+            ItemRequest::Login { user, password } => {
+                self.call(&[b"AUTH", user, password]);
+                self.expect(ItemAnswer::Login, b"", false);
+            }
+            ItemRequest::Respond {
+                status,
+                text,
+                closes,
+            } => {
+                self.call(&[if closes { b"QUIT" } else { b"PING" }]);
+                self.expect(ItemAnswer::Status(status), text.as_bytes(), false);
             }
             ItemRequest::Quit => self.quit(),
             ItemRequest::Say { text, is_quiet } => self.say(text, is_quiet),
-            ItemRequest::TooLarge { key, is_quiet } => {
-                // Whoever reads it must not get what it was before.
-                self.call(&[b"DEL", key]);
-                let text = b"SERVER_ERROR object too large for cache";
-                self.answers.expect(ItemAnswer::Text, text, is_quiet);
+            ItemRequest::TooLarge {
+                stale_key,
+                is_quiet,
+            } => {
+                match stale_key {
+                    Some(key) => self.call(&[b"DEL", key]),
+                    None => self.call(&[b"PING"]),
+                }
+                let status = BinaryStatus::TooLarge;
+                let (answer, text) = match self.origin.binary {
+                    Some(_) => (ItemAnswer::Status(status), status.message()),
+                    None => (ItemAnswer::Text, "SERVER_ERROR object too large for cache"),
+                };
+                self.expect(answer, text.as_bytes(), is_quiet);
             }
             ItemRequest::Hopeless(text) => {
                 self.say(text, false);
                 self.quit();
             }
             ItemRequest::Meta(ref request) => self.meta(request),
+            ItemRequest::GetOne { key, exptime } => self.get_one(key, exptime),
             ItemRequest::Store(ref store) => self.store(store),
         }
     }
@@ -160,19 +220,31 @@ impl Calls<'_> {
     /// Notes that somebody was asked to renew an item.
     pub fn win(&mut self, key: &[u8]) {
         self.call(&[b"RF.GAT", key, b"-", b"-", b"-", b"-"]);
-        self.answers.expect(ItemAnswer::Text, b"", true);
+        self.expect(ItemAnswer::Text, b"", true);
     }
 
     /// An answer that needs no data waits for its turn like all others.
     fn say(&mut self, text: &str, is_quiet: bool) {
         self.call(&[b"PING"]);
-        self.answers
-            .expect(ItemAnswer::Text, text.as_bytes(), is_quiet);
+        self.expect(ItemAnswer::Text, text.as_bytes(), is_quiet);
     }
 
     fn quit(&mut self) {
         self.call(&[b"QUIT"]);
-        self.answers.expect(ItemAnswer::Text, b"", true);
+        self.expect(ItemAnswer::Text, b"", true);
+    }
+
+    #[inline]
+    fn get_one(&mut self, key: &[u8], exptime: Option<i64>) {
+        if let Some(exptime) = exptime {
+            let exptime = exptime.to_string();
+            self.call(&[b"RF.GAT", key, exptime.as_bytes(), b"-", b"-", b"c"]);
+        } else {
+            self.calls.extend_from_slice(b"*3\r\n$8\r\nRF.WHOLE\r\n");
+            self.arg(key);
+            self.calls.extend_from_slice(b"$1\r\nc\r\n");
+        }
+        self.expect(ItemAnswer::Item, key, false);
     }
 
     fn get(&mut self, keys: &ItemKeys, with_version: bool, exptime: Option<i64>) {
@@ -190,14 +262,14 @@ impl Calls<'_> {
             } else {
                 ItemAnswer::Items
             };
-            return self.answers.expect(answer, keys.line(), false);
+            return self.expect(answer, keys.line(), false);
         };
         let exptime = exptime.to_string();
         let version: &[u8] = if with_version { b"c" } else { b"-" };
         for (number, key) in (1..).zip(keys.iter()) {
             self.call(&[b"RF.GAT", key, exptime.as_bytes(), b"-", b"-", version]);
             let is_last = number == keys.count;
-            self.answers.expect(
+            self.expect(
                 ItemAnswer::Gat {
                     with_version,
                     is_last,
@@ -210,24 +282,28 @@ impl Calls<'_> {
 
     #[inline]
     fn store(&mut self, store: &StoreRequest) {
-        let is_plain = store.mode == StoreMode::Set && store.version.is_none() && store.flags == 0;
+        // A binary response has the new CAS token, which SET does not return.
+        let wants_version = self.origin.binary.is_some_and(|header| !header.command().1);
+        let is_plain = store.mode == StoreMode::Set
+            && store.version.is_none()
+            && store.flags == 0
+            && !wants_version;
         if is_plain && store.exptime == 0 {
             self.calls.extend_from_slice(b"*3\r\n$3\r\nSET\r\n");
             self.arg(store.key);
             self.arg(store.value);
-            return self.answers.expect(ItemAnswer::Stored, b"", store.is_quiet);
+            return self.expect(ItemAnswer::Stored, b"", store.is_quiet);
         }
         let mut digits = itoa::Buffer::new();
         let exptime = digits.format(store.exptime).as_bytes();
         if is_plain && (1..=SPAN_SECONDS_MAX).contains(&store.exptime) {
             self.call(&[b"SET", store.key, store.value, b"EX", exptime]);
-            return self.answers.expect(ItemAnswer::Stored, b"", store.is_quiet);
+            return self.expect(ItemAnswer::Stored, b"", store.is_quiet);
         }
         let mut digits = itoa::Buffer::new();
         let flags = digits.format(store.flags).as_bytes();
-        let version = store
-            .version
-            .map_or("-".into(), |version| version.to_string());
+        let mut digits = itoa::Buffer::new();
+        let version = or_dash(&mut digits, store.version);
         let (name, mode): (&[u8], &[u8]) = match store.mode {
             StoreMode::Set => (b"RF.STORE", b"set"),
             StoreMode::Add => (b"RF.STORE", b"add"),
@@ -237,7 +313,6 @@ impl Calls<'_> {
         };
         // What is joined has the time of what is there.
         let exptime = if name == b"RF.JOIN" { b"-" } else { exptime };
-        let version = version.as_bytes();
         self.call(&[
             name,
             store.key,
@@ -246,9 +321,9 @@ impl Calls<'_> {
             flags,
             exptime,
             version,
-            b"-",
+            if wants_version { b"c" } else { b"-" },
         ]);
-        self.answers.expect(ItemAnswer::Stored, b"", store.is_quiet);
+        self.expect(ItemAnswer::Stored, b"", store.is_quiet);
     }
 
     fn meta(&mut self, request: &MetaRequest) {
@@ -256,15 +331,26 @@ impl Calls<'_> {
         let flag = |letter: u8| request.number(letter).unwrap_or(b"-");
         let version: &[u8] = if request.flags.has(b'c') { b"c" } else { b"-" };
         let mode = request.mode().unwrap_or_default();
+        let [get, get_and_touch]: [&[u8]; 2] = match request.flags.has(b'u') {
+            true => [b"RF.PEEK", b"RF.PEEKEX"],
+            false => [b"RF.WHOLE", b"RF.GAT"],
+        };
         match request.kind {
             MetaKind::Get
                 if [b'N', b'R', b'T']
                     .iter()
                     .any(|letter| request.flags.has(*letter)) =>
             {
-                self.call(&[b"RF.GAT", key, flag(b'T'), flag(b'N'), flag(b'R'), version]);
+                self.call(&[
+                    get_and_touch,
+                    key,
+                    flag(b'T'),
+                    flag(b'N'),
+                    flag(b'R'),
+                    version,
+                ]);
             }
-            MetaKind::Get => self.call(&[b"RF.WHOLE", key, version]),
+            MetaKind::Get => self.call(&[get, key, version]),
             MetaKind::Debug => self.call(&[b"RF.WHOLE", key, b"c"]),
             MetaKind::Store => {
                 let is_joined = [b'A', b'P'].contains(&mode);
@@ -316,21 +402,38 @@ impl Calls<'_> {
             }
         }
         let line = [request.word, request.flags.line()].join(&b' ');
-        self.answers
-            .expect(ItemAnswer::Meta(request.kind), &line, false);
+        self.expect(ItemAnswer::Meta(request.kind), &line, false);
     }
+}
 
-    /// The first string that is set is user and password.
-    fn login(&mut self, request: &ItemRequest) {
-        let store = match request {
-            ItemRequest::Store(store) if store.mode == StoreMode::Set => store,
-            _ => return self.say("CLIENT_ERROR unauthenticated", false),
-        };
-        let Some(space) = store.value.iter().position(|byte| *byte == b' ') else {
-            return self.say("CLIENT_ERROR bad authentication token format", false);
-        };
-        let (user, password) = store.value.split_at(space);
-        self.call(&[b"AUTH", user, &password[1..]]);
-        self.answers.expect(ItemAnswer::Login, b"", false);
+/// What becomes of the request of a client that has not logged in.
+fn before_login(binary: Option<BinaryHeader>, request: ItemRequest<'_>) -> ItemRequest<'_> {
+    use BinaryCommand::{SaslAuth, SaslMechanisms, Version};
+    let say = |text| ItemRequest::Say {
+        text,
+        is_quiet: false,
+    };
+    match (binary.map(|header| header.command().0), request) {
+        (Some(SaslAuth | SaslMechanisms | Version), _) | (None, ItemRequest::Quit) => request,
+        (Some(_), _) => BinaryStatus::AuthError.response(true),
+        // In the text protocol, the value of the first `set` is the user name and the password.
+        (None, ItemRequest::Store(store)) if store.mode == StoreMode::Set => {
+            match store.value.iter().position(|byte| *byte == b' ') {
+                Some(space) => ItemRequest::Login {
+                    user: &store.value[..space],
+                    password: &store.value[space + 1..],
+                },
+                None => say("CLIENT_ERROR bad authentication token format"),
+            }
+        }
+        (None, _) => say("CLIENT_ERROR unauthenticated"),
+    }
+}
+
+/// An optional argument of a command.
+fn or_dash(digits: &mut itoa::Buffer, number: Option<impl itoa::Integer>) -> &[u8] {
+    match number {
+        Some(number) => digits.format(number).as_bytes(),
+        None => b"-",
     }
 }

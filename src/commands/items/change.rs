@@ -6,7 +6,7 @@ use ringfort_store::{Deadline, Item, Keyspace, StrRef, Timestamp, ITEM_STALE, IT
 use super::super::events::{GENERIC, STRING};
 use super::super::long_work::expect_change;
 use super::super::{Call, CommandError, CommandResult};
-use super::read::{cas_of, write_whole};
+use super::read::{cas_of, write_metadata, write_whole};
 
 /// Longer times are moments: seconds since 1970.
 const SPAN_SECONDS_MAX: i64 = 30 * 86_400;
@@ -94,7 +94,7 @@ fn say_stored(keyspace: &Keyspace, call: &Call, wants: bool, reply: &mut Reply) 
         false => None,
     };
     let version = item.map_or(0, |item| cas_of(&item, call));
-    reply.simple(&format!("STORED {version}"));
+    reply.simple_of(["STORED ", itoa::Buffer::new().format(version)]);
     Ok(())
 }
 
@@ -184,6 +184,7 @@ pub fn join(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandR
         true => bytes.extend_from_slice(value),
         false => drop(bytes.as_vec().splice(..0, value.iter().copied())),
     })?;
+    keyspace.set_fetched(key, false, call.now);
     keyspace.notify(STRING, if is_behind { "append" } else { "setrange" }, key);
     say_stored(keyspace, call, call.arg(7) == b"c", reply)
 }
@@ -238,6 +239,7 @@ fn count(
                 string,
                 marks: None.into(),
                 access: keyspace.access.fresh(call.now),
+                was_fetched: false,
             };
             write_whole(call, &item, (true, false), reply)
         }
@@ -288,12 +290,38 @@ pub fn touch(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> Command
     let expiry = Expiry::read(keyspace, call, 2)?;
     let is_there = keyspace.contains(call.arg(1), call.now);
     if is_there {
-        keeping_cas(keyspace, call, |keyspace| {
-            change_expiry(keyspace, call, expiry)
-        });
+        apply_touch(keyspace, call, expiry);
     }
     reply.int(is_there.into());
     Ok(())
+}
+
+/// RF.TOUCHITEM key exptime. The reply is that of RF.WHOLE, with an empty string.
+pub fn touch_item(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
+    let expiry = Expiry::read(keyspace, call, 2)?;
+    let Some(item) = keyspace.peek_item(call.arg(1), call.now)? else {
+        reply.null();
+        return Ok(());
+    };
+    write_metadata(call, &item, reply);
+    apply_touch(keyspace, call, expiry);
+    Ok(())
+}
+
+fn apply_touch(keyspace: &mut Keyspace, call: &Call, expiry: Expiry) {
+    keeping_cas(keyspace, call, |keyspace| {
+        change_expiry(keyspace, call, expiry)
+    });
+    keyspace.set_fetched(call.arg(1), true, call.now);
+}
+
+/// RF.PEEKEX, with the arguments of RF.GAT.
+pub fn peek_and_touch(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
+    let was_untouched = keyspace.access.is_untouched();
+    keyspace.set_untouched(true);
+    let result = get_and_touch(keyspace, call, reply);
+    keyspace.set_untouched(was_untouched);
+    result
 }
 
 /// RF.GAT key exptime exptime-of-new renew-below wants. `renew-below`: the client wants to renew what has fewer seconds left.
@@ -314,12 +342,14 @@ pub fn get_and_touch(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) ->
             string: StrRef::Bytes(b""),
             marks,
             access: keyspace.access.fresh(call.now),
+            was_fetched: false,
         };
         let item = keyspace.peek_item(key, call.now)?.unwrap_or(item);
         let item = Item {
             marks: item.marks.without(ITEM_WON),
             ..item
         };
+        keyspace.set_fetched(key, true, call.now);
         return write_whole(call, &item, (wants_version, true), reply);
     };
     let left = item

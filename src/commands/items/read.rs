@@ -13,12 +13,14 @@ const WHOLE_HEAD_BYTES: usize = 32;
 
 /// Not kept: whoever gets this with an item is the one to renew it.
 const WINS: u64 = 1 << 34;
+/// Not stored with the flags either: [`Item::was_fetched`].
+const FETCHED: u64 = 1 << 35;
 
 /// All that clients may know of an item.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Whole<'a> {
     pub string: &'a [u8],
-    /// As in [`KeyMarks`](ringfort_store::KeyMarks), with one more.
+    /// As in [`KeyMarks`](ringfort_store::KeyMarks), with [`WINS`] and [`FETCHED`].
     marks: u64,
     /// 0 where it was not asked for.
     pub version: u64,
@@ -52,6 +54,10 @@ impl<'a> Whole<'a> {
     /// Whether somebody else was asked to renew it.
     pub fn is_won(&self) -> bool {
         self.marks & ITEM_WON != 0
+    }
+
+    pub fn was_fetched(&self) -> bool {
+        self.marks & FETCHED != 0
     }
 
     pub fn wins(&self) -> bool {
@@ -100,7 +106,20 @@ pub fn wholes(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandRes
 }
 
 pub fn whole(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
-    match keyspace.get_item(call.arg(1), call.now)? {
+    write_found(keyspace.get_item(call.arg(1), call.now)?, call, reply)
+}
+
+pub fn peek(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
+    write_found(
+        keyspace.get_item_untouched(call.arg(1), call.now)?,
+        call,
+        reply,
+    )
+}
+
+#[inline]
+fn write_found(item: Option<Item>, call: &Call, reply: &mut Reply) -> CommandResult {
+    match item {
         Some(item) => write_whole(call, &item, (call.is_word(2, "c"), false), reply)?,
         None => reply.null(),
     }
@@ -124,12 +143,29 @@ pub fn write_whole(
     (with_version, wins): (bool, bool),
     reply: &mut Reply,
 ) -> CommandResult {
+    let head = head_of(call, item, (with_version, wins));
+    item.string.with_bytes(|string| {
+        reply.expect_bytes(string.len())?;
+        reply.bulk_of([&head, string]);
+        Ok(())
+    })
+}
+
+/// Like [`write_whole`] with the CAS token, but without the string.
+pub fn write_metadata(call: &Call, item: &Item, reply: &mut Reply) {
+    reply.bulk(&head_of(call, item, (true, false)));
+}
+
+#[inline]
+fn head_of(call: &Call, item: &Item, (with_version, wins): (bool, bool)) -> [u8; WHOLE_HEAD_BYTES] {
     let left = item
         .marks
         .deadline
         .map(|at| at.0.saturating_sub(call.now.0));
     let numbers = [
-        item.marks.item_flags | if wins { WINS } else { 0 },
+        item.marks.item_flags
+            | if wins { WINS } else { 0 }
+            | if item.was_fetched { FETCHED } else { 0 },
         if with_version { cas_of(item, call) } else { 0 },
         left.map_or(u64::MAX, |ms| ms.div_ceil(1000)),
         item.access.idle_seconds(call.now),
@@ -138,9 +174,5 @@ pub fn write_whole(
     for (place, number) in head.chunks_exact_mut(8).zip(numbers) {
         place.copy_from_slice(&number.to_le_bytes());
     }
-    item.string.with_bytes(|string| {
-        reply.expect_bytes(string.len())?;
-        reply.bulk_of([&head, string]);
-        Ok(())
-    })
+    head
 }

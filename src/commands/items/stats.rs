@@ -1,16 +1,30 @@
-//! The figures that memcached's `stats` names, from what INFO says.
+//! The fields of memcached's `stats`, from INFO, the settings and the port's own counters.
 
-/// Names of memcached, and of INFO.
-const SAME: &[(&str, &str)] = &[
+use ringfort_protocol::memcached::{StatsGroup, MEMCACHED_VERSION};
+use ringfort_settings::{MaxmemoryPolicy, Settings};
+
+use super::counters::ItemCounters;
+
+/// What the translation of replies needs from the node.
+pub struct ItemNode<'a> {
+    pub settings: &'a Settings,
+    /// Indexed by worker.
+    pub counters: &'a [ItemCounters],
+    /// The worker of the connection.
+    pub worker: usize,
+}
+
+/// Fields of `stats`, and the fields of INFO that they repeat.
+const FROM_INFO: &[(&str, &str)] = &[
     ("pid", "process_id"),
     ("uptime", "uptime_in_seconds"),
     ("pointer_size", "arch_bits"),
+    ("rusage_user", "used_cpu_user"),
+    ("rusage_system", "used_cpu_sys"),
     ("max_connections", "maxclients"),
     ("curr_connections", "connected_clients"),
     ("total_connections", "total_connections_received"),
     ("rejected_connections", "rejected_connections"),
-    ("get_hits", "keyspace_hits"),
-    ("get_misses", "keyspace_misses"),
     ("bytes_read", "total_net_input_bytes"),
     ("bytes_written", "total_net_output_bytes"),
     ("bytes", "used_memory"),
@@ -19,48 +33,68 @@ const SAME: &[(&str, &str)] = &[
     ("expired_unfetched", "expired_keys"),
 ];
 
-/// Calls of these commands together.
-const CALLS: &[(&str, &[&str])] = &[
-    ("cmd_get", &["get", "mget", "getex"]),
-    ("cmd_set", &["set", "append"]),
-    ("cmd_touch", &["expire", "getex"]),
-    ("cmd_flush", &["flushdb", "flushall"]),
-];
+type Emit<'a> = &'a mut dyn FnMut(&str, &str);
 
-/// Writes them, and the end.
-pub fn write(info: &[u8], out: &mut Vec<u8>) {
+/// Emits the name and value of each field, or resets the counters. `info` is the reply to INFO.
+pub(super) fn report(group: StatsGroup, info: &[u8], node: &ItemNode, emit: Emit) {
     let info = String::from_utf8_lossy(info);
-    let find = |name: &str| {
-        let mut lines = info.lines();
-        lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
-    };
-    let mut say = |name: &str, value: &str| {
-        out.extend_from_slice(format!("STAT {name} {value}\r\n").as_bytes());
-    };
-    if let Some(time) = find("server_time_usec").filter(|time| time.len() > 6) {
-        say("time", &time[..time.len() - 6]);
-    }
-    say("version", VERSION);
-    for (name, known) in SAME {
-        if let Some(value) = find(known) {
-            say(name, value);
+    match group {
+        StatsGroup::General => general(&info, node, emit),
+        StatsGroup::Settings => settings(node.settings, emit),
+        StatsGroup::Slabs => {
+            emit("active_slabs", "0");
+            emit("total_malloced", find(&info, "used_memory").unwrap_or("0"));
         }
+        StatsGroup::Sizes => emit("sizes_status", "disabled"),
+        StatsGroup::Items | StatsGroup::Connections => {}
+        StatsGroup::Reset => node.counters.iter().for_each(ItemCounters::reset),
     }
-    // As `calls=12,usec=...` and `keys=12,expires=...`.
-    let first = |value: &str| -> Option<u64> {
-        let (number, _) = value.split_once('=')?.1.split_once(',')?;
-        number.parse().ok()
-    };
-    for (name, commands) in CALLS {
-        let calls = commands
-            .iter()
-            .filter_map(|name| first(find(&format!("cmdstat_{name}"))?));
-        say(name, &calls.sum::<u64>().to_string());
-    }
-    let keys = find("db0").and_then(first).unwrap_or(0);
-    say("curr_items", &keys.to_string());
-    out.extend_from_slice(b"END\r\n");
 }
 
-/// The memcached whose protocol this is.
-const VERSION: &str = "1.6.18";
+fn find<'a>(info: &'a str, name: &str) -> Option<&'a str> {
+    let mut lines = info.lines();
+    lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
+}
+
+fn general(info: &str, node: &ItemNode, emit: Emit) {
+    if let Some(time) = find(info, "server_time_usec").filter(|time| time.len() > 6) {
+        emit("time", &time[..time.len() - 6]);
+    }
+    emit("version", MEMCACHED_VERSION);
+    for (name, in_info) in FROM_INFO {
+        if let Some(value) = find(info, in_info) {
+            emit(name, value);
+        }
+    }
+    for (name, count) in ItemCounters::totals(node.counters) {
+        emit(name, &count.to_string());
+    }
+    // The listener stays open at `maxclients`, like memcached's with its default `maxconns_fast`.
+    emit("accepting_conns", "1");
+    emit("listen_disabled_num", "0");
+    emit("threads", &node.settings.startup().threads.to_string());
+    let keys = find(info, "db0").and_then(|line| line.strip_prefix("keys=")?.split(',').next());
+    emit("curr_items", keys.unwrap_or("0"));
+}
+
+fn settings(settings: &Settings, emit: Emit) {
+    let (startup, live) = (settings.startup(), settings.live());
+    for (name, value) in [
+        ("maxbytes", live.maxmemory_bytes),
+        ("maxconns", live.maxclients.into()),
+        ("tcpport", startup.memcached_port.into()),
+        ("udpport", 0),
+        ("num_threads", startup.threads as u64),
+        ("tcp_backlog", startup.tcp_backlog.into()),
+        ("item_size_max", live.memcached_item_size_max_bytes),
+        ("idle_timeout", live.timeout_seconds.into()),
+    ] {
+        emit(name, &value.to_string());
+    }
+    let evicts = live.maxmemory_policy != MaxmemoryPolicy::Noeviction;
+    emit("evictions", if evicts { "on" } else { "off" });
+    emit("cas_enabled", "yes");
+    emit("binding_protocol", "auto-negotiate");
+    let has_tls = startup.tls.memcached_port > 0;
+    emit("ssl_enabled", if has_tls { "yes" } else { "no" });
+}

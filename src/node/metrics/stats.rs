@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 
 use ringfort_commands::acl::DeniedWhat;
 use ringfort_commands::histogram::{bucket_of, Histogram, BUCKETS};
+use ringfort_commands::items::ItemCounters;
 use ringfort_commands::report::{
     CommandUse, DatabaseCounts, DatabaseSize, Rates, WorkerReport, WorkerTotals,
 };
@@ -355,6 +356,8 @@ pub struct NodeStats {
     workers: Vec<Arc<WorkerStats>>,
     /// By thread: the counters of reads that run concurrently, under the shared lock.
     reading: Vec<Arc<WorkerStats>>,
+    /// By worker: the requests of memcached clients.
+    items: Vec<ItemCounters>,
     /// By command id. Commands with the same name are reported together.
     names: Vec<String>,
     /// The sums at the last reset. The counters have a single writer, so they cannot be zeroed.
@@ -398,6 +401,7 @@ impl NodeStats {
 
     pub fn new(workers: Vec<Arc<WorkerStats>>, names: Vec<String>) -> Self {
         Self {
+            items: workers.iter().map(|_| ItemCounters::default()).collect(),
             workers,
             names,
             ..Self::default()
@@ -417,6 +421,10 @@ impl NodeStats {
 
     pub fn reading(&self) -> &[Arc<WorkerStats>] {
         &self.reading
+    }
+
+    pub fn items(&self) -> &[ItemCounters] {
+        &self.items
     }
 
     fn all(&self) -> impl Iterator<Item = &Arc<WorkerStats>> {
@@ -449,6 +457,7 @@ impl NodeStats {
             databases: self.raw_database_counts(),
         };
         *self.rates.locked() = RateMeter::default();
+        self.items.iter().for_each(ItemCounters::reset);
         let freed = freed_elsewhere().keys_freed;
         self.freed_before.store(freed, Ordering::Relaxed);
     }

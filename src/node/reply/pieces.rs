@@ -188,11 +188,19 @@ fn cuts(replies: &[u8]) -> Vec<Range<usize>> {
     let (mut cuts, mut uncut) = (Vec::new(), 0);
     let (mut at, mut lines) = (0, 0);
     while lines < LINES_MAX && replies.len() - at >= SHARED_BYTES_MIN {
-        let Some(line) = memchr::memchr(b'\n', &replies[at..]) else {
+        let end = if let Some(body) =
+            ringfort_protocol::memcached::binary_response_body(&replies[at..])
+        {
+            // The header of a binary memcached response differs with each request.
+            at += body.start;
+            at + body.len()
+        } else if let Some(line) = memchr::memchr(b'\n', &replies[at..]) {
+            let body = string_bytes(&replies[at..at + line]).unwrap_or(0);
+            (at + line + 1).saturating_add(body)
+        } else {
             break;
         };
-        let body = string_bytes(&replies[at..at + line]).unwrap_or(0);
-        let end = (at + line + 1).saturating_add(body).min(replies.len());
+        let end = end.min(replies.len());
         lines += 1;
         if end - at >= SHARED_BYTES_MIN {
             cuts.extend((uncut < at).then_some(uncut..at));

@@ -34,14 +34,15 @@ impl MetaKind {
         })
     }
 
-    /// The flags that it takes, and those of them that have a number behind them.
+    /// The flags that it takes, and those of them that have a number behind them. P and L are hints
+    /// for proxies, which servers ignore.
     fn letters(self) -> (&'static [u8], &'static [u8]) {
         match self {
-            Self::Get => (b"bcfklqstvONRT", b"NRT"),
-            Self::Store => (b"bckqsCFIMNOT", b"CFNT"),
-            Self::Delete => (b"bkqCIOT", b"CT"),
-            Self::Count => (b"bckqtvCDJMNOT", b"CDJNT"),
-            Self::Debug => (b"bk", b""),
+            Self::Get => (b"bcfhklqstuvLNOPRT", b"NRT"),
+            Self::Store => (b"bckqsCFILMNOPT", b"CFNT"),
+            Self::Delete => (b"bkqCILOPT", b"CT"),
+            Self::Count => (b"bckqtvCDJLMNOPT", b"CDJNT"),
+            Self::Debug => (b"bkLP", b""),
         }
     }
 }

@@ -35,6 +35,7 @@ fn all(input: &[u8]) -> (Vec<String>, usize) {
             }
             ParsedItem::Skipped { consumed } => at += consumed,
             ParsedItem::Incomplete => break,
+            ParsedItem::Binary { .. } => unreachable!("no text begins with its magic byte"),
         }
     }
     (found, input.len() - at)

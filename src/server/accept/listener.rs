@@ -248,10 +248,7 @@ impl Acceptor {
 
     fn refuse(&self, stream: &TcpStream, refusal: &[u8]) {
         count_refusal(&self.shared);
-        let refusal = match self.port {
-            Port::Memcached => [&b"SERVER_ERROR "[..], &refusal[1..]].concat(),
-            Port::Plain | Port::Cluster => refusal.to_vec(),
-        };
+        let refusal = self.port.refusal(refusal);
         // Best effort: the socket's own buffer takes it or it is lost.
         let _ = SockRef::from(stream).send(&refusal);
     }

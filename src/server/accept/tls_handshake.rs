@@ -141,7 +141,7 @@ impl Handshaker {
         permit: ConnectionPermit,
         to: usize,
     ) {
-        let secured = secure(stream, peer, &self.certificates, &self.shared);
+        let secured = secure(stream, peer, port, &self.certificates, &self.shared);
         let Some((client, peer)) = secured.await else {
             return;
         };
@@ -162,6 +162,7 @@ impl Handshaker {
 pub(crate) async fn secure(
     mut stream: TcpStream,
     peer: SocketAddr,
+    port: Port,
     certificates: &ClientCertificates,
     shared: &Arc<Shared>,
 ) -> Option<(TlsStream<TcpStream>, SocketAddr)> {
@@ -169,7 +170,7 @@ pub(crate) async fn secure(
     set_options(&stream, peer.ip(), keepalive);
     let peer = client_address(settings(shared), &mut stream, peer);
     let peer = peer.await.ok()?;
-    let result = timeout(HANDSHAKE_TIMEOUT, handshake(stream, certificates)).await;
+    let result = timeout(HANDSHAKE_TIMEOUT, handshake(stream, port, certificates)).await;
     let mut client = match result.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into())) {
         Ok(client) => client,
         Err(error) => {
@@ -185,7 +186,7 @@ pub(crate) async fn secure(
         count_refusal(shared);
         // Best effort, and no longer than a handshake may take.
         let last = async {
-            client.write_all(PROTECTED).await?;
+            client.write_all(&port.refusal(PROTECTED)).await?;
             client.shutdown().await
         };
         let _ = timeout(HANDSHAKE_TIMEOUT, last).await;
@@ -196,12 +197,13 @@ pub(crate) async fn secure(
 
 async fn handshake(
     mut stream: TcpStream,
+    port: Port,
     certificates: &ClientCertificates,
 ) -> io::Result<TlsStream<TcpStream>> {
     let mut first = [0];
     stream.peek(&mut first).await?;
     if first[0] != HANDSHAKE_RECORD {
-        stream.write_all(TLS_REQUIRED).await?;
+        stream.write_all(&port.refusal(TLS_REQUIRED)).await?;
         stream.shutdown().await?;
         // Closing a socket with unread input resets it, which could discard the reply.
         let mut waste = [0; 4096];

@@ -5,8 +5,8 @@
 use std::cell::RefCell;
 use std::task::{Context, Poll};
 
-use ringfort_node::items::{ask, Asked, ItemAnswers};
-use ringfort_node::Worker;
+use ringfort_node::items::{ask, Asked, ItemAnswers, ItemNode};
+use ringfort_node::{settings, Worker};
 use ringfort_protocol::memcached::ItemParser;
 use tokio::io::ReadBuf;
 
@@ -14,6 +14,9 @@ use super::{Connection, Handle, Next, Ran};
 
 /// A larger buffer is freed when it is empty.
 const KEPT_BYTES_MAX: usize = 64 << 10;
+
+/// The largest value that a client may send before it has logged in.
+const LOGIN_BYTES_MAX: usize = 16 << 10;
 
 /// The input of a memcached client.
 #[derive(Default)]
@@ -28,7 +31,7 @@ pub(super) struct ItemInput {
 
 impl ItemInput {
     pub fn is_empty(&self) -> bool {
-        self.rest.is_empty()
+        self.rest.is_empty() && !self.parser.is_skipping()
     }
 
     /// Translates complete requests to commands, and keeps the rest.
@@ -59,12 +62,14 @@ impl Connection {
         let Some((mut items, answers)) = self.items.take().zip(handle.answers.as_ref()) else {
             return Poll::Ready(Ran::Stopped(Next::Close));
         };
-        items.parser.value_bytes_max = {
+        let is_known = self.session.authenticated;
+        items.parser.value_bytes_max = if is_known {
             let mut live = local.live.borrow_mut();
             live.refresh();
             live.memcached_item_size_max_bytes as usize
+        } else {
+            LOGIN_BYTES_MAX
         };
-        let is_known = self.session.authenticated;
         let mut new = 0;
         if answers.borrow().has_won() {
             answers.borrow_mut().note_won(&mut items.calls);
@@ -143,7 +148,12 @@ impl Handle {
         }
         let mut text = worker.cx.io.buffers.take();
         let replies = std::mem::take(&mut worker.cx.io.outbox(self.conn).out);
-        if !answers.borrow_mut().translate(&replies, &mut text) {
+        let node = ItemNode {
+            settings: settings(&worker.cx.shared),
+            counters: worker.cx.shared.stats.items(),
+            worker: worker.cx.number.into(),
+        };
+        if !answers.borrow_mut().translate(&replies, &node, &mut text) {
             tracing::error!(
                 client = self.client.id,
                 "closing client: cannot translate a reply to the memcached protocol"

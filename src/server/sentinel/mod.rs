@@ -27,7 +27,7 @@ use crate::accept::listener::{
     TOO_MANY,
 };
 use crate::accept::tls_handshake::secure;
-use crate::arrival::default_session;
+use crate::arrival::{default_session, Port};
 use crate::connection::log_in_by_certificate;
 use crate::tasks::{poll_until, runtime, spawn_local};
 use client::SentinelClient;
@@ -141,7 +141,8 @@ impl Sentinel {
 
     async fn serve_tls(&self, stream: TcpStream, peer: SocketAddr) -> Option<()> {
         let certificates = self.shared.certificates.get()?;
-        let (mut stream, peer) = secure(stream, peer, certificates, &self.shared).await?;
+        let (mut stream, peer) =
+            secure(stream, peer, Port::Plain, certificates, &self.shared).await?;
         let (socket, tls) = stream.get_ref();
         let mut session = self.session(socket, peer)?;
         session.is_tls = true;

@@ -17,6 +17,8 @@ pub struct Item<'a> {
     pub marks: KeyMarks,
     /// When it was used last, in the clock's terms.
     pub access: crate::AccessHistory,
+    /// Whether a memcached client had read this value on this replica before.
+    pub was_fetched: bool,
 }
 
 impl Item<'_> {
@@ -43,8 +45,33 @@ impl Keyspace {
         };
         let item = item_in(entry)?;
         self.count_look(true);
-        self.note_read(entry, now);
+        if !self.access.is_untouched() {
+            self.note_read(entry, now);
+            entry.set_fetched(true);
+        }
         Ok(Some(item))
+    }
+
+    /// As [`Keyspace::get_item`], but does not record the access.
+    ///
+    /// # Errors
+    /// As there.
+    pub fn get_item_untouched(
+        &self,
+        key: &[u8],
+        now: Timestamp,
+    ) -> Result<Option<Item<'_>>, WrongType> {
+        let item = self.peek_item(key, now)?;
+        self.count_look_at(key, item.is_some());
+        Ok(item)
+    }
+
+    /// Sets [`Item::was_fetched`] for the next read, unless accesses are not recorded.
+    pub fn set_fetched(&self, key: &[u8], is_fetched: bool, now: Timestamp) {
+        let found = self.find_live(key, now);
+        if let Some(entry) = found.filter(|_| !self.access.is_untouched()) {
+            entry.set_fetched(is_fetched);
+        }
     }
 
     /// As [`Keyspace::get_item`], without counting or marking.
@@ -118,6 +145,7 @@ impl Keyspace {
             (None, None) => unreachable!("only strings are stored unboxed"),
         };
         let moved = KeyEntry::new(key, content, marks, entry.access());
+        moved.set_fetched(entry.is_fetched());
         let (before, side) = (entry.shell_bytes(), self.table.side_of(place));
         self.entry_bytes.change(side, before, moved.shell_bytes());
         self.table.replace(place, moved).free();
@@ -131,6 +159,7 @@ fn item_in(entry: &KeyEntry) -> Result<Item<'_>, WrongType> {
             string,
             marks: entry.marks(),
             access: entry.access(),
+            was_fetched: entry.is_fetched(),
         }),
         _ => Err(WrongType),
     }

@@ -316,3 +316,38 @@ fn a_flush_is_logged_once_with_its_client_whichever_way_it_comes() {
         assert_eq!(lines.len(), number + 1);
     }
 }
+
+/// The flags tell a memcached client how to decode a value, so a value without them is garbage.
+#[test]
+fn memcached_flags_are_restored_from_a_full_backup_and_from_the_log() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let place = dir.path().to_str().expect("text");
+    let (http, memcached) = (free_port(), free_port());
+    let flags = format!(
+        "--shards 2 --http-port {http} --memcached-port {memcached} --backup-log {place}/log"
+    );
+    let node = NodeProcess::start(&flags.split(' ').collect::<Vec<_>>());
+    let (http, port) = (format!("127.0.0.1:{http}"), node.port.to_string());
+    let mut client = crate::support::connection::connect_to(memcached).0;
+    let mut expect = |requests: &str, replies: &str| {
+        let mut found = vec![0; replies.len()];
+        client.get_mut().write_all(requests.as_bytes()).unwrap();
+        client.read_exact(&mut found).unwrap();
+        assert_eq!(String::from_utf8_lossy(&found), replies);
+    };
+    backed_up(&http);
+    let long = "x".repeat(900_000);
+    let sets = format!(
+        "set n 1 0 1\r\n7\r\nset s 2 900 2\r\nab\r\nset l 4294967295 0 900000\r\n{long}\r\n"
+    );
+    expect(&sets, &"STORED\r\n".repeat(3));
+    let (full, log) = (format!("{place}/full"), format!("{place}/log"));
+    done(&["backup", &full, "--http", &http]);
+    let moment = backed_up(&http).to_string();
+    for source in [&[full.as_str()][..], &[&log, "--at", &moment]] {
+        expect("flush_all\r\n", "OK\r\n");
+        done(&[&["restore", "--port", &port], source].concat());
+        let replies = "HD f1 s1\r\nHD f2 s2\r\nHD f4294967295 s900000\r\n";
+        expect("mg n f s\r\nmg s f s\r\nmg l f s\r\n", replies);
+    }
+}

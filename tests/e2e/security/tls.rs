@@ -443,3 +443,39 @@ fn a_tls_sentinel_port_checks_certificates_and_names_the_tls_port() {
     let address: Vec<String> = client.lines().take(4).map(Result::unwrap).collect();
     assert_eq!([&address[1], &address[3]], ["127.0.0.1", &data.to_string()]);
 }
+
+#[test]
+fn the_tls_memcached_port_serves_both_protocols_and_names_users_by_certificate() {
+    let certs = tempfile::tempdir().expect("a directory");
+    let certs = certs.path().join("certs");
+    certificates(&certs);
+    let port = free_port();
+    let flags = [
+        "--requirepass",
+        "secret",
+        "--user",
+        "ann on ~* +@all",
+        "--tls-auth-clients-user",
+        "CN",
+    ];
+    let _node = node(&certs, &[("--tls-memcached-port", port)], &flags);
+    let mut plain = crate::support::connection::connect_to(port).0;
+    plain.get_mut().write_all(b"version\r\n").unwrap();
+    let refusal = plain.lines().next().unwrap().unwrap();
+    assert!(
+        refusal.starts_with("SERVER_ERROR ERR this port speaks TLS"),
+        "{refusal}"
+    );
+    assert!(!ask(&mut secure(&certs, port, false), "version").is_ok_and(|it| !it.is_empty()));
+    let anonymous = ask(&mut secure(&certs, port, true), "get k");
+    assert_eq!(anonymous.unwrap(), "CLIENT_ERROR unauthenticated");
+
+    let ann = || secure_as(&certs, port, Some("ann"));
+    assert_eq!(ask(&mut ann(), "set k 7 0 1\r\nv").unwrap(), "STORED");
+    let get = [&[0x80, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 1][..], &[0; 12], b"k"].concat();
+    let (mut binary, mut response) = (ann(), [0; 29]);
+    binary.get_mut().write_all(&get).unwrap();
+    binary.read_exact(&mut response).unwrap();
+    assert_eq!(response[..8], [0x81, 0, 0, 0, 4, 0, 0, 0]);
+    assert_eq!(&response[24..], b"\0\0\0\x07v");
+}
