@@ -94,7 +94,7 @@ async fn ask(order: Rc<Order>, done: Rc<Cell<u64>>, mut chance: u64) -> io::Resu
                 .wrapping_add(1);
             match &*order.what {
                 "fill" => number % KEYS,
-                _ => (chance >> 33) % KEYS,
+                _ => (chance >> 33) % KEYS.min(order.operations),
             }
         };
         request.clear();
