@@ -219,10 +219,7 @@ fn bytes<'a>(
 ) -> Result<Option<Cow<'a, [u8]>>, CommandError> {
     Ok(keyspace
         .get_str(call.arg(index), call.now)?
-        .map(|string| match string {
-            StrRef::Bytes(bytes) => Cow::Borrowed(bytes),
-            integer => Cow::Owned(integer.to_vec()),
-        }))
+        .map(StrRef::to_bytes))
 }
 
 /// The offset of a bit, within what a string may hold. BITFIELD's form `#n` counts integers of `width` bits.

@@ -9,6 +9,7 @@ pub mod blocking;
 mod bloom;
 pub mod by_http;
 pub mod cluster;
+pub mod compression;
 mod connection;
 mod element;
 pub mod events;

@@ -139,6 +139,10 @@ pub struct MemoryReport {
     pub startup: u64,
     /// Keys, values and their tables.
     pub dataset: u64,
+    /// Compressed strings in all local replicas: their number, their size, and their original size.
+    pub compressed_values: u64,
+    pub compressed_bytes: u64,
+    pub compressed_original_bytes: u64,
     /// The allocator's own figures.
     pub allocated: u64,
     pub active: u64,

@@ -76,6 +76,9 @@ pub(super) static SINGLE: &[Single] = &[
     ("redis_defrag_misses", Gauge, "Allocations scanned but not moved by defragmentation", |p| p.report.totals.defrag_misses as f64),
     ("redis_defrag_key_hits", Gauge, "Keys with allocations moved by defragmentation", |p| p.report.totals.defrag_key_hits as f64),
     ("redis_defrag_key_misses", Gauge, "Keys scanned but not moved by defragmentation", |p| p.report.totals.defrag_key_misses as f64),
+    ("ringfort_compressed_values", Gauge, "Strings that are stored compressed", |p| p.report.memory.compressed_values as f64),
+    ("ringfort_compressed_bytes", Gauge, "Size of the compressed strings", |p| p.report.memory.compressed_bytes as f64),
+    ("ringfort_compressed_original_bytes", Gauge, "Size of the compressed strings before compression", |p| p.report.memory.compressed_original_bytes as f64),
     ("ringfort_defrag_seconds", Counter, "Time with defragmentation active, summed over workers", |p| p.report.totals.defrag_ms as f64 / 1e3),
 
     ("redis_loading_dump_file", Gauge, "Whether the node is loading snapshots and the log", |p| flag(p.report.state == ServingState::Loading)),

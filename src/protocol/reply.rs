@@ -194,17 +194,17 @@ impl<'a> Reply<'a> {
         self.out.extend_from_slice(b"\r\n");
     }
 
-    /// Two parts as one bulk string.
+    /// A bulk string of so many bytes, which `write` appends. It is not called if the reply is cut.
     #[inline]
-    pub fn bulk_of(&mut self, [head, rest]: [&[u8]; 2]) {
-        let bytes = head.len() + rest.len();
+    pub fn bulk_with(&mut self, bytes: usize, write: impl FnOnce(&mut Vec<u8>)) {
         if bytes > SHORT_BYTES && self.out.len().saturating_add(bytes) > self.end_max {
             self.is_cut = true;
             return;
         }
         self.number_line(b'$', bytes as i64);
-        self.out.extend_from_slice(head);
-        self.out.extend_from_slice(rest);
+        // Reserve the line end too, or a long string would be moved for it.
+        self.out.reserve(bytes + 2);
+        write(self.out);
         self.out.extend_from_slice(b"\r\n");
     }
 

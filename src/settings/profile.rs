@@ -13,6 +13,7 @@ impl Profile {
                 (Id::MaxmemoryPolicy, "allkeys-s3fifo".into()),
                 (Id::ResetLostShardsAfter, "10s".into()),
                 (Id::Durability, "none".into()),
+                (Id::ValueCompression, "yes".into()),
                 (Id::Maxmemory, cache_bytes().to_string()),
             ],
         }
@@ -115,7 +116,12 @@ mod tests {
         let lines = listing.lines();
         let chosen = lines.filter(|line| line.ends_with("# profile cache"));
         let names: Vec<_> = chosen.filter_map(|line| line.split(' ').next()).collect();
-        let expected = ["reset-lost-shards-after", "maxmemory", "maxmemory-policy"];
+        let expected = [
+            "reset-lost-shards-after",
+            "maxmemory",
+            "maxmemory-policy",
+            "value-compression",
+        ];
         assert_eq!(names, expected);
     }
 }

@@ -226,7 +226,7 @@ settings! {
     LocalReads: "local-reads", SettingKind::Bool, "yes", Live, Cluster, "Answer linearizable reads from this node's follower replicas, under read leases. Writes then also wait for this node.";
     FollowerReadStalenessMs: "follower-read-staleness-ms", int(0, 3_600_000), "1000", Live, Cluster, "Maximum staleness, in milliseconds, of reads on a READONLY connection.";
 
-    Profile: "profile", SettingKind::Choice(Profile::NAMES), "none", Startup, Data, "Preset of defaults. cache: maxmemory-policy allkeys-s3fifo, reset-lost-shards-after 10s, durability none, and maxmemory derived from system memory. Explicit settings override it.";
+    Profile: "profile", SettingKind::Choice(Profile::NAMES), "none", Startup, Data, "Preset of defaults. cache: maxmemory-policy allkeys-s3fifo, reset-lost-shards-after 10s, durability none, value-compression yes, and maxmemory derived from system memory. Explicit settings override it.";
     Dir: "dir", SettingKind::Text, "./ringfort-data", Startup, Data, "Data directory of this node.";
     Shards: "shards", int(1, 16384), "64", Startup, Data, "Initial number of shards. Applies when the cluster is created; shards split as it grows.";
     Databases: "databases", int(1, 65536), "16", Startup, Data, "Number of databases. Can be increased at a later start, but not decreased.";
@@ -253,6 +253,8 @@ settings! {
     MaxmemorySamples: "maxmemory-samples", int(1, 64), "5", Live, Memory, "Approximate number of keys sampled per eviction.";
     LfuLogFactor: "lfu-log-factor", int(0, I32), "10", Live, Memory, "Logarithmic factor of the LFU counter: higher values need more hits per increment.";
     LfuDecayTime: "lfu-decay-time", int(0, I32), "1", Live, Memory, "Idle minutes after which a key's LFU counter is decremented.";
+    ValueCompression: "value-compression", SettingKind::Bool, "no", Live, Memory, "Compress the strings that this node's clients set. They stay compressed in memory, in the log and between nodes.";
+    ValueCompressionMinBytes: "value-compression-min-bytes", bytes(64, 1 << 20), "1kb", Live, Memory, "Length of the shortest string that is compressed.";
     Activedefrag: "activedefrag", SettingKind::Bool, "yes", Live, Memory, "Move data out of partly used pages in the background, so that resident memory follows the size of the data.";
     ActiveDefragIgnoreBytes: "active-defrag-ignore-bytes", bytes(1, ANY), "4mb", Live, Memory, "Bytes of fragmentation below which defragmentation does not start.";
     ActiveDefragThresholdLower: "active-defrag-threshold-lower", int(0, 1000), "5", Live, Memory, "Fragmentation, as a percentage of allocated memory, at which defragmentation starts.";

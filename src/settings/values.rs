@@ -314,6 +314,8 @@ pub struct Live {
     pub database_quotas: PerDatabase,
     pub database_policies: PerDatabase,
     pub maxmemory_samples: u32,
+    /// The shortest string that is compressed; None if compression is off.
+    pub compression_bytes_min: Option<usize>,
     pub defrag: DefragSettings,
     pub lfu_log_factor: u32,
     pub lfu_decay_time_minutes: u32,
@@ -417,6 +419,8 @@ impl Live {
             database_quotas: per_database(Id::DatabaseMaxmemory, &QUOTA),
             database_policies: per_database(Id::DatabaseMaxmemoryPolicy, &POLICY),
             maxmemory_samples: u32(Id::MaxmemorySamples),
+            compression_bytes_min: (values.number(Id::ValueCompression) != 0)
+                .then(|| values.number(Id::ValueCompressionMinBytes) as usize),
             defrag: DefragSettings::from_values(values),
             lfu_log_factor: u32(Id::LfuLogFactor),
             lfu_decay_time_minutes: u32(Id::LfuDecayTime),

@@ -5,6 +5,7 @@
 //! only `apply` can call (invariant 3).
 
 mod ahead;
+mod compression;
 mod echoes;
 mod edit;
 mod edit_str;
@@ -115,6 +116,7 @@ pub struct Keyspace {
     /// Hashes with fields that have a deadline.
     fields: fields::FieldDeadlines,
     eviction: eviction::EvictionState,
+    compressed: compression::CompressedBySide,
 }
 
 impl Keyspace {
@@ -138,6 +140,7 @@ impl Keyspace {
             given: BTreeMap::new(),
             fields: fields::FieldDeadlines::default(),
             eviction: eviction::EvictionState::default(),
+            compressed: compression::CompressedBySide::default(),
         }
     }
 
@@ -300,6 +303,21 @@ impl Keyspace {
         self.set_string(key, bytes, (deadline, 0), now);
     }
 
+    /// As [`Keyspace::set_str`], for a string in any form. A compressed one is stored as it is.
+    #[inline(always)]
+    pub fn store_str(
+        &mut self,
+        key: &[u8],
+        string: StrRef<'_>,
+        deadline: Deadline,
+        now: Timestamp,
+    ) {
+        match string {
+            StrRef::Bytes(bytes) => self.set_str(key, bytes, deadline, now),
+            other => self.store_item(key, other, 0, deadline, now),
+        }
+    }
+
     #[inline(always)]
     fn set_string(&mut self, key: &[u8], bytes: &[u8], beside: Beside, now: Timestamp) {
         // Each with the kind known where it is put: the path of a SET is made for one.
@@ -441,6 +459,7 @@ impl Keyspace {
         let emptied = self.table.emptied();
         let table = std::mem::replace(&mut self.table, emptied);
         self.entry_bytes = sorting::EntryBytes::default();
+        self.compressed = compression::CompressedBySide::default();
         self.fields.clear();
         self.eviction.ghost.clear();
         match &mut self.capture {
@@ -521,6 +540,7 @@ impl Keyspace {
         let entry = self.table.remove(place);
         self.versions.note_removal();
         self.fields.forget(hash, &entry);
+        self.compressed.forget(side, entry.boxed());
         self.entry_bytes.change(side, entry.total_bytes(), 0);
         entry
     }
@@ -601,6 +621,7 @@ impl Keyspace {
     fn link(&mut self, side: Side, hash: u64, entry: KeyEntry) {
         self.entry_bytes.change(side, 0, entry.total_bytes());
         self.fields.note(side, hash, &entry);
+        self.compressed.note(side, entry.boxed());
         let seed = self.seed;
         (self.table).insert(side, hash, entry, |key| hash_key(seed, key));
     }
@@ -619,7 +640,9 @@ impl Keyspace {
         let (old, side) = (self.table.entry(place), self.table.side_of(place));
         (self.entry_bytes).change(side, old.total_bytes(), entry.total_bytes());
         self.fields.forget(hash, old);
+        self.compressed.forget(side, old.boxed());
         self.fields.note(side, hash, &entry);
+        self.compressed.note(side, entry.boxed());
         self.table.replace(place, entry).free();
     }
 }

@@ -5,6 +5,7 @@ mod access;
 mod bloom;
 mod capture;
 mod codes;
+mod compressed;
 mod zero_copy;
 #[macro_use]
 mod container;
@@ -53,6 +54,7 @@ pub use bloom::{
     BLOOM_LAYERS_MAX,
 };
 pub use capture::{CapturedLongValue, Copied, Encode};
+pub use compressed::{compress, is_worth_trying, Compressed, CompressedRef, CompressedTotals};
 pub use container::Container;
 pub use databases::{Databases, KeyScope};
 pub use defrag::{DefragCursor, MoveCounts, Mover, SlabUsage};

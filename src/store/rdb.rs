@@ -85,6 +85,8 @@ pub mod kind {
     /// Ours, in [`super::Form::Exact`] only: a list that is one listpack. Redis writes it as a quicklist of
     /// one node and decides anew when it reads it.
     pub const LIST_LISTPACK: u8 = 200;
+    /// Ours, in [`super::Form::Exact`] only: a blob that holds a compressed string.
+    pub const STRING_COMPRESSED: u8 = 210;
 }
 
 /// Containers of a quicklist's nodes.

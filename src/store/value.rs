@@ -1,9 +1,12 @@
 //! The types a key can hold, owned ([`Value`]) and borrowed ([`ValueRef`]).
 
+use std::borrow::Cow;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::compressed::{Compressed, CompressedRef};
 use super::container::Container;
 use super::memory::allocation_bytes;
 use super::{Bloom, Hash, List, Set, Stream, VectorSet, ZSet};
@@ -24,6 +27,8 @@ pub enum Value {
     Shared(Arc<Value>),
     /// A long string in the log entry that has brought it. Boxed: each container carries this enum's size.
     Brought(Box<Bytes>),
+    /// A string that stays compressed until a command edits it.
+    Compressed(Compressed),
 }
 
 /// That much memory each container takes beside its own.
@@ -42,30 +47,60 @@ pub enum ValueRef<'a> {
     Bloom(&'a Bloom),
 }
 
-/// A string, or the integer it was stored as.
+/// A string in one of its stored forms.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StrRef<'a> {
     Int(i64),
     Bytes(&'a [u8]),
+    Compressed(CompressedRef<'a>),
 }
 
 impl<'a> StrRef<'a> {
-    /// Calls `f` with the string's bytes; an integer is written into a buffer on the stack.
+    /// Calls `f` with the string's bytes; an integer is written into a buffer on the stack, and a
+    /// compressed string is decoded.
     #[inline]
     pub fn with_bytes<R>(&self, f: impl FnOnce(&[u8]) -> R) -> R {
         match self {
             StrRef::Bytes(bytes) => f(bytes),
             StrRef::Int(value) => f(itoa::Buffer::new().format(*value).as_bytes()),
+            StrRef::Compressed(_) => f(&self.to_vec()),
         }
     }
 
     pub fn to_vec(&self) -> Vec<u8> {
-        self.with_bytes(<[u8]>::to_vec)
+        let mut bytes = Vec::with_capacity(self.len());
+        self.append_to(0..self.len(), &mut bytes);
+        bytes
+    }
+
+    /// The string's bytes, borrowed if they are stored as they are.
+    pub fn to_bytes(self) -> Cow<'a, [u8]> {
+        match self {
+            StrRef::Bytes(bytes) => Cow::Borrowed(bytes),
+            other => Cow::Owned(other.to_vec()),
+        }
+    }
+
+    /// Appends `range`, which must lie within the string, to `out`. Of a compressed string, only the
+    /// blocks in that range are decoded.
+    #[inline]
+    pub fn append_to(&self, range: Range<usize>, out: &mut Vec<u8>) {
+        match self {
+            StrRef::Compressed(string) => string.append_to(range, out),
+            StrRef::Bytes(bytes) => out.extend_from_slice(&bytes[range]),
+            StrRef::Int(value) => {
+                out.extend_from_slice(&itoa::Buffer::new().format(*value).as_bytes()[range]);
+            }
+        }
     }
 
     #[inline]
     pub fn len(&self) -> usize {
-        self.with_bytes(<[u8]>::len)
+        match self {
+            StrRef::Bytes(bytes) => bytes.len(),
+            StrRef::Int(value) => itoa::Buffer::new().format(*value).len(),
+            StrRef::Compressed(string) => string.original_len(),
+        }
     }
 
     #[inline]
@@ -78,7 +113,7 @@ impl<'a> StrRef<'a> {
     pub fn natural(self) -> Self {
         match self {
             StrRef::Bytes(bytes) => canonical_int(bytes).map_or(self, StrRef::Int),
-            StrRef::Int(_) => self,
+            StrRef::Int(_) | StrRef::Compressed(_) => self,
         }
     }
 
@@ -89,7 +124,7 @@ impl<'a> StrRef<'a> {
         match self {
             StrRef::Int(_) => "int",
             StrRef::Bytes(bytes) if bytes.len() <= EMBSTR_MAX && !is_raw => "embstr",
-            StrRef::Bytes(_) => "raw",
+            StrRef::Bytes(_) | StrRef::Compressed(_) => "raw",
         }
     }
 }
@@ -115,6 +150,9 @@ impl Value {
             Value::Bloom(filter) => ValueRef::Bloom(filter),
             Value::Shared(value) => value.as_value_ref(),
             Value::Brought(bytes) => ValueRef::Str(StrRef::Bytes(bytes)),
+            Value::Compressed(string) => {
+                ValueRef::Str(StrRef::Compressed(string.as_compressed_ref()))
+            }
         }
     }
 
@@ -158,6 +196,7 @@ impl Value {
         let owned = of_container!(Value, self, container => container.heap_bytes(),
             Value::Str(bytes) => allocation_bytes(bytes.capacity()),
             Value::Brought(bytes) => BYTES_BOX + allocation_bytes(bytes.len()),
+            Value::Compressed(string) => allocation_bytes(string.as_compressed_ref().as_bytes().len()),
             Value::Shared(_) => 0,
         );
         allocation_bytes(std::mem::size_of::<Value>()) + owned
@@ -175,7 +214,7 @@ impl Value {
     /// Whether it takes long to go over all of it, while a copy, which shares nearly everything with it, is made at once.
     pub fn is_long(&self) -> bool {
         of_container!(Value, self, container => container.is_long(),
-            Value::Str(_) | Value::Brought(_) => false,
+            Value::Str(_) | Value::Brought(_) | Value::Compressed(_) => false,
             Value::Shared(value) => value.is_long(),
         )
     }
@@ -184,7 +223,7 @@ impl Value {
     #[inline]
     pub(super) fn reach(&self, step: usize) -> bool {
         of_container!(Value, self, container => container.reach(step),
-            Value::Str(_) | Value::Brought(_) | Value::Shared(_) => false,
+            Value::Str(_) | Value::Brought(_) | Value::Compressed(_) | Value::Shared(_) => false,
         )
     }
 
@@ -204,7 +243,7 @@ impl Value {
     /// About how many allocations it holds: by that goes how long it takes to free.
     pub fn allocations(&self) -> usize {
         of_container!(Value, self, container => container.allocations(),
-            Value::Str(_) | Value::Brought(_) => 1,
+            Value::Str(_) | Value::Brought(_) | Value::Compressed(_) => 1,
             Value::Shared(value) => value.allocations(),
         )
     }
@@ -212,7 +251,7 @@ impl Value {
     /// Whether a key may hold it: most types end with their last element.
     pub fn keeps_its_key(&self) -> bool {
         of_container!(Value, self, container => container.keeps_its_key(),
-            Value::Str(_) | Value::Brought(_) => true,
+            Value::Str(_) | Value::Brought(_) | Value::Compressed(_) => true,
             Value::Shared(value) => value.keeps_its_key(),
         )
     }
@@ -255,7 +294,7 @@ impl ValueRef<'_> {
         )
     }
 
-    /// About how many bytes it takes.
+    /// About how many bytes it takes; a compressed string counts with its original length.
     pub fn bytes(&self) -> usize {
         of_container!(ValueRef, self, container => container.heap_bytes(),
             ValueRef::Str(string) => string.len(),
@@ -265,6 +304,7 @@ impl ValueRef<'_> {
     /// A copy that shares with a long value whatever neither of the two changes.
     pub fn to_value(&self) -> Value {
         of_container!(ValueRef, *self, container => container.clone().into_value(),
+            ValueRef::Str(StrRef::Compressed(string)) => Value::Compressed(string.into()),
             ValueRef::Str(string) => Value::Str(string.to_vec()),
         )
     }

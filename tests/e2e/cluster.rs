@@ -5,6 +5,7 @@ mod cache;
 mod capacity;
 mod cluster_port;
 mod cluster_settings;
+mod compression;
 mod failover;
 mod functions;
 mod idle_groups;

@@ -1,7 +1,7 @@
 //! Commands on a single bit.
 
 use ringfort_protocol::Reply;
-use ringfort_store::Keyspace;
+use ringfort_store::{Keyspace, StrRef};
 
 use super::super::events::STRING;
 use super::super::long_work::expect_change;
@@ -11,16 +11,26 @@ use super::bit_offset;
 pub fn getbit(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
     let offset = bit_offset(keyspace, call.arg(2), None)?;
     let string = keyspace.get_str(call.arg(1), call.now)?;
-    let bit = string.is_some_and(|string| string.with_bytes(|bytes| bit(bytes, offset)));
+    let bit = string.is_some_and(|string| bit(string, offset));
     reply.int(bit.into());
     Ok(())
 }
 
 /// The bit at `offset`; beyond the end all are clear.
-fn bit(bytes: &[u8], offset: u64) -> bool {
-    bytes
-        .get((offset / 8) as usize)
-        .is_some_and(|byte| byte & mask(offset) != 0)
+fn bit(string: StrRef<'_>, offset: u64) -> bool {
+    let at = (offset / 8) as usize;
+    if at >= string.len() {
+        return false;
+    }
+    let byte = match string {
+        StrRef::Compressed(string) => {
+            let mut byte = Vec::new();
+            string.append_to(at..at + 1, &mut byte);
+            byte[0]
+        }
+        other => other.with_bytes(|bytes| bytes[at]),
+    };
+    byte & mask(offset) != 0
 }
 
 fn mask(offset: u64) -> u8 {
@@ -40,7 +50,7 @@ pub fn setbit(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> Comman
     };
     expect_change(keyspace, call, reply)?;
     let (was, grows) = keyspace.edit_str(call.arg(1), call.now, |bytes| {
-        let was = bit(bytes, offset);
+        let was = bit(StrRef::Bytes(bytes), offset);
         let place = (offset / 8) as usize;
         let grows = bytes.len() <= place;
         bytes.lengthen(place + 1);

@@ -1,13 +1,10 @@
 //! BITOP: strings combined bit by bit. A shorter one counts as followed by zeros.
 
-use std::borrow::Cow;
-
 use ringfort_protocol::Reply;
-use ringfort_store::{Deadline, Keyspace};
+use ringfort_store::{Deadline, Keyspace, StrRef};
 
 use super::super::events::{GENERIC, STRING};
 use super::super::{Call, CommandError, CommandResult};
-use super::bytes;
 
 #[derive(Clone, Copy)]
 enum Operation {
@@ -33,12 +30,13 @@ pub fn bitop(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> Command
     let mut result = Vec::new();
     let mut sources = Vec::with_capacity(call.len() - 3);
     for index in 3..call.len() {
-        sources.push(bytes(keyspace, call, index)?.unwrap_or_default());
+        let source = keyspace.get_str(call.arg(index), call.now)?;
+        sources.push(source.unwrap_or(StrRef::Bytes(b"")));
     }
     reply.expect_bytes(sources.iter().map(|source| source.len()).sum())?;
     let length = sources.iter().map(|source| source.len()).max().unwrap_or(0);
     if let Some((first, others)) = sources.split_first() {
-        result.extend_from_slice(first);
+        first.append_to(0..first.len(), &mut result);
         result.resize(length, 0);
         combine_all(&mut result, others, operation);
     }
@@ -87,12 +85,14 @@ fn operation(call: &Call) -> Result<Operation, CommandError> {
 }
 
 /// Combines the other sources into the first one, which is as long as the longest.
-fn combine_all(result: &mut [u8], others: &[Cow<'_, [u8]>], operation: Operation) {
+fn combine_all(result: &mut [u8], others: &[StrRef<'_>], operation: Operation) {
     let mut beside = match operation {
         Operation::And | Operation::Or | Operation::Xor | Operation::Not => Vec::new(),
         _ => vec![0; result.len()],
     };
+    // Compressed sources are decoded one at a time.
     for other in others {
+        let other = &other.to_bytes();
         match operation {
             // What more than one has lies beside.
             Operation::One => {

@@ -181,7 +181,8 @@ impl Registry {
             by_id: Vec::new(),
             slots: Box::new([None; SLOTS]),
         };
-        for command in FAMILIES.iter().flat_map(|family| family.iter()) {
+        let declared = FAMILIES.iter().flat_map(|family| family.iter());
+        for command in declared.chain(crate::compression::commands()) {
             let registered = registry.register(command, None);
             registry.commands.push(registered);
             registry.place(registered);

@@ -10,6 +10,7 @@ use super::host::Host;
 use super::session::Session;
 use crate::acl::ChannelUse;
 use crate::blocking::BlockingWait;
+use crate::compression::is_compressed_form;
 use crate::events::KeyEvent;
 use crate::internal::echoes::Echo;
 use crate::internal::split::PerShardPlan;
@@ -118,6 +119,11 @@ impl Command {
     /// Whether it runs scripts or functions, or manages them.
     pub fn is_scripting(&self) -> bool {
         self.family == CommandFamily::Scripting
+    }
+
+    /// Whether it is internal, and not merely the compressed form of a client's command.
+    pub fn is_own(&self) -> bool {
+        self.flags.has(Flags::INTERNAL) && !is_compressed_form(self.name.as_bytes())
     }
 
     /// Whether it goes through the log.
@@ -333,6 +339,10 @@ macro_rules! bit_set {
             /// Both sets together; `const`, so that tables can be declared with it.
             pub const fn and(self, other: $type) -> $type {
                 $type(self.0 | other.0)
+            }
+
+            pub const fn without(self, other: $type) -> $type {
+                $type(self.0 & !other.0)
             }
 
             pub const fn has(self, other: $type) -> bool {

@@ -199,7 +199,11 @@ pub(crate) fn run_recorded(
                 }
             }
             (_, _, Spread::ByKey(_)) if is_local => {
-                let words = if spec.name == "MSET" { 2 } else { 1 };
+                let words = if matches!(spec.name, "MSET" | "RF.LZMSET") {
+                    2
+                } else {
+                    1
+                };
                 for it in &touched {
                     let args = call
                         .args

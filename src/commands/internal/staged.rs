@@ -20,7 +20,7 @@ use super::two_phase::{id_of, put_words, PreparedStep, STEP};
 use crate::framework::spec::{Arity, Command, Run};
 use crate::transactions::guards::{is_stamp, VERSIONS_SINCE};
 use crate::transactions::packed::{self, Item, Items};
-use crate::{for_each_key, run_on, tally, Call, CommandError, CommandResult, Flags, Registered};
+use crate::{for_each_key, run_on, tally, Call, CommandError, CommandResult, Registered};
 
 pub static COMMANDS: &[Command] = &[
     Command {
@@ -183,7 +183,7 @@ fn is_recent(ran_at: Timestamp, now: Timestamp) -> bool {
 
 /// Whether an item has the same effect and reply whatever its keys hold, and so needs no pins.
 fn overwrites(item: Item) -> bool {
-    matches!(item, Item::Command { args, .. } if args.at(0).eq_ignore_ascii_case(b"MSET"))
+    matches!(item, Item::Command { args, .. } if args.at(0).eq_ignore_ascii_case(b"MSET") || args.at(0) == b"RF.LZMSET")
 }
 
 /// The keys of the writes among `items`, each with a database in which it may be written.
@@ -218,7 +218,7 @@ fn apply(databases: &mut Databases, stamp: &Call, items: Items) {
         // An error was the command's reply, and does not affect the others.
         let _ = match command.command.run {
             // An effect, whose events are published where its command ran.
-            Run::Write(run) if command.command.flags.has(Flags::INTERNAL) => {
+            Run::Write(run) if command.command.is_own() => {
                 let keyspace = databases.keyspace_mut(database);
                 keyspace.without_events(|keyspace| run(keyspace, &call, reply))
             }

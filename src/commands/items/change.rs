@@ -67,14 +67,14 @@ fn unsigned(text: &[u8]) -> Option<u64> {
     is_number.then(|| text.parse().ok())?
 }
 
-fn set(keyspace: &mut Keyspace, call: &Call, (bytes, item_flags): (&[u8], u64), expiry: Expiry) {
+fn set(keyspace: &mut Keyspace, call: &Call, (string, item_flags): (StrRef, u64), expiry: Expiry) {
     let key = call.arg(1);
     let deadline = match expiry {
         Expiry::Never => Deadline::None,
         Expiry::At(at) => Deadline::At(at),
         Expiry::Now => return remove(keyspace, call),
     };
-    keyspace.set_item(key, bytes, item_flags, deadline, call.now);
+    keyspace.store_item(key, string, item_flags, deadline, call.now);
     keyspace.notify(STRING, "set", key);
     if let Deadline::At(_) = deadline {
         keyspace.notify(GENERIC, "expire", key);
@@ -113,7 +113,7 @@ pub fn keep(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandR
         reply.null();
         return Ok(());
     }
-    set(keyspace, call, (call.arg(2), item_flags), expiry);
+    set(keyspace, call, (call.value(2)?, item_flags), expiry);
     reply.ok();
     Ok(())
 }
@@ -146,7 +146,7 @@ pub fn store(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> Command
         reply.simple("NOT_STORED");
         return Ok(());
     }
-    set(keyspace, call, (call.arg(2), item_flags), expiry);
+    set(keyspace, call, (call.value(2)?, item_flags), expiry);
     say_stored(keyspace, call, call.arg(7) == b"c", reply)
 }
 
@@ -165,7 +165,7 @@ pub fn join(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandR
             return Ok(());
         };
         let item_flags = number(call, 4)?.unwrap_or(0) & u64::from(u32::MAX);
-        set(keyspace, call, (value, item_flags), expiry);
+        set(keyspace, call, (StrRef::Bytes(value), item_flags), expiry);
         return say_stored(keyspace, call, call.arg(7) == b"c", reply);
     };
     if version.is_some_and(|version| version != cas_of(&item, call)) {
@@ -215,7 +215,12 @@ fn count(
             return Ok(());
         };
         let initial = number(call, 4)?.unwrap_or(0);
-        set(keyspace, call, (initial.to_string().as_bytes(), 0), for_new);
+        set(
+            keyspace,
+            call,
+            (StrRef::Bytes(initial.to_string().as_bytes()), 0),
+            for_new,
+        );
         return say_whole(keyspace, call, reply);
     };
     if version.is_some_and(|version| version != cas_of(&item, call)) {
@@ -224,7 +229,7 @@ fn count(
     }
     let old = match item.string {
         StrRef::Int(value) => u64::try_from(value).ok(),
-        StrRef::Bytes(bytes) => unsigned(bytes),
+        other => other.with_bytes(unsigned),
     };
     let new = change(old.ok_or(BAD_NUMBER)?, delta).to_string();
     let item_flags = item.marks.item_flags;
@@ -336,7 +341,7 @@ pub fn get_and_touch(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) ->
             reply.null();
             return Ok(());
         };
-        set(keyspace, call, (b"", ITEM_WON), for_new);
+        set(keyspace, call, (StrRef::Bytes(b""), ITEM_WON), for_new);
         let marks = None.into();
         let item = Item {
             string: StrRef::Bytes(b""),

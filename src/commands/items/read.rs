@@ -1,7 +1,7 @@
 //! Items as they are read, and the bytes in which they come to the connection: numbers first, the lowest byte of each first, then the string.
 
 use ringfort_protocol::Reply;
-use ringfort_store::{Item, Keyspace, ITEM_STALE, ITEM_WON};
+use ringfort_store::{Item, Keyspace, StrRef, ITEM_STALE, ITEM_WON};
 
 use super::super::{Call, CommandResult};
 
@@ -87,11 +87,7 @@ fn write_item(item: Option<Item>, reply: &mut Reply) -> CommandResult {
         return Ok(());
     };
     let flags = (item.marks.item_flags as u32).to_le_bytes();
-    item.string.with_bytes(|string| {
-        reply.expect_bytes(string.len())?;
-        reply.bulk_of([&flags, string]);
-        Ok(())
-    })
+    write_with_head(&flags, item.string, reply)
 }
 
 pub fn wholes(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
@@ -144,11 +140,7 @@ pub fn write_whole(
     reply: &mut Reply,
 ) -> CommandResult {
     let head = head_of(call, item, (with_version, wins));
-    item.string.with_bytes(|string| {
-        reply.expect_bytes(string.len())?;
-        reply.bulk_of([&head, string]);
-        Ok(())
-    })
+    write_with_head(&head, item.string, reply)
 }
 
 /// Like [`write_whole`] with the CAS token, but without the string.
@@ -175,4 +167,15 @@ fn head_of(call: &Call, item: &Item, (with_version, wins): (bool, bool)) -> [u8;
         place.copy_from_slice(&number.to_le_bytes());
     }
     head
+}
+
+#[inline]
+fn write_with_head(head: &[u8], string: StrRef, reply: &mut Reply) -> CommandResult {
+    let len = string.len();
+    reply.expect_bytes(len)?;
+    reply.bulk_with(head.len() + len, |out| {
+        out.extend_from_slice(head);
+        string.append_to(0..len, out);
+    });
+    Ok(())
 }

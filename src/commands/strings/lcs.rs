@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use ringfort_protocol::Reply;
-use ringfort_store::{Keyspace, StrRef};
+use ringfort_store::Keyspace;
 
 use super::super::{Call, CommandError, CommandResult};
 
@@ -52,8 +52,7 @@ fn string<'a>(
 ) -> Result<Cow<'a, [u8]>, CommandError> {
     match keyspace.get_str(call.arg(index), call.now) {
         Ok(None) => Ok(Cow::Borrowed(b"")),
-        Ok(Some(StrRef::Bytes(bytes))) => Ok(Cow::Borrowed(bytes)),
-        Ok(Some(integer)) => Ok(Cow::Owned(integer.to_vec())),
+        Ok(Some(string)) => Ok(string.to_bytes()),
         Err(_) => Err(CommandError::new(
             "ERR The specified keys must contain string values",
         )),

@@ -23,7 +23,7 @@ pub fn mget(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResul
 
 pub fn mset(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
     check_pairs(call, "mset")?;
-    set_all(keyspace, call);
+    set_all(keyspace, call)?;
     reply.ok();
     Ok(())
 }
@@ -35,7 +35,7 @@ pub fn msetnx(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> Comman
         all_absent &= !keyspace.contains(key, call.now);
     });
     if all_absent {
-        set_all(keyspace, call);
+        set_all(keyspace, call)?;
     }
     reply.int(all_absent.into());
     Ok(())
@@ -52,13 +52,14 @@ pub fn msetex(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> Comman
     let options = Options::read(call, end, For::MSetEx)?;
     let deadline = options.deadline(keyspace, call, "msetex")?;
     let pairs = (2..end).step_by(2);
+    check_values(call, pairs.clone())?;
     let mut are_there = pairs
         .clone()
         .map(|at| keyspace.contains(call.arg(at), call.now));
     let may_set =
         !options.has_condition() || are_there.all(|is_there| is_there == options.only_existing);
     for at in pairs.filter(|_| may_set) {
-        keyspace.set_str(call.arg(at), call.arg(at + 1), deadline, call.now);
+        keyspace.store_str(call.arg(at), call.value(at + 1)?, deadline, call.now);
         say_set(keyspace, call.arg(at), deadline);
     }
     reply.int(may_set.into());
@@ -74,11 +75,20 @@ fn check_pairs(call: &Call, command: &str) -> CommandResult {
     }
 }
 
-fn set_all(keyspace: &mut Keyspace, call: &Call) {
-    let pairs = (1..call.len()).step_by(2);
-    let pairs = pairs.map(|at| (call.arg(at), call.arg(at + 1)));
-    keyspace.write_each(pairs, |keyspace, key, value| {
-        keyspace.set_str(key, value, Deadline::None, call.now);
-        keyspace.notify(STRING, "set", key);
+/// A damaged value must be found before the first key is set.
+fn check_values(call: &Call, mut keys: impl Iterator<Item = usize>) -> CommandResult {
+    keys.try_for_each(|at| call.value(at + 1).map(drop))
+}
+
+fn set_all(keyspace: &mut Keyspace, call: &Call) -> CommandResult {
+    let keys = (1..call.len()).step_by(2);
+    check_values(call, keys.clone())?;
+    let pairs = keys.map(|at| (call.arg(at), at + 1));
+    keyspace.write_each(pairs, |keyspace, key, at| {
+        if let Ok(value) = call.value(at) {
+            keyspace.store_str(key, value, Deadline::None, call.now);
+            keyspace.notify(STRING, "set", key);
+        }
     });
+    Ok(())
 }

@@ -1,6 +1,8 @@
 //! Commands that read or change a part of a string.
 
-use ringfort_protocol::{Reply, TooLong};
+use std::ops::Range;
+
+use ringfort_protocol::Reply;
 use ringfort_store::{Deadline, Keyspace};
 
 use super::super::events::STRING;
@@ -19,30 +21,29 @@ pub fn getrange(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandR
     let (start, end) = (call.int(2)?, call.int(3)?);
     match keyspace.get_str(call.arg(1), call.now)? {
         None => reply.bulk(b""),
-        Some(string) => string.with_bytes(|bytes| {
-            let part = part(bytes, start, end);
+        Some(string) => {
+            let part = part(string.len(), start, end);
             reply.expect_bytes(part.len())?;
-            reply.bulk(part);
-            Ok::<_, TooLong>(())
-        })?,
+            reply.bulk_with(part.len(), |out| string.append_to(part, out));
+        }
     }
     Ok(())
 }
 
 /// The bytes from `start` to `end`, both included, both counted from the end when negative.
-fn part(bytes: &[u8], start: i64, end: i64) -> &[u8] {
+fn part(length: usize, start: i64, end: i64) -> Range<usize> {
     if start < 0 && end < 0 && start > end {
-        return b"";
+        return 0..0;
     }
-    let length = bytes.len() as i64;
+    let length = length as i64;
     // What lies before the first byte counts as the first byte, also for `end`: Redis answers
     // GETRANGE k 0 -100 with one byte.
     let place = |at: i64| if at < 0 { (length + at).max(0) } else { at };
     let (start, end) = (place(start), place(end).min(length - 1));
     if start > end {
-        return b"";
+        return 0..0;
     }
-    &bytes[start as usize..=end as usize]
+    start as usize..end as usize + 1
 }
 
 pub fn append(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {

@@ -24,14 +24,18 @@ pub fn write(value: Option<StrRef>, reply: &mut Reply) {
         None => reply.null(),
         Some(StrRef::Bytes(bytes)) => reply.bulk(bytes),
         Some(StrRef::Int(value)) => reply.bulk_int(value),
+        Some(StrRef::Compressed(string)) => {
+            let len = string.original_len();
+            reply.bulk_with(len, |out| string.append_to(0..len, out));
+        }
     }
 }
 
 pub fn set(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
-    let (key, value) = (call.arg(1), call.arg(2));
+    let (key, value) = (call.arg(1), call.value(2)?);
     // Nearly every SET there is.
     if call.len() == 3 {
-        keyspace.set_str(key, value, Deadline::None, call.now);
+        keyspace.store_str(key, value, Deadline::None, call.now);
         keyspace.notify(STRING, "set", key);
         reply.ok();
         return Ok(());
@@ -49,7 +53,7 @@ pub fn set(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandRe
         get(keyspace, call, reply)?;
     }
     if !refused {
-        keyspace.set_str(key, value, deadline, call.now);
+        keyspace.store_str(key, value, deadline, call.now);
         say_set(keyspace, key, deadline);
     }
     match (options.get, refused) {
@@ -85,7 +89,7 @@ pub fn say_set(keyspace: &mut Keyspace, key: &[u8], deadline: Deadline) {
 pub fn setnx(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
     let absent = !keyspace.contains(call.arg(1), call.now);
     if absent {
-        keyspace.set_str(call.arg(1), call.arg(2), Deadline::None, call.now);
+        keyspace.store_str(call.arg(1), call.value(2)?, Deadline::None, call.now);
     }
     reply.int(absent.into());
     Ok(())
@@ -116,7 +120,7 @@ fn set_with_span(
     command: &str,
 ) -> CommandResult {
     let deadline = Deadline::At(moment(keyspace, call, 2, unit, command)?);
-    keyspace.set_str(call.arg(1), call.arg(3), deadline, call.now);
+    keyspace.store_str(call.arg(1), call.value(3)?, deadline, call.now);
     say_set(keyspace, call.arg(1), deadline);
     reply.ok();
     Ok(())
@@ -124,7 +128,7 @@ fn set_with_span(
 
 pub fn getset(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
     get(keyspace, call, reply)?;
-    keyspace.set_str(call.arg(1), call.arg(2), Deadline::None, call.now);
+    keyspace.store_str(call.arg(1), call.value(2)?, Deadline::None, call.now);
     Ok(())
 }
 

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use ringfort_commands::{Flags, Registered, Session};
-use ringfort_protocol::Args;
+use ringfort_protocol::{Args, OwnedArgs};
 use ringfort_settings::{LiveView, PipelineOrder};
 use ringfort_store::{look_shared, Rng, Timestamp};
 
@@ -22,6 +22,8 @@ use crate::metrics::stats::WorkerStats;
 use crate::raft::healing::Healing;
 use crate::reply::deferred::ELEMENTS_AT_ONCE;
 use crate::reply::io::{ticks_of, BriefCalls, Outboxes, Slice, SLICE_NS};
+use crate::request::compression::compressed_form;
+use crate::request::invocation::Invocation;
 use crate::request::look_ahead::{first_steps, look_up};
 use crate::request::reader::PreparedCommand;
 use crate::request::target::ConnKey;
@@ -279,6 +281,15 @@ impl ReadingThread {
     pub(crate) fn pipeline_order(&mut self) -> Option<PipelineOrder> {
         self.live.refresh();
         (self.shared.leadership.is_distributed()).then_some(self.live.pipeline_order)
+    }
+
+    /// Compresses a staged write on this thread, without the worker lock.
+    #[inline(always)]
+    pub(crate) fn compressed_form(
+        &self,
+        write: &Invocation,
+    ) -> Option<(&'static Registered, OwnedArgs)> {
+        compressed_form(&self.live, &self.shared, write.command, &write.args)
     }
 
     /// Flushes batched counts to the statistics. To be called after the last read of a batch.

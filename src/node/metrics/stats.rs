@@ -120,6 +120,10 @@ pub struct WorkerStats {
     pub groups_active: Counter,
     /// Bytes of all keyspaces.
     pub memory_bytes: Counter,
+    /// Compressed strings: their number, their size, and their original size.
+    pub compressed_values: Counter,
+    pub compressed_bytes: Counter,
+    pub compressed_original_bytes: Counter,
     /// Bytes of disk that the next snapshots of this worker's shards need.
     pub snapshot_need_bytes: Counter,
     /// The first worker counts the logs of earlier generations too.

@@ -2,7 +2,7 @@
 //! runs it. The lines travel as pub/sub messages, and like those are dropped under overload.
 
 use ringfort_commands::monitor::{is_shown, line, put_args, redacted};
-use ringfort_commands::{ClientReach, Registered, Session, Topic};
+use ringfort_commands::{compression, ClientReach, Registered, Session, Topic};
 use ringfort_protocol::{Args, OwnedArgs};
 use ringfort_store::canonical_int;
 
@@ -54,6 +54,12 @@ fn transaction_lines(
     let queue = queue.filter(|queue| command.full_name == "exec" && !queue.is_spoiled)?;
     let (mut lines, mut database, mut bytes) = (Vec::new(), session.database, 0);
     for (command, args) in queue.commands() {
+        let original = (bytes <= TRANSACTION_BYTES_MAX)
+            .then(|| compression::original(&args))
+            .flatten();
+        let (command, args) = original
+            .as_ref()
+            .map_or((command, args), |it| (it.0, it.1.as_args()));
         if command.full_name == "select" {
             let number = canonical_int(args.at(1));
             database = number.and_then(|it| it.try_into().ok()).unwrap_or(database);

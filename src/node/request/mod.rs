@@ -1,6 +1,7 @@
 //! Requests as the worker receives them: parsed, with their command and shard looked up.
 
 pub mod caller;
+pub(crate) mod compression;
 pub mod identity;
 pub(crate) mod invocation;
 pub(crate) mod look_ahead;

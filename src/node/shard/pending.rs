@@ -6,7 +6,7 @@ use std::cell::Cell;
 use ringfort_cluster::entry::Cursor;
 use ringfort_cluster::{Batch, BatchBuilder};
 use ringfort_commands::internal::sessions::is_session_command;
-use ringfort_commands::{registry, CommandError, Flags, Registered};
+use ringfort_commands::{registry, CommandError, Registered};
 use ringfort_protocol::{Args, Span};
 use ringfort_store::{prefetch, BegunLookup, Databases};
 
@@ -98,7 +98,7 @@ impl PendingCommand {
     /// Whether it is the effect of a multi-shard command. Only those use a client command without
     /// waiting for its reply.
     pub fn is_effect(&self) -> bool {
-        let is_internal = self.command.command.flags.has(Flags::INTERNAL);
+        let is_internal = self.command.command.is_own();
         (self.target.waiter.is_effect() || !self.is_awaited()) && !is_internal
     }
 

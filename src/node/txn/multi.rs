@@ -8,7 +8,9 @@ use std::borrow::Cow;
 use ringfort_commands::scripting::{missing_script, ScriptTask, Sha};
 use ringfort_commands::transactions::packed::{may_find_keys, Packing};
 use ringfort_commands::transactions::{Queue, QueuedCommand, Steps};
-use ringfort_commands::{registry, Flags, Pending, Registered, ReplyMode, Run, Session, Spread};
+use ringfort_commands::{
+    compression, registry, Flags, Pending, Registered, ReplyMode, Run, Session, Spread,
+};
 use ringfort_protocol::replies::{strings, ReplyReader};
 use ringfort_protocol::{Args, OwnedArgs, Reply};
 
@@ -17,6 +19,7 @@ use super::{exec_in_turn, large_exec, TxnHost};
 use crate::context::Context;
 use crate::reply::collector::INVALID_PEER_REPLY;
 use crate::request::caller::Caller;
+use crate::request::compression::compressed_form;
 use crate::request::invocation::{ClientCall, Invocation};
 use crate::request::target::ConnKey;
 
@@ -84,7 +87,10 @@ pub(crate) fn queue(
         Some(OOM.into())
     } else {
         let queue = session.queue.get_or_insert_default();
-        let pushed = queue.push(command, args);
+        let pushed = match compressed_form(&host.cx().live, &host.cx().shared, command, args) {
+            Some((command, args)) => queue.push(command, &args.as_args()),
+            None => queue.push(command, args),
+        };
         queue.grows |= host.script_grows(command, args);
         pushed.err().map(|error| error.text().to_string())
     };
@@ -196,7 +202,11 @@ fn pack(host: &mut impl ExecHost, session: &mut Session, conn: ConnKey, queue: &
 /// The error reply for a command whose permission was revoked after it was queued.
 fn denial(session: &Session, command: &'static Registered, args: &Args) -> Option<Vec<u8>> {
     let user = session.user.as_ref().filter(|_| session.is_limited)?;
-    let denied = user.check(command, args, session.database).err()?;
+    let original = compression::original(args);
+    let (command, args) = original
+        .as_ref()
+        .map_or((command, *args), |it| (it.0, it.1.as_args()));
+    let denied = user.check(command, &args, session.database).err()?;
     let mut reply = Vec::new();
     (denied.since_queued()).write(&mut Reply::new(&mut reply, session.proto));
     Some(reply)

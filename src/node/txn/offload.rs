@@ -88,7 +88,9 @@ impl Inputs {
     }
 
     fn bytes(&self) -> usize {
-        let local = self.values().map(|it| it.held.value.total_bytes());
+        // A compressed string costs as much as its original.
+        let values = self.values().map(|it| &it.held.value);
+        let local = values.map(|it| it.total_bytes().max(it.as_value_ref().bytes()));
         local.chain(self.encoded.iter().map(Vec::len)).sum()
     }
 

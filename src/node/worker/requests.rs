@@ -1,6 +1,6 @@
 //! The entry point for clients' requests: [`Worker::run_part`] runs one part of a pipeline.
 
-use ringfort_commands::{Flags, Session, SessionChecks};
+use ringfort_commands::{Flags, Registered, Session, SessionChecks};
 use ringfort_protocol::{Args, OwnedArgs, Span};
 
 use super::admission::UncheckedCall;
@@ -10,6 +10,7 @@ use crate::dispatch::fast_path::FastPath;
 use crate::notify::monitor::report_command;
 use crate::reply::outbox::Sequencing;
 use crate::request::caller::Caller;
+use crate::request::compression::compressed_form;
 use crate::request::invocation::{ClientCall, Invocation};
 use crate::request::look_ahead::{first_steps, look_up, LookupStep};
 use crate::request::reader::PreparedCommand;
@@ -153,8 +154,31 @@ impl Worker {
                 conn,
                 wanted,
             };
-            self.run_admitted(session, &call, prepared);
+            match compressed_form(&self.cx.live, &self.cx.shared, command, &args()) {
+                None => self.run_admitted(session, &call, prepared),
+                Some(form) => self.run_compressed(session, call, prepared, form),
+            }
         }
+    }
+
+    /// Runs the compressed form of `call`. Its keys are the same, so `prepared` still applies.
+    #[inline(never)]
+    fn run_compressed(
+        &mut self,
+        session: &mut Session,
+        call: ClientCall,
+        prepared: &PreparedCommand,
+        (command, args): (&'static Registered, OwnedArgs),
+    ) {
+        let args = args.as_args();
+        // A turn's time goes by the original bytes, so those limit its size.
+        self.cx.turn.bytes += call
+            .invocation
+            .args
+            .payload_bytes()
+            .saturating_sub(args.payload_bytes());
+        self.cx.flush_wanted = true;
+        self.run_admitted(session, &call.with(command, args), prepared);
     }
 
     /// How many requests from `from` on pass the session's checks on the fast path.

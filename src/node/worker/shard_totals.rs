@@ -1,7 +1,7 @@
 //! Publishes the totals of a worker's shards, for INFO and the metrics.
 
 use ringfort_commands::report::DatabaseSize;
-use ringfort_store::{Keyspace, Timestamp};
+use ringfort_store::{CompressedTotals, Keyspace, Timestamp};
 
 use crate::metrics::stats::WorkerStats;
 use crate::shard::Shard;
@@ -19,6 +19,7 @@ pub(crate) struct Published {
 pub(crate) fn publish_data(shards: &mut [Shard], now: Timestamp, stats: &WorkerStats) {
     let mut sizes: Vec<DatabaseSize> = Vec::new();
     let (mut bytes, mut applied) = (0, 0);
+    let mut compressed = CompressedTotals::default();
     for shard in shards {
         let (clock, mut reads) = (shard.read_clock(now), 0);
         bytes += shard.databases.bytes();
@@ -28,6 +29,7 @@ pub(crate) fn publish_data(shards: &mut [Shard], now: Timestamp, stats: &WorkerS
             if keyspace.is_empty() {
                 continue;
             }
+            compressed.add(keyspace.compressed_totals());
             let size = DatabaseSize {
                 number: number as u32,
                 keys: keyspace.len() as u64,
@@ -45,6 +47,11 @@ pub(crate) fn publish_data(shards: &mut [Shard], now: Timestamp, stats: &WorkerS
     }
     stats.publish_databases(sizes);
     stats.memory_bytes.set(bytes as u64);
+    stats.compressed_values.set(compressed.values);
+    stats.compressed_bytes.set(compressed.bytes);
+    stats
+        .compressed_original_bytes
+        .set(compressed.original_bytes);
     stats.entries_applied.set(applied);
 }
 

@@ -115,7 +115,30 @@ impl ThreadTurn {
             };
             let is_ordered =
                 order.is_some_and(|it| it == PipelineOrder::Strict || invocation.command.signals);
-            prepared.is_simple_write() && !is_ordered && self.put_one(prepared, invocation, waiter)
+            if !prepared.is_simple_write() || is_ordered {
+                return false;
+            }
+            // A write that takes the general path is compressed there.
+            let backoff = self.backoff.get(usize::from(prepared.shard_place));
+            let is_staged = backoff.is_none_or(|&writes| writes == 0);
+            let form = is_staged.then(|| thread.compressed_form(invocation));
+            let Some((command, args)) = form.flatten() else {
+                return self.put_one(prepared, invocation, waiter);
+            };
+            let args = args.as_args();
+            self.bytes += invocation
+                .args
+                .payload_bytes()
+                .saturating_sub(args.payload_bytes());
+            self.put_one(
+                prepared,
+                &Invocation {
+                    command,
+                    args,
+                    ..*invocation
+                },
+                waiter,
+            )
         });
         if count > 0 {
             self.runs.push((conn, count as u32));

@@ -4,7 +4,7 @@ use super::{is_due, Beside, Deadline, Keyspace};
 use crate::edited_str::EditedStr;
 use crate::entry::{KeyEntryContent, INLINE_MAX};
 use crate::table::TablePosition;
-use crate::value::{StrRef, Value};
+use crate::value::{StrRef, Value, ValueRef};
 use crate::{Timestamp, WrongType};
 
 impl Keyspace {
@@ -51,6 +51,10 @@ impl Keyspace {
         let entry = self.table.entry_mut(place);
         if let Some(value) = entry.boxed_mut() {
             let before = value.total_bytes();
+            if let ValueRef::Str(string @ StrRef::Compressed(_)) = value.as_value_ref() {
+                self.compressed.forget(side, Some(&*value));
+                *value = Value::Str(string.to_vec());
+            }
             let Value::Str(bytes) = value.own() else {
                 return Err(WrongType.into());
             };

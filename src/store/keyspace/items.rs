@@ -95,6 +95,25 @@ impl Keyspace {
         self.set_string(key, bytes, (deadline, item_flags), now);
     }
 
+    /// As [`Keyspace::set_item`], for a string in any form. A compressed one is stored as it is.
+    pub fn store_item(
+        &mut self,
+        key: &[u8],
+        string: StrRef<'_>,
+        item_flags: u64,
+        deadline: Deadline,
+        now: Timestamp,
+    ) {
+        let content = match string {
+            StrRef::Bytes(bytes) => return self.set_item(key, bytes, item_flags, deadline, now),
+            StrRef::Int(value) => KeyEntryContent::Int(value),
+            StrRef::Compressed(string) => {
+                KeyEntryContent::Boxed(Box::new(Value::Compressed(string.into())))
+            }
+        };
+        self.put_other(key, content, (deadline, item_flags), now);
+    }
+
     /// Sets a key to what a record says of it.
     pub fn set_recorded(&mut self, record: KeyRecord, now: Timestamp) {
         let deadline = record.deadline.map_or(Deadline::None, Deadline::At);
@@ -142,7 +161,9 @@ impl Keyspace {
                 bytes,
                 raw: entry.is_raw(),
             },
-            (None, None) => unreachable!("only strings are stored unboxed"),
+            (None, None | Some(StrRef::Compressed(_))) => {
+                unreachable!("only plain strings are stored unboxed")
+            }
         };
         let moved = KeyEntry::new(key, content, marks, entry.access());
         moved.set_fetched(entry.is_fetched());

@@ -45,6 +45,7 @@ impl Keyspace {
                 self.capture_segment(hash);
                 self.entry_bytes.change(side, entry.total_bytes(), 0);
                 self.fields.forget(hash, &entry);
+                self.compressed.forget(side, entry.boxed());
                 self.link(side.other(), hash, entry);
             }
         }
@@ -57,6 +58,7 @@ impl Keyspace {
         child.table = self.table.split_off();
         let bytes = std::mem::take(&mut self.entry_bytes.0[Side::Child as usize]);
         child.entry_bytes.change(Side::Parent, 0, bytes);
+        child.compressed = self.compressed.split_off();
         child.fields = self.fields.split_off();
         (child.wall_ahead_ms, child.access) = (self.wall_ahead_ms, self.access.clone());
         child.versions.current = self.versions.current;

@@ -8,7 +8,7 @@ use super::wire::{BadFormat, Reader};
 use super::{kind, listpack, node};
 use crate::list::OwnedNode;
 use crate::listpack::{Element, Listpack, ELEMENT_OVERHEAD_MAX};
-use crate::{Hash, IntSet, Limits, List, Set, Value, ZSet};
+use crate::{CompressedRef, Hash, IntSet, Limits, List, Set, Value, ZSet};
 
 /// In which encoding a value comes back.
 #[derive(Clone, Copy, Debug)]
@@ -37,12 +37,17 @@ pub fn read_value(reader: &mut Reader<'_>, decoding: Decoding<'_>) -> Result<Val
     }
 }
 
-/// The value behind its type byte, if that is not a string's.
+/// The value behind its type byte, if that is not a plain string's.
 pub(super) fn read_elements(
     kind: u8,
     reader: &mut Reader<'_>,
     decoding: Decoding<'_>,
 ) -> Result<Value, BadFormat> {
+    if let (kind::STRING_COMPRESSED, Decoding::Exact) = (kind, decoding) {
+        let bytes = reader.string()?;
+        let string = CompressedRef::parse(&bytes).ok_or(BadFormat)?;
+        return Ok(Value::Compressed(string.into()));
+    }
     let value = read_container(kind, reader, decoding)?;
     match value.keeps_its_key() {
         true => Ok(value),

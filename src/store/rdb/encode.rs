@@ -19,14 +19,21 @@ pub enum Form {
 /// Appends type byte and body of `value`. Elements keep their order, containers their layout.
 pub fn encode_value(value: ValueRef<'_>, form: Form, out: &mut Vec<u8>) {
     of_container!(ValueRef, value, container => container.put(form, out),
-        ValueRef::Str(string) => {
-            out.push(kind::STRING);
-            match string {
-                StrRef::Int(value) => put_int(out, value),
-                StrRef::Bytes(bytes) => put_string(out, bytes),
-            }
-        },
+        ValueRef::Str(string) => put_str(string, form, out),
     )
+}
+
+#[inline]
+fn put_str(string: StrRef<'_>, form: Form, out: &mut Vec<u8>) {
+    if let (Form::Exact, StrRef::Compressed(string)) = (form, string) {
+        out.push(kind::STRING_COMPRESSED);
+        return put_blob(out, string.as_bytes());
+    }
+    out.push(kind::STRING);
+    match string {
+        StrRef::Int(value) => put_int(out, value),
+        other => other.with_bytes(|bytes| put_string(out, bytes)),
+    }
 }
 
 pub(super) fn put_list(list: &List, form: Form, out: &mut Vec<u8>) {

@@ -36,6 +36,12 @@ pub fn memory(source: &Source, lines: &mut Lines) {
     let freed = &memory.freed_elsewhere;
     lines.put("lazyfree_pending_objects", freed.keys_waiting);
     lines.put("lazyfreed_objects", freed.keys_freed);
+    lines.put("compressed_values", memory.compressed_values);
+    lines.put("compressed_bytes", memory.compressed_bytes);
+    lines.put(
+        "compressed_original_bytes",
+        memory.compressed_original_bytes,
+    );
 }
 
 /// What does not count against `maxmemory`. Redis' fields keep their order.

@@ -1,0 +1,108 @@
+//! Commands must behave the same on compressed and on plain strings.
+
+use ringfort_store::rdb::{put_record, KeyRecords};
+use ringfort_store::{CompressedTotals, KeyMarks};
+
+use super::*;
+use crate::testing::TestShard;
+
+fn page(rows: usize) -> String {
+    (0..rows).map(|row| format!("<li>row-{row}</li>")).collect()
+}
+
+/// `$P`, `$Q` and `$L` stand for compressible values; the last has two blocks.
+fn args_of(line: &str) -> OwnedArgs {
+    OwnedArgs::new(line.split(' ').map(|word| match word {
+        "$P" => page(30),
+        "$Q" => page(20),
+        "$L" => page(5_000),
+        word => word.into(),
+    }))
+}
+
+/// Runs a command as a node with compression does.
+fn run_compressing(shard: &mut TestShard, args: &OwnedArgs) -> Vec<u8> {
+    let args = args.as_args();
+    let form = compressed(registry().resolve(&args).unwrap(), &args, 64);
+    shard.raw(&form.as_ref().map_or(args, |it| it.1.as_args()))
+}
+
+fn totals(shard: &TestShard) -> CompressedTotals {
+    shard.databases.keyspace(0).compressed_totals()
+}
+
+const SETTERS: &str = "SET n $Q,SET k $Q EX 9 GET,SET n $Q NX,SETEX n 9 $Q,PSETEX n 9 $Q,\
+    SETNX n $Q,GETSET k $Q,MSET n $Q m 12,MSETNX m 1 n $Q,MSETEX 2 n $Q m x EX 9,\
+    SET k $Q IFEQ $P,RF.STORE n $Q set 7 0 - -,RF.KEEP n $Q 7 0 1";
+
+const OTHERS: &str = "GET k,MGET k x k,STRLEN k,GETRANGE k 5 -9,GETRANGE k 9 2,SUBSTR k 0 9999,\
+    APPEND k !,SETRANGE k 7 abc,SETRANGE k 900 z,GETBIT k 9,GETBIT k 99999,SETBIT k 3 0,BITCOUNT k,\
+    BITCOUNT k 3 90 BIT,BITPOS k 1 7,BITFIELD k GET u8 8 INCRBY u8 0 1,BITFIELD_RO k GET i16 5,\
+    BITOP XOR n k x k k,BITOP NOT k k,BITOP ONE n k k,PFADD k a,PFCOUNT k,PFMERGE n k,LCS k k LEN,\
+    GETEX k EX 9,GETDEL k,DIGEST k,DELEX k IFEQ $P,DELIFEQ k $Q,SET k v IFNE $P,INCR k,\
+    INCRBYFLOAT k 1,RENAME k n,COPY k n,MOVE k 1,DUMP k,OBJECT ENCODING k,TYPE k,EXPIRE k 9,\
+    LPUSH k a,SORT l BY nosort GET *,SORT l BY * ALPHA,DEBUG DIGEST-VALUE k,MSET n $Q m,\
+    SETEX n 0 $Q,SET k $Q NX,RF.ITEM k,RF.GETS k x,RF.JOIN k ! prepend 0 - - -,RF.INCR k 1 - - - -,\
+    RF.GAT k 9 - - -,RF.ERASE k - stale -";
+
+#[test]
+fn every_command_gives_the_same_replies_and_data_on_compressed_strings() {
+    let long = "SET k $L|GETRANGE k 65530 65540|GETBIT k 524290|BITFIELD_RO k GET u32 524280";
+    for lines in SETTERS.split(',').chain(OTHERS.split(',')).chain([long]) {
+        let (mut plain, mut packed) = (TestShard::new(), TestShard::new());
+        let check = ["MGET k n m", "PTTL k", "PTTL n", "RF.ITEM n"];
+        let all = ["SET k $P", "RPUSH l k x"].into_iter();
+        for line in all.chain(lines.split('|')).chain(check) {
+            let args = args_of(line);
+            let reply = run_compressing(&mut packed, &args);
+            assert_eq!(reply, plain.raw(&args.as_args()), "{line} in {lines}");
+            assert!(line != "SET k $P" || totals(&packed).values == 1);
+        }
+        packed.run("DEL k n m");
+        assert_eq!(totals(&packed), CompressedTotals::default(), "{lines}");
+    }
+}
+
+#[test]
+fn every_setter_stores_its_value_compressed_and_is_shown_as_it_was_sent() {
+    for line in SETTERS.split(',') {
+        let (mut shard, args) = (TestShard::new(), args_of(line));
+        shard.raw(&args_of("SET k $P").as_args());
+        let command = registry().resolve(&args.as_args()).unwrap();
+        let (form, encoded) = compressed(command, &args.as_args(), 64).expect(line);
+        let flags = form.command.flags;
+        assert!(flags.has(Flags::INTERNAL) && !flags.has(Flags::RESTORES));
+        shard.raw(&encoded.as_args());
+        assert_eq!(totals(&shard).original_bytes, page(20).len() as u64);
+        assert_eq!(original(&encoded.as_args()).unwrap().1, args);
+    }
+}
+
+#[test]
+fn a_damaged_value_is_an_error_and_changes_nothing() {
+    let mut shard = TestShard::new();
+    let damaged = b"\x01\x00\x01\x00\x00\x01\x00\x00\x00\xff";
+    let reply = shard.run_args([&b"RF.LZMSET"[..], b"a", b"\0v", b"b", damaged]);
+    assert_eq!(reply, "-ERR damaged compressed value");
+    assert_eq!(shard.run("EXISTS a b"), ":0");
+}
+
+#[test]
+fn snapshots_keep_the_compressed_form_and_restore_refuses_it() {
+    let mut shard = TestShard::new();
+    run_compressing(&mut shard, &args_of("SET k $P"));
+    let (now, mut record) = (shard.now, Vec::new());
+    let value = shard.databases.keyspace(0).peek(b"k", now).unwrap();
+    put_record(0, b"k", KeyMarks::default(), value, &mut record);
+    assert!(record.len() < page(30).len() / 2);
+    let mut loaded = TestShard::new();
+    let read = KeyRecords::new(&record).next().unwrap().unwrap();
+    loaded.databases.keyspace_mut(0).set_recorded(read, now);
+    let sum = |shard: &TestShard| shard.databases.keyspace(0).fingerprint(b"k", now);
+    assert_eq!(sum(&loaded), sum(&shard));
+    // The value follows the database, the parts and the key.
+    let mut payload = record[4..].to_vec();
+    ringfort_store::rdb::seal_value(&mut payload);
+    let reply = shard.run_args([&b"RESTORE"[..], b"n", b"0", &payload]);
+    assert_eq!(reply, "-ERR Bad data format");
+}
