@@ -1,11 +1,14 @@
 #!/usr/bin/env bash
 # Uses the dashboard of real nodes in a real browser: what it shows, what it does, by keyboard, wide and narrow, light and dark. 50 nodes are made up.
 #
-#   scripts/dashboard.sh              also makes the images of docs/dashboard.md anew, and measures what ten browsers cost
+#   scripts/dashboard.sh              also makes the images of docs/dashboard.md anew
 #   scripts/dashboard.sh --short      the tests alone
+#   scripts/dashboard.sh --images     the images alone
+#   scripts/dashboard.sh --cost       measures the CPU share of sampling, and what ten browsers cost
 #
 # Needs Node.js 20 with npm, Chromium and cargo. RINGFORT_BIN names another program, CHROMIUM another browser, DASHBOARD_NODES how many nodes
 # are measured (default 3). With DASHBOARD_PAGE=src/http/page the files there are shown, without building the program anew.
+# DASHBOARD_TRACE names a cache trace to replay (one number per line), and DASHBOARD_SECONDS how long the load lasts.
 set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/lib/common.sh"
 need node "On Debian: apt-get install nodejs"
@@ -15,6 +18,7 @@ export CHROMIUM
 use_ringfort
 
 [ -z "${DASHBOARD_PAGE:-}" ] || DASHBOARD_PAGE="$(realpath "$DASHBOARD_PAGE")"
+[ -z "${DASHBOARD_TRACE:-}" ] || DASHBOARD_TRACE="$(realpath "$DASHBOARD_TRACE")"
 
 HOME_OF_TESTS="${CARGO_TARGET_DIR:-$ROOT/target}/dashboard"
 mkdir -p "$HOME_OF_TESTS"
@@ -29,10 +33,11 @@ if ! cmp --silent package-lock.json installed-lock.json; then
 fi
 npx --no-install tsc --project .
 
-if [ "${1:-}" != --short ]; then
-    export DASHBOARD_IMAGES="$ROOT/docs/images"
-    mkdir -p "$DASHBOARD_IMAGES"
-    node cost.js
-    node images.js
-fi
-node test.js "$@"
+export DASHBOARD_IMAGES="$ROOT/docs/images"
+case "${1:-}" in
+--short) node test.js --short ;;
+--cost) node cost.js ;;
+--images) node images.js ;;
+"") node images.js && node test.js ;;
+*) die "unknown option $1" ;;
+esac

@@ -1,46 +1,48 @@
-// What ten browsers with the dashboard cost the nodes: processor time without them, and with them. Each asks another node, as the page does.
+// What the dashboard costs the nodes: the share of their CPU time that sampling takes under load, and the CPU time that
+// ten browsers add to an idle cluster. Each browser asks another node for what the page asks for.
 
 import { Nodes, sleep } from "./nodes.js";
+import { replay } from "./replay.js";
 
 const BROWSERS = 10;
 const EVERY_MS = 2_000;
 const MEASURED_S = Number(process.env.DASHBOARD_SECONDS ?? 20);
 
 const count = Number(process.env.DASHBOARD_NODES ?? 3);
-const nodes = await Nodes.start(count);
+const nodes = await Nodes.start(count, ["--profile", "cache", "--maxmemory", "64mb"]);
 
-/** The share of a core that each node takes, in percent. */
-async function measure() {
-  const before = nodes.cpu();
-  const began = Date.now();
-  await sleep(MEASURED_S * 1000);
-  const passed = (Date.now() - began) / 1000;
-  return nodes.cpu().map((cpu, at) => ((cpu - before[at]) / passed) * 100);
+const sum = (values) => values.reduce((all, value) => all + value, 0);
+
+/** CPU time and sampling time of all nodes so far, in seconds. */
+async function times() {
+  const pages = await Promise.all(nodes.members.map(async (_, at) => (await fetch(`${nodes.url(at)}metrics`)).text()));
+  return [sum(nodes.cpu()), sum(pages.map((page) => Number(/^ringfort_sampling_seconds_total (\S+)/m.exec(page)[1])))];
 }
 
-const mean = (shares) => shares.reduce((all, share) => all + share, 0) / shares.length;
+async function measure(what, browsers) {
+  const timers = Array.from({ length: browsers }, (_, at) => {
+    const paths = () => ["dashboard", `cache?since=${Math.floor(Date.now() / 10_000) * 10 - 20}`, "cache/keys"];
+    const ask = async (path) => (await fetch(`${nodes.url(at % count)}v1/${path}`)).arrayBuffer();
+    return setInterval(() => paths().forEach((path) => void ask(path)), EVERY_MS);
+  });
+  await sleep(EVERY_MS + 500);
+  const before = await times();
+  await sleep(MEASURED_S * 1000);
+  const [cpu, sampling] = (await times()).map((time, at) => time - before[at]);
+  timers.forEach(clearInterval);
+  const ofCore = (time) => `${((100 * time) / count / MEASURED_S).toFixed(2)} %`;
+  console.log(`${what}, ${browsers} browsers: a node uses ${ofCore(cpu)} of a core; sampling takes ${ofCore(sampling)} of a core, ${((100 * sampling) / cpu).toFixed(2)} % of the CPU time`);
+}
 
 try {
   await nodes.areWell();
-  await sleep(3_000);
-  const without = await measure();
-  let answers = 0;
-  let bytes = 0;
-  const timers = Array.from({ length: BROWSERS }, (_, at) => {
-    const ask = async () => {
-      const answer = await fetch(`${nodes.url(at % count)}v1/dashboard`);
-      bytes += (await answer.arrayBuffer()).byteLength;
-      answers += 1;
-    };
-    return setInterval(() => void ask(), EVERY_MS);
-  });
-  await sleep(3_000);
-  const by = await measure();
-  timers.forEach(clearInterval);
-  const more = by.map((share, at) => share - without[at]);
-  console.log(`${count} nodes, ${BROWSERS} browsers: ${(bytes / answers / 1024).toFixed(0)} KiB an answer`);
-  console.log(`share of a core without them: mean ${mean(without).toFixed(2)} %`);
-  console.log(`more with them: mean ${mean(more).toFixed(2)} %, busiest node ${Math.max(...more).toFixed(2)} %`);
+  // Sampling of keys goes on for two minutes after the last browser has left, so the runs without one come first.
+  await measure("idle", 0);
+  const stop = replay(nodes, 0);
+  await measure("under load", 0);
+  await measure("under load", BROWSERS);
+  await stop();
+  await measure("idle", BROWSERS);
 } finally {
   await nodes.stop();
 }

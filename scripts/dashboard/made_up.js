@@ -70,9 +70,9 @@ export function madeUp(count, shards, second) {
     },
     shards: briefs,
     busy_keys: [
-      { key: "session:8f31c0", database: 0, per_sec: 31_200, writes_per_sec: 210 },
-      { key: "feature-flags", database: 0, per_sec: 12_900, writes_per_sec: 0 },
-      { key: "rate:<img src=x onerror=alert(1)>", database: 2, per_sec: 4_800, writes_per_sec: 4_800 },
+      { key: "session:8f31c0", base64: null, share: 0.04, database: 0, per_sec: 31_200, writes_per_sec: 210 },
+      { key: "feature-flags", base64: null, share: 0.02, database: 0, per_sec: 12_900, writes_per_sec: 0 },
+      { key: "rate:<img src=x onerror=alert(1)>", base64: null, share: 0.01, database: 2, per_sec: 4_800, writes_per_sec: 4_800 },
     ],
     slow_commands: [
       { node: nodes[3 % count].id, at: Date.now() / 1000 - 12, duration_us: 48_211, command: "ZUNIONSTORE ranking:week 7 ranking:mon ranking:tue ranking:wed ranking:thu", client: "10.0.9.4:51122", client_name: "reports" },

@@ -133,8 +133,13 @@ export class Client {
   }
 
   ask(...words) {
-    const parts = words.map((word) => `$${Buffer.byteLength(word)}\r\n${word}\r\n`);
-    this.socket.write(`*${words.length}\r\n${parts.join("")}`);
+    this.together([words]);
+  }
+
+  /** Sends several commands as one pipeline. */
+  together(commands) {
+    const encoded = (words) => `*${words.length}\r\n${words.map((word) => `$${Buffer.byteLength(word)}\r\n${word}\r\n`).join("")}`;
+    this.socket.write(commands.map(encoded).join(""));
   }
 
   end() {

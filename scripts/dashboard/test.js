@@ -14,6 +14,9 @@ const NARROW = { width: 390, height: 844 };
 /** A key and a client's name that a careless page would run. */
 const NASTY = "<img src=x onerror=document.title='run'>";
 
+/** A key that would reverse the text around it. */
+const REVERSING = "evil\u202egnp.exe";
+
 const isShort = process.argv.includes("--short");
 const began = Date.now();
 
@@ -85,15 +88,65 @@ async function busy(nodes) {
 async function firstGlance(browser, nodes) {
   const page = await open(browser, nodes.url(1));
   await until("all is well", async () => (await headline(page)) === "Healthy");
-  assert.equal(await page.locator(".nodes tbody tr").count(), 3);
+  await page.locator("#prefixes code", { hasText: "page:" }).waitFor();
+  await page.locator("#biggest a").first().waitFor();
+  await page.locator("#databases button", { hasText: "db 0" }).waitFor();
+  assert.match(await page.locator(".figure").first().textContent(), /^Hit ratio0\.0 %.*50 %100 %.*\d\d:\d\d/);
+  const shares = await page.locator("#busy-keys td.share").allTextContents();
+  assert.ok(shares.reduce((all, share) => all + parseFloat(share), 0) <= 100.5, String(shares));
+  await isAccessible(page, "the cache");
+  await page.setViewportSize(NARROW);
+  await isAccessible(page, "the cache, narrow");
+  await page.setViewportSize(WIDE);
   await page.locator("#busy-keys code", { hasText: NASTY }).waitFor();
   await page.locator("#busy-keys code", { hasText: "session:8f31c0" }).waitFor();
   await page.locator("#slow-commands code", { hasText: `ECHO ${NASTY}` }).waitFor();
   await page.locator("#slow-commands .by", { hasText: "<b>shop</b>" }).first().waitFor();
+  await page.getByRole("link", { name: "Cluster" }).click();
+  assert.equal(await page.locator(".nodes tbody tr").count(), 3);
   await page.locator("#busy-shards tbody tr").first().waitFor();
   assert.equal(await page.locator("main img").count(), 0);
   await until("the title tells it too", async () => (await page.title()).startsWith("Healthy"));
   done("one glance tells that all is well; strangers' text stays text");
+  await close(page);
+}
+
+async function browsesKeys(browser, nodes) {
+  const run = async (...words) => {
+    const request = { method: "POST", headers: { "content-type": "application/json" }, body: JSON.stringify(words) };
+    return (await fetch(`${nodes.url(0)}v1/command?database=3`, request)).json();
+  };
+  // The command, the key as the page shows it, and a part of its view.
+  const keys = [
+    [["SET", REVERSING, NASTY, "EX", 9000], "evil\\u{202e}gnp.exe", NASTY],
+    [["SET", { base64: "/2Jpbg==" }, { base64: "AP4=" }], "\\xffbin", "\\u{0}\\xfe"],
+    [["HSET", "a hash", "field", "one"], "a hash", "fieldone"],
+    [["RPUSH", "a list", "first"], "a list", "0first"],
+    [["SADD", "a set", "member"], "a set", "Membermember"],
+    [["ZADD", "a zset", 1.5, "member"], "a zset", "member1.5"],
+    [["XADD", "a stream", "1-1", "field", "one"], "a stream", "1-1field: one"],
+    [["VADD", "a vector set", "VALUES", 2, 1, 0, "point"], "a vector set", "Elementpoint"],
+    [["BF.ADD", "a filter", "item"], "a filter", "Capacity100"],
+    [["SET", "..", "dots"], "..", "dots"],
+  ];
+  for (const [command] of keys) assert.equal((await run(...command)).error, undefined);
+  const page = await open(browser, `${nodes.url(2)}#keys`);
+  await page.locator("#database").selectOption("3");
+  for (const [, name, part] of keys) {
+    await page.locator("#key-list").getByRole("link", { name, exact: true }).click();
+    await page.locator("#key-view", { hasText: name }).filter({ hasText: part }).waitFor();
+  }
+  assert.ok(!(await page.locator("body").textContent()).includes("\u202e"));
+  await isAccessible(page, "the key browser");
+  await page.getByRole("button", { name: "Delete", exact: true }).click();
+  await page.getByRole("button", { name: "Delete key" }).click();
+  await page.locator("#key-view", { hasText: "The key was deleted." }).waitFor();
+  assert.deepEqual([await run("EXISTS", ".."), await run("DBSIZE")], [{ result: 0 }, { result: keys.length - 1 }]);
+  await page.getByRole("searchbox").fill("evil");
+  await page.keyboard.press("Enter");
+  await until("one key matches", async () => (await page.locator("#key-list tbody tr").count()) === 1);
+  assert.match(await page.locator("#key-list tbody tr").textContent(), /string\d h/);
+  done("keys of each type are found, shown and deleted, whatever their names");
   await close(page);
 }
 
@@ -114,7 +167,7 @@ async function tabTo(page, selector) {
 }
 
 async function byKeyboard(browser, nodes) {
-  const page = await open(browser, nodes.url(0));
+  const page = await open(browser, `${nodes.url(0)}#cluster`);
   await page.locator(".nodes tbody tr").first().waitFor();
   // With as many nodes as copies none can be emptied, and the dialog says so.
   await tabTo(page, "[data-act=drain]");
@@ -146,7 +199,7 @@ async function drainsANode(browser) {
   const nodes = await Nodes.start(2, ["--shards", "4", "--replicas", "1"]);
   try {
     await nodes.areWell();
-    const page = await open(browser, nodes.url(0));
+    const page = await open(browser, `${nodes.url(0)}#cluster`);
     const row = page.locator(".nodes tbody tr", { hasText: nodes.address(1) });
     await row.getByRole("button", { name: "Drain" }).click();
     await page.locator("#dialog-text", { hasText: "Undrain cancels the drain at any time." }).waitFor();
@@ -167,14 +220,14 @@ async function looksRight(browser, nodes) {
   for (const size of [WIDE, NARROW]) {
     for (const dark of [false, true]) {
       const what = `${size.width} pixels, ${dark ? "dark" : "light"}`;
-      const page = await open(browser, nodes.url(0), { size, dark });
+      const page = await open(browser, `${nodes.url(0)}#cluster`, { size, dark });
       await page.locator(".nodes tbody tr").first().waitFor();
       await isAccessible(page, `3 nodes, ${what}`);
       await close(page);
       // axe takes its time with 50 nodes: the short test looks at two of the four.
       if (isShort && dark === (size === NARROW)) continue;
       let second = 0;
-      const many = await open(browser, nodes.url(0), { size, dark, answer: () => madeUp(50, 512, (second += 2)) });
+      const many = await open(browser, `${nodes.url(0)}#cluster`, { size, dark, answer: () => madeUp(50, 512, (second += 2)) });
       await until("50 nodes are shown", async () => (await many.locator(".nodes tbody tr").count()) === 50);
       assert.equal(await headline(many), "2 problems");
       await isAccessible(many, `50 nodes, ${what}`);
@@ -185,7 +238,7 @@ async function looksRight(browser, nodes) {
 }
 
 async function asksSeldomWhileHidden(browser, nodes) {
-  const page = await open(browser, nodes.url(0), { hidden: true });
+  const page = await open(browser, `${nodes.url(0)}#cluster`, { hidden: true });
   let asked = 0;
   page.on("request", (request) => (asked += Number(request.url().endsWith("/v1/dashboard"))));
   await sleep(5_000);
@@ -195,7 +248,7 @@ async function asksSeldomWhileHidden(browser, nodes) {
 }
 
 async function tellsWhatIsWrong(browser, nodes) {
-  const page = await open(browser, nodes.url(0));
+  const page = await open(browser, `${nodes.url(0)}#cluster`);
   await page.locator(".nodes tbody tr").first().waitFor();
   nodes.kill(2);
   const problem = page.locator(".problems li", { hasText: `${nodes.address(2)}) is down` });
@@ -214,7 +267,7 @@ async function guardsWhoDoesWhat(browser) {
   const nodes = await Nodes.start(1, ["--requirepass", "p:ß", "--user", "monitoring on >look -@all +@status"]);
   try {
     await until("the node serves", async () => (await fetch(`${nodes.url(0)}readyz`).catch(() => null))?.ok);
-    const page = await open(browser, nodes.url(0));
+    const page = await open(browser, `${nodes.url(0)}#cluster`);
     const logIn = async (user, password) => {
       await page.getByLabel("User").fill(user);
       await page.getByLabel("Password").fill(password);
@@ -226,7 +279,10 @@ async function guardsWhoDoesWhat(browser) {
     await page.locator("#login-reason", { hasText: "Invalid user name or password" }).waitFor();
     await logIn("monitoring", "look");
     await page.locator("#only-looks", { hasText: "user 'monitoring' has no permission to operate the cluster" }).waitFor();
+    await page.getByRole("link", { name: "Cache" }).click();
     await page.locator("#slow-commands", { hasText: "has no permission to see slow commands" }).waitFor();
+    await page.locator("#prefixes", { hasText: "has no permission to read keys" }).waitFor();
+    await page.getByRole("link", { name: "Cluster" }).click();
     await isAccessible(page, "for who may only look");
     await page.getByRole("button", { name: "Rebalance" }).click({ force: true });
     await page.locator("#notice.bad", { hasText: "Not allowed" }).waitFor();
@@ -256,6 +312,7 @@ try {
   await firstGlance(browser, nodes);
   stopLoad();
   await nodes.areWell();
+  await browsesKeys(browser, nodes);
   await byKeyboard(browser, nodes);
   await drainsANode(browser);
   await looksRight(browser, nodes);

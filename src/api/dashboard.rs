@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::packed::Packed;
+use super::packed::{shown, Packed};
 use super::views::{ClusterView, ReplicaState, Role, ShardView};
 
 /// The cluster, a summary of each shard, and recent client activity.
@@ -45,6 +45,9 @@ pub struct ShardBrief {
 pub struct NodeActivity {
     /// Busiest first.
     pub keys: Vec<BusyKey>,
+    /// Requests per second for all keys, from the same sample and period as `keys`. A request
+    /// counts once for each key that it names. Older nodes omit it.
+    pub all_keys_per_sec: f64,
     /// Newest first.
     pub slow: Vec<SlowCommand>,
 }
@@ -58,6 +61,23 @@ pub struct BusyKey {
     /// Estimated requests per second for this key, and how many of them are writes.
     pub per_sec: f64,
     pub writes_per_sec: f64,
+}
+
+/// A hot key as the REST API shows it.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct BusyKeyView {
+    /// Binary data and control characters are escaped, as in `\xff`.
+    pub key: String,
+    /// The exact name.
+    #[schema(value_type = String)]
+    pub base64: Packed,
+    pub database: u16,
+    /// Estimated requests per second for this key, and how many of them are writes.
+    pub per_sec: f64,
+    pub writes_per_sec: f64,
+    /// Its fraction of the requests for all keys.
+    pub share: f64,
 }
 
 /// An entry of a node's SLOWLOG.
@@ -122,8 +142,9 @@ impl NodeActivity {
         slow_max: usize,
     ) -> Self {
         let mut keys: HashMap<(Vec<u8>, u16), BusyKey> = HashMap::new();
-        let mut slow = Vec::new();
+        let (mut slow, mut all_keys_per_sec) = (Vec::new(), 0.0);
         for node in nodes {
+            all_keys_per_sec += node.whole_per_sec();
             slow.extend(node.slow);
             for busy in node.keys {
                 let name = (busy.key.0.clone(), busy.database);
@@ -144,7 +165,30 @@ impl NodeActivity {
         keys.truncate(keys_max);
         slow.sort_by(|a, b| b.at.cmp(&a.at).then(b.duration_us.cmp(&a.duration_us)));
         slow.truncate(slow_max);
-        Self { keys, slow }
+        Self {
+            keys,
+            all_keys_per_sec,
+            slow,
+        }
+    }
+
+    /// The hot keys with their shares, which add up to at most 1.
+    pub fn key_views(&self) -> impl Iterator<Item = BusyKeyView> + '_ {
+        let whole = self.whole_per_sec().max(f64::MIN_POSITIVE);
+        self.keys.iter().map(move |busy| BusyKeyView {
+            key: shown(&busy.key.0),
+            base64: busy.key.clone(),
+            database: busy.database,
+            per_sec: busy.per_sec,
+            writes_per_sec: busy.writes_per_sec,
+            share: busy.per_sec / whole,
+        })
+    }
+
+    /// For an older node, only the requests for its hot keys are known.
+    fn whole_per_sec(&self) -> f64 {
+        let listed: f64 = self.keys.iter().map(|busy| busy.per_sec).sum();
+        self.all_keys_per_sec.max(listed)
     }
 }
 
@@ -215,10 +259,13 @@ mod tests {
         };
         let first = NodeActivity {
             keys: vec![key("a", 30.0), key("b", 20.0), key("c", 1.0)],
+            all_keys_per_sec: 80.0,
             slow: vec![slow(5), slow(1)],
         };
         let second = NodeActivity {
             keys: vec![key("b", 20.0)],
+            // An older node.
+            all_keys_per_sec: 0.0,
             slow: vec![slow(3)],
         };
         let all = NodeActivity::together([first, second], 2, 2);
@@ -230,5 +277,7 @@ mod tests {
         assert_eq!(all.keys[1], key("a", 30.0));
         assert_eq!(all.keys.len(), 2);
         assert_eq!(all.slow, [slow(5), slow(3)]);
+        let shares: Vec<f64> = all.key_views().map(|it| it.share).collect();
+        assert_eq!(shares, [0.4, 0.3]);
     }
 }

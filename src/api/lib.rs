@@ -5,9 +5,11 @@
 #![forbid(unsafe_code)]
 
 mod backup;
+mod cache;
 mod config;
 mod dashboard;
 mod health;
+mod key_survey;
 mod packed;
 mod question;
 mod queue;
@@ -16,9 +18,11 @@ mod splits;
 mod views;
 
 pub use backup::{BackupStart, FeedView, ReachedView};
+pub use cache::{CacheFigures, CacheView, DatabaseFigures, Latency, HISTORY_INTERVAL_S};
 pub use config::{ConfigView, NodeName, NodeSetting, SettingSource, SettingView, ValueInUse};
-pub use dashboard::{BusyKey, DashboardView, NodeActivity, ShardBrief, SlowCommand};
+pub use dashboard::{BusyKey, BusyKeyView, DashboardView, NodeActivity, ShardBrief, SlowCommand};
 pub use health::{HealthReport, NodeProblem, Severity};
+pub use key_survey::{BigKey, KeySample, KeySurveyView, SurveyedKey, BIGGEST_KEYS_MAX};
 pub use packed::{shown, Packed};
 pub use question::{Changed, OperatorAnswer, OperatorError, OperatorQuestion, Refusal};
 pub use queue::{refused, AdminQueue, AnswerFuture, PendingQuestion};

@@ -2,6 +2,7 @@
 
 use base64::engine::general_purpose::STANDARD;
 use base64::Engine;
+use ringfort_settings::sanitize::is_harmful;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -9,12 +10,13 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Packed(pub Vec<u8>);
 
-/// Formats bytes on one line for display, escaping binary data as `\xff`.
+/// Formats bytes on one line for display, escaping binary data as `\xff`, and control characters
+/// and bidirectional formatting as `\u{202e}`.
 pub fn shown(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
         for c in chunk.valid().chars() {
-            match c.is_control() {
+            match is_harmful(c) {
                 true => text.extend(c.escape_default()),
                 false => text.push(c),
             }
@@ -54,5 +56,7 @@ mod tests {
     fn text_stays_and_all_else_is_written_out() {
         assert_eq!(shown("clé <b>".as_bytes()), "clé <b>");
         assert_eq!(shown(b"a\r\n\xff\x00"), "a\\r\\n\\xff\\u{0}");
+        let reversing = "a\u{202e}b\u{2067}\u{61c}";
+        assert_eq!(shown(reversing.as_bytes()), r"a\u{202e}b\u{2067}\u{61c}");
     }
 }

@@ -6,9 +6,11 @@ use utoipa::ToSchema;
 
 use ringfort_settings::Named;
 
+use super::cache::CacheView;
 use super::config::{ConfigView, NodeSetting};
 use super::dashboard::{DashboardView, NodeActivity};
 use super::health::HealthReport;
+use super::key_survey::KeySurveyView;
 use super::packed::Packed;
 use super::recover::RecoverView;
 use super::splits::{SampledKey, SplitView};
@@ -35,6 +37,23 @@ pub enum OperatorQuestion {
     Dashboard,
     /// Client activity on the receiving node. Answered locally by [`OperatorAnswer::Activity`].
     Activity,
+    /// The cache figures of all nodes and, with `since`, their history for one database or for all
+    /// together. The receiving node answers with [`OperatorAnswer::Cache`]. This request and the
+    /// next three need semantics version 8.
+    Cache {
+        database: Option<u16>,
+        since: Option<u64>,
+    },
+    /// The same for the receiving node alone.
+    NodeCache {
+        database: Option<u16>,
+        since: Option<u64>,
+    },
+    /// The key survey of all nodes, which this request starts or prolongs. The receiving node
+    /// answers with [`OperatorAnswer::Keys`].
+    Keys,
+    /// The same for the receiving node alone.
+    NodeKeys,
     /// Moves all replicas off the node. Unless `force` is set, this is refused if too few nodes
     /// would remain for the replication factor.
     Drain {
@@ -182,6 +201,10 @@ impl OperatorQuestion {
             | Self::Shard { .. }
             | Self::Dashboard
             | Self::Activity
+            | Self::Cache { .. }
+            | Self::NodeCache { .. }
+            | Self::Keys
+            | Self::NodeKeys
             | Self::Config { .. }
             | Self::SampleBytes { .. }
             | Self::SampleRequests { .. }
@@ -202,6 +225,8 @@ pub enum OperatorAnswer {
     Shards(Vec<ShardView>),
     Dashboard(Box<DashboardView>),
     Activity(NodeActivity),
+    Cache(Box<CacheView>),
+    Keys(KeySurveyView),
     Config(ConfigView),
     NodeSettings(Vec<NodeSetting>),
     /// Each node's RESP2 reply, or the reason why there is none.

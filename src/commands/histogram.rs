@@ -63,6 +63,14 @@ impl Histogram {
         self.counts.iter().sum()
     }
 
+    /// Adds `count` durations to a bucket.
+    pub fn record(&mut self, bucket: usize, count: u64) {
+        if self.counts.len() <= bucket {
+            self.counts.resize(bucket + 1, 0);
+        }
+        self.counts[bucket] += count;
+    }
+
     /// Adds another histogram's counts.
     pub fn add(&mut self, other: &Histogram) {
         if self.counts.len() < other.counts.len() {

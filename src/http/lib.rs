@@ -188,7 +188,7 @@ async fn readyz(Shared(node): Shared<Arc<dyn NodeHandle>>) -> Response {
 
 async fn metrics_page(Shared(node): Shared<Arc<dyn NodeHandle>>, headers: HeaderMap) -> Response {
     let content_type = metrics::content_type(headers.get(ACCEPT).map(|value| value.as_bytes()));
-    match metrics::page(node.report(), node.settings()) {
+    match metrics::page(node.report(), node.console_report(), node.settings()) {
         Ok(page) => {
             let page = match content_type.starts_with("text/plain") {
                 true => metrics::older_format(&page),

@@ -9,7 +9,8 @@ use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 
-use super::series::{DATABASE, SINGLE, WORKER};
+use super::series::{CACHE, DATABASE, SINGLE, WORKER};
+use ringfort_node::handle::ConsoleReport;
 use ringfort_node::health::kind;
 use ringfort_node::metrics::report::{
     CommandUse, DatabaseReport, NodeReport, REDIS_VERSION, RINGFORT_VERSION,
@@ -17,12 +18,17 @@ use ringfort_node::metrics::report::{
 use ringfort_settings::{Live, Settings};
 
 /// Renders the metrics page.
-pub fn page(report: NodeReport, settings: &Settings) -> Result<String, fmt::Error> {
+pub fn page(
+    report: NodeReport,
+    console: ConsoleReport,
+    settings: &Settings,
+) -> Result<String, fmt::Error> {
     let mut registry = Registry::default();
     registry.register_collector(Box::new(Page {
         live: settings.live(),
         durability: settings.startup().durability.name(),
         report,
+        console,
     }));
     let mut text = String::new();
     encode(&mut text, &registry)?;
@@ -68,6 +74,7 @@ pub fn content_type(accept: Option<&[u8]>) -> &'static str {
 #[derive(Debug)]
 pub(super) struct Page {
     pub report: NodeReport,
+    pub console: ConsoleReport,
     pub live: std::sync::Arc<Live>,
     pub durability: &'static str,
 }
@@ -92,6 +99,7 @@ impl Collector for Page {
         self.encode_commands(&mut page)?;
         self.encode_databases(&mut page)?;
         self.encode_database_caches(&mut page)?;
+        self.encode_console(&mut page)?;
         self.encode_workers(&mut page)
     }
 }
@@ -261,6 +269,33 @@ impl Page {
             page.family(name, *kind, help, databases.iter().map(value))?;
         }
         Ok(())
+    }
+
+    fn encode_console(&self, page: &mut Writer) -> fmt::Result {
+        let label = |number: u16| [("db", format!("db{number}"))];
+        for (name, help, figure) in CACHE {
+            let databases = self.console.cache.databases.iter();
+            let values =
+                databases.filter_map(|it| Some((label(it.database), figure(&it.figures)?)));
+            page.family(name, MetricKind::Gauge, help, values)?;
+        }
+        let counts = || self.console.counts.iter();
+        let expired = counts().map(|(number, (keys, _))| (label(*number), *keys as f64));
+        let help = "Expired keys by database, in the shards that this node leads";
+        page.family(
+            "ringfort_db_expired_keys",
+            MetricKind::Counter,
+            help,
+            expired,
+        )?;
+        let errors = counts().map(|(number, (_, errors))| (label(*number), *errors as f64));
+        let help = "Error replies to commands by database";
+        page.family(
+            "ringfort_db_error_replies",
+            MetricKind::Counter,
+            help,
+            errors,
+        )
     }
 
     fn encode_workers(&self, page: &mut Writer) -> fmt::Result {

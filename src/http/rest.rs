@@ -3,6 +3,7 @@
 
 mod answers;
 mod backup;
+mod cache;
 mod commander;
 mod commands;
 mod conditions;
@@ -13,9 +14,11 @@ mod document;
 mod failure;
 mod gate;
 mod intake;
+mod key_list;
 mod keys;
 mod long_body;
 mod nodes;
+mod prefixes;
 mod recover;
 mod replies;
 mod shards;
@@ -53,6 +56,8 @@ type Node = Arc<dyn NodeHandle>;
 /// The API's section of the index page.
 pub(super) const INDEX: &str = "/v1/cluster                 cluster health, nodes and replica moves
 /v1/dashboard               the same, plus shards, hot keys and slow commands
+/v1/cache                   hit ratio, evictions, keys, memory, errors and latency; ?since=0 adds their history
+/v1/cache/keys              memory and hit ratio by key prefix, and the biggest keys
 /v1/nodes                   all nodes; /v1/nodes/{node} for one
 /v1/nodes/{node}/drain      POST: move all replicas off the node; .../undrain cancels
 /v1/shards                  all shards and their replicas; /v1/shards/{shard} for one
@@ -78,6 +83,8 @@ fn api() -> OpenApiRouter<Node> {
     OpenApiRouter::with_openapi(document::Document::openapi())
         .routes(routes!(nodes::cluster))
         .routes(routes!(dashboard::dashboard))
+        .routes(routes!(cache::cache))
+        .routes(routes!(cache::keys))
         .routes(routes!(nodes::nodes))
         .routes(routes!(nodes::node, nodes::remove))
         .routes(routes!(nodes::drain))
@@ -101,7 +108,7 @@ fn api() -> OpenApiRouter<Node> {
         .routes(routes!(backup::log))
         .routes(routes!(backup::snapshot))
         .routes(routes!(keys::key, values::remove_key))
-        .routes(routes!(values::keys))
+        .routes(routes!(key_list::keys))
         .routes(routes!(document::openapi))
 }
 
@@ -156,6 +163,7 @@ pub(super) fn routes_of(node: &Node) -> Router<Node> {
     router
         .method_not_allowed_fallback(wrong_method)
         .layer(Extension(Arc::<dashboard::SharedDashboard>::default()))
+        .layer(Extension(Arc::<cache::SharedAnswers>::default()))
         .layer(from_fn_with_state(node.clone(), gate::guard))
 }
 

@@ -4,6 +4,7 @@
 
 use super::metrics::MetricKind::{self, Counter, Gauge};
 use super::metrics::Page;
+use ringfort_node::api::CacheFigures;
 use ringfort_node::metrics::report::{ClusterFigures, DatabaseReport, ServingState, WorkerReport};
 
 type Single = (&'static str, MetricKind, &'static str, fn(&Page) -> f64);
@@ -13,6 +14,7 @@ type PerDatabase = (
     &'static str,
     fn(&DatabaseReport) -> f64,
 );
+type OfCache = (&'static str, &'static str, fn(&CacheFigures) -> Option<f64>);
 type PerWorker = (
     &'static str,
     MetricKind,
@@ -165,6 +167,7 @@ pub(super) static SINGLE: &[Single] = &[
     ("ringfort_snapshots", Counter, "Shard snapshots written", |p| p.report.log.snapshots_taken as f64),
     ("ringfort_snapshots_failed", Counter, "Shard snapshots that failed", |p| p.report.log.snapshots_failed as f64),
     ("ringfort_backup_log_behind_seconds", Gauge, "Age of the newest restorable point in backup-log, on the node that writes it; 0 on other nodes", |p| p.report.backup_behind_ms as f64 / 1e3),
+    ("ringfort_sampling_seconds", Counter, "Time spent sampling requests and keys for the dashboard", |p| p.console.sampling_ns as f64 / 1e9),
     ("ringfort_keys_loaded", Gauge, "Keys loaded at start-up", |p| p.report.log.keys_loaded as f64),
 ];
 
@@ -175,6 +178,14 @@ pub(super) static DATABASE: &[PerDatabase] = &[
     ("ringfort_db_keyspace_hits", Counter, "Successful key lookups by database", |d| d.counts.hits as f64),
     ("ringfort_db_keyspace_misses", Counter, "Failed key lookups by database", |d| d.counts.misses as f64),
     ("ringfort_db_evicted_keys", Counter, "Keys evicted by database", |d| d.counts.evicted_keys as f64),
+];
+
+/// Gauges by database, which are omitted while they have no value.
+#[rustfmt::skip]
+pub(super) static CACHE: &[OfCache] = &[
+    ("ringfort_db_led_keys", "Keys by database in the shards that this node leads; their sum counts each key once", |f| Some(f.keys as f64)),
+    ("ringfort_db_read_p99_seconds", "Recent 99th percentile latency of sampled reads by database", |f| Some(f64::from(f.read_latency?.p99_us) / 1e6)),
+    ("ringfort_db_write_p99_seconds", "Recent 99th percentile latency of sampled writes by database", |f| Some(f64::from(f.write_latency?.p99_us) / 1e6)),
 ];
 
 #[rustfmt::skip]

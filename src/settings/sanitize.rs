@@ -15,8 +15,10 @@ pub fn clean(text: &str) -> String {
 
 /// Whether `c` can move the cursor, change colours, break the line or reverse the text direction.
 pub fn is_harmful(c: char) -> bool {
-    let turns_direction =
-        matches!(c, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    let turns_direction = matches!(
+        c,
+        '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{206f}'
+    );
     let breaks_line = matches!(c, '\u{2028}' | '\u{2029}');
     c.is_control() || turns_direction || breaks_line
 }

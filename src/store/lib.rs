@@ -77,7 +77,7 @@ pub use prefetch::prefetch;
 pub use reach::{reach_values, REACHED_TOGETHER};
 pub use sessions::{Sessions, WriteId, WriteOutcome, WriteRun, SESSIONS_KEY};
 pub use set::{BadSetListpack, Set, SetMembers, SetView};
-pub use shared_lookups::{look_shared, CountedLooks};
+pub use shared_lookups::{look_shared, look_uncounted, CountedLooks};
 pub use sip::{hash_key, HashSeed};
 pub use stream::{
     ConsumerGroup, PendingEntry, Stream, StreamBound, StreamConsumer, StreamEntry, StreamId,

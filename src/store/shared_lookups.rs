@@ -41,8 +41,15 @@ impl KnownHash {
     }
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum CountedBy {
+    Keyspace,
+    Thread,
+    Nobody,
+}
+
 thread_local! {
-    static IS_SHARED: Cell<bool> = const { Cell::new(false) };
+    static COUNTED_BY: Cell<CountedBy> = const { Cell::new(CountedBy::Keyspace) };
     static HITS: Cell<u64> = const { Cell::new(0) };
     static MISSES: Cell<u64> = const { Cell::new(0) };
     /// With the keyspace that it is valid for: another one may have a different seed.
@@ -54,11 +61,19 @@ thread_local! {
 /// Runs `read`, and returns its hits and misses instead of counting them in the keyspace.
 /// Concurrent readers must use this, or counts may be lost.
 pub fn look_shared<R>(read: impl FnOnce() -> R) -> (R, CountedLooks) {
-    IS_SHARED.set(true);
+    let before = COUNTED_BY.replace(CountedBy::Thread);
     let result = read();
-    IS_SHARED.set(false);
+    COUNTED_BY.set(before);
     let (hits, misses) = (HITS.take(), MISSES.take());
     (result, CountedLooks { hits, misses })
+}
+
+/// Runs `apply` without counting its hits and misses, because another replica counts them.
+pub fn look_uncounted<R>(apply: impl FnOnce() -> R) -> R {
+    let before = COUNTED_BY.replace(CountedBy::Nobody);
+    let result = apply();
+    COUNTED_BY.set(before);
+    result
 }
 
 impl Keyspace {
@@ -78,20 +93,20 @@ pub(super) fn known_hash(keyspace: &Keyspace, key: &[u8]) -> Option<u64> {
     known.of(key).filter(|_| std::ptr::eq(owner, keyspace))
 }
 
-/// Counts a lookup within [`look_shared`]. Returns false outside of it, where the keyspace counts.
+/// Counts a lookup within [`look_shared`]. Returns false if the keyspace has to count it.
 #[inline]
 pub(super) fn counts(found: bool) -> bool {
-    if !IS_SHARED.get() {
-        return false;
+    let counted_by = COUNTED_BY.get();
+    if counted_by == CountedBy::Thread {
+        let count = if found { &HITS } else { &MISSES };
+        count.set(count.get() + 1);
     }
-    let count = if found { &HITS } else { &MISSES };
-    count.set(count.get() + 1);
-    true
+    counted_by != CountedBy::Keyspace
 }
 
 /// Calls `draw` with the thread's RNG state within [`look_shared`], and with `own` outside of it.
 pub(super) fn with_rng_state<R>(own: &AtomicU64, draw: impl FnOnce(&AtomicU64) -> R) -> R {
-    match IS_SHARED.get() {
+    match COUNTED_BY.get() == CountedBy::Thread {
         true => RNG_STATE.with(draw),
         false => draw(own),
     }

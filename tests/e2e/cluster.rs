@@ -6,6 +6,7 @@ mod capacity;
 mod cluster_port;
 mod cluster_settings;
 mod compression;
+mod console;
 mod failover;
 mod functions;
 mod idle_groups;

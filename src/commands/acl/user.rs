@@ -312,6 +312,12 @@ impl User {
         selectors.any(|selector| selector.allows_browsing(key, database))
     }
 
+    /// Whether it may read every key of a database by HTTP.
+    pub fn may_browse_all(&self, database: u16) -> bool {
+        let may = |it: &Selector| it.reads_all_keys() && it.allows_browsing(b"", database);
+        self.selectors.iter().any(may)
+    }
+
     /// Whether it may run a command and read whatever key that leads to (SORT with BY or GET).
     pub fn reads_all_keys(&self, command: &'static Registered, args: &Args, database: u16) -> bool {
         let call = WantedCall {

@@ -99,14 +99,14 @@ let opened = 0;
 /**
  * Describes the action, and runs it if the user confirms.
  * @param {Order} order
- * @param {() => void} done
+ * @param {(isDone: boolean) => void} done
  */
 export async function confirm(order, done) {
   const dialog = /** @type {HTMLDialogElement} */ (byId("dialog"));
   const yes = /** @type {HTMLButtonElement} */ (byId("dialog-yes"));
   const no = byId("dialog-no");
   const mine = (opened += 1);
-  byId("dialog-title").textContent = order.title;
+  show(byId("dialog-title"), order.title);
   yes.textContent = order.yes;
   yes.hidden = true;
   no.textContent = "Cancel";
@@ -144,17 +144,18 @@ function reasonOf(error) {
 
 /**
  * @param {Order} order
- * @param {() => void} done
+ * @param {(isDone: boolean) => void} done
  */
 async function carryOut(order, done) {
   note(`${order.yes}: in progress ...`, "");
   try {
-    const answer = await ask(order.path, order.body);
+    const answer = await ask(order.path, order.body, order.method);
     note(answer.message, "well");
+    done(true);
   } catch (error) {
     note(reasonOf(error), "bad");
+    done(false);
   }
-  done();
 }
 
 let hides = 0;
@@ -165,7 +166,7 @@ let hides = 0;
  */
 export function note(text, mood) {
   const notice = byId("notice");
-  notice.textContent = text;
+  show(notice, text);
   notice.className = `notice ${mood}`;
   notice.hidden = false;
   clearTimeout(hides);

@@ -1,42 +1,33 @@
 // Client activity: hot keys and slow commands. All of this text is untrusted.
 
-import { bar, byId, el, show } from "./dom.js";
-import { address, micros, rate, seconds, short } from "./format.js";
+import { bar, byId, el, nothing, show, table } from "./dom.js";
+import { address, micros, percent, rate, seconds, short } from "./format.js";
 
 /** @typedef {import("./types.js").Dashboard} Dashboard */
 
 const KEYS_MAX = 10;
 const SLOW_MAX = 10;
 
-/** @param {string} text */
-function nothing(text) {
-  return el("p", { class: "empty" }, text);
+/**
+ * The name of a key, which opens it in the key browser if the exact name is known.
+ * @param {{ key: string, base64: string | null, database: number }} named
+ */
+export function keyLink({ key, base64, database }, withDatabase = true) {
+  const name = el("code", { title: key }, key === "" ? '""' : key);
+  const link = base64 === null ? name : el("a", { href: "#keys", "data-name": base64, "data-in": database }, name);
+  return el("span", {}, link, withDatabase && database > 0 && el("span", { class: "quiet" }, ` db ${database}`));
 }
 
-/** @param {Dashboard} view */
-export function showKeys({ busy_keys: keys, user, cluster }) {
+/**
+ * @param {Dashboard} view
+ * @param {number | null} database
+ */
+export function showKeys({ busy_keys: keys, user }, database) {
   const target = byId("busy-keys");
   if (user.why_no_keys) return show(target, nothing(user.why_no_keys));
-  if (keys.length === 0) return show(target, nothing("No hot keys."));
-  const ops = cluster.nodes.reduce((all, node) => all + node.ops_per_sec, 0);
-  const most = Math.max(ops, keys[0].per_sec, 1);
-  const rows = keys.slice(0, KEYS_MAX).map((busy) =>
-    el(
-      "tr",
-      { "data-key": `${busy.database} ${busy.key}` },
-      el(
-        "th",
-        { scope: "row", class: "long" },
-        el("code", { title: busy.key }, busy.key === "" ? '""' : busy.key),
-        busy.database > 0 && el("span", { class: "quiet" }, ` db ${busy.database}`),
-      ),
-      el("td", { class: "number share" }, bar(busy.per_sec / most), el("span", {}, `${rate((busy.per_sec / most) * 100)} %`)),
-      el("td", { class: "number" }, rate(busy.per_sec)),
-      el("td", { class: "number" }, rate(busy.writes_per_sec)),
-    ),
-  );
-  const head = el("tr", {}, el("th", { scope: "col" }, "Key"), el("th", { scope: "col", class: "number" }, "Share"), el("th", { scope: "col", class: "number" }, "Ops/s"), el("th", { scope: "col", class: "number" }, "Writes/s"));
-  show(target, el("table", {}, el("thead", {}, head), el("tbody", {}, ...rows)));
+  const shown = keys.filter((busy) => database === null || busy.database === database).slice(0, KEYS_MAX);
+  const rows = shown.map((busy) => [keyLink(busy), el("span", {}, bar(busy.share), el("span", {}, percent(busy.share))), rate(busy.per_sec), rate(busy.writes_per_sec)]);
+  show(target, table([["Key", "long"], ["Share", "number share"], ["Ops/s", "number"], ["Writes/s", "number"]], rows, "No hot keys."));
 }
 
 /**

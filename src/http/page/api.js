@@ -35,16 +35,17 @@ export function isLoggedIn() {
 /**
  * @param {string} path
  * @param {object} [order] makes it a POST
+ * @param {string} [method]
  * @returns {Promise<any>}
  */
-export async function ask(path, order) {
+export async function ask(path, order, method = order ? "POST" : "GET") {
   /** @type {Record<string, string>} */
   const headers = { "x-ringfort-page": "1" };
   const authorization = sessionStorage.getItem(KEPT_AS);
   if (authorization) headers.authorization = authorization;
   if (order) headers["content-type"] = "application/json";
   const request = {
-    method: order ? "POST" : "GET",
+    method,
     headers,
     body: order && JSON.stringify(order),
     signal: AbortSignal.timeout(PATIENCE_MS),
@@ -55,6 +56,7 @@ export async function ask(path, order) {
   } catch {
     throw new Refused(0, "This node is not responding.");
   }
+  if (response.status === 204) return { message: "Done." };
   const answer = await response.json().catch(() => null);
   if (!response.ok || answer === null) {
     throw new Refused(response.status, answer?.reason ?? `This node returned HTTP status ${response.status}.`);

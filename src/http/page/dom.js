@@ -1,4 +1,7 @@
-// Creates and updates DOM elements. Untrusted text is only ever inserted as text nodes.
+// Creates and updates DOM elements. Untrusted text is only ever inserted as text nodes, with
+// its control characters escaped.
+
+import { visible } from "./format.js";
 
 const SVG = "http://www.w3.org/2000/svg";
 
@@ -15,12 +18,12 @@ const SVG = "http://www.w3.org/2000/svg";
 function fill(element, attributes, children) {
   for (const [name, value] of Object.entries(attributes)) {
     if (value !== null && value !== undefined && value !== false) {
-      element.setAttribute(name, value === true ? "" : String(value));
+      element.setAttribute(name, value === true ? "" : visible(String(value)));
     }
   }
   for (const child of children) {
     if (child !== null && child !== undefined && child !== false) {
-      element.append(child instanceof Node ? child : String(child));
+      element.append(child instanceof Node ? child : visible(String(child)));
     }
   }
   return element;
@@ -42,6 +45,23 @@ export function el(tag, attributes = {}, ...children) {
  */
 export function svg(tag, attributes = {}, ...children) {
   return fill(document.createElementNS(SVG, tag), attributes, children);
+}
+
+/** @param {string} text */
+export function nothing(text) {
+  return el("p", { class: "empty" }, text);
+}
+
+/**
+ * @param {string[][]} columns the heading and the class of each
+ * @param {Child[][]} rows
+ * @param {string} none what to say if there are no rows
+ */
+export function table(columns, rows, none) {
+  if (rows.length === 0) return nothing(none);
+  const head = el("tr", {}, ...columns.map(([name, kind]) => el("th", { scope: "col", class: kind }, name)));
+  const row = (/** @type {Child[]} */ cells) => el("tr", {}, ...cells.map((cell, at) => el("td", { class: columns[at][1] }, cell)));
+  return el("table", {}, el("thead", {}, head), el("tbody", {}, ...rows.map(row)));
 }
 
 /**

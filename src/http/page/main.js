@@ -3,8 +3,10 @@
 import { confirm, note, orderOf } from "./actions.js";
 import { showKeys, showSlow } from "./activity.js";
 import { ask, isLoggedIn, logIn, logOut, Refused } from "./api.js";
-import { byId, show } from "./dom.js";
-import { showFigures } from "./figures.js";
+import { openKey, resetBrowser, searchKeys } from "./browser.js";
+import { showContents } from "./contents.js";
+import { byId, el, show } from "./dom.js";
+import { loadFigures, showFigures } from "./figures.js";
 import { short } from "./format.js";
 import { bandOrder, hover, showNodes, sortBy } from "./nodes.js";
 import { showShards } from "./shards.js";
@@ -22,19 +24,34 @@ let seenAt = 0;
 /** The shard shown in detail. It is marked in the bands once the user selects it. */
 let chosen = 0;
 let isMarked = false;
+/**
+ * The database that is shown; null for all of them.
+ * @type {number | null}
+ */
+let database = null;
 let timer = 0;
 /** Numbers the requests, so that stale responses are ignored. */
 let question = 0;
+
+const TABS = ["cache", "keys", "cluster"];
+
+function tab() {
+  return TABS.find((name) => location.hash === `#${name}`) ?? TABS[0];
+}
 
 async function refresh() {
   clearTimeout(timer);
   const mine = (question += 1);
   try {
-    const answer = await ask("/v1/dashboard");
+    const [answer, cache] = await Promise.all([ask("/v1/dashboard"), tab() === "cluster" ? null : loadFigures(database)]);
     if (mine !== question) return;
     view = answer;
     seenAt = Date.now();
+    if (cache) showChoices(cache.databases.map((it) => it.database));
     draw();
+    // The nodes sample their keys only while a page asks for them.
+    if (tab() === "cache" && !document.hidden) void showContents(database, () => mine === question);
+    if (tab() === "keys") void searchKeys(database ?? 0, false);
     setFreshness("");
   } catch (error) {
     if (mine !== question) return;
@@ -57,10 +74,33 @@ function draw() {
   show(only, `Read-only access: ${view.user.why_not_operate}.`);
   setDisabled(document.querySelector("[data-act=rebalance]"), !only.hidden);
   showVerdict(view.cluster);
-  showFigures(view.cluster, seenAt);
+  for (const name of TABS) {
+    byId(`${name}-tab`).hidden = name !== tab();
+    document.querySelector(`nav [href="#${name}"]`)?.setAttribute("aria-current", String(name === tab()));
+  }
+  byId("database-choice").hidden = tab() === "cluster";
+  byId("span-choice").hidden = tab() !== "cache";
+  if (tab() === "cache") showFigures();
   drawShards();
-  showKeys(view);
+  showKeys(view, database);
   showSlow(view, seenAt);
+}
+
+/** @param {number[]} used the databases that are in use */
+function showChoices(used) {
+  const numbers = [...new Set([0, ...used, database ?? 0])].sort((a, b) => a - b);
+  const select = /** @type {HTMLSelectElement} */ (byId("database"));
+  // The key browser always shows one database.
+  const hasAll = tab() !== "keys";
+  show(select, hasAll && el("option", { value: "", "data-key": "all" }, "all"), ...numbers.map((number) => el("option", { value: number, "data-key": number }, number)));
+  select.value = String(database ?? (hasAll ? "" : 0));
+}
+
+/** @param {number | null} number */
+function chooseDatabase(number) {
+  if ((number ?? 0) !== (database ?? 0)) resetBrowser();
+  database = number;
+  void refresh();
 }
 
 function drawShards() {
@@ -107,6 +147,8 @@ function askForLogin(reason) {
   const wasLoggedIn = isLoggedIn();
   logOut();
   view = null;
+  resetBrowser();
+  for (const id of ["prefixes", "biggest"]) show(byId(id));
   byId("all").hidden = true;
   byId("log-out").hidden = true;
   byId("login").hidden = false;
@@ -138,10 +180,18 @@ function shardAt(event) {
 document.addEventListener("click", (event) => {
   const shard = shardAt(event);
   if (shard !== null) return choose(shard);
+  const link = event.target instanceof Element && event.target.closest("a");
+  if (link && link.dataset.name !== undefined) {
+    const of = Number(link.dataset.in);
+    if (of !== (database ?? 0)) chooseDatabase(of);
+    return void openKey(link.dataset.name, of);
+  }
   const button = event.target instanceof Element && event.target.closest("button");
   if (!button || !view) return;
   const { act, sort, shard: named } = button.dataset;
-  if (sort) {
+  if (button.dataset.database) {
+    chooseDatabase(Number(button.dataset.database));
+  } else if (sort) {
     sortBy(sort);
     drawShards();
   } else if (named) {
@@ -172,6 +222,21 @@ byId("login").addEventListener("submit", (event) => {
   void refresh();
 });
 
+byId("database").addEventListener("change", (event) => {
+  const { value } = /** @type {HTMLSelectElement} */ (event.target);
+  chooseDatabase(value === "" ? null : Number(value));
+});
+
+byId("search").addEventListener("submit", (event) => {
+  event.preventDefault();
+  void searchKeys(database ?? 0, true);
+});
+
+addEventListener("hashchange", () => {
+  draw();
+  void refresh();
+});
+
 byId("log-out").addEventListener("click", () => {
   logOut();
   void refresh();
@@ -181,4 +246,5 @@ document.addEventListener("visibilitychange", () => {
   if (!document.hidden) void refresh();
 });
 
+resetBrowser();
 void refresh();

@@ -1,4 +1,4 @@
-// The response types of GET /v1/dashboard, for type checking. Not served to browsers.
+// The response types of the REST API, for type checking. Not served to browsers.
 
 export interface UserRights {
   name: string;
@@ -64,6 +64,8 @@ export interface ShardBrief {
 
 export interface BusyKey {
   key: string;
+  base64: string;
+  share: number;
   database: number;
   per_sec: number;
   writes_per_sec: number;
@@ -102,14 +104,71 @@ export interface Order {
   tell: () => string[] | Promise<string[]>;
   yes: string;
   path: string;
-  body: object;
+  body?: object;
+  method?: string;
 }
 
-/** What the page remembers of the time before: figures a second or two apart. */
-export interface Moment {
+export interface Latency {
+  p50_us: number;
+  p99_us: number;
+}
+
+export interface Figures {
   at: number;
-  ops: number;
-  p99: number;
-  memory: number;
-  clients: number;
+  hit_ratio: number | null;
+  hits_per_sec: number;
+  misses_per_sec: number;
+  evictions_per_sec: number;
+  expirations_per_sec: number;
+  errors_per_sec: number;
+  reads_per_sec: number;
+  writes_per_sec: number;
+  keys: number;
+  expiring_keys: number;
+  data_bytes: number;
+  memory_bytes: number;
+  memory_limit_bytes: number | null;
+  read_latency: Latency | null;
+  write_latency: Latency | null;
+}
+
+export interface Cache {
+  total: Figures;
+  databases: { database: number; figures: Figures }[];
+  history: Figures[];
+  missing: string[];
+}
+
+export interface Chart {
+  title: string;
+  value: (now: Figures) => string;
+  more: (now: Figures) => string;
+  lines: { name: string; of: (at: Figures) => number | null; style?: string }[];
+  /** A fixed top of the axis. */
+  top?: number;
+  /** The factor between the units of the axis. */
+  base?: number;
+  axis: (value: number) => string;
+  exact: (value: number) => string;
+}
+
+export interface KeysReport {
+  prefixes: { prefix: string | null; database: number | null; keys: number; memory_bytes: number; reads_per_sec: number; hit_ratio: number | null; lookups_sampled: number }[];
+  biggest: { key: string; base64: string | null; database: number; kind: string; memory_bytes: number }[];
+  progress: number;
+}
+
+/** Text, or binary data. */
+export type Data = string | { base64: string };
+
+export interface KeySummary {
+  kind: string;
+  ttl_ms: number | null;
+  memory_bytes: number;
+}
+
+export interface KeyView extends KeySummary {
+  encoding: string;
+  length: number | null;
+  value: any;
 }

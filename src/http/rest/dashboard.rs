@@ -12,7 +12,8 @@ use tokio::sync::Mutex;
 use utoipa::ToSchema;
 
 use ringfort_node::api::{
-    shown, ClusterView, DashboardView, OperatorAnswer, OperatorQuestion, ShardBrief, SlowCommand,
+    BusyKeyView, ClusterView, DashboardView, OperatorAnswer, OperatorQuestion, ShardBrief,
+    SlowCommand,
 };
 use ringfort_node::auth::http_login::may_run;
 use ringfort_node::auth::http_login::{HttpRight, User};
@@ -63,16 +64,6 @@ struct UserRights {
     why_no_slow_commands: Option<String>,
 }
 
-#[derive(Serialize, ToSchema)]
-struct BusyKeyView {
-    /// Binary data is escaped as `\xff`.
-    key: String,
-    database: u16,
-    /// Estimated requests per second for this key, and how many of them are writes.
-    per_sec: f64,
-    writes_per_sec: f64,
-}
-
 /// Returns the cluster state, shard summaries, hot keys and recent slow commands.
 #[utoipa::path(get, path = "/v1/dashboard", tag = "cluster",
     responses((status = 200, description = "The dashboard data", body = DashboardBody), HttpRefusal))]
@@ -118,8 +109,8 @@ fn write(view: &DashboardView, user: &User) -> Result<Vec<u8>, HttpRefusal> {
         (!user.may_by_http(right)).then(reason)
     };
     let sees_slow = may_run(user, &["SLOWLOG", "GET"]);
-    let keys = view.activity.keys.iter();
-    let keys = keys.filter(|busy| user.may_browse(&busy.key.0, busy.database));
+    let keys = view.activity.key_views();
+    let keys = keys.filter(|busy| user.may_browse(&busy.base64.0, busy.database));
     let mut cluster = view.cluster.clone();
     cluster.redact(|key, database| user.may_browse(key, database));
     let body = DashboardBody {
@@ -132,15 +123,7 @@ fn write(view: &DashboardView, user: &User) -> Result<Vec<u8>, HttpRefusal> {
         },
         cluster,
         shards: &view.shards,
-        busy_keys: keys
-            .take(KEYS_MAX)
-            .map(|busy| BusyKeyView {
-                key: shown(&busy.key.0),
-                database: busy.database,
-                per_sec: busy.per_sec,
-                writes_per_sec: busy.writes_per_sec,
-            })
-            .collect(),
+        busy_keys: keys.take(KEYS_MAX).collect(),
         slow_commands: match sees_slow {
             true => &view.activity.slow,
             false => &[],

@@ -1,5 +1,6 @@
-//! The route that previews a key, subject to the caller's permissions.
+//! The route that previews a key, and the details of listed keys, subject to the caller's permissions.
 
+use std::future::Future;
 use std::time::Duration;
 
 use axum::Json;
@@ -13,8 +14,10 @@ use ringfort_node::handle::read_key::KeyRead;
 
 use super::failure::HttpRefusal;
 use super::gate::forbidden;
-use super::intake::{PathName, Query};
-use super::replies::json_of;
+use super::intake::Query;
+use super::key_list::KeyName;
+use super::replies::{json_of, text_of};
+use super::values::PathKey;
 use super::Asker;
 
 /// Timeout for one reply. Longer than a command waits for a shard leader.
@@ -24,13 +27,18 @@ const ELEMENTS_MAX: &str = "100";
 const ELEMENTS_LAST: &str = "99";
 /// Offset of the last byte in a string preview.
 const STRING_LAST: &str = "65535";
+const STRING_BYTES_MAX: usize = 64 << 10;
+/// The highest index of an array.
+const ARRAY_LAST: &str = "18446744073709551614";
+const JSON_TYPE: &str = "ReJSON-RL";
 /// Size limit of a reply, since elements may be large.
 const VALUE_BYTES_MAX: usize = 4 << 20;
 
 /// A key and a preview of its value.
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct KeyView {
-    key: String,
+    #[schema(value_type = KeyName)]
+    key: Value,
     database: u16,
     /// The type, as reported by TYPE.
     kind: String,
@@ -38,14 +46,26 @@ pub(super) struct KeyView {
     /// Remaining TTL; null if the key does not expire.
     ttl_ms: Option<i64>,
     memory_bytes: i64,
-    /// Bytes for a string, elements for other types.
-    length: i64,
+    /// Bytes for a string or a JSON document, elements for other types. Null for a document that is
+    /// too large for a preview.
+    length: Option<i64>,
     /// Up to 64 KiB or 100 elements: the start of a string or list, the lowest-scored members of a
     /// sorted set, the newest entries of a stream, or arbitrary elements of a set or hash. Members
     /// include their scores and fields their values. Binary data is `{"base64": "..."}`. Null if
-    /// the preview is too large.
+    /// the preview is too large. A JSON document is shown as the start of its text, an array as
+    /// its first indexes and values, and a Bloom filter as the pairs of BF.INFO.
     #[schema(value_type = Value)]
     value: Option<Value>,
+}
+
+/// What a list shows of a key.
+#[derive(Debug, Serialize, ToSchema)]
+pub(super) struct KeySummary {
+    /// The type, as reported by TYPE.
+    kind: String,
+    /// Remaining TTL; null if the key does not expire.
+    ttl_ms: Option<i64>,
+    memory_bytes: i64,
 }
 
 /// How the values of one type are read.
@@ -96,6 +116,15 @@ const TYPES: &[ShownType] = &[
     ZSET,
     shown("stream", "XLEN", ("XREVRANGE", NEWEST)),
     shown("vectorset", "VCARD", ("VRANDMEMBER", &[ELEMENTS_MAX])),
+    shown(
+        "array",
+        "ARCOUNT",
+        ("ARSCAN", &["0", ARRAY_LAST, "LIMIT", ELEMENTS_MAX]),
+    ),
+    ShownType {
+        has_pairs: true,
+        ..shown("MBbloom--", "BF.CARD", ("BF.INFO", &[]))
+    },
 ];
 
 /// Returns a key with a preview of its value. Does not update the key's access time.
@@ -103,16 +132,18 @@ const TYPES: &[ShownType] = &[
     params(
         ("key" = String, Path, description = "The key, with slashes encoded as %2F"),
         ("database" = Option<u16>, Query, description = "Database number; default 0"),
+        ("encoding" = Option<String>, Query, description = "hex: the key is written as 0x and two digits per byte"),
     ),
     responses((status = 200, description = "The key and its preview", body = KeyView), HttpRefusal))]
 pub(super) async fn key(
     asker: Asker,
-    PathName(key): PathName,
+    key: PathKey,
     query: Query,
 ) -> Result<Json<KeyView>, HttpRefusal> {
-    query.only(&["database"])?;
+    query.only(&["database", "encoding"])?;
+    let key = key.decoded(&query)?;
     let database = query.database(asker.node.settings())?;
-    if !asker.user.may_browse(key.as_bytes(), database) {
+    if !asker.user.may_browse(&key, database) {
         let category = "browse, and a pattern for the key,";
         return Err(forbidden(&asker.user, "read this key", category));
     }
@@ -123,54 +154,114 @@ pub(super) async fn key(
         database,
         key: &key,
     };
-    let kind = reader.text(&["TYPE"]).await?;
-    if kind == "none" {
+    let Some(summary) = reader.summary().await? else {
         let error = OperatorError::new(Refusal::NotFound, "there is no such key");
         return Err(error.into());
-    }
-    let shown = TYPES.iter().find(|shown| shown.kind == kind);
-    let shown = shown.ok_or_else(changed)?;
-    let ttl_ms = reader.number(&["PTTL"]).await?;
+    };
     let encoding = reader.text(&["OBJECT", "ENCODING"]).await?;
-    let memory_bytes = reader.number(&["MEMORY", "USAGE"]).await?;
-    let length = reader.number(&[shown.length]).await?;
-    let value = reader.value(shown).await?;
+    let (length, value) = match TYPES.iter().find(|shown| shown.kind == summary.kind) {
+        Some(shown) => (
+            Some(reader.number(&[shown.length]).await?),
+            reader.value(shown).await?,
+        ),
+        None if summary.kind == JSON_TYPE && summary.memory_bytes <= VALUE_BYTES_MAX as i64 => {
+            let mut text = reader.text(&["JSON.GET"]).await?;
+            let length = text.len() as i64;
+            let end = (0..=STRING_BYTES_MAX).rfind(|&at| text.is_char_boundary(at));
+            text.truncate(end.unwrap_or(0));
+            (Some(length), Some(text.into()))
+        }
+        None => (None, None),
+    };
     Ok(Json(KeyView {
-        key,
+        key: text_of(&key),
         database,
-        kind,
+        kind: summary.kind,
         encoding,
-        ttl_ms: (ttl_ms >= 0).then_some(ttl_ms),
-        memory_bytes,
+        ttl_ms: summary.ttl_ms,
+        memory_bytes: summary.memory_bytes,
         length,
         value,
     }))
+}
+
+/// The summary of each key, or `None` if it does not exist. The caller checks permissions.
+pub(super) async fn summaries(
+    asker: &Asker,
+    database: u16,
+    keys: &[Vec<u8>],
+) -> Result<Vec<Option<KeySummary>>, HttpRefusal> {
+    let _answering = asker.caller.answering();
+    let mut pending = Vec::with_capacity(keys.len());
+    for key in keys {
+        let reader = KeyReader {
+            asker,
+            database,
+            key,
+        };
+        pending.push(reader.summary());
+    }
+    let mut summaries = Vec::with_capacity(keys.len());
+    for summary in pending {
+        summaries.push(summary.await?);
+    }
+    Ok(summaries)
 }
 
 /// Queries the key's shard, on whichever node leads it.
 struct KeyReader<'a> {
     asker: &'a Asker,
     database: u16,
-    key: &'a str,
+    key: &'a [u8],
 }
 
 impl KeyReader<'_> {
-    async fn reply(&self, command: &[&str], behind: &[&str]) -> Result<Vec<u8>, HttpRefusal> {
-        let words = [command, &[self.key], behind].concat();
+    /// Sends the command at once, so that several can be in flight.
+    fn reply(
+        &self,
+        command: &[&str],
+        behind: &[&str],
+    ) -> impl Future<Output = Result<Vec<u8>, HttpRefusal>> + use<> {
+        let mut words: Vec<Vec<u8>> = (command.iter().chain(behind))
+            .map(|word| word.as_bytes().to_vec())
+            .collect();
+        words.insert(command.len(), self.key.to_vec());
         let reply = self.asker.node.read_key(KeyRead {
             database: self.database,
-            words: words.into_iter().map(str::to_string).collect(),
+            words,
             key_at: command.len(),
         });
-        let reply = timeout(REPLY_LIMIT, reply).await;
-        let reply =
-            reply.map_err(|_| HttpRefusal::unavailable("the key's shard did not respond"))?;
-        match reply.strip_prefix(b"-") {
-            Some(error) if error.starts_with(b"WRONGTYPE") => Err(changed()),
-            Some(error) => Err(HttpRefusal::unavailable(
-                String::from_utf8_lossy(error).trim_end(),
-            )),
-            None => Ok(reply),
+        async move {
+            let reply = timeout(REPLY_LIMIT, reply).await;
+            let reply =
+                reply.map_err(|_| HttpRefusal::unavailable("the key's shard did not respond"))?;
+            match reply.strip_prefix(b"-") {
+                Some(error) if error.starts_with(b"WRONGTYPE") => Err(changed()),
+                Some(error) => Err(HttpRefusal::unavailable(
+                    String::from_utf8_lossy(error).trim_end(),
+                )),
+                None => Ok(reply),
+            }
+        }
+    }
+
+    /// `None` if the key does not exist.
+    fn summary(&self) -> impl Future<Output = Result<Option<KeySummary>, HttpRefusal>> + use<> {
+        let commands: [&[&str]; 3] = [&["TYPE"], &["PTTL"], &["MEMORY", "USAGE"]];
+        let [kind, ttl_ms, memory] = commands.map(|command| self.reply(command, &[]));
+        async move {
+            let kind = read(&kind.await?)?;
+            let Some(kind) = kind.as_str().filter(|kind| *kind != "none") else {
+                return Ok(None);
+            };
+            let ttl_ms = read(&ttl_ms.await?)?.as_i64().filter(|ms| *ms >= 0);
+            Ok(read(&memory.await?)?
+                .as_i64()
+                .map(|memory_bytes| KeySummary {
+                    kind: kind.into(),
+                    ttl_ms,
+                    memory_bytes,
+                }))
         }
     }
 

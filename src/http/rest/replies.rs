@@ -28,7 +28,8 @@ fn next(reader: &mut ReplyReader, depth: usize) -> Option<Value> {
     }
 }
 
-fn text_of(bytes: &[u8]) -> Value {
+/// A string, or `{"base64": "..."}` for binary data.
+pub(super) fn text_of(bytes: &[u8]) -> Value {
     match std::str::from_utf8(bytes) {
         Ok(text) => json!(text),
         Err(_) => json!({ "base64": STANDARD.encode(bytes) }),

@@ -75,7 +75,7 @@ impl NodeHandle for FakeNode {
 
     fn read_key(&self, read: KeyRead) -> ReplyFuture {
         assert!(read.key_at > 0 && read.database == 0);
-        let reply = match read.words.join(" ").as_str() {
+        let reply = match &*String::from_utf8_lossy(&read.words.join(&b' ')) {
             "TYPE a/1" => "+hash\r\n",
             "PTTL a/1" => ":-1\r\n",
             "OBJECT ENCODING a/1" => "$8\r\nlistpack\r\n",
@@ -86,6 +86,7 @@ impl NodeHandle for FakeNode {
             "TYPE moves" => "+list\r\n",
             "TYPE away" => "-CLUSTERDOWN nobody leads\r\n",
             words if words.ends_with("moves") => "-WRONGTYPE it is another one\r\n",
+            words if words.ends_with("gone") || words.ends_with("away") => "$-1\r\n",
             words => panic!("{words}"),
         };
         Box::pin(std::future::ready(reply.into()))

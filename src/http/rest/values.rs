@@ -1,5 +1,4 @@
-//! Routes for raw string values and for listing keys. Each request runs as a command, with the
-//! permissions of its user.
+//! Routes for raw string values. Each request runs as a command, with the permissions of its user.
 
 use axum::extract::FromRequestParts;
 use axum::http::header::{HeaderValue, CACHE_CONTROL, CONTENT_TYPE, ETAG};
@@ -23,13 +22,11 @@ use super::failure::HttpRefusal;
 use super::intake::{path_part, Body, Query};
 use super::long_body::LongBody;
 use super::replies::json_of;
-use super::words::{EncodedBytes, ExactNumber};
+use super::words::ExactNumber;
 use super::Node;
 
 /// The path prefix before the key.
 const KEYS: &str = "/v1/keys/";
-/// Maximum scan steps per request while no key is found.
-const STEPS_MAX: usize = 64;
 
 /// The key in the path: any bytes.
 pub(super) struct PathKey(Vec<u8>);
@@ -44,6 +41,22 @@ impl FromRequestParts<Node> for PathKey {
             HttpRefusal::invalid("invalid percent-encoding in the key; encode % as %25")
         })?;
         Ok(Self(key))
+    }
+}
+
+impl PathKey {
+    /// The key, which with `encoding=hex` is written as `0x` and two digits per byte. That form
+    /// also reaches the keys that no path can name: the empty one, `.` and `..`.
+    pub fn decoded(self, query: &Query) -> Result<Vec<u8>, HttpRefusal> {
+        let Some(encoding) = query.text("encoding") else {
+            return Ok(self.0);
+        };
+        let digit = |digit: &u8| char::from(*digit).to_digit(16);
+        let byte = |pair: &[u8]| Some((digit(&pair[0])? * 16 + digit(pair.get(1)?)?) as u8);
+        let digits = self.0.strip_prefix(b"0x").filter(|_| encoding == "hex");
+        let key = digits.and_then(|digits| digits.chunks(2).map(byte).collect());
+        let reason = "encoding must be hex, with the key as 0x and two digits per byte";
+        key.ok_or_else(|| HttpRefusal::invalid(reason))
     }
 }
 
@@ -173,6 +186,7 @@ fn not_as_said() -> HttpRefusal {
     params(
         ("key" = String, Path, description = "The key, percent-encoded (slashes as %2F); binary-safe"),
         ("database" = Option<u16>, Query, description = "Database number; default 0"),
+        ("encoding" = Option<String>, Query, description = "hex: the key is written as 0x and two digits per byte"),
         ("If-Match" = Option<String>, Header, description = "An ETag: only if the value matches; *: only if the key exists"),
     ),
     responses(
@@ -182,11 +196,12 @@ fn not_as_said() -> HttpRefusal {
     ))]
 pub(super) async fn remove_key(
     commander: Commander,
-    PathKey(key): PathKey,
+    key: PathKey,
     query: Query,
     condition: ValueCondition,
 ) -> Result<StatusCode, HttpRefusal> {
-    query.only(&["database"])?;
+    query.only(&["database", "encoding"])?;
+    let key = key.decoded(&query)?;
     let command = match &condition {
         ValueCondition::None | ValueCondition::IsThere => OwnedArgs::new([b"DEL", &key[..]]),
         ValueCondition::Is(digest) => {
@@ -212,6 +227,7 @@ pub(super) async fn remove_key(
     params(
         ("key" = String, Path, description = "The key, percent-encoded (slashes as %2F); binary-safe"),
         ("database" = Option<u16>, Query, description = "Database number; default 0"),
+        ("encoding" = Option<String>, Query, description = "hex: the key is written as 0x and two digits per byte"),
         ("If-Match" = Option<String>, Header, description = "An ETag: only if the value matches; *: only if the key exists"),
     ),
     responses(
@@ -289,79 +305,6 @@ fn counted(reply: &Bytes) -> Result<Json<Counted>, HttpRefusal> {
     };
     let value = value.ok_or_else(|| HttpRefusal::internal("malformed number"))?;
     Ok(Json(Counted { value }))
-}
-
-/// The JSON schema of a key.
-#[derive(Serialize, ToSchema)]
-#[serde(untagged)]
-#[allow(dead_code, reason = "only describes the schema")]
-pub(super) enum KeyName {
-    Text(String),
-    Bytes(EncodedBytes),
-}
-
-/// A page of keys and the cursor for the next page.
-#[derive(Debug, Serialize, ToSchema)]
-pub(super) struct KeyList {
-    /// Binary keys are `{"base64": "..."}`.
-    #[schema(value_type = Vec<KeyName>)]
-    keys: Vec<Value>,
-    /// Cursor for the next request; null after the last page.
-    cursor: Option<String>,
-}
-
-/// Lists keys in no particular order. A key that exists throughout the scan is returned at least
-/// once.
-#[utoipa::path(get, path = "/v1/keys", tag = "keys",
-    params(
-        ("pattern" = Option<String>, Query, description = "A glob pattern as for KEYS, such as user:*"),
-        ("type" = Option<String>, Query, description = "Only keys of this type: string, list, set, hash, zset, stream, vectorset"),
-        ("count" = Option<u16>, Query, description = "Approximate number of keys to scan; default 100", minimum = 1),
-        ("cursor" = Option<String>, Query, description = "The cursor from the previous response"),
-        ("database" = Option<u16>, Query, description = "Database number; default 0"),
-    ),
-    responses((status = 200, description = "A page of keys, which may be empty", body = KeyList), HttpRefusal))]
-pub(super) async fn keys(commander: Commander, query: Query) -> Result<Json<KeyList>, HttpRefusal> {
-    query.only(&["pattern", "type", "count", "cursor", "database"])?;
-    let count = query.number("count", 100)?.to_string();
-    let mut cursor = query.text("cursor").unwrap_or("0").to_string();
-    let mut room = HeldRoom::default();
-    for _ in 0..STEPS_MAX {
-        let mut command = OwnedArgs::new(["SCAN", &cursor, "COUNT", &count]);
-        for (name, word) in [("pattern", "MATCH"), ("type", "TYPE")] {
-            if let Some(text) = query.text(name) {
-                command.extend([word, text]);
-            }
-        }
-        let reply = commander.call(command, &mut room).await?;
-        if let Some(refusal) = refusal_of(&reply) {
-            return Err(refusal);
-        }
-        let Some((next, keys)) = scanned(&reply) else {
-            return Err(HttpRefusal::internal("malformed key list"));
-        };
-        let is_last = next == "0";
-        if is_last || !keys.is_empty() {
-            let cursor = (!is_last).then_some(next);
-            return Ok(Json(KeyList { keys, cursor }));
-        }
-        cursor = next;
-    }
-    let cursor = Some(cursor);
-    Ok(Json(KeyList {
-        keys: vec![],
-        cursor,
-    }))
-}
-
-fn scanned(reply: &[u8]) -> Option<(String, Vec<Value>)> {
-    let Value::Array(parts) = json_of(reply)? else {
-        return None;
-    };
-    match <[Value; 2]>::try_from(parts).ok()? {
-        [Value::String(next), Value::Array(keys)] => Some((next, keys)),
-        _ => None,
-    }
 }
 
 #[cfg(test)]

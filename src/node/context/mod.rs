@@ -219,7 +219,7 @@ impl Context {
     pub fn answer_error(&mut self, conn: ConnKey, wanted: bool, text: &str) {
         let mut out = Vec::new();
         Reply::new(&mut out, Proto::Resp2).error(text);
-        self.io.stats.error_reply(&out[1..]);
+        (self.io.stats).error_reply_in(self.io.client_database, &out[1..]);
         self.answer(conn, wanted, &out);
     }
 

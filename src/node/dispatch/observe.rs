@@ -1,40 +1,12 @@
-//! Reports requests to the hot-key sampler and the audit log.
+//! Reports requests to the audit log.
 
 use ringfort_commands::audit::flush_of;
 use ringfort_commands::Session;
-use ringfort_protocol::Args;
 
 use crate::auth::audit::{self, Actor};
 use crate::context::Context;
-use crate::metrics::hot_keys::HotKeySampler;
 use crate::os::clock::wall_clock;
 use crate::request::invocation::Invocation;
-use crate::request::PipelinePart;
-use crate::shard::staged::StagedWrites;
-
-impl HotKeySampler {
-    /// Samples requests that are about to run.
-    #[inline]
-    pub(crate) fn sample_keys(&mut self, session: &Session, part: &PipelinePart) {
-        self.sample(part.requests.len(), |sampler, at| {
-            // Unauthenticated clients and the node itself do not count.
-            let command = part.requests[at].prepared.command;
-            if let Some(command) = command.filter(|_| session.authenticated && !session.is_own) {
-                let (bytes, spans) = part.args(at);
-                sampler.note_keys(command, &Args::new(bytes, spans), session.database);
-            }
-        });
-    }
-
-    /// Samples writes that a thread has staged.
-    #[inline]
-    pub(crate) fn sample_writes(&mut self, writes: &StagedWrites) {
-        self.sample(writes.len(), |sampler, at| {
-            let (write, args) = writes.get(at);
-            sampler.note_keys(write.command, &args, write.database());
-        });
-    }
-}
 
 /// Logs a command for all shards if it is a flush. Only the client's node gets here, so the cluster
 /// logs it once.

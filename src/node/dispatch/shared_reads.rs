@@ -161,7 +161,11 @@ impl ReadView<'_> {
                 return true;
             }
             if let Some(ticks) = thread.count(command, is_error) {
-                thread.count_separately(self.slow, command, &args, reply, ticks, client);
+                thread.count_separately(self.slow, command, &args, ticks, client);
+                if let Some(error) = reply.strip_prefix(b"-") {
+                    thread.stats.failed(command.id);
+                    thread.stats.error_reply_in(database, error);
+                }
             }
             true
         })
@@ -222,6 +226,8 @@ pub struct ReadingThread {
     rng: Rng,
     /// The reading of `ticks` at which the last command ended, or the current batch began.
     since: u64,
+    /// The reading at which the current batch began.
+    began: u64,
     brief: BriefCalls,
     /// Credit from the hot-key sampler: this many requests may run without being sampled.
     unsampled: usize,
@@ -242,13 +248,14 @@ impl ReadingThread {
             clock: WorkerClock::new(),
             rng: Rng::new(seed),
             since: 0,
+            began: 0,
             brief: BriefCalls::default(),
             unsampled: 0,
         }
     }
 
-    /// Spends credit for running requests unsampled. Returns false if there is not enough: the
-    /// caller must then call [`ReadingThread::sample_hot_keys`].
+    /// Spends credit for requests that have run unsampled. Returns false if there is not enough: the
+    /// caller must then have the worker sample them.
     #[inline]
     pub fn skip_sampling(&mut self, requests: usize) -> bool {
         let left = self.unsampled.checked_sub(requests);
@@ -256,24 +263,24 @@ impl ReadingThread {
         left.is_some()
     }
 
-    /// Refunds the credit of requests that take the general path, which samples them itself.
-    pub fn refund_sampling(&mut self, requests: usize) {
-        self.unsampled += requests;
-    }
-
-    /// Draws new credit from the worker's sampler, or samples the part if a sample is due in it.
-    #[cold]
-    pub fn sample_hot_keys(
+    /// Like [`ReadingThread::skip_sampling`], with new credit from the worker's sampler. If a sample
+    /// is due among the requests, the sampler gets all credit back.
+    pub(crate) fn draw_sampling_credit(
         &mut self,
         sampler: &mut HotKeySampler,
-        session: &Session,
-        part: &PipelinePart,
-    ) {
+        requests: usize,
+    ) -> bool {
         self.unsampled += sampler.take_unseen(UNSAMPLED_MAX);
-        if !self.skip_sampling(part.requests.len()) {
+        let is_enough = self.skip_sampling(requests);
+        if !is_enough {
             sampler.give_unseen(std::mem::take(&mut self.unsampled));
-            sampler.sample_keys(session, part);
         }
+        is_enough
+    }
+
+    /// The duration of the last batch.
+    pub(crate) fn batch_nanos(&self) -> u64 {
+        self.ticks.delta_as_nanos(self.began, self.since)
     }
 
     /// The order that a connection's commands have to keep. None if all keep theirs anyway.
@@ -311,6 +318,7 @@ impl ReadingThread {
     #[inline]
     pub(crate) fn begin(&mut self, slice: &mut Slice) {
         self.since = self.ticks.raw();
+        self.began = self.since;
         slice.begin(self.since, self.slice_ticks);
         self.clock.refresh(self.since, &self.ticks);
     }
@@ -355,16 +363,11 @@ impl ReadingThread {
         slow: &Slow,
         command: &Registered,
         args: &Args,
-        reply: &[u8],
         ticks: u64,
         client: &Client,
     ) {
         let nanos = self.ticks.delta_as_nanos(0, ticks);
         self.stats.called_often(command.id, 1, nanos);
-        if let Some(error) = reply.strip_prefix(b"-") {
-            self.stats.failed(command.id);
-            self.stats.error_reply(error);
-        }
         if slow.is_slow(nanos) {
             slow.note(command, args, nanos, client);
         }

@@ -166,7 +166,7 @@ fn read_now(
     if !shard.read_at(command, &call, key, &mut out) {
         return None;
     }
-    let nanos = cx.io.count_timed(command, &out, 1);
+    let nanos = cx.io.count_timed(command, client.database, &out, 1);
     let slow = &cx.io.slow;
     if slow.is_slow(nanos) {
         let address = client.from.to_string();

@@ -14,7 +14,7 @@ use ringfort_commands::acl::{User, Users};
 use ringfort_protocol::OwnedArgs;
 use ringfort_settings::Settings;
 
-use crate::api::{refused, AnswerFuture, BackupStart, OperatorQuestion, Refusal};
+use crate::api::{refused, AnswerFuture, BackupStart, CacheView, OperatorQuestion, Refusal};
 use crate::auth::logins::{log_in_alone, LoginAttempt, LoginFuture, LoginRefusal};
 use crate::changefeed::backups::BackupSource;
 use crate::changefeed::feed_rpc::{self, FeedKind};
@@ -23,6 +23,15 @@ use crate::handle::read_key::{KeyRead, ReplyFuture, NOT_SERVING};
 use crate::health::ReadyAnswer;
 use crate::metrics::report::{NodeReport, ServingState};
 use crate::Shared;
+
+/// This node's part of the console's figures, and what it costs to collect them.
+#[derive(Clone, Debug, Default)]
+pub struct ConsoleReport {
+    pub cache: CacheView,
+    /// By database: keys that have expired in the shards led here, and error replies.
+    pub counts: Vec<(u16, (u64, u64))>,
+    pub sampling_ns: u64,
+}
 
 /// A node as the HTTP port sees it, from its own thread.
 pub trait NodeHandle: Send + Sync + 'static {
@@ -35,6 +44,11 @@ pub trait NodeHandle: Send + Sync + 'static {
     }
 
     fn report(&self) -> NodeReport;
+
+    /// What the metrics page shows of the console's figures.
+    fn console_report(&self) -> ConsoleReport {
+        ConsoleReport::default()
+    }
 
     fn settings(&self) -> &Settings;
 
@@ -109,6 +123,16 @@ impl NodeHandle for Shared {
 
     fn report(&self) -> NodeReport {
         self.full_report()
+    }
+
+    fn console_report(&self) -> ConsoleReport {
+        let counts = self.stats.cache_counts().into_iter();
+        let counts = counts.map(|(number, it)| (number, (it.expired_keys, it.error_replies)));
+        ConsoleReport {
+            cache: self.cache_view(None, None),
+            counts: counts.collect(),
+            sampling_ns: self.stats.sum(|worker| &worker.sampling_ns),
+        }
     }
 
     fn settings(&self) -> &Settings {

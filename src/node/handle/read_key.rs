@@ -22,7 +22,7 @@ pub const NOT_SERVING: &[u8] =
 #[derive(Clone, Debug)]
 pub struct KeyRead {
     pub database: u16,
-    pub words: Vec<String>,
+    pub words: Vec<Vec<u8>>,
     /// The index of the key in `words`.
     pub key_at: usize,
 }

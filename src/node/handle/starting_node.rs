@@ -11,7 +11,7 @@ use ringfort_commands::acl::Users;
 use ringfort_protocol::OwnedArgs;
 use ringfort_settings::Settings;
 
-use super::NodeHandle;
+use super::{ConsoleReport, NodeHandle};
 use crate::api::{refused, AnswerFuture, BackupStart, OperatorQuestion, Refusal};
 use crate::auth::logins::{LoginAttempt, LoginFuture, Logins};
 use crate::changefeed::backups::BackupSource;
@@ -77,6 +77,11 @@ impl NodeHandle for StartingNode {
             Some(node) => node.ready_answer(),
             None => ReadyAnswer::of(&self.state()),
         }
+    }
+
+    fn console_report(&self) -> ConsoleReport {
+        let node = self.node.get();
+        node.map(|node| node.console_report()).unwrap_or_default()
     }
 
     fn report(&self) -> NodeReport {

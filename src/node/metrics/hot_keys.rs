@@ -3,19 +3,16 @@
 
 use std::ops::RangeInclusive;
 
-use ringfort_commands::{for_each_key, Registered};
-use ringfort_protocol::Args;
 use ringfort_store::{hash_key, HashSeed, Rng};
 
 use super::key_sample::KEY_BYTES_MAX;
 use super::recent_keys::RecentKeys;
-use crate::api::{BusyKey, Packed, SampledKey};
+use crate::api::{BusyKey, NodeActivity, Packed, SampledKey};
 
 /// Keys tracked per worker.
 const KEYS_MAX: usize = 128;
 /// Keys reported per worker.
 const REPORTED_MAX: usize = 32;
-const KEYS_OF_REQUEST_MAX: usize = 16;
 const SAMPLES_PER_SEC: u32 = 256;
 /// A key with fewer samples may be noise.
 const SEEN_MIN: u32 = 4;
@@ -34,6 +31,8 @@ pub struct HotKeySampler {
     /// The seed of the worker's shards.
     hash_seed: HashSeed,
     keys: Vec<CountedKey>,
+    /// The decayed requests for all keys, tracked or not.
+    all_requests: f64,
     /// The decayed length of the observed period.
     seconds: f64,
     recent: Box<RecentKeys>,
@@ -63,6 +62,7 @@ impl HotKeySampler {
             rng: Rng::new(seed),
             hash_seed,
             keys: Vec::new(),
+            all_requests: 0.0,
             seconds: 1.0,
             recent: Box::new(RecentKeys::new()),
         }
@@ -80,48 +80,37 @@ impl HotKeySampler {
         self.rng.below(2 * self.every as usize - 1)
     }
 
-    /// Counts `requests` requests, and calls `visit` with the index of each that is sampled.
+    /// Counts `requests` requests, and returns whether any is sampled. For each of those, `picked`
+    /// gets its index and the number of requests that it stands for.
     #[inline]
-    pub(crate) fn sample(&mut self, requests: usize, visit: impl FnMut(&mut Self, usize)) {
-        match self.skip.checked_sub(requests) {
+    pub(crate) fn sample(&mut self, requests: usize, picked: &mut Vec<(usize, u32)>) -> bool {
+        let left = self.skip.checked_sub(requests);
+        match left {
             Some(skip) => self.skip = skip,
-            None => self.pick(requests, visit),
+            None => self.pick(requests, picked),
         }
+        left.is_none()
     }
 
     #[cold]
-    fn pick(&mut self, requests: usize, mut visit: impl FnMut(&mut Self, usize)) {
+    fn pick(&mut self, requests: usize, picked: &mut Vec<(usize, u32)>) {
         let mut at = self.skip;
         while at < requests {
-            visit(self, at);
+            picked.push((at, self.every));
             at += 1 + self.next_skip();
         }
         self.skip = at - requests;
     }
 
-    /// Counts the keys of a sampled request.
-    pub(crate) fn note_keys(&mut self, command: &'static Registered, args: &Args, database: u16) {
-        let mut left = KEYS_OF_REQUEST_MAX;
-        for_each_key(command.command, args, |at, _| {
-            let key = args.at(at);
-            if left == 0 {
-                return;
-            }
-            left -= 1;
-            self.recent.record(key, database, self.every);
-            if key.len() <= KEY_BYTES_MAX {
-                self.note(
-                    hash_key(self.hash_seed, key),
-                    key,
-                    database,
-                    command.is_write,
-                );
-            }
-        });
-    }
-
-    fn note(&mut self, hash: u64, key: &[u8], database: u16, is_write: bool) {
-        let requests = f64::from(self.every);
+    /// Counts a key of a sampled request that stands for `weight` requests.
+    pub(crate) fn note_key(&mut self, key: &[u8], database: u16, is_write: bool, weight: u32) {
+        let requests = f64::from(weight);
+        self.all_requests += requests;
+        self.recent.record(key, database, weight);
+        if key.len() > KEY_BYTES_MAX {
+            return;
+        }
+        let hash = hash_key(self.hash_seed, key);
         let is_it = |it: &CountedKey| it.hash == hash && it.key == key && it.database == database;
         let known = self.keys.iter().position(is_it);
         let at = known.unwrap_or_else(|| self.make_room(hash, key, database));
@@ -159,6 +148,7 @@ impl HotKeySampler {
         // If the load has dropped, the pending skip could last for minutes.
         self.skip = self.skip.min(2 * self.every as usize - 1);
         self.seconds = self.seconds * DECAY_PER_SEC + 1.0;
+        self.all_requests *= DECAY_PER_SEC;
         for counted in &mut self.keys {
             counted.requests *= DECAY_PER_SEC;
             counted.writes *= DECAY_PER_SEC;
@@ -167,7 +157,7 @@ impl HotKeySampler {
     }
 
     /// The hottest keys, in descending order.
-    pub fn busiest(&self) -> Vec<BusyKey> {
+    pub fn busiest(&self) -> NodeActivity {
         let least = f64::from(SEEN_MIN) * f64::from(self.every);
         let own = |counted: &CountedKey| counted.requests - counted.inherited;
         let mut busy: Vec<&CountedKey> = self.keys.iter().collect();
@@ -180,7 +170,11 @@ impl HotKeySampler {
             per_sec: own(counted) / self.seconds,
             writes_per_sec: counted.writes.min(own(counted)) / self.seconds,
         };
-        busy.into_iter().map(report).collect()
+        NodeActivity {
+            keys: busy.into_iter().map(report).collect(),
+            all_keys_per_sec: self.all_requests / self.seconds,
+            slow: Vec::new(),
+        }
     }
 
     /// A sample of the last seconds' requests for keys in these slots.
@@ -204,7 +198,6 @@ impl HotKeySampler {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ringfort_commands::registry;
 
     /// Simulates `per_sec` requests per second.
     fn ask(
@@ -214,13 +207,9 @@ mod tests {
         key: impl Fn(usize) -> String,
     ) {
         for number in 0..per_sec * seconds {
-            if busy.skip == 0 {
-                let key = key(number);
-                let hash = hash_key(HashSeed::default(), key.as_bytes());
-                busy.note(hash, key.as_bytes(), 0, number % 2 == 0);
-                busy.skip = busy.next_skip();
-            } else {
-                busy.skip -= 1;
+            let mut picked = Vec::new();
+            if busy.sample(1, &mut picked) {
+                busy.note_key(key(number).as_bytes(), 0, number % 2 == 0, picked[0].1);
             }
             if (number + 1) % per_sec == 0 {
                 busy.second();
@@ -229,7 +218,7 @@ mod tests {
     }
 
     fn rates(busy: &HotKeySampler) -> Vec<(String, f64)> {
-        let busiest = busy.busiest().into_iter();
+        let busiest = busy.busiest().keys.into_iter();
         let named = |busy: BusyKey| (String::from_utf8(busy.key.0).unwrap(), busy.per_sec);
         busiest.map(named).collect()
     }
@@ -280,18 +269,15 @@ mod tests {
         assert!(rates(&busy).is_empty());
     }
 
+    /// Regression: rates over a minute were divided by the load of the last seconds, so the shares
+    /// added up to 141 % after the load had dropped.
     #[test]
-    fn the_keys_of_a_request_are_noted_up_to_a_bound() {
+    fn shares_stay_right_when_the_load_drops() {
         let mut busy = HotKeySampler::new(7, HashSeed::default());
-        let keys = (0..40).map(|number| format!("key:{number}"));
-        let words: Vec<String> = ["MGET".to_string()].into_iter().chain(keys).collect();
-        let args = ringfort_protocol::OwnedArgs::new(&words);
-        let command = registry().find(b"MGET").unwrap();
-        busy.note_keys(command, &args.as_args(), 3);
-        assert_eq!(busy.keys.len(), KEYS_OF_REQUEST_MAX);
-        assert!(busy
-            .keys
-            .iter()
-            .all(|key| key.database == 3 && key.writes == 0.0));
+        ask(&mut busy, 20_000, 20, skewed);
+        ask(&mut busy, 100, 5, skewed);
+        let shares: Vec<f64> = busy.busiest().key_views().map(|it| it.share).collect();
+        assert!((0.15..0.25).contains(&shares[0]), "{shares:?}");
+        assert!(shares.iter().sum::<f64>() < 0.4, "{shares:?}");
     }
 }

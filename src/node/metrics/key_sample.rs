@@ -15,9 +15,36 @@ const VISITS_PER_STEP: usize = 8192;
 
 /// Systematic sampling: takes the key at which the running total passes a multiple of the
 /// interval. A key that weighs an interval or more is always taken.
-pub(super) struct WeightedSample {
+pub(super) struct Stride {
     interval: u64,
     carried: u64,
+}
+
+impl Stride {
+    /// For about `size` keys out of a weight of `total`.
+    pub fn new(total: u64, size: u64) -> Self {
+        Self {
+            interval: total.div_ceil(size).max(1),
+            carried: 0,
+        }
+    }
+
+    /// Returns the weight that the key stands for, which is 0 unless it is taken.
+    #[inline]
+    pub fn offer(&mut self, weight: u64) -> u64 {
+        self.carried += weight;
+        if self.carried < self.interval {
+            return 0;
+        }
+        let taken = self.carried - self.carried % self.interval;
+        self.carried -= taken;
+        taken
+    }
+}
+
+/// The keys that a [`Stride`] takes.
+pub(super) struct WeightedSample {
+    stride: Stride,
     /// The total may grow while it is sampled, so the size has its own bound.
     keys_max: usize,
     pub keys: Vec<SampledKey>,
@@ -27,8 +54,7 @@ impl WeightedSample {
     /// For about `size` keys out of a weight of `total`.
     pub fn new(total: u64, size: u64) -> Self {
         Self {
-            interval: total.div_ceil(size).max(1),
-            carried: 0,
+            stride: Stride::new(total, size),
             keys_max: 2 * size as usize,
             keys: Vec::new(),
         }
@@ -36,10 +62,8 @@ impl WeightedSample {
 
     /// `describe` is called if the key is taken. The weight of its result is ignored.
     pub fn offer(&mut self, weight: u64, describe: impl FnOnce() -> SampledKey) {
-        self.carried += weight;
-        if self.carried >= self.interval && !self.is_full() {
-            let weight = self.carried - self.carried % self.interval;
-            self.carried -= weight;
+        let weight = self.stride.offer(weight);
+        if weight > 0 && !self.is_full() {
             self.keys.push(SampledKey {
                 weight,
                 ..describe()

@@ -14,6 +14,7 @@ use ringfort_commands::tally::CommandTally;
 use ringfort_commands::{registry, Flags};
 use ringfort_store::{freed_elsewhere, FreedElsewhere};
 
+use super::cache_counters::{CacheCounters, CacheCounts};
 use super::database_counters::{counts_since, DatabaseCounters};
 use super::rates::RateMeter;
 use super::worker_health::WorkerHealth;
@@ -76,7 +77,12 @@ pub struct WorkerStats {
     /// Time spent at the ends of turns that had work: writing the log, applying, answering.
     pub turn_ns: Counter,
     pub error_replies: Counter,
+    /// The same without those of internal commands.
+    pub client_errors: Counter,
     by_database: DatabaseCounters,
+    pub(crate) cache: CacheCounters,
+    /// Time spent on sampling requests and keys, and on the history of the cache figures.
+    pub sampling_ns: Counter,
     pub expired_keys: Counter,
     pub expired_fields: Counter,
     pub auth_denied: Counter,
@@ -278,7 +284,14 @@ impl WorkerStats {
     /// Counts an error reply; `text` begins with the error code.
     pub fn error_reply(&self, text: &[u8]) {
         self.health.count_reply(text);
+        self.client_errors.add(1);
         self.internal_error(text);
+    }
+
+    /// Counts an error reply to a command in this database.
+    pub fn error_reply_in(&self, database: u16, text: &[u8]) {
+        self.cache.count_error(database);
+        self.error_reply(text);
     }
 
     /// An internal command has failed. No client sees this reply, so it says nothing about the
@@ -513,7 +526,13 @@ impl NodeStats {
         counts_since(self.raw_database_counts(), &baseline.databases)
     }
 
-    fn raw_database_counts(&self) -> BTreeMap<u16, DatabaseCounts> {
+    pub(crate) fn cache_counts(&self) -> BTreeMap<u16, CacheCounts> {
+        let mut sums = BTreeMap::new();
+        self.all().for_each(|it| it.cache.add_to(&mut sums));
+        sums
+    }
+
+    pub(super) fn raw_database_counts(&self) -> BTreeMap<u16, DatabaseCounts> {
         let mut sums = BTreeMap::new();
         self.all().for_each(|it| it.by_database.add_to(&mut sums));
         sums

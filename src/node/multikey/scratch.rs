@@ -169,7 +169,7 @@ fn count(cx: &mut Context, invocation: &Invocation, table: &mut ScratchDatabases
     let io = &mut cx.io;
     io.stats
         .count_lookups(invocation.database, table.take_lookups());
-    io.gathered_run_ns = Some(io.count_timed(invocation.command, reply, 1));
+    io.gathered_run_ns = Some(io.count_timed(invocation.command, invocation.database, reply, 1));
 }
 
 /// The keys that were gathered. A script must not mistake any other key for missing.

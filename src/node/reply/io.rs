@@ -86,6 +86,8 @@ pub struct ReplyRouter {
     pub(crate) brief: BriefCalls,
     /// The duration of the last command that ran on gathered values, until its caller logs it.
     pub(crate) gathered_run_ns: Option<u64>,
+    /// The database of the connection being served.
+    pub(crate) client_database: u16,
     /// The time slice of the connection being served.
     pub slice: Slice,
     slice_ticks: u64,
@@ -199,6 +201,7 @@ impl ReplyRouter {
             slow,
             brief: BriefCalls::default(),
             gathered_run_ns: None,
+            client_database: 0,
             slice: Slice::default(),
         }
     }

@@ -174,7 +174,7 @@ pub(crate) fn pack(
             let (stats, id) = (&host.cx().io.stats, invocation.command.id);
             stats.called_often(id, 1, 0);
             stats.failed(id);
-            stats.error_reply(error.text().as_bytes());
+            stats.error_reply_in(session.database, error.text().as_bytes());
             let mut reply = Vec::new();
             error.write(&mut Reply::new(&mut reply, session.proto));
             packing.known(reply);

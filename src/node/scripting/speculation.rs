@@ -155,7 +155,7 @@ fn reply(host: &mut impl ScriptHost, script: &Forwarded, result: SpeculativeRun)
     }
     tally::give_back_slow(result.slow);
     io.took(result.took_ns);
-    let nanos = io.count_timed(script.command, &result.reply, 1);
+    let nanos = io.count_timed(script.command, script.database, &result.reply, 1);
     io.note_duration(script.command, &args, nanos, &script.target);
     io.complete(script.target, &result.reply);
     host.publish_script_messages(result.said);

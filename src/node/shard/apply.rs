@@ -112,7 +112,8 @@ impl Shard {
             let mut large = None;
             pending::in_chunks(&batch(), applying.progress.writes, |cursor, chunk| {
                 let has_more = chunk.decode(cursor, data, &self.databases);
-                large = self.run_commands(chunk, &mut applying, replies);
+                let run = || self.run_commands(chunk, &mut applying, replies);
+                large = ringfort_store::look_uncounted(run);
                 has_more && large.is_none()
             });
             // The node that proposed the entry publishes the messages of its scripts.

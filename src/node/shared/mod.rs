@@ -33,6 +33,7 @@ use crate::membership::versioned::Versioned;
 use crate::membership::view::ViewCell;
 use crate::memory::budgets::OverheadGauges;
 use crate::memory::eviction::NodeEviction;
+use crate::metrics::cache_history::CacheHistory;
 use crate::metrics::memory_peak::MemoryPeak;
 use crate::metrics::slowlog::SlowLogs;
 use crate::metrics::stats::NodeStats;
@@ -114,6 +115,7 @@ pub struct Shared {
 
     // Metrics.
     pub stats: NodeStats,
+    cache_history: Mutex<CacheHistory>,
     pub slow_logs: Arc<SlowLogs>,
     pub overhead: OverheadGauges,
     memory_peak: MemoryPeak,
@@ -165,6 +167,7 @@ impl Shared {
             functions: Versioned::default(),
             functions_known: KnownToClients::default(),
             stats: NodeStats::for_threads(settings.startup().threads),
+            cache_history: Mutex::default(),
             slow_logs: Arc::default(),
             overhead: OverheadGauges::new(workers),
             memory_peak: MemoryPeak::new(allocator_memory().allocated),

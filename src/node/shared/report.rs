@@ -12,6 +12,8 @@ use ringfort_commands::scripting::lua_bytes;
 use ringfort_store::Timestamp;
 
 use super::Shared;
+use crate::api::CacheView;
+use crate::metrics::cache_history::{CacheReading, NodeMoment};
 use crate::os::allocator::allocator_memory;
 use crate::os::clock::{monotonic_clock, steady_clock, wall_ahead_ms, wall_clock};
 use crate::os::lock::Lock;
@@ -29,6 +31,31 @@ impl Shared {
     pub fn measure_writes(&self) {
         let p99_us = self.stats.measure_writes();
         self.move_pace.heard_p99(p99_us, Instant::now());
+    }
+
+    /// Ends an interval of the cache's history if one is due; called about ten times a second.
+    pub(crate) fn record_cache_history(&self) {
+        let mut history = self.cache_history.locked();
+        if history.is_due(wall_clock().0 / 1000) {
+            history.record(self.cache_reading());
+        }
+    }
+
+    /// This node's cache figures; see [`CacheHistory::view`](crate::metrics::cache_history::CacheHistory::view).
+    pub fn cache_view(&self, database: Option<u16>, since: Option<u64>) -> CacheView {
+        let history = self.cache_history.locked();
+        history.view(&self.cache_reading(), database, since)
+    }
+
+    fn cache_reading(&self) -> CacheReading {
+        let topology = self.topology.current();
+        let moment = NodeMoment {
+            unix_s: wall_clock().0 / 1000,
+            monotonic_us: monotonic_clock().0,
+            shards: u64::from(topology.founding_shards()) + topology.splits.len() as u64,
+            memory_bytes: allocator_memory().allocated,
+        };
+        CacheReading::of(&self.stats, &self.settings.live(), &moment)
     }
 
     /// Everything, for INFO and the metrics page.

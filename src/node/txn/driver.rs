@@ -455,7 +455,7 @@ fn respond(host: &mut impl TxnHost, mut request: TransactionRequest, reply: &[u8
             continue;
         }
         if let Some(error) = reply.strip_prefix(b"-") {
-            io.stats.error_reply(error);
+            io.stats.error_reply_in(request.database, error);
         }
         io.complete(caller.target, reply);
     }

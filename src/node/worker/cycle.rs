@@ -73,6 +73,12 @@ impl Worker {
                 self.cx.shared.measure_writes();
             }
         }
+        self.advance_survey();
+        if self.cx.number == 0 {
+            let began = self.cx.io.nanos();
+            self.cx.shared.record_cache_history();
+            self.cx.io.count_sampling(began);
+        }
         if self.cx.clock.cycles % (orphans::SCAN_MS / CYCLE_MS) as u32 == 0 {
             orphans::recover(self);
         }

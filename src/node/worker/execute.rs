@@ -472,6 +472,7 @@ impl Dispatcher for Worker {
         if command.takes_memory && !self.admits_growth(invocation.database) {
             let is_exec = command.command.keys_within.is_some();
             let error = if is_exec { EXEC_OOM } else { OOM };
+            self.cx.io.stats.cache.count_error(invocation.database);
             return self.cx.complete_error(target, error);
         }
         match command.command.is_scripting() {

@@ -10,6 +10,7 @@ mod execute;
 mod follower_reads;
 pub mod forward;
 pub(crate) mod host;
+mod key_survey;
 pub(crate) mod lock;
 mod log_room;
 mod memory;
@@ -18,6 +19,7 @@ mod node_commands;
 mod offload;
 mod raft;
 mod requests;
+mod sampling;
 mod shard_map;
 mod shard_totals;
 pub(crate) mod shared_worker;
@@ -98,6 +100,8 @@ pub struct Worker {
     pub blocking: Blocking,
     pub(super) transactions: Transactions,
     pub busy_keys: HotKeySampler,
+    timed: sampling::TimedRequests,
+    survey: Option<key_survey::KeySurvey>,
     /// Tests switch the fast paths off, and check which plans have run.
     #[cfg(test)]
     pub(crate) paths: Paths,
@@ -172,6 +176,8 @@ impl Worker {
             published: Default::default(),
             feeds: WorkerFeeds::default(),
             busy_keys: HotKeySampler::new(parts.seed, hash_seed),
+            timed: Default::default(),
+            survey: None,
             #[cfg(test)]
             paths: Paths::All,
             #[cfg(test)]

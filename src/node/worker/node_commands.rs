@@ -40,6 +40,7 @@ impl Worker {
         denials::settle(&mut self.cx, self.peers.as_mut());
         let out = self.run_on_session(session, command, args);
         session.is_changed = true;
+        self.cx.io.client_database = session.database;
         if is_idle(&out) && speculation::kill_elsewhere(self, call) {
             return self.cx.io.buffers.give_back(out);
         }

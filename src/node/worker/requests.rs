@@ -31,6 +31,7 @@ impl Worker {
             (part.requests.iter_mut()).for_each(|it| reader.relocate(&mut it.prepared));
         }
         let (ran, stop) = self.run_until_stop(session, conn, client, part);
+        self.time_part(conn, part, ran);
         let (mut commands, mut writes) = (0, 0);
         for command in part.requests[..ran]
             .iter()
@@ -54,7 +55,8 @@ impl Worker {
         first_steps(part.requests, usize::MAX, |request, step| {
             self.prefetch(session, &mut request.prepared, step);
         });
-        self.busy_keys.sample_keys(session, part);
+        self.sample_part(session, part);
+        self.cx.io.client_database = session.database;
         let count = part.requests.len();
         // The requests before this one are known to pass the session's checks.
         let mut admitted = 0;
@@ -107,6 +109,7 @@ impl Worker {
         prepared: PreparedCommand,
         caller: Caller,
     ) {
+        self.cx.io.client_database = session.database;
         self.dispatch_with(session, session.checks(), conn, args, &prepared, caller);
     }
 

@@ -17,15 +17,16 @@ pub(crate) struct Published {
 
 /// Keys and bytes, and the keyspaces' counters since the last call.
 pub(crate) fn publish_data(shards: &mut [Shard], now: Timestamp, stats: &WorkerStats) {
-    let mut sizes: Vec<DatabaseSize> = Vec::new();
+    let (mut sizes, mut led_sizes) = (Vec::new(), Vec::new());
     let (mut bytes, mut applied) = (0, 0);
     let mut compressed = CompressedTotals::default();
     for shard in shards {
         let (clock, mut reads) = (shard.read_clock(now), 0);
+        let leads = shard.leads();
         bytes += shard.databases.bytes();
         applied += shard.applied().0 .0;
         for (number, keyspace) in shard.databases.iter_mut().enumerate() {
-            reads += take_counts(keyspace, number as u16, stats);
+            reads += take_counts(keyspace, number as u16, leads, stats);
             if keyspace.is_empty() {
                 continue;
             }
@@ -38,14 +39,15 @@ pub(crate) fn publish_data(shards: &mut [Shard], now: Timestamp, stats: &WorkerS
                 with_timed_fields: keyspace.len_with_field_deadline() as u64,
                 bytes: keyspace.bytes() as u64,
             };
-            match sizes.iter_mut().find(|of| of.number == size.number) {
-                Some(sum) => sum.add(&size),
-                None => sizes.push(size),
+            add_size(&mut sizes, size);
+            if leads {
+                add_size(&mut led_sizes, size);
             }
         }
         shard.load.update(reads, now);
     }
     stats.publish_databases(sizes);
+    stats.cache.publish_led(led_sizes);
     stats.memory_bytes.set(bytes as u64);
     stats.compressed_values.set(compressed.values);
     stats.compressed_bytes.set(compressed.bytes);
@@ -55,11 +57,21 @@ pub(crate) fn publish_data(shards: &mut [Shard], now: Timestamp, stats: &WorkerS
     stats.entries_applied.set(applied);
 }
 
+fn add_size(sizes: &mut Vec<DatabaseSize>, size: DatabaseSize) {
+    match sizes.iter_mut().find(|of| of.number == size.number) {
+        Some(sum) => sum.add(&size),
+        None => sizes.push(size),
+    }
+}
+
 /// Returns the number of lookups by reads.
-fn take_counts(keyspace: &mut Keyspace, database: u16, stats: &WorkerStats) -> u64 {
+fn take_counts(keyspace: &mut Keyspace, database: u16, leads: bool, stats: &WorkerStats) -> u64 {
     let (hits, misses, expired) = keyspace.take_counts();
     stats.count_lookups(database, (hits, misses));
     stats.expired_keys.add(expired);
+    if leads {
+        stats.cache.count_expired(database, expired);
+    }
     stats.expired_fields.add(keyspace.take_expired_fields());
     hits + misses
 }

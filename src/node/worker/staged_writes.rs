@@ -210,7 +210,7 @@ impl ThreadTurn {
                     *seq = Seq(first_seqs[(seq.0 >> 32) as usize] + u64::from(seq.0 as u32));
                 }
             });
-            worker.busy_keys.sample_writes(writes);
+            worker.sample_writes(writes);
             let (was_idle, count) = (worker.cx.shards[place].is_idle(), writes.len());
             let joins = may_join && worker.accepts_writes_at_once(place, shard);
             if let Some(Some(bytes)) = joins.then(|| worker.cx.shards[place].join(writes)) {

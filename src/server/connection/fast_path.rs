@@ -79,11 +79,6 @@ impl Connection {
             // A client must read its own staged writes.
             let first = part.requests.first().map(|first| &first.prepared);
             let reads_some = writes == 0 && first.is_some_and(PreparedCommand::is_simple_read);
-            let passes = !reads_some || thread.skip_sampling(part.requests.len());
-            if !passes {
-                let mut worker = local.worker.lock();
-                thread.sample_hot_keys(&mut worker.busy_keys, &self.session, &part);
-            }
             let mut asking = Requester {
                 session: &mut self.session,
                 conn: self.handle.conn,
@@ -96,8 +91,10 @@ impl Connection {
                 count = local.worker.read(local.thread, |view| {
                     view.run_reads(&mut asking, &mut part, &mut thread)
                 });
-                if passes {
-                    thread.refund_sampling(part.requests.len() - count);
+                // The other requests are sampled on the path that they take.
+                if !thread.skip_sampling(count) {
+                    let mut worker = local.worker.lock();
+                    worker.sample_reads(&mut thread, asking.session, &part, count);
                 }
             }
             let read_count = count;

@@ -2,6 +2,7 @@
 //! of the cluster plus every node's health report, or a view built from the reports alone while a
 //! stalled node blocks the leader's.
 
+mod cache;
 mod certificates;
 pub(super) mod dashboard;
 pub(super) mod health;

@@ -19,6 +19,7 @@ fn answer() -> OperatorAnswer {
     OperatorAnswer::Dashboard(Box::new(DashboardView {
         activity: NodeActivity {
             keys: vec![key("a:1"), key("b:1")],
+            all_keys_per_sec: 100.0,
             slow: vec![slow],
         },
         ..DashboardView::default()
@@ -51,6 +52,7 @@ fn users_see_what_they_may_and_are_told_why_not_more() {
     let some = ask("reads");
     assert_eq!(some["busy_keys"].as_array().unwrap().len(), 1);
     assert_eq!(some["busy_keys"][0]["key"], "a:1");
+    assert_eq!(some["busy_keys"][0]["share"], 0.1);
     assert_eq!(some["slow_commands"].as_array().unwrap().len(), 1);
     let reason =
         "user 'reads' has no permission to operate the cluster; grant +@operate with ACL SETUSER";

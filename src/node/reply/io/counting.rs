@@ -85,6 +85,11 @@ impl ReplyRouter {
         self.ticks.delta_as_nanos(0, self.ticks.raw())
     }
 
+    /// Counts the time since `began_ns`, a result of [`Self::nanos`], as spent on sampling.
+    pub(crate) fn count_sampling(&self, began_ns: u64) {
+        (self.stats.sampling_ns).add(self.nanos().saturating_sub(began_ns));
+    }
+
     /// The last reading of `ticks`: the start of the current step, or the end of the last command.
     #[inline]
     pub fn last_reading(&self) -> u64 {
@@ -146,22 +151,30 @@ impl ReplyRouter {
         match target.waiter {
             Waiter::Part { collector, .. } if target.worker == self.worker => {
                 if let Some(ticks) = self.count_brief(command, reply.starts_with(b"-"), calls) {
-                    let nanos = self.count_in_stats(command, reply, calls, ticks);
+                    let nanos = self.count_in_stats(command, database, reply, calls, ticks);
                     let time = &mut self.collectors[collector as usize].time;
                     time.add_local(command, args, nanos, &self.slow);
                 }
             }
             _ => {
-                let nanos = self.count_timed(command, reply, calls);
+                let nanos = self.count_timed(command, database, reply, calls);
                 self.note_duration(command, args, nanos, target);
             }
         }
     }
 
     /// Counts a command that has just run. Returns its nanoseconds, or 0 if it was brief.
-    pub(crate) fn count_timed(&mut self, command: &Registered, reply: &[u8], calls: u64) -> u64 {
+    pub(crate) fn count_timed(
+        &mut self,
+        command: &Registered,
+        database: u16,
+        reply: &[u8],
+        calls: u64,
+    ) -> u64 {
         let ticks = self.count_brief(command, reply.starts_with(b"-"), calls);
-        ticks.map_or(0, |ticks| self.count_in_stats(command, reply, calls, ticks))
+        ticks.map_or(0, |ticks| {
+            self.count_in_stats(command, database, reply, calls, ticks)
+        })
     }
 
     /// Batches a brief, successful command. For any other, returns the ticks that it took, and the
@@ -185,7 +198,7 @@ impl ReplyRouter {
         conn: ConnKey,
         ticks: u64,
     ) {
-        let nanos = self.count_in_stats(command, reply, 1, ticks);
+        let nanos = self.count_in_stats(command, self.client_database, reply, 1, ticks);
         self.add_time_to_exec(command, nanos);
         if self.slow.is_slow(nanos) {
             self.record_slow(conn, self.timed_with_inner(command, args, nanos));
@@ -196,6 +209,7 @@ impl ReplyRouter {
     fn count_in_stats(
         &mut self,
         command: &Registered,
+        database: u16,
         reply: &[u8],
         calls: u64,
         ticks: u64,
@@ -210,7 +224,7 @@ impl ReplyRouter {
             if command.flags.has(Flags::INTERNAL) && !is_for_client {
                 self.stats.internal_error(error);
             } else if !command.is_scripting() || !tally::was_told(error) {
-                self.stats.error_reply(error);
+                self.stats.error_reply_in(database, error);
             }
         }
         nanos

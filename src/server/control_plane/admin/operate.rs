@@ -68,6 +68,8 @@ impl ControlPlane {
             } => self.recover(lost, *accept_data_loss).await,
             Question::Shards => Ok(self.all_shards().await),
             Question::Dashboard => Ok(self.dashboard().await),
+            Question::Cache { database, since } => Ok(self.cache(*database, *since).await),
+            Question::Keys => Ok(self.key_survey().await),
             Question::Verify { shard } => self.verify(*shard).await,
             Question::Split { shard, at } => self.split(*shard, *at).await,
             Question::Config { pattern } => self.config(pattern).await,
@@ -147,6 +149,11 @@ impl ControlPlane {
         use OperatorQuestion as Question;
         let result = match question {
             Question::Activity => Ok(OperatorAnswer::Activity(self.own_activity().await)),
+            Question::NodeCache { database, since } => {
+                let view = self.shared.cache_view(*database, *since);
+                Ok(OperatorAnswer::Cache(Box::new(view)))
+            }
+            Question::NodeKeys => Ok(OperatorAnswer::Keys(self.own_key_survey().await)),
             Question::NodeSettings => Ok(OperatorAnswer::NodeSettings(node_settings(&self.shared))),
             Question::NodeClients { command } => self.run_for_other_node(command),
             Question::SampleBytes { shard } => {
@@ -181,6 +188,8 @@ impl ControlPlane {
             Question::Configure { set, unset } => self.store_settings(set, unset).await,
             // `route` handles these on the node that receives them.
             Question::Shards
+            | Question::Cache { .. }
+            | Question::Keys
             | Question::Config { .. }
             | Question::Clients { .. }
             | Question::Verify { .. }

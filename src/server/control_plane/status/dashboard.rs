@@ -79,9 +79,11 @@ impl ControlPlane {
             .shared
             .slow_logs
             .newest(self.shared.node_id(), SLOW_COMMANDS_PER_NODE_MAX);
-        let parts = hot_keys.into_iter().map(|keys| (keys, Vec::new()));
-        let parts = parts.chain([(Vec::new(), slow)]);
-        let parts = parts.map(|(keys, slow)| NodeActivity { keys, slow });
+        let slow = NodeActivity {
+            slow,
+            ..NodeActivity::default()
+        };
+        let parts = hot_keys.into_iter().chain([slow]);
         NodeActivity::together(parts, HOT_KEYS_MAX, SLOW_COMMANDS_PER_NODE_MAX)
     }
 
