@@ -95,6 +95,13 @@ fn object(settings: &Settings, places: ListenAddresses) -> String {
     if let Some(path) = places.unix_socket {
         object["unixsocket"] = json!(path.to_string_lossy());
     }
+    let urls = [("http", places.http), ("https", https)];
+    let url = |(scheme, at): (&str, &[SocketAddr])| {
+        Some(format!("{scheme}://{}/", from_here(*at.first()?)))
+    };
+    if let Some(url) = urls.into_iter().find_map(url) {
+        object["dashboard"] = json!(url);
+    }
     format!("{object}\n")
 }
 
@@ -129,7 +136,11 @@ fn lines(settings: &Settings, places: ListenAddresses) -> String {
     }
     for address in places.http {
         let here = from_here(*address);
+        text += &format!("  Dashboard:     http://{here}/\n");
         text += &format!("  HTTP:          http://{here}/metrics  /healthz  /readyz\n");
+    }
+    for address in &places.tls[2] {
+        text += &format!("  Dashboard:     https://{}/\n", from_here(*address));
     }
     for (what, addresses) in ["clients", "cluster", "HTTPS"].iter().zip(places.tls) {
         for address in addresses {
@@ -182,6 +193,7 @@ mod tests {
         assert_eq!(object["message"], greeting());
         assert_eq!(object["clients"], json!(["127.0.0.1:6379"]));
         assert_eq!(object["https"], object["clients"]);
+        assert_eq!(object["dashboard"], "https://127.0.0.1:6379/");
         assert!(object.get("http").is_none() && object.get("timestamp").is_some());
     }
 
@@ -226,6 +238,7 @@ mod tests {
             "0.0.0.0:6379    (redis-cli -h 127.0.0.1 -p 6379)",
             "(redis-cli -c -h 10.0.0.7 -p 7379)",
             "memcached:     127.0.0.1:11211",
+            "Dashboard:     http://[::1]:8379/\n",
             "http://[::1]:8379/metrics",
             "./ringfort-data (everysec)",
         ] {

@@ -423,6 +423,8 @@ fn announce(nodes: &Nodes) {
             process.id()
         ));
     }
+    let http_port = demo.http_port(0);
+    say(format_args!("  Dashboard: http://127.0.0.1:{http_port}/"));
     say(format_args!("  Data: {}", dir.display()));
     if demo.is_cache {
         let limit = bytes(demo.maxmemory_bytes());

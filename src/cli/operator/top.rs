@@ -12,7 +12,7 @@ use super::terminal::Terminal;
 use super::watch::{observe, Stop};
 use super::Session;
 use raw::Screen;
-use ringfort_http::api::{ClusterView, Role, ShardView};
+use ringfort_http::api::{BusyKeyView, CacheView, ClusterView, Role, ShardView};
 use screen::View;
 
 const CLUSTER_EVERY: Duration = Duration::from_secs(1);
@@ -20,6 +20,14 @@ const SHARDS_EVERY: Duration = Duration::from_secs(2);
 /// Listing thousands of shards is expensive, so the pause after a poll is this multiple of its
 /// duration.
 const SHARDS_PAUSE_FACTOR: u32 = 10;
+
+const CACHE_EVERY: Duration = Duration::from_secs(2);
+
+/// The part of the dashboard's data that has no other route.
+#[derive(serde::Deserialize)]
+struct HotKeys {
+    busy_keys: Vec<BusyKeyView>,
+}
 
 /// Runs until it is stopped or a request is refused.
 pub(super) fn top(
@@ -46,6 +54,18 @@ pub(super) fn top(
         answer
     });
 
+    let client = session.polling_client();
+    let caches = observe(CACHE_EVERY, move || {
+        // Older nodes lack these routes, which leaves the lines out.
+        let cache = client.get::<CacheView>("/v1/cache").ok();
+        let keys = client.get::<HotKeys>("/v1/dashboard").ok();
+        let keys = keys.map(|answer| answer.value.busy_keys);
+        Ok((
+            cache.map(|answer| answer.value.total),
+            keys.unwrap_or_default(),
+        ))
+    });
+
     let mut view = View::new(first.value);
     let mut rates = Rates::default();
     let screen = Screen::enter()?;
@@ -60,6 +80,10 @@ pub(super) fn top(
             is_new = true;
             view.rates = rates.next(&answer.value, Instant::now());
             view.shards = answer.value;
+        }
+        while let Some(Ok(answer)) = caches.ready() {
+            is_new = true;
+            (view.cache, view.hot_keys) = answer;
         }
         let size = screen.size();
         if is_new || drawn != Some((size, view.sort)) {

@@ -11,11 +11,12 @@ use super::super::status::{
 };
 use super::super::table::{Align, Cell, Mood, Paint, TextTable};
 use super::super::text::{bytes, clean, count, counted, short};
-use ringfort_http::api::{ClusterView, NodeView, ShardView, SkewKind};
+use ringfort_http::api::{BusyKeyView, CacheFigures, ClusterView, NodeView, ShardView, SkewKind};
 
 /// The minimum and maximum width of a bar.
 const BAR_CHARS: (usize, usize) = (4, 24);
 const SHARDS_MIN: usize = 3;
+const HOT_KEYS_MAX: usize = 5;
 const PROBLEMS_MAX: usize = 2;
 
 /// The sort order of the nodes.
@@ -67,6 +68,8 @@ pub(super) struct View {
     pub(super) shards: Vec<ShardView>,
     /// Log entries per second, by shard.
     pub(super) rates: HashMap<u32, u64>,
+    pub(super) cache: Option<CacheFigures>,
+    pub(super) hot_keys: Vec<BusyKeyView>,
     pub(super) sort: Sort,
     /// Why the last poll failed.
     trouble: Option<String>,
@@ -78,6 +81,8 @@ impl View {
             cluster,
             shards: Vec::new(),
             rates: HashMap::new(),
+            cache: None,
+            hot_keys: Vec::new(),
             sort: Sort::default(),
             trouble: None,
         }
@@ -109,6 +114,9 @@ impl View {
         cut(&mut nodes, room, "nodes");
         lines.append(&mut nodes);
         lines.push(String::new());
+        // The hot keys get the rows that a heading, some shards and the key help leave.
+        let room = rows.saturating_sub(lines.len() + SHARDS_MIN + 4);
+        lines.extend(self.hot_keys(room.min(HOT_KEYS_MAX), paint));
         let room = rows.saturating_sub(lines.len() + 1);
         lines.extend(self.shards(paint).into_iter().take(room));
         lines.truncate(rows.saturating_sub(1));
@@ -143,8 +151,9 @@ impl View {
                 bytes(sum(|node| node.memory_bytes)),
                 bytes(sum(|node| node.data_bytes)),
             ),
-            moves_line(cluster),
         ];
+        lines.extend(self.cache.as_ref().map(cache_line));
+        lines.push(moves_line(cluster));
         lines.extend(split_line(cluster));
         if let Some(trouble) = &self.trouble {
             let text = clean(trouble.lines().next().unwrap_or_default());
@@ -225,6 +234,34 @@ impl View {
         table.render(paint)
     }
 
+    /// A heading, up to `most` keys and a blank line, or nothing.
+    fn hot_keys(&self, most: usize, paint: Paint) -> Vec<String> {
+        use Align::{Left, Right};
+        if most == 0 || self.hot_keys.is_empty() {
+            return Vec::new();
+        }
+        let mut table = TextTable::new(&[
+            ("SHARE", Right),
+            ("OPS/S", Right),
+            ("WRITES/S", Right),
+            ("DB", Right),
+            ("HOT KEY", Left),
+        ]);
+        for key in self.hot_keys.iter().take(most) {
+            // Older nodes report no share.
+            let share = (key.share > 0.0).then(|| format!("{:.1} %", key.share * 100.0));
+            table.row(vec![
+                share.unwrap_or_default().into(),
+                count(key.per_sec.round() as u64).into(),
+                count(key.writes_per_sec.round() as u64).into(),
+                key.database.to_string().into(),
+                clean(&key.key).into(),
+            ]);
+        }
+        let text = table.render(paint) + "\n";
+        text.lines().map(str::to_string).collect()
+    }
+
     /// The busiest first.
     fn shards(&self, paint: Paint) -> Vec<String> {
         use Align::{Left, Right};
@@ -256,6 +293,19 @@ impl View {
         }
         table.render(paint).lines().map(str::to_string).collect()
     }
+}
+
+fn cache_line(cache: &CacheFigures) -> String {
+    let rate = |per_sec: f32| count(per_sec.round() as u64);
+    let ratio = (cache.hit_ratio).map(|ratio| format!("{:.1} %", ratio * 100.0));
+    format!(
+        "hit ratio {}   {}   {} evicted/s, {} expired/s, {} errors/s",
+        ratio.as_deref().unwrap_or("-"),
+        counted(cache.keys, "key", "keys"),
+        rate(cache.evictions_per_sec),
+        rate(cache.expirations_per_sec),
+        rate(cache.errors_per_sec),
+    )
 }
 
 /// Truncates a heading and rows to fit, with a count of the omitted rows.
@@ -322,6 +372,29 @@ mod tests {
             "17      1,200  1.0 MiB  4352-4607    a1000000"
         );
         assert_eq!(lines[23], "q: quit   s: sort (by ops/s)");
+    }
+
+    #[test]
+    fn the_hit_ratio_and_hot_keys_are_shown() {
+        let mut view = View::new(cluster());
+        view.shards = vec![shard(0, 1)];
+        view.cache = Some(CacheFigures {
+            hit_ratio: Some(0.925),
+            keys: 1200,
+            ..CacheFigures::default()
+        });
+        let key = BusyKeyView {
+            key: "a\u{202e}b".into(),
+            per_sec: 1500.0,
+            share: 0.25,
+            ..BusyKeyView::default()
+        };
+        view.hot_keys = vec![key; 20];
+        let text = view.lines((24, 80), Paint(false)).join("\n");
+        assert!(text.contains("hit ratio 92.5 %   1,200 keys"), "{text}");
+        let row = "25.0 %  1,500         0   0  a?b";
+        assert_eq!(text.matches(row).count(), HOT_KEYS_MAX, "{text}");
+        assert!(text.contains("BUSIEST SHARD"), "{text}");
     }
 
     #[test]
