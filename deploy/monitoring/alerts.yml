@@ -107,6 +107,53 @@ groups:
             At the limit, writes fail with OOM because maxmemory-policy is noeviction. Raise maxmemory, add a node, or
             choose an eviction policy if this is a cache.
 
+      - alert: RingfortHitRatioDropped
+        expr: |-
+          job_db:ringfort_keyspace_hits:ratio_rate5m
+          < avg_over_time((job_db:ringfort_keyspace_hits:ratio_rate5m >= 0)[1h:1m] offset 30m) - 0.2
+          and job_db:ringfort_lookups:rate5m > 10
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The hit ratio of {{ $labels.db }} has dropped to {{ $value | humanizePercentage }}"
+          description: >-
+            The dashboard shows which key prefixes miss. If keys are being evicted, raise maxmemory or add a node.
+
+      - alert: RingfortEvictionsHigh
+        expr: |-
+          job_db:ringfort_evicted_keys:rate5m * 300 > (job_db:ringfort_keys:sum > 0)
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.db }} evicts more keys in five minutes than it holds"
+          description: >-
+            Keys are evicted before they can be reused. Check the biggest keys on the dashboard, or raise maxmemory.
+
+      - alert: RingfortErrorRepliesHigh
+        expr: |-
+          sum by (job) (rate(ringfort_db_error_replies_total[5m])) > 1
+          and sum by (job) (rate(ringfort_db_error_replies_total[5m])) / job:ringfort_commands:rate5m > 0.05
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "More than 5 % of the commands fail"
+          description: >-
+            INFO errorstats lists the kinds of errors, and INFO commandstats the commands that fail.
+
+      - alert: RingfortLatencyHigh
+        expr: |-
+          ringfort_db_read_p99_seconds > 0.05 or ringfort_db_write_p99_seconds > 0.25
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} answers slowly in {{ $labels.db }}"
+          description: >-
+            Check the slow commands and hot keys on the dashboard, and the CPU, disk and network of the node.
+
       - alert: RingfortMachineOutOfMemory
         expr: redis_memory_used_rss_bytes / redis_total_system_memory_bytes > 0.85
         for: 5m

@@ -179,3 +179,36 @@ tests:
         exp_samples:
           - labels: job:ringfort_commands:rate5m{job="ringfort"}
             value: 10
+
+  - name: a cache that degrades after an hour raises the cache alerts only then
+    interval: 1m
+    input_series:
+      - series: ringfort_db_keyspace_hits_total{job="ringfort", instance="a:8379", db="db0"}
+        values: 0+5400x60 327000+3000x30
+      - series: ringfort_db_keyspace_misses_total{job="ringfort", instance="a:8379", db="db0"}
+        values: 0+600x60 39000+3000x30
+      - series: ringfort_db_evicted_keys_total{job="ringfort", instance="a:8379", db="db0"}
+        values: 0+60x60 6600+3000x30
+      - series: ringfort_db_led_keys{job="ringfort", instance="a:8379", db="db0"}
+        values: 10000x91
+      - series: ringfort_db_error_replies_total{job="ringfort", instance="a:8379", db="db0"}
+        values: 0x60 600+600x30
+      - series: redis_commands_processed_total{job="ringfort", instance="a:8379"}
+        values: 0+6000x91
+      - series: ringfort_db_read_p99_seconds{job="ringfort", instance="a:8379", db="db0"}
+        values: 0.001x60 0.2x30
+    promql_expr_test:
+      - expr: ALERTS
+        eval_time: 59m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 85m
+        exp_samples:
+          - labels: '{alertname="RingfortHitRatioDropped"}'
+            value: 1
+          - labels: '{alertname="RingfortEvictionsHigh"}'
+            value: 1
+          - labels: '{alertname="RingfortErrorRepliesHigh"}'
+            value: 1
+          - labels: '{alertname="RingfortLatencyHigh"}'
+            value: 1

@@ -30,7 +30,7 @@ LOAD_SECONDS = 14.0
 DATA_SECONDS_MAX = 60.0
 # An alert for a node that is down waits for a minute.
 ALERT_SECONDS_MAX = 120.0
-METRIC = re.compile(r"\b(?:(?:redis|ringfort|haproxy)_|(?:instance|job):)[a-z0-9_:]+")
+METRIC = re.compile(r"\b(?:(?:redis|ringfort|haproxy)_|(?:instance|job|job_db):)[a-z0-9_:]+")
 
 
 class Prometheus:

@@ -20,6 +20,16 @@ groups:
           sum by (job) (rate(redis_keyspace_hits_total[5m]))
           / sum by (job) (rate(redis_keyspace_hits_total[5m]) + rate(redis_keyspace_misses_total[5m]))
 
+      # The cache figures of the dashboard, by database. Keys and expirations count once, not once per replica.
+      - record: job_db:ringfort_lookups:rate5m
+        expr: sum by (job, db) (rate(ringfort_db_keyspace_hits_total[5m]) + rate(ringfort_db_keyspace_misses_total[5m]))
+      - record: job_db:ringfort_keyspace_hits:ratio_rate5m
+        expr: sum by (job, db) (rate(ringfort_db_keyspace_hits_total[5m])) / job_db:ringfort_lookups:rate5m
+      - record: job_db:ringfort_evicted_keys:rate5m
+        expr: sum by (job, db) (rate(ringfort_db_evicted_keys_total[5m]))
+      - record: job_db:ringfort_keys:sum
+        expr: sum by (job, db) (ringfort_db_led_keys)
+
       # Fraction of maxmemory in use (if a limit is set), and fraction of the disk that is free.
       - record: instance:ringfort_memory_used:ratio
         expr: redis_memory_used_bytes / (redis_memory_max_bytes > 0)
