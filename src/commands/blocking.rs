@@ -47,6 +47,7 @@ impl BlockingType {
             | CommandFamily::Scripting
             | CommandFamily::Stream
             | CommandFamily::Geo
+            | CommandFamily::Json
             | CommandFamily::Bloom
             | CommandFamily::VectorSet => None,
         }

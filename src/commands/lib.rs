@@ -22,6 +22,7 @@ pub mod histogram;
 mod hyperloglog;
 pub mod internal;
 pub mod items;
+mod json;
 pub mod latency;
 mod lists;
 mod long_work;
@@ -87,6 +88,7 @@ static FAMILIES: &[&[Command]] = &[
     hashes::DEADLINES,
     hyperloglog::COMMANDS,
     internal::COMMANDS,
+    json::COMMANDS,
     lists::COMMANDS,
     pubsub::COMMANDS,
     scripting::COMMANDS,

@@ -1,6 +1,7 @@
 //! The container types: what the server has to know of each, beside what its commands do with it. Each is declared once, here. Strings are none: they
 //! live inside their entry and are read and written as bytes.
 
+use super::json::Json;
 use super::value::Value;
 use super::{Bloom, Hash, List, Set, SetView, Stream, Timestamp, VectorSet, ZSet, ZSetView};
 
@@ -68,7 +69,7 @@ pub trait Container: Default + Clone {
 /// All container types. What goes over them goes by this list.
 macro_rules! containers {
     ($then:ident! $($rest:tt)*) => {
-        $then!(@[List Hash Set ZSet Stream VectorSet Bloom] $($rest)*)
+        $then!(@[List Hash Set ZSet Stream VectorSet Bloom Json] $($rest)*)
     };
 }
 
@@ -166,6 +167,21 @@ impl Container for Bloom {
     fn allocations(&self) -> usize {
         // Freeing large blocks costs by the kilobyte.
         self.heap_bytes().div_ceil(1024)
+    }
+
+    fn is_long(&self) -> bool {
+        self.heap_bytes() > LONG_BYTES
+    }
+}
+
+impl Container for Json {
+    const TYPE_NAME: &'static str = "ReJSON-RL";
+    const MAY_BE_EMPTY: bool = true;
+    const SEMANTICS: u16 = 8;
+    in_value!(Json);
+
+    fn allocations(&self) -> usize {
+        Json::allocations(self)
     }
 
     fn is_long(&self) -> bool {

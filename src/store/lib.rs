@@ -18,6 +18,7 @@ mod freeing;
 mod ghost;
 pub mod hash;
 mod intset;
+pub mod json;
 mod keyspace;
 mod limits;
 pub mod list;

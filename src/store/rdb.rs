@@ -12,6 +12,7 @@ mod decode;
 mod encode;
 mod file;
 mod functions;
+mod json;
 mod legacy;
 mod lzf;
 mod module;

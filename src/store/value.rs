@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use super::compressed::{Compressed, CompressedRef};
 use super::container::Container;
+use super::json::Json;
 use super::memory::allocation_bytes;
 use super::{Bloom, Hash, List, Set, Stream, VectorSet, ZSet};
 
@@ -22,6 +23,7 @@ pub enum Value {
     ZSet(ZSet),
     Stream(Stream),
     VectorSet(VectorSet),
+    Json(Json),
     Bloom(Bloom),
     /// One of these that a command over several shards works on as well. Whoever changes it here has it for himself first ([`Value::own`]).
     Shared(Arc<Value>),
@@ -44,6 +46,7 @@ pub enum ValueRef<'a> {
     ZSet(&'a ZSet),
     Stream(&'a Stream),
     VectorSet(&'a VectorSet),
+    Json(&'a Json),
     Bloom(&'a Bloom),
 }
 
@@ -147,6 +150,7 @@ impl Value {
             Value::ZSet(zset) => ValueRef::ZSet(zset),
             Value::Stream(stream) => ValueRef::Stream(stream),
             Value::VectorSet(set) => ValueRef::VectorSet(set),
+            Value::Json(document) => ValueRef::Json(document),
             Value::Bloom(filter) => ValueRef::Bloom(filter),
             Value::Shared(value) => value.as_value_ref(),
             Value::Brought(bytes) => ValueRef::Str(StrRef::Bytes(bytes)),

@@ -87,11 +87,18 @@ const CLOCK_AND_CHANCE: &[&str] = &[
 ];
 
 /// Uses of a forbidden word that are sound, each with its reason.
-const ALLOWED: &[(&str, &str, &str)] = &[(
-    "src/store/member_table.rs",
-    "RandomState",
-    "keys the hash against crafted members; nothing that leaves the table depends on the hash",
-)];
+const ALLOWED: &[(&str, &str, &str)] = &[
+    (
+        "src/store/member_table.rs",
+        "RandomState",
+        "keys the hash against crafted members; nothing that leaves the table depends on the hash",
+    ),
+    (
+        "src/store/json/index.rs",
+        "RandomState",
+        "keys the hash against crafted keys; nothing that leaves the index depends on the hash",
+    ),
+];
 
 /// Left undone, in any spelling. Put together so that this file does not hold them itself.
 fn unfinished() -> Vec<String> {

@@ -296,6 +296,7 @@ pub enum CommandFamily {
     Geo,
     VectorSet,
     Bloom,
+    Json,
 }
 
 impl CommandFamily {
@@ -317,7 +318,7 @@ impl CommandFamily {
             CommandFamily::Scripting => "scripting",
             CommandFamily::Stream => "stream",
             CommandFamily::Geo => "geo",
-            CommandFamily::VectorSet | CommandFamily::Bloom => "module",
+            CommandFamily::VectorSet | CommandFamily::Bloom | CommandFamily::Json => "module",
         }
     }
 }

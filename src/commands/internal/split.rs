@@ -16,6 +16,8 @@ pub enum PerShardPlan {
     MovesElement,
     /// A member leaves one set for another.
     MovesMember,
+    /// JSON.MSET: each key gets its own paths and values.
+    SetsPaths,
 }
 
 /// What a command does to one key: the key, and the command for it.
@@ -32,6 +34,19 @@ impl PerShardPlan {
     ) -> Vec<Piece<'a>> {
         if self == PerShardPlan::TakesFromFirst {
             return taken(command, args, has_changed).into_iter().collect();
+        }
+        if self == PerShardPlan::SetsPaths {
+            let mut pieces = std::collections::BTreeMap::new();
+            for at in (1..args.len())
+                .step_by(3)
+                .filter(|at| has_changed(args.at(*at)))
+            {
+                let piece = pieces
+                    .entry(args.at(at))
+                    .or_insert_with(|| OwnedArgs::new([command.name]));
+                piece.extend(args.from(at).take(3));
+            }
+            return pieces.into_iter().collect();
         }
         let (source, destination) = (args.at(1), args.at(2));
         if !has_changed(source) {

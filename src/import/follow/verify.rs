@@ -230,7 +230,9 @@ fn parts(value: &Value) -> Vec<Vec<u8>> {
             parts.extend(stream.groups().map(|(name, _)| name.to_vec()));
             parts
         }
-        ValueRef::Bloom(_) => return vec![ringfort_store::rdb::dump(value.as_value_ref(), false)],
+        ValueRef::Bloom(_) | ValueRef::Json(_) => {
+            return vec![ringfort_store::rdb::dump(value.as_value_ref(), false)]
+        }
         // Where an element has its links is each server's own.
         ValueRef::VectorSet(set) => {
             let elements = (0..set.len()).map(|at| {

@@ -74,6 +74,9 @@ fn values(len: usize) -> Vec<(&'static str, Value)> {
     // Not a clone, which would share its pieces with `hash`.
     let mut shared = restore(&dump(ValueRef::Hash(&hash), false), &limits, false).unwrap();
     shared.share();
+    let members = (0..len).map(|number| format!(r#""{number}":"{number:0200}""#));
+    let json = format!("[{{{}}}]", Vec::from_iter(members).join(","));
+    let json = crate::json::Json::parse(json.as_bytes()).unwrap().value;
     vec![
         ("string", Value::Str(vec![b'x'; 5_000])),
         ("list", list.into_value()),
@@ -85,6 +88,7 @@ fn values(len: usize) -> Vec<(&'static str, Value)> {
         ("intset", ints.into_value()),
         ("zset", zset.into_value()),
         ("stream", stream.into_value()),
+        ("JSON", json.into_value()),
         ("vector set", vectors.into_value()),
     ]
 }

@@ -3,12 +3,14 @@
 use super::bloom::{self, put_bloom, read_bloom};
 use super::decode::{read_hash, read_list, read_set, read_zset, Decoding};
 use super::encode::{put_hash, put_list, put_set, put_zset, Form};
+use super::json::{self, put_json, read_json};
 use super::kind;
 use super::module::ModuleId;
 use super::stream::{put_stream, read_stream};
 use super::timed_hash::{put_timed_hash, read_timed_hash};
 use super::vectors::{self, put_vectors, read_vectors};
 use super::wire::{BadFormat, Reader};
+use crate::json::Json;
 use crate::{Bloom, Container, Hash, List, Set, Stream, Value, VectorSet, ZSet};
 
 /// How the values of a type are written and read.
@@ -59,6 +61,19 @@ impl StoredContainer for Bloom {
 
     fn read(_: u8, reader: &mut Reader<'_>, _: Decoding<'_>) -> Result<Self, BadFormat> {
         read_bloom(reader)
+    }
+}
+
+impl StoredContainer for Json {
+    const KINDS: &'static [u8] = &[kind::MODULE];
+    const MODULES: &'static [ModuleId] = json::MODULES;
+
+    fn put(&self, _: Form, out: &mut Vec<u8>) {
+        put_json(self, out);
+    }
+
+    fn read(_: u8, reader: &mut Reader<'_>, _: Decoding<'_>) -> Result<Self, BadFormat> {
+        read_json(reader)
     }
 }
 

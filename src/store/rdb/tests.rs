@@ -53,6 +53,10 @@ fn show(value: &Value) -> String {
                 (0..set.len()).map(element).collect(),
             )
         }
+        Value::Json(json) => (
+            "json",
+            vec![String::from_utf8_lossy(&json.root().to_text()).into()],
+        ),
         Value::Bloom(filter) => ("bloom", vec![filter.items().to_string()]),
         Value::Shared(value) => return show(value),
         Value::Brought(_) | Value::Compressed(_) => unreachable!("it is no log entry"),

@@ -88,7 +88,7 @@ fn value_digest(value: ValueRef<'_>) -> u128 {
             }
             hash.finish()
         }
-        ValueRef::Bloom(_) => {
+        ValueRef::Bloom(_) | ValueRef::Json(_) => {
             let mut hash = Hash::new(b'f');
             hash.bytes(&ringfort_store::rdb::dump(value, false));
             hash.finish()

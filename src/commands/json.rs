@@ -1,0 +1,32 @@
+//! The JSON.* commands. A write first selects and validates on the unchanged document, and then
+//! applies a list of changes that cannot fail.
+
+mod path;
+mod read;
+mod select;
+mod table;
+#[cfg(test)]
+mod tests;
+mod update;
+mod write;
+
+use ringfort_protocol::Reply;
+use ringfort_store::json::{Json, Parsed};
+
+use crate::long_work::expect_encoded;
+use crate::{Call, CommandError};
+use path::Path;
+pub use table::COMMANDS;
+
+const NO_KEY: CommandError =
+    CommandError::Fixed(&"ERR could not perform this operation on a key that doesn't exist");
+
+/// The path in an argument; the legacy root if the call has no such argument.
+fn path_at<'a>(call: &Call<'a>, index: usize) -> Result<Path<'a>, CommandError> {
+    Path::parse(call.args.get(index).unwrap_or(b"."))
+}
+
+fn parse_value(text: &[u8], reply: &Reply) -> Result<Parsed, CommandError> {
+    expect_encoded(reply, text.len())?;
+    Json::parse(text).map_err(|error| CommandError::new(format!("ERR {error}")))
+}
