@@ -20,16 +20,18 @@ async function times() {
 }
 
 async function measure(what, browsers) {
+  const requests = [];
   const timers = Array.from({ length: browsers }, (_, at) => {
     const paths = () => ["dashboard", `cache?since=${Math.floor(Date.now() / 10_000) * 10 - 20}`, "cache/keys"];
     const ask = async (path) => (await fetch(`${nodes.url(at % count)}v1/${path}`)).arrayBuffer();
-    return setInterval(() => paths().forEach((path) => void ask(path)), EVERY_MS);
+    return setInterval(() => requests.push(...paths().map(ask)), EVERY_MS);
   });
   await sleep(EVERY_MS + 500);
   const before = await times();
   await sleep(MEASURED_S * 1000);
   const [cpu, sampling] = (await times()).map((time, at) => time - before[at]);
   timers.forEach(clearInterval);
+  await Promise.all(requests);
   const ofCore = (time) => `${((100 * time) / count / MEASURED_S).toFixed(2)} %`;
   console.log(`${what}, ${browsers} browsers: a node uses ${ofCore(cpu)} of a core; sampling takes ${ofCore(sampling)} of a core, ${((100 * sampling) / cpu).toFixed(2)} % of the CPU time`);
 }

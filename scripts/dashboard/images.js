@@ -8,13 +8,12 @@ const directory = process.env.DASHBOARD_IMAGES;
 const SECONDS = Number(process.env.DASHBOARD_SECONDS ?? 300);
 
 const browser = await startBrowser();
-const nodes = await Nodes.start(3, ["--shards", "16", "--profile", "cache", "--maxmemory", "12mb"]);
+const nodes = await Nodes.start(3, ["--shards", "16", "--profile", "cache", "--maxmemory", "32mb", "--database-maxmemory-policy", "1=noeviction"]);
 let stop = async () => {};
 let jobs;
 try {
   await nodes.areWell();
   const client = new Client(nodes.members[0].port);
-  client.ask("CONFIG", "SET", "database-maxmemory-policy", "1=noeviction");
   client.ask("SELECT", "1");
   client.ask("ZADD", "ranking:week", ...Array.from({ length: 2000 }, (_, at) => [String(at), `product:${at}`]).flat());
   for (let at = 1; at <= 14; at += 1) client.ask("HSET", `cart:${at}`, "customer", String(4700 + at), "currency", "EUR", "items", '[{"product":17,"count":2}]');

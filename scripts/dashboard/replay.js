@@ -1,5 +1,6 @@
 // Replays a cache trace: each key is read, and written if it is missing.
 
+import { randomBytes } from "node:crypto";
 import { readFileSync } from "node:fs";
 import { createInterface } from "node:readline";
 
@@ -7,13 +8,15 @@ import { Client, sleep } from "./nodes.js";
 
 /** A trace has only numbers, so each number is given a kind of key: prefix, bytes and TTL in seconds. */
 const KINDS = [
-  ["shop:product:", 1500, 0],
-  ["shop:product:", 2500, 0],
-  ["shop:page:", 9000, 0],
+  ["shop:product:", 6000, 0],
+  ["shop:product:", 12_000, 0],
+  ["shop:page:", 80_000, 0],
   ["shop:price:", 60, 10],
   ["session:", 400, 1800],
 ];
 const BATCH = 16;
+/** Values are cut from random text, so that compression does not keep the memory from filling. */
+const TEXT = randomBytes(60_000).toString("base64");
 
 /** The file DASHBOARD_TRACE, with one number per line, or else a skewed random trace. */
 function trace() {
@@ -40,7 +43,7 @@ export function replay(nodes, pauseMs) {
       const writes = [];
       for (const [key, bytes, ttl] of keys) {
         const reply = await line();
-        if (reply === "$-1") writes.push(["SET", key, "x".repeat(bytes), ...(ttl ? ["EX", String(ttl)] : [])]);
+        if (reply === "$-1") writes.push(["SET", key, TEXT.slice(0, bytes), ...(ttl ? ["EX", String(ttl)] : [])]);
         else if (reply?.startsWith("$")) await line();
       }
       client.together(writes);
