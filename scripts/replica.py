@@ -77,7 +77,7 @@ def contents(client: Client, is_old: bool) -> Contents:
     found = import_data.contents(client)
     if not is_old:
         return found
-    return {key: without_news(held) for key, held in found.items() if not (isinstance(held, tuple) and held[0] == b"vectorset")}
+    return {key: without_news(held) for key, held in found.items() if not (isinstance(held, tuple) and held[0] in (b"vectorset", b"array"))}
 
 
 def compare(what: str, source: servers.Server, mirror: servers.Server, is_old: bool = False) -> int:

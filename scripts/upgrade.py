@@ -32,6 +32,7 @@ PROBES = [
     Probe(("HEXPIRE", "hash", 1000, "FIELDS", 1, "field"), [1], None),
     Probe(("HSETEX", "hash2", "EX", 1000, "FIELDS", 1, "field", "value"), 1, "hash2"),
     Probe(("VADD", "vectors", "VALUES", 2, 1, 0, "element"), 1, "vectors"),
+    Probe(("ARSET", "array", 7, "element"), 1, "array"),
     Probe(("MSETEX", 1, "string", "value", "EX", 1000), 1, "string"),
 ]
 KEYS = [probe.key for probe in PROBES if probe.key]

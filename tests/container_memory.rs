@@ -64,6 +64,22 @@ fn sets_know_their_memory() {
 }
 
 #[test]
+fn arrays_know_their_memory() {
+    for (stride, value_bytes) in [(1, 6), (1, 200), (1 << 40, 20)] {
+        let (truth, mut array) = measured(|| {
+            let mut array = ringfort::store::Array::default();
+            for number in 0..5_000 {
+                array.set(number * stride, &vec![b'x'; value_bytes]);
+            }
+            array
+        });
+        assert_close(truth, array.heap_bytes());
+        let (change, _) = measured(|| array.remove_range(100, 3_000 * stride));
+        assert_close(truth + change, array.heap_bytes());
+    }
+}
+
+#[test]
 fn vector_sets_know_their_memory() {
     for (count, dimension, quantisation) in [
         (1, 3, Quantisation::Bytes),

@@ -80,6 +80,8 @@ def fill(client: Client) -> None:
     for command in (["XADD", "produced", "IDMP", "ann", "1", "*", "a", "b"], ["XADD", "produced", "IDMP", "ann", "1", "*", "a", "b"],
                     ["XNACK", "stream", "readers", "FAIL", "IDS", "2", "3-1", "5-1"]):
         unknown(client, command)
+    for command in (["ARRING", "array", "4", "a", "7", "2.5", "x" * 100, "-0.0"], ["ARSET", "array", str(2**64 - 2), "last"]):
+        unknown(client, command)
     for kind in ("NOQUANT", "Q8", "BIN"):
         for element in range(20):
             vector = struct.pack("<4f", element, 1, -2, 0.5)
@@ -99,7 +101,7 @@ def change(client: Client) -> None:
             raise reply
     for words_of_newer in (["XADD", "produced", "IDMP", "ann", "1", "*", "a", "b"], ["XADD", "produced", "IDMP", "ann", "2", "*", "a", "b"],
                            ["XADD", "produced", "IDMPAUTO", "bob", "MAXLEN", "100", "*", "a", "b"], ["XCFGSET", "produced", "IDMP-DURATION", "50"],
-                           ["XNACK", "stream", "readers", "FATAL", "IDS", "1", "4-1"]):
+                           ["XNACK", "stream", "readers", "FATAL", "IDS", "1", "4-1"], ["ARINSERT", "array", "later"]):
         unknown(client, words_of_newer)
 
 
@@ -136,6 +138,8 @@ def whole(client: Client, key: bytes, kind: bytes) -> object:
         pending = [look("XPENDING", key, group, "-", "+", "1000") for group in ("readers", "late", "g")]
         owners = [[entry[:2] + entry[3:] for entry in list_] if isinstance(list_, list) else None for list_ in pending]
         return look("XRANGE", key, "-", "+"), kept, owners
+    if kind == b"array":
+        return look("ARSCAN", key, "0", str(2**64 - 2)), look("ARNEXT", key)
     if kind == b"vectorset":
         elements = [f"e{number}" for number in range(20)]
         return [[look("VEMB", key, element), look("VGETATTR", key, element)] for element in elements], look("VCARD", key)

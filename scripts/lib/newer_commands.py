@@ -388,6 +388,61 @@ class Vectors:
         )
 
 
+LAST_INDEX = 2**64 - 2
+
+
+class Arrays:
+    """Indexes around slice boundaries and at the end of the index space, and values in each of Redis' encodings."""
+
+    keys = ("array", "ring", "string{s}")
+
+    def __init__(self, chance: Random) -> None:
+        self.chance = chance
+
+    def whole(self, key: str) -> Words:
+        script = "return {redis.call('ARSCAN', KEYS[1], 0, ARGV[1]), redis.call('ARNEXT', KEYS[1])}"
+        return ["TYPE", key] if key == "string{s}" else ["EVAL", script, "1", key, str(LAST_INDEX)]
+
+    def one(self, *choices: str) -> str:
+        return self.chance.choice(choices)
+
+    def index(self) -> str:
+        if self.chance.random() < 0.02:
+            return self.one("-1", "x", "", "+3", "07", str(LAST_INDEX + 1), str(2**64))
+        return str(self.chance.choices([0, 58, 4090, 2**63 - 6, LAST_INDEX - 11], [20, 6, 1, 1, 1])[0] + self.chance.randrange(12))
+
+    def value(self) -> str:
+        number = self.chance.uniform(-9, 9) * 10 ** self.chance.randrange(-6, 20)
+        text = "".join(self.chance.choices("abAB1 .-", k=self.chance.choice([0, 1, 3, 9, 70])))
+        special = self.one("1.0", "-0.0", "0x10", "1e3", "007", str(2**63 - 1), str(2**63))
+        return self.one(text, text, str(int(number)), f"{number:.2f}", f"{number:.6g}", special)
+
+    def predicate(self) -> Words:
+        atoms = ["a", "B", ".", "1", "[a-b]", "[^a]", "[[:digit:]]", "\\d", "\\w", "\\.", "(a|b)", "(1|)", "[]a-]", "\\x41"]
+        parts = [self.chance.choice(atoms) + self.one("", "", "*", "+", "?", "{2}", "{1,3}") for _ in range(self.chance.randrange(1, 4))]
+        expression = self.one("", "^", "(?i)") + "".join(parts) + self.one("", "", "", "$", "$", "|1$", "(", "[", "\\")
+        return self.chance.choice([["RE", expression], ["RE", expression], ["EXACT", self.one("a", "", "1.0")],
+                                   ["MATCH", self.one("a", "", "Ab", ".")], ["GLOB", self.one("*", "a*", "?", "*[0-9]", "")]])
+
+    def command(self) -> Words:
+        key = self.chance.choices(self.keys, [10, 10, 1])[0]
+        index, values = self.index, [self.value() for _ in range(self.chance.randrange(1, 5))]
+        limit = self.chance.choice([[], [], ["LIMIT", self.one("1", "3", "3", "0", "x")]])
+        options = self.chance.sample(["AND", "OR", "NOCASE", "WITHVALUES"], self.chance.randrange(3))
+        operation = self.one("SUM", "SUM", "MIN", "MAX", "AND", "OR", "XOR", "USED", "MATCH", "MATCH a", "USED a", "WHAT")
+        name, *rest = self.chance.choice([
+            ["ARSET", index(), *values], ["ARMSET", index(), values[0], index(), *values[1:2]], ["ARINSERT", *values],
+            ["ARRING", self.one("9", "9", "9", "5", "70", "0", "x"), *values] if key == "ring" else ["ARINSERT", *values],
+            ["ARSEEK", index()], ["ARDEL", index(), index()], ["ARDELRANGE", index(), index()], ["ARGET", index()],
+            ["ARMGET", index(), index()], ["ARGETRANGE", index(), index()], ["ARSCAN", index(), index(), *limit],
+            ["ARLEN"], ["ARCOUNT"], ["ARLASTITEMS", self.one("1", "4", "99", "0", "x"), *self.chance.choice([[], ["REV"]])],
+            ["AROP", index(), index(), *operation.split()], ["AROP", "0", index(), *operation.split()],
+            ["ARGREP", "-", "+", *self.predicate(), *options],
+            ["ARGREP", self.one("+", index()), self.one("-", index()), *self.predicate(), *limit, *self.predicate(), *options],
+        ])
+        return [name, key, *rest]
+
+
 # Redis refuses some repeated options of these commands. Released versions of ringfort accept them, so they stay accepted.
 ACCEPT_MORE_REPEATS = ("XACKDEL", "XADD", "XDELEX", "XGROUP", "XTRIM")
 
@@ -413,4 +468,4 @@ def with_more_options(chance: Random, words: Words, other: Words) -> Words:
     return [*words[:at], *option, *words[at:]]
 
 
-FAMILIES: list[type[Family]] = [Streams, Geo, HashFields, Vectors]
+FAMILIES: list[type[Family]] = [Streams, Geo, HashFields, Vectors, Arrays]

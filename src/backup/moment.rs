@@ -4,7 +4,7 @@
 //! memory together with it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{self, BufWriter, Write};
+use std::io::{self, BufWriter, Seek, Write};
 use std::panic::resume_unwind;
 use std::sync::mpsc::{channel, sync_channel};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
@@ -562,7 +562,7 @@ impl Moment<'_> {
     ///
     /// # Errors
     /// When the backup is damaged, or the output cannot be written.
-    pub fn write_rdb(&self, out: &mut dyn Write, version: &str) -> Result<u64, BackupError> {
+    pub fn write_rdb(&self, out: impl Write + Seek, version: &str) -> Result<u64, BackupError> {
         let functions = self.functions()?;
         let out = BufWriter::with_capacity(1 << 20, out);
         let file = RdbWriter::new(out, version).map_err(BackupError::Output)?;
@@ -573,7 +573,7 @@ impl Moment<'_> {
     ///
     /// # Errors
     /// As there.
-    pub fn write_into<W: Write>(
+    pub fn write_into<W: Write + Seek>(
         &self,
         mut file: RdbWriter<W>,
         functions: &[Vec<u8>],

@@ -46,6 +46,7 @@ impl BlockingType {
             | CommandFamily::PubSub
             | CommandFamily::Scripting
             | CommandFamily::Stream
+            | CommandFamily::Array
             | CommandFamily::Geo
             | CommandFamily::Json
             | CommandFamily::Bloom

@@ -16,6 +16,7 @@ pub const SET: u32 = event_kind(b's');
 pub const HASH: u32 = event_kind(b'h');
 pub const SORTED_SET: u32 = event_kind(b'z');
 pub const STREAM: u32 = event_kind(b't');
+pub const ARRAY: u32 = event_kind(b'a');
 pub const EXPIRED: u32 = event_kind(b'x');
 pub const EVICTED: u32 = event_kind(b'e');
 pub const NEW: u32 = event_kind(b'n');

@@ -3,6 +3,7 @@
 
 pub mod acl;
 pub mod acl_log;
+mod arrays;
 pub mod audit;
 mod bitmaps;
 pub mod blocking;
@@ -73,6 +74,7 @@ pub use wait::Acknowledged;
 /// Every family's commands.
 // One family a line.
 static FAMILIES: &[&[Command]] = &[
+    arrays::COMMANDS,
     bitmaps::COMMANDS,
     bloom::COMMANDS,
     cluster::COMMANDS,

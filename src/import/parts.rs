@@ -46,6 +46,11 @@ pub fn commands(key: &[u8], part: &[u8]) -> Option<Vec<Vec<u8>>> {
             let pairs = pairs.map(|(it, score)| vec![score.to_string().into_bytes(), it.to_vec()]);
             (b"ZADD", pairs.collect())
         }
+        Value::Array(array) => {
+            let pairs = array.iter();
+            let pairs = pairs.map(|(index, it)| vec![index.to_string().into_bytes(), it.to_vec()]);
+            (b"ARMSET", pairs.collect())
+        }
         Value::Hash(hash) => {
             for (field, _) in hash.iter() {
                 let field = field.to_vec();

@@ -110,8 +110,6 @@ pub enum RdbValue<'a> {
     Empty,
     /// Of a module, by its name, that nobody here knows.
     OfModule(&'a str),
-    /// An array of Redis 8.8.
-    Array,
 }
 
 /// Reads one dump.
@@ -239,7 +237,6 @@ impl<R: Read> RdbReader<R> {
         match (found, self.value.get()) {
             (ValueFound::Empty, _) => RdbValue::Empty,
             (ValueFound::OfModule(name), _) => RdbValue::OfModule(name),
-            (ValueFound::Array, _) => RdbValue::Array,
             (ValueFound::Whole, None) => RdbValue::TooLong,
             (ValueFound::Whole, Some(bytes)) => RdbValue::Whole {
                 bytes,
@@ -310,10 +307,6 @@ impl<R: Read> RdbReader<R> {
                 true => ValueFound::Empty,
                 false => ValueFound::Whole,
             });
-        }
-        if !self.is_of_valkey && kind == shape::ARRAY {
-            shape::pass_over_array(&mut self.source)?;
-            return Ok(ValueFound::Array);
         }
         let read = shape::read_value(&mut self.source, kind, self.part_bytes, &mut self.value)?;
         let read = read.ok_or_else(|| RdbProblem::UnknownType {
@@ -411,7 +404,6 @@ enum ValueFound {
     Whole,
     Empty,
     OfModule(String),
-    Array,
 }
 
 /// The version, and whether it is one of Valkey.

@@ -49,11 +49,12 @@ impl<'i> RestoredKeys<'i> {
         encode_value(value, Form::Dump, &mut self.value);
         if self.value.len() > PART_BYTES && item_flags == 0 {
             self.value = Vec::new();
-            let written = RdbWriter::new(Vec::new(), "").and_then(|mut dump| {
-                dump.key(database, key, deadline, value)?;
-                dump.end()
-            });
-            return self.in_parts(&written.expect("memory can be written to"));
+            let written =
+                RdbWriter::new(std::io::Cursor::new(Vec::new()), "").and_then(|mut dump| {
+                    dump.key(database, key, deadline, value)?;
+                    dump.end()
+                });
+            return self.in_parts(written.expect("memory can be written to").get_ref());
         }
         self.import.take_item(RdbItem::Key(RdbKey {
             database: database.into(),

@@ -293,9 +293,6 @@ impl Import {
             RdbValue::OfModule(name) => {
                 return self.refuse(&format!("it is a value of the module '{name}'"), key.key)
             }
-            RdbValue::Array => {
-                return self.refuse("it is an array, which ringfort does not support", key.key)
-            }
         };
         let put_off = self.put_off_fields(bytes);
         let bytes = put_off.as_deref().unwrap_or(bytes);

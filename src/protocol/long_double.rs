@@ -1,8 +1,8 @@
 //! The 80-bit `long double` in which Redis computes INCRBYFLOAT and HINCRBYFLOAT: the same text as Redis gives on x86-64,
 //! and the same on every replica whatever its processor.
 
-use rustc_apfloat::ieee::X87DoubleExtended;
-use rustc_apfloat::Float;
+use rustc_apfloat::ieee::{Double, X87DoubleExtended};
+use rustc_apfloat::{Float, FloatConvert, Status};
 
 use super::float_text;
 
@@ -10,7 +10,7 @@ use super::float_text;
 const TEXT_BYTES_MAX: usize = 5 * 1024;
 
 /// A binary floating point number with a 64-bit mantissa, or an infinity.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, PartialOrd)]
 pub struct LongDouble(X87DoubleExtended);
 
 impl LongDouble {
@@ -39,12 +39,9 @@ impl LongDouble {
         if self.0.is_infinite() {
             return format!("{sign}inf");
         }
-        let bits = self.0.to_bits();
-        let mantissa = bits as u64;
-        // Of the mantissa's lowest bit.
-        let exponent = ((bits >> 64) as i32 & 0x7fff).max(1) - 16_446;
+        let (mantissa, exponent) = self.parts();
         if exponent >= 0 {
-            return format!("{sign}{}", whole_digits(mantissa, exponent as u32));
+            return format!("{sign}{}", whole_digits(mantissa, 2, exponent as u32));
         }
         let scaled = shift_right_rounded(u128::from(mantissa) * SCALE, exponent.unsigned_abs());
         if scaled == 0 {
@@ -52,6 +49,71 @@ impl LongDouble {
         }
         let text = format!("{sign}{}.{:017}", scaled / SCALE, scaled % SCALE);
         text.trim_end_matches('0').trim_end_matches('.').to_owned()
+    }
+
+    /// Rounded to 17 significant digits, as C's `%.17Lg` prints it.
+    pub fn to_significant_text(self) -> String {
+        let sign = if self.0.is_negative() { "-" } else { "" };
+        match () {
+            () if self.0.is_nan() => return "nan".into(),
+            () if self.0.is_infinite() => return format!("{sign}inf"),
+            () if self.0.is_zero() => return format!("{sign}0"),
+            () => {}
+        }
+        let (mantissa, exponent) = self.parts();
+        // 2^-n is 5^n / 10^n.
+        let base = if exponent < 0 { 5 } else { 2 };
+        let exact = whole_digits(mantissa, base, exponent.unsigned_abs());
+        let (head, tail) = exact.split_at(exact.len().min(17));
+        let (head, tail) = (head.parse::<u64>().unwrap_or(0), tail.trim_end_matches('0'));
+        let rounded = head + u64::from(tail > "5" || (tail == "5" && head % 2 == 1));
+        let carry = rounded.ilog10() - head.ilog10();
+        let power = exact.len() as i32 - 1 + exponent.min(0) + carry as i32;
+        let rounded = rounded.to_string();
+        let digits = rounded.trim_end_matches('0');
+        let with_point = |whole: usize| match digits.len() > whole {
+            true => format!("{sign}{}.{}", &digits[..whole], &digits[whole..]),
+            false => format!("{sign}{digits:0<whole$}"),
+        };
+        match power {
+            0..17 => with_point(power as usize + 1),
+            -4..0 => format!("{sign}0.{}{digits}", "0".repeat((-power - 1) as usize)),
+            _ => format!("{}e{power:+03}", with_point(1)),
+        }
+    }
+
+    /// The integer part, if it fits.
+    pub fn truncate(self) -> Option<i64> {
+        let integer = self.0.to_i128(64);
+        (!integer.status.contains(Status::INVALID_OP)).then_some(integer.value as i64)
+    }
+
+    /// The mantissa, and the binary exponent of its lowest bit.
+    fn parts(self) -> (u64, i32) {
+        let bits = self.0.to_bits();
+        (bits as u64, ((bits >> 64) as i32 & 0x7fff).max(1) - 16_446)
+    }
+}
+
+/// The sum may be infinite or NaN.
+impl std::ops::Add for LongDouble {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        Self((self.0 + other.0).value)
+    }
+}
+
+impl From<i64> for LongDouble {
+    fn from(integer: i64) -> Self {
+        Self(X87DoubleExtended::from_i128(integer.into()).value)
+    }
+}
+
+impl From<f64> for LongDouble {
+    fn from(double: f64) -> Self {
+        let double = Double::from_bits(double.to_bits().into());
+        Self(double.convert(&mut false).value)
     }
 }
 
@@ -96,8 +158,8 @@ fn parse_plain(text: &[u8]) -> Option<X87DoubleExtended> {
     Some(if is_negative { -value } else { value })
 }
 
-/// `mantissa * 2^exponent` in decimal digits.
-fn whole_digits(mantissa: u64, mut exponent: u32) -> String {
+/// `mantissa * factor^exponent` in decimal digits.
+fn whole_digits(mantissa: u64, factor: u64, mut exponent: u32) -> String {
     const BASE: u64 = 1_000_000_000;
     // Nine digits each, the lowest first.
     let mut parts = vec![
@@ -107,11 +169,12 @@ fn whole_digits(mantissa: u64, mut exponent: u32) -> String {
     ];
     while exponent > 0 {
         // What is carried on stays below the base.
-        let step = exponent.min(29);
+        let step = exponent.min(BASE.ilog(factor));
         exponent -= step;
+        let multiplier = factor.pow(step);
         let mut carry = 0;
         for part in &mut parts {
-            carry += *part << step;
+            carry += *part * multiplier;
             *part = carry % BASE;
             carry /= BASE;
         }

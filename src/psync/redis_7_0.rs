@@ -27,9 +27,10 @@ pub fn downgrade(commands: &[u8]) -> (Vec<u8>, u32) {
         let args = Args::new(&bytes[at..at + consumed], &spans);
         at += consumed;
         let name = args.at(0);
-        if UNSUPPORTED
-            .iter()
-            .any(|word| name.eq_ignore_ascii_case(word))
+        if is_array_write(name)
+            || UNSUPPORTED
+                .iter()
+                .any(|word| name.eq_ignore_ascii_case(word))
         {
             continue;
         }
@@ -45,6 +46,12 @@ pub fn downgrade(commands: &[u8]) -> (Vec<u8>, u32) {
         count += 1;
     }
     (out, count)
+}
+
+/// No command of Redis 7.0 begins with these letters.
+fn is_array_write(name: &[u8]) -> bool {
+    name.get(..2)
+        .is_some_and(|it| it.eq_ignore_ascii_case(b"AR"))
 }
 
 /// Appends a command in RESP.
@@ -82,6 +89,7 @@ mod tests {
             &[b"SET", b"k", b"HPEXPIREAT"],
             &[b"HPEXPIREAT", b"h", b"5000", b"FIELDS", b"1", b"f"],
             &restore,
+            &[b"arset", b"a", b"0", b"x"],
             &[b"VADD", b"v", b"VALUES", b"1", b"1", b"e"],
         ]);
         let (out, count) = downgrade(&commands);

@@ -1,9 +1,11 @@
 //! The flags of `notify-keyspace-events`, as a bit set.
 
-/// In Redis' order. The first [`ALL_COUNT`] of them are what `A` stands for.
-const LETTERS: &str = "g$lshzxetdnKEm";
-const ALL_COUNT: u32 = 10;
-const ALL: u32 = (1 << ALL_COUNT) - 1;
+/// By bit. Nodes exchange these bits, so a new letter goes at the end.
+const LETTERS: &str = "g$lshzxetdnKEma";
+/// The order in which Redis shows them.
+const SHOWN: &str = "g$lshzxetdanKEm";
+/// What `A` stands for: the first ten letters, and arrays.
+const ALL: u32 = ((1 << 10) - 1) | event_kind(b'a');
 
 /// The bit of a kind of event, or of a place where events are published (`K`, `E`).
 ///
@@ -25,7 +27,7 @@ pub fn parse_events(text: &str) -> Result<u32, String> {
         events |= match LETTERS.find(letter) {
             Some(at) => 1 << at,
             None if letter == 'A' => ALL,
-            None => return Err("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.".into()),
+            None => return Err("Invalid event class character. Use 'Ag$lshzxeKEtmdna'.".into()),
         };
     }
     Ok(events)
@@ -33,9 +35,8 @@ pub fn parse_events(text: &str) -> Result<u32, String> {
 
 /// The letter of each of them.
 pub fn event_letters(events: u32) -> String {
-    let letters = LETTERS.chars().zip(0..);
-    let wanted = letters.filter(|(_, at)| events & 1 << at != 0);
-    wanted.map(|(letter, _)| letter).collect()
+    let wanted = SHOWN.bytes().filter(|it| events & event_kind(*it) != 0);
+    wanted.map(char::from).collect()
 }
 
 /// As few letters as can be, as Redis shows them: beside `A` it leaves out `n`.
@@ -56,13 +57,14 @@ mod tests {
             ("", ""),
             ("KEA", "AKE"),
             ("mxEg", "gxEm"),
-            ("dtexzhsl$g", "A"),
+            ("adtexzhsl$g", "A"),
+            ("Kna", "anK"),
             ("nlEm", "lnEm"),
             ("An", "A"),
         ] {
             assert_eq!(parse_events(text).map(format_events).as_deref(), Ok(shown));
         }
-        assert_eq!(event_letters(parse_events("AnK").unwrap()).len(), 12);
+        assert_eq!(event_letters(parse_events("AnK").unwrap()).len(), 13);
         assert!(parse_events("Kq").unwrap_err().contains("Invalid event"));
     }
 }

@@ -209,7 +209,7 @@ impl SettingKind {
                 "DATABASE=VALUE pairs separated by commas; values: {}",
                 each.allowed()
             ),
-            SettingKind::Events => "any of the characters Ag$lshzxeKEtmdn".into(),
+            SettingKind::Events => "any of the characters Ag$lshzxeKEtmdna".into(),
         }
     }
 }

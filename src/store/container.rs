@@ -3,7 +3,7 @@
 
 use super::json::Json;
 use super::value::Value;
-use super::{Bloom, Hash, List, Set, SetView, Stream, Timestamp, VectorSet, ZSet, ZSetView};
+use super::{Array, Bloom, Hash, List, Set, SetView, Stream, Timestamp, VectorSet, ZSet, ZSetView};
 
 /// A value of so many allocations is read elsewhere where all of it is wanted: it takes a good part of a millisecond.
 const LONG_ALLOCATIONS: usize = 16 * 1024;
@@ -69,7 +69,7 @@ pub trait Container: Default + Clone {
 /// All container types. What goes over them goes by this list.
 macro_rules! containers {
     ($then:ident! $($rest:tt)*) => {
-        $then!(@[List Hash Set ZSet Stream VectorSet Bloom Json] $($rest)*)
+        $then!(@[Array List Hash Set ZSet Stream VectorSet Bloom Json] $($rest)*)
     };
 }
 
@@ -137,6 +137,21 @@ macro_rules! in_value {
             $type::encoding(self)
         }
     };
+}
+
+impl Container for Array {
+    const TYPE_NAME: &'static str = "array";
+    const MAY_BE_EMPTY: bool = false;
+    const SEMANTICS: u16 = 8;
+    in_value!(Array);
+
+    fn allocations(&self) -> usize {
+        Array::allocations(self)
+    }
+
+    fn is_long(&self) -> bool {
+        self.len() > LONG_ALLOCATIONS || self.heap_bytes() > LONG_BYTES
+    }
 }
 
 impl Container for List {

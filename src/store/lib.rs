@@ -2,6 +2,7 @@
 //! and no random source (invariant 2): time and chance come in as arguments.
 
 mod access;
+mod array;
 mod bloom;
 mod capture;
 mod codes;
@@ -50,6 +51,7 @@ mod zset;
 pub use access::{
     AccessClock, AccessCounting, AccessHistory, AccessRules, ACCESS_TICK_MS, S3FIFO_COUNT_MAX,
 };
+pub use array::Array;
 pub use bloom::{
     Bloom, BloomBits, BloomFull, BloomHashing, BloomLayer, BloomScaling, BLOOM_BYTES_MAX,
     BLOOM_LAYERS_MAX,

@@ -244,6 +244,21 @@ impl<K: Copy + Ord, V: Clone> PiecedMap<K, V> {
             }
         });
     }
+
+    /// As [`PiecedMap::defrag`], for values that own many blocks: a step may end after any value.
+    pub fn defrag_by_value<'m>(
+        &mut self,
+        mover: &mut Mover<'m>,
+        mut value: impl FnMut(&mut Mover<'m>, &mut V),
+    ) {
+        self.defrag(mover, |_, _| {});
+        mover.each(self.pieces.len() * PIECE_MAX, |mover, at| {
+            let piece = Arc::get_mut(&mut self.pieces[at / PIECE_MAX].piece);
+            if let Some((_, it)) = piece.and_then(|piece| piece.get_mut(at % PIECE_MAX)) {
+                value(mover, it);
+            }
+        });
+    }
 }
 
 #[cfg(test)]

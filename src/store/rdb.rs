@@ -5,6 +5,7 @@
 //! everything that its RESTORE reads is read here, and what is written here it reads. Streams of Redis 8.6 and 8.8
 //! are read, too. All input is checked: sizes before anything is allocated, packed layouts element by element.
 
+mod array;
 mod bloom;
 mod containers;
 mod crc64;
@@ -83,6 +84,8 @@ pub mod kind {
     pub const STREAM_4: u8 = 26;
     /// Since Redis 8.8, with what consumers have given back.
     pub const STREAM_5: u8 = 27;
+    /// Since Redis 8.8.
+    pub const ARRAY: u8 = 28;
     /// Ours, in [`super::Form::Exact`] only: a list that is one listpack. Redis writes it as a quicklist of
     /// one node and decides anew when it reads it.
     pub const LIST_LISTPACK: u8 = 200;
@@ -110,7 +113,8 @@ pub enum RestoreError {
 pub fn dump(value: ValueRef<'_>, is_old: bool) -> Vec<u8> {
     let mut out = Vec::new();
     encode_value(value, Form::Dump, &mut out);
-    seal(&mut out, version(is_old));
+    let version = version(is_old).max(version_of(&out));
+    seal(&mut out, version);
     out
 }
 
@@ -124,13 +128,17 @@ fn version(is_old: bool) -> u16 {
 /// Makes the type byte and body of a value, as a file of Redis holds them, the payload of a DUMP: of the lowest version that has the type, so that older
 /// servers read it too.
 pub fn seal_value(out: &mut Vec<u8>) {
-    let version = match out.first() {
-        Some(&(kind::STREAM_4 | kind::STREAM_5)) => VERSION_READ_MAX,
+    seal(out, version_of(out));
+}
+
+/// The lowest RDB version that has the type of an encoded value.
+fn version_of(value: &[u8]) -> u16 {
+    match value.first() {
+        Some(&(kind::STREAM_4 | kind::STREAM_5 | kind::ARRAY)) => VERSION_READ_MAX,
         Some(&(kind::MODULE | kind::HASH_TIMED | kind::HASH_LISTPACK_TIMED)) => VERSION,
         Some(&(kind::SET_LISTPACK | kind::STREAM_3)) => VERSION_OF_OLD_NODES,
         _ => VERSION_OF_7_0,
-    };
-    seal(out, version);
+    }
 }
 
 /// Type byte and body of the value in the payload of a DUMP, of whatever version that is. Its checksum is not looked at.

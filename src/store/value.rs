@@ -10,13 +10,14 @@ use super::compressed::{Compressed, CompressedRef};
 use super::container::Container;
 use super::json::Json;
 use super::memory::allocation_bytes;
-use super::{Bloom, Hash, List, Set, Stream, VectorSet, ZSet};
+use super::{Array, Bloom, Hash, List, Set, Stream, VectorSet, ZSet};
 
 /// An owned value.
 #[derive(Clone, Debug)]
 pub enum Value {
     /// A string of any bytes; see [`Value::int_or_bytes`] for its compact form.
     Str(Vec<u8>),
+    Array(Array),
     List(List),
     Hash(Hash),
     Set(Set),
@@ -40,6 +41,7 @@ const _: () = assert!(std::mem::size_of::<Value>() <= 32);
 #[derive(Clone, Copy)]
 pub enum ValueRef<'a> {
     Str(StrRef<'a>),
+    Array(&'a Array),
     List(&'a List),
     Hash(&'a Hash),
     Set(&'a Set),
@@ -144,6 +146,7 @@ impl Value {
     pub fn as_value_ref(&self) -> ValueRef<'_> {
         match self {
             Value::Str(bytes) => ValueRef::Str(StrRef::Bytes(bytes)),
+            Value::Array(array) => ValueRef::Array(array),
             Value::List(list) => ValueRef::List(list),
             Value::Hash(hash) => ValueRef::Hash(hash),
             Value::Set(set) => ValueRef::Set(set),

@@ -280,6 +280,7 @@ impl Arity {
 pub enum CommandFamily {
     Generic,
     String,
+    Array,
     List,
     Set,
     SortedSet,
@@ -304,6 +305,7 @@ impl CommandFamily {
         match self {
             CommandFamily::Generic => "generic",
             CommandFamily::String => "string",
+            CommandFamily::Array => "array",
             CommandFamily::List => "list",
             CommandFamily::Set => "set",
             CommandFamily::SortedSet => "sorted-set",

@@ -200,6 +200,12 @@ fn parts(value: &Value) -> Vec<Vec<u8>> {
     let mut parts: Vec<Vec<u8>> = match value.as_value_ref() {
         ValueRef::Str(text) => return vec![text.to_vec()],
         ValueRef::List(list) => return list.iter().map(|element| element.to_vec()).collect(),
+        ValueRef::Array(array) => {
+            let elements = array.iter();
+            let elements = elements.map(|(index, value)| joined(&[&index.to_le_bytes(), value]));
+            let cursor = array.cursor().to_le_bytes().to_vec();
+            return elements.chain([cursor]).collect();
+        }
         ValueRef::Set(set) => set.iter().map(|member| member.to_vec()).collect(),
         ValueRef::ZSet(set) => {
             let pairs = set.iter();

@@ -96,17 +96,19 @@ enum Piece {
     Bytes(u64),
     /// A score as text: its length is one byte, and some of these are no lengths.
     TextScore,
+    ArrayValue,
 }
 
 /// The value's elements, if it is a number of these and then what they are, behind so many bytes of something else.
 fn elements(kind: u8) -> Option<(usize, &'static [Piece])> {
-    use Piece::{Bytes, Length, Text, TextScore};
+    use Piece::{ArrayValue, Bytes, Length, Text, TextScore};
     Some(match kind {
         kind::LIST | kind::SET | kind::LIST_QUICKLIST => (0, &[Text]),
         kind::HASH => (0, &[Text, Text]),
         kind::ZSET => (0, &[Text, TextScore]),
         kind::ZSET_2 => (0, &[Text, Bytes(8)]),
         kind::LIST_QUICKLIST_2 => (0, &[Length, Text]),
+        kind::ARRAY => (0, &[Length, ArrayValue]),
         kind::HASH_TIMED => (8, &[Length, Text, Text]),
         _ => return None,
     })
@@ -149,6 +151,10 @@ pub fn read_value<R: Read>(
         out.extend(&head[..head_bytes]);
         let count_at = out.len();
         let left = length(from, out)?;
+        let count = count_at..out.len();
+        if kind == kind::ARRAY {
+            array_cursor(from, out)?;
+        }
         if left == 0 {
             return Ok(Some(ValueRead::Empty));
         }
@@ -158,7 +164,7 @@ pub fn read_value<R: Read>(
             pieces,
             left,
         };
-        return read_elements(from, open, count_at, part_bytes, out).map(Some);
+        return read_elements(from, open, count, part_bytes, out).map(Some);
     }
     match kind {
         kind::STRING
@@ -198,21 +204,26 @@ pub fn read_on<R: Read>(
     out.extend(&head[..head_bytes]);
     let count_at = out.len();
     out.put_count(count_at..count_at, open.left);
-    read_elements(from, open, count_at, part_bytes, out)
+    let count = count_at..out.len();
+    if open.kind == kind::ARRAY {
+        // The first part has the cursor.
+        out.push(0);
+    }
+    read_elements(from, open, count, part_bytes, out)
 }
 
-/// `count_at`: where the number of elements stands, which is made right when not all of them fit.
+/// `count`: where the number of elements stands, which is made right when not all of them fit.
 fn read_elements<R: Read>(
     from: &mut ByteSource<R>,
     mut open: OpenValue,
-    count_at: usize,
+    count: std::ops::Range<usize>,
     part_bytes: usize,
     out: &mut ValueBytes,
 ) -> Result<ValueRead, RdbProblem> {
-    let (first_at, of_all) = (out.len(), open.left);
+    let of_all = open.left;
     while open.left > 0 {
-        if out.len() - count_at > part_bytes {
-            out.put_count(count_at..first_at, of_all - open.left);
+        if out.len().saturating_sub(count.start) > part_bytes {
+            out.put_count(count, of_all - open.left);
             return Ok(ValueRead::Begun(open));
         }
         for piece in open.pieces {
@@ -221,6 +232,7 @@ fn read_elements<R: Read>(
                 Piece::Length => drop(length(from, out)?),
                 Piece::Bytes(len) => out.copy(from, len)?,
                 Piece::TextScore => text_score(from, out)?,
+                Piece::ArrayValue => array_value(from, out)?,
             }
         }
         open.left -= 1;
@@ -370,27 +382,21 @@ fn producers<R: Read>(from: &mut ByteSource<R>, out: &mut ValueBytes) -> Result<
     lengths(from, 2, out)
 }
 
-/// The type byte of the arrays of Redis 8.8. There is no such type here.
-pub const ARRAY: u8 = 28;
-
-/// Passes over an array: a number of elements, perhaps the place of the next one, and the elements with their places.
-pub fn pass_over_array<R: Read>(from: &mut ByteSource<R>) -> Result<(), RdbProblem> {
-    const TEXTS: [u64; 2] = [0, 3];
-    const NUMBERS: [u64; 2] = [1, 2];
-    let mut nowhere = ValueBytes::default();
-    nowhere.give_up();
-    let out = &mut nowhere;
-    let count = length(from, out)?;
-    if length(from, out)? > 0 {
-        length(from, out)?;
+/// The flag after an array's count, and the cursor if the flag says that there is one.
+fn array_cursor<R: Read>(from: &mut ByteSource<R>, out: &mut ValueBytes) -> Result<(), RdbProblem> {
+    match length(from, out)? {
+        0 => Ok(()),
+        1 => length(from, out).map(drop),
+        _ => Err(RdbProblem::Array),
     }
-    for _ in 0..count {
-        length(from, out)?;
-        match length(from, out)? {
-            kind if TEXTS.contains(&kind) => text(from, out)?,
-            kind if NUMBERS.contains(&kind) => from.skip(8)?,
-            _ => return Err(RdbProblem::Array),
-        }
+}
+
+/// A tag, and a string or a binary number.
+fn array_value<R: Read>(from: &mut ByteSource<R>, out: &mut ValueBytes) -> Result<(), RdbProblem> {
+    match length(from, out)? {
+        0 | 3 => text(from, out)?,
+        1 | 2 => out.copy(from, 8)?,
+        _ => return Err(RdbProblem::Array),
     }
     Ok(())
 }

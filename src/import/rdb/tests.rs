@@ -259,10 +259,13 @@ fn keys_beside_the_arrays_of_redis_8_8_are_read() {
     ];
     let body = [&notes[..], arrays[0], arrays[1], b"\x00\x01z\x01y"].concat();
     let lines = read(&sealed(b"REDIS0014", &body)[..]).unwrap();
-    assert_eq!(
-        lines,
-        ["0:a b deadline=16", "0:l Array", "0:m Array", "0:z y"]
-    );
+    assert_eq!(lines.len(), 4);
+    assert_eq!([&lines[0], &lines[3]], ["0:a b deadline=16", "0:z y"]);
+    let value = [&[ringfort_store::rdb::kind::ARRAY], &arrays[0][3..]].concat();
+    let commands = crate::parts::commands(b"l", &value).unwrap().concat();
+    let commands = String::from_utf8(commands).unwrap();
+    let words: Vec<&str> = commands.lines().skip(2).step_by(2).collect();
+    assert_eq!(words.join(" "), "ARMSET l 0 a 1 7 2 2.5 70000 bc");
 }
 
 #[test]

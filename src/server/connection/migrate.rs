@@ -334,16 +334,18 @@ impl Target {
         };
         if !self.is_older {
             match self.ask(with(payload)).await {
-                Err(text) if text.ends_with(OTHER_VERSION) => self.is_older = true,
+                Err(text) if text.ends_with(OTHER_VERSION) => {}
                 answer => return answer.map(drop).map_err(NotMoved::of),
             }
         }
         let Some(payload) = for_older_redis(payload) else {
             return Err(NotMoved::This(format!(
-                "ERR '{}' was not migrated: the target runs an older version without vector sets or hash field TTLs",
+                "ERR '{}' was not migrated: the target runs an older version without arrays, vector sets or hash field TTLs",
                 String::from_utf8_lossy(key)
             )));
         };
+        // Only now: a target that refuses an array may still read all other payloads.
+        self.is_older = true;
         let answer = self.ask(with(&payload)).await;
         answer.map(drop).map_err(NotMoved::of)
     }

@@ -48,6 +48,7 @@ fn values(len: usize) -> Vec<(&'static str, Value)> {
         quantisation: Quantisation::Floats,
         links: 4,
     });
+    let mut array = crate::Array::default();
     let mut rng = Rng::new(1);
     group.add_consumer(b"ann", 0);
     for number in 0..len {
@@ -57,6 +58,7 @@ fn values(len: usize) -> Vec<(&'static str, Value)> {
         timed.set(&member, &member, &limits);
         timed.set_deadline(&member, Some(Timestamp(5_000 + number as u64)), &limits);
         set.add(&member, &limits);
+        array.set(7 * number as u64, &member.repeat(1 + number % 2));
         zset.insert(&member, rng.below(1000) as f64, &limits);
         stream.push(id(number + 1), &[(b"field", &member)], &limits);
         group.deliver(id(number + 1), b"ann", 0, 1);
@@ -85,6 +87,7 @@ fn values(len: usize) -> Vec<(&'static str, Value)> {
         ("hash with deadlines", timed.into_value()),
         ("hash that was shared", shared),
         ("set", set.into_value()),
+        ("array", array.into_value()),
         ("intset", ints.into_value()),
         ("zset", zset.into_value()),
         ("stream", stream.into_value()),

@@ -1,5 +1,6 @@
 //! Which type bytes are whose: the encoding of each container type, declared once.
 
+use super::array::{put_array, read_array};
 use super::bloom::{self, put_bloom, read_bloom};
 use super::decode::{read_hash, read_list, read_set, read_zset, Decoding};
 use super::encode::{put_hash, put_list, put_set, put_zset, Form};
@@ -11,7 +12,7 @@ use super::timed_hash::{put_timed_hash, read_timed_hash};
 use super::vectors::{self, put_vectors, read_vectors};
 use super::wire::{BadFormat, Reader};
 use crate::json::Json;
-use crate::{Bloom, Container, Hash, List, Set, Stream, Value, VectorSet, ZSet};
+use crate::{Array, Bloom, Container, Hash, List, Set, Stream, Value, VectorSet, ZSet};
 
 /// How the values of a type are written and read.
 pub trait StoredContainer: Container {
@@ -74,6 +75,18 @@ impl StoredContainer for Json {
 
     fn read(_: u8, reader: &mut Reader<'_>, _: Decoding<'_>) -> Result<Self, BadFormat> {
         read_json(reader)
+    }
+}
+
+impl StoredContainer for Array {
+    const KINDS: &'static [u8] = &[kind::ARRAY];
+
+    fn put(&self, _: Form, out: &mut Vec<u8>) {
+        put_array(self, out);
+    }
+
+    fn read(_: u8, reader: &mut Reader<'_>, _: Decoding<'_>) -> Result<Self, BadFormat> {
+        read_array(reader)
     }
 }
 

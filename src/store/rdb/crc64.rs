@@ -1,6 +1,6 @@
 //! CRC-64/Jones, the checksum at the end of a DUMP payload and of a dump file. Not for our own files: those use CRC-32.
 
-use crc_fast::{checksum, CrcAlgorithm, Digest};
+use crc_fast::{checksum, checksum_combine, CrcAlgorithm, Digest};
 
 const JONES: CrcAlgorithm = CrcAlgorithm::Crc64Redis;
 
@@ -26,6 +26,11 @@ impl RunningCrc64 {
     /// Of everything until now.
     pub fn finish(self) -> u64 {
         self.0.finalize()
+    }
+
+    /// Of `head` followed by everything until now.
+    pub fn finish_after(self, head: &[u8]) -> u64 {
+        checksum_combine(JONES, crc64(head), self.0.finalize(), self.0.get_amount())
     }
 }
 

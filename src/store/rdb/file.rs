@@ -1,12 +1,12 @@
 //! Writes a `dump.rdb`: what Redis loads at its start. The values are those of DUMP.
 
-use std::io::{self, Write};
+use std::io::{self, Seek, Write};
 
 use super::crc64::RunningCrc64;
 use super::encode::{encode_value, Form};
 use super::older::older_value;
 use super::wire::{put_blob, put_len};
-use super::{VERSION, VERSION_OF_7_0};
+use super::{version_of, VERSION, VERSION_OF_7_0};
 use crate::{Timestamp, ValueRef};
 
 mod code {
@@ -20,7 +20,10 @@ mod code {
 /// A `dump.rdb` that is being written.
 pub struct RdbWriter<W> {
     out: W,
+    /// Of everything after the header.
     sum: RunningCrc64,
+    /// The RDB version. It rises when a value needs a newer one.
+    format: u16,
     /// The database of the last key.
     database: Option<u16>,
     piece: Vec<u8>,
@@ -46,12 +49,14 @@ impl<W: Write> RdbWriter<W> {
         Self::of_version(out, version, VERSION_OF_7_0)
     }
 
-    fn of_version(out: W, version: &str, format: u16) -> io::Result<Self> {
+    fn of_version(mut out: W, version: &str, format: u16) -> io::Result<Self> {
+        out.write_all(&header(format))?;
         let mut file = Self {
             out,
             sum: RunningCrc64::default(),
             database: None,
-            piece: format!("REDIS{format:04}").into_bytes(),
+            format,
+            piece: Vec::new(),
             value: Vec::new(),
             is_older: format != VERSION,
         };
@@ -85,6 +90,7 @@ impl<W: Write> RdbWriter<W> {
                 None => return Ok(()),
             }
         }
+        self.format = self.format.max(version_of(&self.value));
         if self.database != Some(database) {
             self.database = Some(database);
             self.piece.push(code::DATABASE);
@@ -102,11 +108,19 @@ impl<W: Write> RdbWriter<W> {
         self.out.write_all(&self.value[1..])
     }
 
-    /// Gives the output back, with all of it written.
-    pub fn end(mut self) -> io::Result<W> {
+    /// Gives the output back, with all of it written. The header gets the final version, so
+    /// that an older Redis refuses the file at once instead of failing at an unknown type.
+    pub fn end(mut self) -> io::Result<W>
+    where
+        W: Seek,
+    {
         self.piece.push(code::END);
         self.hand_out()?;
-        self.out.write_all(&self.sum.finish().to_le_bytes())?;
+        let header = header(self.format);
+        let sum = self.sum.finish_after(&header);
+        self.out.write_all(&sum.to_le_bytes())?;
+        self.out.rewind()?;
+        self.out.write_all(&header)?;
         self.out.flush()?;
         Ok(self.out)
     }
@@ -119,15 +133,33 @@ impl<W: Write> RdbWriter<W> {
     }
 }
 
+fn header(format: u16) -> Vec<u8> {
+    format!("REDIS{format:04}").into_bytes()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::StrRef;
 
+    #[test]
+    fn an_array_raises_the_version_or_is_left_out_for_redis_7() {
+        let mut array = crate::Array::default();
+        array.set(1, b"x");
+        for (format, wanted, len) in [(VERSION, 14, 44), (VERSION_OF_7_0, VERSION_OF_7_0, 33)] {
+            let mut file = RdbWriter::of_version(io::Cursor::new(Vec::new()), "", format).unwrap();
+            file.key(0, b"a", None, ValueRef::Array(&array)).unwrap();
+            let bytes = file.end().unwrap().into_inner();
+            let (body, sum) = bytes.split_at(bytes.len() - 8);
+            assert_eq!((&body[..9], bytes.len()), (&header(wanted)[..], len));
+            assert_eq!(sum, super::super::crc64::crc64(body).to_le_bytes());
+        }
+    }
+
     /// These bytes were loaded by Redis 8.2.3.
     #[test]
     fn the_bytes_are_those_that_redis_loads() {
-        let mut file = RdbWriter::new(Vec::new(), "0.1").unwrap();
+        let mut file = RdbWriter::new(io::Cursor::new(Vec::new()), "0.1").unwrap();
         file.key(0, b"a", None, ValueRef::Str(StrRef::Bytes(b"bc")))
             .unwrap();
         let at = Some(Timestamp(0x0102));
@@ -135,7 +167,7 @@ mod tests {
             .unwrap();
         file.key(3, b"a", None, ValueRef::Str(StrRef::Bytes(b"")))
             .unwrap();
-        let bytes = file.end().unwrap();
+        let bytes = file.end().unwrap().into_inner();
         let (body, sum) = bytes.split_at(bytes.len() - 8);
         let expected = b"REDIS0012\xfa\x0cringfort-ver\x030.1\xfe\x00\x00\x01a\x02bc\
             \xfc\x02\x01\0\0\0\0\0\0\x00\x01n\xc0\x07\xfe\x03\x00\x01a\x00\xff";

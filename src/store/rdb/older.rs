@@ -27,7 +27,7 @@ pub fn for_older_mirror(payload: &[u8]) -> Option<Vec<u8>> {
 /// Type byte and body of a value as 7.0 reads them, hashes without deadlines of fields. None of a vector set.
 pub(super) fn older_value(value: &[u8]) -> Option<Vec<u8>> {
     Some(match *value.first()? {
-        kind::MODULE => return None,
+        kind::MODULE | kind::ARRAY => return None,
         kind::HASH_TIMED | kind::HASH_LISTPACK_TIMED => untimed_hash(value)?,
         kind::SET_LISTPACK => plain_set(&value[1..]).ok()?,
         kind::STREAM_3 => older_stream(value)?,

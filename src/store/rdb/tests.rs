@@ -42,6 +42,10 @@ fn show(value: &Value) -> String {
                 entries.map(|entry| entry.id.to_string()).collect(),
             )
         }
+        Value::Array(array) => {
+            let pairs = array.iter().map(|(at, it)| format!("{at}={}", text(it)));
+            (array.encoding(), pairs.collect())
+        }
         Value::VectorSet(set) => {
             let element = |index| {
                 let (name, vector) = (text(set.element(index)), set.vector(index));

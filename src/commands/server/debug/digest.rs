@@ -60,6 +60,15 @@ fn value_digest(value: ValueRef<'_>) -> u128 {
             list.iter().for_each(|element| hash.element(element));
             hash.finish()
         }
+        ValueRef::Array(array) => {
+            let mut hash = Hash::new(b'a');
+            hash.number(array.cursor());
+            for (index, value) in array.iter() {
+                hash.number(index);
+                hash.bytes(value);
+            }
+            hash.finish()
+        }
         // Without an order: what is added up may come as it likes.
         ValueRef::Set(set) => unordered(b's', set.iter(), |hash, member| hash.element(member)),
         ValueRef::Hash(fields) => unordered(b'h', fields.iter(), |hash, (field, value)| {
