@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Backs up one node and three while money is moved between keys of all shards, restores what comes of it with a real Redis 8.6.2, and counts: nothing may
+# Backs up one node and three while money is moved between keys of all shards, restores what comes of it with a real Redis 8.8, and counts: nothing may
 # be missing or be there twice. The same for moments that lie between backups, and with a node that is killed meanwhile.
 #
 #   scripts/backup.sh [SECONDS]        (3 by default: how long money moves before each backup)
@@ -11,7 +11,7 @@
 #   scripts/backup.sh --restore        how long it takes to restore 1 GiB, beside a restart with as much
 #   scripts/backup.sh --transfer       throughput of backup, verify and restore with an S3 mock that takes 25 ms per request; see --transfer --help
 #
-# Needs Python 3 and cargo, and fetches Redis 8.6.2 (lib/common.sh). RINGFORT_BIN names another program.
+# Needs Python 3 and cargo, and fetches Redis 8.8 (lib/common.sh). RINGFORT_BIN names another program.
 set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/lib/common.sh"
 need_python

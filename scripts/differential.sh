@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Sends the same random commands to Redis 8.6.2 and to ringfort and compares the replies.
+# Sends the same random commands to Redis 8.8 and to ringfort and compares the replies.
 #
 #   scripts/differential.sh [COMMANDS] [SEED]        (200,000 commands and a new seed by default)
 #

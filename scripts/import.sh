@@ -3,7 +3,7 @@
 #
 #   scripts/import.sh [--keys NUMBER]        (also a dump with so many keys, and how long it takes beside redis-server)
 #
-# Needs redis-server 7.0 or newer, Python 3 and cargo. Redis 8.6.2 and Valkey 9.1 come from conda-forge, by micromamba, and are kept in target/peers.
+# Needs redis-server 7.0 or newer, Python 3 and cargo. Redis 8.8 and Valkey 9.1 come from conda-forge, by micromamba, and are kept in target/peers.
 # REDIS8_SERVER and VALKEY_SERVER name other programs. What cannot be had is left out, and said. RINGFORT_BIN names another ringfort. Exit code 1 at a
 # difference.
 set -euo pipefail

@@ -19,8 +19,6 @@ import server as servers
 DIFFERENCES_MAX = 10
 # What XINFO tells of time, or of Redis' own tree.
 TIMES = re.compile(r"b'(radix-tree-nodes|seen-time|active-time|idle|inactive)'(, |: )-?\d+")
-# What Redis 8.6 and 8.8 tell of ids that producers give, and of entries that consumers give back: there are none here.
-PRODUCERS = re.compile(r"b'(idmp-duration|idmp-maxsize|pids-tracked|iids-tracked|iids-added|iids-duplicates|nacked-count)'(, |: )\d+, ")
 # Redis 8 shows degrees with fewer digits than Redis 7, and each library of mathematics has its own last digit.
 FRACTIONS = re.compile(r"b'(-?\d+\.\d+(?:e[-+]\d+)?)'")
 MOMENTS = re.compile(r"\b1[5-9]\d{11}\b")
@@ -29,13 +27,15 @@ MOMENTS = re.compile(r"\b1[5-9]\d{11}\b")
 def shown(reply: object) -> str:
     text = f"-{reply}" if isinstance(reply, ReplyError) else repr(reply)
     text = FRACTIONS.sub(lambda found: f"{float(found.group(1)):.9g}", text)
-    return MOMENTS.sub("TIME", TIMES.sub("TIME", PRODUCERS.sub("", text)))
+    return MOMENTS.sub("TIME", TIMES.sub("TIME", text))
 
 
 def without_idle(words: Words, reply: object) -> object:
-    """XPENDING's entries have the time since their delivery in third place."""
+    """XPENDING's entries have the time since their delivery in third place, and so have those of XREADGROUP with CLAIM."""
+    if words[0] == "XREADGROUP" and isinstance(reply, list):
+        return [[key, [entry[:2] + entry[3:] for entry in entries]] for key, entries in reply]
     if words[0] == "XPENDING" and len(words) > 3 and isinstance(reply, list):
-        return [entry[:2] + entry[3:] for entry in reply]
+        return [[*entry[:2], entry[2] == -1, *entry[3:]] for entry in reply]
     return reply
 
 

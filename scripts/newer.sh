@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Sends the same random commands to a Redis 8.6 and to ringfort, and compares replies and data: for what the redis-server of
+# Sends the same random commands to Redis 8.8 and to ringfort, and compares replies and data: for what the redis-server of
 # scripts/differential.sh does not know.
 #
 #   scripts/newer.sh [COMMANDS] [SEED]        (20,000 commands and a new seed by default)

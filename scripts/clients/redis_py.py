@@ -108,7 +108,7 @@ def databases(client, protocol):
 
 
 def server(client):
-    assert client.info()["redis_version"].startswith("8.2")
+    assert client.info()["redis_version"].startswith("8.8")
     equal(client.config_get("maxmemory"), {"maxmemory": "0"})
     client.client_setname("redis-py")
     equal(client.client_getname(), "redis-py")

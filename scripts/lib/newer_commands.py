@@ -31,7 +31,7 @@ SPECIAL_IDS = ("-", "+", "$", ">", "*", "0", "0-0", "0-1", "1-*", "(-", "(+", "(
 class Streams:
     """Entries with ids close to each other, and two groups that read them."""
 
-    keys = ("s", "t{s}", ELSEWHERE)
+    keys: tuple[str, ...] = ("s", "t{s}", ELSEWHERE)
 
     def __init__(self, chance: Random) -> None:
         self.chance = chance
@@ -131,6 +131,11 @@ class Streams:
         options = self.some([], ["JUSTID"], ["FORCE"], ["RETRYCOUNT", "3"], ["LASTID", self.old_id()], ["IDLE", "5"], ["WHAT"])
         return ["XCLAIM", *start, *self.old_ids(), *options]
 
+    def release(self) -> Words:
+        ids = self.old_ids()
+        options = self.some([], [], ["FORCE"], ["RETRYCOUNT", self.one("0", "7", "-1")], ["WHAT"])
+        return ["XNACK", self.key(), self.group(), self.one("SILENT", "FAIL", "FATAL"), "IDS", str(len(ids)), *ids, *options]
+
     def remove(self) -> Words:
         references = self.some([], ["KEEPREF"], ["DELREF"], ["ACKED"])
         two = ["IDS", self.one("1", "2", "2", "3", "0"), self.old_id(), self.old_id()]
@@ -155,14 +160,64 @@ class Streams:
         )
 
     def command(self) -> Words:
-        makers = [self.add, self.read, self.manage, self.claim, self.remove, self.look]
-        words = self.chance.choices(makers, [36, 20, 7, 8, 12, 17])[0]()
+        makers = [self.add, self.read, self.manage, self.claim, self.release, self.remove, self.look]
+        words = self.chance.choices(makers, [36, 20, 7, 8, 5, 12, 17])[0]()
         ids = [at for at, word in enumerate(words) if STREAM_ID.fullmatch(word)]
         if ids and self.chance.random() < 0.12:
             # XADD would take the clock for `*`, and no later id would fit behind the greatest one. Redis represents `>` by that id.
             unfit = {"XADD": ("*", LAST_ID), "XSETID": (LAST_ID,), "XREADGROUP": (LAST_ID,)}.get(words[0], ())
             words[self.chance.choice(ids)] = self.chance.choice([special for special in SPECIAL_IDS if special not in unfit])
         return words
+
+
+class Producers(Streams):
+    """Idempotent messages, and consumers that release them and read with CLAIM.
+
+    The stream's ids lie in the future: generated ids then do not depend on the clock, and no idempotent id expires.
+    """
+
+    keys = ("produced",)
+    FUTURE_MS = 9_000_000_000_000
+
+    def __init__(self, chance: Random) -> None:
+        super().__init__(chance)
+        self.waiting: list[Words] = []
+
+    def key(self) -> str:
+        return self.one(*["produced"] * 20, "none", "string{s}")
+
+    def old_id(self) -> str:
+        return f"{self.FUTURE_MS}-{self.chance.randrange(25)}"
+
+    def add(self) -> Words:
+        producer = self.one("ann", "ann", "bob", "bob", "")
+        option = self.some(["IDMP", producer, self.one("1", "2", "3", "4", "")], ["IDMPAUTO", producer], [])
+        pairs = self.chance.choices([["f", "v"], ["g", "1"], ["fv", ""]], k=self.chance.randrange(1, 3))
+        trim = self.some([], [], [], [], ["MAXLEN", "8"])
+        return ["XADD", self.key(), "NOMKSTREAM", *option, *trim, self.one(*["*"] * 20, "5-5"), *(word for pair in pairs for word in pair)]
+
+    def read(self) -> Words:
+        # An hour is too long for all entries but released ones. The order of the others depends on the millisecond of their delivery.
+        claim = self.one(*["3600000"] * 10, "-1", "x")
+        options = self.some([], ["COUNT", "1"], ["COUNT", "3"], ["NOACK"])
+        return ["XREADGROUP", "GROUP", self.group(), self.consumer(), "CLAIM", claim, *options, "STREAMS", self.key(), self.one(">", ">", ">", "0")]
+
+    def manage(self) -> Words:
+        return self.some(
+            ["XCFGSET", self.key(), *self.some(["IDMP-MAXSIZE", self.one("2", "100", "0")], ["IDMP-DURATION", self.one("100", "500", "x")], [])],
+            ["XIDMPRECORD", self.key(), "ann", self.one("1", "5", ""), self.old_id()],
+            ["XGROUP", "DELCONSUMER", self.key(), self.group(), self.consumer()],
+        )
+
+    def command(self) -> Words:
+        if self.clock % 100 == 1:
+            groups = [["XGROUP", "CREATE", "produced", group, "0"] for group in ("g", "h")]
+            self.waiting = [["DEL", "produced"], ["XADD", "produced", f"{self.FUTURE_MS}-0", "f", "v"], *groups]
+        self.clock += 1
+        if self.waiting:
+            return self.waiting.pop(0)
+        makers = [self.add, self.read, self.manage, self.claim, self.release, self.remove, self.look]
+        return self.chance.choices(makers, [30, 20, 8, 6, 25, 4, 7])[0]()
 
 
 class Geo:
@@ -374,6 +429,7 @@ class Vectors:
         key, element = self.one(*self.keys), self.element()
         if self.chance.random() < 0.4:
             return self.add()
+        count = self.some([], [self.one("0", "3", "-1", "x")])
         return self.some(
             ["VREM", key, element],
             ["VREM", key, element],
@@ -382,6 +438,7 @@ class Vectors:
             ["VISMEMBER", key, element],
             ["VEMB", "v" if key == "reduced" else key, element, *self.some([], ["RAW"])],
             ["VDIM", key],
+            ["VRANGE", key, self.one("-", "+", "[" + element, "(" + element, "["), self.one("+", "+", "-", "(" + self.element(), "x"), *count],
             ["VSIM", "v", "ELE", element, "TRUTH", "COUNT", self.one("1", "5", "0"), *self.some([], ["EPSILON", "0.3"])],
             ["VSIM", "v", *self.vector(), "TRUTH", "COUNT", "100", "FILTER", self.expression()],
             ["DEL", self.one("none", "none", "none", key)] if key != "string{s}" else ["VDIM", key],
@@ -468,4 +525,4 @@ def with_more_options(chance: Random, words: Words, other: Words) -> Words:
     return [*words[:at], *option, *words[at:]]
 
 
-FAMILIES: list[type[Family]] = [Streams, Geo, HashFields, Vectors, Arrays]
+FAMILIES: list[type[Family]] = [Streams, Producers, Geo, HashFields, Vectors, Arrays]

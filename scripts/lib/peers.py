@@ -19,7 +19,7 @@ import server as servers
 from server import Server
 
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
-REDIS_8_VERSION = "8.6.2"
+REDIS_8_VERSION = "8.8.0"
 VALKEY_VERSION = "9.1.0"
 KEVY_VERSION = "3.17.3"
 KEY = "key:__rand_int__"

@@ -20,6 +20,7 @@ mod geo;
 mod hashes;
 mod help;
 pub mod histogram;
+pub mod hot_keys;
 mod hyperloglog;
 pub mod internal;
 pub mod items;
@@ -98,6 +99,7 @@ static FAMILIES: &[&[Command]] = &[
     server::BY_HAND,
     server::COMMANDS,
     server::FOR_MIRRORS,
+    server::HOT_KEYS,
     sets::COMMANDS,
     internal::two_phase::COMMANDS,
     internal::staged::COMMANDS,
@@ -107,6 +109,7 @@ static FAMILIES: &[&[Command]] = &[
     streams::WAITING,
     strings::COMMANDS,
     strings::COMPARING,
+    strings::INCREX,
     transactions::COMMANDS,
     transactions::packed::COMMANDS,
     vectors::COMMANDS,

@@ -9,7 +9,7 @@ use super::cluster::ClusterFigures;
 use super::histogram::Histogram;
 
 /// The version of Redis whose behaviour this server has.
-pub const REDIS_VERSION: &str = "8.2.3";
+pub const REDIS_VERSION: &str = "8.8.0";
 
 /// The version of this program.
 pub const RINGFORT_VERSION: &str = env!("CARGO_PKG_VERSION");

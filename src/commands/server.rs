@@ -7,6 +7,7 @@ mod command;
 mod config;
 mod debug;
 mod doctor;
+mod hot_keys;
 mod info;
 mod latency;
 mod memory;
@@ -20,6 +21,7 @@ mod tests;
 
 pub use by_hand::{put_modules, COMMANDS as BY_HAND};
 pub use config::{new_password, set_here};
+pub use hot_keys::COMMANDS as HOT_KEYS;
 pub use memory::contents_usage;
 pub use mirrors::{MirrorOrder, MirrorTraits, COMMANDS as FOR_MIRRORS};
 pub use replicaof::{followed, FollowedLink, FollowedServer};

@@ -6,11 +6,13 @@ mod entries_table;
 mod fetch;
 mod groups;
 mod groups_table;
+mod idempotence;
 mod ids;
 mod info;
 mod pending;
 mod read;
 mod references;
+mod release;
 mod remove;
 #[cfg(test)]
 mod tests;
@@ -20,13 +22,14 @@ use crate::framework::spec::{Acl, Command, CommandFamily};
 
 pub use entries_table::COMMANDS as ENTRIES;
 pub use groups_table::COMMANDS as GROUPS;
+pub use idempotence::REPLAY;
 pub use waiting::{
     announcement, apart, block_at, check, last_ids_question, with_last_ids, AwaitedStreams,
     COMMANDS as WAITING,
 };
 
 /// The semantics under which entries of the log may hold these commands.
-pub(super) use add::{cuts_whole_nodes, with_id};
+pub(super) use add::{runs_on_bare, with_id};
 
 pub(super) const SINCE_SEMANTICS: u16 = 3;
 

@@ -3,6 +3,7 @@
 mod compare;
 mod compare_table;
 mod counters;
+mod increx;
 mod lcs;
 mod many;
 mod options;
@@ -12,6 +13,7 @@ mod tests;
 mod values;
 
 pub use compare_table::COMMANDS as COMPARING;
+pub use increx::COMMANDS as INCREX;
 
 use super::events::{always, if_any, STRING};
 use super::generic::expire_table::EXPIRY_OR_PERSIST;

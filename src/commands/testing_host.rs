@@ -14,6 +14,7 @@ use super::acl::password::{find_fast, find_slow, Hashing};
 use super::acl::{DeniedWhat, Users};
 use super::acl_log::AclLog;
 use super::cluster::RedisClusterView;
+use super::hot_keys::HotKeyTracker;
 use super::latency::LatencyLog;
 use super::report::{CommandUse, InfoReport};
 use super::scripting::{Functions, Scripts};
@@ -35,6 +36,7 @@ pub struct FakeHost {
     pub report: RefCell<InfoReport>,
     pub cluster: RefCell<Arc<RedisClusterView>>,
     pub slowlog: Mutex<SlowLog>,
+    hot_keys: HotKeyTracker,
     pub latency: Mutex<LatencyLog>,
     pub acl_log: Mutex<AclLog>,
     pub scripts: Scripts,
@@ -59,6 +61,7 @@ impl FakeHost {
             report: RefCell::default(),
             cluster: RefCell::default(),
             slowlog: Mutex::default(),
+            hot_keys: HotKeyTracker::default(),
             latency: Mutex::default(),
             acl_log: Mutex::default(),
             scripts: Scripts::default(),
@@ -136,6 +139,10 @@ impl Host for FakeHost {
         let kept = self.users.iter();
         let kept = kept.map(|(name, rules)| (&**name, &**rules));
         Arc::new(Users::new(kept, &self.settings.live().requirepass))
+    }
+
+    fn hot_keys(&self) -> &HotKeyTracker {
+        &self.hot_keys
     }
 
     fn slowlog(&self) -> &Mutex<SlowLog> {

@@ -3,6 +3,7 @@
 mod add;
 mod filter;
 mod given;
+mod range;
 mod read;
 mod similar;
 mod table;

@@ -55,7 +55,8 @@ impl DeadlineShift {
 
     /// The command with another deadline, where it names one that is put off.
     pub fn command<R: Read>(&self, command: &CommandReader<R>) -> Option<Vec<u8>> {
-        let words: Vec<&[u8]> = command.arguments().take(SET_WORDS_MAX).collect();
+        let words_max = SET_WORDS_MAX.saturating_add(options_from(command).unwrap_or(0));
+        let words: Vec<&[u8]> = command.arguments().take(words_max).collect();
         let number =
             |at: usize| -> Option<i64> { std::str::from_utf8(words.get(at)?).ok()?.parse().ok() };
         let (at, unit_ms, shifted) = match deadline_at(command, &words) {
@@ -128,6 +129,10 @@ fn duration_at<R: Read>(command: &CommandReader<R>, words: &[&[u8]]) -> Option<(
 
 /// Where the options begin of a command that may have a deadline among them.
 fn options_from<R: Read>(command: &CommandReader<R>) -> Option<usize> {
+    if command.is_named("MSETEX") {
+        let pairs = std::str::from_utf8(command.arguments().nth(1)?).ok()?;
+        return pairs.parse::<usize>().ok()?.checked_add(1)?.checked_mul(2);
+    }
     match command.is_named("SET") {
         true => Some(3),
         false => command.is_named("GETEX").then_some(2),
@@ -268,6 +273,10 @@ mod tests {
             (
                 &["SET", "k", "v", "NX", "EXAT", "7"],
                 "SET k v NX EXAT 31556952007",
+            ),
+            (
+                &["MSETEX", "2", "a", "1", "PXAT", "5", "PXAT", "7"],
+                "MSETEX 2 a 1 PXAT 5 PXAT 31556952000007",
             ),
             (&["GETEX", "k", "PXAT", "7"], "GETEX k PXAT 31556952000007"),
             (

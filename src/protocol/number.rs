@@ -56,7 +56,7 @@ pub fn parse_f64(text: &[u8]) -> Option<f64> {
     (value.is_finite() && !vanished).then_some(value)
 }
 
-/// A double as Redis 8 reads it where it is not strict: decimal, or `inf` and `infinity` with or without sign. Nothing at all is 0, and what does not fit
+/// A double as Redis 8.2 reads it where it is not strict: decimal, or `inf` and `infinity` with or without sign. Nothing at all is 0, and what does not fit
 /// a double becomes infinite or 0.
 pub fn parse_f64_loosely(text: &[u8]) -> Option<f64> {
     if text.is_empty() {

@@ -268,7 +268,11 @@ impl<'a> Reply<'a> {
 
     /// A double: `,1.5` in RESP3, a bulk string in RESP2; formatted by [`format_double`].
     pub fn double(&mut self, value: f64) {
-        let text = format_double(value);
+        self.decimal(&format_double(value));
+    }
+
+    /// A double that is already formatted.
+    pub fn decimal(&mut self, text: &str) {
         match self.proto {
             Proto::Resp2 => self.bulk(text.as_bytes()),
             Proto::Resp3 => self.line(b',', text.as_bytes()),

@@ -1,10 +1,17 @@
-//! Rewrites commands for a Redis 7.0 replica: older value encodings, no vector sets and no field
-//! TTLs. Expired fields are deleted by separate commands.
+//! Rewrites commands for a Redis 7.0 replica: older value encodings, no vector sets, no idempotent
+//! ids and no field TTLs. Expired fields are deleted by separate commands.
 
 use ringfort_protocol::{Args, Parsed, ParserLimits, Proto, Reply, RequestParser};
 use ringfort_store::rdb::for_older_mirror;
 
-const UNSUPPORTED: [&[u8]; 4] = [b"HPEXPIREAT", b"VADD", b"VREM", b"VSETATTR"];
+const UNSUPPORTED: [&[u8]; 6] = [
+    b"HPEXPIREAT",
+    b"VADD",
+    b"VREM",
+    b"VSETATTR",
+    b"XCFGSET",
+    b"XIDMPRECORD",
+];
 
 /// The node generated these commands, so no limit applies.
 const NO_LIMITS: ParserLimits = ParserLimits {
@@ -41,6 +48,13 @@ pub fn downgrade(commands: &[u8]) -> (Vec<u8>, u32) {
             // The value cannot be converted, but it still replaces the old one.
             Some(None) => words = vec![b"DEL", args.at(1)],
             None => {}
+        }
+        // As in a converted value, a released entry belongs to a consumer with an empty name.
+        if let [b"XNACK", key, group, b"FAIL", b"IDS", b"1", id, b"RETRYCOUNT", count, _] =
+            words[..]
+        {
+            words = vec![b"XCLAIM", key, group, b"", b"0", id, b"TIME", b"0"];
+            words.extend([&b"RETRYCOUNT"[..], count, b"FORCE", b"JUSTID"]);
         }
         put(&mut out, &words);
         count += 1;

@@ -53,6 +53,6 @@ pub use sentinel::{SentinelPorts, SentinelSettings};
 pub use sources::Builder;
 pub use table::{find, Heading, Id, Row, SettingScope, TABLE};
 pub use text::{read_pem, read_text, secret_spellings, secret_warning, SecretLine};
-pub use tls::{TlsIdentity, TlsSettings};
+pub use tls::{TlsIdentity, TlsLoader, TlsSettings, TlsSwitch};
 pub use units::parse_bytes;
 pub use values::{BackupLogSettings, Live, Startup, HIDDEN};

@@ -8,6 +8,7 @@ use super::listing;
 use super::per_database::check_databases;
 use super::rewrite;
 use super::table::{find, Id, Row, SettingScope, TABLE};
+use super::tls::{TlsLoader, TlsSettings, TlsSwitch};
 use super::values::{Live, Startup, Values, HIDDEN};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -30,6 +31,8 @@ pub struct Settings {
     remarks: Vec<String>,
     /// So many clients fit, whatever `maxclients` is wanted to be.
     clients_max: OnceLock<u32>,
+    /// Unset if no port uses TLS.
+    tls_loader: OnceLock<TlsLoader>,
 }
 
 /// What `CONFIG` reads and changes.
@@ -68,6 +71,7 @@ impl Settings {
             given,
             remarks,
             clients_max: OnceLock::new(),
+            tls_loader: OnceLock::new(),
         }
     }
 
@@ -90,6 +94,29 @@ impl Settings {
             let fitting = values.number(Id::Maxclients).min((*max).into());
             values.put(Id::Maxclients, SettingValue::Number(fitting));
         }
+    }
+
+    /// From now on, a `CONFIG SET` of a TLS setting succeeds only if `loader` does. To be called once.
+    pub fn load_tls_with(&self, loader: TlsLoader) {
+        let _ = self.tls_loader.set(loader);
+    }
+
+    /// The TLS settings as they are now. [`Startup::tls`] has their initial values.
+    pub fn tls(&self) -> TlsSettings {
+        TlsSettings::from_values(&self.state().values)
+    }
+
+    /// Reads the TLS files if `rows` has a TLS setting, even one whose value stays: a renewal hook
+    /// sets the same path again.
+    fn load_tls(&self, rows: &[&Row], values: &Values) -> Result<Option<TlsSwitch>, SetError> {
+        let row = rows.iter().find(|row| row.is_tls());
+        let load = |(row, loader): (&&Row, &TlsLoader)| {
+            loader(TlsSettings::from_values(values)).map_err(|reason| {
+                let reason = format!("Unable to update TLS configuration. {reason}");
+                refused(row, row.name, &reason)
+            })
+        };
+        row.zip(self.tls_loader.get()).map(load).transpose()
     }
 
     /// What holds from start to end.
@@ -161,6 +188,9 @@ impl Settings {
     pub fn set(&self, pairs: &[(&str, &str)]) -> Result<(), SetError> {
         let mut state = self.state();
         let (rows, values) = self.changed(&state, pairs)?;
+        if let Some(switch) = self.load_tls(&rows, &values)? {
+            switch();
+        }
         self.take(&mut state, values);
         for row in rows {
             if row.is_mutable() && !state.local.contains(&row.id) {

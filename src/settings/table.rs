@@ -73,7 +73,25 @@ impl Row {
 
     /// Whether the topology can store a value for it. `requirepass` is stored as the password of the user `default` instead.
     pub fn has_cluster_value(&self) -> bool {
-        self.is_mutable() && self.id != Id::Requirepass
+        self.is_mutable() && self.id != Id::Requirepass && !self.is_tls()
+    }
+
+    /// Whether it is a live part of the TLS configuration. Each node has its own, because it must fit that node's files.
+    pub fn is_tls(&self) -> bool {
+        matches!(
+            self.id,
+            Id::TlsCertFile
+                | Id::TlsKeyFile
+                | Id::TlsKeyFilePass
+                | Id::TlsCaCertFile
+                | Id::TlsClientCertFile
+                | Id::TlsClientKeyFile
+                | Id::TlsClientKeyFilePass
+                | Id::TlsAuthClients
+                | Id::TlsAuthClientsUser
+                | Id::TlsProtocols
+                | Id::TlsCiphersuites
+        )
     }
 
     /// Whether all nodes must have one value, so that `CONFIG SET` stores a cluster value whatever `admin-scope` says.
@@ -287,21 +305,21 @@ settings! {
     ProxyProtocolFrom: "proxy-protocol-from", SettingKind::Networks, "", Startup, Security, "Load balancers trusted to send a PROXY protocol header on the client and HTTP ports; empty: none.";
     MetricsAuth: "metrics-auth", SettingKind::Bool, "no", Live, Security, "Require a user with the +@status permission for /metrics, as the REST API does.";
     SentinelAuth: "sentinel-auth", SettingKind::Bool, "yes", Startup, Security, "Require the same login on the Sentinel ports as on port. With no, any client can read the nodes' addresses there.";
-    TlsCertFile: "tls-cert-file", SettingKind::Text, "", Startup, Security, "Server certificate chain (PEM) presented to clients. Reloaded when the file changes.";
-    TlsKeyFile: "tls-key-file", SettingKind::Text, "", Startup, Security, "Private key (PEM) of that certificate.";
-    TlsKeyFilePass: "tls-key-file-pass", SettingKind::Secret, "", Startup, Security, "Passphrase of that key; empty: unencrypted.";
+    TlsCertFile: "tls-cert-file", SettingKind::Text, "", Live, Security, "Server certificate chain (PEM) presented to clients. Reloaded when the file changes.";
+    TlsKeyFile: "tls-key-file", SettingKind::Text, "", Live, Security, "Private key (PEM) of that certificate.";
+    TlsKeyFilePass: "tls-key-file-pass", SettingKind::Secret, "", Live, Security, "Passphrase of that key; empty: unencrypted.";
     TlsKeyFilePassFile: "tls-key-file-pass-file", SettingKind::Text, "", Startup, Security, "File whose first line is tls-key-file-pass. Read at start-up.";
-    TlsCaCertFile: "tls-ca-cert-file", SettingKind::Text, "", Startup, Security, "CA certificates (PEM) used to verify clients.";
-    TlsClientCertFile: "tls-client-cert-file", SettingKind::Text, "", Startup, Security, "Certificate (PEM) that this node presents to other servers (MIGRATE); none: tls-cert-file.";
-    TlsClientKeyFile: "tls-client-key-file", SettingKind::Text, "", Startup, Security, "Private key (PEM) of that certificate.";
-    TlsClientKeyFilePass: "tls-client-key-file-pass", SettingKind::Secret, "", Startup, Security, "Passphrase of that key; empty: unencrypted.";
+    TlsCaCertFile: "tls-ca-cert-file", SettingKind::Text, "", Live, Security, "CA certificates (PEM) used to verify clients.";
+    TlsClientCertFile: "tls-client-cert-file", SettingKind::Text, "", Live, Security, "Certificate (PEM) that this node presents to other servers (MIGRATE); none: tls-cert-file.";
+    TlsClientKeyFile: "tls-client-key-file", SettingKind::Text, "", Live, Security, "Private key (PEM) of that certificate.";
+    TlsClientKeyFilePass: "tls-client-key-file-pass", SettingKind::Secret, "", Live, Security, "Passphrase of that key; empty: unencrypted.";
     TlsClientKeyFilePassFile: "tls-client-key-file-pass-file", SettingKind::Text, "", Startup, Security, "File whose first line is tls-client-key-file-pass. Read at start-up.";
-    TlsAuthClients: "tls-auth-clients", SettingKind::Choice(TlsAuthClients::NAMES), "yes", Startup, Security, "Require a client certificate on the TLS ports. By itself it permits only the connection.";
-    TlsAuthClientsUser: "tls-auth-clients-user", SettingKind::Choice(TlsAuthClientsUser::NAMES), "off", Startup, Security, "Client certificate field that selects the ACL user: CN, the common name; URI, the first URI that is a user name; off: none.";
+    TlsAuthClients: "tls-auth-clients", SettingKind::Choice(TlsAuthClients::NAMES), "yes", Live, Security, "Require a client certificate on the TLS ports. By itself it permits only the connection.";
+    TlsAuthClientsUser: "tls-auth-clients-user", SettingKind::Choice(TlsAuthClientsUser::NAMES), "off", Live, Security, "Client certificate field that selects the ACL user: CN, the common name; URI, the first URI that is a user name; off: none.";
     TlsReplication: "tls-replication", SettingKind::Bool, "no", Live, Security, "Use TLS for outgoing connections to other servers: MIGRATE and the replication source.";
     TlsCluster: "tls-cluster", SettingKind::Bool, "no", Live, Security, "Same as tls-replication: TLS is used if either is yes.";
-    TlsProtocols: "tls-protocols", SettingKind::Text, "TLSv1.2 TLSv1.3", Startup, Security, "TLS versions that clients may use.";
-    TlsCiphersuites: "tls-ciphersuites", SettingKind::Text, "", Startup, Security, "Cipher suites that clients may use, as colon-separated TLS names; none: all secure suites.";
+    TlsProtocols: "tls-protocols", SettingKind::Text, "TLSv1.2 TLSv1.3", Live, Security, "TLS versions that clients may use.";
+    TlsCiphersuites: "tls-ciphersuites", SettingKind::Text, "", Live, Security, "Cipher suites that clients may use, as colon-separated TLS names; none: all secure suites.";
     EnableDebugCommand: "enable-debug-command", SettingKind::Choice(DebugCommand::NAMES), "no", Startup, Security, "Who may run DEBUG: no clients, all clients, or local connections.";
 
     HashMaxListpackEntries: "hash-max-listpack-entries" or "hash-max-ziplist-entries", int(0, U32), "512", Live, Encodings, "Maximum number of fields in a compactly encoded hash.";
@@ -314,6 +332,8 @@ settings! {
     ZsetMaxListpackValue: "zset-max-listpack-value" or "zset-max-ziplist-value", int(0, U32), "64", Live, Encodings, "Maximum size of a member in a compactly encoded sorted set.";
     StreamNodeMaxBytes: "stream-node-max-bytes", bytes(0, ANY), "4096", Live, Encodings, "Maximum size of a stream node in bytes; 0: no limit.";
     StreamNodeMaxEntries: "stream-node-max-entries", int(0, ANY), "100", Live, Encodings, "Maximum number of entries in a stream node; 0: no limit.";
+    StreamIdmpDuration: "stream-idmp-duration", int(1, 86_400), "100", Live, Encodings, "Seconds for which a stream remembers an idempotent ID, unless XCFGSET has changed that.";
+    StreamIdmpMaxsize: "stream-idmp-maxsize", int(1, 10_000), "100", Live, Encodings, "Idempotent IDs that a stream remembers per producer, unless XCFGSET has changed that.";
     HllSparseMaxBytes: "hll-sparse-max-bytes", bytes(0, ANY), "3000", Live, Encodings, "Maximum size of a HyperLogLog in the sparse encoding.";
 
     LogLevel: "log-level", SettingKind::Choice(LogLevel::NAMES), "info", Live, Watching, "Minimum severity of logged messages.";

@@ -13,6 +13,11 @@ pub struct TlsIdentity {
     pub key_password: String,
 }
 
+/// Reads the files that new settings name, or says why they are unusable. Changes nothing.
+pub type TlsLoader = Box<dyn Fn(TlsSettings) -> Result<TlsSwitch, String> + Send + Sync>;
+/// Makes new connections use what a [`TlsLoader`] has read.
+pub type TlsSwitch = Box<dyn FnOnce()>;
+
 /// Ports and certificates for clients that speak TLS.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsSettings {

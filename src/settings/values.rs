@@ -368,6 +368,8 @@ pub struct Live {
     pub hll_sparse_max_bytes: u64,
     pub stream_node_max_bytes: u64,
     pub stream_node_max_entries: u64,
+    pub stream_idmp_duration_seconds: u64,
+    pub stream_idmp_maxsize: u64,
     pub log_level: LogLevel,
     /// Microseconds; negative: never.
     pub slowlog_log_slower_than_us: i64,
@@ -468,6 +470,8 @@ impl Live {
             hll_sparse_max_bytes: u64(Id::HllSparseMaxBytes),
             stream_node_max_bytes: u64(Id::StreamNodeMaxBytes),
             stream_node_max_entries: u64(Id::StreamNodeMaxEntries),
+            stream_idmp_duration_seconds: u64(Id::StreamIdmpDuration),
+            stream_idmp_maxsize: u64(Id::StreamIdmpMaxsize),
             log_level: LogLevel::from_position(values.number(Id::LogLevel)),
             slowlog_log_slower_than_us: values.number(Id::SlowlogLogSlowerThan),
             slowlog_max_len: values.number(Id::SlowlogMaxLen) as usize,

@@ -83,8 +83,8 @@ pub use set::{BadSetListpack, Set, SetMembers, SetView};
 pub use shared_lookups::{look_shared, look_uncounted, CountedLooks};
 pub use sip::{hash_key, HashSeed};
 pub use stream::{
-    ConsumerGroup, PendingEntry, Stream, StreamBound, StreamConsumer, StreamEntry, StreamId,
-    StreamLog, StreamPair,
+    ConsumerGroup, IdempotencyWindow, PendingEntry, Producer, Producers, Stream, StreamBound,
+    StreamConsumer, StreamEntry, StreamId, StreamLog, StreamPair,
 };
 pub use transactions::{PreparedRecord, TransactionId, TxnRecord};
 pub use types::{Rng, Timestamp, WrongType};

@@ -67,6 +67,8 @@ limits! {
     hll_sparse_max_bytes: u64 = 3000, since 2;
     stream_node_max_bytes: u64 = 4096, since 3;
     stream_node_max_entries: u64 = 100, since 3;
+    stream_idmp_duration_seconds: u64 = 100, since 8;
+    stream_idmp_maxsize: u64 = 100, since 8;
 }
 
 impl Limits {

@@ -2,8 +2,8 @@
 //! Knows no files and no commands.
 //!
 //! A value is its type byte and a body made of lengths and strings (`wire`). Redis 8.2 writes RDB version 12;
-//! everything that its RESTORE reads is read here, and what is written here it reads. Streams of Redis 8.6 and 8.8
-//! are read, too. All input is checked: sizes before anything is allocated, packed layouts element by element.
+//! everything that its RESTORE reads is read here, and what is written here it reads, except for
+//! values that use features of Redis 8.6 and 8.8. All input is checked: sizes before anything is allocated, packed layouts element by element.
 
 mod array;
 mod bloom;
@@ -46,6 +46,8 @@ use super::{Limits, Value, ValueRef};
 
 /// RDB version of Redis 8.2, which has deadlines of fields and vector sets.
 const VERSION: u16 = 12;
+/// That of Redis 8.6.
+const VERSION_OF_8_6: u16 = 13;
 /// That of Redis 8.8, the newest that is read.
 const VERSION_READ_MAX: u16 = 14;
 /// That of Redis 7.2: nodes that know none of these write it, and refuse newer ones.
@@ -134,7 +136,8 @@ pub fn seal_value(out: &mut Vec<u8>) {
 /// The lowest RDB version that has the type of an encoded value.
 fn version_of(value: &[u8]) -> u16 {
     match value.first() {
-        Some(&(kind::STREAM_4 | kind::STREAM_5 | kind::ARRAY)) => VERSION_READ_MAX,
+        Some(&(kind::STREAM_5 | kind::ARRAY)) => VERSION_READ_MAX,
+        Some(&kind::STREAM_4) => VERSION_OF_8_6,
         Some(&(kind::MODULE | kind::HASH_TIMED | kind::HASH_LISTPACK_TIMED)) => VERSION,
         Some(&(kind::SET_LISTPACK | kind::STREAM_3)) => VERSION_OF_OLD_NODES,
         _ => VERSION_OF_7_0,

@@ -4,6 +4,7 @@ mod consumers;
 mod group;
 mod id;
 mod node;
+mod producers;
 #[cfg(test)]
 mod tests;
 
@@ -14,6 +15,7 @@ use std::sync::Arc;
 pub use group::{ConsumerGroup, PendingEntry, StreamConsumer};
 pub use id::StreamId;
 pub use node::{StreamEntry, StreamNode, StreamPair};
+pub use producers::{IdempotencyWindow, Producer, Producers};
 
 use super::listpack::{ELEMENT_OVERHEAD_MAX, LISTPACK_BYTES_MAX};
 use super::memory::allocation_bytes;
@@ -98,6 +100,8 @@ pub struct StreamLog {
     /// How many entries were ever added.
     pub entries_added: u64,
     groups: BTreeMap<Box<[u8]>, Arc<ConsumerGroup>>,
+    /// `None` until idempotent production is used or configured.
+    pub producers: Option<Box<Producers>>,
     /// Most of its entries are elsewhere, and its groups: see [`StreamLog::be_bare`].
     pub is_bare: bool,
 }
@@ -185,6 +189,7 @@ impl StreamLog {
             + self.nodes.heap_bytes()
             + self.nodes.len() * allocation_bytes(ARC_BYTES + size_of::<StreamNode>())
             + self.packed_bytes
+            + self.producers.as_ref().map_or(0, |it| it.heap_bytes())
             + groups.sum::<usize>()
     }
 
@@ -208,7 +213,8 @@ impl StreamLog {
 
     pub fn allocations(&self) -> usize {
         let groups = self.groups.values().map(|group| group.allocations());
-        self.nodes.len() + groups.sum::<usize>()
+        let producers = self.producers.as_ref().map_or(0, |it| it.count());
+        self.nodes.len() + groups.sum::<usize>() + 4 * producers
     }
 
     /// The id of the first entry; 0-0 where there is none.
@@ -432,6 +438,31 @@ impl StreamLog {
 
     pub fn remove_group(&mut self, name: &[u8]) -> bool {
         self.groups.remove(name).is_some()
+    }
+
+    /// Its own window for idempotent ids, or else that of the settings.
+    pub fn window(&self, limits: &Limits) -> IdempotencyWindow {
+        let own = self.producers.as_ref().map(|it| it.window());
+        own.unwrap_or_else(|| IdempotencyWindow::of(limits))
+    }
+
+    /// The first use fixes the window at that of the settings.
+    pub fn producers_mut(&mut self, limits: &Limits) -> &mut Producers {
+        let new = || Box::new(Producers::new(IdempotencyWindow::of(limits)));
+        self.producers.get_or_insert_with(new)
+    }
+
+    /// Converts it for readers that know neither idempotent ids nor released entries. The ids are
+    /// dropped, and the entries become pending for a consumer with an empty name.
+    pub fn downgrade(&mut self) {
+        self.producers = None;
+        for group in self.groups_mut() {
+            let released = group.released().map(|(id, entry)| (id, entry.deliveries));
+            for (id, deliveries) in released.collect::<Vec<_>>() {
+                group.add_consumer(b"", 0);
+                group.deliver(id, b"", 0, deliveries);
+            }
+        }
     }
 
     /// How many entries were added up to an id, itself included, since the stream began. None where deleted ones leave that open.

@@ -1,4 +1,4 @@
-//! The differences to Redis 8.6.2 that are meant.
+//! The differences to Redis 8.8 that are meant.
 //! README.md in this directory explains each one; a difference that is not there does not pass.
 
 use crate::command::{Check, GeneratedCommand};

@@ -20,10 +20,24 @@ const FIELDS: [(&str, bool); 7] = [
 
 /// What is meant to differ, by command and field; `command-table` in README.md.
 const MEANT: &[(&str, &str)] = &[
+    ("cluster|count-failure-reports", "flags"),
+    ("cluster|info", "flags"),
+    ("cluster|keyslot", "flags"),
+    ("cluster|links", "flags"),
+    ("cluster|myid", "flags"),
+    ("cluster|myshardid", "flags"),
+    ("cluster|nodes", "flags"),
+    ("cluster|replicas", "flags"),
     ("cluster|shards", "flags"),
+    ("cluster|slaves", "flags"),
     ("cluster|slots", "flags"),
+    ("psubscribe", "flags"),
+    ("ssubscribe", "flags"),
+    ("subscribe", "flags"),
     ("command|getkeys", "arity"),
     ("command|getkeysandflags", "arity"),
+    ("trimslots", "flags"),
+    ("trimslots", "ACL categories"),
 ];
 
 /// Every command that ringfort knows must describe itself as Redis does.

@@ -5,6 +5,7 @@ mod budgets;
 mod connections;
 mod defrag;
 mod figures;
+mod hot_keys;
 mod ordinary_starts;
 mod redis_conf;
 mod scripts;

@@ -287,9 +287,9 @@ impl Replicaof {
     fn connect_to_source(&self) -> ConnectAt {
         let settings = self.shared.settings.clone();
         Arc::new(move |host, port, answer_within| {
-            let (live, startup) = (settings.live(), settings.startup());
+            let live = settings.live();
             let tls = match live.migrates_by_tls {
-                true => Some(towards_servers(&startup.tls).map_err(|error| error.to_string())?),
+                true => Some(towards_servers(&settings.tls()).map_err(|error| error.to_string())?),
                 false => None,
             };
             let login = (&*live.masteruser, &*live.masterauth);

@@ -68,6 +68,9 @@ pub fn serve(settings: &Arc<Settings>) -> Result<(), AnyError> {
         true => Some(ClientCertificates::load(&startup.tls)?),
         false => None,
     };
+    if let Some(certificates) = certificates.clone() {
+        settings.load_tls_with(certificates.loader());
+    }
     let mut ports = ReservedPorts::bind(&startup)?;
     let cluster_addresses = addresses_of(ports.cluster.as_ref());
     let memcached_addresses = addresses_of(ports.memcached.as_ref());

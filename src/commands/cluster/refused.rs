@@ -19,6 +19,17 @@ pub fn slots(session: &mut Session, host: &dyn Host, call: &Call, _: &mut Reply)
     refuse(session, host, call, way)
 }
 
+/// MIGRATION and SYNCSLOTS.
+pub fn migration(
+    session: &mut Session,
+    host: &dyn Host,
+    call: &Call,
+    _: &mut Reply,
+) -> CommandResult {
+    let way = "ringfort moves shards between nodes automatically; to bring in the data of a Redis server, use ringfort import";
+    refuse(session, host, call, way)
+}
+
 /// MEET.
 pub fn meet(session: &mut Session, host: &dyn Host, call: &Call, _: &mut Reply) -> CommandResult {
     let way = "start the new node with --join HOST:PEERPORT of any node";

@@ -216,6 +216,14 @@ const SUBCOMMANDS: &[Command] = &[
         ..CHANGES
     },
     Command {
+        name: "MIGRATION",
+        since: "8.4.0",
+        summary: "Not supported: shards move between nodes automatically.",
+        arity: Arity::AtLeast(4),
+        run: Run::Session(refused::migration),
+        ..CHANGES
+    },
+    Command {
         name: "MYID",
         summary: "Returns the id of this node.",
         run: Run::Session(super::myid),
@@ -360,5 +368,14 @@ const SUBCOMMANDS: &[Command] = &[
         deprecated: Some(("7.0.0", "`CLUSTER SHARDS`")),
         tips: VARYING,
         ..SHOWS
+    },
+    Command {
+        name: "SYNCSLOTS",
+        since: "8.4.0",
+        summary: "Not supported: shards move between nodes automatically.",
+        arity: Arity::AtLeast(3),
+        run: Run::Session(refused::migration),
+        tips: VARYING,
+        ..CHANGES
     },
 ];

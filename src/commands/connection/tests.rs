@@ -57,7 +57,7 @@ fn databases_are_selected_within_their_number() {
 fn hello_switches_the_protocol_of_its_own_reply() {
     let mut connection = FakeConnection::new();
     let reply = connection.run("HELLO 3 SETNAME me");
-    assert!(reply.starts_with("%7 $6 server $5 redis $7 version $5 8.2.3 $5 proto :3 $2 id :7"));
+    assert!(reply.starts_with("%7 $6 server $5 redis $7 version $5 8.8.0 $5 proto :3 $2 id :7"));
     assert_eq!(connection.session.name, b"me");
     assert!(connection.run("HELLO").starts_with("%7"));
     assert!(connection.run("HELLO 2").starts_with("*14"));

@@ -158,6 +158,16 @@ const EVENTS: &[(&str, &str)] = &[
     ("ZRANGESTORE zd z 5 6", "zd=del"),
     ("ZUNIONSTORE zd 1 nope", "nope=keymiss"),
     // Those of streams are from Redis 8.2.
+    ("INCREX bounded UBOUND 0", ""),
+    (
+        "INCREX bounded EX 9",
+        "bounded=new bounded=incrby bounded=expire",
+    ),
+    (
+        "INCREX bounded BYFLOAT 1 PERSIST",
+        "bounded=incrbyfloat bounded=persist",
+    ),
+    ("INCREX bounded PXAT 1", "bounded=del"),
     ("XADD x 1-1 f v", "x=new x=xadd"),
     ("XADD x NOMKSTREAM 2-1 f v", "x=xadd"),
     ("XADD x MAXLEN 1 3-1 f v", "x=xadd x=xtrim"),

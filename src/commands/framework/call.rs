@@ -40,6 +40,12 @@ impl<'a> Call<'a> {
         self.semantics >= 4
     }
 
+    /// Whether every replica has the options and replies of Redis 8.8.
+    #[inline]
+    pub fn has_semantics_8(&self) -> bool {
+        self.semantics >= 8
+    }
+
     #[inline]
     pub fn arg(&self, index: usize) -> &'a [u8] {
         self.args.at(index)
@@ -108,6 +114,7 @@ mod tests {
         let mut old = TestShard::new();
         old.semantics = 2;
         let mut new = TestShard::new();
+        new.semantics = 3;
         for shard in [&mut old, &mut new] {
             shard.run("ZADD z 1 a 20 b");
             shard.run("HSET h f v");

@@ -14,6 +14,7 @@ use crate::acl_log::AclLog;
 use crate::cluster::{RedisClusterView, SlotStatsQuestion};
 use crate::connection::{ClusterClientCall, LoginRefusal, Tracking};
 use crate::generic::MigrateOrder;
+use crate::hot_keys::HotKeyTracker;
 use crate::latency::LatencyLog;
 use crate::report::{CommandUse, InfoReport, MirrorReport};
 use crate::scripting::{Functions, Scripts};
@@ -63,6 +64,8 @@ pub trait Host {
     fn users(&self) -> Arc<Users>;
 
     fn slowlog(&self) -> &Mutex<SlowLog>;
+
+    fn hot_keys(&self) -> &HotKeyTracker;
 
     fn latency(&self) -> &Mutex<LatencyLog>;
 

@@ -84,6 +84,7 @@ const SIGNALS: &[&str] = &[
     "SPUBLISH",
     "UNLINK",
     "XADD",
+    "XNACK",
     "ZADD",
     "ZINCRBY",
 ];

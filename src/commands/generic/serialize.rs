@@ -7,7 +7,7 @@ use crate::streams::SINCE_SEMANTICS;
 use crate::{Call, CommandError, CommandResult};
 use ringfort_protocol::Reply;
 use ringfort_store::rdb::{dump as dump_value, restore as restore_value, RestoreError};
-use ringfort_store::{Deadline, Keyspace, Timestamp};
+use ringfort_store::{Deadline, Keyspace, Timestamp, Value};
 
 pub fn dump(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
     match keyspace.get(call.arg(1), call.now) {
@@ -31,7 +31,7 @@ pub fn restore(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> Comma
         ttl => ttl as u64,
     };
     expect_encoded(reply, call.arg(3).len())?;
-    let value = restore_value(call.arg(3), keyspace.limits(), is_old(call))
+    let mut value = restore_value(call.arg(3), keyspace.limits(), is_old(call))
         // Older nodes cannot read the type, and answer this.
         .and_then(
             |value| match value.as_value_ref().semantics() <= call.semantics {
@@ -40,6 +40,9 @@ pub fn restore(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> Comma
             },
         )
         .map_err(|error| CommandError::new(format!("ERR {error}")))?;
+    if let (Value::Stream(stream), false) = (&mut value, call.has_semantics_8()) {
+        stream.downgrade();
+    }
     let deadline = match (ttl, options.absolute) {
         (0, _) => None,
         (ttl, true) => Some(keyspace.at_wall_ms(ttl as i64).max(0) as u64),

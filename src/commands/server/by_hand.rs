@@ -33,6 +33,14 @@ pub static COMMANDS: &[Command] = &[
         ..BY_OPERATORS
     },
     Command {
+        name: "TRIMSLOTS",
+        since: "8.4.0",
+        summary: "Not supported: a node removes the keys of a shard that has moved automatically.",
+        arity: Arity::AtLeast(5),
+        run: Run::Session(trimslots),
+        ..BY_OPERATORS
+    },
+    Command {
         name: "MODULE",
         since: "4.0.0",
         family: CommandFamily::Server,
@@ -106,6 +114,12 @@ const MODULE: &[Command] = &[
 fn failover(_: &mut Session, _: &dyn Host, _: &Call, _: &mut Reply) -> CommandResult {
     Err(CommandError::new(
         "ERR FAILOVER not allowed in cluster mode. ringfort elects shard leaders automatically; to move leadership off a node, stop it with SHUTDOWN",
+    ))
+}
+
+fn trimslots(_: &mut Session, _: &dyn Host, _: &Call, _: &mut Reply) -> CommandResult {
+    Err(CommandError::new(
+        "ERR TRIMSLOTS is not supported: ringfort removes the keys of a shard that has moved automatically; to delete the keys of a slot, use CLUSTER GETKEYSINSLOT and UNLINK",
     ))
 }
 

@@ -103,7 +103,7 @@ fn info_fields_follow_the_report() {
     let mut connection = used();
     let text = connection.run("INFO everything");
     for field in [
-        "redis_version:8.2.3 ringfort_version:",
+        "redis_version:8.8.0 ringfort_version:",
         " redis_mode:standalone ",
         " tcp_port:7001 ",
         " uptime_in_seconds:100 ",
@@ -453,7 +453,7 @@ fn small_questions_have_answers() {
     let mut connection = FakeConnection::new();
     assert_eq!(connection.run("TIME"), "*2 $10 1700000000 $3 123");
     assert_eq!(connection.run("ROLE"), "*3 $6 master :0 *0");
-    assert!(connection.run("LOLWUT").contains("Redis ver. 8.2.3\n"));
+    assert!(connection.run("LOLWUT").contains("Redis ver. 8.8.0\n"));
     assert_eq!(
         connection.run("LOLWUT VERSION x"),
         "-ERR value is not an integer or out of range"

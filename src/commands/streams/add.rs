@@ -4,6 +4,7 @@ use ringfort_protocol::{OwnedArgs, Reply};
 use ringfort_store::{Keyspace, Stream, StreamBound, StreamId, StreamLog, StreamPair};
 use smallvec::SmallVec;
 
+use super::idempotence::{Idempotence, REPLAY};
 use super::ids::{self, write_id, NewId};
 use super::references::References;
 use crate::events::STREAM;
@@ -11,26 +12,31 @@ use crate::long_work::expect_elements;
 use crate::{Call, CommandError, CommandResult};
 
 /// What stands between the key of XADD and the new id, or behind the key of XTRIM.
-pub(super) struct EntryOptions {
+pub(super) struct EntryOptions<'a> {
     no_mkstream: bool,
     bound: Option<StreamBound>,
     /// Only whole nodes go, unless each entry is looked at anyway.
     is_approximate: bool,
     limit: Option<u64>,
     references: References,
+    pub idempotence: Option<Idempotence<'a>>,
+    /// See [`REPLAY`].
+    is_replay: bool,
     /// Where the new id stands.
     pub id_at: usize,
     id: NewId,
 }
 
-impl EntryOptions {
-    pub fn parse(call: &Call, adds: bool) -> Result<Self, CommandError> {
+impl<'a> EntryOptions<'a> {
+    pub fn parse(call: &Call<'a>, adds: bool) -> Result<Self, CommandError> {
         let mut options = EntryOptions {
             no_mkstream: false,
             bound: None,
             is_approximate: false,
             limit: None,
             references: References::Keep,
+            idempotence: None,
+            is_replay: false,
             id_at: call.len(),
             id: NewId::Auto,
         };
@@ -54,6 +60,16 @@ impl EntryOptions {
                 at += 1;
             } else if let Some(references) = References::parse(call, at) {
                 options.references = references;
+                at += 1;
+            } else if let Some(idempotence) = Idempotence::at(call, at).filter(|_| adds) {
+                if options.idempotence.replace(idempotence).is_some() {
+                    let text = "ERR syntax error, IDMP/IDMPAUTO specified multiple times";
+                    return Err(CommandError::new(text));
+                }
+                idempotence.check()?;
+                at += idempotence.words();
+            } else if adds && call.has_semantics_8() && call.is_word(at, REPLAY) {
+                options.is_replay = true;
                 at += 1;
             } else if adds {
                 (options.id, options.id_at) = (NewId::parse(call.arg(at))?, at);
@@ -93,6 +109,9 @@ impl EntryOptions {
     fn check(&self, adds: bool) -> CommandResult {
         let limits = self.limit.is_some_and(|limit| limit > 0);
         let wrong = match () {
+            () if self.idempotence.is_some() && self.id != NewId::Auto && !self.is_replay => {
+                "ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs"
+            }
             () if limits && self.bound.is_none() => {
                 "ERR syntax error, LIMIT cannot be used without specifying a trimming strategy"
             }
@@ -157,17 +176,25 @@ pub(super) fn xadd(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> C
         reply.null();
         return Ok(());
     }
+    let (limits, now_ms) = (*keyspace.limits(), keyspace.wall_ms(call.now));
+    let message = (options.idempotence).map(|it| (it.producer, it.id(call, first)));
+    if let Some((producer, message_id)) = message.as_ref().filter(|_| !options.is_replay) {
+        let producers = there.and_then(|stream| stream.producers.as_ref());
+        if let Some(id) = producers.and_then(|it| it.find(producer, message_id, now_ms)) {
+            write_id(reply, id);
+            return count_duplicate(keyspace, call);
+        }
+    }
     let last = there.map_or(StreamId::MIN, |stream| stream.last_id);
     if last == StreamId::MAX {
         return Err(CommandError::new(
             "ERR The stream has exhausted the last possible ID, unable to add more items",
         ));
     }
-    let id = options.id.behind(last, keyspace.wall_ms(call.now));
+    let id = options.id.behind(last, now_ms);
     let id = id.ok_or(CommandError::new(
         "ERR The ID specified in XADD is equal or smaller than the target stream top item",
     ))?;
-    let limits = *keyspace.limits();
     let pairs = (first..call.len()).step_by(2);
     let pairs: SmallVec<[StreamPair<'_>; 8]> =
         pairs.map(|at| (call.arg(at), call.arg(at + 1))).collect();
@@ -176,6 +203,14 @@ pub(super) fn xadd(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> C
     }
     let mut stream = keyspace.edit_or_default::<Stream>(call.arg(1), call.now)?;
     stream.push(id, &pairs, &limits);
+    if let Some((producer, message_id)) = message {
+        let producers = stream.producers_mut(&limits);
+        producers.record(producer, &message_id, id);
+        producers.was_duplicate = false;
+    }
+    if let Some(producers) = &mut stream.producers {
+        producers.sweep(id, now_ms);
+    }
     let trimmed = options.trim(&mut stream, limits.stream_node_max_entries);
     drop(stream);
     keyspace.notify(STREAM, "xadd", call.arg(1));
@@ -186,9 +221,19 @@ pub(super) fn xadd(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> C
     Ok(())
 }
 
-/// Whether an XADD or XTRIM removes nothing but the oldest nodes, by their number of entries, if anything.
-pub fn cuts_whole_nodes(call: &Call, adds: bool) -> bool {
+fn count_duplicate(keyspace: &mut Keyspace, call: &Call) -> CommandResult {
+    let mut stream = keyspace.edit::<Stream>(call.arg(1), call.now)?;
+    if let Some(producers) = stream.as_mut().and_then(|it| it.producers.as_mut()) {
+        producers.duplicates = producers.duplicates.wrapping_add(1);
+        producers.was_duplicate = true;
+    }
+    Ok(())
+}
+
+/// Whether an XADD or XTRIM can run on a bare stream: it needs no idempotent ids, and removes nothing but the oldest nodes, by their number of entries.
+pub fn runs_on_bare(call: &Call, adds: bool) -> bool {
     let options = EntryOptions::parse(call, adds).ok();
+    let options = options.filter(|options| options.idempotence.is_none());
     options.is_some_and(|options| match options.bound {
         Some(StreamBound::Length(_)) => options.is_approximate && options.removes_oldest(),
         Some(StreamBound::First(_)) => false,
@@ -196,9 +241,10 @@ pub fn cuts_whole_nodes(call: &Call, adds: bool) -> bool {
     })
 }
 
-/// The arguments of an XADD with the id that it has given.
+/// The arguments of an XADD with the id that it has given. `None` for an idempotent one, which depends on the time in any case.
 pub fn with_id(call: &Call, id: StreamId) -> Option<OwnedArgs> {
-    let at = EntryOptions::parse(call, true).ok()?.id_at;
+    let options = EntryOptions::parse(call, true).ok()?;
+    let at = options.idempotence.is_none().then_some(options.id_at)?;
     let id = id.to_string().into_bytes();
     let words = std::iter::once(&b"XADD"[..]).chain(call.args.from(1).take(at - 1));
     Some(OwnedArgs::new(

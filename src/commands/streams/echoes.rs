@@ -1,18 +1,22 @@
 //! Echoes of writes to streams: entries with the ids that they got, lengths instead of limits, and what is pending as it stands now, with its times.
 
-use ringfort_store::{ConsumerGroup, Keyspace, Stream, StreamId};
+use ringfort_store::{ConsumerGroup, IdempotencyWindow, Keyspace, Stream, StreamId};
 
 use super::add::EntryOptions;
 use super::fetch::StreamsRequest;
 use super::ids;
+use super::release::Release;
+use super::remove::ids_at;
 use crate::internal::echoes::lists::texts;
 use crate::internal::echoes::{echo, echo_all, Echo};
 use crate::Call;
 
 pub(super) const ADDED: Echo = Echo::Done(added);
+pub(super) const CONFIGURED: Echo = Echo::Done(configured);
 pub(super) const TRIMMED: Echo = Echo::Done(trimmed);
 pub(super) const DELETED: Echo = Echo::Done(deleted);
 pub(super) const READ_FOR_GROUP: Echo = Echo::Done(read_for_group);
+pub(super) const RELEASED: Echo = Echo::Done(released);
 pub(super) const CLAIMED: Echo = Echo::Done(claimed);
 pub(super) const CLAIMED_BY_ITSELF: Echo = Echo::Done(claimed_by_itself);
 
@@ -23,9 +27,61 @@ fn added(keyspace: &mut Keyspace, call: &Call, reply: &[u8]) -> bool {
     let (Some(options), Some(id)) = (options, texts(reply).first().copied()) else {
         return false;
     };
-    let words = [&b"XADD"[..], call.arg(1), id].into_iter();
-    echo_all(keyspace, words.chain(call.args.from(options.id_at + 1)));
+    let (key, first) = (call.arg(1), options.id_at + 1);
+    let producers = options.idempotence.and_then(|_| {
+        let stream = keyspace.peek_as::<Stream>(key, call.now).ok()??;
+        let producers = stream.producers.as_ref()?;
+        Some((producers.was_duplicate, producers.added, producers.window()))
+    });
+    if let Some((true, ..)) = producers {
+        return true;
+    }
+    let words = [&b"XADD"[..], key, id].into_iter();
+    echo_all(keyspace, words.chain(call.args.from(first)));
+    if let Some((idempotence, (_, added, window))) = options.idempotence.zip(producers) {
+        // The window may come from settings that the reader does not have.
+        if added == 1 {
+            tell_window(keyspace, key, window);
+        }
+        let (producer, message_id) = (idempotence.producer, idempotence.id(call, first));
+        echo(keyspace, [b"XIDMPRECORD", key, producer, &message_id, id]);
+    }
     !options.trims() || tell_length(keyspace, call)
+}
+
+/// XCFGSET, with the value that it has left unchanged.
+fn configured(keyspace: &mut Keyspace, call: &Call, _: &[u8]) -> bool {
+    let Ok(Some(stream)) = keyspace.peek_as::<Stream>(call.arg(1), call.now) else {
+        return false;
+    };
+    tell_window(keyspace, call.arg(1), stream.window(keyspace.limits()));
+    true
+}
+
+fn tell_window(keyspace: &mut Keyspace, key: &[u8], window: IdempotencyWindow) {
+    let (seconds, ids_max) = (window.seconds.to_string(), window.ids_max.to_string());
+    let options = ["IDMP-DURATION", &seconds, "IDMP-MAXSIZE", &ids_max].map(str::as_bytes);
+    echo_all(keyspace, [&b"XCFGSET"[..], key].into_iter().chain(options));
+}
+
+/// XNACK: each released entry with its count, in a form that is easy to convert for Redis 7.
+fn released(keyspace: &mut Keyspace, call: &Call, _: &[u8]) -> bool {
+    let (key, name) = (call.arg(1), call.arg(2));
+    let ids = Release::parse(call).and_then(|release| ids_at(call, release.ids));
+    let stream = keyspace.peek_as::<Stream>(key, call.now).ok().flatten();
+    let (Ok(ids), Some(group)) = (ids, stream.and_then(|stream| stream.group(name))) else {
+        return false;
+    };
+    let with_count = |id: StreamId| Some((id, group.pending_entry(id)?.deliveries));
+    for (id, count) in ids.into_iter().filter_map(with_count).collect::<Vec<_>>() {
+        let (id, count) = (id.to_string(), count.to_string());
+        let options = ["FAIL", "IDS", "1", &id, "RETRYCOUNT", &count, "FORCE"].map(str::as_bytes);
+        echo_all(
+            keyspace,
+            [&b"XNACK"[..], key, name].into_iter().chain(options),
+        );
+    }
+    true
 }
 
 /// XTRIM.
@@ -90,9 +146,9 @@ fn read_for_group(keyspace: &mut Keyspace, call: &Call, reply: &[u8]) -> bool {
         return false;
     };
     let (name, consumer) = request.group.unwrap_or_default();
-    // NOACK applies to new entries only: reading the history still counts as a delivery.
+    // NOACK applies to new entries only: claiming, or reading the history, still counts as a delivery.
     let reads_history = request.streams().any(|(_, id)| id != b">");
-    let ids = match request.no_ack && !reads_history {
+    let ids = match request.no_ack && !reads_history && request.claim_idle_ms.is_none() {
         true => Vec::new(),
         false => ids_in(reply),
     };
@@ -184,12 +240,12 @@ fn standing(
             free.push(id.to_string());
             continue;
         };
-        if stream.entry(*id).is_none() {
+        if entry.is_released() || stream.entry(*id).is_none() {
             continue;
         }
         let of = Delivery {
             consumer: group.owner(entry).to_vec(),
-            time: entry.delivered_ms.to_string(),
+            time: entry.delivered_ms().to_string(),
             count: entry.deliveries.to_string(),
         };
         match pending.last_mut().filter(|(last, _)| *last == of) {

@@ -1,10 +1,11 @@
 //! The commands that work on entries by their ids.
 
 use super::echoes::ADDED;
+use super::echoes::CONFIGURED;
 use super::echoes::DELETED;
 use super::echoes::TRIMMED;
 use super::waiting::WAITS;
-use super::{add, fetch, read, remove, BASE};
+use super::{add, fetch, idempotence, read, remove, BASE};
 use crate::events::{always, if_any, STREAM};
 use crate::framework::spec::{
     Arg, Arity, Begin, Command, Find, Flags, KeyFlags, KeySpec, Run, Spread,
@@ -22,6 +23,16 @@ const REFERENCES: Arg = Arg::one_of(
 )
 .optional()
 .since("8.2.0");
+
+const IDEMPOTENCE: Arg = Arg::one_of(
+    "idmp",
+    &[
+        Arg::string("pid").after("IDMPAUTO"),
+        Arg::block("idmp", &[Arg::string("pid"), Arg::string("iid")]).after("IDMP"),
+    ],
+)
+.optional()
+.since("8.6.0");
 
 const TRIM: Arg = Arg::block(
     "trim",
@@ -43,7 +54,7 @@ const TRIM: Arg = Arg::block(
     ],
 );
 
-const IDS: Arg =
+pub(super) const IDS: Arg =
     Arg::block("ids", &[Arg::int("numids"), Arg::string("id").multiple()]).after("IDS");
 
 /// Keys in the first half behind STREAMS, ids in the second.
@@ -83,6 +94,7 @@ pub static COMMANDS: &[Command] = &[
                 .optional()
                 .since("6.2.0"),
             REFERENCES,
+            IDEMPOTENCE,
             TRIM.optional(),
             Arg::one_of(
                 "id-selector",
@@ -98,7 +110,25 @@ pub static COMMANDS: &[Command] = &[
             ("6.2.0", "NOMKSTREAM, MINID and LIMIT."),
             ("7.0.0", "Ids of the form ms-*."),
             ("8.2.0", "KEEPREF, DELREF and ACKED."),
+            ("8.6.0", "IDMP and IDMPAUTO."),
         ],
+        ..BASE
+    },
+    Command {
+        name: "XCFGSET",
+        since: "8.6.0",
+        summary: "Sets how long and how many idempotent ids a stream remembers.",
+        arity: Arity::AtLeast(2),
+        keys: &[KeySpec::one(1, KeyFlags::RW_UPDATE)],
+        args: &[
+            Arg::key("key"),
+            Arg::int("idmp-duration").after("IDMP-DURATION").optional(),
+            Arg::int("idmp-maxsize").after("IDMP-MAXSIZE").optional(),
+        ],
+        flags: Flags::WRITE.and(Flags::FAST),
+        semantics: 8,
+        run: Run::Write(idempotence::xcfgset),
+        echo: CONFIGURED,
         ..BASE
     },
     Command {
@@ -125,6 +155,24 @@ pub static COMMANDS: &[Command] = &[
         flags: Flags::WRITE.and(Flags::FAST),
         run: Run::Write(remove::xdelex),
         echo: DELETED,
+        ..BASE
+    },
+    Command {
+        name: "XIDMPRECORD",
+        since: "8.6.2",
+        summary: "Records the idempotent id of an existing entry, for replication and AOF files.",
+        arity: Arity::Exact(5),
+        keys: &[KeySpec::one(1, KeyFlags::RW_UPDATE)],
+        args: &[
+            Arg::key("key"),
+            Arg::string("pid"),
+            Arg::string("iid"),
+            Arg::string("stream-id"),
+        ],
+        flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+        semantics: 8,
+        run: Run::Write(idempotence::xidmprecord),
+        echo: SAME,
         ..BASE
     },
     Command {

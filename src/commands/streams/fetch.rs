@@ -2,11 +2,13 @@
 //! ([`super::waiting`]).
 
 use ringfort_protocol::Reply;
-use ringfort_store::{Keyspace, Stream, StreamId, StreamLog};
+use ringfort_store::{
+    ConsumerGroup, Keyspace, PendingEntry, Stream, StreamEntry, StreamId, StreamLog,
+};
 
 use super::ids::{self, write_id};
-use super::pending::{note_active, see_consumer};
-use super::read::{write_entries, write_entry};
+use super::pending::{note_active, one_more, see_consumer};
+use super::read::{write_entries, write_entry, write_id_and_pairs};
 use crate::blocking::timeout_in_ms;
 use crate::events::STREAM;
 use crate::{Call, CommandError, CommandResult};
@@ -18,6 +20,8 @@ pub(super) struct StreamsRequest<'a> {
     pub group: Option<(&'a [u8], &'a [u8])>,
     count: usize,
     pub no_ack: bool,
+    /// CLAIM: pending entries that have been idle for this long come before new ones.
+    pub claim_idle_ms: Option<u64>,
     /// Where the first key stands, and how many there are; as many ids are behind them.
     first: usize,
     streams: usize,
@@ -30,6 +34,7 @@ impl<'a> StreamsRequest<'a> {
             group: None,
             count: usize::MAX,
             no_ack: false,
+            claim_idle_ms: None,
             first: 0,
             streams: 0,
         };
@@ -50,6 +55,12 @@ impl<'a> StreamsRequest<'a> {
                     .ok()
                     .filter(|count| *count > 0)
                     .unwrap_or(usize::MAX);
+                at += 1;
+            } else if more > 0 && call.is_word(at, "CLAIM") && call.has_semantics_8() {
+                if !for_group {
+                    return Err(only_group("CLAIM"));
+                }
+                request.claim_idle_ms = Some(claim_idle_ms(call, at + 1)?);
                 at += 1;
             } else if more > 0 && call.is_word(at, "STREAMS") {
                 request.first = at + 1;
@@ -96,6 +107,12 @@ impl<'a> StreamsRequest<'a> {
     }
 }
 
+fn claim_idle_ms(call: &Call, at: usize) -> Result<u64, CommandError> {
+    let wrong = "ERR min-idle-time is not an integer or out of range";
+    let idle_ms = u64::try_from(call.int_at_least(at, i64::MIN, wrong)?);
+    idle_ms.map_err(|_| CommandError::new("ERR min-idle-time must be a positive integer"))
+}
+
 fn unbalanced(call: &Call, for_group: bool) -> CommandError {
     let (name, ids) = match for_group {
         true if call.has_semantics_4() => ("xreadgroup", "an ID or '>'"),
@@ -126,6 +143,19 @@ fn read_behind(text: &[u8], stream: Option<&Stream>) -> Result<StreamId, Command
 
 pub(super) fn has_behind(stream: &StreamLog, id: StreamId) -> bool {
     stream.last_entry_id().is_some_and(|last| last > id)
+}
+
+/// The pending entries that CLAIM takes, in order. Deleted entries stay pending where they are.
+pub(super) fn claimable<'a>(
+    stream: &'a StreamLog,
+    group: &'a ConsumerGroup,
+    idle_ms_min: u64,
+    now_ms: u64,
+) -> impl Iterator<Item = (StreamEntry<'a>, &'a PendingEntry)> {
+    let idle_ms = move |pending: &PendingEntry| now_ms.saturating_sub(pending.delivered_ms());
+    let idle = group.longest_idle();
+    let idle = idle.take_while(move |(_, pending)| idle_ms(pending) >= idle_ms_min);
+    idle.filter_map(|(id, pending)| Some((stream.entry(id)?, pending)))
 }
 
 /// How the reply begins that tells of so many streams.
@@ -214,6 +244,10 @@ pub(super) fn xreadgroup(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply
         let (stream, found) = found.ok_or_else(|| no_group(key, group))?;
         let asked = Wanted::parse(id)?;
         entries += match asked {
+            // The first use of CLAIM indexes all pending entries.
+            Wanted::New if request.claim_idle_ms.is_some() && !found.is_indexed_by_time() => {
+                stream.len().min(request.count) + found.pending()
+            }
             Wanted::New => stream.len().min(request.count),
             Wanted::Pending(_) => found
                 .consumer(consumer)
@@ -235,20 +269,29 @@ pub(super) fn xreadgroup(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply
         let (is_new, last) = (see_consumer(found, consumer, now_ms), found.last_id);
         let mut inner = Reply::new(&mut out, reply.proto());
         let reader = GroupReader {
+            request: &request,
             group,
             consumer,
             now_ms,
         };
         match asked {
-            Wanted::New if !has_behind(stream, last) => {}
+            Wanted::New if request.claim_idle_ms.is_none() && !has_behind(stream, last) => {}
             Wanted::New => {
-                begin_stream(key, &mut inner);
-                reader.read_new(stream, request.count, request.no_ack, &mut inner);
-                told += 1;
+                // Most entries that are read one by one fit.
+                let mut body = Vec::with_capacity(256);
+                let entries = &mut Reply::new(&mut body, reply.proto());
+                let claimed = reader.claim(stream, entries);
+                let count = claimed + reader.read_new(stream, request.count - claimed, entries);
+                if count > 0 {
+                    begin_stream(key, &mut inner);
+                    inner.array(count);
+                    inner.raw(&body);
+                    told += 1;
+                }
             }
             Wanted::Pending(behind) => {
                 begin_stream(key, &mut inner);
-                reader.read_again(stream, behind, request.count, &mut inner);
+                reader.read_again(stream, behind, &mut inner);
                 told += 1;
             }
         }
@@ -269,21 +312,51 @@ pub(super) fn xreadgroup(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply
 
 /// A consumer that reads for its group, which is there.
 struct GroupReader<'a> {
+    request: &'a StreamsRequest<'a>,
     group: &'a [u8],
     consumer: &'a [u8],
     now_ms: u64,
 }
 
 impl GroupReader<'_> {
-    /// Delivers what nobody has got yet.
-    fn read_new(&self, stream: &mut StreamLog, count: usize, no_ack: bool, reply: &mut Reply) {
+    /// With CLAIM, takes over idle entries and writes them. Returns their number.
+    fn claim(&self, stream: &mut StreamLog, reply: &mut Reply) -> usize {
+        let Some(idle_ms_min) = self.request.claim_idle_ms else {
+            return 0;
+        };
+        if let Some(group) = stream.group_mut(self.group) {
+            group.index_by_time();
+        }
         let Some(group) = stream.group(self.group) else {
-            return;
+            return 0;
+        };
+        let mut claimed = Vec::new();
+        let idle = claimable(stream, group, idle_ms_min, self.now_ms);
+        for (entry, pending) in idle.take(self.request.count) {
+            let idle_ms = self.now_ms.saturating_sub(pending.delivered_ms());
+            write_with_history(&entry, idle_ms, pending.deliveries, reply);
+            claimed.push((entry.id, one_more(pending.deliveries, &self.request.call)));
+        }
+        if let Some(group) = stream.group_mut(self.group).filter(|_| !claimed.is_empty()) {
+            for &(id, deliveries) in &claimed {
+                group.deliver(id, self.consumer, self.now_ms, deliveries);
+            }
+            note_active(group, self.consumer, self.now_ms);
+        }
+        claimed.len()
+    }
+
+    /// Delivers up to `count` entries that nobody has got yet, and writes them. Returns their number.
+    fn read_new(&self, stream: &mut StreamLog, count: usize, reply: &mut Reply) -> usize {
+        let Some(group) = stream.group(self.group) else {
+            return 0;
         };
         let (mut last, mut entries_read) = (group.last_id, group.entries_read);
+        let Some(first) = last.next() else {
+            return 0;
+        };
         let mut ids = Vec::new();
-        let entries = stream.entries_from(last.next().unwrap_or(StreamId::MAX));
-        let entries = entries.take(count).inspect(|entry| {
+        for entry in stream.entries_from(first).take(count) {
             entries_read = match entries_read {
                 Some(read) if last >= stream.first_id() && !stream.has_gaps_from(last) => {
                     Some(read + 1)
@@ -292,36 +365,35 @@ impl GroupReader<'_> {
             };
             last = entry.id;
             ids.push(entry.id);
-        });
-        write_entries(entries, reply);
-        let Some(group) = stream.group_mut(self.group) else {
-            return;
+            match self.request.claim_idle_ms {
+                Some(_) => write_with_history(&entry, 0, 0, reply),
+                None => write_entry(&entry, reply),
+            }
+        }
+        let Some(group) = stream.group_mut(self.group).filter(|_| !ids.is_empty()) else {
+            return 0;
         };
         (group.last_id, group.entries_read) = (last, entries_read);
-        if !no_ack {
-            for id in ids {
+        if !self.request.no_ack {
+            for &id in &ids {
                 group.deliver(id, self.consumer, self.now_ms, 1);
             }
         }
         note_active(group, self.consumer, self.now_ms);
+        ids.len()
     }
 
     /// Shows what was delivered to the consumer before. What is deleted by now has no fields.
-    fn read_again(
-        &self,
-        stream: &mut StreamLog,
-        behind: StreamId,
-        count: usize,
-        reply: &mut Reply,
-    ) {
+    fn read_again(&self, stream: &mut StreamLog, behind: StreamId, reply: &mut Reply) {
         let Some(group) = stream.group(self.group) else {
             return;
         };
         let from = behind.next().unwrap_or(StreamId::MAX);
-        let pending = group.pending_of(self.consumer, from).take(count);
-        let ids: Vec<StreamId> = pending.map(|(id, _)| id).collect();
-        reply.array(ids.len());
-        for id in ids {
+        let pending = group.pending_of(self.consumer, from);
+        let pending = pending.map(|(id, pending)| (id, pending.deliveries));
+        let pending: Vec<_> = pending.take(self.request.count).collect();
+        reply.array(pending.len());
+        for (id, deliveries) in pending {
             let Some(entry) = stream.entry(id) else {
                 reply.array(2);
                 write_id(reply, id);
@@ -329,11 +401,18 @@ impl GroupReader<'_> {
                 continue;
             };
             write_entry(&entry, reply);
-            let group = stream.group_mut(self.group);
-            if let Some(pending) = group.and_then(|group| group.pending_entry_mut(id)) {
-                pending.delivered_ms = self.now_ms;
-                pending.deliveries += 1;
+            if let Some(group) = stream.group_mut(self.group) {
+                let deliveries = one_more(deliveries, &self.request.call);
+                group.deliver(id, self.consumer, self.now_ms, deliveries);
             }
         }
     }
+}
+
+/// An entry as CLAIM returns it: with its idle time and its number of earlier deliveries.
+fn write_with_history(entry: &StreamEntry<'_>, idle_ms: u64, deliveries: u64, reply: &mut Reply) {
+    reply.array(4);
+    write_id_and_pairs(entry, reply);
+    reply.int(idle_ms as i64);
+    reply.int(deliveries as i64);
 }

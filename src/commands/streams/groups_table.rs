@@ -4,9 +4,10 @@ use super::echoes::CLAIMED;
 use super::echoes::CLAIMED_BY_ITSELF;
 use super::echoes::DELETED;
 use super::echoes::READ_FOR_GROUP;
-use super::entries_table::{streams, STREAMS};
+use super::echoes::RELEASED;
+use super::entries_table::{streams, IDS, STREAMS};
 use super::waiting::WAITS;
-use super::{fetch, groups, info, pending, remove, BASE};
+use super::{fetch, groups, info, pending, release, remove, BASE};
 use crate::framework::spec::{Arg, Arity, Command, Flags, KeyFlags, KeySpec, Run, Spread};
 use crate::help::HELP;
 use crate::internal::echoes::SAME;
@@ -156,6 +157,8 @@ static XINFO: &[Command] = &[
                 "Reports the highest deleted id and the number of entries added.",
             ),
             ("7.2.0", "Reports when consumers were last active."),
+            ("8.6.0", "Reports idempotent ids."),
+            ("8.8.0", "Reports released entries."),
         ],
         ..SUBCOMMAND
     },
@@ -194,7 +197,7 @@ pub static COMMANDS: &[Command] = &[
                 ],
             )
             .optional(),
-            Arg::block("ids", &[Arg::int("numids"), Arg::string("id").multiple()]).after("IDS"),
+            IDS,
         ],
         flags: Flags::WRITE.and(Flags::FAST),
         run: Run::Write(remove::xackdel),
@@ -268,6 +271,34 @@ pub static COMMANDS: &[Command] = &[
         ..Command::CONTAINER
     },
     Command {
+        name: "XNACK",
+        since: "8.8.0",
+        complexity: "O(N), N: ids",
+        summary: "Releases pending entries, so that any consumer can claim them at once.",
+        arity: Arity::AtLeast(7),
+        keys: &[KeySpec::one(1, KeyFlags::RW_UPDATE)],
+        args: &[
+            Arg::key("key"),
+            GROUP,
+            Arg::one_of(
+                "mode",
+                &[
+                    Arg::word("silent", "SILENT"),
+                    Arg::word("fail", "FAIL"),
+                    Arg::word("fatal", "FATAL"),
+                ],
+            ),
+            IDS,
+            Arg::int("count").after("RETRYCOUNT").optional(),
+            Arg::word("force", "FORCE").optional(),
+        ],
+        flags: Flags::WRITE.and(Flags::FAST),
+        semantics: 8,
+        run: Run::Write(release::xnack),
+        echo: RELEASED,
+        ..BASE
+    },
+    Command {
         name: "XPENDING",
         complexity: "O(N), N: entries returned",
         summary: "Returns the pending entries of a group.",
@@ -307,6 +338,7 @@ pub static COMMANDS: &[Command] = &[
             Arg::block("group-block", &[GROUP, CONSUMER]).after("GROUP"),
             Arg::int("count").after("COUNT").optional(),
             Arg::int("milliseconds").after("BLOCK").optional(),
+            Arg::int("min-idle-time").after("CLAIM").optional(),
             Arg::word("noack", "NOACK").optional(),
             STREAMS,
         ],

@@ -1,7 +1,9 @@
 //! XINFO: what a stream consists of, its groups, and their consumers.
 
 use ringfort_protocol::Reply;
-use ringfort_store::{ConsumerGroup, Keyspace, Stream, StreamConsumer, StreamId, StreamLog};
+use ringfort_store::{
+    ConsumerGroup, Keyspace, Producers, Stream, StreamConsumer, StreamId, StreamLog,
+};
 
 use super::groups::no_group_in_key;
 use super::ids::write_id;
@@ -34,8 +36,17 @@ fn number_or_null(reply: &mut Reply, name: &str, value: Option<i64>) {
     }
 }
 
-/// What both forms of XINFO STREAM begin with.
-fn write_counts(stream: &StreamLog, reply: &mut Reply) {
+/// Begins both forms of XINFO STREAM, in which `more` fields follow.
+fn write_counts(
+    keyspace: &Keyspace,
+    stream: &StreamLog,
+    call: &Call,
+    more: usize,
+    reply: &mut Reply,
+) -> CommandResult {
+    let producers = stream.producers.as_deref();
+    reply.expect(producers.map_or(0, Producers::count))?;
+    reply.map(more + if call.has_semantics_8() { 13 } else { 7 });
     field(reply, "length", stream.len() as i64);
     field(reply, "radix-tree-keys", stream.node_count() as i64);
     // Redis' tree has a root beside its leaves.
@@ -44,15 +55,26 @@ fn write_counts(stream: &StreamLog, reply: &mut Reply) {
     id_field(reply, "max-deleted-entry-id", stream.max_deleted_id);
     field(reply, "entries-added", stream.entries_added as i64);
     id_field(reply, "recorded-first-entry-id", stream.first_id());
+    if call.has_semantics_8() {
+        let (window, now_ms) = (stream.window(keyspace.limits()), keyspace.wall_ms(call.now));
+        let (names, ids) = producers.map_or((0, 0), |it| it.tracked(now_ms));
+        let (added, duplicates) = producers.map_or((0, 0), |it| (it.added, it.duplicates));
+        field(reply, "idmp-duration", window.seconds as i64);
+        field(reply, "idmp-maxsize", window.ids_max as i64);
+        field(reply, "pids-tracked", names as i64);
+        field(reply, "iids-tracked", ids as i64);
+        field(reply, "iids-added", added as i64);
+        field(reply, "iids-duplicates", duplicates as i64);
+    }
+    Ok(())
 }
 
 pub(super) fn stream(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
     let stream = stream_at(keyspace, call)?;
     if call.len() > 3 {
-        return full(stream, call, reply);
+        return full(keyspace, stream, call, reply);
     }
-    reply.map(10);
-    write_counts(stream, reply);
+    write_counts(keyspace, stream, call, 3, reply)?;
     field(reply, "groups", stream.group_count() as i64);
     let ends = [
         ("first-entry", stream.entry(stream.first_id())),
@@ -72,7 +94,7 @@ pub(super) fn stream(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> Com
 }
 
 /// `FULL [COUNT count]`.
-fn full(stream: &StreamLog, call: &Call, reply: &mut Reply) -> CommandResult {
+fn full(keyspace: &Keyspace, stream: &StreamLog, call: &Call, reply: &mut Reply) -> CommandResult {
     let count =
         match call.len() {
             4 if call.is_word(3, "FULL") => SHOWN,
@@ -89,25 +111,27 @@ fn full(stream: &StreamLog, call: &Call, reply: &mut Reply) -> CommandResult {
         .groups()
         .map(|(_, group)| 2 * group.pending().min(count));
     reply.expect(stream.len().min(count) + pending.sum::<usize>())?;
-    reply.map(9);
-    write_counts(stream, reply);
+    write_counts(keyspace, stream, call, 2, reply)?;
     reply.bulk(b"entries");
     write_entries(stream.entries_from(StreamId::MIN).take(count), reply);
     reply.bulk(b"groups");
     reply.array(stream.group_count());
     for (name, group) in stream.groups() {
-        reply.map(7);
+        reply.map(7 + usize::from(call.has_semantics_8()));
         reply.bulk(b"name");
         reply.bulk(name);
         write_progress(stream, group, reply);
         field(reply, "pel-count", group.pending() as i64);
+        if call.has_semantics_8() {
+            field(reply, "nacked-count", group.released_count() as i64);
+        }
         reply.bulk(b"pending");
         reply.array(group.pending().min(count));
         for (id, entry) in group.pending_from(StreamId::MIN).take(count) {
             reply.array(4);
             write_id(reply, id);
             reply.bulk(group.owner(entry));
-            reply.int(entry.delivered_ms as i64);
+            reply.int(entry.delivered_ms() as i64);
             reply.int(entry.deliveries as i64);
         }
         reply.bulk(b"consumers");
@@ -140,7 +164,7 @@ fn write_consumer(
     for (id, entry) in group.pending_of(&consumer.name, StreamId::MIN).take(count) {
         reply.array(3);
         write_id(reply, id);
-        reply.int(entry.delivered_ms as i64);
+        reply.int(entry.delivered_ms() as i64);
         reply.int(entry.deliveries as i64);
     }
 }

@@ -13,8 +13,23 @@ use crate::{Call, CommandError, CommandResult};
 /// XAUTOCLAIM looks at so many entries for each that it is to claim.
 const LOOKS_EACH: usize = 10;
 
+/// The count of an entry that XNACK has marked as FATAL.
+pub(super) const DELIVERIES_MAX: u64 = i64::MAX as u64;
+
+/// A released entry passes every test for a minimum idle time.
 fn idle_ms(entry: &PendingEntry, now_ms: u64) -> u64 {
-    now_ms.saturating_sub(entry.delivered_ms)
+    match entry.is_released() {
+        true => u64::MAX,
+        false => now_ms.saturating_sub(entry.delivered_ms()),
+    }
+}
+
+/// A delivery count after one more delivery.
+pub(super) fn one_more(deliveries: u64, call: &Call) -> u64 {
+    match deliveries == DELIVERIES_MAX && call.has_semantics_8() {
+        true => deliveries,
+        false => deliveries.wrapping_add(1),
+    }
 }
 
 pub(super) fn xpending(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
@@ -104,7 +119,7 @@ impl<'a> PendingRange<'a> {
             reply.array(4);
             write_id(reply, id);
             reply.bulk(group.owner(entry));
-            reply.int(idle_ms(entry, now_ms) as i64);
+            reply.int(i64::try_from(idle_ms(entry, now_ms)).unwrap_or(-1));
             reply.int(entry.deliveries as i64);
         }
     }
@@ -233,7 +248,8 @@ pub(super) fn xclaim(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) ->
         };
         let deliveries = match options.deliveries {
             Some(given) if given >= 0 => given as u64,
-            _ => deliveries + u64::from(!options.just_id),
+            _ if options.just_id => deliveries,
+            _ => one_more(deliveries, call),
         };
         group.deliver(id, name, delivered_ms, deliveries);
         note_active(group, name, now_ms);
@@ -305,7 +321,11 @@ pub(super) fn xautoclaim(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply
             group.acknowledge(id);
             deleted.push(id);
         } else if idle_ms(&entry, now_ms) >= idle_ms_min {
-            group.deliver(id, name, now_ms, entry.deliveries + u64::from(!just_id));
+            let deliveries = match just_id {
+                true => entry.deliveries,
+                false => one_more(entry.deliveries, call),
+            };
+            group.deliver(id, name, now_ms, deliveries);
             note_active(group, name, now_ms);
             claimed.push(id);
         }

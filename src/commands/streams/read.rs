@@ -105,6 +105,10 @@ pub(super) fn write_entries<'a>(
 /// The id of an entry, with its fields and values.
 pub(super) fn write_entry(entry: &StreamEntry<'_>, reply: &mut Reply) {
     reply.array(2);
+    write_id_and_pairs(entry, reply);
+}
+
+pub(super) fn write_id_and_pairs(entry: &StreamEntry<'_>, reply: &mut Reply) {
     write_id(reply, entry.id);
     reply.array(2 * entry.len());
     for (field, value) in entry.pairs() {

@@ -72,7 +72,10 @@ fn counted_ids(call: &Call, first: usize) -> Result<(References, Range<usize>), 
     Ok((references, ids.ok_or(CommandError::Syntax)?))
 }
 
-fn ids_at(call: &Call, places: Range<usize>) -> Result<SmallVec<[StreamId; 8]>, CommandError> {
+pub(super) fn ids_at(
+    call: &Call,
+    places: Range<usize>,
+) -> Result<SmallVec<[StreamId; 8]>, CommandError> {
     places.map(|at| ids::id(call.arg(at), 0)).collect()
 }
 

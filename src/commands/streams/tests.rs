@@ -72,3 +72,55 @@ fn about_as_many_entries_go_where_groups_are_asked() {
     shard.run("XADD s MAXLEN ~ 100 ACKED 351-1 f v");
     assert_eq!(shard.run("XLEN s"), ":221");
 }
+
+#[test]
+fn an_idempotent_id_expires_with_the_time_of_its_entry() {
+    let mut shard = TestShard::new();
+    let first = shard.run("XADD s IDMP ann 1 * f v");
+    shard.advance(99_999);
+    assert_eq!(shard.run("XADD s IDMP ann 1 * f v"), first);
+    shard.advance(1);
+    assert_ne!(shard.run("XADD s IDMP ann 1 * f v"), first);
+    assert_eq!(shard.run("XLEN s"), ":2");
+}
+
+/// The id is the one in a DUMP payload of Redis 8.8.
+#[test]
+fn idmpauto_computes_the_id_that_redis_stores() {
+    let mut shard = TestShard::new();
+    shard.run("XADD s IDMPAUTO p * c d a b");
+    let stream = shard
+        .databases
+        .keyspace(0)
+        .peek_as::<ringfort_store::Stream>(b"s", shard.now);
+    let producers = stream.unwrap().unwrap().producers.as_ref().unwrap();
+    let id = 0x6532_0e3f_13a7_1f52_e061_6326_fab8_9970_u128.to_be_bytes();
+    assert!(producers.find(b"p", &id, shard.now.0).is_some());
+}
+
+#[test]
+fn a_replayed_entry_has_both_ids_and_is_never_a_duplicate() {
+    let mut shard = TestShard::new();
+    for id in ["9000000000000-1", "9000000000000-2"] {
+        assert!(shard
+            .run(&format!("XADD s RF.REPLAY IDMP p i {id} f v"))
+            .ends_with(id));
+        assert!(shard.run("XADD s IDMP p i * f v").ends_with(id));
+    }
+}
+
+#[test]
+fn the_options_of_redis_8_8_wait_until_all_nodes_have_them() {
+    let mut shard = TestShard::new();
+    shard.semantics = 7;
+    shard.run("XGROUP CREATE s g 0 MKSTREAM");
+    for line in [
+        "XADD s IDMPAUTO p * f v",
+        "XREADGROUP GROUP g c CLAIM 0 STREAMS s >",
+        "ZUNIONSTORE z 1 y AGGREGATE COUNT",
+    ] {
+        assert!(shard.run(line).starts_with("-ERR"), "{line}");
+    }
+    let info = shard.run("XINFO STREAM s FULL");
+    assert!(info.starts_with("*18 ") && !info.contains("idmp") && !info.contains("nacked"));
+}

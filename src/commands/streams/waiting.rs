@@ -1,10 +1,10 @@
 //! XREAD and XREADGROUP that wait, or whose streams lie in several shards: what a node has to know of such a call.
 
-use ringfort_protocol::{Args, OwnedArgs, Reply};
-use ringfort_store::{Keyspace, Stream, StreamId};
+use ringfort_protocol::{parse_i64, Args, OwnedArgs, Reply};
+use ringfort_store::{Keyspace, Stream, StreamId, Timestamp};
 
 use super::entries_table::streams;
-use super::fetch::{has_behind, StreamsRequest};
+use super::fetch::{claimable, has_behind, StreamsRequest};
 use super::ids::{self, write_id};
 use super::BASE;
 use crate::blocking::{BlockingType, BlockingWait, TimeoutAt};
@@ -50,6 +50,7 @@ struct Words<'a> {
     group: Option<&'a [u8]>,
     /// Where BLOCK has its milliseconds.
     block_at: Option<usize>,
+    claim_idle_ms: Option<u64>,
     keys: Vec<&'a [u8]>,
     ids: Vec<&'a [u8]>,
 }
@@ -60,6 +61,7 @@ impl<'a> Words<'a> {
             head: vec![args.at(0)],
             group: None,
             block_at: None,
+            claim_idle_ms: None,
             keys: Vec::new(),
             ids: Vec::new(),
         };
@@ -73,7 +75,7 @@ impl<'a> Words<'a> {
                     (words.keys, words.ids) = (keys.to_vec(), ids.to_vec());
                     return words;
                 }
-                () if is(b"COUNT") || is(b"BLOCK") => 2,
+                () if is(b"COUNT") || is(b"BLOCK") || is(b"CLAIM") => 2,
                 () if is(b"GROUP") => 3,
                 () => 1,
             };
@@ -83,6 +85,8 @@ impl<'a> Words<'a> {
             }
             if is(b"GROUP") {
                 words.group = args.get(at + 1);
+            } else if is(b"CLAIM") {
+                words.claim_idle_ms = args.get(at + 1).and_then(parse_i64).map(|ms| ms as u64);
             }
             at += len;
         }
@@ -155,6 +159,7 @@ pub struct AwaitedStreams {
     streams: Vec<(Box<[u8]>, StreamId)>,
     /// XREADGROUP with an id other than `>` reads pending entries, and is answered even if there are none.
     reads_history: bool,
+    claim_idle_ms: Option<u64>,
 }
 
 impl AwaitedStreams {
@@ -168,7 +173,13 @@ impl AwaitedStreams {
             group: words.group.map(Into::into),
             streams: streams.collect(),
             reads_history: words.group.is_some() && words.ids.iter().any(|id| *id != b">"),
+            claim_idle_ms: words.claim_idle_ms,
         }
+    }
+
+    /// The idle time of CLAIM. Such a call can get entries merely because time passes.
+    pub fn claim_idle_ms(&self) -> Option<u64> {
+        self.claim_idle_ms
     }
 
     /// The group for which it reads: an entry is for one of its readers.
@@ -183,13 +194,21 @@ impl AwaitedStreams {
     }
 
     /// Whether it would be answered by what stands at one of its keys, be it by an error.
-    pub fn has_news(&self, key: &[u8], stream: Option<&Stream>) -> bool {
+    pub fn has_news(&self, keyspace: &Keyspace, key: &[u8], now: Timestamp) -> bool {
         if self.reads_history {
             return true;
         }
+        let stream = keyspace.peek_as::<Stream>(key, now).ok().flatten();
         if let Some(group) = &self.group {
             let found = stream.and_then(|stream| Some((stream, stream.group(group)?)));
-            return found.is_none_or(|(stream, group)| has_behind(stream, group.last_id));
+            return found.is_none_or(|(stream, group)| {
+                // Without the index only a run can tell, and that builds it.
+                let can_claim = |idle_ms| {
+                    let mut idle = claimable(stream, group, idle_ms, keyspace.wall_ms(now));
+                    !group.is_indexed_by_time() || idle.next().is_some()
+                };
+                has_behind(stream, group.last_id) || self.claim_idle_ms.is_some_and(can_claim)
+            });
         }
         let mut behind = self.streams.iter().filter(|(of, _)| **of == *key);
         stream.is_some_and(|stream| behind.any(|(_, id)| has_behind(stream, *id)))
@@ -197,10 +216,8 @@ impl AwaitedStreams {
 
     /// The same of all its keys in a keyspace.
     pub fn has_any_news(&self, keyspace: &Keyspace, call: &Call) -> bool {
-        self.streams.iter().any(|(key, _)| {
-            let stream = keyspace.peek_as::<Stream>(key, call.now);
-            self.has_news(key, stream.ok().flatten())
-        })
+        let mut keys = self.streams.iter();
+        keys.any(|(key, _)| self.has_news(keyspace, key, call.now))
     }
 }
 

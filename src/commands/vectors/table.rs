@@ -1,6 +1,6 @@
 //! The commands of vector sets.
 
-use super::{add, read, similar};
+use super::{add, range, read, similar};
 use crate::framework::spec::{
     Acl, Arg, Arity, Command, CommandFamily, Flags, KeyFlags, KeySpec, Run,
 };
@@ -135,6 +135,23 @@ pub static COMMANDS: &[Command] = &[
         args: &[KEY, Arg::int("count").optional()],
         flags: READS,
         run: Run::Read(read::vrandmember),
+        ..BASE
+    },
+    Command {
+        name: "VRANGE",
+        since: "8.4.0",
+        complexity: "O(N), N: elements of the set",
+        summary: "Returns the elements of a vector set in a lexicographic range.",
+        arity: Arity::AtLeast(4),
+        args: &[
+            KEY,
+            Arg::string("start"),
+            Arg::string("end"),
+            Arg::int("count").optional(),
+        ],
+        flags: READS,
+        semantics: 8,
+        run: Run::Read(range::vrange),
         ..BASE
     },
     Command {

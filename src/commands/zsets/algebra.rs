@@ -37,6 +37,8 @@ pub enum Aggregate {
     Sum,
     Min,
     Max,
+    /// The sum of the weights alone.
+    Count,
 }
 
 impl SetOperation {
@@ -81,7 +83,7 @@ fn union(mut inputs: Vec<WeightedInput>, aggregate: Aggregate) -> Scored {
     let mut union: IndexMap<Box<[u8]>, f64> = IndexMap::new();
     for input in inputs {
         input.for_each(|member, score| {
-            let score = or_zero(score * input.weight);
+            let score = or_zero(aggregate.weighted(score, input.weight));
             member.with_bytes(|bytes| match union.get_mut(bytes) {
                 Some(sum) => *sum = aggregate.both(*sum, score),
                 None => drop(union.insert(bytes.into(), score)),
@@ -103,10 +105,10 @@ fn intersect(
         return;
     };
     smallest.for_each(|member, score| {
-        let mut sum = or_zero(score * smallest.weight);
+        let mut sum = or_zero(aggregate.weighted(score, smallest.weight));
         for other in others {
             match other.score(member) {
-                Some(score) => sum = aggregate.both(sum, score * other.weight),
+                Some(score) => sum = aggregate.both(sum, aggregate.weighted(score, other.weight)),
                 None => return true,
             }
         }
@@ -180,10 +182,17 @@ impl<'a> WeightedInput<'a> {
 }
 
 impl Aggregate {
+    fn weighted(self, score: f64, weight: f64) -> f64 {
+        match self {
+            Aggregate::Count => weight,
+            _ => score * weight,
+        }
+    }
+
     fn both(self, a: f64, b: f64) -> f64 {
         match self {
             // Infinity and its opposite add up to 0, as in Redis.
-            Aggregate::Sum => or_zero(a + b),
+            Aggregate::Sum | Aggregate::Count => or_zero(a + b),
             // Comparisons that a NaN makes false keep what was there.
             Aggregate::Min if b < a => b,
             Aggregate::Max if b > a => b,

@@ -23,9 +23,9 @@ pub fn ranks(start: i64, stop: i64, len: usize) -> Range<usize> {
 
 /// The arguments at `min` and `max`, each a float, exclusive behind a `(`.
 pub fn score_range(call: &Call, min: usize, max: usize) -> Result<ScoreRange, CommandError> {
-    let read = match call.is_like_redis_8() {
+    let read = match call.is_like_redis_8() && !call.has_semantics_8() {
         true => parse_f64_loosely,
-        false => as_before,
+        false => like_strtod,
     };
     let bound = |at| score_bound(call.arg(at), read);
     let bounds = bound(min).zip(bound(max));
@@ -40,8 +40,8 @@ fn score_bound(text: &[u8], read: fn(&[u8]) -> Option<f64>) -> Option<ScoreBound
     }
 }
 
-/// A float as `strtod` reads it, and with it Redis 7: blanks may lead, and it may be hexadecimal.
-fn as_before(text: &[u8]) -> Option<f64> {
+/// A float as `strtod` reads it, and with it Redis 7 and 8.8: blanks may lead, and it may be hexadecimal.
+fn like_strtod(text: &[u8]) -> Option<f64> {
     if text.is_empty() {
         return Some(0.0);
     }
@@ -112,7 +112,7 @@ mod tests {
             ("((1", None),
         ] {
             assert_eq!(
-                score_bound(text.as_bytes(), as_before),
+                score_bound(text.as_bytes(), like_strtod),
                 expected,
                 "{text:?}"
             );

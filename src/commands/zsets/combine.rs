@@ -156,6 +156,7 @@ impl<'a> Query<'a> {
                     () if call.is_word(at, "SUM") => Aggregate::Sum,
                     () if call.is_word(at, "MIN") => Aggregate::Min,
                     () if call.is_word(at, "MAX") => Aggregate::Max,
+                    () if call.is_word(at, "COUNT") && call.has_semantics_8() => Aggregate::Count,
                     () => return Err(CommandError::Syntax),
                 };
             } else if form == Form::Answer && call.is_word(at, "WITHSCORES") {

@@ -24,6 +24,7 @@ const AGGREGATE: Arg = Arg::one_of(
         Arg::word("sum", "SUM"),
         Arg::word("min", "MIN"),
         Arg::word("max", "MAX"),
+        Arg::word("count", "COUNT").since("8.8.0"),
     ],
 )
 .after("AGGREGATE")

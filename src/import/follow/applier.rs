@@ -287,6 +287,10 @@ impl Applier {
             Way::Together if self.is_one_of_several && command.is_named("RESTORE-ASKING") => {
                 return Err(FollowError::Refused(RESHARDED.into()))
             }
+            // Redis 8.4 moves whole slots, and then deletes them from their old master by this.
+            Way::Together if self.is_one_of_several && command.is_named("TRIMSLOTS") => {
+                return Err(FollowError::Refused(RESHARDED.into()))
+            }
             Way::Together => match in_our_words(command) {
                 Wording::Nothing => {}
                 Wording::Same => {

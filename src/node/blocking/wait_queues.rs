@@ -88,7 +88,10 @@ impl BlockedCommand {
             return (Lane::Takers(self.kind), (StreamId::default(), number));
         };
         match streams.group() {
-            Some(group) => (Lane::Group(group.into()), (StreamId::default(), number)),
+            Some(group) => {
+                let lane = Lane::Group(group.into(), streams.claim_idle_ms());
+                (lane, (StreamId::default(), number))
+            }
             None => (Lane::Readers, (streams.after(&key.key), number)),
         }
     }
@@ -101,8 +104,8 @@ enum Lane {
     Takers(BlockingType),
     /// XREAD.
     Readers,
-    /// XREADGROUP.
-    Group(Box<[u8]>),
+    /// XREADGROUP, with the idle time of its CLAIM.
+    Group(Box<[u8]>, Option<u64>),
 }
 
 /// The id after which an XREAD wants entries, and the command's number, which is its arrival order.
@@ -122,6 +125,8 @@ pub(super) struct WaitQueues {
     commands: HashMap<u64, BlockedCommand>,
     queues: HashMap<BlockingKey, Queue>,
     numbers: HashMap<WaiterId, u64>,
+    /// The commands with CLAIM.
+    claimers: BTreeSet<u64>,
 }
 
 impl WaitQueues {
@@ -135,6 +140,9 @@ impl WaitQueues {
             queue.lanes.entry(lane).or_default().insert(position);
             queue.len += 1;
         }
+        if (command.streams.as_ref()).is_some_and(|it| it.claim_idle_ms().is_some()) {
+            self.claimers.insert(number);
+        }
         self.numbers.insert(command.id, number);
         self.commands.insert(number, command);
         number
@@ -144,6 +152,7 @@ impl WaitQueues {
         self.set_running(number, false);
         let command = self.commands.remove(&number)?;
         self.numbers.remove(&command.id);
+        self.claimers.remove(&number);
         for key in &command.keys {
             if let Some(queue) = self.queues.get_mut(key) {
                 let (lane, position) = command.place(number, key);
@@ -191,6 +200,11 @@ impl WaitQueues {
                 None => {}
             }
         }
+    }
+
+    /// The keys whose pending entries may become idle enough for a command, without any write.
+    pub fn keys_of_claimers(&self) -> impl Iterator<Item = &BlockingKey> {
+        (self.claimers.iter()).flat_map(|number| &self.commands[number].keys)
     }
 
     pub fn has_waiters(&self, key: &BlockingKey) -> bool {

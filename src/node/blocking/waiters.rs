@@ -7,7 +7,6 @@ use ringfort_cluster::Monotonic;
 use ringfort_commands::blocking::{BlockingKeyState, BlockingType};
 use ringfort_commands::for_each_key;
 use ringfort_commands::streams::AwaitedStreams;
-use ringfort_store::Stream;
 
 use super::reservations::Reservations;
 use super::wait_queues::{BlockedCommand, BlockingKey, WaitQueues};
@@ -89,6 +88,7 @@ impl Waiters {
 
     pub fn on_cycle(&mut self, now: Monotonic) {
         self.ready.append(&mut self.deferred);
+        self.ready.extend(self.queues.keys_of_claimers().cloned());
         self.reservations.expire(now);
     }
 
@@ -321,8 +321,7 @@ fn key_state(key: &BlockingKey, cx: &Context) -> BlockingKeyState {
 fn has_new_entries(key: &BlockingKey, streams: &AwaitedStreams, cx: &Context) -> bool {
     let shard = &cx.shards[cx.place(key.shard)];
     let keyspace = shard.databases.keyspace(key.database);
-    let stream = keyspace.peek_as::<Stream>(&key.key, shard.read_clock(cx.now()));
-    streams.has_news(&key.key, stream.ok().flatten())
+    streams.has_news(keyspace, &key.key, shard.read_clock(cx.now()))
 }
 
 fn is_wrong_type(command: &BlockedCommand, key: &BlockingKey, cx: &Context) -> bool {

@@ -73,10 +73,12 @@ fn setting_view<'a>(
         }
     }
     groups.sort_by_key(|(_, nodes)| Reverse(nodes.len()));
-    let differs = groups.windows(2).any(|pair| {
-        let (a, b) = (pair[0].0, pair[1].0);
-        a.value != b.value || a.digest != b.digest
-    });
+    // Each node has its own certificate files.
+    let differs = !row.is_tls()
+        && groups.windows(2).any(|pair| {
+            let (a, b) = (pair[0].0, pair[1].0);
+            a.value != b.value || a.digest != b.digest
+        });
     let in_use = |(setting, nodes): (&NodeSetting, _)| ValueInUse {
         value: setting.value.clone(),
         source: setting.source,

@@ -10,6 +10,7 @@ use std::time::Duration;
 use ringfort_commands::acl::{DeniedWhat, Users};
 use ringfort_commands::acl_log::AclLog;
 use ringfort_commands::cluster::RedisClusterView;
+use ringfort_commands::hot_keys::HotKeyTracker;
 use ringfort_commands::latency::LatencyLog;
 use ringfort_commands::report::{CommandUse, InfoReport, MirrorReport};
 use ringfort_commands::scripting::{Functions, Scripts};
@@ -121,6 +122,10 @@ impl Host for NodeHost {
 
     fn reset_statistics(&self) {
         self.shared.stats.reset();
+    }
+
+    fn hot_keys(&self) -> &HotKeyTracker {
+        &self.shared.hot_keys
     }
 
     fn slowlog(&self) -> &Mutex<SlowLog> {

@@ -5,6 +5,7 @@ pub(crate) mod cache_history;
 pub(crate) mod database_counters;
 pub(crate) mod hot_keys;
 pub(crate) mod key_census;
+pub(crate) mod key_load;
 pub mod key_sample;
 pub(crate) mod memory_peak;
 pub(crate) mod rates;

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use ringfort_cluster::{NodeId, ReplicaId, ShardId};
 use ringfort_commands::acl::Users;
+use ringfort_commands::hot_keys::HotKeyTracker;
 use ringfort_commands::report::{Identity, ServingState};
 use ringfort_commands::scripting::{busy::BusyScripts, Scripts};
 use ringfort_durability::StateKeeper;
@@ -117,6 +118,7 @@ pub struct Shared {
     pub stats: NodeStats,
     cache_history: Mutex<CacheHistory>,
     pub slow_logs: Arc<SlowLogs>,
+    pub hot_keys: Arc<HotKeyTracker>,
     pub overhead: OverheadGauges,
     memory_peak: MemoryPeak,
     pub keys_loaded: AtomicU64,
@@ -138,6 +140,7 @@ impl Shared {
             pause: ClientPause::default(),
             users: NodeUsers::default(),
             certificates: OnceLock::new(),
+            hot_keys: Arc::default(),
             http: HttpBridge::default(),
             interests: Arc::default(),
             trackers: Arc::default(),

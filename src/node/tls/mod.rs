@@ -19,7 +19,7 @@ use rustls::{
     RootCertStore, ServerConfig, ServerConnection, SupportedCipherSuite, SupportedProtocolVersion,
 };
 
-use ringfort_settings::{read_pem, TlsAuthClients, TlsAuthClientsUser, TlsSettings};
+use ringfort_settings::{read_pem, TlsAuthClients, TlsAuthClientsUser, TlsLoader, TlsSettings};
 
 use certificate_names::user_names;
 use private_key::private_key;
@@ -29,53 +29,91 @@ use reload::{expiry_of, Reloadable};
 use crate::os::lock::Lock;
 
 /// The certificates of the client ports.
-pub struct ClientCertificates {
-    settings: TlsSettings,
-    loaded: Mutex<Reloadable<Arc<ServerConfig>>>,
+pub struct ClientCertificates(Mutex<Loaded>);
+
+struct Loaded {
+    settings: Arc<TlsSettings>,
+    files: Reloadable<Arc<ServerConfig>>,
+}
+
+impl Loaded {
+    fn read(settings: TlsSettings) -> Result<Self, SecurityError> {
+        let own = &settings.own;
+        let files = [&own.cert_file, &own.key_file, &settings.ca_cert_file].map(Into::into);
+        Ok(Self {
+            files: Reloadable::load(files, || read(&settings))?,
+            settings: Arc::new(settings),
+        })
+    }
 }
 
 impl ClientCertificates {
     /// Fails if a file is missing or invalid, or the files do not match; the error names which.
     pub fn load(settings: &TlsSettings) -> Result<Arc<Self>, SecurityError> {
-        let own = &settings.own;
-        let files = [&own.cert_file, &own.key_file, &settings.ca_cert_file].map(Into::into);
-        Ok(Arc::new(Self {
-            settings: settings.clone(),
-            loaded: Mutex::new(Reloadable::load(files, || read(settings))?),
-        }))
+        Ok(Arc::new(Self(Mutex::new(Loaded::read(settings.clone())?))))
+    }
+
+    /// What `CONFIG SET` needs to replace them.
+    pub fn loader(self: Arc<Self>) -> TlsLoader {
+        Box::new(move |settings| {
+            let new = self
+                .read_other(settings)
+                .map_err(|error| error.to_string())?;
+            let certificates = self.clone();
+            Ok(Box::new(move || {
+                *certificates.0.locked() = new;
+                tracing::info!("applied new TLS settings; open connections keep the previous ones");
+            }))
+        })
+    }
+
+    fn read_other(&self, settings: TlsSettings) -> Result<Loaded, SecurityError> {
+        let outgoing = &settings.towards_servers;
+        let is_new = *outgoing != self.0.locked().settings.towards_servers;
+        if is_new && *outgoing != settings.own {
+            client::towards_servers(&settings)?;
+        }
+        Loaded::read(settings)
     }
 
     /// Reloads the files if they have changed or `force` is set, and warns of a coming expiry. If
     /// the new files are invalid, the current certificate stays in use.
     pub fn reload(&self, force: bool, now: i64) {
+        let (changed, settings) = {
+            let mut loaded = self.0.locked();
+            (loaded.files.poll_files(), loaded.settings.clone())
+        };
         // Handshakes do not wait while the files are read.
-        let changed = self.loaded.locked().poll_files();
-        if changed || force {
-            match read(&self.settings) {
-                Ok(new) => {
-                    self.loaded.locked().replace(new);
-                    tracing::info!("reloaded the client-port certificate; open connections keep the previous one");
-                }
-                Err(error) => {
-                    tracing::error!(%error, "cannot reload the client-port certificate; keeping the current one")
-                }
+        let new = (changed || force).then(|| read(&settings));
+        let mut loaded = self.0.locked();
+        // CONFIG SET may have named other files meanwhile.
+        match new.filter(|_| Arc::ptr_eq(&settings, &loaded.settings)) {
+            None => {}
+            Some(Ok(new)) => {
+                loaded.files.replace(new);
+                tracing::info!(
+                    "reloaded the client-port certificate; open connections keep the previous one"
+                );
+            }
+            Some(Err(error)) => {
+                tracing::error!(%error, "cannot reload the client-port certificate; keeping the current one")
             }
         }
-        self.loaded.locked().warn_of_expiry(now, "clients");
+        loaded.files.warn_of_expiry(now, "clients");
     }
 
     pub fn config(&self) -> Arc<ServerConfig> {
-        self.loaded.locked().config.clone()
+        self.0.locked().files.config.clone()
     }
 
     /// When the certificate expires, in Unix seconds.
     pub fn ends(&self) -> i64 {
-        self.loaded.locked().expires_at
+        self.0.locked().files.expires_at
     }
 
     /// The user names in a client's certificate, according to `tls-auth-clients-user`.
     pub fn users_named_by(&self, client: &ServerConnection) -> Vec<Vec<u8>> {
-        let part = self.settings.auth_clients_user;
+        let part = self.0.locked().settings.auth_clients_user;
         let shown = client.peer_certificates().and_then(<[_]>::first);
         match shown.filter(|_| part != TlsAuthClientsUser::Off) {
             Some(certificate) => user_names(certificate, part),

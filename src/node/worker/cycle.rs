@@ -93,6 +93,7 @@ impl Worker {
         self.host.notifier.pubsub.confirm_overdue(now);
         notify::run_actions(self);
         self.blocking.waiters.on_cycle(now);
+        self.track_key_load();
         if self.feeds.poll_readers(&mut self.cx) {
             let files = self.snapshots.files(&self.cx);
             self.cx.shared.backups.note_files(self.cx.number, files);
@@ -325,5 +326,7 @@ pub fn limits(live: &Live) -> Limits {
         hll_sparse_max_bytes: live.hll_sparse_max_bytes,
         stream_node_max_bytes: live.stream_node_max_bytes,
         stream_node_max_entries: live.stream_node_max_entries,
+        stream_idmp_duration_seconds: live.stream_idmp_duration_seconds,
+        stream_idmp_maxsize: live.stream_idmp_maxsize,
     }
 }

@@ -10,6 +10,7 @@ mod execute;
 mod follower_reads;
 pub mod forward;
 pub(crate) mod host;
+mod key_load;
 mod key_survey;
 pub(crate) mod lock;
 mod log_room;
@@ -64,6 +65,7 @@ use crate::memory::defrag::Defragmenter;
 use crate::memory::eviction::Evictor;
 use crate::memory::expiry::Expiry;
 use crate::metrics::hot_keys::HotKeySampler;
+use crate::metrics::key_load::KeyLoadSampler;
 use crate::multikey::BatchedCommands;
 use crate::offload::Offload;
 use crate::os::allocator::begin_worker_memory;
@@ -100,6 +102,7 @@ pub struct Worker {
     pub blocking: Blocking,
     pub(super) transactions: Transactions,
     pub busy_keys: HotKeySampler,
+    key_load: KeyLoadSampler,
     timed: sampling::TimedRequests,
     survey: Option<key_survey::KeySurvey>,
     /// Tests switch the fast paths off, and check which plans have run.
@@ -130,6 +133,7 @@ impl Worker {
         let host = NodeHost::new(parts.shared.clone(), parts.number);
         parts.shared.busy_scripts.join(Some(parts.number));
         let first = parts.shards.first();
+        let key_load = KeyLoadSampler::new(parts.shared.hot_keys.clone());
         let hash_seed = first.map_or_else(HashSeed::default, |shard| shard.databases.seed());
         let names = CommandNames::of(parts.shared.settings.startup()).map(Arc::new);
         let reader = RequestReader::new(
@@ -176,6 +180,7 @@ impl Worker {
             published: Default::default(),
             feeds: WorkerFeeds::default(),
             busy_keys: HotKeySampler::new(parts.seed, hash_seed),
+            key_load,
             timed: Default::default(),
             survey: None,
             #[cfg(test)]

@@ -147,6 +147,7 @@ impl Worker {
             is_write: command.is_write || command.command.is_scripting(),
             weight,
         };
+        self.key_load.note(command, args, database, weight.into());
         let mut left = KEYS_OF_REQUEST_MAX;
         for_each_key(command.command, args, |at, _| {
             if left == 0 {

@@ -113,7 +113,7 @@ impl Connection {
                 let own = self.local.shared.topology.current().cluster_id.to_string();
                 let settings = &self.local.shared.settings;
                 let by_tls = settings.live().migrates_by_tls;
-                let tls = by_tls.then(|| settings.startup().tls.clone());
+                let tls = by_tls.then(|| settings.tls());
                 let reached = Target::reach(order, &own, tls).await;
                 target.insert(reached.map_err(NotMoved::All)?)
             }

@@ -87,6 +87,10 @@ impl Settings {
         let (rows, values) = self.changed(&state, pairs)?;
         let is_shared =
             |row: &&Row| scope == AdminScope::Cluster || state.cluster.always_takes(row);
+        // Bad TLS files must be found before the cluster stores the other settings of the call.
+        if rows.iter().any(|row| !row.is_tls()) {
+            self.load_tls(&rows, &values)?;
+        }
         let rows = rows.into_iter().filter(|row| row.has_cluster_value());
         rows.filter(is_shared)
             .map(|row| storable(row, &values))
@@ -106,6 +110,12 @@ impl Settings {
         let mut rows: Vec<&Row> = Vec::new();
         for name in names {
             let row = find_live(name)?;
+            if row.is_tls() {
+                let name = row.name;
+                return Err(format!(
+                    "setting '{name}' has no cluster value: use CONFIG SET on each node"
+                ));
+            }
             if rows.iter().any(|known| known.id == row.id) {
                 return Err(format!("setting '{}' is named twice", row.name));
             }

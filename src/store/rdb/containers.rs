@@ -7,7 +7,7 @@ use super::encode::{put_hash, put_list, put_set, put_zset, Form};
 use super::json::{self, put_json, read_json};
 use super::kind;
 use super::module::ModuleId;
-use super::stream::{put_stream, read_stream};
+use super::stream::{kind_of, put_stream, read_stream};
 use super::timed_hash::{put_timed_hash, read_timed_hash};
 use super::vectors::{self, put_vectors, read_vectors};
 use super::wire::{BadFormat, Reader};
@@ -154,12 +154,12 @@ impl StoredContainer for Stream {
         kind::STREAM_5,
     ];
 
-    fn put(&self, _: Form, out: &mut Vec<u8>) {
-        put_stream(self, kind::STREAM_3, out);
+    fn put(&self, form: Form, out: &mut Vec<u8>) {
+        put_stream(self, kind_of(self), form, out);
     }
 
-    fn read(kind: u8, reader: &mut Reader<'_>, _: Decoding<'_>) -> Result<Self, BadFormat> {
-        read_stream(kind, reader)
+    fn read(kind: u8, reader: &mut Reader<'_>, decoding: Decoding<'_>) -> Result<Self, BadFormat> {
+        read_stream(kind, reader, decoding)
     }
 }
 

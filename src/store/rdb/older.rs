@@ -4,13 +4,13 @@ use super::decode::{decode_value, Decoding};
 use super::encode::{encode_value, put_element, Form};
 use super::stream::put_stream;
 use super::wire::{put_len, Reader};
-use super::{checked, kind, listpack, seal, BadFormat, VERSION, VERSION_OF_7_0};
+use super::{checked, kind, listpack, seal, BadFormat, VERSION_OF_7_0, VERSION_READ_MAX};
 use crate::{Limits, Value, ValueRef};
 
 /// The value of a payload that [`dump`](super::dump) has written, as Redis 7.0 and everything behind it read it. None where 7.0 has nothing of the kind:
 /// vector sets, and hashes whose fields have deadlines.
 pub fn for_older_redis(payload: &[u8]) -> Option<Vec<u8>> {
-    let value = checked(payload, VERSION).ok()?;
+    let value = checked(payload, VERSION_READ_MAX).ok()?;
     let is_timed = [kind::HASH_TIMED, kind::HASH_LISTPACK_TIMED].contains(value.first()?);
     let mut out = older_value(value).filter(|_| !is_timed)?;
     seal(&mut out, VERSION_OF_7_0);
@@ -19,7 +19,7 @@ pub fn for_older_redis(payload: &[u8]) -> Option<Vec<u8>> {
 
 /// As [`for_older_redis`], but fields of hashes stay without their deadlines: for whoever hears when they go.
 pub fn for_older_mirror(payload: &[u8]) -> Option<Vec<u8>> {
-    let mut out = older_value(checked(payload, VERSION).ok()?)?;
+    let mut out = older_value(checked(payload, VERSION_READ_MAX).ok()?)?;
     seal(&mut out, VERSION_OF_7_0);
     Some(out)
 }
@@ -30,7 +30,7 @@ pub(super) fn older_value(value: &[u8]) -> Option<Vec<u8>> {
         kind::MODULE | kind::ARRAY => return None,
         kind::HASH_TIMED | kind::HASH_LISTPACK_TIMED => untimed_hash(value)?,
         kind::SET_LISTPACK => plain_set(&value[1..]).ok()?,
-        kind::STREAM_3 => older_stream(value)?,
+        kind::STREAM_3 | kind::STREAM_4 | kind::STREAM_5 => older_stream(value)?,
         _ => value.to_vec(),
     })
 }
@@ -59,14 +59,15 @@ fn plain_set(packed: &[u8]) -> Result<Vec<u8>, BadFormat> {
     Ok(out)
 }
 
-/// 7.2 has added when a consumer was active.
+/// 7.2 has added when a consumer was active, 8.6 idempotent ids, and 8.8 released entries.
 fn older_stream(value: &[u8]) -> Option<Vec<u8>> {
     let value = decode_value(value, Decoding::Natural(&Limits::default()));
-    let Ok(Value::Stream(stream)) = value else {
+    let Ok(Value::Stream(mut stream)) = value else {
         return None;
     };
+    stream.downgrade();
     let mut out = Vec::new();
-    put_stream(&stream, kind::STREAM_2, &mut out);
+    put_stream(&stream, kind::STREAM_2, Form::Dump, &mut out);
     Some(out)
 }
 

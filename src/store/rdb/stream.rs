@@ -1,15 +1,29 @@
 //! Streams in the RDB format, with their groups.
 
 use super::wire::{put_blob, put_len, BadFormat, Reader};
-use super::{kind, listpack};
+use super::{kind, listpack, Decoding, Form};
 use crate::stream::{ConsumerGroup, StreamNode};
-use crate::{Stream, StreamId, StreamLog};
+use crate::{IdempotencyWindow, Limits, Producers, Stream, StreamId, StreamLog};
 
 /// What a group whose progress nobody knows has in the place of its number of entries.
 const UNKNOWN: u64 = u64::MAX;
+/// In [`Form::Exact`]: the stream has no window of its own, and follows the settings.
+const NO_WINDOW: IdempotencyWindow = IdempotencyWindow {
+    seconds: 0,
+    ids_max: 0,
+};
 
-/// `kind`: version 3 of the layout, or 2.
-pub(super) fn put_stream(stream: &Stream, kind: u8, out: &mut Vec<u8>) {
+/// The oldest layout that holds all of a stream's state, so that older readers can load it.
+pub(super) fn kind_of(stream: &Stream) -> u8 {
+    match () {
+        () if stream.groups().any(|it| it.1.released_count() > 0) => kind::STREAM_5,
+        () if stream.producers.is_some() => kind::STREAM_4,
+        () => kind::STREAM_3,
+    }
+}
+
+/// `kind`: version 2 of the layout or a later one.
+pub(super) fn put_stream(stream: &Stream, kind: u8, form: Form, out: &mut Vec<u8>) {
     out.push(kind);
     put_len(out, stream.node_count());
     for (master, node) in stream.nodes() {
@@ -27,6 +41,30 @@ pub(super) fn put_stream(stream: &Stream, kind: u8, out: &mut Vec<u8>) {
         put_blob(out, name);
         put_group(group, kind, out);
     }
+    if kind >= kind::STREAM_4 {
+        let window = match form {
+            Form::Dump => IdempotencyWindow::of(&Limits::default()),
+            Form::Exact => NO_WINDOW,
+        };
+        let none = Producers::new(window);
+        put_producers(stream.producers.as_deref().unwrap_or(&none), out);
+    }
+}
+
+fn put_producers(producers: &Producers, out: &mut Vec<u8>) {
+    put_len(out, producers.window().seconds as usize);
+    put_len(out, producers.window().ids_max as usize);
+    put_len(out, producers.count());
+    for producer in producers.iter() {
+        put_blob(out, producer.name());
+        put_len(out, producer.ids().len());
+        for (id, entry) in producer.ids() {
+            put_blob(out, id);
+            put_id(out, entry);
+        }
+    }
+    put_len(out, producers.added as usize);
+    put_len(out, producers.duplicates as usize);
 }
 
 fn put_id(out: &mut Vec<u8>, id: StreamId) {
@@ -40,14 +78,14 @@ fn put_group(group: &ConsumerGroup, kind: u8, out: &mut Vec<u8>) {
     put_len(out, group.pending());
     for (id, entry) in group.pending_from(StreamId::MIN) {
         out.extend_from_slice(&id.to_bytes());
-        out.extend_from_slice(&entry.delivered_ms.to_le_bytes());
+        out.extend_from_slice(&entry.delivered_ms().to_le_bytes());
         put_len(out, entry.deliveries as usize);
     }
     put_len(out, group.consumer_count());
     for consumer in group.consumers() {
         put_blob(out, &consumer.name);
         out.extend_from_slice(&consumer.seen_ms.to_le_bytes());
-        if kind == kind::STREAM_3 {
+        if kind >= kind::STREAM_3 {
             // Never is -1.
             let active = consumer.active_ms.unwrap_or(u64::MAX);
             out.extend_from_slice(&active.to_le_bytes());
@@ -57,11 +95,21 @@ fn put_group(group: &ConsumerGroup, kind: u8, out: &mut Vec<u8>) {
             out.extend_from_slice(&id.to_bytes());
         }
     }
+    if kind == kind::STREAM_5 {
+        put_len(out, group.released_count());
+        for (id, _) in group.released() {
+            out.extend_from_slice(&id.to_bytes());
+        }
+    }
 }
 
 /// Version 1 knows no more of a stream than its last id, version 2 not when a consumer was active. Version 4 has brought what producers have sent, and
 /// version 5 what consumers have given back.
-pub(super) fn read_stream(kind: u8, reader: &mut Reader<'_>) -> Result<Stream, BadFormat> {
+pub(super) fn read_stream(
+    kind: u8,
+    reader: &mut Reader<'_>,
+    decoding: Decoding<'_>,
+) -> Result<Stream, BadFormat> {
     let count = reader.count(2)?;
     let mut nodes: Vec<(StreamId, StreamNode)> = Vec::with_capacity(count);
     for _ in 0..count {
@@ -99,23 +147,37 @@ pub(super) fn read_stream(kind: u8, reader: &mut Reader<'_>) -> Result<Stream, B
         }
     }
     if kind >= kind::STREAM_4 {
-        pass_over_producers(reader)?;
+        log.producers = read_producers(reader, decoding)?.map(Box::new);
     }
     Ok(Stream::from(log))
 }
 
-/// By which ids of their own producers have sent entries, so that none comes twice (XADD ... IDMP). There is no place for them here.
-fn pass_over_producers(reader: &mut Reader<'_>) -> Result<(), BadFormat> {
-    let (_seconds_kept, _entries_kept) = (reader.len()?, reader.len()?);
+/// `None` for a stream that has never used them: Redis writes its defaults for every stream.
+fn read_producers(
+    reader: &mut Reader<'_>,
+    decoding: Decoding<'_>,
+) -> Result<Option<Producers>, BadFormat> {
+    let (seconds, ids_max) = (reader.len()? as u64, reader.len()? as u64);
+    let mut producers = Producers::new(IdempotencyWindow {
+        seconds: seconds.clamp(1, IdempotencyWindow::LARGEST.seconds),
+        ids_max: ids_max.clamp(1, IdempotencyWindow::LARGEST.ids_max),
+    });
     for _ in 0..reader.count(2)? {
-        reader.string()?;
+        let name = reader.string()?;
         for _ in 0..reader.count(3)? {
-            reader.string()?;
-            read_id(reader)?;
+            let id = reader.string()?;
+            producers.record(&name, &id, read_id(reader)?);
         }
     }
-    let (_added, _sent_twice) = (reader.len()?, reader.len()?);
-    Ok(())
+    (producers.added, producers.duplicates) = (reader.len()? as u64, reader.len()? as u64);
+    let window_if_unused = match decoding {
+        Decoding::Exact => NO_WINDOW,
+        Decoding::Natural(limits) => IdempotencyWindow::of(limits),
+    };
+    let is_unused = producers.count() == 0
+        && (producers.added, producers.duplicates) == (0, 0)
+        && window_if_unused == IdempotencyWindow { seconds, ids_max };
+    Ok((!is_unused).then_some(producers))
 }
 
 fn read_id(reader: &mut Reader<'_>) -> Result<StreamId, BadFormat> {
@@ -160,11 +222,10 @@ fn read_group(
         if let Some(consumer) = group.consumer_mut(&name) {
             consumer.active_ms = active_ms;
         }
-        deliver(reader, &mut group, &name, &pending)?;
+        assign(reader, &mut group, Some(&name), &pending)?;
     }
     if kind == kind::STREAM_5 {
-        // What XNACK has given back is nobody's. XPENDING of Redis shows an empty name there.
-        deliver(reader, &mut group, b"", &pending)?;
+        assign(reader, &mut group, None, &pending)?;
     }
     match group.pending() == pending.len() {
         true => Ok(group),
@@ -172,18 +233,14 @@ fn read_group(
     }
 }
 
-/// Ids that are pending at a consumer, who is added if there are any.
-fn deliver(
+/// Reads the ids that are pending at a consumer, or without one those that are released.
+fn assign(
     reader: &mut Reader<'_>,
     group: &mut ConsumerGroup,
-    name: &[u8],
+    consumer: Option<&[u8]>,
     pending: &[(StreamId, (u64, u64))],
 ) -> Result<(), BadFormat> {
-    let count = reader.count(16)?;
-    if count > 0 {
-        group.add_consumer(name, 0);
-    }
-    for _ in 0..count {
+    for _ in 0..reader.count(16)? {
         let id = read_raw_id(reader)?;
         let at = pending
             .binary_search_by_key(&id, |it| it.0)
@@ -192,15 +249,29 @@ fn deliver(
             return Err(BadFormat);
         }
         let (delivered_ms, deliveries) = pending[at].1;
-        group.deliver(id, name, delivered_ms, deliveries);
+        match consumer {
+            Some(name) => group.deliver(id, name, delivered_ms, deliveries),
+            None => group.release(id, deliveries),
+        }
     }
     Ok(())
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::{dump, restore};
-    use crate::{Limits, Stream, StreamId, Value};
+    use super::super::{decode_value, dump, encode_value, for_older_redis, restore};
+    use super::{kind, Decoding, Form};
+    use crate::{Limits, Stream, StreamId, Value, ValueRef};
+
+    /// As from a snapshot.
+    fn reloaded(stream: &Stream) -> Stream {
+        let mut bytes = Vec::new();
+        encode_value(ValueRef::Stream(stream), Form::Exact, &mut bytes);
+        match decode_value(&bytes, Decoding::Exact) {
+            Ok(Value::Stream(stream)) => stream,
+            other => panic!("{other:?}"),
+        }
+    }
 
     fn restored(hex: &str) -> Stream {
         let digits = |at: usize| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
@@ -213,7 +284,7 @@ mod tests {
 
     /// Streams of Redis 8.6 were refused, and with them the whole dump in which one stood.
     #[test]
-    fn streams_of_redis_8_6_come_without_what_producers_call_their_entries() {
+    fn streams_of_redis_8_6_keep_their_idempotent_ids() {
         // One producer has sent two entries, the first of them twice, and another one a third.
         let stream = restored("1a0110000000000000000100000000000000014044440000001400020101010101816102000103010001000181620204010201f42b8d719fa201000009dfff0281620204010201f42b8d719fa20100000900018162020401ff0281000001a29f718d2c0181000001a29f718d2c0001010301016701010101000000000000000100000000000000012b8d719fa2010000010101632b8d719fa20100002b8d719fa20100000100000000000000010000000000000001406440640201700102693181000001a29f718d2c0001710102693281000001a29f718d2c0102010d002acc9e4441d1170c");
         let ids: Vec<String> = stream
@@ -223,12 +294,17 @@ mod tests {
         assert_eq!(ids, ["1797971348780-0", "1797971348780-1"]);
         let group = stream.group(b"g").expect("it had one");
         assert_eq!((group.pending(), group.consumer_count()), (1, 1));
-        let ours = dump(Value::Stream(stream).as_value_ref(), false);
-        assert_eq!(ours[0], super::kind::STREAM_3);
+        let ours = dump(ValueRef::Stream(&stream), false);
+        assert_eq!((ours[0], ours[ours.len() - 10]), (kind::STREAM_4, 13));
+        assert_eq!(for_older_redis(&ours).unwrap()[0], kind::STREAM_2);
+        let producers = reloaded(&stream).producers.take().expect("it had two");
+        let found = producers.find(b"q", b"i2", 0);
+        assert_eq!(found, Some(StreamId::new(1_797_971_348_780, 1)));
+        assert_eq!((producers.added, producers.duplicates), (2, 1));
     }
 
     #[test]
-    fn what_consumers_of_redis_8_8_gave_back_is_pending_under_no_name() {
+    fn streams_of_redis_8_8_keep_their_released_entries() {
         // Three entries were delivered to c, and XNACK has given the first and the last back.
         let stream = restored("1b011000000000000000010000000000000001333300000014000301000101018161020001020100010001816202040102010101000181620204010201020100018162020401ff0303010101000003010167030103030000000000000001000000000000000100000000000000000100000000000000020000000000000001908d719fa20100000100000000000000030000000000000001000000000000000000010163908d719fa2010000908d719fa20100000100000000000000020000000000000001020000000000000001000000000000000100000000000000030000000000000001406440640000000e007a73de4e5f569e8b");
         let group = stream.group(b"g").expect("it had one");
@@ -237,5 +313,17 @@ mod tests {
             .map(|(id, entry)| (id.ms, group.owner(entry), entry.deliveries))
             .collect();
         assert_eq!(pending, [(1, &b""[..], 1), (2, b"c", 1), (3, b"", 0)]);
+        let mut copy = reloaded(&stream);
+        let group = copy.group(b"g").expect("it had one");
+        let released: Vec<_> = group.released().map(|(id, _)| id.ms).collect();
+        assert_eq!((released, group.consumer_count()), (vec![1, 3], 1));
+        assert!(copy.producers.is_none());
+        assert_eq!(super::kind_of(&copy), kind::STREAM_5);
+        copy.downgrade();
+        assert_eq!(super::kind_of(&copy), kind::STREAM_3);
+        assert_eq!(
+            copy.group(b"g").unwrap().consumer(b"").unwrap().pending(),
+            2
+        );
     }
 }

@@ -2,16 +2,35 @@
 
 use super::consumers::Consumers;
 use super::{IdMap, StreamId};
+use crate::pieced_map::PiecedMap;
 use crate::Mover;
 
-/// An entry that was delivered to a consumer.
+/// In place of a consumer's number.
+const RELEASED: u32 = u32::MAX;
+
+/// An entry that was delivered and not acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PendingEntry {
-    /// The consumer's number.
+    /// The consumer's number, or [`RELEASED`].
     consumer: u32,
-    /// When that was last, by the wall clock.
-    pub delivered_ms: u64,
+    /// The time of the last delivery, or for a released entry its key in the group's `released`.
+    position: u64,
     pub deliveries: u64,
+}
+
+impl PendingEntry {
+    /// Whether XNACK has taken it from its consumer.
+    pub fn is_released(&self) -> bool {
+        self.consumer == RELEASED
+    }
+
+    /// When it was last delivered, by the wall clock; 0 if it is released.
+    pub fn delivered_ms(&self) -> u64 {
+        match self.is_released() {
+            true => 0,
+            false => self.position,
+        }
+    }
 }
 
 #[derive(Clone, Debug, Default)]
@@ -46,6 +65,10 @@ pub struct ConsumerGroup {
     pub entries_read: Option<u64>,
     pending: IdMap<PendingEntry>,
     consumers: Consumers,
+    /// The pending entries without a consumer, in the order of their release.
+    released: PiecedMap<u64, StreamId>,
+    /// The other pending entries, by delivery time. Only groups that read with CLAIM pay for it.
+    by_time: Option<PiecedMap<(u64, StreamId), ()>>,
 }
 
 impl ConsumerGroup {
@@ -61,7 +84,9 @@ impl ConsumerGroup {
     pub fn heap_bytes(&self) -> usize {
         // Each entry is pending at one consumer as well.
         let by_consumer = self.pending.len() * std::mem::size_of::<StreamId>();
-        self.pending.heap_bytes() + by_consumer + self.consumers.heap_bytes()
+        let by_time = self.by_time.as_ref().map_or(0, PiecedMap::heap_bytes);
+        let indexes = by_consumer + by_time + self.released.heap_bytes();
+        self.pending.heap_bytes() + indexes + self.consumers.heap_bytes()
     }
 
     pub fn allocations(&self) -> usize {
@@ -102,7 +127,7 @@ impl ConsumerGroup {
             return 0;
         };
         for id in gone.pending_ids() {
-            self.pending.remove(id);
+            self.acknowledge(id);
         }
         gone.pending.len()
     }
@@ -113,10 +138,6 @@ impl ConsumerGroup {
 
     pub fn pending_entry(&self, id: StreamId) -> Option<&PendingEntry> {
         self.pending.get(id)
-    }
-
-    pub fn pending_entry_mut(&mut self, id: StreamId) -> Option<&mut PendingEntry> {
-        self.pending.get_mut(id)
     }
 
     pub fn is_pending(&self, id: StreamId) -> bool {
@@ -147,10 +168,46 @@ impl ConsumerGroup {
         self.pending.last().map(|(id, _)| id)
     }
 
-    /// The name of the consumer that an entry was delivered to.
+    /// The name of the consumer that an entry was delivered to; empty if it is released.
     pub fn owner(&self, entry: &PendingEntry) -> &[u8] {
-        let consumer = self.consumers.get(entry.consumer);
-        consumer.map_or(&[], |consumer| &consumer.name)
+        let consumer = (!entry.is_released()).then(|| self.consumers.get(entry.consumer));
+        consumer.flatten().map_or(&[], |consumer| &consumer.name)
+    }
+
+    pub fn released_count(&self) -> usize {
+        self.released.len()
+    }
+
+    /// The released entries, in the order of their release.
+    pub fn released(&self) -> impl Iterator<Item = (StreamId, &PendingEntry)> {
+        let ids = self.released.iter().map(|(_, id)| *id);
+        ids.filter_map(|id| Some((id, self.pending.get(id)?)))
+    }
+
+    pub fn is_indexed_by_time(&self) -> bool {
+        self.by_time.is_some()
+    }
+
+    /// Builds the index that [`ConsumerGroup::longest_idle`] needs, and maintains it from now on.
+    pub fn index_by_time(&mut self) {
+        self.by_time.get_or_insert_with(|| {
+            let owned = self.pending.iter().filter(|it| !it.1.is_released());
+            let mut keys: Vec<_> = owned.map(|(id, entry)| (entry.position, id)).collect();
+            keys.sort_unstable();
+            let mut index = PiecedMap::default();
+            for key in keys {
+                index.insert(key, ());
+            }
+            index
+        });
+    }
+
+    /// The released entries, and then the others by delivery time and id. Lacks the others until
+    /// [`ConsumerGroup::index_by_time`] is called.
+    pub fn longest_idle(&self) -> impl Iterator<Item = (StreamId, &PendingEntry)> {
+        let owned = self.by_time.iter().flat_map(PiecedMap::iter);
+        let owned = owned.filter_map(|((_, id), ())| Some((id, self.pending.get(id)?)));
+        self.released().chain(owned)
     }
 
     /// Notes an entry as delivered to a consumer, which is there. Whoever had it before has it no more.
@@ -158,22 +215,20 @@ impl ConsumerGroup {
         let Some(number) = self.consumers.number_of(consumer) else {
             return;
         };
-        let entry = PendingEntry {
-            consumer: number,
-            delivered_ms,
-            deliveries,
-        };
-        if let Some(before) = self.pending.insert(id, entry) {
-            if before.consumer == number {
-                return;
-            }
-            if let Some(owner) = self.consumers.slot_mut(before.consumer) {
-                owner.pending.remove(id);
-            }
-        }
+        self.put(id, number, delivered_ms, deliveries);
         if let Some(owner) = self.consumers.slot_mut(number) {
             owner.pending.insert(id, ());
         }
+        if let Some(by_time) = &mut self.by_time {
+            by_time.insert((delivered_ms, id), ());
+        }
+    }
+
+    /// Makes an entry pending without a consumer, after all that were released before.
+    pub fn release(&mut self, id: StreamId, deliveries: u64) {
+        let position = self.released.last().map_or(0, |(last, _)| last + 1);
+        self.put(id, RELEASED, position, deliveries);
+        self.released.insert(position, id);
     }
 
     /// An entry is pending no more; false where it was not.
@@ -181,14 +236,41 @@ impl ConsumerGroup {
         let Some(entry) = self.pending.remove(id) else {
             return false;
         };
+        self.unindex(id, entry);
+        true
+    }
+
+    /// Adds or replaces a pending entry. The caller adds it to the indexes.
+    fn put(&mut self, id: StreamId, consumer: u32, position: u64, deliveries: u64) {
+        let entry = PendingEntry {
+            consumer,
+            position,
+            deliveries,
+        };
+        if let Some(before) = self.pending.insert(id, entry) {
+            self.unindex(id, before);
+        }
+    }
+
+    fn unindex(&mut self, id: StreamId, entry: PendingEntry) {
+        if entry.is_released() {
+            self.released.remove(entry.position);
+            return;
+        }
         if let Some(owner) = self.consumers.slot_mut(entry.consumer) {
             owner.pending.remove(id);
         }
-        true
+        if let Some(by_time) = &mut self.by_time {
+            by_time.remove((entry.position, id));
+        }
     }
 
     pub(super) fn defrag(&mut self, mover: &mut Mover<'_>) {
         self.pending.defrag(mover, |_, _| {});
         self.consumers.defrag(mover);
+        self.released.defrag(mover, |_, _| {});
+        if let Some(by_time) = &mut self.by_time {
+            by_time.defrag(mover, |_, ()| {});
+        }
     }
 }

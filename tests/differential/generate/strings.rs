@@ -46,8 +46,36 @@ pub const COMMANDS: Family = &[
         let float = g.float();
         cmd!("INCRBYFLOAT", g.key(KeyType::Num), float)
     }),
+    (6, increx),
     (4, lcs),
 ];
+
+fn increx(g: &mut Generator) -> GeneratedCommand {
+    let mut command = cmd!("INCREX", g.key(KeyType::Num));
+    let is_float = g.one_in(3);
+    let by = if is_float { "BYFLOAT" } else { "BYINT" };
+    for option in [by, "LBOUND", "UBOUND"] {
+        if g.one_in(3) != (option == by) {
+            command = match is_float {
+                true => command.arg(option).arg(g.float()),
+                false => command.arg(option).arg(g.delta()),
+            };
+        }
+    }
+    if g.one_in(2) {
+        command = command.arg("SATURATE");
+    }
+    command = match g.random.range(0, 7) {
+        0 | 1 => command.arg("EXAT").arg(FUTURE_SECONDS),
+        2 => command.arg("PERSIST"),
+        3 => command.arg("PXAT").arg(1),
+        _ => command,
+    };
+    match g.one_in(6) {
+        true => command.arg("ENX"),
+        false => command,
+    }
+}
 
 /// Text, numbers and bitmaps are all strings.
 fn string_key(g: &mut Generator) -> String {

@@ -289,7 +289,7 @@ fn combine(g: &mut Generator, name: &str, target: Option<String>) -> GeneratedCo
             }
         }
         if g.one_in(3) {
-            let how = *g.random.pick(&["SUM", "min", "MAX", "AVG"]);
+            let how = *g.random.pick(&["SUM", "min", "MAX", "COUNT", "AVG"]);
             command = command.arg("AGGREGATE").arg(how);
         }
     }

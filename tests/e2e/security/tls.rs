@@ -479,3 +479,51 @@ fn the_tls_memcached_port_serves_both_protocols_and_names_users_by_certificate()
     assert_eq!(response[..8], [0x81, 0, 0, 0, 4, 0, 0, 0]);
     assert_eq!(&response[24..], b"\0\0\0\x07v");
 }
+
+#[test]
+fn config_set_switches_to_other_files_only_if_they_fit_together() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (first, second) = (dir.path().join("first"), dir.path().join("second"));
+    certificates(&first);
+    certificates(&second);
+    let port = free_port();
+    let _node = node(&first, &[("--tls-port", port)], &[]);
+    let serves = |certs: &Path| ask(&mut secure(certs, port, true), "PING").is_ok();
+    let mut open = secure(&first, port, true);
+    let mut set = |words: &str| ask(&mut open, &format!("CONFIG SET {words}")).unwrap();
+    let [cert, key, ca] = [
+        ("tls-cert-file", "server.crt"),
+        ("tls-key-file", "server.key"),
+        ("tls-ca-cert-file", "ca.crt"),
+    ]
+    .map(|(name, file)| format!("{name} {}", second.join(file).display()));
+
+    for unfit in [
+        &*cert,
+        &key,
+        "tls-ca-cert-file missing",
+        "tls-protocols SSLv3",
+    ] {
+        let reply = set(&format!("timeout 77 {unfit}"));
+        assert!(
+            reply.contains("Unable to update TLS configuration"),
+            "{reply}"
+        );
+        assert!(serves(&first) && !serves(&second));
+    }
+    assert_eq!(set(&format!("{cert} {key}")), "+OK");
+    // Clients of the first CA do not trust the node, and it does not trust those of the second.
+    assert!(!serves(&first) && !serves(&second));
+    // The paths stay on this node, whatever the scope.
+    assert_eq!(set(&format!("SCOPE CLUSTER {ca}")), "+OK");
+    assert!(serves(&second));
+
+    // A renewal hook replaces the files and sets the same path again.
+    for file in ["server.crt", "server.key", "ca.crt"] {
+        std::fs::copy(first.join(file), second.join(file)).unwrap();
+    }
+    assert_eq!(set(&cert), "+OK");
+    assert!(serves(&first));
+    assert_eq!(set("tls-auth-clients no"), "+OK");
+    assert!(ask(&mut secure(&first, port, false), "PING").is_ok());
+}

@@ -113,9 +113,10 @@ fn weight(
 /// The number that a text is, up to a NUL in it.
 fn number(text: &[u8], call: &Call) -> Result<f64, CommandError> {
     let text = &text[..memchr::memchr(0, text).unwrap_or(text.len())];
-    let number = match call.is_like_redis_8() {
-        true => parse_f64_loosely(text),
-        false => as_before(text),
+    let number = match () {
+        () if call.has_semantics_8() => parse_f64(text),
+        () if call.is_like_redis_8() => parse_f64_loosely(text),
+        () => like_strtod(text),
     };
     number.ok_or(CommandError::new(
         "ERR One or more scores can't be converted into double",
@@ -123,7 +124,7 @@ fn number(text: &[u8], call: &Call) -> Result<f64, CommandError> {
 }
 
 /// As C's `strtod` reads it, and with it Redis 7: behind blanks. Nothing is 0.
-fn as_before(text: &[u8]) -> Option<f64> {
+fn like_strtod(text: &[u8]) -> Option<f64> {
     let is_blank = |byte: &u8| matches!(byte, b' ' | b'\t' | b'\n' | b'\r' | 0x0b | 0x0c);
     let start = text.iter().position(|byte| !is_blank(byte)).unwrap_or(0);
     match text {

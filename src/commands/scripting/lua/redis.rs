@@ -6,7 +6,7 @@ use crate::acl::User;
 use crate::framework::gate::patterns_refusal;
 use crate::framework::spec::{Flags, Run, Spread};
 use crate::scripting::ScriptCaller;
-use crate::streams::cuts_whole_nodes;
+use crate::streams::runs_on_bare;
 use crate::tally::{self, ScriptDenial};
 use crate::{for_each_key, registry, run_on, Call, CommandError, CommandNames, Registered};
 use ringfort_protocol::{format_double, Args, Proto, Reply};
@@ -19,12 +19,6 @@ use super::replies;
 use super::running::{running, text_buffer, with_running, Buffers, Data, RunningScript};
 use super::stack::{functions, LuaResult, LuaType, Raise, Stack, REGISTRY};
 use crate::scripting::key_predictor;
-
-/// What INFO shows too, since these semantics.
-const REDIS_VERSION: &str = crate::report::REDIS_VERSION;
-const VERSION_SINCE: u16 = 3;
-/// What it was before.
-const OLD_REDIS_VERSION: &str = "7.2.5";
 
 /// Pushes the table.
 pub fn push(stack: Stack) {
@@ -80,9 +74,10 @@ pub fn put_constants(stack: Stack, name: &str) {
 
 /// The version of Redis that scripts are told: they may go by it, and have to come to the same on every replica.
 pub fn version(semantics: u16) -> &'static str {
-    match semantics >= VERSION_SINCE {
-        true => REDIS_VERSION,
-        false => OLD_REDIS_VERSION,
+    match semantics {
+        ..3 => "7.2.5",
+        3..8 => "8.2.3",
+        8.. => crate::report::REDIS_VERSION,
     }
 }
 
@@ -475,8 +470,8 @@ fn needs_entries(databases: &Databases, command: &Registered, call: &Call) -> bo
     is_any_bare
         && match command.command.name {
             "XLEN" => false,
-            "XADD" => !cuts_whole_nodes(call, true),
-            "XTRIM" => !cuts_whole_nodes(call, false),
+            "XADD" => !runs_on_bare(call, true),
+            "XTRIM" => !runs_on_bare(call, false),
             _ => true,
         }
 }

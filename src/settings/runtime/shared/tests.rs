@@ -47,10 +47,15 @@ fn the_latest_change_wins_and_unset_restores_the_start_value() {
 }
 
 #[test]
-fn every_live_setting_can_have_a_cluster_value() {
+fn every_live_setting_except_those_of_tls_can_have_a_cluster_value() {
     let settings = started(&[]);
     for (row, value, _) in settings.live_values() {
         let set = [(row.name.to_string(), value.clone())];
+        if row.is_tls() {
+            let refusal = settings.check_for_cluster(&set, &[]).unwrap_err();
+            assert!(refusal.contains("use CONFIG SET on each node"));
+            continue;
+        }
         let (checked, _) = settings.check_for_cluster(&set, &[]).unwrap();
         assert_eq!(checked, set);
         settings.follow_cluster(&stored(row.name, Some(&value), 1), false);
