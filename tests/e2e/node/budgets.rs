@@ -147,6 +147,11 @@ fn the_log_stays_within_its_budget_while_a_node_is_down_and_goes_when_it_has_cau
     let flags = [("--maxmemory", "32mb"), ("--shards", "64")];
     let mut cluster = TestCluster::start_with(&flags);
     until("the cluster is whole", || cluster.has_all_votes(64));
+    // About 3 MiB are tables and counters. The meta group's leader has the most.
+    let overhead = |port| memory(&mut connect_to(port), "mem_not_counted_for_evict");
+    let fresh = cluster.members.iter().map(|member| overhead(member.port));
+    let idle_overhead_max = fresh.max().expect("three nodes") + MIB / 2;
+    assert!(idle_overhead_max < 6 * MIB, "{idle_overhead_max}");
     cluster.members[2].node = None;
     let mut nodes = [0, 1].map(|at| connect_to(cluster.members[at].port));
     let has_leaders = || cluster.ask(0, &["DBSIZE"]) == ":0";
@@ -170,11 +175,14 @@ fn the_log_stays_within_its_budget_while_a_node_is_down_and_goes_when_it_has_cau
     });
     for member in &cluster.members {
         let mut node = connect_to(member.port);
-        until("an idle node keeps no log and few buffers", || {
-            memory(&mut node, "mem_total_replication_buffers") == 0
-                && memory(&mut node, "mem_snapshots_in_flight") == 0
-                && memory(&mut node, "mem_not_counted_for_evict") < 3 * MIB
-        });
+        for (name, bytes_max) in [
+            ("mem_total_replication_buffers", 0),
+            ("mem_snapshots_in_flight", 0),
+            ("mem_not_counted_for_evict", idle_overhead_max),
+        ] {
+            let what = format!("an idle node has {name} of at most {bytes_max}");
+            until(&what, || memory(&mut node, name) <= bytes_max);
+        }
     }
 }
 
