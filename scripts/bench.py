@@ -16,6 +16,7 @@ import statistics
 import subprocess
 import sys
 import threading
+import tempfile
 import time
 
 import filled
@@ -28,11 +29,11 @@ from multi_load import MultiLoad
 from resp import Client, ProtocolError, ReplyError, encode
 from subscribers import Subscribers
 
-ROWS = ["p1", "p16", "p64", "always", "cache", "memory", "restart", "tls1", "tls16", "rules", "tests", "eval", "multi", "full"]
+ROWS = ["p1", "p16", "p64", "always", "cache", "memory", "restart", "tls1", "tls16", "rules", "tests", "eval", "multi", "full", "unix"]
 CLUSTER_ROWS = ["c1", "c16", "c64", "cget", "cmset", "cpublish", *plain_port.ROWS]
 CLUSTER_LIMITS = {"c1": 0.85, "c16": 0.52, "c64": 0.3, "cget": 0.6, "cmset": 1.5, "cpublish": 1.2}
 LIMITS = {"p1": 1.0, "p16": 0.55, "p64": 0.35, "always": 0.5, "memory": 0.8, "restart": 1.0, "tests": 1.0,
-          "eval": 1.0, "multi": 1.0, "cache": 1.0, "tls1": 0.85, "tls16": 0.6, "rules": 1.03}
+          "eval": 1.0, "multi": 1.0, "cache": 1.0, "tls1": 0.85, "tls16": 0.6, "rules": 1.03, "unix": 0.9}
 KEYSPACE = 100_000
 KEYS = 1_000_000
 LIST_LENGTH = 100_000
@@ -199,6 +200,25 @@ def run_tls(options, table, rows):
     with_servers(pair, lambda: [
         measure(options, table, pair, test, int(row[3:]), LIMITS[row], "TLS, ") for row in rows for test in ("set", "get")
     ])
+
+
+def run_unix(options, table):
+    """GET over a Unix socket, against Redis 8.8."""
+    pair = distinct([servers.redis(options.dir), ours(options)])
+    pair[0].binary = peers.redis_8() or sys.exit("bench: the row unix needs Redis 8")
+    # The path of a socket is limited to about 100 bytes.
+    with tempfile.TemporaryDirectory() as sockets:
+        for server in pair:
+            path = os.path.join(sockets, server.name)
+            server.arguments += ["--unixsocket", path]
+            server.way = ["-s", path]
+
+        def run():
+            for server in pair:
+                benchmark(server, ["-n", str(5 * KEYSPACE), "-P", "16", "-t", "set"])
+            measure(options, table, pair, "get", 1, LIMITS["unix"], "Unix socket, ")
+
+        with_servers(pair, run)
 
 
 def run_rules(options, table):
@@ -573,6 +593,8 @@ def main():
         secured = [row for row in options.rows if row.startswith("tls")]
         if secured:
             run_tls(options, table, secured)
+        if "unix" in options.rows:
+            run_unix(options, table)
         if "rules" in options.rows:
             run_rules(options, of_users)
         if "tests" in options.rows:

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Compares ringfort with redis-server on this machine and prints the table that docs/benchmarks.md quotes.
 #
-#   scripts/bench.sh [--quick] [--rows p1,p16,p64,always,cache,memory,restart,tls1,tls16,rules,tests,eval,multi,full] [--rounds N] [--threads N] [--no-check]
+#   scripts/bench.sh [--quick] [--rows p1,p16,p64,always,cache,memory,restart,tls1,tls16,rules,tests,eval,multi,full,unix] [--rounds N] [--threads N] [--no-check]
 #   scripts/bench.sh --cluster [--rows c1,c16,c64,cget,cmset,cpublish] ...     three nodes against a redis with two replicas
 #   scripts/bench.sh --cluster --rows plain                                    only the plain port, against Redis 8.8 (REDIS8_SERVER): five minutes
 #   scripts/bench.sh --peers [--rounds N]                                      beside Redis 8 and kevy as well

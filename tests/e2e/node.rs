@@ -11,4 +11,5 @@ mod redis_conf;
 mod scripts;
 mod threads;
 mod transactions;
+mod unix_socket;
 mod workers;
