@@ -2,6 +2,7 @@
 
 mod backup;
 mod backup_log;
+mod bloom;
 mod follow;
 mod import;
 mod json;

@@ -59,7 +59,7 @@ fn a_filter_keeps_its_error_rate_while_it_grows() {
     assert!(false_positive_rate(&filter) <= 0.01);
 }
 
-/// Which items are false positives depends on every bit. The counts are those of a real Redis.
+/// Which items are false positives depends on every bit. RedisBloom arrives at these counts.
 #[test]
 fn a_filter_takes_the_same_items_as_in_redis() {
     let filter = filled(BloomScaling::of_redis(2), 100, 0.001, 4_000);
