@@ -1,4 +1,4 @@
-//! Rewrites commands for a Redis 7.0 replica: older value encodings, no vector sets, no idempotent
+//! Rewrites commands for a Redis 7.0 replica: older value encodings, no module types, no idempotent
 //! ids and no field TTLs. Expired fields are deleted by separate commands.
 
 use ringfort_protocol::{Args, Parsed, ParserLimits, Proto, Reply, RequestParser};
@@ -34,7 +34,9 @@ pub fn downgrade(commands: &[u8]) -> (Vec<u8>, u32) {
         let args = Args::new(&bytes[at..at + consumed], &spans);
         at += consumed;
         let name = args.at(0);
-        if is_array_write(name)
+        // The commands of JSON and Bloom filters have a prefix: `JSON.SET`, `BF.ADD`.
+        if name.contains(&b'.')
+            || is_array_write(name)
             || UNSUPPORTED
                 .iter()
                 .any(|word| name.eq_ignore_ascii_case(word))
@@ -104,6 +106,8 @@ mod tests {
             &[b"HPEXPIREAT", b"h", b"5000", b"FIELDS", b"1", b"f"],
             &restore,
             &[b"arset", b"a", b"0", b"x"],
+            &[b"BF.ADD", b"f", b"x"],
+            &[b"JSON.SET", b"j", b"$", b"1"],
             &[b"VADD", b"v", b"VALUES", b"1", b"1", b"e"],
         ]);
         let (out, count) = downgrade(&commands);
