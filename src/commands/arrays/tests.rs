@@ -1,3 +1,5 @@
+//! What the conformance files cannot show of the array commands.
+
 use ringfort_protocol::OwnedArgs;
 use ringfort_store::Rng;
 

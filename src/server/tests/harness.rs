@@ -349,10 +349,11 @@ impl TestClient {
         Self(BufReader::new(stream))
     }
 
-    /// Sends HELLO 3, whose reply ends with a module's empty argument list.
+    /// Sends HELLO 3, and skips its reply.
     pub fn speak_resp3(&mut self) {
         assert_eq!(self.ask("HELLO 3"), "%7");
-        while self.reply() != "*0" {}
+        self.send(&["PING"]);
+        while self.reply() != "+PONG" {}
     }
 
     pub fn send(&mut self, commands: &[&str]) {

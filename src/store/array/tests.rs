@@ -1,3 +1,5 @@
+//! Arrays against a sorted map as their model.
+
 use std::collections::BTreeMap;
 
 use super::*;

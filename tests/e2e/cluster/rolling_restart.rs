@@ -46,6 +46,8 @@ impl Node {
             ("join", join),
             ("bootstrap-expect", "3"),
             ("shards", "8"),
+            // Four nodes would soon have more shards, and the expected votes would change.
+            ("auto-split", "no"),
             ("threads", "1"),
             ("weight", weight),
             ("unavailable-wait-ms", "5000"),

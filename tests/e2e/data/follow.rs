@@ -192,7 +192,7 @@ fn a_refused_write_fails_the_cut_over_even_after_a_restart_of_the_import() {
     let mut client = node.connect();
     let mut follower = follow(&old, &node, &[]);
     until(&mut client, "GET a", "1");
-    old.write(&["SELECT 0", "JSON.SET doc $ 1"]);
+    old.write(&["SELECT 0", "CF.ADD doc 1"]);
     failed_cut_over(&node, &[], "1 refused");
     follower.kill().expect("it ran");
     follower.wait().expect("it ends");

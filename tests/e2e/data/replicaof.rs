@@ -133,7 +133,7 @@ fn replicaof_no_one_fails_while_data_is_missing() {
     let order = format!("REPLICAOF 127.0.0.1 {}", old.port);
     assert_eq!(ask(&mut client, &order), "+OK");
     until(&mut client, "GET a", "1");
-    old.write(&["SELECT 0", "JSON.SET doc $ 1"]);
+    old.write(&["SELECT 0", "CF.ADD doc 1"]);
     let refused = ask(&mut client, "REPLICAOF NO ONE");
     assert!(
         refused.starts_with("-ERR") && refused.contains("1 refused"),
