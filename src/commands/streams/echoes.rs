@@ -72,6 +72,11 @@ fn released(keyspace: &mut Keyspace, call: &Call, _: &[u8]) -> bool {
     let (Ok(ids), Some(group)) = (ids, stream.and_then(|stream| stream.group(name))) else {
         return false;
     };
+    // Redis 7 gets XCLAIM instead, which drops a pending entry that has been deleted.
+    let is_deleted = |id: StreamId| stream.is_some_and(|stream| stream.entry(id).is_none());
+    if ids.iter().any(|&id| group.is_pending(id) && is_deleted(id)) {
+        return false;
+    }
     let with_count = |id: StreamId| Some((id, group.pending_entry(id)?.deliveries));
     for (id, count) in ids.into_iter().filter_map(with_count).collect::<Vec<_>>() {
         let (id, count) = (id.to_string(), count.to_string());
