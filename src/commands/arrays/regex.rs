@@ -254,7 +254,7 @@ impl<'a> Parser<'a> {
         })
     }
 
-    /// `\xHH` or `\x{H...}`.
+    /// `\xHH` or `\x{H...}`. As in Redis, it matches only that byte, even if case is ignored.
     fn hexadecimal(&mut self) -> Parsed<Hir> {
         let code = if self.skip(b"{") {
             let code = self.number(16);
@@ -266,7 +266,7 @@ impl<'a> Parser<'a> {
             self.rest = rest;
             number(digits, 16)
         };
-        Ok(u8::try_from(code.unwrap_or(0)).map_or_else(|_| Hir::fail(), |it| self.literal(it)))
+        Ok(u8::try_from(code.unwrap_or(0)).map_or_else(|_| Hir::fail(), |it| Hir::literal([it])))
     }
 
     /// The literal text from `\Q` to `\E`.
