@@ -32,7 +32,7 @@ def measure(directory: str) -> int:
         measuring.print_head("requested rate", "filter", "false positives", "bits per item", "against the optimum", "")
         for rate, capacity, options, is_sized in ROWS:
             client.call("DEL", "filter")
-            client.call("BF.RESERVE", "filter", rate, capacity, *options)
+            client.call("BF.RESERVE", "filter", str(rate), capacity, *options)
             count(client, "BF.MADD", "item", CAPACITY)
             if count(client, "BF.MEXISTS", "item", CAPACITY) != CAPACITY:
                 raise measuring.Failed("an added item was not found")
