@@ -13,14 +13,16 @@ PROCESSES = 6
 
 def test_processes_that_start_at_once_do_not_lock_each_other_out(tmp_path: Path) -> None:
     """SQLite does not wait where two switch to the write-ahead log: one of some hundred starts failed with `database is locked`."""
-    barrier = Barrier(PROCESSES)
+    barrier = Barrier(PROCESSES, timeout=60)
 
-    def start(path: Path) -> None:
-        app = Flask("expenses")
-        app.config["DATABASE"] = str(path)
+    def start(app: Flask) -> None:
         barrier.wait()
         database.install(app)
 
     with ThreadPoolExecutor(PROCESSES) as processes:
         for number in range(60):
-            list(processes.map(start, [tmp_path / f"{number}.db"] * PROCESSES))
+            # Not in the threads: if one of them fails before the barrier, the others wait for it.
+            apps = [Flask("expenses") for _ in range(PROCESSES)]
+            for app in apps:
+                app.config["DATABASE"] = str(tmp_path / f"{number}.db")
+            list(processes.map(start, apps))
