@@ -17,7 +17,7 @@ use crate::{for_each_key, items, registry, strings, Call, CommandError, Register
 /// The first semantics version with compressed strings.
 pub const COMPRESSION_SINCE: u16 = 8;
 
-/// A larger command is left as it is: compressing it would hold up other clients.
+/// A larger command is left as it is: compressing it would stall other clients.
 const COMMAND_BYTES_MAX: usize = 2 << 20;
 
 const PREFIX: &str = "RF.LZ";

@@ -194,7 +194,7 @@ impl<'a> Reply<'a> {
         self.out.extend_from_slice(b"\r\n");
     }
 
-    /// A bulk string of so many bytes, which `write` appends. It is not called if the reply is cut.
+    /// A bulk string of this many bytes, which `write` appends. It is not called if the reply is cut.
     #[inline]
     pub fn bulk_with(&mut self, bytes: usize, write: impl FnOnce(&mut Vec<u8>)) {
         if bytes > SHORT_BYTES && self.out.len().saturating_add(bytes) > self.end_max {

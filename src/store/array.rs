@@ -164,7 +164,7 @@ fn split(index: u64) -> (u64, u32) {
     (index / Array::SLICE_LEN, (index % Array::SLICE_LEN) as u32)
 }
 
-/// A bit for each offset of slice `id` that lies in `low..=high`. The two must overlap.
+/// A bit for each offset of slice `id` that is within `low..=high`. The two must overlap.
 fn offsets_within(id: u64, low: u64, high: u64) -> u64 {
     let (base, last) = (id * Array::SLICE_LEN, Array::SLICE_LEN - 1);
     (u64::MAX << low.saturating_sub(base)) & (u64::MAX >> (last - (high - base).min(last)))

@@ -175,7 +175,7 @@ impl Bloom {
         Ok(true)
     }
 
-    /// An upper bound of the bytes that adding so many items allocates.
+    /// An upper bound of the bytes that adding this many items allocates.
     pub fn growth_bytes(&self, items: usize) -> usize {
         let (scaling, last) = (&self.0.scaling, self.last());
         let mut left = (items as u64).saturating_sub(last.capacity - last.items);

@@ -346,7 +346,7 @@ impl GroupReader<'_> {
         claimed.len()
     }
 
-    /// Delivers up to `count` entries that nobody has got yet, and writes them. Returns their number.
+    /// Delivers up to `count` entries that no consumer has received, and writes them. Returns their number.
     fn read_new(&self, stream: &mut StreamLog, count: usize, reply: &mut Reply) -> usize {
         let Some(group) = stream.group(self.group) else {
             return 0;

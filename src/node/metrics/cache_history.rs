@@ -76,7 +76,7 @@ impl CacheHistory {
             let (total, mut databases) = reading.since(latest, at);
             let omitted_from = databases.get(HISTORY_DATABASES_MAX).map(|it| it.database);
             databases.truncate(HISTORY_DATABASES_MAX);
-            // This also drops intervals that lie in the future after the clock was set back.
+            // This also drops intervals with future timestamps after the clock was set back.
             let kept = (at + 1).saturating_sub(HISTORY_S)..at;
             self.intervals.retain(|it| kept.contains(&it.total.at));
             self.intervals.push_back(Interval {

@@ -33,7 +33,7 @@ impl Shared {
         self.move_pace.heard_p99(p99_us, Instant::now());
     }
 
-    /// Ends an interval of the cache's history if one is due; called about ten times a second.
+    /// Ends the cache history's interval if it has elapsed; called about ten times a second.
     pub(crate) fn record_cache_history(&self) {
         let mut history = self.cache_history.locked();
         if history.is_due(wall_clock().0 / 1000) {

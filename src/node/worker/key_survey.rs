@@ -1,4 +1,4 @@
-//! Surveys a worker's keys while somebody looks at the console: what is stored, and what is read.
+//! Surveys a worker's keys while the console is open: what is stored, and what is read.
 //! Otherwise it costs neither time nor memory.
 
 use super::Worker;

@@ -130,7 +130,7 @@ impl Rope {
         assert!(slot < self.slots());
         let mut change = Some(change);
         self.rework(slot..slot + 1, |removed, packer| {
-            let change = change.take().expect("a slot lies in one leaf");
+            let change = change.take().expect("a slot is stored in one leaf");
             match removed {
                 Removed::Text(text) => {
                     let (label, value) = text.split_at(text::label_len(text, is_object));
@@ -400,7 +400,7 @@ impl Packer {
 /// Slots in their order. It descends from the root once for each leaf.
 pub(super) struct Slots<'a> {
     rope: &'a Rope,
-    /// What is left of the current run.
+    /// The unread part of the current run.
     run: &'a [u8],
     next: usize,
 }

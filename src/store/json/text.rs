@@ -135,7 +135,7 @@ pub(super) fn key_of(label: &[u8]) -> &[u8] {
     }
 }
 
-/// Where a member lies in the text of its container.
+/// The position of a member in the text of its container.
 pub(super) struct Span {
     pub label: Range<usize>,
     pub value: Range<usize>,

@@ -10,7 +10,7 @@ fn connect(cluster: &TestCluster, at: usize) -> TestConnection {
     node.expect("it runs").connect()
 }
 
-/// Waits until every node has so many compressed strings, and compares the replicas.
+/// Waits until every node has this many compressed strings, and compares the replicas.
 fn verify(cluster: &TestCluster, values: u64) {
     for at in 0..3 {
         let mut connection = connect(cluster, at);

@@ -1,5 +1,5 @@
 //! The console's view of the cache. Each node keeps its own figures, and the node that is asked
-//! collects them. Nothing is sent until somebody asks, and no leader is needed.
+//! collects them. Nothing is sent until a client asks, and no leader is needed.
 
 use std::time::Duration;
 
