@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use ringfort_cluster::topology::Topology;
 use ringfort_cluster::{NodeId, ShardId};
 
-use ringfort_node::api::{OperatorAnswer, OperatorError, OperatorQuestion, RecoverView, Refusal};
+use ringfort_node::api::{MovesView, OperatorAnswer, OperatorError, OperatorQuestion, RecoverView, Refusal};
 use ringfort_node::metrics::report::ServingState;
 use ringfort_node::NodeHandle;
 
@@ -157,7 +157,12 @@ fn two_of_five_recover_and_shards_without_survivors_restart_empty() {
     until(
         "every shard has three voters and nothing is under way",
         || {
-            members.iter().all(|member| {
+            let OperatorAnswer::Cluster(view) = members[0].operate(OperatorQuestion::Cluster)
+            else {
+                return false;
+            };
+            let is_balanced = view.nodes.len() == 5 && view.moves == MovesView::default();
+            is_balanced && members.iter().all(|member| {
                 let topology = member.topology();
                 let is_whole = |shard| {
                     let members = &topology.place(shard).unwrap().members;

@@ -25,6 +25,8 @@ impl TestNode {
         let peer_port = free_port();
         let mut flags = vec![
             ("shards", SHARDS.to_string()),
+            // The tests count on these shards, and four are too few for five nodes.
+            ("auto-split", "no".into()),
             ("threads", "1".into()),
             ("peer-port", peer_port.to_string()),
             ("unavailable-wait-ms", "1000".into()),
