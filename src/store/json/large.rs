@@ -9,8 +9,9 @@ use super::{arc_heap_bytes, enter, text, Edit, Json, JsonRef, Step, TEXT_BYTES_M
 use crate::sharing::own;
 use crate::Mover;
 
-/// An object with more slots has an index.
-const UNINDEXED_SLOTS_MAX: usize = 32;
+/// An object that exceeds both gets an index. In a smaller one, it would add half the size of the text.
+const UNINDEXED_MEMBERS_MAX: usize = 32;
+const UNINDEXED_BYTES_MAX: usize = 4096;
 /// An object is rebuilt when it has more slots than this for each member.
 const SLOTS_PER_MEMBER_MAX: usize = 8;
 /// Index entries for every four keys: in an object that was parsed, and in one that has been growing.
@@ -84,9 +85,7 @@ impl Large {
 
     /// Whether the next new key makes the object rebuild its index.
     pub fn is_index_full(&self) -> bool {
-        let index = self.index.as_ref();
-        self.is_object
-            && self.rope.slots() >= index.map_or(UNINDEXED_SLOTS_MAX, |it| it.slots_max())
+        (self.index.as_ref()).is_some_and(|it| self.rope.slots() >= it.slots_max())
     }
 
     pub fn get(&self, step: Step<'_>) -> Option<JsonRef<'_>> {
@@ -114,6 +113,7 @@ impl Large {
             Step::Key(_) => self.find(step).expect("the location exists").0,
         };
         self.rope.update(slot, self.is_object, change);
+        self.index_if_needed();
     }
 
     pub fn edit(&mut self, edit: &Edit<'_>) {
@@ -128,6 +128,7 @@ impl Large {
                 (None, None) => {}
             },
         }
+        self.index_if_needed();
     }
 
     /// See [`Json::defrag_window`].
@@ -185,6 +186,18 @@ impl Large {
         }
     }
 
+    fn needs_index(&self) -> bool {
+        self.is_object
+            && self.len() > UNINDEXED_MEMBERS_MAX
+            && self.text_len() > UNINDEXED_BYTES_MAX
+    }
+
+    fn index_if_needed(&mut self) {
+        if self.index.is_none() && self.needs_index() {
+            self.rebuild(ROOMY);
+        }
+    }
+
     /// Drops an object's tombstones and indexes its keys again.
     fn rebuild(&mut self, entries_per_four_keys: usize) {
         if std::mem::take(&mut self.tombstones) > 0 {
@@ -192,7 +205,7 @@ impl Large {
             self.slots_from(0).for_each(|slot| packer.push_live(slot));
             self.rope = packer.finish();
         }
-        self.index = (self.len() > UNINDEXED_SLOTS_MAX).then(|| {
+        self.index = self.needs_index().then(|| {
             let mut index = KeyIndex::with_capacity(self.len() * entries_per_four_keys / 4 + 16);
             let members = self.slots_from(0).filter_map(|slot| slot.member(true));
             for (slot, (label, _)) in members.enumerate() {

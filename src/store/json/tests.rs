@@ -288,6 +288,18 @@ fn memory_stays_near_the_size_of_the_text() {
 }
 
 #[test]
+fn a_flat_object_of_any_size_takes_at_most_half_more_than_its_text() {
+    for count in (20..600).step_by(7) {
+        let members: Vec<_> = (0..count)
+            .map(|n| format!(r#""field:{n}":1000000"#))
+            .collect();
+        let text = format!("{{{}}}", members.join(","));
+        let heap = json(&text).heap_bytes();
+        assert!(heap * 100 <= text.len() * 147, "{heap} for {}", text.len());
+    }
+}
+
+#[test]
 fn an_object_used_as_a_queue_does_not_grow() {
     let mut object = json("{}");
     let at = |number: usize| location(&[Step::Key(format!("key{number}").as_bytes())]);
