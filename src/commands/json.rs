@@ -11,7 +11,7 @@ mod update;
 mod write;
 
 use ringfort_protocol::Reply;
-use ringfort_store::json::{Json, Parsed};
+use ringfort_store::json::{FloatType, Json, Parsed};
 
 use crate::long_work::expect_encoded;
 use crate::{Call, CommandError};
@@ -27,6 +27,20 @@ fn path_at<'a>(call: &Call<'a>, index: usize) -> Result<Path<'a>, CommandError> 
 }
 
 fn parse_value(text: &[u8], reply: &Reply) -> Result<Parsed, CommandError> {
-    expect_encoded(reply, text.len())?;
-    Json::parse(text).map_err(|error| CommandError::new(format!("ERR {error}")))
+    parse_rounded(text, None, reply)
+}
+
+fn parse_rounded(
+    text: &[u8],
+    floats: Option<FloatType>,
+    reply: &Reply,
+) -> Result<Parsed, CommandError> {
+    /// Rounding makes parsing up to this many times slower.
+    const ROUNDING_COST: usize = 16;
+    expect_encoded(reply, text.len() * floats.map_or(1, |_| ROUNDING_COST))?;
+    let parsed = match floats {
+        Some(floats) => Json::parse_rounded(text, floats),
+        None => Json::parse(text),
+    };
+    parsed.map_err(|error| CommandError::new(format!("ERR {error}")))
 }

@@ -7,6 +7,7 @@
 //!
 //! The layout depends on a document's history, so nothing that a command returns may depend on it.
 
+mod floats;
 mod index;
 mod large;
 mod location;
@@ -23,6 +24,7 @@ use std::sync::Arc;
 use crate::memory::allocation_bytes;
 use crate::sharing::{own, ARC_BYTES};
 use crate::Mover;
+pub use floats::FloatType;
 use large::Large;
 pub use location::{Location, Step};
 pub use parse::{ParseError, Parsed};
@@ -76,7 +78,12 @@ impl Default for Json {
 impl Json {
     /// Parses and validates JSON text. Of equal keys, the first keeps its place and gets the last value.
     pub fn parse(text: &[u8]) -> Result<Parsed, ParseError> {
-        parse::parse(text)
+        parse::parse(text, None)
+    }
+
+    /// As [`Json::parse`], but every array of numbers becomes one of floats with this precision.
+    pub fn parse_rounded(text: &[u8], floats: FloatType) -> Result<Parsed, ParseError> {
+        parse::parse(text, Some(floats))
     }
 
     pub fn boolean(value: bool) -> Self {

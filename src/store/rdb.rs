@@ -7,6 +7,7 @@
 
 mod array;
 mod bloom;
+mod cbor;
 mod containers;
 mod crc64;
 mod decode;

@@ -215,6 +215,7 @@ pub static COMMANDS: &[Command] = &[
             PATH,
             VALUE,
             Arg::one_of("condition", &[Arg::word("nx", "NX"), Arg::word("xx", "XX")]).optional(),
+            Arg::string("type").after("FPHA").optional(),
         ],
         run: Run::Write(write::set),
         ..GROWS

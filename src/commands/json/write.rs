@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use ringfort_protocol::Reply;
 use ringfort_settings::event_kind;
 use ringfort_store::json::{
-    Change, Json, JsonRef, Kind, Location, Number, Parsed, Step, BYTES_MAX, DEPTH_MAX,
+    Change, FloatType, Json, JsonRef, Kind, Location, Number, Parsed, Step, BYTES_MAX, DEPTH_MAX,
 };
 use ringfort_store::{Deadline, Keyspace, Value};
 use smallvec::SmallVec;
 
 use super::path::{Path, Segment};
 use super::select::{keep_outermost, Match, Selector};
-use super::{parse_value, path_at, NO_KEY};
+use super::{parse_rounded, parse_value, path_at, NO_KEY};
 use crate::framework::registry::wrong_arity_of;
 use crate::long_work::expect_encoded;
 use crate::{Call, CommandError, CommandResult};
@@ -179,11 +179,17 @@ fn without_nulls(patch: JsonRef) -> Json {
     object
 }
 
-fn set_with(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply, mode: Mode) -> CommandResult {
+fn set_with(
+    keyspace: &mut Keyspace,
+    call: &Call,
+    reply: &mut Reply,
+    mode: Mode,
+    floats: Option<FloatType>,
+) -> CommandResult {
     let (key, path, new) = (
         call.arg(1),
         path_at(call, 2)?,
-        parse_value(call.arg(3), reply)?,
+        parse_rounded(call.arg(3), floats, reply)?,
     );
     let event = if mode == Mode::Merge {
         "json.merge"
@@ -217,17 +223,38 @@ fn set_with(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply, mode: Mode)
 }
 
 pub fn set(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
-    let mode = match call.len() {
-        4 => Mode::Set,
-        5 if call.is_word(4, "NX") => Mode::IfMissing,
-        5 if call.is_word(4, "XX") => Mode::IfPresent,
-        _ => return Err(CommandError::Syntax),
-    };
-    set_with(keyspace, call, reply, mode)
+    let (mut mode, mut floats, mut at) = (Mode::Set, None, 4);
+    while at < call.len() {
+        match mode {
+            Mode::Set if call.is_word(at, "NX") => mode = Mode::IfMissing,
+            Mode::Set if call.is_word(at, "XX") => mode = Mode::IfPresent,
+            _ if call.is_word(at, "FPHA") => {
+                at += 1;
+                floats = Some(float_type_at(call, at)?);
+            }
+            _ => return Err(CommandError::Syntax),
+        }
+        at += 1;
+    }
+    set_with(keyspace, call, reply, mode, floats)
+}
+
+fn float_type_at(call: &Call, at: usize) -> Result<FloatType, CommandError> {
+    if at == call.len() {
+        return Err(CommandError::new(wrong_arity_of("json.set")));
+    }
+    let types = [
+        ("BF16", FloatType::Bf16),
+        ("FP16", FloatType::Fp16),
+        ("FP32", FloatType::Fp32),
+        ("FP64", FloatType::Fp64),
+    ];
+    let found = types.into_iter().find(|it| call.is_word(at, it.0));
+    (found.map(|it| it.1)).ok_or(CommandError::Fixed(&"ERR invalid FPHA type"))
 }
 
 pub fn merge(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
-    set_with(keyspace, call, reply, Mode::Merge)
+    set_with(keyspace, call, reply, Mode::Merge, None)
 }
 
 /// Works on clones, which are stored only when all changes have succeeded.

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use super::text::{needs_escape, push_escaped, SHORT_ESCAPES};
-use super::{Json, Number, BYTES_MAX, DEPTH_MAX};
+use super::{FloatType, Json, Number, BYTES_MAX, DEPTH_MAX};
 
 /// Up to this many keys are compared in pairs to find duplicates; more are sorted.
 const PAIRWISE_KEYS_MAX: usize = 16;
@@ -25,12 +25,13 @@ pub struct ParseError {
     column: usize,
 }
 
-pub(super) fn parse(input: &[u8]) -> Result<Parsed, ParseError> {
+pub(super) fn parse(input: &[u8], floats: Option<FloatType>) -> Result<Parsed, ParseError> {
     let mut parser = Parser {
         input,
         at: 0,
         out: Vec::with_capacity(input.len().min(BYTES_MAX)),
         members: Vec::new(),
+        floats,
     };
     let depth = parser.document().map_err(|reason| {
         let read = &input[..parser.at.min(input.len())];
@@ -60,6 +61,8 @@ struct Parser<'a> {
     out: Vec<u8>,
     /// The members of the objects that are open.
     members: Vec<Member>,
+    /// The precision of arrays of numbers.
+    floats: Option<FloatType>,
 }
 
 /// Offsets in the output, which is limited to far less than 4 GiB.
@@ -133,13 +136,34 @@ impl Parser<'_> {
     fn array(&mut self, level: usize) -> Outcome<usize> {
         const EOF: &str = "EOF while parsing a list";
         self.out.push(b'[');
+        let start = self.out.len();
         let (mut depth, mut next) = (0, self.token().ok_or(EOF)?);
         while next != b']' {
             depth = depth.max(self.value(next, level)?);
             next = self.after_member(b']', EOF, "expected `,` or `]`")?;
         }
+        if let (Some(floats), 0) = (self.floats, depth) {
+            self.round(start, floats)?;
+        }
         self.out.push(b']');
         Ok(depth)
+    }
+
+    /// Rounds the elements from `self.out[start]` on, if all of them are numbers.
+    fn round(&mut self, start: usize, floats: FloatType) -> Outcome {
+        let is_numeric = |byte: &u8| byte.is_ascii_digit() || b"+-.e,".contains(byte);
+        if self.out.len() == start || !self.out[start..].iter().all(is_numeric) {
+            return Ok(());
+        }
+        let elements = String::from_utf8(self.out.split_off(start)).map_err(|_| BAD_NUMBER)?;
+        for element in elements.split(',') {
+            let rounded = element.parse().ok().and_then(|it| floats.round(it));
+            let write = |it| Number::Float(it).with_text(|text| self.out.extend_from_slice(text));
+            rounded.and_then(write).ok_or(floats.out_of_range())?;
+            self.out.push(b',');
+        }
+        self.out.pop();
+        Ok(())
     }
 
     /// Returns the greatest depth among the members.

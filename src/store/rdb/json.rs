@@ -1,6 +1,8 @@
-//! JSON documents as RedisJSON and valkey-json write them. Version 3 is the text. Version 2 adds the
-//! names of a search index, and version 0 is a tree of typed fields.
+//! JSON documents as RedisJSON and valkey-json write them. Version 3 is the text, and version 4
+//! (Redis 8.8) is CBOR. Version 2 adds the names of a search index to the text, and version 0 is a
+//! tree of typed fields.
 
+use super::cbor;
 use super::module::{self, double, number, string, ModuleId};
 use super::wire::{BadFormat, Reader};
 use crate::json::{escape, Json, BYTES_MAX, DEPTH_MAX};
@@ -10,6 +12,7 @@ pub(super) const MODULES: &[ModuleId] = &[
     CURRENT,
     ModuleId::new(b"ReJSON-RL", 2),
     ModuleId::new(b"ReJSON-RL", 0),
+    ModuleId::new(b"ReJSON-RL", 4),
 ];
 
 const NULL: usize = 0x01;
@@ -30,12 +33,14 @@ pub(super) fn put_json(document: &Json, out: &mut Vec<u8>) {
 
 pub(super) fn read_json(reader: &mut Reader<'_>) -> Result<Json, BadFormat> {
     let version = module::read_id(reader)?.version();
-    let text = if version == 0 {
-        let mut text = Vec::new();
-        read_tree(reader, 0, &mut text)?;
-        text.into()
-    } else {
-        string(reader)?
+    let text = match version {
+        0 => {
+            let mut text = Vec::new();
+            read_tree(reader, 0, &mut text)?;
+            text.into()
+        }
+        4 => cbor::to_json_text(&string(reader)?)?.into(),
+        _ => string(reader)?,
     };
     if version == 2 && number(reader)? > 0 {
         string(reader)?;
@@ -84,10 +89,11 @@ mod tests {
             &b""[..],
             b"\x02\x01\x05\x01i\x05\x01k",
             b"\x02\x20\x02\x01\x02\x40\x80\x05\x01a\x02\x40\x40\x02\x02\x02\x08\x02\x07\x02\x01",
+            b"\x05\x06\xa1\x61a\x82\x07\xf6",
         ]) {
             let mut body = Vec::new();
             module::put_start(&mut body, *id);
-            if id.version() > 0 {
+            if matches!(id.version(), 2 | 3) {
                 module::put_bytes(&mut body, br#"{"a": [7, null]}"#);
             }
             body.extend(fields);
