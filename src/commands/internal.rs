@@ -22,6 +22,11 @@ use crate::framework::spec::{
 };
 use crate::transactions::guards::VERSIONS_SINCE;
 
+/// An option that the import adds to writes of a Redis server, so that they have the same result here.
+/// XADD then names both the entry's id and its idempotent id, and is no duplicate. BF.RESERVE and
+/// BF.INSERT size the filter exactly as Redis does.
+pub const REPLAY: &str = "RF.REPLAY";
+
 /// Commands that wait for a shard to have something, and take nothing.
 const AWAIT: Command = Command {
     since: "7.2.0",

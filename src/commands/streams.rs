@@ -22,7 +22,6 @@ use crate::framework::spec::{Acl, Command, CommandFamily};
 
 pub use entries_table::COMMANDS as ENTRIES;
 pub use groups_table::COMMANDS as GROUPS;
-pub use idempotence::REPLAY;
 pub use waiting::{
     announcement, apart, block_at, check, last_ids_question, with_last_ids, AwaitedStreams,
     COMMANDS as WAITING,

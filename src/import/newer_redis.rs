@@ -1,9 +1,9 @@
-//! Translates the idempotent XADD that Redis writes to the AOF and to replicas. It has a form that
-//! neither Redis nor ringfort accepts from clients.
+//! Translates the writes in an AOF or a replication stream that would have another result if a client
+//! sent them: idempotent XADD, and the creation of Bloom filters.
 
 use std::io::Read;
 
-use ringfort_commands::streams::REPLAY;
+use ringfort_commands::internal::REPLAY;
 
 use crate::commands::CommandReader;
 
@@ -18,10 +18,20 @@ pub enum Wording<'a> {
 
 /// A command as ringfort knows it.
 pub fn in_our_words<R: Read>(command: &CommandReader<R>) -> Wording<'_> {
-    match command.is_named("XADD") {
-        true => added(command.arguments()),
-        false => Wording::Same,
+    let words = command.arguments();
+    match () {
+        () if command.is_named("XADD") => added(words),
+        () if command.is_named("BF.INSERT") => replayed(words, 2),
+        () if command.is_named("BF.RESERVE") => replayed(words, usize::MAX),
+        () => Wording::Same,
     }
+}
+
+/// Inserts [`REPLAY`] at an index, or else at the end.
+fn replayed<'a>(words: impl Iterator<Item = &'a [u8]>, at: usize) -> Wording<'a> {
+    let mut words: Vec<_> = words.collect();
+    words.insert(at.min(words.len()), REPLAY.as_bytes());
+    Wording::Other(words)
 }
 
 fn is_one_of(word: &[u8], names: &[&str]) -> bool {
@@ -49,11 +59,7 @@ fn added<'a>(words: impl Iterator<Item = &'a [u8]> + Clone) -> Wording<'a> {
         // A new entry comes with its id, so this is a duplicate. It must add nothing, even if its
         // idempotent id has expired by now.
         true if word(at) == b"*" => Wording::Nothing,
-        true => {
-            let mut words: Vec<_> = words.collect();
-            words.insert(2, REPLAY.as_bytes());
-            Wording::Other(words)
-        }
+        true => replayed(words, 2),
     }
 }
 
@@ -77,6 +83,15 @@ mod tests {
                 words.join(" ")
             }
         }
+    }
+
+    #[test]
+    fn bloom_filters_are_created_as_on_the_source() {
+        assert_eq!(worded("BF.RESERVE f 0.1 9"), "BF.RESERVE f 0.1 9 RF.REPLAY");
+        assert_eq!(
+            worded("bf.insert f ITEMS a"),
+            "bf.insert f RF.REPLAY ITEMS a"
+        );
     }
 
     /// Redis 8.6 tells replicas of entries with the ids that these have for their producers. The whole entry was refused for that, and a stream that was

@@ -7,12 +7,17 @@ use ringfort_store::{
 };
 
 use super::not_found;
+use crate::internal::echoes::{echo_all, same};
+use crate::internal::REPLAY;
 use crate::{Call, CommandError, CommandResult};
 
 const CAPACITY_MAX: i64 = 1 << 30;
 const EXPANSION_MAX: i64 = 32_768;
 /// Redis lowers a higher rate to this one.
 const ERROR_RATE_MAX: f64 = 0.25;
+/// Sized by Redis' formula for the requested rate, a full filter that does not scale exceeds that
+/// rate. So it is sized for this fraction of it.
+const NOT_SCALING_RATE_FACTOR: f64 = 0.8;
 
 /// What to create if the key does not exist.
 #[derive(Clone, Copy)]
@@ -20,6 +25,8 @@ struct Blueprint {
     capacity: u64,
     error_rate: f64,
     scaling: BloomScaling,
+    /// See [`REPLAY`].
+    is_replay: bool,
 }
 
 impl Blueprint {
@@ -27,10 +34,14 @@ impl Blueprint {
         capacity: Bloom::DEFAULT_CAPACITY,
         error_rate: Bloom::DEFAULT_ERROR_RATE,
         scaling: BloomScaling::of_redis(Bloom::DEFAULT_EXPANSION),
+        is_replay: false,
     };
 
     fn build(&self, reply: &Reply) -> Result<Bloom, CommandError> {
         let error_rate = match self.scaling.hashing {
+            BloomHashing::Redis if self.scaling.expansion == 0 && !self.is_replay => {
+                self.error_rate.min(ERROR_RATE_MAX) * NOT_SCALING_RATE_FACTOR
+            }
             BloomHashing::Redis => self.error_rate.min(ERROR_RATE_MAX),
             BloomHashing::Valkey { .. } => self.error_rate,
         };
@@ -78,6 +89,33 @@ pub fn madd(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandR
 pub fn insert(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
     let (blueprint, first_item) = insert_options(call)?;
     add_items(keyspace, call, blueprint, first_item, reply)
+}
+
+/// The [`Echo`](crate::internal::echoes::Echo) of BF.RESERVE and BF.INSERT. A filter that does not
+/// scale is announced with the rate for which it was sized, so that a Redis creates the same one.
+pub fn echo_creation(keyspace: &mut Keyspace, call: &Call, reply: &[u8]) -> bool {
+    let filter = keyspace
+        .peek_as::<Bloom>(call.arg(1), call.now)
+        .ok()
+        .flatten();
+    let Some(filter) = filter.filter(|it| it.scaling() == BloomScaling::of_redis(0)) else {
+        return same(keyspace, call, reply);
+    };
+    let layer = &filter.layers()[0];
+    let (rate, capacity) = (
+        format!("{:e}", layer.error_rate),
+        layer.capacity.to_string(),
+    );
+    let (key, rate, capacity) = (call.arg(1), rate.as_bytes(), capacity.as_bytes());
+    if call.is_word(0, "BF.RESERVE") {
+        let words = [b"BF.RESERVE", key, rate, capacity, b"NONSCALING"];
+        echo_all(keyspace, words.into_iter());
+    } else if let Ok((_, first_item)) = insert_options(call) {
+        let head = [b"BF.INSERT", key, b"ERROR", rate, b"CAPACITY", capacity];
+        let words = head.into_iter().chain([&b"NONSCALING"[..], b"ITEMS"]);
+        echo_all(keyspace, words.chain(call.args.from(first_item)));
+    }
+    true
 }
 
 /// As in Redis, the reply ends with an error at the first item that does not fit.
@@ -136,7 +174,8 @@ fn is_fraction(rate: &f64) -> bool {
 
 fn reserved(call: &Call) -> Result<Blueprint, CommandError> {
     let refuse = |text: &'static str| CommandError::new(text);
-    if call.len() > 7 {
+    let is_replay = call.is_word(call.len() - 1, REPLAY);
+    if call.len() - usize::from(is_replay) > 7 {
         return Err(refuse(
             "ERR wrong number of arguments for 'bf.reserve' command",
         ));
@@ -169,6 +208,7 @@ fn reserved(call: &Call) -> Result<Blueprint, CommandError> {
         capacity: capacity as u64,
         error_rate,
         scaling: BloomScaling::of_redis(expansion as u32),
+        is_replay,
     })
 }
 
@@ -197,6 +237,7 @@ fn insert_options(call: &Call) -> Result<(Option<Blueprint>, usize), CommandErro
         match () {
             () if is("NOCREATE") => (creates, words) = (false, 1),
             () if is("NONSCALING") => (is_scaling, words) = (false, 1),
+            () if is(REPLAY) => (blueprint.is_replay, words) = (true, 1),
             () if is("ERROR") => blueprint.error_rate = fraction("Bad error rate")?,
             () if is("CAPACITY") => {
                 blueprint.capacity = integer(1, CAPACITY_MAX, "Bad capacity")? as u64;

@@ -6,7 +6,7 @@ use super::{add, chunks, read};
 use crate::framework::spec::{
     Acl, Arg, Arity, Command, CommandFamily, Flags, KeyFlags, KeySpec, Leaves, Run,
 };
-use crate::internal::echoes::SAME;
+use crate::internal::echoes::{Echo, SAME};
 
 const KEY: Arg = Arg::key("key");
 const ITEM: Arg = Arg::string("item");
@@ -110,6 +110,7 @@ pub static COMMANDS: &[Command] = &[
             ITEM.multiple(),
         ],
         run: Run::Write(add::insert),
+        echo: Echo::Done(add::echo_creation),
         ..WRITES
     },
     Command {
@@ -151,6 +152,7 @@ pub static COMMANDS: &[Command] = &[
             NONSCALING,
         ],
         run: Run::Write(add::reserve),
+        echo: Echo::Done(add::echo_creation),
         ..WRITES
     },
     Command {

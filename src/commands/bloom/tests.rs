@@ -67,3 +67,20 @@ fn what_valkey_replicates_for_a_new_filter_is_accepted() {
     assert_eq!(shard.run("BF.INFO f CAPACITY"), "*1 :6");
     assert!(shard.run("BF.SCANDUMP f 0").contains("use DUMP"));
 }
+
+#[test]
+fn a_full_filter_that_does_not_scale_keeps_its_error_rate() {
+    const PROBES: usize = 40_000;
+    let mut shard = TestShard::new();
+    let mut call = |name: &str, key: &str, prefix: &str, count: usize| {
+        let items = (0..count).map(|item| format!("{prefix}{item}"));
+        shard.run(&format!("BF.RESERVE {key} {key} 10000 NONSCALING"));
+        shard.run_args([name.into(), key.into()].into_iter().chain(items))
+    };
+    for rate in ["0.25", "0.1", "0.01"] {
+        assert!(call("BF.MADD", rate, "item", 15_000).ends_with("filter is full"));
+        let found = call("BF.MEXISTS", rate, "absent", PROBES);
+        let found = found.matches(":1").count() as f64 / PROBES as f64;
+        assert!(found <= rate.parse().unwrap(), "{found} at {rate}");
+    }
+}

@@ -159,7 +159,7 @@ fn tell_value(keyspace: &mut Keyspace, key: &[u8], now: Timestamp) {
 }
 
 /// The call itself: it comes to the same wherever its keys hold the same.
-fn same(keyspace: &mut Keyspace, call: &Call, _: &[u8]) -> bool {
+pub fn same(keyspace: &mut Keyspace, call: &Call, _: &[u8]) -> bool {
     echo_all(keyspace, call.args.from(0));
     true
 }

@@ -4,10 +4,11 @@ use ringfort_protocol::{OwnedArgs, Reply};
 use ringfort_store::{Keyspace, Stream, StreamBound, StreamId, StreamLog, StreamPair};
 use smallvec::SmallVec;
 
-use super::idempotence::{Idempotence, REPLAY};
+use super::idempotence::Idempotence;
 use super::ids::{self, write_id, NewId};
 use super::references::References;
 use crate::events::STREAM;
+use crate::internal::REPLAY;
 use crate::long_work::expect_elements;
 use crate::{Call, CommandError, CommandResult};
 

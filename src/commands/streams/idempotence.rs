@@ -9,10 +9,6 @@ use twox_hash::XxHash3_128;
 use super::ids;
 use crate::{Call, CommandError, CommandResult};
 
-/// An option of XADD that the import adds to the writes of a Redis server. They name both the
-/// entry's id and its idempotent id, and the server has decided that they are no duplicates.
-pub const REPLAY: &str = "RF.REPLAY";
-
 /// `IDMP producer id` or `IDMPAUTO producer`.
 #[derive(Clone, Copy)]
 pub(super) struct Idempotence<'a> {
