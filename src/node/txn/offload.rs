@@ -13,7 +13,7 @@ use ringfort_commands::internal::two_phase::{Effect, Effects};
 use ringfort_commands::scripting::busy::Entered;
 use ringfort_commands::scripting::{try_out, was_put_off, TrialData, TrialOutcome, WANTS};
 use ringfort_commands::tally::{self, CommandTally, SlowCall};
-use ringfort_commands::{run_on, Call, CommandError, Registered};
+use ringfort_commands::{run_on, Call, CommandError, CommandFamily, Registered};
 use ringfort_protocol::{Args, OwnedArgs, Proto, Reply};
 use ringfort_store::{Databases, EventFilter, Timestamp};
 
@@ -39,9 +39,14 @@ const LAY_OUT_BYTES_MIN: usize = 1 << 20;
 /// Space in front of laid-out effects, for the first arguments of the step.
 const STEP_HEAD_BYTES: usize = 4 << 10;
 
-/// Whether a command costs more than `max`. The arguments of an EXEC count like values.
+/// Whether a command costs more than `max`. The arguments of an EXEC, and JSON text, which has to
+/// be parsed, count like values.
 fn costs_more(max: usize, call: &Invocation, keys: usize, bytes: impl FnOnce() -> usize) -> bool {
-    let args = (call.command.command.keys_within).map_or(0, |_| call.args.payload_bytes());
+    let command = call.command.command;
+    let args = match command.keys_within.is_some() || command.family == CommandFamily::Json {
+        true => call.args.payload_bytes(),
+        false => 0,
+    };
     // With many keys, merely adding up the sizes of their values is slow.
     keys * KEY_COST_BYTES > max || work_of(call, keys, bytes() + args) > max
 }
@@ -338,4 +343,24 @@ fn join(effects: Vec<Effect>) -> Effects {
         let (bytes, spans) = laid_out(words, STEP_HEAD_BYTES, bytes);
         OwnedArgs::from_parts(bytes, spans)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_json_mset_of_large_documents_is_too_costly_for_a_worker() {
+        let is_costly = |document: &str| {
+            let args = OwnedArgs::new(["JSON.MSET", "a", "$", document, "b", "$", "1"]);
+            let call = Invocation {
+                command: ringfort_commands::registry().find(b"JSON.MSET").unwrap(),
+                args: args.as_args(),
+                database: 0,
+                caller: Proto::Resp2.into(),
+            };
+            costs_more(OFFLOAD_COST_MIN, &call, 2, || 0)
+        };
+        assert!(!is_costly("[1]") && is_costly(&" ".repeat(1 << 20)));
+    }
 }
