@@ -25,6 +25,21 @@ fn every_node_reads_acknowledged_writes() {
 }
 
 #[test]
+fn the_slow_log_has_the_commands_of_clients_and_not_those_of_the_node() {
+    let nodes = three([1, 1, 1]);
+    let mut clients: Vec<TestClient> = nodes.iter().map(TestNode::client).collect();
+    for client in &mut clients {
+        assert_eq!(client.ask("CONFIG SET slowlog-log-slower-than 0"), "+OK");
+    }
+    assert_eq!(clients[1].ask("SLOWLOG RESET"), "+OK");
+    for key in keys() {
+        assert_eq!(clients[0].ask(&format!("SET {key} 1")), "+OK");
+    }
+    // The one entry is SLOWLOG RESET.
+    assert_eq!(clients[1].ask("SLOWLOG LEN"), ":1");
+}
+
+#[test]
 fn pipelines_keep_their_order_across_leaders() {
     let nodes = three([1, 1, 1]);
     for node in &nodes {

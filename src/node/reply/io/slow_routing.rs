@@ -6,7 +6,7 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::Arc;
 
-use ringfort_commands::{registry, tally, Registered, Spread};
+use ringfort_commands::{registry, tally, Flags, Registered, Spread};
 use ringfort_protocol::{Args, OwnedArgs};
 
 use super::{Message, ReplyRouter};
@@ -93,8 +93,14 @@ impl ReplyRouter {
             Waiter::Part { .. } | Waiter::Transaction { .. } => nanos >= PART_REPORTED_NS,
             _ => false,
         };
-        if is_wanted || self.slow.is_slow(nanos) {
-            self.route_slow(*target, self.timed_with_inner(command, args, nanos));
+        if !is_wanted && !self.slow.is_slow(nanos) {
+            return;
+        }
+        let timed = self.timed_with_inner(command, args, nanos);
+        // The node's own maintenance is no client's command, so only LATENCY reports it.
+        match target.waiter.is_nobody() && command.command.flags.has(Flags::INTERNAL) {
+            true => timed.iter().for_each(|it| self.slow.note_latency(it)),
+            false => self.route_slow(*target, timed),
         }
     }
 
