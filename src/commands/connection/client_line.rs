@@ -95,6 +95,8 @@ fn flags(client: &ClientReport) -> String {
         (client.has_broken_redirect, 'R'),
         (is_broadcast, 'B'),
         (client.closing, 'c'),
+        // The address of a Unix socket is its path and the port 0.
+        (client.local_address.ends_with(":0"), 'U'),
         (client.readonly, 'r'),
         (client.no_evict, 'e'),
         (client.no_touch, 'T'),

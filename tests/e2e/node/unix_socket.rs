@@ -46,7 +46,7 @@ fn users_blocking_subscriptions_and_administration_work_over_the_socket() {
     assert!(app.send("GET other").lines(1).starts_with("-NOPERM"));
 
     app.send("BLPOP app:a app:b 0");
-    let is_blocked = || cluster.ask(0, &["CLIENT", "LIST"]).contains("flags=b");
+    let is_blocked = || cluster.ask(0, &["CLIENT", "LIST"]).contains("flags=bU");
     until("the client is blocked", is_blocked);
     assert_eq!(cluster.ask(1, &["RPUSH", "app:b", "job"]), ":1");
     assert_eq!(app.lines(5), "*2 $5 app:b $3 job");
