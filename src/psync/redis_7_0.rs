@@ -1,17 +1,9 @@
 //! Rewrites commands for a Redis 7.0 replica: older value encodings, no module types, no idempotent
 //! ids and no field TTLs. Expired fields are deleted by separate commands.
 
+use ringfort_commands::{registry, CommandFamily};
 use ringfort_protocol::{Args, Parsed, ParserLimits, Proto, Reply, RequestParser};
 use ringfort_store::rdb::for_older_mirror;
-
-const UNSUPPORTED: [&[u8]; 6] = [
-    b"HPEXPIREAT",
-    b"VADD",
-    b"VREM",
-    b"VSETATTR",
-    b"XCFGSET",
-    b"XIDMPRECORD",
-];
 
 /// The node generated these commands, so no limit applies.
 const NO_LIMITS: ParserLimits = ParserLimits {
@@ -34,13 +26,7 @@ pub fn downgrade(commands: &[u8]) -> (Vec<u8>, u32) {
         let args = Args::new(&bytes[at..at + consumed], &spans);
         at += consumed;
         let name = args.at(0);
-        // The commands of JSON and Bloom filters have a prefix: `JSON.SET`, `BF.ADD`.
-        if name.contains(&b'.')
-            || is_array_write(name)
-            || UNSUPPORTED
-                .iter()
-                .any(|word| name.eq_ignore_ascii_case(word))
-        {
+        if is_unsupported(name) {
             continue;
         }
         let mut words: Vec<&[u8]> = args.from(0).collect();
@@ -64,10 +50,12 @@ pub fn downgrade(commands: &[u8]) -> (Vec<u8>, u32) {
     (out, count)
 }
 
-/// No command of Redis 7.0 begins with these letters.
-fn is_array_write(name: &[u8]) -> bool {
-    name.get(..2)
-        .is_some_and(|it| it.eq_ignore_ascii_case(b"AR"))
+fn is_unsupported(name: &[u8]) -> bool {
+    use CommandFamily::{Array, Bloom, Json, VectorSet};
+    registry().find(name).is_some_and(|it| {
+        matches!(it.command.family, Array | Bloom | Json | VectorSet)
+            || matches!(it.command.name, "HPEXPIREAT" | "XCFGSET" | "XIDMPRECORD")
+    })
 }
 
 /// Appends a command in RESP.

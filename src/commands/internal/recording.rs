@@ -10,7 +10,7 @@ use smallvec::SmallVec;
 use crate::events::run_write;
 use crate::transactions::packed::after_versioned_guards;
 use crate::{for_each_key, registry, streams, Call, CommandError, CommandResult};
-use crate::{Registered, Run, Spread};
+use crate::{Find, Registered, Run, Spread};
 
 /// A change to one key.
 pub struct RecordedWrite {
@@ -199,10 +199,9 @@ pub(crate) fn run_recorded(
                 }
             }
             (_, _, Spread::ByKey(_)) if is_local => {
-                let words = if matches!(spec.name, "MSET" | "RF.LZMSET") {
-                    2
-                } else {
-                    1
+                let words = match spec.keys.first().map(|it| it.find) {
+                    Some(Find::Range { step, .. }) => step,
+                    _ => 1,
                 };
                 for it in &touched {
                     let args = call

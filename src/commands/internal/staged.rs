@@ -183,7 +183,7 @@ fn is_recent(ran_at: Timestamp, now: Timestamp) -> bool {
 
 /// Whether an item has the same effect and reply whatever its keys hold, and so needs no pins.
 fn overwrites(item: Item) -> bool {
-    matches!(item, Item::Command { args, .. } if args.at(0).eq_ignore_ascii_case(b"MSET") || args.at(0) == b"RF.LZMSET")
+    (item.command()).is_some_and(|(_, command, _)| command.known_as() == "mset")
 }
 
 /// The keys of the writes among `items`, each with a database in which it may be written.
