@@ -7,7 +7,9 @@ use std::time::{Duration, Instant};
 use ringfort_cluster::topology::Topology;
 use ringfort_cluster::{NodeId, ShardId};
 
-use ringfort_node::api::{MovesView, OperatorAnswer, OperatorError, OperatorQuestion, RecoverView, Refusal};
+use ringfort_node::api::{
+    MovesView, OperatorAnswer, OperatorError, OperatorQuestion, RecoverView, Refusal,
+};
 use ringfort_node::metrics::report::ServingState;
 use ringfort_node::NodeHandle;
 
@@ -162,14 +164,15 @@ fn two_of_five_recover_and_shards_without_survivors_restart_empty() {
                 return false;
             };
             let is_balanced = view.nodes.len() == 5 && view.moves == MovesView::default();
-            is_balanced && members.iter().all(|member| {
-                let topology = member.topology();
-                let is_whole = |shard| {
-                    let members = &topology.place(shard).unwrap().members;
-                    members.learners.is_empty() && on_nodes(&topology, shard).len() == 3
-                };
-                topology.nodes.len() == 5 && shards().all(is_whole)
-            })
+            is_balanced
+                && members.iter().all(|member| {
+                    let topology = member.topology();
+                    let is_whole = |shard| {
+                        let members = &topology.place(shard).unwrap().members;
+                        members.learners.is_empty() && on_nodes(&topology, shard).len() == 3
+                    };
+                    topology.nodes.len() == 5 && shards().all(is_whole)
+                })
         },
     );
     let mut client = members[0].client();

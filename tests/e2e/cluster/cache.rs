@@ -79,6 +79,40 @@ fn database_figure(connection: &mut TestConnection, database: u16, name: &str) -
     value.map_or(0, |value| value.parse().expect("a number"))
 }
 
+#[test]
+fn documents_filters_arrays_and_compressed_strings_are_evicted_alike_on_all_replicas() {
+    let cluster = start(&[
+        ("--maxmemory", "4mb"),
+        ("--maxmemory-policy", "allkeys-lru"),
+        ("--value-compression", "yes"),
+    ]);
+    let mut client = connect(&cluster, 0);
+    let numbers: Vec<String> = (0..2000).map(|n| (n % 500 * 7919).to_string()).collect();
+    let text = format!("[{}]", numbers.join(","));
+    let key = |kind: &str, round: usize| format!("{kind}:{round}");
+    for round in 0..200 {
+        for (words, reply) in [
+            (&["JSON.SET", &key("json", round), "$", &text][..], "+OK"),
+            (&["BF.RESERVE", &key("bloom", round), "0.01", "9000"], "+OK"),
+            (&["ARSET", &key("array", round), "7", &text], ":1"),
+            (&["SET", &key("string", round), &text], "+OK"),
+        ] {
+            assert_eq!(ask(&mut client, words), reply, "{}", words[1]);
+        }
+    }
+    for kind in ["json", "bloom", "array", "string"] {
+        let mut exists = |round| ask(&mut client, &["EXISTS", &key(kind, round)]);
+        assert_eq!([exists(0), exists(199)], [":0", ":1"], "{kind}");
+    }
+    for at in 0..3 {
+        let mut node = connect(&cluster, at);
+        until("the node is within its limit", || {
+            database_figure(&mut node, 0, "used_memory") <= 4 * MB
+        });
+    }
+    cluster.verify();
+}
+
 /// The first node to fill up evicted only from the shards that it led, until they were empty.
 #[test]
 fn the_smallest_node_evicts_the_oldest_keys_of_all_leaders() {

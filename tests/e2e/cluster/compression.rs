@@ -20,11 +20,7 @@ fn verify(cluster: &TestCluster, values: u64) {
         let mut figure = |name| connection.figure("memory", name);
         assert!(2 * figure("compressed_bytes") < figure("compressed_original_bytes"));
     }
-    let http = format!("127.0.0.1:{}", cluster.members[0].http_port);
-    let mut verify = std::process::Command::new(env!("CARGO_BIN_EXE_ringfort"));
-    let output = verify.args(["verify", "--http", &http]).output();
-    let output = output.expect("it runs");
-    assert!(output.status.success(), "{output:?}");
+    cluster.verify();
 }
 
 #[test]

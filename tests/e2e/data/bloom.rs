@@ -30,10 +30,5 @@ fn a_growing_filter_survives_a_snapshot_and_the_loss_of_all_processes() {
             assert_eq!(ask(&mut client, &exists), ":1");
         }
     }
-    let http = format!("127.0.0.1:{}", cluster.members[0].http_port);
-    let verify = std::process::Command::new(env!("CARGO_BIN_EXE_ringfort"))
-        .args(["verify", "--http", &http])
-        .output()
-        .expect("the program runs");
-    assert!(verify.status.success(), "{verify:?}");
+    cluster.verify();
 }

@@ -47,10 +47,5 @@ fn documents_in_several_shards_change_atomically_and_survive_a_restart() {
         assert_eq!(ask(&mut client, &mget), "*7");
         (0..7).for_each(|_| assert_eq!(next_reply(&mut client), "[2]"));
     }
-    let http = format!("127.0.0.1:{}", cluster.members[0].http_port);
-    let verify = std::process::Command::new(env!("CARGO_BIN_EXE_ringfort"))
-        .args(["verify", "--http", &http])
-        .output()
-        .expect("the program runs");
-    assert!(verify.status.success(), "{verify:?}");
+    cluster.verify();
 }

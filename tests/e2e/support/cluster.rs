@@ -188,6 +188,15 @@ impl TestCluster {
             && view["problems"].as_array().is_some_and(Vec::is_empty)
     }
 
+    /// Runs `ringfort verify`, which must find all replicas equal.
+    pub fn verify(&self) {
+        let http = format!("127.0.0.1:{}", self.members[0].http_port);
+        let mut verify = std::process::Command::new(env!("CARGO_BIN_EXE_ringfort"));
+        let output = verify.args(["verify", "--http", &http]).output();
+        let output = output.expect("the program runs");
+        assert!(output.status.success(), "{output:?}");
+    }
+
     /// Asks a node by its port for plain clients.
     pub fn ask(&self, at: usize, words: &[&str]) -> String {
         let node = self.members[at].node.as_ref();
