@@ -15,6 +15,7 @@ ROWS: list[tuple[float, int, list[str], bool]] = [
     (0.01, CAPACITY, [], True),
     (0.001, CAPACITY, [], True),
     (0.01, CAPACITY, ["NONSCALING"], True),
+    (0.1, CAPACITY, ["NONSCALING"], True),
     (0.1, CAPACITY, [], True),
     (0.01, math.ceil(CAPACITY / 15), [], False),
 ]
