@@ -16,7 +16,7 @@ import time
 import groups
 import server as servers
 import stalls
-from resp import ReplyError
+from resp import ProtocolError, ReplyError
 
 PASSWORD = "a password"
 NODES = 3
@@ -205,16 +205,28 @@ def wake(member):
     member.process.send_signal(signal.SIGCONT)
 
 
+def restart(member):
+    """Returns when the node has replayed its log, so that this time does not count against the clients."""
+    def has_loaded():
+        try:
+            with member.client() as client:
+                return not any(isinstance(reply, ReplyError) for reply in client.pipeline([("AUTH", PASSWORD), ("PING",)]))
+        except (OSError, ProtocolError):
+            return False
+    member.start()
+    until(SETTLED_SECONDS_MAX, has_loaded, lambda: f"{member.name} did not load its data")
+
+
 def faults(group, programs):
     killed = max(group.members, key=led)
-    fault(group, programs, "kill -9", killed, kill, lambda member: member.start())
+    fault(group, programs, "kill -9", killed, kill, restart)
     paused = max((member for member in group.members if member is not killed), key=led)
     try:
         fault(group, programs, "SIGSTOP", paused, pause, wake)
     finally:
         wake(paused)
     last = next(member for member in group.members if member not in (killed, paused))
-    fault(group, programs, "SIGTERM", last, lambda member: member.stop(), lambda member: member.start())
+    fault(group, programs, "SIGTERM", last, lambda member: member.stop(), restart)
 
 
 def heard(programs):
