@@ -153,7 +153,12 @@ fn the_same_seed_gives_the_same_trace() {
 #[cfg_attr(debug_assertions, ignore = "scripts/sim.sh --bugs runs it, optimized")]
 fn each_deliberate_bug_is_found() {
     let mut missed = Vec::new();
-    for bug in chosen_bug().map_or(Bug::ALL.to_vec(), |bug| vec![bug]) {
+    let mut bugs = chosen_bug().map_or(Bug::ALL.to_vec(), |bug| vec![bug]);
+    if number("RINGFORT_SIM_SHORT").is_some() {
+        // These take more seeds than all others together.
+        bugs.retain(|bug| !matches!(bug, Bug::ReadNotLogged | Bug::LostVoteTakenForRefusal));
+    }
+    for bug in bugs {
         let summary = campaign(
             1,
             number("RINGFORT_SIM_SEEDS").unwrap_or(BUG_SEEDS_MAX),
