@@ -21,4 +21,5 @@ mod script_cache;
 mod self_healing;
 mod sentinel;
 mod split_clients;
+mod split_workers;
 mod wall_clock;

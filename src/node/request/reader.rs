@@ -157,14 +157,19 @@ impl RequestReader {
     }
 
     /// The worker of a group on a node with this many, as [`ShardLocations::new`] places it.
-    pub(crate) fn worker_among(&self, mut number: u16, workers: u16) -> u16 {
+    pub(crate) fn worker_among(&self, number: u16, workers: u16) -> u16 {
+        self.worker_key(number) % workers
+    }
+
+    /// On every node, a group's worker is this number modulo that node's number of workers.
+    pub(crate) fn worker_key(&self, mut number: u16) -> u16 {
         if number == META_NUMBER {
-            return self.next_map.founding() % workers;
+            return self.next_map.founding();
         }
         while let Some(split) = self.next_map.origin(ringfort_cluster::ShardId(number)) {
             number = split.parent.0;
         }
-        number % workers
+        number
     }
 
     /// Updates a request that another thread may have prepared before a split. Its worker is the same.

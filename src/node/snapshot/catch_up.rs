@@ -37,6 +37,11 @@ impl WantedSnapshot {
         (replica.is_leader() && replica.term() == self.request.term).then_some(replica)
     }
 
+    /// Selects the follower's worker, modulo the number of workers on its node.
+    pub fn worker(&self, cx: &Context) -> u16 {
+        cx.reader.worker_key(self.shard)
+    }
+
     /// The transfer's header, without the fields about the file. `None` after a leader change.
     pub fn header(&self, cx: &Context) -> Option<Header> {
         self.leader(cx).map(|replica| Header {

@@ -147,11 +147,11 @@ async fn transfer(state: &CatchUp, wanted: &WantedSnapshot) -> Result<u64, Strin
         index_term: file.meta().term,
         ..header
     };
+    let worker = wanted.worker(&local.worker.lock().cx);
     let target = DialTarget {
         address: &address,
         node: wanted.to,
-        // Every node assigns shards to workers by shard number.
-        worker: wanted.shard,
+        worker,
     };
     let opened = open_stream(&state.home, target, &header.encode()).await;
     let mut stream = opened.map_err(|error| error.to_string())?;
