@@ -27,8 +27,8 @@ use bincode::{Decode, Encode};
 
 /// The newest version of what commands mean that this program knows. A change that would let an old and a new replica answer one
 /// entry differently raises it. Entries are written under the version of the cluster's topology, which is raised when every node knows it.
-/// The first release knows version 1, the second one version 3.
-pub const SEMANTICS_VERSION: u16 = 8;
+/// The releases so far know versions 1, 3 and 8.
+pub const SEMANTICS_VERSION: u16 = 9;
 
 /// What every program that has ever read entries knows.
 pub const SEMANTICS_FIRST: u16 = 1;

@@ -25,7 +25,7 @@ impl<'a> Call<'a> {
     /// The rules that every handler has ever known.
     pub const SEMANTICS_FIRST: u16 = 1;
     /// The newest rules that the handlers know.
-    pub const SEMANTICS_NEWEST: u16 = 8;
+    pub const SEMANTICS_NEWEST: u16 = 9;
 
     /// Whether to answer as Redis 8.2 where that differs from 7.2, whose answers the first release gives.
     #[inline]
@@ -44,6 +44,12 @@ impl<'a> Call<'a> {
     #[inline]
     pub fn has_semantics_8(&self) -> bool {
         self.semantics >= 8
+    }
+
+    /// Whether every replica has the corrections of semantics version 9.
+    #[inline]
+    pub fn has_semantics_9(&self) -> bool {
+        self.semantics >= 9
     }
 
     #[inline]
