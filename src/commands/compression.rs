@@ -65,11 +65,7 @@ pub fn is_compressed_form(name: &[u8]) -> bool {
 }
 
 /// The compressed form of a call, if it has a value of at least `bytes_min` that compresses well.
-pub fn compressed(
-    command: &Registered,
-    args: &Args,
-    bytes_min: usize,
-) -> Option<(&'static Registered, OwnedArgs)> {
+pub fn compressed(command: &Registered, args: &Args, bytes_min: usize) -> Option<OwnedArgs> {
     let (name, _) = FORMS.iter().find(|it| it.1 == command.command.name)?;
     let payload_bytes = args.payload_bytes();
     if payload_bytes > COMMAND_BYTES_MAX {
@@ -98,9 +94,29 @@ pub fn compressed(
             out.extend_from_slice(arg);
         });
     }
-    let form = registry().find(name.as_bytes()).filter(|_| saves)?;
     // Queues count the bytes of the arguments, so no spare capacity may stay behind.
-    Some((form, OwnedArgs::copy_of(&encoded.as_args())))
+    saves.then(|| OwnedArgs::copy_of(&encoded.as_args()))
+}
+
+/// One call with the pairs of several calls of MSET, each plain or compressed. It has the compressed
+/// form if any of them has.
+pub fn joined_mset<'a>(calls: impl Iterator<Item = Args<'a>> + Clone) -> OwnedArgs {
+    let is_compressed = calls.clone().any(|call| is_compressed_form(call.at(0)));
+    let mut joined = OwnedArgs::new([if is_compressed { "RF.LZMSET" } else { "MSET" }]);
+    for call in calls {
+        if is_compressed_form(call.at(0)) == is_compressed {
+            joined.extend(call.from(1));
+            continue;
+        }
+        for key in (1..call.len()).step_by(2) {
+            joined.extend([call.at(key)]);
+            joined.extend_with(|out| {
+                out.push(PLAIN);
+                out.extend_from_slice(call.at(key + 1));
+            });
+        }
+    }
+    joined
 }
 
 /// The call that a compressed form was made from, for SLOWLOG, MONITOR and ACL checks.

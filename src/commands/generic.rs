@@ -23,7 +23,9 @@ pub(crate) use migrate::options_of;
 pub use migrate::{MigrateOrder, COMMANDS as MIGRATE};
 pub use object::{shared_encoding, shared_refcount};
 pub use object_table::COMMANDS as OBJECT;
-pub use sort::{in_place_of, refusal as sort_refusal, COMMANDS as SORT};
+pub use sort::{
+    refusal as sort_refusal, sort_as_read, sort_as_sent, COMMANDS as SORT, SORT_AS_READ_SINCE,
+};
 pub use walk::keys_in_order;
 
 use super::{Call, CommandError};

@@ -67,7 +67,7 @@ pub use framework::spec::{
     Acl, Arg, ArgKind, Arity, Begin, Command, CommandFamily, Find, Flags, Further, KeyFlags,
     KeySpec, KeysWithin, Merge, MoreKeys, Run, Spread,
 };
-pub use generic::{in_place_of, MigrateOrder};
+pub use generic::{sort_as_read, sort_as_sent, MigrateOrder, SORT_AS_READ_SINCE};
 pub use internal::{evict_args, limits_args, put_args, wall_args, FIELDS_SWEPT, PUT};
 pub use server::{new_password, set_here, FollowedLink, FollowedServer, MirrorOrder, MirrorTraits};
 pub use wait::Acknowledged;

@@ -81,6 +81,13 @@ impl<'a> Args<'a> {
     pub fn payload_bytes(&self) -> usize {
         self.spans.iter().map(|&(s, e)| (e - s) as usize).sum()
     }
+
+    /// A copy whose first argument is `name`.
+    pub fn renamed(&self, name: &str) -> OwnedArgs {
+        let mut renamed = OwnedArgs::with_capacity(self.len(), name.len() + self.payload_bytes());
+        renamed.extend([name.as_bytes()].into_iter().chain(self.from(1)));
+        renamed
+    }
 }
 
 impl std::ops::Index<usize> for Args<'_> {

@@ -24,7 +24,7 @@ fn args_of(line: &str) -> OwnedArgs {
 fn run_compressing(shard: &mut TestShard, args: &OwnedArgs) -> Vec<u8> {
     let args = args.as_args();
     let form = compressed(registry().resolve(&args).unwrap(), &args, 64);
-    shard.raw(&form.as_ref().map_or(args, |it| it.1.as_args()))
+    shard.raw(&form.as_ref().map_or(args, OwnedArgs::as_args))
 }
 
 fn totals(shard: &TestShard) -> CompressedTotals {
@@ -69,7 +69,8 @@ fn every_setter_stores_its_value_compressed_and_is_shown_as_it_was_sent() {
         let (mut shard, args) = (TestShard::new(), args_of(line));
         shard.raw(&args_of("SET k $P").as_args());
         let command = registry().resolve(&args.as_args()).unwrap();
-        let (form, encoded) = compressed(command, &args.as_args(), 64).expect(line);
+        let encoded = compressed(command, &args.as_args(), 64).expect(line);
+        let form = registry().resolve(&encoded.as_args()).unwrap();
         let flags = form.command.flags;
         assert!(flags.has(Flags::INTERNAL) && !flags.has(Flags::RESTORES));
         shard.raw(&encoded.as_args());

@@ -130,6 +130,12 @@ impl Registered {
         &registry().by_id[self.rights].full_name
     }
 
+    /// Whether `args` call this command. It may be false for a container or a long name.
+    #[inline(always)]
+    pub fn is_named_by(&self, args: &Args) -> bool {
+        self.is_plain && self.is_called(args.at(0))
+    }
+
     /// Whether a command of a short name is called so.
     #[inline]
     fn is_called(&self, name: &[u8]) -> bool {
@@ -341,8 +347,8 @@ impl Registry {
         }
     }
 
-    /// The command whose number of arguments is wrong, where `args` call one that way.
-    pub fn misused(&self, args: &Args) -> Option<&'static Registered> {
+    /// The command or subcommand that `args` name, even if their number is wrong.
+    pub fn named(&self, args: &Args) -> Option<&'static Registered> {
         let found = self.find(args.at(0))?;
         if found.subcommands.is_empty() || args.len() < 2 {
             return Some(found);

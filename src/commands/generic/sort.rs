@@ -9,18 +9,23 @@ pub use options::refusal;
 pub use table::COMMANDS;
 
 use crate::events::LIST;
-use crate::{registry, Call, CommandResult, Registered};
+use crate::{Call, CommandResult, Registered};
 use options::SortOptions;
-use ringfort_protocol::{Args, Reply};
+use ringfort_protocol::{Args, OwnedArgs, Reply};
 use ringfort_store::{Deadline, Keyspace, List, Value};
 
-/// What a node runs where a client calls a command: SORT is a write only where it stores something. The arguments stay as they are.
-pub fn in_place_of(command: &'static Registered, args: &Args) -> &'static Registered {
-    let is_sort = command.is_write && command.command.more_keys.is_some();
-    match is_sort && stored_key_at(args).is_none() {
-        true => registry().find(b"RF.SORT").unwrap_or(command),
-        false => command,
-    }
+/// The first semantics version whose nodes know RF.SORT.
+pub const SORT_AS_READ_SINCE: u16 = 3;
+
+/// The call of RF.SORT that replaces a SORT without STORE, which needs no log entry.
+pub fn sort_as_read(command: &Registered, args: &Args) -> Option<OwnedArgs> {
+    let is_read = command.command.name == "SORT" && stored_key_at(args).is_none();
+    is_read.then(|| args.renamed("RF.SORT"))
+}
+
+/// The call that an RF.SORT was made from, for SLOWLOG.
+pub fn sort_as_sent(args: &Args) -> Option<OwnedArgs> {
+    (args.at(0) == b"RF.SORT").then(|| args.renamed("SORT"))
 }
 
 fn sort(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {

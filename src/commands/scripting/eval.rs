@@ -1,10 +1,11 @@
 //! EVAL and its kin: from the arguments of a call to the script that runs.
 
-use crate::{registry, Call, CommandError, CommandResult, Registered};
+use crate::{Call, CommandError, CommandResult, Registered};
 use ringfort_protocol::{Args, OwnedArgs, Reply};
 use ringfort_store::Databases;
 
 use super::cache::{ScriptOrigin, Scripts, Sha};
+use super::fcall::is_function;
 use super::lua::{self, Compiled, Data, RunningScript};
 use super::shebang::ScriptFlags;
 use super::terms::Terms;
@@ -47,8 +48,10 @@ impl WhenFull {
 
 /// A call that can go to its data.
 pub struct PreparedEval {
-    pub command: &'static Registered,
-    /// Those of the call with the script, or the code of the library, where it has only named one.
+    /// Whether the command that runs may write.
+    pub is_write: bool,
+    /// The command that runs, if it differs from the call: it has the script's text or the library's
+    /// code, terms, or the name of the read-only variant.
     pub args: Option<OwnedArgs>,
     pub when_full: WhenFull,
     /// It must not run on the cluster port.
@@ -66,23 +69,25 @@ pub struct PreparedEval {
 }
 
 impl PreparedEval {
-    /// `command` and `args` are those of the call, `flags` what the script or the function says of itself.
+    /// `command` and `call` are what the client sent, `args` replace them, and `flags` are those that
+    /// the script or the function declares.
     ///
     /// # Errors
     /// One that may write cannot be run by a command that only reads.
     pub fn new(
-        command: &'static Registered,
-        args: Option<OwnedArgs>,
+        (command, call): (&Registered, &Args),
+        mut args: Option<OwnedArgs>,
         flags: ScriptFlags,
     ) -> Result<Self, CommandError> {
         check_flags(flags, !command.is_write)?;
         let is_read = !command.is_write || flags.has(ScriptFlags::NO_WRITES);
+        if is_read && command.is_write {
+            // A script that promises to write nothing needs no log entry.
+            let call = args.as_ref().map_or(*call, OwnedArgs::as_args);
+            args = Some(call.renamed(&format!("{}_RO", command.command.name)));
+        }
         Ok(Self {
-            // What promises to write nothing needs no entry in the log.
-            command: match is_read && command.is_write {
-                true => reading(command),
-                false => command,
-            },
+            is_write: !is_read,
             args,
             when_full: match is_read {
                 true => WhenFull::Runs,
@@ -102,34 +107,25 @@ impl PreparedEval {
     /// Puts the script in the place of its digest. `args` are those of the call.
     pub fn put_text(&mut self, args: &Args) {
         if let Some(text) = self.text.take() {
-            self.args = Some(text.put_into(args));
+            let args = self.args.as_ref().map_or(*args, OwnedArgs::as_args);
+            self.args = Some(text.put_into(&args));
         }
     }
 
     /// Has it run on terms of its own. `args` are those that it has so far.
     pub fn lay_down(&mut self, terms: Terms, args: &Args) {
-        let name: &[u8] = match self.command.command.name {
-            "FCALL" => b"RF.FCALL",
-            "FCALL_RO" => b"RF.FCALL_RO",
-            "EVAL_RO" | "EVALSHA_RO" => b"RF.EVAL_RO",
-            _ => b"RF.EVAL",
+        let name: &[u8] = match (is_function(args.at(0)), self.is_write) {
+            (true, true) => b"RF.FCALL",
+            (true, false) => b"RF.FCALL_RO",
+            (false, true) => b"RF.EVAL",
+            (false, false) => b"RF.EVAL_RO",
         };
-        self.command = registry().find(name).expect("it is declared");
         let terms = terms.encode();
         let bytes = name.len() + args.payload_bytes() + terms.len();
         let mut whole = OwnedArgs::with_capacity(args.len() + 1, bytes);
         whole.extend([name].into_iter().chain(args.from(1)).chain([&terms[..]]));
         self.args = Some(whole);
     }
-}
-
-/// The command that runs the same and only reads.
-fn reading(command: &Registered) -> &'static Registered {
-    let name = match command.command.name {
-        "FCALL" => &b"FCALL_RO"[..],
-        _ => b"EVAL_RO",
-    };
-    registry().find(name).expect("it is declared")
 }
 
 /// Finds and compiles the script of a call, before the node brings it to its data. Makes it known to the node. One that the call names by its digest is still to be
@@ -160,7 +156,7 @@ pub fn prepare(
     }
     let (may_loop, names_its_keys) = (compiled.may_loop, compiled.names_its_keys);
     let sha = compiled.sha;
-    let prepared = PreparedEval::new(command, None, compiled.flags)?;
+    let prepared = PreparedEval::new((command, args), None, compiled.flags)?;
     Ok(PreparedEval {
         may_loop,
         names_its_keys,

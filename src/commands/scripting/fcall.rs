@@ -40,7 +40,7 @@ impl<'a> Callee<'a> {
 }
 
 /// Whether a command of this name calls a function.
-fn is_function(name: &[u8]) -> bool {
+pub(super) fn is_function(name: &[u8]) -> bool {
     let name = name.strip_prefix(b"RF.").unwrap_or(name);
     name.get(..5)
         .is_some_and(|name| name.eq_ignore_ascii_case(b"fcall"))
@@ -118,8 +118,8 @@ pub fn prepare(
     };
     let callee = callee.write();
     let words = [args.at(0), &callee].into_iter().chain(args.from(2));
-    let args = OwnedArgs::new(words);
-    let prepared = PreparedEval::new(command, Some(args), function.flags)?;
+    let with_code = Some(OwnedArgs::new(words));
+    let prepared = PreparedEval::new((command, args), with_code, function.flags)?;
     Ok(PreparedEval {
         names_its_keys: library.names_its_keys,
         ..prepared

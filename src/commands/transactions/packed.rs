@@ -375,13 +375,7 @@ pub fn found_places(args: &Args) -> Vec<usize> {
 
 /// The arguments of such a transaction with further keys. None where that were too many, or it has been run too often.
 pub fn with_found_keys(args: &Args, keys: &[Vec<u8>]) -> Option<OwnedArgs> {
-    let mut args = OwnedArgs::copy_of(args);
-    add_found_keys(&mut args, keys).then_some(args)
-}
-
-/// As [`with_found_keys`], in place; false, and nothing changed, instead of none.
-pub fn add_found_keys(args: &mut OwnedArgs, keys: &[Vec<u8>]) -> bool {
-    let found = Items::new(args.as_args()).filter_map(|item| match item {
+    let found = Items::new(*args).filter_map(|item| match item {
         Item::Found { count, .. } => Some(count),
         _ => None,
     });
@@ -389,11 +383,12 @@ pub fn add_found_keys(args: &mut OwnedArgs, keys: &[Vec<u8>]) -> bool {
         (runs + 1, sum + count)
     });
     if runs > FOUND_RUNS_MAX as usize || found > FOUND_KEYS_MAX as usize {
-        return false;
+        return None;
     }
+    let mut args = OwnedArgs::copy_of(args);
     args.extend([FOUND, keys.len().to_string().as_bytes()]);
     args.extend(keys);
-    true
+    Some(args)
 }
 
 fn exec_read(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {

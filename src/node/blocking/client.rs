@@ -7,7 +7,7 @@ use ringfort_commands::{CommandError, Merge, Session};
 use ringfort_protocol::replies::strings;
 use ringfort_protocol::OwnedArgs;
 
-use super::{internal_invocation, run_multi_shard_actions, with_multi_shard};
+use super::{run_multi_shard_actions, with_multi_shard};
 use super::{Blocking, BlockingHost};
 use crate::context::Context;
 use crate::forward::unblock::{answer_blocked, UnblockReason, WaiterId};
@@ -15,6 +15,7 @@ use crate::multikey::scratch;
 use crate::multikey::spread::{send_parts, split_and_join, target_shards, TargetShards};
 use crate::reply::io::Forwarded;
 use crate::request::invocation::{ClientCall, Invocation};
+use crate::request::line::CommandLine;
 use crate::request::target::{ConnKey, ReplyTo, Waiter};
 
 /// A connection whose command is blocked.
@@ -150,7 +151,7 @@ fn resolve_last_ids<W: BlockingHost>(worker: &mut W, client: BlockedClient, quer
             on_last_ids(there, conn, target, &reply)
         });
     }));
-    let query = internal_invocation(query, database);
+    let query = Invocation::internal(query.as_args(), database);
     let (parts, join) = split_and_join(&query, Merge::InKeyOrder, |key| cx.shard_of(key));
     send_parts(worker, &query, parts, join, callback);
 }
@@ -168,10 +169,8 @@ fn on_last_ids(worker: &mut impl BlockingHost, conn: ConnKey, target: ReplyTo, r
     }
     let pending_unblock = client.unblocked;
     let args = with_last_ids(&client.call.args.as_args(), &ids);
-    let Forwarded {
-        command, database, ..
-    } = client.call;
-    let invocation = Invocation::for_reply(&target, command, args.as_args(), database);
+    let database = client.call.database;
+    let invocation = Invocation::for_reply(&target, CommandLine::of(args.as_args()), database);
     let client = BlockedClient {
         call: Forwarded::new(&invocation, 0, target),
         ..*client

@@ -23,7 +23,7 @@ use std::sync::Arc;
 use ringfort_cluster::ShardMap;
 use ringfort_commands::acl::Users;
 use ringfort_commands::blocking::{BlockingType, BlockingWait};
-use ringfort_commands::{for_each_key, registry, KeyFlags, Spread};
+use ringfort_commands::{for_each_key, KeyFlags, Spread};
 use ringfort_protocol::OwnedArgs;
 use ringfort_store::Databases;
 
@@ -31,8 +31,8 @@ use crate::context::Context;
 use crate::forward::unblock::{answer_blocked, UnblockReason, WaiterId};
 use crate::forward::{self, ForwardHost};
 use crate::multikey::{gather, spread, MultiKeyHost};
-use crate::request::caller::Caller;
 use crate::request::invocation::Invocation;
+use crate::request::line::CommandLine;
 use crate::request::target::{ReplyTo, Waiter};
 use client::BlockedClient;
 pub use client::{begin, on_disconnect, recheck_permissions, restart, unblock_client};
@@ -105,17 +105,6 @@ fn blocking_keys(invocation: &Invocation) -> Vec<Box<[u8]>> {
         }
     });
     keys
-}
-
-/// An invocation of a command that the node itself has built.
-fn internal_invocation(args: &OwnedArgs, database: u16) -> Invocation<'_> {
-    let args = args.as_args();
-    Invocation {
-        command: registry().find(args.at(0)).expect("a declared command"),
-        args,
-        database,
-        caller: Caller::default(),
-    }
 }
 
 /// Queues a blocking command on its shard, which this node leads.
@@ -250,7 +239,7 @@ fn run_again(worker: &mut impl BlockingHost, number: u64) {
         waiter: Waiter::Blocked(number),
         ..blocked.target
     };
-    let invocation = Invocation::for_reply(&target, blocked.command, args.as_args(), key.database);
+    let invocation = Invocation::for_reply(&target, CommandLine::of(args.as_args()), key.database);
     worker.run_on_leader(&invocation, shard, target);
 }
 
@@ -261,7 +250,7 @@ fn forward_blocked(worker: &mut impl BlockingHost, blocked: &BlockedCommand) {
         return after_turn(worker, target.worker, whole, MultiShardWaits::use_probes);
     }
     let key = &blocked.keys[0];
-    let invocation = Invocation::for_reply(&target, blocked.command, args, key.database);
+    let invocation = Invocation::for_reply(&target, CommandLine::of(args), key.database);
     forward::submit(worker, &invocation, key.shard, target);
 }
 
@@ -316,7 +305,7 @@ fn run_multi_shard_actions(worker: &mut impl BlockingHost) {
                     waiter: Waiter::Awaited { number, shard },
                     ..ReplyTo::NOBODY
                 };
-                let invocation = internal_invocation(&probe.args, probe.database);
+                let invocation = Invocation::internal(probe.args.as_args(), probe.database);
                 worker.send(&invocation, shard, target);
             }
             MultiShardAction::Answer(target, reply) => answer_blocked(worker, target, &reply),

@@ -7,8 +7,8 @@ use ringfort_protocol::replies::ReplyReader;
 use ringfort_protocol::{parse_i64, Args, OwnedArgs, Reply};
 use tokio::sync::mpsc::UnboundedSender;
 
-use super::internal_invocation;
 use crate::context::{Context, Dispatcher};
+use crate::request::invocation::Invocation;
 use crate::request::target::ReplyTo;
 
 /// How far one entry of a shard has been replicated.
@@ -67,7 +67,8 @@ pub fn query(
         // The client may have disconnected.
         let _ = results.send((shard, ReplicationStatus::read(reply)));
     }));
-    worker.send(&internal_invocation(&previous.args(), 0), shard, target);
+    let args = previous.args();
+    worker.send(&Invocation::internal(args.as_args(), 0), shard, target);
     worker.cx_mut().flush_wanted = true;
 }
 

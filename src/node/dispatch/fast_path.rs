@@ -10,6 +10,7 @@ use ringfort_protocol::Args;
 use crate::membership::view::{ViewCell, ViewReader};
 use crate::request::caller::Caller;
 use crate::request::invocation::Invocation;
+use crate::request::line::CommandLine;
 use crate::request::reader::PreparedCommand;
 use crate::request::PipelinePart;
 
@@ -92,8 +93,7 @@ impl FastPath {
                 }
             }
             let invocation = Invocation {
-                command,
-                args: Args::new(bytes, spans),
+                line: CommandLine::expecting(command, Args::new(bytes, spans)),
                 database,
                 caller,
             };

@@ -201,9 +201,8 @@ mod tests {
         let reply_to = move |reply: &[u8]| sender.send(reply.to_vec()).unwrap();
         let target = worker.cx.io.call_back(Box::new(reply_to));
         let args = ringfort_protocol::OwnedArgs::new(["LPOP", &key_in(worker, 0)]);
-        let lpop = ringfort_commands::registry().find(b"LPOP").unwrap();
         worker.cx.flush_wanted = false;
-        let invocation = Invocation::for_reply(&target, lpop, args.as_args(), 0);
+        let invocation = Invocation::internal(args.as_args(), 0);
         worker.send(&invocation, 0, target);
         assert!(worker.wants_turn() && worker.cx.shards[0].is_idle());
         assert_eq!(replies.try_recv().unwrap(), b"$-1\r\n");

@@ -221,7 +221,7 @@ pub(crate) fn plan_by_keys(
     paths: Paths,
     keys: &mut LocalKeys,
 ) -> Plan {
-    let (cx, call, is_fast) = (host.cx(), &call.in_place(), paths == Paths::All);
+    let (cx, call, is_fast) = (host.cx(), &call, paths == Paths::All);
     let invocation = &call.invocation;
     let spread = invocation.command.command.spread;
     match spread {

@@ -22,10 +22,11 @@ use crate::metrics::stats::WorkerStats;
 use crate::raft::healing::Healing;
 use crate::reply::deferred::ELEMENTS_AT_ONCE;
 use crate::reply::io::{ticks_of, BriefCalls, Outboxes, Slice, SLICE_NS};
-use crate::request::compression::compressed_form;
 use crate::request::invocation::Invocation;
+use crate::request::line::CommandLine;
 use crate::request::look_ahead::{first_steps, look_up};
 use crate::request::reader::PreparedCommand;
+use crate::request::rewrite::rewritten;
 use crate::request::target::ConnKey;
 use crate::request::{ParsedRequest, PipelinePart};
 use crate::shard::{KeyToRead, Shard};
@@ -292,11 +293,8 @@ impl ReadingThread {
 
     /// Compresses a staged write on this thread, without the worker lock.
     #[inline(always)]
-    pub(crate) fn compressed_form(
-        &self,
-        write: &Invocation,
-    ) -> Option<(&'static Registered, OwnedArgs)> {
-        compressed_form(&self.live, &self.shared, write.command, &write.args)
+    pub(crate) fn rewritten(&self, write: &Invocation) -> Option<CommandLine<OwnedArgs>> {
+        rewritten(&self.live, &self.shared, &write.line)
     }
 
     /// Flushes batched counts to the statistics. To be called after the last read of a batch.

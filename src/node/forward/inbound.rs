@@ -3,13 +3,15 @@
 use ringfort_cluster::{codec, ShardId, SLOTS};
 use ringfort_commands::internal::sessions::ONCE;
 use ringfort_commands::transactions::packed::can_run;
-use ringfort_commands::{registry, Registered, Spread};
+use ringfort_commands::Spread;
+use ringfort_protocol::OwnedArgs;
 
 use super::wire::{put_map_version, put_slow, ForwardOutcome, ForwardedCommand, RECORD_HEAD_BYTES};
 use super::{ForwardHost, LinkContext};
 use crate::peer::PeerWorker;
 use crate::reply::io::Forwarded;
 use crate::reply::pieces::WaitingReply;
+use crate::request::line::CommandLine;
 use crate::request::target::{ReplyTo, Waiter};
 
 const INVALID: &str =
@@ -38,14 +40,15 @@ pub fn accept(
         untouched: head.untouched,
         author: 0,
     };
-    let is_valid = |command: &&Registered| {
+    let is_valid = |line: &CommandLine<OwnedArgs>| {
+        let (command, args) = (line.command, &line.args);
         head.shard < cx.reader.map.shards().max(map_version).min(SLOTS)
             && usize::from(head.database) < cx.databases()
             && command.runs_on_shards
             && command.command.name != ONCE
             && can_run(command.command, &args.as_args(), cx.databases())
     };
-    let Some(command) = registry().called(&args.as_args(), None).filter(is_valid) else {
+    let Some(line) = CommandLine::resolve(args).filter(is_valid) else {
         cx.complete_error(target, INVALID);
         return None;
     };
@@ -53,7 +56,7 @@ pub fn accept(
     let is_routed = head.shard < map.shards()
         && map.is_unchanged_since(ShardId(head.shard), map_version)
         // A scan continues with the other shards of this node, so it has to know them all.
-        && (command.command.spread != Spread::Cursor || map_version <= map.shards());
+        && (line.command.command.spread != Spread::Cursor || map_version <= map.shards());
     if !is_routed
         || origins.was_refused(&target, head.shard)
         || !cx.shared.leadership.leads(head.shard)
@@ -64,9 +67,8 @@ pub fn accept(
     Some(Forwarded {
         shard: head.shard,
         database: head.database,
-        command,
         target,
-        args,
+        line,
     })
 }
 

@@ -22,8 +22,8 @@ pub(crate) mod wire;
 use std::collections::BTreeMap;
 
 use ringfort_cluster::{Monotonic, NodeId, ReplicaId};
+use ringfort_commands::for_each_key;
 use ringfort_commands::internal::sessions::SESSIONS_SINCE;
-use ringfort_commands::{for_each_key, registry};
 use ringfort_protocol::OwnedArgs;
 use ringfort_settings::PipelineOrder;
 
@@ -33,6 +33,7 @@ use crate::reply::io::Forwarded;
 use crate::reply::pieces::WaitingReply;
 use crate::request::identity::shard_of_request;
 use crate::request::invocation::Invocation;
+use crate::request::line::CommandLine;
 use crate::request::target::{ReplyTo, Waiter};
 use misrouted::{is_misrouted, SPLIT_APART};
 use peer_outbox::PeerOutbox;
@@ -381,17 +382,15 @@ fn send(worker: &mut impl ForwardHost, to: NodeId, request: u64) {
 
 fn send_own(worker: &mut impl ForwardHost, to: Option<NodeId>, head: &Head, args: OwnedArgs) {
     let Some(to) = to else {
-        let command = registry().called(&args.as_args(), None);
         let command = Forwarded {
             shard: head.shard,
             database: head.database,
-            command: command.expect("the commands of sessions are declared"),
             target: ReplyTo {
                 worker: worker.cx().number,
                 waiter: Waiter::Settlement(head.request),
                 ..ReplyTo::NOBODY
             },
-            args,
+            line: CommandLine::of(args),
         };
         return worker.run_held(&command);
     };

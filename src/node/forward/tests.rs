@@ -196,12 +196,7 @@ impl World {
     }
 
     fn submit_args(&mut self, number: u64, args: OwnedArgs) {
-        let invocation = Invocation {
-            command: registry().called(&args.as_args(), None).expect("a command"),
-            args: args.as_args(),
-            database: 0,
-            caller: Caller::default(),
-        };
+        let invocation = Invocation::internal(args.as_args(), 0);
         self.forwarding
             .send_or_hold(&invocation, SHARD, target(number), &self.known);
         self.run_actions();

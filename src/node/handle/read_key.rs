@@ -4,7 +4,7 @@ use std::future::Future;
 use std::pin::Pin;
 
 use crate::context::Dispatcher;
-use ringfort_commands::registry;
+use crate::request::line::CommandLine;
 use ringfort_protocol::OwnedArgs;
 use tokio::sync::oneshot;
 
@@ -37,11 +37,11 @@ impl Shared {
             let send = move |reply: &[u8]| drop(sender.send(reply.to_vec()));
             let mut target = worker.cx.io.call_back(Box::new(send));
             target.untouched = true;
-            let Some(command) = registry().resolve(&args).ok().filter(|it| !it.is_write) else {
+            let Some(line) = CommandLine::resolve(args).filter(|it| !it.command.is_write) else {
                 let error = "ERR not a read-only command";
                 return worker.cx.complete_error(target, error);
             };
-            let invocation = Invocation::for_reply(&target, command, args, read.database);
+            let invocation = Invocation::for_reply(&target, line, read.database);
             let shard = worker.cx.shard_of(args.at(read.key_at));
             worker.send(&invocation, shard, target);
             worker.cx.flush_wanted = true;

@@ -4,7 +4,9 @@ use std::sync::{Arc, Mutex};
 
 use ringfort_commands::latency::{LatencyLog, Sample};
 use ringfort_commands::slowlog::{shortened, SlowLog, ARGUMENTS_MAX};
-use ringfort_commands::{compression, monitor, scripting, CommandNames, Flags, Registered};
+use ringfort_commands::{
+    compression, monitor, scripting, sort_as_sent, CommandNames, Flags, Registered,
+};
 use ringfort_protocol::{Args, OwnedArgs};
 use ringfort_settings::Settings;
 
@@ -110,7 +112,8 @@ impl Slow {
         let mut arguments = Vec::new();
         if !flags.has(Flags::SKIP_SLOWLOG) && !args.is_empty() {
             let original = compression::original(args).map(|(_, args)| args);
-            let asked = original.or_else(|| scripting::as_asked(args));
+            let asked =
+                original.or_else(|| scripting::as_asked(args).or_else(|| sort_as_sent(args)));
             let args = asked.as_ref().map_or(*args, OwnedArgs::as_args);
             let redacted = monitor::redacted(command, &args);
             let args = redacted.as_ref().map_or(args, OwnedArgs::as_args);

@@ -9,6 +9,7 @@ use ringfort_protocol::{Args, OwnedArgs};
 use super::spread::{split_and_join, split_shape};
 use crate::reply::collector::{ExecLayout, ReplySource};
 use crate::request::invocation::Invocation;
+use crate::request::line::CommandLine;
 
 pub(crate) struct ExecParts {
     /// Ordered by shard.
@@ -39,7 +40,8 @@ pub(crate) fn split_exec(call: &Invocation, shard_of: impl Fn(&[u8]) -> u16) -> 
             Item::Found { .. } => return None,
             Item::Command { .. } => {
                 let (database, command, args) = item.command().filter(|it| is_stageable(it.1))?;
-                let within = Invocation::new(command, args, database, call.caller);
+                let within =
+                    Invocation::new(CommandLine::expecting(command, args), database, call.caller);
                 if let Some(shard) = only_shard(&within, &shard_of) {
                     add(shard, &mut words);
                     sources.push(ReplySource::Shard(shard));

@@ -9,9 +9,9 @@
 use ringfort_commands::internal::two_phase::Effect;
 use ringfort_commands::transactions::guards::Guard;
 use ringfort_commands::transactions::packed::versioned_guards;
-use ringfort_commands::{for_each_key, registry, scripting};
+use ringfort_commands::{for_each_key, scripting};
 use ringfort_durability::wal::RECORD_BYTES_MAX;
-use ringfort_protocol::{Args, OwnedArgs, Reply};
+use ringfort_protocol::{OwnedArgs, Reply};
 use ringfort_store::{Timestamp, ValueRef};
 use smallvec::SmallVec;
 
@@ -24,6 +24,7 @@ use crate::offload::OffloadHost;
 use crate::reply::io::{Forwarded, Gathered};
 use crate::request::caller::Caller;
 use crate::request::invocation::{ClientCall, Invocation};
+use crate::request::line::CommandLine;
 use crate::request::target::{ReplyTo, Waiter};
 use crate::shard::KeyToRead;
 
@@ -181,7 +182,7 @@ fn run_here<H: MultiKeyHost>(
     }
     let (found, now) = fetch(cx, invocation, &keys, &lookups, target.untouched);
     let outcome = scratch::execute(cx, predictor, invocation, found, now);
-    let Invocation { command, args, .. } = invocation;
+    let (command, args) = (invocation.command, &invocation.args);
     if let Some(nanos) = cx.io.gathered_run_ns.take() {
         cx.io.note_duration(command, args, nanos, &target);
     }
@@ -213,9 +214,12 @@ fn rerun_script<H: MultiKeyHost>(
     args: OwnedArgs,
     target: ReplyTo,
 ) {
-    let script = first.with_args(Args::new(&[], &[]));
+    let (database, caller) = (first.database, first.caller);
     host.resolve_key_listings(args, target, move |host, args| match args {
-        Ok(args) => run_for(host, &script.with_args(args.as_args()), target),
+        Ok(args) => {
+            let line = CommandLine::of(args.as_args());
+            run_for(host, &Invocation::new(line, database, caller), target);
+        }
         Err(error) => host.cx_mut().io.complete(target, &error),
     });
 }
@@ -360,9 +364,7 @@ fn add_to_turn(host: &mut impl Dispatcher, effects: &[(u16, Effect)], author: u3
         ..ReplyTo::new(host.cx().number, waiter, Caller::default())
     };
     for (shard, effect) in effects {
-        let args = effect.args.as_args();
-        let command = registry().find(args.at(0)).expect("effects are registered");
-        let invocation = Invocation::for_reply(&ReplyTo::NOBODY, command, args, effect.database);
+        let invocation = Invocation::internal(effect.args.as_args(), effect.database);
         host.ask(&invocation, *shard, None, target);
     }
     host.cx_mut().turn.is_held = was_held;

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use std::iter::Enumerate;
 use std::vec::IntoIter;
 
-use ringfort_commands::{Call, Merge, Registered};
+use ringfort_commands::{Call, Merge};
 use ringfort_protocol::{Args, OwnedArgs};
 use ringfort_store::{hash_key, BegunLookup};
 use smallvec::SmallVec;
@@ -20,6 +20,7 @@ use crate::reply::collector::{Collector, PartTargets, SnapshotRead};
 use crate::reply::deferred::LargeRead;
 use crate::reply::io::Forwarded;
 use crate::request::invocation::{ClientCall, Invocation};
+use crate::request::line::CommandLine;
 use crate::request::look_ahead::{look_ahead, look_up};
 use crate::request::target::ReplyTo;
 use crate::shard::KeyToRead;
@@ -207,7 +208,6 @@ fn queue_large_read(cx: &mut Context, call: &ClientCall, keys: &[KeyLookup], cou
 pub struct BatchedCommands(VecDeque<BatchedCommand>);
 
 struct BatchedCommand {
-    command: &'static Registered,
     database: u16,
     targets: PartTargets,
     unsent: Enumerate<IntoIter<(u16, OwnedArgs)>>,
@@ -232,18 +232,14 @@ pub(crate) fn run_in_batches<H: MultiKeyHost>(host: &mut H, call: &ClientCall, m
         let (command, database) = (invocation.command, invocation.database);
         let read = is_snapshot.then(|| SnapshotRead::new(Forwarded::new(invocation, 0, target)));
         move |host: &mut H| {
-            let (command, targets) = match read {
+            let targets = match read {
                 Some(read) => snapshot_reads::wrap(host.cx_mut(), read, &mut parts, join),
                 None => {
                     let collector = Collector::new(target, join, command.is_write, parts.len());
-                    (
-                        command,
-                        host.cx_mut().io.collect(collector, target.caller()),
-                    )
+                    host.cx_mut().io.collect(collector, target.caller())
                 }
             };
             host.batched_commands().0.push_back(BatchedCommand {
-                command,
                 database,
                 targets,
                 unsent: parts.into_iter().enumerate(),
@@ -277,9 +273,8 @@ fn send_batch(host: &mut impl MultiKeyHost, mut batched: BatchedCommand) {
         host.hand_over(Forwarded {
             shard,
             database: batched.database,
-            command: batched.command,
             target: batched.targets.of(part),
-            args,
+            line: CommandLine::of(args),
         });
     }
     host.batched_commands().0.push_back(batched);

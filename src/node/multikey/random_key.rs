@@ -11,6 +11,7 @@ use crate::context::{Context, Dispatcher};
 use crate::reply::io::{Forwarded, RoundsTime};
 use crate::request::caller::Caller;
 use crate::request::invocation::{ClientCall, Invocation};
+use crate::request::line::CommandLine;
 
 pub(crate) fn run(host: &mut impl Dispatcher, call: &ClientCall) {
     let target = host.cx_mut().io.target_of(call);
@@ -76,7 +77,7 @@ fn draw<D: Dispatcher>(host: &mut D, it: Draw, mut sizes: Vec<(u16, usize)>) {
         drawn < keys_so_far
     });
     let (shard, _) = sizes.swap_remove(at.expect("the draw is below the total"));
-    let (command, args, database) = (request.command, request.args.clone(), request.database);
+    let (args, database) = (request.args.clone(), request.database);
     let targets = await_replies(
         host,
         1,
@@ -88,7 +89,8 @@ fn draw<D: Dispatcher>(host: &mut D, it: Draw, mut sizes: Vec<(u16, usize)>) {
             Err(error) => host.cx_mut().io.complete(it.request.target, error),
         },
     );
-    let invocation = Invocation::for_reply(&targets.of(0), command, args.as_args(), database);
+    let invocation =
+        Invocation::for_reply(&targets.of(0), CommandLine::of(args.as_args()), database);
     host.send(&invocation, shard, targets.of(0));
 }
 

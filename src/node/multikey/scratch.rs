@@ -52,7 +52,7 @@ pub(crate) fn run_without_keys(host: &mut impl MultiKeyHost, call: &ClientCall) 
         let target = cx.io.target_of(call);
         return host.offload_keyless_script(invocation, target);
     }
-    let Invocation { command, args, .. } = invocation;
+    let (command, args) = (invocation.command, &invocation.args);
     cx.io.count(command, args, &out, call.conn);
     cx.answer(call.conn, call.wanted, &out);
     // A client gets its script's own messages after the reply.

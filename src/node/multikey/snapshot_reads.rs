@@ -7,7 +7,7 @@
 //! with newer indexes, and finally runs as a transaction.
 
 use ringfort_commands::transactions::guards::VERSIONS_SINCE;
-use ringfort_commands::{registry, Registered, Spread};
+use ringfort_commands::{Registered, Spread};
 use ringfort_protocol::OwnedArgs;
 use ringfort_store::canonical_int;
 
@@ -18,6 +18,7 @@ use crate::context::Context;
 use crate::reply::collector::{Collector, Join, PartTargets, SnapshotRead, NEWER};
 use crate::reply::io::Forwarded;
 use crate::request::invocation::Invocation;
+use crate::request::line::CommandLine;
 use crate::request::target::ReplyTo;
 
 const TRIES_MAX: u8 = 2;
@@ -43,26 +44,25 @@ fn send(host: &mut impl MultiKeyHost, read: SnapshotRead) {
     };
     let (mut parts, join) = split_and_join(&call, merge, |key| cx.shard_of(key));
     let database = call.database;
-    let (command, targets) = wrap(cx, read, &mut parts, join);
+    let targets = wrap(cx, read, &mut parts, join);
     for (number, (shard, args)) in parts.into_iter().enumerate() {
         host.hand_over(Forwarded {
             shard,
             database,
-            command,
             target: targets.of(number),
-            args,
+            line: CommandLine::of(args),
         });
     }
     host.cx_mut().flush_wanted = true;
 }
 
-/// Turns the parts of a read into calls of the returned command, and registers their collector.
+/// Turns the parts of a read into calls of RF.AFTER, and registers their collector.
 pub(super) fn wrap(
     cx: &mut Context,
     read: SnapshotRead,
     parts: &mut [(u16, OwnedArgs)],
     join: Join,
-) -> (&'static Registered, PartTargets) {
+) -> PartTargets {
     for (shard, args) in parts.iter_mut() {
         let local = cx
             .place_here(*shard)
@@ -75,8 +75,7 @@ pub(super) fn wrap(
     let target = read.request.target;
     let mut collector = Collector::new(target, join, false, parts.len());
     collector.read = Some(Box::new(read));
-    let command = registry().find(b"RF.AFTER").expect("it is declared");
-    (command, cx.io.collect(collector, target.caller()))
+    cx.io.collect(collector, target.caller())
 }
 
 /// Repeats the reads that a leader has refused. Called at the end of each turn.
@@ -114,13 +113,13 @@ pub(crate) fn unwrap<'a>(
     target: ReplyTo,
 ) -> Option<Invocation<'a>> {
     let (args, shard) = (call.args.tail().tail(), &cx.shards[place]);
-    let command = registry().called(&args, None).filter(|it| is_covered(it));
-    let Some((command, index)) = command.zip(canonical_int(call.args.at(1))) else {
+    let line = CommandLine::resolve(args).filter(|it| is_covered(it.command));
+    let Some((line, index)) = line.zip(canonical_int(call.args.at(1))) else {
         cx.complete_error(target, "ERR invalid read from another node");
         return None;
     };
     if shard.is_unwritten_since(index as u64, args.from(1)) {
-        return Some(Invocation::new(command, args, call.database, call.caller));
+        return Some(Invocation { line, ..*call });
     }
     let refusal = format!("{NEWER}{} {}\r\n", shard.id.0, shard.applied().0 .0);
     cx.io.complete(target, refusal.as_bytes());

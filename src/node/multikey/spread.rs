@@ -2,7 +2,7 @@
 //! replies.
 
 use ringfort_cluster::ShardMap;
-use ringfort_commands::{for_each_key, registry, streams, Begin, Find, Merge};
+use ringfort_commands::{for_each_key, streams, Begin, Find, Merge};
 use ringfort_protocol::replies::strings;
 use ringfort_protocol::{Args, OwnedArgs, Span};
 use smallvec::SmallVec;
@@ -13,6 +13,7 @@ use crate::reply::collector::{Collector, Join, PartTargets};
 use crate::reply::io::{Message, RoundsTime, Task};
 use crate::request::caller::Caller;
 use crate::request::invocation::{ClientCall, Invocation};
+use crate::request::line::CommandLine;
 use crate::request::target::ReplyTo;
 
 /// The shards that hold the keys of a command.
@@ -173,8 +174,7 @@ pub(super) fn await_replies<D: Dispatcher>(
 /// Runs DBSIZE on one shard.
 pub(super) fn send_dbsize(host: &mut impl Dispatcher, shard: u16, database: u16, target: ReplyTo) {
     let args = OwnedArgs::new(["DBSIZE"]);
-    let command = registry().find(b"DBSIZE").expect("DBSIZE is registered");
-    let invocation = Invocation::for_reply(&target, command, args.as_args(), database);
+    let invocation = Invocation::for_reply(&target, CommandLine::of(args.as_args()), database);
     host.send(&invocation, shard, target);
 }
 

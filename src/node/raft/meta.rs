@@ -9,14 +9,12 @@ use ringfort_cluster::controller::{
 use ringfort_cluster::meta::{MetaCommand, MetaReply};
 use ringfort_cluster::topology::{Topology, META_GROUP};
 use ringfort_cluster::{Epoch, NodeId, ShardId, Term};
-use ringfort_commands::registry;
 use ringfort_protocol::replies::ReplyReader;
 use ringfort_protocol::OwnedArgs;
 
 use super::{children, handover, RaftDriver, RaftHost};
 use crate::context::Context;
 use crate::reply::io::Callback;
-use crate::request::caller::Caller;
 use crate::request::invocation::Invocation;
 use crate::shard::Shard;
 
@@ -97,12 +95,7 @@ pub fn propose(host: &mut impl RaftHost, command: &MetaCommand, done: Callback) 
         Ok(encoded) => OwnedArgs::new([COMMAND, &encoded]),
         Err(error) => return done(format!("-ERR {error}\r\n").as_bytes()),
     };
-    let invocation = Invocation {
-        command: registry().find(COMMAND).expect("RF.META is declared"),
-        args: args.as_args(),
-        database: 0,
-        caller: Caller::default(),
-    };
+    let invocation = Invocation::internal(args.as_args(), 0);
     let target = cx.io.call_back(done);
     host.propose_at(place, &invocation, target);
 }

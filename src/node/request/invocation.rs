@@ -1,51 +1,58 @@
 //! A command on its way to its data.
 
-use ringfort_commands::{in_place_of, Call, Registered, Session};
+use std::ops::Deref;
+
+use ringfort_commands::{Call, Session};
 use ringfort_protocol::Args;
 use ringfort_store::Timestamp;
 
 use super::caller::Caller;
+use super::line::{CommandLine, Resolved};
 use super::target::{ConnKey, ReplyTo};
 
 /// A command with its arguments and context. It is the same at every shard that it visits.
 #[derive(Clone, Copy)]
 pub struct Invocation<'a> {
-    pub command: &'static Registered,
-    pub args: Args<'a>,
+    pub line: CommandLine<Args<'a>>,
     pub database: u16,
     pub caller: Caller,
 }
 
+impl<'a> Deref for Invocation<'a> {
+    type Target = Resolved<Args<'a>>;
+
+    #[inline(always)]
+    fn deref(&self) -> &Self::Target {
+        &self.line
+    }
+}
+
 impl<'a> Invocation<'a> {
     #[inline(always)]
-    pub(crate) fn new(
-        command: &'static Registered,
-        args: Args<'a>,
-        database: u16,
-        caller: Caller,
-    ) -> Self {
+    pub(crate) fn new(line: CommandLine<Args<'a>>, database: u16, caller: Caller) -> Self {
         Self {
-            command,
-            args,
+            line,
             database,
             caller,
         }
     }
 
-    /// With the caller's options that `target` carries.
-    #[inline]
-    pub(crate) fn for_reply(
-        target: &ReplyTo,
-        command: &'static Registered,
-        args: Args<'a>,
-        database: u16,
-    ) -> Self {
-        Self::new(command, args, database, target.caller())
+    /// A command that the node has built itself, and that no client's options affect.
+    pub(crate) fn internal(args: Args<'a>, database: u16) -> Self {
+        Self::new(CommandLine::of(args), database, Caller::default())
     }
 
+    /// With the caller's options that `target` carries.
+    #[inline]
+    pub(crate) fn for_reply(target: &ReplyTo, line: CommandLine<Args<'a>>, database: u16) -> Self {
+        Self::new(line, database, target.caller())
+    }
+
+    /// The command that `args` name, for the same caller and database.
     #[inline]
     pub(crate) fn with_args<'b>(&self, args: Args<'b>) -> Invocation<'b> {
-        Invocation { args, ..*self }
+        let line = CommandLine::expecting(self.command, args);
+        Invocation::new(line, self.database, self.caller)
     }
 
     /// The input for a handler that needs no randomness.
@@ -58,13 +65,6 @@ impl<'a> Invocation<'a> {
             proto: self.caller.proto,
             semantics: Call::SEMANTICS_NEWEST,
         }
-    }
-
-    /// With the command that runs instead of the one called: SORT without STORE is a read.
-    #[inline]
-    pub(crate) fn in_place(self) -> Self {
-        let command = in_place_of(self.command, &self.args);
-        Self { command, ..self }
     }
 }
 
@@ -80,14 +80,10 @@ pub struct ClientCall<'a> {
 
 impl<'a> ClientCall<'a> {
     /// A command that the node runs on behalf of a client, which gets the reply.
-    pub(crate) fn of(
-        session: &Session,
-        conn: ConnKey,
-        command: &'static Registered,
-        args: Args<'a>,
-    ) -> Self {
+    pub(crate) fn of(session: &Session, conn: ConnKey, args: Args<'a>) -> Self {
+        let line = CommandLine::of(args);
         Self {
-            invocation: Invocation::new(command, args, session.database, Caller::of(session)),
+            invocation: Invocation::new(line, session.database, Caller::of(session)),
             conn,
             wanted: true,
         }
@@ -95,18 +91,10 @@ impl<'a> ClientCall<'a> {
 
     /// Another command, whose reply the client gets instead.
     #[inline]
-    pub(crate) fn with<'b>(&self, command: &'static Registered, args: Args<'b>) -> ClientCall<'b> {
-        let (database, caller) = (self.invocation.database, self.invocation.caller);
-        let invocation = Invocation::new(command, args, database, caller);
+    pub(crate) fn with_args<'b>(&self, args: Args<'b>) -> ClientCall<'b> {
         ClientCall {
-            invocation,
+            invocation: self.invocation.with_args(args),
             ..*self
         }
-    }
-
-    /// See [`Invocation::in_place`].
-    #[inline]
-    pub(crate) fn in_place(&self) -> Self {
-        self.with(self.invocation.in_place().command, self.invocation.args)
     }
 }

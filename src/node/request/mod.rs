@@ -1,11 +1,12 @@
 //! Requests as the worker receives them: parsed, with their command and shard looked up.
 
 pub mod caller;
-pub(crate) mod compression;
 pub mod identity;
 pub(crate) mod invocation;
+pub mod line;
 pub(crate) mod look_ahead;
 pub(crate) mod reader;
+pub(crate) mod rewrite;
 pub mod target;
 
 use ringfort_commands::Pending;

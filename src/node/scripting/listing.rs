@@ -9,8 +9,8 @@ use crate::multikey::gather::TOO_MANY_KEYS;
 use crate::multikey::spread;
 use crate::reply::collector::{Join, INVALID_PEER_REPLY};
 use crate::request::invocation::Invocation;
+use crate::request::line::CommandLine;
 use crate::request::target::ReplyTo;
-use crate::txn::multi::internal_command;
 
 /// Adds the keys that a script wants listed to its arguments, and passes these or an error reply to
 /// `then`. Usually there is nothing to list, and `then` runs at once.
@@ -50,7 +50,7 @@ pub(crate) fn with_listed_keys<H: Dispatcher>(
             host.cx_mut().flush_wanted = true;
         });
     }));
-    let invocation = Invocation::for_reply(&callback, internal_command(&keys), keys, database);
+    let invocation = Invocation::for_reply(&callback, CommandLine::of(keys), database);
     let join = Join::Merge(Merge::Concat);
     spread::send_parts(host, &invocation, parts, join, callback);
 }

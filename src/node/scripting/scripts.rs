@@ -3,7 +3,7 @@
 
 use ringfort_commands::scripting::{self, PreparedEval, ScriptCaller, Terms, WhenFull};
 use ringfort_commands::transactions::packed::Packing;
-use ringfort_commands::{registry, Call, CommandError, Pending, Registered, Session};
+use ringfort_commands::{Call, CommandError, Pending, Registered, Session};
 use ringfort_protocol::{Args, OwnedArgs, Reply};
 
 use super::ScriptHost;
@@ -13,7 +13,7 @@ use crate::multikey::{gather, scratch};
 use crate::request::invocation::{ClientCall, Invocation};
 use crate::request::reader::PreparedCommand;
 use crate::request::target::{ConnKey, ReplyTo};
-use crate::txn::multi::{internal_command, is_script, script_to_fetch, OOM};
+use crate::txn::multi::{is_script, script_to_fetch, OOM};
 use crate::txn::pipeline::{self, ScriptFacts};
 
 /// When a slow script may be interrupted and moved to another thread ([`super::speculation`]).
@@ -61,7 +61,7 @@ pub(crate) fn run(host: &mut impl ScriptHost, session: &Session, call: &ClientCa
         }
     };
     let args = script.args.as_ref().map(OwnedArgs::as_args);
-    let call = &call.with(script.command, args.unwrap_or(invocation.args));
+    let call = &call.with_args(args.unwrap_or(invocation.args));
     if runs_locally {
         return gather::run(host, call);
     }
@@ -84,7 +84,7 @@ pub(crate) fn run(host: &mut impl ScriptHost, session: &Session, call: &ClientCa
     let cx = host.cx_mut();
     match shards {
         // It must join the turn: only there is the reply of a deferred script intercepted.
-        TargetShards::One(shard) if script.may_be_put_off && !script.command.is_write => {
+        TargetShards::One(shard) if script.may_be_put_off && !script.is_write => {
             let target = cx.io.target_of(call);
             host.send(&call.invocation, shard, target);
         }
@@ -113,11 +113,9 @@ fn reads_locally(
         TargetShards::None => script.names_its_keys,
         TargetShards::Several => false,
     };
-    let is_eligible = !script.command.is_write && !has_shortcut && !caller.led_only;
-    let invocation = Invocation {
-        command: script.command,
-        ..call.invocation
-    };
+    let is_eligible = !script.is_write && !has_shortcut && !caller.led_only;
+    let args = (script.args.as_ref()).map_or(call.invocation.args, OwnedArgs::as_args);
+    let invocation = call.invocation.with_args(args);
     is_eligible
         && cx.turn.is_distributed
         && cx.reader.next_map.shards() > 1
@@ -137,7 +135,7 @@ fn run_with_undeclared_keys(
     let args = (script.args).unwrap_or_else(|| OwnedArgs::copy_of(&call.invocation.args));
     let usual = (script.sha).and_then(|sha| predictor.with_usual_keys(&sha, &args.as_args()));
     let args = usual.unwrap_or(args);
-    let call = &call.with(script.command, args.as_args());
+    let call = &call.with_args(args.as_args());
     if pipeline::is_kept(cx, session) && !call.invocation.caller.reads_alone {
         let facts = ScriptFacts {
             finds_keys: true,
@@ -152,7 +150,7 @@ fn run_with_undeclared_keys(
     let args = whole
         .as_ref()
         .map_or(call.invocation.args, OwnedArgs::as_args);
-    gather::run(host, &call.with(script.command, args));
+    gather::run(host, &call.with_args(args));
 }
 
 /// Adds a script to an EXEC, with its body, or the error that it fails with.
@@ -168,7 +166,8 @@ pub(crate) fn pack(
                 packing.may_find_keys();
             }
             let args = (script.args.as_ref()).map_or(invocation.args, OwnedArgs::as_args);
-            packing.command(session.database, script.command, args.from(0));
+            let command = invocation.with_args(args).command;
+            packing.command(session.database, command, args.from(0));
         }
         Err(error) => {
             let (stats, id) = (&host.cx().io.stats, invocation.command.id);
@@ -201,9 +200,7 @@ pub(crate) fn misses_code(
 /// Runs a call that [`misses_code`] held back, whether its code is known now or not. The connection
 /// has no pending replies.
 pub fn run_after_fetch(host: &mut impl ScriptHost, session: &Session, conn: ConnKey, args: &Args) {
-    let command = registry().find(args.at(0)).expect("it was found before");
-    let call = ClientCall::of(session, conn, command, *args);
-    run(host, session, &call);
+    run(host, session, &ClientCall::of(session, conn, *args));
 }
 
 /// Builds the command that replaces a script call. It runs with the rights of the session's user.
@@ -232,7 +229,7 @@ fn prepare(
     };
     let user = session.user.as_ref().filter(|_| session.is_limited);
     let rights = user.and_then(|user| user.rights());
-    let may_flush = cx.reader.next_map.shards() == 1 && script.command.is_write;
+    let may_flush = cx.reader.next_map.shards() == 1 && script.is_write;
     let names_caller = (may_flush || rights.is_some()) && semantics >= ScriptCaller::SEMANTICS;
     let caller = names_caller.then(|| ScriptCaller::encode(cx.shared.node_id().0, session));
     let names = cx.reader.names.as_ref().map(|names| names.text());
@@ -278,9 +275,7 @@ fn prepare(
         script.may_be_put_off = terms.may_be_put_off && !terms.on_copies;
         script.lay_down(terms, &args);
     } else {
-        let args = scripting::carefully(&args);
-        script.command = internal_command(&args.as_args());
-        script.args = Some(args);
+        script.args = Some(scripting::carefully(&args));
     }
     Ok(script)
 }
@@ -301,13 +296,7 @@ pub(crate) fn run_forwarded(
         WhenFull::Refused => host.cx_mut().complete_error(target, OOM),
         WhenFull::RunsCarefully => {
             let args = scripting::carefully(&call.args);
-            let (command, args) = (internal_command(&args.as_args()), args.as_args());
-            let call = Invocation {
-                command,
-                args,
-                ..*call
-            };
-            host.ask(&call, shard, None, target);
+            host.ask(&call.with_args(args.as_args()), shard, None, target);
         }
     }
 }

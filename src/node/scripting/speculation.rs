@@ -25,9 +25,9 @@ use crate::multikey::spread;
 use crate::os::background::STACK_BYTES;
 use crate::reply::io::Forwarded;
 use crate::request::invocation::{ClientCall, Invocation};
+use crate::request::line::CommandLine;
 use crate::request::target::ReplyTo;
 use crate::txn::driver;
-use crate::txn::multi::internal_command;
 use crate::txn::offload::{Work, Worked};
 
 /// Slow scripts that a node runs at a time.
@@ -100,7 +100,7 @@ pub(crate) fn start_deferred<H: ScriptHost>(host: &mut H) {
         let shard = &cx.shards[cx.place(number)];
         // Its log entry refers to library code that the shard stores.
         if let Some(args) = with_code(&script.args.as_args(), &shard.databases) {
-            script.args = args;
+            script.line = CommandLine::of(args);
         }
         let (shared, worker, databases) = (cx.shared.clone(), cx.number, cx.databases());
         let (now, loan) = (shard.read_clock(cx.now()), Arc::new(Loan::default()));
@@ -197,7 +197,7 @@ pub(crate) fn kill_elsewhere(host: &mut impl ScriptHost, call: &ClientCall) -> b
         return false;
     }
     let args = OwnedArgs::new([b"RF.KILL", invocation.args.at(0)]);
-    let kill = call.with(internal_command(&args.as_args()), args.as_args());
+    let kill = call.with_args(args.as_args());
     spread::everywhere(host, &kill, Merge::Killed);
     true
 }

@@ -14,6 +14,7 @@ use super::pending::Commands;
 use super::{InFlight, PendingCommand, ReplySink, Shard};
 use crate::reply::collector::NEWER;
 use crate::reply::io::Forwarded;
+use crate::request::line::CommandLine;
 use crate::request::target::{ReplyTo, Waiter};
 
 /// The reply to commands that were proposed by a leader that has since been deposed.
@@ -156,7 +157,7 @@ impl Shard {
                     let mut command = Forwarded::again(pending, &args, self.id.0);
                     let whole = with_code(&args, &codes);
                     if let Some(args) = whole.or_else(|| with_code(&args, &self.databases)) {
-                        command.args = args;
+                        command.line = CommandLine::of(args);
                     }
                     commands.push(command);
                 }

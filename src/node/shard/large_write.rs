@@ -1,11 +1,12 @@
 //! A write of several megabytes whose request buffer becomes the log entry, without a copy.
 
 use ringfort_commands::Registered;
-use ringfort_protocol::{Args, OwnedArgs, Span};
+use ringfort_protocol::{Args, Span};
 
 use crate::os::region::Region;
 use crate::reply::io::Forwarded;
 use crate::request::invocation::Invocation;
+use crate::request::line::CommandLine;
 use crate::request::target::ReplyTo;
 
 /// The destination of a large write.
@@ -43,22 +44,13 @@ impl LargeWrite {
     }
 
     pub(crate) fn invocation(&self) -> Invocation<'_> {
-        Invocation::for_reply(
-            &self.to.target,
-            self.to.command,
-            Args::new(self.region.as_ref(), &self.spans),
-            self.to.database,
-        )
+        let args = Args::new(self.region.as_ref(), &self.spans);
+        let line = CommandLine::expecting(self.to.command, args);
+        Invocation::for_reply(&self.to.target, line, self.to.database)
     }
 
     /// A copy, for the ordinary write path.
     pub(crate) fn copied(&self) -> Forwarded {
-        Forwarded {
-            shard: self.to.shard,
-            database: self.to.database,
-            command: self.to.command,
-            target: self.to.target,
-            args: OwnedArgs::copy_of(&self.invocation().args),
-        }
+        Forwarded::new(&self.invocation(), self.to.shard, self.to.target)
     }
 }

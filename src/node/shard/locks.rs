@@ -111,12 +111,8 @@ fn claim_of(invocation: &Invocation) -> Claim {
     if command.flags.has(Flags::PROTOCOL) {
         return Some(keys_of_step(args));
     }
-    if let Some((command, args)) = (command.name == READ).then(|| read_within(args)).flatten() {
-        return claim_of(&Invocation {
-            command,
-            args,
-            ..*invocation
-        });
+    if let Some((_, args)) = (command.name == READ).then(|| read_within(args)).flatten() {
+        return claim_of(&invocation.with_args(args));
     }
     // A script may use undeclared keys of its shard.
     if command.is_scripting() || holds_scripts(command, args) {
@@ -545,7 +541,6 @@ fn cost(command: &Forwarded) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::request::caller::Caller;
     use ringfort_protocol::OwnedArgs;
 
     const NOW: Monotonic = Monotonic(0);
@@ -553,14 +548,7 @@ mod tests {
     /// Requests the lock of a key, and returns whether it was granted.
     fn lock(locks: &mut Locks, id: TransactionId) -> bool {
         let args = OwnedArgs::new([&b"RF.LOCK"[..], &id.0, b"WAIT", b"0", b"key"]);
-        let invocation = Invocation {
-            command: ringfort_commands::registry()
-                .find(b"RF.LOCK")
-                .expect("declared"),
-            args: args.as_args(),
-            database: 0,
-            caller: Caller::default(),
-        };
+        let invocation = Invocation::internal(args.as_args(), 0);
         let target = ReplyTo::NOBODY;
         locks.try_lock(&invocation, id, &target, NOW)
             || locks.admit(&invocation, NOW, || Forwarded::new(&invocation, 0, target))
@@ -573,14 +561,7 @@ mod tests {
         let mut locks = Locks::default();
         let lock_more = |locks: &mut Locks, id: TransactionId, key: &str| {
             let args = OwnedArgs::new([&b"RF.LOCK"[..], &id.0, b"MORE", b"0", key.as_bytes()]);
-            let invocation = Invocation {
-                command: ringfort_commands::registry()
-                    .find(b"RF.LOCK")
-                    .expect("declared"),
-                args: args.as_args(),
-                database: 0,
-                caller: Caller::default(),
-            };
+            let invocation = Invocation::internal(args.as_args(), 0);
             locks.lock_more(&invocation, id)
         };
         assert!(!lock_more(&mut locks, id, "more"), "it has none");
@@ -642,9 +623,7 @@ mod tests {
     fn a_signal_does_not_overtake_a_waiting_write_of_its_connection() {
         let admit = |locks: &mut Locks, conn, line: &str| {
             let args = OwnedArgs::new(line.split(' '));
-            let command = ringfort_commands::registry().called(&args.as_args(), None);
-            let command = command.expect("declared");
-            let call = Invocation::new(command, args.as_args(), 0, Caller::default());
+            let call = Invocation::internal(args.as_args(), 0);
             let (uses, seq) = (0, crate::request::target::Seq(0));
             let target = ReplyTo {
                 waiter: Waiter::Client { conn, uses, seq },

@@ -4,12 +4,13 @@
 use ringfort_commands::scripting::PUT_OFF;
 use ringfort_commands::transactions::packed::has_guards;
 use ringfort_commands::{for_each_key, Call, Merge};
-use ringfort_protocol::{Args, OwnedArgs};
+use ringfort_protocol::Args;
 use ringfort_store::{KeyEvents, Timestamp};
 
 use super::{PendingCommand, ReplySink, Shard};
 use crate::reply::deferred::{KeyWalk, LargeRead};
 use crate::reply::io::{Forwarded, Gathered, ReplyRouter};
+use crate::request::line::CommandLine;
 use crate::request::target::{ConnKey, Waiter};
 
 /// KEYS reads a shard with fewer keys at once, so on a small node it takes a single turn.
@@ -114,9 +115,8 @@ impl Forwarded {
         Self {
             shard,
             database: pending.database(),
-            command: pending.command,
             target: pending.target,
-            args: OwnedArgs::copy_of(args),
+            line: CommandLine::expecting(pending.command, *args).copied(),
         }
     }
 }

@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, HashMap};
 
 use ringfort_cluster::Monotonic;
 use ringfort_commands::transactions::packed::can_run;
-use ringfort_commands::{registry, Call, Registered};
+use ringfort_commands::Call;
+use ringfort_protocol::Args;
 
 use super::coordinator::Coordinator;
 use super::request::{Claim, TransactionRequest};
@@ -14,6 +15,7 @@ use super::{batches, driver, TxnHost};
 use crate::context::Context;
 use crate::multikey::gathered::named_keys;
 use crate::request::invocation::Invocation;
+use crate::request::line::CommandLine;
 use crate::request::target::ReplyTo;
 
 /// A key counts as hot for this long after a conflict. Delegated requests meet none, so the only
@@ -133,21 +135,18 @@ pub(super) fn submit(host: &mut impl TxnHost, members: Vec<TransactionRequest>) 
 #[cold]
 pub(crate) fn accept(host: &mut impl TxnHost, call: &Invocation, target: ReplyTo) {
     let (args, cx) = (call.args.tail(), host.cx_mut());
-    let is_valid = |it: &&Registered| {
+    let is_valid = |line: &CommandLine<Args>| {
+        let it = line.command;
         let names_keys = !it.command.keys.is_empty() || it.command.keys_within.is_some();
         (names_keys || it.command.is_scripting())
             && it.runs_on_shards
             && it.command.name != "RF.AFTER"
             && can_run(it.command, &args, cx.databases())
     };
-    let Some(command) = registry().called(&args, None).filter(is_valid) else {
+    let Some(line) = CommandLine::resolve(args).filter(is_valid) else {
         return cx.complete_error(target, INVALID);
     };
-    let call = Invocation {
-        command,
-        args,
-        ..*call
-    };
+    let call = Invocation { line, ..*call };
     let request = TransactionRequest::new(cx, &call, target);
     // The shard that records its reply must take part in it, and a blind write needs no leader's help.
     let takes_part = |shard| named_keys(&call).iter().any(|it| cx.shard_of(it) == shard);

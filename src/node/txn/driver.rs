@@ -7,7 +7,7 @@ use ringfort_cluster::{Monotonic, ShardId};
 use ringfort_commands::internal::sessions::Receipts;
 use ringfort_commands::internal::two_phase::Effects;
 use ringfort_commands::scripting::KeyPredictor;
-use ringfort_commands::{registry, scripting, tally, CommandError};
+use ringfort_commands::{scripting, tally, CommandError};
 use ringfort_protocol::replies::ReplyReader;
 use ringfort_protocol::{OwnedArgs, Reply};
 use ringfort_store::{TransactionId, Value};
@@ -16,7 +16,6 @@ use super::batches::Batches;
 use super::contention::Contention;
 use super::coordinator::{Coordinator, CoordinatorAction, Protocol, Step, COPY, UNKNOWN};
 use super::local_copy::{self, LocalCopy};
-use super::multi::internal_command;
 use super::offload::{is_heavy, Inputs, Work, Worked};
 use super::orphans::{Orphans, OUTCOME_KNOWN_US};
 use super::pipeline::Pipelines;
@@ -31,6 +30,7 @@ use crate::os::pool::ThreadPool;
 use crate::os::region::free;
 use crate::reply::io::{Forwarded, Gathered};
 use crate::request::identity::{IN_DOUBT, SKIPPED};
+use crate::request::line::CommandLine;
 use crate::request::target::{ReplyTo, Waiter};
 
 /// Retries, within the time that a command may wait for a leader, before the client gets TRYAGAIN.
@@ -309,9 +309,8 @@ fn send_steps(host: &mut impl TxnHost, number: u32, steps: Vec<Step>) {
         let step = Forwarded {
             shard,
             database,
-            command: registry().find(name).expect("steps are declared"),
             target,
-            args,
+            line: CommandLine::of(args),
         };
         steps::send(host, step, values, cost);
     }
@@ -328,9 +327,8 @@ pub(super) fn send_forgets(host: &mut impl TxnHost, shard: u16) {
         let step = Forwarded {
             shard,
             database: 0,
-            command: internal_command(&args.as_args()),
             target: ReplyTo::NOBODY,
-            args,
+            line: CommandLine::of(args),
         };
         host.hand_over(step);
     }
@@ -460,7 +458,7 @@ fn respond(host: &mut impl TxnHost, mut request: TransactionRequest, reply: &[u8
         io.complete(caller.target, reply);
     }
     let bytes = request.payload_bytes() + request.keys.len() * FREE_KEY_COST_BYTES;
-    free((request.args, request.keys), bytes);
+    free((request.line, request.keys), bytes);
     if let Some(next) = next {
         begin(host, next);
     }

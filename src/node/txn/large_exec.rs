@@ -4,16 +4,17 @@
 
 use ringfort_commands::transactions::packed::Packing;
 use ringfort_commands::transactions::Queue;
-use ringfort_commands::{Registered, Session};
+use ringfort_commands::Session;
 use ringfort_protocol::OwnedArgs;
 
-use super::multi::{internal_command, is_packed_verbatim};
+use super::multi::is_packed_verbatim;
 use super::plan::{self, Cluster};
 use super::request::TransactionRequest;
 use super::{driver, TxnHost};
 use crate::multikey::gathered::named_keys;
 use crate::request::caller::Caller;
 use crate::request::invocation::Invocation;
+use crate::request::line::CommandLine;
 use crate::request::target::{ConnKey, ReplyTo};
 
 /// An EXEC within both of these limits is packed in a millisecond or two.
@@ -45,8 +46,7 @@ pub(super) fn exec(
             packing.command(database, command, args.from(0));
         }
         let step = packing.take(false)?;
-        let command = internal_command(&step.args.as_args());
-        Some((command, step.database, step.args))
+        Some((CommandLine::of(step.args), step.database))
     };
     let cluster_tls = session.is_cluster.then_some(session.is_tls);
     plan_offloaded(host, pack, target, cluster_tls);
@@ -55,7 +55,7 @@ pub(super) fn exec(
 /// Runs a command that has very many keys. On the cluster port its slot was checked at admission.
 #[cold]
 pub(crate) fn transact_many_keys(host: &mut impl TxnHost, call: &Invocation, target: ReplyTo) {
-    let owned = (call.command, call.database, OwnedArgs::copy_of(&call.args));
+    let owned = (call.line.copied(), call.database);
     plan_offloaded(host, move || Some(owned), target, None);
 }
 
@@ -64,7 +64,7 @@ pub(crate) fn transact_many_keys(host: &mut impl TxnHost, call: &Invocation, tar
 /// cluster port, and says whether the client uses TLS.
 fn plan_offloaded<H: TxnHost>(
     host: &mut H,
-    build: impl FnOnce() -> Option<(&'static Registered, u16, OwnedArgs)> + Send + 'static,
+    build: impl FnOnce() -> Option<(CommandLine<OwnedArgs>, u16)> + Send + 'static,
     target: ReplyTo,
     cluster_tls: Option<bool>,
 ) {
@@ -74,10 +74,10 @@ fn plan_offloaded<H: TxnHost>(
     let (cluster, until) = (Cluster::of(cx), cx.patience_ends());
     let (shared, worker) = (cx.shared.clone(), cx.number);
     transactions.pool().submit(Box::new(move || {
-        let Some((command, database, args)) = build() else {
+        let Some((line, database)) = build() else {
             return;
         };
-        let mut request = TransactionRequest::owning(command, args, database, target, until);
+        let mut request = TransactionRequest::owning(line, database, target, until);
         if !request.is_blind_write() {
             request.keys = named_keys(&request.invocation());
         }
@@ -85,7 +85,10 @@ fn plan_offloaded<H: TxnHost>(
         let mut coordinator = plan::two_phase(cluster, id, &request, has_replica);
         shared.task_as(worker, move |host: &mut H| {
             let (cx, args) = (host.cx_mut(), request.args.as_args());
-            let check = |is_tls| cx.view.misdirected(&cx.shared, command, &args, is_tls);
+            let check = |is_tls| {
+                cx.view
+                    .misdirected(&cx.shared, request.command, &args, is_tls)
+            };
             if let Some(text) = cluster_tls.and_then(check) {
                 cx.complete_error(target, &text);
             } else {

@@ -19,8 +19,9 @@ use super::{exec_in_turn, large_exec, TxnHost};
 use crate::context::Context;
 use crate::reply::collector::INVALID_PEER_REPLY;
 use crate::request::caller::Caller;
-use crate::request::compression::compressed_form;
 use crate::request::invocation::{ClientCall, Invocation};
+use crate::request::line::CommandLine;
+use crate::request::rewrite::rewritten;
 use crate::request::target::ConnKey;
 
 pub(crate) const OOM: &str = "OOM command not allowed when used memory > 'maxmemory'.";
@@ -87,8 +88,11 @@ pub(crate) fn queue(
         Some(OOM.into())
     } else {
         let queue = session.queue.get_or_insert_default();
-        let pushed = match compressed_form(&host.cx().live, &host.cx().shared, command, args) {
-            Some((command, args)) => queue.push(command, &args.as_args()),
+        let line = CommandLine::expecting(command, *args);
+        // SORT stays as it is: it may become a step that is admitted again.
+        let form = rewritten(&host.cx().live, &host.cx().shared, &line);
+        let pushed = match form.filter(|form| form.command.is_write) {
+            Some(form) => queue.push(form.command, &form.args.as_args()),
             None => queue.push(command, args),
         };
         queue.grows |= host.script_grows(command, args);
@@ -175,7 +179,7 @@ fn pack(host: &mut impl ExecHost, session: &mut Session, conn: ConnKey, queue: &
             packing.known(host.run_on_session(session, command, args));
             host.cx().io.stats.called_often(command.id, 1, 0);
         } else if is_script(command) && !changes_scripts {
-            let call = ClientCall::of(session, conn, command, args);
+            let call = ClientCall::of(session, conn, args);
             host.pack_script(session, &mut packing, &call.invocation);
         } else if can_be_packed(command, &args) {
             packing.command(database, command, args.from(0));
@@ -217,7 +221,12 @@ fn misdirected(cx: &mut Context, session: &Session, steps: &Steps) -> Option<Cow
     let mut checked = (steps.steps.iter()).filter(|it| session.is_cluster && it.packed.is_some());
     checked.find_map(|step| {
         let args = step.args.as_args();
-        (cx.view).misdirected(&cx.shared, internal_command(&args), &args, session.is_tls)
+        (cx.view).misdirected(
+            &cx.shared,
+            CommandLine::of(args).command,
+            &args,
+            session.is_tls,
+        )
     })
 }
 
@@ -229,7 +238,7 @@ fn run_packed(
     step: &QueuedCommand,
 ) {
     let args = step.args.as_args();
-    let mut call = ClientCall::of(session, conn, internal_command(&args), args);
+    let mut call = ClientCall::of(session, conn, args);
     (call.invocation.database, call.wanted) = (step.database, wanted);
     let scripts = ScriptFacts {
         finds_keys: may_find_keys(&args),
@@ -279,15 +288,9 @@ pub fn fetch_watched(host: &mut impl ExecHost, session: &Session, conn: ConnKey)
     let args = OwnedArgs::new(std::iter::once(&b"RF.STATE"[..]).chain(unseen));
     let args = args.as_args();
     if args.len() > 1 {
-        let call = ClientCall::of(session, conn, internal_command(&args), args);
+        let call = ClientCall::of(session, conn, args);
         host.route(session, &call, false);
     }
-}
-
-/// The command of a call that the node has built itself.
-pub(crate) fn internal_command(args: &Args) -> &'static Registered {
-    let found = registry().find(args.at(0));
-    found.expect("internal commands are declared")
 }
 
 /// Whether a command runs a script or a function.

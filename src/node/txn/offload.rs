@@ -13,7 +13,7 @@ use ringfort_commands::internal::two_phase::{Effect, Effects};
 use ringfort_commands::scripting::busy::Entered;
 use ringfort_commands::scripting::{try_out, was_put_off, TrialData, TrialOutcome, WANTS};
 use ringfort_commands::tally::{self, CommandTally, SlowCall};
-use ringfort_commands::{run_on, Call, CommandError, CommandFamily, Registered};
+use ringfort_commands::{run_on, Call, CommandError, CommandFamily};
 use ringfort_protocol::{Args, OwnedArgs, Proto, Reply};
 use ringfort_store::{Databases, EventFilter, Timestamp};
 
@@ -24,6 +24,7 @@ use crate::multikey::gathered::{GatheredOutcome, ScratchDatabases};
 use crate::multikey::scratch::scope_of;
 use crate::reply::io::Gathered;
 use crate::request::invocation::Invocation;
+use crate::request::line::CommandLine;
 use crate::shard::{values, wanted};
 
 /// Up to this cost, running [`Work`] is cheaper than handing it to another thread.
@@ -135,20 +136,14 @@ pub struct Work {
 
 /// A command that shares its arguments with its request.
 struct SharedCall {
-    command: &'static Registered,
-    args: Arc<OwnedArgs>,
+    line: CommandLine<Arc<OwnedArgs>>,
     database: u16,
     proto: Proto,
 }
 
 impl SharedCall {
     fn invocation(&self) -> Invocation<'_> {
-        Invocation {
-            command: self.command,
-            args: self.args.as_args(),
-            database: self.database,
-            caller: self.proto.into(),
-        }
+        Invocation::new(self.line.borrowed(), self.database, self.proto.into())
     }
 }
 
@@ -180,8 +175,7 @@ impl Work {
         let now = Timestamp::default();
         Self {
             call: SharedCall {
-                command: request.command,
-                args: request.args.clone(),
+                line: request.line.clone(),
                 database: request.database,
                 proto: request.target.proto,
             },
@@ -220,7 +214,7 @@ impl Work {
 
     /// The call, if it is that of a slow script.
     pub(crate) fn script(&self) -> Option<Args<'_>> {
-        Some(self.call.args.as_args()).filter(was_put_off)
+        Some(self.call.line.args.as_args()).filter(was_put_off)
     }
 
     /// Runs the command, unless it needs extra keys. A slow script passes `busy`, through which
@@ -353,12 +347,7 @@ mod tests {
     fn a_json_mset_of_large_documents_is_too_costly_for_a_worker() {
         let is_costly = |document: &str| {
             let args = OwnedArgs::new(["JSON.MSET", "a", "$", document, "b", "$", "1"]);
-            let call = Invocation {
-                command: ringfort_commands::registry().find(b"JSON.MSET").unwrap(),
-                args: args.as_args(),
-                database: 0,
-                caller: Proto::Resp2.into(),
-            };
+            let call = Invocation::internal(args.as_args(), 0);
             costs_more(OFFLOAD_COST_MIN, &call, 2, || 0)
         };
         assert!(!is_costly("[1]") && is_costly(&" ".repeat(1 << 20)));

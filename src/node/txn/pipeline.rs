@@ -31,6 +31,7 @@ use crate::multikey::spread::{send_parts, split_and_join};
 use crate::reply::io::Forwarded;
 use crate::reply::order::{CommandOrder, Footprint};
 use crate::request::invocation::{ClientCall, Invocation};
+use crate::request::line::CommandLine;
 use crate::request::target::{ConnKey, Seq};
 
 /// The bytes of a script that tell it from others.
@@ -143,7 +144,6 @@ pub(crate) fn must_wait(cx: &mut Context, call: &ClientCall) -> bool {
 #[inline(never)]
 pub(crate) fn defers(host: &mut impl TxnHost, call: &ClientCall, scripts: ScriptFacts) -> bool {
     let (transactions, cx) = host.transactions_and_cx();
-    let call = &call.in_place();
     let (route, footprint) = classify(cx, &call.invocation, scripts.finds_keys);
     let outbox = cx.io.outbox(call.conn);
     let waits = outbox.must_wait(&footprint);
@@ -422,13 +422,12 @@ fn transact<H: TxnHost>(host: &mut H, members: Vec<TransactionRequest>) {
     match &members[..] {
         // This may end a turn, so it has to wait for the end of this one.
         [only] if needs_no_locks(only) => {
-            let (args, target) = (only.with_texts(), only.target);
+            let (line, target) = (CommandLine::of(only.with_texts()), only.target);
             let call = Forwarded {
                 shard: 0,
                 database: only.database,
-                command: only.command,
                 target,
-                args,
+                line,
             };
             host.task_after_turn(host.cx().number, move |host| {
                 gather::run_for(host, &call.invocation(), target)

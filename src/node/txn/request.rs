@@ -1,13 +1,15 @@
 //! A client's command as a transaction, or a batch of them.
 
 use std::collections::BTreeSet;
+use std::ops::Deref;
 use std::sync::Arc;
 
 use ringfort_cluster::Monotonic;
+use ringfort_commands::compression::joined_mset;
 use ringfort_commands::internal::sessions::Receipts;
 use ringfort_commands::scripting::{self, KeyPredictor, ScriptText};
 use ringfort_commands::transactions::packed::{
-    add_found_keys, has_guards, holds_scripts, scripts_within, Item, Items, Packing,
+    has_guards, holds_scripts, scripts_within, with_found_keys, Item, Items, Packing,
 };
 use ringfort_commands::{for_each_key, Merge, Registered, Run, Spread};
 use ringfort_protocol::replies::ReplyReader;
@@ -15,11 +17,12 @@ use ringfort_protocol::{Args, OwnedArgs};
 use ringfort_store::hash_key;
 
 use super::coordinator::CoordinatorAction;
-use super::multi::{internal_command, may_read_more};
+use super::multi::may_read_more;
 use crate::context::Context;
 use crate::multikey::gather::TOO_MANY_KEYS;
 use crate::multikey::gathered::named_keys;
 use crate::request::invocation::Invocation;
+use crate::request::line::{CommandLine, Resolved};
 use crate::request::target::{ReplyTo, Waiter};
 
 /// A command with more arguments or bytes runs alone.
@@ -48,9 +51,8 @@ pub(super) struct Claim {
 
 /// The state of a transaction that outlives its attempts.
 pub struct TransactionRequest {
-    pub(super) command: &'static Registered,
     /// Shared with the thread that runs the command.
-    pub(super) args: Arc<OwnedArgs>,
+    pub(super) line: CommandLine<Arc<OwnedArgs>>,
     /// The scripts that `args` names by digest.
     pub(crate) texts: Vec<ScriptText>,
     pub(super) database: u16,
@@ -84,10 +86,18 @@ pub struct TransactionRequest {
     queued: Vec<TransactionRequest>,
 }
 
+impl Deref for TransactionRequest {
+    type Target = Resolved<Arc<OwnedArgs>>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.line
+    }
+}
+
 impl TransactionRequest {
     pub fn new(cx: &Context, call: &Invocation, target: ReplyTo) -> Self {
-        let (command, args) = (call.command, OwnedArgs::copy_of(&call.args));
-        let mut request = Self::owning(command, args, call.database, target, cx.patience_ends());
+        let (command, line) = (call.command, call.line.copied());
+        let mut request = Self::owning(line, call.database, target, cx.patience_ends());
         request.is_batchable = is_batchable(call);
         if request.is_batchable && !request.is_blind_write() {
             for_each_key(command.command, &call.args, |at, _| {
@@ -101,18 +111,16 @@ impl TransactionRequest {
 
     /// A request that runs alone. Does not copy the arguments.
     pub(super) fn owning(
-        command: &'static Registered,
-        args: OwnedArgs,
+        line: CommandLine<OwnedArgs>,
         database: u16,
         target: ReplyTo,
         retry_until: Monotonic,
     ) -> Self {
-        let spec = command.command;
+        let spec = line.command.command;
         Self {
-            command,
             // Computed once: there may be a million arguments.
-            runs_scripts: spec.is_scripting() || holds_scripts(spec, &args.as_args()),
-            args: Arc::new(args),
+            runs_scripts: spec.is_scripting() || holds_scripts(spec, &line.args.as_args()),
+            line: line.shared(),
             texts: Vec::new(),
             database,
             target,
@@ -141,26 +149,22 @@ impl TransactionRequest {
         }
         let first = &members[0];
         let is_mset = |it: &Self| it.is_blind_write() && it.database == first.database;
-        let (command, args, database) = if members.iter().all(is_mset) {
-            let name = std::iter::once(first.args.as_args().at(0));
-            let pairs = members.iter().flat_map(|it| it.args.as_args().from(1));
-            (
-                first.command,
-                OwnedArgs::new(name.chain(pairs)),
-                first.database,
-            )
+        let (args, database) = if members.iter().all(is_mset) {
+            let calls = members.iter().map(|it| it.args.as_args());
+            (joined_mset(calls), first.database)
         } else {
             let mut packing = Packing::default();
             members.iter().for_each(|member| member.pack(&mut packing));
             // Each member was checked against `maxmemory`.
             let packed = packing.take(true).expect("a batch has commands");
-            (
-                internal_command(&packed.args.as_args()),
-                packed.args,
-                packed.database,
-            )
+            (packed.args, packed.database)
         };
-        let mut batch = Self::owning(command, args, database, first.target, first.retry_until);
+        let mut batch = Self::owning(
+            CommandLine::of(args),
+            database,
+            first.target,
+            first.retry_until,
+        );
         for member in &members {
             let is_new = |text: &&ScriptText| !batch.texts.iter().any(|it| it.sha == text.sha);
             let texts: Vec<_> = member.texts.iter().filter(is_new).cloned().collect();
@@ -293,7 +297,7 @@ impl TransactionRequest {
 
     /// Makes a slow script run to its end, which happens on another thread.
     pub(super) fn run_to_completion(&mut self) {
-        self.args = Arc::new(scripting::as_a_whole(&self.with_texts().as_args()));
+        self.replace_args(scripting::as_a_whole(&self.with_texts().as_args()));
         self.texts.clear();
     }
 
@@ -305,14 +309,16 @@ impl TransactionRequest {
         } else if self.is_packed_batch() {
             // Keys are listed (KEYS, SCAN) for one script at a time.
             let needs_listing = keys.iter().any(|key| scripting::is_stand_in(key));
-            if needs_listing || !add_found_keys(Arc::make_mut(&mut self.args), keys) {
+            let args = (!needs_listing).then(|| with_found_keys(&self.args.as_args(), keys));
+            let Some(args) = args.flatten() else {
                 return CoordinatorAction::OneByOne;
-            }
+            };
+            self.replace_args(args);
         } else {
             let Some(args) = scripting::with_keys(&self.args.as_args(), keys) else {
                 return CoordinatorAction::Failed(format!("-{TOO_MANY_KEYS}\r\n").into_bytes());
             };
-            self.args = Arc::new(args);
+            self.replace_args(args);
         }
         self.keys.extend_from_slice(keys);
         self.keys.sort_unstable();
@@ -326,8 +332,11 @@ impl TransactionRequest {
     }
 
     pub(crate) fn invocation(&self) -> Invocation<'_> {
-        let args = self.args.as_args();
-        Invocation::for_reply(&self.target, self.command, args, self.database)
+        Invocation::for_reply(&self.target, self.line.borrowed(), self.database)
+    }
+
+    fn replace_args(&mut self, args: OwnedArgs) {
+        self.line = CommandLine::expecting(self.command, args).shared();
     }
 
     /// Whether its scripts wait for the result of KEYS or SCAN.
@@ -337,7 +346,7 @@ impl TransactionRequest {
 
     /// Replaces the arguments by ones that include the listed keys.
     pub(super) fn set_args(&mut self, args: OwnedArgs) {
-        self.args = Arc::new(args);
+        self.replace_args(args);
         self.keys = named_keys(&self.invocation());
     }
 

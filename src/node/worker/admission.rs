@@ -13,6 +13,7 @@ use crate::clients::ConnKey;
 use crate::context::Context;
 use crate::request::caller::Caller;
 use crate::request::invocation::{ClientCall, Invocation};
+use crate::request::line::CommandLine;
 use crate::txn::{multi, pipeline};
 
 /// Commands on the connection that may run before its deferred commands.
@@ -100,7 +101,11 @@ impl UncheckedCall<'_> {
     fn redirect(&mut self, worker: &mut Worker, error: &str, command: &'static Registered) {
         let session = &mut *self.session;
         let read = ClientCall {
-            invocation: Invocation::new(command, self.args, session.database, self.caller),
+            invocation: Invocation::new(
+                CommandLine::expecting(command, self.args),
+                session.database,
+                self.caller,
+            ),
             conn: self.conn,
             wanted: self.wanted,
         };
@@ -119,7 +124,7 @@ impl UncheckedCall<'_> {
         let (session, args) = (self.session, &self.args);
         let mut error = match registry().resolve(args) {
             Err(error) => {
-                if let Some(command) = registry().misused(args) {
+                if let Some(command) = registry().named(args) {
                     cx.io.stats.rejected(command.id);
                 }
                 error

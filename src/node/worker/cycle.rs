@@ -2,10 +2,9 @@
 
 use crate::context::active::SWEEP_SECONDS;
 use crate::context::Dispatcher;
-use crate::request::caller::Caller;
 
 use ringfort_commands::internal::sessions::expire_args;
-use ringfort_commands::{limits_args, registry, set_here, wall_args};
+use ringfort_commands::{limits_args, set_here, wall_args};
 use ringfort_protocol::{OwnedArgs, Proto, Reply};
 use ringfort_settings::{Live, Named};
 use ringfort_store::{Limits, Timestamp};
@@ -270,11 +269,7 @@ impl Worker {
         if !self.cx.shards[self.cx.place(shard)].leads() {
             return;
         }
-        let args = args.as_args();
-        let command = registry()
-            .find(args.at(0))
-            .expect("internal commands are declared");
-        let invocation = Invocation::new(command, args, database, Caller::default());
+        let invocation = Invocation::internal(args.as_args(), database);
         self.ask(&invocation, shard, None, target);
     }
 

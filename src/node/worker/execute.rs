@@ -134,7 +134,6 @@ impl Worker {
     ) {
         #[cfg(test)]
         self.plans.push(plan);
-        let call = &call.in_place();
         let invocation = &call.invocation;
         match plan {
             Plan::Script => scripts::run(self, session, call),
@@ -467,7 +466,7 @@ impl Dispatcher for Worker {
         if target.worker != self.cx.number && self.forwarding.origins.was_refused(&target, shard) {
             return forward::inbound::refuse(self, target, shard);
         }
-        let invocation = forwarded.invocation().in_place();
+        let invocation = forwarded.invocation();
         let command = invocation.command;
         if command.takes_memory && !self.admits_growth(invocation.database) {
             let is_exec = command.command.keys_within.is_some();

@@ -1,6 +1,6 @@
 //! The entry point for clients' requests: [`Worker::run_part`] runs one part of a pipeline.
 
-use ringfort_commands::{Flags, Registered, Session, SessionChecks};
+use ringfort_commands::{Flags, Session, SessionChecks};
 use ringfort_protocol::{Args, OwnedArgs, Span};
 
 use super::admission::UncheckedCall;
@@ -10,10 +10,11 @@ use crate::dispatch::fast_path::FastPath;
 use crate::notify::monitor::report_command;
 use crate::reply::outbox::Sequencing;
 use crate::request::caller::Caller;
-use crate::request::compression::compressed_form;
 use crate::request::invocation::{ClientCall, Invocation};
+use crate::request::line::CommandLine;
 use crate::request::look_ahead::{first_steps, look_up, LookupStep};
 use crate::request::reader::PreparedCommand;
+use crate::request::rewrite::rewritten;
 use crate::request::{PartStop, PipelinePart};
 use crate::scripting::scripts;
 
@@ -152,28 +153,29 @@ impl Worker {
         }
         if let Some(command) = command {
             session.last_command = command.id;
+            let line = CommandLine::expecting(command, args());
             let call = ClientCall {
-                invocation: Invocation::new(command, args(), session.database, caller),
+                invocation: Invocation::new(line, session.database, caller),
                 conn,
                 wanted,
             };
-            match compressed_form(&self.cx.live, &self.cx.shared, command, &args()) {
+            match rewritten(&self.cx.live, &self.cx.shared, &line) {
                 None => self.run_admitted(session, &call, prepared),
-                Some(form) => self.run_compressed(session, call, prepared, form),
+                Some(form) => self.run_rewritten(session, call, prepared, form),
             }
         }
     }
 
-    /// Runs the compressed form of `call`. Its keys are the same, so `prepared` still applies.
+    /// Runs `form` instead of `call`. Its keys are the same, so `prepared` still applies.
     #[inline(never)]
-    fn run_compressed(
+    fn run_rewritten(
         &mut self,
         session: &mut Session,
         call: ClientCall,
         prepared: &PreparedCommand,
-        (command, args): (&'static Registered, OwnedArgs),
+        form: CommandLine<OwnedArgs>,
     ) {
-        let args = args.as_args();
+        let args = form.args.as_args();
         // A turn's time goes by the original bytes, so those limit its size.
         self.cx.turn.bytes += call
             .invocation
@@ -181,7 +183,7 @@ impl Worker {
             .payload_bytes()
             .saturating_sub(args.payload_bytes());
         self.cx.flush_wanted = true;
-        self.run_admitted(session, &call.with(command, args), prepared);
+        self.run_admitted(session, &call.with_args(args), prepared);
     }
 
     /// How many requests from `from` on pass the session's checks on the fast path.

@@ -121,11 +121,11 @@ impl ThreadTurn {
             // A write that takes the general path is compressed there.
             let backoff = self.backoff.get(usize::from(prepared.shard_place));
             let is_staged = backoff.is_none_or(|&writes| writes == 0);
-            let form = is_staged.then(|| thread.compressed_form(invocation));
-            let Some((command, args)) = form.flatten() else {
+            let form = is_staged.then(|| thread.rewritten(invocation));
+            let Some(form) = form.flatten() else {
                 return self.put_one(prepared, invocation, waiter);
             };
-            let args = args.as_args();
+            let args = form.args.as_args();
             self.bytes += invocation
                 .args
                 .payload_bytes()
@@ -133,8 +133,7 @@ impl ThreadTurn {
             self.put_one(
                 prepared,
                 &Invocation {
-                    command,
-                    args,
+                    line: form.borrowed(),
                     ..*invocation
                 },
                 waiter,

@@ -224,7 +224,7 @@ fn run_taken(running: &mut RunningScript) -> Result<(), CommandError> {
             run_found(running, command, &call, &mut reply)
         }
         Err(error) => {
-            tally::refused(registry().misused(&call.args), error.text());
+            tally::refused(registry().named(&call.args), error.text());
             Err(error)
         }
     };

@@ -1,9 +1,6 @@
 //! Checks the actions of [`MultiShardWaits`] without a worker.
 
-use ringfort_commands::registry;
-
 use super::*;
-use crate::request::caller::Caller;
 
 const NOTHING: &[u8] = b"*-1\r\n";
 
@@ -11,12 +8,7 @@ const NOTHING: &[u8] = b"*-1\r\n";
 fn begun(decides_alone: bool) -> (MultiShardWaits, u64) {
     let mut waits = MultiShardWaits::new(0, ShardMap::new(2).unwrap());
     let args = OwnedArgs::new(["BLPOP", "b", "a", "0"]);
-    let invocation = Invocation {
-        command: registry().find(b"BLPOP").unwrap(),
-        args: args.as_args(),
-        database: 0,
-        caller: Caller::default(),
-    };
+    let invocation = Invocation::internal(args.as_args(), 0);
     let number = waits.begin(&invocation, ReplyTo::NOBODY, |_| decides_alone);
     (waits, number)
 }

@@ -2,7 +2,6 @@
 //! shard, however its values are shared and its effects encoded.
 
 use super::*;
-use crate::request::caller::Caller;
 use ringfort_commands::internal::recording::record;
 use ringfort_commands::internal::sessions::Receipts;
 use ringfort_commands::internal::two_phase::{commit_args, Effect, Effects};
@@ -24,12 +23,7 @@ const EVENTS: EventFilter = EventFilter {
 /// directly instead of through the log.
 fn gather(shard: &mut TestShard, words: &[&str], gives: bool) -> (String, Vec<KeyedEvent>) {
     let args = OwnedArgs::new(words);
-    let invocation = Invocation {
-        command: registry().find(words[0].as_bytes()).expect("declared"),
-        args: args.as_args(),
-        database: 0,
-        caller: Caller::default(),
-    };
+    let invocation = Invocation::internal(args.as_args(), 0);
     let now = shard.now;
     let keyspace = shard.databases.keyspace_mut(0);
     let found = named_keys(&invocation).into_iter().filter_map(|key| {
@@ -148,12 +142,7 @@ fn a_small_change_has_small_effects() {
         "RENAME z:many new",
     ] {
         let args = OwnedArgs::new(line.split(' '));
-        let invocation = Invocation {
-            command: registry().find(args.as_args().at(0)).expect("declared"),
-            args: args.as_args(),
-            database: 0,
-            caller: Caller::default(),
-        };
+        let invocation = Invocation::internal(args.as_args(), 0);
         let keys = named_keys(&invocation).into_iter();
         let found = keys.filter_map(|key| {
             let held = shard.databases.keyspace(0).held(&key, shard.now)?;

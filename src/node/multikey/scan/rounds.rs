@@ -14,6 +14,7 @@ use crate::multikey::spread::{await_replies, send_dbsize};
 use crate::multikey::MultiKeyHost;
 use crate::reply::io::{Forwarded, RoundsTime};
 use crate::request::invocation::{ClientCall, Invocation};
+use crate::request::line::CommandLine;
 
 /// Runs per round.
 const RUNS_MAX: usize = 32;
@@ -122,7 +123,7 @@ fn start_round<H: MultiKeyHost>(host: &mut H, mut scan: ClientScan) {
     let starts = run_starts(host.cx_mut(), scan.progress.cursor, runs);
     let with_start = |start: &u64| with_cursor(&request.args.as_args(), *start);
     let calls: Vec<_> = starts.iter().map(with_start).collect();
-    let (command, database, target) = (request.command, request.database, request.target);
+    let (database, target) = (request.database, request.target);
     let targets = await_replies(
         host,
         calls.len(),
@@ -144,7 +145,7 @@ fn start_round<H: MultiKeyHost>(host: &mut H, mut scan: ClientScan) {
     );
     for (part, args) in calls.iter().enumerate() {
         let target = targets.of(part);
-        let invocation = Invocation::for_reply(&target, command, args.as_args(), database);
+        let invocation = Invocation::for_reply(&target, CommandLine::of(args.as_args()), database);
         run_for(host, &invocation, target, led_only);
     }
 }

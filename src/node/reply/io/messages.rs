@@ -1,17 +1,19 @@
 //! Messages between workers. All messages of a turn for one worker travel as one batch.
 
 use std::any::Any;
+use std::ops::Deref;
 use std::sync::Arc;
 
 use ringfort_cluster::replica::wire::Packet;
 use ringfort_cluster::NodeId;
-use ringfort_commands::{Registered, Topic};
+use ringfort_commands::Topic;
 use ringfort_protocol::OwnedArgs;
 use ringfort_store::DetachedValue;
 
 use crate::metrics::slowlog::TimedCommand;
 use crate::reply::pieces::WaitingReply;
 use crate::request::invocation::Invocation;
+use crate::request::line::{CommandLine, Resolved};
 use crate::request::target::{ReplyTo, Waiter};
 
 pub enum Message {
@@ -50,9 +52,17 @@ impl Task {
 pub struct Forwarded {
     pub shard: u16,
     pub database: u16,
-    pub command: &'static Registered,
     pub target: ReplyTo,
-    pub args: OwnedArgs,
+    pub line: CommandLine<OwnedArgs>,
+}
+
+impl Deref for Forwarded {
+    type Target = Resolved<OwnedArgs>;
+
+    #[inline(always)]
+    fn deref(&self) -> &Self::Target {
+        &self.line
+    }
 }
 
 impl Forwarded {
@@ -60,15 +70,13 @@ impl Forwarded {
         Self {
             shard,
             database: invocation.database,
-            command: invocation.command,
             target,
-            args: OwnedArgs::copy_of(&invocation.args),
+            line: invocation.line.copied(),
         }
     }
 
     pub fn invocation(&self) -> Invocation<'_> {
-        let args = self.args.as_args();
-        Invocation::for_reply(&self.target, self.command, args, self.database)
+        Invocation::for_reply(&self.target, self.line.borrowed(), self.database)
     }
 }
 

@@ -6,7 +6,6 @@
 
 use std::collections::BTreeMap;
 
-use crate::request::caller::Caller;
 use ringfort_cluster::Monotonic;
 
 use crate::request::invocation::Invocation;
@@ -235,12 +234,7 @@ impl Model {
         let args = args.as_args();
         let (shard, locks) = &mut self.shards[at];
         let id = id_of(&args).expect("an id");
-        let invocation = Invocation {
-            command: registry().find(args.at(0)).expect("declared"),
-            args,
-            database: 0,
-            caller: Caller::default(),
-        };
+        let invocation = Invocation::internal(args, 0);
         let refused = |text: &str| Some(format!("-{text}\r\n").into_bytes());
         match args.at(0) {
             b"RF.LOCK" => {

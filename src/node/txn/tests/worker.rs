@@ -1,6 +1,6 @@
 //! Transactions on a real worker. `model` covers the order of their steps.
 
-use crate::request::caller::Caller;
+use crate::request::line::CommandLine;
 use ringfort_cluster::Monotonic;
 
 use crate::context::Dispatcher;
@@ -9,7 +9,7 @@ use crate::request::invocation::Invocation;
 use crate::request::target::ReplyTo;
 use crate::testing::{key_in, Alone, FakeClient};
 use crate::Worker;
-use ringfort_commands::{registry, Call};
+use ringfort_commands::Call;
 use ringfort_protocol::OwnedArgs;
 use ringfort_store::{TransactionId, TxnRecord};
 
@@ -59,12 +59,7 @@ fn unused_locks_expire_under_steady_load() {
     let mut alone = Alone::start(dir.path(), "everysec");
     let id = TransactionId([7; 16]);
     let args = OwnedArgs::new([&b"RF.LOCK"[..], &id.0, b"TRY", b"-", b"held"]);
-    let invocation = Invocation {
-        command: registry().find(b"RF.LOCK").unwrap(),
-        args: args.as_args(),
-        database: 0,
-        caller: Caller::default(),
-    };
+    let invocation = Invocation::internal(args.as_args(), 0);
     let began = Monotonic(SECOND);
     let locks = alone.worker.cx.shards[0].locks_mut();
     assert!(locks.try_lock(&invocation, id, &ReplyTo::NOBODY, began) && locks.bind(id));
@@ -90,9 +85,8 @@ fn locks_of_a_local_coordinator_expire_only_after_a_step_was_held() {
     let step = |args| Forwarded {
         shard: 0,
         database: 0,
-        command: registry().called(&OwnedArgs::as_args(&args), None).unwrap(),
         target: ReplyTo::NOBODY,
-        args,
+        line: CommandLine::of(args),
     };
     let lock = OwnedArgs::new([&b"RF.LOCK"[..], &id.0, b"TRY", b"-", b"held"]);
     alone.worker.run_forwarded(&step(lock));
@@ -195,8 +189,7 @@ fn scan_waits_only_for_prepared_transactions() {
     };
     worker.cx.shards[1].databases.put_txn_record(id, &prepared);
     let get = OwnedArgs::new(["GET", &key]);
-    let command = registry().find(b"GET").unwrap();
-    let names_key = Invocation::for_reply(&ReplyTo::NOBODY, command, get.as_args(), 0);
+    let names_key = Invocation::internal(get.as_args(), 0);
     let now = worker.cx.monotonic();
     crate::txn::steps::track_locks(worker, 1);
     let locks = worker.cx.shards[1].locks_mut();
