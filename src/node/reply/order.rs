@@ -2,7 +2,8 @@
 //! their order by themselves. Otherwise the next command must wait if
 //! - it signals other clients, and an earlier write may not be visible yet. A run of one command,
 //!   such as a bulk load, is exempt;
-//! - it shares a slot with an earlier command that may still be sent, or sent again.
+//! - it shares a slot with an earlier command that may still be sent, or sent again. That holds for
+//!   two reads too: the second must not return an older value than the first.
 //!
 //! Replies are numbered in request order. `answered` is the number of the first missing one.
 
@@ -53,7 +54,6 @@ pub struct CommandOrder {
 struct UsedSlot {
     seq: Seq,
     slot: u16,
-    is_write: bool,
 }
 
 impl CommandOrder {
@@ -82,9 +82,7 @@ impl CommandOrder {
 
     pub fn must_wait(&mut self, answered: u64, command: &Footprint) -> bool {
         let conflicts = |order: &Self| {
-            let is_shared = |it: &UsedSlot| {
-                (it.is_write || command.is_write) && command.slots.contains(&it.slot)
-            };
+            let is_shared = |it: &UsedSlot| command.slots.contains(&it.slot);
             order.unknown_keys_end > answered
                 || command.has_unknown_keys
                 || order.slots.len() * command.slots.len() > COMPARISONS_MAX
@@ -119,12 +117,7 @@ impl CommandOrder {
     }
 
     fn note_slots(&mut self, seq: Seq, command: &Footprint) {
-        let is_write = command.is_write;
-        let used = |&slot: &u16| UsedSlot {
-            seq,
-            slot,
-            is_write,
-        };
+        let used = |&slot: &u16| UsedSlot { seq, slot };
         self.slots.extend(command.slots.iter().map(used));
         if command.has_unknown_keys {
             self.unknown_keys_end = seq.0 + 1;
@@ -202,5 +195,22 @@ mod tests {
         transaction.has_unknown_keys = true;
         order.note(1, Seq(1), &transaction);
         assert!(order.must_wait(1, &read(11)) && !order.must_wait(2, &read(11)));
+    }
+
+    /// Regression: a GET overtook an MGET that had to be repeated, and returned an older value.
+    #[test]
+    fn a_read_waits_for_an_earlier_read_of_its_slot_that_may_run_later() {
+        let read = |slot, may_repeat| Footprint {
+            is_write: false,
+            may_repeat,
+            ..write(3, slot, false)
+        };
+        let mut order = CommandOrder::default();
+        order.note(0, Seq(0), &read(10, false));
+        assert!(!order.must_wait(0, &read(10, false)));
+        order.note(0, Seq(1), &read(10, true));
+        order.note_deferred(0, Seq(2), &read(20, false));
+        assert!(order.must_wait(0, &read(10, false)) && order.must_wait(0, &read(20, false)));
+        assert!(!order.must_wait(0, &read(30, false)));
     }
 }
