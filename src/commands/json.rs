@@ -1,6 +1,7 @@
 //! The JSON.* commands. A write first selects and validates on the unchanged document, and then
 //! applies a list of changes that cannot fail.
 
+mod arithmetic;
 mod path;
 mod read;
 mod select;
@@ -23,7 +24,7 @@ const NO_KEY: CommandError =
 
 /// The path in an argument; the legacy root if the call has no such argument.
 fn path_at<'a>(call: &Call<'a>, index: usize) -> Result<Path<'a>, CommandError> {
-    Path::parse(call.args.get(index).unwrap_or(b"."))
+    Path::parse(call.args.get(index).unwrap_or(b"."), call.has_semantics_9())
 }
 
 fn parse_value(text: &[u8], reply: &Reply) -> Result<Parsed, CommandError> {

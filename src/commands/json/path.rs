@@ -1,6 +1,7 @@
 //! Parses JSONPath in Redis' dialect, and legacy paths. Knows no documents.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 
 use ringfort_store::json::{escape, Json};
 
@@ -47,7 +48,9 @@ pub enum Term<'a> {
 }
 
 impl<'a> Path<'a> {
-    pub fn parse(text: &'a [u8]) -> Result<Self, CommandError> {
+    /// `is_strict`, from semantics version 9 on: as in Redis, the only blank is the space, and a
+    /// legacy path that starts with one has an implied dot before it.
+    pub fn parse(text: &'a [u8], is_strict: bool) -> Result<Self, CommandError> {
         if text.len() > PATH_BYTES_MAX || std::str::from_utf8(text).is_err() {
             return Err(CommandError::Fixed(
                 &"ERR a path must be UTF-8 of at most 64 KiB",
@@ -55,9 +58,17 @@ impl<'a> Path<'a> {
         }
         let is_legacy = !matches!(text, [b'$'] | [b'$', b'.' | b'[', ..]);
         let rest = &text[usize::from(!is_legacy || text == b".")..];
-        let mut parser = Parser { rest, segments: 0 };
+        let mut parser = Parser {
+            rest,
+            segments: 0,
+            is_strict,
+        };
+        let lacks_name = match text {
+            [b' ', ..] => is_strict && matches!(parser.after_blanks(), [] | [b'.', ..]),
+            _ => text.is_empty(),
+        };
         let segments = (parser.segments(is_legacy, 0)).filter(|_| parser.rest.is_empty());
-        let Some(segments) = segments.filter(|_| !text.is_empty()) else {
+        let Some(segments) = segments.filter(|_| !lacks_name) else {
             let position = text.len() - parser.rest.len() + 1;
             return Err(CommandError::new(format!(
                 "ERR Error occurred on position {position}: the path is invalid or too complex"
@@ -67,6 +78,22 @@ impl<'a> Path<'a> {
             text,
             is_legacy,
             segments,
+        })
+    }
+
+    /// Whether, in some document, one match could repeat another or lie inside it.
+    pub fn may_overlap(&self) -> bool {
+        self.segments.iter().any(|segment| match segment {
+            Segment::Descend => true,
+            Segment::Union(all) => {
+                let (mut keys, mut indexes) = (BTreeSet::new(), BTreeSet::new());
+                !all.iter().all(|one| match one {
+                    Segment::Key(key) => keys.insert(key),
+                    Segment::Index(index @ 0..) => indexes.insert(index),
+                    _ => false,
+                })
+            }
+            _ => false,
         })
     }
 
@@ -86,18 +113,26 @@ impl<'a> Path<'a> {
 struct Parser<'a> {
     rest: &'a [u8],
     segments: usize,
+    is_strict: bool,
 }
 
 impl<'a> Parser<'a> {
-    /// Consumes spaces, and then `token` if it follows.
+    fn after_blanks(&self) -> &'a [u8] {
+        match self.is_strict {
+            true => &self.rest[self.rest.iter().take_while(|it| **it == b' ').count()..],
+            false => self.rest.trim_ascii_start(),
+        }
+    }
+
+    /// Consumes blanks, and then `token` if it follows.
     fn eat(&mut self, token: &str) -> bool {
-        self.rest = self.rest.trim_ascii_start();
+        self.rest = self.after_blanks();
         let after = self.rest.strip_prefix(token.as_bytes());
         after.map(|after| self.rest = after).is_some()
     }
 
     fn take(&mut self, belongs: impl Fn(u8) -> bool) -> &'a [u8] {
-        let rest = self.rest.trim_ascii_start();
+        let rest = self.after_blanks();
         let taken;
         (taken, self.rest) = rest.split_at(rest.iter().take_while(|it| belongs(**it)).count());
         taken
@@ -174,7 +209,7 @@ impl<'a> Parser<'a> {
     /// A quoted string, escaped as in a document. A backslash escapes only itself and quotes, so
     /// regular expressions can be written as they are.
     fn string(&mut self) -> Option<Vec<u8>> {
-        let [quote @ (b'"' | b'\''), rest @ ..] = self.rest.trim_ascii_start() else {
+        let [quote @ (b'"' | b'\''), rest @ ..] = self.after_blanks() else {
             return None;
         };
         let (mut rest, mut string) = (rest, Vec::new());

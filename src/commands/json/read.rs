@@ -7,6 +7,7 @@ use ringfort_store::Keyspace;
 use super::path::Path;
 use super::select::{is_container, Matches, Selector, BYTES_PER_STEP};
 use super::{parse_value, path_at, NO_KEY};
+use crate::framework::registry::wrong_arity_of;
 use crate::{Call, CommandError, CommandResult};
 
 const REPLY_BYTES_MAX: usize = 2 * BYTES_MAX;
@@ -125,20 +126,23 @@ pub fn get(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult
             _ if is("SPACE") => &mut style.space,
             _ if is("NOESCAPE") => continue,
             _ => {
-                paths.push(Path::parse(arg)?);
+                paths.push(Path::parse(arg, call.has_semantics_9())?);
                 continue;
             }
         };
         *option = args.next().ok_or(CommandError::Syntax)?;
     }
     if paths.is_empty() {
-        paths.push(Path::parse(b".")?);
+        paths.push(Path::parse(b".", call.has_semantics_9())?);
     }
     let Some(document) = keyspace.get_as::<Json>(call.arg(1), call.now)? else {
         reply.null();
         return Ok(());
     };
-    let (mut selector, mut printer) = (Selector::new(document, reply), Printer::new(style, reply));
+    let (mut selector, mut printer) = (
+        Selector::new(document, call, reply),
+        Printer::new(style, reply),
+    );
     let is_legacy = paths.iter().all(|path| path.is_legacy);
     if let [path] = &paths[..] {
         printer.matches(&selector.select(&path.segments)?, path, is_legacy, 0)?;
@@ -163,7 +167,7 @@ pub fn mget(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResul
             reply.null();
             continue;
         };
-        let found = Selector::new(document, reply).select(&path.segments)?;
+        let found = Selector::new(document, call, reply).select(&path.segments)?;
         if path.is_legacy && found.is_empty() {
             reply.null();
             continue;
@@ -186,7 +190,7 @@ fn lookup<'d, 'a>(
 ) -> Result<(Option<Matches<'d>>, Path<'a>), CommandError> {
     let path = path_at(call, key + 1)?;
     let document = keyspace.get_as::<Json>(call.arg(key), call.now)?;
-    let found = document.map(|it| Selector::new(it, reply).select(&path.segments));
+    let found = document.map(|it| Selector::new(it, call, reply).select(&path.segments));
     Ok((found.transpose()?, path))
 }
 
@@ -322,10 +326,13 @@ pub fn arrindex(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandR
     let bound = |at| if at < call.len() { call.int(at) } else { Ok(0) };
     let (start, stop) = (bound(4)?, bound(5)?);
     if call.len() > 6 {
-        return Err(CommandError::Syntax);
+        return Err(match call.has_semantics_9() {
+            true => CommandError::new(wrong_arity_of("json.arrindex")),
+            false => CommandError::Syntax,
+        });
     }
     let document = keyspace.get_as::<Json>(call.arg(1), call.now)?;
-    let mut selector = Selector::new(document.ok_or_else(|| path.missing(""))?, reply);
+    let mut selector = Selector::new(document.ok_or_else(|| path.missing(""))?, call, reply);
     let (found, mut indexes) = (selector.select(&path.segments)?, Vec::new());
     for array in found
         .iter()

@@ -9,7 +9,7 @@ use ringfort_store::json::{Json, JsonRef, Kind, Location, Step};
 use smallvec::SmallVec;
 
 use super::path::{Filter, Segment, Term};
-use crate::{CommandError, CommandResult};
+use crate::{Call, CommandError, CommandResult};
 
 const MATCHES_MAX: usize = 1 << 20;
 /// A command may take the base, and more steps for each byte of the document, up to the maximum.
@@ -39,6 +39,7 @@ pub type Matches<'d> = SmallVec<[Match<'d>; 1]>;
 pub struct Selector<'d, 'r> {
     root: JsonRef<'d>,
     reply: &'r Reply<'r>,
+    has_semantics_9: bool,
     steps: usize,
     steps_max: usize,
     location: Location,
@@ -47,11 +48,12 @@ pub struct Selector<'d, 'r> {
 }
 
 impl<'d, 'r> Selector<'d, 'r> {
-    pub fn new(document: &'d Json, reply: &'r Reply<'r>) -> Self {
+    pub fn new(document: &'d Json, call: &Call, reply: &'r Reply<'r>) -> Self {
         let root = document.root();
         Self {
             root,
             reply,
+            has_semantics_9: call.has_semantics_9(),
             steps: 0,
             steps_max: STEPS_MAX.min(STEPS_BASE + STEPS_PER_BYTE * root.text_len()),
             location: Location::default(),
@@ -61,6 +63,17 @@ impl<'d, 'r> Selector<'d, 'r> {
 
     pub fn select(&mut self, segments: &[Segment]) -> Result<Matches<'d>, CommandError> {
         self.select_in(self.root, segments)
+    }
+
+    /// The value at a location in the unchanged document.
+    pub fn value_at(&mut self, location: &Location) -> Result<Option<JsonRef<'d>>, CommandError> {
+        self.charge_lookup(location)?;
+        Ok(self.root.at(location))
+    }
+
+    /// Charges for following a location from the root.
+    pub fn charge_lookup(&mut self, location: &Location) -> CommandResult {
+        self.charge(SCANNED_BYTES_MAX / BYTES_PER_STEP + location.bytes())
     }
 
     pub fn charge(&mut self, steps: usize) -> CommandResult {
@@ -187,39 +200,72 @@ impl<'d, 'r> Selector<'d, 'r> {
                 Ok(!decisive)
             }
             Filter::Not(inner) => Ok(!self.test(inner, current)?),
-            Filter::Exists(term) => Ok(self.term(term, current)?.is_some()),
+            Filter::Exists(term) => Ok(!self.term(term, current)?.is_empty()),
             Filter::Compare(a, operator, b) => {
-                match (self.term(a, current)?, self.term(b, current)?) {
-                    (Some(a), Some(b)) if *operator == "=~" => self.matches_regex(a, b),
-                    (Some(a), Some(b)) => Ok(match (self.compare(a, b)?, *operator) {
-                        (order, "!=") => order != Some(Ordering::Equal),
-                        (Some(Ordering::Less), "<" | "<=")
-                        | (Some(Ordering::Greater), ">" | ">=") => true,
-                        (order, operator) => {
-                            order == Some(Ordering::Equal) && operator.ends_with('=')
-                        }
-                    }),
-                    _ => Ok(*operator == "!="),
+                let (a, b) = (self.term(a, current)?, self.term(b, current)?);
+                match *operator {
+                    "!=" => Ok(!self.holds_for_any(&a, "==", &b)?),
+                    operator => self.holds_for_any(&a, operator, &b),
                 }
             }
         }
     }
 
-    /// The value of a term. A path has one only if it matches exactly once.
+    /// The values of a term. Before semantics version 9, several matches count as none.
     fn term<'t>(
         &mut self,
         term: &'t Term,
         current: JsonRef<'d>,
-    ) -> Result<Option<JsonRef<'t>>, CommandError>
+    ) -> Result<SmallVec<[JsonRef<'t>; 1]>, CommandError>
     where
         'd: 't,
     {
         let found = match term {
-            Term::Literal(value) => return self.charge(1).map(|()| Some(value.root())),
+            Term::Literal(value) => return self.charge(1).map(|()| [value.root()].into()),
             Term::Current(segments) => self.select_in(current, segments)?,
             Term::Root(segments) => self.select(segments)?,
         };
-        Ok((found.len() == 1).then(|| found[0].value))
+        let counts = self.has_semantics_9 || found.len() == 1;
+        Ok(found.iter().filter(|_| counts).map(|it| it.value).collect())
+    }
+
+    /// Whether the comparison holds for any pair of a left and a right value.
+    fn holds_for_any(
+        &mut self,
+        left: &[JsonRef],
+        operator: &str,
+        right: &[JsonRef],
+    ) -> Result<bool, CommandError> {
+        // A single pair was paid for by its selection.
+        let steps_per_pair = usize::from(left.len() > 1 || right.len() > 1);
+        // The right side is the outer loop, so that each pattern is compiled once.
+        for b in right {
+            for a in left {
+                self.charge(steps_per_pair)?;
+                if self.holds(*a, operator, *b)? {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
+    }
+
+    fn holds(&mut self, a: JsonRef, operator: &str, b: JsonRef) -> Result<bool, CommandError> {
+        if operator == "=~" {
+            return self.matches_regex(a, b);
+        }
+        let order = match a.as_bool().zip(b.as_bool()) {
+            Some((a, b)) if self.has_semantics_9 => Some(a.cmp(&b)),
+            // Containers can be equal, but they have no order.
+            _ if self.has_semantics_9 && operator != "==" && is_container(a) => None,
+            _ => self.compare(a, b)?,
+        };
+        Ok(match order {
+            Some(Ordering::Less) => operator.starts_with('<'),
+            Some(Ordering::Equal) => operator.ends_with('='),
+            Some(Ordering::Greater) => operator.starts_with('>'),
+            None => false,
+        })
     }
 
     fn compare(&mut self, a: JsonRef, b: JsonRef) -> Result<Option<Ordering>, CommandError> {
@@ -276,4 +322,11 @@ pub fn is_container(value: JsonRef) -> bool {
 pub fn keep_outermost(matches: &mut Matches) {
     matches.sort_by(|a, b| a.location.cmp(&b.location));
     matches.dedup_by(|later, earlier| later.location.is_within(&earlier.location));
+}
+
+/// Whether a match repeats another or lies inside one.
+pub fn overlap<'m, 'd: 'm>(matches: impl Iterator<Item = &'m Match<'d>>) -> bool {
+    let mut sorted: SmallVec<[&Location; 1]> = matches.map(|it| &it.location).collect();
+    sorted.sort_unstable();
+    sorted.windows(2).any(|pair| pair[1].is_within(pair[0]))
 }

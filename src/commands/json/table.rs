@@ -8,7 +8,7 @@ use crate::framework::spec::{
     Acl, Arg, Arity, Command, CommandFamily, Flags, KeyFlags, KeySpec, Run,
 };
 use crate::help::HELP;
-use crate::internal::echoes::SAME;
+use crate::internal::echoes::{Echo, SAME};
 use crate::internal::split::PerShardPlan;
 
 const KEY: Arg = Arg::key("key");
@@ -31,6 +31,11 @@ const WRITES: Command = Command {
     flags: Flags::WRITE,
     echo: SAME,
     ..READS
+};
+
+const REMOVES: Command = Command {
+    echo: Echo::Done(write::echo_removal),
+    ..WRITES
 };
 
 const GROWS: Command = Command {
@@ -99,7 +104,7 @@ pub static COMMANDS: &[Command] = &[
         arity: Arity::AtLeast(2),
         args: &[KEY, PATH.optional()],
         run: Run::Write(write::clear),
-        ..WRITES
+        ..REMOVES
     },
     Command {
         name: "JSON.DEL",
@@ -107,7 +112,7 @@ pub static COMMANDS: &[Command] = &[
         arity: Arity::AtLeast(2),
         args: &[KEY, PATH.optional()],
         run: Run::Write(write::del),
-        ..WRITES
+        ..REMOVES
     },
     Command {
         name: "JSON.FORGET",
@@ -115,7 +120,7 @@ pub static COMMANDS: &[Command] = &[
         arity: Arity::AtLeast(2),
         args: &[KEY, PATH.optional()],
         run: Run::Write(write::del),
-        ..WRITES
+        ..REMOVES
     },
     Command {
         name: "JSON.GET",

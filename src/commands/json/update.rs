@@ -1,54 +1,99 @@
 //! The JSON commands that change each matched number, boolean, string or array, and answer for each.
 
+use std::cmp::{Ordering, Reverse};
 use std::sync::Arc;
 
 use ringfort_protocol::Reply;
-use ringfort_store::json::{Change, Json, Kind, Number};
+use ringfort_store::json::{Change, Json, Kind, Location, Step};
 use ringfort_store::Keyspace;
 
+use super::arithmetic::{Arithmetic, Operation};
 use super::path::Path;
 use super::read::{clamp_index, put_number, wrong_kind};
-use super::select::{Match, Selector, BYTES_PER_STEP};
-use super::write::{check_depth, Plan};
+use super::select::{overlap, Match, Selector, BYTES_PER_STEP};
+use super::write::{check_depth, Draft, Plan};
 use super::{parse_value, path_at, NO_KEY};
 use crate::long_work::expect_encoded;
 use crate::{Call, CommandError, CommandResult};
 
-/// The kinds of values that a command changes, and the end of its error if a legacy path has none.
-type Target = (&'static [Kind], &'static str);
-const ARRAYS: Target = (&[Kind::Array], " or not an array");
+/// The kinds of values that a command changes, the end of its error if a legacy path has none, and
+/// whether it moves other values.
+type Target = (&'static [Kind], &'static str, Shifts);
+const ARRAYS: Target = (&[Kind::Array], " or not an array", Shifts::Elements);
+const ARRAY_ENDS: Target = (ARRAYS.0, ARRAYS.1, Shifts::Nothing);
+
+#[derive(Clone, Copy, PartialEq)]
+enum Shifts {
+    Nothing,
+    Elements,
+}
 
 /// Plans a change for each match of the right kind, and commits them all. Returns the result for
 /// each match, which is `None` for those of another kind.
+///
+/// Inner values are changed before their containers. A value that is matched twice is changed twice,
+/// but before semantics version 9 only once.
 fn update<R>(
     keyspace: &mut Keyspace,
     (call, path, reply): (&Call, &Path, &Reply),
-    ((kinds, or), event): (Target, &'static str),
+    ((kinds, or, shifts), event): (Target, &'static str),
     mut change: impl FnMut(&Match, &mut Plan, &mut Selector) -> Result<R, CommandError>,
 ) -> Result<Vec<Option<R>>, CommandError> {
     let document = keyspace
         .peek_as::<Json>(call.arg(1), call.now)?
         .ok_or(NO_KEY)?;
-    let (mut plan, mut selector) = (Plan::new(document), Selector::new(document, reply));
+    let (mut plan, mut selector) = (Plan::new(document), Selector::new(document, call, reply));
     let mut found = selector.select(&path.segments)?.into_vec();
-    let mut results = Vec::with_capacity(found.len());
-    // A value that is matched twice is changed once.
-    let mut seen = std::collections::BTreeSet::new();
-    let is_single = found.len() == 1;
-    found.retain(|it| is_single || seen.insert(it.location.clone()));
-    for old in &found {
-        let fits = kinds.contains(&old.value.kind());
-        results.push(
-            fits.then(|| change(old, &mut plan, &mut selector))
-                .transpose()?,
-        );
+    let fits = |it: &Match| kinds.contains(&it.value.kind());
+    if found.len() > 1 && !call.has_semantics_9() {
+        let mut seen = std::collections::BTreeSet::new();
+        found.retain(|it| seen.insert(it.location.clone()));
     }
-    if path.is_legacy && results.iter().all(Option::is_none) {
+    if path.is_legacy && !found.iter().any(fits) {
         return Err(path.missing(or));
     }
-    plan.changes.sort_by(|a, b| b.0.cmp(&a.0));
+    if path.is_legacy && call.has_semantics_9() && shifts == Shifts::Elements {
+        // The reply is the last result.
+        found.sort_by(|a, b| shifting_order(&a.location, &b.location));
+    }
+    let mut results: Vec<_> = found.iter().map(|_| None).collect();
+    let targets = found.iter().zip(&mut results).filter(|it| fits(it.0));
+    if call.has_semantics_9() && overlap(found.iter().filter(|it| fits(it))) {
+        let (mut targets, mut draft) = (Vec::from_iter(targets), Draft::new(document));
+        targets.sort_by(|a, b| b.0.location.cmp(&a.0.location));
+        for (old, result) in targets {
+            *result = draft.change(old.location.clone(), &mut selector, &mut change)?;
+        }
+        plan = draft.into_plan();
+    } else {
+        for (old, result) in targets {
+            *result = Some(change(old, &mut plan, &mut selector)?);
+        }
+        plan.changes.sort_by(|a, b| b.0.cmp(&a.0));
+    }
     plan.commit(keyspace, call, event)?;
     Ok(results)
+}
+
+/// The order in which Redis runs a command that shifts elements: a value before its container,
+/// names ascending, and then numbers descending, whether they are indexes or names.
+fn shifting_order(a: &Location, b: &Location) -> Ordering {
+    #[derive(PartialEq, Eq, PartialOrd, Ord)]
+    enum Rank<'a> {
+        Name(&'a [u8]),
+        Number(Reverse<usize>),
+        End,
+    }
+    fn ranks(location: &Location) -> impl Iterator<Item = Rank<'_>> {
+        let rank = |step| match step {
+            Step::Index(index) => Rank::Number(Reverse(index)),
+            Step::Key(key) => (std::str::from_utf8(key).ok())
+                .and_then(|it| it.parse().ok())
+                .map_or(Rank::Name(key), |number| Rank::Number(Reverse(number))),
+        };
+        location.steps().map(rank).chain([Rank::End])
+    }
+    ranks(a).cmp(ranks(b))
 }
 
 /// Answers with all results, or for a legacy path with the last one.
@@ -85,41 +130,30 @@ fn len_of(array: &Match) -> i64 {
     array.value.member_count().unwrap_or(0) as i64
 }
 
-/// An event, and the operation on integers and on floats.
-type Operation = (
-    &'static str,
-    fn(i128, i128) -> Option<i128>,
-    fn(f64, f64) -> f64,
-);
-
 fn calculate(
     keyspace: &mut Keyspace,
     call: &Call,
     reply: &mut Reply,
-    (event, on_integers, on_floats): Operation,
+    event: &'static str,
+    operation: Operation,
 ) -> CommandResult {
     const NUMBERS: Target = (
         &[Kind::Integer, Kind::Float],
         " or does not contains a number",
+        Shifts::Nothing,
     );
     let (path, operand) = (path_at(call, 2)?, parse_value(call.arg(3), reply)?.value);
     let operand = operand
         .root()
         .as_number()
         .ok_or(CommandError::Fixed(&"ERR bad input number"))?;
+    let mut arithmetic = Arithmetic::new(operation, operand, call);
     let results = update(
         keyspace,
         (call, &path, reply),
         (NUMBERS, event),
-        |old, plan, _| {
-            let new = match (old.value.as_number(), operand) {
-                (Some(Number::Integer(a)), Number::Integer(b)) => on_integers(a, b)
-                    .and_then(|it| Json::number(Number::Integer(it)))
-                    .ok_or(CommandError::Fixed(&"ERR numeric overflow"))?,
-                (a, b) => a
-                    .and_then(|a| Json::number(Number::Float(on_floats(a.as_f64(), b.as_f64()))))
-                    .ok_or(CommandError::Fixed(&"ERR result is not a number"))?,
-            };
+        |old, plan, selector| {
+            let new = arithmetic.apply(old, selector)?;
             plan.replace(old, new.clone()).map(|()| new)
         },
     )?;
@@ -145,7 +179,8 @@ pub fn numincrby(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> Com
         keyspace,
         call,
         reply,
-        ("json.numincrby", i128::checked_add, |a, b| a + b),
+        "json.numincrby",
+        (i128::checked_add, |a, b| a + b),
     )
 }
 
@@ -154,18 +189,19 @@ pub fn nummultby(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> Com
         keyspace,
         call,
         reply,
-        ("json.nummultby", i128::checked_mul, |a, b| a * b),
+        "json.nummultby",
+        (i128::checked_mul, |a, b| a * b),
     )
 }
 
 pub fn numpowby(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
     let power = |a: i128, b: i128| a.checked_pow(b.try_into().ok()?);
     // Not the platform's `pow`, which may round differently on another replica.
-    calculate(keyspace, call, reply, ("json.numpowby", power, libm::pow))
+    calculate(keyspace, call, reply, "json.numpowby", (power, libm::pow))
 }
 
 pub fn toggle(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
-    const BOOLEANS: Target = (&[Kind::Boolean], " or not a bool");
+    const BOOLEANS: Target = (&[Kind::Boolean], " or not a bool", Shifts::Nothing);
     let path = path_at(call, 2)?;
     let results = update(
         keyspace,
@@ -185,8 +221,11 @@ pub fn toggle(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> Comman
 }
 
 pub fn strappend(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
-    const STRINGS: Target = (&[Kind::String], " or not a string");
-    let path = Path::parse(if call.len() > 3 { call.arg(2) } else { b"." })?;
+    const STRINGS: Target = (&[Kind::String], " or not a string", Shifts::Nothing);
+    let path = Path::parse(
+        if call.len() > 3 { call.arg(2) } else { b"." },
+        call.has_semantics_9(),
+    )?;
     let tail = parse_value(call.arg(call.len().min(4) - 1), reply)?.value;
     let results = update(
         keyspace,
@@ -221,11 +260,13 @@ fn insert(
         values.push(new.value);
     }
     let values = Arc::<[Json]>::from(values);
-    let event = index.map_or("json.arrappend", |_| "json.arrinsert");
+    let target = index.map_or((ARRAY_ENDS, "json.arrappend"), |_| {
+        (ARRAYS, "json.arrinsert")
+    });
     let results = update(
         keyspace,
         (call, &path, reply),
-        (ARRAYS, event),
+        target,
         |old, plan, selector| {
             selector.charge(bytes / BYTES_PER_STEP)?;
             check_depth(&old.location, depth + 1)?;
@@ -260,10 +301,12 @@ fn remove(plan: &mut Plan, array: &Match, start: i64, end: i64) -> CommandResult
 }
 
 pub fn arrpop(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
-    let (path, index) = (
-        path_at(call, 2)?,
-        if call.len() > 3 { call.int(3)? } else { -1 },
-    );
+    let path = path_at(call, 2)?;
+    let index = match (call.len() > 3).then(|| call.int(3)) {
+        // Redis ignores an index that is not an integer.
+        Some(Err(_)) if call.has_semantics_9() => -1,
+        index => index.unwrap_or(Ok(-1))?,
+    };
     let results = update(
         keyspace,
         (call, &path, reply),

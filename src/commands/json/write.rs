@@ -11,9 +11,10 @@ use ringfort_store::{Deadline, Keyspace, Value};
 use smallvec::SmallVec;
 
 use super::path::{Path, Segment};
-use super::select::{keep_outermost, Match, Selector};
+use super::select::{keep_outermost, overlap, Match, Selector};
 use super::{parse_rounded, parse_value, path_at, NO_KEY};
 use crate::framework::registry::wrong_arity_of;
+use crate::internal::echoes::same;
 use crate::long_work::expect_encoded;
 use crate::{Call, CommandError, CommandResult};
 
@@ -83,6 +84,48 @@ impl Plan {
     }
 }
 
+/// A copy of a document for matches that overlap, where each change must see the earlier ones. The
+/// stored document stays as it is until all of them have succeeded.
+pub struct Draft {
+    document: Json,
+    has_changed: bool,
+}
+
+impl Draft {
+    pub fn new(document: &Json) -> Self {
+        Self {
+            document: document.clone(),
+            has_changed: false,
+        }
+    }
+
+    /// Plans and applies a change of one value. `None` if an earlier change has removed the value.
+    pub fn change<R>(
+        &mut self,
+        location: Location,
+        selector: &mut Selector,
+        change: impl FnOnce(&Match, &mut Plan, &mut Selector) -> Result<R, CommandError>,
+    ) -> Result<Option<R>, CommandError> {
+        selector.charge_lookup(&location)?;
+        let Some(value) = self.document.root().at(&location) else {
+            return Ok(None);
+        };
+        let mut plan = Plan::new(&self.document);
+        let result = change(&Match { value, location }, &mut plan, selector)?;
+        plan.apply(&mut self.document);
+        self.has_changed |= !plan.changes.is_empty();
+        Ok(Some(result))
+    }
+
+    /// The plan that replaces the stored document with this one.
+    pub fn into_plan(self) -> Plan {
+        let mut plan = Plan::new(&self.document);
+        let change = (Location::default(), Change::Set(self.document));
+        plan.changes.extend(self.has_changed.then_some(change));
+        plan
+    }
+}
+
 /// Checks a value of this depth that is to be put at `location`.
 pub fn check_depth(location: &Location, depth: usize) -> CommandResult {
     let error = CommandError::Fixed(&"ERR recursion limit exceeded");
@@ -104,10 +147,21 @@ fn plan_set(
     path: &Path,
     new: &Parsed,
     mode: Mode,
+    call: &Call,
     reply: &Reply,
 ) -> Result<Plan, CommandError> {
-    let (mut plan, mut selector) = (Plan::new(document), Selector::new(document, reply));
+    let (mut plan, mut selector) = (Plan::new(document), Selector::new(document, call, reply));
     let mut found = selector.select(&path.segments)?;
+    if mode == Mode::Merge && call.has_semantics_9() && overlap(found.iter()) {
+        let mut draft = Draft::new(document);
+        for Match { location, .. } in found {
+            draft.change(location, &mut selector, |old, plan, selector| {
+                check_depth(&old.location, new.depth)?;
+                plan_merge(plan, selector, old, new.value.root(), reply)
+            })?;
+        }
+        return Ok(draft.into_plan());
+    }
     keep_outermost(&mut found);
     for old in found.iter().rev().filter(|_| mode != Mode::IfMissing) {
         check_depth(&old.location, new.depth)?;
@@ -198,11 +252,11 @@ fn set_with(
     };
     let is_done = match keyspace.peek_as::<Json>(key, call.now)? {
         Some(document) => {
-            let plan = plan_set(document, &path, &new, mode, reply)?;
+            let plan = plan_set(document, &path, &new, mode, call, reply)?;
             // A patch that changes nothing succeeds too.
             let is_idle_merge = mode == Mode::Merge
                 && plan.changes.is_empty()
-                && !Selector::new(document, reply)
+                && !Selector::new(document, call, reply)
                     .select(&path.segments)?
                     .is_empty();
             plan.commit(keyspace, call, event)? || is_idle_merge
@@ -276,7 +330,7 @@ pub fn mset(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandR
             continue;
         }
         let document = changed.get(key).or(stored).ok_or(NOT_AT_ROOT)?;
-        let plan = plan_set(document, &path, &new, Mode::Set, reply)?;
+        let plan = plan_set(document, &path, &new, Mode::Set, call, reply)?;
         if !plan.changes.is_empty() {
             let document = document.clone();
             plan.apply(changed.entry(key).or_insert(document));
@@ -300,7 +354,7 @@ pub fn del(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandRe
     };
     let (mut plan, mut found) = (
         Plan::new(document),
-        Selector::new(document, reply).select(&path.segments)?,
+        Selector::new(document, call, reply).select(&path.segments)?,
     );
     keep_outermost(&mut found);
     let top_level = found.iter().filter(|it| it.location.depth() == 1).count();
@@ -320,13 +374,16 @@ pub fn del(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandRe
 }
 
 pub fn clear(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
+    if call.len() > 3 && call.has_semantics_9() {
+        return Err(CommandError::new(wrong_arity_of("json.clear")));
+    }
     let path = path_at(call, 2)?;
     let document = keyspace
         .peek_as::<Json>(call.arg(1), call.now)?
         .ok_or(NO_KEY)?;
     let (mut plan, mut found) = (
         Plan::new(document),
-        Selector::new(document, reply).select(&path.segments)?,
+        Selector::new(document, call, reply).select(&path.segments)?,
     );
     keep_outermost(&mut found);
     for old in found.into_iter().rev() {
@@ -339,4 +396,10 @@ pub fn clear(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> Command
     plan.commit(keyspace, call, "json.clear")?;
     reply.int(plan.changes.len() as i64);
     Ok(())
+}
+
+/// The echo of JSON.DEL and JSON.CLEAR. If matches overlap, Redis would remove an element's
+/// neighbor too or stop halfway, so external replicas get the document instead of the command.
+pub fn echo_removal(keyspace: &mut Keyspace, call: &Call, reply: &[u8]) -> bool {
+    path_at(call, 2).is_ok_and(|path| !path.may_overlap()) && same(keyspace, call, reply)
 }

@@ -61,7 +61,16 @@ impl Location {
         self.0.starts_with(&other.0)
     }
 
-    pub(super) fn steps(&self) -> impl Iterator<Item = Step<'_>> {
+    /// The location of the value's container; `None` for the root.
+    pub fn parent(&self) -> Option<Self> {
+        let mut parent = Self::default();
+        let steps = self.steps().take(self.depth().checked_sub(1)?);
+        steps.for_each(|step| parent.push(step));
+        Some(parent)
+    }
+
+    /// The steps from the root to the value.
+    pub fn steps(&self) -> impl Iterator<Item = Step<'_>> {
         let mut rest = &self.0[..];
         std::iter::from_fn(move || {
             if let [INDEX_START, a, b, c, d, after @ ..] = rest {

@@ -6,7 +6,7 @@ use std::cmp::Ordering;
 use super::large::Large;
 use super::rope::Slots;
 use super::text::{self, Spans};
-use super::{Json, Step};
+use super::{Json, Location, Step};
 
 /// A borrowed JSON value.
 #[derive(Clone, Copy, Debug)]
@@ -119,6 +119,11 @@ impl<'a> JsonRef<'a> {
             Layout::Text(text) => text::find(text, step).map(|it| Self::of_text(&text[it.value])),
             Layout::Large(large) => large.get(step),
         }
+    }
+
+    /// The value at a location below this one.
+    pub fn at(self, location: &Location) -> Option<JsonRef<'a>> {
+        location.steps().try_fold(self, JsonRef::get)
     }
 
     /// A scalar has none.

@@ -35,7 +35,7 @@ const LINES: &[(&str, &str)] = &[
     ("s", "INCREX $k BYINT $n UBOUND 9 SATURATE PX $d ENX|INCREX $k BYFLOAT 0.$n PERSIST|INCREX $k PXAT 1"),
     ("a", "ARSET $k $n $*|ARMSET $k $n $e 9$n $e|ARINSERT $k $*|ARRING $k $n $*|ARSEEK $k $n|ARDEL $k $n|ARDELRANGE $k $n $n0|PEXPIRE $k $d|RENAME $k $k"),
     ("v", "VADD $k VALUES 2 $n 1 $e|VADD $k VALUES 2 1 $n $e SETATTR 7|VREM $k $e|VSETATTR $k $e 5|PEXPIRE $k $d|DEL $k"),
-    ("j", r#"JSON.SET $k $ {"a":[$n],"b":"$e"}|JSON.SET $k .$e [0.$n] FPHA FP16|JSON.ARRAPPEND $k .a $n|JSON.MERGE $k . {"$e":null}|JSON.DEL $k .$e|JSON.MSET $k .c $n $k $ {}|PEXPIRE $k $d"#),
+    ("j", r#"JSON.SET $k $ {"a":[$n],"b":"$e"}|JSON.SET $k .$e [0.$n] FPHA FP16|JSON.ARRAPPEND $k .a $n|JSON.MERGE $k . {"$e":null}|JSON.DEL $k .$e|JSON.DEL $k .a[0,0]|JSON.CLEAR $k ..a|JSON.MSET $k .c $n $k $ {}|PEXPIRE $k $d"#),
     ("b", "BF.RESERVE $k 0.$n 9$n NONSCALING|BF.RESERVE $k 0.2 1|BF.INSERT $k CAPACITY 9$n NONSCALING ITEMS $*|BF.INSERT $k ERROR 0.1 ITEMS $*|BF.MADD $k $*|PEXPIRE $k $d|DEL $k"),
     ("*", "RF.SWEEP 0 -1|RF.SWEEPFIELDS|RF.SWEEPFIELDS|MOVE $k 1|COPY $k $k DB 1 REPLACE|RF.REMOVE $k|RF.EVICT ANY $k $k|RF.EVICT TTL $k|SWAPDB 0 1|FLUSHDB|INCR $k|SADD $k $e|RPUSH $k $e|HSET $k $e 1|SET $k $e GET"),
 ];
