@@ -24,6 +24,8 @@ pub use stats::ItemNode;
 const SEMANTICS: u16 = 3;
 /// Of the commands for the binary touch and for the `u` flag of `mg`.
 const LATER_SEMANTICS: u16 = 8;
+/// Of RF.EXTEND. Until all nodes know it, RF.JOIN is used.
+const EXTEND_SEMANTICS: u16 = 9;
 
 const BASE: Command = Command {
     since: "8.2.0",
@@ -103,6 +105,15 @@ pub static COMMANDS: &[Command] = &[
         arity: Arity::Exact(8),
         stands_for: Some("APPEND"),
         run: Run::Write(change::join),
+        ..BASE
+    },
+    Command {
+        name: "RF.EXTEND",
+        summary: "Prepends or appends bytes to a string, up to a size limit.",
+        arity: Arity::Exact(9),
+        semantics: EXTEND_SEMANTICS,
+        stands_for: Some("APPEND"),
+        run: Run::Write(change::extend),
         ..BASE
     },
     Command {

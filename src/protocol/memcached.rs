@@ -11,7 +11,7 @@ mod words;
 pub use binary::{binary_response_body, BinaryCommand, BinaryHeader, BinaryStatus};
 pub use meta::{MetaFlags, MetaKind, MetaRequest};
 pub use words::ItemKeys;
-use words::{number, Words};
+use words::{number, Arguments, Words};
 
 /// The version of memcached whose protocols are implemented.
 pub const MEMCACHED_VERSION: &str = "1.6.18";
@@ -244,32 +244,22 @@ impl ItemParser {
         (input, end): (&'a [u8], usize),
         has_version: bool,
     ) -> ParsedItem<'a> {
-        let mut words = Words(rest);
-        let mut next = || words.next();
-        let (Some(key), Some(flags), Some(exptime), Some(bytes)) = (next(), next(), next(), next())
-        else {
+        let required = 4 + usize::from(has_version);
+        let Some(arguments) = Arguments::read(rest, required..=required + 1) else {
             return of_line(say(NO_COMMAND), end);
         };
-        let version = match has_version {
-            true => match next() {
-                Some(version) => Some(version),
-                None => return of_line(say(NO_COMMAND), end),
-            },
-            false => None,
-        };
-        let is_quiet = next() == Some(b"noreply");
-        let version = version.map(number::<u64>);
-        let (Some(flags), Some(exptime), Some(bytes)) = (
+        let ([key, flags, exptime, bytes, version, _], is_quiet) =
+            (arguments.words, arguments.is_quiet);
+        let version = has_version.then(|| number::<u64>(version));
+        let (Some(flags), Some(exptime), Some(bytes), true) = (
             number::<u32>(flags),
             number::<i64>(exptime),
-            number::<u32>(bytes),
+            data_bytes(bytes),
+            key.len() <= ITEM_KEY_BYTES_MAX && version != Some(None),
         ) else {
-            return of_line(say(BAD_LINE), end);
+            // As in memcached, the length in a malformed line is not trusted: no data is skipped.
+            return of_line(arguments.say(BAD_LINE), end);
         };
-        if key.len() > ITEM_KEY_BYTES_MAX || version == Some(None) {
-            return of_line(say(BAD_LINE), end);
-        }
-        let bytes = bytes as usize;
         if bytes > self.value_bytes_max {
             self.unwanted = bytes + 2;
             let stale_key = (mode == StoreMode::Set && !has_version).then_some(key);
@@ -284,13 +274,7 @@ impl ItemParser {
         let (value, consumed) = match data(input, end, bytes) {
             Data::Whole(value, consumed) => (value, consumed),
             Data::Missing => return ParsedItem::Incomplete,
-            Data::Bad(consumed) => {
-                let request = ItemRequest::Say {
-                    text: BAD_DATA,
-                    is_quiet,
-                };
-                return ParsedItem::Request { request, consumed };
-            }
+            Data::Bad(consumed) => return of_line(arguments.say(BAD_DATA), consumed),
         };
         let request = ItemRequest::Store(StoreRequest {
             mode,
@@ -310,12 +294,11 @@ impl ItemParser {
         (input, end): (&'a [u8], usize),
     ) -> ParsedItem<'a> {
         let mut words = Words(rest);
-        let (key, bytes) = (words.next(), words.next().and_then(number::<u32>));
+        let (key, bytes) = (words.next(), words.next().and_then(data_bytes));
         let (Some(key), Some(bytes)) = (key.filter(|key| key.len() <= ITEM_KEY_BYTES_MAX), bytes)
         else {
             return of_line(say(if key.is_some() { BAD_LINE } else { NO_COMMAND }), end);
         };
-        let bytes = bytes as usize;
         let request = match MetaRequest::new(MetaKind::Store, key, words.0) {
             Ok(request) if bytes <= self.value_bytes_max => request,
             Ok(_) => {
@@ -367,6 +350,12 @@ fn unfinished(input: &[u8]) -> ParsedItem<'_> {
     }
 }
 
+/// The length of a data block. In memcached, it must fit in an `int` with its line ending.
+#[inline]
+fn data_bytes(word: &[u8]) -> Option<usize> {
+    number(word).filter(|bytes| *bytes <= i32::MAX as usize - 2)
+}
+
 /// The string of `bytes` bytes behind a line that ends at `end`.
 #[inline]
 fn data(input: &[u8], end: usize, bytes: usize) -> Data<'_> {
@@ -396,6 +385,9 @@ fn get(keys: &[u8], with_version: bool, exptime: Option<i64>) -> ItemRequest<'_>
 
 fn of_one_line<'a>(name: &[u8], rest: &'a [u8]) -> ItemRequest<'a> {
     let mut words = Words(rest);
+    let with = |counts, request: &dyn Fn(Arguments<'a>) -> ItemRequest<'a>| {
+        Arguments::read(rest, counts).map_or(say(NO_COMMAND), request)
+    };
     match name {
         b"gets" => get(rest, true, None),
         b"gat" | b"gats" => {
@@ -407,19 +399,13 @@ fn of_one_line<'a>(name: &[u8], rest: &'a [u8]) -> ItemRequest<'a> {
                 None => say(BAD_EXPTIME),
             }
         }
-        b"incr" | b"decr" | b"touch" => number_of_key(name, words),
-        b"delete" => delete(words),
-        b"flush_all" => flush(words),
+        b"incr" | b"decr" | b"touch" => with(2..=3, &|it| number_of_key(name, it)),
+        b"delete" => with(1..=3, &delete),
+        b"flush_all" => with(0..=2, &flush),
+        b"verbosity" => with(1..=2, &verbosity),
+        // These are not supported, but a client that sends `noreply` does not read the error.
+        b"cache_memlimit" | b"slabs" | b"lru" => with(1..=6, &|it| it.say(NO_COMMAND)),
         b"version" => say("VERSION 1.6.18"),
-        b"verbosity" => match (words.next(), words.next()) {
-            (None, _) => say(NO_COMMAND),
-            (Some(b"noreply"), _) | (_, Some(b"noreply")) => ItemRequest::Say {
-                text: "OK",
-                is_quiet: true,
-            },
-            (Some(level), _) if number::<u32>(level).is_some() => say("OK"),
-            _ => say(BAD_LINE),
-        },
         b"stats" => match StatsGroup::named(words.next().unwrap_or_default()) {
             Some(group) => ItemRequest::Stats(group),
             None => say(NO_COMMAND),
@@ -435,13 +421,10 @@ fn of_one_line<'a>(name: &[u8], rest: &'a [u8]) -> ItemRequest<'a> {
 }
 
 /// incr, decr and touch: a key, and a number.
-fn number_of_key<'a>(name: &[u8], mut words: Words<'a>) -> ItemRequest<'a> {
-    let (Some(key), Some(text)) = (words.next(), words.next()) else {
-        return say(NO_COMMAND);
-    };
-    let is_quiet = words.next() == Some(b"noreply");
+fn number_of_key<'a>(name: &[u8], arguments: Arguments<'a>) -> ItemRequest<'a> {
+    let ([key, text, ..], is_quiet) = (arguments.words, arguments.is_quiet);
     if key.len() > ITEM_KEY_BYTES_MAX {
-        return say(BAD_LINE);
+        return arguments.say(BAD_LINE);
     }
     if name == b"touch" {
         return match number(text) {
@@ -450,7 +433,7 @@ fn number_of_key<'a>(name: &[u8], mut words: Words<'a>) -> ItemRequest<'a> {
                 exptime,
                 is_quiet,
             },
-            None => say(BAD_EXPTIME),
+            None => arguments.say(BAD_EXPTIME),
         };
     }
     let is_up = name == b"incr";
@@ -463,49 +446,47 @@ fn number_of_key<'a>(name: &[u8], mut words: Words<'a>) -> ItemRequest<'a> {
             initial: None,
             is_quiet,
         },
-        None => say(BAD_DELTA),
+        None => arguments.say(BAD_DELTA),
     }
 }
 
 /// Old clients send a time, which must be 0.
-fn delete(mut words: Words<'_>) -> ItemRequest<'_> {
-    let Some(key) = words.next() else {
-        return say(NO_COMMAND);
-    };
-    let further = [words.next(), words.next(), words.next()];
-    if key.len() > ITEM_KEY_BYTES_MAX {
-        return say(BAD_LINE);
+fn delete(mut arguments: Arguments<'_>) -> ItemRequest<'_> {
+    let [key, second, third, ..] = arguments.words;
+    // A single word is the key, even if it is `noreply`.
+    arguments.is_quiet &= !second.is_empty();
+    if !matches!(
+        (second, third),
+        (b"" | b"0" | b"noreply", b"") | (b"0", b"noreply")
+    ) {
+        return arguments.say(BAD_DELETE);
     }
-    match further {
-        [None | Some(b"0"), None, _] => ItemRequest::Delete {
-            key,
-            version: None,
-            is_quiet: false,
-        },
-        [Some(b"noreply"), None, _] | [Some(b"0"), Some(b"noreply"), None] => ItemRequest::Delete {
-            key,
-            version: None,
-            is_quiet: true,
-        },
-        [_, _, Some(_)] => say(NO_COMMAND),
-        _ => say(BAD_DELETE),
+    if key.len() > ITEM_KEY_BYTES_MAX {
+        return arguments.say(BAD_LINE);
+    }
+    ItemRequest::Delete {
+        key,
+        version: None,
+        is_quiet: arguments.is_quiet,
     }
 }
 
-fn flush(mut words: Words<'_>) -> ItemRequest<'_> {
-    let (delay, last) = match (words.next(), words.next()) {
-        (Some(b"noreply"), _) => (None, Some(&b"noreply"[..])),
-        other => other,
+fn flush(arguments: Arguments<'_>) -> ItemRequest<'_> {
+    let delay = match arguments.words {
+        [b"" | b"noreply", b"", ..] => Some(0),
+        [delay, ..] => number::<i64>(delay),
     };
-    let is_quiet = last == Some(b"noreply");
-    match delay.map(number::<i64>) {
-        None | Some(Some(..=0)) => ItemRequest::Flush { is_quiet },
-        Some(Some(_)) => ItemRequest::Say {
-            text: NO_DELAY,
-            is_quiet,
+    match delay {
+        Some(..=0) => ItemRequest::Flush {
+            is_quiet: arguments.is_quiet,
         },
-        Some(None) => say(BAD_EXPTIME),
+        Some(_) => arguments.say(NO_DELAY),
+        None => arguments.say(BAD_EXPTIME),
     }
+}
+
+fn verbosity(arguments: Arguments<'_>) -> ItemRequest<'_> {
+    arguments.say(number::<u32>(arguments.words[0]).map_or(BAD_LINE, |_| "OK"))
 }
 
 fn meta(kind: MetaKind, mut words: Words<'_>) -> ItemRequest<'_> {

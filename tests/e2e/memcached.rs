@@ -285,3 +285,43 @@ fn a_lease_does_not_outlive_a_delete() {
         "HD"
     );
 }
+
+/// Regression: APPEND and PREPEND grew an item beyond `memcached-item-size-max`.
+#[test]
+fn binary_appends_stop_at_the_current_item_size_limit() {
+    let both = Both::start(&["--threads", "1", "--memcached-item-size-max", "1024"]);
+    let (mut text, mut binary) = (both.connect(), both.connect());
+    let value = "x".repeat(1023);
+    assert_eq!(
+        ask(&mut text, &format!("set k 0 0 1023\r\n{value}\r\n")),
+        "STORED"
+    );
+    let mut status_of = |opcode: u8| {
+        let mut request = [0; 26];
+        (request[0], request[1], request[3], request[11]) = (0x80, opcode, 1, 2);
+        request[24..].copy_from_slice(b"k!");
+        binary
+            .0
+            .get_mut()
+            .write_all(&request)
+            .expect("the node reads");
+        let mut header = [0; 24];
+        binary.0.read_exact(&mut header).expect("a response");
+        let mut body = vec![0; header[11].into()];
+        binary.0.read_exact(&mut body).expect("its body");
+        header[7]
+    };
+    let (append, prepend, quiet_append, quiet_prepend) = (0x0e, 0x0f, 0x19, 0x1a);
+    let (success, not_stored) = (0, 5);
+    assert_eq!(status_of(append), success);
+    for opcode in [append, prepend, quiet_append, quiet_prepend] {
+        assert_eq!(status_of(opcode), not_stored, "{opcode:#x}");
+    }
+    let raise = "CONFIG SET memcached-item-size-max 1025\r\n";
+    assert_eq!(ask(&mut both.node.connect(), raise), "+OK");
+    assert_eq!(
+        [status_of(prepend), status_of(prepend)],
+        [success, not_stored]
+    );
+    assert_eq!(ask(&mut text, "mg k s\r\n"), "HD s1025");
+}

@@ -43,7 +43,8 @@ const OTHERS: &str = "GET k,MGET k x k,STRLEN k,GETRANGE k 5 -9,GETRANGE k 9 2,S
     INCRBYFLOAT k 1,RENAME k n,COPY k n,MOVE k 1,DUMP k,OBJECT ENCODING k,TYPE k,EXPIRE k 9,\
     LPUSH k a,SORT l BY nosort GET *,SORT l BY * ALPHA,DEBUG DIGEST-VALUE k,MSET n $Q m,\
     SETEX n 0 $Q,SET k $Q NX,RF.ITEM k,RF.GETS k x,RF.JOIN k ! prepend 0 - - -,RF.INCR k 1 - - - -,\
-    RF.GAT k 9 - - -,RF.ERASE k - stale -";
+    RF.GAT k 9 - - -,RF.ERASE k - stale -,RF.EXTEND k ! append 0 - - - 400,\
+    RF.EXTEND k ! append 0 - - - 999,RF.STORE k $Q stale 7 9 1 -";
 
 #[test]
 fn every_command_gives_the_same_replies_and_data_on_compressed_strings() {

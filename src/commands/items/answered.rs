@@ -110,6 +110,7 @@ impl ItemAnswers {
                 calls,
                 answers: self,
                 origin: Origin::default(),
+                item_bytes_max: None,
             }
             .win(&key);
         }
@@ -349,7 +350,8 @@ fn write_meta(kind: MetaKind, request: &[u8], reply: &Frame, out: &mut Vec<u8>) 
     };
     let is_hidden = match kind {
         MetaKind::Get => status == b"EN",
-        MetaKind::Count => status == b"HD" || status == b"VA",
+        // memcached does not hide the creation of a counter.
+        MetaKind::Count => item.is_some_and(|item| !item.wins()),
         _ => status == b"HD",
     };
     if is_quiet && is_hidden {
@@ -360,11 +362,15 @@ fn write_meta(kind: MetaKind, request: &[u8], reply: &Frame, out: &mut Vec<u8>) 
         out.extend_from_slice(format!(" {}", item.string.len()).as_bytes());
     }
     write_flags(&flags, key, (item, version), out);
+    let read = item.filter(|_| kind == MetaKind::Get);
+    if let Some(item) = &read {
+        write_lease(item, out);
+    }
     out.extend_from_slice(b"\r\n");
     if let Some(item) = item.filter(|_| status == b"VA") {
         line(out, item.string);
     }
-    let is_asked = item.is_some_and(|item| item.is_stale() && !item.is_won() && !item.wins());
+    let is_asked = read.is_some_and(|item| item.is_stale() && !item.is_won() && !item.wins());
     is_asked.then(|| MetaRequest::key_in(key, &flags))
 }
 
@@ -399,9 +405,10 @@ fn write_flags(
         out.extend_from_slice(&[b' ', letter]);
         out.extend_from_slice(&known);
     }
-    let Some(item) = item else {
-        return;
-    };
+}
+
+/// Whether the item is stale, and who is to refresh it.
+fn write_lease(item: &Whole, out: &mut Vec<u8>) {
     let wins = item.wins() || item.is_stale() && !item.is_won();
     let state = [(item.is_won(), " Z"), (item.is_stale(), " X"), (wins, " W")];
     for (_, mark) in state.iter().filter(|(is_so, _)| *is_so) {

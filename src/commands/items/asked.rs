@@ -8,6 +8,7 @@ use ringfort_protocol::memcached::{
 
 use super::answered::{ItemAnswer, ItemAnswers, Origin};
 use super::counters::Operation;
+use super::EXTEND_SEMANTICS;
 
 /// More calls are not made at once, unless one request alone needs more.
 const CALLS_BYTES_MAX: usize = 256 << 10;
@@ -23,14 +24,16 @@ pub struct Asked {
 }
 
 /// Reads requests from `input` and appends their calls to `calls`. A client that has not logged in yet may do nothing else, and has its requests read one
-/// by one.
+/// by one. `semantics` is the version that all nodes support.
 pub fn ask(
     parser: &mut ItemParser,
     input: &[u8],
     is_known: bool,
+    semantics: u16,
     calls: &mut Vec<u8>,
     answers: &mut ItemAnswers,
 ) -> Asked {
+    let item_bytes_max = (semantics >= EXTEND_SEMANTICS).then_some(parser.value_bytes_max);
     let mut consumed = 0;
     while consumed < input.len() {
         let (binary, request, bytes) = match parser.parse(&input[consumed..]) {
@@ -59,6 +62,7 @@ pub fn ask(
             calls,
             answers,
             origin,
+            item_bytes_max,
         }
         .request(&request);
         if !is_known && !calls.is_empty() || calls.len() >= CALLS_BYTES_MAX {
@@ -76,6 +80,8 @@ pub(super) struct Calls<'a> {
     pub calls: &'a mut Vec<u8>,
     pub answers: &'a mut ItemAnswers,
     pub origin: Origin,
+    /// The limit for appends; `None` while some node cannot enforce it.
+    pub item_bytes_max: Option<usize>,
 }
 
 impl Calls<'_> {
@@ -304,17 +310,15 @@ impl Calls<'_> {
         let flags = digits.format(store.flags).as_bytes();
         let mut digits = itoa::Buffer::new();
         let version = or_dash(&mut digits, store.version);
-        let (name, mode): (&[u8], &[u8]) = match store.mode {
-            StoreMode::Set => (b"RF.STORE", b"set"),
-            StoreMode::Add => (b"RF.STORE", b"add"),
-            StoreMode::Replace => (b"RF.STORE", b"replace"),
-            StoreMode::Append => (b"RF.JOIN", b"append"),
-            StoreMode::Prepend => (b"RF.JOIN", b"prepend"),
+        let (mode, exptime): (&[u8], &[u8]) = match store.mode {
+            StoreMode::Set => (b"set", exptime),
+            StoreMode::Add => (b"add", exptime),
+            StoreMode::Replace => (b"replace", exptime),
+            // These keep the item's TTL.
+            StoreMode::Append => (b"append", b"-"),
+            StoreMode::Prepend => (b"prepend", b"-"),
         };
-        // What is joined has the time of what is there.
-        let exptime = if name == b"RF.JOIN" { b"-" } else { exptime };
-        self.call(&[
-            name,
+        self.write([
             store.key,
             store.value,
             mode,
@@ -326,11 +330,32 @@ impl Calls<'_> {
         self.expect(ItemAnswer::Stored, b"", store.is_quiet);
     }
 
+    /// Calls the command for these arguments: key, value, mode, flags, expiration, the CAS token to
+    /// compare, and whether the new one is wanted.
+    #[inline]
+    fn write(&mut self, args: [&[u8]; 7]) {
+        let (name, bytes_max): (&[u8], _) = match (args[2], self.item_bytes_max) {
+            (b"append" | b"prepend", None) => (b"RF.JOIN", None),
+            (b"append" | b"prepend", bytes_max) => (b"RF.EXTEND", bytes_max),
+            _ => (b"RF.STORE", None),
+        };
+        self.header(b'*', 1 + args.len() + usize::from(bytes_max.is_some()));
+        self.arg(name);
+        args.iter().for_each(|arg| self.arg(arg));
+        if let Some(bytes_max) = bytes_max {
+            self.arg(itoa::Buffer::new().format(bytes_max).as_bytes());
+        }
+    }
+
     fn meta(&mut self, request: &MetaRequest) {
         let key = &request.key()[..];
         let flag = |letter: u8| request.number(letter).unwrap_or(b"-");
         let version: &[u8] = if request.flags.has(b'c') { b"c" } else { b"-" };
         let mode = request.mode().unwrap_or_default();
+        // No item has the CAS token 0. Some commands take it for no token.
+        let token = request
+            .number(b'C')
+            .filter(|digits| digits.iter().any(|it| *it != b'0'));
         let [get, get_and_touch]: [&[u8]; 2] = match request.flags.has(b'u') {
             true => [b"RF.PEEK", b"RF.PEEKEX"],
             false => [b"RF.WHOLE", b"RF.GAT"],
@@ -354,22 +379,24 @@ impl Calls<'_> {
             MetaKind::Debug => self.call(&[b"RF.WHOLE", key, b"c"]),
             MetaKind::Store => {
                 let is_joined = [b'A', b'P'].contains(&mode);
-                let name: &[u8] = if is_joined { b"RF.JOIN" } else { b"RF.STORE" };
+                let compared = match mode {
+                    b'E' => b"-",
+                    _ if is_joined => token.unwrap_or(b"-"),
+                    _ => flag(b'C'),
+                };
                 let mode: &[u8] = match mode {
                     b'E' => b"add",
-                    b'R' => b"replace",
                     b'A' => b"append",
                     b'P' => b"prepend",
-                    _ if request.flags.has(b'I') => b"stale",
+                    _ if request.flags.has(b'I') && token.is_some() => b"stale",
+                    b'R' => b"replace",
                     _ => b"set",
                 };
                 let exptime = match is_joined {
                     true => flag(b'N'),
                     false => request.number(b'T').unwrap_or(b"0"),
                 };
-                let compared = flag(b'C');
-                self.call(&[
-                    name,
+                self.write([
                     key,
                     request.value,
                     mode,
@@ -389,7 +416,7 @@ impl Calls<'_> {
             }
             MetaKind::Count => {
                 let name: &[u8] = if mode == b'D' { b"RF.DECR" } else { b"RF.INCR" };
-                let (delta, compared) = (flag(b'D'), flag(b'C'));
+                let (delta, compared) = (flag(b'D'), token.unwrap_or(b"-"));
                 self.call(&[
                     name,
                     key,

@@ -122,7 +122,7 @@ pub fn keep(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandR
 pub fn store(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
     let (key, mode) = (call.arg(1), call.arg(3));
     let mut item_flags = number(call, 4)?.unwrap_or(0) & u64::from(u32::MAX);
-    let expiry = Expiry::read(keyspace, call, 5)?;
+    let mut expiry = Expiry::read(keyspace, call, 5)?;
     if let Some(version) = number(call, 6)? {
         match keyspace.peek_item(key, call.now)? {
             None => {
@@ -130,7 +130,14 @@ pub fn store(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> Command
                 return Ok(());
             }
             Some(item) if cas_of(&item, call) == version => {}
-            Some(_) if mode == b"stale" => item_flags |= ITEM_STALE,
+            Some(item) if mode == b"stale" => {
+                item_flags |= ITEM_STALE;
+                // An outdated value must not live longer, or make a second client refresh it.
+                if call.has_semantics_9() {
+                    item_flags |= item.marks.item_flags & ITEM_WON;
+                    expiry = item.marks.deadline.map_or(Expiry::Never, Expiry::At);
+                }
+            }
             Some(_) => {
                 reply.simple("EXISTS");
                 return Ok(());
@@ -147,6 +154,36 @@ pub fn store(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> Command
         return Ok(());
     }
     set(keyspace, call, (call.value(2)?, item_flags), expiry);
+    say_stored(keyspace, call, call.arg(7) == b"c", reply)
+}
+
+/// RF.EXTEND: the arguments of RF.JOIN, and the largest size of the result. That limit is a setting
+/// of the client's node, so the replicas must get it from the log.
+///
+/// As in memcached, the result counts as a new item, which is neither stale nor leased.
+pub fn extend(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
+    let (key, bytes_max) = (call.arg(1), number(call, 8)?.unwrap_or(u64::MAX));
+    let version = number(call, 6)?;
+    let Some(item) = keyspace.peek_item(key, call.now)? else {
+        if version.is_none() {
+            return join(keyspace, call, reply);
+        }
+        reply.simple("NOT_STORED");
+        return Ok(());
+    };
+    if version.is_some_and(|version| version != cas_of(&item, call)) {
+        reply.simple("EXISTS");
+        return Ok(());
+    }
+    if (item.string.len() + call.arg(2).len()) as u64 > bytes_max {
+        reply.simple("NOT_STORED");
+        return Ok(());
+    }
+    let marks = item.marks.item_flags;
+    concatenate(keyspace, call, item.string.len(), reply)?;
+    if marks & (ITEM_STALE | ITEM_WON) != 0 {
+        keyspace.mark_item(key, marks & !(ITEM_STALE | ITEM_WON), call.now);
+    }
     say_stored(keyspace, call, call.arg(7) == b"c", reply)
 }
 
@@ -172,8 +209,19 @@ pub fn join(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandR
         reply.simple("EXISTS");
         return Ok(());
     }
-    let bytes_max = keyspace.limits().bulk_len_max as usize;
-    if item.string.len() + value.len() > bytes_max {
+    concatenate(keyspace, call, item.string.len(), reply)?;
+    say_stored(keyspace, call, call.arg(7) == b"c", reply)
+}
+
+/// Appends or prepends the call's value to an existing string of `old_bytes`.
+fn concatenate(
+    keyspace: &mut Keyspace,
+    call: &Call,
+    old_bytes: usize,
+    reply: &Reply,
+) -> CommandResult {
+    let (key, value) = (call.arg(1), call.arg(2));
+    if old_bytes + value.len() > keyspace.limits().bulk_len_max as usize {
         return Err(CommandError::new(
             "ERR string exceeds maximum allowed size (proto-max-bulk-len)",
         ));
@@ -186,7 +234,7 @@ pub fn join(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandR
     })?;
     keyspace.set_fetched(key, false, call.now);
     keyspace.notify(STRING, if is_behind { "append" } else { "setrange" }, key);
-    say_stored(keyspace, call, call.arg(7) == b"c", reply)
+    Ok(())
 }
 
 /// RF.INCR key delta version initial exptime-of-new exptime
@@ -221,7 +269,7 @@ fn count(
             (StrRef::Bytes(initial.to_string().as_bytes()), 0),
             for_new,
         );
-        return say_whole(keyspace, call, reply);
+        return say_whole(keyspace, call, call.has_semantics_9(), reply);
     };
     if version.is_some_and(|version| version != cas_of(&item, call)) {
         reply.simple("EXISTS");
@@ -248,13 +296,14 @@ fn count(
             };
             write_whole(call, &item, (true, false), reply)
         }
-        _ => say_whole(keyspace, call, reply),
+        _ => say_whole(keyspace, call, false, reply),
     }
 }
 
-fn say_whole(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
+/// `is_new`: the call has created the counter. The reply tells that in the bit for a won lease.
+fn say_whole(keyspace: &Keyspace, call: &Call, is_new: bool, reply: &mut Reply) -> CommandResult {
     match keyspace.peek_item(call.arg(1), call.now)? {
-        Some(item) => write_whole(call, &item, (true, false), reply)?,
+        Some(item) => write_whole(call, &item, (true, is_new), reply)?,
         None => reply.null(),
     }
     Ok(())

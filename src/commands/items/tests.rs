@@ -1,7 +1,10 @@
 //! What an item keeps that replies do not show to others.
 
+use ringfort_protocol::memcached::ItemParser;
+
 use super::super::testing::TestShard;
 use super::read::Whole;
+use super::{ask, ItemAnswers};
 
 /// The reply to a call that gives an item.
 fn whole(shard: &mut TestShard, line: &str) -> Option<(String, u32, Option<u64>, [bool; 3])> {
@@ -153,4 +156,82 @@ fn one_client_is_asked_to_renew_an_item() {
     );
     assert_eq!(state(&mut shard, "RF.WHOLE k -"), Some([false, true, true]));
     assert_eq!(shard.run("GET k"), "$1 v");
+}
+
+/// Regression: a late write replaced the TTL and ended the lease, so the outdated value stayed for
+/// long, and a second client was asked to refresh it.
+#[test]
+fn a_late_write_keeps_the_ttl_and_the_lease() {
+    for (semantics, seconds_left, is_won) in [(8, 9000, false), (9, 30, true)] {
+        let mut shard = TestShard::new();
+        shard.semantics = semantics;
+        shard.run("SET k old");
+        shard.run("RF.ERASE k - stale 30");
+        shard.run("RF.GAT k - - - -");
+        assert_eq!(shard.run("RF.STORE k late stale 7 9000 1 -"), "+STORED 0");
+        assert_eq!(
+            whole(&mut shard, "RF.WHOLE k -"),
+            Some(("late".into(), 7, Some(seconds_left), [false, true, is_won]))
+        );
+    }
+}
+
+#[test]
+fn a_counter_tells_that_it_was_created() {
+    for (semantics, is_told) in [(8, false), (9, true)] {
+        let mut shard = TestShard::new();
+        shard.semantics = semantics;
+        let mut is_created = || whole(&mut shard, "RF.INCR k 1 - 5 0 -").unwrap().3[0];
+        assert_eq!([is_created(), is_created()], [is_told, false]);
+    }
+}
+
+#[test]
+fn the_size_limit_of_an_append_is_part_of_the_command() {
+    let mut shard = TestShard::new();
+    shard.run("SET k ab");
+    assert_eq!(shard.run("RF.EXTEND k c append 0 - - - 3"), "+STORED 0");
+    assert_eq!(shard.run("RF.EXTEND k d append 0 - - - 3"), "+NOT_STORED");
+    assert_eq!(shard.run("RF.EXTEND k d prepend 0 - - - 3"), "+NOT_STORED");
+    assert_eq!(shard.run("GET k"), "$3 abc");
+    // The entries of older versions have no limit, and keep an item stale.
+    shard.run("RF.ERASE k - stale -");
+    assert_eq!(shard.run("RF.JOIN k d append 0 - - -"), "+STORED 0");
+    assert_eq!(
+        whole(&mut shard, "RF.WHOLE k -").unwrap().3,
+        [false, true, false]
+    );
+    assert_eq!(shard.run("RF.JOIN none d append 0 - 1 -"), "+NOT_FOUND");
+    assert_eq!(shard.run("RF.EXTEND k e append 0 - - - 5"), "+STORED 0");
+    assert_eq!(whole(&mut shard, "RF.WHOLE k -").unwrap().3, NOTHING);
+    assert_eq!(
+        shard.run("RF.EXTEND none d append 0 - 1 - 5"),
+        "+NOT_STORED"
+    );
+}
+
+#[test]
+fn an_append_has_its_limit_once_all_nodes_know_the_command() {
+    let start = "$1 k $1 v $6 append $1 0 $1 - $1 - $1 -";
+    for (semantics, expected) in [
+        (8, format!("*8 $7 RF.JOIN {start} ")),
+        (9, format!("*9 $9 RF.EXTEND {start} $4 2048 ")),
+    ] {
+        let mut parser = ItemParser::default();
+        parser.value_bytes_max = 2048;
+        let (mut calls, mut answers) = (Vec::new(), ItemAnswers::default());
+        let input = b"append k 0 0 1\r\nv\r\n";
+        ask(
+            &mut parser,
+            input,
+            true,
+            semantics,
+            &mut calls,
+            &mut answers,
+        );
+        assert_eq!(
+            String::from_utf8_lossy(&calls).replace("\r\n", " "),
+            expected
+        );
+    }
 }

@@ -1,8 +1,9 @@
 //! The words of a line.
 
+use std::ops::RangeInclusive;
 use std::str::FromStr;
 
-use super::{BAD_LINE, ITEM_KEY_BYTES_MAX, NO_COMMAND};
+use super::{ItemRequest, BAD_LINE, ITEM_KEY_BYTES_MAX, NO_COMMAND};
 
 /// What stands between spaces; the field is the rest of the line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,6 +21,36 @@ impl<'a> Iterator for Words<'a> {
         let (word, rest) = rest.split_at(end.unwrap_or(rest.len()));
         self.0 = rest;
         Some(word)
+    }
+}
+
+/// The arguments of a command that accepts `noreply`.
+#[derive(Clone, Copy)]
+pub struct Arguments<'a> {
+    /// Including `noreply`. Those that the line lacks are empty.
+    pub words: [&'a [u8]; 6],
+    /// The last word is `noreply`.
+    pub is_quiet: bool,
+}
+
+impl<'a> Arguments<'a> {
+    /// `None` if the number of words is not in `counts`. memcached answers such a line even if it
+    /// ends with `noreply`.
+    #[inline]
+    pub fn read(line: &'a [u8], counts: RangeInclusive<usize>) -> Option<Self> {
+        let (mut words, mut count, mut last) = ([&b""[..]; 6], 0, &b""[..]);
+        for word in Words(line) {
+            *words.get_mut(count)? = word;
+            (count, last) = (count + 1, word);
+        }
+        let is_quiet = last == b"noreply";
+        counts.contains(&count).then_some(Self { words, is_quiet })
+    }
+
+    /// Answers with `text`, unless the client does not read an answer.
+    pub fn say(&self, text: &'static str) -> ItemRequest<'a> {
+        let is_quiet = self.is_quiet;
+        ItemRequest::Say { text, is_quiet }
     }
 }
 

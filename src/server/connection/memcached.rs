@@ -35,7 +35,7 @@ impl ItemInput {
     }
 
     /// Translates complete requests to commands, and keeps the rest.
-    fn take(&mut self, new: &[u8], is_known: bool, answers: &RefCell<ItemAnswers>) {
+    fn take(&mut self, new: &[u8], is_known: bool, semantics: u16, answers: &RefCell<ItemAnswers>) {
         let mut answers = answers.borrow_mut();
         let is_first = self.rest.is_empty();
         if !is_first {
@@ -43,7 +43,8 @@ impl ItemInput {
         }
         let input = if is_first { new } else { &self.rest };
         let (parser, calls) = (&mut self.parser, &mut self.calls);
-        let Asked { consumed, is_more } = ask(parser, input, is_known, calls, &mut answers);
+        let Asked { consumed, is_more } =
+            ask(parser, input, is_known, semantics, calls, &mut answers);
         self.is_more = is_more;
         match is_first {
             true => self.rest.extend_from_slice(&new[consumed..]),
@@ -70,18 +71,21 @@ impl Connection {
         } else {
             LOGIN_BYTES_MAX
         };
+        let semantics = local.shared.topology.semantics();
         let mut new = 0;
         if answers.borrow().has_won() {
             answers.borrow_mut().note_won(&mut items.calls);
         } else if items.is_more {
-            items.take(&[], is_known, answers);
+            items.take(&[], is_known, semantics, answers);
         } else {
             let mut buffer = local.read_buffer.borrow_mut();
             let mut into = ReadBuf::new(&mut buffer);
             let read = self.read_socket(cx, &mut into);
             new = into.filled().len();
             match read {
-                Poll::Ready(Ok(())) if new > 0 => items.take(&buffer[..new], is_known, answers),
+                Poll::Ready(Ok(())) if new > 0 => {
+                    items.take(&buffer[..new], is_known, semantics, answers)
+                }
                 read => {
                     self.items = Some(items);
                     return match read {
