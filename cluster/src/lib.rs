@@ -8,6 +8,7 @@ pub mod entry;
 pub mod heal;
 pub mod meta;
 pub mod node_id;
+mod observed;
 pub mod placement;
 pub mod recover;
 pub mod replica;
@@ -21,6 +22,7 @@ pub mod types;
 pub use entry::{Batch, BatchBuilder, EntryError, Stamp};
 pub use meta::{MetaCommand, MetaError, MetaReply};
 pub use node_id::NodeId;
+pub use observed::ObservedClock;
 pub use replica::{
     Config, HardState, LogEntry, Membership, MembershipChange, Outputs, ProposeError, Replica,
     Restored,

@@ -2,13 +2,15 @@
 //!
 //! A reset has two steps. [`HealCommand::Abandon`] marks all replicas of a shard lost, so that every node drops its copy. That may lose
 //! data, but is never unsafe. [`HealCommand::Reset`] gives the shard new replicas, and waits until the old ones cannot serve.
+//!
+//! All timers run on an [`ObservedClock`]: silence counts only while this leader was running and could have heard the node.
 
 use super::{CheckIn, HEAL_SEMANTICS, LEASE_OVER_US};
 use crate::meta::{HealCommand, WISHES_MAX};
 use crate::suspects::is_majority;
 use crate::topology::{GroupPlacement, Topology};
 use crate::types::{Epoch, Monotonic, ReplicaId, ShardId};
-use crate::NodeId;
+use crate::{NodeId, ObservedClock};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A node that has checked in within this long is up.
@@ -19,6 +21,8 @@ const ELECTION_US: u64 = 3_000_000;
 const RAFT_LEASE_OVER_US: u64 = 1_000_000;
 /// The same commands are not proposed again within this long.
 const REPEAT_AFTER_US: u64 = 1_500_000;
+/// A longer gap between two calls means that the leader was paused or cut off.
+const STEP_US_MAX: u64 = 500_000;
 
 /// The settings of the node that leads the meta group.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -32,6 +36,8 @@ pub struct ResetPolicy {
 /// What the leader of the meta group knows about lost shards.
 #[derive(Debug)]
 pub struct ShardResets {
+    /// All times below are its readings.
+    clock: ObservedClock,
     /// When this leader took over. Earlier leaders granted all their leases before that.
     since: Monotonic,
     check_ins: BTreeMap<NodeId, (CheckIn, Monotonic)>,
@@ -59,6 +65,7 @@ impl ShardResets {
     #[must_use]
     pub fn new(now: Monotonic) -> Self {
         Self {
+            clock: ObservedClock::new(now, STEP_US_MAX),
             since: now,
             check_ins: BTreeMap::new(),
             leaderless: BTreeMap::new(),
@@ -70,10 +77,14 @@ impl ShardResets {
 
     /// Takes in the check-in of a node of the cluster. To be called before a lease is granted for it.
     pub fn heard(&mut self, node: NodeId, check_in: CheckIn, now: Monotonic) {
-        self.check_ins.insert(node, (check_in, now));
+        self.check_ins
+            .insert(node, (check_in, self.clock.read(now)));
     }
 
     /// What to propose now. `is_led`: whether a node has recently reported that it leads a shard.
+    ///
+    /// Call it several times a second, but only under the Raft lease of the meta group: a leader without one may be the node that is
+    /// cut off.
     pub fn tick(
         &mut self,
         now: Monotonic,
@@ -81,6 +92,7 @@ impl ShardResets {
         policy: ResetPolicy,
         is_led: impl Fn(ShardId) -> bool,
     ) -> Vec<HealCommand> {
+        let now = self.clock.read(now);
         if topology.semantics < HEAL_SEMANTICS {
             return Vec::new();
         }

@@ -251,6 +251,47 @@ fn the_shard_of_a_lost_node_restarts_elsewhere_after_the_grace_period() {
     }
 }
 
+/// A leader that resumed after a pause took the pause for the silence of all other nodes, and emptied the cache.
+#[test]
+fn a_pause_of_the_leader_is_not_silence_of_the_others() {
+    for voters in [&[4][..], &[1, 2, 3]] {
+        let mut leader = Leader::new(place(voters, &[]), TEN_SECONDS);
+        leader.run(1_000);
+        leader.silence(&[2, 3, 4, 5]);
+        // The others resume later than the leader, which is then paused again.
+        for _ in 0..3 {
+            leader.now_ms += 600_000;
+            assert_eq!(leader.run(2_000), None);
+        }
+        leader.up = vec![1, 2, 3, 4, 5];
+        assert_eq!(leader.run(60_000), None);
+        assert_eq!(leader.holders(), ids(voters));
+    }
+}
+
+#[test]
+fn a_pause_of_the_leader_does_not_use_up_the_time_for_an_election() {
+    let mut leader = Leader::new(place(&[1], &[2, 3]), DISKLESS);
+    leader.lose(&[1]);
+    leader.run(100);
+    leader.now_ms += 15_000;
+    assert_eq!(leader.run(2_000), None);
+    assert_eq!(leader.holders(), ids(&[2, 3]));
+}
+
+#[test]
+fn a_leader_that_stalls_repeatedly_still_resets_the_shard_of_a_dead_node() {
+    let mut leader = Leader::new(place(&[4], &[]), TEN_SECONDS);
+    leader.run(1_000);
+    leader.silence(&[4]);
+    let mut run_after_a_stall = || {
+        leader.now_ms += 3_000;
+        leader.run(4_000)
+    };
+    let runs = [(); 3].map(|()| run_after_a_stall());
+    assert_eq!(runs, [None, None, Some(900)]);
+}
+
 #[test]
 fn neither_a_short_grace_period_nor_a_new_leader_cuts_a_lease_short() {
     let mut leader = Leader::new(place(&[4], &[]), TEN_SECONDS);

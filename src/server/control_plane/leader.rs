@@ -13,7 +13,7 @@ use ringfort_cluster::heal::ShardResets;
 use ringfort_cluster::meta::MetaCommand;
 use ringfort_cluster::placement::Reservation;
 use ringfort_cluster::topology::Topology;
-use ringfort_cluster::{Epoch, Monotonic, NodeId, Term};
+use ringfort_cluster::{Epoch, Monotonic, NodeId, ObservedClock, Term};
 use ringfort_node::monotonic_clock;
 use ringfort_node::raft;
 use ringfort_node::raft::meta::Proposed;
@@ -31,6 +31,8 @@ use crate::tasks::{next_period, spawn_local};
 /// The interval of the control loop while nothing changes, and the shortest one.
 const CONTROL_INTERVAL_MAX: Duration = Duration::from_millis(250);
 const CONTROL_INTERVAL_MIN: Duration = Duration::from_millis(20);
+/// A longer gap in the control loop means that this node was paused or stalled.
+const OBSERVED_STEP_US_MAX: u64 = 2 * CONTROL_INTERVAL_MAX.as_micros() as u64;
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
 const ORDER_TIMEOUT: Duration = Duration::from_secs(3);
 const PUSH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -38,7 +40,10 @@ const PUSH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The state that this node keeps for one term as the meta leader.
 pub(super) struct Leadership {
     term: Term,
+    clock: ObservedClock,
     since: Monotonic,
+    /// When each node's last report arrived, on the monotonic clock: `status` needs its true age.
+    pub reported_at: BTreeMap<NodeId, Monotonic>,
     pub controller: Controller,
     pub resets: ShardResets,
     pub auto_split: AutoSplit,
@@ -78,6 +83,9 @@ impl ControlPlane {
     }
 
     /// Runs `act` on the current term's state. Returns `None` if this node is not the meta leader.
+    ///
+    /// `act` gets the time on an [`ObservedClock`], so that no decision of the leader takes its own
+    /// pause for the silence of other nodes.
     pub(super) fn as_leader<T>(
         &self,
         act: impl FnOnce(&mut Leadership, Monotonic) -> T,
@@ -91,7 +99,9 @@ impl ControlPlane {
             tracing::info!(%term, "this node is now the leader of the meta group");
             Leadership {
                 term,
+                clock: ObservedClock::new(now, OBSERVED_STEP_US_MAX),
                 since: now,
+                reported_at: BTreeMap::new(),
                 controller: Controller::new(self.limits()),
                 resets: ShardResets::new(now),
                 auto_split: AutoSplit::default(),
@@ -103,7 +113,8 @@ impl ControlPlane {
                 wall_ahead_ms: None,
             }
         });
-        Some(act(state, now))
+        let observed = state.clock.read(now);
+        Some(act(state, observed))
     }
 
     pub(super) fn accept_report(
@@ -123,6 +134,7 @@ impl ControlPlane {
                 // The response to the report carries the topology if it is newer.
                 state.sent.insert(node, topology.epoch);
                 state.acked.insert(node, report.epoch);
+                state.reported_at.insert(node, monotonic_clock());
             }
             state.controller.heard(report, now);
             (state.controller).heard_traffic(node, traffic.unwrap_or_default());

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use ringfort_node::api::{OperatorAnswer, OperatorQuestion, PendingQuestion, Refusal};
 use ringfort_node::health::config_view::node_settings;
+use ringfort_node::monotonic_clock;
 use tokio::sync::{mpsc, Semaphore};
 use tokio::time::{sleep, Instant};
 
@@ -218,7 +219,10 @@ impl ControlPlane {
                 }
                 let reports = controller.reports();
                 let reports = reports.filter(|(it, _)| topology.nodes.contains_key(&it.node.id));
-                let reports = reports.map(|(report, at)| (report, now.since_us(at)));
+                let reports = reports.filter_map(|(report, _)| {
+                    let at = state.reported_at.get(&report.node.id)?;
+                    Some((report, monotonic_clock().since_us(*at)))
+                });
                 let mut all =
                     Overview::new(&topology, self.me(), reports, limits.node_down_after_us);
                 all.electing = controller.lately_led(LEADERLESS_GRACE_US, now).collect();

@@ -13,8 +13,9 @@ use ringfort_cluster::heal::{
 };
 use ringfort_cluster::meta::{HealCommand, MetaCommand};
 use ringfort_cluster::topology::Topology;
-use ringfort_cluster::{Epoch, NodeId, ShardId};
+use ringfort_cluster::{Epoch, NodeId, ObservedClock, ShardId};
 use ringfort_node::raft;
+use ringfort_node::raft::meta::Proposed;
 use ringfort_node::recovery::named_few;
 use ringfort_node::{monotonic_clock, Dispatcher, Worker};
 use tokio::task::spawn_blocking;
@@ -22,7 +23,7 @@ use tokio::time::{sleep, Instant};
 
 use crate::control_plane::ControlPlane;
 use crate::peer::control::{ControlRequest, Response};
-use crate::tasks::{join_all, sleep_period};
+use crate::tasks::{join_all, sleep_period, spawn_local};
 
 const CHECK_IN_POLL: Duration = Duration::from_millis(200);
 /// The interval between check-ins, unless the topology changes.
@@ -33,7 +34,9 @@ const PROMISE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The delay before each survey of the meta group. An election takes less.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a restart waits for voters of the meta group that do not respond.
-const OVERDUE_AFTER: Duration = Duration::from_secs(5);
+const OVERDUE_AFTER_US: u64 = 5_000_000;
+/// A longer gap between two surveys means that this node was paused.
+const SURVEY_STEP_US_MAX: u64 = (SURVEY_INTERVAL.as_micros() + REQUEST_TIMEOUT.as_micros()) as u64;
 const WAITING_LOG_INTERVAL: Duration = Duration::from_secs(30);
 /// Shards listed in a log line.
 const NAMED_MAX: usize = 16;
@@ -135,17 +138,24 @@ impl ControlPlane {
     }
 
     fn grant_lease(&self, node: NodeId, check_in: CheckIn) -> Option<Epoch> {
-        if !raft::healing::may_grant_leases(&mut self.local.worker.lock().cx) {
-            return None;
-        }
+        let has_quorum = self.has_meta_lease();
         let topology = self.topology();
         topology.nodes.get(&node)?;
         self.as_leader(|state, now| state.resets.heard(node, check_in, now))?;
-        Some(topology.epoch)
+        has_quorum.then_some(topology.epoch)
+    }
+
+    fn has_meta_lease(&self) -> bool {
+        raft::healing::may_grant_leases(&mut self.local.worker.lock().cx)
     }
 
     /// Runs on the meta leader, in each step of its control loop.
-    pub(crate) fn reset_lost_shards(&self, topology: &Topology) {
+    pub(crate) fn reset_lost_shards(self: &Rc<Self>, topology: &Topology) {
+        // Otherwise this node may be the one that is cut off, and a later leader could commit what
+        // it has proposed.
+        if !self.has_meta_lease() {
+            return;
+        }
         let grace_seconds = self.shared.settings.live().reset_lost_shards_after_seconds;
         let policy = ResetPolicy {
             grace_us: grace_seconds * 1_000_000,
@@ -166,8 +176,21 @@ impl ControlPlane {
             state.resets.tick(now, topology, policy, is_led)
         });
         for command in commands.into_iter().flatten() {
-            log_data_loss(&command);
-            self.propose_detached(&MetaCommand::Heal(command));
+            spawn_local(self.clone().propose_heal(command));
+        }
+    }
+
+    /// Logs a loss of data only if the command took effect. The control loop repeats one that fails.
+    async fn propose_heal(self: Rc<Self>, command: HealCommand) {
+        match self.propose(&MetaCommand::Heal(command.clone())).await {
+            Proposed::Done(reply) if reply.changed => log_data_loss(&command),
+            Proposed::Done(_) => {}
+            Proposed::Refused(reason) => {
+                tracing::warn!(?command, reason, "topology change rejected")
+            }
+            Proposed::NotApplied(reason) | Proposed::Unknown(reason) => {
+                tracing::info!(reason, "topology change not confirmed; will retry");
+            }
         }
     }
 
@@ -176,8 +199,10 @@ impl ControlPlane {
         if !self.is_diskless() {
             return;
         }
+        let mut clock = ObservedClock::new(monotonic_clock(), SURVEY_STEP_US_MAX);
+        let mut now = || clock.read(monotonic_clock());
         // A membership of the meta group, and since when it has had no leader.
-        let (mut membership, mut leaderless_since) = (Epoch::ZERO, Instant::now());
+        let (mut membership, mut leaderless_since) = (Epoch::ZERO, now());
         let mut logged_at: Option<Instant> = None;
         loop {
             sleep(SURVEY_INTERVAL).await;
@@ -185,16 +210,16 @@ impl ControlPlane {
             let is_member = (topology.meta.replicas.values()).any(|it| it.node == self.me());
             let has_leader = raft::healing::has_meta_leader(&self.local.worker.lock().cx);
             if has_leader || !is_member || self.shared.lifecycle.shutdown_requested().is_some() {
-                leaderless_since = Instant::now();
+                leaderless_since = now();
                 continue;
             }
             let Some((base, statuses)) = self.survey_meta().await else {
                 continue;
             };
             if base.meta.changed != membership || statuses.values().any(|it| it.has_leader) {
-                (membership, leaderless_since) = (base.meta.changed, Instant::now());
+                (membership, leaderless_since) = (base.meta.changed, now());
             }
-            let is_overdue = leaderless_since.elapsed() >= OVERDUE_AFTER;
+            let is_overdue = now().since_us(leaderless_since) >= OVERDUE_AFTER_US;
             let may_log = logged_at.is_none_or(|at| at.elapsed() >= WAITING_LOG_INTERVAL);
             match meta::decide(&base, &statuses, is_overdue) {
                 MetaVerdict::Restart { ballot, nodes } if nodes.first() == Some(&self.me()) => {
