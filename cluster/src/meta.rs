@@ -9,11 +9,13 @@ mod error;
 mod heal;
 mod record;
 mod recover;
+mod resets;
 mod split;
 
 pub use error::MetaError;
 pub use heal::HealCommand;
 pub use recover::{Recovery, EPOCHS_PASSED_OVER, IDS_PASSED_OVER};
+pub use resets::{Reset, ResetHistory};
 
 use crate::codec::{self, CodecError};
 use crate::topology::{ClusterId, DesiredPlacement, Members, Node};

@@ -50,6 +50,18 @@ groups:
             partitioned. `ringfort status` lists these nodes. Restart them. If they are permanently lost, run `ringfort
             recover` to continue without them.
 
+      # By the time of the reset, not by an increase: after a restart of all nodes there may be no earlier sample.
+      - alert: RingfortShardsReset
+        expr: max by (job) (ringfort_last_reset_shards > 0 and time() - ringfort_last_reset_timestamp_seconds < 1800)
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $value }} shards restarted empty in the last 30 minutes"
+          description: >-
+            Their keys are lost. A cache refills by itself, but its database gets more load meanwhile. `ringfort status`
+            gives the time. Look for nodes without a disk that restarted together, or for nodes that were down for longer
+            than reset-lost-shards-after.
+
       - alert: RingfortShardsWithoutRoom
         expr: max by (job) (ringfort_shards_without_room) > 0
         for: 5m

@@ -212,3 +212,34 @@ tests:
             value: 1
           - labels: '{alertname="RingfortLatencyHigh"}'
             value: 1
+
+  - name: a reset fires one alert with the number of shards, for 30 minutes
+    interval: 1m
+    input_series:
+      - series: ringfort_last_reset_shards{job="ringfort", instance="a:8379"}
+        values: 0x9 64x50
+      - series: ringfort_last_reset_timestamp_seconds{job="ringfort", instance="a:8379"}
+        values: 0x9 590x50
+      - series: ringfort_last_reset_shards{job="ringfort", instance="b:8379"}
+        values: _x10 64x50
+      - series: ringfort_last_reset_timestamp_seconds{job="ringfort", instance="b:8379"}
+        values: _x10 590x50
+    alert_rule_test:
+      - eval_time: 9m
+        alertname: RingfortShardsReset
+        exp_alerts: []
+      - eval_time: 10m
+        alertname: RingfortShardsReset
+        exp_alerts:
+          - exp_labels:
+              job: ringfort
+              severity: critical
+            exp_annotations:
+              summary: 64 shards restarted empty in the last 30 minutes
+              description: >-
+                Their keys are lost. A cache refills by itself, but its database gets more load meanwhile. `ringfort status`
+                gives the time. Look for nodes without a disk that restarted together, or for nodes that were down for longer
+                than reset-lost-shards-after.
+      - eval_time: 41m
+        alertname: RingfortShardsReset
+        exp_alerts: []

@@ -30,6 +30,6 @@ pub use recover::{RecoverView, RecoveredGroup};
 pub use splits::{CauseKind, SampledKey, SkewCause, SkewKind, SkewedShard, SplitView};
 pub use views::{
     BackupLogView, ClusterView, Done, LeaderPlacementView, MovesView, NodeState, NodeView,
-    PlanView, PlannedMove, ReplicaState, ReplicaView, Role, ShardView, ShareView, VerifiedReplica,
-    VerifiedShard, VerifyView,
+    PlanView, PlannedMove, ReplicaState, ReplicaView, ResetView, Role, ShardView, ShareView,
+    VerifiedReplica, VerifiedShard, VerifyView,
 };

@@ -38,6 +38,11 @@ pub struct ClusterView {
     /// Why the leaders are where they are. Omitted if they are simply balanced over the nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub leader_placement: Option<LeaderPlacementView>,
+    /// How many shards have restarted empty since the cluster was created.
+    pub shard_resets_total: u64,
+    /// The last eight times that shards restarted empty, oldest first. Those of the last day are
+    /// also in `warnings`.
+    pub resets: Vec<ResetView>,
     /// Human-readable problems. Empty if the cluster is healthy.
     pub problems: Vec<String>,
     /// The remedy for each of `problems`, in the same order. Empty if the problem text includes it.
@@ -53,6 +58,15 @@ pub struct ClusterView {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup_log: Option<BackupLogView>,
     pub nodes: Vec<NodeView>,
+}
+
+/// Shards that lost all their keys together, by self-healing or by a forced recovery.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct ResetView {
+    /// When they restarted, in Unix milliseconds.
+    pub unix_ms: u64,
+    pub shards: u64,
 }
 
 /// The effect of `leaders-follow-writes` and `leader-zone`.

@@ -5,7 +5,7 @@ use super::*;
 use crate::controller::{
     Controller, ControllerAction, ControllerLimits, GroupReport, LedGroup, NodeReport,
 };
-use crate::meta::{HealCommand, MetaCommand};
+use crate::meta::{HealCommand, MetaCommand, Recovery, Reset, ResetHistory};
 use crate::topology::tests::node;
 use crate::topology::{ClusterId, DesiredPlacement, ReplicaIdState, Topology};
 use crate::types::{Monotonic, ShardId};
@@ -357,6 +357,59 @@ fn late_and_unsound_commands_change_nothing() {
     for command in late {
         let reply = leader.topology.apply(&MetaCommand::Heal(command));
         assert!(!reply.unwrap().changed);
+    }
+}
+
+// ---- the record of resets ----------------------------------------------------------------------------
+
+fn date_resets(topology: &mut Topology, unix_ms: u64) -> bool {
+    let command = MetaCommand::Heal(HealCommand::DateResets { unix_ms });
+    topology.apply(&command).unwrap().changed
+}
+
+#[test]
+fn resets_are_recorded_with_their_time_and_survive_a_restart_of_the_meta_group() {
+    let mut leader = Leader::new(place(&[1], &[]), DISKLESS);
+    leader.topology.semantics = 9;
+    let times = [1, 2].into_iter().chain((1..=7).map(|it| it * 100));
+    for seconds in times {
+        let voter = leader.topology.shards[0].members.voters[0];
+        leader.lose(&[voter.0]);
+        leader.run(1_000).unwrap();
+        assert_eq!(leader.topology.resets().shards_undated, 1);
+        assert!(date_resets(&mut leader.topology, seconds * 1_000));
+        assert!(!date_resets(&mut leader.topology, 5), "a repeated command");
+    }
+    let reset = |unix_ms, shards| Reset { unix_ms, shards };
+    let history = meta::restarted(&leader.topology, Epoch(1 << 23)).resets();
+    assert_eq!((history.shards_total, history.latest.len()), (9, 8));
+    assert_eq!(history.latest[..2], [reset(1_000, 2), reset(100_000, 1)]);
+    leader.topology.record_reset_of_all(900_000);
+    let latest = leader.topology.resets().latest;
+    assert_eq!(
+        (latest[0], latest[7]),
+        (reset(100_000, 1), reset(900_000, 1))
+    );
+}
+
+#[test]
+fn a_forced_recovery_records_the_shards_that_it_empties_once_all_nodes_would() {
+    for (semantics, shards) in [(8, 0), (9, 1)] {
+        let mut topology = cluster(place(&[4], &[]));
+        topology.semantics = semantics;
+        let recovery = MetaCommand::Recover(Recovery {
+            lost: ids(&[4]),
+            anew: vec![(SHARD, NodeId(1), ReplicaId(10))],
+            ..Recovery::default()
+        });
+        topology.apply(&recovery).unwrap();
+        assert!(topology.apply(&recovery).is_err());
+        let expected = ResetHistory {
+            shards_total: shards,
+            shards_undated: shards,
+            latest: Vec::new(),
+        };
+        assert_eq!(topology.resets(), expected);
     }
 }
 

@@ -24,6 +24,8 @@ pub enum HealCommand {
     Abandon(Vec<(ShardId, ReplicaId)>),
     /// These abandoned shards restart empty, with voters on these nodes under the next replica ids.
     Reset(Vec<(ShardId, ReplicaId, Vec<NodeId>)>),
+    /// The undated shards of [`Topology::resets`] restarted at this time. There are none before semantics version 9.
+    DateResets { unix_ms: u64 },
 }
 
 impl Topology {
@@ -46,6 +48,7 @@ impl Topology {
             HealCommand::ConfirmLeases { since, nodes } => self.confirm_leases(*since, nodes),
             HealCommand::Abandon(shards) => Ok(self.abandon(shards)),
             HealCommand::Reset(shards) => self.reset(shards),
+            HealCommand::DateResets { unix_ms } => Ok(self.date_resets(*unix_ms)),
         }
     }
 
@@ -107,14 +110,15 @@ impl Topology {
                 .iter()
                 .try_for_each(|node| self.node(*node).map(drop))?;
         }
-        let mut changed = false;
+        let mut restarted = 0;
         for (shard, next, nodes) in shards {
             let place = self.shards.get_mut(shard.as_usize());
             if let Some(place) = place.filter(|it| it.next_replica == *next && it.is_abandoned()) {
                 place.restart(nodes, *next, place.changed.next());
-                changed = true;
+                restarted += 1;
             }
         }
-        Ok(changed)
+        self.count_reset(restarted);
+        Ok(restarted > 0)
     }
 }

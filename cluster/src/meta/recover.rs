@@ -44,6 +44,7 @@ impl Topology {
             begin_anew(shard, place, node, id)?;
             changed = true;
         }
+        next.count_reset(recovery.anew.len());
         for &(shard, id) in &recovery.strangers {
             let place = next.place_mut(shard);
             let place = place.ok_or(MetaError::NoSuchShard(shard))?;

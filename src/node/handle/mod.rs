@@ -10,6 +10,7 @@ use std::net::SocketAddr;
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 
+use ringfort_cluster::meta::ResetHistory;
 use ringfort_commands::acl::{User, Users};
 use ringfort_protocol::OwnedArgs;
 use ringfort_settings::Settings;
@@ -31,6 +32,8 @@ pub struct ConsoleReport {
     /// By database: keys that have expired in the shards led here, and error replies.
     pub counts: Vec<(u16, (u64, u64))>,
     pub sampling_ns: u64,
+    /// Of the whole cluster.
+    pub resets: ResetHistory,
 }
 
 /// A node as the HTTP port sees it, from its own thread.
@@ -132,6 +135,7 @@ impl NodeHandle for Shared {
             cache: self.cache_view(None, None),
             counts: counts.collect(),
             sampling_ns: self.stats.sum(|worker| &worker.sampling_ns),
+            resets: self.topology.current().resets(),
         }
     }
 

@@ -23,7 +23,7 @@ pub use crate::metrics::worker_health::ServerError;
 use crate::os::lock::Lock;
 use config_view::node_settings;
 pub(crate) use monitor::low_disk_bytes;
-pub use monitor::{kind, size_text, HealthMonitor};
+pub use monitor::{kind, size_text, time_text, HealthMonitor};
 
 #[derive(Default)]
 pub struct NodeHealth {

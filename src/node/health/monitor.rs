@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use ringfort_commands::scripting::busy::LongScript;
+use time::format_description::well_known::Rfc3339;
+use time::OffsetDateTime;
 
 use super::log::ProblemLog;
 use super::sample::HealthSample;
@@ -23,6 +25,8 @@ pub mod kind {
     pub const ERRORS: &str = "error_replies";
     pub const NODE_DOWN: &str = "node_down";
     pub const NO_LEADER: &str = "no_leader";
+    /// Only ever a warning, so it is not a label.
+    pub const NOEVICTION: &str = "noeviction_may_restart_empty";
 
     pub const ALL: [&str; 9] = [
         MEMORY, QUOTA, DISK, CLIENTS, STALL, SCRIPT, ERRORS, NODE_DOWN, NO_LEADER,
@@ -159,6 +163,7 @@ impl HealthMonitor {
         problems.extend(self.of_clients(sample));
         problems.extend(self.of_error_replies());
         problems.extend(self.of_cluster(sample));
+        problems.extend(of_noeviction(sample));
         problems
     }
 
@@ -338,6 +343,26 @@ impl HealthMonitor {
     }
 }
 
+/// Data that must not be evicted is usually stored nowhere else.
+fn of_noeviction(sample: &HealthSample) -> Option<NodeProblem> {
+    let settings = match (sample.is_diskless, sample.resets_lost_shards) {
+        (true, true) => "durability none and reset-lost-shards-after",
+        (true, false) => "durability none",
+        (false, true) => "reset-lost-shards-after",
+        (false, false) => return None,
+    };
+    let databases = match sample.noeviction_databases[..] {
+        [] => return None,
+        [one] => format!("database {one}"),
+        [first, ref others @ ..] => format!("database {first} and {} more", others.len()),
+    };
+    Some(problem(
+        kind::NOEVICTION, Severity::Warning,
+        format!("may lose all keys of {databases} despite the policy noeviction: with {settings}, shards can restart empty"),
+        "Keep queues, locks and other data that is stored nowhere else on a cluster with a disk and without reset-lost-shards-after. For a cache, set a policy such as allkeys-lru.",
+    ))
+}
+
 fn of_script(script: &LongScript) -> NodeProblem {
     let (name, seconds) = (&script.name, script.elapsed.as_secs());
     let advice = match script.is_killable {
@@ -401,4 +426,11 @@ pub fn size_text(bytes: u64) -> String {
         ..0x10_0000 => format!("{bytes} bytes"),
         _ => format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20)),
     }
+}
+
+/// A Unix time as people read it, in UTC and whole seconds.
+pub fn time_text(unix_ms: u64) -> String {
+    let time = OffsetDateTime::from_unix_timestamp((unix_ms / 1000) as i64).ok();
+    let text = time.and_then(|time| time.format(&Rfc3339).ok());
+    text.unwrap_or_else(|| "an invalid time".into())
 }

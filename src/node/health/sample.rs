@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use ringfort_commands::scripting::busy::LongScript;
+use ringfort_settings::{Durability, MaxmemoryPolicy};
 
 use crate::metrics::report::DiskReport;
 use crate::metrics::worker_health::ErrorCounts;
@@ -28,6 +29,10 @@ pub(super) struct HealthSample {
     /// A database that refuses writes, and its quota.
     pub full_database: Option<(u16, u64)>,
     pub has_quotas: bool,
+    pub noeviction_databases: Vec<u16>,
+    pub is_diskless: bool,
+    /// `reset-lost-shards-after` is set, and there are other nodes.
+    pub resets_lost_shards: bool,
     /// Why the log takes no writes.
     pub write_error: Option<String>,
     pub is_replication_paused: bool,
@@ -55,6 +60,9 @@ impl HealthSample {
         let down = view.nodes().iter();
         let down = down.filter(|node| !node.is_up && node.id != view.own_id);
         let has_quotas = live.database_quotas.databases().next().is_some();
+        let startup = shared.settings.startup();
+        let databases = (0..=u16::MAX).take(startup.databases as usize);
+        let never_evicts = |db: &u16| live.policy_of(*db) == MaxmemoryPolicy::Noeviction;
         Self {
             errors,
             cycles: workers.iter().map(|it| it.health.cycles.get()).collect(),
@@ -64,9 +72,12 @@ impl HealthSample {
             unevictable_bytes: shared.stats.max(|it| &it.health.unevictable_bytes),
             full_database: full_database.and_then(|db| Some((db, live.quota_bytes_of(db)?))),
             has_quotas,
+            noeviction_databases: databases.filter(never_evicts).collect(),
+            is_diskless: startup.durability == Durability::None,
+            resets_lost_shards: live.reset_lost_shards_after_seconds > 0 && view.nodes().len() > 1,
             write_error: shared.lifecycle.write_error(),
             is_replication_paused: shared.stats.max(|it| &it.health.replication_paused) > 0,
-            disk: process::disk(&shared.settings.startup().dir),
+            disk: process::disk(&startup.dir),
             maxclients: live.maxclients,
             shards_without_leader: shared.serving.without_leader(),
             nodes_down: down

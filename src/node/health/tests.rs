@@ -226,3 +226,24 @@ fn a_node_is_not_ready_only_if_others_are_healthier() {
     }
     assert!(is_ready(kind::MEMORY, &[]) && !is_ready(kind::DISK, &[]));
 }
+
+#[test]
+fn a_noeviction_database_is_a_warning_only_if_shards_can_restart_empty() {
+    let class = (kind::NOEVICTION, Severity::Warning);
+    let mut node = Watched::default();
+    node.sample.noeviction_databases = vec![1];
+    assert_eq!(node.run(1, None), []);
+    node.sample.resets_lost_shards = true;
+    assert_eq!(
+        node.expect(1, None, class),
+        "may lose all keys of database 1 despite the policy noeviction: with reset-lost-shards-after, shards can restart empty"
+    );
+    (node.sample.is_diskless, node.sample.resets_lost_shards) = (true, false);
+    node.sample.noeviction_databases = (0..16).collect();
+    assert_eq!(
+        node.expect(1, None, class),
+        "may lose all keys of database 0 and 15 more despite the policy noeviction: with durability none, shards can restart empty"
+    );
+    node.sample.noeviction_databases.clear();
+    assert_eq!(node.run(1, None), []);
+}

@@ -14,6 +14,7 @@ use ringfort_durability::{
 use ringfort_settings::{Durability, Startup};
 
 use super::StartError;
+use crate::os::clock::wall_clock;
 
 /// The key of the hash seed in the cluster's settings.
 const HASH_SEED: &str = "ringfort.hash-seed";
@@ -175,6 +176,7 @@ fn found_again(
     again.settings.clone_from(&before.settings);
     again.users.clone_from(&before.users);
     again.functions.clone_from(&before.functions);
+    again.record_reset_of_all(wall_clock().0);
     if again.shards.len() == before.shards.len() {
         for ((_, old), at) in before.places().zip(0..) {
             let new = again.shards.get_mut(at).unwrap_or(&mut again.meta);

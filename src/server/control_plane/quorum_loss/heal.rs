@@ -17,7 +17,7 @@ use ringfort_cluster::{Epoch, NodeId, ObservedClock, ShardId};
 use ringfort_node::raft;
 use ringfort_node::raft::meta::Proposed;
 use ringfort_node::recovery::named_few;
-use ringfort_node::{monotonic_clock, Dispatcher, Worker};
+use ringfort_node::{monotonic_clock, wall_clock, Dispatcher, Worker};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, Instant};
 
@@ -175,7 +175,10 @@ impl ControlPlane {
             let is_led = |shard| state.controller.is_led(shard);
             state.resets.tick(now, topology, policy, is_led)
         });
-        for command in commands.into_iter().flatten() {
+        let date = (topology.resets().shards_undated > 0).then(|| HealCommand::DateResets {
+            unix_ms: wall_clock().0,
+        });
+        for command in commands.into_iter().flatten().chain(date) {
             spawn_local(self.clone().propose_heal(command));
         }
     }
@@ -297,7 +300,9 @@ impl ControlPlane {
 
 fn log_data_loss(command: &HealCommand) {
     let (what, shards): (_, Vec<ShardId>) = match command {
-        HealCommand::SetLeases(_) | HealCommand::ConfirmLeases { .. } => return,
+        HealCommand::SetLeases(_)
+        | HealCommand::ConfirmLeases { .. }
+        | HealCommand::DateResets { .. } => return,
         HealCommand::Abandon(shards) => {
             let shards = shards.iter().map(|it| it.0).collect();
             ("dropping the remaining replicas", shards)

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ringfort_cluster::controller::{
     ClockReading, GroupReport, LeaderReasons, LedGroup, NodeReport, NodeUsage,
 };
+use ringfort_cluster::meta::Reset;
 use ringfort_cluster::placement::Shortage;
 use ringfort_cluster::topology::{
     GroupPlacement, Members, Node, PlacedReplica, Topology, META_GROUP,
@@ -12,7 +13,8 @@ use ringfort_cluster::topology::{
 use ringfort_cluster::{NodeId, ReplicaId, ShardId, ShardMap};
 use ringfort_node::api::{
     BackupLogView, ClusterView, DashboardView, MovesView, NodeActivity, NodeState, NodeView,
-    OperatorAnswer, OperatorQuestion, ReplicaState, ReplicaView, Role, ShardView, SkewedShard,
+    OperatorAnswer, OperatorQuestion, ReplicaState, ReplicaView, ResetView, Role, ShardView,
+    SkewedShard,
 };
 use ringfort_node::changefeed::backups::BackupLogState;
 use ringfort_node::wall_clock;
@@ -210,7 +212,8 @@ impl<'a> Overview<'a> {
     fn cluster(&self) -> ClusterView {
         let (tallies, degraded) = (self.tallies(), self.degraded_shards());
         let problems = problems::find(self, &tallies, &degraded);
-        let nodes = self.topology.nodes.values();
+        let (nodes, resets) = (self.topology.nodes.values(), self.topology.resets());
+        let reset = |&Reset { unix_ms, shards }: &Reset| ResetView { unix_ms, shards };
         ClusterView {
             id: self.topology.cluster_id.to_string(),
             epoch: self.topology.epoch.0,
@@ -225,6 +228,8 @@ impl<'a> Overview<'a> {
             splitting: (self.topology.splitting).and_then(|it| split::view(self.topology, it)),
             skewed_shards: self.skewed_shards.clone(),
             leader_placement: leaders::explain(self.topology, &self.leader_reasons),
+            shard_resets_total: resets.shards_total,
+            resets: resets.latest.iter().map(reset).collect(),
             problems: problems.lines,
             advice: problems.advice,
             warnings: problems::warnings(self),

@@ -3,9 +3,11 @@
 
 use std::collections::BTreeSet;
 
+use ringfort_cluster::meta::Reset;
 use ringfort_cluster::topology::Node;
 use ringfort_cluster::{NodeId, ShardId};
 use ringfort_node::auth::cluster_password::{differ, PublishedPassword};
+use ringfort_node::health::time_text;
 use ringfort_node::membership::clock_check::off;
 use ringfort_node::recovery::named_few;
 
@@ -17,6 +19,8 @@ use crate::control_plane::admin::names::display_name;
 const NAMED_MAX: usize = 8;
 /// One round of log shipping takes a few seconds.
 const BACKUP_LAG_SECONDS_MAX: u64 = 15;
+/// How long a reset stays among the warnings.
+const RESET_WARNING_MS: u64 = 24 * 3_600_000;
 
 /// Problems, each with the next step. The advice is empty if the problem's text includes it.
 #[derive(Default)]
@@ -48,11 +52,15 @@ pub(super) fn find(all: &Overview, tallies: &Tallies, degraded: &DegradedShards)
     problems
 }
 
-/// What is not a problem yet: expiring certificates, nodes with different passwords, an unknown zone.
+/// What fails no check: recent resets, expiring certificates, nodes with different passwords, an
+/// unknown zone.
 pub(super) fn warnings(all: &Overview) -> Vec<String> {
     let nodes = all.topology.nodes.values();
     let expiring = |node| certificates::describe(all, node, false);
-    let mut warnings: Vec<String> = nodes.clone().flat_map(expiring).collect();
+    let resets = all.topology.resets().latest.into_iter().rev();
+    let recent = resets.filter(|it| all.now_ms.saturating_sub(it.unix_ms) < RESET_WARNING_MS);
+    let mut warnings: Vec<String> = recent.map(describe_reset).collect();
+    warnings.extend(nodes.clone().flat_map(expiring));
     warnings.extend(leaders::unknown_zone(all.topology, &all.leader_reasons));
     if differ(all.topology) {
         warnings.push("the nodes were started with different passwords, and each accepts only its own: give all the same requirepass, or set it for all with CONFIG SET requirepass".into());
@@ -64,6 +72,14 @@ pub(super) fn warnings(all: &Overview) -> Vec<String> {
         }
     }
     warnings
+}
+
+fn describe_reset(reset: Reset) -> String {
+    let time = time_text(reset.unix_ms);
+    match reset.shards {
+        1 => format!("1 shard restarted empty at {time}, and its keys were lost"),
+        shards => format!("{shards} shards restarted empty at {time}, and their keys were lost"),
+    }
 }
 
 /// How the line about a node that is down begins, in every version.

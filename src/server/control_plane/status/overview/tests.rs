@@ -548,3 +548,20 @@ fn differing_passwords_are_reported() {
     let told = warnings(&topology);
     assert!(told.len() == 1 && told[0].contains("host3:6379) was started with a different"));
 }
+
+#[test]
+fn a_reset_is_a_warning_for_a_day_and_never_a_problem() {
+    let mut topology = whole(&["", "", ""]);
+    let unix_ms = 1_800_000_000_500;
+    topology.record_reset_of_all(unix_ms);
+    let reports = reports(&topology, &[]);
+    let mut all = overview(&topology, &reports, &[]);
+    let line = "4 shards restarted empty at 2027-01-15T08:00:00Z, and their keys were lost";
+    for (hours, warnings) in [(23, &[line][..]), (24, &[])] {
+        all.now_ms = unix_ms + hours * 3_600_000;
+        let view = all.cluster();
+        assert_eq!(view.warnings, warnings);
+        assert_eq!((view.problems.len(), view.shard_resets_total), (0, 4));
+        assert_eq!(view.resets, [ResetView { unix_ms, shards: 4 }]);
+    }
+}
