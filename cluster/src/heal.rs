@@ -2,6 +2,7 @@
 //!
 //! - [`meta`]: nodes without a disk restart the meta group from the topology that they have stored.
 //! - [`ShardResets`]: the leader of the meta group restarts shards empty.
+//! - [`restart`]: a rolling restart waits until lost replicas are replaced, so that no group loses its quorum.
 //! - [`NodeLease`]: a node stops serving before its shards can be restarted elsewhere.
 //!
 //! A restarted group has new replica ids, and nothing in common with the old one. The safety argument is in docs/replication.md,
@@ -9,6 +10,7 @@
 
 mod lease;
 pub mod meta;
+pub mod restart;
 mod shards;
 mod wire;
 

@@ -21,7 +21,7 @@ use std::thread::JoinHandle;
 
 use axum::extract::State as Shared;
 use axum::http::header::{ACCEPT, CACHE_CONTROL, CONTENT_TYPE, VARY};
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::middleware::{from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
@@ -166,6 +166,7 @@ async fn index(headers: HeaderMap) -> Response {
     }
     let probes = "/healthz                    liveness probe
 /readyz                     readiness probe: the node serves reads and writes
+/readyz?caught-up           the same, and it has caught up after a restart
 /metrics                    Prometheus metrics
 ";
     let text = format!("ringfort\n\n{probes}{}", rest::INDEX);
@@ -176,8 +177,16 @@ async fn healthz() -> impl IntoResponse {
     ([(CACHE_CONTROL, "no-store")], "ok\n")
 }
 
-async fn readyz(Shared(node): Shared<Arc<dyn NodeHandle>>) -> Response {
-    let answer = node.ready_answer();
+/// `caught-up` is a parameter and not a route, so that the same probe works with older versions.
+async fn readyz(Shared(node): Shared<Arc<dyn NodeHandle>>, uri: Uri) -> Response {
+    let mut answer = node.ready_answer();
+    let mut parameters = uri.query().unwrap_or_default().split('&');
+    let must_be_caught_up = parameters.any(|it| it.split('=').next() == Some("caught-up"));
+    if answer.is_ready && must_be_caught_up && node.is_catching_up() {
+        answer.is_ready = false;
+        answer.text =
+            "catching up after a restart: this node serves, but no other may stop yet".into();
+    }
     let status = match answer.is_ready {
         true => StatusCode::OK,
         false => StatusCode::SERVICE_UNAVAILABLE,

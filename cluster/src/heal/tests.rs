@@ -7,7 +7,7 @@ use crate::controller::{
 };
 use crate::meta::{HealCommand, MetaCommand, Recovery, Reset, ResetHistory};
 use crate::topology::tests::node;
-use crate::topology::{ClusterId, DesiredPlacement, ReplicaIdState, Topology};
+use crate::topology::{ClusterId, DesiredPlacement, ReplicaIdState, Topology, META_GROUP};
 use crate::types::{Monotonic, ShardId};
 
 const SHARD: ShardId = ShardId(0);
@@ -411,6 +411,44 @@ fn a_forced_recovery_records_the_shards_that_it_empties_once_all_nodes_would() {
         };
         assert_eq!(topology.resets(), expected);
     }
+}
+
+// ---- rolling restarts --------------------------------------------------------------------------------
+
+#[test]
+fn a_restarted_node_is_refilled_when_its_lost_voters_are_replaced() {
+    let mut leader = Leader::new(place(&[1, 2, 3], &[]), DISKLESS);
+    let lost = [(SHARD, ReplicaId(1)), (META_GROUP, ReplicaId(1))];
+    let to_refill = |topology: &Topology, lost: &[_]| {
+        Vec::from_iter(restart::groups_to_refill(topology, NodeId(1), lost))
+    };
+    assert_eq!(to_refill(&leader.topology, &[]), []);
+    assert_eq!(to_refill(&leader.topology, &lost), [SHARD, META_GROUP]);
+    leader.lose(&[1]);
+    assert_eq!(to_refill(&leader.topology, &[]), [SHARD]);
+    leader.topology.shards[0].members = place(&[2, 3, 4], &[1]).members;
+    assert_eq!(to_refill(&leader.topology, &lost), [META_GROUP]);
+}
+
+#[test]
+fn a_stop_is_delayed_only_if_that_saves_a_quorum() {
+    let delays = |voters: &[u128], lost: &[u64], up: &[u128]| {
+        let mut leader = Leader::new(place(voters, &[]), DISKLESS);
+        leader.lose(lost);
+        let is_up = |node| ids(up).contains(&node);
+        restart::groups_that_delay_a_stop(&leader.topology, NodeId(2), is_up) == [SHARD]
+    };
+    assert!(delays(&[1, 2, 3], &[1], &[1, 3]));
+    assert!(!delays(&[1, 2, 3], &[], &[1, 3]), "nothing is lost");
+    assert!(!delays(&[1, 2, 3], &[1], &[3]), "no node is being refilled");
+    assert!(!delays(&[1, 2, 3], &[1], &[1]), "there is no quorum anyway");
+    assert!(
+        !delays(&[1, 2, 3], &[2], &[1, 3]),
+        "its own replica is lost"
+    );
+    assert!(!delays(&[1, 2, 3, 4, 5], &[1], &[1, 3, 4, 5]));
+    assert!(delays(&[1, 2, 3, 4, 5], &[1], &[1, 3, 4]));
+    assert!(!delays(&[2], &[], &[1, 3]), "waiting would not help");
 }
 
 // ---- the lease ---------------------------------------------------------------------------------------

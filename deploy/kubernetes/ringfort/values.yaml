@@ -69,7 +69,8 @@ service:
   annotations: {}
 
 drain:
-  # Seconds that a pod has to drain its node on scale-down. A pod that is only restarting exits immediately.
+  # Seconds that a pod has to drain its node on scale-down. A pod that is only restarting exits immediately,
+  # unless its shards would lose their quorum because another pod is still being refilled.
   timeout: 1800
 
 disruptionBudget:

@@ -4,10 +4,35 @@ use std::io;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::sync::mpsc::{channel, RecvTimeoutError, Sender};
+use std::time::Duration;
 
-/// The node answers clients, if only with LOADING.
+/// The node answers clients, if only with LOADING. After a restart in a cluster, it has caught up.
 pub const STARTED: &str = "READY=1";
 pub const STOPS: &str = "STOPPING=1";
+
+const EXTEND: &str = "EXTEND_TIMEOUT_USEC=60000000";
+const EXTEND_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Keeps systemd from timing out the start or the stop, until it is dropped.
+pub struct ExtendedTimeout {
+    _alive: Sender<()>,
+}
+
+impl ExtendedTimeout {
+    /// Uses a thread, because the main one blocks while it loads the data.
+    pub fn begin() -> Self {
+        let (alive, dropped) = channel();
+        if std::env::var_os("NOTIFY_SOCKET").is_some() {
+            std::thread::spawn(move || {
+                while dropped.recv_timeout(EXTEND_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                    notify(EXTEND);
+                }
+            });
+        }
+        Self { _alive: alive }
+    }
+}
 
 pub fn notify(state: &str) {
     let Some(place) = std::env::var_os("NOTIFY_SOCKET") else {

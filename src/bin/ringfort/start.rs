@@ -18,9 +18,10 @@ use ringfort::server::lifecycle::bootstrap::{
     form, setup, Announcing, Formation, FormationError, Formed,
 };
 use ringfort::server::{
-    announce, await_successor, drain_clients, hand_over, listen, load_initial_users, serve_http,
-    sync_with_leader, watch_health, Arrival, ArrivalSender, HandshakeThread, Listener, MetaService,
-    PeerSetup, Port, SentinelThread, StartupServer, Workers,
+    announce, await_safe_stop, await_successor, catch_up, drain_clients, hand_over, listen,
+    load_initial_users, report_lost_replicas, serve_http, serve_status, sync_with_leader,
+    watch_health, Arrival, ArrivalSender, HandshakeThread, Listener, MetaService, PeerSetup, Port,
+    SentinelThread, StartupServer, Workers,
 };
 use ringfort::settings::{Settings, Startup};
 use ringfort_cluster::bootstrap::{Setup, Stored};
@@ -30,7 +31,7 @@ use tokio::signal::unix::{signal, Signal, SignalKind};
 use crate::first_load::FirstLoad;
 use crate::founder::Founder;
 use crate::ports::{addresses_of, security, ReservedPorts};
-use crate::service_manager::{self, STARTED, STOPS};
+use crate::service_manager::{self, ExtendedTimeout, STARTED, STOPS};
 use crate::{continuous_backup, replicaof, AnyError};
 
 /// The cluster rejects this node, and a restart will not change that.
@@ -107,8 +108,12 @@ pub fn serve(settings: &Arc<Settings>) -> Result<(), AnyError> {
     let cluster = ports.cluster.iter().map(|port| (Port::Cluster, port));
     let listeners: Vec<_> = plain.chain(cluster).collect();
     let startup_server = StartupServer::open(settings, &identity, early.clone(), &listeners)?;
-    // Before bootstrap: a script that starts nodes one by one would otherwise hang at the first.
-    service_manager::notify(STARTED);
+    let has_peers = directory.topology()?.is_some_and(|it| it.nodes.len() > 1);
+    let restart = (has_peers && !directory.is_new_founder()).then(ExtendedTimeout::begin);
+    if restart.is_none() {
+        // Before bootstrap: a script that starts nodes one by one would otherwise hang at the first.
+        service_manager::notify(STARTED);
+    }
     let found = signals.unless_caught(FirstLoad::find_in_background(&directory, &startup));
     let Some(first_load) = runtime.block_on(found).transpose()? else {
         return Ok(());
@@ -121,6 +126,9 @@ pub fn serve(settings: &Arc<Settings>) -> Result<(), AnyError> {
         return Ok(());
     };
     let shared = Shared::new(settings.clone(), identity);
+    if restart.is_some() {
+        shared.health.begin_catch_up();
+    }
     startup_server.share_client_ids(&shared);
     shared.topology.offer(Arc::new(membership.topology.clone()));
     if membership.topology.nodes.len() > 1 {
@@ -151,6 +159,8 @@ pub fn serve(settings: &Arc<Settings>) -> Result<(), AnyError> {
         peers: peers_of(&membership.topology, shared.node_id()),
         meta_service: Some(meta_service),
     };
+    // Ends with the runtime: `status` is answered while the node hands its shards over.
+    runtime.spawn(serve_status(&shared));
     let workers = Workers::start(node.take_parts(), &shared, Some(peer_setup))?;
     runtime.block_on(async {
         let sockets = std::mem::take(&mut ports.peers);
@@ -160,13 +170,23 @@ pub fn serve(settings: &Arc<Settings>) -> Result<(), AnyError> {
             home,
             &workers.accepted[..startup.workers],
         );
+        if let Some(timeout) = restart {
+            let shared = shared.clone();
+            tokio::spawn(async move {
+                catch_up(&shared).await;
+                service_manager::notify(STARTED);
+                drop(timeout);
+            });
+        }
         if let Some(founder) = founder {
             if signals.unless_caught(founder.wait_for_cluster(&shared)).await != Some(true) {
                 return Ok(());
             }
         }
         tokio::select! {
-            is_newest = sync_with_leader(&shared) => if !is_newest {
+            is_newest = sync_with_leader(&shared) => if is_newest {
+                report_lost_replicas(&shared).await;
+            } else {
                 tracing::warn!("no cluster leader reachable; serving with cached users, settings and functions");
                 log_kubernetes_hint();
             },
@@ -185,7 +205,6 @@ pub fn serve(settings: &Arc<Settings>) -> Result<(), AnyError> {
         shared.functions_known.begin(&shared.topology.current());
         // HTTP commands must work as soon as the node reports ready.
         serve_http(&shared, workers.entrances());
-        // Ends with the runtime: `status` is answered while the node hands its shards over.
         tokio::spawn(watch_health(shared.clone()));
         // A client that has seen the node ready on another port must not be refused on this one.
         for memcached in ports.memcached.iter().chain(&ports.tls.memcached) {
@@ -487,7 +506,7 @@ async fn wait_for_stop(shared: &Shared, signals: &mut StopSignals, logs: Option<
     let mut level = tokio::time::interval(std::time::Duration::from_secs(1));
     loop {
         tokio::select! {
-            () = signals.caught() => shared.lifecycle.shut_down(Shutdown::default()),
+            () = signals.caught() => stop_when_safe(shared, signals).await,
             () = shared.lifecycle.stop.notified() => {}
             _ = level.tick() => if let Some(logs) = logs {
                 logs.set_level(shared.settings.live().log_level);
@@ -499,4 +518,17 @@ async fn wait_for_stop(shared: &Shared, signals: &mut StopSignals, logs: Option<
             return;
         }
     }
+}
+
+/// Requests the shutdown once no quorum depends on this node, or at the next signal or SHUTDOWN NOW.
+async fn stop_when_safe(shared: &Shared, signals: &mut StopSignals) {
+    let _timeout = ExtendedTimeout::begin();
+    tokio::select! {
+        // A second signal that is already pending must be left to cut the handover short.
+        biased;
+        () = await_safe_stop(shared) => {}
+        () = signals.caught() => {}
+        () = shared.lifecycle.stop.notified() => return,
+    }
+    shared.lifecycle.shut_down(Shutdown::default());
 }

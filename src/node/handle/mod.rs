@@ -46,6 +46,11 @@ pub trait NodeHandle: Send + Sync + 'static {
         ReadyAnswer::of(&self.state())
     }
 
+    /// See [`NodeHealth::is_catching_up`](crate::health::NodeHealth::is_catching_up).
+    fn is_catching_up(&self) -> bool {
+        false
+    }
+
     fn report(&self) -> NodeReport;
 
     /// What the metrics page shows of the console's figures.
@@ -122,6 +127,10 @@ impl NodeHandle for Shared {
 
     fn ready_answer(&self) -> ReadyAnswer {
         self.health.ready_answer(&self.state())
+    }
+
+    fn is_catching_up(&self) -> bool {
+        self.health.is_catching_up()
     }
 
     fn report(&self) -> NodeReport {

@@ -79,6 +79,10 @@ impl NodeHandle for StartingNode {
         }
     }
 
+    fn is_catching_up(&self) -> bool {
+        self.node.get().is_some_and(|node| node.is_catching_up())
+    }
+
     fn console_report(&self) -> ConsoleReport {
         let node = self.node.get();
         node.map(|node| node.console_report()).unwrap_or_default()

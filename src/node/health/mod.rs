@@ -15,11 +15,14 @@ mod tests;
 
 use std::sync::Mutex;
 
+use ringfort_cluster::heal::restart::groups_to_refill;
+
 use super::Shared;
 use crate::api::{AdminQueue, HealthReport, NodeProblem, Severity};
 use crate::membership::shard_numbers::META_NUMBER;
 use crate::metrics::report::ServingState;
 pub use crate::metrics::worker_health::ServerError;
+use crate::os::clock::steady_clock;
 use crate::os::lock::Lock;
 use config_view::node_settings;
 pub(crate) use monitor::low_disk_bytes;
@@ -38,6 +41,18 @@ struct State {
     /// Whether clients are better off on other nodes. `None` until this node has a critical problem
     /// and has compared itself with them.
     is_outlier: Option<bool>,
+    run: Run,
+}
+
+/// How this process relates to earlier ones of the same node.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Run {
+    /// It is the first one, or the node has no peers.
+    #[default]
+    First,
+    CatchingUp,
+    /// Final, so that a later failure of another node takes this one out of no load balancer.
+    CaughtUp,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,6 +83,20 @@ impl NodeHealth {
             state.is_outlier = None;
         }
         state.problems = problems;
+    }
+
+    /// Marks a restarted member of a cluster as catching up, until [`NodeHealth::end_catch_up`].
+    pub fn begin_catch_up(&self) {
+        self.state.locked().run = Run::CatchingUp;
+    }
+
+    pub fn end_catch_up(&self) {
+        self.state.locked().run = Run::CaughtUp;
+    }
+
+    /// Whether the node has restarted, and the next one must not stop yet.
+    pub fn is_catching_up(&self) -> bool {
+        self.state.locked().run == Run::CatchingUp
     }
 
     pub fn has_critical_problem(&self) -> bool {
@@ -127,11 +156,18 @@ fn is_critical(problem: &NodeProblem) -> bool {
 
 /// This node's report for `status` and for other nodes.
 pub fn health_report(shared: &Shared) -> HealthReport {
-    let shards = shared.topology.current().shards.len() as u16;
+    let topology = shared.topology.current();
+    let shards = topology.shards.len() as u16;
     let load = shared.load();
     let mut problems = shared.health.state.locked().problems.clone();
     // `status` has these from the cluster's leader, once and not for every node.
     problems.retain(|it| ![kind::NODE_DOWN, kind::NO_LEADER].contains(&it.kind.as_str()));
+    // The leader's view may be from before the restart, but this node knows what it has lost.
+    let lost = shared.topology.doubts().lost;
+    if let groups @ 1.. = groups_to_refill(&topology, shared.node_id(), &lost).len() {
+        problems.push(monitor::of_refill(groups));
+    }
+    let is_first_run = shared.health.state.locked().run == Run::First;
     HealthReport {
         problems,
         is_serving: matches!(
@@ -148,6 +184,8 @@ pub fn health_report(shared: &Shared) -> HealthReport {
         clients: load.clients,
         p99_us: load.p99_us,
         uptime_s: load.uptime_s,
+        uptime_ms: Some(steady_clock().0.saturating_sub(shared.identity.started.0)),
+        is_first_run,
         settings: node_settings(shared),
     }
 }

@@ -27,6 +27,8 @@ pub mod kind {
     pub const NO_LEADER: &str = "no_leader";
     /// Only ever a warning, so it is not a label.
     pub const NOEVICTION: &str = "noeviction_may_restart_empty";
+    /// Only in the report for `status`, because clients are not affected. Not a label either.
+    pub const REFILLING: &str = "refilling";
 
     pub const ALL: [&str; 9] = [
         MEMORY, QUOTA, DISK, CLIENTS, STALL, SCRIPT, ERRORS, NODE_DOWN, NO_LEADER,
@@ -361,6 +363,16 @@ fn of_noeviction(sample: &HealthSample) -> Option<NodeProblem> {
         format!("may lose all keys of {databases} despite the policy noeviction: with {settings}, shards can restart empty"),
         "Keep queues, locks and other data that is stored nowhere else on a cluster with a disk and without reset-lost-shards-after. For a cache, set a policy such as allkeys-lru.",
     ))
+}
+
+/// For a node whose lost voters these many groups have yet to replace.
+pub(super) fn of_refill(groups: usize) -> NodeProblem {
+    problem(
+        kind::REFILLING,
+        Severity::Error,
+        format!("has lost its replicas in a restart, and {groups} of them are not yet replaced"),
+        "They are copied from the other nodes automatically. Until then, stop no other node.",
+    )
 }
 
 fn of_script(script: &LongScript) -> NodeProblem {

@@ -41,6 +41,7 @@ use crate::local::Local;
 use crate::tasks::spawn_local;
 pub(crate) use sentinel_master::{DOWN_AFTER, NO_SUCCESSOR};
 pub use status::health::watch_health;
+pub use status::serve_status;
 
 /// A worker that takes longer to answer a query to all workers is left out of the result.
 const ALL_WORKERS_TIMEOUT: Duration = Duration::from_millis(500);

@@ -10,9 +10,11 @@ pub(super) mod leaders;
 mod local_view;
 pub(super) mod overview;
 mod problems;
+mod restarts;
 pub(super) mod room;
 pub(super) mod skew;
 
+use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,14 +22,14 @@ use ringfort_cluster::controller::{GroupReport, NodeLoad, NodeReport};
 use ringfort_cluster::topology::{Node, Topology};
 use ringfort_cluster::{NodeId, ShardId, Term};
 use ringfort_node::api::{
-    ClusterView, HealthReport, NodeProblem, NodeState, OperatorAnswer, OperatorQuestion, Refusal,
-    SettingView, Severity,
+    ClusterView, HealthReport, NodeProblem, NodeState, OperatorAnswer, OperatorQuestion,
+    PendingQuestion, Refusal, SettingView, Severity,
 };
 use ringfort_node::health::config_view::config_view;
 use ringfort_node::health::kind;
 use ringfort_node::peer::ProbeError;
 use ringfort_node::Shared;
-use tokio::sync::{Mutex, Semaphore};
+use tokio::sync::{mpsc, Mutex, Semaphore};
 use tokio::time::{timeout_at, Instant};
 
 use super::admin::names::display_name;
@@ -48,7 +50,7 @@ struct Survey {
     me: NodeId,
     topology: Arc<Topology>,
     nodes: Vec<(Node, HealthProbe)>,
-    ended: Instant,
+    began: Instant,
 }
 
 struct Status {
@@ -57,11 +59,20 @@ struct Status {
     last: Mutex<Option<Arc<Survey>>>,
 }
 
-async fn serve_status(shared: &Arc<Shared>) {
-    let Some(mut queue) = shared.health.desk.open() else {
-        return;
-    };
-    let (shared, last) = (shared.clone(), Mutex::default());
+/// Opens the queue for `status` at once, and returns the task that serves it, which must not run on
+/// a worker thread. Call it before the workers start, or they would answer without a survey.
+pub fn serve_status(shared: &Arc<Shared>) -> impl Future<Output = ()> {
+    health::offer_report(shared);
+    let (queue, shared) = (shared.health.desk.open(), shared.clone());
+    async move {
+        if let Some(queue) = queue {
+            serve_requests(shared, queue).await;
+        }
+    }
+}
+
+async fn serve_requests(shared: Arc<Shared>, mut queue: mpsc::Receiver<PendingQuestion>) {
+    let last = Mutex::default();
     let status = Arc::new(Status { shared, last });
     let permits = Arc::new(Semaphore::new(REQUESTS_IN_FLIGHT_MAX));
     while let Some(mut pending) = queue.recv().await {
@@ -120,17 +131,17 @@ impl Status {
     async fn survey(&self, age_max: Duration) -> Arc<Survey> {
         let requested = Instant::now();
         let mut last = self.last.lock().await;
-        if let Some(survey) = last.as_ref().filter(|it| it.ended + age_max > requested) {
+        if let Some(survey) = last.as_ref().filter(|it| it.began + age_max > requested) {
             return survey.clone();
         }
-        let topology = self.shared.topology.current();
+        let (topology, began) = (self.shared.topology.current(), Instant::now());
         let nodes = probe_all(&self.shared, topology.nodes.values().cloned().collect()).await;
-        let (me, ended) = (self.shared.node_id(), Instant::now());
+        let me = self.shared.node_id();
         last.insert(Arc::new(Survey {
             me,
             topology,
             nodes,
-            ended,
+            began,
         }))
         .clone()
     }
@@ -273,5 +284,9 @@ impl Survey {
             }
         }
         (view.problems, view.advice) = of_nodes.into_iter().chain(of_leader).unzip();
+        // With other problems, these lines would add nothing.
+        if view.problems.is_empty() {
+            (view.problems, view.advice) = restarts::find(&self.nodes, view).into_iter().unzip();
+        }
     }
 }

@@ -85,7 +85,14 @@ pub async fn run_deferred(
                 user: &client.user_name(),
                 from: &client.address,
             });
-            local.shared.lifecycle.shut_down(how);
+            // A task of its own, so that the node stops even if the client does not wait.
+            let shared = local.shared.clone();
+            crate::tasks::spawn_local(async move {
+                if !how.now {
+                    crate::lifecycle::restart::await_safe_stop(&shared).await;
+                }
+                shared.lifecycle.shut_down(how);
+            });
             std::future::pending().await
         }
     }

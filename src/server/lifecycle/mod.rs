@@ -1,5 +1,6 @@
-//! Bootstrap, announcing the node to its cluster, and graceful shutdown.
+//! Bootstrap, announcing the node to its cluster, rolling restarts, and graceful shutdown.
 
 pub(crate) mod announce;
 pub mod bootstrap;
+pub(crate) mod restart;
 pub(crate) mod shutdown;

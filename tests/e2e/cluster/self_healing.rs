@@ -120,6 +120,59 @@ fn a_cluster_without_a_disk_re_forms_empty_with_its_users_and_functions() {
     }
     until("the paused node is back", || cluster.is_whole());
     assert_eq!(read(&cluster, 2), ["new"; KEYS]);
+
+    // Every node tells of the last reset, although the meta group has restarted too.
+    let view = cluster.view(2);
+    let total = view["shard_resets_total"].as_u64().expect("a number");
+    assert!(total >= 16, "{view}");
+    let warning = view["warnings"].to_string();
+    assert!(warning.contains(" restarted empty at 2"), "{view}");
+    let (_, metrics) = page(cluster.members[2].http_port, "/metrics").unwrap();
+    let line = format!("\nringfort_shard_resets_total {total}");
+    assert!(metrics.contains(&line), "{metrics}");
+}
+
+fn terminate(cluster: &mut TestCluster, at: usize) {
+    signal(cluster, at, Signal::TERM);
+    assert_eq!(exit_code(cluster, at), Some(0));
+}
+
+fn exit_code(cluster: &mut TestCluster, at: usize) -> Option<i32> {
+    let process = &mut cluster.members[at].node.as_mut().expect("it runs").process;
+    until("the node exits", || process.try_wait().unwrap().is_some());
+    process.wait().unwrap().code()
+}
+
+fn is_ready(cluster: &TestCluster, at: usize, path: &str) -> bool {
+    page(cluster.members[at].http_port, path).is_some_and(|page| page.0 == 200)
+}
+
+/// What `status --check` tests, through this node.
+fn passes_check(cluster: &TestCluster, at: usize) -> bool {
+    cluster.view(at)["problems"] == serde_json::json!([])
+}
+
+/// Each check passed on an empty node, and the next restart then emptied the cache.
+#[test]
+fn a_rolling_restart_without_a_disk_keeps_all_keys_whichever_check_it_waits_for() {
+    let mut cluster = TestCluster::start_with(DISKLESS);
+    until("the cluster is whole", || cluster.is_whole());
+    write(&cluster, 0, 0..KEYS, "old");
+    // A killed node cannot delay its stop, so only the checks protect the keys.
+    restart(&mut cluster, &[0], DISKLESS);
+    until("another node sees no problem", || passes_check(&cluster, 1));
+    restart(&mut cluster, &[1], DISKLESS);
+    until("the node itself sees none", || passes_check(&cluster, 1));
+    restart(&mut cluster, &[2], DISKLESS);
+    until("it has caught up", || {
+        is_ready(&cluster, 2, "/readyz?caught-up")
+    });
+    restart(&mut cluster, &[0], DISKLESS);
+    // This check is too weak, so the next node has to wait by itself.
+    until("it serves", || is_ready(&cluster, 0, "/readyz"));
+    terminate(&mut cluster, 1);
+    assert_eq!(read(&cluster, 2), ["old"; KEYS]);
+    assert_eq!(cluster.view(2)["shard_resets_total"], 0);
 }
 
 /// Three nodes with a disk and one copy of each shard, with all keys set to `old`.

@@ -10,11 +10,10 @@ use ringfort_node::peer::{fetch_health, DialTarget, ProbeError};
 use ringfort_node::Shared;
 use tokio::time::{sleep, Instant};
 
-use super::serve_status;
 use crate::tasks::{join_bounded, sleep_period};
 
 /// The first semantics version whose nodes serve a health report.
-const HEALTH_SINCE: u32 = 4;
+pub(super) const HEALTH_SINCE: u32 = 4;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 /// A node with a critical problem compares itself with this many others, this often.
 const COMPARED_NODES_MAX: usize = 8;
@@ -35,14 +34,18 @@ pub(super) enum HealthProbe {
     },
 }
 
-/// Monitors the node and serves `status` until the runtime ends. Must not run on a worker thread.
+/// Monitors the node until the runtime ends. Must not run on a worker thread.
 pub async fn watch_health(shared: Arc<Shared>) {
+    tokio::join!(monitor(&shared), compare(&shared));
+}
+
+/// Lets other nodes fetch this node's report.
+pub(super) fn offer_report(shared: &Arc<Shared>) {
     if let Some(home) = shared.home.get() {
-        let node = Arc::downgrade(&shared);
+        let node = Arc::downgrade(shared);
         let report = move || health_report(&*node.upgrade()?).to_json().ok();
         let _ = (home.health).set(Box::new(move || report().unwrap_or_default()));
     }
-    tokio::join!(monitor(&shared), compare(&shared), serve_status(&shared));
 }
 
 async fn monitor(shared: &Shared) {

@@ -248,15 +248,20 @@ impl<'a> Overview<'a> {
         let mut degraded = DegradedShards::default();
         for (shard, place) in self.shards() {
             let Some(LeaderReport { group, .. }) = self.leader_of(shard) else {
-                let is_leaderless = !self.electing.contains(&shard);
-                degraded.leaderless.extend(is_leaderless.then_some(shard));
+                if !self.electing.contains(&shard) {
+                    degraded.leaderless.push(shard);
+                } else if place.has_lost_voter() {
+                    degraded.under_replicated.push(shard);
+                }
                 continue;
             };
             let is_healthy = |id: &&ReplicaId| {
                 let is_up = place.node_of(**id).is_some_and(|node| self.is_up(node));
                 is_up && group.caught_up.contains(id)
             };
-            if group.members.voters.iter().filter(is_healthy).count() < voters
+            // The shard's leader may have reported before it noticed the loss.
+            if place.has_lost_voter()
+                || group.members.voters.iter().filter(is_healthy).count() < voters
                 || group.members.all().iter().filter(is_healthy).count() < replicas
             {
                 degraded.under_replicated.push(shard);

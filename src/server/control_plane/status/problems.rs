@@ -193,6 +193,12 @@ impl Problems {
                 "The others are added automatically once their nodes are up.",
             );
         }
+        if meta.has_lost_voter() {
+            self.add(
+                "the meta group has lost a voter",
+                "It is replaced automatically once its node is up. Until then, stop no other node.",
+            );
+        }
         let zone = |node: &Node| match node.zone.as_str() {
             "" => node.id.to_string(),
             zone => format!("zone {zone}"),

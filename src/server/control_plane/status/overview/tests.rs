@@ -565,3 +565,19 @@ fn a_reset_is_a_warning_for_a_day_and_never_a_problem() {
         assert_eq!(view.resets, [ResetView { unix_ms, shards: 4 }]);
     }
 }
+
+/// `status --check` passed right after a node had restarted without its data.
+#[test]
+fn a_lost_voter_is_a_problem_even_if_its_leader_still_reports_it_in_sync() {
+    let short = "fewer than 3 voting replicas are up and in sync for shard 0";
+    for (shard, line) in [
+        (ShardId(0), short),
+        (META_GROUP, "the meta group has lost a voter"),
+    ] {
+        let mut topology = whole(&["", "", ""]);
+        let reports = reports(&topology, &[]);
+        let replica = topology.place(shard).unwrap().members.voters[2];
+        apply(&mut topology, MetaCommand::MarkLost { shard, replica });
+        assert_eq!(look(&topology, &reports, &[]).problems, [line]);
+    }
+}

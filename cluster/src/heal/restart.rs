@@ -1,0 +1,64 @@
+//! What the topology says about restarting a node: whether its groups have recovered from its last restart, and whether they can do
+//! without it now. Pure; the node decides how long it waits.
+
+use crate::suspects::is_majority;
+use crate::topology::{GroupPlacement, PlacedReplica, Topology};
+use crate::types::{ReplicaId, ShardId};
+use crate::NodeId;
+use std::collections::BTreeSet;
+
+impl GroupPlacement {
+    /// Whether the recorded membership still counts on the vote of a replica that is lost.
+    #[must_use]
+    pub fn has_lost_voter(&self) -> bool {
+        self.voters().any(|(_, replica)| replica.lost)
+    }
+
+    /// In both halves of a joint membership.
+    fn voters(&self) -> impl Iterator<Item = (ReplicaId, &PlacedReplica)> {
+        let ids = self.members.voters.iter().chain(&self.members.outgoing);
+        ids.filter_map(|id| Some((*id, self.replicas.get(id)?)))
+    }
+
+    /// Whether the voters on these nodes that are not lost are a quorum.
+    fn has_quorum_on(&self, counts: impl Fn(NodeId) -> bool) -> bool {
+        is_majority(&self.members, |id| {
+            (self.replicas.get(id)).is_some_and(|replica| !replica.lost && counts(replica.node))
+        })
+    }
+}
+
+/// The groups that have not yet replaced a voter that `node` has lost. `lost` is what the node itself knows to be lost, so the result
+/// is also right for a topology from before its restart.
+#[must_use]
+pub fn groups_to_refill(
+    topology: &Topology,
+    node: NodeId,
+    lost: &[(ShardId, ReplicaId)],
+) -> BTreeSet<ShardId> {
+    let lost: BTreeSet<_> = lost.iter().collect();
+    let groups = topology.places().filter(|(group, place)| {
+        let mut own = place.voters().filter(|(_, replica)| replica.node == node);
+        own.any(|(id, replica)| replica.lost || lost.contains(&(*group, id)))
+    });
+    groups.map(|(group, _)| group).collect()
+}
+
+/// The groups that would lose their quorum if `node` stopped now, but not if it waits: they are replacing a lost voter on a node that
+/// is up.
+#[must_use]
+pub fn groups_that_delay_a_stop(
+    topology: &Topology,
+    node: NodeId,
+    is_up: impl Fn(NodeId) -> bool,
+) -> Vec<ShardId> {
+    let is_other = |other: NodeId| other != node && is_up(other);
+    let groups = topology.places().filter(|(_, place)| {
+        let votes_on = |on| place.voters().any(|(_, it)| it.node == on && !it.lost);
+        place.has_lost_voter()
+            && (place.wish.voters.iter()).any(|on| is_other(*on) && !votes_on(*on))
+            && place.has_quorum_on(|on| on == node || is_up(on))
+            && !place.has_quorum_on(is_other)
+    });
+    groups.map(|(group, _)| group).collect()
+}
