@@ -22,7 +22,9 @@ mod worker;
 pub use disk::{Disk, DiskFile, DiskLock, SharedDisk, SharedFile};
 pub use huge_page::HugePage;
 pub use identity::node_identity;
-pub use marker::{boot_id, lock_directory, DirectoryError, DurabilityMode, LastStop, Marker};
+pub use marker::{
+    boot_id, lock_directory, DirectoryError, DurabilityMode, LastStop, Marker, MARKER_NAME,
+};
 pub use memory_disk::MemoryDisk;
 pub use real_disk::RealDisk;
 pub use sim_disk::{DiskCall, SimDisk};

@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use super::disk::{read_full_at, write_all_at, DiskLock, SharedDisk};
 
-const MARKER_NAME: &str = "ringfort.marker";
+/// The marker's file in the data directory.
+pub const MARKER_NAME: &str = "ringfort.marker";
 const MARKER_TEMP_NAME: &str = "ringfort.marker.tmp";
 const FIRST_LINE: &str = "ringfort data directory, format ";
 const LAST_LINE: &str = "crc32 ";

@@ -62,3 +62,12 @@ pub fn groups_that_delay_a_stop(
     });
     groups.map(|(group, _)| group).collect()
 }
+
+/// The groups in which `node` votes, and which have no quorum without it.
+#[must_use]
+pub fn groups_that_depend_on(topology: &Topology, node: NodeId) -> Vec<ShardId> {
+    let groups = topology.places().filter(|(_, place)| {
+        place.voters().any(|(_, it)| it.node == node) && !place.has_quorum_on(|on| on != node)
+    });
+    groups.map(|(group, _)| group).collect()
+}

@@ -451,6 +451,17 @@ fn a_stop_is_delayed_only_if_that_saves_a_quorum() {
     assert!(!delays(&[2], &[], &[1, 3]), "waiting would not help");
 }
 
+#[test]
+fn a_group_depends_on_its_only_voter_or_on_each_of_a_bare_majority() {
+    let depends = |voters: &[u128], learners: &[u128], lost: &[u64]| {
+        let mut leader = Leader::new(place(voters, learners), DISKLESS);
+        leader.lose(lost);
+        restart::groups_that_depend_on(&leader.topology, NodeId(2)) == [SHARD]
+    };
+    assert!(depends(&[2], &[1], &[]) && depends(&[1, 2, 3], &[], &[1]));
+    assert!(!depends(&[1], &[2], &[1]) && !depends(&[1, 2, 3], &[], &[2]));
+}
+
 // ---- the lease ---------------------------------------------------------------------------------------
 
 fn with_leases() -> Topology {

@@ -5,6 +5,7 @@
 
 mod allocator;
 mod continuous_backup;
+mod durability_change;
 mod first_load;
 mod founder;
 mod ports;

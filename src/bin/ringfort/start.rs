@@ -32,7 +32,7 @@ use crate::first_load::FirstLoad;
 use crate::founder::Founder;
 use crate::ports::{addresses_of, security, ReservedPorts};
 use crate::service_manager::{self, ExtendedTimeout, STARTED, STOPS};
-use crate::{continuous_backup, replicaof, AnyError};
+use crate::{continuous_backup, durability_change, replicaof, AnyError};
 
 /// The cluster rejects this node, and a restart will not change that.
 #[derive(Debug, thiserror::Error)]
@@ -362,6 +362,10 @@ async fn join_cluster(
     let keeper = directory.state.clone();
     let (founder, at) = (directory.clone(), startup.clone());
     let found_by = home.clone();
+    let checks_change = directory.changes_durability() && !durability_change::is_forced(startup);
+    if checks_change {
+        early.waits("checking that the cluster can do without this node's replicas, because its durability changes");
+    }
     let early = early.clone();
     let hinted = Cell::new(false);
     let formation = Formation {
@@ -392,6 +396,10 @@ async fn join_cluster(
     let (topology, announcing) = match formed {
         Formed::Founded(_) => (directory.topology()?, None),
         Formed::Joined(topology) => (Some(*topology), None),
+        Formed::Member(announcing) if checks_change => {
+            let checked = durability_change::check(*announcing, directory.node_id, startup);
+            (Some(checked.await?), None)
+        }
         Formed::Member(announcing) => match known {
             Some(topology) => (Some(topology), Some(announcing)),
             // It was admitted, but stopped before it stored the topology.

@@ -13,6 +13,7 @@ use ringfort_durability::{
 };
 use ringfort_settings::{Durability, Startup};
 
+use super::retire::Retirement;
 use super::StartError;
 use crate::os::clock::wall_clock;
 
@@ -29,6 +30,7 @@ pub struct Directory {
     pub(super) lost: Vec<(ShardId, ReplicaId)>,
     /// The marker of the last run that stored data.
     pub(super) last: Option<Marker>,
+    changes_durability: bool,
     pub(super) lock: DiskLock,
 }
 
@@ -52,26 +54,21 @@ pub fn open_directory_on(disk: SharedDisk, startup: &Startup) -> Result<Director
     };
     let node_id = node_identity(&disk, &dir, last.as_ref(), random).map_err(StartError::from)?;
     let keeper = open_state(&disk, &dir, node_id, last.as_ref())?;
-    let (mut state, mut lost) = (keeper.state(), Vec::new());
-    let was_diskless = std::mem::replace(&mut state.in_memory, is_diskless);
-    match newest_topology(&state)?.filter(|topology| is_alone(topology, node_id)) {
-        Some(topology) if is_diskless => found_again(&topology, node_id, startup, &mut state)?,
-        None if is_diskless || was_diskless => {
-            lost.extend(state.replicas.clone());
-            (lost.iter()).for_each(|&(group, id)| state.give_up(group, id));
-        }
-        _ => {}
-    }
-    let directory = Directory {
+    let state = keeper.state();
+    let has_others = newest_topology(&state)?.is_some_and(|it| it.nodes.len() > 1);
+    let mut directory = Directory {
         disk,
         dir,
         node_id,
         state: keeper,
-        lost,
+        lost: Vec::new(),
         last,
+        changes_durability: has_others && state.in_memory != is_diskless,
         lock,
     };
-    directory.save_state(&state)?;
+    if !directory.changes_durability {
+        directory.begin_run(startup)?;
+    }
     Ok(directory)
 }
 
@@ -109,6 +106,45 @@ pub(super) fn decode(bytes: Option<&Vec<u8>>) -> Result<Option<Topology>, StartE
 }
 
 impl Directory {
+    /// Whether a member of a cluster changes from or to `durability none`, which costs it its
+    /// replicas. The directory is then left as it was until [`load`](super::load), so the start can
+    /// still be refused.
+    pub fn changes_durability(&self) -> bool {
+        self.changes_durability
+    }
+
+    /// Records whether this run is diskless. If it is, or the last one was, all earlier data is
+    /// outdated: the replicas are given up and their files are moved aside.
+    pub(super) fn begin_run(&mut self, startup: &Startup) -> Result<(), StartError> {
+        let is_diskless = startup.durability == Durability::None;
+        let mut state = self.state.state();
+        if !is_diskless && !state.in_memory {
+            return self.save_state(&state);
+        }
+        let retirement = Retirement::plan(&self.disk, &self.dir)?;
+        match newest_topology(&state)?.filter(|topology| is_alone(topology, self.node_id)) {
+            Some(topology) => {
+                if let Some(retirement) = &retirement {
+                    retirement.keep_state(self.node_id, state.clone())?;
+                }
+                found_again(&topology, self.node_id, startup, &mut state)?;
+            }
+            None => {
+                self.lost.extend(state.replicas.clone());
+                (self.lost.iter()).for_each(|&(group, id)| state.give_up(group, id));
+            }
+        }
+        if let Some(retirement) = retirement {
+            // First, so that a start after a crash loads none of the remaining files.
+            state.in_memory = true;
+            self.save_state(&state)?;
+            retirement.run()?;
+        }
+        self.last = None;
+        state.in_memory = is_diskless;
+        self.save_state(&state)
+    }
+
     /// The newest stored topology; `None` before the node has founded or joined a cluster.
     ///
     /// # Errors
@@ -155,7 +191,7 @@ fn is_alone(topology: &Topology, me: NodeId) -> bool {
         && (topology.places()).all(|(_, place)| place.replicas.values().map(|it| it.node).eq([me]))
 }
 
-/// Restarts a diskless single-node cluster with its metadata but without data. The replicas keep
+/// Restarts a single-node cluster with its metadata but without data. The replicas keep
 /// their IDs, which no other node has seen.
 fn found_again(
     before: &Topology,
@@ -241,8 +277,7 @@ fn new_topology(
     others: &[Node],
     startup: &Startup,
 ) -> Result<Topology, StartError> {
-    let is_durable = startup.durability != Durability::None;
-    let (shards, hash_seed) = match directory.old_data().filter(|_| is_durable) {
+    let (shards, hash_seed) = match directory.old_data() {
         Some(old) => old,
         None => (u32::from(startup.shards), random_seed()?),
     };

@@ -32,7 +32,8 @@ pub fn inspect_directory(startup: &Startup) -> Result<bool, StartError> {
         other => return Ok(!matches!(other, Ok(None)) || dir.join("cluster-state").exists()),
     };
     let state = open_state(&disk, dir, marker.node_id, Some(&marker))?.state();
-    if let Some(topology) = newest_topology(&state)? {
+    // After a diskless run, the marker describes files that a start moves aside.
+    if let Some(topology) = newest_topology(&state)?.filter(|_| !state.in_memory) {
         check_settings(Some(&marker), startup, &topology)?;
     }
     Ok(true)

@@ -11,6 +11,7 @@ mod rebuild;
 mod redis_files;
 pub mod replay;
 mod replicas;
+mod retire;
 mod snapshot_format;
 mod snapshots;
 #[cfg(test)]
@@ -145,11 +146,14 @@ pub fn load(
 }
 
 fn recover(
-    directory: Directory,
+    mut directory: Directory,
     startup: &Startup,
     topology: &Topology,
     limits: Limits,
 ) -> Result<(Loaded, Option<RecoveredLog>), StartError> {
+    if directory.changes_durability() {
+        directory.begin_run(startup)?;
+    }
     if directory.old_data().is_some() && startup.durability != Durability::None {
         return Err(StartError(format!(
             "{} contains the data of a standalone node, which cannot join another cluster: start \

@@ -586,6 +586,62 @@ fn a_diskless_single_node_restarts_the_same_cluster() {
     assert_eq!(load_new(&other).unwrap().shards.len(), 5);
 }
 
+/// A start with a disk served the files from before a diskless run, with values that had been
+/// overwritten since.
+#[test]
+fn files_from_before_a_diskless_run_are_moved_aside_and_can_be_opened_there() {
+    // Older versions only noted the diskless run in the cluster state.
+    for is_older_version in [false, true] {
+        let dir = tempfile::tempdir().unwrap();
+        let kept = startup(dir.path());
+        grown_node(&kept);
+        let directory = open_directory(&kept).unwrap();
+        let alone = |state: &mut PersistentNodeState| {
+            (state.topology, state.in_memory) = (None, is_older_version);
+        };
+        directory.state.change(alone).unwrap();
+        drop(directory);
+        if !is_older_version {
+            load_new(&startup_with(dir.path(), &[("durability", "none")])).unwrap();
+        }
+        let loaded = load_new(&kept).unwrap();
+        assert_eq!(
+            (applied(&loaded), held(&loaded)),
+            (vec![0; 3], vec![true; 3])
+        );
+        stop(loaded, true);
+        let retired = load_new(&startup(&dir.path().join("retired-1"))).unwrap();
+        assert_eq!(applied(&retired)[1], 4);
+        stop(retired, true);
+
+        load_new(&startup_with(dir.path(), &[("durability", "none")])).unwrap();
+        assert!(dir.path().join("retired-2/ringfort.marker").exists());
+    }
+}
+
+#[test]
+fn a_member_keeps_its_replicas_until_it_loads_with_another_durability() {
+    let dir = tempfile::tempdir().unwrap();
+    let (kept, memory) = (
+        startup(dir.path()),
+        startup_with(dir.path(), &[("durability", "none")]),
+    );
+    let topology = found_with_two_others(&kept);
+    stop(load_new(&kept).unwrap(), true);
+    assert!(open_directory(&memory).unwrap().changes_durability());
+    let directory = open_directory(&kept).unwrap();
+    assert!(!directory.changes_durability());
+    let loaded = load(directory, &kept, &topology, Limits::default()).unwrap();
+    assert_eq!(held(&loaded), [true; 3]);
+    stop(loaded, true);
+    assert_eq!(load_new(&memory).unwrap().lost.len(), 3);
+    let retired = startup(&dir.path().join("retired-1"));
+    assert!(
+        open_directory(&retired).is_err(),
+        "it has forgotten its votes"
+    );
+}
+
 /// Stores the founding topology of three nodes, of which this is one.
 fn found_with_two_others(startup: &Startup) -> Topology {
     let directory = open_directory(startup).unwrap();

@@ -175,6 +175,56 @@ fn a_rolling_restart_without_a_disk_keeps_all_keys_whichever_check_it_waits_for(
     assert_eq!(cluster.view(2)["shard_resets_total"], 0);
 }
 
+const CACHE: &[(&str, &str)] = &[("--profile", "cache"), ("--maxmemory", "100mb")];
+
+#[test]
+fn a_rolling_restart_changes_the_profile_in_both_directions_and_keeps_all_keys() {
+    let mut cluster = TestCluster::start();
+    until("the cluster is whole", || cluster.is_whole());
+    for (flags, value) in [(CACHE, "old"), (&[], "new")] {
+        write(&cluster, 0, 0..KEYS, value);
+        for at in 0..3 {
+            terminate(&mut cluster, at);
+            cluster.start_node_with(at, flags);
+            until("the check passes", || passes_check(&cluster, (at + 1) % 3));
+        }
+        assert_eq!(read(&cluster, 0), [value; KEYS]);
+    }
+    restart(&mut cluster, &[0, 1, 2], &[]);
+    assert_eq!(read(&cluster, 1), ["new"; KEYS], "they are on the disks");
+}
+
+fn assert_change_is_refused(cluster: &mut TestCluster, at: usize, why: &str) {
+    assert_eq!(exit_code(cluster, at), Some(1));
+    let log = node(cluster, at).log();
+    assert!(
+        log.contains(why) && log.contains("one node at a time"),
+        "{log}"
+    );
+}
+
+/// The meta group restarts only without a disk, so the cluster never had a leader again.
+#[test]
+fn a_majority_cannot_get_a_disk_at_once() {
+    let mut cluster = TestCluster::start_with(DISKLESS);
+    until("the cluster is whole", || cluster.is_whole());
+    restart(&mut cluster, &[0, 1, 2], &[]);
+    (0..3).for_each(|at| assert_change_is_refused(&mut cluster, at, "has no leader"));
+    restart(&mut cluster, &[0, 1, 2], DISKLESS);
+    assert_eq!(read(&cluster, 0), [MISSING; KEYS]);
+}
+
+#[test]
+fn the_only_replica_of_a_shard_does_not_give_up_its_disk() {
+    let mut cluster = TestCluster::start_with(&[("--replicas", "1")]);
+    until("the shards are spread", || is_spread(&cluster));
+    write(&cluster, 0, 0..KEYS, "old");
+    restart(&mut cluster, &[2], DISKLESS);
+    assert_change_is_refused(&mut cluster, 2, "would have no quorum");
+    restart(&mut cluster, &[2], &[]);
+    assert_eq!(read(&cluster, 0), ["old"; KEYS]);
+}
+
 /// Three nodes with a disk and one copy of each shard, with all keys set to `old`.
 fn single_copies() -> (TestCluster, &'static [(&'static str, &'static str)]) {
     let flags = &[("--replicas", "1"), ("--reset-lost-shards-after", "1s")];

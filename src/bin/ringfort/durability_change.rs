@@ -1,0 +1,63 @@
+//! Lets a member of a cluster change from or to `durability none` only if no group needs its vote.
+//! The change costs the node its replicas, and a group with a disk does not restart by itself.
+
+use std::time::Duration;
+
+use ringfort::node::recovery::named_few;
+use ringfort::server::lifecycle::bootstrap::Announcing;
+use ringfort::settings::{Durability, Startup};
+use ringfort_cluster::heal::restart::groups_that_depend_on;
+use ringfort_cluster::topology::Topology;
+use ringfort_cluster::NodeId;
+use tokio::task::LocalSet;
+use tokio::time::{sleep, timeout};
+
+use crate::AnyError;
+
+/// A leader that has lost its quorum with this node's stop has stepped down by then.
+const STEP_DOWN: Duration = Duration::from_secs(2);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(8);
+const NAMED_MAX: usize = 8;
+
+/// Whether the operator has agreed to lose keys. That is no help to a node that gets a disk: its
+/// groups would stay without a leader.
+pub fn is_forced(startup: &Startup) -> bool {
+    startup.accept_data_loss && startup.durability == Durability::None
+}
+
+/// Returns the cluster's current topology if the change is safe, and otherwise the steps that are.
+pub async fn check(
+    announcing: Announcing,
+    me: NodeId,
+    startup: &Startup,
+) -> Result<Topology, AnyError> {
+    sleep(STEP_DOWN).await;
+    let tasks = LocalSet::new();
+    let answer = timeout(LEADER_TIMEOUT, tasks.run_until(announcing.announce())).await;
+    let why = match answer.ok().transpose()?.flatten() {
+        None => "the cluster has no leader without this node".into(),
+        Some(topology) => match &groups_that_depend_on(&topology, me)[..] {
+            [] => return Ok(*topology),
+            groups => format!("{} would have no quorum", named_few(groups, NAMED_MAX)),
+        },
+    };
+    let (change, before, otherwise) = match startup.durability {
+        Durability::None => (
+            "to none",
+            "their previous durability",
+            "To change it anyway and lose keys, add --accept-data-loss",
+        ),
+        _ => (
+            "from none",
+            "--durability none",
+            "For a new, empty cluster, start all nodes with an empty --dir",
+        ),
+    };
+    Err(format!(
+        "durability: cannot change {change} now, because the node gives up its replicas for that, and {why}. \
+         Nothing was changed. Start the stopped nodes with {before}, and then change one node at a time, \
+         each after `ringfort status --check` has passed. If shards have fewer than three voters, run \
+         `ringfort node drain` before a node stops, and `ringfort node undrain` afterwards. {otherwise}"
+    )
+    .into())
+}
