@@ -132,7 +132,7 @@ spec:
   replicas: 3
   # No node is ready before most of them are there.
   podManagementPolicy: Parallel
-  # Time for a node that was replaced to catch up, before the next one is.
+  # Time for clients to move to a pod that has become ready, before the next one stops.
   minReadySeconds: 10
   selector:
     matchLabels:
@@ -231,9 +231,10 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
+          # A restarted pod is ready once it has its replicas again, so that rollouts and evictions wait for that.
           readinessProbe:
             httpGet:
-              path: /readyz
+              path: /readyz?caught-up
               port: http
             periodSeconds: 2
             timeoutSeconds: 2
