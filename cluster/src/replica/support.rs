@@ -21,7 +21,7 @@ use crate::NodeId;
 
 /// A support ends after this many ticks without an answer. Ticks are counted instead of time, so
 /// that a pause of this process does not count against its peers.
-const SILENT_TICKS_MAX: u32 = 8;
+pub const SILENT_TICKS_MAX: u32 = 8;
 /// Groups are tied to a support once it has lasted this long. While supports keep ending, as during
 /// a rebalance, they stay with heartbeats.
 const STEADY_TICKS: u32 = 6;
@@ -255,12 +255,13 @@ impl Supports {
     }
 
     /// Handles a beat from a worker of `node`. `steady_ms` is this node's steady clock at `now`.
-    pub fn receive(&mut self, node: NodeId, beat: &Beat, now: Monotonic, steady_ms: u64) {
+    /// Returns whether the beat answers one of this worker, which shows that the peer hears it.
+    pub fn receive(&mut self, node: NodeId, beat: &Beat, now: Monotonic, steady_ms: u64) -> bool {
         let worker = beat.from_worker;
         let peer = Peer { node, worker };
         let is_sound = (1..TOKEN_LIMIT).contains(&beat.from_token);
         let Some(mut support) = is_sound.then(|| self.with(peer)).flatten() else {
-            return;
+            return false;
         };
         if support.has_begun() && support.peer_token() != beat.from_token {
             // The peer has ended it, or has restarted.
@@ -270,7 +271,7 @@ impl Supports {
             if matches!(beat.kind, BeatKind::Ping { .. }) {
                 self.ping(peer, beat.from_token, now);
             }
-            return;
+            return false;
         }
         let is_first = support.peer_token.swap(beat.from_token, Relaxed) == 0;
         self.has_changes |= is_first;
@@ -294,6 +295,7 @@ impl Supports {
                 steady_ms,
             } => self.renew(&support, beat.pinged, (read_lease_us, steady_ms), now),
         }
+        is_first || matches!(beat.kind, BeatKind::Pong { .. })
     }
 
     /// The beats to send, each with its node.

@@ -191,8 +191,8 @@ pub fn on_split(worker: &mut impl BlockingHost, map: ShardMap) {
     with_multi_shard(worker, |waits| waits.set_map(map));
 }
 
-/// Cancels the commands of a remote worker that has disconnected, so that they take no data.
-/// `receiver` is the local worker that received them.
+/// Returns the commands of a remote worker that has disconnected or is silent, so that they take no
+/// data. If it is alive, it sends them again. `receiver` is the local worker that received them.
 pub fn on_origin_lost(worker: &mut impl BlockingHost, receiver: u16, origin: u16) {
     with_waiters(worker, |waiters, cx| {
         waiters.on_origin_lost(receiver, origin, cx);

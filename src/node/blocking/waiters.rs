@@ -275,7 +275,9 @@ impl Waiters {
             // It may still get data. The first reason wins.
             running.pending_unblock.get_or_insert(reason);
         } else if let Some(command) = self.remove(number, cx) {
-            cx.io.stats.called_often(command.command.id, 1, 0);
+            if reason != UnblockReason::Returned {
+                cx.io.stats.called_often(command.command.id, 1, 0);
+            }
             let answer = WaitAction::Answer(command.target, reason.reply(command.target.proto));
             self.actions.push_back(answer);
         }
@@ -288,7 +290,12 @@ impl Waiters {
             _ => false,
         };
         for number in self.queues.matching(is_orphan) {
-            self.unblock_when_idle(number, UnblockReason::Gone, cx);
+            // A sender without a session fails the command itself.
+            let reason = match self.waiter_of(number).and_then(|it| it.session_request()) {
+                Some(_) => UnblockReason::Returned,
+                None => UnblockReason::Gone,
+            };
+            self.unblock_when_idle(number, reason, cx);
         }
     }
 

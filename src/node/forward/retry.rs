@@ -17,6 +17,7 @@ mod doubt;
 mod reads;
 mod session;
 mod splits;
+mod stall;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::hash::{BuildHasherDefault, Hasher};
@@ -101,6 +102,8 @@ pub struct Held {
     number: u64,
     /// A blocking command that was unblocked while it was at another node.
     unblocked: Option<UnblockReason>,
+    /// The tick before which it is not sent; see `stall`.
+    not_before: Option<u64>,
 }
 
 impl Held {
@@ -235,6 +238,7 @@ pub struct Forwarding {
     held_bytes: usize,
     reply_bytes_mean: usize,
     previous_leaders: PreviousLeaders,
+    stall: stall::Stall,
     /// A leader or a reply has appeared, so the next turn should retry the held commands.
     pub(crate) needs_retry: bool,
     /// The number of refusals by shard. A command's round is that number plus one; see `wire`.
@@ -268,6 +272,7 @@ impl Forwarding {
     /// To be called on every Raft tick.
     pub(super) fn tick(&mut self, view: &impl ForwardView) {
         self.previous_leaders.ticks += 1;
+        self.stall.tick(view.now(), self.previous_leaders.ticks);
         if view.has_sessions() {
             self.acknowledge(None, view);
             self.probe_silent_leaders(view);
@@ -327,15 +332,17 @@ impl Forwarding {
         if let Some(text) = error {
             return self.actions.push_back(ForwardAction::Fail(target, text));
         }
-        let held = Held {
+        let mut held = Held {
             command: Forwarded::new(invocation, shard, target),
             until: Some(self.deadline(view.wait_us(), view)),
             number: self.numbers.end,
             unblocked: None,
+            not_before: None,
         };
         self.numbers.end += 1;
         self.held_bytes += held.cost();
-        let must_wait = self.has_waiting(shard) || view.is_deposed(shard);
+        let must_wait =
+            self.has_waiting(shard) || view.is_deposed(shard) || !self.may_send(&mut held, view);
         match self.next_node(shard, view) {
             Some(to) if !must_wait || planted!(ForwardOvertakes) => self.send(held, to, view),
             _ => {
@@ -356,6 +363,7 @@ impl Forwarding {
                 until: Some(self.deadline(view.wait_us(), view)),
                 number: self.numbers.start,
                 unblocked: None,
+                not_before: None,
             };
             self.held_bytes += held.cost();
             self.held.entry(held.shard()).or_default().push_front(held);
@@ -515,7 +523,9 @@ impl Forwarding {
             self.actions.push_back(ForwardAction::Run(held.command));
         } else if self.is_past(until, view) {
             self.fail(&held, NO_LEADER);
-        } else if let Some(to) = self.next_node(shard, view) {
+        } else if let Some(to) =
+            (self.next_node(shard, view)).filter(|_| self.may_send(&mut held, view))
+        {
             self.send(held, to, view);
         } else {
             queue.push_front(held);
@@ -657,6 +667,13 @@ impl Forwarding {
             self.hold_again(sent.held);
             return None;
         }
+        if reply.is_empty() && sent.held.may_block() {
+            // It was cancelled and has taken nothing. If this node did not ask for that, a leader
+            // before semantics version 9 has lost its link.
+            self.needs_retry = true;
+            self.hold_again(sent.held);
+            return None;
+        }
         self.reply_bytes_mean -= self.reply_bytes_mean.div_ceil(REPLIES_AVERAGED);
         self.reply_bytes_mean += reply.len() / REPLIES_AVERAGED;
         self.needs_retry |= self.previous_leaders.is_awaited(shard);
@@ -703,7 +720,7 @@ impl Forwarding {
         }
         if held.command.command.may_wait {
             // The time for which it was blocked at a leader was no wait for one.
-            held.until = None;
+            (held.until, held.not_before) = (None, None);
         }
         let queue = self.held.entry(held.shard()).or_default();
         let at = queue.partition_point(|other| other.number < held.number);

@@ -3,14 +3,12 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use ringfort_cluster::{Monotonic, NodeId, ReplicaId};
-use ringfort_commands::registry;
 use ringfort_protocol::OwnedArgs;
 use ringfort_store::Rng;
 
 use super::origins::Origins;
 use super::retry::{ForwardAction, ForwardView, Forwarding};
 use super::unblock::{UnblockReason, WaiterId};
-use crate::request::caller::Caller;
 use crate::request::invocation::Invocation;
 use crate::request::target::{ReplyTo, Seq, Waiter};
 
@@ -300,7 +298,7 @@ impl World {
     fn receive_reply(&mut self, at: usize) {
         match self.others[at].replies.pop_front() {
             Some((request, Ok(outcome))) => {
-                if let Some(asked) = self.forwarding.on_reply(request, b"", &self.known) {
+                if let Some(asked) = self.forwarding.on_reply(request, b":1\r\n", &self.known) {
                     self.answer(number_of(&asked.target), outcome);
                 }
             }
@@ -593,8 +591,7 @@ fn a_blocked_command_waits_for_the_next_leader_however_long_it_has_blocked() {
     let mut world = World::new(true);
     world.known.leader = Some(OTHERS[0]);
     world.submit(7);
-    (0..20).for_each(|_| world.tick());
-    world.known.now = world.known.now.plus_us(10 * WAIT_US);
+    (0..20 + 10 * WAIT_US / 50_000).for_each(|_| world.tick());
     let Some(Frame::Command { request, .. }) = world.others[0].frames.pop_front() else {
         panic!("it was sent");
     };

@@ -4,6 +4,7 @@ use ringfort_protocol::{Proto, Reply};
 
 use crate::context::Dispatcher;
 use crate::reply::io::UNBLOCKED;
+use crate::request::identity::IN_DOUBT;
 use crate::request::target::{ConnKey, ReplyTo, Waiter};
 
 /// Why a blocked command ends without data. The discriminants are sent between nodes.
@@ -17,6 +18,9 @@ pub enum UnblockReason {
     Gone = 2,
     /// Its client's node is shutting down.
     Leaving = 3,
+    /// The leader has lost contact with the client's node, which is to find out the outcome and send
+    /// the command again. It is never sent.
+    Returned = 4,
 }
 
 const LEAVING: &[u8] = b"-UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)\r\n";
@@ -29,6 +33,7 @@ impl UnblockReason {
             Self::Timeout => Reply::new(&mut out, proto).null_array(),
             Self::Unblocked => out.extend_from_slice(UNBLOCKED),
             Self::Leaving => out.extend_from_slice(LEAVING),
+            Self::Returned => out.extend_from_slice(IN_DOUBT),
             Self::Gone => {}
         }
         out

@@ -19,6 +19,7 @@ pub mod replicas;
 mod support;
 pub mod suspects;
 pub mod topology;
+mod watch;
 
 use ringfort_cluster::entry::SplitEntry;
 use ringfort_cluster::replica::support::Supports;
@@ -35,6 +36,7 @@ use crate::shard::Shard;
 use crate::snapshot::replica_gc::ReplicaGc;
 use crate::snapshot::writer::WorkerSnapshots;
 use messages::RaftTransport;
+pub(crate) use support::SUPPORTS_SINCE;
 
 /// Followers pause below this much free log space. It exceeds one round of messages.
 const FOLLOWER_SPACE_BYTES_MIN: u64 = 8 << 20;
@@ -50,6 +52,8 @@ pub struct RaftDriver {
     pub healing: healing::Healing,
     contacts: liveness::NodeContacts,
     pub supports: Supports,
+    /// The workers whose commands may be blocked on this node.
+    pub(crate) watch: watch::PeerWatch,
     /// Set while the worker gives up all its leaderships.
     handover: Option<handover::Handover>,
     readers: read_leases::Readers,
@@ -131,6 +135,7 @@ impl RaftDriver {
             healing: healing::Healing::new(topology),
             contacts: Default::default(),
             supports: Supports::new(worker, seed),
+            watch: Default::default(),
             handover: None,
             readers: Default::default(),
             installation: Default::default(),

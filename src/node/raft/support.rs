@@ -9,7 +9,7 @@ use crate::context::Context;
 use crate::os::clock::steady_at;
 
 /// The first semantics version whose nodes know supports.
-const SUPPORTS_SINCE: u16 = 7;
+pub(crate) const SUPPORTS_SINCE: u16 = 7;
 
 /// Runs before the replicas tick.
 pub(super) fn tick(parts: RaftParts, now: Monotonic) {
@@ -20,7 +20,10 @@ pub(super) fn tick(parts: RaftParts, now: Monotonic) {
 
 pub(super) fn receive(parts: RaftParts, from: NodeId, beat: &Beat, now: Monotonic) {
     parts.raft.contacts.heard(from, now);
-    (parts.raft.supports).receive(from, beat, now, steady_at(now).0);
+    if (parts.raft.supports).receive(from, beat, now, steady_at(now).0) {
+        let (node, worker) = (from, beat.from_worker);
+        parts.raft.watch.on_answer(Peer { node, worker });
+    }
     act(parts, now);
 }
 

@@ -1,6 +1,7 @@
 //! Connects the Forward link to the worker's subsystems: hands each record of a frame to its
 //! subsystem, and tells the subsystems when a link goes up or down.
 
+use ringfort_cluster::replica::support::Peer;
 use ringfort_cluster::{codec, NodeId, ShardId};
 use ringfort_commands::Spread;
 
@@ -12,6 +13,7 @@ use crate::forward::{self, inbound, shutdown, ForwardHost, Forwarding, LinkConte
 use crate::memory::eviction;
 use crate::multikey::scan;
 use crate::peer::PeerWorker;
+use crate::raft::SUPPORTS_SINCE;
 use crate::reply::io::Forwarded;
 use crate::request::invocation::Invocation;
 use crate::request::target::ReplyTo;
@@ -69,7 +71,12 @@ fn on_record(
             worker.take_up_map();
         }
         ForwardRecord::Command(command) => {
-            match inbound::accept(worker, from, command, *version) {
+            let command = inbound::accept(worker, from, command, *version);
+            let may_block = command.as_ref().is_some_and(|it| it.command.may_wait);
+            if may_block && worker.cx.semantics() >= SUPPORTS_SINCE {
+                worker.raft.watch.add(as_peer(from));
+            }
+            match command {
                 Some(command) if command.command.command.spread == Spread::Cursor => {
                     scan::run_for(worker, &command.invocation(), command.target, false);
                 }
@@ -170,6 +177,7 @@ pub fn on_incoming_up(worker: &mut Worker, peer: PeerWorker) {
 /// even though the link that carried the commands is still up.
 pub fn on_incoming_down(worker: &mut Worker, peer: PeerWorker) {
     worker.forwarding.handshake.caller_disconnected(peer);
+    worker.raft.watch.remove(as_peer(peer));
     // Its subscribers get no messages until it sends a resync.
     worker.cx.shared.interests.forget(peer.into());
     worker.cx.shared.trackers.set(peer.into(), false);
@@ -187,4 +195,23 @@ pub fn on_incoming_down(worker: &mut Worker, peer: PeerWorker) {
             blocking::on_origin_lost(there, receiver, origin);
         });
     }
+}
+
+/// Stops serving the blocked commands of workers that no longer answer: whatever they took would
+/// probably never reach a client. To be called on every Raft tick.
+pub(super) fn return_waiters_of_silent_peers(worker: &mut Worker) {
+    let receiver = worker.cx.number;
+    for peer in worker.raft.watch.take_silent(&mut worker.raft.supports) {
+        let peer = PeerWorker {
+            node: peer.node,
+            worker: peer.worker,
+        };
+        if let Some(origin) = worker.forwarding.origins.find(peer) {
+            worker.task_everywhere(move |there| blocking::on_origin_lost(there, receiver, origin));
+        }
+    }
+}
+
+fn as_peer(PeerWorker { node, worker }: PeerWorker) -> Peer {
+    Peer { node, worker }
 }

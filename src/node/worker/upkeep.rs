@@ -18,6 +18,7 @@ impl Worker {
         raft::handover::tick(self);
         crate::forward::tick(self);
         let now = raft::tick(self);
+        super::forward::return_waiters_of_silent_peers(self);
         self.follower_reads.tick(&mut self.cx, now);
         crate::forward::retry_held(self);
         self.cx.flush_wanted = true;
