@@ -10,6 +10,7 @@ mod heal;
 mod record;
 mod recover;
 mod resets;
+mod restarts;
 mod split;
 
 pub use error::MetaError;

@@ -13,6 +13,24 @@ use super::{Databases, Deadline, Timestamp, Value};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TransactionId(pub [u8; 16]);
 
+/// The last bytes of an id hold the epoch. The others are random.
+const EPOCH_AT: usize = 10;
+
+impl TransactionId {
+    /// `epoch` is that of the newest topology that the coordinator knows.
+    pub fn new(random: u128, epoch: u64) -> Self {
+        let mut id = random.to_le_bytes();
+        id[EPOCH_AT..].copy_from_slice(&epoch.to_le_bytes()[..16 - EPOCH_AT]);
+        Self(id)
+    }
+
+    /// The epoch in which the transaction began, at the earliest. Before semantics version 9 the
+    /// whole id is random, and this is far in the future.
+    pub fn epoch(self) -> u64 {
+        (u128::from_le_bytes(self.0) >> (8 * EPOCH_AT)) as u64
+    }
+}
+
 /// A shard's durable state in a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TxnRecord {
@@ -33,6 +51,8 @@ const STAGED: u8 = b'S';
 const PIN_BYTES: usize = 10;
 /// The key of the fence, in the `wall` keyspace.
 pub(super) const FENCE: &[u8] = b"fence";
+/// The key of the epoch after that of the newest voided transaction, in the same keyspace.
+const VOIDED: &[u8] = b"voided";
 /// A longer record is shared with its readers instead of copied.
 const LONG_BYTES: usize = 64 << 10;
 /// The kind and the decider.
@@ -165,10 +185,25 @@ impl Databases {
 
     /// A stage step is accepted only if it names this number.
     pub fn fence(&self) -> u64 {
-        match self.wall.peek(FENCE, ANY_TIME) {
-            Some(ValueRef::Str(StrRef::Int(fence))) => fence as u64,
+        self.number(FENCE)
+    }
+
+    fn number(&self, key: &[u8]) -> u64 {
+        match self.wall.peek(key, ANY_TIME) {
+            Some(ValueRef::Str(StrRef::Int(number))) => number as u64,
             _ => 0,
         }
+    }
+
+    /// Records that a transaction has ended here without a known outcome.
+    pub fn note_voided(&mut self, id: TransactionId) {
+        let end = self.number(VOIDED).max(id.epoch() + 1) as i64;
+        self.wall.set_int(VOIDED, end, Deadline::None, ANY_TIME);
+    }
+
+    /// Whether a transaction that has no record may have been voided, instead of aborted.
+    pub fn may_be_voided(&self, id: TransactionId) -> bool {
+        id.epoch() < self.number(VOIDED)
     }
 
     /// Invalidates all stage steps that are still on their way.

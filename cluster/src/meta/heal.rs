@@ -1,5 +1,7 @@
 //! The commands of self-healing, and what the topology stores for it. [`crate::heal`] decides when they are proposed.
 
+use std::collections::BTreeMap;
+
 use super::apply::ApplyResult;
 use super::MetaError;
 use crate::topology::{shelf_fits, MetadataMap, Topology, REPLICAS_MAX};
@@ -110,15 +112,17 @@ impl Topology {
                 .iter()
                 .try_for_each(|node| self.node(*node).map(drop))?;
         }
-        let mut restarted = 0;
-        for (shard, next, nodes) in shards {
-            let place = self.shards.get_mut(shard.as_usize());
-            if let Some(place) = place.filter(|it| it.next_replica == *next && it.is_abandoned()) {
-                place.restart(nodes, *next, place.changed.next());
-                restarted += 1;
-            }
+        let is_due = |(shard, next, _): &&(ShardId, ReplicaId, _)| {
+            let place = self.shards.get(shard.as_usize());
+            place.is_some_and(|it| it.next_replica == *next && it.is_abandoned())
+        };
+        let due: BTreeMap<_, _> = shards.iter().filter(is_due).map(|it| (it.0, it)).collect();
+        self.note_restarts(&due.keys().copied().collect::<Vec<_>>())?;
+        for (shard, next, nodes) in due.values() {
+            let place = &mut self.shards[shard.as_usize()];
+            place.restart(nodes, *next, place.changed.next());
         }
-        self.count_reset(restarted);
-        Ok(restarted > 0)
+        self.count_reset(due.len());
+        Ok(!due.is_empty())
     }
 }

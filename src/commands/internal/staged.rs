@@ -17,10 +17,10 @@ use smallvec::SmallVec;
 
 use super::sessions::{Receipts, SESSIONS_SINCE};
 use super::two_phase::{id_of, put_words, PreparedStep, STEP};
-use crate::framework::spec::{Arity, Command, Run};
+use crate::framework::spec::{Arity, Command, KeyFlags, Run};
 use crate::transactions::guards::{is_stamp, VERSIONS_SINCE};
-use crate::transactions::packed::{self, Item, Items};
-use crate::{for_each_key, run_on, tally, Call, CommandError, CommandResult, Registered};
+use crate::transactions::packed::{self, Item, Items, Packing};
+use crate::{for_each_key, registry, run_on, tally, Call, CommandError, CommandResult, Registered};
 
 pub static COMMANDS: &[Command] = &[
     Command {
@@ -62,6 +62,10 @@ pub const CHANGED: &[u8] = b"+CHANGED\r\n";
 pub const WATCHED: &[u8] = b"+WATCHED\r\n";
 /// The sender of a forwarded write has given it up, so the transaction has aborted.
 pub const SETTLED: &[u8] = b"+SETTLED\r\n";
+
+/// The error of a shard that cannot know its vote: it has restarted empty since the transaction
+/// began, or has [voided](super::two_phase::void_args) it. Coordinators compare the whole text.
+pub const FORGOTTEN: &str = "RF.FORGOTTEN a shard of the transaction has restarted empty";
 
 /// The last participant of a tentative RF.STAGE. It stands for the RF.SEAL.
 pub const TENTATIVE: u16 = u16::MAX;
@@ -191,6 +195,15 @@ fn written_keys<'a>(
     items: impl Iterator<Item = Item<'a>>,
     databases: usize,
 ) -> SmallVec<[(u16, &'a [u8]); 8]> {
+    keys_of_writes(items, databases, |_| true)
+}
+
+/// Like [`written_keys`], for the keys whose flags are wanted.
+fn keys_of_writes<'a>(
+    items: impl Iterator<Item = Item<'a>>,
+    databases: usize,
+    is_wanted: fn(KeyFlags) -> bool,
+) -> SmallVec<[(u16, &'a [u8]); 8]> {
     let mut keys = SmallVec::new();
     for (database, command, args) in items.filter_map(Item::command) {
         let numbers = match command.command.run {
@@ -198,8 +211,10 @@ fn written_keys<'a>(
             Run::Databases(_) => 0..databases as u16,
             _ => continue,
         };
-        for_each_key(command.command, &args, |at, _| {
-            keys.extend(numbers.clone().map(|number| (number, args.at(at))));
+        for_each_key(command.command, &args, |at, flags| {
+            if is_wanted(flags) {
+                keys.extend(numbers.clone().map(|number| (number, args.at(at))));
+            }
         });
     }
     keys
@@ -261,10 +276,31 @@ fn resolve(databases: &mut Databases, call: &Call, reply: &mut Reply) -> Command
             // Its RF.STAGE may still be on its way, with the old fence.
             databases.raise_fence();
             databases.settle(id);
-            reply.raw(ABORTED);
+            match databases.may_be_voided(id) {
+                true => reply.error(FORGOTTEN),
+                false => reply.raw(ABORTED),
+            }
         }
     }
     Ok(())
+}
+
+/// Deletes the keys that the commands of a stage or prepare record would change.
+pub(super) fn delete_changed_keys(databases: &mut Databases, call: &Call, record: &TxnRecord) {
+    let (step, first) = match record {
+        TxnRecord::Staged { step, .. } => (PreparedStep::new(step), RECORD_ITEMS_AT),
+        TxnRecord::Prepared { effects, .. } => (PreparedStep::new(effects), ITEMS_AT),
+        TxnRecord::Committed { .. } => return,
+    };
+    let items = Items::starting_at(step.args(), first);
+    let mut deletes = Packing::default();
+    let delete = registry().find(b"DEL").expect("it is declared");
+    for (database, key) in keys_of_writes(items, databases.count(), KeyFlags::writes) {
+        deletes.command(database, delete, [b"DEL", key].into_iter());
+    }
+    if let Some(deletes) = deletes.take(true) {
+        apply(databases, call, Items::new(deletes.args.as_args()));
+    }
 }
 
 /// Whether a record is that of an RF.STAGE that is not a vote yet.

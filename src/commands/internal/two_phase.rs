@@ -227,6 +227,15 @@ pub fn finish_args(id: TransactionId, commits: bool) -> OwnedArgs {
     OwnedArgs::new([b"RF.FINISH", &id.0[..], word])
 }
 
+/// The arguments of an RF.FINISH for a transaction whose outcome was lost with one of its shards.
+/// Applying it could show a write that was refused, and discarding it a value that was overwritten.
+/// So the keys that it changes are deleted, as they are in the shard that has restarted.
+pub fn void_args(id: TransactionId) -> OwnedArgs {
+    OwnedArgs::new([b"RF.FINISH", &id.0[..], VOID])
+}
+
+const VOID: &[u8] = b"void";
+
 fn put_effect(args: &mut OwnedArgs, effect: &Effect) {
     args.extend(effect.head());
     args.extend(effect.args.as_args().from(0));
@@ -425,6 +434,13 @@ fn finish(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandR
     let id = id(call)?;
     let commits = call.arg(2) == b"1";
     match databases.txn_record(id) {
+        // It was finished before, or never prepared.
+        None | Some(TxnRecord::Committed { .. }) => {}
+        Some(record) if call.arg(2) == VOID => {
+            databases.remove_txn_record(id);
+            databases.note_voided(id);
+            staged::delete_changed_keys(databases, call, &record);
+        }
         Some(TxnRecord::Prepared { effects, .. }) => {
             if commits {
                 let prepared = PreparedStep::new(&effects);
@@ -443,8 +459,6 @@ fn finish(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandR
                 databases.put_txn_record(id, &TxnRecord::Committed { others });
             }
         }
-        // It was finished before, or never prepared.
-        _ => {}
     }
     databases.settle(id);
     reply.ok();

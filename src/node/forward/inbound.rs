@@ -57,7 +57,10 @@ pub fn accept(
         && map.is_unchanged_since(ShardId(head.shard), map_version)
         // A scan continues with the other shards of this node, so it has to know them all.
         && (line.command.command.spread != Spread::Cursor || map_version <= map.shards());
+    // Otherwise it may be a late copy of a write that was settled before the restart.
+    let knows_restart = head.restarted_at >= cx.shared.topology.restarted_at(head.shard);
     if !is_routed
+        || !knows_restart
         || origins.was_refused(&target, head.shard)
         || !cx.shared.leadership.leads(head.shard)
     {

@@ -21,7 +21,7 @@ pub(crate) mod wire;
 
 use std::collections::BTreeMap;
 
-use ringfort_cluster::{Monotonic, NodeId, ReplicaId};
+use ringfort_cluster::{Epoch, Monotonic, NodeId, ReplicaId};
 use ringfort_commands::for_each_key;
 use ringfort_commands::internal::sessions::SESSIONS_SINCE;
 use ringfort_protocol::OwnedArgs;
@@ -116,6 +116,10 @@ impl ForwardView for LinkContext<'_> {
         // A new replica learns of no leader until its group has added it.
         let has_joined = standing.leader.is_some() || !shard.membership.voters.is_empty();
         (!standing.is_held || !has_joined).then_some(&standing.nodes)
+    }
+
+    fn restarted_at(&self, shard: u16) -> Epoch {
+        self.cx.shared.topology.restarted_at(shard)
     }
 
     fn has_link(&self, node: NodeId) -> bool {

@@ -22,7 +22,7 @@ mod stall;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::hash::{BuildHasherDefault, Hasher};
 
-use ringfort_cluster::{Monotonic, NodeId, ReplicaId};
+use ringfort_cluster::{Epoch, Monotonic, NodeId, ReplicaId};
 use ringfort_commands::internal::sessions::is_recorded;
 use ringfort_protocol::OwnedArgs;
 use ringfort_store::{Rng, WriteOutcome};
@@ -89,6 +89,8 @@ pub trait ForwardView {
     fn leader(&self, shard: u16) -> Option<NodeId>;
     /// The shard's replicas, or `None` if one on this node takes part in the group.
     fn remote_replicas(&self, shard: u16) -> Option<&[(ReplicaId, NodeId)]>;
+    /// The epoch in which the shard last restarted empty; zero if it never has.
+    fn restarted_at(&self, shard: u16) -> Epoch;
     /// Whether this is another node and the link to it is up.
     fn has_link(&self, node: NodeId) -> bool;
 }
@@ -149,6 +151,8 @@ struct Sent {
     held: Held,
     to: NodeId,
     round: u32,
+    /// The shard's last restart when it was sent.
+    restarted_at: Epoch,
     tick: u64,
     has_session: bool,
     /// The sequence number under which the shard records its reply: that of a write, or of the logged
@@ -427,6 +431,7 @@ impl Forwarding {
         let sent = Sent {
             to,
             round: self.round(held.shard()),
+            restarted_at: view.restarted_at(held.shard()),
             tick: self.previous_leaders.ticks,
             has_session,
             record: is_recorded.then(|| identity.id().sequence),
@@ -444,6 +449,7 @@ impl Forwarding {
             request,
             session: if sent.has_session { self.session } else { 0 },
             round: sent.round,
+            restarted_at: sent.restarted_at,
             shard: held.shard(),
             database: held.command.database,
             proto: held.command.target.proto,
@@ -794,7 +800,10 @@ impl Forwarding {
         requests.sort_unstable();
         let take = |(_, request)| {
             let sent = self.take_sent(request)?;
-            let outcome = sent.record.map_or(WriteOutcome::Unknown, &outcome_of);
+            // A shard that has restarted empty has no record even of a write that was applied.
+            let has_restarted = view.restarted_at(sent.held.shard()) != sent.restarted_at;
+            let record = sent.record.filter(|_| !has_restarted);
+            let outcome = record.map_or(WriteOutcome::Unknown, &outcome_of);
             Some((request, sent, outcome))
         };
         let lost: Vec<_> = requests.into_iter().filter_map(take).collect();

@@ -115,6 +115,10 @@ impl ForwardView for Known {
         self.replicas.as_deref()
     }
 
+    fn restarted_at(&self, _shard: u16) -> ringfort_cluster::Epoch {
+        ringfort_cluster::Epoch::ZERO
+    }
+
     fn has_link(&self, node: NodeId) -> bool {
         let at = OTHERS.iter().position(|other| *other == node);
         at.is_some_and(|at| self.links[at])

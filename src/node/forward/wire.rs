@@ -11,6 +11,7 @@
 //! command   7 u8 | session u64 | as above, from the request on
 //! probe     8 u8 | request u64 | shard u16
 //! map       9 u8 | version u16
+//! restart   10 u8 | epoch u64 | command
 //! eviction  16 u8 | length u32 | see `memory/eviction/message.rs`
 //! slow      17 u8 | request u64 | length u32 | `TimedCommand`s in bincode
 //! denial    18 u8 | 25 bytes | 2 x ( length u32 | bytes ), see `scripting/denial_wire.rs`
@@ -27,6 +28,9 @@
 //! Once a shard has split, `map` precedes every command and refusal, and names the version of the
 //! sender's shard map. A command is refused if its shard has split since that version.
 //!
+//! Once a shard has restarted empty, `restart` wraps its commands and names the epoch of that
+//! restart. A command is refused if its sender did not know of the shard's last restart.
+//!
 //! A node that is shutting down sends `go away`. Each remote worker replies `release` once all its
 //! commands are answered, and sends no more until the link is re-established. `unblock` ends a
 //! blocked command, which still gets a reply. `go away`, `unblock` and notifications have frames of
@@ -35,7 +39,7 @@
 //! The lowest bit of `flags` is CLIENT NO-TOUCH. The others are a [`ReportFrom`], which older
 //! versions ignore. Only a command that sets it gets a `slow` record, before its reply.
 
-use ringfort_cluster::{NodeId, ShardMap};
+use ringfort_cluster::{Epoch, NodeId, ShardMap};
 use ringfort_protocol::{Args, OwnedArgs, Proto};
 
 use super::codec::{put_sized, take_array, take_sized};
@@ -52,6 +56,7 @@ const UNBLOCK: u8 = 6;
 const SESSION_COMMAND: u8 = 7;
 const PROBE: u8 = 8;
 const MAP_VERSION: u8 = 9;
+const RESTART: u8 = 10;
 const EVICTION: u8 = 16;
 const SLOW: u8 = 17;
 pub const DENIAL: u8 = 18;
@@ -119,6 +124,8 @@ pub struct Head {
     /// 0 for none.
     pub session: u64,
     pub round: u32,
+    /// The shard's last restart, as far as the sender knows.
+    pub restarted_at: Epoch,
     pub shard: u16,
     pub database: u16,
     pub proto: Proto,
@@ -190,6 +197,10 @@ pub fn put_map_version(out: &mut Vec<u8>, map: &ShardMap) {
 }
 
 pub fn put_command(out: &mut Vec<u8>, head: &Head, args: &Args) {
+    if head.restarted_at > Epoch::ZERO {
+        out.push(RESTART);
+        out.extend(head.restarted_at.0.to_le_bytes());
+    }
     if head.session == 0 {
         out.push(COMMAND);
     } else {
@@ -282,10 +293,12 @@ pub fn records(mut frame: &[u8]) -> impl Iterator<Item = Option<ForwardRecord<'_
 
 fn take_record<'a>(kind: u8, bytes: &mut &'a [u8]) -> Option<ForwardRecord<'a>> {
     Some(match kind {
-        COMMAND => ForwardRecord::Command(take_command(0, bytes)?),
-        SESSION_COMMAND => {
-            let session = u64::from_le_bytes(take_array(bytes)?);
-            ForwardRecord::Command(take_command(session, bytes)?)
+        COMMAND | SESSION_COMMAND => {
+            ForwardRecord::Command(take_command(kind, Epoch::ZERO, bytes)?)
+        }
+        RESTART => {
+            let (epoch, [kind]) = (u64::from_le_bytes(take_array(bytes)?), take_array(bytes)?);
+            ForwardRecord::Command(take_command(kind, Epoch(epoch), bytes)?)
         }
         PROBE => ForwardRecord::Probe {
             request: u64::from_le_bytes(take_array(bytes)?),
@@ -333,7 +346,12 @@ fn take_record<'a>(kind: u8, bytes: &mut &'a [u8]) -> Option<ForwardRecord<'a>> 
     })
 }
 
-fn take_command(session: u64, bytes: &mut &[u8]) -> Option<ForwardedCommand> {
+fn take_command(kind: u8, restarted_at: Epoch, bytes: &mut &[u8]) -> Option<ForwardedCommand> {
+    let session = match kind {
+        COMMAND => 0,
+        SESSION_COMMAND => u64::from_le_bytes(take_array(bytes)?),
+        _ => return None,
+    };
     let request = u64::from_le_bytes(take_array(bytes)?);
     let round = u32::from_le_bytes(take_array(bytes)?);
     let shard = u16::from_le_bytes(take_array(bytes)?);
@@ -343,6 +361,7 @@ fn take_command(session: u64, bytes: &mut &[u8]) -> Option<ForwardedCommand> {
         request,
         session,
         round,
+        restarted_at,
         shard,
         database,
         proto: *[Proto::Resp2, Proto::Resp3].get(usize::from(proto))?,
@@ -369,6 +388,7 @@ mod tests {
     fn frame() -> Vec<u8> {
         let mut frame = Vec::new();
         let head = Head {
+            restarted_at: Epoch(7),
             request: 7 << 48 | 9,
             session: 0,
             round: 3,

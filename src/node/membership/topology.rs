@@ -1,18 +1,19 @@
 //! The newest topology that this node knows, shared by all its threads. `raft::topology` applies it
 //! to a worker.
 
-use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use ringfort_cluster::entry::SEMANTICS_VERSION;
 use ringfort_cluster::topology::{Node, NodePorts, Topology, PEER_PORT_NONE};
-use ringfort_cluster::{Epoch, MetaError, NodeId, ReplicaId, ShardId};
+use ringfort_cluster::{Epoch, MetaError, NodeId, ReplicaId, ShardId, SLOTS};
 use tokio::sync::Notify;
 
 use ringfort_commands::scripting::Scripts;
 use ringfort_settings::{Settings, Startup};
 
 use super::script_generation::generation_in;
+use super::shard_numbers::ShardTable;
 use super::versioned::Versioned;
 use super::view::described;
 use crate::metrics::report::Identity;
@@ -52,6 +53,8 @@ pub struct TopologyCell {
     next_shards: AtomicU16,
     /// How often one of these two has grown.
     map_changes: AtomicU32,
+    /// See [`TopologyCell::restarted_at`].
+    restarts: ShardTable<AtomicU64>,
     doubts: Mutex<Doubts>,
     /// See [`TopologyCell::set_founding`].
     is_founding: AtomicBool,
@@ -113,6 +116,9 @@ impl TopologyCell {
             }
         }
         self.scripts.advance(generation_in(topology));
+        for (shard, epoch) in (0..SLOTS).zip(topology.restart_epochs()) {
+            (self.restarts.entry(shard)).store(epoch.0, Ordering::Release);
+        }
         self.semantics
             .store(semantics_of(topology), Ordering::Release);
         true
@@ -122,6 +128,13 @@ impl TopologyCell {
     #[inline]
     pub fn epoch(&self) -> Epoch {
         Epoch(self.newest.version())
+    }
+
+    /// The epoch in which a shard last restarted empty; zero if it never has.
+    #[inline]
+    pub fn restarted_at(&self, shard: u16) -> Epoch {
+        let epoch = self.restarts.get(shard);
+        Epoch(epoch.map_or(0, |it| it.load(Ordering::Acquire)))
     }
 
     /// The newest version of the shard map that is known to be in effect. A split takes effect when

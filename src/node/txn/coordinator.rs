@@ -73,6 +73,8 @@ pub struct Participant {
     is_locked: bool,
     /// Its locks have been granted, and its values come from the local replica.
     is_copying: bool,
+    /// It has answered that it cannot know its vote.
+    has_forgotten: bool,
     /// How often its vote has been queried.
     queries: u32,
 }
@@ -311,7 +313,7 @@ impl Coordinator {
             Stage::Locking | Stage::LockingExtra { .. } => self.locked(at, reply),
             Stage::Preparing => self.prepared(at, reply),
             Stage::Staging => self.voted(at, reply),
-            Stage::Resolving => self.resolved(reply),
+            Stage::Resolving => self.resolved(at, reply),
             Stage::Sealing { tries } => self.sealed(reply, tries),
             Stage::Committing => self.decided(reply),
             Stage::Querying { tries } => self.queried(reply, tries),

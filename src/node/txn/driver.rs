@@ -129,7 +129,7 @@ pub(super) struct RunningTransaction {
 
 pub(super) fn new_id(cx: &mut Context) -> TransactionId {
     let (low, high) = (u128::from(cx.rng.next_u64()), u128::from(cx.rng.next_u64()));
-    TransactionId((high << 64 | low).to_le_bytes())
+    TransactionId::new(high << 64 | low, cx.shared.topology.epoch().0)
 }
 
 /// Starts an attempt.

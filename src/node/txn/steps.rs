@@ -1,6 +1,7 @@
 //! The participant's side of a transaction, on the worker of a shard: admits steps and commands
 //! as the shard's lock table decides, and resumes the commands that waited for locks.
 
+use ringfort_commands::internal::staged::FORGOTTEN;
 use ringfort_commands::internal::two_phase;
 
 use super::driver::Transactions;
@@ -10,7 +11,7 @@ use crate::forward::misrouted::is_misrouted;
 use crate::reply::io::{Forwarded, Gathered};
 use crate::request::invocation::Invocation;
 use crate::request::target::{ReplyTo, Waiter};
-use crate::shard::locks::{Admission, Asker};
+use crate::shard::locks::{Admission, Asker, LOST};
 
 const NOT_HERE: &str = "TRYAGAIN the shard's leader has changed; the command was not applied";
 const UNDECIDED: &str = "CLUSTERDOWN a transaction has locked the key, and another of its shards is unreachable; the command was not applied";
@@ -33,11 +34,26 @@ pub(super) struct LargeStep {
 #[cold]
 pub(crate) fn admit(cx: &mut Context, call: &Invocation, shard: u16, target: ReplyTo) -> bool {
     let (place, now) = (cx.place(shard), cx.monotonic());
-    let admission = cx.shards[place].admit(call, target, now);
+    let admission = match refusal_after_restart(cx, call, shard) {
+        Some(text) => Admission::Refused(text),
+        None => cx.shards[place].admit(call, target, now),
+    };
     if let Admission::Refused(text) = admission {
         cx.complete_error(target, text);
     }
     admission == Admission::GoesOn
+}
+
+/// The error for a step of a transaction that began before its shard restarted empty. The shard may
+/// have voted or decided then, so it neither does that again nor claims that it never did.
+fn refusal_after_restart(cx: &Context, step: &Invocation, shard: u16) -> Option<&'static str> {
+    let restarted_at = cx.shared.topology.restarted_at(shard);
+    two_phase::id_of(&step.args).filter(|id| id.epoch() < restarted_at.0)?;
+    match step.command.command.name {
+        "RF.STAGE" | "RF.COMMIT" => Some(LOST),
+        "RF.RESOLVE" | "RF.OUTCOME" | "RF.SEAL" => Some(FORGOTTEN),
+        _ => None,
+    }
 }
 
 /// Gives the shard at `place` a lock table, which every turn then checks until it is empty. Must

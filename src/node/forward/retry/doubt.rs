@@ -124,7 +124,7 @@ impl Forwarding {
         if planted!(LateCopyApplied) {
             last.sequence = 0;
         }
-        let (head, args) = (self.own_head(request), settle_args(last, &wanted));
+        let (head, args) = (self.own_head(request, view), settle_args(last, &wanted));
         self.actions
             .push_back(ForwardAction::Own { to, head, args });
         if view.remote_replicas(shard).is_some() {

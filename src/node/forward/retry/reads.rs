@@ -75,7 +75,7 @@ impl Forwarding {
         });
         for request in requests {
             let copy = self.next_request(write.shard(), view);
-            let head = self.own_head(copy);
+            let head = self.own_head(copy, view);
             let read = self.sent.get_mut(&request).expect("it is in flight");
             Self::remove_read(&mut self.unlogged_reads, &read.held, request);
             let command = &read.held.command;

@@ -77,11 +77,12 @@ impl Forwarding {
     }
 
     /// The header of a command of the session itself.
-    pub(super) fn own_head(&self, request: SessionRequest) -> Head {
+    pub(super) fn own_head(&self, request: SessionRequest, view: &impl ForwardView) -> Head {
         Head {
             request: request.request,
             session: request.session,
             round: self.round(request.shard()),
+            restarted_at: view.restarted_at(request.shard()),
             shard: request.shard(),
             database: 0,
             proto: Proto::Resp2,
@@ -176,7 +177,7 @@ impl Forwarding {
         let is_complete = session.answered_last < needed.below;
         session.answered_bytes = if is_complete { 0 } else { ACK_BYTES };
         session.acknowledged_ms = view.wall_ms();
-        let head = self.own_head(self.request_of(shard, super::UNANSWERED));
+        let head = self.own_head(self.request_of(shard, super::UNANSWERED), view);
         self.actions
             .push_back(ForwardAction::Own { to, head, args });
     }

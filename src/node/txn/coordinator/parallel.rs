@@ -9,12 +9,13 @@
 //! RF.STAGE is never sent twice, so a refusal is final. If a vote is unknown, RF.RESOLVE queries
 //! it. A shard that has not voted then raises its fence, which rejects that RF.STAGE if it still
 //! arrives. Whoever collects all votes thus reaches the same decision, with or without the
-//! coordinator.
+//! coordinator. If a vote was lost with a shard that has restarted empty, and no other shard knows
+//! the outcome, the transaction is voided.
 
 use ringfort_commands::internal::staged::{
-    resolve_args, StageHead, ABORTED, CHANGED, COMMITTED, STAGED, TENTATIVE, WATCHED,
+    resolve_args, StageHead, ABORTED, CHANGED, COMMITTED, FORGOTTEN, STAGED, TENTATIVE, WATCHED,
 };
-use ringfort_commands::internal::two_phase::{finish_args, stage_args};
+use ringfort_commands::internal::two_phase::{finish_args, stage_args, void_args};
 use ringfort_protocol::replies::integer;
 use ringfort_store::TransactionId;
 
@@ -40,19 +41,25 @@ impl Coordinator {
     }
 
     /// Handles another shard's vote on an orphan. Only the orphan's own shard is finished.
-    pub(super) fn resolved(&mut self, reply: &[u8]) -> Vec<Step> {
-        let is_last = !self.participants.iter().any(|it| it.is_awaited);
-        let commits = match reply {
-            COMMITTED => true,
-            ABORTED => planted!(OrphanCommitsAlone),
-            STAGED if is_last && self.failure.is_none() => true,
-            STAGED if !is_last => return Vec::new(),
+    pub(super) fn resolved(&mut self, at: usize, reply: &[u8]) -> Vec<Step> {
+        match reply {
+            COMMITTED => return self.end_orphan(true),
+            ABORTED => return self.end_orphan(planted!(OrphanCommitsAlone)),
+            STAGED => {}
+            _ if is_error(reply, FORGOTTEN) => self.participants[at].has_forgotten = true,
             // Another shard may still know the outcome. Otherwise the next scan tries again.
-            _ => {
-                self.failure = Some(CoordinatorAction::Unknown);
-                return self.when_all_replied(Self::aborted);
-            }
-        };
+            _ => self.failure = Some(CoordinatorAction::Unknown),
+        }
+        self.when_all_replied(
+            |it| match it.participants.iter().any(|it| it.has_forgotten) {
+                _ if it.failure.is_some() => it.aborted(),
+                true => it.send_to_decider(Stage::Ending, void_args(it.id)),
+                false => it.end_orphan(true),
+            },
+        )
+    }
+
+    fn end_orphan(&mut self, commits: bool) -> Vec<Step> {
         let commits = commits && !planted!(OrphanAbortsAlone);
         self.send_to_decider(Stage::Ending, finish_args(self.id, commits))
     }

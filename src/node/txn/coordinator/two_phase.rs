@@ -14,8 +14,10 @@
 //! committed, it never will, and the transaction is retried without the client noticing.
 
 use ringfort_commands::internal::sessions::Receipts;
-use ringfort_commands::internal::staged::SETTLED;
-use ringfort_commands::internal::two_phase::{commit_args, finish_args, prepare_args, take_args};
+use ringfort_commands::internal::staged::{FORGOTTEN, SETTLED};
+use ringfort_commands::internal::two_phase::{
+    commit_args, finish_args, prepare_args, take_args, void_args,
+};
 use ringfort_store::TransactionId;
 
 use super::{
@@ -32,14 +34,15 @@ impl Coordinator {
     }
 
     pub(super) fn doubt_answered(&mut self, reply: &[u8]) -> Vec<Step> {
-        let commits = match reply {
-            b":1\r\n" => !planted!(DoubtDecidedAlone),
-            b":0\r\n" => false,
+        let step = match reply {
+            b":1\r\n" => finish_args(self.id, !planted!(DoubtDecidedAlone)),
+            b":0\r\n" => finish_args(self.id, false),
+            _ if is_error(reply, FORGOTTEN) => void_args(self.id),
             _ => return self.end(None),
         };
         // The commit record stays, because other participants may be in doubt too.
         self.decider = 1;
-        self.send_to_decider(Stage::Ending, finish_args(self.id, commits))
+        self.send_to_decider(Stage::Ending, step)
     }
 
     /// Chooses the decider and prepares the others.

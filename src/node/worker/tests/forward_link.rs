@@ -95,6 +95,7 @@ fn within(rng: &mut Rng) -> Vec<Vec<u8>> {
 
 fn head(rng: &mut Rng) -> Head {
     Head {
+        restarted_at: Default::default(),
         request: rng.next_u64(),
         session: 0,
         round: rng.below(3) as u32,

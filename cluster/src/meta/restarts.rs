@@ -1,0 +1,45 @@
+//! When each shard last restarted empty. Such a shard knows nothing of earlier writes and
+//! transactions, so its answers about them prove nothing (docs/design.md, "A shard that restarts
+//! empty"). The epochs are stored among the cluster's settings.
+
+use super::MetaError;
+use crate::topology::{shelf_fits, Topology};
+use crate::types::{Epoch, ShardId};
+
+/// The value is one number per shard, up to the last one that has restarted.
+const RESTARTS: &str = "ringfort.restart-epochs";
+/// The first semantics version whose nodes take these epochs into account.
+const RESTARTS_SINCE: u32 = 9;
+
+impl Topology {
+    /// By shard, the first epoch in which it has its present replicas. It is zero, or missing, for
+    /// a shard that has never restarted.
+    #[must_use]
+    pub fn restart_epochs(&self) -> Vec<Epoch> {
+        let text = self.settings.get(RESTARTS);
+        let text = text.map(|it| String::from_utf8_lossy(it));
+        let text = text.unwrap_or_default();
+        let numbers = text.split(' ').map_while(|it| it.parse().ok());
+        numbers.map(Epoch).collect()
+    }
+
+    /// Records that the command being applied restarts these shards. Changes nothing on an error.
+    pub(super) fn note_restarts(&mut self, shards: &[ShardId]) -> Result<(), MetaError> {
+        if shards.is_empty() || self.semantics < RESTARTS_SINCE {
+            return Ok(());
+        }
+        let mut epochs = self.restart_epochs();
+        for shard in shards {
+            epochs.resize(epochs.len().max(shard.as_usize() + 1), Epoch::ZERO);
+            epochs[shard.as_usize()] = self.epoch.next();
+        }
+        let numbers: Vec<String> = epochs.iter().map(|it| it.0.to_string()).collect();
+        let mut next = self.settings.clone();
+        next.insert(RESTARTS.into(), numbers.join(" ").into_bytes());
+        if !shelf_fits(&next) {
+            return Err(MetaError::ShelfFull);
+        }
+        self.settings = next;
+        Ok(())
+    }
+}
