@@ -1,6 +1,7 @@
 //! Several nodes: bootstrap, failures, restarts, settings and the operator's commands.
 
 mod auto_split;
+mod blocked_clients;
 mod cache;
 mod capacity;
 mod cluster_port;

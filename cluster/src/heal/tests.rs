@@ -360,6 +360,19 @@ fn late_and_unsound_commands_change_nothing() {
     }
 }
 
+#[test]
+fn the_topology_names_the_epoch_of_a_restart_once_all_nodes_use_it() {
+    for semantics in [8, 9] {
+        let mut leader = Leader::new(place(&[1], &[]), DISKLESS);
+        leader.topology.semantics = semantics;
+        assert_eq!(leader.topology.restart_epochs(), []);
+        leader.lose(&[1]);
+        leader.run(1_000).unwrap();
+        let expected = Vec::from_iter((semantics == 9).then_some(leader.topology.epoch));
+        assert_eq!(leader.topology.restart_epochs(), expected);
+    }
+}
+
 // ---- the record of resets ----------------------------------------------------------------------------
 
 fn date_resets(topology: &mut Topology, unix_ms: u64) -> bool {

@@ -376,7 +376,7 @@ pub fn is_stageable(command: &Registered) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::internal::two_phase::finish_args;
+    use crate::internal::two_phase::{finish_args, void_args};
     use crate::testing::TestShard;
 
     const ID: TransactionId = TransactionId(*b"transaction 0001");
@@ -419,6 +419,21 @@ mod tests {
         assert_eq!(shard.run("RF.SWEEP 0 -1"), ":1", "the key is not pinned");
         shard.raw(&finish_args(ID, true).as_args());
         assert_eq!(shard.run("GET k"), "$3 new");
+    }
+
+    #[test]
+    fn a_voided_transaction_deletes_what_it_writes_and_is_not_reported_as_aborted() {
+        let mut shard = TestShard::new();
+        shard.run("MSET written 1 source 2 read 3 copy 4");
+        let items = "0 2 INCR written 0 2 GET read 0 5 BITOP OR copy source source";
+        assert_eq!(stage(&mut shard, 0, &[0, 1, 2], items), STAGED);
+        shard.raw(&void_args(ID).as_args());
+        let values = shard.run("MGET written source read copy");
+        assert_eq!(values, "*4 $-1 $1 2 $1 3 $-1");
+        let vote = shard.raw(&resolve_args(ID, false).as_args());
+        assert_eq!(vote, format!("-{FORGOTTEN}\r\n").as_bytes());
+        let later = TransactionId::new(1, ID.epoch() + 1);
+        assert_eq!(shard.raw(&resolve_args(later, false).as_args()), ABORTED);
     }
 
     #[test]

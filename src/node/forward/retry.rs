@@ -18,6 +18,8 @@ mod reads;
 mod session;
 mod splits;
 mod stall;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::hash::{BuildHasherDefault, Hasher};

@@ -1,6 +1,8 @@
 //! Tests of transactions over several shards.
 
 pub(crate) mod bare_streams;
-pub(crate) mod model;
+pub(crate) mod every_path;
+mod model;
 mod pipelines;
+mod restarts;
 pub(crate) mod worker;

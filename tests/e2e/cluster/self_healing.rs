@@ -14,11 +14,11 @@ const LIBRARY: &str = "#!lua name=lib\nredis.register_function('one', function()
 const KEYS: usize = 48;
 const MISSING: &str = "$-1";
 
-fn node(cluster: &TestCluster, at: usize) -> &NodeProcess {
+pub(super) fn node(cluster: &TestCluster, at: usize) -> &NodeProcess {
     cluster.members[at].node.as_ref().expect("it runs")
 }
 
-fn signal(cluster: &TestCluster, at: usize, signal: Signal) {
+pub(super) fn signal(cluster: &TestCluster, at: usize, signal: Signal) {
     let pid = Pid::from_child(&node(cluster, at).process);
     kill_process(pid, signal).expect("the node is there");
     // Its threads may answer a request or two after the signal was sent.

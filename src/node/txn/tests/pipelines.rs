@@ -181,3 +181,23 @@ fn a_write_returns_a_string_of_any_size() {
         );
     }
 }
+
+/// Regression: the batch took the name of its first member, so the values of the other were stored
+/// as compressed bytes, or not at all.
+#[test]
+fn plain_and_compressed_msets_share_a_batch_and_keep_their_values() {
+    let long = "compressible".repeat(200);
+    for [first, second] in [["short", &long], [&long, "short"]] {
+        let mut it = Fixture::new();
+        let settings = &it.worker().cx.shared.settings;
+        settings.set(&[("value-compression", "yes")]).unwrap();
+        it.worker().take_up_changes();
+        let [mut one, mut other] = [it.client(), it.client()];
+        it.send(&mut one, &format!("MSET Ax {first} Bx 1"));
+        let replies = it.ask(&mut other, &format!("MSET Ay 2 By {second}"));
+        assert_eq!((&*replies, it.transactions()), ("+OK ", 1));
+        let (a, b) = (first.len(), second.len());
+        let expected = format!("+OK *4 ${a} {first} $1 1 $1 2 ${b} {second} ");
+        assert_eq!(it.ask(&mut one, "MGET Ax Bx Ay By"), expected);
+    }
+}

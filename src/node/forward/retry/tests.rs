@@ -1,0 +1,135 @@
+//! Single decisions of a sender with a session. `forward/tests.rs` has the randomized model.
+
+use super::*;
+use crate::request::target::{Seq, Waiter};
+
+const LEADER: NodeId = NodeId(2);
+
+#[derive(Default)]
+struct View {
+    now: Monotonic,
+    restarted_at: Epoch,
+}
+
+impl ForwardView for View {
+    fn now(&self) -> Monotonic {
+        self.now
+    }
+
+    fn wall_ms(&self) -> u64 {
+        1_000_000
+    }
+
+    fn wait_us(&self) -> u64 {
+        2_000_000
+    }
+
+    fn has_sessions(&self) -> bool {
+        true
+    }
+
+    fn leads(&self, _: u16) -> bool {
+        false
+    }
+
+    fn is_deposed(&self, _: u16) -> bool {
+        false
+    }
+
+    fn is_drained(&self, _: u16) -> bool {
+        true
+    }
+
+    fn leader(&self, _: u16) -> Option<NodeId> {
+        Some(LEADER)
+    }
+
+    fn remote_replicas(&self, _: u16) -> Option<&[(ReplicaId, NodeId)]> {
+        None
+    }
+
+    fn restarted_at(&self, _: u16) -> Epoch {
+        self.restarted_at
+    }
+
+    fn has_link(&self, _: NodeId) -> bool {
+        true
+    }
+}
+
+fn sender() -> Forwarding {
+    let mut forwarding = Forwarding::new(1);
+    forwarding.set_can_reply(LEADER, true);
+    forwarding
+}
+
+fn submit(forwarding: &mut Forwarding, line: &str, view: &View) {
+    let (args, seq) = (OwnedArgs::new(line.split(' ')), Seq(0));
+    let (conn, uses) = (0, 0);
+    let target = ReplyTo {
+        waiter: Waiter::Client { conn, uses, seq },
+        ..ReplyTo::NOBODY
+    };
+    forwarding.send_or_hold(&Invocation::internal(args.as_args(), 0), 0, target, view);
+}
+
+/// Retries the held commands. Returns the last request that was sent, or the error for the client.
+fn next_request(forwarding: &mut Forwarding, view: &View) -> Result<Option<u64>, &'static str> {
+    let mut queue = forwarding.take_queue(0, view).unwrap_or_default();
+    forwarding.retry_first(&mut queue, false, view);
+    let mut last = None;
+    while let Some(action) = forwarding.take_action() {
+        match action {
+            ForwardAction::Send { request, .. } => last = Some(request),
+            ForwardAction::Own { head, .. } => last = Some(head.request),
+            ForwardAction::Fail(_, text) => return Err(text),
+            _ => {}
+        }
+    }
+    Ok(last)
+}
+
+/// Regression: the write was applied again, after a later one had overwritten it.
+#[test]
+fn a_write_without_a_record_is_sent_again_unless_its_shard_has_restarted_since() {
+    for (before, after, is_sent) in [(0, 0, true), (5, 5, true), (0, 5, false), (5, 9, false)] {
+        let (mut forwarding, mut view) = (sender(), View::default());
+        view.restarted_at = Epoch(before);
+        submit(&mut forwarding, "SET key old", &view);
+        let request = next_request(&mut forwarding, &view).unwrap().unwrap();
+        assert_eq!(forwarding.sent(request).unwrap().0.restarted_at.0, before);
+        forwarding.on_node_lost(LEADER, &view);
+        view.restarted_at = Epoch(after);
+        let settle = next_request(&mut forwarding, &view).unwrap().unwrap();
+        forwarding.on_reply(settle, b"=\0\0\0\0\0\0\0\0N", &view);
+        let expected = if is_sent { Ok(true) } else { Err(UNKNOWN) };
+        let next = next_request(&mut forwarding, &view);
+        assert_eq!(next.map(|it| it.is_some()), expected, "{before}, {after}");
+    }
+}
+
+/// Regression: the client got no reply, and its connection stayed open.
+#[test]
+fn a_blocked_command_that_its_leader_has_cancelled_is_sent_again() {
+    let (mut forwarding, view) = (sender(), View::default());
+    submit(&mut forwarding, "BRPOP queue 0", &view);
+    let first = next_request(&mut forwarding, &view).unwrap().unwrap();
+    assert!(forwarding.on_reply(first, b"", &view).is_none());
+    let second = next_request(&mut forwarding, &view).unwrap();
+    assert!(second.is_some_and(|second| second != first));
+}
+
+#[test]
+fn after_a_stall_a_blocking_command_waits_until_the_sockets_have_been_read() {
+    let (mut forwarding, mut view) = (sender(), View::default());
+    forwarding.tick(&view);
+    view.now = Monotonic(3_000_000);
+    submit(&mut forwarding, "BRPOP queue 0", &view);
+    for _ in 0..2 {
+        assert_eq!(next_request(&mut forwarding, &view), Ok(None));
+        // Further stalls do not delay it again.
+        view.now = view.now.plus_us(500_000);
+        forwarding.tick(&view);
+    }
+    assert!(next_request(&mut forwarding, &view).unwrap().is_some());
+}
