@@ -121,7 +121,7 @@ fn a_cluster_without_a_disk_re_forms_empty_with_its_users_and_functions() {
     until("the paused node is back", || cluster.is_whole());
     assert_eq!(read(&cluster, 2), ["new"; KEYS]);
 
-    // Every node tells of the last reset, although the meta group has restarted too.
+    // Every node reports the last reset, although the meta group has restarted too.
     let view = cluster.view(2);
     let total = view["shard_resets_total"].as_u64().expect("a number");
     assert!(total >= 16, "{view}");
