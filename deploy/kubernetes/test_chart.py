@@ -303,6 +303,10 @@ def values_of_the_released_chart(release):
     for flags, file in ((["--reuse-values"], None), ([], values)):
         release.chart("upgrade", *flags, values=file)
         assert release.get("statefulset")["spec"] == before
+    # The probe that waits for a restarted node's replicas comes with the first new image, and stays.
+    for change in ("image.tag=v2", "settings.hz=30"):
+        release.set(change)
+        assert release.pod()["spec"]["containers"][0]["readinessProbe"]["httpGet"]["path"] == "/readyz?caught-up"
 
 
 def released_chart_with_a_variable_set_twice(release):

@@ -78,3 +78,13 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end }}
 {{- end }}
 {{- end }}
+
+{{/* A running release keeps its readiness path until its image changes, so that a new chart alone restarts no pod. */}}
+{{- define "ringfort.readinessPath" -}}
+{{- $path := "/readyz?caught-up" }}
+{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "ringfort.name" .) }}
+{{- range dig "spec" "template" "spec" "containers" list $running }}
+{{- if eq .image (include "ringfort.image" $) }}{{ $path = dig "readinessProbe" "httpGet" "path" $path . }}{{ end }}
+{{- end }}
+{{- $path }}
+{{- end }}

@@ -101,7 +101,7 @@ spec:
           # A restarted pod is ready once it has its replicas again, so that rollouts and evictions wait for that.
           readinessProbe:
             httpGet:
-              path: /readyz?caught-up
+              path: {{ include "ringfort.readinessPath" . }}
               port: http
             periodSeconds: 2
             timeoutSeconds: 2
