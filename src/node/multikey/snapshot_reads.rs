@@ -5,6 +5,9 @@
 //! transaction that one part sees had committed before the read began. Its keys in the other shards
 //! were locked by then, and the other parts wait for it. If a leader refuses, the read is repeated
 //! with newer indexes, and finally runs as a transaction.
+//!
+//! A leader also refuses an index from before its term. That is no sign of contention, so the read
+//! gets more tries: a transaction would hold a copy of each value for every reader.
 
 use ringfort_commands::transactions::guards::VERSIONS_SINCE;
 use ringfort_commands::{Registered, Spread};
@@ -15,13 +18,17 @@ use super::cost::has_many_keys;
 use super::spread::split_and_join;
 use super::MultiKeyHost;
 use crate::context::Context;
-use crate::reply::collector::{Collector, Join, PartTargets, SnapshotRead, NEWER};
+use crate::reply::collector::{Collector, Join, PartTargets, SnapshotRead, NEWER, WRITTEN};
 use crate::reply::io::Forwarded;
 use crate::request::invocation::Invocation;
 use crate::request::line::CommandLine;
 use crate::request::target::ReplyTo;
 
-const TRIES_MAX: u8 = 2;
+/// A read runs as a transaction after this many tries that met one, or this many tries in all.
+const CONFLICTS_MAX: u8 = 2;
+const TRIES_MAX: u8 = 8;
+/// Older nodes cannot parse [`WRITTEN`].
+const WRITTEN_SINCE: u16 = 9;
 
 /// Whether a command that is split across shards has to run this way.
 #[inline]
@@ -93,8 +100,9 @@ fn repeat_all(host: &mut impl MultiKeyHost) {
     for mut read in std::mem::take(&mut host.cx_mut().io.queues.refused_reads) {
         host.cx_mut().io.seen_indexes.extend(read.newer.drain(..));
         read.tries += 1;
+        read.conflicts += u8::from(std::mem::take(&mut read.has_conflict));
         let call = read.request.invocation();
-        match read.tries < TRIES_MAX && !has_many_keys(&call) {
+        match read.tries < TRIES_MAX && read.conflicts < CONFLICTS_MAX && !has_many_keys(&call) {
             true => send(host, read),
             false => host.run_as_transaction(&call, read.request.target),
         }
@@ -121,7 +129,9 @@ pub(crate) fn unwrap<'a>(
     if shard.is_unwritten_since(index as u64, args.from(1)) {
         return Some(Invocation { line, ..*call });
     }
-    let refusal = format!("{NEWER}{} {}\r\n", shard.id.0, shard.applied().0 .0);
+    let is_conflict = shard.knows_commits_since(index as u64) && cx.semantics() >= WRITTEN_SINCE;
+    let cause = if is_conflict { WRITTEN } else { "" };
+    let refusal = format!("{NEWER}{} {}{cause}\r\n", shard.id.0, shard.applied().0 .0);
     cx.io.complete(target, refusal.as_bytes());
     None
 }

@@ -78,12 +78,17 @@ impl ExecLayout {
 
 /// Begins a leader's refusal of an RF.AFTER. Its shard and its applied index follow.
 pub const NEWER: &str = "-RF.NEWER ";
+/// Ends the refusal if a transaction has written the keys, as opposed to a change of leader.
+pub const WRITTEN: &str = " written";
 
 /// An MGET or EXISTS that is repeated if a leader refuses a part (`multikey/snapshot_reads.rs`).
 pub struct SnapshotRead {
     /// Its `shard` is unused.
     pub request: Forwarded,
     pub tries: u8,
+    /// How many of the earlier tries have met a transaction, and whether this one has.
+    pub conflicts: u8,
+    pub has_conflict: bool,
     /// The shards that have refused, with their indexes.
     pub newer: Vec<(u16, u64)>,
 }
@@ -93,13 +98,17 @@ impl SnapshotRead {
         Self {
             request,
             tries: 0,
+            conflicts: 0,
+            has_conflict: false,
             newer: Vec::new(),
         }
     }
 
     fn note(&mut self, reply: &[u8]) -> Option<()> {
-        let numbers = std::str::from_utf8(reply.strip_prefix(NEWER.as_bytes())?).ok()?;
-        let (shard, index) = numbers.trim_end().split_once(' ')?;
+        let text = std::str::from_utf8(reply.strip_prefix(NEWER.as_bytes())?).ok()?;
+        let written = text.trim_end().strip_suffix(WRITTEN);
+        self.has_conflict |= written.is_some();
+        let (shard, index) = written.unwrap_or(text.trim_end()).split_once(' ')?;
         self.newer.push((shard.parse().ok()?, index.parse().ok()?));
         Some(())
     }

@@ -47,6 +47,8 @@ pub struct CommandOrder {
     /// Commands, or calls of PUBLISH, wait in `txn::pipeline`.
     pub has_deferred: bool,
     pub has_messages: bool,
+    /// A large reply has arrived since the first of them was deferred.
+    pub has_large_replies: bool,
     /// The connection is closed in place of an UNKNOWN reply, as if the server had crashed.
     pub drops_deferred: bool,
 }

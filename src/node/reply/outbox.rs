@@ -332,6 +332,7 @@ impl Outbox {
     /// Like [`Outbox::fill`], without copying a large reply.
     pub fn fill_with(&mut self, seq: Seq, reply: WaitingReply) {
         let index = (seq.0 - self.head) as usize;
+        self.order.has_large_replies |= matches!(reply, WaitingReply::Long(_));
         if self.slots[index].state() == UNWANTED {
             self.fill(seq, b"");
         } else if index > self.answered {

@@ -23,6 +23,10 @@ impl RecentCommits {
         }
     }
 
+    pub fn floor(&self) -> Index {
+        self.floor
+    }
+
     pub fn note(&mut self, hash: u64, applied: Index) {
         let new = || Box::new([Index::ZERO; BUCKETS]);
         self.buckets.get_or_insert_with(new)[hash as usize % BUCKETS] = applied;

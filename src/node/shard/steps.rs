@@ -162,6 +162,11 @@ impl Shard {
         (self.commits.last_of(keys.map(key_of)).0..=self.applied.0 .0).contains(&index)
     }
 
+    /// Whether this leader has seen every transaction after a log index.
+    pub fn knows_commits_since(&self, index: u64) -> bool {
+        (self.commits.floor().0..=self.applied.0 .0).contains(&index)
+    }
+
     /// Whether this replica knows of a write to the key that it has not applied. This is a guess.
     /// Hash fields with a TTL count too, because their expiry does not change the key's stamp.
     pub fn may_change_soon(&self, key: &[u8]) -> bool {

@@ -4,7 +4,8 @@
 //! is then deferred, and so are all later writes of the connection. Transactions are deferred too,
 //! at least to the end of the turn. Once the earlier commands have their replies, the deferred ones
 //! are sent together. If they depend on each other, they run as one transaction, which keeps their
-//! order however many shards they use. So a pipeline takes two rounds, whatever its length.
+//! order however many shards they use. So a pipeline takes two rounds, whatever its length. Only
+//! reads of large values take more, because a transaction would copy the values for each of them.
 //!
 //! A node with one worker and no peers applies writes in order anyway, and skips all this.
 
@@ -154,6 +155,7 @@ pub(crate) fn defers(host: &mut impl TxnHost, call: &ClientCall, scripts: Script
         return false;
     }
     let seq = outbox.next_place();
+    outbox.order.has_large_replies &= outbox.order.has_deferred;
     outbox.note_deferred(&footprint);
     let target = cx.io.target_of(call);
     let mut request = TransactionRequest::new(cx, &call.invocation, target);
@@ -297,12 +299,18 @@ impl Pipeline {
 
     /// The first command, and those after it that may be sent with it. Without key versions, a
     /// transaction fetches whole values, so plain commands are not made into one.
-    fn take_group(&mut self, has_versions: bool) -> Vec<Deferred> {
+    /// Nor are reads that follow a large reply: a transaction would build all their replies at once.
+    fn take_group(&mut self, has_versions: bool, has_large_replies: bool) -> Vec<Deferred> {
         let batchable = self
             .commands
             .iter()
             .take_while(|it| it.request.is_batchable);
+        let is_read =
+            |it: &&Deferred| it.route != Route::Transaction && !it.request.command.is_write;
         let count = match self.commands[0].route {
+            _ if has_large_replies && is_read(&&self.commands[0]) => {
+                count_independent(batchable.take_while(is_read), &mut CommandOrder::default())
+            }
             _ if has_versions => batchable.count(),
             Route::Transaction => batchable
                 .take_while(|it| it.route == Route::Transaction)
@@ -367,7 +375,9 @@ fn release_all(host: &mut impl TxnHost) {
         if pipeline.has_due_commands(host.cx(), conn) {
             let deferred = pipeline.commands.len() + pipeline.messages.len();
             let is_idle = host.cx().io.missing_replies(conn) == deferred;
-            let group = pipeline.take_group(Cluster::of(host.cx()).has_versions);
+            let outbox = host.cx().io.outbox_of(conn);
+            let has_large_replies = outbox.is_some_and(|it| it.order.has_large_replies);
+            let group = pipeline.take_group(Cluster::of(host.cx()).has_versions, has_large_replies);
             let is_all = group.len() == deferred;
             send(host, conn, group, is_idle, is_all);
         }

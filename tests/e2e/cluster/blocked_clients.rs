@@ -3,7 +3,7 @@
 
 use std::io::Write;
 
-use super::self_healing::{node, signal};
+use super::self_healing::node;
 use crate::support::cluster::{ask, next_reply, until, TestCluster};
 use rustix::process::Signal;
 
@@ -29,7 +29,7 @@ fn a_hung_node_takes_no_jobs_and_its_remaining_clients_are_served_when_it_resume
         observer.figure("clients", "blocked_clients") == 2 * QUEUES as u64
     });
 
-    signal(&cluster, 0, Signal::STOP);
+    cluster.signal(0, Signal::STOP);
     until("the cluster has failed over", || {
         let view = cluster.view(1);
         let mut nodes = view["nodes"].as_array().into_iter().flatten();
@@ -45,7 +45,7 @@ fn a_hung_node_takes_no_jobs_and_its_remaining_clients_are_served_when_it_resume
         assert_eq!(ask(&mut producer, &["LLEN", queue]), ":1", "{queue}");
     }
 
-    signal(&cluster, 0, Signal::CONT);
+    cluster.signal(0, Signal::CONT);
     for (mut client, queue) in staying.into_iter().zip(&kept) {
         let reply = [(); 3].map(|()| next_reply(&mut client));
         assert_eq!(reply, ["*2", queue, "job"]);

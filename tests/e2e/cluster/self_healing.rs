@@ -6,7 +6,7 @@ use std::io::{BufRead, Write};
 use crate::support::cluster::{ask, page, until, TestCluster};
 use crate::support::connection::TestConnection;
 use crate::support::NodeProcess;
-use rustix::process::{kill_process, waitpid, Pid, Signal, WaitOptions};
+use rustix::process::Signal;
 
 const DISKLESS: &[(&str, &str)] = &[("--durability", "none")];
 const LIBRARY: &str = "#!lua name=lib\nredis.register_function('one', function() return 1 end)";
@@ -16,15 +16,6 @@ const MISSING: &str = "$-1";
 
 pub(super) fn node(cluster: &TestCluster, at: usize) -> &NodeProcess {
     cluster.members[at].node.as_ref().expect("it runs")
-}
-
-pub(super) fn signal(cluster: &TestCluster, at: usize, signal: Signal) {
-    let pid = Pid::from_child(&node(cluster, at).process);
-    kill_process(pid, signal).expect("the node is there");
-    // Its threads may answer a request or two after the signal was sent.
-    if signal == Signal::STOP {
-        waitpid(Some(pid), WaitOptions::UNTRACED).expect("it stops");
-    }
 }
 
 /// Kills these nodes, and then starts them again.
@@ -108,13 +99,13 @@ fn a_cluster_without_a_disk_re_forms_empty_with_its_users_and_functions() {
     until("the cluster is whole", || cluster.is_whole());
 
     let mut client = node(&cluster, 2).connect();
-    signal(&cluster, 2, Signal::STOP);
+    cluster.signal(2, Signal::STOP);
     restart(&mut cluster, &[0, 1], DISKLESS);
     assert_eq!(read(&cluster, 0), [MISSING; KEYS]);
     assert!(has_logged(&cluster, "restarting empty"));
     write(&cluster, 0, 0..KEYS, "new");
     queue(&mut client, (0..KEYS).map(|at| format!("GET {}", key(at))));
-    signal(&cluster, 2, Signal::CONT);
+    cluster.signal(2, Signal::CONT);
     for reply in replies(&mut client, KEYS) {
         assert!(reply == "new" || reply.starts_with('-'), "{reply}");
     }
@@ -133,7 +124,7 @@ fn a_cluster_without_a_disk_re_forms_empty_with_its_users_and_functions() {
 }
 
 fn terminate(cluster: &mut TestCluster, at: usize) {
-    signal(cluster, at, Signal::TERM);
+    cluster.signal(at, Signal::TERM);
     assert_eq!(exit_code(cluster, at), Some(0));
 }
 
@@ -258,19 +249,19 @@ fn missing_keys(cluster: &TestCluster, at: usize) -> Vec<usize> {
 fn a_paused_node_loses_its_shards_and_neither_reads_nor_writes_them_again() {
     let (cluster, _) = single_copies();
     let mut clients = [(); 3].map(|()| node(&cluster, 2).connect());
-    signal(&cluster, 2, Signal::STOP);
+    cluster.signal(2, Signal::STOP);
     let missing = missing_keys(&cluster, 0);
     write(&cluster, 0, missing.clone(), "new");
 
     // Alone it has no way to learn of the reset.
-    (0..2).for_each(|at| signal(&cluster, at, Signal::STOP));
+    (0..2).for_each(|at| cluster.signal(at, Signal::STOP));
     let keys = || missing.iter().map(|&at| key(at));
     let [reader, writer, other] = &mut clients;
     queue(reader, keys().map(|key| format!("GET {key}")));
     queue(writer, keys().map(|key| format!("SET {key} lost")));
     let both = keys().collect::<Vec<_>>().join(" ");
     queue(other, [format!("MGET {both}")].into_iter());
-    signal(&cluster, 2, Signal::CONT);
+    cluster.signal(2, Signal::CONT);
     let mut all = replies(reader, missing.len());
     all.extend(replies(writer, missing.len()));
     for reply in all.into_iter().chain(replies(other, 1)) {
@@ -281,7 +272,7 @@ fn a_paused_node_loses_its_shards_and_neither_reads_nor_writes_them_again() {
         page(cluster.members[2].http_port, "/readyz").is_some_and(|page| page.0 == 503)
     });
 
-    (0..2).for_each(|at| signal(&cluster, at, Signal::CONT));
+    (0..2).for_each(|at| cluster.signal(at, Signal::CONT));
     until("it holds its share again", || is_spread(&cluster));
     let values = read(&cluster, 2);
     for (at, value) in values.iter().enumerate() {

@@ -3,6 +3,10 @@
 
 use std::io::{Read, Write};
 use std::net::Shutdown;
+use std::thread::sleep;
+use std::time::Duration;
+
+use rustix::process::Signal;
 
 use crate::support::cluster::{ask, page, until, TestCluster};
 use crate::support::connection::{connect_to, TestConnection};
@@ -51,6 +55,25 @@ fn peak_overhead(connection: &mut TestConnection) -> u64 {
 /// Each reader had a copy of the value, on the leader's node and on its own.
 #[test]
 fn readers_of_one_large_value_share_it_on_every_node() {
+    readers_share(
+        "GET short\r\nPING\r\nGET long\r\nMGET none short long\r\n",
+        |short, long| format!("{short}+PONG\r\n{long}*3\r\n$-1\r\n{short}{long}"),
+        false,
+    );
+}
+
+/// A change of leader turned each MGET into a transaction with its own copies of the values.
+#[test]
+fn readers_of_one_large_value_share_it_while_leaders_change() {
+    readers_share(
+        "MGET none short long\r\nMGET long short\r\n",
+        |short, long| format!("*3\r\n$-1\r\n{short}{long}*2\r\n{long}{short}"),
+        true,
+    );
+}
+
+/// `replies` is given the two values as bulk strings. `pauses`: one node stops until it has lost its leaderships.
+fn readers_share(requests: &str, replies: fn(&str, &str) -> String, pauses: bool) {
     let flags = [
         ("--threads", "2"),
         ("--workers", "2"),
@@ -65,12 +88,18 @@ fn readers_of_one_large_value_share_it_on_every_node() {
         assert_eq!(cluster.ask(0, &["SET", key, value]), "+OK");
     }
     let mut readers: Vec<_> = (0..60).map(connect).collect();
+    if pauses {
+        cluster.signal(0, Signal::STOP);
+    }
     for reader in &mut readers {
-        let requests = "GET short\r\nPING\r\nGET long\r\nMGET none short long\r\n";
         send(reader, &requests.repeat(2));
     }
+    if pauses {
+        sleep(Duration::from_millis(1_500));
+        cluster.signal(0, Signal::CONT);
+    }
     let (short, long) = (bulk(&short), bulk(&long));
-    let replies = format!("{short}+PONG\r\n{long}*3\r\n$-1\r\n{short}{long}").repeat(2);
+    let replies = replies(&short, &long).repeat(2);
     let mut watchers = [0, 1, 2].map(connect);
     for watcher in &mut watchers {
         let waiting = || memory(watcher, "mem_reply_buffers") >= long.len() as u64;

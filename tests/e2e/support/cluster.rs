@@ -4,6 +4,8 @@ use std::io::{BufRead, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
+use rustix::process::{kill_process, waitpid, Pid, Signal, WaitOptions};
+
 use crate::support::connection::TestConnection;
 use crate::support::ports::free_port;
 use crate::support::NodeProcess;
@@ -166,6 +168,17 @@ impl TestCluster {
             member.port,
             &flags,
         ));
+    }
+
+    /// Sends a signal to a node. After STOP, waits until the node has stopped.
+    pub fn signal(&self, at: usize, signal: Signal) {
+        let node = self.members[at].node.as_ref().expect("it runs");
+        let pid = Pid::from_child(&node.process);
+        kill_process(pid, signal).expect("the node is there");
+        // Its threads may answer a request or two after the signal was sent.
+        if signal == Signal::STOP {
+            waitpid(Some(pid), WaitOptions::UNTRACED).expect("it stops");
+        }
     }
 
     /// What an operator sees of the cluster by way of a node.
