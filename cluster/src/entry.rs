@@ -27,8 +27,16 @@ use bincode::{Decode, Encode};
 
 /// The newest version of what commands mean that this program knows. A change that would let an old and a new replica answer one
 /// entry differently raises it. Entries are written under the version of the cluster's topology, which is raised when every node knows it.
-/// The releases so far know versions 1, 3 and 8.
 pub const SEMANTICS_VERSION: u16 = 9;
+
+/// The semantics version of each release, by commit. No cluster runs at a version in between, so every feature gate names one of
+/// these, [`SEMANTICS_VERSION`] or [`SEMANTICS_TRANSITIONAL`]; `tests/tidy` checks that.
+pub const RELEASED_SEMANTICS: [(&str, u16); 3] = [("b3883eb", 1), ("25a4cfa5", 3), ("28bd1ea3", 8)];
+
+/// No cluster runs at this version, but log entries can have it. At the end of an upgrade to version 8, a leader may get a forwarded write
+/// with a session before it sees the new topology, and then logs under this version. 28bd1ea3 also logs a split under version 7 in that case.
+/// Such entries have key versions and sessions, but not the behavior of Redis 8.8, and must be applied in the same way forever.
+pub const SEMANTICS_TRANSITIONAL: u16 = 6;
 
 /// What every program that has ever read entries knows.
 pub const SEMANTICS_FIRST: u16 = 1;

@@ -24,7 +24,7 @@ use crate::types::{Epoch, Index, ReplicaId, Term};
 use crate::NodeId;
 
 /// The first version of the semantics whose nodes take part.
-pub const HEAL_SEMANTICS: u32 = 4;
+pub const HEAL_SEMANTICS: u32 = 8;
 
 /// A restarted group begins in the term of its first replica id times this. Ids only grow, so its leaders outrank those of the old group
 /// wherever leaders are compared by term.

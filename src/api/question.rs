@@ -83,7 +83,7 @@ pub enum OperatorQuestion {
     /// Transfers leadership of the shard to the node, which must have a voting replica.
     Transfer { shard: u32, to: String },
     /// Splits the shard at this slot, or where its bytes are halved. Answered by
-    /// [`OperatorAnswer::Split`]. This and the samples need semantics version 7.
+    /// [`OperatorAnswer::Split`]. This and the samples need semantics version 8.
     Split {
         shard: u32,
         #[serde(default)]
@@ -101,15 +101,15 @@ pub enum OperatorQuestion {
     /// The arguments of a client's ACL SETUSER or DELUSER, with passwords replaced by digests.
     /// Answered by [`OperatorAnswer::Changed`]. Needs semantics version 3.
     Users { command: Vec<Packed> },
-    /// A client's SCRIPT FLUSH. Answered by [`OperatorAnswer::Changed`]. Needs semantics version 6.
+    /// A client's SCRIPT FLUSH. Answered by [`OperatorAnswer::Changed`]. Needs semantics version 8.
     FlushScripts,
     /// A client's SENTINEL FAILOVER. Answered by [`OperatorAnswer::Changed`]. Needs semantics
-    /// version 6.
+    /// version 8.
     SwitchMaster,
-    /// A node's announcement and, before semantics version 4, a client's CONFIG SET of shared
-    /// settings. Answered by [`OperatorAnswer::Changed`]. Needs semantics version 2.
+    /// A node's announcement and, before semantics version 8, a client's CONFIG SET of shared
+    /// settings. Answered by [`OperatorAnswer::Changed`]. Needs semantics version 3.
     Settings { set: Vec<Named> },
-    /// Sets and unsets cluster values atomically. Answered by [`OperatorAnswer::Done`]. This and the next four need semantics version 4.
+    /// Sets and unsets cluster values atomically. Answered by [`OperatorAnswer::Done`]. This and the next four need semantics version 8.
     Configure { set: Vec<Named>, unset: Vec<String> },
     /// The live settings of all nodes, by name or pattern. The receiving node answers with
     /// [`OperatorAnswer::Config`].

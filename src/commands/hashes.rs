@@ -92,7 +92,7 @@ pub static COMMANDS: &[Command] = &[
         args: &[Arg::key("key"), deadlines_table::FIELDS],
         acl: Acl::HASH,
         flags: Flags::WRITE.and(Flags::FAST),
-        semantics: 2,
+        semantics: 3,
         run: Run::Write(write::hgetdel),
         echo: HASH_COUNTED,
         ..Command::BASE

@@ -23,7 +23,7 @@ const NOT_ONE: CommandError =
 const CORRUPTED: CommandError = CommandError::Fixed(&"INVALIDOBJ Corrupted HLL object detected");
 
 /// The semantics under which entries may hold these commands.
-const SINCE_SEMANTICS: u16 = 2;
+const SINCE_SEMANTICS: u16 = 3;
 
 const DEBUG_FLAGS: Flags = Flags::WRITE.and(Flags::DENYOOM).and(Flags::ADMIN);
 

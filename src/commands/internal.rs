@@ -157,7 +157,7 @@ pub static COMMANDS: &[Command] = &[
         family: CommandFamily::Generic,
         complexity: "O(1)",
         summary:
-            "Removes a key for a cross-shard command; before semantics version 4 also for eviction.",
+            "Removes a key for a cross-shard command; before semantics version 6 also for eviction.",
         arity: Arity::Exact(2),
         keys: &[KeySpec::one(1, KeyFlags::RM_DELETE)],
         flags: Flags::WRITE.and(Flags::INTERNAL),
@@ -173,7 +173,7 @@ pub static COMMANDS: &[Command] = &[
         arity: Arity::AtLeast(3),
         keys: &[KeySpec::range(2, -1, 1, KeyFlags::RM_DELETE)],
         flags: Flags::WRITE.and(Flags::INTERNAL),
-        semantics: 4,
+        semantics: 6,
         run: Run::Write(evict),
         ..Command::BASE
     },

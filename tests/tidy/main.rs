@@ -5,6 +5,7 @@ mod docs;
 mod layers;
 mod manual;
 mod packages;
+mod semantics;
 mod source;
 
 use std::path::Path;

@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 pub const INITIAL_EPOCH: Epoch = Epoch(1);
 
 /// The first semantics version whose nodes can start replicas from an initial topology that another node has computed.
-const COFOUNDER_SEMANTICS: u32 = 4;
+const COFOUNDER_SEMANTICS: u32 = 8;
 
 /// What a node must store, durably, to become a founder.
 #[derive(Debug, Clone, PartialEq, Eq)]

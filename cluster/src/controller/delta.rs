@@ -6,7 +6,7 @@ use crate::types::ShardId;
 use bincode::{Decode, Encode};
 
 /// The first semantics version in which reports may be shortened.
-pub const DELTAS_SINCE: u32 = 7;
+pub const DELTAS_SINCE: u32 = 8;
 
 /// Accompanies a report whose lists hold only the shards that have changed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]

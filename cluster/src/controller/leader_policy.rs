@@ -10,7 +10,7 @@ use crate::NodeId;
 use std::collections::BTreeSet;
 
 /// The first semantics version in which nodes report their traffic and a [`LeaderPolicy`] applies.
-pub const LEADER_POLICY_SINCE: u32 = 6;
+pub const LEADER_POLICY_SINCE: u32 = 8;
 
 /// The operator's settings for leaders. The default spreads them by weight.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

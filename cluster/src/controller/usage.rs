@@ -1,4 +1,4 @@
-//! The limits, sizes and load that a node adds to its report from semantics version 7 on. Knows
+//! The limits, sizes and load that a node adds to its report from semantics version 8 on. Knows
 //! nothing of what follows from them.
 
 use super::{

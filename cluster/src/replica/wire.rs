@@ -72,7 +72,7 @@ pub enum Packet {
     Message(Envelope, Message),
     /// A replica is gone for good (invariant 7), said by a node to another.
     Gone { shard: ShardId, replica: ReplicaId },
-    /// A message from worker to worker. Requires semantics version 7.
+    /// A message from worker to worker. Requires semantics version 8.
     Beat(Beat),
     /// Nobody waits for the answers to this frame: they may leave with what is sent next. See [`FrameBuilder::push_patient`].
     Patient,

@@ -33,11 +33,11 @@ impl<'a> Call<'a> {
         self.semantics >= 3
     }
 
-    /// Whether every replica has the corrections of semantics version 4. Until then a handler keeps the old result, even a wrong one, so that
+    /// Whether every replica has the corrections of semantics version 6. Until then a handler keeps the old result, even a wrong one, so that
     /// replicas do not diverge.
     #[inline]
-    pub fn has_semantics_4(&self) -> bool {
-        self.semantics >= 4
+    pub fn has_semantics_6(&self) -> bool {
+        self.semantics >= 6
     }
 
     /// Whether every replica has the options and replies of Redis 8.8.
@@ -118,7 +118,7 @@ mod tests {
     #[test]
     fn answers_stay_while_nodes_of_the_last_release_are_left() {
         let mut old = TestShard::new();
-        old.semantics = 2;
+        old.semantics = 1;
         let mut new = TestShard::new();
         new.semantics = 3;
         for shard in [&mut old, &mut new] {

@@ -115,7 +115,7 @@ impl<'a> Query<'a> {
         let is = |word: &str, behind: usize| call.is_word(at, word) && at + behind < call.len();
         // An option may be repeated, and the last one counts. It excludes the other option for the same purpose.
         let sets = |word: &'static str, behind: usize, before: Option<&str>| {
-            let is_free = before.is_none_or(|before| before == word && call.has_semantics_4());
+            let is_free = before.is_none_or(|before| before == word && call.has_semantics_6());
             form.is_search() && is(word, behind) && is_free
         };
         let mut taken = 1;

@@ -249,7 +249,7 @@ pub(super) fn run(data: Data, call: &Call, terms: Terms, reply: &mut Reply) -> C
             None => lua.compile(body),
         };
         let compiled = compiled.map_err(CommandError::new)?;
-        if compiled.flags.has(ScriptFlags::ALLOW_KEY_LOCKING) && !call.has_semantics_4() {
+        if compiled.flags.has(ScriptFlags::ALLOW_KEY_LOCKING) && !call.has_semantics_6() {
             // What replicas of older versions answer.
             let text = "ERR Unexpected flag in script shebang: allow-key-locking";
             return Err(CommandError::new(text));

@@ -13,7 +13,7 @@ impl ScriptFlags {
     /// Keys may always lie in several slots.
     const ALLOW_CROSS_SLOT_KEYS: Self = Self(16);
     /// Upstash's flag for scripts that need only their keys locked. Every script gets that here, so it changes nothing. Known from semantics
-    /// version 4 on.
+    /// version 6 on.
     pub const ALLOW_KEY_LOCKING: Self = Self(32);
     /// It says anything at all. Scripts without such a line are run as they always were.
     pub const DECLARED: Self = Self(128);

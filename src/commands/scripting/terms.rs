@@ -19,7 +19,7 @@ pub const FOUND_RUNS_MAX: u32 = 1_000;
 const INSTRUCTIONS_ONCE: i64 = 100_000_000;
 
 /// Since these semantics scripts may run long, and their garbage is collected meanwhile.
-const LONG_SCRIPTS: u16 = 2;
+const LONG_SCRIPTS_SINCE: u16 = 3;
 
 /// Since these semantics there are users who may not do everything, and nodes that call commands otherwise.
 const USERS: u16 = 3;
@@ -50,7 +50,7 @@ pub struct ScriptCaller<'a> {
 
 impl<'a> ScriptCaller<'a> {
     /// The first semantics version whose nodes can read terms that name the caller.
-    pub const SEMANTICS: u16 = 4;
+    pub const SEMANTICS: u16 = 6;
 
     /// The caller of a session on `node`, as one word for [`Terms::caller`].
     pub fn encode(node: u128, session: &Session) -> Vec<u8> {
@@ -103,7 +103,7 @@ impl<'a> Terms<'a> {
     /// Those of an entry that says nothing of them.
     pub fn of(semantics: u16) -> Self {
         Self {
-            instructions_max: match semantics >= LONG_SCRIPTS {
+            instructions_max: match semantics >= LONG_SCRIPTS_SINCE {
                 true => INSTRUCTIONS_DEFAULT,
                 false => INSTRUCTIONS_ONCE,
             },
@@ -111,7 +111,7 @@ impl<'a> Terms<'a> {
             is_full: false,
             may_be_put_off: false,
             on_copies: false,
-            collects: semantics >= LONG_SCRIPTS,
+            collects: semantics >= LONG_SCRIPTS_SINCE,
             found_keys: None,
             runs: 0,
             rights: None,
@@ -123,7 +123,7 @@ impl<'a> Terms<'a> {
     pub fn are_known(self, semantics: u16) -> bool {
         let since = match self.rights.or(self.names) {
             Some(_) => USERS,
-            None => LONG_SCRIPTS,
+            None => LONG_SCRIPTS_SINCE,
         };
         semantics >= since
     }

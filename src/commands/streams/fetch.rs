@@ -115,7 +115,7 @@ fn claim_idle_ms(call: &Call, at: usize) -> Result<u64, CommandError> {
 
 fn unbalanced(call: &Call, for_group: bool) -> CommandError {
     let (name, ids) = match for_group {
-        true if call.has_semantics_4() => ("xreadgroup", "an ID or '>'"),
+        true if call.has_semantics_6() => ("xreadgroup", "an ID or '>'"),
         true => ("xreadgroup", "an ID, '+', or '>'"),
         false => ("xread", "an ID, '+', or '$'"),
     };

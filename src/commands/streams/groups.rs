@@ -118,7 +118,7 @@ pub(super) fn setid(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> 
         return Err(no_group_in_key(call));
     }
     let id = match call.arg(4) {
-        text @ (b"-" | b"+") if call.has_semantics_4() => ids::id_or_limit(text, 0)?,
+        text @ (b"-" | b"+") if call.has_semantics_6() => ids::id_or_limit(text, 0)?,
         _ => from(call, last)?,
     };
     let entries_read = entries_read.map(|read| read.min(added));

@@ -60,7 +60,7 @@ fn counted_ids(call: &Call, first: usize) -> Result<(References, Range<usize>), 
                 ));
             }
             let places = at + 2..at + 2 + count;
-            if !call.has_semantics_4() {
+            if !call.has_semantics_6() {
                 ids_at(call, places.clone())?;
             }
             ids = Some(places);
@@ -115,7 +115,7 @@ fn delete_each(
     let (references, places) = counted_ids(call, 2 + usize::from(group.is_some()))?;
     // As in Redis, the ids are not parsed if the stream or the group is missing.
     let is_missing = there.is_none_or(|it| group.is_some_and(|group| it.group(group).is_none()));
-    if is_missing && call.has_semantics_4() {
+    if is_missing && call.has_semantics_6() {
         reply.array(places.len());
         places.for_each(|_| reply.int(MISSING));
         return Ok(());

@@ -1,7 +1,7 @@
 //! Guards: the conditions on keys under which a transaction runs. A guard's state is one of:
 //!
 //! ```text
-//! (nothing) or 16 bytes       the fingerprint of the value; before semantics version 5
+//! (nothing) or 16 bytes       the fingerprint of the value; before semantics version 6
 //! V version:u32 expiry:u64    WATCH saw the key. A fingerprint follows if the shard had no versions yet
 //! M creations:u32 removals:u32   WATCH did not find the key
 //! S stamp:u64                 a coordinator has run commands on a copy of the key
@@ -12,7 +12,7 @@ use ringfort_store::{Databases, KeyState, Keyspace, Timestamp};
 use crate::Call;
 
 /// The first semantics version with key versions, RF.STAGE and RF.AT.
-pub const VERSIONS_SINCE: u16 = 5;
+pub const VERSIONS_SINCE: u16 = 6;
 
 const FINGERPRINT_BYTES: usize = 16;
 const STAMP: u8 = b'S';

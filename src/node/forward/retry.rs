@@ -10,7 +10,7 @@
 //! The commands of a shard keep their order. Nothing is sent to a new leader until the outcomes of
 //! the earlier commands are known, and a refused command is retried before all later ones.
 //!
-//! Before semantics version 6 there are no sessions. The previous leader then gets some time to
+//! Before semantics version 8 there are no sessions. The previous leader then gets some time to
 //! reply, and a write whose reply is lost is answered UNKNOWN.
 
 mod doubt;

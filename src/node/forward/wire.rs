@@ -17,8 +17,8 @@
 //! denial    18 u8 | 25 bytes | 2 x ( length u32 | bytes ), see `scripting/denial_wire.rs`
 //! ```
 //!
-//! Numbers are little-endian. `eviction` and `denial` exist from semantics version 4 on, and
-//! records 7 and 8 from version 6 on. `request/identity.rs` says what a request with a session
+//! Numbers are little-endian. `eviction` and `denial` and records 7 and 8 exist from semantics
+//! version 8 on. `request/identity.rs` says what a request with a session
 //! consists of. A `probe` asks who leads a shard, and is always answered by a refusal.
 //!
 //! A node that does not lead the shard refuses the command with status 1 and names the leader, or 0

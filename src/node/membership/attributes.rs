@@ -23,7 +23,7 @@ pub enum NodeAttribute {
     PeerCertificateEnd,
     /// The hash of the `requirepass` that the node was started with.
     Password,
-    /// The node's [`SentinelPorts`]. Requires semantics version 6.
+    /// The node's [`SentinelPorts`]. Requires semantics version 8.
     SentinelPorts,
 }
 

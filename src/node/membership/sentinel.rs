@@ -16,7 +16,7 @@ use crate::Shared;
 
 /// Before this semantics version, nodes do not know of each other's Sentinel ports, and each names
 /// itself.
-const SENTINEL_SINCE: u32 = 6;
+const SENTINEL_SINCE: u32 = 8;
 
 /// The value is the node's ID, a space, and the epoch on which the choice was based.
 const MASTER_KEY: &str = "ringfort.sentinel-master";

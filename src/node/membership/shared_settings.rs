@@ -11,11 +11,11 @@ use super::attributes::is_attribute;
 
 /// Before this semantics version, nodes do not accept these requests, and scripts have a fixed
 /// limit.
-const SHARED_SETTINGS_SINCE: u32 = 2;
+const SHARED_SETTINGS_SINCE: u32 = 3;
 
 /// The first semantics version in which any live setting can have a cluster value, and in which
 /// nodes answer requests about settings and clients.
-pub const CLUSTER_VALUES_SINCE: u32 = 4;
+pub const CLUSTER_VALUES_SINCE: u32 = 8;
 
 /// The error reply if the cluster is too old for cluster-wide settings.
 pub fn not_yet(topology: &Topology) -> Option<&'static str> {

@@ -34,7 +34,7 @@ use usage::{DatabaseUsage, NodeUsage, UsageCounter};
 
 /// The first semantics version with RF.EVICT, with messages about eviction, and with access history
 /// in snapshots.
-pub const EVICTION_SINCE: u16 = 4;
+pub const EVICTION_SINCE: u16 = 6;
 
 /// What an empty node counts against `maxmemory`: about the size of its empty shards.
 pub const BASE_BYTES: u64 = 512 << 10;

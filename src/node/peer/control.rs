@@ -60,7 +60,7 @@ pub async fn ask(
 pub struct KeptConnection(Cell<Option<(NodeId, PeerStream)>>);
 
 impl KeptConnection {
-    /// Like [`ask`], for a node with semantics version 7. The request must be safe to repeat: it is
+    /// Like [`ask`], for a node with semantics version 8. The request must be safe to repeat: it is
     /// sent again if the kept connection turns out to be closed.
     pub async fn ask(
         &self,

@@ -28,7 +28,7 @@ pub enum ProbeError {
 }
 
 /// Returns the report, which is empty from a node that is still starting. The node must have
-/// semantics version 4 or later.
+/// semantics version 8 or later.
 pub async fn fetch_health(
     home: &LocalNode,
     target: DialTarget<'_>,

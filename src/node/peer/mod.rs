@@ -123,7 +123,7 @@ impl Channel {
 enum Purpose {
     Link(Channel),
     Control,
-    /// Like `Control`, for any number of requests in turn. Requires semantics version 7.
+    /// Like `Control`, for any number of requests in turn. Requires semantics version 8.
     Reports,
     Snapshot,
     Health,

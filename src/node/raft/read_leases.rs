@@ -8,7 +8,7 @@ use super::RaftParts;
 use crate::shard::Shard;
 
 /// The first semantics version whose nodes know read leases.
-const READ_LEASES_SINCE: u16 = 6;
+const READ_LEASES_SINCE: u16 = 8;
 /// Leases are kept for this long after the last read. One read counts for all shards, because a
 /// client that reads one key is about to read others.
 const IDLE_US_MAX: u64 = 10_000_000;

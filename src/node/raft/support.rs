@@ -9,7 +9,7 @@ use crate::context::Context;
 use crate::os::clock::steady_at;
 
 /// The first semantics version whose nodes know supports.
-pub(crate) const SUPPORTS_SINCE: u16 = 7;
+pub(crate) const SUPPORTS_SINCE: u16 = 8;
 
 /// Runs before the replicas tick.
 pub(super) fn tick(parts: RaftParts, now: Monotonic) {

@@ -29,7 +29,7 @@ const ACTIVE_PART: usize = 8;
 const SECOND_CYCLES: u32 = (1000 / CYCLE_MS) as u32;
 
 /// The first semantics version with RF.WALL.
-const WALL_SINCE: u16 = 2;
+const WALL_SINCE: u16 = 3;
 
 impl Worker {
     /// Call every [`CYCLE_MS`].

@@ -17,7 +17,7 @@ use crate::tasks::sleep_period;
 const COMPARE_INTERVAL: Duration = Duration::from_secs(1);
 const CLOCK_TIMEOUT: Duration = Duration::from_millis(700);
 /// The first semantics version that supports the clock request.
-const SUPPORTED_SINCE: u32 = 2;
+const SUPPORTED_SINCE: u32 = 3;
 
 /// This node's offset from a meta leader's clock.
 struct Measurement {

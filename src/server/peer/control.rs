@@ -54,10 +54,9 @@ const OPERATE_BYTES_MAX: usize = 2 << 20;
 pub enum ControlRequest {
     /// Joining, forming or rejoining a cluster.
     Forming(FormingMessage),
-    /// A node's heartbeat to the meta leader. Sending its traffic requires semantics version 6, and
-    /// its usage version 7.
+    /// A node's heartbeat to the meta leader. Sending its traffic and usage requires semantics version 8.
     Report(Box<NodeReport>, Option<Traffic>, Option<Box<NodeUsage>>),
-    /// A [`ControlRequest::Report`] without what its receiver knows. Requires semantics version 7.
+    /// A [`ControlRequest::Report`] without what its receiver knows. Requires semantics version 8.
     ShortReport(ShortReport, Box<ControlRequest>),
     /// For the leader of a group.
     Order(Order),
@@ -72,19 +71,19 @@ pub enum ControlRequest {
     /// Forced recovery of groups that have permanently lost their quorum.
     Recover(RecoverQuestion),
     /// Reads the meta leader's clock, and carries the sender's last measured offset from it.
-    /// Requires semantics version 2.
+    /// Requires semantics version 3.
     Clock(Option<ClockReading>),
     /// Sent only by older nodes, for their continuous backup.
     Backup(BackupRequest),
     /// What the node has applied, and its snapshots.
     Feed(FeedRequest),
-    /// About leases and restarts of the meta group. Requires semantics version 4.
+    /// About leases and restarts of the meta group. Requires semantics version 8.
     Heal(HealQuestion),
-    /// For the receiver's script cache. Requires semantics version 6.
+    /// For the receiver's script cache. Requires semantics version 8.
     Scripts(ScriptRequest),
-    /// Whether the receiver can be the Sentinel master. Requires semantics version 6.
+    /// Whether the receiver can be the Sentinel master. Requires semantics version 8.
     Fitness,
-    /// The room that the receiver must keep free for incoming replicas. Requires semantics version 7.
+    /// The room that the receiver must keep free for incoming replicas. Requires semantics version 8.
     Reserve(Vec<Reservation>),
 }
 

@@ -3,7 +3,7 @@
 //!
 //! Each write in the log has a random, non-zero 32-bit version, and every key that it changes
 //! stores that. A missing key stores nothing, so the keyspace also remembers the hashes of the
-//! keys that were created last. Before semantics version 5 all versions are 0.
+//! keys that were created last. Before semantics version 6 all versions are 0.
 
 use std::collections::{BTreeMap, VecDeque};
 

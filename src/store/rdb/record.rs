@@ -2,10 +2,10 @@
 //!
 //! ```text
 //! database: length | parts: u8 | deadline: u64 ms, where parts has 1 | item flags: u64, where it has 2
-//! | version: u32, where it has 4 (from semantics version 5 on) | key: string | value: type byte, body
+//! | version: u32, where it has 4 (from semantics version 6 on) | key: string | value: type byte, body
 //! ```
 //!
-//! From semantics version 4 on, a record of a snapshot may be preceded by `0xFF | access history: 5 bytes`. No length begins with that byte.
+//! From semantics version 6 on, a record of a snapshot may be preceded by `0xFF | access history: 5 bytes`. No length begins with that byte.
 
 use std::borrow::Cow;
 

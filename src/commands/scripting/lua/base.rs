@@ -380,7 +380,7 @@ pub fn clock(stack: Stack) -> LuaResult {
     let elapsed = if running.is_read_only {
         let first_reading = running.clock_origin.get_or_insert_with(Instant::now);
         first_reading.elapsed().as_secs_f64()
-    } else if running.call.has_semantics_4() {
+    } else if running.call.has_semantics_6() {
         running.budget.run() as f64 * INSTRUCTION_SECONDS
     } else {
         0.0

@@ -304,7 +304,7 @@ fn may_run(
         return Err(read_only());
     }
     // What has begun to write is not stopped half-way: a job that was taken from one list would be in no other.
-    let is_bound = !running.has_written || call.semantics < RUNS_TO_ITS_END;
+    let is_bound = !running.has_written || call.semantics < RUNS_TO_ITS_END_SINCE;
     if running.is_out_of_memory && is_bound && flags.has(Flags::DENYOOM) {
         return Err(CommandError::new(
             "OOM command not allowed when used memory > 'maxmemory'.",
@@ -346,7 +346,7 @@ fn check_rights(
 }
 
 /// Since these semantics a script that has written gets the memory that it needs.
-const RUNS_TO_ITS_END: u16 = 2;
+const RUNS_TO_ITS_END_SINCE: u16 = 3;
 
 fn run_allowed(
     running: &mut RunningScript,

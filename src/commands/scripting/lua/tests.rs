@@ -88,7 +88,7 @@ fn a_script_is_told_the_version_that_all_replicas_tell() {
         run_under(semantics, &mut shard, Terms::of(semantics), script)
     };
     for _ in 0..2 {
-        assert_eq!(run(2), "$12\r\n7.2.5 459269\r\n");
+        assert_eq!(run(1), "$12\r\n7.2.5 459269\r\n");
         assert_eq!(run(3), "$12\r\n8.2.3 524803\r\n");
         assert_eq!(run(8), "$12\r\n8.8.0 526336\r\n");
     }

@@ -1,4 +1,4 @@
-//! Eviction messages between nodes (semantics version 4 and later). They may be lost.
+//! Eviction messages between nodes (semantics version 8 and later). They may be lost.
 //!
 //! ```text
 //! reads     1 u8 | shard u16 | database u16 | n x ( hash u64 | access 5 bytes )

@@ -13,7 +13,7 @@ use tokio::time::{sleep, Instant};
 use crate::tasks::{join_bounded, sleep_period};
 
 /// The first semantics version whose nodes serve a health report.
-pub(super) const HEALTH_SINCE: u32 = 4;
+pub(super) const HEALTH_SINCE: u32 = 8;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 /// A node with a critical problem compares itself with this many others, this often.
 const COMPARED_NODES_MAX: usize = 8;
