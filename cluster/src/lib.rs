@@ -13,6 +13,7 @@ pub mod placement;
 pub mod recover;
 pub mod replica;
 pub mod ring;
+#[cfg(any(test, feature = "testing"))]
 pub mod sim;
 pub mod slot;
 pub mod suspects;

@@ -5,7 +5,6 @@
 
 pub mod history;
 pub mod linear;
-pub mod mistake;
 pub mod network;
 pub mod register;
 pub mod rng;
@@ -14,7 +13,6 @@ pub mod time;
 
 pub use history::{History, Operation, OperationOutcome};
 pub use linear::{check, HistoryVerdict, Model};
-pub use mistake::Mistake;
 pub use network::{Network, NetworkSettings, Reachability, Shape};
 pub use register::{Register, RegisterCommand, RegisterReply};
 pub use rng::SimRng;

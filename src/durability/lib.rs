@@ -8,6 +8,7 @@ pub mod identity;
 pub mod marker;
 pub mod memory_disk;
 pub mod private;
+#[cfg(any(test, feature = "testing"))]
 pub mod sim_disk;
 pub mod snapshot;
 pub mod state;
@@ -27,6 +28,7 @@ pub use marker::{
 };
 pub use memory_disk::MemoryDisk;
 pub use real_disk::RealDisk;
+#[cfg(any(test, feature = "testing"))]
 pub use sim_disk::{DiskCall, SimDisk};
 pub use snapshot::{
     BackgroundSnapshot, SnapshotInfo, SnapshotMeta, SnapshotReader, SnapshotWriter,

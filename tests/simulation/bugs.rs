@@ -5,7 +5,6 @@ use ringfort::durability::DurabilityMode;
 use ringfort_cluster::controller::{carry_out, BegunOrder, Order, OrderRefused, Task};
 use ringfort_cluster::replica::support::{Flaw, Supports};
 use ringfort_cluster::replica::MembershipChange;
-use ringfort_cluster::sim::Mistake;
 use ringfort_cluster::{Monotonic, Replica};
 
 use crate::plan::{Fault, Plan, DRIFT_PPM_MAX, MILLISECOND, SECOND, VOTERS};
@@ -456,7 +455,7 @@ pub fn plant_flaw(bug: Option<Bug>, supports: &mut Supports) {
         Some(Bug::RenewalNotRecorded) => Flaw::RenewalNotRecorded,
         _ => return,
     };
-    supports.plant(flaw, Mistake::on_purpose());
+    supports.plant(flaw);
 }
 
 /// [`Bug::CommitIgnoresReadLeases`] and [`Bug::TransferIgnoresReadLeases`].
@@ -465,7 +464,7 @@ pub fn forget_read_leases(bug: Option<Bug>, replica: &mut Replica) {
     if bug == Some(Bug::CommitIgnoresReadLeases)
         || bug == Some(Bug::TransferIgnoresReadLeases) && is_transferring
     {
-        replica.forget_read_leases(Mistake::on_purpose());
+        replica.forget_read_leases();
     }
 }
 
@@ -497,7 +496,7 @@ pub fn change_voters_one_by_one(
     let promotions = promote.iter().map(|&id| MembershipChange::Promote(id));
     let demotions = demote.iter().map(|&id| MembershipChange::Demote(id));
     for change in promotions.chain(demotions).skip(1) {
-        replica.propose_change_meanwhile(change, Mistake::on_purpose())?;
+        replica.propose_change_meanwhile(change)?;
     }
     Ok(begun)
 }

@@ -162,15 +162,6 @@ fn the_cluster_crate_does_not_know_the_server() {
     );
 }
 
-#[test]
-fn the_server_knows_nothing_of_the_simulator_s_engine() {
-    // It opens ways past checks, for deliberate bugs.
-    assert_without(
-        |source| source.path.starts_with("src/"),
-        &["ringfort_cluster::sim", "cluster::sim", "Mistake"],
-    );
-}
-
 fn assert_without(concerned: fn(&SourceFile) -> bool, words: &[&str]) {
     let mut complaints = Vec::new();
     for source in SourceTree::read()

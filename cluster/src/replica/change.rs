@@ -7,7 +7,6 @@ use super::membership::{
 };
 use super::{EntryKind, LogEntry, Replica};
 use crate::codec;
-use crate::sim::Mistake;
 use crate::types::{Epoch, Index, Monotonic, ReplicaId, Term};
 use raft::eraftpb::{ConfState, Entry, EntryType, Message, MessageType};
 use raft::{Progress, ProgressState, StateRole};
@@ -63,15 +62,14 @@ impl Replica {
     }
 
     /// As [`propose_change`](Self::propose_change), without the check that no other change may be under way: a mistake that the simulator
-    /// makes on purpose, to see that it is found. Nobody else has the token.
+    /// makes on purpose, to see that it is found.
     ///
     /// # Errors
     /// As above, but for [`ChangeError::TooNew`] and [`ChangeError::Running`].
-    #[doc(hidden)]
+    #[cfg(any(test, feature = "testing"))]
     pub fn propose_change_meanwhile(
         &mut self,
         change: MembershipChange,
-        _: Mistake,
     ) -> Result<ChangeTicket, ChangeError> {
         self.check_may_change()?;
         self.propose_checked(change)

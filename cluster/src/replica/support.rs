@@ -15,7 +15,6 @@ use std::sync::Arc;
 
 use super::config::ReplicaTiming;
 use super::{Config, ReadLease};
-use crate::sim::Mistake;
 use crate::types::{Monotonic, ReplicaId, ShardId};
 use crate::NodeId;
 
@@ -315,8 +314,8 @@ impl Supports {
     }
 
     /// Breaks a rule from now on.
-    #[doc(hidden)]
-    pub fn plant(&mut self, flaw: Flaw, _: Mistake) {
+    #[cfg(any(test, feature = "testing"))]
+    pub fn plant(&mut self, flaw: Flaw) {
         self.flaw = Some(flaw);
     }
 

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use super::LeaseMessage;
 use crate::replica::support::Support;
 use crate::replica::{Message, MessageType, Replica};
-use crate::sim::Mistake;
 use crate::types::{Index, Monotonic, ReplicaId};
 
 /// A holder is slow if it delays commits by this much on average ...
@@ -132,8 +131,8 @@ impl Replica {
     }
 
     /// Forgets who holds read leases: a mistake that the simulator makes on purpose.
-    #[doc(hidden)]
-    pub fn forget_read_leases(&mut self, _: Mistake) {
+    #[cfg(any(test, feature = "testing"))]
+    pub fn forget_read_leases(&mut self) {
         if !self.is_writing() {
             self.end_grants(|_| true);
         }
