@@ -260,3 +260,16 @@ fn questions_and_answers_come_back_and_what_no_node_says_is_refused() {
         assert!(matches!(refused, Err(ControllerMessageError::Unsound(_))));
     }
 }
+
+/// Regression: in a cluster of 28 nodes or more, the status of the meta group was refused as damaged.
+#[test]
+fn the_status_of_a_meta_group_with_many_learners_is_accepted() {
+    for (learners, is_accepted) in [(40, true), (100, false)] {
+        let mut place = place(&[1, 2, 3]);
+        place.members.learners = (4..4 + learners).map(ReplicaId).collect();
+        let (_, status) = told(&place, 1, true, (1, 1));
+        let answer = SuspectsAnswer::Told(vec![(crate::topology::META_GROUP, status)]);
+        let decoded = SuspectsAnswer::decode(&answer.encode().unwrap());
+        assert_eq!(decoded.ok(), is_accepted.then_some(answer));
+    }
+}

@@ -2,8 +2,7 @@
 
 use super::ReplicaStatus;
 use crate::controller::{decode, encode, ControllerMessageError};
-use crate::replica::NUMBER_MAX;
-use crate::topology::REPLICAS_OF_SHARD_MAX;
+use crate::replica::{MEMBERS_MAX, NUMBER_MAX};
 use crate::types::{Index, ReplicaId, ShardId, Term};
 use bincode::{Decode, Encode};
 
@@ -51,7 +50,7 @@ pub(crate) fn is_sound_told(told: &ReplicaStatus) -> bool {
         &told.members.learners_next,
     ];
     numbers.iter().all(|&number| number <= NUMBER_MAX)
-        && lists.iter().all(|list| list.len() <= REPLICAS_OF_SHARD_MAX)
+        && lists.iter().all(|list| list.len() <= MEMBERS_MAX)
 }
 
 impl SuspectsQuestion {
