@@ -101,6 +101,15 @@ impl RaftDriver {
     }
 }
 
+/// Raises every shard to the semantics version of a topology.
+pub(crate) fn adopt_semantics(host: &mut impl RaftHost, topology: &Topology) {
+    let (cx, semantics) = (host.raft_parts().cx, semantics_of(topology));
+    if cx.shards.iter().any(|it| semantics > it.semantics()) {
+        (cx.shards.iter_mut()).for_each(|shard| shard.use_semantics(semantics));
+        host.propose_limits();
+    }
+}
+
 /// Applies the newest topology, if it is new. The caller then updates its peer links and makes
 /// the returned changes.
 pub fn apply(host: &mut impl RaftHost) -> Option<ReplicaChanges> {
@@ -109,18 +118,13 @@ pub fn apply(host: &mut impl RaftHost) -> Option<ReplicaChanges> {
         return None;
     }
     let (topology, me) = (cx.shared.topology.current(), cx.shared.node_id());
-    let semantics = semantics_of(&topology);
-    let is_upgrade = cx.shards.iter().any(|it| semantics > it.semantics());
     for shard in &mut cx.shards {
-        shard.use_semantics(semantics);
         if let Some(placement) = topology.place_or_parents(shard.replica.shard()) {
             shard.standing.nodes = nodes_of(placement, &shard.standing.nodes);
         }
     }
     cx.active.wake_all();
-    if is_upgrade {
-        host.propose_limits();
-    }
+    adopt_semantics(host, &topology);
     let RaftParts { raft, cx, .. } = host.raft_parts();
     let mut changes = ReplicaChanges::of(cx, topology.clone());
     let peers = topology.nodes.keys().filter(|node| **node != me).count();

@@ -167,7 +167,8 @@ pub fn settle(worker: &mut Worker) {
 }
 
 impl Alone {
-    /// Starts from the contents of `dir`.
+    /// Starts from the contents of `dir`. New shards have the first semantics version until a test
+    /// raises it.
     pub fn start(dir: &Path, durability: &str) -> Self {
         let flags = [
             ("dir", dir.to_str().unwrap()),
@@ -181,7 +182,7 @@ impl Alone {
         let shared = Shared::new(settings, Identity::default());
         let mut node = LoadedNode::load_alone(shared).unwrap();
         let parts = node.take_parts().remove(0);
-        let worker = Worker::start(parts);
+        let worker = Worker::start_at_stored_semantics(parts);
         Self { worker, node }
     }
 

@@ -2,3 +2,4 @@
 
 pub(crate) mod forward_link;
 pub(crate) mod offloaded_reads;
+mod start;
