@@ -16,6 +16,7 @@ mod local_reads;
 mod new_addresses;
 mod new_cluster;
 mod nodes_down;
+mod one_shard;
 mod operator_commands;
 mod rolling_restart;
 mod script_cache;

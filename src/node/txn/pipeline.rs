@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use ringfort_cluster::{slot_of, Slot};
 use ringfort_commands::scripting::ScriptText;
-use ringfort_commands::transactions::packed::Items;
+use ringfort_commands::transactions::packed::{holds_scripts, Items};
 use ringfort_commands::{for_each_key, Flags, Merge, Session, Spread};
 use ringfort_settings::PipelineOrder;
 use ringfort_store::hash_key;
@@ -265,6 +265,9 @@ fn classify(cx: &Context, call: &Invocation, finds_keys: bool) -> (Route, Footpr
         Route::Split(_) => footprint.may_repeat = snapshot_reads::applies_to(cx, command),
         Route::Transaction => footprint.may_repeat = true,
     }
+    // With a single shard, a script may use undeclared keys without becoming a transaction.
+    footprint.has_unknown_keys |= cx.reader.next_map.shards() == 1
+        && (command.command.is_scripting() || holds_scripts(command.command, args));
     if is_strict(cx) {
         (footprint.is_write, footprint.signals) = (true, true);
         (footprint.tag, footprint.shard) = (0, None);
