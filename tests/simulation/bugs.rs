@@ -8,6 +8,7 @@ use ringfort_cluster::replica::MembershipChange;
 use ringfort_cluster::{Monotonic, Replica};
 
 use crate::plan::{Fault, Plan, DRIFT_PPM_MAX, MILLISECOND, SECOND, VOTERS};
+use crate::swarm_settings::DrawnSettings;
 
 macro_rules! bugs {
     ($($(#[$doc:meta])* $name:ident,)*) => {
@@ -139,7 +140,13 @@ bugs! {
     /// It does so only if it locks its keys before it runs.
     WatchIgnoredByLocks,
 
+    // Commands that are rewritten.
+    /// A batch joins plain and compressed MSETs under the name of its first member.
+    BatchTakesFirstName,
+
     // Order.
+    /// A read does not wait for an earlier read of its key that is deferred or may be repeated.
+    ReadOvertakesRead,
     /// The parts of an MGET or EXISTS run independently.
     ReadSeesHalf,
     /// A push does not wait for the earlier writes of its connection.
@@ -215,6 +222,12 @@ impl Bug {
     pub fn provoke(self, plan: &mut Plan) {
         use Bug::*;
         use Fault::*;
+        // The ordinary seeds must find these: they were real, and no plan was written for them.
+        if matches!(self, BatchTakesFirstName | ReadOvertakesRead) {
+            return;
+        }
+        (plan.swarm_clients, plan.settings) = (0, DrawnSettings::default());
+        plan.has_monotonic_reader = false;
         (plan.has_transactions, plan.has_counter, plan.has_users) = (false, false, false);
         (plan.consumers, plan.cache_policy, plan.answers_probes) = (0, None, false);
         (plan.founders, plan.spares, plan.shards) = (VOTERS, 0, 1);
@@ -225,6 +238,7 @@ impl Bug {
         (plan.idle_us, plan.refuses_when_cut) = (0, false);
         let busy = |plan: &mut Plan| (plan.clients, plan.think_us) = (6, 30 * MILLISECOND);
         plan.faults = match self {
+            BatchTakesFirstName | ReadOvertakesRead => unreachable!("they keep the drawn plan"),
             RightsUncheckedOnFastPath | RightsNotReloaded | RightsAnsweredEarly => {
                 plan.has_users = true;
                 vec![Transfer]

@@ -30,6 +30,7 @@ pub fn run(plan: Plan, keeps_story: bool) -> RunReport {
         capture_panics();
         // Whoever initializes a global advances the hash keys of its thread: no run may be that.
         ringfort::commands::registry();
+        crate::clients::corpus();
     });
     let thread = std::thread::Builder::new().name(RUN_THREAD.into());
     let thread = thread.stack_size(ringfort::node::STACK_BYTES);

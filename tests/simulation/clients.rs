@@ -5,11 +5,13 @@ mod commands;
 mod expiry;
 mod jobs;
 mod ledger;
+mod monotonic;
 mod pipelines;
 mod queues;
 mod registers;
 mod replies;
 mod short_lived;
+mod swarm;
 mod twins;
 mod unchecked;
 mod watches;
@@ -26,11 +28,14 @@ use crate::oracle::hash;
 use crate::plan::{IDLE_PERIOD_US, MILLISECOND, SECOND};
 use jobs::{JobCall, Jobs};
 use ledger::{Ledger, LedgerCall};
+use monotonic::MonotonicReads;
 use pipelines::PipelineStep;
 use queues::{QueueCall, Queues};
 use registers::{RegisterCalls, Registers};
 use replies::{Outcome, Reply};
 use short_lived::{ShortLived, ShortLivedCall};
+use swarm::SwarmStep;
+pub use swarm::{contents, corpus, Swarm};
 use twins::TwinsCall;
 use watches::WatchCall;
 
@@ -127,6 +132,9 @@ enum Call {
     Watch(WatchCall),
     Job(JobCall),
     Pipeline(Vec<PipelineStep>),
+    Monotonic(MonotonicReads),
+    /// With the number of the client among those of the swarm.
+    Swarm(usize, Vec<SwarmStep>),
     Rescue,
     ShortLived(ShortLivedCall),
     Counter {
@@ -177,6 +185,10 @@ enum Role {
     ExpiryReader,
     /// Sends pipelines whose commands depend on their order.
     Pipeliner,
+    /// Reads what the pipeliners increment.
+    MonotonicReader,
+    /// Sends drawn commands on its own keys. With its number among these clients.
+    Swarm(usize),
     /// Takes the jobs that pipeliners push to a queue, and looks for their data.
     JobTaker(usize),
     /// Pushes one element for a consumer that still waits at the end.
@@ -199,7 +211,7 @@ struct Client {
 #[derive(Default)]
 struct Connection {
     client: usize,
-    input: String,
+    input: Vec<u8>,
     /// Each with the number of replies that it still expects.
     pending: VecDeque<(usize, Request)>,
     /// The replies to the first of them so far.
@@ -219,6 +231,7 @@ pub struct Clients {
     queues: Queues,
     jobs: Jobs,
     short_lived: ShortLived,
+    pub swarm: Swarm,
     /// The hash tag of each shard.
     tags: Vec<String>,
     /// Numbers the keys and values that are used only once.
@@ -238,6 +251,7 @@ impl Clients {
             queues: Queues::new(&plan),
             jobs: Jobs::new(&plan),
             short_lived: ShortLived::default(),
+            swarm: Swarm::new(plan.swarm_clients, &mut SimRng::new(plan.seed ^ 0x5AA8)),
             tags: (0..plan.shards.into())
                 .map(|it| tag_in_shard(plan.shards, it))
                 .collect(),
@@ -259,7 +273,9 @@ impl Clients {
             .chain(std::iter::repeat_n(Role::ExpiryReader, plan.expiry_readers))
             .chain(std::iter::repeat_n(Role::Pipeliner, plan.pipeliners))
             .chain((0..2).map(Role::JobTaker).filter(|_| plan.pipeliners > 0))
-            .chain(plan.cache_policy.map(|_| Role::Cache));
+            .chain(plan.cache_policy.map(|_| Role::Cache))
+            .chain(plan.has_monotonic_reader.then_some(Role::MonotonicReader))
+            .chain((0..plan.swarm_clients).map(Role::Swarm));
         roles.for_each(|role| clients.add(role, context));
         clients
     }
@@ -291,7 +307,7 @@ impl Clients {
             ClientEvent::Next { client } => self.next(client, context),
             ClientEvent::Replies { socket, bytes } => {
                 context.add_to_trace(hash(&bytes));
-                self.connections[socket].input += &String::from_utf8_lossy(&bytes);
+                self.connections[socket].input.extend(bytes);
                 self.take_replies(socket, context);
             }
             ClientEvent::Reset { socket, is_refused } => {
@@ -322,7 +338,9 @@ impl Clients {
     fn think(&mut self, client: usize, context: &mut Context) {
         let think_us = match self.clients[client].role {
             _ if self.clients[client].follow_up.is_some() => FOLLOW_UP_US_MAX,
-            Role::JobTaker(_) | Role::ExpiryReader => context.plan.think_us / 4,
+            Role::JobTaker(_) | Role::ExpiryReader | Role::MonotonicReader => {
+                context.plan.think_us / 4
+            }
             Role::Counter => context.plan.think_us / 2,
             // Consumers block only if they keep up with it.
             Role::Producer => context.plan.think_us * 3,
@@ -450,6 +468,8 @@ impl Clients {
             (Role::Pipeliner, _) if rng.one_in(2) => self.jobs.next(unique, rng),
             (Role::Pipeliner, _) => pipelines::next(tags, self.jobs.data_key(), unique, rng),
             (Role::JobTaker(queue), _) => self.jobs.take(queue),
+            (Role::MonotonicReader, _) => monotonic::next(tags, rng),
+            (Role::Swarm(client), _) => self.swarm.next(client, rng),
             (Role::FinalPush(queue), _) => self.queues.push(queue, rng),
             (Role::FinalKey(key), _) => self.registers.get(number, key, now),
             (Role::FinalLedger(part), ledger) => ledger
@@ -511,8 +531,7 @@ impl Clients {
 
     fn take_replies(&mut self, socket: usize, context: &mut Context) {
         let input = std::mem::take(&mut self.connections[socket].input);
-        let (mut rest, was_waiting) =
-            (input.as_str(), !self.connections[socket].pending.is_empty());
+        let (mut rest, was_waiting) = (&input[..], !self.connections[socket].pending.is_empty());
         while let Some(reply) = Reply::take(&mut rest) {
             let Connection {
                 pending, replies, ..
@@ -529,7 +548,7 @@ impl Clients {
             }
         }
         let connection = &mut self.connections[socket];
-        connection.input = rest.to_string();
+        connection.input = rest.to_vec();
         let (client, is_idle) = (connection.client, connection.pending.is_empty());
         let Client {
             role,
@@ -596,6 +615,8 @@ impl Clients {
                 next.map(|next| follow_up = next)
             }
             Call::Pipeline(steps) => pipelines::record(steps, &replies, context),
+            Call::Monotonic(reads) => monotonic::record(reads, &replies, context),
+            Call::Swarm(client, steps) => self.swarm.record(*client, steps, &replies, context),
             Call::ShortLived(call) => self.short_lived.record(*call, &outcome, context),
             Call::Rescue => expiry::record(&replies, context),
             Call::Counter { is_increment } => {

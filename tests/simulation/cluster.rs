@@ -53,7 +53,8 @@ pub fn cache_quota_bytes(machine: usize) -> usize {
     (8 + machine % 3 * 3) << 10
 }
 
-pub fn settings(plan: &Plan, machine: usize, workers: usize) -> Settings {
+/// `life` counts the starts of the machine's process.
+pub fn settings(plan: &Plan, machine: usize, life: u64, workers: usize) -> Settings {
     let durability = match plan.mode {
         DurabilityMode::Always => "always",
         _ => "everysec",
@@ -72,6 +73,10 @@ pub fn settings(plan: &Plan, machine: usize, workers: usize) -> Settings {
         // Commands inside scripts are timed by the real cycle counter.
         ("slowlog-log-slower-than", "-1".to_string()),
     ];
+    flags.extend(
+        plan.settings
+            .flags(plan.seed ^ life << 32 ^ (machine as u64) << 56),
+    );
     if let Some(policy) = plan.cache_policy {
         let quota = cache_quota_bytes(machine);
         flags.push(("database-maxmemory", format!("{CACHE_DATABASE}={quota}")));

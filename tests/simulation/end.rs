@@ -7,6 +7,7 @@ use ringfort_cluster::controller::GroupReport;
 use ringfort_cluster::topology::{GroupPlacement, Members, ReplicaIdState, META_GROUP};
 use ringfort_cluster::{Index, NodeId, ReplicaId, ShardId};
 
+use crate::clients::contents;
 use crate::cluster::{cache_quota_bytes, CACHE_DATABASE};
 use crate::plan::{SECOND, VOTERS};
 use crate::simulation::Simulation;
@@ -46,9 +47,23 @@ impl Simulation {
                 });
                 let violation = oracle.borrow_mut().violation.take();
                 self.context.check(violation.map_or(Ok(()), Err));
+                self.compare_final_data();
             }
         }
         true
+    }
+
+    /// Compares the leaders' data with that of the swarm's reference.
+    fn compare_final_data(&mut self) {
+        let compared = self.clients.swarm.reference.compare(|key| {
+            let found = self.map_replicas(|shard| {
+                let keyspace = shard.leads().then(|| shard.databases.keyspace(0))?;
+                contents(keyspace, key, shard.applied_clock())
+            });
+            found.into_iter().flatten().collect()
+        });
+        let counted = compared.map(|keys| self.context.count("swarm keys compared", keys));
+        self.context.check(counted);
     }
 
     fn map_replicas<T>(&self, read: impl Fn(&Shard) -> T) -> Vec<T> {

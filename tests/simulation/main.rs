@@ -17,6 +17,7 @@ mod node;
 mod oracle;
 mod plan;
 mod simulation;
+mod swarm_settings;
 mod system;
 mod users;
 
@@ -55,11 +56,15 @@ const MUST_HAPPEN: &[&str] = &[
     "RF.DELEGATE sent",
     "values omitted",
     "twins compared",
+    "swarm replies compared",
+    "swarm keys compared",
+    "compressed writes",
     "shards split",
     "watched transfers",
     "undone changes seen",
     "quiet watches",
     "pipelines in order",
+    "reads in order",
     "jobs with data",
     "strict reads",
     "keys rescued",

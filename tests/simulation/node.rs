@@ -103,7 +103,7 @@ impl SimNode {
         system.machine.forces_two_phase_commit.set(is_forced);
         system.enter(self.clock, context.now(), 0);
         let workers = 1 + context.rng.index(context.plan.workers_max);
-        let settings = settings(&context.plan, machine, workers);
+        let settings = settings(&context.plan, machine, life, workers);
         let disk = ProcessDisk::new(&self.disk);
         let started = unless_stopped(|| {
             let (directory, topology) = self.open(&disk, settings.startup(), context)?;

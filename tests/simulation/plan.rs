@@ -5,6 +5,7 @@ use ringfort::durability::DurabilityMode;
 use ringfort_cluster::sim::{Micros, NetworkSettings, SimRng};
 
 use crate::bugs::Bug;
+use crate::swarm_settings::DrawnSettings;
 
 /// Voters of every group.
 pub const VOTERS: usize = 3;
@@ -141,8 +142,14 @@ pub struct Plan {
     pub watchers: usize,
     /// Clients that check the order within their pipelines.
     pub pipeliners: usize,
+    /// A client checks that its pipelined reads of the pipeliners' keys never go back.
+    pub has_monotonic_reader: bool,
     /// Clients that read a key while it expires.
     pub expiry_readers: usize,
+    /// Clients that send commands drawn from the command table.
+    pub swarm_clients: usize,
+    /// The settings that no workload or check depends on.
+    pub settings: DrawnSettings,
     /// `pipeline-order strict`.
     pub is_strict: bool,
     /// A client sends increments without waiting for replies, and checks their order.
@@ -222,8 +229,12 @@ impl Plan {
             splits: [0, 0, 1, 3][rng.index(4)],
             idle_us: [0, 0, 3 * SECOND][rng.index(3)],
             refuses_when_cut: rng.one_in(6),
+            swarm_clients: [0, 1, 2, 3][rng.index(4)],
+            settings: DrawnSettings::new(&mut rng),
+            has_monotonic_reader: false,
         };
-        if plan.has_transactions || plan.pipeliners > 0 || plan.splits > 0 {
+        plan.has_monotonic_reader = plan.pipeliners > 0;
+        if plan.has_transactions || plan.pipeliners + plan.swarm_clients > 0 || plan.splits > 0 {
             plan.shards = plan.shards.max(2);
         }
         if plan.idle_us > 0 {
@@ -255,6 +266,8 @@ impl Plan {
             cache_policy: None,
             has_users: false,
             think_us: plan.think_us / 2,
+            // A failover takes longer than the shortest wait.
+            settings: plan.settings.clone().without(&["unavailable-wait-ms"]),
             ..plan
         }
     }

@@ -83,6 +83,9 @@ impl CommandOrder {
     }
 
     pub fn must_wait(&mut self, answered: u64, command: &Footprint) -> bool {
+        if planted!(ReadOvertakesRead) && !command.is_write && self.writes_end <= answered {
+            return false;
+        }
         let conflicts = |order: &Self| {
             let is_shared = |it: &UsedSlot| command.slots.contains(&it.slot);
             order.unknown_keys_end > answered

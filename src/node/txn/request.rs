@@ -151,7 +151,12 @@ impl TransactionRequest {
         let is_mset = |it: &Self| it.is_blind_write() && it.database == first.database;
         let (args, database) = if members.iter().all(is_mset) {
             let calls = members.iter().map(|it| it.args.as_args());
-            (joined_mset(calls), first.database)
+            let mut joined = joined_mset(calls);
+            if planted!(BatchTakesFirstName) {
+                joined = OwnedArgs::new([first.args.as_args().at(0)]);
+                (members.iter()).for_each(|it| joined.extend(it.args.as_args().from(1)));
+            }
+            (joined, first.database)
         } else {
             let mut packing = Packing::default();
             members.iter().for_each(|member| member.pack(&mut packing));

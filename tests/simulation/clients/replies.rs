@@ -12,11 +12,12 @@ const REFUSALS: [&str; 6] = [
     "EXECABORT",
 ];
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reply {
     Status(String),
     Error(String),
     Int(i64),
+    /// Escaped, unless it is UTF-8.
     Text(String),
     Nil,
     Array(Vec<Reply>),
@@ -32,8 +33,9 @@ pub enum Outcome {
 
 impl Reply {
     /// Takes the next reply off the front, if it is complete.
-    pub fn take(input: &mut &str) -> Option<Self> {
-        let (line, mut rest) = input.split_once("\r\n")?;
+    pub fn take(input: &mut &[u8]) -> Option<Self> {
+        let end = input.windows(2).position(|it| it == b"\r\n")?;
+        let (line, mut rest) = (text_of(&input[..end]), &input[end + 2..]);
         let (kind, body) = line.split_at(1);
         let number = || body.parse::<i64>().expect("a number in RESP");
         let reply = match kind {
@@ -43,8 +45,8 @@ impl Reply {
             "$" | "*" if number() < 0 => Self::Nil,
             "$" => {
                 let (text, after) = rest.split_at_checked(number() as usize)?;
-                rest = after.strip_prefix("\r\n")?;
-                Self::Text(text.into())
+                rest = after.strip_prefix(b"\r\n")?;
+                Self::Text(text_of(text))
             }
             "*" => Self::Array(
                 (0..number())
@@ -73,6 +75,10 @@ impl Reply {
     }
 }
 
+fn text_of(bytes: &[u8]) -> String {
+    String::from_utf8(bytes.to_vec()).unwrap_or_else(|_| bytes.escape_ascii().to_string())
+}
+
 impl From<Reply> for Outcome {
     fn from(reply: Reply) -> Self {
         let Reply::Error(text) = &reply else {
@@ -82,7 +88,7 @@ impl From<Reply> for Outcome {
             "UNKNOWN" => Self::Unknown,
             code if REFUSALS.contains(&code) => Self::Refused,
             // The disk failed to reserve space, so the write was not proposed.
-            _ if text.starts_with("ERR cannot ") && text.contains(" the WAL ") => Self::Refused,
+            "ERR" if text.contains(" the WAL ") => Self::Refused,
             _ => Self::Answered(reply),
         }
     }

@@ -256,7 +256,9 @@ impl SimWorker {
                 connection.watch = Some(WatchStep::EarlierReplies);
             }
             Some(PartStop::Paused | PartStop::Pending(_)) => {
-                panic!("no workload has another command that the server completes")
+                let last = part.requests[done - 1].start..part.requests[done - 1].end;
+                let last = String::from_utf8_lossy(&part.input[last]);
+                panic!("only the server can complete {last}")
             }
         }
         true

@@ -35,7 +35,8 @@ const TURN_DELAY_US_MAX: Micros = 120;
 
 /// What forward frames are searched for, to show that the workloads reach each part of the
 /// protocols. The last is the start of a reply to RF.LOCK without values.
-const COUNTED_IN_FRAMES: [(&str, &str); 7] = [
+const COUNTED_IN_FRAMES: [(&str, &str); 8] = [
+    ("RF.LZ", "compressed writes"),
     ("SETTLE", "sessions settled"),
     ("RF.READ", "reads logged"),
     ("RF.COMMIT", "RF.COMMIT sent"),
