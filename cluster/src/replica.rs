@@ -1,30 +1,32 @@
-//! One replica of a shard: a Raft state machine that neither reads nor writes anything itself. Its driver carries
-//! messages, writes the log, applies what is committed and says when that is done.
+//! One replica of a shard: a Raft state machine that performs no I/O. Its driver sends the messages, writes the log,
+//! applies committed entries and reports when each step is done.
 //!
 //! # The driver's contract
 //!
-//! In this order, once a turn:
+//! Once per turn, in this order:
 //!
-//! 1. Feed it: [`tick`](Replica::tick), [`step`](Replica::step), [`propose`](Replica::propose) and its like, with the
-//!    time of the node's monotonic clock.
-//! 2. [`ready`](Replica::ready). When it gives `false` there is nothing to do.
-//! 3. Send `messages`. These are a leader's; a follower's wait inside until its write is done.
-//! 4. Take in `snapshot`, write `entries` and `hard_state`, and with them
-//!    [`known_commit_if_persisted`](Replica::known_commit_if_persisted), as one record; the records of several
-//!    replicas may share one write. Sync when `must_sync` and the durability mode ask for it.
-//! 5. [`persisted`](Replica::persisted), also when there was nothing to write. Only now does the replica count itself.
-//! 6. Send `messages`, apply `committed` in order (changes of the membership by
-//!    [`apply_membership`](Replica::apply_membership)), and say [`applied`](Replica::applied) when the effects are there
-//!    (invariant 9: not earlier). A snapshot that was taken in counts as applied too.
-//!    `snapshot_requests`, here and in 3, are answered in time by [`report_snapshot`](Replica::report_snapshot); a
-//!    message that could not be sent by [`unreachable`](Replica::unreachable).
-//! 7. Go back to 2 until it gives `false`.
+//! 1. Feed it inputs ([`tick`](Replica::tick), [`step`](Replica::step), [`propose`](Replica::propose) and so on), with
+//!    times from the node's monotonic clock.
+//! 2. Call [`ready`](Replica::ready). If it returns `false`, there is nothing to do.
+//! 3. Send `messages`. These are a leader's; a follower's messages are held until its write is done.
+//! 4. Install `snapshot`. Write `entries`, `hard_state` and
+//!    [`known_commit_if_persisted`](Replica::known_commit_if_persisted) as one record; the records of several replicas
+//!    may share one write. Sync if `must_sync` and the durability mode require it.
+//! 5. Call [`persisted`](Replica::persisted), even if there was nothing to write. Only now does the replica count
+//!    itself towards the quorum.
+//! 6. Send `messages`, apply `committed` in order (membership changes with
+//!    [`apply_membership`](Replica::apply_membership)), and call [`applied`](Replica::applied) once they have taken
+//!    effect (invariant 9: not earlier). An installed snapshot counts as applied too. Eventually answer each of the
+//!    `snapshot_requests`, here and in step 3, with [`report_snapshot`](Replica::report_snapshot). Report a message
+//!    that could not be sent with [`unreachable`](Replica::unreachable).
+//! 7. Repeat from step 2 until `ready` returns `false`.
 //!
-//! Between `ready` and `persisted` the replica takes no proposal ([`ProposeError::Busy`]) and keeps messages back; it stays
-//! correct, it only waits. If the write fails the replica must not be used any more: it has promised what is not there.
+//! Between `ready` and `persisted` the replica refuses proposals ([`ProposeError::Busy`]) and buffers incoming
+//! messages. This only delays it and does not affect correctness. If the write fails, the replica must not be used
+//! again, because it has made promises based on state that was not stored.
 //!
-//! A group of one voter differs in nothing but this: nobody has to answer, so its entries are committed by being persisted.
-//! A replica that is alone takes a short way (`solo.rs`), which cannot be told from the long one.
+//! A group with one voter differs only in that it needs no acknowledgements, so its entries are committed once they are
+//! persisted. A group's only replica uses a fast path (`solo.rs`) with the same observable behavior.
 
 mod admit;
 mod busy;
@@ -91,16 +93,16 @@ use std::collections::VecDeque;
 use ticks::Jitter;
 use vote_restriction::VoteRestriction;
 
-/// Messages that arrive between `ready` and `persisted` and wait for it; further ones are dropped, which Raft forgives.
+/// Limit on the messages buffered between `ready` and `persisted`. Further ones are dropped, which Raft tolerates.
 pub const MESSAGES_HELD_MAX: usize = 1024;
 
-/// Why a proposal was not taken. It is certain then that it will not be applied.
+/// Why a proposal was refused. A refused proposal is never applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// Too much is uncommitted, a write is under way or leadership is being handed over: try again soon.
+    /// Too much is uncommitted, or a write or leadership transfer is in progress. Retry soon.
     #[error("the shard is busy")]
     Busy,
-    /// Another replica leads, or none.
+    /// This replica is not the leader.
     #[error("this replica does not lead the shard")]
     NotLeader,
 }
@@ -109,20 +111,20 @@ pub enum ProposeError {
 pub struct Replica {
     shard: ShardId,
     raw: RawNode<LogStore>,
-    /// What `raw` was made from; its `applied` is that of the start.
+    /// The config from which `raw` was created. Its `applied` is the value at startup.
     raft_config: raft::Config,
-    /// While this is set `raw` stands still, all but its log.
+    /// State of the fast path. While this is set, `raw` is not advanced, except for its log store.
     solo: Option<Solo>,
-    /// Takes the long way in any case, for tests that compare.
+    /// Disables the fast path, for tests that compare the two paths.
     #[cfg(test)]
     never_solo: bool,
     /// The `Ready` that the driver is writing.
     in_flight: Option<InFlight>,
-    /// What came in meanwhile.
+    /// Inputs that arrived during that write.
     held: Vec<Message>,
     reports: Vec<Report>,
     tick_owed: bool,
-    /// Whether it decides alone.
+    /// Whether this replica is the only voter.
     one_voter: bool,
     /// Whether it is the only replica.
     alone: bool,
@@ -133,18 +135,18 @@ pub struct Replica {
     allowance: LogAllowance,
     promote_lag_entries_max: u64,
     timing: ReplicaTiming,
-    /// The latest moment that it knows of.
+    /// The latest clock reading that was passed in.
     now: Monotonic,
     last_tick: Option<Monotonic>,
     jitter: Jitter,
     haste: FastFailover,
-    /// Until then the leader counts as busy.
+    /// Until this time, a silent leader is considered busy rather than dead.
     leader_busy_until: Monotonic,
     lease: Lease,
     promise: Promise,
     ties: Ties,
     freshness: Freshness,
-    /// Read leases: the one that it holds, those that it has granted, and unsent messages about them.
+    /// Read leases: the one held, those granted, and unsent lease messages.
     holder: Holder,
     grants: Grants,
     lease_messages: Vec<Message>,
@@ -155,18 +157,18 @@ pub struct Replica {
     transfer: Option<LeadershipTransfer>,
     sending: Vec<Sending>,
     settling: Vec<Settling>,
-    /// Changes of the membership that were handed out and not carried out.
+    /// Membership changes that were delivered to the driver but not yet applied.
     changes_due: VecDeque<Index>,
-    /// The last one that was carried out, or may have been.
+    /// The index of the last membership change that was applied, or an upper bound for it.
     last_change: Index,
     term: Term,
-    /// The last entry handed out to be applied.
+    /// The last entry delivered to the driver to be applied.
     delivered: Index,
     applied: Index,
     applied_term: Term,
 }
 
-/// What the driver reports about a peer; kept while a write is under way, at most one of a kind for each peer.
+/// A report from the driver about a peer. Buffered during a write, with at most one of each kind per peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Report {
     Unreachable(ReplicaId),
@@ -179,11 +181,11 @@ struct InFlight {
 }
 
 impl Replica {
-    /// Starts a replica from what it had on disk. It is a follower until it is elected; in a group of one voter
-    /// [`campaign`](Self::campaign) makes it the leader at once.
+    /// Starts a replica from its persisted state. It is a follower until it is elected. In a group with one voter,
+    /// [`campaign`](Self::campaign) makes it the leader immediately.
     ///
     /// # Errors
-    /// When the settings or the restored state cannot be.
+    /// If the settings or the restored state are invalid.
     pub fn new(config: &Config, restored: Restored) -> Result<Self, ReplicaStartError> {
         restored.check()?;
         let timing = config.timing()?;
@@ -198,7 +200,7 @@ impl Replica {
         let mut raw = RawNode::new(&raft_config, store, &no_logger())
             .map_err(|error| ReplicaStartError::Config(error.to_string()))?;
         if unknown {
-            // Whoever leads must send a snapshot: the log alone does not say who was there before its first entry.
+            // The leader must send a snapshot: the log does not contain the membership before its first entry.
             raw.raft.pending_request_snapshot = 1;
         }
         let mut replica = Self {
@@ -252,21 +254,21 @@ impl Replica {
         Ok(replica)
     }
 
-    /// Stands for election now. Does nothing for a leader, while a write is under way, or while this replica is bound by a
-    /// promise to a leader.
+    /// Starts an election. Does nothing on a leader, during a write, or while this replica is bound by a promise to a
+    /// leader.
     pub fn campaign(&mut self) {
-        // `raft` leaves it to its caller that who stands for election is a voter.
+        // `raft` leaves it to the caller to check that a candidate is a voter.
         let may_stand = self.raw.raft.promotable() && self.solo.is_none() && !self.must_not_stand();
         if may_stand && !self.is_writing() && !self.is_silent() && !self.is_bound() {
-            // The only refusal is that of a replica which may not stand, and then there is nothing to do.
+            // This fails only for a replica that may not campaign, in which case there is nothing to do.
             let _ = self.raw.campaign();
         }
     }
 
-    /// Appends an entry to the log of the shard, to be written with the next `ready`. Empty data is not a proposal.
+    /// Appends an entry to the shard's log, to be written with the next `ready`. `data` must not be empty.
     ///
     /// # Errors
-    /// [`ProposeError`]; nothing was taken then.
+    /// [`ProposeError`]; nothing was appended.
     #[inline]
     pub fn propose(&mut self, data: impl Into<Bytes>) -> Result<(), ProposeError> {
         let raft = &mut self.raw.raft;
@@ -288,7 +290,7 @@ impl Replica {
             data,
             ..Default::default()
         };
-        // What `RawNode::propose` comes to for a leader, without a message around it.
+        // Equivalent to `RawNode::propose` on a leader, without wrapping the entry in a message.
         if !raft.append_entry(&mut [entry]) {
             return Err(ProposeError::Busy);
         }
@@ -298,7 +300,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Takes in a message of another replica. Messages that make no sense here are dropped.
+    /// Handles a message from another replica. Invalid messages are dropped.
     pub fn step(&mut self, message: Message, now: Monotonic) {
         self.note_time(now);
         if self.solo.is_some() {
@@ -315,7 +317,7 @@ impl Replica {
     }
 
     fn step_now(&mut self, message: Message) {
-        // Until it is applied that this replica decides alone, whoever led before could cut it off again.
+        // Until the forced membership change is applied, a previous leader could still truncate it from the log.
         if self.forcing.is_some() {
             return;
         }
@@ -340,7 +342,7 @@ impl Replica {
         }
     }
 
-    /// Says that a message to a replica was lost, so that it is not waited for.
+    /// Reports that a message to a replica was lost, so that the leader does not wait for its response.
     pub fn unreachable(&mut self, replica: ReplicaId) {
         if self.solo.is_some() {
             return;
@@ -358,8 +360,8 @@ impl Replica {
         }
     }
 
-    /// Empties `outputs` and fills it with what there is to send and to write; `false` when there is nothing. After
-    /// `true`, [`persisted`](Self::persisted) must follow.
+    /// Clears `outputs` and fills it with what to send and write. Returns `false` if there is nothing. After `true`,
+    /// the driver must call [`persisted`](Self::persisted).
     #[inline]
     pub fn ready(&mut self, outputs: &mut Outputs) -> bool {
         outputs.clear();
@@ -393,7 +395,7 @@ impl Replica {
             store.append(entry);
         }
         outputs.must_sync = ready.must_sync();
-        // The commit index alone need not be written: it can be learned again.
+        // A change of only the commit index need not be written: it can be learned again after a restart.
         if ready.must_sync() {
             outputs.hard_state = self.changed_hard_state(&ready);
         }
@@ -404,8 +406,8 @@ impl Replica {
         true
     }
 
-    /// The commit index that will hold as soon as what `ready` gave is persisted. A record of the write-ahead log carries
-    /// it, so that a restart knows what was committed.
+    /// The commit index that will hold once the output of `ready` is persisted. It is stored in the WAL record, so that
+    /// a restart knows what was committed.
     #[must_use]
     pub fn known_commit_if_persisted(&self) -> Index {
         match (&self.in_flight, &self.solo) {
@@ -415,8 +417,8 @@ impl Replica {
         }
     }
 
-    /// Says that what `ready` gave is written (and synced, when the durability mode asks for it). Empties `outputs` and fills
-    /// it with what there is to send and to apply.
+    /// Reports that the output of `ready` is written (and synced, if the durability mode requires it). Clears `outputs`
+    /// and fills it with what to send and apply.
     #[inline]
     pub fn persisted(&mut self, outputs: &mut Outputs) {
         outputs.clear();
@@ -440,7 +442,7 @@ impl Replica {
         for entry in light.take_committed_entries() {
             self.deliver(entry, outputs);
         }
-        // Invariant 1: what the write-ahead log says is committed is committed.
+        // Invariant 1: the commit index in the WAL is never ahead of the actual one.
         assert!(
             self.committed() >= known_commit,
             "invariant 1: {} wrote commit {known_commit} and has {}",
@@ -450,7 +452,7 @@ impl Replica {
         self.take_in_held();
     }
 
-    /// What came while a write was under way.
+    /// Handles the inputs that were buffered during a write.
     fn take_in_held(&mut self) {
         if !self.held.is_empty() {
             for message in std::mem::take(&mut self.held) {
@@ -468,16 +470,16 @@ impl Replica {
         }
     }
 
-    /// The last entry whose effects are there.
+    /// The index of the last applied entry.
     #[must_use]
     pub fn last_applied(&self) -> Index {
         self.applied
     }
 
-    /// Says that every entry up to `index` has had its effect.
+    /// Reports that every entry up to `index` has been applied.
     #[inline]
     pub fn applied(&mut self, index: Index) {
-        // Invariant 9: applied once, and only what was handed out.
+        // Invariant 9: entries are applied once, and only after they were delivered.
         assert!(
             self.applied <= index && index <= self.delivered,
             "invariant 9: {} applied {index} after {} with {} handed out",
@@ -517,7 +519,7 @@ impl Replica {
         alone || self.in_flight.is_some()
     }
 
-    /// The hard state of a `Ready`, when more than its commit index is new.
+    /// The hard state of a `Ready`, if its term or vote has changed.
     fn changed_hard_state(&mut self, ready: &Ready) -> Option<HardState> {
         let state = HardState::from_raft(ready.hs()?);
         let store = self.raw.raft.mut_store();
@@ -530,7 +532,7 @@ impl Replica {
             return;
         }
         let (place, data) = SnapshotPlace::from_raft(snapshot).expect("checked before it came in");
-        // Invariant 9: data never goes back behind what is applied.
+        // Invariant 9: a snapshot never rolls back applied entries.
         assert!(
             place.index >= self.delivered,
             "invariant 9: {} got a snapshot at {} with {} handed out",
@@ -552,7 +554,7 @@ impl Replica {
         self.note_membership();
     }
 
-    /// Sorts what is to be sent: snapshots go a way of their own.
+    /// Queues outgoing messages. Snapshots become requests to the driver, which sends them separately.
     #[inline]
     fn send(&mut self, messages: Vec<Message>, outputs: &mut Outputs) {
         for message in messages {
@@ -561,7 +563,7 @@ impl Replica {
                     let request = self.request_snapshot(message);
                     outputs.snapshot_requests.extend(request);
                 }
-                // Invariant 13: no other leader while a read lease lasts. It is sent when the last one ends.
+                // Invariant 13: no new leader while a read lease lasts. This is sent when the last lease ends.
                 MessageType::MsgTimeoutNow if !self.grants.is_empty() => {}
                 _ => {
                     let message = follower::to_wire(message, self.raw.raft.term);
@@ -599,7 +601,7 @@ impl Replica {
     }
 }
 
-/// Invariant 9: what is handed out has no gap and no repeat. Gives the index that is handed out.
+/// Invariant 9: entries are delivered without gaps or repeats. Returns the new delivered index.
 #[inline]
 fn next_delivered(shard: ShardId, delivered: Index, index: Index) -> Index {
     assert!(
@@ -610,7 +612,7 @@ fn next_delivered(shard: ShardId, delivered: Index, index: Index) -> Index {
     index
 }
 
-/// `raft` reports what it does; all that matters of it is in `Outputs`.
+/// Discards the log output of `raft`. Everything relevant is visible in `Outputs`.
 fn no_logger() -> slog::Logger {
     slog::Logger::root(slog::Discard, slog::o!())
 }

@@ -1,5 +1,5 @@
-//! Which messages `raft` gets to see. It trusts its peers and panics over what cannot be; a message comes from a socket
-//! (invariant 11), so that what cannot be is found here.
+//! Validates messages before `raft` sees them. `raft` trusts its peers and panics on impossible input, but messages
+//! come from a socket and must not cause a panic (invariant 11).
 
 use super::follower::{context_of, QUESTIONS_PENDING_MAX};
 use super::read_lease::{LeaseMessage, READ_LEASE};
@@ -9,7 +9,7 @@ use crate::types::{Index, Term};
 use raft::eraftpb::{EntryType, MessageType};
 use raft::{Raft, StateRole};
 
-/// The highest term, index or id that a message may name: sums of them must not overflow.
+/// The highest term, index or id allowed in a message, so that sums of them cannot overflow.
 pub const NUMBER_MAX: u64 = u64::MAX / 4;
 
 /// Whether a message may be given to `raft`.
@@ -31,7 +31,7 @@ pub(super) fn is_sound(message: &Message, raft: &Raft<LogStore>) -> bool {
     match message.msg_type {
         MessageType::MsgAppend => entries_are_sound(message, raft),
         MessageType::MsgHeartbeat => {
-            // The leader knows what this replica has. More than that means that its log became shorter.
+            // The leader commits only what this replica has acknowledged. A higher index means it has lost entries.
             message.term < raft.term || message.commit <= raft.raft_log.last_index()
         }
         MessageType::MsgAppendResponse => {
@@ -57,8 +57,8 @@ pub(super) fn is_sound(message: &Message, raft: &Raft<LogStore>) -> bool {
             follows && message.term == raft.term && context_of(message).is_some()
         }
         READ_LEASE => message.term == raft.term && LeaseMessage::of(message).is_some(),
-        // Only leaders take proposals, and only their own: a forwarded one could be applied twice. The others are
-        // orders of the driver, not of a peer.
+        // Forwarded proposals are refused, because they could be applied twice. The remaining types are local commands
+        // from the driver, which a peer must not send.
         _ => false,
     }
 }
@@ -72,7 +72,7 @@ fn entries_are_sound(message: &Message, raft: &Raft<LogStore>) -> bool {
             EntryType::EntryNormal => true,
         };
         let follows = entry.index == index + 1 && entry.term >= term && entry.term <= message.term;
-        // What is committed stays: Raft guarantees it, and panics when it is not so.
+        // Raft guarantees that committed entries never change, and `raft` panics if one does.
         let committed = entry.index <= raft.raft_log.committed;
         let ours = raft.raft_log.store().term_of(Index(entry.index));
         let conflicts = committed && ours.is_some_and(|ours| ours != Term(entry.term));

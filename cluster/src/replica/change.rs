@@ -1,5 +1,5 @@
-//! Changes of the membership and of the leadership: what the leader proposes, and what every replica does when a change
-//! is committed.
+//! Membership changes and leadership transfers: how the leader starts them, and how each replica applies a committed
+//! change.
 
 use super::membership::{
     check_change, ChangeError, ChangeTicket, Matched, Membership, MembershipChange, Situation,
@@ -11,7 +11,7 @@ use crate::types::{Epoch, Index, Monotonic, ReplicaId, Term};
 use raft::eraftpb::{ConfState, Entry, EntryType, Message, MessageType};
 use raft::{Progress, ProgressState, StateRole};
 
-/// A transfer of the leadership that is under way.
+/// A leadership transfer in progress.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct LeadershipTransfer {
     to: ReplicaId,
@@ -19,13 +19,13 @@ pub(super) struct LeadershipTransfer {
     deadline: Monotonic,
 }
 
-/// Why leadership is not handed over.
+/// Why a leadership transfer was refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum TransferError {
-    /// Another replica leads, or none.
+    /// This replica is not the leader.
     #[error("this replica does not lead the shard")]
     NotLeader,
-    /// A write is under way: try again soon.
+    /// A write is in progress. Retry soon.
     #[error("the shard is busy")]
     Busy,
     /// One transfer at a time.
@@ -36,22 +36,22 @@ pub enum TransferError {
         "replica {0} cannot lead the shard: it must be another voter that is not being removed"
     )]
     NotAnotherVoter(ReplicaId),
-    /// It has not been heard of, waits for a snapshot or has not seen the last change of the membership.
+    /// The target has not responded, is waiting for a snapshot, or has not seen the last membership change.
     #[error("replica {0} has not caught up enough to lead the shard; try again soon")]
     NotFollowing(ReplicaId),
 }
 
 impl Replica {
-    /// Proposes a change of the membership. What becomes of it is told by the ticket, from the entries that are applied.
+    /// Proposes a membership change. The ticket determines its outcome from the entries that are applied later.
     ///
     /// # Errors
-    /// [`ChangeError`]; nothing was proposed then.
+    /// [`ChangeError`]; nothing was proposed.
     pub fn propose_change(
         &mut self,
         change: MembershipChange,
     ) -> Result<ChangeTicket, ChangeError> {
         self.check_may_change()?;
-        // Before that it may not know of a change that is committed.
+        // Until then, the leader may not know of every committed change.
         if !self.has_applied_own_term() {
             return Err(ChangeError::TooNew);
         }
@@ -61,11 +61,11 @@ impl Replica {
         self.propose_checked(change)
     }
 
-    /// As [`propose_change`](Self::propose_change), without the check that no other change may be under way: a mistake that the simulator
-    /// makes on purpose, to see that it is found.
+    /// Like [`propose_change`](Self::propose_change), but does not check for a change in progress. This is a deliberate
+    /// bug that the simulator must detect.
     ///
     /// # Errors
-    /// As above, but for [`ChangeError::TooNew`] and [`ChangeError::Running`].
+    /// As above, except for [`ChangeError::TooNew`] and [`ChangeError::Running`].
     #[cfg(any(test, feature = "testing"))]
     pub fn propose_change_meanwhile(
         &mut self,
@@ -101,7 +101,7 @@ impl Replica {
         self.append_change(&change)
     }
 
-    /// What `RawNode::propose_conf_change` comes to, with bytes of our own instead of protobuf's.
+    /// Equivalent to `RawNode::propose_conf_change`, but uses our own encoding instead of protobuf.
     pub(super) fn append_change(
         &mut self,
         change: &MembershipChange,
@@ -125,14 +125,14 @@ impl Replica {
         })
     }
 
-    /// Carries out a committed change, exactly once, when its turn to be applied has come: before
-    /// [`applied`](Self::applied) is told of its index. Gives the membership that holds from now on; the driver makes it
-    /// durable together with the applied index (invariant 9).
+    /// Applies a committed membership change. Call it exactly once, in log order, before passing the entry's index to
+    /// [`applied`](Self::applied). Returns the new membership, which the driver persists together with the applied
+    /// index (invariant 9).
     ///
-    /// A change that cannot be carried out, on any replica, leaves the membership as it was, epoch included.
+    /// An invalid change leaves the membership and its epoch unchanged on every replica.
     ///
     /// # Errors
-    /// When the entry is damaged. The replica must not be used any more then.
+    /// If the entry is corrupt. The replica must not be used afterwards.
     pub fn apply_membership(&mut self, entry: &LogEntry) -> Result<Membership, UnreadableChange> {
         assert!(
             !self.is_writing(),
@@ -153,7 +153,7 @@ impl Replica {
         self.changes_due.pop_front();
         self.last_change = entry.index;
         self.end_all_grants();
-        // Who answered under the old membership says nothing about the new one.
+        // A quorum of the old membership proves nothing under the new one.
         self.lease.reset();
         if self.is_leader() {
             self.drop_ties();
@@ -170,7 +170,7 @@ impl Replica {
             self.note_membership();
         }
         let membership = self.membership();
-        // Invariant 8: a replay, which has no `raft`, comes to the same.
+        // Invariant 8: log replay, which does not use `raft`, yields the same membership.
         assert!(
             before.after(&change).as_ref().unwrap_or(&before) == &membership,
             "invariant 8: {} has {membership:?} after {change:?} on {before:?}",
@@ -179,7 +179,7 @@ impl Replica {
         Ok(membership)
     }
 
-    /// Has `raft` carry a change out; `None` when it cannot be.
+    /// Applies a change to `raft`. Returns `None` if the change is invalid.
     fn change_raft(
         &mut self,
         before: &Membership,
@@ -199,7 +199,7 @@ impl Replica {
         Some((state, (*epoch).max(before.epoch.next())))
     }
 
-    /// Takes up what follows from the membership alone.
+    /// Updates the state that is derived from the membership.
     pub(super) fn note_membership(&mut self) {
         let (id, raft) = (self.id(), &mut self.raw.raft);
         let membership = raft.store().membership();
@@ -207,14 +207,14 @@ impl Replica {
         self.alone = self.one_voter && membership.learners.is_empty();
         self.heard.retain(|member| membership.contains(member));
         if raft.state == StateRole::Leader && !membership.votes(id) {
-            // `raft` goes on as if it led, and fails when it counts itself.
+            // `raft` would remain the leader, and fail when it looks up its own progress.
             let term = raft.term;
             raft.become_follower(term, raft::INVALID_ID);
         }
     }
 
-    /// Ends a joint state as soon as that is possible, also one that an earlier leader left behind. A leader without a
-    /// vote after it hands over first.
+    /// Leaves a joint membership as soon as possible, including one entered by an earlier leader. A leader that is not
+    /// among the incoming voters transfers its leadership first.
     pub(super) fn end_joint_state(&mut self) {
         let raft = &self.raw.raft;
         let membership = raft.store().membership();
@@ -240,7 +240,7 @@ impl Replica {
         }
     }
 
-    /// How far a member is, as the leader sees it; `None` for strangers and on other replicas.
+    /// The leader's view of a member's replication progress. `None` for non-members, or if this is not the leader.
     #[must_use]
     pub fn matched(&self, id: ReplicaId) -> Option<Matched> {
         if !self.is_leader() {
@@ -262,11 +262,11 @@ impl Replica {
         })
     }
 
-    /// Hands the leadership to another voter. The lease is given up first, for the rest of this term, and read leases are revoked. It fails after one
-    /// election timeout; this replica then stands for election again at once.
+    /// Transfers leadership to another voter. First gives up the lease for the rest of this term and revokes all read
+    /// leases. The transfer fails after one election timeout, and this replica then campaigns again immediately.
     ///
     /// # Errors
-    /// [`TransferError`]; nothing has changed then, the lease included.
+    /// [`TransferError`]; nothing has changed, including the lease.
     pub fn transfer_leadership(
         &mut self,
         to: ReplicaId,
@@ -274,7 +274,7 @@ impl Replica {
     ) -> Result<(), TransferError> {
         let now = self.note_time(now);
         self.check_transfer(to)?;
-        // Invariant 6: the lease first.
+        // Invariant 6: give up the lease first.
         self.give_up_lease();
         self.revoke_grants();
         self.transfer = Some(LeadershipTransfer {
@@ -286,7 +286,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Whether the leadership could be handed to another voter now.
+    /// Checks whether leadership could be transferred to `to` now.
     ///
     /// # Errors
     /// [`TransferError`].
@@ -310,8 +310,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Whether a member takes the log entry by entry. One whose place is known to be the end of the log does, too: after a snapshot `raft`
-    /// goes on searching for it until there is a new entry, and a shard without writes has none.
+    /// Whether a member is replicating normally. This includes a probed member whose log is complete: after a snapshot,
+    /// `raft` keeps probing until there is a new entry, and an idle shard has none.
     fn follows(&self, progress: &Progress) -> bool {
         let is_at_end = progress.matched == self.raw.raft.raft_log.last_index();
         match progress.state {
@@ -321,8 +321,8 @@ impl Replica {
         }
     }
 
-    /// Whether a follower is close enough to take over: it could not stand for election before it has carried out the
-    /// changes of the membership that it knows to be committed.
+    /// Whether a follower is recent enough to become leader. It cannot campaign until it has applied the membership
+    /// changes that it knows to be committed.
     fn could_lead(&self, id: ReplicaId) -> bool {
         let progress = self.raw.raft.prs().get(id.get());
         progress.is_some_and(|progress| {
@@ -330,7 +330,7 @@ impl Replica {
         })
     }
 
-    /// Whether another voter lacks so little that it could take the leadership over now, as this leader knows.
+    /// Whether another voter has caught up enough to take over leadership now, as far as this leader knows.
     #[must_use]
     pub fn could_take_over(&self, id: ReplicaId) -> bool {
         let membership = self.raw.raft.store().membership();
@@ -338,13 +338,13 @@ impl Replica {
         is_other_voter && self.has_caught_up(id) && self.could_lead(id)
     }
 
-    /// To whom the leadership is being handed over.
+    /// The target of the leadership transfer in progress.
     #[must_use]
     pub fn transferring_to(&self) -> Option<ReplicaId> {
         self.transfer.map(|transfer| transfer.to)
     }
 
-    /// Ends a transfer that has succeeded or taken too long.
+    /// Ends a transfer that has succeeded or timed out.
     pub(super) fn look_after_transfer(&mut self) {
         let Some(transfer) = self.transfer else {
             return;
@@ -358,8 +358,8 @@ impl Replica {
             return;
         }
         self.transfer = None;
-        // The order to stand for election may still be on its way, and whoever gets it is elected against all
-        // promises. In a new term it is void. Nobody else need be asked first: this is the leader.
+        // The `MsgTimeoutNow` may still be in flight, and its receiver would be elected regardless of promises.
+        // Starting a new term invalidates it. No pre-vote is needed, because this replica is the leader.
         raft.abort_leader_transfer();
         let term = raft.term;
         raft.become_follower(term, raft::INVALID_ID);
@@ -371,8 +371,8 @@ impl Replica {
         let _ = raft.step(stand);
     }
 
-    /// Whether it has applied an entry of its own term: a leader that has not knows neither all that is committed nor the last
-    /// stamp of its log, and must not propose commands.
+    /// Whether this replica has applied an entry of its current term. Until then a leader knows neither the full commit
+    /// index nor the last stamp in its log, and must not propose commands.
     #[inline]
     #[must_use]
     pub fn has_applied_own_term(&self) -> bool {

@@ -9,7 +9,8 @@ use crate::types::{Index, ReplicaId, Term};
 use raft::INVALID_ID;
 
 impl Restored {
-    /// The state of a child that begins at `start`. `before` is the hard state of the empty replica that it replaces.
+    /// The state of a child whose log begins at `start`. `before` is the hard state of the empty replica that it
+    /// replaces.
     #[must_use]
     pub fn of_child(start: (Index, Term), membership: Membership, before: HardState) -> Self {
         let (index, term) = start;
@@ -32,14 +33,14 @@ impl Restored {
 }
 
 impl Replica {
-    /// Lets a new child vote at once, so that its leadership can be transferred. It must never have run before, because it would have
-    /// forgotten its promises (invariant 5).
+    /// Lets a new child vote immediately, so that its leadership can be transferred. The replica must never have run
+    /// before, because it would have forgotten its promises (invariant 5).
     pub fn begin_without_promises(&mut self) {
         self.was_restarted = false;
     }
 
-    /// Makes a new child the leader of its first term, unless it knows of a later one. The caller must ensure that this happens at most
-    /// once for the child, even across restarts.
+    /// Makes a new child the leader of its first term, unless it knows of a later one. The caller must ensure that this
+    /// happens at most once for the child, even across restarts.
     pub fn lead_first_term(&mut self) {
         let raft = &mut self.raw.raft;
         if raft.term == self.applied_term.get() && raft.promotable() {

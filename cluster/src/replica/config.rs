@@ -1,75 +1,77 @@
-//! With what a replica starts: its settings, and what it had on disk. Everything is checked here, because
-//! `raft` itself panics over a state that cannot be.
+//! The inputs from which a replica starts: its settings and its persisted state. Both are validated here, because
+//! `raft` panics on inconsistent state.
 
 use super::membership::Membership;
 use super::outputs::{EntryKind, HardState, LogEntry};
 use crate::types::{Index, ReplicaId, ShardId, Term};
 use raft::ReadOnlyOption;
 
-/// Entries of one append message together, in bytes.
+/// Maximum total size of the entries in one append message, in bytes.
 pub const APPEND_BYTES_MAX: u64 = 256 * 1024;
 
-/// Append messages to one follower that are on the way at once.
+/// Maximum number of append messages in flight to one follower.
 pub const APPENDS_INFLIGHT_MAX: usize = 256;
 
-/// Committed entries handed out at once, in bytes: what bounds the memory of a long replay.
+/// Maximum size of the committed entries delivered at once, in bytes. Bounds memory use during a long replay.
 pub const COMMITTED_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
 /// The settings of a replica. All replicas of a shard must agree on those that are marked "agreed".
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
-    /// The shard, for messages to people.
+    /// The shard, for log and error messages.
     pub shard: ShardId,
-    /// Who this replica is; never 0.
+    /// This replica's id; never 0.
     pub id: ReplicaId,
     /// How often the driver calls [`tick`](super::Replica::tick), in microseconds. Agreed.
     pub tick_us: u64,
-    /// Between two heartbeats of a leader.
+    /// The interval between a leader's heartbeats.
     pub heartbeat_ticks: usize,
-    /// The election timeout: how long a leader counts as alive, and a voter keeps its promise to it. Agreed.
+    /// The election timeout: how long a leader is considered alive, and how long a voter's promise to it lasts. Agreed.
     pub election_ticks: usize,
-    /// How long this replica waits at least before it stands for election itself; not less than `election_ticks`.
+    /// The minimum wait before this replica campaigns. At least `election_ticks`.
     pub election_ticks_own: usize,
-    /// What is added to that, drawn anew from `seed` for every attempt: 0 up to this many ticks. Without it two
-    /// candidates could get into each other's way for ever.
+    /// Maximum random addition to that wait, drawn again from `seed` for each attempt. Without it, two candidates could
+    /// split the vote forever.
     pub election_jitter_ticks: usize,
-    /// Where the jitter comes from. `raft` would take it from the thread's random source, which no simulator
-    /// could repeat.
+    /// Seeds the jitter. `raft` would use the thread-local RNG, which the simulator cannot reproduce.
     pub seed: u64,
-    /// What the clocks of two nodes may differ by while an election timeout passes, in microseconds; a lease ends
-    /// so much earlier. Agreed.
+    /// How far two nodes' clocks may drift apart during one election timeout, in microseconds. A lease ends this much
+    /// earlier. Agreed.
     pub drift_margin_us: u64,
-    /// Leases are renewed on demand at most once in so many microseconds. With every heartbeat they are renewed anyway.
+    /// Minimum interval between on-demand lease renewals, in microseconds. Every heartbeat also renews the lease.
     pub lease_interval_us: u64,
-    /// A snapshot that has not reached its follower after so many microseconds is given up.
+    /// A snapshot transfer is abandoned after this many microseconds.
     pub snapshot_timeout_us: u64,
-    /// A learner that is further behind is not promoted, in entries.
+    /// A learner that is more than this many entries behind is not promoted.
     pub promote_lag_entries_max: u64,
-    /// Entries proposed and not yet committed, in bytes; beyond it proposals are refused as busy. One entry is
+    /// Limit on proposed but uncommitted entries, in bytes. Beyond it, proposals are refused as busy. One entry is
     /// always allowed.
     pub uncommitted_bytes_max: u64,
-    /// Applied entries kept in memory for followers that are silent, in bytes; four times as much for those that are behind and take
-    /// part, or have done so within `absence_us`. A group of one replica keeps none.
+    /// Applied entries kept in memory for silent followers, in bytes. Four times as much is kept for lagging followers
+    /// that respond, or did within `absence_us`. A group of one replica keeps none.
     pub tail_bytes_max: usize,
-    /// How long a silent follower counts as one that may soon be back, in microseconds: as a process takes that is started anew. Log costs
-    /// less than a snapshot, for everybody, as long as it is less than the shard's data.
+    /// How long a silent follower is expected to return, in microseconds: about the duration of a process restart.
+    /// Catching up from the log is cheaper than a snapshot for both sides, as long as the log is smaller than the
+    /// shard's data.
     pub absence_us: u64,
-    /// Applied entries kept in memory while nobody is behind, in bytes. So little that they stay in the processor's cache: what is
-    /// written again and again costs a fraction of what goes to memory that was long not used.
+    /// Applied entries kept in memory while no follower is behind, in bytes. Small enough to stay in the CPU cache,
+    /// because writing to recently used memory is much cheaper than writing to cold memory.
     pub tail_bytes_small: usize,
-    /// The log in memory while a follower gets a snapshot, in bytes: what comes behind it is kept so long. Beyond it the
-    /// follower needs another snapshot, and while so much is not applied proposals are refused as busy.
+    /// Limit on the in-memory log while a follower receives a snapshot, in bytes. Entries after the snapshot are kept
+    /// up to this size; beyond it, the follower needs another snapshot. Proposals are refused as busy while this much
+    /// is unapplied.
     pub log_bytes_max: usize,
 }
 
 impl Config {
     /// Settings for failover in about one second.
     ///
-    /// A voter keeps its promise for 500 ms. Where it is known that the leader's process has ended ([`Replica::note_gone`](super::Replica::note_gone)), a
-    /// follower stands for election within two ticks of its end. Otherwise it stands 700 to 1050 ms after the last heartbeat, which came at most
-    /// 100 ms before the leader died; of two followers the faster one decides, and the election takes some round trips. The
-    /// tick is 50 ms and not 100 so that the followers' waits spread over eight values, and only a few elections are split.
-    /// Shorter waits would turn a pause of a busy machine into an election.
+    /// A voter's promise lasts 500 ms. If the leader's process is known to have exited
+    /// ([`Replica::note_gone`](super::Replica::note_gone)), a follower campaigns within two ticks after its promise
+    /// expires. Otherwise it campaigns 700 to 1050 ms after the last heartbeat, which came at most 100 ms before the
+    /// leader died. The follower with the shorter wait goes first, and the election takes a few round trips. The tick
+    /// is 50 ms rather than 100 so that the waits spread over eight values, which makes split votes rare. With shorter
+    /// waits, a pause on a busy machine would trigger an election.
     #[must_use]
     pub fn new(shard: ShardId, id: ReplicaId) -> Self {
         Self {
@@ -130,10 +132,11 @@ impl Config {
             min_election_tick: self.election_ticks_own,
             max_election_tick: self.election_ticks_own.saturating_add(1),
             read_only_option: ReadOnlyOption::Safe,
-            // Halves the messages: followers hear of a commit with the next append or heartbeat.
+            // Halves the number of messages: followers learn of a commit from the next append or heartbeat.
             skip_bcast_commit: true,
-            // Never: 0.7 joins entries to an empty append of another place, and the follower then acknowledges entries that
-            // it has not got (`is_continuous_ents` takes whatever follows an empty message for its continuation).
+            // Must stay off: raft 0.7 batches entries into an empty append for a different index, and the follower then
+            // acknowledges entries that it does not have (`is_continuous_ents` treats anything as a continuation of an
+            // empty message).
             batch_append: false,
             priority: 0,
             max_uncommitted_size: self.uncommitted_bytes_max.max(APPEND_BYTES_MAX),
@@ -162,7 +165,7 @@ impl ReplicaTiming {
     }
 }
 
-/// What a replica finds on its disk when it starts; `Restored::fresh` for one that has never run.
+/// The persisted state from which a replica starts. Use `Restored::fresh` for one that has never run.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Restored {
     /// Term, vote and the highest index known to be committed.
@@ -171,17 +174,16 @@ pub struct Restored {
     pub snapshot_index: Index,
     /// The term of that index.
     pub snapshot_term: Term,
-    /// Who belongs to the shard, as of `applied`. Nobody as long as that is not known.
+    /// The membership as of `applied`. Empty while it is unknown.
     pub membership: Membership,
-    /// The log behind the snapshot, without gaps.
+    /// The log after the snapshot, without gaps.
     pub entries: Vec<LogEntry>,
-    /// The last index whose effects are in the restored data. Entries behind it are handed out again, those up
-    /// to it never (invariant 9).
+    /// The last index whose effects are in the restored data. Only entries after it are delivered again (invariant 9).
     pub applied: Index,
 }
 
 impl Restored {
-    /// Nothing but the voters of a new shard. Every replica of the shard must be given the same.
+    /// The state of a new shard, which consists only of its voters. Every replica must be given the same voters.
     #[must_use]
     pub fn fresh(voters: impl IntoIterator<Item = ReplicaId>) -> Self {
         Self {
@@ -190,14 +192,14 @@ impl Restored {
         }
     }
 
-    /// Nothing at all: a replica that was added to a shard as a learner. It learns from a snapshot who the others are.
+    /// The empty state of a replica that was added as a learner. It learns the membership from a snapshot.
     #[must_use]
     pub fn joining() -> Self {
         Self::default()
     }
 
-    /// Whether this replica may have made promises to a leader that it has forgotten. One that decides alone makes
-    /// none; what is behind `applied` may have made it one of several.
+    /// Whether this replica may have forgotten a promise to a leader. A sole voter makes no promises, but a membership
+    /// change after `applied` may have added other voters.
     pub(super) fn may_have_promised(&self) -> bool {
         let kind = |entry: &LogEntry| entry.kind == EntryKind::Membership;
         self.has_run() && (!self.membership.is_one_voter() || self.entries.iter().any(kind))
@@ -264,14 +266,13 @@ impl Restored {
     }
 }
 
-/// Why a replica cannot start from what it found. None of these comes from a crash: the files are damaged,
-/// mixed up or written by a bug.
+/// Why a replica cannot start. A crash causes none of these: the files are corrupt, mixed up or written by a bug.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReplicaStartError {
     /// An entry is missing.
     #[error("the log goes from index {after} to {found}: entries are missing")]
     Gap { after: Index, found: Index },
-    /// An entry's term goes backwards or is beyond the replica's own.
+    /// An entry's term is lower than its predecessor's, or higher than the replica's.
     #[error(
         "entry {index} has term {term}, which is inconsistent with the replica's term {hard_state}"
     )]
@@ -283,7 +284,7 @@ pub enum ReplicaStartError {
     /// An entry that should be empty is not.
     #[error("entry {0} is marked empty but has a payload")]
     Kind(Index),
-    /// The indexes do not stand in the only possible order.
+    /// The snapshot, applied, commit and last indexes are out of order.
     #[error("snapshot {snapshot} <= applied {applied} <= committed {commit} <= last {last} does not hold")]
     Order {
         snapshot: Index,
@@ -291,7 +292,7 @@ pub enum ReplicaStartError {
         commit: Index,
         last: Index,
     },
-    /// Nobody votes, somebody is there twice, or somebody has the id 0.
+    /// The membership has no voter, a duplicate member, or a member with id 0.
     #[error("invalid shard membership: {0}")]
     Membership(String),
     /// `raft` refuses the settings.

@@ -1,29 +1,32 @@
-//! What a replica does sooner because its driver knows that the leader's process has ended, instead of only not having heard of it for a
-//! while: it stands for election as soon as nobody is bound by a promise any more. Knows nothing of how that became known.
+//! Speeds up the election when the driver knows that the leader's process has exited, rather than just gone silent. A
+//! follower then campaigns as soon as the voters' promises have expired. How the driver finds out is not this module's
+//! concern.
 //!
-//! The word may be wrong (somebody refuses connections in the leader's name), so it moves only the moment at which something is tried: no
-//! promise is shortened by it, and no lease has to take it into account.
+//! The hint may be wrong (something else may refuse connections at the leader's address), so it only affects when an
+//! election is attempted. It shortens no promise, and leases need not account for it.
 
 use super::Replica;
 use crate::types::ReplicaId;
 use raft::{StateRole, INVALID_ID};
 
-/// Ticks from the end of the own promise to the candidacy of the first in line: those of the others end a little earlier or later.
+/// Ticks that the first follower in line waits after its own promise expires, because the other voters' promises may
+/// expire slightly later.
 const WAIT_TICKS: usize = 1;
-/// Ticks between the candidacies of two in line: enough for an election.
+/// Ticks between the campaigns of consecutive followers in line: enough for one election.
 const BETWEEN_TICKS: usize = 3;
 
-/// What is known of the leader's end.
+/// What is known about the leader's exit.
 #[derive(Debug, Default)]
 pub(super) struct FastFailover {
-    /// Who is gone, and the term in which it led.
+    /// The leader that has exited, and its term.
     gone: Option<(ReplicaId, u64)>,
     waited: usize,
 }
 
 impl Replica {
-    /// The process of this replica has ended, as far as the driver knows: nobody listens where it was, say. Where it was the leader, this
-    /// replica stands for election, or helps another that does, once its promise has ended. Any message of the leader takes it back.
+    /// Reports that the process of replica `id` appears to have exited, for example because its port refuses
+    /// connections. If it was the leader, this replica campaigns, or votes for another candidate, as soon as its
+    /// promise expires. Any message from the leader cancels this.
     pub fn note_gone(&mut self, id: ReplicaId) {
         let led = self.leader() == Some(id) && self.raw.raft.state == StateRole::Follower;
         if led && !self.hurries() {
@@ -39,12 +42,12 @@ impl Replica {
         self.haste.gone.is_some_and(|(_, led_in)| led_in == term)
     }
 
-    /// The leader is there after all.
+    /// Cancels the fast failover, because the leader is alive after all.
     pub(super) fn hear_of_leader(&mut self) {
         self.haste.gone = None;
     }
 
-    /// What a tick comes to for a follower that hurries.
+    /// A follower's tick during a fast failover.
     pub(super) fn tick_in_haste(&mut self) {
         if self.is_silent() || self.is_bound() || self.must_not_stand() {
             self.haste.waited = 0;
@@ -58,18 +61,19 @@ impl Replica {
         self.haste.waited = 0;
         self.let_go_of_leader();
         self.jitter.draw_little();
-        // Who may not stand has nothing to do.
+        // Fails only if this replica may not campaign, in which case there is nothing to do.
         let _ = self.raw.campaign();
     }
 
-    /// `raft` would ignore candidates until it has counted an election timeout since the leader's last message.
+    /// Forgets the leader. Otherwise `raft` would ignore candidates for a full election timeout after its last message.
     pub(super) fn let_go_of_leader(&mut self) {
         if self.hurries() && !self.is_bound() && self.raw.raft.state == StateRole::Follower {
             self.raw.raft.leader_id = INVALID_ID;
         }
     }
 
-    /// Who of the other voters stands first, second and so on: another one for each shard, so that what a node led is spread over the others.
+    /// This replica's position in the order in which the remaining voters campaign. The order varies by shard, so that
+    /// a failed node's leaderships are spread over the other nodes.
     fn place_in_line(&self) -> usize {
         let gone = self.haste.gone.map_or(INVALID_ID, |(id, _)| id.get());
         let raft = &self.raw.raft;

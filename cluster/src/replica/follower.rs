@@ -1,9 +1,10 @@
-//! How old a follower's data may be at most, proved by its own clock alone: it asks its leader how far the log is committed, and the leader
-//! answers when a quorum has confirmed, after the question, that it leads. So whatever was acknowledged to anybody before the question was
-//! asked lies at or before the index of the answer, and once that is applied the data is as of the asking, or newer.
+//! Bounds the staleness of a follower's data using only the follower's clock. The follower asks the leader for its
+//! commit index (ReadIndex), and the leader responds once a quorum has confirmed its leadership after the request.
+//! Every write acknowledged before the request is therefore at or below the returned index. Once that index is applied,
+//! the data is at least as recent as the request.
 //!
-//! What a leader's messages say by themselves would prove less: one may have waited in a buffer for any length of time, and its sender may
-//! have been deposed meanwhile.
+//! The leader's ordinary messages cannot prove this: one may have been buffered for any length of time, and its sender
+//! may have been deposed since.
 
 use super::lease::read_index;
 use super::Replica;
@@ -11,20 +12,20 @@ use crate::types::{Index, Monotonic};
 use raft::eraftpb::{Entry, Message, MessageType};
 use raft::{StateRole, INVALID_ID};
 
-/// Contexts of followers' questions have this bit, those of a leader's own rounds have not.
+/// Set in the contexts of followers' requests, and clear in those of the leader's own rounds.
 pub(super) const ASKED_BY_FOLLOWER: u64 = 1 << 63;
 
-/// Questions that wait at a leader for a quorum; further ones are dropped, and asked again.
+/// Limit on the requests that wait for a quorum at the leader. Further ones are dropped, and the follower retries.
 pub(super) const QUESTIONS_PENDING_MAX: usize = 64;
 
-/// What a follower knows of its age.
+/// What a follower knows about the staleness of its data.
 #[derive(Debug, Default)]
 pub(super) struct Freshness {
     last_number: u64,
     asked: Option<Asked>,
-    /// All that was acknowledged before the moment lies at or before the index.
+    /// Every write acknowledged before this time is at or below this index.
     answered: Option<(Monotonic, Index)>,
-    /// A moment before which all that was acknowledged is applied.
+    /// Every write acknowledged before this time is applied.
     proved: Option<Monotonic>,
 }
 
@@ -35,8 +36,8 @@ struct Asked {
 }
 
 impl Replica {
-    /// Asks the leader how far the log is committed, unless a question is under way. False when there is nobody to ask. Without an
-    /// answer a question is given up after half an election timeout.
+    /// Asks the leader for its commit index, unless a request is in flight. Returns false if there is no leader to ask
+    /// or a write is in progress. An unanswered request times out after half an election timeout.
     pub fn ask_how_fresh(&mut self, now: Monotonic) -> bool {
         let now = self.note_time(now);
         let raft = &self.raw.raft;
@@ -48,7 +49,7 @@ impl Replica {
         let is_recent = |at: Monotonic| now < at.plus_us(patience_us);
         let fresh = &self.freshness;
         let is_asked = fresh.asked.is_some_and(|asked| is_recent(asked.at));
-        // A newer answer would only be further ahead of what is applied.
+        // A newer response would only be further ahead of the applied index.
         let is_behind = fresh
             .answered
             .is_some_and(|(at, index)| self.applied < index && is_recent(at));
@@ -61,7 +62,7 @@ impl Replica {
         true
     }
 
-    /// Everything that was acknowledged before this moment is applied here.
+    /// Every write that was acknowledged before this time is applied here.
     #[must_use]
     pub fn fresh_as_of(&self) -> Option<Monotonic> {
         let fresh = &self.freshness;
@@ -69,14 +70,15 @@ impl Replica {
         newest.map(|(at, _)| at).or(fresh.proved)
     }
 
-    /// Whether what is applied here is no older than `age_us`, as seen at `now`: a moment not before that of the reading.
+    /// Whether the applied data is at most `age_us` stale at `now`, which must not be earlier than the read.
     #[must_use]
     pub fn is_fresh(&self, now: Monotonic, age_us: u64) -> bool {
         self.fresh_as_of()
             .is_some_and(|as_of| now <= as_of.plus_us(age_us))
     }
 
-    /// Never used twice, by no replica of the group: who asks, and a time that goes on while the machine runs.
+    /// Returns a context that is unique within the group. It combines the replica's id with the monotonic time, which
+    /// keeps increasing while the machine is up.
     fn next_context(&mut self, now: Monotonic) -> u64 {
         let number = now.get().max(self.freshness.last_number + 1);
         self.freshness.last_number = number;
@@ -84,7 +86,7 @@ impl Replica {
         ASKED_BY_FOLLOWER | id << 48 | number & ((1 << 48) - 1)
     }
 
-    /// Takes in an answer.
+    /// Handles the leader's response.
     pub(super) fn note_how_fresh(&mut self, context: u64, index: Index) {
         let asked = self.freshness.asked;
         if let Some(asked) = asked.filter(|asked| asked.context == context) {
@@ -95,7 +97,7 @@ impl Replica {
     }
 }
 
-/// Whether a message is a question or its answer.
+/// Whether a message is a follower's ReadIndex request or the response to one.
 pub(super) fn is_of_follower(message: &Message) -> bool {
     matches!(
         message.msg_type,
@@ -103,7 +105,7 @@ pub(super) fn is_of_follower(message: &Message) -> bool {
     )
 }
 
-/// From `raft`'s form to that of the wire: the context stands where it stands in a heartbeat.
+/// Converts from `raft`'s form to the wire form, which carries the context in the same field as a heartbeat.
 pub(super) fn to_wire(mut message: Message, term: u64) -> Message {
     if is_of_follower(&message) {
         let entries = message.take_entries();
@@ -115,7 +117,7 @@ pub(super) fn to_wire(mut message: Message, term: u64) -> Message {
     message
 }
 
-/// The way back.
+/// The inverse of `to_wire`.
 pub(super) fn from_wire(mut message: Message) -> Message {
     if is_of_follower(&message) {
         let data = std::mem::take(&mut message.context);
@@ -131,7 +133,7 @@ pub(super) fn from_wire(mut message: Message) -> Message {
     message
 }
 
-/// The context of a question or answer, as it came by the wire.
+/// The context of a request or response in wire form.
 pub(super) fn context_of(message: &Message) -> Option<u64> {
     let context = <[u8; 8]>::try_from(message.context.as_ref()).ok()?;
     let context = u64::from_le_bytes(context);

@@ -1,10 +1,11 @@
-//! A replica decides alone from now on, because its operator says that the majority of its group is gone for ever. Who is chosen
-//! [`crate::recover`] decides; here it is carried out.
+//! Forced recovery: makes a replica the only voter, because the operator has declared that the majority of its group is
+//! permanently lost. [`crate::recover`] chooses the replica, and this module carries out the change.
 //!
-//! It begins a term that nobody can have reached, leading, and the first thing in its log is [`MembershipChange::Force`]: this replica votes, the
-//! other survivors learn. With that entry everything before it is committed, also what the old majority may never have agreed to: it may
-//! have been acknowledged. All of it is one record of the written log, so a crash leaves the group as it was or as it is to be, and a
-//! restart needs to know nothing of how it came about.
+//! The replica becomes leader in a term that no other replica can have reached, and appends
+//! [`MembershipChange::Force`], which makes it the voter and the other survivors learners. That entry commits all
+//! earlier ones, even those that the old majority may never have accepted, because they may have been acknowledged. All
+//! of this is one WAL record, so a crash leaves the group in either the old or the new state, and a restart needs no
+//! special handling.
 
 use super::lease::Lease;
 use super::{EntryKind, HardState, Membership, MembershipChange, Replica};
@@ -15,30 +16,30 @@ use raft::eraftpb::{
 };
 use raft::{StateRole, INVALID_ID};
 
-/// How a replica is to decide alone.
+/// The parameters of a forced recovery.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Force {
-    /// The term that it begins.
+    /// The term in which the replica becomes leader.
     pub term: Term,
     /// The other survivors.
     pub learners: Vec<ReplicaId>,
-    /// The membership is of this epoch, or of a newer one.
+    /// The minimum epoch of the new membership.
     pub epoch: Epoch,
 }
 
-/// Between the moment in which a replica was forced and that in which it has applied it.
+/// A forced change that has been appended but not yet applied.
 #[derive(Debug)]
 pub(super) struct Forcing {
-    /// Where the change stands in the log.
+    /// The index of the change.
     at: Index,
-    /// The membership as of the last applied entry, to which a replay would come.
+    /// The membership as of the last applied entry, as log replay would compute it.
     applied: Membership,
 }
 
 impl Replica {
-    /// Has this replica decide alone. Says whether it was done: not for one that leads, has reached that term, is writing, or has not
-    /// applied what it was given. What `ready` gives next must be written before anything else is done, as always; if that fails
-    /// it never happened.
+    /// Makes this replica the only voter. Returns false, and does nothing, if it is the leader, has already reached the
+    /// term, is writing, or has not applied everything delivered. As always, the next output of `ready` must be written
+    /// before anything else is done. If that write fails, the change has not happened.
     pub fn force(&mut self, force: &Force) -> bool {
         let raft = &self.raw.raft;
         let unstable = &raft.raft_log.unstable;
@@ -73,7 +74,7 @@ impl Replica {
         true
     }
 
-    /// The membership to which the whole log leads, committed or not.
+    /// The membership after all entries in the log, committed or not.
     fn after_all(&self) -> Membership {
         let store = self.raw.raft.store();
         let mut membership = self.membership();
@@ -89,19 +90,20 @@ impl Replica {
         membership
     }
 
-    /// Makes a `raft` over the same log that knows nobody else with a vote, and leads in that term.
+    /// Creates a new `raft` over the same log, as the only voter and the leader of `term`.
     fn begin_alone(&mut self, state: HardState, membership: Membership, term: Term) {
         let mut store = std::mem::take(self.raw.raft.mut_store());
         store.note_hard_state(state);
         store.set_membership(membership);
         let raft = self.renew_raft(store);
-        // Invariant 5: it votes for itself in a term in which it has not voted, and that is written with the entries.
+        // Invariant 5: it has not voted in this term before, and its vote is written together with the entries.
         raft.become_follower(term.get() - 1, INVALID_ID);
         raft.become_candidate();
         raft.become_leader();
     }
 
-    /// The membership after a change that was applied before the forced one, or is it; `None` when nothing is forced.
+    /// Applies a change up to and including the forced one, and returns the resulting membership. Returns `None` if no
+    /// forced change is pending.
     pub(super) fn apply_while_forcing(
         &mut self,
         index: Index,
@@ -116,7 +118,7 @@ impl Replica {
         }
         let applied = self.forcing.take().map(|forcing| forcing.applied);
         let membership = self.membership();
-        // Invariant 8: a replay comes to the same.
+        // Invariant 8: log replay yields the same membership.
         assert!(
             applied.as_ref() == Some(&membership),
             "invariant 8: {} was forced to {membership:?} and comes to {applied:?}",
@@ -126,7 +128,7 @@ impl Replica {
         Some(membership)
     }
 
-    /// What `raft` does for a forced change that came from elsewhere: two steps by way of the joint state, out of which it goes at once.
+    /// Applies another replica's forced change to `raft`, by entering a joint membership and leaving it immediately.
     pub(super) fn follow_forced(
         &mut self,
         before: &Membership,

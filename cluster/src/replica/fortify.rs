@@ -16,11 +16,11 @@ use super::support::Support;
 use super::{admit, LeaseMessage, Message, Replica};
 use crate::types::{Monotonic, ReplicaId};
 
-/// A leader that has lost its fortification in silence checks its quorum that much earlier, but for
-/// this many ticks. Its followers still get several heartbeats to answer.
+/// When silent followers cost a leader its fortification, the silent ticks count towards its next quorum check, except
+/// for this many. That leaves the followers several heartbeats to answer.
 const UNCOUNTED_SILENT_TICKS: usize = 4;
 
-/// A replica's hold on the support with another member's worker.
+/// A replica's reference to the support with another member's worker.
 #[derive(Debug)]
 struct Tie {
     member: ReplicaId,
@@ -52,13 +52,13 @@ impl Drop for Tie {
 pub(super) struct Ties {
     term: u64,
     leads: bool,
-    /// The followers that a quorum needs beside the leader.
+    /// The number of followers that form a quorum together with the leader.
     needed: usize,
     /// At most one per member.
     all: Vec<Tie>,
-    /// The last tick has sent heartbeats.
+    /// Whether the last tick sent heartbeats.
     has_beaten: bool,
-    /// Until then, a silent follower is known to be merely busy (`busy.rs`).
+    /// Until this time, a silent follower is known to be merely busy (`busy.rs`).
     pub(super) excused_until: Monotonic,
 }
 
@@ -79,7 +79,7 @@ impl Ties {
         self.term == term && self.needed > 0 && holding.nth(self.needed - 1).is_some()
     }
 
-    /// When they end.
+    /// When the promises of a quorum expire.
     pub(super) fn lease_end(&self, term: u64) -> Option<Monotonic> {
         let is_reached =
             |end: &Monotonic| self.leases().filter(|it| it >= end).count() >= self.needed;
@@ -111,8 +111,8 @@ impl Ties {
 }
 
 impl Replica {
-    /// Has a leader offer ties to the members that have none. `support_with` gives the support with a
-    /// member's worker. To be called before each tick, and only if all replicas know ties.
+    /// On a leader, offers ties to the members that have none. `support_with` returns the support with a member's
+    /// worker. Call it before each tick, and only if all replicas run a version that has ties.
     pub fn fortify(&mut self, mut support_with: impl FnMut(ReplicaId) -> Option<Arc<Support>>) {
         if !self.may_fortify() {
             return;
@@ -174,7 +174,7 @@ impl Replica {
                 matched: 0,
             });
         }
-        // A replica that is not driven must not pile up answers.
+        // Bounds the queue if the driver does not call `ready`.
         if self.lease_messages.len() < super::MEMBERS_MAX {
             self.send_lease_message(leader, LeaseMessage::Accept { token });
         }
@@ -230,15 +230,14 @@ impl Replica {
         }
     }
 
-    /// Goes back to heartbeats. A follower keeps its promise; a leader's lease through its ties is
-    /// void.
+    /// Falls back to heartbeats. A follower keeps its promise; a leader loses the lease that came from its ties.
     pub(super) fn drop_ties(&mut self) {
         if self.ties.leads && !self.ties.all.is_empty() {
             self.note_answers_of_ties();
             self.raw.raft.election_elapsed = 0;
         } else if let Some(tie) = self.ties.all.first() {
             self.promise.until = self.promise.until.max(self.ties.promised_until());
-            // The wait for an election counts from when the leader was last heard.
+            // The election timeout counts from the last contact with the leader.
             let timeout_us = self.timing.election_timeout_us;
             let unheard_us = self.now.plus_us(timeout_us).since_us(self.promise.until);
             let unheard_ticks = (unheard_us / self.timing.tick_us) as usize;
@@ -281,7 +280,7 @@ impl Replica {
             }
     }
 
-    /// A fortified leader's tick. It checks no quorum, because its supports do.
+    /// A fortified leader's tick. It skips the quorum check, which its supports replace.
     pub(super) fn tick_fortified(&mut self) {
         let beats = !self.ties.has_beaten && self.needs_heartbeat(true);
         self.ties.has_beaten = beats;
@@ -294,8 +293,8 @@ impl Replica {
         }
     }
 
-    /// Whether a member has no tie, or lacks entries or the commit index. With `appends_count`, one
-    /// that has acknowledged an append since the last tick is taken to be served by those.
+    /// Whether a member has no tie, or lacks entries or the commit index. With `appends_count`, a member that has
+    /// acknowledged an append since the last tick needs no heartbeat.
     fn needs_heartbeat(&self, appends_count: bool) -> bool {
         let raft = &self.raw.raft;
         let (last, committed) = (raft.raft_log.last_index(), raft.raft_log.committed);
@@ -313,7 +312,7 @@ impl Replica {
         !raft.read_only.read_index_queue.is_empty() || raft.prs().iter().any(needs_one)
     }
 
-    /// Whether neither a member nor its worker answers. The support begins when that is back.
+    /// Whether neither a member nor its worker responds. The support begins when the worker is back.
     fn is_absent(&self, tie: &Tie) -> bool {
         !tie.support.has_begun() && !tie.support.has_ended() && !self.answers(tie.member)
     }
@@ -328,7 +327,7 @@ impl Replica {
             && self.lease_messages.len() < super::MEMBERS_MAX
     }
 
-    /// What the followers have promised so far still counts when their support is gone.
+    /// Keeps the lease from the promises made so far, which remain valid after their support ends.
     fn keep_lease_of_ties(&mut self) {
         let term = self.raw.raft.term;
         if let Some(until) = self.ties.lease_end(term) {

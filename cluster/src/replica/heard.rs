@@ -1,18 +1,18 @@
-//! When a leader last had an answer of each member: who is silent may be down, however much of the log it is known to have. Knows nothing
-//! of what was answered.
+//! Tracks when the leader last heard from each member. A silent member may be down, however much of the log it has.
+//! Does not look at the content of responses.
 
 use super::Replica;
 use crate::types::{Monotonic, ReplicaId};
 use raft::eraftpb::{Message, MessageType};
 use raft::StateRole;
 
-/// The last answers of the members, in one term.
+/// The time of each member's last response in one term.
 #[derive(Debug, Default)]
 pub(super) struct LastContact {
     term: u64,
-    /// When the first of them came, shortly after this leader began.
+    /// When the first response of the term arrived, shortly after the election.
     since: Monotonic,
-    /// Members only, so there are never more than these.
+    /// Contains only members, which bounds its size.
     at: Vec<(ReplicaId, Monotonic)>,
 }
 
@@ -34,20 +34,20 @@ impl LastContact {
         of_term.copied().find(|(id, _)| *id == from).map(|it| it.1)
     }
 
-    /// As [`LastContact::last`]; of one that was not heard yet, when the first was.
+    /// Like [`LastContact::last`], but falls back to `since` for a member that has not responded yet.
     pub(super) fn last_or_since(&self, term: u64, from: ReplicaId) -> Option<Monotonic> {
         let since = (self.term == term).then_some(self.since);
         self.last(term, from).or(since)
     }
 
-    /// Forgets who is no member any more.
+    /// Forgets replicas that are no longer members.
     pub(super) fn retain(&mut self, is_member: impl Fn(ReplicaId) -> bool) {
         self.at.retain(|(id, _)| is_member(*id));
     }
 }
 
 impl Replica {
-    /// Takes up that a member has answered this leader.
+    /// Records a member's response to this leader.
     #[inline]
     pub(super) fn note_answer(&mut self, message: &Message) {
         let is_answer = matches!(
@@ -62,16 +62,17 @@ impl Replica {
         }
     }
 
-    /// Whether a member has answered this leader within one election timeout, which is several heartbeats. `raft` has a mark of its own, but
-    /// takes it from everybody once in an election timeout and gives it back with the next answer.
+    /// Whether a member has responded within one election timeout, which spans several heartbeats. The `recent_active`
+    /// flag of `raft` is unsuitable: it is cleared for all members once per election timeout, and stays clear until
+    /// their next response.
     pub(super) fn answers(&self, id: ReplicaId) -> bool {
         let since = self.heard.last(self.raw.raft.term, id);
         let lately = |at: Monotonic| self.now < at.plus_us(self.timing.election_timeout_us);
         id == self.id() || since.is_some_and(lately) || self.ties.support_of(id).is_some()
     }
 
-    /// Whether a member that may be silent now has answered this leader so lately, or this leader is so new, that it may soon be back where it
-    /// was: a process that is started anew, a machine that rebooted. Meant for members that do not answer.
+    /// Whether a silent member may return soon, as after a process restart or reboot. True if its last response, or
+    /// this leader's election, is recent enough.
     pub(super) fn may_soon_be_back(&self, id: ReplicaId) -> bool {
         let term = self.raw.raft.term;
         let since = self.heard.last_or_since(term, id);

@@ -1,36 +1,37 @@
-//! The leader's lease, and the promises that make it one.
+//! The leader's lease, and the voters' promises on which it rests.
 //!
-//! A lease comes from one ReadIndex round: heartbeats with a context of their own, answered by a quorum. It counts from the
-//! *sending* of the round, on the leader's monotonic clock (invariant 6). Who answers promises not to help another leader
-//! into office for one election timeout from the *receipt*, on its own clock. The margin covers the difference in
-//! speed of the two clocks.
+//! A lease comes from one ReadIndex round: heartbeats with a unique context, answered by a quorum. It runs from the
+//! time at which the round was *sent*, on the leader's monotonic clock (invariant 6). A voter that responds promises
+//! not to help elect another leader for one election timeout from *receipt*, on its own clock. The drift margin covers
+//! the difference in clock rates.
 //!
-//! Promises are kept in time, not in ticks: ticks come late and then close together. Two things would break them. A restart
-//! forgets them, so a restarted voter is silent for one election timeout. A transfer overrides them, so a leader that begins
-//! one gives up its lease *for the rest of its term*: the order to stand for election may arrive long after the transfer
-//! was given up. A leader that stays in office after all therefore begins a new term.
+//! Promises are measured in time, not ticks, because ticks can be delayed and then arrive in a burst. Two things could
+//! break a promise. A restart forgets it, so a restarted voter ignores candidates for one election timeout. A
+//! leadership transfer overrides it, so a leader that starts a transfer gives up its lease *for the rest of its term*:
+//! the `MsgTimeoutNow` may arrive long after the transfer was abandoned. A leader whose transfer fails therefore starts
+//! a new term.
 
 use super::follower::ASKED_BY_FOLLOWER;
 use super::Replica;
 use crate::types::{Index, Monotonic};
 use raft::eraftpb::{Entry, Message, MessageType};
 
-/// How `raft` marks a candidate that was told by the leader to stand.
+/// The context with which `raft` marks the vote requests of a leadership transfer's target.
 pub(super) const CAMPAIGN_TRANSFER: &[u8] = b"CampaignTransfer";
 
 /// A leader's lease and the round that will renew it.
 #[derive(Debug, Default)]
 pub(super) struct Lease {
-    /// The term that all of this belongs to.
+    /// The term to which the lease and the round belong.
     term: u64,
     until: Monotonic,
     round: Option<Round>,
-    /// The context of the last round. Never used twice: a heartbeat's answer that comes late would count for
-    /// another round (stale reads in etcd, 2025).
+    /// The context of the last round. Never reused, or a late heartbeat response would count for another round (this
+    /// caused stale reads in etcd, 2025).
     last_context: u64,
     /// When the last round was sent.
     last_sent: Monotonic,
-    /// The term in which no lease is taken any more.
+    /// The term for the rest of which the lease has been given up.
     given_up: Option<u64>,
 }
 
@@ -41,7 +42,7 @@ struct Round {
 }
 
 impl Lease {
-    /// Forgets lease and round, as every change of membership or leadership demands.
+    /// Drops the lease and the round. Required on every change of membership or leadership.
     pub(super) fn reset(&mut self) {
         self.until = Monotonic::ZERO;
         self.round = None;
@@ -76,7 +77,7 @@ impl Lease {
         self.round = None;
     }
 
-    /// Takes over a lease that rests on other promises.
+    /// Extends the lease on the basis of promises made outside a round.
     pub(super) fn extend(&mut self, term: u64, until: Monotonic) {
         if self.term != term {
             self.reset();
@@ -97,7 +98,7 @@ fn is_of_follower(context: &[u8]) -> bool {
     context.is_ok_and(|context| context & ASKED_BY_FOLLOWER != 0)
 }
 
-/// The question who leads, in `raft`'s form; its answer carries the context.
+/// Builds a ReadIndex request for `raft`. The response carries the same context.
 pub(super) fn read_index(context: u64) -> Message {
     Message {
         msg_type: MessageType::MsgReadIndex,
@@ -110,21 +111,21 @@ pub(super) fn read_index(context: u64) -> Message {
     }
 }
 
-/// What a voter has promised, in time.
+/// The deadlines of a voter's promises.
 #[derive(Debug, Default)]
 pub(super) struct Promise {
-    /// Until then it helps nobody but the leader it heard of.
+    /// Until this time, the voter supports only its current leader.
     pub until: Monotonic,
-    /// Until then it answers no candidate at all, because it may have forgotten a promise.
+    /// Until this time, it ignores all candidates, because it may have forgotten a promise.
     pub silent_until: Option<Monotonic>,
 }
 
 impl Replica {
-    /// Asks the other voters whether this replica still leads, as far as there is need: not when a round is under way
-    /// already or was sent a moment ago. True when a round is under way now. Without an answer it is
-    /// given up after half an election timeout, and the next call sends another.
+    /// Starts a round to confirm this replica's leadership, unless one is in flight or was just sent. Returns whether a
+    /// round is in flight. An unanswered round times out after half an election timeout, and the next call sends
+    /// another.
     ///
-    /// Every heartbeat carries such a round anyway; this is for a leader whose lease has run out while commands wait.
+    /// Every heartbeat carries a round anyway. This is for a leader whose lease has expired while commands are waiting.
     pub fn renew_lease(&mut self, now: Monotonic) -> bool {
         let now = self.note_time(now);
         let lease = &self.lease;
@@ -134,7 +135,7 @@ impl Replica {
             return self.lease.round.is_some();
         }
         if let Some(context) = self.begin_round() {
-            // What `RawNode::read_index` comes to, and the only way to send heartbeats now.
+            // Equivalent to `RawNode::read_index`, and the only way to send these heartbeats immediately.
             let _ = self.raw.raft.step(read_index(context));
         }
         self.lease.round.is_some()
@@ -147,8 +148,8 @@ impl Replica {
         }
     }
 
-    /// Whether nobody else can lead the shard at this time. Read the clock *after* the command came in: the answer says
-    /// nothing about what happens later than `now`. A voter that decides alone has no need of a lease.
+    /// Whether no other replica can be the leader at `now`. Read the clock *after* the command has arrived, because the
+    /// result says nothing about later times. A sole voter needs no lease.
     #[inline]
     #[must_use]
     pub fn lease_valid(&self, now: Monotonic) -> bool {
@@ -166,7 +167,7 @@ impl Replica {
         end.filter(|end| self.is_leader() && *end > Monotonic::ZERO)
     }
 
-    /// Puts a round into the heartbeats that the next tick sends, at no further cost.
+    /// Piggybacks a round on the heartbeats that the next tick sends.
     pub(super) fn join_round_to_heartbeat(&mut self) {
         let raft = &self.raw.raft;
         let due = raft.heartbeat_elapsed() + 1 >= raft.heartbeat_timeout();
@@ -181,7 +182,8 @@ impl Replica {
         }
     }
 
-    /// A new round, unless there is a reason against it: then `raft` would drop it in silence.
+    /// Starts a round and returns its context. Returns `None` if one is in flight or none is possible; `raft` would
+    /// silently drop an impossible one.
     fn begin_round(&mut self) -> Option<u64> {
         let now = self.now;
         let raft = &mut self.raw.raft;
@@ -201,7 +203,8 @@ impl Replica {
         if !possible {
             return None;
         }
-        // One round of its own at a time: what it asked before is not asked any more. Followers' questions are answered with the new one.
+        // The leader has one round at a time, so drop its earlier ones. The new round also answers the followers'
+        // pending requests.
         let pending = &mut self.raw.raft.read_only;
         pending
             .pending_read_index
@@ -212,7 +215,7 @@ impl Replica {
         Some(self.lease.begin(term, now))
     }
 
-    /// Takes in the answers of a quorum.
+    /// Handles the rounds that a quorum has confirmed.
     pub(super) fn note_rounds(&mut self, ready: &mut raft::Ready) {
         for state in ready.take_read_states() {
             let Ok(context) = <[u8; 8]>::try_from(state.request_ctx.as_slice()) else {
@@ -228,7 +231,7 @@ impl Replica {
         }
     }
 
-    /// No lease any more in this term (invariant 6).
+    /// Gives up the lease for the rest of this term (invariant 6).
     pub(super) fn give_up_lease(&mut self) {
         self.lease.give_up(self.raw.raft.term);
         self.drop_ties();
@@ -237,11 +240,11 @@ impl Replica {
         pending.read_index_queue.clear();
     }
 
-    /// Takes up a reading of the clock. Readings that go backwards are not believed.
+    /// Records a clock reading. Readings that go backwards are ignored.
     pub(super) fn note_time(&mut self, now: Monotonic) -> Monotonic {
         self.now = self.now.max(now);
         if self.was_restarted && self.promise.silent_until.is_none() {
-            // Invariant 5: counted from the first moment that is known.
+            // Invariant 5: the silence starts at the first clock reading after the restart.
             let end = self.now.plus_us(self.timing.election_timeout_us);
             self.promise.silent_until = Some(end);
             self.promise.until = end;
@@ -249,7 +252,7 @@ impl Replica {
         self.now
     }
 
-    /// Whether a message of a candidate must stay unanswered, and what a leader's message promises.
+    /// Returns false if handling `message` would break a promise. A message from the leader renews the promise.
     pub(super) fn keeps_promise(&mut self, message: &Message) -> bool {
         match message.msg_type {
             MessageType::MsgHeartbeat | MessageType::MsgAppend | MessageType::MsgSnapshot => {
@@ -265,10 +268,10 @@ impl Replica {
             {
                 false
             }
-            // It would stand for election at once.
+            // This message would start an election immediately.
             MessageType::MsgTimeoutNow => !self.must_not_stand(),
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => {
-                // Only a candidate that the leader itself has chosen is heard, and that leader has no lease.
+                // Only the target of a leadership transfer overrides a promise; its leader has given up the lease.
                 let chosen = message.context == CAMPAIGN_TRANSFER;
                 self.let_go_of_leader();
                 !self.is_silent() && (chosen || !self.is_bound())
@@ -277,7 +280,7 @@ impl Replica {
         }
     }
 
-    /// Whether it may have forgotten a promise.
+    /// Whether this replica ignores candidates, because a restart may have made it forget a promise.
     pub(super) fn is_silent(&self) -> bool {
         self.was_restarted
             && self

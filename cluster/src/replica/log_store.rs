@@ -1,5 +1,5 @@
-//! The log as `raft` reads it: the entries since the last compaction, in memory. What is here has been handed to the
-//! driver for writing; whether it is on disk already is `raft`'s to count.
+//! The log storage for `raft`: the entries since the last compaction, in memory. All of them have been handed to the
+//! driver for writing; `raft` tracks which are persisted.
 
 use super::config::Restored;
 use super::membership::Membership;
@@ -12,7 +12,7 @@ use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-/// Entries whose memory is kept when the log runs empty.
+/// The capacity, in entries, that is kept when the log becomes empty.
 const CAPACITY_KEPT: usize = 16;
 
 /// The tail of a shard's log.
@@ -25,7 +25,7 @@ pub(super) struct LogStore {
     /// A follower needs a snapshot newer than that. Atomic because `raft` reports this through
     /// `&self`, and concurrent reads need a replica to be `Sync`.
     wants_newer: AtomicBool,
-    /// The last index that is no longer here, and its term.
+    /// The index and term of the last compacted entry.
     compacted_index: Index,
     compacted_term: Term,
     entries: VecDeque<LogEntry>,
@@ -54,7 +54,7 @@ impl LogStore {
         store
     }
 
-    /// Appends an entry; one whose index is already there voids what stands from it on.
+    /// Appends an entry. If its index already exists, the log is first truncated from that index.
     #[inline]
     pub(super) fn append(&mut self, entry: LogEntry) {
         if entry.index != self.last().next() {
@@ -72,7 +72,7 @@ impl LogStore {
         self.entries.push_back(entry);
     }
 
-    /// Starts again behind an index up to which everything is applied. Nothing is left here by then.
+    /// Restarts the log after `index`, up to which everything is applied. The log must be empty.
     pub(super) fn begin_behind(&mut self, index: Index, term: Term) {
         // Invariant 9: no gap, no repeat.
         assert!(
@@ -109,21 +109,21 @@ impl LogStore {
         std::mem::take(&mut self.appended_bytes)
     }
 
-    /// Gives back the room for entries, if there are none.
+    /// Frees the entry buffer if it is empty.
     pub(super) fn release_buffer(&mut self) {
         if self.entries.is_empty() {
             self.entries = VecDeque::new();
         }
     }
 
-    /// Takes up a hard state and tells whether its term or vote are new.
+    /// Stores a hard state and returns whether its term or vote has changed.
     pub(super) fn note_hard_state(&mut self, state: HardState) -> bool {
         let changed = state.term != self.hard_state.term || state.vote != self.hard_state.vote;
         self.hard_state = state;
         changed
     }
 
-    /// Starts again behind a snapshot.
+    /// Resets the log to start after a snapshot.
     pub(super) fn restore(&mut self, place: SnapshotPlace) {
         self.entries.clear();
         self.entry_bytes = 0;
@@ -134,7 +134,7 @@ impl LogStore {
         self.wants_newer.store(false, Relaxed);
     }
 
-    /// Takes up that a snapshot can be sent.
+    /// Records that a snapshot is available for sending.
     pub(super) fn note_durable(&mut self, place: SnapshotPlace) {
         if place.index > self.durable.index {
             self.durable = place;
@@ -162,12 +162,12 @@ impl LogStore {
         &self.membership
     }
 
-    /// The last index that is no longer here.
+    /// The index of the last compacted entry.
     pub(super) fn compacted(&self) -> Index {
         self.compacted_index
     }
 
-    /// The entries that are here.
+    /// The entries in memory.
     pub(super) fn all(&self) -> impl DoubleEndedIterator<Item = &LogEntry> {
         self.entries.iter()
     }
@@ -177,7 +177,7 @@ impl LogStore {
         self.entry_bytes
     }
 
-    /// The term of an index from the last compacted one on.
+    /// The term of an entry in memory, or of the last compacted one.
     #[inline]
     pub(super) fn term_of(&self, index: Index) -> Option<Term> {
         if index == self.compacted_index {
@@ -197,7 +197,7 @@ impl LogStore {
         }
     }
 
-    /// Where an index stands in `entries`, or would stand; `None` when it is compacted.
+    /// The position that `index` has, or would have, in `entries`; `None` if it is compacted.
     #[inline]
     fn position(&self, index: Index) -> Option<usize> {
         index
@@ -254,8 +254,9 @@ impl Storage for LogStore {
         Ok(self.last().get())
     }
 
-    /// The place of the durable snapshot, without data. When that is of no use, because the receiver does not stand in
-    /// it or the log has moved on, `raft` asks again at the next heartbeat, until the driver has made another.
+    /// Returns the durable snapshot's metadata, without data. The snapshot is unusable if its membership lacks the
+    /// receiver or the log is compacted past it. `raft` then retries on each heartbeat until the driver has made a new
+    /// one.
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
         let place = &self.durable;
         let useful = place.index > Index::ZERO
@@ -270,7 +271,7 @@ impl Storage for LogStore {
     }
 }
 
-/// The snapshot that a restored state begins with, as far as it is known who belonged to the shard there.
+/// The snapshot from which a restored state starts, provided that the membership at its index is known.
 fn durable_of(restored: &Restored) -> SnapshotPlace {
     let changed = restored
         .entries

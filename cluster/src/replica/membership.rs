@@ -1,5 +1,5 @@
-//! Who belongs to a shard, and what a change of that is: pure values, their encoding, and which changes are refused.
-//! Knows nothing of the log that carries them.
+//! A shard's membership and changes to it: the value types, their encoding and their validation. Independent of the log
+//! that carries them.
 
 use super::config::ReplicaStartError;
 use crate::codec::CodecError;
@@ -10,32 +10,33 @@ use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
 use raft::eraftpb::{self, ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2};
 
-/// Replicas of one shard, learners included.
+/// Maximum number of replicas of one shard, including learners.
 pub const MEMBERS_MAX: usize = 64;
 
-/// Where the encoding of a membership once had the number of its voters. No shard had that many.
+/// Marks the versioned encoding. It takes the place of the old encoding's voter count, which was never this large.
 const VERSIONED: u64 = u64::MAX;
 
-/// The encoding of a [`Membership`] behind [`VERSIONED`]. Without it: voters and learners, nothing else.
+/// The version of the [`Membership`] encoding, written after [`VERSIONED`]. The old, unversioned encoding has only
+/// voters and learners.
 const MEMBERSHIP_VERSION: u8 = 1;
 
-/// Who votes and who only learns, the state between two sets of voters included.
+/// The voters and learners of a group, possibly in a joint configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Membership {
-    /// Who votes; while the membership is joint, who will vote alone after it.
+    /// The voters. In a joint membership, the incoming voters.
     pub voters: Vec<ReplicaId>,
-    /// While the membership is joint: who voted before. A majority of them is needed as well.
+    /// In a joint membership, the previous voters. A majority of them is required as well.
     pub outgoing: Vec<ReplicaId>,
-    /// Who gets the log without having a say.
+    /// Replicas that receive the log but do not vote.
     pub learners: Vec<ReplicaId>,
-    /// While the membership is joint: outgoing voters that will be learners after it.
+    /// In a joint membership, the outgoing voters that become learners when it ends.
     pub learners_next: Vec<ReplicaId>,
-    /// How many changes led here. Messages carry it.
+    /// The number of changes that led to this membership. Messages carry it.
     pub epoch: Epoch,
 }
 
 impl Membership {
-    /// Voters alone, before any change.
+    /// An initial membership with only voters.
     #[must_use]
     pub fn of_voters(voters: impl IntoIterator<Item = ReplicaId>) -> Self {
         Self {
@@ -44,38 +45,38 @@ impl Membership {
         }
     }
 
-    /// Whether a single replica decides alone.
+    /// Whether there is exactly one voter.
     #[must_use]
     pub fn is_one_voter(&self) -> bool {
         self.voters.len() == 1 && self.outgoing.is_empty()
     }
 
-    /// Whether two sets of voters decide together, in the middle of a replacement.
+    /// Whether this is a joint membership, in which both sets of voters must agree.
     #[must_use]
     pub fn is_joint(&self) -> bool {
         !self.outgoing.is_empty()
     }
 
-    /// Whether a replica has a vote, also when it is about to lose it.
+    /// Whether a replica is a voter, incoming or outgoing.
     #[must_use]
     pub fn votes(&self, id: ReplicaId) -> bool {
         self.voters.contains(&id) || self.outgoing.contains(&id)
     }
 
-    /// Whether a replica belongs to the shard at all.
+    /// Whether a replica is a voter or a learner.
     #[must_use]
     pub fn contains(&self, id: ReplicaId) -> bool {
         self.votes(id) || self.learners.contains(&id)
     }
 
-    /// Whether nobody is known yet: the state of a replica that waits for its first snapshot.
+    /// Whether the membership is still unknown, as on a replica that waits for its first snapshot.
     #[must_use]
     pub fn is_unknown(&self) -> bool {
         self.voters.is_empty()
     }
 
-    /// The membership after a committed change; `None` when the change cannot be carried out, which leaves it was. What
-    /// `raft` makes of the same change is compared with this (invariant 8), so that a replay needs no `raft`.
+    /// The membership after a committed change, or `None` if the change is invalid and has no effect. Log replay uses
+    /// this instead of `raft`, so the result of `raft` is checked against it (invariant 8).
     #[must_use]
     pub fn after(&self, change: &MembershipChange) -> Option<Self> {
         let mut next = self.clone();
@@ -186,7 +187,7 @@ impl Membership {
         }
     }
 
-    /// From `raft`'s form, whose sets come in no particular order.
+    /// Converts from `raft`'s form, whose sets are unordered.
     pub(super) fn from_raft(state: &eraftpb::ConfState, epoch: Epoch) -> Self {
         let ids = |numbers: &[u64]| {
             let mut ids: Vec<ReplicaId> = numbers.iter().copied().map(ReplicaId).collect();
@@ -265,7 +266,7 @@ fn ids<D: Decoder>(decoder: &mut D, count: u64) -> Result<Vec<ReplicaId>, Decode
 /// One step from a membership to the next.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum MembershipChange {
-    /// A new replica, which gets the log and has no vote. The first step of every newcomer.
+    /// Adds a replica that receives the log but does not vote. Every new replica starts as a learner.
     AddLearner(ReplicaId),
     /// A learner that has caught up gets a vote.
     Promote(ReplicaId),
@@ -273,19 +274,20 @@ pub enum MembershipChange {
     Demote(ReplicaId),
     /// A learner leaves the shard. A voter is demoted first.
     Remove(ReplicaId),
-    /// Learners that have caught up get votes while voters become learners, all at once. Leads into the joint state; the
-    /// leader leaves it again by itself.
+    /// Atomically promotes learners that have caught up and demotes voters. Enters a joint membership, which the leader
+    /// then leaves on its own.
     ChangeVoters {
         promote: Vec<ReplicaId>,
         demote: Vec<ReplicaId>,
     },
     /// Ends the joint state. Proposed by the leader itself.
     Leave,
-    /// By the word of the operator, from whatever there was: the others are gone for ever. Only [`force`](super::Replica::force) makes it.
+    /// Forced recovery: replaces any membership, because the operator has declared the other replicas permanently lost.
+    /// Only [`force`](super::Replica::force) creates it.
     Force {
         voter: ReplicaId,
         learners: Vec<ReplicaId>,
-        /// The membership is of this epoch, or of a newer one.
+        /// The minimum epoch of the new membership.
         epoch: Epoch,
     },
 }
@@ -307,7 +309,7 @@ impl MembershipChange {
             _ => {}
         }
         let transition = match self {
-            // Left explicitly: a leader that dies in between may never leave by itself.
+            // Leave explicitly: the automatic transition may never happen if the leader dies in between.
             Self::ChangeVoters { .. } => ConfChangeTransition::Explicit,
             _ => ConfChangeTransition::Auto,
         };
@@ -334,7 +336,7 @@ impl MembershipChange {
         }
     }
 
-    /// The voters that decide alone after the change.
+    /// The voters once the change is complete.
     fn voters_after(&self, membership: &Membership) -> Vec<ReplicaId> {
         let mut voters = membership.voters.clone();
         voters.retain(|id| !self.demoted().contains(id));
@@ -343,30 +345,30 @@ impl MembershipChange {
     }
 }
 
-/// How far a member of the shard is, as its leader sees it.
+/// The leader's view of a member's replication progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Matched {
-    /// The last index known to be written there.
+    /// The last index known to be persisted on the member.
     pub index: Index,
-    /// Whether it takes the log entry by entry, neither searching for its place nor waiting for a snapshot.
+    /// Whether it is replicating normally, rather than being probed or waiting for a snapshot.
     pub follows: bool,
-    /// Whether it has answered the leader lately.
+    /// Whether it has responded to the leader recently.
     pub answers: bool,
 }
 
 impl Matched {
-    /// Entries that it lacks of a log that ends at `last`.
+    /// The number of entries by which it trails `last`.
     fn behind(self, last: Index) -> u64 {
         last.get().saturating_sub(self.index.get())
     }
 
-    /// Whether it lacks nothing but the newest entries, at most `lag_max`, and is there: a group might wait for the vote of one that is not.
+    /// Whether it is responsive and at most `lag_max` entries behind. An unresponsive voter could stall the group.
     pub(super) fn has_caught_up(self, last: Index, lag_max: u64) -> bool {
         self.answers && self.follows && self.behind(last) <= lag_max
     }
 }
 
-/// What a change is judged by.
+/// The leader's state against which a change is validated.
 pub(super) struct Situation<'a> {
     pub membership: &'a Membership,
     pub leader: ReplicaId,
@@ -376,13 +378,13 @@ pub(super) struct Situation<'a> {
     pub progress: &'a dyn Fn(ReplicaId) -> Option<Matched>,
 }
 
-/// Why a change of the membership is refused. It is certain then that it will not take effect.
+/// Why a membership change was refused. A refused change never takes effect.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
-    /// Another replica leads, or none.
+    /// This replica is not the leader.
     #[error("this replica does not lead the shard")]
     NotLeader,
-    /// A write is under way, too much is uncommitted, or leadership is being handed over: try again soon.
+    /// A write or leadership transfer is in progress, or too much is uncommitted. Retry soon.
     #[error("the shard is busy")]
     Busy,
     /// The leader has not applied an entry of its own term: try again soon.
@@ -391,7 +393,7 @@ pub enum ChangeError {
     /// One change at a time (invariant 8).
     #[error("another membership change is in progress")]
     Running,
-    /// In the joint state nothing but its end is possible.
+    /// The only change allowed in a joint membership is to leave it.
     #[error("a replica replacement is still in progress")]
     Joint,
     /// There is no joint state to leave.
@@ -409,20 +411,20 @@ pub enum ChangeError {
     /// Only voters are demoted.
     #[error("replica {0} is not a voter")]
     NotVoter(ReplicaId),
-    /// A leader does not take its own vote.
+    /// A leader cannot demote or remove itself.
     #[error("replica {0} leads the shard: transfer the leadership first")]
     Leader(ReplicaId),
-    /// Nobody could decide any more.
+    /// The group would have no voter left.
     #[error("replica {0} is the last voter")]
     LastVoter(ReplicaId),
-    /// The learner would hold up commits (invariant 8).
+    /// The learner would delay commits (invariant 8).
     #[error("replica {id} has not caught up: it is {behind} entries behind (at most {max}) or needs a snapshot, or is not responding")]
     NotCaughtUp {
         id: ReplicaId,
         behind: u64,
         max: u64,
     },
-    /// Too few of the new voters have what the leader no longer keeps in its log.
+    /// Too few of the new voters have the entries that the leader has compacted.
     #[error(
         "a majority of the new voters has only index {matched}, and the log begins with {first}"
     )]
@@ -433,18 +435,18 @@ pub enum ChangeError {
     /// The same replica in both lists, or twice in one.
     #[error("replica {0} is listed twice")]
     Twice(ReplicaId),
-    /// Neither promotes nor demotes anybody.
+    /// The change neither promotes nor demotes a replica.
     #[error("the membership change has no effect")]
     Nothing,
-    /// Nobody proposes that.
+    /// A forced change cannot be proposed.
     #[error("a forced membership change cannot be proposed through the log")]
     Forced,
-    /// The id 0 stands for nobody.
+    /// The id 0 is reserved to mean no replica.
     #[error("0 is not a valid replica id")]
     NoId,
 }
 
-/// Decides whether a change may be proposed (invariant 8). Whether one is under way is the caller's to know.
+/// Checks whether a change may be proposed (invariant 8). The caller checks that no other change is in progress.
 pub(super) fn check_change(
     change: &MembershipChange,
     situation: &Situation<'_>,
@@ -548,14 +550,14 @@ fn check_caught_up(id: ReplicaId, situation: &Situation<'_>) -> Result<(), Chang
     }
 }
 
-/// What a majority of the new voters has must reach to the leader's log, or commits would wait for snapshots.
+/// A majority of the new voters must be able to catch up from the leader's log, or commits would wait for snapshots.
 fn check_quorum(voters: &[ReplicaId], situation: &Situation<'_>) -> Result<(), ChangeError> {
     let mut matched: Vec<Index> = voters
         .iter()
         .map(|&id| (situation.progress)(id).map_or(Index::ZERO, |matched| matched.index))
         .collect();
     matched.sort_unstable();
-    // The highest index that a majority has: as many are at or above it as a majority needs.
+    // The highest index that a majority has reached.
     let place = matched.len() - (matched.len() / 2 + 1);
     let matched = matched.get(place).copied().unwrap_or_default();
     match matched.next() >= situation.first_index {
@@ -567,28 +569,28 @@ fn check_quorum(voters: &[ReplicaId], situation: &Situation<'_>) -> Result<(), C
     }
 }
 
-/// A change that is on its way: the place in the log where it stands as long as no other leader takes it.
+/// Identifies a proposed change by its log position, which a later leader may overwrite.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ChangeTicket {
-    /// Where the change was put into the log.
+    /// The index at which the change was appended.
     pub index: Index,
-    /// The term in which that was done.
+    /// The term in which it was appended.
     pub term: Term,
 }
 
-/// What became of a proposed change.
+/// The outcome of a proposed change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ChangeOutcome {
-    /// Its place in the log has not been reached.
+    /// Its index has not been applied yet.
     Pending,
     /// It took effect.
     Done,
-    /// Another entry has its place, an empty one perhaps: it never took effect and never will.
+    /// Another entry, possibly an empty one, has replaced it. It will never take effect.
     Lost,
 }
 
 impl ChangeTicket {
-    /// What an entry that is being applied says about the change.
+    /// Determines the outcome from an entry that is being applied.
     #[must_use]
     pub fn outcome(&self, entry: &super::LogEntry) -> ChangeOutcome {
         if entry.index < self.index {
@@ -604,7 +606,7 @@ impl ChangeTicket {
     }
 }
 
-/// A committed change cannot be read. This replica cannot go on: its membership would differ from the others'.
+/// A committed change cannot be decoded. The replica must stop, or its membership would diverge from the others'.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the membership change at index {index} cannot be read ({source}); this replica must be rebuilt from its peers")]
 pub struct UnreadableChange {

@@ -1,4 +1,4 @@
-//! What a replica hands to its driver, and the small records in it.
+//! The outputs that a replica returns to its driver, and the types in them.
 
 use super::membership::Membership;
 use super::snapshot::SnapshotPlace;
@@ -7,16 +7,16 @@ use bincode::{Decode, Encode};
 use bytes::Bytes;
 use raft::eraftpb;
 
-/// A message between replicas. It crosses the wire in a framing of our own, never in protobuf's.
+/// A message between replicas. It is sent in our own wire format, never as protobuf.
 pub use raft::eraftpb::{Message, MessageType};
 
-/// What must survive a restart beside the log (invariant 5).
+/// The state that must survive a restart in addition to the log (invariant 5).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Encode, Decode)]
 pub struct HardState {
     pub term: Term,
-    /// Whom this replica voted for in `term`; 0 for nobody.
+    /// The candidate that this replica voted for in `term`; 0 for none.
     pub vote: ReplicaId,
-    /// The highest index known to be committed. May be older than the truth.
+    /// The highest index known to be committed. May lag the actual commit index.
     pub commit: Index,
 }
 
@@ -39,13 +39,13 @@ impl HardState {
     }
 }
 
-/// What an entry of the log is for.
+/// The type of a log entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Encode, Decode)]
 pub enum EntryKind {
     /// A batch of commands.
     #[default]
     Commands,
-    /// Nothing: a new leader's first entry. It is applied by counting it.
+    /// A new leader's first entry, a no-op. Applying it only advances the applied index.
     Empty,
     /// A change of the membership, see [`MembershipChange`](super::MembershipChange).
     Membership,
@@ -61,11 +61,11 @@ pub struct LogEntry {
     pub data: Bytes,
 }
 
-/// What an entry costs in memory beside its data, in bytes; keeps the tail bounded when entries are tiny.
+/// An entry's memory overhead in addition to its data, in bytes. Keeps the tail bounded when entries are tiny.
 const ENTRY_OVERHEAD_BYTES: usize = std::mem::size_of::<LogEntry>();
 
 impl LogEntry {
-    /// What it costs in memory.
+    /// Its size in memory.
     #[inline]
     pub(super) fn bytes(&self) -> usize {
         self.data.len() + ENTRY_OVERHEAD_BYTES
@@ -102,47 +102,47 @@ impl LogEntry {
     }
 }
 
-/// A snapshot that a leader sent, to be taken in as a whole or not at all.
+/// A snapshot received from the leader, to be installed atomically.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IncomingSnapshot {
     /// The last index that it covers.
     pub index: Index,
     /// The term of that index.
     pub term: Term,
-    /// Who belonged to the group at that index.
+    /// The membership at that index.
     pub membership: Membership,
-    /// What the sender attached.
+    /// The token that the driver attached to the snapshot message.
     pub data: Bytes,
 }
 
-/// A follower needs a snapshot. The driver streams one that lies at `place` or behind it and says
-/// [`report_snapshot`](super::Replica::report_snapshot) when that has ended.
+/// A follower needs a snapshot. The driver streams one taken at or after `place`, and calls
+/// [`report_snapshot`](super::Replica::report_snapshot) when the transfer has ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SnapshotRequest {
-    /// Who needs it.
+    /// The follower.
     pub to: ReplicaId,
     /// The term of this leader.
     pub term: Term,
-    /// The durable snapshot, as told by [`snapshot_is_durable`](super::Replica::snapshot_is_durable).
+    /// The durable snapshot, as reported by [`snapshot_is_durable`](super::Replica::snapshot_is_durable).
     pub place: SnapshotPlace,
 }
 
-/// What the driver has to do. One value serves any number of replicas in turn and keeps its memory.
+/// The work that the driver has to do. One value can be reused for any number of replicas, and keeps its capacity.
 #[derive(Debug, Default)]
 pub struct Outputs {
     /// To be sent now.
     pub messages: Vec<Message>,
-    /// Snapshots to be sent to followers, on a way of their own.
+    /// Snapshots to be sent to followers, separately from the messages.
     pub snapshot_requests: Vec<SnapshotRequest>,
-    /// To be written now, in this order. Their first index may lie before the end of the written log: what was
-    /// written from there on is void.
+    /// To be written now, in this order. The first index may precede the end of the written log, which is then
+    /// truncated from there.
     pub entries: Vec<LogEntry>,
     /// To be written with the entries: the term or the vote changed.
     pub hard_state: Option<HardState>,
-    /// To be taken in before the entries are written.
+    /// To be installed before the entries are written.
     pub snapshot: Option<IncomingSnapshot>,
-    /// Whether anything of this must reach the disk before [`Replica::persisted`](super::Replica::persisted), as
-    /// far as the durability mode asks for it.
+    /// Whether these writes must be synced before [`Replica::persisted`](super::Replica::persisted), if the durability
+    /// mode requires syncs.
     pub must_sync: bool,
     /// To be applied, in this order; an entry of kind [`EntryKind::Membership`] by
     /// [`apply_membership`](super::Replica::apply_membership).
@@ -150,7 +150,7 @@ pub struct Outputs {
 }
 
 impl Outputs {
-    /// Empties everything and keeps the memory.
+    /// Clears all fields and keeps their capacity.
     pub fn clear(&mut self) {
         self.messages.clear();
         self.snapshot_requests.clear();

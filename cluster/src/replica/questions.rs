@@ -1,4 +1,4 @@
-//! What a replica can be asked. Nothing here changes anything.
+//! Read-only accessors of a replica.
 
 use super::{HardState, Membership, Replica};
 use crate::types::{Epoch, Index, Monotonic, ReplicaId, ShardId, Term};
@@ -11,7 +11,7 @@ impl Replica {
         self.shard
     }
 
-    /// Who it is.
+    /// Its id.
     #[must_use]
     pub fn id(&self) -> ReplicaId {
         ReplicaId(self.raw.raft.id)
@@ -24,7 +24,7 @@ impl Replica {
         self.raw.raft.state == StateRole::Leader
     }
 
-    /// Who leads the shard, as far as it knows.
+    /// The shard's leader, as far as this replica knows.
     #[must_use]
     pub fn leader(&self) -> Option<ReplicaId> {
         match self.raw.raft.leader_id {
@@ -33,15 +33,16 @@ impl Replica {
         }
     }
 
-    /// Whether it leads, or has heard of its leader within an election timeout. Who stands for no election never forgets whom it followed.
+    /// Whether it is the leader, or has heard from the leader within an election timeout. `leader` alone is not enough:
+    /// a replica that never campaigns never forgets its last leader.
     #[must_use]
     pub fn hears_leader(&self) -> bool {
         let hears = self.leader().is_some() && self.has_promised();
         self.is_leader() || hears
     }
 
-    /// Whether what is applied here may be read at this time: it leads under a lease (invariant 6) and has applied an
-    /// entry of its own term, so that it knows all that was ever committed. About `now` see
+    /// Whether the applied state may be read at `now`. The replica must be the leader with a valid lease (invariant 6),
+    /// and must have applied an entry of its own term, so that it has every committed entry. For `now`, see
     /// [`lease_valid`](Self::lease_valid).
     #[inline]
     #[must_use]
@@ -70,7 +71,7 @@ impl Replica {
     pub fn last_entry(&self) -> (Term, Index) {
         let last = self.last_index();
         match &self.solo {
-            // Whoever decides alone has led since its first entry of this term.
+            // On the fast path, the last entry is always of the current term.
             Some(_) => (self.term(), last),
             None => (Term(self.raw.raft.raft_log.last_term()), last),
         }
@@ -86,7 +87,7 @@ impl Replica {
         }
     }
 
-    /// The last index that was applied, as told by [`applied`](Self::applied).
+    /// The last applied index, as reported by [`applied`](Self::applied).
     #[inline]
     #[must_use]
     pub fn applied_index(&self) -> Index {
@@ -99,7 +100,7 @@ impl Replica {
         entries.take_while(|entry| entry.index > self.applied)
     }
 
-    /// The first index whose entry is still in memory, or would be the next.
+    /// The index of the first entry in memory, or of the next entry if there is none.
     #[must_use]
     pub fn first_index(&self) -> Index {
         match &self.solo {
@@ -117,28 +118,28 @@ impl Replica {
         }
     }
 
-    /// Who belongs to the shard, as far as this replica has applied its log.
+    /// The membership as of the applied index.
     #[must_use]
     pub fn membership(&self) -> Membership {
         self.raw.raft.store().membership().clone()
     }
 
-    /// Whether this replica belongs to the shard; when it does not any more the driver destroys it. One that does
-    /// not know the others yet belongs to them.
+    /// Whether this replica is a member of the shard. The driver destroys one that is not. A replica that does not know
+    /// the membership yet counts as a member.
     #[must_use]
     pub fn is_member(&self) -> bool {
         let membership = self.raw.raft.store().membership();
         membership.is_unknown() || membership.contains(self.id())
     }
 
-    /// Whether a change of the membership may be in the log and not carried out yet, as this leader knows.
+    /// Whether the leader's log may contain an unapplied membership change.
     #[must_use]
     pub fn is_changing(&self) -> bool {
         self.raw.raft.has_pending_conf()
     }
 
-    /// Whether a member lacks nothing but the newest entries and has answered within an election timeout, as this leader knows; it may be
-    /// promoted then.
+    /// Whether a member lacks at most the newest entries and has responded within an election timeout, as far as this
+    /// leader knows. Only such a learner may be promoted.
     #[must_use]
     pub fn has_caught_up(&self, id: ReplicaId) -> bool {
         let (last, lag_max) = (self.last_index(), self.promote_lag_entries_max);
@@ -146,8 +147,8 @@ impl Replica {
         matched.is_some_and(|matched| matched.has_caught_up(last, lag_max))
     }
 
-    /// How many copies on other nodes lack more than the newest entries, or have not answered for an election timeout, as this leader
-    /// knows.
+    /// The number of other replicas that are lagging or have not responded for an election timeout, as far as this
+    /// leader knows.
     #[must_use]
     pub fn copies_behind(&self) -> usize {
         let membership = self.membership();
@@ -156,15 +157,16 @@ impl Replica {
         members.filter(is_behind).count()
     }
 
-    /// The version of its membership: how many changes led to it. Every replica that has applied as much has the same, and so has one
-    /// that was restored from a snapshot or from its log, because the membership carries it. Messages carry it too.
+    /// The version of its membership: the number of changes that led to it. It is part of the membership, so all
+    /// replicas agree on it at the same applied index, even after a restore from a snapshot or the log. Messages carry
+    /// it too.
     #[inline]
     #[must_use]
     pub fn epoch(&self) -> Epoch {
         self.raw.raft.store().membership().epoch
     }
 
-    /// Term, vote and commit as they are now; for a write-ahead log that starts a new segment.
+    /// The current term, vote and commit index, for the start of a new WAL segment.
     #[must_use]
     pub fn hard_state(&self) -> HardState {
         HardState {

@@ -20,11 +20,11 @@ pub use holder::ReadLease;
 use super::{Message, MessageType, Replica};
 use crate::types::{Index, Monotonic, ReplicaId};
 
-/// `raft` has no such messages. This type of its own never leaves a replica, so it stands in.
+/// `raft` has no lease messages, so they reuse this type, which `raft` never sends to a peer.
 pub(super) const READ_LEASE: MessageType = MessageType::MsgCheckQuorum;
 
-/// A message about a read lease or a tie. `asked` names a request: it is the follower's time of
-/// sending. `token` is that of the follower's worker in a support.
+/// A message about a read lease or a tie. `asked` identifies a request by the time at which the follower sent it.
+/// `token` is the token of the follower's worker in a support.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LeaseMessage {
     /// A follower wants a lease, or a longer one.
@@ -145,7 +145,7 @@ impl LeaseMessage {
 }
 
 impl Replica {
-    /// Handles a sound message of the current term.
+    /// Handles a validated message of the current term.
     pub(super) fn step_read_lease(&mut self, from: ReplicaId, message: LeaseMessage) {
         match message {
             LeaseMessage::Request { asked } => self.on_lease_request(from, asked),
@@ -175,7 +175,7 @@ impl Replica {
         }
     }
 
-    /// Queues a message for the next `ready`. `raft` must not get one while a write is under way.
+    /// Queues a message for the next `ready`. `raft` must not be given one during a write.
     pub(super) fn send_lease_message(&mut self, to: ReplicaId, message: LeaseMessage) {
         self.lease_messages.push(Message {
             from: self.id().get(),

@@ -1,18 +1,20 @@
-//! How much of the applied log stays in memory. [`Config`](super::Config) has the bounds of one replica; the driver lowers them with a
-//! [`LogAllowance`], so that all replicas of a node fit into one budget. Does not touch the log on disk.
+//! Decides how much of the applied log stays in memory. [`Config`](super::Config) has the per-replica limits. The
+//! driver lowers them with a [`LogAllowance`], so that all replicas of a node fit into one budget. Does not affect the
+//! log on disk.
 
 use super::Replica;
 
-/// A follower that is behind but responsive, or was until a moment ago, may keep this many tails of log in memory.
+/// For a lagging follower that is responsive, or was recently, this multiple of `tail_bytes_max` is kept.
 const LAG_TAILS: usize = 4;
 
-/// Delayed writes would use up the rest of the catch-up allowance in this time, in microseconds. Their rate falls as the rest shrinks.
+/// Writes are throttled to a rate that would use up the remaining catch-up allowance in this time, in microseconds. The
+/// rate falls as the remainder shrinks.
 const CATCH_UP_HORIZON_US: u64 = 4_000_000;
 
 /// The longest time that an entry is delayed for a follower that catches up, in microseconds.
 pub const WRITE_DELAY_US_MAX: u64 = 500_000;
 
-/// One replica's part of the node's memory for applied log entries, in bytes. Entries that are not applied yet are always kept.
+/// One replica's share of the node's memory for applied log entries, in bytes. Unapplied entries are always kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LogAllowance {
     /// While no follower is behind, and on followers.
@@ -41,8 +43,9 @@ impl Replica {
         }
     }
 
-    /// How long the driver should wait before it proposes an entry of `bytes`, in microseconds. Not 0 only when half of the allowance for a
-    /// catching-up follower is used: without backpressure the log would outrun every snapshot, and the follower would never catch up.
+    /// How long the driver should wait before proposing an entry of `bytes`, in microseconds. Zero until half of the
+    /// catch-up allowance is used. Without this backpressure the log could outrun every snapshot, and the follower
+    /// would never catch up.
     #[must_use]
     pub fn write_delay_us(&self, bytes: usize) -> u64 {
         if self.allowance.catching_up == usize::MAX {
@@ -57,12 +60,13 @@ impl Replica {
         delay_us.min(WRITE_DELAY_US_MAX)
     }
 
-    /// Bytes that were appended to the log since the last call, also those that were dropped again: what the driver sizes the allowance by.
+    /// Bytes appended to the log since the last call, including those already dropped. The driver uses this to size the
+    /// allowance.
     pub fn take_appended_bytes(&mut self) -> usize {
         self.raw.raft.mut_store().take_appended_bytes()
     }
 
-    /// Gives back the memory that is reserved for entries and for messages in flight.
+    /// Frees the memory reserved for entries and for messages in flight.
     pub fn release_buffers(&mut self) {
         self.raw.raft.maybe_free_inflight_buffers();
         self.raw.raft.mut_store().release_buffer();
@@ -74,8 +78,8 @@ impl Replica {
         self.catching_up().next().is_some()
     }
 
-    /// Drops applied entries from memory. A replica that is alone keeps none. Others keep a short tail, a longer one for silent followers, and
-    /// more for those that are catching up or may soon be back (`Replica::kept_for_followers`).
+    /// Drops applied entries from memory. A group's only replica keeps none. Others keep a short tail, a longer one for
+    /// silent followers, and more for those that are catching up or may return soon (`Replica::kept_for_followers`).
     #[inline]
     pub(super) fn compact(&mut self) {
         let applied = self.applied;
@@ -102,7 +106,7 @@ impl Replica {
         let lag = self.tail_bytes_max.saturating_mul(LAG_TAILS).min(log);
         let tail = match kept.some_are_silent {
             true => self.tail_bytes_max.min(self.allowance.lagging),
-            // Leaves room, so that the next entry does not come here again.
+            // Leave headroom, so that the next entry does not trigger another compaction.
             false => self.in_sync_bytes() - self.in_sync_bytes() / 4,
         };
         let store = self.raw.raft.mut_store();

@@ -1,12 +1,13 @@
-//! Snapshots between replicas. The replica decides who needs one and from which index; the data travels outside, and
-//! what comes in here is a message that stands for data which is already there and checked.
+//! Snapshot transfer between replicas. The replica decides which follower needs a snapshot, and at which index. The
+//! data is transferred by the driver; the replica only sees a message that refers to data already received and
+//! verified.
 //!
-//! On the sender: [`Outputs::snapshot_requests`](super::Outputs::snapshot_requests) names the follower; the driver streams its durable
-//! snapshot, then says [`report_snapshot`](Replica::report_snapshot), however that ended. Without that the follower would be left
-//! out for good; so a transfer also ends after `snapshot_timeout_us`.
+//! Sender: [`Outputs::snapshot_requests`](super::Outputs::snapshot_requests) names the follower. The driver streams its
+//! durable snapshot and then calls [`report_snapshot`](Replica::report_snapshot), whatever the result. Without that
+//! call, replication to the follower would never resume, so a transfer also times out after `snapshot_timeout_us`.
 //!
-//! On the receiver: when all data has come and is valid the driver [`install`](Replica::install)s it. The next `ready` gives it as
-//! `snapshot`, or does not, when it is out of date by then: in that case the data is thrown away.
+//! Receiver: once all data has arrived and is valid, the driver calls [`install`](Replica::install). The next `ready`
+//! returns it as `snapshot`, unless it is outdated by then, in which case the driver discards the data.
 
 use super::outputs::{Message, SnapshotRequest};
 use super::{Membership, Replica};
@@ -15,18 +16,18 @@ use bytes::Bytes;
 use raft::eraftpb::{MessageType, Snapshot};
 use raft::{ProgressState, SnapshotStatus};
 
-/// What a snapshot is about, without its data.
+/// A snapshot's metadata.
 #[derive(Debug, Clone, PartialEq, Eq, Default, bincode::Encode, bincode::Decode)]
 pub struct SnapshotPlace {
     /// The last index that it covers.
     pub index: Index,
     /// The term of that index.
     pub term: Term,
-    /// Who belonged to the shard at that index.
+    /// The membership at that index.
     pub membership: Membership,
 }
 
-/// Bytes in front of the driver's token in a `raft` snapshot: the epoch, for which `raft` has no place.
+/// The size of the epoch, which precedes the driver's token in a `raft` snapshot because `raft` has no field for it.
 const EPOCH_BYTES: usize = 8;
 
 impl SnapshotPlace {
@@ -45,7 +46,7 @@ impl SnapshotPlace {
         snapshot
     }
 
-    /// Place and token of a snapshot, unless it is one that cannot be.
+    /// Extracts the metadata and the token from a snapshot. Returns `None` if it is invalid.
     pub(super) fn from_raft(snapshot: &Snapshot) -> Option<(Self, Bytes)> {
         let metadata = snapshot.get_metadata();
         let (&epoch, _) = snapshot.data.split_first_chunk::<EPOCH_BYTES>()?;
@@ -62,8 +63,8 @@ impl SnapshotPlace {
     }
 }
 
-/// The message that hands a snapshot over: `term` is the sender's, `token` whatever the receiving driver finds its
-/// data by.
+/// Builds the message that delivers a snapshot. `term` is the sender's. `token` is opaque, and lets the receiving
+/// driver find the data.
 #[must_use]
 pub fn snapshot_message(
     (from, to): (ReplicaId, ReplicaId),
@@ -81,49 +82,49 @@ pub fn snapshot_message(
     }
 }
 
-/// Up to where the log in memory may go.
+/// How far the in-memory log may be compacted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Kept {
-    /// What lies behind it is missing to a follower that follows.
+    /// A follower that replicates from the log still needs the entries after this index.
     pub(super) missing: Index,
-    /// What lies behind it will be needed by one that gets a snapshot.
+    /// A follower that is receiving a snapshot will need the entries after this index.
     pub(super) behind_snapshot: Index,
-    /// There are members that have not been heard of for an election timeout.
+    /// Some members have not responded for an election timeout.
     pub(super) some_are_silent: bool,
 }
 
-/// A snapshot that is on its way to a follower.
+/// A snapshot transfer to a follower.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Sending {
     to: ReplicaId,
     deadline: Monotonic,
-    /// The driver has started the transfer; until then it waits for its turn.
+    /// Whether the driver has started the transfer. Until then it is queued.
     has_begun: bool,
 }
 
-/// From a snapshot's arrival until its receiver should have the rest of the log too; else it is one that lags like any other.
+/// How long a follower has to catch up after receiving a snapshot. Afterwards it is treated like any lagging follower.
 const SETTLE_US: u64 = 60_000_000;
 
-/// A follower that has just got a snapshot, and still needs what was written meanwhile.
+/// A follower that has just received a snapshot, and still needs the entries written during the transfer.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Settling {
     to: ReplicaId,
-    /// Its snapshot reaches at least that far.
+    /// Its snapshot covers at least this index.
     from: Index,
-    /// The end of the log when it came.
+    /// The leader's last index when the snapshot arrived.
     until: Index,
     deadline: Monotonic,
 }
 
 impl Replica {
-    /// Says that a snapshot is on this replica's disk, at that place. The log in memory is kept from there on for
-    /// followers that lag, and followers that lag more get this snapshot.
+    /// Reports that a snapshot with this metadata is durable on this replica. The in-memory log after it is kept for
+    /// lagging followers, and followers that are further behind receive this snapshot.
     pub fn snapshot_is_durable(&mut self, place: SnapshotPlace) {
         self.raw.raft.mut_store().note_durable(place);
         self.compact();
     }
 
-    /// The last index of the durable snapshot, as told.
+    /// The last index of the durable snapshot, as reported by the driver.
     #[must_use]
     pub fn durable_snapshot(&self) -> Index {
         self.raw.raft.store().durable().index
@@ -136,7 +137,8 @@ impl Replica {
         store.wants_newer() && self.applied > store.durable().index
     }
 
-    /// What the followers that take part, or did until a moment ago, still need of the log in memory. Those that are silent for long get a snapshot when they are back.
+    /// The part of the in-memory log that is still needed by followers that are responsive, or were recently. Those
+    /// that have been silent for long receive a snapshot when they return.
     pub(super) fn kept_for_followers(&self) -> Kept {
         let raft = &self.raw.raft;
         let mut kept = Kept {
@@ -153,12 +155,14 @@ impl Replica {
         let others = raft.prs().iter().filter(|(&id, _)| id != raft.id);
         for (&id, progress) in others {
             let (id, matched) = (ReplicaId(id), Index(progress.matched));
-            // One that takes a snapshot in needs what comes behind it, however busy it is with that: bounded in bytes and in time.
+            // A follower that is installing a snapshot needs the entries after it, even if it is too busy to respond.
+            // This is bounded in bytes and in time.
             let is_receiving = self.sending.iter().any(|sending| sending.to == id);
             let settling = self.settling.iter().find(|settling| settling.to == id);
             let settling = settling.filter(|settling| progress.matched < settling.until.get());
             if !is_receiving && settling.is_none() && !self.answers(id) {
-                // Where it is, nobody knows in a new term: `matched` is 0 then. Who is known to need a snapshot has nothing of the log.
+                // In a new term its progress is unknown, and `matched` is 0. A follower that is known to need a
+                // snapshot has no use for the log.
                 let needs_snapshot = matched > Index::ZERO && matched < first;
                 match self.may_soon_be_back(id) && !needs_snapshot {
                     true => kept.missing = kept.missing.min(matched),
@@ -176,7 +180,7 @@ impl Replica {
                 // It has acknowledged the snapshot before the driver has reported it.
                 kept.behind_snapshot = kept.behind_snapshot.min(matched);
             } else if matched < first {
-                // It gets the durable snapshot, or waits for one of which nobody knows yet where it will be.
+                // It will receive the durable snapshot, or a new one whose index is not known yet.
                 let from = match durable >= first {
                     true => durable,
                     false if wants_newer => first,
@@ -190,8 +194,8 @@ impl Replica {
         kept
     }
 
-    /// Says that the transfer to a follower starts now. Returns the index that the snapshot must reach at least: while the request waited,
-    /// the log may have moved past the snapshot that it names.
+    /// Reports that the transfer to a follower is starting. Returns the minimum index that the snapshot must cover:
+    /// while the request was queued, the log may have been compacted past the snapshot that it names.
     pub fn begin_snapshot_transfer(&mut self, request: &SnapshotRequest) -> Index {
         let mut sending = self.sending.iter_mut();
         if let Some(sending) = sending.find(|sending| sending.to == request.to) {
@@ -213,7 +217,7 @@ impl Replica {
         receiving.map(|it| it.to).chain(settling.map(|it| it.to))
     }
 
-    /// Says how sending a snapshot to a follower ended. Every request must be answered so.
+    /// Reports the result of a snapshot transfer. Must be called for every request.
     pub fn report_snapshot(&mut self, to: ReplicaId, ok: bool) {
         if self.solo.is_some() {
             return;
@@ -233,12 +237,12 @@ impl Replica {
         self.raw.report_snapshot(to.get(), status);
     }
 
-    /// A follower has its snapshot, and needs what was written meanwhile.
+    /// Records that a follower has its snapshot, and needs the entries written during the transfer.
     fn begin_settling(&mut self, to: ReplicaId) {
         let Some(progress) = self.raw.raft.prs().get(to.get()) else {
             return;
         };
-        // Its own word that it has it may have come already.
+        // Its acknowledgement of the snapshot may already have arrived.
         let from = match progress.state {
             ProgressState::Snapshot => progress.pending_snapshot,
             _ => progress.matched,
@@ -252,8 +256,8 @@ impl Replica {
         });
     }
 
-    /// Takes over a snapshot whose data has been received and checked in full. The same as
-    /// [`step`](Replica::step) with [`snapshot_message`].
+    /// Installs a snapshot whose data has been fully received and verified. Equivalent to [`step`](Replica::step) with
+    /// [`snapshot_message`].
     pub fn install(
         &mut self,
         from: ReplicaId,
@@ -266,8 +270,9 @@ impl Replica {
         self.step(message, now);
     }
 
-    /// A newcomer asks for a snapshot with every answer until it has one. `raft` keeps what was asked while one is on its way, and
-    /// would send the same again as soon as that has come. One that fails is asked for again.
+    /// Clears a follower's pending snapshot request. A new replica repeats its request in every response until it has a
+    /// snapshot. `raft` remembers requests that arrive during a transfer, and would send the snapshot again afterwards.
+    /// If the transfer fails, the follower asks again.
     pub(super) fn forget_request_of(&mut self, follower: ReplicaId) {
         let progress = self.raw.raft.mut_prs().get_mut(follower.get());
         if let Some(progress) = progress.filter(|one| one.state == ProgressState::Snapshot) {
@@ -294,7 +299,7 @@ impl Replica {
         })
     }
 
-    /// Gives up snapshots that take too long.
+    /// Expires snapshot transfers and catch-up periods that have timed out.
     pub(super) fn look_after_snapshots(&mut self) {
         let leads = self.is_leader();
         self.settling

@@ -1,22 +1,21 @@
-//! The short way of a leader that is alone: nobody is to be asked, told or waited for, so its entries are committed by
-//! being written, and `raft` would only count along. Gives what the long way gives, in the same order.
+//! The fast path for a leader that is its group's only replica. It has no peers to wait for, so an entry is committed
+//! once it is written, and `raft` would only add bookkeeping. Produces the same outputs as `raft`, in the same order.
 //!
-//! # When
+//! # When it applies
 //!
-//! From the moment in which such a leader has applied an entry of its own term and all else that is in its log, until a
-//! change of the membership is proposed. Nothing but that can end it: there is nobody to hand the leadership to, and
-//! nobody who may know of a higher term. So messages are dropped, and ticks have no effect.
+//! From the time at which such a leader has applied its whole log, including an entry of its own term, until a
+//! membership change is proposed. Nothing else can end it, because no other replica could take over or know a higher
+//! term. Messages are therefore dropped, and ticks have no effect.
 //!
-//! # How it goes back
+//! # Returning to `raft`
 //!
-//! `raft` is not touched meanwhile and cannot be pushed forward from outside: it keeps counters of its own. So it is made
-//! anew over a log that begins where everything is applied, and put at once where it would stand now: leading in the
-//! same term. No new term begins and no empty entry is written. Those would only bring about what holds already, an entry
-//! of its own term that is committed and applied, and reads would have to wait for them. What was proposed and not
-//! handed out yet is proposed again and gets the same places.
+//! `raft` is not updated on the fast path, and its internal counters cannot be advanced from outside. So it is
+//! recreated over a log that starts after the applied index, and made leader of the same term directly. No new term is
+//! started and no empty entry is written: an entry of this term is already committed and applied, and reads would have
+//! to wait for the new one. Pending proposals are appended again, at the same indexes.
 //!
-//! What is handed out to be applied is in the driver's hands alone. Until it is applied a change of the membership is
-//! refused as busy; that is all the driver could notice.
+//! Only the driver holds the entries that were delivered to it. Until they are applied, a membership change is refused
+//! as busy. That is the only difference that the driver can observe.
 
 use super::config::COMMITTED_BYTES_MAX;
 use super::{
@@ -27,22 +26,22 @@ use crate::types::{Index, Term};
 use bytes::Bytes;
 use raft::{Raft, RawNode, StateRole};
 
-/// What `raft` would keep.
+/// The state that `raft` would otherwise keep.
 #[derive(Debug)]
 pub(super) struct Solo {
-    /// The term of all that is proposed.
+    /// The term of all proposals.
     term: Term,
-    /// What is not handed out to be applied, in order; the first `written` of it is handed out to be written.
+    /// The entries not yet delivered for applying, in order. The first `written` were handed out for writing.
     pending: Vec<LogEntry>,
     written: usize,
-    /// The last entry that is written, and so committed.
+    /// The last entry that is written, and therefore committed.
     committed: Index,
     /// Between `ready` and `persisted`.
     pub(super) is_writing: bool,
     /// Bytes of the data in `pending`.
     uncommitted_bytes: usize,
     uncommitted_bytes_max: usize,
-    /// Bytes of what is handed out to be written and not applied. The log would keep it.
+    /// Bytes of the entries handed out for writing but not yet applied, which the log would be holding.
     log_bytes: usize,
 }
 
@@ -53,8 +52,7 @@ impl Solo {
         self.committed
     }
 
-    /// Bytes of the entries that are handed out and not applied; while only a part of those that were handed out
-    /// together is applied, that part too.
+    /// Bytes of the entries handed out but not yet applied. A batch that is partly applied still counts in full.
     pub(super) fn log_bytes(&self) -> usize {
         self.log_bytes
     }
@@ -85,12 +83,12 @@ impl Solo {
         outputs.entries.extend_from_slice(new);
         self.log_bytes += new.iter().map(LogEntry::bytes).sum::<usize>();
         self.written = self.pending.len();
-        // Also when it is only the rest of what was too much to be applied at once.
+        // Also true if all that remains is the rest of a batch that was too large to deliver at once.
         self.is_writing = self.written > 0;
         self.is_writing
     }
 
-    /// How many entries of those up to `to` go out at once.
+    /// The number of entries up to `to` that fit into one batch.
     fn piece(&self, to: Index) -> usize {
         let mut bytes = 0;
         let fits = |(number, entry): &(usize, &LogEntry)| {
@@ -100,7 +98,7 @@ impl Solo {
         self.pending.iter().enumerate().take_while(fits).count()
     }
 
-    /// To be called when all that was handed out to be applied is applied.
+    /// Call when all delivered entries have been applied.
     #[inline]
     pub(super) fn forget_applied(&mut self) {
         let rest = self.pending[..self.written].iter();
@@ -108,26 +106,26 @@ impl Solo {
     }
 }
 
-/// The index so many places behind another.
+/// The index `places` entries after `index`.
 #[inline]
 fn behind(index: Index, places: usize) -> Index {
     Index(index.get() + places as u64)
 }
 
 impl Replica {
-    /// The last index of the log, handed out to be written or not.
+    /// The last index of the log, including entries not yet handed out for writing.
     #[inline]
     pub(super) fn last_proposed(&self, solo: &Solo) -> Index {
         behind(self.delivered, solo.pending.len())
     }
 
-    /// The last index that is handed out to be written.
+    /// The last index that was handed out for writing.
     #[inline]
     pub(super) fn last_to_write(&self, solo: &Solo) -> Index {
         behind(self.delivered, solo.written)
     }
 
-    /// [`persisted`](Self::persisted), when it is alone.
+    /// The fast path of [`persisted`](Self::persisted).
     #[inline]
     pub(super) fn persisted_solo(&mut self, outputs: &mut Outputs) {
         let Some(solo) = &mut self.solo else {
@@ -135,7 +133,7 @@ impl Replica {
         };
         assert!(solo.is_writing, "persisted() without ready()");
         solo.is_writing = false;
-        // Invariant 1: what is written is committed, and nothing else is handed out.
+        // Invariant 1: written entries are committed, and only those are delivered.
         let written = behind(self.delivered, solo.written);
         let before = std::mem::replace(&mut solo.committed, written);
         assert!(
@@ -147,7 +145,7 @@ impl Replica {
             let all = solo.written;
             return self.deliver_first(all, outputs);
         }
-        // What was too much the last time is a piece of its own.
+        // The remainder from the previous call forms a batch of its own.
         for to in [before, written] {
             let piece = self.solo.as_ref().map_or(0, |solo| solo.piece(to));
             self.deliver_first(piece, outputs);
@@ -170,14 +168,14 @@ impl Replica {
         }
     }
 
-    /// Whether nothing more will come of [`ready`](Self::ready) before something is proposed, or the membership changes.
+    /// Whether [`ready`](Self::ready) will return nothing until the next proposal or membership change.
     #[inline]
     #[must_use]
     pub fn is_at_rest(&self) -> bool {
         (self.solo.as_ref()).is_some_and(|solo| solo.pending.is_empty())
     }
 
-    /// Takes the short way from now on, if there is nothing left that `raft` would have to do.
+    /// Switches to the fast path, if `raft` has no work left.
     pub(super) fn enter_solo(&mut self) {
         #[cfg(test)]
         if self.never_solo {
@@ -192,12 +190,12 @@ impl Replica {
             && self.applied.get() == log.last_index()
             && self.transfer.is_none()
             && self.raw.raft.lead_transferee.is_none()
-            // What is on its way to a member that has gone is still sent.
+            // Messages queued for a removed member must still be sent.
             && !self.raw.has_ready();
         if !at_rest {
             return;
         }
-        // Whoever a snapshot was on its way to belongs to the shard no more.
+        // Any snapshot recipients are no longer members.
         self.sending.clear();
         self.settling.clear();
         self.solo = Some(Solo {
@@ -212,13 +210,13 @@ impl Replica {
         });
     }
 
-    /// Whether `raft` can be made anew: all that is not only proposed is applied.
+    /// Whether `raft` can be recreated: every entry that was handed out has been applied.
     pub(super) fn may_leave_solo(&self) -> bool {
         let rests = |solo: &Solo| solo.written == 0 && self.applied == self.delivered;
         self.solo.as_ref().is_none_or(rests)
     }
 
-    /// Goes back to `raft`, if it may.
+    /// Switches back to `raft`. Panics unless `may_leave_solo` is true.
     pub(super) fn leave_solo(&mut self) {
         let state = self.hard_state();
         assert!(
@@ -233,7 +231,7 @@ impl Replica {
             let mut again = [entry.to_raft()];
             let taken = self.raw.raft.append_entry(&mut again);
             let place = (Index(again[0].index), Term(again[0].term));
-            // Invariant 9: the driver may know its place already.
+            // Invariant 9: the driver may already know the entry's index.
             assert!(
                 taken && place == (entry.index, entry.term),
                 "invariant 9: {} would move entry {}",
@@ -243,11 +241,11 @@ impl Replica {
         }
     }
 
-    /// Makes a `raft` that leads in the same term, with a log that begins behind what is applied.
+    /// Creates a `raft` that is leader of the same term, with a log that starts after the applied index.
     fn lead_again(&mut self, state: HardState) {
         let mut store = std::mem::take(self.raw.raft.mut_store());
         store.begin_behind(self.applied, self.applied_term);
-        // Invariant 5: term and vote have been written since it was elected.
+        // Invariant 5: the term and vote were persisted when it was elected.
         assert!(
             !store.note_hard_state(state) && state.term == self.term && state.vote == self.id(),
             "invariant 5: {} would go on with {state:?} in term {}",
@@ -255,7 +253,7 @@ impl Replica {
             self.term
         );
         let raft = self.renew_raft(store);
-        // What `Raft::become_leader` comes to, without its empty entry.
+        // Equivalent to `Raft::become_leader`, without the empty entry.
         let id = raft.id;
         raft.state = StateRole::Leader;
         raft.leader_id = id;
@@ -264,7 +262,7 @@ impl Replica {
         }
     }
 
-    /// Makes a new `raft`, which follows, over the log of the one before.
+    /// Creates a new `raft`, as a follower, over the previous one's log.
     pub(super) fn renew_raft(&mut self, store: LogStore) -> &mut Raft<LogStore> {
         let config = raft::Config {
             applied: self.applied.get(),

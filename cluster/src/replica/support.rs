@@ -30,8 +30,8 @@ const BUSY_INTERVAL_US: u64 = 90_000;
 const IDLE_INTERVAL_US: u64 = 240_000;
 /// Tokens are below this. They count up from a random start, so a restart does not repeat one.
 const TOKEN_LIMIT: u64 = 1 << 48;
-/// The pairs that one worker keeps. Pings of further workers are ignored, which leaves their groups
-/// with heartbeats.
+/// The maximum number of pairs that one worker tracks. Pings from further workers are ignored, so their groups keep
+/// using heartbeats.
 pub const PAIRS_MAX: usize = 1 << 16;
 
 /// A worker of another node.
@@ -41,7 +41,7 @@ pub struct Peer {
     pub worker: u16,
 }
 
-/// A message from one worker to another. The two tokens name a support; each side draws its own.
+/// A message from one worker to another. The two tokens identify a support; each side chooses its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Beat {
     pub from_worker: u16,
@@ -54,7 +54,7 @@ pub struct Beat {
     pub kind: BeatKind,
 }
 
-/// What a [`Beat`] says.
+/// The type of a [`Beat`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BeatKind {
     /// `has_readers`: the sender wants its standing read leases renewed.
@@ -63,7 +63,7 @@ pub enum BeatKind {
     Pong { read_lease_us: u64, steady_ms: u64 },
 }
 
-/// A deadline or a moment that replicas share. It changes only while no replica is being read.
+/// A deadline or timestamp that replicas share. It changes only while no replica is being read.
 #[derive(Debug, Default)]
 pub(super) struct SharedTime(AtomicU64);
 
@@ -81,11 +81,11 @@ impl SharedTime {
 /// One period of mutual support between this worker and another. All times are on this node's clock.
 #[derive(Debug, Default)]
 pub struct Support {
-    /// Until then, the peer's followers that are tied to it help no other leader.
+    /// Until this time, the peer's followers that are tied to it support no other leader.
     pub(super) lease_until: SharedTime,
-    /// Until then, the local followers that are tied to it help no other leader.
+    /// Until this time, the local followers that are tied to it support no other leader.
     pub(super) promised_until: SharedTime,
-    /// Until then, the peer may use its standing read leases.
+    /// Until this time, the peer may use its standing read leases.
     pub(super) granted_until: SharedTime,
     /// When the last pong arrived.
     pub(super) answered_at: SharedTime,
@@ -115,7 +115,7 @@ impl Support {
         self.has_ended.store(true, Relaxed);
     }
 
-    /// Whether the peer has been heard.
+    /// Whether the peer has responded.
     pub(super) fn has_begun(&self) -> bool {
         self.peer_token() != 0
     }
@@ -172,7 +172,7 @@ pub struct Supports {
     round_at: Monotonic,
     has_readers: bool,
     is_idle: bool,
-    /// A support has begun or ended, and the replicas have not been told.
+    /// A support has begun or ended, and the replicas have not been notified.
     has_changes: bool,
     beats: Vec<(NodeId, Beat)>,
     flaw: Option<Flaw>,
@@ -200,7 +200,7 @@ impl Supports {
         }
     }
 
-    /// The support with a worker. It is sought, and then renewed, for as long as a replica holds it.
+    /// The support with a worker. Pings establish and renew it for as long as a replica holds a reference.
     pub fn with(&mut self, peer: Peer) -> Option<Arc<Support>> {
         match self.pairs.get(&peer) {
             Some(support) if !support.has_ended() => Some(support.clone()),
@@ -253,8 +253,8 @@ impl Supports {
         self.ping_all_after(interval_us, now);
     }
 
-    /// Handles a beat from a worker of `node`. `steady_ms` is this node's steady clock at `now`.
-    /// Returns whether the beat answers one of this worker, which shows that the peer hears it.
+    /// Handles a beat from a worker of `node`. `steady_ms` is this node's steady clock at `now`. Returns whether the
+    /// beat responds to one from this worker, which shows that the peer receives its messages.
     pub fn receive(&mut self, node: NodeId, beat: &Beat, now: Monotonic, steady_ms: u64) -> bool {
         let worker = beat.from_worker;
         let peer = Peer { node, worker };
@@ -274,7 +274,7 @@ impl Supports {
         }
         let is_first = support.peer_token.swap(beat.from_token, Relaxed) == 0;
         self.has_changes |= is_first;
-        // A worker without replicas on it sends no pings, and keeps it for as long as the peer does.
+        // A worker whose replicas do not use the support sends no pings, and keeps it while the peer does.
         let is_unused = Arc::strong_count(&support) == 2;
         if is_first || is_unused {
             support.silent_ticks.store(0, Relaxed);
@@ -284,7 +284,7 @@ impl Supports {
                 let pong = self.promise(&support, has_readers, now, steady_ms);
                 self.send(peer, beat.from_token, beat.pinged, pong);
                 drop(support);
-                // Idle workers fall into step, so that pings and pongs share packets.
+                // Idle workers synchronize their rounds, so that pings and pongs share packets.
                 if self.is_idle {
                     self.ping_all_after(BUSY_INTERVAL_US, now);
                 }
@@ -319,7 +319,7 @@ impl Supports {
         self.flaw = Some(flaw);
     }
 
-    /// Ends the support with `peer`, if there is one, and starts to seek the next.
+    /// Ends the support with `peer`, if there is one, and creates its successor.
     fn replace(&mut self, peer: Peer) -> Arc<Support> {
         self.last_token = self.last_token % (TOKEN_LIMIT - 1) + 1;
         let next = Arc::new(Support {
@@ -333,7 +333,7 @@ impl Supports {
         next
     }
 
-    /// Makes the promises that a pong stands for.
+    /// Records the promises that a pong implies, and returns the pong.
     fn promise(
         &self,
         support: &Support,
@@ -344,8 +344,8 @@ impl Supports {
         if self.flaw != Some(Flaw::PongPromisesNothing) {
             (support.promised_until).raise(now.plus_us(self.timing.election_timeout_us));
         }
-        // Invariant 13: a read lease ends no later than its leader's lease. That of every fortified
-        // group rests on some of these supports, once the replicas know of all that have ended.
+        // Invariant 13: a read lease ends no later than its leader's lease. The lease of every fortified group rests on
+        // some of these supports, provided that the replicas know of all that have ended.
         let held = self.pairs.values().filter(|it| is_held(it));
         let leases = held.map(|it| it.lease_until.get());
         let may_renew = has_readers && !self.has_changes;
@@ -417,7 +417,7 @@ impl Supports {
     }
 }
 
-/// Whether a replica holds the support, beside the table.
+/// Whether a replica holds a reference to the support, in addition to the one in `pairs`.
 fn is_held(support: &Arc<Support>) -> bool {
     Arc::strong_count(support) > 1
 }

@@ -1,24 +1,24 @@
-//! What happens when time passes: heartbeats, candidacies, and the end of what takes too long. Promises are kept in time, see
-//! `lease.rs`; ticks decide only when something is tried.
+//! Tick handling: heartbeats, elections and timeouts. Promises are measured in time (see `lease.rs`); ticks only decide
+//! when something is attempted.
 
 use super::Replica;
 use crate::types::Monotonic;
 use raft::StateRole;
 
-/// A candidate that has no answer tries again after so many ticks, and its jitter; twice as many when it asks for
-/// real votes. A whole election timeout would be lost otherwise, because of one late message.
+/// A pre-candidate without responses retries after this many ticks plus jitter, and a candidate after twice as many.
+/// Otherwise one late message would cost a whole election timeout.
 const CANDIDACY_TICKS_MIN: usize = 2;
 
-/// Below this is the jitter of a candidate that knows who stands before it.
+/// Exclusive upper bound on the jitter during a fast failover, in which candidates already have a fixed order.
 const LITTLE_TICKS: usize = 3;
 
-/// So many ticks longer a replica waits that is to leave the leadership to others.
+/// The additional ticks that a replica waits if it should leave the leadership to others.
 const STAND_BACK_TICKS: usize = 20;
 
 /// In a new group the other voters leave the first election to the voter with the lowest id for this many ticks.
 const FIRST_ELECTION_TICKS: usize = 60;
 
-/// What an attempt to be elected waits for beyond `raft`'s timeout.
+/// The delay before a campaign, in addition to the election timeout of `raft`.
 #[derive(Debug)]
 pub(super) struct Jitter {
     ticks_max: usize,
@@ -26,7 +26,7 @@ pub(super) struct Jitter {
     state: u64,
     drawn: usize,
     waited: usize,
-    /// Others are to be elected, if they can.
+    /// Whether other replicas should preferably be elected.
     stands_back: bool,
     /// The remainder of [`FIRST_ELECTION_TICKS`].
     deferred_ticks: usize,
@@ -56,13 +56,13 @@ impl Jitter {
         self.waited = 0;
     }
 
-    /// For candidates of whom few are expected at once.
+    /// Draws a short jitter, for when few simultaneous candidates are expected.
     pub(super) fn draw_little(&mut self) {
         self.draw();
         self.drawn %= LITTLE_TICKS;
     }
 
-    /// What this replica leaves to others before it stands for election.
+    /// The ticks that this replica waits to let others campaign first.
     pub(super) fn ticks_behind_others(&self) -> usize {
         match self.stands_back {
             true => STAND_BACK_TICKS,
@@ -70,7 +70,7 @@ impl Jitter {
         }
     }
 
-    /// One more tick of waiting, unless that and the drawn ones were enough.
+    /// Counts one tick. Returns false once `ticks` and the jitter have elapsed.
     fn waits(&mut self, ticks: usize) -> bool {
         let waits = self.waited < ticks + self.drawn + self.ticks_behind_others();
         self.waited += usize::from(waits);
@@ -79,13 +79,14 @@ impl Jitter {
 }
 
 impl Replica {
-    /// Whether this replica leaves it to others to be elected. It stands all the same where nobody else is for a second.
+    /// Sets whether this replica lets others be elected first. It still campaigns if there is no leader after an extra
+    /// second.
     pub fn stand_back(&mut self, stands_back: bool) {
         self.jitter.stands_back = stands_back;
     }
 
-    /// Starts the first election of a new group, and does nothing in any other. The voter with the lowest id campaigns at once, and the
-    /// others wait a few seconds for it. Otherwise the node that starts first would win every group.
+    /// Starts the first election of a new group, and does nothing in any other. The voter with the lowest id campaigns
+    /// at once, and the others wait a few seconds for it. Otherwise the node that starts first would win every group.
     pub fn begin_first_election(&mut self) {
         let raft = &self.raw.raft;
         if raft.term > 0 || !raft.promotable() {
@@ -97,9 +98,9 @@ impl Replica {
         }
     }
 
-    /// Lets time pass by one tick. Ticks that were missed during a pause are not to be made up for (invariant 6): one
-    /// that follows the last in less than half its time does not count. One that falls into a write comes after
-    /// it, and several of them come as one.
+    /// Advances time by one tick. Ticks missed during a pause must not be replayed (invariant 6), so a tick within half
+    /// an interval of the previous one is ignored. Ticks during a write are coalesced into one, which runs after the
+    /// write.
     pub fn tick(&mut self, now: Monotonic) {
         let now = self.note_time(now);
         let hasty = |last: Monotonic| now < last.plus_us(self.timing.tick_us / 2);
@@ -134,8 +135,8 @@ impl Replica {
         self.end_joint_state();
     }
 
-    /// Whether a follower's or candidate's tick may pass: the one that would make it stand for election waits for its
-    /// promises and for its jitter.
+    /// Whether a follower's or candidate's tick may be passed to `raft`. The tick that would start an election is
+    /// withheld until the promises have expired and the jitter has elapsed.
     fn may_tick_to_election(&mut self) -> bool {
         let raft = &self.raw.raft;
         if !raft.promotable() {
@@ -167,7 +168,7 @@ impl Replica {
         }
         self.jitter.draw();
         if patience > 0 {
-            // Tried in vain: somebody was still bound by a promise, or the votes were split.
+            // The last attempt failed: a voter was still bound by a promise, or the vote was split.
             let _ = self.raw.campaign();
         }
         patience == 0

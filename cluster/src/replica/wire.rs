@@ -1,5 +1,5 @@
-//! Messages as bytes, in a framing of our own: one frame carries what one node has to say to another, for any number of
-//! shards. Knows nothing of sockets, and is no place for protobuf (its parser never sees a byte from outside).
+//! The wire format of Raft messages. One frame carries messages from one node to another, for any number of shards.
+//! Performs no I/O, and avoids protobuf, whose parser never sees external input.
 //!
 //! ```text
 //! frame    version u8 | record ...
@@ -10,15 +10,15 @@
 //!
 //! A Beat record is a ping or a pong between two workers, and belongs to no shard.
 //!
-//! A record without fields, Patient, ends a frame whose answers may wait for company.
+//! A Patient record has no fields. It ends a frame whose responses may be delayed for batching.
 //!
-//! A field is written as its difference from the same field of the record before, and not at all when there is none:
-//! `changed` has a bit for each that differs. The shard is expected to be the next one. So the heartbeats of many
-//! shards between two nodes, put into one frame in the order of their shards, cost a few bytes each. Differences wrap around, so every
-//! number can be written. A varint is LEB128; a signed one has its sign in the lowest bit.
+//! Each field is encoded as its difference from the same field of the previous record, and omitted if that is zero;
+//! `changed` has a bit for each field that is present. The shard is predicted to be the next one. The heartbeats of
+//! many shards between two nodes therefore cost a few bytes each, if they are added in shard order. Differences wrap
+//! around, so every value can be encoded. A varint is LEB128; a signed one has its sign in the lowest bit.
 //!
-//! The transport delimits frames and guards them against damage; what is not guarded there is found here or by
-//! [`Replica::step`](super::Replica::step), as an error and never as a panic (invariant 11).
+//! The transport delimits frames and protects them against corruption. Whatever it misses is rejected here or by
+//! [`Replica::step`](super::Replica::step), and never causes a panic (invariant 11).
 
 mod decode;
 mod encode;
@@ -41,20 +41,20 @@ use raft::eraftpb::MessageType;
 /// The first byte of every frame.
 pub const WIRE_VERSION: u8 = 1;
 
-/// The largest frame, in bytes: room for the largest entry, because one entry is always sent.
+/// The maximum frame size, in bytes. It must fit the largest entry, because a message always carries at least one.
 pub const FRAME_BYTES_MAX: usize = ENTRY_BYTES_MAX + FRAME_BYTES_SOFT;
 
-/// From this size on a frame should be sent and another begun, in bytes.
+/// A frame of at least this many bytes should be sent and a new one started.
 pub const FRAME_BYTES_SOFT: usize = 1024 * 1024;
 
-/// Entries of one message. A sender splits nothing: `raft` bounds its messages in bytes, and an entry is larger than this
-/// limit suggests.
+/// The maximum number of entries in one message. The sender never has to split a message: `raft` limits messages by
+/// bytes, which allows fewer entries than this.
 pub const ENTRIES_MAX: usize = 64 * 1024;
 
-/// What the receiver of a snapshot finds its data by, in bytes.
+/// The maximum size of the token by which a snapshot's receiver finds its data, in bytes.
 pub const TOKEN_BYTES_MAX: usize = 4096;
 
-/// Whom a message concerns.
+/// The addressing information of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Envelope {
     pub shard: ShardId,
@@ -64,36 +64,37 @@ pub struct Envelope {
     pub to: ReplicaId,
 }
 
-/// What a record of a frame says. Read one at a time and hardly ever kept, so its size does not matter.
+/// A decoded record. Records are read one at a time and rarely stored, so the size of this type does not matter.
 #[allow(clippy::large_enum_variant)]
 #[derive(Debug, Clone, PartialEq)]
 pub enum Packet {
     /// A message from replica to replica.
     Message(Envelope, Message),
-    /// A replica is gone for good (invariant 7), said by a node to another.
+    /// Notifies another node that a replica has been permanently removed (invariant 7).
     Gone { shard: ShardId, replica: ReplicaId },
     /// A message from worker to worker. Requires semantics version 8.
     Beat(Beat),
-    /// Nobody waits for the answers to this frame: they may leave with what is sent next. See [`FrameBuilder::push_patient`].
+    /// The responses to this frame are not urgent, and may be batched with later messages. See
+    /// [`FrameBuilder::push_patient`].
     Patient,
 }
 
-/// Why a message could not be written or a frame not be read.
+/// Why a message could not be encoded or a frame could not be decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum WireError {
-    /// The frame has no room for this message: send it and begin another.
+    /// The frame has no room for this message. Send it and start another.
     #[error("the frame is full")]
     Full,
     /// The message is larger than any frame, or has too many entries.
     #[error("a message is too large for the wire ({0})")]
     TooLarge(usize),
-    /// Such a message is not for the wire.
+    /// This kind of message is never sent to a peer.
     #[error("{0} is not a message from replica to replica")]
     Unsendable(String),
     /// The frame is empty or larger than [`FRAME_BYTES_MAX`].
     #[error("invalid frame size: {0} bytes")]
     Length(usize),
-    /// Written by a version of this program that we do not know.
+    /// The frame has an unknown format version.
     #[error(
         "frame version {0}, but this ringfort supports only version {WIRE_VERSION}: upgrade this node"
     )]
@@ -101,13 +102,13 @@ pub enum WireError {
     /// The bytes are not a record.
     #[error("the frame is damaged at byte {0}")]
     Damaged(usize),
-    /// The place of a snapshot cannot be read.
+    /// A snapshot's metadata cannot be decoded.
     #[error("the snapshot in a frame is damaged: {0}")]
     Snapshot(CodecError),
 }
 
-/// The numbers of a record, each with a bit of its own in `changed`. Heartbeats use the first seven, which
-/// fit into one byte.
+/// The numeric fields of a record, each with its own bit in `changed`. Heartbeats use the first seven, which fit into
+/// one byte.
 const SHARD: usize = 0;
 const EPOCH: usize = 1;
 const FROM: usize = 2;
@@ -122,13 +123,13 @@ const REJECT_HINT: usize = 10;
 const REQUEST_SNAPSHOT: usize = 11;
 const FIELDS: usize = 12;
 
-/// Numbers of a record, and those that the next one is compared with.
+/// The field values of a record, which are also the base for the next record's differences.
 type Fields = [u64; FIELDS];
 
 const REJECT_FLAG: u8 = 0x10;
-/// A message with the context of a round; a candidate that the leader chose.
+/// The message has the context of a round, or is a vote request of a leadership transfer.
 const CONTEXT_FLAG: u8 = 0x20;
-/// In a beat, the two flags stand for these.
+/// In a beat, the same two bits have these meanings.
 const READERS_FLAG: u8 = REJECT_FLAG;
 const PONG_FLAG: u8 = CONTEXT_FLAG;
 const KIND_MASK: u8 = 0x0F;
@@ -153,7 +154,7 @@ enum Kind {
     Beat = 15,
 }
 
-/// The kinds of messages. All but the last are at the place of their number.
+/// The message kinds. All but the last are at the index that equals their discriminant.
 const KINDS: [(Kind, MessageType); 13] = [
     (Kind::Heartbeat, MessageType::MsgHeartbeat),
     (Kind::HeartbeatResponse, MessageType::MsgHeartbeatResponse),
@@ -245,7 +246,7 @@ impl Kind {
     }
 }
 
-/// What a field is compared with: its value in the record before; the next shard.
+/// A field's predicted value: its value in the previous record, plus one for the shard.
 fn expected(field: usize, last: &Fields) -> u64 {
     match field {
         SHARD => last[SHARD].wrapping_add(1),

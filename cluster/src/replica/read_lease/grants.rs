@@ -29,7 +29,7 @@ struct Grant {
     base: Index,
     /// The holder has the entries after `base` up to here.
     acknowledged: u64,
-    /// The commit index that it was last told.
+    /// The last commit index sent to the holder.
     announced: u64,
     /// An entry that waits for this holder, and since when.
     delays: Option<(u64, Monotonic)>,
@@ -77,7 +77,7 @@ struct Withheld {
 /// Each list has at most one element per member.
 #[derive(Debug, Default)]
 pub(in crate::replica) struct Grants {
-    /// They outlive the leadership, because this replica may be elected again.
+    /// Grants are kept after stepping down, because this replica may be elected again.
     grants: Vec<Grant>,
     withheld: Vec<Withheld>,
     banned_until: Vec<(ReplicaId, Monotonic)>,
@@ -103,7 +103,7 @@ impl Grants {
         ends.max().unwrap_or_default()
     }
 
-    /// Takes over the last renewal of the supports that have ended. Returns the latest.
+    /// Copies the last renewal of each ended support into its grant. Returns the latest deadline among those grants.
     fn settle_standing(&mut self) -> Monotonic {
         let mut latest = Monotonic::ZERO;
         for grant in &mut self.grants {
@@ -130,7 +130,7 @@ impl Replica {
         self.grants.grants.iter().any(|grant| grant.holder == to)
     }
 
-    /// Forgets who holds read leases: a mistake that the simulator makes on purpose.
+    /// Forgets all granted read leases. A deliberate bug for the simulator.
     #[cfg(any(test, feature = "testing"))]
     pub fn forget_read_leases(&mut self) {
         if !self.is_writing() {
@@ -198,8 +198,8 @@ impl Replica {
         }
     }
 
-    /// Stops the renewal of the standing read leases. To be called when the shard's time no longer
-    /// has the distance from the steady clock that their holders were told.
+    /// Stops renewing the standing read leases. Call it when the offset between the shard's time and the steady clock
+    /// differs from the one that the holders were given.
     pub fn end_standing_grants(&mut self) {
         self.grants.grants.iter().for_each(Grant::end_standing);
     }
@@ -296,8 +296,7 @@ impl Replica {
         }
     }
 
-    /// For a committed change of the membership. Every holder has that entry, and gave up its lease
-    /// when it received it.
+    /// Called when a membership change is applied. Every holder has that entry, and gave up its lease on receiving it.
     pub(in crate::replica) fn end_all_grants(&mut self) {
         self.end_grants(|_| true);
     }
@@ -319,8 +318,8 @@ impl Replica {
         }
     }
 
-    /// Tells the holders of a new commit index. Otherwise they would take the keys of committed
-    /// entries for pending until the next append or heartbeat.
+    /// Sends a new commit index to the holders. Otherwise they would treat the keys of committed entries as pending
+    /// until the next append or heartbeat.
     pub(in crate::replica) fn announce_commit_to_holders(&mut self) {
         for at in 0..self.grants.grants.len() {
             let (raft, grant) = (&self.raw.raft, &mut self.grants.grants[at]);

@@ -51,12 +51,12 @@ impl Held {
 #[derive(Debug, Default)]
 pub(in crate::replica) struct Holder {
     held: Option<Held>,
-    /// The requests whose grants are still welcome, oldest first.
+    /// The requests for which a grant is still accepted, oldest first.
     requests: Vec<Monotonic>,
 }
 
 impl Holder {
-    /// Ends the lease, and voids the grants that are still on their way.
+    /// Ends the lease, and invalidates the grants that are still in flight.
     pub fn give_up(&mut self) {
         self.held = None;
         self.requests.clear();
@@ -83,8 +83,8 @@ impl Replica {
         (held.term == self.raw.raft.term && held.base <= self.applied).then(|| held.latest())
     }
 
-    /// Asks the leader for a read lease or its renewal. To be called on every tick for as long as one
-    /// is wanted, and only if all replicas know read leases.
+    /// Asks the leader for a read lease or its renewal. Call it on every tick while a lease is wanted, and only if all
+    /// replicas run a version that has read leases.
     pub fn request_read_lease(&mut self, now: Monotonic) {
         let asked = self.note_time(now);
         let Some(leader) = self.leader().filter(|leader| *leader != self.id()) else {
@@ -95,7 +95,7 @@ impl Replica {
         }
         let (requests, interval_us) = (&mut self.holder.requests, self.timing.tick_us * 3 / 2);
         let is_recent = (requests.last()).is_some_and(|last| asked < last.plus_us(interval_us));
-        // A replica that is not driven must not pile up requests.
+        // Bounds the queue if the driver does not call `ready`.
         if is_recent || self.lease_messages.len() >= REQUESTS_KEPT {
             return;
         }

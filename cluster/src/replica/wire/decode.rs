@@ -1,5 +1,5 @@
-//! Reads frames. Large entries keep their data in the frame; small ones are copied, because a frame is a part of a read buffer, and an
-//! entry that stays in the log would hold all of it.
+//! Decodes frames. Large entries share the frame's memory. Small ones are copied, because a frame is a slice of a read
+//! buffer, and an entry that stays in the log would keep the whole buffer alive.
 
 use super::{
     expected, first_expectation, Envelope, Fields, Kind, Packet, WireError, COMMIT, COMMIT_TERM,
@@ -15,7 +15,7 @@ use crate::types::{Epoch, Monotonic, ReplicaId, ShardId};
 use bytes::Bytes;
 use raft::eraftpb::{Entry, EntryType, MessageType, Snapshot};
 
-/// A walk over the records of a frame. After an error it has ended: what follows cannot be found.
+/// An iterator over the records of a frame. It ends after an error, because the next record cannot be located.
 #[derive(Debug)]
 pub struct MessageReader {
     frame: Bytes,
@@ -24,10 +24,10 @@ pub struct MessageReader {
 }
 
 impl MessageReader {
-    /// Begins to read a frame.
+    /// Starts reading a frame.
     ///
     /// # Errors
-    /// When it is empty, too large or of a version that this program does not know.
+    /// If the frame is empty, too large or of an unknown version.
     pub fn new(frame: Bytes) -> Result<Self, WireError> {
         if frame.len() > FRAME_BYTES_MAX {
             return Err(WireError::Length(frame.len()));
@@ -112,7 +112,7 @@ impl MessageReader {
     fn entries(&mut self, fields: &Fields) -> Result<Vec<Entry>, WireError> {
         let start = self.at;
         let count = self.varint()? as usize;
-        // An entry takes two bytes at least, so the claim can be checked before anything is allocated.
+        // An entry takes at least two bytes, so the count can be checked before allocating.
         if count > ENTRIES_MAX || count > (self.frame.len() - self.at) / 2 {
             return Err(WireError::Damaged(start));
         }
@@ -146,7 +146,7 @@ impl MessageReader {
         Ok(place.to_raft(&token))
     }
 
-    /// Bytes behind their length, where they lie.
+    /// Reads a length-prefixed byte string without copying it.
     fn bytes(&mut self, length_max: usize) -> Result<Bytes, WireError> {
         let start = self.at;
         let length = self.varint()?;
@@ -173,7 +173,7 @@ impl MessageReader {
         for shift in (0..64).step_by(7) {
             let byte = self.byte()?;
             let part = u64::from(byte & 0x7F);
-            // The tenth byte has one bit left to give.
+            // The tenth byte may contribute only one bit.
             if part << shift >> shift != part {
                 break;
             }
@@ -186,7 +186,7 @@ impl MessageReader {
     }
 }
 
-/// Entries up to this size are copied, in bytes. A longer one is the larger part of its frame, so it pins little else.
+/// Entries up to this many bytes are copied. A larger one makes up most of its frame, so it pins little else.
 const COPY_BYTES_MAX: usize = super::FRAME_BYTES_SOFT;
 
 fn own(data: Bytes) -> Bytes {
@@ -227,7 +227,7 @@ fn message_of(msg_type: MessageType, fields: &Fields) -> Message {
     }
 }
 
-/// `None` if a flag or a worker's number is impossible.
+/// `None` if the flags or a worker number are invalid.
 fn beat_of(head: u8, fields: &Fields) -> Option<Beat> {
     let kind = match head & !KIND_MASK {
         flags @ (0 | READERS_FLAG) => BeatKind::Ping {
@@ -249,7 +249,7 @@ fn beat_of(head: u8, fields: &Fields) -> Option<Beat> {
     })
 }
 
-/// The context of a message; `None` when the flags are not those of its kind.
+/// The context of a message; `None` if the flags are invalid for its kind.
 fn context_of(head: u8, kind: Kind, fields: &Fields) -> Option<Bytes> {
     let flags = head & !KIND_MASK;
     if flags & !(REJECT_FLAG | CONTEXT_FLAG) != 0 {

@@ -1,5 +1,4 @@
-//! Writes frames. The data of large entries is not copied: a frame is a list of pieces, to be written one after the
-//! other.
+//! Encodes frames. The data of large entries is not copied: a frame is a list of buffers, to be written in order.
 
 use super::{
     expected, first_expectation, Fields, Kind, WireError, COMMIT, COMMIT_TERM, CONTEXT,
@@ -15,29 +14,29 @@ use crate::types::{Epoch, ReplicaId, ShardId};
 use bytes::{BufMut, Bytes, BytesMut};
 use raft::eraftpb::EntryType;
 
-/// Entries up to this size are copied into the frame, larger ones are pieces of their own, in bytes.
+/// Entries up to this many bytes are copied into the frame. Larger ones become separate buffers.
 const COPY_BYTES_MAX: usize = 4096;
 
-/// More than a record without its tail ever takes, in bytes.
+/// An upper bound on the size of a record without its tail, in bytes.
 const RECORD_BYTES_MAX: usize = 1 + 2 + super::FIELDS * 10;
 
-/// More than an entry without its data ever takes, in bytes.
+/// An upper bound on the size of an entry without its data, in bytes.
 const ENTRY_HEADER_BYTES_MAX: usize = 15;
 
-/// The record that may end a frame, in bytes.
+/// The size of the Patient record that may end a frame, in bytes.
 const PATIENT_BYTES: usize = 2;
 
-/// A frame that is being filled. Afterwards it can be filled again.
+/// Builds a frame. It can be reused after `finish`.
 #[derive(Debug)]
 pub struct FrameBuilder {
-    /// Pieces that are finished.
+    /// The completed buffers.
     pieces: Vec<Bytes>,
     pieces_bytes: usize,
-    /// What comes behind them.
+    /// The buffer being written, which follows them.
     open: BytesMut,
     last: Fields,
     messages: usize,
-    /// Somebody waits for the answers to what is in it.
+    /// Whether the responses to any message in the frame are urgent.
     is_awaited: bool,
 }
 
@@ -61,11 +60,11 @@ impl FrameBuilder {
         }
     }
 
-    /// Adds a message of a replica that has this epoch.
+    /// Adds a message from a replica whose membership has `epoch`.
     ///
     /// # Errors
-    /// [`WireError::Full`] when it fits into an empty frame but not into this one, others when it cannot be
-    /// written at all. The frame is as it was then.
+    /// [`WireError::Full`] if it would fit into an empty frame but not into this one; another error if it cannot be
+    /// encoded at all. The frame is unchanged on error.
     pub fn push(
         &mut self,
         shard: ShardId,
@@ -77,11 +76,12 @@ impl FrameBuilder {
         Ok(())
     }
 
-    /// As [`FrameBuilder::push`], for a message whose answer nobody waits for: where a frame holds no other, the receiver may keep its
-    /// answers until it has more to send. A frame costs both sides about as much as ten commands.
+    /// Like [`FrameBuilder::push`], for a message whose response is not urgent. If a frame has only such messages, the
+    /// receiver may hold its responses until it has more to send. A frame costs both sides about as much as ten
+    /// commands.
     ///
     /// # Errors
-    /// As [`FrameBuilder::push`].
+    /// As for [`FrameBuilder::push`].
     pub fn push_patient(
         &mut self,
         shard: ShardId,
@@ -102,7 +102,7 @@ impl FrameBuilder {
         Ok(())
     }
 
-    /// Adds that a replica is gone for good.
+    /// Adds a notice that a replica has been permanently removed.
     ///
     /// # Errors
     /// [`WireError::Full`].
@@ -140,7 +140,7 @@ impl FrameBuilder {
         Ok(())
     }
 
-    /// The answers to what is in it are waited for after all.
+    /// Marks the responses to the messages added so far as urgent.
     pub fn await_answers(&mut self) {
         self.is_awaited |= self.messages > 0;
     }
@@ -169,7 +169,7 @@ impl FrameBuilder {
         self.bytes() >= FRAME_BYTES_SOFT
     }
 
-    /// The frame, in pieces that follow each other; nothing when it is empty. What is filled next is another frame.
+    /// Returns the frame as consecutive buffers, or none if it is empty, and resets the builder.
     #[must_use]
     pub fn finish(&mut self) -> Vec<Bytes> {
         if self.messages > 0 && !self.is_awaited {
@@ -205,7 +205,7 @@ impl FrameBuilder {
         for &field in kind.fields() {
             if changed >> field & 1 == 1 {
                 let step = fields[field].wrapping_sub(expected(field, &self.last)) as i64;
-                // The sign goes to the lowest bit.
+                // Zigzag encoding: the sign goes into the lowest bit.
                 put_varint(&mut self.open, (step << 1 ^ step >> 63) as u64);
             }
             self.last[field] = fields[field];
@@ -284,7 +284,8 @@ fn fields_of(shard: ShardId, epoch: Epoch, kind: Kind, message: &Message) -> Fie
     fields
 }
 
-/// What the entries may take, when they are as the wire assumes: without gaps, terms not going backwards.
+/// An upper bound on the encoded size of the entries. Also checks what the format assumes: consecutive indexes and
+/// non-decreasing terms.
 fn entries_bytes(message: &Message) -> Result<usize, WireError> {
     let (mut index, mut term) = (message.index, message.log_term);
     let mut bytes = 10;

@@ -1,5 +1,5 @@
-//! What a node does with a message that may come from another time: to or from a replica that is no more. Pure: replica
-//! ids are never reused and grow (invariant 7), epochs grow, and that decides everything.
+//! Decides what a node does with a message that may be stale, because it is to or from a removed replica. Pure: the
+//! decision relies only on increasing epochs, and on replica ids that increase and are never reused (invariant 7).
 
 use super::Envelope;
 use crate::replica::{Membership, Message};
@@ -13,23 +13,23 @@ pub struct Mine<'a> {
     pub membership: &'a Membership,
 }
 
-/// What is to be done with a message.
+/// What to do with a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MessageVerdict {
     /// Give it to the replica.
     Deliver,
-    /// It was meant for an earlier replica of this node.
+    /// Drop it: it was meant for an earlier replica on this node.
     Drop,
-    /// It is meant for a later replica of this node: the one that is here was removed and must be destroyed, with a
-    /// tombstone in its place.
+    /// It is meant for a later replica on this node. The local replica has been removed, and must be destroyed and
+    /// replaced by a tombstone.
     IAmStale,
-    /// Answer that this replica is gone for good.
+    /// Reply that the given replica has been permanently removed.
     TellGone(ReplicaId),
-    /// Nothing is known of such a replica here: whether there should be one, the meta group knows.
+    /// This node knows no such replica. The meta group knows whether there should be one.
     Unknown,
 }
 
-/// Decides over a message. `tombstone` is the highest id of the shard that was destroyed on this node.
+/// Decides what to do with a message. `tombstone` is the shard's highest replica id that was destroyed on this node.
 #[must_use]
 pub fn judge(
     envelope: &Envelope,
@@ -53,9 +53,9 @@ pub fn judge(
     }
 }
 
-/// Whether the sender was a member once and is not any more. Only candidates are judged so: they have been voters at
-/// their epoch, so a later membership without them means that they were removed. A newcomer, whom this replica may not
-/// know yet, stands for nothing.
+/// Whether the sender has been removed from the group. This can be decided only for candidates: they were voters at
+/// their epoch, so a later membership without them proves their removal. A new learner, which this replica may not know
+/// yet, never campaigns.
 fn is_removed(envelope: &Envelope, message: &Message, membership: &Membership) -> bool {
     let candidate = matches!(
         message.msg_type,
