@@ -1,8 +1,9 @@
-//! The commands of the meta group: the only way in which a [`Topology`](crate::topology::Topology) changes. Applied by
-//! every node in the order of the group's log, so with the same outcome everywhere. Nothing here knows who proposes them or why.
+//! The commands of the meta group, which are the only way to change a [`Topology`](crate::topology::Topology). Every
+//! node applies them in log order, so the result is the same everywhere. This module does not know who proposes them or
+//! why.
 //!
-//! A command that is refused changes nothing and says why; one that is accepted raises the epoch, unless all that it says
-//! held before. So each may be proposed again by whoever does not know what became of it.
+//! A refused command changes nothing and returns the reason. An accepted command increments the epoch, unless it was a
+//! no-op. A proposer that does not know the outcome of a command may therefore propose it again.
 
 mod apply;
 mod error;
@@ -24,16 +25,16 @@ use crate::types::{Epoch, ReplicaId, ShardId, Slot};
 use crate::NodeId;
 use bincode::{Decode, Encode};
 
-/// The layout of an encoded command.
+/// The schema version of an encoded command.
 const SCHEMA: u16 = 1;
 
-/// The largest command, encoded. Read and written.
+/// The maximum size of an encoded command, enforced when encoding and decoding.
 pub const COMMAND_BYTES_MAX: usize = 2 * 1024 * 1024;
 
-/// How many wishes one command may hold. More go into several.
+/// The maximum number of desired placements in one command. More are split over several commands.
 pub const WISHES_MAX: usize = 1024;
 
-/// Which of the cluster's named bytes.
+/// Selects one of the cluster's metadata maps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub enum MetadataKey {
     Settings,
@@ -44,61 +45,61 @@ pub enum MetadataKey {
 /// A change of the topology.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum MetaCommand {
-    /// Forms a cluster of one node, which votes alone for every shard.
+    /// Creates a cluster of one node, which is the only voter of every shard.
     Init {
         cluster_id: ClusterId,
         shards: u32,
         replicas: u8,
         node: Node,
     },
-    /// A node comes, or comes back under whatever address. A new identity at an old address is a new node; the one that
-    /// was there becomes suspect. `cluster_id` is the cluster whose data it has, if any: clusters never merge.
+    /// A node joins, or rejoins at any address. A new id at a known address is a new node, and the previous node at
+    /// that address becomes suspect. `cluster_id` is the cluster whose data the node has, if any; clusters never merge.
     Join {
         cluster_id: Option<ClusterId>,
         node: Node,
     },
-    /// A node that belongs to the cluster describes itself anew.
+    /// A member node updates its description.
     Update { node: Node },
-    /// A node is to hold nothing any more. Refused where the others are too few for all replicas, unless forced. A forced one also
-    /// gives up replicas for which the others have no room.
+    /// Starts draining a node. Refused if too few nodes would remain for all replicas, unless forced. A forced drain
+    /// also drops the replicas for which the other nodes have no room.
     Leave { node: NodeId, force: bool },
-    /// Takes a `Leave` back.
+    /// Cancels a `Leave`.
     Stay { node: NodeId },
-    /// A node that left, and holds nothing, is forgotten and never let in again.
+    /// Removes a node that is fully drained. It can never rejoin.
     Remove { node: NodeId },
-    /// Sets, or with `None` removes, one of the named bytes.
+    /// Sets a metadata item, or removes it if `value` is `None`.
     SetItem {
         shelf: MetadataKey,
         name: String,
         value: Option<Vec<u8>>,
     },
-    /// How many copies every shard should have.
+    /// Sets the replication factor.
     SetReplicas { replicas: u8 },
-    /// Entries are written under newer semantics from now on. Refused until every node knows them.
+    /// Raises the semantics version of new entries. Refused until every node supports it.
     RaiseSemantics { semantics: u32 },
-    /// Where groups should be.
+    /// Sets the desired placement of groups.
     SetWishes {
         wishes: Vec<(ShardId, DesiredPlacement)>,
     },
-    /// Gives out the next replica id of a group to a node that is wished for, before the group hears of it. `replica` must be
-    /// the next id, so that two proposals of one step give out one id.
+    /// Allocates a group's next replica id to a node in its desired placement, before the replica is added to the
+    /// group. `replica` must be the next id, so that a repeated proposal allocates only one.
     Allot {
         shard: ShardId,
         node: NodeId,
         replica: ReplicaId,
     },
-    /// What a group's membership of the epoch `changed` is.
+    /// Records a group's membership as of the epoch `changed`.
     RecordMembership {
         shard: ShardId,
         members: Members,
         changed: Epoch,
     },
-    /// A node has lost its replica (wiped or doubtful disk, memory only): it needs a new one under a new id.
+    /// A node has lost its replica (wiped or unreliable disk, or no persistence), and needs a new one with a new id.
     MarkLost { shard: ShardId, replica: ReplicaId },
-    /// Nodes are gone for ever, by the word of the operator.
+    /// Forced recovery: the operator has declared nodes permanently lost.
     Recover(Recovery),
-    /// Sets and removes several of the named bytes at once. Refused where the topology has changed since the epoch `based_on`: what they should
-    /// be was decided by what they were.
+    /// Sets and removes several metadata items atomically. Refused if the topology has changed since the epoch
+    /// `based_on`, because the new values were derived from the old ones.
     SetItems {
         shelf: MetadataKey,
         based_on: Epoch,
@@ -106,27 +107,27 @@ pub enum MetaCommand {
     },
     /// A step of self-healing. Proposed from [`HEAL_SEMANTICS`](crate::heal::HEAL_SEMANTICS) on.
     Heal(HealCommand),
-    /// The slots of `shard` from `at` on are to become a new shard. A split that has begun is always completed, and only one is
-    /// under way at a time. Proposed from [`SPLITS_SINCE`](crate::SPLITS_SINCE) on.
+    /// Starts moving the slots of `shard` from `at` on into a new shard. A split that has begun is always completed,
+    /// and only one is in progress at a time. Proposed from [`SPLITS_SINCE`](crate::SPLITS_SINCE) on.
     BeginSplit { shard: ShardId, at: Slot },
     /// The parent has applied the split that creates `child`.
     EndSplit { child: ShardId },
 }
 
-/// What an accepted command has done.
+/// The result of an accepted command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MetaReply {
-    /// After the command.
+    /// The epoch after the command.
     pub epoch: Epoch,
-    /// False: all of it held before.
+    /// False if the command was a no-op.
     pub changed: bool,
 }
 
 impl MetaCommand {
-    /// The command as bytes, for the log.
+    /// Encodes the command for the log.
     ///
     /// # Errors
-    /// When it is larger than [`COMMAND_BYTES_MAX`].
+    /// If it is larger than [`COMMAND_BYTES_MAX`].
     pub fn encode(&self) -> Result<Vec<u8>, CodecError> {
         let mut bytes = codec::encode(&SCHEMA)?;
         codec::encode_into(self, &mut bytes)?;
@@ -136,10 +137,10 @@ impl MetaCommand {
         Ok(bytes)
     }
 
-    /// Reads what [`MetaCommand::encode`] wrote.
+    /// Decodes the output of [`MetaCommand::encode`].
     ///
     /// # Errors
-    /// When the bytes are too many, of another version, or no command.
+    /// If the input is too large, has another schema version, or is not a valid command.
     pub fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
         if bytes.len() > COMMAND_BYTES_MAX {
             return Err(CodecError::TooLarge(bytes.len()));

@@ -1,6 +1,5 @@
-//! The state of the meta group: which nodes there are, which replicas they hold, what is wished, and the settings, users and
-//! functions of the whole cluster. Every node keeps a copy. It changes through `meta` alone, and knows nothing of
-//! how it travels.
+//! The state of the meta group: the nodes, their replicas, the desired placement, and the cluster-wide settings, users
+//! and functions. Every node keeps a copy. It changes only through `meta`, and does not know how it is replicated.
 
 mod capacity;
 mod check;
@@ -26,15 +25,15 @@ use bincode::{Decode, Encode};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// The meta group, numbered as no shard can be: there are at most 16,384 of those.
+/// The id of the meta group. No shard can have it, because there are at most 16,384 shards.
 pub const META_GROUP: ShardId = ShardId(u16::MAX);
 
-/// A group as people call it: `shard 17`, or `the meta group`.
+/// Displays a group as `shard 17` or `the meta group`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct GroupName(ShardId);
 
 impl ShardId {
-    /// For whatever a person reads.
+    /// The group's name, for log and error messages.
     #[must_use]
     pub const fn name(self) -> GroupName {
         GroupName(self)
@@ -53,28 +52,29 @@ impl fmt::Display for GroupName {
 /// How many nodes a cluster may have.
 pub const NODES_MAX: usize = 1024;
 
-/// How many removed nodes are remembered, so that they can be told when they come back. The oldest are forgotten
-/// first; one of those that comes back then joins as if it were new, and its replicas are refused by their ids.
+/// How many removed nodes are remembered, so that they can be rejected if they return. The oldest are forgotten first.
+/// A forgotten node that returns joins as a new one, and its replicas are rejected by their ids.
 pub const NODES_REMOVED_MAX: usize = 4096;
 
-/// Copies of a shard that may be asked for.
+/// The maximum replication factor.
 pub const REPLICAS_MAX: u8 = 7;
 
-/// How many settings, users and functions there may be, each.
+/// The maximum number of items in each of the settings, users and functions.
 pub const ITEMS_MAX: usize = 4096;
 
-/// Length of the name of a setting, a user or a function.
+/// The maximum length of the name of a setting, user or function.
 pub const NAME_BYTES_MAX: usize = 256;
 
-/// Bytes of all names and values of the settings, of the users, and of the functions, each.
+/// The maximum total size of the names and values in each of the settings, users and functions.
 pub const SHELF_BYTES_MAX: usize = 1024 * 1024;
 
-/// The layout of an encoded topology.
+/// The schema version of an encoded topology.
 const SCHEMA: u16 = 1;
-/// The same, followed by the splits. It is used only once a split has begun, which older nodes do not take part in.
+/// The same schema, followed by the splits. Used only once a split has begun, which requires that no older nodes
+/// remain.
 const SCHEMA_WITH_SPLITS: u16 = 2;
 
-/// The identity of a cluster, drawn when it is formed. Two clusters never become one.
+/// A cluster's identity, chosen at random when it is created. Two clusters never merge.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct ClusterId(pub u128);
 
@@ -84,37 +84,37 @@ impl fmt::Display for ClusterId {
     }
 }
 
-/// Named bytes that belong to the whole cluster and mean nothing here.
+/// Cluster-wide metadata by name. The values are opaque to this module.
 pub type MetadataMap = BTreeMap<String, Vec<u8>>;
 
-/// Everything that the nodes of a cluster must agree upon. The default is the state before a cluster is formed.
+/// Everything that the nodes of a cluster must agree on. The default is the state before the cluster is created.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Topology {
-    /// Rises with every change. Zero: no cluster yet.
+    /// Increases with every change. Zero until the cluster is created.
     pub epoch: Epoch,
     pub cluster_id: ClusterId,
-    /// Copies that every shard should have, when there are as many nodes.
+    /// The replication factor, which applies if there are enough nodes.
     pub replicas: u8,
-    /// The version of the semantics under which entries are written. All nodes know it.
+    /// The semantics version under which entries are written. All nodes support it.
     pub semantics: u32,
     pub nodes: BTreeMap<NodeId, Node>,
-    /// Nodes that were removed, and when.
+    /// The removed nodes, each with the epoch of its removal.
     pub removed: BTreeMap<NodeId, Epoch>,
-    /// Where each shard is, in the order of their numbers.
+    /// The placement of each shard, indexed by shard id.
     pub shards: Vec<GroupPlacement>,
-    /// Where the meta group is.
+    /// The placement of the meta group.
     pub meta: GroupPlacement,
     pub settings: MetadataMap,
     pub users: MetadataMap,
     pub functions: MetadataMap,
-    /// The completed splits, in order. The last ones of `shards` are their children.
+    /// The completed splits, in order. Their children are the last elements of `shards`.
     pub splits: Vec<Split>,
     /// The split that is under way. Its child gets the next id.
     pub splitting: Option<Split>,
 }
 
 impl Topology {
-    /// Whether there is a cluster.
+    /// Whether the cluster has been created.
     #[must_use]
     pub fn is_formed(&self) -> bool {
         self.epoch > Epoch::ZERO
@@ -146,14 +146,14 @@ impl Topology {
         Some((self.splitting?, ShardId(self.shards.len() as u16)))
     }
 
-    /// Like [`Topology::place`]. The child of the split that is under way is where its parent is.
+    /// Like [`Topology::place`], but returns the parent's placement for the child of the split in progress.
     #[must_use]
     pub fn place_or_parents(&self, shard: ShardId) -> Option<&GroupPlacement> {
         let pending = self.pending_child().filter(|(_, child)| *child == shard);
         self.place(pending.map_or(shard, |(split, _)| split.parent))
     }
 
-    /// Where a shard, or the [`META_GROUP`], is.
+    /// The placement of a shard or of the [`META_GROUP`].
     #[must_use]
     pub fn place(&self, shard: ShardId) -> Option<&GroupPlacement> {
         match shard {
@@ -169,21 +169,21 @@ impl Topology {
         }
     }
 
-    /// All groups with their places: the shards, then the meta group.
+    /// All groups with their placements: the shards, then the meta group.
     pub fn places(&self) -> impl Iterator<Item = (ShardId, &GroupPlacement)> {
         let shards = (0..).map(ShardId).zip(&self.shards);
         shards.chain(self.is_formed().then_some((META_GROUP, &self.meta)))
     }
 
-    /// What became of a replica id. Ids are given out in order and never again (invariant 7), so the ones that are
-    /// neither ahead nor in use are tombstones without a list of them.
+    /// The state of a replica id. Ids are allocated in order and never reused (invariant 7), so any allocated id that
+    /// is not in use has been removed. No list of tombstones is needed.
     #[must_use]
     pub fn fate(&self, shard: ShardId, replica: ReplicaId) -> ReplicaIdState {
         self.place(shard)
             .map_or(ReplicaIdState::Unknown, |place| place.fate(replica))
     }
 
-    /// The replicas that a node holds or is about to, by group.
+    /// The replicas that a node holds or has been allocated, by group.
     pub fn held_by(
         &self,
         node: NodeId,
@@ -195,10 +195,10 @@ impl Topology {
         })
     }
 
-    /// The whole state as bytes, for a snapshot.
+    /// Encodes the whole state for a snapshot.
     ///
     /// # Errors
-    /// Never for a state within the bounds of this module.
+    /// Never, for a state within the limits of this module.
     pub fn encode(&self) -> Result<Vec<u8>, CodecError> {
         let has_splits = !self.splits.is_empty() || self.splitting.is_some();
         let schema = if has_splits {
@@ -217,10 +217,10 @@ impl Topology {
         Ok(bytes)
     }
 
-    /// Reads what [`Topology::encode`] wrote.
+    /// Decodes the output of [`Topology::encode`].
     ///
     /// # Errors
-    /// When the bytes are of another version, damaged, or hold a state that cannot be.
+    /// If the input has an unknown schema version, is corrupt, or describes an invalid state.
     pub fn decode(bytes: &[u8]) -> Result<Self, TopologyError> {
         let (schema, length) = codec::decode_prefix::<u16>(bytes)?;
         let bytes = &bytes[length..];

@@ -1,5 +1,5 @@
-//! Applies a command to a topology. Whatever is refused is refused before anything is changed. Nodes, names and numbers
-//! are here, groups and their replicas in `record`.
+//! Applies a command to a topology. Every command is fully validated before it changes anything. This file handles
+//! nodes, metadata and cluster-wide parameters; `record` handles groups and their replicas.
 
 use super::{MetaCommand, MetaError, MetaReply, MetadataKey};
 use crate::slot::ShardMap;
@@ -17,7 +17,7 @@ impl Topology {
     /// Applies a command.
     ///
     /// # Errors
-    /// Why it is refused; the topology is as it was.
+    /// If the command is refused. The topology is then unchanged.
     pub fn apply(&mut self, command: &MetaCommand) -> Result<MetaReply, MetaError> {
         let changed = match command {
             MetaCommand::Init {
@@ -153,7 +153,7 @@ impl Topology {
         Ok(())
     }
 
-    /// Whoever has this address now, the nodes that had it before do not.
+    /// Marks the other nodes with this node's address as suspect, because they can no longer be there.
     fn suspect_others_at(&mut self, node: &Node) {
         for other in self.nodes.values_mut() {
             other.suspect |= other.id != node.id && other.has_address_of(node);
@@ -210,7 +210,7 @@ impl Topology {
         Ok(true)
     }
 
-    /// Never let in again.
+    /// Removes a node and records its id, so that it cannot rejoin.
     pub(super) fn note_removed(&mut self, id: NodeId) {
         self.nodes.remove(&id);
         self.forget_capacity(id);
@@ -223,7 +223,7 @@ impl Topology {
         self.removed.insert(id, self.epoch.next());
     }
 
-    /// The nodes that are not to leave.
+    /// The nodes that are not draining.
     pub fn staying(&self) -> impl Iterator<Item = &Node> {
         self.nodes.values().filter(|node| !node.draining)
     }
@@ -290,7 +290,7 @@ fn check_replicas(replicas: u8) -> Result<(), MetaError> {
     }
 }
 
-/// A node as it describes itself, without what only the cluster says of it.
+/// A node's own description, with the flags that only the cluster sets cleared.
 fn as_new(node: &Node) -> Node {
     Node {
         draining: false,

@@ -1,4 +1,4 @@
-//! Why a command of the meta group is refused, in words for whoever typed it.
+//! The reasons for refusing a command of the meta group, worded for the operator who issued it.
 
 use crate::slot::{ShardCountError, SplitError};
 use crate::topology::{ClusterId, NodeError, ITEMS_MAX, NODES_MAX, REPLICAS_MAX, SHELF_BYTES_MAX};

@@ -9,20 +9,22 @@ use crate::types::{Epoch, ReplicaId, ShardId};
 use crate::NodeId;
 use bincode::{Decode, Encode};
 
-/// Among the cluster's settings while leases are on: the epoch at which they were turned on.
+/// The cluster setting that exists while leases are on. Its value is the epoch at which they were turned on.
 const LEASES: &str = "ringfort.leases";
-/// Before the id of a node that has confirmed them.
+/// Key prefix, followed by the id of a node that has confirmed them.
 const CONFIRMED: &str = "ringfort.leases.";
 
-/// A step of self-healing. Each names the state for which it was decided, and does nothing in any other, so it may be repeated or late.
+/// A step of self-healing. Each names the state for which it was decided and is a no-op in any other, so it is safe to
+/// repeat or delay.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum HealCommand {
-    /// Whether nodes serve only under a lease. Turning leases off takes two of these: the first voids the confirmations. So a meta
-    /// group that restarts without its last entry does not rely on a node that has stopped asking for leases.
+    /// Sets whether nodes serve only under a lease. Turning leases off takes two of these commands; the first only
+    /// clears the confirmations. A meta group that restarts without its last entry thus never relies on a node that has
+    /// stopped requesting leases.
     SetLeases(bool),
-    /// These nodes have stored that leases are on since this epoch.
+    /// These nodes have persisted that leases are on since this epoch.
     ConfirmLeases { since: Epoch, nodes: Vec<NodeId> },
-    /// All replicas of these shards are lost. With each goes its next replica id.
+    /// All replicas of these shards are lost. Each shard is paired with its expected next replica id.
     Abandon(Vec<(ShardId, ReplicaId)>),
     /// These abandoned shards restart empty, with voters on these nodes under the next replica ids.
     Reset(Vec<(ShardId, ReplicaId, Vec<NodeId>)>),
@@ -31,7 +33,7 @@ pub enum HealCommand {
 }
 
 impl Topology {
-    /// Since which epoch nodes serve only under a lease, if they do.
+    /// The epoch since which nodes serve only under a lease; `None` if leases are off.
     #[must_use]
     pub fn leases_since(&self) -> Option<Epoch> {
         let text = std::str::from_utf8(self.settings.get(LEASES)?).ok()?;
@@ -73,7 +75,7 @@ impl Topology {
             return Ok(false);
         }
         let mut next = self.settings.clone();
-        // Rewritten, which forgets the nodes that have left.
+        // Rebuild the list, which drops the nodes that have left.
         next.retain(|name, _| !name.starts_with(CONFIRMED));
         for node in self.nodes.keys() {
             if nodes.contains(node) || self.has_confirmed_leases(*node) {

@@ -1,4 +1,4 @@
-//! The commands about groups: where they should be, which ids their replicas get, and who belongs to them.
+//! The commands about groups: their desired placement, the allocation of replica ids, and their membership.
 
 use super::apply::ApplyResult;
 use super::{MetaError, WISHES_MAX};
@@ -114,7 +114,8 @@ impl Topology {
         if let Some(place) = self.place_mut(shard) {
             place.members = members.clone();
             place.changed = changed;
-            // What is no member now can never become one: the step that would make it one builds on an older membership.
+            // Drop the ids that can no longer become members: the steps that would add them are based on an older
+            // membership.
             place
                 .replicas
                 .retain(|id, replica| all.contains(id) || replica.based_on >= changed);
@@ -131,15 +132,15 @@ impl Topology {
         }
     }
 
-    /// How many groups would miss a node: those of which it is a member, if only to learn. A learner of the last membership that is
-    /// recorded may be a voter by now, and whoever is removed votes no more.
+    /// The number of groups with a member on the node. Learners count too: a learner in the last recorded membership
+    /// may be a voter by now, and a removed node can no longer vote.
     #[must_use]
     pub fn groups_that_need(&self, node: NodeId) -> usize {
         let needing = self.places().filter(|(_, place)| place.has_member_on(node));
         needing.count()
     }
 
-    /// Whether a node has a part of the data, apart from the topology.
+    /// Whether a node has a replica of any shard, not counting the meta group.
     #[must_use]
     pub fn holds_data(&self, node: NodeId) -> bool {
         self.shards.iter().any(|place| place.has_member_on(node))

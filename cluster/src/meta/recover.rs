@@ -1,4 +1,5 @@
-//! What the meta group takes over by the word of the operator when nodes are gone for ever: see [`crate::recover`].
+//! The meta group's part of a forced recovery, after the operator has declared nodes permanently lost. See
+//! [`crate::recover`].
 
 use super::apply::ApplyResult;
 use super::MetaError;
@@ -8,22 +9,23 @@ use crate::NodeId;
 use bincode::{Decode, Encode};
 use std::collections::BTreeMap;
 
-/// What is lost may have decided more than anybody is left to know. Whatever that was is passed over: as many epochs, and as many ids of every
-/// group, as cannot have been given out in the meantime.
+/// The lost nodes may have committed changes that no survivor knows of. Recovery therefore skips more epochs, and more
+/// replica ids of every group, than could have been allocated in the meantime.
 pub const EPOCHS_PASSED_OVER: u64 = 1 << 20;
 /// See [`EPOCHS_PASSED_OVER`].
 pub const IDS_PASSED_OVER: u64 = 1 << 10;
 
-/// Nodes are gone for ever, and what follows from that.
+/// The permanently lost nodes, and the resulting changes to the topology.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Recovery {
-    /// They are removed at once, and their replicas lost.
+    /// These nodes are removed immediately, and their replicas are marked lost.
     pub lost: Vec<NodeId>,
-    /// The newest topology that any survivor knows, encoded: the copy of the meta group that goes on may be older.
+    /// The newest topology that any survivor knows, encoded. The surviving replica of the meta group may have an older
+    /// one.
     pub newest: Option<Vec<u8>>,
-    /// Groups of which no survivor has anything: each begins again, empty, on that node, under the next id.
+    /// Groups without a surviving replica. Each restarts empty on the given node, under its next replica id.
     pub anew: Vec<(ShardId, NodeId, ReplicaId)>,
-    /// Members of groups that no survivor has, and that the topology does not know: they were given out by those that are gone.
+    /// Group members that are on no survivor and unknown to the topology, because the lost nodes allocated their ids.
     pub strangers: Vec<(ShardId, ReplicaId)>,
 }
 
@@ -76,7 +78,7 @@ impl Topology {
         }
     }
 
-    /// Takes a node out, whatever it holds.
+    /// Removes a node, whatever replicas it holds.
     fn lose(&mut self, id: NodeId) -> ApplyResult {
         if self.removed.contains_key(&id) {
             return Ok(false);
@@ -102,7 +104,7 @@ fn begin_anew(
     node: NodeId,
     id: ReplicaId,
 ) -> Result<(), MetaError> {
-    // A second proposal of the same must not put an end to what the first one began.
+    // A repeated proposal must not discard the replica that the first one created.
     if place.next_replica != id {
         let (next, asked) = (place.next_replica, id);
         return Err(MetaError::NotNext { shard, next, asked });

@@ -54,7 +54,7 @@ impl Topology {
         }
     }
 
-    /// Records that all shards are empty, in the topology with which a single node starts again.
+    /// Records a reset of all shards, in the topology with which a single node restarts.
     pub fn record_reset_of_all(&mut self, unix_ms: u64) {
         self.count_reset(self.shards.len());
         self.date_resets(unix_ms);
@@ -86,7 +86,7 @@ impl Topology {
         self.store_resets(&history)
     }
 
-    /// Full settings lose the record rather than prevent the reset. Returns whether it is stored.
+    /// If the settings are full, the record is dropped rather than the reset refused. Returns whether it was stored.
     fn store_resets(&mut self, history: &ResetHistory) -> bool {
         let mut text = format!("{} {}", history.shards_total, history.shards_undated);
         let latest = history.latest.iter();

@@ -12,8 +12,7 @@ const RESTARTS: &str = "ringfort.restart-epochs";
 const RESTARTS_SINCE: u32 = 9;
 
 impl Topology {
-    /// By shard, the first epoch in which it has its present replicas. It is zero, or missing, for
-    /// a shard that has never restarted.
+    /// For each shard, the epoch of its last empty restart. Zero or missing for a shard that has never restarted.
     #[must_use]
     pub fn restart_epochs(&self) -> Vec<Epoch> {
         let text = self.settings.get(RESTARTS);

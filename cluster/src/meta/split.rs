@@ -35,7 +35,7 @@ impl Topology {
         let mut place = self.shards[split.parent.as_usize()].clone();
         let members = place.members.all();
         place.replicas.retain(|id, _| members.contains(id));
-        // Even if the parent was reset, the child's replicas must not start as those of an empty group.
+        // Even if the parent was reset, the child's replicas must not start as the members of an empty group.
         for replica in place.replicas.values_mut() {
             replica.based_on = Epoch::ZERO;
         }

@@ -5,17 +5,18 @@ use super::{Node, Topology};
 use crate::meta::{MetaCommand, MetadataKey};
 use crate::{NodeId, SLOTS};
 
-/// Present if default weights follow memory limits. Once the limits differ, its value is the limit
-/// that the usual weight stands for.
+/// Present if default weights follow memory limits. Once the limits differ, its value is the limit that corresponds to
+/// the default weight.
 const WEIGHT_UNIT: &str = "ringfort.weight-unit";
-/// Before a node's id: the weight that follows from its limit, unless that is the one it announces.
+/// Key prefix, followed by a node's id. The value is the weight derived from its limit, if that differs from the
+/// announced one.
 const WEIGHT: &str = "ringfort.weight.";
-/// Before the id of a node that gives up its replicas even if they fit nowhere else.
+/// Key prefix, followed by the id of a node that gives up its replicas even if they fit nowhere else.
 const FORCED_DRAIN: &str = "ringfort.forced-drain.";
 
 impl Topology {
-    /// Makes default weights follow memory limits. Only for a cluster that is being founded: in any
-    /// other it would move data.
+    /// Makes default weights follow memory limits. Only for a cluster that is being created: in an existing one it
+    /// would move data.
     pub fn weigh_by_memory(&mut self) {
         if self.has_usage() {
             self.settings.insert(WEIGHT_UNIT.into(), Vec::new());
@@ -58,7 +59,7 @@ impl Topology {
         self.settings.contains_key(&format!("{FORCED_DRAIN}{node}"))
     }
 
-    /// Returns whether that is a change.
+    /// Returns whether anything changed.
     pub(crate) fn set_drain_forced(&mut self, node: NodeId, is_forced: bool) -> bool {
         let name = format!("{FORCED_DRAIN}{node}");
         if !is_forced {
@@ -72,7 +73,7 @@ impl Topology {
         is_new
     }
 
-    /// For a node that has been removed.
+    /// Drops the items of a node that has been removed.
     pub(crate) fn forget_capacity(&mut self, node: NodeId) {
         self.set_drain_forced(node, false);
         self.settings.remove(&format!("{WEIGHT}{node}"));

@@ -1,4 +1,5 @@
-//! Whether a topology that was read from a file or a peer can be: nothing of what `meta` keeps true is taken on trust.
+//! Validates a topology that was read from a file or a peer. The invariants that `meta` maintains are checked rather
+//! than trusted.
 
 use super::{
     DesiredPlacement, GroupPlacement, Members, MetadataMap, Node, Topology, ITEMS_MAX,
@@ -10,7 +11,7 @@ use crate::slot::SLOTS;
 use crate::types::{ReplicaId, ShardId};
 use crate::NodeId;
 
-/// Why bytes are not a topology.
+/// Why a topology cannot be decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TopologyError {
     #[error("topology has schema version {0}, but this ringfort supports up to version 2: it was written by a newer ringfort")]
@@ -23,7 +24,7 @@ pub enum TopologyError {
     Shard(ShardId, &'static str),
 }
 
-/// Whether a shelf is within its bounds.
+/// Whether a metadata map is within its limits.
 pub(crate) fn shelf_fits(shelf: &MetadataMap) -> bool {
     let bytes: usize = shelf
         .iter()
@@ -37,10 +38,10 @@ pub(crate) fn shelf_fits(shelf: &MetadataMap) -> bool {
 }
 
 impl Topology {
-    /// Whether the state can be.
+    /// Checks that the state is valid.
     ///
     /// # Errors
-    /// The first thing that cannot be.
+    /// The first violation found.
     pub(super) fn check(&self) -> Result<(), TopologyError> {
         if !self.is_formed() {
             let empty = *self == Self::default();

@@ -1,5 +1,5 @@
-//! Who leads which shard, as far as one has heard. Soft state: every node has its own, nothing of it is agreed upon, and
-//! it is worth a redirect, never a decision.
+//! The last known leader of each shard. This is soft state: each node has its own view, without consensus, so it may be
+//! used for redirects but never for decisions.
 
 use super::Topology;
 use crate::types::{ShardId, Term};
@@ -12,8 +12,8 @@ pub struct Leaders {
 }
 
 impl Leaders {
-    /// Takes the word that a node leads a shard in a term, unless a newer one is known. Tells whether that changed who
-    /// leads. Shards beyond the topology's are ignored, so nothing grows by what others say.
+    /// Records that `node` leads `shard` in `term`, unless that term or a later one is already known. Returns whether
+    /// the leader changed. Shards that are not in the topology are ignored, so peers cannot make the table grow.
     pub fn heard(&mut self, topology: &Topology, shard: ShardId, term: Term, node: NodeId) -> bool {
         self.heard.resize(topology.shards.len(), None);
         let Some(known) = self.heard.get_mut(shard.as_usize()) else {
@@ -27,14 +27,14 @@ impl Leaders {
         changed
     }
 
-    /// What was heard, so that others can hear it too.
+    /// The known leaders, for passing on to other nodes.
     pub fn known(&self) -> impl Iterator<Item = (ShardId, Term, NodeId)> + '_ {
         let known = (0..).map(ShardId).zip(&self.heard);
         known.filter_map(|(shard, heard)| heard.map(|(term, node)| (shard, term, node)))
     }
 
-    /// The last known leader, while it still is in the cluster; before any is known, the node of the first voter that is in it: the
-    /// view of cluster clients never has a hole. `None` only for a shard that is not there, or has lost all.
+    /// The last known leader, if it is still in the cluster. Otherwise the node of the first voter that is, so that the
+    /// slot map of cluster clients never has a gap. `None` only if the shard does not exist or has lost all its voters.
     #[must_use]
     pub fn leader(&self, topology: &Topology, shard: ShardId) -> Option<NodeId> {
         let heard = |shard: ShardId| self.heard.get(shard.as_usize()).copied().flatten();

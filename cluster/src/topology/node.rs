@@ -1,22 +1,22 @@
-//! What the cluster knows of a node. Knows nothing of whether it is alive: that is observed, not agreed upon.
+//! The cluster's record of a node. Liveness is not part of it, because that is observed rather than agreed on.
 
 use crate::entry::SEMANTICS_VERSION;
 use crate::NodeId;
 use bincode::{Decode, Encode};
 
-/// Length of an announced host name.
+/// The maximum length of an announced host name.
 pub const HOST_BYTES_MAX: usize = 255;
 
-/// Length of a zone's name.
+/// The maximum length of a zone name.
 pub const ZONE_BYTES_MAX: usize = 64;
 
-/// Length of a node's version.
+/// The maximum length of a node's version string.
 pub const VERSION_BYTES_MAX: usize = 64;
 
-/// How much a node should hold that is not told otherwise.
+/// The weight of a node for which none is configured.
 const WEIGHT_DEFAULT: u16 = 100;
 
-/// Where a node listens, by who calls there.
+/// The ports on which a node listens, by kind of caller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NodePorts {
     /// Plain clients.
@@ -30,7 +30,7 @@ pub struct NodePorts {
 }
 
 impl Default for NodePorts {
-    /// Those of a node that is not told otherwise.
+    /// The ports of a node for which none are configured.
     fn default() -> Self {
         Self {
             plain: 6379,
@@ -41,7 +41,7 @@ impl Default for NodePorts {
     }
 }
 
-/// The peer port of a node that is alone and listens for no others: one that nobody listens on.
+/// The placeholder peer port of a standalone node that accepts no peers. Nothing listens on this port.
 pub const PEER_PORT_NONE: u16 = 1;
 
 /// A node that belongs to the cluster.
@@ -58,22 +58,23 @@ pub struct Node {
     pub peer_port: u16,
     /// Operators.
     pub http_port: u16,
-    /// Nodes of one zone may fail together. Empty: it fails alone.
+    /// Nodes in the same zone may fail together. Empty if the node fails independently.
     pub zone: String,
     /// How much it should hold, relative to the others.
     pub weight: u16,
-    /// Of the program, for people.
+    /// The program's version, for display.
     pub version: String,
-    /// The newest semantics of entries that it can apply.
+    /// The newest semantics version that it can apply.
     pub semantics: u32,
-    /// It is to hold nothing. Set and unset by commands of their own, whatever a joining node says.
+    /// Whether it is being drained. Only `Leave` and `Stay` change this; the value that a joining node sends is
+    /// ignored.
     pub draining: bool,
-    /// Another identity has turned up at its address, so it is probably gone. It is not removed for that, but gets
-    /// nothing new; once it says where it is, it is as good as any.
+    /// A node with another id has appeared at its address, so it is probably gone. It is not removed, but gets no new
+    /// replicas. The flag is cleared when the node announces its address again.
     pub suspect: bool,
 }
 
-/// Why a node cannot be taken as it describes itself.
+/// Why a node's description is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NodeError {
     #[error("the node id in the data directory is zero, which is invalid")]
@@ -93,7 +94,7 @@ pub enum NodeError {
 }
 
 impl Node {
-    /// A node that runs this program, in no zone and with the usual weight.
+    /// A node that runs this version, with no zone and the default weight.
     #[must_use]
     pub fn new(id: NodeId, host: impl Into<String>, ports: NodePorts) -> Self {
         Self {
@@ -112,10 +113,10 @@ impl Node {
         }
     }
 
-    /// Whether all of it is within bounds and fit to stand in the replies that clients parse.
+    /// Checks that all fields are within their limits and safe to include in replies that clients parse.
     ///
     /// # Errors
-    /// The first thing that is not.
+    /// The first violation found.
     pub fn check(&self) -> Result<(), NodeError> {
         let texts = [
             ("announced host", &self.host, HOST_BYTES_MAX),
@@ -139,13 +140,13 @@ impl Node {
         }
     }
 
-    /// Where it listens for other nodes, if it does.
+    /// Its peer port, if it accepts peers.
     #[must_use]
     pub fn open_peer_port(&self) -> Option<u16> {
         (self.peer_port != PEER_PORT_NONE).then_some(self.peer_port)
     }
 
-    /// Where other nodes call it: `host:port`, with brackets around an IPv6 address.
+    /// Its peer address: `host:port`, with brackets around an IPv6 address.
     #[must_use]
     pub fn peer_address(&self) -> String {
         match self.host.contains(':') {
@@ -154,7 +155,7 @@ impl Node {
         }
     }
 
-    /// Whether another node would be called under the same address.
+    /// Whether both nodes have the same peer address.
     #[must_use]
     pub fn has_address_of(&self, other: &Self) -> bool {
         (&self.host, self.peer_port) == (&other.host, other.peer_port)

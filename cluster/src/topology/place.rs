@@ -1,60 +1,61 @@
-//! Where one group, a shard or the meta group, is: its replicas, who of them votes, and where it should be.
+//! The placement of one group (a shard or the meta group): its replicas, its membership and its desired placement.
 
 use crate::types::{Epoch, ReplicaId};
 use crate::NodeId;
 use bincode::{Decode, Encode};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Replicas of a shard at one time, with those that come and those that go.
+/// The maximum number of replicas of a shard at one time, including those being added or removed.
 pub const REPLICAS_OF_SHARD_MAX: usize = 24;
 
-/// A node's copy of a group.
+/// A node's replica of a group.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct PlacedReplica {
     pub node: NodeId,
-    /// The membership that the group had when the id was given out. An id that is no member of a newer one can
-    /// never become one, because the step that would add it builds on the older: so it is forgotten then.
+    /// The group's membership epoch when the id was allocated. The step that adds the replica is based on this epoch,
+    /// so an id that is missing from a later membership can never be added, and is dropped.
     pub based_on: Epoch,
-    /// Its node has lost it and will not bring it back. It counts as dead and never holds the node's place.
+    /// The node has permanently lost this replica. It counts as dead, and does not prevent a new replica on the same
+    /// node.
     pub lost: bool,
 }
 
-/// Who belongs to a group, as Raft has it. Each list is in order.
+/// A group's Raft membership. Each list is sorted.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Members {
     pub voters: Vec<ReplicaId>,
-    /// The voters that are left behind by a joint change that is not over yet; else empty.
+    /// The previous voters during a joint change; otherwise empty.
     pub outgoing: Vec<ReplicaId>,
     pub learners: Vec<ReplicaId>,
-    /// Of `outgoing` those that will be learners when the joint change is over.
+    /// The `outgoing` voters that become learners when the joint change ends.
     pub learners_next: Vec<ReplicaId>,
 }
 
-/// On which nodes a group should be. Each list is in order, and no node is in both.
+/// The nodes on which a group should be. Each list is sorted, and no node is in both.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct DesiredPlacement {
     pub voters: Vec<NodeId>,
     pub learners: Vec<NodeId>,
 }
 
-/// What became of a replica id.
+/// The state of a replica id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReplicaIdState {
-    /// It is, or may become, the copy of this node.
+    /// It is allocated to this node, and is or may become a member.
     Held(NodeId),
-    /// It was removed and will never be again: whoever speaks under it is to be told so.
+    /// It has been permanently removed. A node that still uses the id must be notified.
     Removed,
-    /// It was not given out yet, as far as this copy of the topology knows.
+    /// It has not been allocated yet, as far as this copy of the topology knows.
     Unknown,
 }
 
-/// Where a group is and where it should be.
+/// A group's actual and desired placement.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct GroupPlacement {
-    /// The id that is given out next. Ids are never given out twice (invariant 7).
+    /// The next id to allocate. Ids are never reused (invariant 7).
     pub next_replica: ReplicaId,
     pub replicas: BTreeMap<ReplicaId, PlacedReplica>,
-    /// Who belongs to the group, as last recorded.
+    /// The last recorded membership.
     pub members: Members,
     /// The epoch of `members`: how many changes have led to them.
     pub changed: Epoch,
@@ -62,7 +63,7 @@ pub struct GroupPlacement {
 }
 
 impl Members {
-    /// Lists in order.
+    /// Creates a membership with sorted lists.
     #[must_use]
     pub fn new(voters: &[ReplicaId], learners: &[ReplicaId]) -> Self {
         let mut members = Self {
@@ -81,7 +82,7 @@ impl Members {
         !self.outgoing.is_empty()
     }
 
-    /// Everyone, each once.
+    /// All members, without duplicates.
     #[must_use]
     pub fn all(&self) -> BTreeSet<ReplicaId> {
         let lists = [
@@ -93,7 +94,7 @@ impl Members {
         lists.into_iter().flatten().copied().collect()
     }
 
-    /// Whether the lists are in order and could be a group's.
+    /// Whether the lists are sorted and form a valid membership.
     pub(crate) fn is_sound(&self) -> bool {
         let lists = [
             &self.voters,
@@ -113,7 +114,7 @@ impl Members {
 }
 
 impl DesiredPlacement {
-    /// Lists in order.
+    /// Creates a placement with sorted lists.
     #[must_use]
     pub fn new(voters: &[NodeId], learners: &[NodeId]) -> Self {
         let (mut voters, mut learners) = (voters.to_vec(), learners.to_vec());
@@ -122,12 +123,12 @@ impl DesiredPlacement {
         Self { voters, learners }
     }
 
-    /// All nodes of it.
+    /// The nodes of all voters and learners.
     pub fn nodes(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.voters.iter().chain(&self.learners).copied()
     }
 
-    /// Whether the lists are in order and name no node twice.
+    /// Whether there is a voter, the lists are sorted and no node appears twice.
     pub(crate) fn is_sound(&self) -> bool {
         let in_order = |list: &[NodeId]| list.windows(2).all(|pair| pair[0] < pair[1]);
         !self.voters.is_empty()
@@ -141,7 +142,7 @@ impl DesiredPlacement {
 }
 
 impl GroupPlacement {
-    /// A group that begins on a node, which votes alone.
+    /// A new group with a single voter on `node`.
     #[must_use]
     pub fn beginning_on(node: NodeId) -> Self {
         let first = PlacedReplica {
@@ -164,7 +165,7 @@ impl GroupPlacement {
         self.changed == Epoch::ZERO && self.members.all().contains(&replica)
     }
 
-    /// What became of a replica id.
+    /// The state of a replica id.
     #[must_use]
     pub fn fate(&self, replica: ReplicaId) -> ReplicaIdState {
         match self.replicas.get(&replica) {
@@ -174,7 +175,7 @@ impl GroupPlacement {
         }
     }
 
-    /// The copy that a node has or is about to have; a lost one does not count.
+    /// The replica that a node holds or has been allocated, ignoring lost ones.
     #[must_use]
     pub fn replica_on(&self, node: NodeId) -> Option<ReplicaId> {
         (self.replicas.iter())
