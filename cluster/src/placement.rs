@@ -1,12 +1,12 @@
-//! What should be where, and what to do next to get there. Pure: from the topology and what is observed to wishes, which
-//! are stored in the topology, and steps, which the leader of the meta group has carried out. It acts on nothing itself.
+//! Plans where replicas should be, and the next steps to get there. Pure: from the topology and the observed state it
+//! computes desired placements, which are stored in the topology, and steps, which the meta leader executes.
 //!
-//! The loop: propose what [`wishes`] gives; when it gives nothing, carry out what [`plan`] gives; observe; again. A step is
-//! safe to repeat, and safe when it comes late:
+//! The control loop proposes the output of [`wishes`]. When that is empty, it executes the output of [`plan`], observes
+//! the result and repeats. Steps are safe to repeat or delay:
 //!
-//! - every change of a membership names the one that it builds on (`based_on`), and the group's leader must refuse it when
-//!   its membership is of another epoch, or when a change is under way;
-//! - the id of a new replica is given out by the meta group ([`MetaCommand::Allot`]) before the group hears of it.
+//! - every membership change names the epoch that it is based on (`based_on`), and the group's leader must refuse it if
+//!   its membership has another epoch or a change is in progress;
+//! - the meta group allocates the id of a new replica ([`MetaCommand::Allot`]) before it is added to the group.
 //!
 //! [`MetaCommand::Allot`]: crate::meta::MetaCommand::Allot
 
@@ -39,20 +39,22 @@ use crate::types::{Epoch, ReplicaId, ShardId};
 use crate::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What the leader of the meta group sees of the cluster. What it has not heard of is left out, and left alone.
+/// The meta leader's view of the cluster. Nodes and groups that it has no information about are omitted, and left
+/// unchanged.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Observed {
-    /// For how many ticks nothing was heard of a node.
+    /// The number of ticks for which each node has been silent.
     pub silent_ticks: BTreeMap<NodeId, u64>,
-    /// What the leader of each group, the meta group among them, says of it.
+    /// The state of each group, including the meta group, as reported by its leader.
     pub groups: BTreeMap<ShardId, GroupSeen>,
-    /// Shards whose leaders balance leaves where they are.
+    /// Shards whose leaders are exempt from balancing.
     pub held_leaders: BTreeSet<ShardId>,
-    /// Nodes that are to lead nothing.
+    /// Nodes that should lead no group.
     pub followers_only: BTreeSet<NodeId>,
     /// Nodes that should lead before others.
     pub preference: LeaderPreference,
-    /// `None` in a cluster whose nodes do not report it: replicas and leaders are then balanced by count, without limits.
+    /// `None` if the nodes do not report usage. Replicas and leaders are then balanced by count, without capacity
+    /// limits.
     pub usage: Option<Usage>,
 }
 
@@ -60,24 +62,24 @@ pub struct Observed {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupSeen {
     pub leader: ReplicaId,
-    /// The membership that is applied, and its epoch: how many changes have led to it.
+    /// The applied membership, and its epoch (the number of changes that led to it).
     pub members: Members,
     pub changed: Epoch,
-    /// A change of the membership is in the log and not applied yet.
+    /// A membership change is in the log but not yet applied.
     pub changing: bool,
-    /// The voters and learners that lack nothing but the newest entries; the leader is one of them.
+    /// The voters and learners that lack at most the newest entries, including the leader.
     pub caught_up: BTreeSet<ReplicaId>,
     /// It holds less than [`SMALL_BYTES`].
     pub is_small: bool,
 }
 
-/// Shards with less data than this are copied in an instant.
+/// Shards with less data than this are copied almost instantly.
 pub const SMALL_BYTES: u64 = 1 << 20;
-/// As many copies of small shards count as one for the limits. Else it would take a new cluster longer to spread its empty shards than to
-/// start.
+/// This many copies of small shards count as one towards the limits. Otherwise a new cluster would take longer to
+/// spread its empty shards than to start.
 pub const SMALL_COPIES_AS_ONE: usize = 8;
 
-/// What making a copy counts for the limits, in parts of [`SMALL_COPIES_AS_ONE`].
+/// The cost of a copy towards the limits, where a full-size copy costs [`SMALL_COPIES_AS_ONE`].
 #[must_use]
 pub const fn copy_weight(is_small: bool) -> usize {
     match is_small {
@@ -86,29 +88,30 @@ pub const fn copy_weight(is_small: bool) -> usize {
     }
 }
 
-/// How careful the placement is.
+/// Limits on the pace of rebalancing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PlacementLimits {
-    /// Replicas that are being filled at one time; [`SMALL_COPIES_AS_ONE`] small ones count as one.
+    /// Concurrent copies in the cluster. [`SMALL_COPIES_AS_ONE`] small ones count as one.
     pub copies_max: usize,
-    /// Of these on one node.
+    /// Concurrent copies to one node.
     pub copies_of_node_max: usize,
-    /// Of these from one node: the leader of a group sends all its copies.
+    /// Concurrent copies from one node. A group's leader sends all of its copies.
     pub copies_from_node_max: usize,
-    /// Leaders that are moved for balance in one plan.
+    /// Leadership transfers for balancing in one plan.
     pub transfers_max: usize,
-    /// By how many percent of an even split, rounded down, a node may lead more than another before leaders move.
+    /// How many more shards one node may lead than another before leaders move, in percent of an even share, rounded
+    /// down.
     pub leader_slack_percent: u64,
     /// Steps in one plan.
     pub steps_max: usize,
-    /// A node of which nothing was heard for longer gets no steps.
+    /// A node that has been silent for longer than this is not used in steps.
     pub alive_ticks_max: u64,
-    /// A node of which nothing was heard for as long is replaced where there is room.
+    /// A node that has been silent for this long is replaced, if other nodes have room.
     pub replace_after_ticks: u64,
 }
 
 impl Default for PlacementLimits {
-    /// For ticks of 100 ms: silence of one second is noticed, five minutes of it are acted upon.
+    /// For ticks of 100 ms: a node counts as down after one second of silence, and is replaced after five minutes.
     fn default() -> Self {
         Self {
             copies_max: 16,
@@ -123,16 +126,16 @@ impl Default for PlacementLimits {
     }
 }
 
-/// One thing to do next. There is at most one for each group in a plan.
+/// The next action for a group. A plan has at most one for each group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PlacementStep {
-    /// The topology has not heard of the group's newest membership: propose it as `RecordMembership`.
+    /// The topology lacks the group's latest membership. Propose it as `RecordMembership`.
     Record {
         shard: ShardId,
         members: Members,
         changed: Epoch,
     },
-    /// Allot the id, then add it to the group as a learner, which begins to copy.
+    /// Allocate the id, then add it to the group as a learner, which starts the copy.
     AddLearner {
         shard: ShardId,
         node: NodeId,
@@ -146,18 +149,18 @@ pub enum PlacementStep {
         demote: Vec<ReplicaId>,
         based_on: Epoch,
     },
-    /// Remove a learner; its node drops the copy and remembers the id as gone.
+    /// Remove a learner. Its node deletes the replica and keeps a tombstone for the id.
     Remove {
         shard: ShardId,
         replica: ReplicaId,
         based_on: Epoch,
     },
-    /// Hand leadership to another voter.
+    /// Transfer leadership to another voter.
     TransferLeader { shard: ShardId, to: ReplicaId },
 }
 
 impl PlacementStep {
-    /// The group that it is about.
+    /// The group that the step applies to.
     #[must_use]
     pub fn shard(&self) -> ShardId {
         match self {
@@ -170,7 +173,7 @@ impl PlacementStep {
     }
 }
 
-/// The nodes that have been silent for so long that they are replaced where there is room.
+/// The nodes that have been silent long enough to be replaced, if other nodes have room.
 #[must_use]
 pub fn given_up(
     topology: &Topology,
@@ -181,7 +184,7 @@ pub fn given_up(
     health.given_up.into_iter().collect()
 }
 
-/// The nodes that were heard of lately, at the address that is known.
+/// The nodes that have reported recently and are not suspect.
 #[must_use]
 pub fn counted_on(
     topology: &Topology,
@@ -192,12 +195,12 @@ pub fn counted_on(
     health.alive.into_iter().collect()
 }
 
-/// Which nodes may be counted on.
+/// The liveness of the nodes.
 struct Health<'a> {
     topology: &'a Topology,
-    /// Heard of lately, at the address that is known. In order.
+    /// Nodes that have reported recently and are not suspect. Sorted.
     alive: Vec<NodeId>,
-    /// Silent for so long that they are to be replaced. In order.
+    /// Nodes that have been silent long enough to be replaced. Sorted.
     given_up: Vec<NodeId>,
     followers_only: &'a BTreeSet<NodeId>,
     preference: &'a LeaderPreference,
@@ -211,7 +214,7 @@ impl<'a> Health<'a> {
             let Some(node) = topology.nodes.get(&id) else {
                 continue;
             };
-            // A node whose address was taken by another is not waited for.
+            // Do not wait for a node whose address another node has taken.
             let patience = match node.suspect {
                 true => limits.alive_ticks_max + 1,
                 false => limits.replace_after_ticks,

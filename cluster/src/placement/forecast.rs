@@ -1,5 +1,5 @@
-//! What would move if nodes came or one went, told before anything moves. Pure: it decides on a copy of the topology what the placement
-//! would decide, and compares. Knows nothing of how long it takes, nor of the steps on the way.
+//! Predicts what would move if nodes were added or one was removed. Pure: it runs the placement on a copy of the
+//! topology and compares the results. It models neither the duration nor the intermediate steps.
 
 use super::room::Ledger;
 use super::{
@@ -11,16 +11,17 @@ use crate::types::ShardId;
 use crate::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Nodes that one forecast may add: each is decided about in turn, as when they really join.
+/// The maximum number of nodes that one forecast may add. Placement runs once for each, as it does for real joins.
 pub const FORECAST_NODES_MAX: usize = 64;
 
-/// Of this number and the node's place in the list its id is made: like a drawn one, it tells nothing of its order on the ring.
+/// A hypothetical node's id is a multiple of this number. Like a random id, it is unrelated to the node's position on
+/// the ring.
 const NEW_ID: u128 = 0x9E37_79B9_7F4A_7C15_F39C_C060_5CED_C835;
 
-/// How often the placement is asked until it has nothing more to change. Each time it does a bounded amount of work.
+/// The maximum number of placement runs to reach a fixed point. Each run does a bounded amount of work.
 const DECISIONS_MAX: usize = 8;
 
-/// What an operator thinks of doing.
+/// A change that an operator is considering.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PlannedChange {
     /// Nodes join, one after the other, each with its weight and zone.
@@ -29,19 +30,19 @@ pub enum PlannedChange {
     Remove { node: NodeId, force: bool },
 }
 
-/// A copy that would be made, given up, or both.
+/// A replica that would be created, dropped or moved.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Move {
     pub shard: ShardId,
-    /// Gives its copy up when the other has it.
+    /// The node that drops its replica once the target has one.
     pub from: Option<NodeId>,
-    /// Gets a copy.
+    /// The node that receives a replica.
     pub to: Option<NodeId>,
-    /// What is sent; 0 where nobody gets a copy.
+    /// The bytes transferred; 0 if no node receives a replica.
     pub bytes: u64,
 }
 
-/// What a node holds, apart from the topology.
+/// The shard replicas on a node, not counting the meta group.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Holds {
     pub replicas: usize,
@@ -57,7 +58,7 @@ pub struct MemoryForecast {
     pub evicted_bytes: u64,
 }
 
-/// Why a change would not be made.
+/// Why a change would be refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ForecastRefused {
     #[error(transparent)]
@@ -69,24 +70,25 @@ pub enum ForecastRefused {
     NoRoom,
 }
 
-/// What would happen.
+/// The predicted effects of a change.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Forecast {
-    /// In the order of the shards. The topology itself, which goes everywhere, is not counted.
+    /// In shard order. The meta group, which is replicated everywhere, is not included.
     pub moves: Vec<Move>,
-    /// The shards whose leader must move, because it votes no more. The balance of the leaders may move others too.
+    /// The shards whose leader must move, because it would no longer be a voter. Leader balancing may move others too.
     pub leaders: Vec<ShardId>,
-    /// The ids under which the nodes that would join are named here, in the order in which they were given.
+    /// The placeholder ids of the added nodes, in the order in which they were given.
     pub new_nodes: Vec<NodeId>,
-    /// What every node holds now, or will when all is done that is decided already.
+    /// What each node holds once the moves already planned are done.
     pub holds_before: BTreeMap<NodeId, Holds>,
     pub holds_after: BTreeMap<NodeId, Holds>,
-    /// For the nodes that have a limit. New nodes are taken to have as much for their weight as the others.
+    /// For the nodes that have a limit. New nodes are assumed to have as much memory per unit of weight as the others.
     pub memory_before: BTreeMap<NodeId, MemoryForecast>,
     pub memory_after: BTreeMap<NodeId, MemoryForecast>,
     /// The replicas for which there would be no room.
     pub shortage: Shortage,
-    /// Why nothing of it would happen. Unless that is a lack of room, the rest is as if nothing were done.
+    /// Why the change would be refused. Unless the reason is a lack of room, the other fields describe the unchanged
+    /// cluster.
     pub refused: Option<ForecastRefused>,
 }
 
@@ -105,11 +107,11 @@ impl Forecast {
     }
 }
 
-/// What would move with a change, beyond what is decided already.
+/// Predicts the moves that a change causes, in addition to those already planned.
 ///
-/// `bytes` is the size of each shard and `leaders` the node that leads it, as far as they are known. `given_up` are the nodes that have
-/// been silent for so long that they are being replaced ([`Controller::given_up`](crate::steward::Steward::given_up)): nothing goes there.
-/// Without `usage`, all shards count the same and nodes have no limits.
+/// `bytes` is the size of each shard and `leaders` the node that leads it, where known. `given_up` are the nodes that
+/// have been silent long enough to be replaced ([`Controller::given_up`](crate::controller::Controller::given_up));
+/// they receive nothing. Without `usage`, all shards count the same and nodes have no limits.
 #[must_use]
 pub fn forecast(
     topology: &Topology,
@@ -190,7 +192,7 @@ impl Trial<'_> {
                     let cluster_id = None;
                     self.topology
                         .apply(&MetaCommand::Join { cluster_id, node })?;
-                    // Each is decided about before the next comes, as it is when operators start them.
+                    // Run the placement after each join, as happens when operators start nodes one by one.
                     self.decide();
                 }
             }
@@ -198,7 +200,7 @@ impl Trial<'_> {
         Ok(())
     }
 
-    /// Decides what the leader of the meta group would.
+    /// Runs the placement as the meta leader would.
     fn decide(&mut self) {
         let silent = |id: &NodeId| {
             (
@@ -232,7 +234,7 @@ impl Trial<'_> {
         self.usage = observed.usage;
     }
 
-    /// Places the replicas for which there is no room too.
+    /// Also places the replicas for which there is no room.
     fn decide_without_limits(&mut self) {
         let (usage, shortage) = (self.usage.clone(), self.shortage.clone());
         let nodes = self.usage.iter_mut().flat_map(|it| it.nodes.values_mut());
@@ -241,7 +243,7 @@ impl Trial<'_> {
         (self.usage, self.shortage) = (usage, shortage);
     }
 
-    /// Once every shard has reached its desired placement.
+    /// The memory use of each node once every shard has reached its desired placement.
     fn memory(&self) -> BTreeMap<NodeId, MemoryForecast> {
         let Some(usage) = &self.usage else {
             return BTreeMap::new();
@@ -292,7 +294,7 @@ fn typical_capacity(topology: &Topology, usage: &Usage, weight: u16) -> Capacity
     all.into_iter().nth(median).unwrap_or_default()
 }
 
-/// A node under an id and an address that nobody has.
+/// A hypothetical node with an unused id and address.
 fn newcomer(topology: &Topology, weight: u16, zone: &str) -> Node {
     let is_free = |id: &NodeId| {
         let known = topology.nodes.contains_key(id) || topology.removed.contains_key(id);

@@ -1,5 +1,5 @@
-//! Spreads leaders over nodes by weight: their load first, then their number. Sticky: a leader moves only when that clearly evens things out, so that it never
-//! moves back.
+//! Spreads leaders over nodes by weight, balancing their load first and then their number. A leader moves only if that
+//! clearly improves the balance, so that it does not move back.
 
 use super::leader_load::spread_load;
 use super::steps::ObservedGroup;
@@ -10,30 +10,31 @@ use crate::NodeId;
 use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// From so many of the nodes that lead too much a chain of transfers is looked for.
+/// The search for a chain of transfers starts from at most this many of the nodes that lead too many shards.
 const CHAIN_BEGINNINGS_MAX: usize = 8;
 
-/// Leaders move off a node that leads this many percent of its share of the load.
+/// Leaders move off a node whose load exceeds this percentage of its share.
 const OVERLOADED_PERCENT: u64 = 120;
-/// A transfer that only evens out the counts may take a node up to this many.
+/// A transfer that only balances the counts may raise a node's load up to this percentage of its share.
 const BEARABLE_PERCENT: u64 = 105;
-/// Commands per second beyond a node's share that are too few to matter.
+/// An excess over a node's share of up to this many commands per second is ignored.
 const EXCESS_LOAD_MIN: u64 = 100;
-/// A shard with less than this part of the mean load is led anywhere, and one with twice as much is worth a transfer.
+/// A shard with less than the mean load divided by this may be led anywhere. One with more than twice that is worth a
+/// transfer.
 const QUIET_PART: u64 = 8;
 
-/// How many shards each node leads, and their load. The meta group does not count: it is no load.
+/// How many shards each node leads, and their load. The meta group is not counted, because its load is negligible.
 pub(super) struct LeaderCounts<'a> {
     /// By shard. Empty if the load is unknown.
     figures: &'a [ShardFigures],
-    /// Of all groups that are led.
+    /// The total load of the counted leaders.
     load: u64,
-    /// Every shard has a leader that stays for now, so the loads are all accounted for.
+    /// Every shard has a leader that is not about to move, so all load is accounted for.
     is_steady: bool,
     nodes: BTreeMap<NodeId, Leads>,
-    /// Of all groups that are led.
+    /// The number of shards that have a leader.
     shards: u64,
-    /// Of all nodes that stay, and of those of them that are alive.
+    /// The total weight of the nodes that may keep leading, and of the live ones among them.
     weight: u64,
     live_weight: u64,
 }
@@ -44,7 +45,7 @@ struct Leads {
     load: LoadRange,
     weight: u64,
     staying: bool,
-    /// It could take from others now.
+    /// Whether it can take over leaderships now.
     alive: bool,
 }
 
@@ -67,7 +68,8 @@ impl<'a> LeaderCounts<'a> {
         let mut shards = 0;
         for group in groups.iter().filter(|group| group.shard != META_GROUP) {
             shards += 1;
-            // One that is to go leads for nobody: it is handed over soon, and others must not make room for it.
+            // A leader that is about to be demoted is not counted. It transfers its leadership soon, so its node should
+            // not shed other leaders because of it.
             let stays = |node: &NodeId| group.place.wish.voters.contains(node);
             if let Some(leads) =
                 (group.sender().filter(stays)).and_then(|node| nodes.get_mut(&node))
@@ -113,14 +115,14 @@ impl<'a> LeaderCounts<'a> {
         (!part.nodes.is_empty()).then_some(part)
     }
 
-    /// How much a node leads for its weight, for comparison.
+    /// The number of shards that a node leads per unit of weight, for comparisons.
     pub fn fullness(&self, node: NodeId) -> u64 {
         self.nodes
             .get(&node)
             .map_or(u64::MAX, |leads| leads.shards * 1_000_000 / leads.weight)
     }
 
-    /// A shard goes to another node; `from` where its leader was counted there.
+    /// Accounts for a leadership transfer. `from` is the old leader's node, if the shard was counted there.
     pub fn moved(&mut self, shard: ShardId, from: Option<NodeId>, to: Option<NodeId>) {
         if shard == META_GROUP {
             return;
@@ -141,7 +143,7 @@ impl<'a> LeaderCounts<'a> {
         figures.map(|it| it.load).unwrap_or_default()
     }
 
-    /// The load that a node leads for its weight, for comparison.
+    /// The load that a node leads per unit of weight, for comparisons.
     pub fn heat(&self, node: NodeId) -> u64 {
         let leads = self.nodes.get(&node);
         leads.map_or(u64::MAX, |it| heat(it.load.mean(), it))
@@ -177,8 +179,8 @@ impl<'a> LeaderCounts<'a> {
         })
     }
 
-    /// Whether a node may take a shard, and perhaps pass on another, to relieve `giver` of a leadership. If not, the balance by load
-    /// would take it away again.
+    /// Whether a node can take over a shard, and optionally pass on another, to relieve `giver` of a leadership. If
+    /// not, load balancing would undo the transfer.
     fn can_bear(
         &self,
         node: NodeId,
@@ -201,14 +203,15 @@ impl<'a> LeaderCounts<'a> {
         self.nodes.get(&node).is_some_and(|leads| leads.staying)
     }
 
-    /// What each node would lead if all led as much.
+    /// The number of shards per node if all nodes led equally many.
     fn even_split(&self) -> u64 {
         let staying = self.nodes.values().filter(|leads| leads.staying).count() as u64;
         self.shards / staying.max(1)
     }
 
-    /// The nodes that lead so much that some other should take from them, if it has a replica: nearly always nobody. A node that is down
-    /// leads nothing and can take nothing: beside it all others would seem to lead too much, for as long as it is waited for.
+    /// The nodes that lead enough shards that another node should take some over, if it has a replica. Usually empty.
+    /// Nodes that are down are ignored: they lead nothing and can take nothing, so all others would look overloaded
+    /// until they return.
     fn givers(&self, slack: u64) -> BTreeSet<NodeId> {
         let would_lead = |leads: &Leads| leads.shards + 1 + slack;
         let nodes = self.nodes.values();
@@ -224,7 +227,7 @@ impl<'a> LeaderCounts<'a> {
         givers.map(|(&node, _)| node).collect()
     }
 
-    /// Whether the two are more even after the move than before, by more than the slack.
+    /// Whether a transfer improves the balance between the two nodes by more than the slack.
     fn evens_out(&self, from: NodeId, to: NodeId, slack: u64) -> bool {
         match (self.nodes.get(&from), self.nodes.get(&to)) {
             (Some(from), Some(to)) => {
@@ -234,8 +237,8 @@ impl<'a> LeaderCounts<'a> {
         }
     }
 
-    /// Whether that brings both nearer to their share of all. Of two that are both above it, or both below, neither gives to the other:
-    /// while replicas still move that would soon be taken back.
+    /// Whether a transfer also brings both nodes closer to their share. If both are above it, or both below, the
+    /// transfer would soon be undone while replicas are still moving.
     fn is_better(&self, from: NodeId, to: NodeId, slack: u64) -> bool {
         let compared = |node: NodeId| {
             let leads = self.nodes.get(&node);
@@ -251,8 +254,8 @@ fn heat(load: u64, leads: &Leads) -> u64 {
     load.saturating_mul(1 << 16) / leads.weight
 }
 
-/// Transfers that balance the leaders of groups for which there is nothing else to do. Only when that is so for all groups, leaders move over
-/// nodes in between too.
+/// Returns transfers that balance the leaders of the groups with no other pending work. Chains of transfers through
+/// intermediate nodes are used only if no group has pending work.
 pub(super) fn balance(
     idle: &[&ObservedGroup],
     held: &BTreeSet<ShardId>,
@@ -303,7 +306,7 @@ pub(super) fn balance(
         let mut fullest: Vec<NodeId> = givers.into_iter().collect();
         fullest.sort_by_key(|&node| (Reverse(led.fullness(node)), node));
         fullest.truncate(CHAIN_BEGINNINGS_MAX);
-        // Where the fullest came in vain, one that leads less finds no end either.
+        // Shared between the searches: a node that was a dead end for the fullest giver is one for the others too.
         let mut seen = BTreeSet::new();
         let chains = fullest.into_iter();
         let mut chains = chains.filter_map(|from| chain(&by_leader, led, from, slack, &mut seen));
@@ -313,7 +316,7 @@ pub(super) fn balance(
     steps
 }
 
-/// Who else could lead a group now, and on which node.
+/// The other voters that could lead the group now, with their nodes.
 pub(super) fn takers(group: &ObservedGroup) -> Vec<(NodeId, ReplicaId)> {
     if !group.is_at_rest() || !group.can_commit() {
         return Vec::new();
@@ -326,8 +329,9 @@ pub(super) fn takers(group: &ObservedGroup) -> Vec<(NodeId, ReplicaId)> {
         .collect()
 }
 
-/// The shortest chain of transfers from a node that leads too much, over others that give one on for the one that they take, to one
-/// that leads too little. The last is the first to be made: the others then find it done. What was `seen` already is not looked at again.
+/// Finds the shortest chain of transfers from a node that leads too many shards to one that leads too few. Each node in
+/// between passes on one leadership for the one that it takes. The steps are returned last first, so that each node has
+/// passed one on before it takes one. Nodes in `seen` are skipped.
 fn chain(
     by_leader: &BTreeMap<NodeId, Vec<&ObservedGroup>>,
     led: &LeaderCounts,

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 pub struct LeaderPreference {
     /// The nodes of the zone that leaders are pinned to.
     pub zone: BTreeSet<NodeId>,
-    /// It is one of `zone`, unless that is empty.
+    /// A node in `zone`, unless that is empty.
     pub writer: Option<PreferredWriter>,
 }
 
@@ -25,7 +25,7 @@ pub struct PreferredWriter {
     pub attracts: bool,
 }
 
-/// The best first.
+/// A node's preference as a leader, best first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Rank {
     Writer,

@@ -1,17 +1,17 @@
-//! Which nodes should hold which shard. From what is held today and the nodes there are, it proposes replica sets that
-//! are distinct in nodes, spread over zones, even in load, and as close to today's as that allows. It knows nothing of how to
-//! get there, nor of who votes.
+//! Chooses the nodes for each shard. From the current placement and the available nodes, it proposes replica sets that
+//! are on distinct nodes, spread over zones, balanced, and otherwise as close to the current ones as possible. It
+//! neither plans the steps nor chooses the voters.
 //!
-//! What holds for the proposal, in the order of precedence:
+//! The proposal satisfies these rules, in order of precedence:
 //!
-//! 1. a shard has its replicas on distinct nodes;
-//! 2. no zone has more replicas of a shard than it must, given how many zones there are;
-//! 3. a node holds its share of all replicas by weight, rounded down or up (where zones or very unequal weights
-//!    stand against it, as near as chains of moves come);
-//! 4. what need not move stays, so a new node takes over no more than its share, and only from others;
-//! 5. what moves goes where the ring would have it.
+//! 1. a shard's replicas are on distinct nodes;
+//! 2. no zone has more replicas of a shard than necessary, given the number of zones;
+//! 3. each node holds its weighted share of all replicas, rounded down or up (if zones or very unequal weights prevent
+//!    that, as close as chains of moves can get);
+//! 4. replicas move only if necessary, so a new node takes no more than its share, and nothing else moves;
+//! 5. a replica that moves goes to the node that the ring prefers.
 //!
-//! `bounded` adds the nodes' limits to this, and `weighted` replaces 3 where the shards differ in size.
+//! `bounded` adds the nodes' capacity limits, and `weighted` replaces rule 3 if the shards differ in size.
 
 mod bounded;
 mod weighted;
@@ -28,10 +28,11 @@ use std::cell::Cell;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 
-/// How many chains of moves are tried to even out what single moves cannot.
+/// The number of chains of moves that are tried for imbalances that single moves cannot fix.
 pub(super) const CHAINS_MAX: usize = 256;
 
-/// How many pairs of a shard and a node each search among unequal shards may look at. The next proposal continues from there.
+/// The number of (shard, node) pairs that each search among unequal shards may examine. The next proposal continues
+/// from its result.
 const WORK_MAX: usize = 1 << 20;
 
 /// A node that may hold replicas.
@@ -44,8 +45,8 @@ pub struct Candidate {
     pub zone: String,
 }
 
-/// Proposes for every shard `replicas` nodes, or all of them where there are not as many. `held` says who holds it
-/// today, in any order; nodes that are no candidates are left. The result is in the order of `held`.
+/// Proposes `replicas` nodes for each shard, or all nodes if there are fewer. `held` lists each shard's current nodes,
+/// in any order; those that are not candidates lose their replicas. The result is in the order of `held`.
 #[must_use]
 pub fn propose(
     held: &[(ShardId, Vec<NodeId>)],
@@ -55,7 +56,7 @@ pub fn propose(
     propose_with(held, candidates, replicas, CHAINS_MAX)
 }
 
-/// The same with so many chains of moves at most.
+/// Like `propose`, with at most `chains_max` chains of moves.
 pub(super) fn propose_with(
     held: &[(ShardId, Vec<NodeId>)],
     candidates: &[Candidate],
@@ -69,7 +70,7 @@ pub(super) fn propose_with(
     (0..held.len()).map(|shard| board.nodes_of(shard)).collect()
 }
 
-/// The least number of replicas of a shard that some zone must take, so that all find room.
+/// The smallest per-zone limit on a shard's replicas under which all of them can be placed.
 fn zone_quota(sizes: &[usize], replicas: usize) -> usize {
     (1..replicas)
         .find(|&quota| sizes.iter().map(|&size| size.min(quota)).sum::<usize>() >= replicas)
@@ -78,23 +79,23 @@ fn zone_quota(sizes: &[usize], replicas: usize) -> usize {
 
 struct Board<'a> {
     shards: Vec<ShardId>,
-    /// The candidates, in order.
+    /// The candidates, sorted.
     ids: Vec<NodeId>,
     weights: Vec<u64>,
     replicas: usize,
     ring: Ring,
-    /// For each shard the nodes of its replicas, in order.
+    /// For each shard, the nodes of its replicas, sorted.
     sets: Vec<Vec<usize>>,
-    /// For each node the shards that it holds, in order.
+    /// For each node, the shards that it holds, sorted.
     holds: Vec<Vec<usize>>,
     zone_of: Vec<usize>,
     zone_sizes: Vec<usize>,
     zone_quota: usize,
-    /// What each shard counts for: 1, unless they are weighed.
+    /// The cost of each shard: 1, unless shards are weighted.
     costs: Vec<u64>,
-    /// For each node the costs of its shards.
+    /// For each node, the total cost of its shards.
     loads: Vec<u64>,
-    /// For each node its share of the costs, in [`UNIT`]s.
+    /// For each node, its share of the total cost, in [`UNIT`]s.
     shares: Vec<u64>,
     /// The nodes' limits, and their use once all moves are done.
     ledger: Option<Ledger<'a>>,
@@ -218,7 +219,7 @@ impl Board<'_> {
             && self.obstacle(shard, node, Purpose::Balance).is_none()
     }
 
-    /// The same, whatever room there is.
+    /// Whether the placement rules allow the replica, ignoring capacity.
     fn is_allowed(&self, shard: usize, node: usize, leaving: Option<usize>) -> bool {
         let set = &self.sets[shard];
         let same_zone = |other: &&usize| {
@@ -275,7 +276,7 @@ impl Board<'_> {
         self.chain(chains_max);
     }
 
-    /// Gives up what a shard has too much of, in all or in a zone, where it is fullest.
+    /// Drops a shard's surplus replicas, in total or within a zone, from the fullest nodes.
     fn release_surplus(&mut self) {
         for shard in 0..self.sets.len() {
             while self.frozen != Some(shard) {
@@ -286,7 +287,7 @@ impl Board<'_> {
                 };
                 let surplus = set.len() > self.replicas;
                 let nodes = set.iter().copied().filter(|node| surplus || crowded(node));
-                // Where both are too many, the crowded zone gives first.
+                // If both limits are exceeded, drop from the crowded zone first.
                 let Some(node) =
                     nodes.max_by_key(|node| (crowded(node), self.fullness(*node), *node))
                 else {
@@ -297,21 +298,21 @@ impl Board<'_> {
         }
     }
 
-    /// Finds a node for every replica that is missing: the first on the shard's walk that has less than its share
-    /// rounded down, else rounded up.
+    /// Places each missing replica on the first node of the shard's ring walk that is below its share rounded down, or
+    /// failing that, rounded up.
     fn fill(&mut self) {
         for shard in self.incomplete_shards() {
             while self.sets[shard].len() < self.replicas {
                 let fits = |node: &usize| self.fits(shard, *node, None);
                 let below = |bound: fn(&Self, usize) -> u64| {
                     let room = |node: &usize| self.load(*node) < bound(self, *node);
-                    // The walk around the whole circle is long.
+                    // Skip the expensive walk around the whole ring if no node has room.
                     (0..self.shares.len()).find(room)?;
                     (self.ring.walk(self.shards[shard])).find(|node| room(node) && fits(node))
                 };
                 let node = below(Self::floor)
                     .or_else(|| below(Self::ceiling))
-                    // Those with room hold the shard already. What this overfills is evened out afterwards.
+                    // The nodes with room already hold the shard. Any overfilling is corrected later.
                     .or_else(|| {
                         let all = (0..self.shares.len()).filter(fits);
                         all.min_by_key(|&node| (self.fullness(node), node))
@@ -322,8 +323,8 @@ impl Board<'_> {
         }
     }
 
-    /// Gives every node that has less than its share what lies nearest to it on the ring: first of nodes that
-    /// have too much, then of those that have more than the least.
+    /// Gives each node that is below its share the shards nearest to it on the ring. They are taken first from nodes
+    /// above their share rounded up, then from those above their share rounded down.
     fn pull_to_floors(&mut self) {
         for node in 0..self.shares.len() {
             if self.load(node) >= self.floor(node) {
@@ -350,7 +351,7 @@ impl Board<'_> {
         }
     }
 
-    /// Moves what a node has beyond its share along the ring to nodes with room.
+    /// Moves the replicas that exceed a node's share along the ring to nodes with room.
     fn push_from_ceilings(&mut self) {
         for node in 0..self.shares.len() {
             if self.load(node) <= self.ceiling(node) {
@@ -370,9 +371,9 @@ impl Board<'_> {
         }
     }
 
-    /// Evens out the rest by chains: one gives to the next, which gives another shard on.
+    /// Fixes the remaining imbalance with chains of moves, in which each node takes one shard and passes on another.
     fn chain(&mut self, chains_max: usize) {
-        // From or to which no chain leads.
+        // The nodes from or to which no chain was found.
         let mut stuck = vec![false; self.shares.len()];
         for _ in 0..chains_max {
             let nodes = || (0..self.shares.len()).filter(|&node| !stuck[node]);
@@ -391,7 +392,7 @@ impl Board<'_> {
                 (None, None) => return,
             };
             match path.filter(|path| self.is_open(path)) {
-                // From the end: what a node gives on makes the room for what it takes.
+                // Apply in reverse, so that each node frees room before it takes a shard.
                 Some(path) => {
                     for (shard, from, to) in path.into_iter().rev() {
                         self.shift(shard, from, to);
@@ -402,7 +403,7 @@ impl Board<'_> {
         }
     }
 
-    /// Whether all moves of a chain can be made: two of one shard could stand in each other's way.
+    /// Whether all moves of a chain are possible. Two moves of the same shard could conflict.
     fn is_open(&self, path: &[(usize, usize, usize)]) -> bool {
         let mut shards: Vec<usize> = path.iter().map(|&(shard, _, _)| shard).collect();
         shards.sort_unstable();
@@ -413,7 +414,7 @@ impl Board<'_> {
             })
     }
 
-    /// The shortest chain of moves from one of some nodes, in order, to one that will do.
+    /// The shortest chain of moves from any node in `from`, which is sorted, to a node that satisfies `will_do`.
     fn path(
         &self,
         from: &[usize],
@@ -421,7 +422,7 @@ impl Board<'_> {
     ) -> Option<Vec<(usize, usize, usize)>> {
         let mut came: Vec<Option<(usize, usize)>> = vec![None; self.shares.len()];
         let mut queue: VecDeque<usize> = from.iter().copied().collect();
-        // Nearly all are reached from the first shards, and what is reached is not looked at again.
+        // The nodes not reached yet. The first few shards reach nearly all nodes, so this shrinks quickly.
         let mut open: Vec<usize> = (0..self.shares.len()).collect();
         open.retain(|node| from.binary_search(node).is_err());
         while let Some(node) = queue.pop_front() {
@@ -456,8 +457,8 @@ fn trace(came: &[Option<(usize, usize)>], mut node: usize) -> Vec<(usize, usize,
     moves
 }
 
-/// Every node's share, if one replica of each shard costs `total`: over the zones by weight, as far as a zone may take replicas, and in
-/// the zones over the nodes, none beyond its `cap`.
+/// Computes each node's share, given that one replica of every shard costs `total`. The cost is divided among the zones
+/// by weight, up to the zone quota, and then among each zone's nodes, up to their `cap`.
 fn shares(board: &Board, total: u64, cap: impl Fn(usize) -> u64) -> Vec<u64> {
     let mut members = vec![Vec::new(); board.zone_sizes.len()];
     for (node, &zone) in board.zone_of.iter().enumerate() {

@@ -8,20 +8,20 @@ use crate::NodeId;
 use bincode::{Decode, Encode};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Placement fills a memory limit or quota up to this part. The rest is left for new writes.
+/// Placement fills a memory limit or quota up to this percentage. The rest is left for new writes.
 pub const FILL_PERCENT_MAX: u64 = 90;
 
 /// Replicas for which no node has room.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Shortage {
     pub shards: BTreeSet<ShardId>,
-    /// Of all these replicas.
+    /// The total size of these replicas.
     pub bytes: u64,
-    /// What the nodes that could otherwise take them lack.
+    /// The resources that the otherwise eligible nodes lack.
     pub resources: BTreeSet<Resource>,
 }
 
-/// The room that a node is to keep free, by eviction, for a replica on its way there.
+/// The room that a node must keep free, by eviction, for an incoming replica.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Reservation {
     pub shard: ShardId,
@@ -40,7 +40,7 @@ pub(super) enum Purpose {
     Repair,
 }
 
-/// What the replicas on each node add up to, against each of its limits.
+/// The total usage of each node's replicas, for each of its limits.
 pub(super) struct Ledger<'a> {
     usage: &'a Usage,
     nodes: BTreeMap<NodeId, Vec<Account>>,
@@ -69,7 +69,7 @@ fn fill_bytes_max(limit: &Limit) -> u64 {
 }
 
 impl<'a> Ledger<'a> {
-    /// Without any replica.
+    /// A ledger without any replicas.
     pub fn empty(usage: &'a Usage) -> Self {
         let account = |limit: &Limit| Account {
             limit: *limit,
@@ -137,7 +137,8 @@ impl<'a> Ledger<'a> {
         }
     }
 
-    /// The limit that a replica has outgrown between its allotment, since when it is counted, and its copy.
+    /// The limit that a replica no longer fits into, if it has grown between its allocation, from which on it is
+    /// counted, and its copy.
     fn outgrown(&self, node: NodeId, shard: ShardId) -> Option<Resource> {
         let is_outgrown = |Account { limit, total, .. }: &&Account| {
             let own = self.usage.shards[shard.as_usize()].demand(limit.resource);
@@ -148,7 +149,7 @@ impl<'a> Ledger<'a> {
         account.map(|it| it.limit.resource)
     }
 
-    /// The allotted replicas whose copies cannot start, because they no longer fit.
+    /// The allocated replicas whose copies cannot start, because they no longer fit.
     pub fn stalled(&self, topology: &Topology) -> Shortage {
         let mut shortage = Shortage::default();
         for (shard, place) in (0..).map(ShardId).zip(&topology.shards) {
@@ -191,11 +192,11 @@ impl<'a> Ledger<'a> {
     }
 }
 
-/// Decides which copies may start now, by what the nodes use at present and what is on its way.
+/// Decides which copies may start now, based on the nodes' current usage and their incoming replicas.
 pub(super) struct Admissions<'a> {
     topology: &'a Topology,
     usage: &'a Usage,
-    /// Most plans start no copy, and need none.
+    /// Built lazily, because most plans start no copy.
     ledger: Option<Ledger<'a>>,
     incoming: BTreeMap<NodeId, Vec<ShardId>>,
 }
@@ -252,7 +253,7 @@ impl<'a> Admissions<'a> {
         if place.replica_on(node).is_none() {
             self.ledger().add(node, shard);
         } else if self.ledger().outgrown(node, shard).is_some() {
-            // The node would evict all that it can, in vain.
+            // The node would evict all that it can, and the replica still would not fit.
             return false;
         }
         self.incoming.entry(node).or_default().push(shard);
@@ -264,7 +265,7 @@ impl<'a> Admissions<'a> {
         })
     }
 
-    /// What the nodes must keep free for the replicas that are still `is_missing` there.
+    /// The room that nodes must keep free for the incoming replicas for which `is_missing` is true.
     pub fn into_reservations(self, is_missing: impl Fn(NodeId, ShardId) -> bool) -> Reservations {
         let mut all = Reservations::new();
         for (node, shards) in self.incoming {

@@ -1,10 +1,11 @@
-//! Divides a whole among some by weight, none beyond its limit. Pure arithmetic in integers.
+//! Divides a total into weighted shares, each with an upper limit. Pure integer arithmetic.
 
 /// One replica. Shares are counted in fractions of it.
 pub const UNIT: u64 = 1 << 16;
 
-/// Divides `total` among parts of (weight, limit in whole replicas). What a limit keeps from one goes to the others by
-/// weight; only when all limits are reached, less than `total` is given out. What division leaves over goes to the first.
+/// Divides `total` among `parts`, each given as (weight, limit in whole replicas). The excess over one part's limit
+/// goes to the others by weight. Less than `total` is distributed only if all limits are reached. The rounding
+/// remainder goes to the first parts.
 #[must_use]
 pub fn share_out(total: u64, parts: &[(u64, u64)]) -> Vec<u64> {
     let mut shares = vec![0; parts.len()];

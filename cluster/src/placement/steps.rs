@@ -1,5 +1,5 @@
-//! What to do next for each group to bring it where it is wished. One change at a time for each group (invariant 8), a
-//! bounded number of copies in all, and never one by which the group would depend on replicas that cannot be counted on.
+//! Plans each group's next step towards its desired placement. A group makes one change at a time (invariant 8), the
+//! total number of copies is bounded, and no step makes a group depend on replicas that are down or lagging.
 
 use super::leaders::LeaderCounts;
 use super::preference::place_leaders;
@@ -12,10 +12,10 @@ use crate::types::{ReplicaId, ShardId};
 use crate::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A group with as many replicas first loses one that is not wished for any more before it gets another.
+/// A group with this many replicas must drop an unwanted one before it gets another.
 const REPLICAS_TIDY_MAX: usize = 12;
 
-/// The next steps, at most one for each group: first what brings replicas where they are wished, then what balances leaders.
+/// The next steps, at most one for each group: first those that move replicas, then those that balance leaders.
 #[must_use]
 pub fn plan(
     topology: &Topology,
@@ -25,7 +25,7 @@ pub fn plan(
     plan_with_reservations(topology, observed, limits).0
 }
 
-/// The same, and the room that nodes must keep free for the copies that are running or wait for it.
+/// Like `plan`, but also returns the room that nodes must keep free for running and waiting copies.
 #[must_use]
 pub fn plan_with_reservations(
     topology: &Topology,
@@ -80,12 +80,12 @@ pub fn plan_with_reservations(
     (steps, reservations.unwrap_or_default())
 }
 
-/// The copies that are being made, by their [`copy_weight`].
+/// The copies in progress, counted by their [`copy_weight`].
 struct Copies<'a> {
     all: usize,
-    /// By the node that gets them.
+    /// By receiving node.
     to: BTreeMap<NodeId, usize>,
-    /// By the node that sends them.
+    /// By sending node.
     from: BTreeMap<NodeId, usize>,
     admissions: Option<Admissions<'a>>,
 }
@@ -101,7 +101,7 @@ impl<'a> Copies<'a> {
         for group in groups.iter().filter(|group| group.shard != META_GROUP) {
             let learners = group.seen.members.learners.iter();
             for &learner in learners.filter(|id| !group.seen.caught_up.contains(id)) {
-                // A copy to a node that is away does not progress, and must not hold up the others.
+                // A copy to a node that is down makes no progress, and must not block the others.
                 if let Some(node) = group.usable_node(learner) {
                     copies.count(group, node);
                 }
@@ -119,9 +119,9 @@ impl<'a> Copies<'a> {
         }
     }
 
-    /// Takes room for one more. False if there is none, or if the node has to evict first.
+    /// Reserves capacity for another copy. Returns false if there is none, or if the node has to evict first.
     fn begin(&mut self, group: &ObservedGroup, to: NodeId, limits: &PlacementLimits) -> bool {
-        // The topology is small and needed everywhere: it does not wait.
+        // The meta group is small and needed everywhere, so it is exempt from the limits.
         if group.shard == META_GROUP {
             return true;
         }
@@ -134,7 +134,7 @@ impl<'a> Copies<'a> {
         let room = has_room(self.all, limits.copies_max)
             && has_room(of(&self.to, to), limits.copies_of_node_max)
             && group.sender().is_none_or(sends);
-        // An id that is allotted has been admitted, and cannot be withdrawn.
+        // A replica whose id is allocated has already been admitted, and cannot be withdrawn.
         let is_new = group.place.replica_on(to).is_none();
         let could_fit = |it: &mut Admissions| !is_new || it.could_fit(to, group.shard);
         if !room || !self.admissions.as_mut().is_none_or(could_fit) {
@@ -156,13 +156,13 @@ impl<'a> Copies<'a> {
 
 enum Next {
     Do(PlacementStep),
-    /// Not where it is wished, but there is nothing to do now.
+    /// The group is not at its desired placement, but no step is possible now.
     Wait,
-    /// It is where it is wished.
+    /// The group is at its desired placement.
     Nothing,
 }
 
-/// A group with what is known of it.
+/// A group's placement together with its observed state.
 pub(super) struct ObservedGroup<'a> {
     pub shard: ShardId,
     pub place: &'a GroupPlacement,
@@ -171,7 +171,7 @@ pub(super) struct ObservedGroup<'a> {
 }
 
 impl ObservedGroup<'_> {
-    /// The members that are, as voters, on nodes that are wished as such.
+    /// The replicas on the nodes that should be voters.
     fn wished_voters(&self) -> Vec<ReplicaId> {
         let voters = self.place.wish.voters.iter();
         voters
@@ -179,23 +179,23 @@ impl ObservedGroup<'_> {
             .collect()
     }
 
-    /// The node that leads.
+    /// The leader's node.
     pub fn sender(&self) -> Option<NodeId> {
         self.place.node_of(self.seen.leader)
     }
 
-    /// The node of a replica that is there and alive.
+    /// The node of a replica, if the replica is not lost and the node is alive.
     pub fn usable_node(&self, replica: ReplicaId) -> Option<NodeId> {
         let held = self.place.replicas.get(&replica)?;
         (!held.lost && self.health.is_alive(held.node)).then_some(held.node)
     }
 
-    /// Whether a replica is alive and up to date: it can vote for the next entries, or lead.
+    /// Whether a replica is alive and up to date, so that it can acknowledge new entries or become leader.
     pub fn is_ready(&self, replica: ReplicaId) -> bool {
         self.seen.caught_up.contains(&replica) && self.usable_node(replica).is_some()
     }
 
-    /// Whether nothing is known to be under way.
+    /// Whether no membership change is known to be in progress or unrecorded.
     pub fn is_at_rest(&self) -> bool {
         let GroupSeen {
             members, changing, ..
@@ -215,11 +215,11 @@ impl ObservedGroup<'_> {
                 changed: seen.changed,
             });
         }
-        // Nearly all groups are, nearly always.
+        // The common case.
         if self.is_where_wished() {
             return self.add_stranded(copies).map_or(Next::Nothing, Next::Do);
         }
-        // What cannot commit must not be changed, and what we do not understand neither.
+        // Do not change a group that cannot commit, or whose state is unclear.
         if !self.can_commit() {
             return Next::Wait;
         }
@@ -230,12 +230,12 @@ impl ObservedGroup<'_> {
         step.map_or(Next::Wait, Next::Do)
     }
 
-    /// Whether a majority could answer now.
+    /// Whether a majority of the voters is ready.
     pub fn can_commit(&self) -> bool {
         self.has_quorum(self.seen.members.voters.iter().copied())
     }
 
-    /// Whether of these voters a majority could answer now.
+    /// Whether a majority of these voters is ready.
     fn has_quorum(&self, voters: impl ExactSizeIterator<Item = ReplicaId>) -> bool {
         let needed = voters.len() / 2 + 1;
         voters.filter(|&voter| self.is_ready(voter)).count() >= needed
@@ -250,12 +250,12 @@ impl ObservedGroup<'_> {
         self.voters_are_wished() && self.are_on(&members.learners, &wish.learners)
     }
 
-    /// Whether these replicas are there, and on just these nodes.
+    /// Whether these replicas are on exactly these nodes, and none is lost.
     fn are_on(&self, replicas: &[ReplicaId], nodes: &[NodeId]) -> bool {
         let is_on = |&node: &NodeId| {
             let there = |id: &&ReplicaId| self.place.node_of(**id) == Some(node);
             let replica = replicas.iter().find(there);
-            // A new one may stand beside a lost one on a node.
+            // A node can have a new replica in addition to a lost one.
             replica.is_some_and(|&id| !self.is_lost(id))
         };
         replicas.len() == nodes.len() && nodes.iter().all(is_on)
@@ -266,11 +266,11 @@ impl ObservedGroup<'_> {
         held.is_none_or(|held| held.lost)
     }
 
-    /// Promotes and demotes as many as are ready, in one joint change.
+    /// Promotes and demotes as many replicas as are ready, in one joint change.
     ///
-    /// The number of voters stays odd and between today's and the wished one, so that on the way no node more is needed
-    /// than before. The one exception is a single voter that gives its place to another: the leader cannot demote
-    /// itself, so for a moment both vote.
+    /// The number of voters stays odd and between the current and the desired number, so that no intermediate state
+    /// needs more live nodes than before. The only exception is the replacement of a single voter: the leader cannot
+    /// demote itself, so both replicas vote for a moment.
     fn change_voters(&self) -> Option<PlacementStep> {
         let members = &self.seen.members;
         let wished_voters = self.wished_voters();
@@ -280,7 +280,7 @@ impl ObservedGroup<'_> {
         let mut demotable: Vec<ReplicaId> = (members.voters.iter().copied())
             .filter(|id| !wished_voters.contains(id) && *id != self.seen.leader)
             .collect();
-        // Those that are of no use go first.
+        // Demote the voters that are not ready first.
         demotable.sort_by_key(|&id| (self.is_ready(id), id));
         let (now, wished) = (members.voters.len(), self.place.wish.voters.len());
         let choices = (0..=promotable.len()).rev().flat_map(|promote| {
@@ -308,7 +308,7 @@ impl ObservedGroup<'_> {
         None
     }
 
-    /// Moves leadership off a replica that is to go, to one that stays.
+    /// Transfers leadership from a replica that should no longer vote to one that should.
     fn hand_over(&self, led: &mut LeaderCounts) -> Option<PlacementStep> {
         let (from, wished_voters) = (self.seen.leader, self.wished_voters());
         if wished_voters.contains(&from) {
@@ -329,7 +329,7 @@ impl ObservedGroup<'_> {
         })
     }
 
-    /// Removes a learner that is not wished for, once it is not needed as a spare copy any more.
+    /// Removes an unwanted learner, once it is no longer needed as a spare copy.
     fn remove(&self) -> Option<PlacementStep> {
         let place = self.place;
         let wished: BTreeSet<ReplicaId> = place
@@ -341,7 +341,7 @@ impl ObservedGroup<'_> {
             self.health.is_alive(node)
                 && !place.replica_on(node).is_some_and(|id| self.is_ready(id))
         };
-        // A single voter's learners are all the copies that there are besides it.
+        // With a single voter, the learners are the only other copies.
         let copied = place.wish.voters.len() > 1 || !place.wish.learners.iter().any(spares_wait);
         let tidy = self.voters_are_wished() && copied;
         if !tidy && place.replicas.len() < REPLICAS_TIDY_MAX {
@@ -356,8 +356,8 @@ impl ObservedGroup<'_> {
         })
     }
 
-    /// Adds a replica that was allotted, but is no longer desired, so that it can be removed. Its
-    /// id cannot simply be withdrawn: a delayed order could still add it.
+    /// Adds a replica that was allocated but is no longer desired, so that it can be removed. Its id cannot simply be
+    /// withdrawn, because a delayed order could still add it.
     fn add_stranded(&self, copies: &mut Copies) -> Option<PlacementStep> {
         let (place, members) = (self.place, &self.seen.members);
         let is_member = |id| members.voters.contains(id) || members.learners.contains(id);
@@ -371,7 +371,7 @@ impl ObservedGroup<'_> {
         })
     }
 
-    /// Adds a learner on a wished node that has no replica yet.
+    /// Adds a learner on a desired node that has no replica yet.
     fn add(&self, copies: &mut Copies, limits: &PlacementLimits) -> Option<PlacementStep> {
         let (place, members) = (self.place, self.seen.members.all());
         let splitting = self.health.topology.splitting;

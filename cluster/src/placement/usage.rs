@@ -1,5 +1,5 @@
-//! The sizes, loads and limits that placement decides by. `controller/measure.rs` derives them from
-//! the nodes' reports.
+//! The sizes, loads and limits on which placement is based. `controller/measure.rs` derives them from the nodes'
+//! reports.
 
 use crate::types::ShardId;
 use crate::NodeId;
@@ -27,7 +27,7 @@ pub struct ShardFigures {
     pub data: Footprint,
     /// Its data in the databases that have a quota.
     pub databases: Vec<(u16, Footprint)>,
-    /// Its largest recent size. Balancing by it leaves a shard in place that grows and shrinks.
+    /// Its largest recent size. Balancing by this keeps a shard in place whose size fluctuates.
     pub peak_bytes: u64,
     pub load: LoadRange,
 }
@@ -52,7 +52,7 @@ pub struct LoadRange {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Capacity {
     pub limits: Vec<Limit>,
-    /// Replicas that it has been given, and whose data `used_bytes` does not include yet.
+    /// Replicas that were allocated to it, and whose data `used_bytes` does not include yet.
     pub awaited: Vec<ShardId>,
 }
 

@@ -1,4 +1,4 @@
-//! Decides where every group should be, and who should vote there. Knows nothing of how to get there.
+//! Computes the desired placement of every group, including its voters. Does not plan the steps to get there.
 
 use super::propose::{propose_bounded, propose_with, CHAINS_MAX};
 use super::{propose, Candidate, Health, Observed, PlacementLimits, Shortage};
@@ -8,23 +8,23 @@ use crate::types::ShardId;
 use crate::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The meta group has as many voters as the shards, but never fewer than this, where there are as many nodes.
+/// The meta group has as many voters as a shard, but at least this many if there are enough nodes.
 const META_VOTERS_MIN: u8 = 3;
 
-/// Learners of the meta group. A group has no more than `replica::MEMBERS_MAX` members, voters counted twice; further nodes take the topology
-/// from others.
+/// The maximum number of learners in the meta group. A group has at most `replica::MEMBERS_MAX` members, with voters
+/// counted twice. Further nodes fetch the topology from others.
 const META_LEARNERS_MAX: usize = 40;
 
-/// Chains of moves that are tried to even everything out by an operator's word: more than could ever be needed.
+/// The limit on chains of moves in an operator's rebalance: more than could ever be needed.
 const CHAINS_OF_REBALANCE_MAX: usize = 1 << 16;
 
-/// Rounds in which votes change places.
+/// The maximum number of rounds in which voters and learners swap roles.
 const VOTE_ROUNDS_MAX: usize = 64;
 
-/// The wishes that differ from those that are stored, as commands. Nothing when all is decided.
+/// Returns the commands that update the stored desired placements, or none if they are up to date.
 ///
-/// A node that leaves gets nothing, at once. A node that is given up is replaced only where the others are enough for all
-/// replicas: losing nodes never lowers the number of copies or of voters, only leaving does.
+/// A draining node is excluded immediately. A node that has been given up on is replaced only if the other nodes
+/// suffice for all replicas. Losing nodes thus never lowers the number of replicas or voters; only draining does.
 #[must_use]
 pub fn wishes(
     topology: &Topology,
@@ -34,8 +34,8 @@ pub fn wishes(
     wishes_and_shortage(topology, observed, limits, false).0
 }
 
-/// The wishes that spread copies and votes as evenly as they can be, with as few moves as that takes. An operator's word: by itself
-/// the placement looks less long for what can be evened out, and lets whoever votes go on doing so.
+/// Returns the commands that spread replicas and voters as evenly as possible, with as few moves as that takes. This is
+/// for an operator's rebalance: automatic placement searches less thoroughly, and leaves existing voters in their role.
 #[must_use]
 pub fn rebalance(
     topology: &Topology,
@@ -70,7 +70,7 @@ pub fn wishes_and_shortage(
     (commands(topology, shards, wished_meta(&health)), shortage)
 }
 
-/// What differs from the wishes that stand, as commands.
+/// Builds commands for the desired placements that differ from the stored ones.
 fn commands(
     topology: &Topology,
     shards: Vec<(ShardId, DesiredPlacement)>,
@@ -90,7 +90,8 @@ fn commands(
         .collect()
 }
 
-/// The nodes that may hold replicas, when each shard should have `replicas` of them; and how many there can be.
+/// The nodes that may hold replicas, and the replication factor `replicas` capped by the number of nodes that are not
+/// draining.
 fn candidates(health: &Health, replicas: u8) -> (Vec<Candidate>, usize) {
     let staying: Vec<&Node> = health.topology.staying().collect();
     let replicas = usize::from(replicas).min(staying.len());
@@ -128,14 +129,15 @@ fn wished_shards(
         }
     };
     let wished = (shards().zip(sets))
-        // A shard that has no copy left and fits nowhere keeps its wish, which cannot be empty.
+        // A shard that has no replica left and fits nowhere keeps its desired placement, which cannot be empty.
         .filter(|(_, nodes)| !nodes.is_empty())
         .map(|((shard, place), nodes)| (shard, with_roles(place, nodes, replicas)));
     (wished.collect(), shortage)
 }
 
-/// An odd number votes, except that a shard with fewer than its `replicas` keeps the voters that it can: a single one would acknowledge
-/// writes alone. What is wished of the same nodes already stays; else those that vote go on doing so where others only learn.
+/// Divides `nodes` into voters and learners. The number of voters is odd, except that a shard with fewer than
+/// `replicas` nodes keeps as many voters as it can, because a single voter would acknowledge writes alone. If the nodes
+/// are unchanged, so are their roles. Otherwise current voters are preferred as voters.
 fn with_roles(place: &GroupPlacement, mut nodes: Vec<NodeId>, replicas: usize) -> DesiredPlacement {
     let wish = &place.wish;
     let kept = wish.voters.len().min(odd(replicas)).min(nodes.len());
@@ -154,8 +156,8 @@ fn with_roles(place: &GroupPlacement, mut nodes: Vec<NodeId>, replicas: usize) -
     DesiredPlacement::new(&nodes, &learners)
 }
 
-/// Has votes change places with learners of the same shard, where one node votes more than its share and the other less: where a
-/// single copy votes, its node leads.
+/// Swaps a shard's voter and learner if one node has more than its share of voters and the other less. This also
+/// balances leaders, because a sole voter is always the leader.
 fn spread_votes(health: &Health, shards: &mut [(ShardId, DesiredPlacement)]) {
     let weight = |node: &NodeId| {
         let node = health.topology.nodes.get(node);
@@ -165,7 +167,7 @@ fn spread_votes(health: &Health, shards: &mut [(ShardId, DesiredPlacement)]) {
     for node in shards.iter().flat_map(|(_, wish)| &wish.voters) {
         *votes.entry(*node).or_default() += 1;
     }
-    // Each exchange evens something out, so that there is an end; a few rounds are enough nearly always.
+    // Each swap improves the balance, so this terminates. A few rounds are nearly always enough.
     for _ in 0..VOTE_ROUNDS_MAX {
         let mut changed = false;
         for (_, wish) in shards
@@ -203,8 +205,9 @@ fn spread_votes(health: &Health, shards: &mut [(ShardId, DesiredPlacement)]) {
     }
 }
 
-/// The meta group votes on a few nodes; the others learn, as many as there may be, so that nodes have a copy of the topology for as long
-/// as they belong to the cluster. One that leaves, and has nothing else left, gives its copy up at last: before that it is not removed.
+/// The meta group has voters on a few nodes and learners on the others, up to the limit, so that each node has a copy
+/// of the topology while it belongs to the cluster. A draining node gives up this replica last, and cannot be removed
+/// before.
 fn wished_meta(health: &Health) -> DesiredPlacement {
     let topology = health.topology;
     let (candidates, replicas) = candidates(health, topology.replicas.max(META_VOTERS_MIN));
@@ -219,13 +222,13 @@ fn wished_meta(health: &Health) -> DesiredPlacement {
     };
     let learning = topology.nodes.values().filter(learns);
     let mut learners: Vec<NodeId> = learning.map(|node| node.id).collect();
-    // Those that learn already go on doing so.
+    // Prefer the existing learners.
     learners.sort_by_key(|id| (!topology.meta.wish.learners.contains(id), *id));
     learners.truncate(META_LEARNERS_MAX);
     DesiredPlacement::new(&voters, &learners)
 }
 
-/// The largest odd number that is not larger: an even number of voters survives no more losses than one fewer.
+/// Rounds down to an odd number. An even number of voters tolerates no more failures than one fewer.
 fn odd(count: usize) -> usize {
     match count % 2 {
         0 => count.saturating_sub(1),

@@ -1,6 +1,5 @@
-//! The proposal for a cluster whose usage is known: no node gets more than it has room for, and
-//! shards count by their size. Where all are alike and nothing is full, the result is that of
-//! [`propose`](super::propose).
+//! The proposal for a cluster whose usage is known: no node gets more than it has room for, and shards are weighted by
+//! size. If all shards are equal and no node is full, the result is that of [`propose`](super::propose).
 
 use super::{Board, Candidate};
 use crate::placement::room::{Account, Ledger, Purpose, Shortage};
@@ -10,9 +9,9 @@ use crate::types::ShardId;
 use crate::{NodeId, SLOTS};
 use std::cmp::Reverse;
 
-/// The least that a shard of average width counts for, so that empty shards are spread too.
+/// The minimum cost of a shard with an average number of slots, so that empty shards are spread too.
 const COST_KIB_MIN: u64 = 32;
-/// The cost of each shard where all are alike. It only sets the precision of the shares.
+/// The cost of each shard if all are equal. It only sets the precision of the shares.
 const COST_OF_EQUALS: u64 = 1024;
 /// For this many replicas that fit nowhere, a proposal tries to move others out of the way.
 const DISPLACEMENTS_MAX: usize = 8;
@@ -88,8 +87,8 @@ fn pending(place: &GroupPlacement) -> impl Iterator<Item = NodeId> + '_ {
     (place.wish.nodes()).filter(|node| place.replica_on(*node).is_none())
 }
 
-/// The stored wishes without the moves that have not started and cannot: their target has filled up
-/// since, or all of them wait for each other's room. Leaves `ledger` as it will be after the others.
+/// The stored desired placements, without the moves that have not started and cannot: either their target has filled up
+/// since, or they all wait for each other's room. Updates `ledger` to the state after the remaining moves.
 fn feasible_wishes(topology: &Topology, ledger: &mut Ledger) -> Vec<(ShardId, Vec<NodeId>)> {
     let places = || (0..).map(ShardId).zip(&topology.shards);
     let fits = |ledger: &Ledger, node, shard| {
@@ -122,8 +121,8 @@ fn feasible_wishes(topology: &Topology, ledger: &mut Ledger) -> Vec<(ShardId, Ve
     places().map(feasible).collect()
 }
 
-/// The present members that keep a shard which has only found `nodes`. A node that is drained by
-/// force keeps only a last copy.
+/// The current members that keep their replicas because only `nodes` were found for the shard. A forcibly drained node
+/// keeps a replica only if it is the last one.
 fn fallbacks(
     topology: &Topology,
     place: &GroupPlacement,
@@ -142,7 +141,7 @@ fn fallbacks(
     members
 }
 
-/// What each shard counts for, or `None` if all are alike.
+/// The cost of each shard, or `None` if all are equal.
 fn costs(topology: &Topology, usage: &Usage) -> Option<Vec<u64>> {
     let slots = topology.slot_counts();
     if usage.is_skewed {
@@ -238,7 +237,7 @@ impl Board<'_> {
             let pinned = |shard: usize| usage.shards[shard].demand(resource).pinned_bytes;
             let mut shards = self.holds[from].clone();
             shards.retain(|&shard| pinned(shard) > 0);
-            // The largest that fits takes the fewest moves.
+            // Moving the largest shard that fits takes the fewest moves.
             shards.sort_by_key(|&shard| Reverse(pinned(shard)));
             for shard in shards {
                 if critical(self, from).is_none() || !self.spend(self.ids.len()) {
@@ -263,7 +262,7 @@ impl Board<'_> {
         }
     }
 
-    /// Whether every shard is on just the nodes that are proposed for it.
+    /// Whether every shard is on exactly the nodes that are proposed for it.
     fn is_settled(&self, topology: &Topology) -> bool {
         self.sets.iter().zip(&topology.shards).all(|(set, place)| {
             let is_there = |&node: &usize| place.replica_on(self.ids[node]).is_some();

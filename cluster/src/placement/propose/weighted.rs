@@ -1,8 +1,8 @@
 //! Balances shards of different sizes, and then their load.
 //!
-//! A node's *level* is the cost of its replicas divided by its share. Nothing moves while all levels
-//! are between [`LOW`] and [`HIGH`]. A node outside is brought well inside, and every move lowers the
-//! highest level that it touches by [`GAIN_MIN`]. So moves end, and noise does not reverse them.
+//! A node's *level* is the cost of its replicas divided by its share. Nothing moves while all levels are between
+//! [`LOW`] and [`HIGH`]. A node outside that range is brought well inside it, and every move lowers the highest level
+//! involved by [`GAIN_MIN`]. Balancing therefore terminates, and noise does not reverse it.
 
 use super::{shares, Board, UNIT};
 use crate::placement::room::Purpose;
@@ -11,33 +11,32 @@ use std::cmp::Reverse;
 
 const HIGH: f64 = 1.08;
 const LOW: f64 = 0.90;
-/// Where a node that was above `HIGH`, or below `LOW`, is brought.
+/// The target levels for a node that was above `HIGH` or below `LOW`.
 const HIGH_GOAL: f64 = 1.03;
 const LOW_GOAL: f64 = 0.97;
 const GAIN_MIN: f64 = 0.04;
 /// Optional moves keep both nodes within this distance of their share.
 const COMFORT: f64 = 0.05;
 
-/// A missing replica goes to one of this many nodes on its walk, if one is below its share.
+/// A missing replica goes to one of the first this many nodes of its ring walk, if one is below its share.
 const WALK_MAX: usize = 32;
-/// The shards and the nodes that are tried for an exchange.
+/// How many shards and nodes are tried for an exchange.
 const EXCHANGE_SHARDS_MAX: usize = 8;
 const EXCHANGE_NODES_MAX: usize = 4;
-/// Rounds in which the cost of oversized shards converges.
+/// The maximum number of iterations for the cost cap of oversized shards to converge.
 const CAP_ROUNDS_MAX: usize = 64;
 
-/// Replicas move for load off a node that has this much more than its share, by ratio and in
-/// commands per second.
+/// Replicas move for load off a node that exceeds its share by both this ratio and this many commands per second.
 const HOT: f64 = 1.3;
 const HOT_EXCESS_MIN: f64 = 1000.0;
-/// A shard is worth copying for its load if that is this part of a node's share.
+/// A shard is worth moving for its load if that is at least this fraction of a node's share.
 const HOT_SHARD_PART_MIN: f64 = 0.1;
 
 impl Board<'_> {
-    /// Makes the shards count by `costs`. No node's share exceeds its cap.
+    /// Weights the shards by `costs`. No node's share exceeds its cap.
     pub(super) fn weigh(&mut self, costs: Vec<u64>, caps: &[u64]) {
-        // A shard that is larger than any share fills its nodes. If the rest of it counted towards
-        // the shares, all other nodes would be below theirs for ever.
+        // A shard that is larger than any share fills its nodes. If its excess counted towards the shares, all other
+        // nodes would stay below theirs forever.
         let heaviest = self.weights.iter().max().copied().unwrap_or(1) as f64;
         let part = heaviest * self.replicas as f64 / self.weights.iter().sum::<u64>() as f64;
         let smallest = costs.iter().min().copied().unwrap_or(1);
@@ -132,7 +131,7 @@ impl Board<'_> {
     fn pull(&mut self, to: usize) {
         let mut near: Vec<usize> = (0..self.shards.len()).collect();
         near.sort_by_cached_key(|&shard| self.ring.distance(self.shards[shard], to));
-        // The least level of a giver before and after, and the taker's most before and after.
+        // Each pass has the source's minimum level before and after a move, then the target's maximum before and after.
         let passes = [
             (1.0 + COMFORT, 1.0 - COMFORT, LOW_GOAL, HIGH_GOAL),
             // A node of large shards would soon pass `HIGH`, and then need a costlier exchange.
@@ -162,8 +161,8 @@ impl Board<'_> {
         }
     }
 
-    /// The move off `from` that evens out most, or the smallest that is enough. Its taker ends at
-    /// `bound` or below. `arriving` is a shard that `from` is making room for.
+    /// The move off `from` that improves the balance most, or the smallest one that is sufficient. Its target ends at
+    /// or below `bound`. `arriving` is a shard that `from` is making room for.
     fn best_move(
         &self,
         from: usize,
@@ -186,7 +185,7 @@ impl Board<'_> {
         moves.min().map(|(_, _, shard, to)| (shard, to))
     }
 
-    /// Moves a shard that is too large for any taker, which gives smaller ones away in return.
+    /// Moves a shard that is too large for any target, by having the target give up smaller ones in return.
     fn exchange(&mut self, from: usize, bound: f64) -> bool {
         let mut shards = self.holds[from].clone();
         shards.retain(|&shard| self.level_without(from, shard) <= bound);
@@ -236,8 +235,8 @@ impl Board<'_> {
         false
     }
 
-    /// Moves one busy shard off an overloaded node, in exchange for a quiet one unless the sizes
-    /// stay balanced without. Balancing by size or count therefore never takes it back.
+    /// Moves one busy shard off an overloaded node. A quiet shard moves the other way, unless the sizes stay balanced
+    /// without that. Balancing by size or count therefore never undoes the move.
     pub(super) fn balance_load(&mut self, usage: &Usage, is_weighted: bool) {
         self.begin_search();
         let load = |shard: usize| usage.shards[shard].load;
