@@ -1,12 +1,13 @@
-//! The loop of the meta group's leader: from what the nodes report to what is proposed to the meta group and ordered of the leaders of the
-//! other groups. Pure; the node sends, proposes and reports.
+//! The control loop of the meta group's leader. It turns the nodes' reports into proposals to the meta group and orders
+//! to the leaders of other groups. Pure: the node does the sending, proposing and reporting.
 //!
-//! Every node sends a [`NodeReport`] to the leader of the meta group about once a second and after changes, the leader to itself too.
-//! There each goes to [`Controller::heard`], and [`Controller::tick`] gives what to do. An [`Order`] goes to the node that it names, which hands
-//! it to [`carry_out`] and forgets it: what was not done will be ordered again. A node looks by [`replica_assignments`] which replicas to
-//! start and to drop whenever it has a newer topology.
+//! Every node, including the meta leader itself, sends a [`NodeReport`] to the meta leader about once a second and
+//! after changes. The leader passes each to [`Controller::heard`], and [`Controller::tick`] returns the actions to
+//! take. An [`Order`] is sent to the node that it names, which passes it to [`carry_out`] and then forgets it: an order
+//! that had no effect is issued again. Whenever a node receives a newer topology, it calls [`replica_assignments`] to
+//! find the replicas to start and drop.
 //!
-//! Nothing here is remembered for long: a new leader of the meta group begins with a new `Controller`, waits for reports, and goes on.
+//! No state here is durable. A new meta leader creates a new `Controller`, waits for reports, and continues from there.
 
 mod assignments;
 mod capacity;
@@ -60,10 +61,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use under_way::UnderWay;
 use vacancies::Vacancies;
 
-/// The layout of reports and orders, and of what nodes with suspects ask.
+/// The schema version of reports, orders and the requests about suspect replicas.
 const SCHEMA: u16 = 2;
 
-/// Why bytes are no report and no order.
+/// Why a report or an order cannot be decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ControllerMessageError {
     #[error("schema version {0}, but this ringfort supports only version {SCHEMA}: it was sent by a newer ringfort")]
@@ -88,24 +89,24 @@ pub(crate) fn decode<T: Decode<()>>(bytes: &[u8]) -> Result<T, ControllerMessage
     Ok(codec::decode(&bytes[length..])?)
 }
 
-/// How careful the steward is.
+/// The controller's timeouts and rate limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ControllerLimits {
     /// `alive_ticks_max` is set from `node_down_after_us`.
     pub placement: PlacementLimits,
-    /// The tick in which `placement` counts.
+    /// The length of the ticks in which `placement` counts.
     pub tick_us: u64,
-    /// A node without a report for so long is down.
+    /// A node that has not reported for this long is down.
     pub node_down_after_us: u64,
-    /// What was proposed or ordered is not repeated within so long.
+    /// A proposal or order is not repeated within this time.
     pub repeat_after_us: u64,
-    /// An order of which nothing was seen for so long is not counted as under way any more.
+    /// An order without a visible effect for this long no longer counts as in progress.
     pub order_timeout_us: u64,
-    /// Orders under way at once.
+    /// The maximum number of orders in progress.
     pub orders_max: usize,
-    /// A leader that was moved by hand is left where it is for so long, as far as balance goes.
+    /// A leader that an operator has moved is exempt from balancing for this long.
     pub hold_leader_us: u64,
-    /// Evening out by the word of an operator ends after so long, whether everything is even or not.
+    /// An operator's rebalance ends after this long, even if the cluster is not balanced.
     pub rebalance_us_max: u64,
 }
 
@@ -125,7 +126,8 @@ impl Default for ControllerLimits {
 }
 
 impl ControllerLimits {
-    /// With nodes replaced that have been silent for so long. Never before they count as down.
+    /// Sets how long a node must be silent before it is replaced. This is never less than the time until it counts as
+    /// down.
     #[must_use]
     pub fn replacing_after(mut self, silent_us: u64) -> Self {
         let tick_us = self.tick_us.max(1);
@@ -135,40 +137,40 @@ impl ControllerLimits {
     }
 }
 
-/// One thing to do now.
+/// An action for the node to take.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ControllerAction {
-    /// Propose it to the meta group, here.
+    /// Propose this command to the local replica of the meta group.
     Propose(MetaCommand),
-    /// Send it to the node that it names, which may be this one.
+    /// Send this order to the node that it names, which may be this one.
     Order(Order),
 }
 
-/// A report and when it came.
+/// A report and its arrival time.
 #[derive(Debug)]
 struct Heard {
     report: NodeReport,
     traffic: Traffic,
-    /// The newest that the node has sent.
+    /// The latest usage that the node has sent.
     usage: Option<NodeUsage>,
     at: Monotonic,
 }
 
-/// What the leader of the meta group keeps while it leads.
+/// The meta leader's state, which lasts only as long as its leadership.
 #[derive(Debug)]
 pub struct Controller {
     limits: ControllerLimits,
     since: Option<Monotonic>,
     reports: BTreeMap<NodeId, Heard>,
-    /// How often the reports have changed in what matters here.
+    /// Counts the changes in the reports that can affect a decision.
     news_count: u64,
-    /// What was decided last.
+    /// The last decision.
     decided: Option<Decided>,
     under_way: UnderWay,
     vacancies: Vacancies,
-    /// Leaders that were moved by hand, and when.
+    /// The shards whose leaders an operator has moved, and when.
     held: BTreeMap<ShardId, Monotonic>,
-    /// Since when all is being evened out.
+    /// The start of the rebalance in progress.
     rebalancing: Option<Monotonic>,
     clocks: clocks::ClockReadings,
     leaders: leader_policy::PolicyState,
@@ -176,7 +178,7 @@ pub struct Controller {
     splits: splits::SplitState,
 }
 
-/// The groups as their newest leaders see them, and in which terms these lead.
+/// Each group's state and term, as reported by its newest leader.
 #[derive(Debug, Default)]
 struct Seen {
     terms: BTreeMap<ShardId, Term>,
@@ -208,7 +210,7 @@ impl Controller {
         }
     }
 
-    /// From now on it is as careful as this says.
+    /// Replaces the limits.
     pub fn set_limits(&mut self, mut limits: ControllerLimits) {
         limits.placement.alive_ticks_max = limits.node_down_after_us / limits.tick_us.max(1);
         if self.limits != limits {
@@ -217,12 +219,12 @@ impl Controller {
         }
     }
 
-    /// The newest report of each node, and when it came.
+    /// The latest report of each node, with its arrival time.
     pub fn reports(&self) -> impl Iterator<Item = (&NodeReport, Monotonic)> {
         self.reports.values().map(|heard| (&heard.report, heard.at))
     }
 
-    /// Takes in the report of a node.
+    /// Records a node's report.
     pub fn heard(&mut self, report: NodeReport, now: Monotonic) {
         let id = report.node.id;
         if self.reports.len() < NODES_MAX || self.reports.contains_key(&id) {
@@ -243,8 +245,8 @@ impl Controller {
         }
     }
 
-    /// Takes the operator's word that copies, votes and leaders are to be spread evenly again: until they are, leaders move for less than
-    /// they do by themselves. A new leader of the meta group knows nothing of it.
+    /// Starts an operator's rebalance of replicas, voters and leaders. Until it is done, leaders move for smaller
+    /// imbalances than usual. It does not survive a change of the meta leader.
     pub fn rebalance(&mut self, now: Monotonic) {
         self.rebalancing = Some(now);
         self.held.clear();
@@ -252,27 +254,28 @@ impl Controller {
         self.leaders.tracker.suspend(until);
     }
 
-    /// Whether all is still being evened out.
+    /// Whether a rebalance is in progress.
     #[must_use]
     pub fn is_rebalancing(&self) -> bool {
         self.rebalancing.is_some()
     }
 
-    /// Takes note that an operator has moved the leader of a shard: balance leaves it there for a while, and moves others instead.
+    /// Records that an operator has moved a shard's leader. Balancing leaves it in place for a while, and moves others
+    /// instead.
     pub fn hold_leader(&mut self, shard: ShardId, now: Monotonic) {
         if self.held.len() < usize::from(SLOTS) || self.held.contains_key(&shard) {
             self.held.insert(shard, now);
         }
     }
 
-    /// Whether a node has reported lately.
+    /// Whether a node has reported recently.
     #[must_use]
     pub fn is_up(&self, node: NodeId, now: Monotonic) -> bool {
         let heard = self.reports.get(&node);
         heard.is_some_and(|heard| self.is_fresh(heard, now))
     }
 
-    /// What to do now; to be called every 100 ms or so, with the topology as the meta group has applied it.
+    /// Returns the actions to take now. Call it about every 100 ms, with the meta group's applied topology.
     pub fn tick(&mut self, now: Monotonic, topology: &Topology) -> Vec<ControllerAction> {
         let since = *self.since.get_or_insert(now);
         if !topology.is_formed() {
@@ -286,7 +289,8 @@ impl Controller {
             .take_if(|begun| now.since_us(*begun) >= patience_us);
         self.update_leader_preference(now, topology);
         let look = self.look(now, since, topology);
-        // Mostly nothing has changed since: what was decided still is, and is only repeated where it has had no effect.
+        // Usually nothing has changed. The last decision then still holds, and only its actions that had no effect are
+        // repeated.
         let last = self.decided.take().filter(|decided| decided.look == look);
         let is_due = last.is_none() || self.is_measurement_due(now, topology);
         let measured = is_due.then(|| self.measure_for_decision(now, topology));
@@ -345,7 +349,7 @@ impl Controller {
             (steps, self.capacity.reservations) =
                 plan_with_reservations(topology, &observed, &limits);
         }
-        // Of a group of which nothing is heard one cannot say that it is where it should be.
+        // A group without a report from its leader cannot be assumed to be at its desired placement.
         let all_heard = topology
             .places()
             .all(|(shard, _)| observed.groups.contains_key(&shard));
@@ -380,7 +384,7 @@ impl Controller {
         }
     }
 
-    /// The nodes that have been silent for so long that they are replaced where there is room.
+    /// The nodes that have been silent long enough to be replaced, if other nodes have room.
     #[must_use]
     pub fn given_up(&self, now: Monotonic, topology: &Topology) -> BTreeSet<NodeId> {
         let observed = Observed {
@@ -401,7 +405,8 @@ impl Controller {
             .map(|heard| &heard.report)
     }
 
-    /// For how long each node has been silent. Of one that has not reported yet nothing is known until it would be down.
+    /// How many ticks each node has been silent. A node that has not reported yet is omitted until it would count as
+    /// down.
     fn silent(
         &self,
         now: Monotonic,
@@ -417,7 +422,7 @@ impl Controller {
         topology.nodes.keys().filter_map(silent).collect()
     }
 
-    /// The replicas that may not have, or have not, what they acknowledged, as their nodes say.
+    /// The replicas that their nodes report as suspect or lost, and that may therefore lack acknowledged entries.
     fn doubted(&self, now: Monotonic, topology: &Topology) -> Doubted {
         let mut doubted = Doubted::new();
         for report in self.fresh(now) {
@@ -431,8 +436,9 @@ impl Controller {
         doubted
     }
 
-    /// The groups that somebody leads: of several that say so the one of the newest term does. Who is not the node of its replica is not
-    /// believed. What a leader knows of a replica was so before that one came into doubt: who is in doubt cannot be counted on.
+    /// The groups that have a leader. If several replicas claim to lead, the one with the newest term wins. A claim is
+    /// ignored unless it comes from the replica's own node. Suspect and lost replicas never count as caught up, because
+    /// the leader's knowledge of them predates the loss.
     fn seen(&self, now: Monotonic, topology: &Topology, doubted: &Doubted) -> Seen {
         let mut seen = Seen::default();
         for report in self.fresh(now) {
@@ -463,7 +469,7 @@ impl Controller {
         seen
     }
 
-    /// What the reports say that the topology does not.
+    /// The commands that record in the topology what the reports have newly shown.
     fn news(
         &self,
         now: Monotonic,
@@ -476,14 +482,14 @@ impl Controller {
             let node = &report.node;
             let known = topology.nodes.get(&node.id);
             let differs = known.is_some_and(|known| !is_described_by(known, node));
-            // Two that claim one address would call each other suspect for ever.
+            // Two nodes that claim the same address would mark each other as suspect forever.
             let mut others = self.fresh(now).map(|other| &other.node);
             if differs && !others.any(|other| other.id != node.id && other.has_address_of(node)) {
                 let node = node.clone();
                 commands.push(MetaCommand::Update { node });
             }
-            // A suspect replica comes back as a new one where the others could elect a leader without it; else it may be needed. Who
-            // is suspect is known by reports that may be older than the leader's.
+            // A suspect replica is replaced by a new one if the others could elect a leader without it. Otherwise it
+            // may still be needed. The reports about suspects may be older than the leader's report.
             let suspects = report.suspect.iter();
             let given_up = suspects.filter(|(shard, id)| {
                 let group = seen.groups.get(shard);
@@ -503,14 +509,15 @@ impl Controller {
     }
 }
 
-/// Entries can be written under newer rules as soon as every node knows them.
+/// Raises the semantics version as soon as every node supports a newer one.
 fn newer_semantics(topology: &Topology) -> Option<MetaCommand> {
     let known = topology.nodes.values().map(|node| node.semantics);
     let semantics = known.min()?;
     (semantics > topology.semantics).then_some(MetaCommand::RaiseSemantics { semantics })
 }
 
-/// A restarted meta group may have forgotten the last ids that it gave out. Members under such ids are recorded as lost, and so removed.
+/// A restarted meta group may have forgotten the last ids that it allocated. Members with such ids are recorded as
+/// lost, and thus removed.
 fn strangers(topology: &Topology, seen: &Seen) -> Option<MetaCommand> {
     let mut strangers = Vec::new();
     for (&shard, group) in &seen.groups {
@@ -532,7 +539,7 @@ fn strangers(topology: &Topology, seen: &Seen) -> Option<MetaCommand> {
     })
 }
 
-/// Whether most voters of a group are neither suspect nor given up: then it loses nothing with those that are.
+/// Whether a majority of a group's voters is neither suspect nor lost, so that dropping the others loses no data.
 fn is_without_doubt(
     topology: &Topology,
     shard: ShardId,
@@ -551,7 +558,7 @@ fn is_without_doubt(
     most(voters) && (outgoing.is_empty() || most(outgoing))
 }
 
-/// A step of the placement as something to do.
+/// Converts a placement step into an action.
 fn act(step: PlacementStep, topology: &Topology, seen: &Seen) -> Option<ControllerAction> {
     let shard = step.shard();
     let (term, group) = (seen.terms.get(&shard)?, seen.groups.get(&shard)?);
@@ -577,7 +584,7 @@ fn act(step: PlacementStep, topology: &Topology, seen: &Seen) -> Option<Controll
             members,
             changed,
         })),
-        // The meta group gives the id out before the group hears of it.
+        // The meta group allocates the id before the replica is added to the group.
         PlacementStep::AddLearner { node, replica, .. } if place.node_of(replica) != Some(node) => {
             Some(ControllerAction::Propose(MetaCommand::Allot {
                 shard,

@@ -1,33 +1,34 @@
-//! Which replicas a node has to start and to drop, so that it holds what the topology says. Pure: the node does it.
+//! Computes which replicas a node must start and drop to match the topology. Pure: the node does the work.
 
 use crate::topology::{ReplicaIdState, Topology};
 use crate::types::{ReplicaId, ShardId};
 use crate::NodeId;
 use std::collections::BTreeMap;
 
-/// Whether a node may take a replica that it has not got for one that never began.
+/// Determines whether a replica that the node lacks can be assumed to have never run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Since {
-    /// The process has just started, and all that it ever began should be on its disk.
+    /// The process has just started, so every replica that it ever ran should be on its disk.
     Restart,
-    /// It goes on: what is new to it has been given out since.
+    /// The process has been running, so a missing replica has been newly allocated.
     Running,
 }
 
-/// What a node has to do, drops first.
+/// The changes that a node must make, starting with the drops.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ReplicaAssignments {
-    /// Removed for ever, or given up: the data goes too.
+    /// Replicas that were removed or marked lost. Their data is deleted too.
     pub drop: Vec<(ShardId, ReplicaId)>,
-    /// New: each starts with `Restored::joining()`, and gets a snapshot from its leader.
+    /// New replicas. Each starts with `Restored::joining()`, and gets a snapshot from its leader.
     pub start: Vec<(ShardId, ReplicaId)>,
-    /// To be reported as lost: the node had them, perhaps, and has them no more. They must not start again under their ids, because
-    /// they may have acknowledged what they do not know any more.
+    /// Replicas to report as lost: the node may have had them, but no longer does. They must not restart under their
+    /// ids, because they may have acknowledged entries that they have lost.
     pub lost: Vec<(ShardId, ReplicaId)>,
 }
 
-/// Compares what a node holds with what it should hold. With [`Since::Restart`] the topology must be at least as new as any by which the
-/// node has started a replica: a node keeps its topology on the disk before it acts upon it, or asks its cluster first.
+/// Compares the replicas that a node holds with those that it should hold. With [`Since::Restart`], the topology must
+/// be at least as new as any from which the node has started a replica. A node therefore persists a topology before
+/// acting on it, or asks its cluster first.
 #[must_use]
 pub fn replica_assignments(
     topology: &Topology,
@@ -36,7 +37,7 @@ pub fn replica_assignments(
     since: Since,
 ) -> ReplicaAssignments {
     let mut due = ReplicaAssignments::default();
-    // Also what was given out to it and never became a member, of which the topology says nothing any more.
+    // This includes replicas that were allocated but never became members, which the topology no longer lists.
     if topology.removed.contains_key(&me) {
         due.drop = here.iter().map(|(&shard, &id)| (shard, id)).collect();
         return due;
@@ -49,7 +50,7 @@ pub fn replica_assignments(
             due.drop.push((shard, id));
         }
     }
-    // The child of a split starts empty beside its parent, under the same id.
+    // The child of a split starts empty on its parent's node, under the same replica id.
     let child = topology
         .pending_child()
         .and_then(|(split, child)| Some((child, topology.place(split.parent)?.replica_on(me)?)));

@@ -1,5 +1,5 @@
-//! The controller's part in placement by capacity: when the usage is measured again, which nodes are
-//! told to make room, and what it can tell operators.
+//! The controller's part in placement by capacity: when to measure usage again, which nodes must make room, and what to
+//! report to operators.
 
 use super::measure::History;
 use super::Controller;
@@ -9,8 +9,8 @@ use crate::topology::Topology;
 use crate::types::Monotonic;
 use crate::NodeId;
 
-/// Usage changes all the time. By itself it causes one decision per second at most, and fewer in a
-/// cluster with thousands of shards, where each takes longer.
+/// Usage changes constantly. On its own it triggers at most one decision per second, and fewer in a cluster with
+/// thousands of shards, where each decision takes longer.
 const MEASURE_US_MIN: u64 = 1_000_000;
 const MEASURE_US_PER_SHARD: u64 = 500;
 /// A cluster-wide change of `maxmemory` reaches the reports one by one, so weights wait this long.
@@ -24,12 +24,12 @@ pub(super) struct CapacityState {
     /// As of the last decision.
     pub shortage: Shortage,
     pub reservations: Reservations,
-    /// What the nodes were last told, and when.
+    /// The reservations that were last sent to the nodes, and when.
     told: Reservations,
     told_at: Option<Monotonic>,
 }
 
-/// The input of a decision that changes without news.
+/// The inputs of a decision that are sampled periodically, because they change constantly.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Measured {
     pub usage: Option<Usage>,
@@ -63,9 +63,8 @@ impl Controller {
         &self.capacity.shortage
     }
 
-    /// What to tell nodes now about the room that they must keep free. Each list replaces the node's
-    /// last one. Call it after [`Controller::tick`]; the lists are repeated, and a node forgets them
-    /// if they are not.
+    /// The reservations to send to nodes now. Each list replaces the node's previous one. Call it after
+    /// [`Controller::tick`]. The lists are repeated periodically, and expire on the node otherwise.
     pub fn reservations_due(&mut self, now: Monotonic) -> Vec<(NodeId, Vec<Reservation>)> {
         let (state, repeat_us) = (&mut self.capacity, self.limits.repeat_after_us);
         let shards = |all: &Reservations, node: &NodeId| {

@@ -1,5 +1,5 @@
-//! Whose wall clock is far from that of most nodes. Each node tells by how much its clock is ahead of that of the meta group's leader, which asks
-//! here what most of them agree upon. Reads no clock.
+//! Detects nodes whose wall clock is far from that of the majority. Each node reports its offset from the meta leader's
+//! clock, and the leader computes the majority's offset here. Reads no clock.
 
 use super::Controller;
 use crate::topology::{Topology, NODES_MAX};
@@ -8,37 +8,37 @@ use crate::NodeId;
 use bincode::{Decode, Encode};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A clock that is further than this from that of most nodes is not fit to lead by, in microseconds.
+/// A node whose clock is further than this from the majority's should not lead, in microseconds.
 pub const CLOCK_FAR_US: u64 = 500_000;
-/// A reading counts for so long.
+/// How long a reading remains valid.
 const READING_US_MAX: u64 = 10_000_000;
-/// With fewer nodes none can be told to be wrong.
+/// With fewer nodes than this, a wrong clock cannot be identified.
 pub const CLOCKS_MIN: usize = 3;
 
-/// By how much a node's wall clock is ahead of the leader's.
+/// How far a node's wall clock is ahead of the meta leader's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Encode, Decode)]
 pub struct ClockReading {
     pub ahead_us: i64,
-    /// By how much that may be wrong: half of the time that asking took.
+    /// The uncertainty of the reading: half of the round-trip time.
     pub within_us: u64,
 }
 
 impl ClockReading {
-    /// Whether the clock is certain to be far from one that is `most_us` ahead.
+    /// Whether the clock is certainly far from one that is `most_us` ahead.
     #[must_use]
     pub fn is_far_from(self, most_us: i64) -> bool {
         self.ahead_us.abs_diff(most_us) > CLOCK_FAR_US.saturating_add(self.within_us)
     }
 }
 
-/// What the leader of the meta group knows of the clocks.
+/// The clock readings that the meta leader has received.
 #[derive(Debug, Default)]
 pub(super) struct ClockReadings {
     readings: BTreeMap<NodeId, (ClockReading, Monotonic)>,
 }
 
 impl Controller {
-    /// Takes in how the clock of a node stands to the one here. That of this node itself is told by a reading of nothing.
+    /// Records a node's offset from the local clock. This node itself is recorded with an offset of zero.
     pub fn heard_clock(&mut self, node: NodeId, reading: ClockReading, now: Monotonic) {
         let readings = &mut self.clocks.readings;
         if readings.len() < NODES_MAX || readings.contains_key(&node) {
@@ -46,12 +46,12 @@ impl Controller {
         }
     }
 
-    /// The clock here was put right: what was heard before says nothing any more.
+    /// Discards all readings, which are invalid after the local clock has been corrected.
     pub fn forget_clocks(&mut self) {
         self.clocks.readings.clear();
     }
 
-    /// How the clocks of the cluster's nodes stand to the one here, as far as was heard lately.
+    /// The recently reported offsets of the cluster's nodes from the local clock.
     pub fn clocks<'a>(
         &'a self,
         topology: &'a Topology,
@@ -65,7 +65,8 @@ impl Controller {
             .map(|(node, (reading, _))| (*node, *reading))
     }
 
-    /// By how much the clock of most nodes is ahead of the one here; none where no majority of all agrees, or there are too few to say so.
+    /// How far the majority's clock is ahead of the local one. `None` if no majority of all nodes agrees, or there are
+    /// too few nodes.
     #[must_use]
     pub fn clock_of_most(&self, topology: &Topology, now: Monotonic) -> Option<i64> {
         let nodes = topology.nodes.len();
@@ -80,7 +81,7 @@ impl Controller {
         (ahead.iter().filter(agree).count() > nodes / 2).then_some(middle)
     }
 
-    /// The nodes whose clocks are not fit to lead by.
+    /// The nodes whose clocks are too far off for them to lead.
     #[must_use]
     pub fn far_clocks(&self, topology: &Topology, now: Monotonic) -> BTreeSet<NodeId> {
         let Some(most) = self.clock_of_most(topology, now) else {

@@ -13,7 +13,7 @@ pub const DELTAS_SINCE: u32 = 8;
 pub struct ReportDelta {
     /// Numbers the reports of one node. It does not repeat after a restart.
     pub version: u64,
-    /// The report that it builds on; `None` if its lists are complete.
+    /// The version of the report that this one is relative to; `None` if its lists are complete.
     pub base: Option<u64>,
     /// The shards that are no longer in each list.
     pub dropped_groups: Vec<ShardId>,
@@ -29,7 +29,8 @@ pub struct ReportLists {
 }
 
 impl ReportLists {
-    /// Removes from a report what `base` has too. Returns its complete lists, and the delta to send.
+    /// Removes from a report the elements that are unchanged from `base`. Returns its complete lists, and the delta to
+    /// send.
     pub fn shorten(
         base: Option<&Self>,
         version: u64,
@@ -53,8 +54,8 @@ impl ReportLists {
         (lists, delta)
     }
 
-    /// The reverse. `None` if the report builds on another one than `base`, or would become too
-    /// long: the sender must then send all of it.
+    /// The inverse of `shorten`. Returns `None` if the report is not relative to `base`, or would become too long. The
+    /// sender must then send a full report.
     #[must_use]
     pub fn restore(
         base: Option<Self>,
@@ -78,7 +79,7 @@ impl ReportLists {
     }
 }
 
-/// Leaves in `list` what `base` lacks. Returns the whole list, and the shards that only `base` has.
+/// Keeps in `list` only what differs from `base`. Returns the whole list, and the shards that only `base` has.
 fn shorten<T: Clone + PartialEq>(
     base: &[T],
     list: &mut Vec<T>,
@@ -107,7 +108,7 @@ fn restore<T: Clone>(
     let mut dropped = dropped.to_vec();
     dropped.sort_unstable();
     base.retain(|it| dropped.binary_search(&shard(it)).is_err());
-    // The sort is stable, so a changed element comes before its predecessor, and stays.
+    // The sort is stable, so a changed element comes before its old version, and survives the dedup.
     list.append(base);
     list.sort_by_key(shard);
     list.dedup_by_key(|it| shard(it));

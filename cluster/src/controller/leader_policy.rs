@@ -45,8 +45,7 @@ impl Controller {
         self.leaders.policy = policy;
     }
 
-    /// Takes in the traffic that came with a node's latest report. Call it after
-    /// [`Controller::heard`].
+    /// Records the traffic that came with a node's latest report. Call it after [`Controller::heard`].
     pub fn heard_traffic(&mut self, node: NodeId, traffic: Traffic) {
         if let Some(heard) = self.reports.get_mut(&node) {
             heard.traffic = traffic;

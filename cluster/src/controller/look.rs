@@ -1,5 +1,5 @@
-//! What a decision of the steward rests on, so that it is not made again while all of that is as it was. With many nodes a report comes
-//! every millisecond, and nearly none says anything new. Decides nothing.
+//! Captures the inputs of a controller decision, so that it is not recomputed while they are unchanged. With many nodes
+//! a report arrives every millisecond, and almost none has anything new. Makes no decisions itself.
 
 use super::capacity::Measured;
 use super::{Controller, ControllerAction, NodeReport, Seen};
@@ -9,14 +9,14 @@ use crate::types::{Epoch, Monotonic, ShardId};
 use crate::NodeId;
 use std::collections::BTreeSet;
 
-/// All that a decision depends on, or a number that changes with it.
+/// Every input of a decision, or a counter that changes with it.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Look {
     topology: Epoch,
     news_count: u64,
-    /// Whose reports count.
+    /// The nodes whose reports are recent enough to be used.
     fresh: BTreeSet<NodeId>,
-    /// Who counts as alive, and who is replaced: of the time of silence nothing else matters.
+    /// The nodes that count as alive, and those to be replaced. The exact duration of a silence does not matter.
     alive: BTreeSet<NodeId>,
     given_up: BTreeSet<NodeId>,
     held: BTreeSet<ShardId>,
@@ -25,10 +25,10 @@ pub(super) struct Look {
     is_rebalancing: bool,
 }
 
-/// What was decided.
+/// A cached decision.
 #[derive(Debug)]
 pub(super) struct Decided {
-    /// Upon what.
+    /// Its inputs.
     pub look: Look,
     pub measured: Measured,
     pub seen: Seen,
@@ -59,7 +59,8 @@ impl Controller {
 }
 
 impl NodeReport {
-    /// Whether the same follows from another report: sizes and loads are [`Measured`] at intervals instead.
+    /// Whether another report leads to the same decision. Sizes and loads are ignored, because they are [`Measured`]
+    /// periodically.
     pub(super) fn decides_as(&self, other: &Self) -> bool {
         let same_groups = || {
             let mut pairs = self.groups.iter().zip(&other.groups);

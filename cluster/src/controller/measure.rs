@@ -1,5 +1,5 @@
-//! Condenses the nodes' reports into the [`Usage`] that placement decides by, and remembers enough of
-//! the recent past that noise does not show in it.
+//! Condenses the nodes' reports into the [`Usage`] on which placement is based, and keeps enough history to filter out
+//! noise.
 
 use super::{Controller, GroupReport, Heard};
 use crate::placement::{Capacity, Footprint, Limit, LoadRange, Resource, ShardFigures, Usage};
@@ -13,8 +13,8 @@ const PERIOD_US: u64 = 10_000_000;
 const SIZE_PERIODS: usize = 6;
 const LOAD_PERIODS: usize = 3;
 
-/// Sizes are skewed once a shard differs from its slots' part of all data by a tenth and by
-/// `SKEW_BYTES_MIN`, and until all are within half of that.
+/// Sizes become skewed when a shard differs from its slots' share of all data by a tenth and by `SKEW_BYTES_MIN`. They
+/// remain so until all shards are within half of that.
 const SKEW_PART: u64 = 10;
 const SKEW_BYTES_MIN: u64 = 512 << 10;
 
@@ -24,7 +24,7 @@ const SUSTAINED_US: u64 = 60_000_000;
 
 /// A replica on disk is a snapshot, and a log that may grow as large.
 const DISK_BYTES_PER_BYTE: u64 = 2;
-/// Reported sizes are cut to these, so that no sum overflows.
+/// Reported sizes are clamped to these, so that no sum overflows.
 const SHARD_BYTES_MAX: u64 = 1 << 39;
 const NODE_BYTES_MAX: u64 = 1 << 60;
 
@@ -83,7 +83,7 @@ impl Controller {
                 (figures.load.low, figures.load.high) = (rate, rate);
             }
         }
-        // A shard whose node is up is reported in a moment.
+        // A shard on a node that is up will be reported shortly.
         usage.is_provisional = sources.iter().zip(&topology.shards).any(|(source, place)| {
             let mut replicas = place.replicas.values();
             source.is_none() && replicas.any(|it| !it.lost && self.is_up(it.node, now))
@@ -208,7 +208,7 @@ fn capacity(heard: &Heard, given: Vec<ShardId>, shards: &[ShardFigures]) -> Capa
 }
 
 impl History {
-    /// Records the present figures of `usage`, and completes it with those that depend on the past.
+    /// Records the current figures of `usage`, and fills in those that depend on history.
     fn update(
         &mut self,
         usage: &mut Usage,
@@ -219,7 +219,7 @@ impl History {
         let period = now.0 / PERIOD_US;
         let passed = period.saturating_sub(std::mem::replace(&mut self.period, period));
         self.shards.resize(sources.len(), None);
-        // A parent's past includes its child, so it is forgotten until the child is reported.
+        // A parent's history includes its child's data, so it is discarded until the child is reported.
         let children = usize::from(topology.founding_shards())..;
         for (split, child) in topology.splits.iter().zip(children) {
             if self.shards[child].is_none() {

@@ -1,4 +1,4 @@
-//! A group's membership in its two forms: as Raft has it, and as the topology records it. Nothing else.
+//! Converts a group's membership between Raft's form and the topology's.
 
 use crate::replica::Membership;
 use crate::topology::Members;
@@ -21,7 +21,7 @@ impl From<&Membership> for Members {
 }
 
 impl Members {
-    /// The form that Raft has, of that epoch.
+    /// Converts to Raft's form, with the given epoch.
     #[must_use]
     pub fn to_membership(&self, epoch: Epoch) -> Membership {
         Membership {

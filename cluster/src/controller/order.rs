@@ -1,5 +1,5 @@
-//! What the steward orders of the leader of a group, and how that leader carries it out or refuses. An order may come late or twice: it
-//! names the term and the membership that it was made for, and is void for any other.
+//! The controller's orders to a group's leader, and how the leader executes or refuses them. An order may be delayed or
+//! duplicated, so it names the term and membership that it was issued for, and is refused under any other.
 
 use super::{decode, encode, ControllerMessageError};
 use crate::replica::{ChangeError, ChangeTicket, MembershipChange, Replica, TransferError};
@@ -8,10 +8,10 @@ use crate::types::{Epoch, Monotonic, ReplicaId, ShardId, Term};
 use crate::NodeId;
 use bincode::{Decode, Encode};
 
-/// Votes that one order gives or takes, each.
+/// The maximum number of promotions, and of demotions, in one order.
 const VOTES_MAX: usize = REPLICAS_MAX as usize * 2;
 
-/// One thing for the leader of a group to do.
+/// An instruction to a group's leader.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Order {
     /// The node that leads the group.
@@ -19,7 +19,7 @@ pub struct Order {
     pub shard: ShardId,
     /// The term in which it leads.
     pub term: Term,
-    /// The epoch of the membership that this builds on.
+    /// The membership epoch that the order is based on.
     pub based_on: Epoch,
     pub task: Task,
 }
@@ -27,32 +27,32 @@ pub struct Order {
 /// What to do.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum Task {
-    /// Add a learner, whose id the meta group has given out.
+    /// Add a learner, whose id the meta group has allocated.
     AddLearner(ReplicaId),
-    /// Promote and demote, all at once.
+    /// Promote and demote atomically.
     ChangeVoters {
         promote: Vec<ReplicaId>,
         demote: Vec<ReplicaId>,
     },
     /// Remove a learner.
     Remove(ReplicaId),
-    /// Hand the leadership over.
+    /// Transfer leadership.
     TransferLeader(ReplicaId),
-    /// Log the split that is under way, which creates this shard.
+    /// Log the split in progress, which creates this shard.
     Split(ShardId),
 }
 
-/// What carrying out an order has begun.
+/// The operation that an order has started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BegunOrder {
-    /// The ticket tells what becomes of the change.
+    /// A membership change, whose outcome the ticket determines.
     Change(ChangeTicket),
     Transfer,
-    /// The node logs the entry, when the shard has no transaction in progress.
+    /// The node logs the split entry once the shard has no transaction in progress.
     Split,
 }
 
-/// Why an order is not carried out. Nothing has changed; the next report makes a new one.
+/// Why an order was refused. Nothing has changed, and the next report leads to a new order.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum OrderRefused {
     #[error("command for {} was sent to a different shard", .0.name())]
@@ -72,18 +72,18 @@ pub enum OrderRefused {
 }
 
 impl Order {
-    /// The order as bytes.
+    /// Encodes the order.
     ///
     /// # Errors
-    /// Never for an order within its bounds.
+    /// Never, for an order within its limits.
     pub fn encode(&self) -> Result<Vec<u8>, ControllerMessageError> {
         encode(self)
     }
 
-    /// Reads what [`Order::encode`] wrote.
+    /// Decodes the output of [`Order::encode`].
     ///
     /// # Errors
-    /// When the bytes are of another version, damaged, or no order.
+    /// If the input has another schema version, is corrupt, or exceeds a limit.
     pub fn decode(bytes: &[u8]) -> Result<Self, ControllerMessageError> {
         let order: Self = decode(bytes)?;
         match &order.task {
@@ -97,7 +97,8 @@ impl Order {
     }
 }
 
-/// Whether an order is for this replica, as it stands now, and whether a transfer that it asks for could begin.
+/// Checks that an order matches this replica's current state, and that a transfer or split that it asks for could
+/// start.
 ///
 /// # Errors
 /// [`OrderRefused`].
@@ -108,7 +109,7 @@ pub fn check(order: &Order, replica: &Replica) -> Result<(), OrderRefused> {
     if !replica.is_leader() || replica.term() != order.term {
         return Err(OrderRefused::OtherTerm(order.term));
     }
-    // Invariant 8: one step at a time, each on the membership that it was meant for.
+    // Invariant 8: one step at a time, each on the membership that it was planned for.
     let (based_on, epoch) = (order.based_on, replica.epoch());
     if based_on != epoch {
         let now = epoch;
@@ -123,10 +124,10 @@ pub fn check(order: &Order, replica: &Replica) -> Result<(), OrderRefused> {
     }
 }
 
-/// Carries out an order on the replica that leads its group.
+/// Executes an order on the group's leader.
 ///
 /// # Errors
-/// [`OrderRefused`]; nothing has changed then.
+/// [`OrderRefused`]; nothing has changed.
 pub fn carry_out(
     order: &Order,
     replica: &mut Replica,
@@ -142,7 +143,7 @@ pub fn carry_out(
         }
         Task::Split(_) => return Ok(BegunOrder::Split),
         Task::ChangeVoters { promote, demote } => match (&promote[..], &demote[..]) {
-            // One vote alone needs no joint state.
+            // Changing a single voter needs no joint membership.
             ([id], []) => MembershipChange::Promote(*id),
             ([], [id]) => MembershipChange::Demote(*id),
             _ => MembershipChange::ChangeVoters {

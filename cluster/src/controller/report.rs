@@ -1,4 +1,4 @@
-//! What a node reports to the steward, about once a second and after changes. Knows nothing of what follows from it.
+//! The report that a node sends to the controller, about once a second and after changes. Does not interpret it.
 
 use super::{decode, encode, ControllerMessageError};
 use crate::placement::SMALL_BYTES;
@@ -8,36 +8,36 @@ use crate::types::{Epoch, Index, ReplicaId, ShardId, Term};
 use crate::SLOTS;
 use bincode::{Decode, Encode};
 
-/// The groups that a node can have a copy of: every shard and the meta group; and as many again that it lost.
+/// The limit on each list in a report: one element for every shard and one for the meta group.
 pub const GROUPS_OF_REPORT_MAX: usize = SLOTS as usize + 1;
 
-/// What a node says of itself and of its replicas.
+/// The status of a node and its replicas.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct NodeReport {
-    /// As it describes itself; where the topology says otherwise, that is changed.
+    /// The node's own description. The topology is updated if it differs.
     pub node: Node,
-    /// Of the newest topology that it knows.
+    /// The epoch of the newest topology that it knows.
     pub epoch: Epoch,
     pub groups: Vec<GroupReport>,
-    /// Replicas of the topology whose data it has not got any more.
+    /// Replicas in the topology whose data it no longer has.
     pub lost: Vec<(ShardId, ReplicaId)>,
-    /// Replicas that may lack what they had acknowledged, and take part in nothing before that is decided.
+    /// Replicas that may lack entries that they acknowledged. They do not participate until that is resolved.
     pub suspect: Vec<(ShardId, ReplicaId)>,
-    /// How busy it is, for people.
+    /// Its load, for display.
     pub load: NodeLoad,
 }
 
 /// How busy a node is.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 pub struct NodeLoad {
-    /// Of the process.
+    /// The memory use of the process.
     pub memory_bytes: u64,
     pub ops_per_sec: u64,
     pub clients: u32,
-    /// Of commands of its clients, over the last seconds; 0 where it is not known.
+    /// The p99 latency of its clients' commands over the last few seconds; 0 if unknown.
     pub p99_us: u64,
     pub uptime_s: u64,
-    /// Its disk is full or fails.
+    /// Its disk is full or failing.
     pub refuses_writes: bool,
 }
 
@@ -51,7 +51,7 @@ pub struct GroupReport {
     pub bytes: u64,
     /// The last entry that it has applied.
     pub applied: Index,
-    /// What only the leader knows.
+    /// The state that only the leader knows; `None` on other replicas.
     pub leads: Option<LedGroup>,
 }
 
@@ -61,15 +61,15 @@ pub struct LedGroup {
     pub members: Members,
     /// The epoch of `members`.
     pub changed: Epoch,
-    /// A change of the membership or a transfer of the leadership is under way.
+    /// A membership change or leadership transfer is in progress.
     pub changing: bool,
-    /// The members that lack nothing but the newest entries, the leader among them.
+    /// The members that lack at most the newest entries, including the leader.
     pub caught_up: Vec<ReplicaId>,
 }
 
 impl GroupReport {
-    /// What there is to say of a replica. One that leads, but has not yet applied an entry of its own term, says that it does not: it may
-    /// not know the newest membership.
+    /// Builds a replica's report. A leader that has not applied an entry of its own term does not report as leader,
+    /// because it may not know the latest membership.
     #[must_use]
     pub fn of(replica: &Replica, bytes: u64) -> Self {
         let leads = replica.is_leader() && replica.has_applied_own_term();
@@ -83,7 +83,7 @@ impl GroupReport {
         }
     }
 
-    /// Whether a copy of it is made in an instant.
+    /// Whether it is small enough to be copied almost instantly.
     pub(super) fn is_small(&self) -> bool {
         self.bytes < SMALL_BYTES
     }
@@ -110,18 +110,18 @@ impl LedGroup {
 }
 
 impl NodeReport {
-    /// The report as bytes.
+    /// Encodes the report.
     ///
     /// # Errors
-    /// When it is larger than anything that is encoded.
+    /// If it exceeds the codec's size limit.
     pub fn encode(&self) -> Result<Vec<u8>, ControllerMessageError> {
         encode(self)
     }
 
-    /// Reads what [`NodeReport::encode`] wrote.
+    /// Decodes the output of [`NodeReport::encode`].
     ///
     /// # Errors
-    /// When the bytes are of another version, damaged, or say what no node says.
+    /// If the input has another schema version, is corrupt, or has invalid content.
     pub fn decode(bytes: &[u8]) -> Result<Self, ControllerMessageError> {
         let report: Self = decode(bytes)?;
         let sound = |group: &GroupReport| {

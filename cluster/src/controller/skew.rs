@@ -4,7 +4,7 @@ use crate::types::Slot;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-/// Where a shard divides best, and which slot stands in the way.
+/// A shard's best split point, and its heaviest slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Skew {
     /// The split point that leaves the most weight on the lighter side. `None` if one slot has all the weight.
@@ -13,7 +13,7 @@ pub struct Skew {
     pub heaviest: SlotShare,
 }
 
-/// A slot, and a part of the shard's weight.
+/// A slot, and a fraction of the shard's weight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SlotShare {
     pub slot: Slot,
@@ -58,7 +58,7 @@ impl Skew {
     }
 }
 
-/// The split point that gives both sides as many slots. `None` for a single slot.
+/// The split point that gives both sides equally many slots. `None` for a single slot.
 #[must_use]
 pub fn middle_slot(range: &RangeInclusive<u16>) -> Option<Slot> {
     let (first, last) = (*range.start(), *range.end());

@@ -1,10 +1,11 @@
-//! Decides which shards are too large or too busy, and which shard is split next. Knows nothing of how a split is carried out.
+//! Decides which shards are too large or too busy, and which shard is split next. Knows nothing of how a split is
+//! carried out.
 //!
-//! There are three reasons to split, and each ends by itself:
+//! There are three reasons to split, and each leads to a finite number of splits:
 //!
 //! - **Nodes.** The cluster has too few shards for its nodes.
-//! - **Bytes** and **load.** A shard is over a limit, and a sample of its keys shows that a split takes a real part off it. A shard
-//!   that one slot dominates is therefore split at most twice, once on each side of that slot.
+//! - **Bytes** and **load.** A shard is over a limit, and a sample of its keys shows that a split would relieve it
+//!   significantly. A shard that one slot dominates is therefore split at most twice, once on each side of that slot.
 
 mod figures;
 mod limits;
@@ -28,9 +29,10 @@ const HOT_US: u64 = 20_000_000;
 const RESAMPLE_US: u64 = 10_000_000;
 /// A sample of bytes is replaced at this age, or when the shard's size has changed by an eighth.
 const BYTE_SAMPLE_US_MAX: u64 = 600_000_000;
-/// A split must take this much off a shard: less may be sampling noise.
+/// A split must move at least this fraction out of a shard. Less may be sampling noise.
 const GAIN_PER_MILLE_MIN: u16 = 50;
-/// It must also take off this fraction of the limit, so that a hot spot that moves does not cut up the shards that it visits.
+/// It must also move at least the limit divided by this, so that a moving hot spot does not fragment every shard that
+/// it visits.
 const GAIN_PART_OF_LIMIT: u64 = 8;
 /// How many shards are reported for each measure.
 const FINDINGS_MAX: usize = 4;
@@ -44,7 +46,7 @@ pub struct SplitRules {
     pub hot_commands_min: u64,
 }
 
-/// What a shard can have too much of.
+/// The quantity by which a shard can exceed a limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Measure {
     Bytes,
@@ -56,7 +58,7 @@ pub enum Measure {
 pub enum SplitStep {
     /// Sample the keys in these slots, and pass the result to [`SplitPolicy::sampled`].
     Sample(ShardId, Measure, RangeInclusive<u16>),
-    /// Begin the split, because of this measure, or else because of the number of nodes.
+    /// Begin the split, because of this measure or, with `None`, because of the number of nodes.
     Begin(Split, Option<Measure>),
 }
 
@@ -78,13 +80,13 @@ pub enum Remedy {
     Split(Slot),
     /// A split at this slot would help, but the cluster does not split by itself.
     ManualSplit(Slot),
-    /// One slot has nearly all of it.
+    /// One slot has nearly all of the bytes or load.
     Indivisible,
     /// There is no other node for one of the halves.
     NowhereToMove,
 }
 
-/// The meta leader's memory of the shards that are over a limit.
+/// The meta leader's record of the shards that are over a limit.
 #[derive(Debug, Default)]
 pub struct SplitPolicy {
     watched: BTreeMap<(ShardId, Measure), Watched>,
@@ -102,7 +104,7 @@ struct Watched {
 #[derive(Debug, Clone, Copy)]
 struct Sample {
     at: Monotonic,
-    /// Of the shard, at that time.
+    /// The shard's bytes or load at that time.
     amount: u64,
     /// `None` if sampling failed or found nothing.
     skew: Option<Skew>,
@@ -118,7 +120,8 @@ impl SplitRules {
 }
 
 impl SplitPolicy {
-    /// Takes in the current figures. To be called about once a second, while no split is under way. The step may be ignored.
+    /// Evaluates the current figures. Call it about once a second, while no split is in progress. The returned step may
+    /// be ignored.
     pub fn step(
         &mut self,
         now: Monotonic,
@@ -163,7 +166,7 @@ impl SplitPolicy {
         begin.or_else(for_nodes).or(sample)
     }
 
-    /// Takes in the result of a [`SplitStep::Sample`].
+    /// Records the result of a [`SplitStep::Sample`].
     pub fn sampled(
         &mut self,
         now: Monotonic,

@@ -14,10 +14,10 @@ const SETTLE_US: u64 = 200_000;
 /// After this long, only the leader and a quorum have to be ready.
 const PATIENCE_US: u64 = 30_000_000;
 
-/// How far a node's replica of the parent has come. Each names the child.
+/// The progress of a node's replica of the parent. Each variant names the child.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub enum SplitProgress {
-    /// It has sorted its keys, and has a replica of the child to give them to.
+    /// It has partitioned its keys, and has a replica of the child to receive them.
     Ready(ShardId),
     /// It has durably applied the split.
     Applied(ShardId),
@@ -32,7 +32,7 @@ pub(super) struct SplitState {
 #[derive(Debug)]
 struct Pending {
     child: ShardId,
-    /// A topology that has the split, and when it was first seen here.
+    /// The epoch of a topology that has the split, and when the controller first saw it.
     epoch: Epoch,
     since: Monotonic,
     /// Since when all live nodes have known of it.
@@ -40,7 +40,7 @@ struct Pending {
 }
 
 impl Controller {
-    /// Takes in the progress that came with a node's latest report.
+    /// Records the progress that came with a node's latest report.
     pub(super) fn heard_split(&mut self, node: NodeId, progress: Option<SplitProgress>) {
         match progress.filter(|_| self.reports.contains_key(&node)) {
             Some(progress) => self.splits.progress.insert(node, progress),

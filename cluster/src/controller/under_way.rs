@@ -1,5 +1,5 @@
-//! What was proposed and ordered lately, so that nothing is repeated before it can have shown, and not too much is under way. Decides
-//! nothing else.
+//! Tracks recent proposals and orders, so that none is repeated before its effect can be seen, and limits how many are
+//! in progress.
 
 use super::{ControllerAction, ControllerLimits, Order, Seen, Task};
 use crate::meta::MetaCommand;
@@ -7,7 +7,7 @@ use crate::types::{Monotonic, ShardId};
 use crate::NodeId;
 use std::collections::BTreeMap;
 
-/// What a proposal is about: of each there is one at a time.
+/// The subject of a proposal. Each subject has one proposal in progress at a time.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum About {
     Item(String),
@@ -26,7 +26,7 @@ pub(super) struct UnderWay {
 }
 
 impl UnderWay {
-    /// Forgets what has shown in the reports, or took too long.
+    /// Forgets the actions that have timed out, or whose effect is visible in the reports.
     pub fn forget(&mut self, now: Monotonic, limits: &ControllerLimits, seen: &Seen) {
         self.proposals
             .retain(|_, (_, at)| now.since_us(*at) < limits.repeat_after_us);
@@ -38,7 +38,7 @@ impl UnderWay {
         });
     }
 
-    /// Whether an action is to be taken now; it is under way then.
+    /// Returns whether an action should be taken now, and if so records it as in progress.
     pub fn begin(
         &mut self,
         action: &ControllerAction,

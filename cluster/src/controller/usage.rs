@@ -1,5 +1,4 @@
-//! The limits, sizes and load that a node adds to its report from semantics version 8 on. Knows
-//! nothing of what follows from them.
+//! The limits, sizes and load that a node adds to its report from semantics version 7 on. Does not interpret them.
 
 use super::{
     decode, encode, Controller, ControllerMessageError, SplitProgress, GROUPS_OF_REPORT_MAX,
@@ -29,7 +28,7 @@ pub struct NodeUsage {
     pub quotas: Vec<(u16, u64)>,
     /// Replicas for which all figures are zero are left out.
     pub shards: Vec<ShardUsage>,
-    /// Its part in the split that is under way.
+    /// Its progress with the current split.
     pub split: Option<SplitProgress>,
 }
 
@@ -101,8 +100,7 @@ impl NodeUsage {
 }
 
 impl Controller {
-    /// Takes in the usage that came with a node's latest report. Call it after
-    /// [`Controller::heard`].
+    /// Records the usage that came with a node's latest report. Call it after [`Controller::heard`].
     pub fn heard_usage(&mut self, node: NodeId, usage: NodeUsage) {
         self.heard_split(node, usage.split);
         if let Some(heard) = self.reports.get_mut(&node) {

@@ -1,13 +1,14 @@
-//! Since when groups that had a leader have none, as the reports say: for a moment that is nothing to worry about. Decides nothing.
+//! Tracks since when groups have been without a leader, according to the reports, so that a short gap need not raise an
+//! alarm. Makes no decisions.
 
 use super::{Controller, Seen};
 use crate::types::{Monotonic, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Of groups that nobody was ever seen to lead nothing is known here.
+/// Covers only the groups that were seen with a leader at some time.
 #[derive(Debug, Default)]
 pub(super) struct Vacancies {
-    /// The groups that were led when last looked at.
+    /// The groups that had a leader at the last update.
     led: BTreeSet<ShardId>,
     since: BTreeMap<ShardId, Monotonic>,
 }
@@ -29,7 +30,7 @@ impl Controller {
         self.vacancies.led.contains(&group)
     }
 
-    /// Groups without a leader that had one less than `us` ago: an election or a transfer is likely under way.
+    /// The groups that lost their leader less than `us` ago. An election or a transfer is probably in progress.
     pub fn lately_led(&self, us: u64, now: Monotonic) -> impl Iterator<Item = ShardId> + '_ {
         let vacant = self.vacancies.since.iter();
         vacant

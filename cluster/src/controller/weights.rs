@@ -1,5 +1,5 @@
-//! Derives the weights of nodes that were given none from their memory limits, in clusters that were
-//! founded with that rule.
+//! Derives the weights of nodes without a configured weight from their memory limits, in clusters that were created
+//! with that rule.
 
 use super::Controller;
 use crate::meta::MetaCommand;

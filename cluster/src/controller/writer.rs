@@ -68,7 +68,7 @@ struct WriteThreshold {
     percent: u64,
 }
 
-/// Follows the writes over time.
+/// Tracks the writer over time.
 #[derive(Debug, Default)]
 pub(super) struct WriterTracker {
     writer: Option<Writer>,
@@ -100,7 +100,7 @@ enum Phase {
 }
 
 impl WriterTracker {
-    /// Takes in the current traffic. `may_lead` tells which nodes can be the writer.
+    /// Updates the state from the current traffic. `may_lead` returns whether a node can be the writer.
     pub fn update(
         &mut self,
         traffic: &ClusterTraffic,
@@ -139,8 +139,8 @@ impl WriterTracker {
         self.writer = node.map(|node| Writer::new(node, Phase::Rebalanced { until }));
     }
 
-    /// What placement is to do. A candidate keeps the leaderships that it has, so a new meta leader
-    /// does not spread what its predecessor has gathered. So does a writer whose writes have paused.
+    /// The preference for placement. A candidate keeps the leaderships that it has, so a new meta leader does not
+    /// spread what its predecessor has gathered. So does a writer whose writes have paused.
     pub fn preferred(&self) -> Option<PreferredWriter> {
         let leads = |it: &&Writer| matches!(it.phase, Phase::Leads { .. });
         let (node, attracts) = match self.writer.as_ref().filter(leads) {
@@ -218,14 +218,14 @@ impl ClusterTraffic {
         writes >= threshold.per_sec && writes * 100 >= self.writes * threshold.percent
     }
 
-    /// Whether the node is too busy to lead. If its own writers cause the load, it never is: to
-    /// forward a write and then replicate it costs a node as much as to lead it.
+    /// Whether the node is too busy to lead. It never is if its own writers cause the load, because forwarding a write
+    /// and then replicating it costs a node as much as leading it.
     fn is_busy(&self, node: NodeId, percent: u32) -> bool {
         self.of(node).busy_percent >= percent && self.has_other_work(node, 1)
     }
 
-    /// Whether other clients than the node's plain ones send a tenth of all commands, or its writes
-    /// are less than a twentieth. `margin` widens both conditions by that factor.
+    /// Whether clients other than the node's plain ones send at least a tenth of all commands, or its writes are less
+    /// than a twentieth. `margin` relaxes both conditions by that factor.
     fn has_other_work(&self, node: NodeId, margin: u64) -> bool {
         let own = self.of(node);
         let others = self.commands - u64::from(own.plain_commands);

@@ -63,7 +63,7 @@ impl Controller {
         }
         let given_up = self.given_up(now, topology);
         let mut shards = vec![ShardFigures::default(); topology.shards.len()];
-        // The leader of the newest term knows best. Without one, any replica's size is better than none.
+        // Prefer the leader of the newest term. Without one, any replica's size is better than none.
         let mut best: Vec<Option<(bool, Term)>> = vec![None; shards.len()];
         for (node, heard) in &self.reports {
             for group in &heard.report.groups {

@@ -10,13 +10,13 @@ use std::cmp::Reverse;
 const SHARDS_PER_NODE: usize = 4;
 /// Up to this many nodes usually hold every shard, so one shard each to lead is enough.
 const SMALL_CLUSTER_NODES: usize = 3;
-/// A shard may take this fraction of the smallest node's share of the data, or of its memory.
+/// A shard may take up the smallest node's share of the data, or its memory, divided by this.
 const BYTES_PART_OF_NODE: u64 = 3;
 /// One very small node must not cut the data into more than about this many pieces per node.
 const PIECES_PER_NODE_MAX: u64 = 16;
-/// A smaller shard moves in an instant, and is within the noise of a node's memory use.
+/// A smaller shard moves almost instantly, and is within the noise of a node's memory use.
 const OVERSIZED_BYTES_MIN: u64 = 4 << 20;
-/// A shard may have this fraction of a node's even share of the load.
+/// A shard may have a node's even share of the load divided by this.
 const LOAD_PART_OF_NODE: u64 = 2;
 
 /// The amounts of a [`Measure`] above which a shard is reported, and above which it is split.
@@ -78,7 +78,8 @@ pub fn splits_for_nodes(map: &ShardMap, nodes: usize) -> Vec<Split> {
     splits
 }
 
-/// Halves the shard with the most slots. If that one cannot be split now, only one of nearly its width will do.
+/// Halves the shard with the most slots. If that one cannot be split now, only one with nearly as many is chosen
+/// instead.
 pub(super) fn next_split_for_nodes(
     map: &ShardMap,
     nodes: usize,
