@@ -23,14 +23,14 @@ use crate::topology::{GroupPlacement, Members, PlacedReplica};
 use crate::types::{Epoch, Index, ReplicaId, Term};
 use crate::NodeId;
 
-/// The first version of the semantics whose nodes take part.
+/// The first semantics version that supports self-healing.
 pub const HEAL_SEMANTICS: u32 = 8;
 
-/// A restarted group begins in the term of its first replica id times this. Ids only grow, so its leaders outrank those of the old group
-/// wherever leaders are compared by term.
+/// A restarted group's first term is its first replica id times this. Ids only grow, so its leaders outrank those of
+/// the old group wherever leaders are compared by term.
 const TERMS_PER_ID: u64 = 1 << 16;
 
-/// Whether an entry is the first one of a restarted group. A reader of the log that has read further has to begin again.
+/// Whether an entry is the first one of a restarted group. A log reader that has read further must start over.
 #[must_use]
 pub fn is_first_after_restart(index: Index, term: Term) -> bool {
     index == Index(1) && term.0 >= TERMS_PER_ID
@@ -54,8 +54,8 @@ impl GroupPlacement {
         self.next_replica = ReplicaId(first.0 + nodes.len() as u64);
     }
 
-    /// The state from which a replica starts if it is one of the first voters of a restarted group. Any other replica became a member
-    /// after its id was given out, and starts from a snapshot.
+    /// The state from which a replica starts if it is one of the first voters of a restarted group. Any other replica
+    /// became a member after its id was allocated, and starts from a snapshot.
     #[must_use]
     pub fn initial_state(&self, id: ReplicaId) -> Option<Restored> {
         let voters = &self.members.voters;

@@ -1,18 +1,21 @@
-//! What becomes of the groups of a cluster whose operator says that some of its nodes are gone for ever, and with them the majority of groups. Pure:
-//! one survivor, whichever was asked, asks all others how their replicas stand, [`decide`]s about every group, and has it carried out.
+//! Forced recovery: restores the groups that have lost their majority, after the operator has declared nodes
+//! permanently lost. Pure. The survivor that the operator contacted collects the replica states of all others, calls
+//! [`decide`] for every group, and has the result carried out.
 //!
-//! A group that can have a majority without the lost nodes is left alone. Of any other the most advanced replica that is left is chosen. The
-//! others are asked to [`Yield`]: from then on, restarts included, they help nobody else into office before they have an entry of the
-//! new term. Then the chosen one decides alone (`Replica::force`), under a membership in which the others learn; the placement makes it
-//! whole again. The meta group comes first. As soon as it has a leader it takes over the newest topology that any survivor knows, and puts
-//! the lost nodes out (`MetaCommand::Recover`). Each step may be repeated, and what a step was told must still hold when it is carried out.
+//! A group that can form a majority without the lost nodes is left alone. In any other group, the most up-to-date
+//! surviving replica is chosen. The others are asked to [`Yield`]: from then on, even across restarts, they vote for no
+//! other replica until they have an entry of the new term. The chosen replica then becomes the only voter
+//! (`Replica::force`), with the others as learners, and placement restores the full membership. The meta group goes
+//! first. As soon as it has a leader, it adopts the newest topology that any survivor knows, and removes the lost nodes
+//! (`MetaCommand::Recover`). Every step may be repeated, and takes effect only if the state that it was based on still
+//! holds.
 //!
-//! What is kept, and why: Raft commits nothing that a later leader lacks, so the survivor with the newest last term, and among these with
-//! the longest log, has all that any survivor knows to be committed. What it has beyond that, committed or not, becomes so, because it may
-//! have been acknowledged. What may be lost: whatever only lost nodes had.
+//! What is kept: in Raft, every later leader has all committed entries. The survivor with the highest last term, and
+//! among those the longest log, therefore has everything that any survivor knows to be committed. Its remaining entries
+//! are committed too, because they may have been acknowledged. Entries that only the lost nodes had are lost.
 //!
-//! What the operator must see to: a lost node never comes back with its old data. Here it is refused; but enough of them together,
-//! by themselves, would go on as the cluster that they remember.
+//! The operator must ensure that a lost node never returns with its old data. This cluster would reject it, but enough
+//! lost nodes together would continue as the old cluster.
 
 mod wire;
 
@@ -30,41 +33,41 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-/// More changes of a membership than those that are gone can have made without any survivor hearing of one.
+/// An upper bound on the membership changes that the lost nodes can have made without any survivor's knowledge.
 const CHANGES_UNHEARD_MAX: u64 = 1000;
 
-/// What becomes of a group.
+/// How a group is recovered.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RecoveryPlan {
-    /// It has, or can have, a leader without those that are lost.
+    /// It has, or can elect, a leader without the lost nodes.
     GoesOn,
-    /// This replica is to decide alone.
+    /// This replica becomes the only voter.
     Force(Box<Chosen>),
-    /// Nobody has anything of it: it has to begin again, empty.
+    /// No survivor has any of its data, so it must restart empty.
     Anew,
 }
 
-/// Who is to decide alone.
+/// The replica that is chosen as the only voter.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Chosen {
     pub node: NodeId,
-    /// As it was told to stand.
+    /// Its reported state.
     pub told: ReplicaStatus,
-    /// The others yield under this term; what is forced begins the next one.
+    /// The other replicas yield under this term. The forced change starts the next one.
     pub term: Term,
     pub force: Force,
-    /// Who yields, and how they stood.
+    /// The replicas that must yield, with their reported states.
     pub others: BTreeMap<NodeId, ReplicaStatus>,
 }
 
-/// Why nothing can be decided about a group now.
+/// Why a group's recovery cannot be planned now.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Obstacle {
-    /// These survivors have not answered.
+    /// These survivors have not responded.
     Silent(BTreeSet<NodeId>),
-    /// This replica leads, or hears its leader.
+    /// This replica is the leader, or is in contact with one.
     Led(ReplicaId),
-    /// What the replicas say of the group does not fit together.
+    /// The replicas' reports are inconsistent.
     Unclear,
 }
 
@@ -88,10 +91,11 @@ impl fmt::Display for Obstacle {
     }
 }
 
-/// Decides about a group whose place is `place`. `survivors` are all nodes that are not lost, `heard` is what they say.
+/// Plans the recovery of the group with the placement `place`. `survivors` are all nodes that are not lost, and `heard`
+/// their reports.
 ///
 /// # Errors
-/// When nothing can be decided now.
+/// If no plan can be made now.
 pub fn decide(
     place: &GroupPlacement,
     survivors: &BTreeSet<NodeId>,
@@ -108,12 +112,12 @@ pub fn decide(
         .filter(|node| survivors.contains(node) && !heard.contains_key(node))
         .collect();
     let members = newest_members(place, &told).ok_or(Obstacle::Unclear)?;
-    // One that waits for its first snapshot knows nobody, and cannot help.
+    // A replica that waits for its first snapshot does not know the membership, and cannot help.
     let is_sound = |id: &ReplicaId| {
         let told = told.get(id).map(|(_, told)| *told);
         told.is_some_and(|told| !told.suspect && knows_members(told))
     };
-    // Where all are there, suspects elect the most advanced among them by themselves.
+    // If all members are present, the suspects elect the most up-to-date one on their own.
     let all = members.all();
     let are_there = all.iter().all(|id| told.contains_key(id));
     let know = told.values().any(|(_, told)| knows_members(told));
@@ -133,7 +137,7 @@ fn knows_members(told: &ReplicaStatus) -> bool {
     !told.members.voters.is_empty()
 }
 
-/// Whether a replica is the only one of a group that begins again, and has not begun.
+/// Whether a replica is the only member of a group that restarts empty, and has not started yet.
 fn is_to_begin(place: &GroupPlacement, told: &ReplicaStatus) -> bool {
     place.members == Members::new(&[told.replica], &[])
 }
@@ -182,7 +186,7 @@ fn choose(
     })))
 }
 
-/// Members of a group that the topology does not know. No survivor has them.
+/// The members of a group that the topology does not know. No survivor has them.
 #[must_use]
 pub fn strangers(place: &GroupPlacement, heard: &ReplicaStatuses) -> BTreeSet<ReplicaId> {
     let members = newest_members(place, &believed(place, heard));

@@ -1,5 +1,5 @@
-//! The lease under which a node serves its shards while `reset-lost-shards-after` is set. The leader of the meta group grants it.
-//! Knows nothing of who asks for it or what it guards.
+//! The lease under which a node serves its shards while `reset-lost-shards-after` is set. The meta leader grants it.
+//! Requesting and enforcing it is up to the node.
 
 use crate::topology::Topology;
 use crate::types::{Epoch, Monotonic};
@@ -7,19 +7,20 @@ use crate::types::{Epoch, Monotonic};
 /// How long a lease lasts on the node's clock, from the sending of the check-in. It outlasts an election in the meta group.
 pub const LEASE_US: u64 = 6_000_000;
 
-/// When a lease is certainly over on the leader's clock, from the receipt of the check-in. The difference to [`LEASE_US`] covers clock
-/// drift and the Raft lease of a former leader. Both are constants, so that no change of a setting can shorten the wait.
+/// When a lease has certainly expired on the leader's clock, from the receipt of the check-in. The difference from
+/// [`LEASE_US`] covers clock drift and the Raft lease of a former leader. Both are constants, so that no change of a
+/// setting can shorten the wait.
 pub const LEASE_OVER_US: u64 = 8_000_000;
 
 const NEVER_ENDS: Monotonic = Monotonic(u64::MAX);
 
-/// Until when one worker may serve.
+/// The deadline until which one worker may serve.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NodeLease {
     until: Monotonic,
     /// [`Topology::leases_since`] of the topology that the worker follows.
     required_since: Option<Epoch>,
-    /// The last grant. It counts when the worker follows a topology of that epoch.
+    /// The last grant. It takes effect once the worker has adopted a topology of at least that epoch.
     granted: Option<(Epoch, Monotonic)>,
 }
 
@@ -48,12 +49,12 @@ impl NodeLease {
         self.required_since
     }
 
-    /// The leader, whose topology had this epoch, has answered a check-in that was sent at `sent`.
+    /// Records that the leader, whose topology had `epoch`, has answered a check-in that was sent at `sent`.
     pub fn grant(&mut self, epoch: Epoch, sent: Monotonic) {
         self.granted = Some((epoch, sent.plus_us(LEASE_US)));
     }
 
-    /// The worker has dropped all replicas that this topology has given up.
+    /// Adopts a topology. The worker must have dropped all replicas that it marks as lost or removed.
     pub fn follow(&mut self, topology: &Topology, now: Monotonic) {
         let before = std::mem::replace(&mut self.required_since, topology.leases_since());
         match (before, self.required_since) {

@@ -19,12 +19,12 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Ballots are multiples of this: more epochs than the old group can have committed without any of the promising nodes storing one.
 const BALLOT_STEP: u64 = 4 * EPOCHS_PASSED_OVER;
 
-/// What to do about a meta group whose leader this node does not hear.
+/// What to do about a meta group whose leader this node cannot reach.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MetaVerdict {
     /// It has a leader, or may still elect one.
     GoesOn,
-    /// Too few voters without a disk answer. These do not answer, or have a disk.
+    /// Too few diskless voters have responded. These nodes have not responded, or have a disk.
     Waits(BTreeSet<NodeId>),
     /// The first of these nodes asks all of them for a promise.
     Restart {
@@ -33,8 +33,8 @@ pub enum MetaVerdict {
     },
 }
 
-/// Decides from the answers to a survey. `base` has the newest of their topologies. `is_overdue`: there has been no leader for long enough
-/// that voters which do not answer are not waited for.
+/// Decides from the responses to a survey. `base` has the newest of their topologies. `is_overdue` means that there has
+/// been no leader for long enough to stop waiting for unresponsive voters.
 #[must_use]
 pub fn decide(
     base: &Topology,
@@ -89,14 +89,15 @@ pub fn restarted(base: &Topology, ballot: Epoch) -> Topology {
     let mut next = base.clone();
     next.epoch = ballot;
     next.meta.restart(&nodes, ReplicaId(ballot.0), ballot);
-    // Invariant 7: the old group may have given out ids that no node here has stored.
+    // Invariant 7: the old group may have allocated ids that none of these nodes has stored.
     for place in &mut next.shards {
         place.next_replica = ReplicaId(place.next_replica.0.saturating_add(IDS_PASSED_OVER));
     }
     next
 }
 
-/// Whether this is the very topology with which the meta group has restarted: the state before the first entry of its log.
+/// Whether this is exactly the topology with which the meta group restarted: the state before the first entry of its
+/// log.
 #[must_use]
 pub fn is_initial(topology: &Topology) -> bool {
     topology.epoch == topology.meta.changed

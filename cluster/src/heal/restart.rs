@@ -14,7 +14,7 @@ impl GroupPlacement {
         self.voters().any(|(_, replica)| replica.lost)
     }
 
-    /// In both halves of a joint membership.
+    /// The voters of both halves of a joint membership.
     fn voters(&self) -> impl Iterator<Item = (ReplicaId, &PlacedReplica)> {
         let ids = self.members.voters.iter().chain(&self.members.outgoing);
         ids.filter_map(|id| Some((*id, self.replicas.get(id)?)))

@@ -36,7 +36,7 @@ pub struct ResetPolicy {
 /// What the leader of the meta group knows about lost shards.
 #[derive(Debug)]
 pub struct ShardResets {
-    /// All times below are its readings.
+    /// All times below are readings of this clock.
     clock: ObservedClock,
     /// When this leader took over. Earlier leaders granted all their leases before that.
     since: Monotonic,
@@ -52,11 +52,11 @@ pub struct ShardResets {
 /// A shard that waits for its reset.
 #[derive(Debug, Clone, Copy)]
 struct Abandoned {
-    /// Tells one abandonment of the shard from the next.
+    /// Distinguishes one abandonment of the shard from the next.
     next_replica: ReplicaId,
-    /// A node that follows a topology of this epoch has dropped its replica.
+    /// A node that has adopted a topology of this epoch has dropped its replica.
     epoch: Epoch,
-    /// Since when the replicas that may still run are no quorum.
+    /// Since when the replicas that may still be running cannot form a quorum.
     without_quorum: Option<Monotonic>,
 }
 
@@ -75,16 +75,16 @@ impl ShardResets {
         }
     }
 
-    /// Takes in the check-in of a node of the cluster. To be called before a lease is granted for it.
+    /// Records a member node's check-in. Call it before granting a lease for that check-in.
     pub fn heard(&mut self, node: NodeId, check_in: CheckIn, now: Monotonic) {
         self.check_ins
             .insert(node, (check_in, self.clock.read(now)));
     }
 
-    /// What to propose now. `is_led`: whether a node has recently reported that it leads a shard.
+    /// The commands to propose now. `is_led` returns whether a node has recently reported that it leads a shard.
     ///
-    /// Call it several times a second, but only under the Raft lease of the meta group: a leader without one may be the node that is
-    /// cut off.
+    /// Call it several times a second, but only under the Raft lease of the meta group: a leader without one may be the
+    /// node that is cut off.
     pub fn tick(
         &mut self,
         now: Monotonic,
@@ -162,7 +162,7 @@ impl ShardResets {
                 return true;
             };
             let node = replica.node;
-            // The operator's `recover` sees to the replicas of removed nodes.
+            // The operator's `recover` handles the replicas of removed nodes.
             if !topology.nodes.contains_key(&node) {
                 return true;
             }
@@ -225,7 +225,7 @@ impl ShardResets {
         all_have_stopped || since.is_some_and(|since| now.since_us(since) >= RAFT_LEASE_OVER_US)
     }
 
-    /// The nodes on which a shard restarts; none while no node is up.
+    /// The nodes on which a shard restarts; `None` while no node is up.
     fn new_voters(
         &self,
         now: Monotonic,
@@ -268,8 +268,8 @@ impl ShardResets {
     }
 }
 
-/// Whether the members that count could be a quorum. The group may be one change ahead of the recorded membership, so learners count as
-/// voters, and a smaller wished number of voters as reached.
+/// Whether the members for which `counts` is true could be a quorum. The group may be one change ahead of the recorded
+/// membership, so learners count as voters, and a smaller desired number of voters is assumed to have been reached.
 fn may_be_quorum(place: &GroupPlacement, counts: impl Fn(&ReplicaId) -> bool) -> bool {
     place.members.all().into_iter().filter(counts).count() > fewest_voters(place) / 2
 }

@@ -1,16 +1,16 @@
-//! The messages of self-healing, as bytes. Decides nothing.
+//! The messages of self-healing, and their encoding.
 
 use crate::controller::{decode, encode, ControllerMessageError};
 use crate::types::{Epoch, ReplicaId};
 use bincode::{Decode, Encode};
 
-/// No epoch is higher, so that ids and terms derived from one cannot overflow.
+/// The highest valid ballot, so that ids and terms derived from one cannot overflow.
 pub(super) const BALLOT_MAX: Epoch = Epoch(1 << 44);
 
-/// What a node tells the leader of the meta group once a second while leases are on or a replica is lost.
+/// What a node sends to the meta leader once a second, while leases are on or a replica is lost.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 pub struct CheckIn {
-    /// All its workers have dropped the replicas that the topology of this epoch has given up.
+    /// All its workers have dropped the replicas that the topology of this epoch marks as lost or removed.
     pub follows: Epoch,
     /// It serves only under a lease, also after a restart: `Topology::leases_since` of its stored topology.
     pub leases_since: Option<Epoch>,
@@ -23,7 +23,7 @@ pub struct CheckIn {
 pub struct MetaStatus {
     /// It runs with `durability none`.
     pub is_diskless: bool,
-    /// Its replica leads, or hears a leader.
+    /// Its replica is the leader, or is in contact with one.
     pub has_leader: bool,
     /// Its replica, if that knows the membership.
     pub replica: Option<ReplicaId>,
@@ -31,7 +31,7 @@ pub struct MetaStatus {
     pub lost_up_to: ReplicaId,
     /// The highest ballot that it has promised.
     pub promised: Epoch,
-    /// Its stored topology, encoded, if that has anything newer than the asker's.
+    /// Its stored topology, encoded, if that has anything newer than the requester's.
     pub stored: Option<Vec<u8>>,
 }
 
@@ -40,7 +40,8 @@ pub struct MetaStatus {
 pub enum HealQuestion {
     /// To the leader of the meta group.
     CheckIn(CheckIn),
-    /// Asks for a [`MetaStatus`]. The asker knows the topology of `epoch`, and the meta group's membership of `changed`.
+    /// Asks for a [`MetaStatus`]. The requester has the topology of `epoch`, and the meta group's membership of epoch
+    /// `changed`.
     Survey { epoch: Epoch, changed: Epoch },
     /// Asks a node to give up its replica of the meta group, and to start none of a lower ballot. `base` is the encoded topology from
     /// which the group is to restart.
@@ -50,7 +51,8 @@ pub enum HealQuestion {
 /// The response to a request of the same kind.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum HealAnswer {
-    /// A lease for a node that follows the topology of this epoch; none from a node that cannot prove that it leads.
+    /// A lease for a node that has adopted the topology of this epoch. `None` if the responder cannot prove that it is
+    /// the leader.
     Lease(Option<Epoch>),
     Survey(MetaStatus),
     /// Whether the promise is given and stored.

@@ -1,4 +1,5 @@
-//! What survivors ask each other, and the answers, as bytes. Reads nothing that no node says.
+//! The requests and responses that survivors exchange in a forced recovery, and their encoding. Decoding rejects
+//! invalid content.
 
 use crate::controller::{decode, encode, ControllerMessageError};
 use crate::meta::Recovery;
@@ -9,24 +10,25 @@ use crate::types::{Epoch, Index, ReplicaId, ShardId, Term};
 use crate::NodeId;
 use bincode::{Decode, Encode};
 
-/// What a survivor is asked. None of it is asked of others on its behalf.
+/// A request to a survivor. Requests are never forwarded.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum RecoverQuestion {
-    /// How the replicas of these groups stand, which of the lost nodes it has links to, and the topology if it knows a newer one.
+    /// Asks for the state of its replicas of these groups, which of the lost nodes it is connected to, and its topology
+    /// if that is newer.
     Tell {
         lost: Vec<NodeId>,
         known: Epoch,
         groups: Vec<ShardId>,
     },
-    /// These replicas help nobody else into office from now on.
+    /// These replicas must vote only for the chosen ones from now on.
     Yield(Vec<Yield>),
-    /// These replicas decide alone from now on.
+    /// These replicas must become the only voters of their groups.
     Choose(Vec<Choose>),
-    /// The leader of the meta group proposes this.
+    /// The meta leader must propose this.
     Settle(Recovery),
 }
 
-/// The answer to a question of the same kind.
+/// The response to a request of the same kind.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum RecoverAnswer {
     Told {
@@ -36,32 +38,32 @@ pub enum RecoverAnswer {
     },
     /// The groups whose replicas have yielded.
     Yielded(Vec<ShardId>),
-    /// The groups whose replicas decide alone, and have written and applied it.
+    /// The groups whose replicas have written and applied the forced change.
     Chosen(Vec<ShardId>),
-    /// Why it was not done, if it was not.
+    /// The error, if the request failed.
     Settled(Option<String>),
 }
 
-/// What one replica is asked to yield to.
+/// Asks one replica to yield to the chosen one.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Yield {
     pub shard: ShardId,
-    /// Who is asked.
+    /// The replica that must yield.
     pub replica: ReplicaId,
-    /// As it was told; what has changed since does not yield.
+    /// Its reported last entry. It refuses if that has changed.
     pub last: (Term, Index),
-    /// To whom, in a newer term than this.
+    /// The chosen replica, which will lead in a term after `term`.
     pub to: ReplicaId,
     pub term: Term,
 }
 
-/// What one replica is to become.
+/// Asks one replica to become the only voter.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Choose {
     pub shard: ShardId,
-    /// Who is asked.
+    /// The chosen replica.
     pub replica: ReplicaId,
-    /// As it was told; what has changed since is not chosen.
+    /// Its reported last entry. It refuses if that has changed.
     pub last: (Term, Index),
     pub term: Term,
     pub learners: Vec<ReplicaId>,
@@ -69,7 +71,7 @@ pub struct Choose {
 }
 
 impl Choose {
-    /// What the replica is to do.
+    /// The parameters for `Replica::force`.
     #[must_use]
     pub fn force(&self) -> Force {
         Force {
@@ -87,18 +89,18 @@ impl Choose {
 }
 
 impl RecoverQuestion {
-    /// The question as bytes.
+    /// Encodes the request.
     ///
     /// # Errors
-    /// When it is larger than anything that is encoded.
+    /// If it exceeds the codec's size limit.
     pub fn encode(&self) -> Result<Vec<u8>, ControllerMessageError> {
         encode(self)
     }
 
-    /// Reads what [`RecoverQuestion::encode`] wrote.
+    /// Decodes the output of [`RecoverQuestion::encode`].
     ///
     /// # Errors
-    /// When the bytes are of another version, damaged, or ask what no node asks.
+    /// If the input has another schema version, is corrupt, or has invalid content.
     pub fn decode(bytes: &[u8]) -> Result<Self, ControllerMessageError> {
         let question: Self = decode(bytes)?;
         let (count, is_sound) = match &question {
@@ -120,18 +122,18 @@ impl RecoverQuestion {
 }
 
 impl RecoverAnswer {
-    /// The answer as bytes.
+    /// Encodes the response.
     ///
     /// # Errors
-    /// When it is larger than anything that is encoded.
+    /// If it exceeds the codec's size limit.
     pub fn encode(&self) -> Result<Vec<u8>, ControllerMessageError> {
         encode(self)
     }
 
-    /// Reads what [`RecoverAnswer::encode`] wrote.
+    /// Decodes the output of [`RecoverAnswer::encode`].
     ///
     /// # Errors
-    /// When the bytes are of another version, damaged, or say what no node says.
+    /// If the input has another schema version, is corrupt, or has invalid content.
     pub fn decode(bytes: &[u8]) -> Result<Self, ControllerMessageError> {
         let answer: Self = decode(bytes)?;
         let (count, is_sound) = match &answer {
