@@ -1,30 +1,31 @@
-//! How nodes become one cluster, and never two. A state machine that sends nothing and stores nothing itself; it ends
-//! with a [`FormingVerdict`], and a node that belongs to a cluster answers by [`member`] from then on.
+//! Bootstrap: how nodes form one cluster, and never two. A state machine without I/O that ends with a
+//! [`FormingVerdict`]. Once a node belongs to a cluster, it answers through [`member`].
 //!
-//! # What happens
+//! # Protocol
 //!
-//! Every node asks all addresses of `--join`, and those that it hears of, how they stand, and answers the same question ([`About`]).
+//! Every node exchanges its status ([`About`]) with all `--join` addresses, and with the addresses that it learns from
+//! them.
 //!
-//! - Without `--join` and without a cluster of its own a node forms one alone, at once.
-//! - A node that finds a cluster joins it; the leader of the meta group says whether it may.
-//! - With `bootstrap_expect`, once so many nodes without a cluster were heard lately, itself included, the one with the lowest identity
-//!   of those that have the setting becomes the initiator. What it says of itself then asks the others for a pledge, and what they say of
-//!   themselves gives it. It forms the cluster when it has pledges of as many nodes as are expected, and of a majority
-//!   of the listed addresses; its own counts, among the listed ones only when it is listed, that is, when it has reached
-//!   itself under such an address.
-//! - The initiator and the pledged nodes are the founders, and the initial topology (`founding.rs`) places all groups on them. A pledged
-//!   node gets it from any founder that has stored it.
-//! - Without `bootstrap_expect` a node keeps asking, and helps others to form, but never forms.
+//! - A node with neither `--join` nor a cluster immediately forms a cluster of one.
+//! - A node that finds a cluster joins it, if the meta leader accepts it.
+//! - Once `bootstrap_expect` nodes without a cluster have been seen recently, counting the node itself, the one with
+//!   the lowest id among those with that setting becomes the initiator. Its status then serves as a request for
+//!   pledges, and the other nodes' statuses grant them. It forms the cluster when it has pledges from the expected
+//!   number of nodes and from a majority of the listed addresses. Its own pledge counts, but towards that majority only
+//!   if it has reached itself at a listed address.
+//! - The initiator and the pledged nodes are the founders, and the initial topology (`founding.rs`) places all groups
+//!   on them. A pledged node fetches it from any founder that has stored it.
+//! - A node without `bootstrap_expect` keeps polling and gives pledges, but never initiates.
 //!
-//! Why there are never two is said in `pledge.rs`. It takes that an address of `--join` leads to one node and that all nodes have the
-//! same list, or each the list of all others.
+//! `pledge.rs` explains why two clusters cannot form. The argument assumes that each `--join` address leads to one
+//! node, and that all nodes have the same list, or each lists all the others.
 //!
 //! # The driver's contract
 //!
-//! After every call: make [`FormingOutputs::store`] durable, synced whatever the durability mode; only then send `answer` and `requests`
-//! and act upon `verdict`. An answer to a request of an earlier life of the process is not handed in. After
-//! [`FormingVerdict::Form`] the node stores the [`Founding`] topology together with its replicas, syncs that, and calls
-//! [`formed`](Forming::formed); not before that does it answer as a member or start a replica.
+//! After every call, first persist [`FormingOutputs::store`], with a sync regardless of the durability mode. Only then
+//! send `answer` and `requests`, and act on `verdict`. Do not pass in responses to requests from before a restart.
+//! After [`FormingVerdict::Form`], store the [`Founding`] topology together with the node's replicas, sync, and call
+//! [`formed`](Forming::formed). Until then the node must neither answer as a member nor start a replica.
 
 mod error;
 mod find;
@@ -50,42 +51,42 @@ use find::Finder;
 use peers::KnownPeers;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Between two questions to an address.
+/// The interval between `Hello` requests to an address.
 const HELLO_EVERY_US: u64 = 300_000;
 
-/// An initiator gives listed addresses so much time to answer that there is a cluster already.
+/// How long an initiator gives the listed addresses to report an existing cluster.
 const SETTLE_US: u64 = 1_000_000;
 
-/// A member that finds none of its own cluster looks for so long before it says that `--join` leads to another.
+/// How long a member searches for its own cluster before it reports that `--join` leads to another one.
 const STRANGERS_US: u64 = 5_000_000;
 
-/// After so long without a verdict there is something to tell the operator.
+/// After this long without a verdict, `waiting` returns a message for the operator.
 const WAITING_US: u64 = 10_000_000;
 
-/// How a node is started.
+/// A node's startup parameters.
 #[derive(Debug, Clone)]
 pub struct Setup {
     pub node: Node,
-    /// Drawn anew for every start of the process.
+    /// Chosen at random on every start of the process.
     pub incarnation: u64,
     /// The addresses of `--join`, `host:port`.
     pub join: Vec<String>,
-    /// Of a member: where its own topology says that the others are.
+    /// For a member, the peer addresses from its stored topology.
     pub peers: Vec<String>,
-    /// With how many nodes a new cluster begins; without it none is formed.
+    /// The number of nodes with which a new cluster starts. Without it, this node never initiates one.
     pub bootstrap_expect: Option<u32>,
 }
 
-/// What is to become of the node.
+/// The outcome for the node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FormingVerdict {
     /// It is a founder of a new cluster.
     Form(Founding),
-    /// It belongs to a cluster already and can go on at once. It announces itself meanwhile.
+    /// It already belongs to a cluster and can proceed immediately. It announces itself in the background.
     Member,
-    /// It belongs to the cluster, or has announced itself there; this is the topology.
+    /// It has joined or rejoined the cluster, which has this topology.
     Joined { topology: Vec<u8> },
-    /// It cannot go on.
+    /// It cannot proceed.
     Refused(FormingError),
 }
 
@@ -94,11 +95,11 @@ pub enum FormingVerdict {
 pub struct FormingOutputs {
     /// Make this durable before anything else.
     pub store: Option<Stored>,
-    /// The answer to the request that was handed in.
+    /// The response to the request that was passed in.
     pub answer: Option<FormingMessage>,
-    /// Send these; answers come back through [`Forming::answer`].
+    /// Send these, and pass the responses to [`Forming::answer`].
     pub requests: Vec<(String, FormingMessage)>,
-    /// Given once each.
+    /// Each verdict is returned once.
     pub verdict: Option<FormingVerdict>,
 }
 
@@ -106,33 +107,33 @@ pub struct FormingOutputs {
 enum Phase {
     /// No cluster yet.
     Looking,
-    /// Told to form one.
+    /// The driver has been told to form a cluster.
     Forming,
-    /// It belongs to a cluster and says where it is now.
+    /// The node is a member, and is announcing its current address.
     Announcing,
     Settled,
     Failed,
 }
 
-/// One node on its way into a cluster.
+/// The bootstrap state machine of one node.
 #[derive(Debug)]
 pub struct Forming {
     setup: Setup,
     stored: Stored,
-    /// Changed, and not handed out yet.
+    /// Whether `stored` has changed since it was last returned to the driver.
     unstored: bool,
     phase: Phase,
     verdict: Option<FormingVerdict>,
     peers: KnownPeers,
     finder: Finder,
-    /// The nodes that are pledged to this node's attempt and were heard recently, as they last described themselves.
+    /// The recently seen nodes that are pledged to this node's attempt, with their latest descriptions.
     pledged: BTreeMap<NodeId, Node>,
     started: Option<Monotonic>,
     next_hello: Monotonic,
 }
 
 impl Forming {
-    /// A node starts with what it has stored.
+    /// Starts from the node's persisted state.
     #[must_use]
     pub fn new(setup: Setup, stored: Stored) -> Self {
         let mut addresses = setup.join.clone();
@@ -181,7 +182,7 @@ impl Forming {
         self.setup.node.id
     }
 
-    /// What this node says of itself.
+    /// This node's status.
     #[must_use]
     pub fn about(&self) -> About {
         About {
@@ -194,12 +195,12 @@ impl Forming {
         }
     }
 
-    /// From now on others are told that this node is there.
+    /// Changes the host that this node announces.
     pub fn set_host(&mut self, host: String) {
         self.setup.node.host = host;
     }
 
-    /// Lets time pass; to be called every 100 ms or so.
+    /// Advances time. Call it about every 100 ms.
     pub fn tick(&mut self, now: Monotonic) -> FormingOutputs {
         let mut out = FormingOutputs::default();
         let started = *self.started.get_or_insert(now);
@@ -219,7 +220,7 @@ impl Forming {
         self.finish(out)
     }
 
-    /// Takes in a request of another node, and answers it.
+    /// Handles a request from another node.
     pub fn request(&mut self, request: &FormingMessage, now: Monotonic) -> FormingOutputs {
         let mut out = FormingOutputs::default();
         match request {
@@ -243,7 +244,7 @@ impl Forming {
         self.finish(out)
     }
 
-    /// Takes in the answer to a request that was sent to an address.
+    /// Handles the response to a request that was sent to `address`.
     pub fn answer(
         &mut self,
         address: &str,
@@ -265,7 +266,7 @@ impl Forming {
         self.finish(out)
     }
 
-    /// Says that the cluster which this node was told to form is formed, and durable.
+    /// Reports that the cluster which this node was told to form is now durable.
     pub fn formed(&mut self, cluster_id: ClusterId) -> FormingOutputs {
         assert!(
             self.phase == Phase::Forming,
@@ -276,7 +277,7 @@ impl Forming {
         self.finish(FormingOutputs::default())
     }
 
-    /// What to tell the operator when it takes long.
+    /// A message for the operator, if bootstrap is taking long.
     #[must_use]
     pub fn waiting(&self, now: Monotonic) -> Option<String> {
         let waited_us = now.since_us(self.started?);
@@ -332,7 +333,7 @@ impl Forming {
         self.verdict = Some(FormingVerdict::Refused(error));
     }
 
-    /// Nothing that this node has stored changes from here on until the cluster is formed.
+    /// Tells the driver to form the cluster. The stored state does not change until it has done so.
     fn found(&mut self, founding: Founding) {
         self.phase = Phase::Forming;
         self.verdict = Some(FormingVerdict::Form(founding));
@@ -348,7 +349,7 @@ impl Forming {
         });
     }
 
-    /// Takes in what another node says of itself.
+    /// Handles another node's status.
     fn hear(&mut self, about: &About, now: Monotonic) {
         let me = self.me();
         if about.node.id == me || self.phase != Phase::Looking {
@@ -359,7 +360,7 @@ impl Forming {
             return;
         }
         self.set_stored(self.stored.after(me, about));
-        // A new identity at the address of a pledged node has replaced it, after the loss of its disk for example.
+        // A new id at a pledged node's address has replaced that node, for example after the loss of its disk.
         self.pledged
             .retain(|id, node| *id == about.node.id || !node.has_address_of(&about.node));
         let own = self.stored.initiates(me);
@@ -432,7 +433,8 @@ impl Forming {
             return;
         }
         if self.about().may_be_cofounder() {
-            // The pledge stays until the topology is stored: after a crash it shows that this node has run no replica.
+            // Keep the pledge until the topology is stored: after a crash, it proves that this node has never run a
+            // replica.
             self.found(Founding::Adopt(Box::new(topology)));
         } else {
             self.belong(id);
@@ -441,7 +443,7 @@ impl Forming {
         }
     }
 
-    /// Whether what was found fits together.
+    /// Fails if `--join` leads to two clusters, or only to one that is not this node's.
     fn look_at_clusters(&mut self, now: Monotonic, started: Monotonic) {
         let found: Vec<ClusterId> = self.finder.clusters().into_iter().collect();
         match (self.stored.cluster_id, &found[..]) {
@@ -475,7 +477,7 @@ impl Forming {
         }
     }
 
-    /// Forms the cluster when nobody else can any more.
+    /// Forms the cluster once the pledges ensure that no other node can.
     fn maybe_form(&mut self) {
         let me = self.me();
         let Some(expect) = self.setup.bootstrap_expect else {

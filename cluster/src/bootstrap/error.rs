@@ -1,9 +1,9 @@
-//! Why a node cannot become part of a cluster, in words for its operator.
+//! The reasons why a node cannot join or form a cluster, worded for its operator.
 
 use crate::topology::ClusterId;
 use crate::NodeId;
 
-/// The node must not go on: somebody has to change something first.
+/// A fatal error, which the operator must fix before the node can start.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FormingError {
     #[error("the cluster rejected this node: {0}")]

@@ -1,19 +1,20 @@
-//! The clusters that were found, and whom to ask next to be taken in. Knows nothing of pledges.
+//! Tracks the clusters that were discovered, and chooses the node to send the next join request to. Knows nothing of
+//! pledges.
 
 use crate::topology::ClusterId;
 use crate::types::Monotonic;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Between two attempts to be taken in.
+/// The interval between join attempts.
 const JOIN_EVERY_US: u64 = 1_000_000;
 
-/// A cluster of which nothing was heard for so long is not counted upon.
+/// A member that has not responded for this long is forgotten.
 const FOUND_US: u64 = 10_000_000;
 
-/// Redirections that are followed at once; further ones wait for the next attempt.
+/// The number of redirects that are followed immediately. Further ones wait for the next attempt.
 const REDIRECTS_MAX: u8 = 3;
 
-/// A member of a cluster, where it answered.
+/// A cluster member that has responded.
 #[derive(Debug)]
 struct Found {
     cluster_id: ClusterId,
@@ -21,7 +22,7 @@ struct Found {
     at: Monotonic,
 }
 
-/// What was found, by the address that answered.
+/// The discovered members, by address.
 #[derive(Debug, Default)]
 pub(super) struct Finder {
     found: BTreeMap<String, Found>,
@@ -46,7 +47,7 @@ impl Finder {
         self.found.insert(address.to_owned(), found);
     }
 
-    /// Whoever is at this address belongs to no cluster.
+    /// Records that the node at this address belongs to no cluster.
     pub fn gone(&mut self, address: &str) {
         self.found.remove(address);
     }
@@ -61,13 +62,13 @@ impl Finder {
         self.found.values().any(fits)
     }
 
-    /// Each cluster that was found, once.
+    /// The distinct clusters that were found.
     pub fn clusters(&self) -> BTreeSet<ClusterId> {
         self.found.values().map(|found| found.cluster_id).collect()
     }
 
-    /// Whom to ask now to be taken in by the wanted cluster, or by any: one after another those that answered, and those whom they take
-    /// for the leader.
+    /// The address for the next join request to the `wanted` cluster, or to any if that is `None`. Rotates through the
+    /// members that have responded and the leaders that they named.
     pub fn next(&mut self, wanted: Option<ClusterId>, now: Monotonic) -> Option<String> {
         if self.next.is_some_and(|next| now < next) {
             return None;
@@ -86,7 +87,7 @@ impl Finder {
         Some(target)
     }
 
-    /// Whether a redirection is followed at once.
+    /// Whether a redirect may be followed immediately. Counts it if so.
     pub fn may_follow(&mut self) -> bool {
         let follow = self.redirects > 0;
         self.redirects = self.redirects.saturating_sub(1);

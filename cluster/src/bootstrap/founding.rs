@@ -1,7 +1,8 @@
-//! The initial topology of a cluster, in which every group already has all its members, and the replicas that a founder starts from it.
+//! The initial topology of a cluster, in which every group already has all its members, and the replicas that a founder
+//! starts from it.
 //!
-//! The initiator computes it once and stores it before anybody learns of it. Every founder starts its replicas from the same bytes with an
-//! empty log, so the groups are ordinary Raft groups from their first entry on.
+//! The initiator computes it once, and stores it before any other node sees it. Every founder starts its replicas from
+//! the same bytes with an empty log, so the groups are ordinary Raft groups from their first entry on.
 
 use crate::meta::{MetaCommand, MetaError};
 use crate::placement::{rebalance, wishes, Observed, PlacementLimits};
@@ -82,19 +83,19 @@ pub fn initial_replicas(topology: &Topology, node: NodeId) -> BTreeMap<ShardId, 
 #[must_use]
 pub fn has_voters_for(topology: &Topology, nodes: usize) -> bool {
     let copies = nodes.min(topology.replicas.into());
-    // An odd number votes.
+    // The number of voters is odd.
     let voters = copies.saturating_sub(1) / 2 * 2 + 1;
     let mut places = topology.places();
     places.all(|(_, place)| place.members.voters.len() >= voters)
 }
 
-/// Puts every group where the placement wants it.
+/// Puts every group at its desired placement.
 fn place_groups(topology: &mut Topology) -> Result<(), MetaError> {
     let observed = Observed {
         silent_ticks: topology.nodes.keys().map(|id| (*id, 0)).collect(),
         ..Observed::default()
     };
-    // With two nodes all votes stay on one, so that the other may fail.
+    // With two nodes, all voters stay on one, so that the other may fail.
     let decide = match topology.nodes.len() {
         2 => wishes,
         _ => rebalance,
@@ -119,11 +120,11 @@ fn place_groups(topology: &mut Topology) -> Result<(), MetaError> {
 /// The fixed-point unit of [`LeaderQuota::missing`].
 const ONE_GROUP: i64 = 1 << 20;
 
-/// A group's first leader is the voter that has most groups still to lead per group in which it could.
+/// A group's first leader is the voter with the highest ratio of `missing` to `chances`.
 struct LeaderQuota {
     /// The node's share of all groups by weight, minus those that it leads so far.
     missing: i64,
-    /// The groups without a leader so far in which it votes.
+    /// The number of groups without a leader so far in which it is a voter.
     chances: i64,
 }
 

@@ -1,5 +1,4 @@
-//! How a node that belongs to a cluster answers those that do not, or that come back. Decides nothing: who is let in is for the
-//! meta group to say.
+//! How a cluster member responds to nodes that join or rejoin. The meta group decides which nodes are admitted.
 
 use super::founding::INITIAL_EPOCH;
 use super::message::{shortened, About, FormingMessage, JoinAnswer};
@@ -7,12 +6,13 @@ use crate::meta::{MetaCommand, MetaError, MetaReply};
 use crate::topology::{Node, Topology};
 use crate::NodeId;
 
-/// What a member knows when it answers.
+/// The state from which a member responds.
 #[derive(Debug, Clone, Copy)]
 pub struct MemberView<'a> {
     /// The newest topology that it knows, of a formed cluster.
     pub topology: &'a Topology,
-    /// The topology from which it started, if it was pledged. That is a later one than the initial one if its pledge came too late.
+    /// The topology from which it started, if it was pledged. This is later than the initial one if its pledge came too
+    /// late.
     pub founding: Option<&'a Topology>,
     /// The node that leads the meta group, if it knows one.
     pub leader: Option<NodeId>,
@@ -25,23 +25,23 @@ pub struct MemberView<'a> {
 pub enum MemberAnswer {
     /// Send this.
     Now(FormingMessage),
-    /// Propose this; when its outcome is known send [`join_answer`].
+    /// Propose this, and send [`join_answer`] once the outcome is known.
     Propose(MetaCommand),
 }
 
-/// What became of the command that a [`MemberAnswer::Propose`] held.
+/// The outcome of the command in a [`MemberAnswer::Propose`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ProposalOutcome {
     /// It was applied.
     Accepted,
-    /// It was applied and changed nothing, for this reason.
+    /// The topology refused it for this reason, and is unchanged.
     Refused(String),
-    /// It was not applied, or nobody here knows. To propose it again is harmless.
+    /// It was not applied, or the outcome is unknown. Proposing it again is harmless.
     Unknown,
 }
 
 impl From<Result<MetaReply, MetaError>> for ProposalOutcome {
-    /// From what the topology says to the command.
+    /// Converts the result of applying the command.
     fn from(reply: Result<MetaReply, MetaError>) -> Self {
         match reply {
             Ok(_) => Self::Accepted,
@@ -50,7 +50,7 @@ impl From<Result<MetaReply, MetaError>> for ProposalOutcome {
     }
 }
 
-/// Answers a request. `about` is what this node says of itself. `None` for what is no request.
+/// Handles a request. `about` is this node's status. Returns `None` if the message is not a request.
 #[must_use]
 pub fn answer(
     request: &FormingMessage,
@@ -81,12 +81,12 @@ fn join(asker: &About, me: NodeId, standing: MemberView<'_>) -> MemberAnswer {
         let error = MetaError::OtherCluster { theirs, ours };
         return now(refusal(&error.to_string(), topology));
     }
-    // That is for ever, and any member can say so.
+    // Removal is permanent, so any member can report it.
     if let Some(epoch) = topology.removed.get(&asker.node.id) {
         let error = MetaError::Removed(asker.node.id, *epoch);
         return now(refusal(&error.to_string(), topology));
     }
-    // Without a leader: there may be none until this founder has started its replicas.
+    // This needs no leader, because there may be none until this founder has started its replicas.
     let is_founder = |founding: &&Topology| {
         founding.epoch == INITIAL_EPOCH
             && founding.nodes.contains_key(&asker.node.id)
@@ -113,7 +113,7 @@ fn join(asker: &About, me: NodeId, standing: MemberView<'_>) -> MemberAnswer {
     }
 }
 
-/// Whether a node is known exactly as it describes itself.
+/// Whether the topology's record of a node matches the node's own description.
 pub(crate) fn is_described_by(known: &Node, described: &Node) -> bool {
     let described = Node {
         draining: known.draining,
@@ -123,7 +123,7 @@ pub(crate) fn is_described_by(known: &Node, described: &Node) -> bool {
     *known == described
 }
 
-/// The answer to a join, from what became of the command that it led to.
+/// The response to a join request, given the outcome of the resulting command.
 #[must_use]
 pub fn join_answer(outcome: &ProposalOutcome, topology: &Topology) -> FormingMessage {
     FormingMessage::JoinAnswer(match outcome {

@@ -1,23 +1,24 @@
-//! What nodes say to each other before, or without, belonging to one cluster, and its bytes. Knows nothing of what follows from it.
+//! The bootstrap messages, which nodes exchange before they belong to the same cluster, and their encoding. Does not
+//! interpret them.
 
 use crate::codec::{self, CodecError};
 use crate::topology::{ClusterId, Node};
 use crate::NodeId;
 use bincode::{Decode, Encode};
 
-/// The layout of an encoded message.
+/// The schema version of an encoded message.
 const SCHEMA: u16 = 1;
 
 /// The longest address, `host:port`.
 pub const ADDRESS_BYTES_MAX: usize = 270;
 
-/// Addresses that one answer passes on.
+/// The maximum number of addresses that one response passes on.
 pub const OTHERS_MAX: usize = 64;
 
 /// The longest reason for a refusal.
 pub const REASON_BYTES_MAX: usize = 1024;
 
-/// As much of a text as a reason may have.
+/// Truncates a text to the maximum length of a reason.
 #[must_use]
 pub fn shortened(text: &str) -> String {
     let mut ends = (0..=text.len().min(REASON_BYTES_MAX)).rev();
@@ -25,32 +26,32 @@ pub fn shortened(text: &str) -> String {
     text[..end.unwrap_or(0)].to_owned()
 }
 
-/// A node's promise to help nobody but this initiator to form a cluster.
+/// A pledge: a node's promise to support only this initiator in forming a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct BootstrapVote {
     /// The initiator; an initiator's first pledge is to itself.
     pub to: NodeId,
-    /// Which of its attempts. They are counted, so that the end of one is not taken for that of the next.
+    /// The number of the initiator's attempt, so that the end of one attempt is not mistaken for the end of the next.
     pub attempt: u64,
 }
 
-/// What a node says of itself. Nothing of it is said before it is durable.
+/// A node's status. Its contents are persisted before they are sent.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct About {
     pub node: Node,
-    /// Drawn when the process starts: two of them under one identity are two processes.
+    /// Chosen at random when the process starts, to detect two processes with the same node id.
     pub incarnation: u64,
-    /// With how many nodes it would begin a cluster; without it, it never does.
+    /// Its `bootstrap_expect`. Without one, it never initiates a cluster.
     pub expects: Option<u32>,
     /// The cluster that it belongs to.
     pub cluster_id: Option<ClusterId>,
     pub pledge: Option<BootstrapVote>,
-    /// Its own attempts up to this one are over, and have formed nothing.
+    /// Its own attempts up to this number have ended without forming a cluster.
     pub gave_up: u64,
 }
 
 impl About {
-    /// The attempt that this node makes as an initiator.
+    /// The number of this node's current attempt, if it is an initiator.
     #[must_use]
     pub fn initiates(&self) -> Option<u64> {
         let own = self.pledge.filter(|pledge| pledge.to == self.node.id);
@@ -64,44 +65,45 @@ impl About {
     }
 }
 
-/// What becomes of a node that wants to join.
+/// The response to a join request.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum JoinAnswer {
-    /// It belongs to the cluster, whose topology this is.
+    /// The node is a member of the cluster, which has this topology.
     Welcome { topology: Vec<u8> },
     /// Ask this address, which probably leads the meta group.
     Redirect { address: String },
-    /// Nobody leads the meta group now, or it is busy.
+    /// The meta group has no leader, or is busy.
     TryAgain,
-    /// The cluster does not take it, and an operator must read why.
+    /// The cluster rejects the node. The reason is for the operator.
     Refused {
         cluster_id: ClusterId,
         reason: String,
     },
-    /// Who was asked belongs to no cluster itself.
+    /// The responding node does not belong to a cluster either.
     NoCluster,
 }
 
-/// A request, or the answer to one.
+/// A request or a response.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum FormingMessage {
-    /// "This is how I stand; how do you?" An initiator that says so asks for a pledge, and whoever says that it is pledged gives one.
+    /// Sends the node's status and asks for the receiver's. An initiator's status requests a pledge, and a pledged
+    /// node's status grants one.
     Hello { about: About },
-    /// The answer to it.
+    /// The response to `Hello`.
     HelloAnswer {
         about: About,
-        /// Where there are more nodes without a cluster.
+        /// The addresses of other nodes without a cluster.
         others: Vec<String>,
-        /// Of a member: who leads the meta group, as far as it knows.
+        /// From a member: the address of the meta leader, if known.
         leader: Option<String>,
     },
-    /// "Take me in", or of a member that comes back: "this is where I am now".
+    /// Asks to join. From a returning member, it announces the node's current address.
     Join { about: About },
-    /// The answer to it.
+    /// The response to `Join`.
     JoinAnswer(JoinAnswer),
 }
 
-/// Why a message is not taken.
+/// Why a message is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MessageError {
     #[error("the other node uses bootstrap protocol version {0}, this node uses {SCHEMA}; run the same ringfort version on both")]
@@ -113,20 +115,20 @@ pub enum MessageError {
 }
 
 impl FormingMessage {
-    /// The message as bytes.
+    /// Encodes the message.
     ///
     /// # Errors
-    /// When it is larger than anything that is encoded.
+    /// If it exceeds the codec's size limit.
     pub fn encode(&self) -> Result<Vec<u8>, CodecError> {
         let mut bytes = codec::encode(&SCHEMA)?;
         codec::encode_into(self, &mut bytes)?;
         Ok(bytes)
     }
 
-    /// Reads what [`FormingMessage::encode`] wrote.
+    /// Decodes the output of [`FormingMessage::encode`].
     ///
     /// # Errors
-    /// When the bytes are of another version, damaged, or say what no node says.
+    /// If the input has another schema version, is corrupt, or has invalid content.
     pub fn decode(bytes: &[u8]) -> Result<Self, MessageError> {
         let (schema, length) = codec::decode_prefix::<u16>(bytes)?;
         if schema != SCHEMA {

@@ -1,30 +1,30 @@
-//! Which addresses are asked and who was heard lately. Knows nothing of pledges.
+//! Tracks the addresses to poll and the nodes that were seen recently. Knows nothing of pledges.
 
 use super::message::{About, OTHERS_MAX};
 use crate::types::Monotonic;
 use crate::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Addresses that `--join` may name.
+/// The maximum number of addresses in `--join`.
 pub const JOIN_MAX: usize = 256;
 
-/// Nodes and addresses that are remembered beside those of `--join`.
+/// The maximum number of nodes, and of addresses, that are remembered in addition to those of `--join`.
 pub const HEARD_MAX: usize = 256;
 
-/// Who was heard of within so long counts as seen.
+/// A node counts as seen for this long after its last message.
 const FRESH_US: u64 = 3_000_000;
 
-/// An address that was passed on is asked for so long after it was last heard of.
+/// A learned address is polled for this long after it was last mentioned.
 const LEARNED_US: u64 = 60_000_000;
 
-/// Who answers where.
+/// The known addresses and nodes.
 #[derive(Debug, Default)]
 pub(super) struct KnownPeers {
-    /// The addresses of `--join`, and who answered there last.
+    /// The addresses of `--join`, each with the node that last responded there.
     listed: BTreeMap<String, Option<NodeId>>,
-    /// Addresses that others passed on, and when.
+    /// The addresses learned from other nodes, and when.
     learned: BTreeMap<String, Monotonic>,
-    /// Those without a cluster.
+    /// The recently seen nodes without a cluster.
     heard: BTreeMap<NodeId, Heard>,
 }
 
@@ -44,33 +44,33 @@ impl KnownPeers {
         }
     }
 
-    /// Every address to ask.
+    /// All addresses to poll.
     pub fn addresses(&self) -> impl Iterator<Item = &String> {
         let learned = self.learned.keys();
         let new = learned.filter(|address| !self.listed.contains_key(*address));
         self.listed.keys().chain(new)
     }
 
-    /// Whether an address is one of those.
+    /// Whether an address is being polled.
     pub fn asks(&self, address: &str) -> bool {
         self.listed.contains_key(address) || self.learned.contains_key(address)
     }
 
-    /// This node answered there.
+    /// Records that `node` responded at `address`.
     pub fn answered(&mut self, address: &str, node: NodeId) {
         if let Some(at) = self.listed.get_mut(address) {
             *at = Some(node);
         }
     }
 
-    /// Somebody knows of a node there.
+    /// Records an address that another node has mentioned.
     pub fn learn(&mut self, address: &str, now: Monotonic) {
         if self.learned.len() < HEARD_MAX || self.learned.contains_key(address) {
             self.learned.insert(address.to_owned(), now);
         }
     }
 
-    /// A node has spoken for itself.
+    /// Records a node's own status.
     pub fn heard(&mut self, about: &About, now: Monotonic) {
         let (id, address) = (about.node.id, about.node.peer_address());
         self.learn(&address, now);
@@ -88,30 +88,30 @@ impl KnownPeers {
         }
     }
 
-    /// Forgets what was not heard of for long.
+    /// Expires old addresses and nodes.
     pub fn forget(&mut self, now: Monotonic) {
         self.learned.retain(|_, at| now.since_us(*at) <= LEARNED_US);
         self.heard
             .retain(|_, heard| now.since_us(heard.at) <= FRESH_US);
     }
 
-    /// How many nodes without a cluster were heard lately.
+    /// The number of recently seen nodes without a cluster.
     pub fn seen(&self) -> usize {
         self.heard.len()
     }
 
-    /// Whether this node is one of them.
+    /// Whether `node` is one of them.
     pub fn has_heard(&self, node: NodeId) -> bool {
         self.heard.contains_key(&node)
     }
 
-    /// Whether one of them comes before this node as an initiator.
+    /// Whether one of them takes precedence over this node as the initiator.
     pub fn any_initiates_before(&self, me: NodeId) -> bool {
         let mut before = self.heard.range(..me);
         before.any(|(_, heard)| heard.may_initiate)
     }
 
-    /// Where they are, to be passed on.
+    /// Their addresses, to pass on to other nodes.
     pub fn others(&self) -> Vec<String> {
         let addresses = self.heard.values().map(|heard| heard.address.clone());
         addresses.take(OTHERS_MAX).collect()

@@ -1,10 +1,10 @@
-//! What a node must not forget while a cluster is being formed, and the rules by which that changes. Two clusters cannot be
-//! formed because of what stands here; everything else decides only how soon there is one.
+//! The state that a node persists during bootstrap, and the rules for changing it. These rules alone prevent two
+//! clusters from forming; everything else only affects how soon one forms.
 //!
-//! A cluster is formed by an initiator to which a majority of the listed nodes are pledged. Any two such majorities have a
-//! node in common. It is pledged to one initiator at a time, and that pledge ends in three ways: the initiator itself says that
-//! the attempt is over, which it says durably and forms nothing by it any more; the same initiator makes a later attempt, which
-//! says the same; or the node belongs to a cluster, and then never gives a pledge again.
+//! An initiator forms a cluster only with pledges from a majority of the listed nodes. Any two such majorities share a
+//! node, which is pledged to one initiator at a time. A pledge ends in only three ways. The initiator declares the
+//! attempt over, which it persists first, and it never forms a cluster from that attempt. Or it starts a later attempt,
+//! which implies the same. Or the node becomes a member of a cluster, and never pledges again.
 
 use super::message::{About, BootstrapVote};
 use crate::codec::{self, CodecError};
@@ -12,20 +12,20 @@ use crate::topology::ClusterId;
 use crate::NodeId;
 use bincode::{Decode, Encode};
 
-/// What a node keeps on its disk about forming a cluster.
+/// A node's persisted bootstrap state.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Stored {
-    /// The cluster that it belongs to: as stored here, or that of a topology found on the disk.
+    /// The cluster that it belongs to, either as stored here or from a topology found on disk.
     pub cluster_id: Option<ClusterId>,
     pub pledge: Option<BootstrapVote>,
-    /// Where the node was to which it is pledged: nobody else may know where that cluster is.
+    /// The address of the initiator that it is pledged to. No other node may know where that cluster is.
     pub initiator_at: Option<String>,
-    /// Its own attempts up to this one are over, and have formed nothing.
+    /// Its own attempts up to this number have ended without forming a cluster.
     pub gave_up: u64,
 }
 
 impl Stored {
-    /// As bytes, for a file.
+    /// Encodes the state for a file.
     ///
     /// # Errors
     /// Never: it is a few numbers and an address.
@@ -33,21 +33,21 @@ impl Stored {
         codec::encode(self)
     }
 
-    /// Reads what [`Stored::encode`] wrote.
+    /// Decodes the output of [`Stored::encode`].
     ///
     /// # Errors
-    /// When the bytes are of another version or damaged.
+    /// If the input has another version or is corrupt.
     pub fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
         codec::decode(bytes)
     }
 
-    /// The attempt that the node itself makes.
+    /// The number of the node's own current attempt, if any.
     pub(super) fn initiates(&self, me: NodeId) -> Option<u64> {
         let own = self.pledge.filter(|pledge| pledge.to == me);
         own.map(|pledge| pledge.attempt)
     }
 
-    /// Begins an attempt of its own.
+    /// Starts an attempt with this node as the initiator.
     pub(super) fn initiate(&self, me: NodeId) -> Self {
         let attempt = self.gave_up.saturating_add(1);
         Self {
@@ -57,7 +57,7 @@ impl Stored {
         }
     }
 
-    /// Ends its own attempt, if it makes one.
+    /// Ends its own attempt, if it has one.
     pub(super) fn give_up(&self, me: NodeId) -> Self {
         match self.initiates(me) {
             Some(attempt) => Self {
@@ -69,7 +69,7 @@ impl Stored {
         }
     }
 
-    /// What follows from the word of another node that belongs to no cluster.
+    /// The state after receiving the status of another node that has no cluster.
     pub(super) fn after(&self, me: NodeId, other: &About) -> Self {
         let mut next = self.clone();
         let (id, attempt) = (other.node.id, other.initiates());
@@ -77,7 +77,7 @@ impl Stored {
         if next.pledge.take_if(over).is_some() {
             next.initiator_at = None;
         }
-        // Of two initiators the one with the higher identity gives up.
+        // Of two initiators, the one with the higher id gives up.
         if next.initiates(me).is_some() && attempt.is_some() && id < me {
             next = next.give_up(me);
         }
