@@ -1,5 +1,5 @@
-//! The engine of the deterministic simulator: chance from a seed, simulated time, a network with faults, and the judges of
-//! what clients saw. Knows nothing of replicas, disks or commands' code: `tests/simulation` puts these together.
+//! The engine of the deterministic simulator: seeded randomness, simulated time, a faulty network, and checkers for
+//! client histories. Independent of replicas, disks and command code, which `tests/simulation` combines with it.
 //!
 //! Everything here is a function of its arguments. The same seed and the same calls give the same results.
 

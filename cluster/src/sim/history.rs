@@ -1,15 +1,15 @@
-//! What clients asked, when, and what they know of the outcome. Knows neither commands nor how a history is judged.
+//! Records the operations of clients, with their times and outcomes. Independent of the commands and of the checkers.
 
 use super::time::Micros;
 
 /// What a client knows of an operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum OperationOutcome<R> {
-    /// Answered at that instant.
+    /// It returned this reply at this time.
     Ok(Micros, R),
-    /// Refused: it certainly had no effect, nor will it have one.
+    /// It was refused, and will never take effect.
     Failed,
-    /// Nobody knows: it had its effect at some time after the call, or will have it, once, or never.
+    /// It takes effect at most once, at any time after the call.
     Unknown,
 }
 
@@ -28,7 +28,7 @@ pub struct History<C, R> {
     operations: Vec<Operation<C, R>>,
 }
 
-/// An operation's place in its history.
+/// An operation's index in its history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CallId(usize);
 
@@ -41,9 +41,9 @@ impl<C, R> Default for History<C, R> {
 }
 
 impl<C, R> History<C, R> {
-    /// Notes a call. Until more is heard its outcome is unknown.
+    /// Records a call. Its outcome is unknown until one is recorded.
     pub fn call(&mut self, client: u32, command: C, now: Micros) -> CallId {
-        // Calls are noted as they are made, and that is what the judge relies on.
+        // The checkers rely on calls being recorded in time order.
         assert!(
             self.operations.last().is_none_or(|last| last.called <= now),
             "a call was noted late"
@@ -57,12 +57,12 @@ impl<C, R> History<C, R> {
         CallId(self.operations.len() - 1)
     }
 
-    /// Notes an answer.
+    /// Records a reply.
     pub fn answered(&mut self, call: CallId, now: Micros, reply: R) {
         self.end(call, OperationOutcome::Ok(now, reply));
     }
 
-    /// Notes that a call was refused and certainly has no effect.
+    /// Records that a call was refused and certainly had no effect.
     pub fn failed(&mut self, call: CallId) {
         self.end(call, OperationOutcome::Failed);
     }

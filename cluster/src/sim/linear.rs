@@ -1,42 +1,45 @@
-//! Whether a history is linearizable: some order of the operations, each at an instant between its call and its answer,
-//! explains every answer. The search of Wing and Gong with Lowe's memory of states that were tried before, for one key.
+//! Checks that the history of one key is linearizable: some order of the operations, each taking effect between its
+//! call and its reply, explains every reply. This is the search of Wing and Gong, with Lowe's memoization of visited
+//! states.
 //!
-//! An operation of unknown outcome may be placed anywhere after its call, once, or left out. A refused one takes no part.
+//! An operation with an unknown outcome may be placed once anywhere after its call, or omitted. A refused one is
+//! ignored.
 
 use super::history::{Operation, OperationOutcome};
 use super::time::Micros;
 use std::collections::HashSet;
 use std::hash::Hash;
 
-/// What the commands on one key must do.
+/// The sequential specification of the commands on one key.
 pub trait Model {
     type State: Clone + Eq + Hash + Default;
     type Command;
     type Reply: PartialEq;
 
-    /// The state afterwards, and the answer.
+    /// Returns the new state and the reply.
     fn apply(&self, state: &Self::State, command: &Self::Command) -> (Self::State, Self::Reply);
 
-    /// Whether the command never changes anything: one of unknown outcome need not be looked at then.
+    /// Whether the command is read-only. Such a command can be ignored if its outcome is unknown.
     fn changes_nothing(&self, command: &Self::Command) -> bool;
 }
 
-/// The judgement on a history.
+/// The result of checking a history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HistoryVerdict {
     Linearizable,
-    /// No order explains it. The place (in the history) of the earliest answer that no order tried could get past.
+    /// No order explains it. `stuck_at` is the index in the history of the earliest reply that no attempted order got
+    /// past.
     Violation {
         stuck_at: usize,
     },
-    /// The search was given up at its limit.
+    /// The search reached its limit.
     Undecided,
 }
 
-/// States of the search that are remembered at most; a history that needs more is `Undecided`.
+/// The maximum number of memoized states. A history that needs more is `Undecided`.
 pub const STATES_MAX: usize = 1_000_000;
 
-/// Judges the operations of one key, which stand in the order of their calls.
+/// Checks the operations on one key, which must be in call order.
 pub fn check<M: Model>(
     model: &M,
     operations: &[Operation<M::Command, M::Reply>],
@@ -44,7 +47,7 @@ pub fn check<M: Model>(
     check_within(model, operations, STATES_MAX)
 }
 
-/// Judges with another limit of states.
+/// Like `check`, with a custom limit on states.
 pub fn check_within<M: Model>(
     model: &M,
     operations: &[Operation<M::Command, M::Reply>],
@@ -53,13 +56,13 @@ pub fn check_within<M: Model>(
     Search::new(model, operations).run(states_max)
 }
 
-/// An operation that takes part.
+/// An operation that the search must consider.
 struct Part<'a, M: Model> {
-    /// In the history.
+    /// Its index in the history.
     place: usize,
     command: &'a M::Command,
     called: Micros,
-    /// When it was answered, and what; none when nobody knows.
+    /// The time and value of its reply; `None` if the outcome is unknown.
     answer: Option<(Micros, &'a M::Reply)>,
 }
 
@@ -71,15 +74,15 @@ struct Search<'a, M: Model> {
     seen: HashSet<(Done, M::State)>,
 }
 
-/// Which parts have their place in the order, as bits.
+/// A bitset of the parts that have been linearized.
 type Done = Vec<u64>;
 
-/// One step of the order under construction, and what else could stand there.
+/// One position of the order under construction, with its alternatives.
 struct Frame<S> {
     state: S,
     /// Parts that can come next, the best guess last.
     candidates: Vec<usize>,
-    /// The one that was put here.
+    /// The part currently placed here.
     taken: Option<usize>,
 }
 
@@ -137,7 +140,7 @@ impl<'a, M: Model> Search<'a, M> {
             let part = &self.parts[next];
             let (state, reply) = self.model.apply(&frame.state, part.command);
             let explains = part.answer.is_none_or(|(_, given)| *given == reply);
-            // One of unknown outcome that would change nothing here need not be placed here.
+            // An operation with an unknown outcome need not be placed where it would change nothing.
             let is_idle = part.answer.is_none() && state == frame.state;
             if !explains || is_idle {
                 continue;
@@ -165,7 +168,7 @@ impl<'a, M: Model> Search<'a, M> {
         HistoryVerdict::Linearizable
     }
 
-    /// The parts that have no place yet, in the order of their calls.
+    /// The parts that are not linearized yet, in call order.
     fn open(&self) -> impl Iterator<Item = usize> + '_ {
         let parts = self.parts.len();
         let words = self.done.iter().enumerate();
@@ -180,8 +183,8 @@ impl<'a, M: Model> Search<'a, M> {
         places.take_while(move |&number| number < parts)
     }
 
-    /// The parts that may stand next: called before the first of the open answers came. Those of unknown outcome are tried
-    /// last, and those that were answered in the order of their answers.
+    /// The parts that may come next: those called before the earliest pending reply. Parts with a reply are tried in
+    /// reply order, and those with an unknown outcome last.
     fn candidates(&self) -> Vec<usize> {
         let mut first_answer = Micros::MAX;
         let mut open = Vec::new();
@@ -203,7 +206,7 @@ impl<'a, M: Model> Search<'a, M> {
         open
     }
 
-    /// The open answer that came first, as its place in the history.
+    /// The index in the history of the earliest reply that is not linearized yet.
     fn first_open(&self) -> usize {
         let open = self.open().filter_map(|number| {
             let part = &self.parts[number];

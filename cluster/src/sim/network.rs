@@ -1,29 +1,29 @@
-//! What becomes of a message between two nodes: lost, doubled, late, overtaken, or cut off by a partition. Decides when a
-//! message arrives; carrying it there is the caller's. Knows nothing of what messages say.
+//! Simulates the network between nodes: messages can be lost, duplicated, delayed, reordered or cut off by a partition.
+//! Decides only when a message arrives. The caller delivers it, and its content does not matter here.
 
 use super::rng::SimRng;
 use super::time::Micros;
 
-/// Nodes that a network may have: a set of them is a bit mask.
+/// The maximum number of nodes, so that a set of them fits into a bit mask.
 pub const NODES_MAX: usize = 32;
 
-/// How bad the network is.
+/// The network's delays and fault rates.
 #[derive(Debug, Clone, Copy)]
 pub struct NetworkSettings {
-    /// The usual delay, from and to, in microseconds. Different delays are what overtaking comes from.
+    /// The range of normal delays, in microseconds. Differing delays cause reordering.
     pub delay_us: (Micros, Micros),
     /// Messages lost.
     pub loss_per_mille: u64,
     /// Messages that arrive twice, each time with a delay of its own.
     pub duplicate_per_mille: u64,
-    /// Messages that arrive much later: perhaps when their sender or receiver has died and come back.
+    /// Messages that arrive much later, possibly after their sender or receiver has restarted.
     pub late_per_mille: u64,
-    /// The most that those are late.
+    /// The maximum extra delay of such messages.
     pub late_us_max: Micros,
 }
 
 impl Default for NetworkSettings {
-    /// A good network.
+    /// A network without faults.
     fn default() -> Self {
         Self {
             delay_us: (100, 400),
@@ -38,32 +38,32 @@ impl Default for NetworkSettings {
 /// A partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Shape {
-    /// Everybody hears everybody.
+    /// No partition.
     Whole,
-    /// One node hears nobody and is heard by nobody.
+    /// One node can neither send nor receive.
     Isolated(usize),
-    /// One node is heard and hears nobody.
+    /// One node can send but not receive.
     Deaf(usize),
-    /// One node hears and is heard by nobody.
+    /// One node can receive but not send.
     Mute(usize),
-    /// The nodes of the mask and the others do not hear each other.
+    /// The nodes in the mask are cut off from the others.
     Halves(u32),
-    /// What the first sends does not reach the second; the other way it does.
+    /// Messages from the first node to the second are dropped. The other direction works.
     OneWay(usize, usize),
-    /// Two nodes do not hear each other, though a third hears both.
+    /// Two nodes are cut off from each other, but not from the rest.
     Pair(usize, usize),
-    /// Two halves that only one node hears both of.
+    /// Two halves that are connected only through this node.
     Bridge(usize),
-    /// Every node hears only its neighbours on a circle: each sees a majority (of five), no two the same.
+    /// Every node reaches only its neighbours on a circle. With five nodes, each sees a different majority.
     Ring,
 }
 
-/// Who can hear whom, as of now.
+/// Which nodes can currently reach which.
 #[derive(Debug, Clone)]
 pub struct Reachability {
     nodes: usize,
     shape: Shape,
-    /// The partition comes and goes with this half period; 0: it stays.
+    /// The partition flaps with this half period; 0 if it is constant.
     flap_us: Micros,
 }
 
@@ -82,7 +82,7 @@ impl Reachability {
         }
     }
 
-    /// Partitions the network; with a half period the partition comes and goes.
+    /// Partitions the network. With a nonzero `flap_us`, the partition flaps with that half period.
     pub fn set(&mut self, shape: Shape, flap_us: Micros) {
         self.shape = shape;
         self.flap_us = flap_us;
@@ -94,7 +94,7 @@ impl Reachability {
         self.shape
     }
 
-    /// Draws a partition of any kind.
+    /// Picks a random partition.
     pub fn draw(&self, rng: &mut SimRng) -> Shape {
         let node = rng.index(self.nodes);
         let other = (node + 1 + rng.index(self.nodes.saturating_sub(1))) % self.nodes;
@@ -110,7 +110,7 @@ impl Reachability {
         }
     }
 
-    /// Whether what one node sends at that instant is on its way to the other.
+    /// Whether a message sent at `now` gets through the partition.
     #[must_use]
     pub fn carries(&self, now: Micros, from: usize, to: usize) -> bool {
         let is_away = now
@@ -133,7 +133,7 @@ impl Reachability {
             }
             Shape::Ring => {
                 let apart = (from + self.nodes - to) % self.nodes;
-                // Of three everybody is everybody's neighbour: there it is a circle in one direction.
+                // With three nodes all are neighbours, so the ring is one-directional.
                 match self.nodes {
                     0..=3 => apart == 1,
                     _ => apart == 1 || apart == self.nodes - 1,
@@ -143,7 +143,7 @@ impl Reachability {
     }
 }
 
-/// What the network has done so far.
+/// Counters of the messages sent and the faults injected.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct NetworkCounts {
     pub sent: u64,
@@ -153,7 +153,7 @@ pub struct NetworkCounts {
     pub late: u64,
 }
 
-/// A network that is as bad as its settings.
+/// A network that injects faults according to its settings.
 #[derive(Debug)]
 pub struct Network {
     pub settings: NetworkSettings,
@@ -162,11 +162,11 @@ pub struct Network {
     rng: SimRng,
 }
 
-/// When the copies of one message arrive: none, one or two.
+/// The arrival times of a message's copies: none, one or two.
 pub type Arrivals = [Option<Micros>; 2];
 
 impl Network {
-    /// A good network of so many nodes.
+    /// A network of `nodes` nodes, without faults.
     #[must_use]
     pub fn new(nodes: usize, rng: SimRng) -> Self {
         Self {
@@ -177,7 +177,7 @@ impl Network {
         }
     }
 
-    /// Decides about a message that is sent now. A partition that begins later does not stop it.
+    /// Decides when a message that is sent now arrives. A partition that starts later does not stop it.
     pub fn send(&mut self, now: Micros, from: usize, to: usize) -> Arrivals {
         self.counts.sent += 1;
         if !self.links.carries(now, from, to) {
@@ -214,7 +214,7 @@ impl Network {
 mod tests {
     use super::*;
 
-    /// Who hears whom, as pairs of sender and receiver that are cut off.
+    /// The (sender, receiver) pairs that are cut off.
     fn cut(nodes: usize, shape: Shape) -> Vec<(usize, usize)> {
         let mut links = Reachability::new(nodes);
         links.set(shape, 0);

@@ -1,5 +1,5 @@
-//! What a key of text must do, command by command: the model that histories are held against. Knows nothing of the real
-//! commands' code, which is the point of it.
+//! The model of a string key, against which histories are checked. It deliberately shares no code with the real
+//! commands.
 
 use super::linear::Model;
 use std::rc::Rc;
@@ -20,14 +20,14 @@ pub enum RegisterCommand {
     GetDel,
 }
 
-/// What a command answers.
+/// A command's reply.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RegisterReply {
     Ok,
     Nil,
     Int(i64),
     Text(Text),
-    /// The value is no number, or would become too large a one. Nothing changed.
+    /// The value is not an integer, or would overflow. Nothing changed.
     NotAnInteger,
 }
 
@@ -79,7 +79,7 @@ impl Model for Register {
     }
 }
 
-/// One more than the number that the value is, if it is one: decimal digits as a number prints, and nothing else.
+/// The value plus one, if the value is an integer in canonical decimal form.
 fn increment(value: Option<&str>) -> Option<i64> {
     let number: i64 = match value {
         None => 0,

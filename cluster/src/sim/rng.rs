@@ -1,38 +1,38 @@
-//! The simulator's only source of chance: SplitMix64 over a seed. Knows nothing of what is drawn for.
+//! The simulator's only source of randomness: a seeded SplitMix64.
 
 /// The sequence's step: the golden ratio in 64 bits.
 const STEP: u64 = 0x9E37_79B9_7F4A_7C15;
 
-/// A stream of chance.
+/// A deterministic random number generator.
 #[derive(Debug, Clone)]
 pub struct SimRng(u64);
 
 impl SimRng {
-    /// The stream of that seed.
+    /// Creates a generator from a seed.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self(seed)
     }
 
-    /// A stream of its own for a part of the simulation: what one part draws does not move the others.
+    /// An independent generator for one part of the simulation, so that its draws do not affect the others.
     #[must_use]
     pub fn fork(&mut self) -> Self {
         Self(self.next_u64())
     }
 
-    /// Any number.
+    /// A uniformly random number.
     pub fn next_u64(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(STEP);
         mix(self.0)
     }
 
-    /// A number below `bound`; 0 when there is none.
+    /// A number below `bound`; 0 if `bound` is 0.
     pub fn below(&mut self, bound: u64) -> u64 {
         // The bias is below one in a thousand for every bound that a simulation uses.
         self.next_u64().checked_rem(bound).unwrap_or(0)
     }
 
-    /// A place in a list of that length; 0 in an empty one.
+    /// An index into a list of length `len`; 0 if it is empty.
     pub fn index(&mut self, len: usize) -> usize {
         self.below(len as u64) as usize
     }
@@ -42,18 +42,18 @@ impl SimRng {
         low + self.below((high - low).saturating_add(1))
     }
 
-    /// True so many times out of a thousand.
+    /// True with probability `chance` / 1000.
     pub fn per_mille(&mut self, chance: u64) -> bool {
         self.below(1000) < chance
     }
 
-    /// True once in so many times.
+    /// True with probability 1 / `times`.
     pub fn one_in(&mut self, times: u64) -> bool {
         self.below(times) == 0
     }
 }
 
-/// Spreads the bits of a number; also what traces are summed with.
+/// Mixes the bits of a number. Also used to hash traces.
 #[must_use]
 pub fn mix(number: u64) -> u64 {
     let mut mixed = number;

@@ -1,9 +1,10 @@
-//! Whether transactions on lists are strictly serializable: some order of them, in which each stands behind all that were answered before it was
-//! called, explains every answer. Every element is appended once, so a list tells who has written it and in which order, and a reader's copy
-//! what it has not seen. From that follows who must stand before whom; there is an order unless that goes in a circle.
+//! Checks that transactions on lists are strictly serializable: some serial order, in which each transaction follows
+//! all that completed before it was called, explains every reply. Every element is appended only once, so a list shows
+//! its writers and their order, and a read shows which writes it missed. This yields a dependency graph, and an order
+//! exists unless the graph has a cycle.
 //!
-//! The names of the circles are Adya's ("Weak Consistency", 1999), the lists Elle's (Kingsbury and Alvaro, 2020).
-//! A transaction of unknown outcome has taken place if anybody has seen any of it.
+//! The anomaly names are Adya's ("Weak Consistency", 1999), and the list technique is Elle's (Kingsbury and Alvaro,
+//! 2020). A transaction with an unknown outcome counts as committed if any of its writes was observed.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -15,7 +16,7 @@ use graph::{Graph, Way};
 
 /// A list, by its number.
 pub type ListNumber = u32;
-/// An element; no two appends of a history have the same.
+/// An element, which is unique among the appends of a history.
 pub type ListElement = u64;
 
 /// What a transaction does, step by step.
@@ -25,12 +26,12 @@ pub enum Access {
     Read(ListNumber),
 }
 
-/// What it was answered, for each step.
+/// The result of one step.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StepResult {
-    /// How long the list is with the new element.
+    /// The length of the list after the append.
     Length(usize),
-    /// The element is there; nothing was said of the others.
+    /// The element was appended; the reply says nothing about the others.
     Appended,
     Elements(Vec<ListElement>),
 }
@@ -41,29 +42,30 @@ pub type Transaction = Operation<Vec<Access>, Vec<StepResult>>;
 /// Why no order explains a history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Anomaly {
-    /// A refused transaction was seen (G1a).
+    /// A write of a refused transaction was observed (G1a).
     Refused,
-    /// An element is there twice, or nobody has appended it.
+    /// An element appears twice, or was never appended.
     Invented,
-    /// Of two copies of a list neither is the beginning of the other.
+    /// Of two reads of a list, neither is a prefix of the other.
     Forked,
-    /// An element does not stand where its writer was told.
+    /// An element is not at the position that its writer's reply implies.
     Misplaced,
-    /// A transaction does not see its own steps as they were.
+    /// A transaction's read is inconsistent with its own writes.
     Itself,
-    /// Writes in a circle (G0).
+    /// A cycle of write-write dependencies (G0).
     Writes,
-    /// Writes and reads of what was written in a circle (G1c).
+    /// A cycle of write-write and write-read dependencies (G1c).
     Reads,
-    /// As before, and one has read what was written over later (G-single): read skew, a lost update, half a transaction.
+    /// Such a cycle with exactly one anti-dependency (G-single): read skew, a lost update, or a partly visible
+    /// transaction.
     Skew,
-    /// Several have (G2): write skew.
+    /// A cycle with several anti-dependencies (G2): write skew.
     Skews,
-    /// There are orders, and in all of them one comes before another that was answered before it was called.
+    /// Serial orders exist, but all of them violate the real-time order.
     Time,
 }
 
-/// What is wrong, and the places in the history of those that it takes.
+/// An anomaly, and the indexes in the history of the transactions involved.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
     pub anomaly: Anomaly,
@@ -75,10 +77,10 @@ fn wrong(anomaly: Anomaly, places: &[usize]) -> Violation {
     Violation { anomaly, places }
 }
 
-/// Judges a history.
+/// Checks a history.
 ///
 /// # Errors
-/// What no order explains.
+/// The anomaly that was found.
 pub fn check_transactions(history: &[Transaction]) -> Result<(), Violation> {
     let facts = Facts::of(history)?;
     let mut graph = Graph::new(history.len());
@@ -93,7 +95,7 @@ pub fn check_transactions(history: &[Transaction]) -> Result<(), Violation> {
     Err(name(&graph))
 }
 
-/// The narrowest name of a graph's circles.
+/// The most specific anomaly among a graph's cycles.
 fn name(graph: &Graph) -> Violation {
     let dependent = &[Way::Write, Way::Read];
     let circles = [
@@ -112,7 +114,7 @@ fn name(graph: &Graph) -> Violation {
     Violation { anomaly, places }
 }
 
-/// The steps of all transactions that were answered, with the places of both.
+/// The steps of all completed transactions, each with the indexes of its transaction and of the step.
 fn answered(history: &[Transaction]) -> impl Iterator<Item = (usize, usize, Access, &StepResult)> {
     let with_answers = history.iter().enumerate();
     let with_answers = with_answers.filter_map(|(place, one)| match &one.outcome {
@@ -125,7 +127,7 @@ fn answered(history: &[Transaction]) -> impl Iterator<Item = (usize, usize, Acce
     })
 }
 
-/// All copies of lists that were answered.
+/// The results of all completed reads.
 fn reads(
     history: &[Transaction],
 ) -> impl Iterator<Item = (usize, usize, ListNumber, &[ListElement])> {
@@ -139,11 +141,11 @@ fn reads(
 
 /// What follows from the lists alone.
 struct Facts<'a> {
-    /// Who has appended an element, and to which list.
+    /// The writer and the list of each element.
     writers: HashMap<ListElement, (usize, ListNumber)>,
-    /// The longest copy of each list.
+    /// The longest read of each list.
     longest: BTreeMap<ListNumber, &'a [ListElement]>,
-    /// Elements of no copy, with their writers: they came behind the longest, if at all.
+    /// The writers of the elements that no read has seen. If they committed, they follow the longest read.
     unseen: BTreeMap<ListNumber, Vec<usize>>,
 }
 
@@ -181,7 +183,7 @@ impl<'a> Facts<'a> {
         Ok(facts)
     }
 
-    /// All copies of a list are beginnings of the longest one.
+    /// Checks that every read of a list is a prefix of the longest one.
     fn compare_copies(&mut self, history: &'a [Transaction]) -> Result<(), Violation> {
         let mut owners = BTreeMap::new();
         for (place, _, list, elements) in reads(history) {
@@ -201,7 +203,8 @@ impl<'a> Facts<'a> {
         Ok(())
     }
 
-    /// Every element that is there was appended to that list, once, and by somebody who was not refused. Gives their places.
+    /// Checks that every observed element was appended to that list, once, by a transaction that was not refused.
+    /// Returns the elements' positions.
     fn check_elements(
         &self,
         history: &[Transaction],
@@ -245,7 +248,7 @@ impl<'a> Facts<'a> {
         self.writers[&element].0
     }
 
-    /// Whose elements stand behind one another wrote in that order.
+    /// Adds write-write edges: adjacent elements give the order of their writers.
     fn order_writes(&self, graph: &mut Graph) {
         for (list, elements) in &self.longest {
             for pair in elements.windows(2) {
@@ -260,7 +263,7 @@ impl<'a> Facts<'a> {
         }
     }
 
-    /// A reader stands behind who wrote the last element that it has seen, and before who wrote the next.
+    /// Adds a read's edges: it follows the writer of the last element that it saw, and precedes the writer of the next.
     fn order_read(
         &self,
         reader: usize,
@@ -282,7 +285,7 @@ impl<'a> Facts<'a> {
     }
 }
 
-/// A copy ends with what its reader has appended before, and has nothing of what it appends later.
+/// Checks that a read ends with the transaction's earlier appends, and has none of its later ones.
 fn check_own(
     place: usize,
     steps: &[Access],

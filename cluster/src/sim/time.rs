@@ -1,4 +1,4 @@
-//! Simulated time: an agenda of what happens when, and the clocks that nodes see of it. Nothing here waits.
+//! Simulated time: an event queue, and the nodes' clocks. Nothing here sleeps.
 
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
@@ -6,7 +6,7 @@ use std::collections::BinaryHeap;
 /// True time of the simulation, in microseconds since its beginning.
 pub type Micros = u64;
 
-/// What lies ahead, in order of time; what falls on the same instant comes in the order in which it was planned.
+/// Future events in time order. Events at the same instant keep the order in which they were scheduled.
 #[derive(Debug)]
 pub struct Agenda<E> {
     heap: BinaryHeap<Planned<E>>,
@@ -38,7 +38,7 @@ impl<E> Agenda<E> {
         self.now
     }
 
-    /// Plans an event; one in the past happens now.
+    /// Schedules an event. One in the past happens now.
     pub fn at(&mut self, at: Micros, event: E) {
         self.planned += 1;
         self.heap.push(Planned {
@@ -48,25 +48,25 @@ impl<E> Agenda<E> {
         });
     }
 
-    /// Plans an event so many microseconds from now.
+    /// Schedules an event `delay` microseconds from now.
     pub fn after(&mut self, delay: Micros, event: E) {
         self.at(self.now.saturating_add(delay), event);
     }
 
-    /// Takes the next event; time goes on to its instant.
+    /// Takes the next event, and advances time to it.
     pub fn pop(&mut self) -> Option<(Micros, E)> {
         let next = self.heap.pop()?;
         self.now = next.at;
         Some((next.at, next.event))
     }
 
-    /// Events planned and not yet taken.
+    /// The number of pending events.
     #[must_use]
     pub fn len(&self) -> usize {
         self.heap.len()
     }
 
-    /// Whether nothing lies ahead.
+    /// Whether no event is pending.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.heap.is_empty()
@@ -88,23 +88,23 @@ impl<E> PartialOrd for Planned<E> {
 }
 
 impl<E> Ord for Planned<E> {
-    /// The earliest is the greatest: the heap gives that first.
+    /// Reversed, so that the max-heap returns the earliest event first.
     fn cmp(&self, other: &Self) -> Ordering {
         (other.at, other.number).cmp(&(self.at, self.number))
     }
 }
 
-/// The clocks of one node: a monotonic one that is a little too fast or too slow, and a wall clock that may also jump.
+/// The clocks of one node: a monotonic clock that drifts, and a wall clock that may also jump.
 #[derive(Debug, Clone, Copy)]
 pub struct Clock {
-    /// How much faster than true time it runs, in millionths.
+    /// How much faster than true time it runs, in parts per million.
     drift_ppm: i64,
     /// What the wall clock shows when the monotonic one shows 0, in microseconds of the Unix epoch.
     wall_offset_us: i64,
 }
 
 impl Clock {
-    /// A clock that runs so many millionths too fast and shows `wall_us` at the beginning.
+    /// A clock that runs `drift_ppm` too fast, and shows `wall_us` at the start.
     #[must_use]
     pub fn new(drift_ppm: i64, wall_us: u64) -> Self {
         Self {
@@ -130,7 +130,7 @@ impl Clock {
         self.wall_offset_us += by_us;
     }
 
-    /// The true length of what this clock measures as `own_us`.
+    /// The true duration of what this clock measures as `own_us`.
     #[must_use]
     pub fn true_length(&self, own_us: u64) -> Micros {
         let length = own_us as i64 * 1_000_000 / (1_000_000 + self.drift_ppm).max(1);

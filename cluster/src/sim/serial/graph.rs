@@ -1,20 +1,20 @@
-//! Who must stand before whom, and whether that goes in a circle. Knows transactions by their places only.
+//! The dependency graph of transactions, and its cycle detection. Transactions are identified only by their index.
 
 use std::collections::VecDeque;
 
 use super::Transaction;
 use crate::sim::history::OperationOutcome;
 
-/// Why one must stand before the other.
+/// The type of a dependency from one transaction to another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Way {
-    /// Both have written the same, it first.
+    /// Write-write: both wrote the same list, and this one wrote first.
     Write,
-    /// The other has read what it wrote.
+    /// Write-read: the other read what this one wrote.
     Read,
-    /// The other has written over what it has read.
+    /// Anti-dependency: the other overwrote what this one read.
     Over,
-    /// It was answered before the other was called.
+    /// Real time: this one completed before the other was called.
     Time,
 }
 
@@ -22,8 +22,8 @@ impl Way {
     pub(super) const ALL: [Way; 4] = [Way::Write, Way::Read, Way::Over, Way::Time];
 }
 
-/// Transactions by their places, and behind them the instants at which some were answered: all before an instant stand before all behind it
-/// without an edge for each two.
+/// The nodes are the transactions, followed by their completion times. The time nodes encode the real-time order
+/// without an edge for every pair of transactions.
 pub(super) struct Graph {
     edges: Vec<Vec<(usize, Way)>>,
     transactions: usize,
@@ -43,7 +43,7 @@ impl Graph {
         }
     }
 
-    /// Adds what follows from when transactions were called and answered.
+    /// Adds the real-time edges.
     pub(super) fn order_in_time(&mut self, history: &[Transaction]) {
         let places = history.iter().enumerate();
         let answered = places.clone().filter_map(|(place, one)| match one.outcome {
@@ -74,12 +74,13 @@ impl Graph {
         edges.map(|(to, _)| *to)
     }
 
-    /// Whether these ways lead in a circle: whoever has none before it is taken away, until nobody is left or all that are have.
+    /// Whether edges of these types form a cycle. Removes nodes without predecessors for as long as there are any
+    /// (Kahn's algorithm).
     pub(super) fn has_circle(&self, ways: &[Way]) -> bool {
         !self.in_circles(ways).is_empty()
     }
 
-    /// The nodes that are in circles or behind them.
+    /// The nodes that are in a cycle or reachable from one.
     fn in_circles(&self, ways: &[Way]) -> Vec<usize> {
         let mut before = vec![0; self.edges.len()];
         for node in 0..self.edges.len() {
@@ -98,7 +99,7 @@ impl Graph {
         nodes.filter(|&node| before[node] > 0).collect()
     }
 
-    /// The shortest circle by these ways, as the transactions in it.
+    /// The transactions in the shortest cycle of these edge types.
     pub(super) fn circle(&self, ways: &[Way]) -> Option<Vec<usize>> {
         let nodes = self.in_circles(ways).into_iter();
         let transactions = nodes.filter(|&node| node < self.transactions);
@@ -106,7 +107,7 @@ impl Graph {
         circles.min_by_key(Vec::len)
     }
 
-    /// The shortest circle by these ways and one edge of another.
+    /// The shortest cycle of these edge types plus exactly one edge of type `one`.
     pub(super) fn circle_with_one(&self, one: Way, ways: &[Way]) -> Option<Vec<usize>> {
         let (nodes, only) = (0..self.transactions, [one]);
         let edges = nodes.flat_map(|from| self.next(from, &only).map(move |to| (to, from)));
@@ -114,7 +115,7 @@ impl Graph {
         circles.min_by_key(Vec::len)
     }
 
-    /// The transactions on the shortest way between two nodes, which may be one; it takes a step at least.
+    /// The transactions on the shortest path of at least one edge between two nodes, which may be the same.
     fn path(&self, from: usize, to: usize, ways: &[Way]) -> Option<Vec<usize>> {
         let mut came_from = vec![usize::MAX; self.edges.len()];
         let mut reached = VecDeque::from([from]);
