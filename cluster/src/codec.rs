@@ -1,7 +1,7 @@
-//! The one place that knows `bincode`. Everything that is encoded here starts with a version byte, so that
-//! the encoding can be exchanged; everything that is decoded here is bounded and never panics.
+//! The only module that calls the `bincode` encoder and decoder. Every encoded value starts with a version byte, so
+//! that the encoding can be replaced. Decoding is bounded and never panics.
 //!
-//! Integers have a fixed width, little-endian, so a value without collections always has the same length.
+//! Integers are fixed-width and little-endian, so a value without collections always has the same length.
 
 use bincode::config::{Configuration, Fixint, Limit, LittleEndian};
 use bincode::{Decode, Encode};
@@ -9,8 +9,7 @@ use bincode::{Decode, Encode};
 /// The first byte of everything encoded here.
 pub const FORMAT_VERSION: u8 = 1;
 
-/// The largest value that is read or written, in bytes. Values here are headers and small tables; bulk
-/// data travels beside them in framings of its own.
+/// The maximum size of a value, in bytes. Values here are headers and small tables; bulk data has its own formats.
 pub const VALUE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 const CONFIG: Configuration<LittleEndian, Fixint, Limit<VALUE_BYTES_MAX>> =
@@ -18,22 +17,22 @@ const CONFIG: Configuration<LittleEndian, Fixint, Limit<VALUE_BYTES_MAX>> =
         .with_fixed_int_encoding()
         .with_limit::<VALUE_BYTES_MAX>();
 
-/// Why bytes could not be read or a value not be written.
+/// Why a value could not be decoded or encoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
     /// The bytes are empty.
     #[error("cannot decode an empty value")]
     Empty,
-    /// Written by a version of this program that we do not know.
+    /// The format version is unknown.
     #[error("format version {0}, but this ringfort supports only version {FORMAT_VERSION}: it was written by a newer ringfort")]
     Version(u8),
-    /// The bytes do not hold such a value.
+    /// The bytes are not a valid value of this type.
     #[error("damaged value: {0}")]
     Damaged(String),
-    /// The bytes go on after the value.
+    /// There are bytes after the value.
     #[error("{0} trailing bytes after the value")]
     Trailing(usize),
-    /// The value does not fit where it should be written to.
+    /// The value does not fit into the destination.
     #[error("value cannot be encoded: {0}")]
     Unencodable(String),
     /// The value is larger than [`VALUE_BYTES_MAX`].
@@ -51,10 +50,10 @@ pub fn encode<T: Encode>(value: &T) -> Result<Vec<u8>, CodecError> {
     Ok(bytes)
 }
 
-/// Encodes a value at the end of `bytes`, which stay as they were when that fails.
+/// Appends an encoded value to `bytes`, which is unchanged on error.
 ///
 /// # Errors
-/// As [`encode`].
+/// As for [`encode`].
 pub fn encode_into<T: Encode>(value: &T, bytes: &mut Vec<u8>) -> Result<(), CodecError> {
     let start = bytes.len();
     bytes.push(FORMAT_VERSION);
@@ -70,10 +69,10 @@ pub fn encode_into<T: Encode>(value: &T, bytes: &mut Vec<u8>) -> Result<(), Code
     }
 }
 
-/// Encodes a value into a slice and tells how many bytes it took.
+/// Encodes a value into a slice, and returns its length.
 ///
 /// # Errors
-/// When the slice is too short.
+/// If the slice is too short.
 pub fn encode_into_slice<T: Encode>(value: &T, bytes: &mut [u8]) -> Result<usize, CodecError> {
     let Some((version, rest)) = bytes.split_first_mut() else {
         return Err(CodecError::Unencodable("no room".into()));
@@ -87,7 +86,7 @@ pub fn encode_into_slice<T: Encode>(value: &T, bytes: &mut [u8]) -> Result<usize
 /// Decodes a value that fills `bytes` exactly.
 ///
 /// # Errors
-/// Anything but the encoding of such a value.
+/// If `bytes` is not the encoding of such a value.
 pub fn decode<T: Decode<()>>(bytes: &[u8]) -> Result<T, CodecError> {
     let (value, length) = decode_prefix(bytes)?;
     match bytes.len() - length {
@@ -96,10 +95,10 @@ pub fn decode<T: Decode<()>>(bytes: &[u8]) -> Result<T, CodecError> {
     }
 }
 
-/// Decodes a value from the start of `bytes` and tells how many of them it took.
+/// Decodes a value from the start of `bytes`, and returns it with the number of bytes consumed.
 ///
 /// # Errors
-/// When `bytes` do not start with the encoding of such a value.
+/// If `bytes` does not start with the encoding of such a value.
 pub fn decode_prefix<T: Decode<()>>(bytes: &[u8]) -> Result<(T, usize), CodecError> {
     let (&version, rest) = bytes.split_first().ok_or(CodecError::Empty)?;
     if version != FORMAT_VERSION {

@@ -12,8 +12,8 @@ pub fn crc16(bytes: &[u8]) -> u16 {
     by_tables(bytes)
 }
 
-/// `TABLES[k][b]` is the CRC of byte `b` followed by `k` zero bytes: eight bytes of input fold in one
-/// step of eight independent look-ups instead of eight that wait for each other.
+/// `TABLES[k][b]` is the CRC of byte `b` followed by `k` zero bytes. Eight input bytes are thus processed with eight
+/// independent lookups, instead of a chain of dependent ones.
 static TABLES: [[u16; 256]; 8] = tables();
 
 const fn tables() -> [[u16; 256]; 8] {
@@ -47,14 +47,14 @@ const fn tables() -> [[u16; 256]; 8] {
     tables
 }
 
-/// As [`crc16`], on any processor.
+/// The portable implementation of [`crc16`].
 fn by_tables(bytes: &[u8]) -> u16 {
     let mut crc = 0u16;
     let mut chunks = bytes.chunks_exact(8);
     for chunk in &mut chunks {
         let [b0, b1, b2, b3, b4, b5, b6, b7] = <[u8; 8]>::try_from(chunk).expect("eight bytes");
         let [high, low] = crc.to_be_bytes();
-        // The six that do not wait for the step before come first.
+        // Start with the six lookups that do not depend on the previous step.
         let free = (TABLES[5][b2 as usize] ^ TABLES[4][b3 as usize])
             ^ (TABLES[3][b4 as usize] ^ TABLES[2][b5 as usize])
             ^ (TABLES[1][b6 as usize] ^ TABLES[0][b7 as usize]);
@@ -66,8 +66,9 @@ fn by_tables(bytes: &[u8]) -> u16 {
     crc
 }
 
-/// Sixteen bytes a step, by multiplying polynomials over GF(2). What is added up stays at 128 bits until all bytes are in it; then its remainder is found as
-/// in Barrett's reduction of numbers, with a multiplication by the precomputed inverse. As few products as can be wait for each other.
+/// Processes sixteen bytes per step, by multiplying polynomials over GF(2). The accumulator stays at 128 bits until all
+/// bytes are folded in. Its remainder is then found by Barrett reduction, which multiplies by a precomputed inverse.
+/// The chain of dependent multiplications is kept as short as possible.
 #[cfg(target_arch = "x86_64")]
 mod carry_less {
     use std::arch::x86_64::{
@@ -78,7 +79,7 @@ mod carry_less {
     const BLOCK_BYTES: usize = 16;
     /// The polynomial with its highest term, which the usual notation leaves out.
     const POLYNOMIAL: i64 = 0x1_1021;
-    /// Remainders of powers of `x` by the polynomial, and the quotient of `x^48`.
+    /// Powers of `x` modulo the polynomial, and the quotient of `x^48` by it.
     const X48: i64 = 0xaa51;
     const X80: i64 = 0xeb23;
     const X112: i64 = 0x4563;
@@ -88,7 +89,7 @@ mod carry_less {
 
     #[target_feature(enable = "pclmulqdq")]
     pub fn by_multiplying(bytes: &[u8]) -> u16 {
-        // Zeros at the beginning change nothing, so what does not fill a block comes first.
+        // Leading zeros do not change the CRC, so the partial block comes first.
         let (first, blocks) = bytes.split_at(bytes.len() % BLOCK_BYTES);
         let mut blocks = blocks.chunks_exact(BLOCK_BYTES).map(number);
         let first = match first {
@@ -102,11 +103,11 @@ mod carry_less {
         remainder(sum)
     }
 
-    /// Of the sum with sixteen zeros behind it.
+    /// The remainder of `sum` followed by sixteen zero bits.
     #[target_feature(enable = "pclmulqdq")]
     #[inline]
     fn remainder(sum: __m128i) -> u16 {
-        // Each quarter is brought below x^48.
+        // Reduce each quarter to below x^48.
         let odd = two_products(_mm_srli_epi64::<32>(sum), X112, X48);
         let even = _mm_and_si128(sum, _mm_set1_epi64x(u32::MAX.into()));
         let third = _mm_clmulepi64_si128::<1>(even, _mm_set_epi64x(0, X80));
@@ -126,7 +127,7 @@ mod carry_less {
         _mm_xor_si128(upper, _mm_clmulepi64_si128::<0>(halves, factors))
     }
 
-    /// Of the lower half.
+    /// The lower half times `factor`.
     #[target_feature(enable = "pclmulqdq")]
     #[inline]
     fn product(halves: __m128i, factor: i64) -> __m128i {
@@ -139,7 +140,7 @@ mod carry_less {
         _mm_set_epi64x((number >> 64) as i64, number as i64)
     }
 
-    /// A block or less as a big-endian number. Two reads that overlap take no longer for seven bytes than for eight.
+    /// Reads up to one block as a big-endian number. With two overlapping reads, seven bytes take no longer than eight.
     #[inline]
     fn number(bytes: &[u8]) -> u128 {
         let count = bytes.len();

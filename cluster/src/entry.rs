@@ -1,13 +1,13 @@
-//! What a log entry of a shard holds: the leader's stamp and the argv of every command of one turn.
-//! Knows nothing of what the commands mean, nor of the log that carries them.
+//! The format of a shard's log entry: the leader's stamp and the argv of every command of one turn. Independent of what
+//! the commands mean, and of the log that carries them.
 //!
 //! ```text
 //! header   codec version u8 | clock_ms u64 | seed u64 | semantics u16 | commands u32     (little-endian)
 //! command  database varint | argc varint | argc x ( length varint | bytes )
 //! ```
 //!
-//! A varint is LEB128: seven bits a byte, the lowest first, at most five bytes. Between the commands
-//! stands nothing, and nothing after the last one. An entry without commands is a mark (`mark.rs`).
+//! A varint is LEB128: seven bits per byte, lowest first, at most five bytes. There is no padding between the commands
+//! or after the last one. An entry without commands is a mark (`mark.rs`).
 
 mod adopt;
 mod builder;
@@ -25,8 +25,9 @@ pub use split::{ChildShard, SlotBounds, SplitEntry};
 
 use bincode::{Decode, Encode};
 
-/// The newest version of what commands mean that this program knows. A change that would let an old and a new replica answer one
-/// entry differently raises it. Entries are written under the version of the cluster's topology, which is raised when every node knows it.
+/// The newest semantics version that this program supports. Raise it for any change that could make an old and a new
+/// replica apply the same entry differently. Entries are written under the topology's version, which is raised once
+/// every node supports it.
 pub const SEMANTICS_VERSION: u16 = 9;
 
 /// The semantics version of each release, by commit. No cluster runs at a version in between, so every feature gate names one of
@@ -38,7 +39,7 @@ pub const RELEASED_SEMANTICS: [(&str, u16); 3] = [("b3883eb", 1), ("25a4cfa5", 3
 /// Such entries have key versions and sessions, but not the behavior of Redis 8.8, and must be applied in the same way forever.
 pub const SEMANTICS_TRANSITIONAL: u16 = 6;
 
-/// What every program that has ever read entries knows.
+/// The semantics version that every release supports.
 pub const SEMANTICS_FIRST: u16 = 1;
 
 /// The largest entry, in bytes. Offsets into an entry are 32 bits wide.
@@ -47,16 +48,16 @@ pub const ENTRY_BYTES_MAX: usize = 0x7FFF_FFFF;
 /// The length of an entry's header, in bytes.
 pub const HEADER_BYTES: usize = 23;
 
-/// Where one argument lies in its entry: start and end offset in bytes.
+/// The start and end offset of one argument in its entry, in bytes.
 pub type EntrySpan = (u32, u32);
 
-/// The leader's clock and its source of chance, the same for every replica that applies the entry.
+/// The leader's time and random seed, with which every replica applies the entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Encode, Decode)]
 pub struct Stamp {
-    /// Milliseconds of the shard's time: since the Unix epoch, as long as the leaders' wall clocks were never put right. Never goes backwards along a
-    /// log (invariant 2).
+    /// The shard's time in milliseconds. It counts from the Unix epoch, unless a leader's wall clock has been
+    /// corrected. Never decreases along a log (invariant 2).
     pub clock_ms: u64,
-    /// Seed of everything that a command draws at random.
+    /// The seed for all random choices of the entry's commands.
     pub seed: u64,
 }
 
@@ -70,7 +71,7 @@ struct Header {
 /// Why an entry cannot be written or read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum EntryError {
-    /// The batch would grow beyond [`ENTRY_BYTES_MAX`]. Nothing of the command was taken.
+    /// The batch would exceed [`ENTRY_BYTES_MAX`]. The command was not added.
     #[error("log entry would be larger than {ENTRY_BYTES_MAX} bytes")]
     TooLarge,
     /// A command without even a name.
@@ -79,13 +80,13 @@ pub enum EntryError {
     /// The header cannot be read.
     #[error("log entry header: {0}")]
     Header(#[from] crate::codec::CodecError),
-    /// Written under rules that this program does not know.
+    /// The entry has a semantics version that this program does not support.
     #[error("log entry has semantics version {0}, but this ringfort supports up to {SEMANTICS_VERSION}: upgrade this node")]
     Semantics(u16),
-    /// The bytes end inside a command, or hold a number that cannot be.
+    /// The entry ends inside a command, or contains an invalid number.
     #[error("log entry is damaged at byte {0}")]
     Damaged(usize),
-    /// More bytes than the commands that the header announces.
+    /// There are bytes after the last command that the header announces.
     #[error("log entry has {0} bytes after its last command")]
     Trailing(usize),
 }

@@ -1,32 +1,32 @@
-//! The identity of a node: a number drawn once, when its data directory is made, and kept whatever address the node
-//! has later. Knows nothing of what a node is.
+//! A node's identity: a random number that is chosen when its data directory is created, and survives changes of
+//! address.
 
 use bincode::{Decode, Encode};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::fmt;
 use std::str::FromStr;
 
-/// How many digits the written form has, as Redis Cluster has them.
+/// The number of digits in the text form, as in Redis Cluster.
 pub const NODE_ID_DIGITS: usize = 40;
 
-/// One process of the cluster. Its written form is that of a Redis Cluster id: 32 hexadecimal digits of the identity and
-/// eight of a check value, so that an id that was cut short or mistyped is refused instead of meaning another node.
+/// Identifies a node. Its text form is that of a Redis Cluster id: 32 hexadecimal digits of identity and eight of
+/// checksum, so that a truncated or mistyped id is rejected instead of naming another node.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct NodeId(pub u128);
 
-/// Text that is not the id of a node.
+/// Why a text is not a node id.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NodeIdError {
     /// Not 40 hexadecimal digits.
     #[error("a node id has {NODE_ID_DIGITS} hexadecimal digits, 0-9 and a-f: see the ids in CLUSTER NODES")]
     Form,
-    /// The check value does not fit the rest.
+    /// The checksum does not match.
     #[error("invalid node id: checksum mismatch; check for a typo")]
     Check,
 }
 
 impl NodeId {
-    /// Nobody: no node ever has this identity.
+    /// A placeholder that no node ever has as its id.
     pub const ZERO: Self = Self(0);
 
     /// The bare number.
@@ -93,7 +93,7 @@ impl<'de> Deserialize<'de> for NodeId {
     }
 }
 
-/// Takes the written form, and the plain number that data directories held before there were clusters.
+/// Accepts the text form, and the plain number that data directories stored before clusters existed.
 struct Visitor;
 
 impl serde::de::Visitor<'_> for Visitor {

@@ -2,8 +2,9 @@
 
 use crate::types::Monotonic;
 
-/// Advances with the monotonic clock, but by at most one step between two readings. So a process that was paused, or a leader that
-/// was cut off and has stopped reading it, does not take its own absence for the silence of others.
+/// Advances with the monotonic clock, but by at most one step between two readings. A process that was paused, or a
+/// leader that was cut off and stopped reading it, therefore does not mistake its own absence for the silence of
+/// others.
 ///
 /// It never runs faster than the monotonic clock, so it can also be used to wait for the end of a lease.
 #[derive(Debug, Clone, Copy)]

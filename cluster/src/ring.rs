@@ -1,9 +1,10 @@
-//! The consistent-hash ring: virtual nodes of all nodes in a circle, on which every shard has a place. It says in which
-//! order a shard prefers the nodes. Knows nothing of zones, loads or what is held where today: see `placement`.
+//! The consistent-hash ring: a circle with the virtual nodes of all nodes, on which every shard has a position. It
+//! gives the order in which a shard prefers the nodes. Zones, load and the current placement are handled by
+//! `placement`.
 //!
-//! The crate `hashring` orders the circle and finds where a walk begins. What it is fed are bytes of our own choice
-//! and a hasher of our own, so that neither a platform nor a compiler nor an upgrade can move a shard; and because
-//! its replicas may name one node twice, the walk to distinct nodes is our own. A test pins the outcome.
+//! The `hashring` crate orders the circle and finds where a walk starts. We supply the bytes to hash and the hasher, so
+//! that no platform, compiler or upgrade can move a shard. The walk to distinct nodes is also our own, because that
+//! crate's replica lists may contain a node twice. A test pins the result.
 
 use crate::types::ShardId;
 use crate::NodeId;
@@ -11,20 +12,21 @@ use hashring::HashRing;
 use std::cell::OnceCell;
 use std::hash::{BuildHasher, Hash, Hasher};
 
-/// The weight of a node for which nothing else is said.
+/// The weight of a node for which none is configured.
 pub const WEIGHT_DEFAULT: u16 = 100;
 
 /// Virtual nodes of a node of [`WEIGHT_DEFAULT`].
 pub const VIRTUAL_NODES: u32 = 64;
 
-/// Virtual nodes of the heaviest node. Beyond that a weight still counts for a node's share, which the ring does not decide.
+/// The maximum number of virtual nodes per node. A higher weight still raises the node's share, which the ring does not
+/// determine.
 pub const VIRTUAL_NODES_MAX: u32 = 1024;
 
-/// Where the hash begins. It is part of every placement: it never changes.
+/// The hash seed. Every placement depends on it, so it must never change.
 const SEED: u64 = 0x7269_6E67_666F_7274;
 
-/// A hash of bytes that is the same everywhere and for ever: FNV-1a from a fixed seed, then the 64-bit finish of
-/// MurmurHash3, because FNV alone leaves the high bits of short inputs close together.
+/// A hash that is stable across platforms and versions: FNV-1a from a fixed seed, followed by the 64-bit finalizer of
+/// MurmurHash3, because FNV alone mixes the high bits of short inputs poorly.
 struct StableHasher(u64);
 
 impl Hasher for StableHasher {
@@ -53,7 +55,7 @@ impl BuildHasher for StableHashes {
     }
 }
 
-/// What stands on the circle. Hashed as bytes that we write, never by a derived `Hash`.
+/// A point on the circle. It is hashed from explicit bytes, never by a derived `Hash`.
 enum Point {
     Virtual { id: NodeId, nth: u32 },
     Shard(ShardId),
@@ -75,23 +77,23 @@ impl Hash for Point {
     }
 }
 
-/// The ring of some nodes. Nodes are named by their offset in the list that it was made from. Nothing is computed before it is asked for:
-/// most looks at the placement of a cluster end without one at the ring.
+/// The ring for a set of nodes, which are identified by their index in the list that it was built from. It is computed
+/// lazily, because most placement runs never consult it.
 pub struct Ring {
     nodes: Vec<(NodeId, u16)>,
     circle: OnceCell<Circle>,
-    /// For each node the hashes of its own virtual nodes, in order.
+    /// For each node, the sorted hashes of its virtual nodes.
     own: Vec<OnceCell<Vec<u64>>>,
 }
 
 /// All virtual nodes.
 struct Circle {
     ring: HashRing<Point, StableHashes>,
-    /// The circle once more, in order: the hash of each virtual node and whose it is.
+    /// The same circle as a sorted list of each virtual node's hash and owner.
     order: Vec<(u64, usize)>,
 }
 
-/// How many virtual nodes a weight makes.
+/// The number of virtual nodes for a weight.
 fn virtual_nodes(weight: u16) -> u32 {
     let count = u32::from(weight) * VIRTUAL_NODES / u32::from(WEIGHT_DEFAULT);
     count.clamp(1, VIRTUAL_NODES_MAX)
@@ -103,7 +105,7 @@ impl Circle {
         for (node, &(id, weight)) in nodes.iter().enumerate() {
             points.extend((0..virtual_nodes(weight)).map(|nth| (id, node, nth)));
         }
-        // Two points of one hash keep the order in which they came: it must not be that of the list.
+        // Points with equal hashes keep their insertion order, which must not depend on the order of `nodes`.
         points.sort_unstable();
         let point = |(id, _, nth)| Point::Virtual { id, nth };
         let mut order: Vec<(u64, usize)> = (points.iter())
@@ -117,7 +119,7 @@ impl Circle {
 }
 
 impl Ring {
-    /// A ring of nodes with their weights. The order of the list does not change what is where.
+    /// Builds a ring from nodes and their weights. The order of the list does not affect placement.
     #[must_use]
     pub fn new(nodes: &[(NodeId, u16)]) -> Self {
         Self {
@@ -143,7 +145,7 @@ impl Ring {
             .take(self.nodes.len())
     }
 
-    /// How far a walk from the shard's place goes until it meets the node: the smaller, the more it belongs there.
+    /// The distance along the ring from the shard's position to the node. The shard prefers nearer nodes.
     #[must_use]
     pub fn distance(&self, shard: ShardId, node: usize) -> u64 {
         let place = StableHashes.hash_one(Point::Shard(shard));

@@ -12,8 +12,8 @@ use std::sync::Arc;
 /// How many slots there are, as in Redis Cluster.
 pub const SLOTS: u16 = 16_384;
 
-/// The part of a key that decides its slot: what stands between the first `{` and the first `}` after
-/// it, when that is not empty; else the whole key.
+/// The part of a key that determines its slot: the text between the first `{` and the next `}` if that is not empty,
+/// and otherwise the whole key.
 #[inline]
 #[must_use]
 pub fn hash_tag(key: &[u8]) -> &[u8] {
@@ -30,7 +30,7 @@ pub fn hash_tag(key: &[u8]) -> &[u8] {
     }
 }
 
-/// Whether there is a `{`, eight bytes at a time: nearly no key has one, and this is asked of every key.
+/// Checks for a `{`, eight bytes at a time. This runs for every key, and almost none has one.
 #[inline]
 fn may_hold_brace(key: &[u8]) -> bool {
     const ONES: u64 = 0x0101_0101_0101_0101;
@@ -40,7 +40,7 @@ fn may_hold_brace(key: &[u8]) -> bool {
         let word = u64::from_le_bytes(*word) ^ (ONES * b'{' as u64);
         word.wrapping_sub(ONES) & !word & HIGHS
     };
-    // What does not fill eight bytes is looked at with some of those before it.
+    // A final partial word is covered by a read that overlaps the previous bytes.
     let (Some(first), Some(last)) = (key.first_chunk(), key.last_chunk()) else {
         return key.contains(&b'{');
     };
@@ -98,7 +98,7 @@ struct ShardSlots {
     since: u16,
 }
 
-/// A number of shards that no cluster can have.
+/// An invalid number of shards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{0} shards: there must be at least 1 and at most 16384")]
 pub struct ShardCountError(pub u32);
@@ -229,7 +229,7 @@ impl ShardMap {
         self.slots(shard).map(|it| (it.first, it.last))
     }
 
-    /// Whether a shard had its present slots in the map of this version.
+    /// Whether a shard had its current slots in the map of this version.
     #[inline]
     #[must_use]
     pub fn is_unchanged_since(&self, shard: ShardId, version: u16) -> bool {
@@ -262,7 +262,7 @@ impl ShardMap {
     }
 
     fn founding_slots(&self, shard: ShardId) -> ShardSlots {
-        // The first slot whose shard, rounded down, is this one: hence rounded up here.
+        // `shard_of` rounds down, so its inverse rounds up.
         let first = |of: u16| (u32::from(of) * u32::from(SLOTS)).div_ceil(self.founding.into());
         ShardSlots {
             first: first(shard.0) as u16,

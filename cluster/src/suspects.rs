@@ -1,22 +1,27 @@
-//! Who is to be elected where most voters of a group may have forgotten what they acknowledged, because their machines lost power: the
-//! most advanced of all, and nobody else. Pure: the nodes ask each other directly, so that it works for the meta group too, which has no
-//! steward before it has a leader.
+//! Elects a leader when most voters of a group may have lost acknowledged entries in a power failure. Only the most
+//! up-to-date replica may be elected. Pure. The nodes query each other directly, so this also works for the meta group,
+//! which has no controller until it has a leader.
 //!
-//! A replica that is *suspect* takes part in nothing. Where the sound voters are a majority the group goes on, and a suspect is replaced.
-//! Where they are not, every node with a suspect asks the nodes of all replicas how theirs stand ([`ReplicaStatus`]), and [`decide`]s. Only the
-//! node of the replica that is to be elected acts on that: it asks all others to [`Agree`]. Each looks whether it is still what it was
-//! told to be. A suspect that agrees takes part from then on, but helps nobody into office other than the elected, before it has an entry
-//! of a newer term than [`Election::term`] (`Replica::confine`): whoever has one has all that the elected one had. When all have agreed
-//! the elected one takes part too, and stands.
+//! A *suspect* replica does not participate in Raft. If the other voters are a majority, the group continues and the
+//! suspect is replaced. Otherwise every node with a suspect collects the [`ReplicaStatus`] of all replicas and calls
+//! [`decide`]. Only the node of the chosen replica acts on the result: it asks all others to [`Agree`]. Each checks
+//! that its state is still the one that it reported. A suspect that agrees rejoins the group, but votes only for the
+//! chosen replica until it has an entry of a term after [`Election::term`] (`Replica::confine`). Any log with such an
+//! entry contains everything that the chosen replica had. Once all have agreed, the chosen replica rejoins too, and
+//! campaigns.
 //!
-//! What could go wrong, and why it does not:
-//! - Two nodes decide differently, or on old answers: a suspect's log stands still until it agrees, and then it is confined; a sound one
-//!   agrees only if it is where it was. So whoever has the word of all is the most advanced of all.
-//! - Terms and votes are forgotten too: all that agree go on from a term that nobody can have reached, in which nobody has voted.
-//! - A node restarts in between: its replica is suspect again, until it has an entry of the new term, and refuses if its log changed.
-//! - A membership that only some know: whoever belongs to the newest one that anybody knows, or has a place in the topology, must answer.
+//! Why this is safe:
+//! - Two nodes may decide differently, or from stale responses. But a suspect's log is frozen until it agrees, and its
+//!   vote is restricted afterwards, and any other replica agrees only if its log is unchanged. So a replica that all
+//!   have agreed to is the most up-to-date one.
+//! - Terms and votes may be lost too. All replicas that agree continue from a term that none can have reached or voted
+//!   in.
+//! - A node may restart in between. Its replica is then suspect again until it has an entry of the new term, and
+//!   refuses if its log has changed.
+//! - Only some replicas may know the latest membership. So every member of the newest membership that any replica knows
+//!   must respond, as must every replica in the topology.
 //!
-//! In doubt nothing happens, and the nodes say for whom they wait.
+//! If in doubt, nothing happens, and the nodes report what they are waiting for.
 
 mod wire;
 
@@ -32,37 +37,38 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-/// More terms than can pass between two syncs of a log: an election takes at least a tenth of a second.
+/// An upper bound on the terms that can pass between two syncs of a log. An election takes at least a tenth of a
+/// second.
 pub const TERMS_FORGOTTEN_MAX: u64 = 1000;
 
-/// How a replica stands, as its node says.
+/// A replica's state, as reported by its node.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct ReplicaStatus {
     pub replica: ReplicaId,
-    /// It may have forgotten what it acknowledged.
+    /// It may have lost entries that it acknowledged.
     pub suspect: bool,
-    /// It leads its group, or hears who does.
+    /// It is the leader, or is in contact with one.
     pub has_leader: bool,
     pub term: Term,
     /// The term and the index of its last entry.
     pub last: (Term, Index),
-    /// Up to here it knows that its log is committed.
+    /// Its commit index.
     pub committed: Index,
-    /// Who belongs to the group, as far as it knows.
+    /// The group's membership, as far as it knows.
     pub members: Members,
     /// The epoch of `members`.
     pub changed: Epoch,
 }
 
-/// What the nodes have said of one group: `None` from a node that has no replica of it.
+/// The nodes' reports about one group. `None` from a node that has no replica of it.
 pub type ReplicaStatuses = BTreeMap<NodeId, Option<ReplicaStatus>>;
 
-/// What becomes of a group with suspects.
+/// The decision for a group with suspects.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SuspectsVerdict {
-    /// Somebody leads it, or can be elected without those that are suspect.
+    /// It has a leader, or can elect one without the suspects.
     GoesOn,
-    /// Nothing is to be done now.
+    /// Nothing can be done yet.
     Waits(WaitReason),
     Elect(Election),
 }
@@ -70,24 +76,24 @@ pub enum SuspectsVerdict {
 /// Why a group with suspects has to wait.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WaitReason {
-    /// For the answers of these nodes.
+    /// For responses from these nodes.
     ForNodes(BTreeSet<NodeId>),
-    /// For these replicas, which their nodes have not got, or of which nobody knows where they are.
+    /// For these replicas, which are missing from their nodes or whose nodes are unknown.
     ForReplicas(BTreeSet<ReplicaId>),
-    /// This replica, which has no vote, knows more than every voter.
+    /// This learner has a more recent log than every voter.
     BehindLearner(ReplicaId),
-    /// What the replicas say of the group does not fit together.
+    /// The replicas' reports are inconsistent.
     Unclear,
 }
 
-/// Who is to be elected.
+/// The replica to elect.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Election {
     pub elected: ReplicaId,
     pub node: NodeId,
-    /// All take part under this term or a newer one.
+    /// All replicas rejoin in this term or a later one.
     pub term: Term,
-    /// Of whom the word is needed, and how they stood.
+    /// The replicas that must agree, with their reported states.
     pub others: BTreeMap<NodeId, ReplicaStatus>,
 }
 
@@ -117,7 +123,7 @@ impl fmt::Display for WaitReason {
     }
 }
 
-/// Decides about one group, whose place is `place` as far as this node knows.
+/// Decides for one group. `place` is its placement, as far as this node knows.
 #[must_use]
 pub fn decide(place: &GroupPlacement, heard: &ReplicaStatuses) -> SuspectsVerdict {
     let told = believed(place, heard);
@@ -137,7 +143,7 @@ pub fn decide(place: &GroupPlacement, heard: &ReplicaStatuses) -> SuspectsVerdic
     }
 }
 
-/// What nodes say of replicas that are theirs.
+/// The reports that come from the replica's own node.
 pub(crate) type Believed<'h> = BTreeMap<ReplicaId, (NodeId, &'h ReplicaStatus)>;
 
 pub(crate) fn believed<'h>(place: &GroupPlacement, heard: &'h ReplicaStatuses) -> Believed<'h> {
@@ -152,7 +158,7 @@ pub(crate) fn believed<'h>(place: &GroupPlacement, heard: &'h ReplicaStatuses) -
         .collect()
 }
 
-/// The members by the newest change that anybody knows of; none where two know different ones of the same epoch.
+/// The newest membership that any replica or the topology knows. `None` if two differ at that epoch.
 pub(crate) fn newest_members(place: &GroupPlacement, told: &Believed) -> Option<Members> {
     let known = told.values().map(|(_, told)| (told.changed, &told.members));
     let known = known.chain([(place.changed, &place.members)]);
@@ -173,7 +179,8 @@ pub(crate) fn is_majority(members: &Members, counts: impl Fn(&ReplicaId) -> bool
     most(&members.voters) && (members.outgoing.is_empty() || most(&members.outgoing))
 }
 
-/// Whoever must answer first. Also a replica that nobody counts among the members yet: it may be one, and the others have forgotten.
+/// The nodes or replicas that must still respond. This includes allocated replicas that are in no known membership: one
+/// may be a member whose addition the others have lost.
 fn missing(
     place: &GroupPlacement,
     heard: &ReplicaStatuses,
@@ -196,7 +203,7 @@ fn missing(
             Some(held) if !held.lost && !heard.contains_key(&held.node) => {
                 nodes.insert(held.node);
             }
-            // It has never begun.
+            // It has never started.
             Some(_) if !all.contains(&id) => {}
             _ => {
                 replicas.insert(id);
@@ -214,7 +221,7 @@ fn elect(members: &Members, told: &Believed) -> SuspectsVerdict {
     let all = members.all();
     let has_vote =
         |members: &Members, id| members.voters.contains(&id) || members.outgoing.contains(&id);
-    // Of two that know as much one that votes, and of these the one on the lowest node.
+    // Among equally up-to-date replicas, prefer a voter, and then the lowest node id.
     let rank = |(id, (node, told)): &(&ReplicaId, &(NodeId, &ReplicaStatus))| {
         (told.last, has_vote(members, **id), Reverse(*node))
     };

@@ -1,9 +1,8 @@
-//! The small numbers of replication, each with a type of its own, so that they cannot be swapped.
-//! Knows nothing of what they number.
+//! Newtypes for the ids and counters of replication, so that they cannot be mixed up.
 
 use serde::{Deserialize, Serialize};
 
-/// Declares a number that counts upwards, with its display and the helpers that all of them share.
+/// Declares an integer newtype with `Display` and the shared helpers.
 macro_rules! number {
     ($(#[$doc:meta])* $name:ident($int:ty)) => {
         $(#[$doc])*
@@ -14,22 +13,22 @@ macro_rules! number {
         pub struct $name(pub $int);
 
         impl $name {
-            /// The first of them all; often it stands for "none yet".
+            /// The lowest value, which often means "none yet".
             pub const ZERO: Self = Self(0);
 
-            /// The bare number, for arithmetic and for files.
+            /// The raw number, for arithmetic and for files.
             #[must_use]
             pub const fn get(self) -> $int {
                 self.0
             }
 
-            /// The one that follows. Stays at the type's maximum, which nothing here ever reaches.
+            /// The next value. Saturates at the type's maximum, which is never reached in practice.
             #[must_use]
             pub const fn next(self) -> Self {
                 Self(self.0.saturating_add(1))
             }
 
-            /// The one before, or zero.
+            /// The previous value. Saturates at zero.
             #[must_use]
             pub const fn previous(self) -> Self {
                 Self(self.0.saturating_sub(1))
@@ -59,15 +58,15 @@ number!(
     Slot(u16)
 );
 number!(
-    /// A term of Raft. It never goes backwards.
+    /// A Raft term. It never decreases.
     Term(u64)
 );
 number!(
-    /// A place in the log of a shard. The first entry has 1; 0 is the place before it.
+    /// A position in a shard's log. The first entry has index 1; 0 is the position before it.
     Index(u64)
 );
 number!(
-    /// A node's copy of a shard. Never reused (invariant 7), never 0.
+    /// Identifies a node's replica of a shard. Never reused (invariant 7), never 0.
     ReplicaId(u64)
 );
 number!(
@@ -76,19 +75,19 @@ number!(
 );
 
 number!(
-    /// Microseconds on a node's own monotonic clock, one that also counts while the machine sleeps
-    /// (`CLOCK_BOOTTIME`). Means nothing to any other node, nor after a restart of this one.
+    /// Microseconds on a node's own monotonic clock, which keeps counting during suspend (`CLOCK_BOOTTIME`).
+    /// Meaningless on any other node, or after this one restarts.
     Monotonic(u64)
 );
 
 impl Monotonic {
-    /// The moment that many microseconds later.
+    /// The time `us` microseconds later.
     #[must_use]
     pub const fn plus_us(self, us: u64) -> Self {
         Self(self.0.saturating_add(us))
     }
 
-    /// Microseconds from an earlier moment to this one; 0 when that one is later.
+    /// The microseconds since `earlier`; 0 if that is in fact later.
     #[must_use]
     pub const fn since_us(self, earlier: Self) -> u64 {
         self.0.saturating_sub(earlier.0)

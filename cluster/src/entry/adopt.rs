@@ -1,5 +1,5 @@
-//! A command with an argument of megabytes: the entry is built around that argument, where it lies in memory, instead of a copy of it. The same goes for
-//! arguments that lie one behind the other as they do in an entry ([`laid_out`]).
+//! Avoids copying arguments of a megabyte or more: the entry is built around such an argument, in the buffer that
+//! already holds it. The same works for consecutive arguments that are already in entry format ([`laid_out`]).
 
 use std::ops::Range;
 
@@ -11,9 +11,9 @@ use crate::codec;
 /// A shorter argument is copied.
 const LONG_BYTES_MIN: usize = 1 << 20;
 
-/// What an entry with one command has before and behind the arguments that stay where they are.
+/// The parts of a single-command entry before and after the arguments that stay in place.
 struct Around {
-    /// Where these lie.
+    /// The byte range of the arguments that stay in place.
     long: (usize, usize),
     /// Without the header.
     before: Vec<u8>,
@@ -21,7 +21,7 @@ struct Around {
 }
 
 impl Around {
-    /// None where nothing is long.
+    /// Returns `None` if no argument, or run of arguments, is large enough.
     fn new(database: u16, from: &[u8], spans: &[EntrySpan]) -> Option<Self> {
         let Range {
             start: first,
@@ -45,7 +45,7 @@ impl Around {
         })
     }
 
-    /// Whether there is room for all that, in a buffer of so many bytes.
+    /// Whether a buffer of `bytes` has room for the header and both parts.
     fn fits(&self, bytes: usize) -> bool {
         let (start, end) = self.long;
         start >= HEADER_BYTES + self.before.len()
@@ -53,7 +53,7 @@ impl Around {
     }
 }
 
-/// Of the arguments that lie together as in an entry, those that take most. An argument may be alone.
+/// The largest run of consecutive arguments that are already in entry format. It may be a single argument.
 fn longest_run(from: &[u8], spans: &[EntrySpan]) -> Range<usize> {
     let (mut longest, mut bytes) = (0..0, 0);
     let mut first = 0;
@@ -69,7 +69,7 @@ fn longest_run(from: &[u8], spans: &[EntrySpan]) -> Range<usize> {
     longest
 }
 
-/// Whether there is nothing but its length between an argument and the one before it.
+/// Whether only its length prefix separates an argument from the previous one.
 fn follows(from: &[u8], before: &EntrySpan, span: &EntrySpan) -> bool {
     let (number, bytes) = number(length(span));
     from.get(before.1 as usize..span.0 as usize) == Some(&number[..bytes])
@@ -79,7 +79,7 @@ fn length(&(start, end): &EntrySpan) -> usize {
     end.saturating_sub(start) as usize
 }
 
-/// Where the arguments lie in an entry with one command: that follows from their lengths. Gives the length of the entry.
+/// Computes the arguments' spans in a single-command entry from their lengths. Returns the length of the entry.
 fn put_places(database: u16, spans: &[EntrySpan], places: &mut Vec<EntrySpan>) -> usize {
     let mut at = HEADER_BYTES + number_bytes(usize::from(database)) + number_bytes(spans.len());
     for span in spans {
@@ -90,11 +90,11 @@ fn put_places(database: u16, spans: &[EntrySpan], places: &mut Vec<EntrySpan>) -
     at
 }
 
-/// An entry with one command, whose arguments lie at `spans` of `memory`. The longest of them stays there, and the rest of the entry is written
-/// around it. Adds to `places` where they lie in the entry.
+/// Builds an entry with one command, whose arguments are at `spans` in `memory`. The largest stays in place, and the
+/// rest of the entry is written around it. Appends the arguments' spans in the entry to `places`.
 ///
 /// # Errors
-/// Gives the memory back, as it was, where no argument is long or there is too little room around it.
+/// Returns `memory` unchanged if no argument is large, or there is too little room around it.
 pub fn entry_in<M>(
     mut memory: M,
     (database, spans): (u16, &[EntrySpan]),
@@ -126,14 +126,15 @@ where
 }
 
 impl BatchBuilder {
-    /// As [`BatchBuilder::push`], with a buffer that nobody else needs. Where this is the first command and its longest argument is long, has
-    /// room for all before it and little to come behind it, that argument is not copied. Nor are long ones that are [`laid_out`].
+    /// Like [`BatchBuilder::push`], but takes ownership of the buffer. If this is the first command, and its largest
+    /// argument is large and has enough room before and after it, that argument is not copied. Nor is a large run of
+    /// arguments that is [`laid_out`].
     ///
     /// # Errors
-    /// As [`BatchBuilder::push`].
+    /// As for [`BatchBuilder::push`].
     ///
     /// # Panics
-    /// When a span does not lie in `from`.
+    /// If a span is not within `from`.
     pub fn push_owned(
         &mut self,
         database: u16,
@@ -175,7 +176,7 @@ fn number_bytes(value: usize) -> usize {
     number(value).1
 }
 
-/// A LEB128 number, as [`BatchBuilder::push`] writes it, and its length.
+/// Encodes a LEB128 number as [`BatchBuilder::push`] does, and returns it with its length.
 fn number(mut value: usize) -> ([u8; 5], usize) {
     let (mut bytes, mut len) = ([0; 5], 1);
     while value >= 0x80 {
@@ -187,8 +188,8 @@ fn number(mut value: usize) -> ([u8; 5], usize) {
     (bytes, len)
 }
 
-/// Arguments, one behind the other as an entry has them: an entry that is built of them later takes them as they lie. Before the first one there is
-/// `room` for what else that has. `bytes`: what they take together.
+/// Writes arguments consecutively in entry format, so that an entry can later be built around them without a copy.
+/// Leaves `room` bytes before the first one for the rest of that entry. `bytes` is the total size of the arguments.
 pub fn laid_out<'a>(
     args: impl ExactSizeIterator<Item = &'a [u8]>,
     room: usize,
@@ -239,7 +240,7 @@ mod tests {
             let bytes = copied.push(300, &from, &spans, &mut wanted);
             assert_eq!(adopted.push_owned(300, from, &spans, &mut places), bytes);
             assert_eq!(places, wanted);
-            // What comes behind it joins as always.
+            // Later commands are appended as usual.
             for builder in [&mut copied, &mut adopted] {
                 assert_eq!(builder.push(1, b"next", &[(0, 4)], &mut places), Ok(7));
             }
@@ -262,7 +263,7 @@ mod tests {
         };
         for room in [0, 30, 40] {
             let (mut from, spans) = buffer_of(&args, 2, room);
-            // Others lie behind it, where its end was on the way here.
+            // Spare room after the arguments, for the part of the entry that follows the long one.
             from.extend_from_slice(&[0; 8]);
             let (before, address) = (from.clone(), from[spans[2].0 as usize..].as_ptr());
             let (mut builder, mut wanted) = (BatchBuilder::new(), Vec::new());

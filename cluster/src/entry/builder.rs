@@ -4,11 +4,12 @@ use super::{EntryError, EntrySpan, Header, Stamp, ENTRY_BYTES_MAX, HEADER_BYTES}
 use crate::codec;
 use bytes::{Bytes, BytesMut};
 
-/// Entries are cut from a block of at least this size: each from its beginning, if all those before are gone, else behind the last one.
+/// Entries are allocated from a block of at least this size: from its start if all earlier entries have been dropped,
+/// and otherwise after the last one.
 const BLOCK_BYTES: usize = 4 * 1024;
 
-/// After an entry larger than this the builder starts from a fresh block, so that one huge value does not hold
-/// its memory for good.
+/// After an entry larger than this, the builder starts a new block, so that the memory of one huge value is not
+/// retained forever.
 const REUSED_ENTRY_BYTES_MAX: usize = 256 * 1024;
 
 /// Builds one log entry after another.
@@ -16,7 +17,7 @@ const REUSED_ENTRY_BYTES_MAX: usize = 256 * 1024;
 pub struct BatchBuilder {
     buf: BytesMut,
     commands: u32,
-    /// Bytes of the block that the last entry was cut from.
+    /// The size of the block from which the last entry was allocated.
     block_bytes: u32,
 }
 
@@ -27,15 +28,15 @@ impl BatchBuilder {
         Self::default()
     }
 
-    /// Adds a command: the number of its database and its arguments, the name first, which lie at `spans` of `from`. Gives
-    /// the bytes that it takes, and adds to `places` where the arguments lie in the entry: the same that a [`Cursor`](super::Cursor)
-    /// finds, for whoever runs what it has built itself.
+    /// Adds a command for `database`, whose arguments (name first) are at `spans` in `from`. Returns its encoded size.
+    /// Appends the arguments' spans in the entry to `places`. These are the spans that a [`Cursor`](super::Cursor)
+    /// would find, so the caller can run the entry without decoding it.
     ///
     /// # Errors
-    /// When the entry would become too large or there are no arguments; the batch and `places` are as before then.
+    /// If the entry would become too large, or there are no arguments. The batch and `places` are then unchanged.
     ///
     /// # Panics
-    /// When a span does not lie in `from`.
+    /// If a span is not within `from`.
     #[inline]
     pub fn push(
         &mut self,
@@ -84,7 +85,7 @@ impl BatchBuilder {
         Ok(length)
     }
 
-    /// The first command is in the entry already, behind room for the header.
+    /// Takes over a buffer that already contains the first command, preceded by room for the header.
     pub(super) fn adopt(&mut self, entry: BytesMut) {
         debug_assert!(self.buf.is_empty());
         self.buf = entry;
@@ -105,7 +106,7 @@ impl BatchBuilder {
         self.commands == 0
     }
 
-    /// Where the next command will be written, as far as is known: for a processor that likes to be told early.
+    /// The likely address of the next command, for prefetching.
     #[inline]
     #[must_use]
     pub fn tail(&self) -> *const u8 {
@@ -119,7 +120,7 @@ impl BatchBuilder {
         self.buf.len()
     }
 
-    /// The bytes in which the places lie that [`BatchBuilder::push`] has given since the last entry.
+    /// The entry so far. The spans that [`BatchBuilder::push`] has returned since the last entry point into it.
     #[must_use]
     pub fn built(&self) -> &[u8] {
         &self.buf
@@ -137,22 +138,21 @@ impl BatchBuilder {
         self.commands = 0;
     }
 
-    /// Gives back the memory that long entries have needed, unless one is being built.
+    /// Frees the memory that large entries have needed, unless an entry is being built.
     pub fn shrink(&mut self) {
         if self.buf.is_empty() && self.block_bytes as usize > 2 * BLOCK_BYTES {
             *self = Self::new();
         }
     }
 
-    /// Gives back all memory, unless an entry is being built.
+    /// Frees all memory, unless an entry is being built.
     pub fn release(&mut self) {
         if self.buf.is_empty() {
             *self = Self::new();
         }
     }
 
-    /// Closes the entry with its stamp and the version of the rules under which it is written, and leaves the builder empty, ready
-    /// for the next one.
+    /// Completes the entry with its stamp and semantics version, and leaves the builder empty for the next one.
     #[must_use]
     #[inline]
     pub fn finish(&mut self, stamp: Stamp, semantics: u16) -> Bytes {
@@ -177,7 +177,8 @@ impl BatchBuilder {
     /// Makes room for the header; it is written when the stamp is known.
     fn start(&mut self, bytes_expected: usize) {
         let bytes = HEADER_BYTES + bytes_expected;
-        // The entry before is mostly gone by now. Its place is in the processor's cache; what lies behind it is not, or drives out something else.
+        // The previous entry has usually been dropped by now. Reuse its memory, which is still in the CPU cache. The
+        // memory after it is cold, and using it would evict other data.
         let _ = self.buf.try_reclaim(self.block_bytes as usize);
         if self.buf.capacity() < bytes {
             self.buf.reserve(bytes.max(BLOCK_BYTES));
@@ -189,10 +190,10 @@ impl BatchBuilder {
 /// The longest LEB128 number that a command holds: a length of 32 bits.
 const VARINT_BYTES_MAX: usize = 5;
 
-/// Short arguments are moved with so many bytes at once, of which what belongs to nothing is written over.
+/// Short arguments are copied with fixed-size moves of this many bytes. The excess is overwritten later.
 const SLACK_BYTES: usize = 16;
 
-/// What a command takes in an entry at most, and room for moves that write further than they need.
+/// An upper bound on a command's encoded size, plus slack for moves that write past its end.
 #[inline(always)]
 fn room_bytes(spans: &[EntrySpan]) -> usize {
     let numbers = (spans.len() + 2) * VARINT_BYTES_MAX;
@@ -201,7 +202,7 @@ fn room_bytes(spans: &[EntrySpan]) -> usize {
     bytes + numbers + SLACK_BYTES
 }
 
-/// Writes a LEB128 number and gives the place behind it.
+/// Writes a LEB128 number and returns the address after it.
 ///
 /// # Safety
 /// There must be room for [`VARINT_BYTES_MAX`] bytes.
@@ -225,20 +226,21 @@ unsafe fn put_long_varint(mut into: *mut u8, mut number: usize) -> *mut u8 {
     into.add(1)
 }
 
-/// A short move.
+/// Copies a fixed number of bytes.
 ///
 /// # Safety
-/// [`SLACK_BYTES`] can be read at `from` and written at `into`.
+/// [`SLACK_BYTES`] must be readable at `from` and writable at `into`.
 #[inline(always)]
 unsafe fn put_some(into: *mut u8, from: *const u8) {
     let bytes = from.cast::<[u8; SLACK_BYTES]>().read_unaligned();
     into.cast::<[u8; SLACK_BYTES]>().write_unaligned(bytes);
 }
 
-/// Writes an argument: most are short, and a few moves that may overlap are cheaper than a call.
+/// Copies an argument. Most are short, and a few overlapping moves are cheaper than a call to `memcpy`.
 ///
 /// # Safety
-/// There must be room for its bytes and [`SLACK_BYTES`] more, and `readable` bytes from its beginning on.
+/// `into` must have room for the argument and [`SLACK_BYTES`] more, and `readable` bytes must be readable from the
+/// start of `arg`.
 #[inline(always)]
 unsafe fn put(into: *mut u8, arg: &[u8], readable: usize) {
     let (from, len) = (arg.as_ptr(), arg.len());

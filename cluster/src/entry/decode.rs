@@ -1,4 +1,4 @@
-//! Reads a log entry without copying it: the arguments stay where they are and are told by their offsets.
+//! Decodes a log entry without copying. Arguments are returned as offsets into the entry.
 
 use super::{
     EntryError, EntrySpan, Header, Stamp, ENTRY_BYTES_MAX, HEADER_BYTES, SEMANTICS_VERSION,
@@ -13,11 +13,11 @@ pub struct Batch<'a> {
 }
 
 impl<'a> Batch<'a> {
-    /// Reads the header. The commands are checked while they are walked; for bytes of unknown origin
-    /// call [`Batch::validate`] before the first one is applied.
+    /// Decodes the header. The commands are checked only during iteration, so for untrusted input call
+    /// [`Batch::validate`] before applying the first one.
     ///
     /// # Errors
-    /// When the header is damaged or from a version that this program does not know.
+    /// If the header is corrupt or has an unsupported version.
     pub fn decode(bytes: &'a [u8]) -> Result<Self, EntryError> {
         if bytes.len() > ENTRY_BYTES_MAX {
             return Err(EntryError::TooLarge);
@@ -36,7 +36,7 @@ impl<'a> Batch<'a> {
         self.header.stamp
     }
 
-    /// The version of the rules under which the entry was written.
+    /// The semantics version under which the entry was written.
     #[must_use]
     pub fn semantics(&self) -> u16 {
         self.header.semantics
@@ -60,7 +60,7 @@ impl<'a> Batch<'a> {
         self.bytes
     }
 
-    /// A walk over the commands, from the first.
+    /// A cursor at the first command.
     #[must_use]
     pub fn cursor(&self) -> Cursor<'a> {
         Cursor {
@@ -70,10 +70,10 @@ impl<'a> Batch<'a> {
         }
     }
 
-    /// Walks over all commands once, so that a later walk cannot fail.
+    /// Iterates over all commands once, so that a later iteration cannot fail.
     ///
     /// # Errors
-    /// When the entry is damaged anywhere.
+    /// If any part of the entry is corrupt.
     pub fn validate(&self) -> Result<(), EntryError> {
         let mut cursor = self.cursor();
         let mut spans = Vec::new();
@@ -84,7 +84,7 @@ impl<'a> Batch<'a> {
     }
 }
 
-/// A walk over the commands of an entry.
+/// Iterates over the commands of an entry.
 #[derive(Debug, Clone)]
 pub struct Cursor<'a> {
     bytes: &'a [u8],
@@ -93,11 +93,11 @@ pub struct Cursor<'a> {
 }
 
 impl Cursor<'_> {
-    /// Adds the spans of the next command's arguments to `spans` and gives its database; `None` after the last
-    /// one. The arguments are as many as there are new spans, at least one.
+    /// Appends one span for each of the next command's arguments to `spans` (at least one), and returns its database.
+    /// Returns `None` after the last command.
     ///
     /// # Errors
-    /// When the entry is damaged here; the walk cannot go on then, and `spans` is as before.
+    /// If the command is corrupt. The cursor cannot continue, and `spans` is unchanged.
     #[inline]
     pub fn next_into(&mut self, spans: &mut Vec<EntrySpan>) -> Result<Option<u16>, EntryError> {
         if self.left == 0 {
@@ -109,7 +109,7 @@ impl Cursor<'_> {
         let start = self.at;
         let database = u16::try_from(self.varint()?).map_err(|_| EntryError::Damaged(start))?;
         let argc = self.varint()? as usize;
-        // Every argument takes a byte at least, so the claim can be checked before anything is allocated.
+        // Every argument takes at least one byte, so the count can be checked before allocating.
         if argc > self.bytes.len() - self.at {
             return Err(EntryError::Damaged(start));
         }
@@ -147,7 +147,7 @@ impl Cursor<'_> {
         Ok(Some(database))
     }
 
-    /// Commands that are still to come.
+    /// The number of remaining commands.
     #[must_use]
     pub fn left(&self) -> usize {
         self.left as usize

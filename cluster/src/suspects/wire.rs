@@ -1,4 +1,4 @@
-//! What nodes with suspects ask each other, and the answers, as bytes. Reads nothing that no node says.
+//! The requests and responses that nodes with suspects exchange, and their encoding. Decoding rejects invalid content.
 
 use super::ReplicaStatus;
 use crate::controller::{decode, encode, ControllerMessageError};
@@ -6,33 +6,33 @@ use crate::replica::{MEMBERS_MAX, NUMBER_MAX};
 use crate::types::{Index, ReplicaId, ShardId, Term};
 use bincode::{Decode, Encode};
 
-/// Groups of one question; others are asked about in the next round.
+/// The maximum number of groups in one request. Further ones wait for the next round.
 pub const GROUPS_OF_QUESTION_MAX: usize = 1024;
 
-/// A question about many groups at once.
+/// A request about many groups at once.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum SuspectsQuestion {
-    /// How the replicas of these groups stand.
+    /// Asks for the state of the node's replicas of these groups.
     Tell(Vec<ShardId>),
-    /// Whether these replicas agree to an election.
+    /// Asks these replicas to agree to an election.
     Agree(Vec<Agree>),
 }
 
-/// What one replica is asked to agree to.
+/// Asks one replica to agree to an election.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Agree {
     pub shard: ShardId,
-    /// Who is asked.
+    /// The replica that must agree.
     pub replica: ReplicaId,
-    /// As it was told; what has changed since does not agree.
+    /// Its reported state. It refuses if that has changed.
     pub suspect: bool,
     pub last: (Term, Index),
-    /// Who is to be elected, in a newer term than this.
+    /// The replica to elect, in a term after `term`.
     pub elected: ReplicaId,
     pub term: Term,
 }
 
-/// The answer to a question of the same kind.
+/// The response to a request of the same kind.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum SuspectsAnswer {
     Told(Vec<(ShardId, Option<ReplicaStatus>)>),
@@ -40,7 +40,7 @@ pub enum SuspectsAnswer {
     Agreed(Vec<ShardId>),
 }
 
-/// Whether a replica can stand so.
+/// Whether a reported state is within the limits.
 pub(crate) fn is_sound_told(told: &ReplicaStatus) -> bool {
     let numbers = [told.term.0, told.last.0 .0, told.last.1 .0, told.replica.0];
     let lists = [
@@ -54,18 +54,18 @@ pub(crate) fn is_sound_told(told: &ReplicaStatus) -> bool {
 }
 
 impl SuspectsQuestion {
-    /// The question as bytes.
+    /// Encodes the request.
     ///
     /// # Errors
-    /// When it is larger than anything that is encoded.
+    /// If it exceeds the codec's size limit.
     pub fn encode(&self) -> Result<Vec<u8>, ControllerMessageError> {
         encode(self)
     }
 
-    /// Reads what [`SuspectsQuestion::encode`] wrote.
+    /// Decodes the output of [`SuspectsQuestion::encode`].
     ///
     /// # Errors
-    /// When the bytes are of another version, damaged, or ask what no node asks.
+    /// If the input has another schema version, is corrupt, or has invalid content.
     pub fn decode(bytes: &[u8]) -> Result<Self, ControllerMessageError> {
         let question: Self = decode(bytes)?;
         let (count, is_sound) = match &question {
@@ -83,18 +83,18 @@ impl SuspectsQuestion {
 }
 
 impl SuspectsAnswer {
-    /// The answer as bytes.
+    /// Encodes the response.
     ///
     /// # Errors
-    /// When it is larger than anything that is encoded.
+    /// If it exceeds the codec's size limit.
     pub fn encode(&self) -> Result<Vec<u8>, ControllerMessageError> {
         encode(self)
     }
 
-    /// Reads what [`SuspectsAnswer::encode`] wrote.
+    /// Decodes the output of [`SuspectsAnswer::encode`].
     ///
     /// # Errors
-    /// When the bytes are of another version, damaged, or say what no node says.
+    /// If the input has another schema version, is corrupt, or has invalid content.
     pub fn decode(bytes: &[u8]) -> Result<Self, ControllerMessageError> {
         let answer: Self = decode(bytes)?;
         let (count, is_sound) = match &answer {
