@@ -1,8 +1,9 @@
-//! The write-ahead log of one worker: one record a turn for all its shards, in preallocated and recycled segment
-//! files. Knows nothing of what entries mean and never decides when to sync or to snapshot.
+//! The write-ahead log of one worker: one record per turn for all its shards, in preallocated and recycled segment
+//! files. Entries are opaque here, and the caller decides when to sync and when to snapshot.
 //!
-//! A turn, in order: `reserve` (a full disk shows here, before anything is proposed), `begin`, `push`
-//! and `push_hard_state`, `write`, and in mode `always` `sync`. A record is one unit: recovered whole or not at all.
+//! Each turn calls, in order: `reserve` (which detects a full disk before anything is proposed), `begin`, `push` and
+//! `push_hard_state`, `write`, and in mode `always`, `sync`. A record is atomic: it is recovered completely or not at
+//! all.
 
 mod async_write;
 mod chain;
@@ -61,16 +62,17 @@ pub use recover::{
 };
 pub use sync::WalSyncer;
 
-/// The next segment is asked for when this part of the current one is used: early, because a busy disk takes long to make it.
+/// The next segment is requested once the current one is filled to its capacity divided by this. That is early, because
+/// creating one is slow on a busy disk.
 const AHEAD_BEHIND: u64 = 8;
-/// Size of a segment file unless set otherwise.
+/// The default size of a segment file.
 pub const SEGMENT_BYTES_DEFAULT: u64 = 16 << 20;
 
-/// Number of a record. Counts upwards within a worker's log and never goes back, also not over restarts.
+/// A record's number. It increases within a worker's log, even across restarts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RecordNumber(pub u64);
 
-/// Where a record went.
+/// The location of a written record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecordPosition {
     pub number: RecordNumber,
@@ -80,26 +82,26 @@ pub struct RecordPosition {
     pub offset: u64,
 }
 
-/// How a log is kept.
+/// The options of a log.
 #[derive(Clone)]
 pub struct WalOptions {
     pub segment_bytes: u64,
-    /// Where segment salts are drawn from. Must be unknown to clients; the simulator passes its own seed.
+    /// Seeds the segment salts. Must be unknown to clients; the simulator passes its own seed.
     pub salt_seed: u64,
-    /// Makes the next segment ahead of need and removes freed ones.
+    /// Preallocates the next segment and removes freed ones.
     pub disk_worker: DiskWorker,
-    /// What the logs leave free; the same for all logs of a disk.
+    /// The disk space that logs must leave free. Shared by all logs on a disk.
     pub headroom: Arc<Headroom>,
-    /// Records are synced by the clock and not one by one: see `DiskFile::expect_small_writes`.
+    /// Records are synced periodically rather than one by one. See `DiskFile::expect_small_writes`.
     pub expects_small_writes: bool,
 }
 
-/// What a record is for, as far as a full disk is concerned.
+/// Determines how a record is treated on a full disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
     /// Its entries may make the data grow.
     Grows,
-    /// Its entries take no memory, or give some back: it may use the end that every segment keeps for such records.
+    /// Its entries use no more memory, or free some. It may use the space that every segment reserves for such records.
     Frees,
 }
 
@@ -136,22 +138,22 @@ pub struct Wal {
     /// For records that the WAL itself writes while `builder` holds the caller's.
     own_builder: RecordBuilder,
     hard_states: HardStates,
-    /// The sequence whose successor was asked for ahead of need.
+    /// The segment whose successor has already been requested.
     asked_ahead: u64,
-    /// There was no room for a record that grows the data, and not enough has come since.
+    /// A record that grows the data was refused for lack of space, and not enough has been freed since.
     refusing: bool,
-    /// The last record whose sync was asked for so that segments can be freed.
+    /// The last record for which a sync was requested so that segments can be freed.
     sync_asked: RecordNumber,
-    /// A record is being written by another thread: see `apart`.
+    /// A record is being written by another thread. See `async_write.rs`.
     is_apart: bool,
 }
 
 impl Wal {
-    /// Opens a new generation of the worker's log behind what was recovered. `hard_states` are those of this worker's
-    /// shards; they are durable when this returns, so that nothing but entries keeps the older generations alive.
+    /// Opens a new generation of the worker's log, after the recovered ones. `hard_states` are those of this worker's
+    /// shards. They are durable when this returns, so older generations are needed only for their entries.
     ///
     /// # Errors
-    /// When there is no room for a segment or the disk fails.
+    /// If there is no room for a segment, or the disk fails.
     pub fn open(
         disk: SharedDisk,
         dir: &Path,
@@ -175,7 +177,7 @@ impl Wal {
         let freeing = freeing_bytes(hard_states.len());
         let bytes_needed = first_bytes(hard_states.len(), freeing);
         let plan = SegmentPlan {
-            // A node must be able to start so that it can be freed.
+            // A node must be able to start on a full disk, so that data can be deleted.
             at_all_costs: true,
             ..plan(&disk, dir, &options, header, bytes_needed)
         };
@@ -209,11 +211,11 @@ impl Wal {
         Ok(wal)
     }
 
-    /// Makes sure that a record of up to `bytes` (see `record_bytes`) finds its place.
+    /// Ensures that there is room for a record of up to `bytes` (see `record_bytes`).
     ///
     /// # Errors
-    /// `Full`: refuse the writes, go on reading, ask again next time. Once it was said, records that grow the data are
-    /// refused until there is room for a good many of them.
+    /// `Full`: refuse the writes, keep serving reads, and try again next time. After that error, records that grow the
+    /// data are refused until there is room for many of them.
     pub fn reserve(&mut self, bytes: usize, purpose: Purpose) -> Result<(), WalError> {
         if bytes > RECORD_BYTES_MAX {
             return Err(WalError::TooLarge {
@@ -247,12 +249,12 @@ impl Wal {
         Ok(())
     }
 
-    /// Starts a record; what was pushed since the last `write` is forgotten.
+    /// Starts a record, and discards anything pushed since the last `write`.
     pub fn begin(&mut self) {
         self.builder.begin();
     }
 
-    /// Gives back the memory of earlier records, unless a record is being built.
+    /// Frees the record buffer, unless a record is being built.
     pub fn release_buffer(&mut self) {
         if self.builder.is_empty() {
             self.builder = RecordBuilder::default();
@@ -260,8 +262,8 @@ impl Wal {
         }
     }
 
-    /// Adds an entry; `commit` is what will be known as committed once it is written. Consecutive entries of a shard
-    /// should be pushed one after another: they share a header then.
+    /// Adds an entry. `commit` is the commit index that holds once it is written. Push a shard's consecutive entries
+    /// together, so that they share a header.
     pub fn push(&mut self, shard: ShardId, commit: Index, entry: &LogEntry) {
         self.builder.push(shard, commit, entry);
     }
@@ -277,10 +279,12 @@ impl Wal {
         self.builder.is_empty()
     }
 
-    /// Writes the record and starts an empty one. Durable only after a sync; a crash of the process alone keeps it.
+    /// Writes the record and starts an empty one. The record survives a process crash at once, but a power cut only
+    /// after a sync.
     ///
     /// # Errors
-    /// The record then is not part of the log, and stays in the buffer: another `write` tries again, `begin` drops it.
+    /// The record is then not part of the log, and stays in the buffer. Another `write` retries it, and `begin` drops
+    /// it.
     pub fn write(&mut self) -> Result<RecordPosition, WalError> {
         self.sync.check()?;
         self.reserve(self.builder.len(), Purpose::Frees)?;
@@ -291,7 +295,7 @@ impl Wal {
         Ok(position)
     }
 
-    /// Has the next segment made in time.
+    /// Requests the next segment before it is needed.
     #[inline]
     fn look_ahead(&mut self) {
         let is_used = self.current.tail > self.current.capacity / AHEAD_BEHIND;
@@ -303,7 +307,7 @@ impl Wal {
     /// `fdatasync`: every written record is durable when this returns. For mode `always`.
     ///
     /// # Errors
-    /// Final: the caller stops the process without acknowledging anything more.
+    /// Fatal: the caller must stop the process without acknowledging anything more.
     pub fn sync(&mut self) -> Result<RecordNumber, WalError> {
         self.sync.sync()
     }
@@ -334,20 +338,21 @@ impl Wal {
         self.last
     }
 
-    /// Bytes of log that this worker's snapshots have not yet made superfluous, without older generations.
+    /// The size of the log that has not been freed yet, excluding older generations.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.closed.iter().map(|segment| segment.bytes).sum::<u64>() + self.current.tail
     }
 
-    /// Segments that hold this log, without older generations.
+    /// The number of segments in this log, excluding older generations.
     #[must_use]
     pub fn segments(&self) -> u64 {
         self.closed.len() as u64 + 1
     }
 
-    /// Frees the oldest segments as far as `covered` (the index of each shard's durable snapshot) allows; says how
-    /// many. Always oldest first: see `OldSegments::release`, which must have removed all older generations before.
+    /// Frees the oldest segments as far as `covered` (the index of each shard's durable snapshot) allows, and returns
+    /// how many. Segments are always freed oldest first (see `OldSegments::release`), so all older generations must be
+    /// gone.
     pub fn release(&mut self, covered: &dyn Fn(ShardId) -> Index) -> usize {
         if !self.old.is_empty() {
             return 0;
@@ -359,7 +364,7 @@ impl Wal {
                 .closed
                 .get(1)
                 .map_or(self.current.first_record, |next| next.first_record);
-            // The successor begins with all hard states: only when these are durable may older ones go.
+            // The next segment starts with all hard states. Older segments may be freed only once those are durable.
             let hard_states_kept = successor.0 > 0 && successor <= self.sync.synced();
             if !hard_states_kept {
                 self.ask_for_sync();
@@ -385,10 +390,11 @@ impl Wal {
         freed
     }
 
-    /// Freed segments are kept to be used again: a write into a file that has its blocks, and its pages in the system's cache, costs half. This gives back
-    /// those that the log has not needed since the last call, but for a few.
+    /// Removes all but a few of the spare segments that the log has not needed since the last call. Freed segments are
+    /// kept for reuse because a write costs half as much if the file has its blocks allocated and its pages cached.
     pub fn remove_unneeded(&self) {
-        // A job for each, so that the sync of every second comes in between. Where the disk is behind, the next call does the rest.
+        // One job per file, so that the periodic sync can run in between. If the queue is full, the next call does the
+        // rest.
         let remove = |path: &Path| {
             let (disk, dir, path) = (self.disk.clone(), self.dir.clone(), path.to_owned());
             let job = move || {
@@ -403,8 +409,8 @@ impl Wal {
             .remove_unneeded(segment_bytes, || self.room(), remove);
     }
 
-    /// The shards that keep the oldest segment (of older generations too) alive: snapshot these to free it. Empty when
-    /// there is only the segment being written. May name shards of other workers.
+    /// The shards that pin the oldest segment, including those of older generations. Snapshot them to free it. Empty if
+    /// there is only the current segment. May include shards of other workers.
     #[must_use]
     pub fn oldest_holders(&self, covered: &dyn Fn(ShardId) -> Index) -> Vec<ShardId> {
         if !self.old.is_empty() {
@@ -419,10 +425,10 @@ impl Wal {
         oldest.uncovered(covered).collect()
     }
 
-    /// Ends the log in order: a last record that says so, and a sync.
+    /// Closes the log cleanly: writes an end record and syncs.
     ///
     /// # Errors
-    /// When the disk fails; the log then looks as after a crash.
+    /// If the disk fails. The log then looks as it does after a crash.
     pub fn close(mut self) -> Result<(), WalError> {
         self.own_builder.begin();
         self.append(RecordKind::Final, true)?;
@@ -439,15 +445,15 @@ impl Wal {
         if self.current.first_record.0 > 0 {
             self.switch(bytes, false)?;
         }
-        // An earlier call may have stopped here, on a full disk: a segment without its checkpoint is never left behind,
-        // because what comes before it may be freed.
+        // An earlier call may have failed here on a full disk. A segment must never be left without its checkpoint,
+        // because the segments before it may be freed.
         let opening = opening_bytes(self.hard_states.len(), bytes + self.freeing_bytes());
         let room = || self.options.headroom.room(&*self.disk, &self.dir);
         self.current.extend(opening, &self.dir, room)?;
         self.write_checkpoint()
     }
 
-    /// Goes on in the next segment, the old one being closed by a record that says so.
+    /// Switches to the next segment, after ending the current one with a `Continues` record.
     fn switch(&mut self, bytes: usize, at_all_costs: bool) -> Result<(), WalError> {
         let bytes_needed = first_bytes(self.hard_states.len(), bytes + self.freeing_bytes());
         let header = self.next_header();
@@ -467,7 +473,7 @@ impl Wal {
         Ok(())
     }
 
-    /// All hard states, as the first record of a segment: those in older segments are not needed any more.
+    /// Writes all hard states as the first record of a segment, which makes those in older segments obsolete.
     fn write_checkpoint(&mut self) -> Result<(), WalError> {
         self.own_builder.begin();
         for (shard, state) in self.hard_states.iter() {
@@ -477,7 +483,7 @@ impl Wal {
         Ok(())
     }
 
-    /// One record, one write. Nothing changes when it fails: the next attempt goes to the same place.
+    /// Writes one record in one write. On failure nothing changes, and the next attempt uses the same offset.
     fn append(&mut self, kind: RecordKind, own: bool) -> Result<RecordPosition, WalError> {
         let builder = if own {
             &mut self.own_builder
@@ -531,7 +537,7 @@ impl Wal {
     }
 }
 
-/// Remembers what a record has brought.
+/// Updates the hard states and the segment's holdings from a written record.
 #[inline]
 fn note_written(
     record: &mut RecordBuilder,
@@ -550,12 +556,12 @@ fn note_written(
     }
 }
 
-/// What goes into a new segment first: all hard states and the record that it is made for.
+/// The size of a new segment's first records: all hard states, and the record that the segment is created for.
 fn opening_bytes(hard_states: usize, record: usize) -> usize {
     record_bytes(hard_states, 0, 0) + record.max(RECORD_HEADER_BYTES)
 }
 
-/// The least length of a new segment's file.
+/// The minimum size of a new segment's file.
 fn first_bytes(hard_states: usize, record: usize) -> u64 {
     (SEGMENT_HEADER_BYTES + opening_bytes(hard_states, record) + END_RECORD_BYTES) as u64
 }

@@ -1,5 +1,5 @@
-//! A long record is written by another thread than the log's own, which does meanwhile what needs no log. Nothing else is written until that is done:
-//! what stood behind a record that a crash has torn would be taken for damage.
+//! Lets another thread write a large record, while the log's own thread does work that needs no log. Nothing else is
+//! written until it is done: a record after one that a crash has torn would be mistaken for corruption.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -10,12 +10,13 @@ use super::sync::SyncState;
 use super::{note_written, Purpose, RecordNumber, RecordPosition, Wal, WalError};
 use crate::disk::{DiskFile, SharedFile};
 
-/// For a longer record the file of the segment is made longer, rather than that a new one is made at once.
+/// For a record larger than this, the current segment is extended rather than a new one created synchronously.
 const EXTENDED_FOR_BYTES: usize = 1 << 20;
-/// So many times its usual length a segment becomes at most while the next one is being made: a log is freed segment by segment.
+/// While the next segment is being created, the current one grows to at most this multiple of its normal size, because
+/// the log is freed one segment at a time.
 const EXTENDED_MAX: u64 = 16;
 
-/// Where a record goes.
+/// The destination of a record.
 pub(super) struct RecordPlace<'a> {
     pub file: &'a dyn DiskFile,
     pub path: &'a Path,
@@ -24,7 +25,7 @@ pub(super) struct RecordPlace<'a> {
 }
 
 impl RecordPlace<'_> {
-    /// One record, one write. Gives its length.
+    /// Writes one record in one write, and returns its length.
     pub fn write(
         &self,
         record: &mut RecordBuilder,
@@ -45,7 +46,7 @@ impl RecordPlace<'_> {
     }
 }
 
-/// A record that has its place in the log, and is still to be written there.
+/// A record whose position in the log is reserved, but which is not written yet.
 pub struct LongWalRecord {
     builder: RecordBuilder,
     file: SharedFile,
@@ -56,10 +57,10 @@ pub struct LongWalRecord {
 }
 
 impl LongWalRecord {
-    /// Writes it, and syncs the log if it `must_last`: on any thread.
+    /// Writes the record, and syncs the log if `must_last` is set. May be called on any thread.
     ///
     /// # Errors
-    /// Final: the log has a gap then.
+    /// Fatal, because the log then has a gap.
     pub fn write(&mut self, must_last: bool) -> Result<(), WalError> {
         let place = RecordPlace {
             file: &*self.file,
@@ -83,11 +84,11 @@ impl Wal {
         self.builder.len()
     }
 
-    /// Hands the record out to be written by another thread, and starts an empty one. That can be built, but neither written nor
-    /// dropped, before [`Wal::has_written`] was called.
+    /// Returns the record for another thread to write, and starts an empty one. The new record can be built, but must
+    /// be neither written nor dropped before [`Wal::has_written`] is called.
     ///
     /// # Errors
-    /// As [`Wal::write`].
+    /// As for [`Wal::write`].
     pub fn hand_out(&mut self) -> Result<LongWalRecord, WalError> {
         assert!(!self.is_apart, "one record at a time");
         self.sync.check()?;
@@ -113,7 +114,7 @@ impl Wal {
         Ok(record)
     }
 
-    /// The record that was handed out is written: the log goes on behind it.
+    /// Reports that the record from `hand_out` is written, so the log can continue after it.
     pub fn has_written(&mut self, mut record: LongWalRecord) {
         assert!(std::mem::take(&mut self.is_apart), "it was handed out");
         note_written(
@@ -124,7 +125,8 @@ impl Wal {
         self.look_ahead();
     }
 
-    /// As [`Wal::reserve`], while a record is written apart: so many bytes more for the one behind it must find room where the log stands.
+    /// Like [`Wal::reserve`], during an asynchronous write. The next record, with `bytes` more, must fit into the
+    /// current segment.
     pub(super) fn reserve_behind(&self, bytes: usize) -> Result<(), WalError> {
         let bytes = self.builder.len() + bytes;
         match self.current.has_room(bytes + self.freeing_bytes()) {
@@ -133,8 +135,8 @@ impl Wal {
         }
     }
 
-    /// Makes room for a record where the log stands, and for others behind it, if the next segment is not there yet. To make one takes two syncs,
-    /// and those take a tenth of a second and more where the disk has much to write.
+    /// If the next segment is not ready, extends the current one for this record and further ones. Creating a segment
+    /// takes two syncs, which can take a tenth of a second or more on a busy disk.
     pub(super) fn extends_for(&mut self, bytes: usize) -> bool {
         let is_extended_for = match bytes > EXTENDED_FOR_BYTES {
             true => !self.next.is_ready(),

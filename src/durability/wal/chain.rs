@@ -1,5 +1,5 @@
-//! Reads the segments of one worker and generation in order, and judges the place where the records end: in order, by
-//! a crash, by a power cut, or by damage. Changes nothing on disk; says what is to be changed.
+//! Reads a *chain*, the segments of one worker and generation, and determines why its records end: a clean stop, a
+//! crash, a power cut or corruption. Changes nothing on disk, and only plans the changes.
 
 use std::path::PathBuf;
 
@@ -23,17 +23,17 @@ pub(super) struct FoundSegment {
     pub worker: u32,
     pub sequence: u64,
     pub generation: u64,
-    /// Or what is wrong with it.
+    /// The header, or the reason why it is invalid.
     pub header: Result<SegmentHeader, &'static str>,
 }
 
 pub(super) type Consume<'c> =
     &'c mut dyn FnMut(&RecordView<'_>) -> Result<(), Box<dyn std::error::Error + Send + Sync>>;
 
-/// Whether a damaged log can be done without.
+/// Decides whether a corrupt log can be discarded.
 pub(super) type Spares<'c> = &'c mut dyn FnMut(&DamagedLog) -> bool;
 
-/// What all chains together come to.
+/// The combined result of replaying all chains.
 #[derive(Default)]
 pub(super) struct ReplayOutcome {
     pub kept: Vec<Closed>,
@@ -52,38 +52,38 @@ pub(super) struct ChainReplay<'c> {
     consume: Consume<'c>,
     spares: Spares<'c>,
     buffer: ReadBuffer,
-    /// Of the present chain, as is the next.
+    /// This field and the next describe the current chain.
     marks: Marks,
     reach: LoggedShards,
-    /// Set by accepted damage: later generations may build on what was dropped, and go with it.
+    /// Set when data loss was accepted. Later generations may depend on the dropped records, so they are dropped too.
     cut_generation: Option<u64>,
     pub outcome: ReplayOutcome,
 }
 
 /// How the records of one segment end.
 enum End {
-    /// By the record with that number, which says that the log goes on in the next segment.
+    /// With the record of this number, which says that the log continues in the next segment.
     Continues(RecordNumber),
     Final,
-    /// Nothing valid stands there.
+    /// No valid record follows.
     Open,
     Damaged(&'static str),
 }
 
-/// The place in a chain where its records end.
+/// The position in a chain at which its records end.
 #[derive(Clone, Copy, Default)]
 struct Place {
-    /// Which of the chain's segments.
+    /// The index of the segment in the chain.
     at: usize,
     offset: u64,
-    /// The number that the next record would have; none if the chain holds no record at all.
+    /// The number that the next record would have; `None` if the chain has no record at all.
     expected: Option<RecordNumber>,
 }
 
 enum Verdict {
-    /// A crash in the middle of the last write, or simply the end.
+    /// A crash during the last write, or simply the end of the log.
     Torn,
-    /// Records that were never synced, taken by a power cut.
+    /// Unsynced records were lost in a power cut.
     Unsynced,
     Damaged(&'static str),
 }
@@ -128,7 +128,8 @@ impl<'c> ChainReplay<'c> {
     fn read(&mut self, chain: &[FoundSegment]) -> Result<(), RecoverError> {
         const MISSING: Verdict = Verdict::Damaged("the next segment is missing");
         let mut expected = None;
-        // Where the former segment says that the log goes on; when it does not, it ends there.
+        // The position of the previous segment's `Continues` record. If the continuation is missing, the log ends
+        // there.
         let mut before = Place::default();
         for (at, segment) in chain.iter().enumerate() {
             if at > 0 && chain[at - 1].sequence + 1 != segment.sequence {
@@ -182,8 +183,8 @@ impl<'c> ChainReplay<'c> {
         }
     }
 
-    /// Reads one segment's records; says how they end, and where: before the record that goes on to the next segment, behind
-    /// any other. Lists the segment as kept.
+    /// Reads one segment's records, and lists the segment as kept. Returns how and where they end: before a `Continues`
+    /// record, and after any other.
     fn segment(
         &mut self,
         segment: &FoundSegment,
@@ -248,9 +249,9 @@ impl<'c> ChainReplay<'c> {
         Ok(end)
     }
 
-    /// The chain has its end record. What comes after it can only be an unused segment made ahead of need.
+    /// Handles a chain that has its end record. Only an unused, preallocated segment may follow that.
     fn ended(&mut self, chain: &[FoundSegment], place: Place) -> Result<(), RecoverError> {
-        // One that cannot be read may just as well be the log of the next generation.
+        // An unreadable segment could equally be the log of the next generation.
         let later = chain.iter().enumerate().skip(place.at + 1);
         let unreadable = later.filter_map(|(at, segment)| Some((at, segment.header.err()?)));
         if let Some((at, what)) = unreadable.into_iter().next() {
@@ -286,8 +287,9 @@ impl<'c> ChainReplay<'c> {
         {
             return Verdict::Damaged(what);
         }
-        // Recovery and an orderly stop write an end record: without it something was cut off later. A log with nothing but its
-        // first record may be one that was opened after an orderly stop, and the marker did not come to say so.
+        // Recovery and a clean stop both write an end record, so a missing one means that the log was truncated later.
+        // The exception is a log with only its first record: it may have been opened after a clean stop, before the
+        // marker was updated.
         let first = self
             .outcome
             .kept
@@ -315,7 +317,8 @@ impl<'c> ChainReplay<'c> {
         Verdict::Damaged("a damaged record is followed by valid ones")
     }
 
-    /// Acts on a verdict about `bad` (a segment of the chain and an offset): an error, or the log ends at `place`.
+    /// Acts on a verdict about `bad` (a segment of the chain and an offset): either returns an error, or ends the log
+    /// at `place`.
     fn judged(
         &mut self,
         chain: &[FoundSegment],
@@ -369,9 +372,9 @@ impl<'c> ChainReplay<'c> {
         Ok(())
     }
 
-    /// Whether the consumer can do without a log that is damaged.
+    /// Whether the consumer agrees to discard a corrupt log.
     fn is_spared(&mut self, chain: &[FoundSegment], damage: &Damage) -> bool {
-        // A segment that cannot be read may just as well belong to another generation, which had other shards.
+        // An unreadable segment could equally belong to another generation, which had other shards.
         let is_whole = chain.iter().all(|segment| segment.header.is_ok());
         let damaged = DamagedLog {
             damage: damage.clone(),
@@ -380,7 +383,7 @@ impl<'c> ChainReplay<'c> {
         (self.spares)(&damaged)
     }
 
-    /// Plans the removal of a whole log. Nothing of what it says counts for anybody any more.
+    /// Plans the removal of a whole log. None of its contents may be used any more.
     fn drop_damaged(&mut self, chain: &[FoundSegment]) {
         let is_in_chain = |kept: &Closed| chain.iter().any(|segment| segment.path == kept.path);
         self.outcome.kept.retain(|kept| !is_in_chain(kept));
@@ -392,7 +395,7 @@ impl<'c> ChainReplay<'c> {
         self.outcome.changes.remove.extend(paths);
     }
 
-    /// Plans the end record and the removal of what is behind it.
+    /// Plans the end record, and the removal of everything after it.
     fn cut(&mut self, chain: &[FoundSegment], place: Place) {
         self.remove_after(chain, place.at);
         let segment = &chain[place.at];
@@ -420,7 +423,7 @@ impl<'c> ChainReplay<'c> {
         }
     }
 
-    /// A whole chain goes because it may build on what was dropped before it.
+    /// Drops a whole chain, because it may depend on records that were dropped before it.
     fn drop_chain(&mut self, chain: &[FoundSegment]) -> Result<(), RecoverError> {
         let evidence = self.search(chain, 0, SEGMENT_HEADER_BYTES as u64, Some(RecordNumber(0)))?;
         if let Some(first) = chain.first() {
@@ -443,7 +446,8 @@ impl<'c> ChainReplay<'c> {
             .extend(chain[at + 1..].iter().map(|segment| segment.path.clone()));
     }
 
-    /// Looks for records with higher numbers than `after` from a place to the end of the chain; see `SegmentReader::search`.
+    /// Searches for records with numbers above `after`, from a position to the end of the chain. See
+    /// `SegmentReader::search`.
     fn search(
         &mut self,
         chain: &[FoundSegment],

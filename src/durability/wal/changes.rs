@@ -1,5 +1,6 @@
-//! What recovery does to the files once all logs are read: removes what was dropped, and ends every log with an end
-//! record, so that a later start takes a missing end for what it is. In an order that a crash may interrupt anywhere.
+//! The file changes that recovery makes once all logs are read. It removes what was dropped, and writes an end record
+//! to every log, so that a later start can recognize a missing end as corruption. The order is safe against a crash at
+//! any point.
 
 use std::path::{Path, PathBuf};
 
@@ -9,7 +10,7 @@ use super::record::RecordBuilder;
 use super::RecordNumber;
 use crate::disk::{read_full_at, write_all_at, SharedDisk};
 
-/// Written again at once.
+/// How much is rewritten at once.
 const RESYNC_BYTES: usize = 1 << 20;
 
 /// Where a log is to end.
@@ -28,8 +29,8 @@ impl Cut {
     }
 }
 
-/// Sound records that may not be durable. They are written once more before they are synced: where the process ended because a
-/// sync had failed, the system's cache takes them for clean and would sync nothing.
+/// Valid records that may not be durable. They are rewritten before they are synced: if the process exited because a
+/// sync failed, the page cache considers them clean, and a sync alone would write nothing.
 pub(super) struct Resync {
     pub path: PathBuf,
     pub from: u64,
@@ -42,20 +43,20 @@ pub(super) struct FileChanges {
     pub remove: Vec<PathBuf>,
     pub resync: Vec<Resync>,
     pub cuts: Vec<Cut>,
-    /// Files that end in order, with the length that they need.
+    /// Files that end cleanly, each with the length to truncate it to.
     pub trim: Vec<(PathBuf, u64)>,
 }
 
 impl FileChanges {
     pub fn carry_out(&self, disk: &SharedDisk, dir: &Path) -> Result<(), RecoverError> {
-        // The last first: what remains after a crash in between is a log without its end, never one with a hole.
+        // Remove the last first, so that a crash in between leaves a log without its end, and never one with a hole.
         for path in self.remove.iter().rev() {
             disk.remove(path)
                 .map_err(|error| RecoverError::io("remove", path, error))?;
         }
         disk.sync_dir(dir)
             .map_err(|error| RecoverError::io("sync", dir, error))?;
-        // Before any log gets its end record: a power cut must not take what stands before one.
+        // Before writing any end record: a power cut must not lose the records that precede one.
         for part in &self.resync {
             resync(disk, part).map_err(|error| RecoverError::io("sync", &part.path, error))?;
         }
@@ -98,7 +99,7 @@ fn end_log(disk: &SharedDisk, cut: &Cut) -> std::io::Result<()> {
         seed,
     );
     let file = disk.open(&cut.path)?;
-    // Into the space that every segment keeps for it: no new room is needed, even on a full disk.
+    // Every segment reserves space for this record, so it fits even on a full disk.
     record.write_at(&*file, cut.offset)?;
     file.sync()?;
     file.set_len(cut.end())?;

@@ -1,27 +1,27 @@
-//! What can go wrong with the WAL, in words for the operator.
+//! The errors of the WAL, worded for the operator.
 
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Why the WAL could not take or keep a record.
+/// Why the WAL could not write or sync a record.
 #[derive(Debug, thiserror::Error)]
 pub enum WalError {
-    /// Bad luck that may pass: refuse writes, go on serving reads, try again with the next write.
+    /// Possibly temporary. Refuse writes, keep serving reads, and retry with the next write.
     #[error("the disk is full: cannot append {bytes} bytes to the WAL in {} without using the space reserved for snapshots; writes are refused until space is freed", dir.display())]
     Full { dir: PathBuf, bytes: u64 },
     #[error(
         "a log record of {bytes} bytes exceeds the limit of {max} bytes; send smaller batches"
     )]
     TooLarge { bytes: usize, max: usize },
-    /// The record is not in the log. It stays in the buffer: `write` may be tried again.
+    /// The record is not in the log. It stays in the buffer, so `write` may be retried.
     #[error("cannot {action} {}: {source}", path.display())]
     Io {
         action: &'static str,
         path: PathBuf,
         source: io::Error,
     },
-    /// Nothing may be acknowledged any more, and no second sync may be hoped for: stop the process.
+    /// Fatal. Nothing more may be acknowledged, and retrying the sync would not help. Stop the process.
     #[error("fsync of the WAL {} failed ({reason}): unsynced records may be lost, so the node must stop; check the disk, then restart", path.display())]
     SyncFailed { path: PathBuf, reason: String },
 }
@@ -35,14 +35,14 @@ impl WalError {
         }
     }
 
-    /// Whether trying again later makes sense: the disk was full.
+    /// Whether the disk was full, so that a later retry may succeed.
     #[must_use]
     pub fn is_full(&self) -> bool {
         matches!(self, Self::Full { .. })
     }
 }
 
-/// A part of the log that was on disk and is not any more.
+/// A part of the log that was durable, but is now corrupt or missing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Damage {
     pub path: PathBuf,
@@ -81,7 +81,7 @@ pub enum RecoverError {
         path: PathBuf,
         source: io::Error,
     },
-    /// The consumer found a sound record that it cannot use.
+    /// The consumer rejected a valid record.
     #[error("WAL segment {} has a record at byte {offset} that cannot be replayed: {source}", path.display())]
     Refused {
         path: PathBuf,

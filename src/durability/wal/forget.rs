@@ -1,18 +1,19 @@
-//! A shard's replica is gone for good, and another one of the shard may come later: the log says from where on it speaks of
-//! that one. A record of its own, durable before the caller goes on.
+//! Discards a shard's history in the log when its replica is permanently dropped, so that a later replica of the shard
+//! starts clean. This takes a record of its own, which must be durable before the caller continues.
 
 use ringfort_cluster::ShardId;
 
 use super::{RecordNumber, Wal, WalError};
 
 impl Wal {
-    /// Has recovery drop all that this log and those of earlier generations hold of these shards, hard states too. Durable when
-    /// this returns. A record that was begun and not written is dropped.
+    /// Makes recovery ignore everything that this log and earlier generations contain for these shards, including hard
+    /// states. Durable when this returns. A record that was begun but not written is dropped.
     ///
-    /// The shards' snapshots must be gone by then, durably: recovery takes one that it finds for that of a later replica.
+    /// The shards' snapshots must already be durably removed, because recovery would attribute any that it finds to a
+    /// later replica.
     ///
     /// # Errors
-    /// `Full`: nothing was written. Any other error is final, as that of [`Wal::sync`] is.
+    /// `Full`: nothing was written. Any other error is fatal, like that of [`Wal::sync`].
     pub fn forget(&mut self, shards: &[ShardId]) -> Result<(), WalError> {
         if shards.is_empty() {
             return Ok(());
@@ -23,10 +24,10 @@ impl Wal {
         Ok(())
     }
 
-    /// The first half of [`Wal::forget`], which does not wait for the disk: writes the record that says so, and gives its number.
+    /// The first half of [`Wal::forget`], which does not wait for a sync. Writes the record and returns its number.
     ///
     /// # Errors
-    /// As [`Wal::forget`].
+    /// As for [`Wal::forget`].
     pub fn begin_to_forget(&mut self, shards: &[ShardId]) -> Result<RecordNumber, WalError> {
         self.begin();
         for shard in shards {
@@ -36,9 +37,10 @@ impl Wal {
         Ok(self.written())
     }
 
-    /// The second half, when that record is durable. Nothing of the shards may have been written since.
+    /// The second half, to be called once that record is durable. Nothing may have been written for the shards in
+    /// between.
     pub fn forgotten(&mut self, shards: &[ShardId]) {
-        // Only now: a segment that is freed by it must not be missed.
+        // Only now may segments be freed because of it: before the record is durable, recovery would need them.
         for shard in shards {
             for segment in &mut self.closed {
                 segment.holdings.forget(*shard);

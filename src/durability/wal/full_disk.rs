@@ -1,5 +1,5 @@
-//! A log on a disk that is or will soon be full: what each segment keeps for records that free memory, and how the
-//! log gets shorter when there is hardly room for it. How much is left free is `headroom`'s.
+//! How the log behaves on a full or nearly full disk: the space that each segment reserves for records that free
+//! memory, and how the log shrinks when there is almost no room. `headroom` decides how much disk space is left free.
 
 use ringfort_cluster::{Index, ShardId};
 
@@ -7,22 +7,24 @@ use super::headroom::Headroom;
 use super::segment::SEGMENT_BYTES_MIN;
 use super::{first_bytes, opening_bytes, Purpose, RecordNumber, Wal, WalError};
 
-/// The end of each segment that is kept for records that free memory: a fixed part, and one for each shard.
+/// The space at the end of each segment that is reserved for records that free memory: a fixed part, and a part per
+/// shard.
 const FREEING_BYTES: usize = 4 << 10;
 const FREEING_BYTES_SHARD: usize = 128;
 
-/// For a log of so many shards.
+/// The reserved space for a log with this many shards.
 pub(super) fn freeing_bytes(shards: usize) -> usize {
     FREEING_BYTES + shards * FREEING_BYTES_SHARD
 }
 
 impl Wal {
-    /// The end of each segment that only `Purpose::Frees` may use: a FLUSHALL over all shards fits, and some more.
+    /// The space at the end of each segment that only `Purpose::Frees` may use. It fits a FLUSHALL on all shards, and a
+    /// little more.
     pub(super) fn freeing_bytes(&self) -> usize {
         freeing_bytes(self.hard_states.len())
     }
 
-    /// On a full disk: the end of the segment, for a record that may use it.
+    /// On a full disk, lets a record use the reserved space if its purpose allows that.
     pub(super) fn take_last_room(
         &mut self,
         bytes: usize,
@@ -36,7 +38,7 @@ impl Wal {
             return Err(full);
         }
         if !begun {
-            // It was made for a large record, which then found no room in it.
+            // The segment was created for a large record, which then did not fit.
             self.write_checkpoint()?;
         }
         Ok(())
@@ -49,13 +51,13 @@ impl Wal {
         }
     }
 
-    /// What all logs together may still take of the disk.
+    /// The disk space that all logs together may still use.
     #[must_use]
     pub fn room(&self) -> u64 {
         self.options.headroom.room(&*self.disk, &self.dir)
     }
 
-    /// What the logs leave free, for setting it.
+    /// The headroom, so that the caller can set it.
     #[must_use]
     pub fn headroom(&self) -> &Headroom {
         &self.options.headroom
@@ -67,8 +69,8 @@ impl Wal {
         self.current.sequence
     }
 
-    /// On a full disk, when one large segment is the whole log and the snapshots cover it: goes on in the smallest one, so
-    /// that the large one can be freed. The little that it takes comes back many times.
+    /// On a full disk, if the whole log is one large segment that snapshots cover, switches to a minimal segment so
+    /// that the large one can be freed. That frees far more space than it takes.
     pub(super) fn close_covered(&mut self, covered: &dyn Fn(ShardId) -> Index) {
         let needed = first_bytes(self.hard_states.len(), self.freeing_bytes());
         let is_large = self.current.capacity >= 2 * needed.max(SEGMENT_BYTES_MIN);
@@ -87,7 +89,8 @@ impl Wal {
         }
     }
 
-    /// Without room nobody waits for the sync of every second: segments are freed behind it.
+    /// Requests a sync now if space is short, instead of waiting for the periodic one. Segments can be freed only after
+    /// it.
     pub(super) fn ask_for_sync(&mut self) {
         let has_time = !self.refusing && self.room() > self.bytes();
         if has_time || self.sync_asked >= self.last {
@@ -95,7 +98,7 @@ impl Wal {
         }
         self.sync_asked = self.last;
         let syncer = self.syncer();
-        // Who syncs or writes next learns of a failure.
+        // A failure is reported by the next sync or write.
         let asked = self.options.disk_worker.submit(move || {
             let _ = syncer.sync();
         });

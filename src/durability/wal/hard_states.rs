@@ -1,4 +1,4 @@
-//! The last hard state of every shard, as records name them one after another.
+//! Tracks the latest hard state of every shard across successive records.
 
 use ringfort_cluster::{HardState, Index, ShardId};
 
@@ -9,14 +9,15 @@ pub(super) struct HardStates {
 }
 
 impl HardStates {
-    /// Term and vote are the new ones; the commit index only rises.
+    /// Replaces the term and the vote. The commit index only increases.
     pub fn set(&mut self, shard: ShardId, state: HardState) {
         let slot = self.slot(shard);
         let commit = state.commit.max(slot.commit);
         *slot = HardState { commit, ..state };
     }
 
-    /// The commit index that entries name outlives the segment that they are in: without it, nobody would miss them.
+    /// Keeps the commit index from a run of entries after their segment is freed. Without it, their loss could not be
+    /// detected.
     pub fn raise_commit(&mut self, shard: ShardId, commit: Index) {
         let slot = self.slot(shard);
         slot.commit = slot.commit.max(commit);

@@ -1,5 +1,5 @@
-//! The bytes of a segment header and of a record header. Knows nothing of files and of what records hold.
-//! `src/durability/README.md` draws them.
+//! The format of segment headers and record headers. Knows nothing of files or record bodies.
+//! `src/durability/README.md` has a diagram.
 
 use crc32fast::Hasher;
 
@@ -8,39 +8,39 @@ use super::RecordNumber;
 
 /// First bytes of every WAL segment.
 const MAGIC: [u8; 8] = *b"RINGFWAL";
-/// Raised with every change of the bytes below; an unknown one is refused.
+/// Raised with every change of the format below. An unknown version is refused.
 pub(crate) const FORMAT_VERSION: u32 = 1;
 
 /// A sector of its own, so that no write of a record can tear the header.
 pub(crate) const SEGMENT_HEADER_BYTES: usize = 512;
 /// The fixed part in front of every record.
 pub const RECORD_HEADER_BYTES: usize = 48;
-/// Records begin at multiples of this, so that a search for them behind damage has few places to look at.
+/// Records start at multiples of this, so that a search for them after corruption has few offsets to try.
 pub(crate) const RECORD_ALIGN: usize = 8;
 /// The longest record: a batch of every shard's entries, each up to the largest accepted argument.
 pub const RECORD_BYTES_MAX: usize = 1 << 30;
-/// What an end record takes; every segment keeps this much free for it.
+/// The size of an end record. Every segment reserves this much for it.
 pub(crate) const END_RECORD_BYTES: usize = RECORD_HEADER_BYTES;
 
-/// Numbers, sequences and generations count from 1 by ones: a higher one was not written by this program, and counting on from
-/// it must not overflow.
+/// Record numbers, sequences and generations count up from 1, so this program never writes a higher value. Rejecting
+/// one prevents an overflow when counting on from it.
 pub(crate) const COUNT_MAX: u64 = u64::MAX >> 1;
 
 const CRC_AT: usize = SEGMENT_HEADER_BYTES - 4;
 
-/// Who wrote a segment, and in which of its file's lives.
+/// Identifies a segment's writer, and the current use of its recyclable file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SegmentHeader {
     pub worker: u32,
     pub generation: u64,
     pub sequence: u64,
-    /// Unknown to clients: nobody can send a value that looks like a record of this segment.
+    /// Unknown to clients, so that none can send a value that looks like a record of this segment.
     pub salt: u64,
-    /// Length that the file was given. It never gets shorter before the log has its end record.
+    /// The allocated length of the file. The file is never truncated before the log has its end record.
     pub capacity: u64,
 }
 
-/// Why a segment header is not one.
+/// Why a segment header is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BadHeader {
     Damaged,
@@ -83,20 +83,20 @@ impl SegmentHeader {
         Ok(header)
     }
 
-    /// What the checksums of the segment's records start from: bytes of an earlier life of the file never match.
+    /// The seed of the checksums of the segment's records, so that records from an earlier use of the file never match.
     pub fn crc_seed(&self) -> u32 {
         u32_at(&self.encode(), CRC_AT)
     }
 }
 
-/// What a record is for.
+/// The type of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RecordKind {
     /// Entries and hard states.
     Data,
-    /// Last of its segment; the log goes on in the next one.
+    /// The last record of its segment. The log continues in the next one.
     Continues,
-    /// Last of its generation: closed in order, or cut here by recovery.
+    /// The last record of its generation: the log was closed cleanly, or truncated here by recovery.
     Final,
 }
 
@@ -132,14 +132,15 @@ pub(crate) struct RecordHeader {
     pub kind: RecordKind,
 }
 
-/// What the header's own checksum covers: enough to believe its length and to know that it was written. Two whole steps of
-/// the checksum's table; the few bytes more that it could cover would double its cost.
+/// The range that the header's own checksum covers: enough to trust the length, and to know that the header was
+/// written. It is exactly two steps of the table-driven CRC; covering the few remaining bytes would double the cost.
 const HEADER_CRC_COVERS: std::ops::Range<usize> = 16..RECORD_HEADER_BYTES;
-/// What the record's checksum covers, to its end.
+/// The record's checksum covers everything from this offset on.
 const RECORD_CRC_FROM: usize = 8;
 
 impl RecordHeader {
-    /// Writes the header over the first bytes of `record`, which is complete otherwise but for the `long` entries that belong into it.
+    /// Writes the header into the first bytes of `record`, which must be otherwise complete, except for the `long`
+    /// entries that are inserted into it.
     pub(super) fn encode_into(&self, record: &mut [u8], long: &[Long], crc_seed: u32) {
         record[8..12].copy_from_slice(&self.items.to_le_bytes());
         record[12..16].fill(0);
@@ -157,11 +158,11 @@ impl RecordHeader {
         record[4..8].copy_from_slice(&record_crc.to_le_bytes());
     }
 
-    /// The header at the start of `bytes`, if there is one of this segment's present life. The record itself may be torn:
-    /// see `is_whole`.
+    /// Decodes the header at the start of `bytes`, if it is valid for the current use of this segment's file. The
+    /// record itself may still be torn; see `is_whole`.
     pub fn decode(bytes: &[u8], sequence: u64, crc_seed: u32) -> Option<Self> {
         let header = bytes.get(..RECORD_HEADER_BYTES)?;
-        // The cheap comparison first: a search behind damage looks at millions of places.
+        // Do the cheap comparison first: a search after corruption tries millions of offsets.
         if u64_at(header, 16) != sequence
             || u32_at(header, 0) != seeded_crc(crc_seed, &header[HEADER_CRC_COVERS])
         {
@@ -182,7 +183,7 @@ impl RecordHeader {
         })
     }
 
-    /// Whether `record` is all of the record that this header stands before.
+    /// Whether `record` is complete and matches this header's checksum.
     pub fn is_whole(&self, record: &[u8], crc_seed: u32) -> bool {
         record.len() == self.len as usize
             && u32_at(record, 4) == seeded_crc(crc_seed, &record[RECORD_CRC_FROM..])
@@ -196,13 +197,13 @@ pub(crate) fn seeded_crc(seed: u32, bytes: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// Callers have checked that the bytes are there.
+/// The caller must have checked the bounds.
 #[inline]
 pub(crate) fn u32_at(bytes: &[u8], at: usize) -> u32 {
     u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
 }
 
-/// Callers have checked that the bytes are there.
+/// The caller must have checked the bounds.
 #[inline]
 pub(crate) fn u64_at(bytes: &[u8], at: usize) -> u64 {
     u64::from(u32_at(bytes, at)) | u64::from(u32_at(bytes, at + 4)) << 32

@@ -1,21 +1,21 @@
-//! Where in a log the records begin that may not be synced. Coarse, so that a long log costs little memory.
+//! Tracks where a log's possibly unsynced records begin. It is coarse, so that a long log needs little memory.
 
 use std::collections::VecDeque;
 
 use super::layout::RecordHeader;
 use super::RecordNumber;
 
-/// How finely the place is remembered.
+/// The granularity of the marks.
 const MARK_EVERY_BYTES: u64 = 64 << 10;
 
 struct Mark {
     number: RecordNumber,
-    /// Of the segment.
+    /// The sequence number of the segment.
     sequence: u64,
     offset: u64,
 }
 
-/// Marks of one log. From the first on there may be records that no later one knows to be synced.
+/// The marks of one log. From the first mark on, there may be records that no later record confirms as synced.
 #[derive(Default)]
 pub(super) struct Marks {
     marks: VecDeque<Mark>,
@@ -26,7 +26,7 @@ impl Marks {
         self.marks.clear();
     }
 
-    /// Takes notice of the log's next record.
+    /// Records the log's next record.
     pub fn note(&mut self, record: &RecordHeader, offset: u64) {
         let is_near = |last: &Mark| {
             last.sequence == record.sequence && offset < last.offset + MARK_EVERY_BYTES
@@ -48,7 +48,7 @@ impl Marks {
         }
     }
 
-    /// From where on a segment may hold unsynced records; none if all are synced.
+    /// The offset from which a segment may have unsynced records; `None` if all are synced.
     pub fn first_in(&self, sequence: u64) -> Option<u64> {
         self.marks
             .iter()

@@ -1,4 +1,5 @@
-//! The next segment of a log: made ahead of need on a background thread of the log's own, or on the spot where that failed.
+//! Provides a log's next segment. It is preallocated on a dedicated background thread, or created synchronously if that
+//! failed.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -10,13 +11,14 @@ use super::segment::{SegmentPlan, WalSegment};
 use crate::disk::Disk;
 use crate::worker::DiskWorker;
 
-/// So many freed files stay for recycling, however long nobody needs them.
+/// This many freed files are kept for recycling, even if they are never needed.
 const SPARES_KEPT: usize = 8;
-/// More stay while the log turns over fast, but together they take at most this part of the room that is left.
+/// More are kept while the log turns over quickly, up to a total of the free space divided by this.
 const SPARES_ROOM_PART: u64 = 4;
-/// Those may be so many times as long as a segment: they have grown because the log was faster than its next files were made, and it will be again.
+/// These extra files may be this many times the segment size. They grew because the log outpaced preallocation, which
+/// is likely to recur.
 const SPARE_SEGMENTS_MAX: u64 = 8;
-/// With less room than this for the log none is kept: what is free is to be seen as free.
+/// If the log has less free space than this, no files are kept, so that free space is visible as such.
 const SPARE_ROOM_BYTES: u64 = 1 << 30;
 
 #[derive(Default)]
@@ -25,7 +27,7 @@ enum Ahead {
     Nothing,
     Running,
     Ready(Box<WalSegment>),
-    /// Not tried again ahead of need: the need itself will show the error.
+    /// Preallocation is not retried. The error is reported when the segment is needed.
     Failed,
 }
 
@@ -39,21 +41,21 @@ struct Spare {
 struct State {
     ahead: Ahead,
     spares: Vec<Spare>,
-    /// So many of them were there all the time since [`NextSegment::remove_unneeded`] was called.
+    /// The number of spares that have been unused since the last call of [`NextSegment::remove_unneeded`].
     unneeded: usize,
     /// A freed file could not be removed.
     stuck: bool,
 }
 
 impl State {
-    /// The one that was freed last: its pages are the likeliest to be in the system's cache still.
+    /// Takes the most recently freed file, whose pages are most likely still in the page cache.
     fn take_spare(&mut self) -> Option<PathBuf> {
         let spare = self.spares.pop();
         self.unneeded = self.unneeded.min(self.spares.len());
         spare.map(|spare| spare.path)
     }
 
-    /// Forgets those that nobody has needed, and of which `is_gone` says so.
+    /// Forgets the unused spares for which `is_gone` returns true.
     fn remove_unneeded_if(&mut self, is_gone: impl Fn(&Spare) -> bool) {
         let needed = self.spares.split_off(self.unneeded);
         self.spares.retain(|spare| !is_gone(spare));
@@ -61,7 +63,8 @@ impl State {
         self.spares.extend(needed);
     }
 
-    /// How long one more freed file may stay, where the log has so much room. None: it is one too many.
+    /// The maximum size at which one more freed file may be kept, given `room` bytes of free space. `None` if it must
+    /// be removed.
     fn next_bytes_max(&self, room: u64, segment_bytes: u64) -> Option<u64> {
         if self.spares.len() < SPARES_KEPT {
             return (room >= SPARE_ROOM_BYTES).then_some(segment_bytes);
@@ -71,7 +74,7 @@ impl State {
         (left >= segment_bytes).then_some(left.min(SPARE_SEGMENTS_MAX * segment_bytes))
     }
 
-    /// How many of the freed files have room.
+    /// How many spares may be kept, given `room` bytes of free space.
     fn spares_max(&self, room: u64) -> usize {
         if room < SPARE_ROOM_BYTES {
             return 0;
@@ -99,7 +102,7 @@ pub(super) struct NextSegment {
 }
 
 impl NextSegment {
-    /// Starts making the segment on the log's background thread unless that has been done.
+    /// Starts preallocating the segment on the log's background thread, unless that has already been started.
     pub fn prepare_ahead(
         self: &Arc<Self>,
         worker: &DiskWorker,
@@ -122,17 +125,17 @@ impl NextSegment {
         let _ = worker.submit_for_log(move || job.run());
     }
 
-    /// Whether one was made ahead, so that nobody has to wait for it.
+    /// Whether a preallocated segment is ready, so that `take` does not block.
     pub fn is_ready(&self) -> bool {
         matches!(self.lock().ahead, Ahead::Ready(_))
     }
 
-    /// Whether one is being made ahead, so that whoever takes it has to wait.
+    /// Whether preallocation is in progress, so that `take` would block.
     pub fn is_being_made(&self) -> bool {
         matches!(self.lock().ahead, Ahead::Running)
     }
 
-    /// The segment of this plan: the one made ahead, else one made now.
+    /// Returns the preallocated segment, or else creates one from `plan`.
     pub fn take(&self, mut plan: SegmentPlan) -> Result<WalSegment, WalError> {
         let mut state = self.lock();
         while matches!(state.ahead, Ahead::Running) {
@@ -149,13 +152,14 @@ impl NextSegment {
         plan.carry_out()
     }
 
-    /// Puts a segment back that was taken and not used.
+    /// Returns a segment that was taken but not used.
     pub fn give_back(&self, segment: WalSegment) {
         self.lock().ahead = Ahead::Ready(Box::new(segment));
     }
 
-    /// Takes a freed file over for recycling, or removes it when there are enough. Runs in the order of the segments:
-    /// once one could not be removed all later ones stay too, because a hole in their numbers would be taken for damage.
+    /// Keeps a freed file for recycling, or removes it if there are enough. Called in segment order. Once one file
+    /// cannot be removed, all later ones are left too, because a gap in the sequence numbers would be mistaken for
+    /// corruption.
     pub fn keep_or_remove(
         &self,
         disk: &dyn Disk,
@@ -174,7 +178,7 @@ impl NextSegment {
         };
         let done = match bytes_max {
             Some(bytes_max) => keep(disk, path, bytes_max).map(|it| self.lock().spares.push(it)),
-            // Synced: a file system may give the blocks out again only then.
+            // Sync, because a file system may not reuse the blocks before that.
             None => disk.remove(path).and_then(|()| disk.sync_dir(dir)),
         };
         if let Err(error) = done {
@@ -183,8 +187,9 @@ impl NextSegment {
         }
     }
 
-    /// Gives up the freed files that nobody has needed since the last call, but for those that always stay, and all that take too much of the `room`.
-    /// None stays for good that is longer than a segment. One that `remove` does not take is kept.
+    /// Removes the spares that were not needed since the last call, except for those that are always kept, and any that
+    /// take too much of `room`. No unused spare larger than a segment is kept permanently. A file for which `remove`
+    /// returns false is kept.
     pub fn remove_unneeded(
         &self,
         segment_bytes: u64,
@@ -211,14 +216,14 @@ impl NextSegment {
     }
 }
 
-/// Makes a freed file a spare one, of so many bytes at most.
+/// Turns a freed file into a spare, truncated to at most `bytes_max`.
 fn keep(disk: &dyn Disk, freed: &Path, bytes_max: u64) -> io::Result<Spare> {
     let path = freed.with_extension("spare");
     disk.rename(freed, &path)?;
     let file = disk.open(&path)?;
     let bytes = file.len()?;
     if bytes > bytes_max {
-        // A power cut may bring its former name back, under which it has to be whole.
+        // Sync the rename first: a power cut could restore the old name, under which the file must be complete.
         disk.sync_dir(path.parent().unwrap_or(Path::new(".")))?;
         file.set_len(bytes_max)?;
     }
@@ -236,14 +241,14 @@ impl Job {
     fn run(mut self) {
         match self.plan.carry_out() {
             Ok(segment) => self.made = Ahead::Ready(Box::new(segment)),
-            // The need itself will say so, if the room has not come by then.
+            // If the disk is still full when the segment is needed, that is reported then.
             Err(error) if error.is_full() => {}
             Err(error) => tracing::warn!(%error, "cannot preallocate the next WAL segment"),
         }
     }
 }
 
-/// Also when the job never ran: whoever waits for the segment must not wait forever.
+/// This also runs if the job never did, so that a thread waiting for the segment does not block forever.
 impl Drop for Job {
     fn drop(&mut self) {
         self.next.lock().ahead = std::mem::take(&mut self.made);

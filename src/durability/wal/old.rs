@@ -1,5 +1,5 @@
-//! Segments of earlier generations: read at the start, written no more, removed when the snapshots cover them.
-//! They belong to the node and not to a worker, because a start may spread the shards differently.
+//! The segments of earlier generations. They are read at startup, never written again, and removed once snapshots cover
+//! them. They belong to the node rather than to a worker, because a restart may distribute the shards differently.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -44,7 +44,7 @@ impl OldSegments {
         self.lock().len() as u64
     }
 
-    /// The shards that keep the oldest segment alive: snapshot these to get rid of it.
+    /// The shards that pin the oldest segment. Snapshot them to free it.
     #[must_use]
     pub fn oldest_holders(&self, covered: &dyn Fn(ShardId) -> Index) -> Vec<ShardId> {
         self.lock()
@@ -53,7 +53,7 @@ impl OldSegments {
             .unwrap_or_default()
     }
 
-    /// Whatever entries of the shard are here, nobody needs them any more: the log that is written now says so, durably.
+    /// Marks the shard's entries here as obsolete. The current log must have durably recorded that.
     pub(super) fn forget(&self, shard: ShardId) {
         for segment in self.lock().iter_mut() {
             segment.holdings.forget(shard);
@@ -61,8 +61,8 @@ impl OldSegments {
     }
 
     /// Removes the oldest segments as far as `covered` (the index of each shard's durable snapshot, for the shards of
-    /// all workers) allows; says how many. A segment behind one that must stay is never removed: it may hold the
-    /// replacement of entries in the one that stays, and these would come back to life.
+    /// all workers) allows, and returns how many. A segment after one that must stay is never removed: it may overwrite
+    /// entries of the earlier one, which would then reappear.
     pub fn release(&self, covered: &dyn Fn(ShardId) -> Index) -> usize {
         let mut segments = self.lock();
         let mut removed = 0;

@@ -1,5 +1,6 @@
-//! A record as it lies in memory: long entries are written from where they are and not copied into the record's buffer, which saves the time, and has a value of
-//! hundreds of megabytes not there once more. On disk nothing tells the pieces apart, and one checksum covers them all.
+//! A record in memory. Large entries are written from their own buffers instead of being copied into the record's,
+//! which saves time and avoids a second copy of a value of hundreds of megabytes. On disk the pieces are contiguous,
+//! and one checksum covers them all.
 
 use std::io::{self, IoSlice};
 
@@ -7,14 +8,14 @@ use bytes::Bytes;
 
 use crate::disk::{write_all_at, write_all_pieces_at, DiskFile};
 
-/// A long entry, and the place in the buffer where it belongs.
+/// A large entry, and the offset in the buffer at which it is inserted.
 pub(super) type Long = (usize, Bytes);
 
-/// What a record is made of: a buffer, and long entries between its bytes.
+/// The pieces of a record: a buffer, and the large entries that are inserted into it.
 #[derive(Clone, Copy)]
 pub(super) struct RecordPieces<'a> {
     buffer: &'a [u8],
-    /// In the order of their places.
+    /// Sorted by offset.
     long: &'a [Long],
 }
 
@@ -23,13 +24,13 @@ impl<'a> RecordPieces<'a> {
         Self { buffer, long }
     }
 
-    /// Length of the whole.
+    /// The total length.
     pub fn len(&self) -> usize {
         let long = self.long.iter().map(|(_, entry)| entry.len());
         self.buffer.len() + long.sum::<usize>()
     }
 
-    /// From the so-manieth byte on, which no long entry stands before.
+    /// Visits the pieces from byte `first` on. No large entry may precede that offset.
     #[inline]
     pub fn for_each_from(&self, first: usize, mut visit: impl FnMut(&'a [u8])) {
         let mut from = first;
@@ -42,7 +43,7 @@ impl<'a> RecordPieces<'a> {
     }
 
     /// # Errors
-    /// That of the disk; some of it may be written then.
+    /// A disk error. Part of the record may have been written.
     pub fn write_at(&self, file: &dyn DiskFile, offset: u64) -> io::Result<()> {
         if self.long.is_empty() {
             return write_all_at(file, offset, self.buffer);

@@ -1,4 +1,5 @@
-//! Of which shards a log can hold anything, as far as what can be read of it says so. That decides what damage in it may have cost.
+//! Determines from a log's readable records which shards it can contain, and thus which shards its corruption may
+//! affect.
 
 use std::collections::BTreeSet;
 
@@ -7,11 +8,11 @@ use ringfort_cluster::ShardId;
 use super::error::Damage;
 use super::record::{Items, RecordItem};
 
-/// A damaged log, for whoever can perhaps do without it: nothing of it is kept then.
+/// Describes a corrupt log to a caller that may choose to discard all of it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DamagedLog {
     pub damage: Damage,
-    /// The shards of which the log can hold anything; `None`: it may be any of them.
+    /// The shards that the log can contain; `None` if it could be any.
     pub shards: Option<BTreeSet<ShardId>>,
 }
 
@@ -19,12 +20,12 @@ pub struct DamagedLog {
 #[derive(Default)]
 pub(super) struct LoggedShards {
     shards: Option<BTreeSet<ShardId>>,
-    /// A record spoke of a shard that the first one did not name: the first one does not say all.
+    /// A record mentioned a shard that the first record did not, so the first record's list is incomplete.
     exceeded: bool,
 }
 
 impl LoggedShards {
-    /// Takes notice of the next record. The first one of a log names every shard that its worker has.
+    /// Records the next record. The first record of a log lists every shard of its worker.
     pub fn note(&mut self, items: &Items<'_>) {
         let named = items.iter().map(|item| match item {
             RecordItem::Entries(run) => run.shard,
@@ -39,7 +40,7 @@ impl LoggedShards {
         }
     }
 
-    /// The shards of which the log can hold anything, if that is known.
+    /// The shards that the log can contain, if known.
     pub fn shards(&self) -> Option<BTreeSet<ShardId>> {
         self.shards.clone().filter(|_| !self.exceeded)
     }

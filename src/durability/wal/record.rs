@@ -1,5 +1,5 @@
-//! What a record holds: runs of entries, hard states, and shards to be forgotten. Builds one in a buffer that is used again and again, and
-//! reads one in place. Knows nothing of segments and files.
+//! The body of a record: runs of entries, hard states, and shards to forget. Builds records in a reusable buffer, and
+//! reads them in place. Knows nothing of segments and files.
 
 use ringfort_cluster::replica::EntryKind;
 use ringfort_cluster::{HardState, Index, LogEntry, ReplicaId, ShardId, Term};
@@ -10,13 +10,13 @@ use super::layout::{
 use super::pieces::{Long, RecordPieces};
 use super::RecordNumber;
 
-/// In front of every run of entries, and the whole of a hard state.
+/// The size of the header of a run of entries, and the whole size of a hard state.
 pub const ITEM_HEADER_BYTES: usize = 32;
-/// In front of every entry of a run.
+/// The size of the header of each entry in a run.
 pub const ENTRY_HEADER_BYTES: usize = 5;
 /// Longer entries are not copied into the buffer.
 const COPIED_BYTES_MAX: usize = 4 << 10;
-/// A buffer that grew beyond this for one large record gives its memory back.
+/// A buffer that grew beyond this for one large record is freed afterwards.
 const BUFFER_KEPT_BYTES_MAX: usize = 4 << 20;
 
 const ITEM_ENTRIES: u8 = 1;
@@ -64,18 +64,18 @@ fn kind_of(code: u8) -> Option<EntryKind> {
 #[derive(Default)]
 pub(super) struct RecordBuilder {
     bytes: Vec<u8>,
-    /// Entries that belong between them, and their length.
+    /// The large entries that are inserted into `bytes`, and their total length.
     long: Vec<Long>,
     long_bytes: usize,
     /// Length of `bytes` without the padding at the end that `finish` adds.
     unpadded: Option<usize>,
     items: u32,
     run: Option<OpenRun>,
-    /// What the segment will hold once this record is in it: highest index and commit index by run.
+    /// The highest index and the commit index of each run, which the segment holds once this record is written.
     pub(super) runs: Vec<(ShardId, Index, Index)>,
     /// What the WAL must remember once this record is written.
     pub(super) hard_states: Vec<(ShardId, HardState)>,
-    /// The shards of which nothing before this record counts.
+    /// The shards whose earlier records this one invalidates.
     pub(super) forgotten: Vec<ShardId>,
 }
 
@@ -128,7 +128,8 @@ impl RecordBuilder {
                 count: 0,
             });
         }
-        // A longer entry makes the record too long, which `write` refuses: the cut length is never stored.
+        // An entry whose length overflows makes the record too large, which `write` refuses. So a truncated length is
+        // never stored.
         self.bytes
             .extend_from_slice(&(entry.data.len() as u32).to_le_bytes());
         self.bytes.push(code_of(entry.kind));
@@ -156,7 +157,7 @@ impl RecordBuilder {
         self.hard_states.push((shard, state));
     }
 
-    /// Must be the first that the record says of the shard.
+    /// Must precede any other item for the shard in this record.
     pub fn push_forget(&mut self, shard: ShardId) {
         self.close_run();
         self.item(ITEM_FORGET, shard, 0, 0, 0);
@@ -190,7 +191,7 @@ impl RecordBuilder {
     }
 
     fn item(&mut self, kind: u8, shard: ShardId, first: u64, second: u64, third: u64) -> usize {
-        // `finish` came before, for a write that failed: what it added goes again.
+        // If `finish` was called for a write that failed, remove the padding that it added.
         if let Some(unpadded) = self.unpadded.take() {
             self.bytes.truncate(unpadded);
         }
@@ -222,19 +223,19 @@ pub enum RecordItem<'a> {
         shard: ShardId,
         state: HardState,
     },
-    /// The replica that kept its log here is gone for good: nothing that came before says anything of the shard.
+    /// The shard's replica was permanently dropped. All earlier records for the shard are void.
     Forget(ShardId),
 }
 
-/// Consecutive entries of one shard and term. An index that an earlier record held too replaces that entry
-/// and cuts off those after it.
+/// Consecutive entries of one shard and term. An index that also appeared in an earlier record replaces that entry, and
+/// truncates those after it.
 #[derive(Clone, Copy, Debug)]
 pub struct EntryRun<'a> {
     pub shard: ShardId,
     pub term: Term,
     pub first: Index,
     pub count: u32,
-    /// What was known to be committed when the run was written.
+    /// The commit index when the run was written.
     pub commit: Index,
     bytes: &'a [u8],
 }
@@ -257,7 +258,7 @@ impl<'a> EntryRun<'a> {
         let (bytes, first) = (self.bytes, self.first.0);
         let mut at = 0;
         (0..u64::from(self.count)).map(move |nth| {
-            // `Items::parse` has walked these frames: all of them lie within `bytes`.
+            // `Items::parse` has checked that all these frames are within `bytes`.
             let len = u32_at(bytes, at) as usize;
             let start = at + ENTRY_HEADER_BYTES;
             let entry = RecordEntry {
@@ -279,7 +280,8 @@ pub struct Items<'a> {
 }
 
 impl<'a> Items<'a> {
-    /// Walks the whole body once, so that later reading cannot go wrong. `None`: the body is not what its count says.
+    /// Validates the whole body once, so that later reads cannot fail. Returns `None` if the body does not consist of
+    /// `count` valid items.
     pub(super) fn parse(body: &'a [u8], count: u32) -> Option<Self> {
         let mut at = 0;
         for _ in 0..count {
@@ -434,7 +436,7 @@ mod tests {
         );
     }
 
-    /// A value of 400 MB was in memory once more while it was written.
+    /// Regression test: a value of 400 MB was copied in memory while it was written.
     #[test]
     fn long_entries_are_written_from_where_they_are() {
         let mut builder = RecordBuilder::default();
@@ -503,7 +505,7 @@ mod tests {
     }
 
     proptest! {
-        /// Bodies come with a sound checksum, but whoever can write files can also compute one.
+        /// Bodies have a valid checksum, but anyone who can write the files can compute one.
         #[test]
         fn any_bytes_are_refused_or_read_without_a_panic(
             mut body in prop::collection::vec(any::<u8>(), 0..400),

@@ -1,5 +1,5 @@
-//! Reads the logs of all workers back and decides what a bad record means: the torn tail of a crash, what a power cut
-//! may take, or damage. Changes files only after all logs were read and found good. Knows nothing of what entries mean.
+//! Replays the logs of all workers, and classifies a bad record as the torn tail of a crash, unsynced data lost in a
+//! power cut, or corruption. Changes files only after all logs have been read and accepted. Entries are opaque here.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
@@ -31,7 +31,7 @@ pub struct RecordView<'a> {
     pub worker: u32,
     pub number: RecordNumber,
     pub path: &'a Path,
-    /// In the file.
+    /// The offset in the file.
     pub offset: u64,
     pub items: Items<'a>,
 }
@@ -42,15 +42,15 @@ pub struct Loss {
     pub path: PathBuf,
     /// Where the log was cut.
     pub offset: u64,
-    /// Intact records behind the cut that went with it.
+    /// The intact records after the cut that were dropped too.
     pub records: u64,
-    /// Whole segments that went with it.
+    /// The whole segments that were dropped too.
     pub segments: usize,
     /// Set when synced data was damaged; a power cut leaves it unset.
     pub damage: Option<Damage>,
 }
 
-/// What was found; new generations of the workers' logs are opened behind it.
+/// The result of recovery. The workers' logs continue from it in a new generation.
 #[derive(Debug)]
 pub struct Recovered {
     generation: u64,
@@ -84,20 +84,21 @@ impl Recovered {
         self.old.clone()
     }
 
-    /// The last hard state of every shard, its commit index raised to what later entries named.
+    /// The last hard state of every shard, with the commit index raised to that of any later entries.
     #[must_use]
     pub fn hard_states(&self) -> &BTreeMap<ShardId, HardState> {
         &self.hard_states
     }
 }
 
-/// Reads all records in the directory in order of generation, worker and position, handing each to `consume`.
+/// Reads all records in the directory in order of generation, worker and position, and passes each to `consume`.
 ///
-/// The consumer sees entries as they were written: an index that comes again replaces the entry and cuts off those
-/// after it; entries that its snapshot covers may come too. It checks that no index is skipped.
+/// The consumer sees entries as they were written. A repeated index replaces that entry and truncates those after it,
+/// and entries that a snapshot covers may appear too. The consumer must check that no index is skipped.
 ///
 /// # Errors
-/// Damage, an unknown format version, a failing disk, or what `consume` returns. Nothing was changed on disk then.
+/// Corruption, an unknown format version, a failing disk, or an error from `consume`. Nothing has been changed on disk
+/// then.
 pub fn recover<E>(
     disk: &SharedDisk,
     dir: &Path,
@@ -110,10 +111,11 @@ where
     recover_checked(disk, dir, options, consume, || Ok(()))
 }
 
-/// As [`recover`], for a consumer that knows only at the end whether all is well: `check` is asked when everything was read.
+/// Like [`recover`], for a consumer that can validate its state only at the end. `check` is called after everything has
+/// been read.
 ///
 /// # Errors
-/// As [`recover`], and what `check` returns. Nothing was changed on disk then.
+/// As for [`recover`], or an error from `check`. Nothing has been changed on disk then.
 pub fn recover_checked<E>(
     disk: &SharedDisk,
     dir: &Path,
@@ -127,12 +129,12 @@ where
     recover_sparing(disk, dir, options, consume, |_| false, check)
 }
 
-/// As [`recover_checked`], for a consumer that can do without a damaged log, perhaps: `spares` is asked about each one. Where it
-/// agrees the whole log of that worker and generation goes, once `check` was content, and all others are read as ever; it may have
-/// been given records of it before.
+/// Like [`recover_checked`], but calls `spares` for each corrupt log. If that returns true, the whole log of that
+/// worker and generation is removed once `check` has succeeded, and the other logs are read as usual. The consumer may
+/// already have received records from the discarded log.
 ///
 /// # Errors
-/// As [`recover_checked`].
+/// As for [`recover_checked`].
 pub fn recover_sparing<E>(
     disk: &SharedDisk,
     dir: &Path,
@@ -233,7 +235,8 @@ fn find(
     Ok(found)
 }
 
-/// A segment without a readable header belongs where its neighbours are: generations never go back in a worker's log.
+/// Assigns a segment with an unreadable header to its neighbour's generation. Generations never decrease in a worker's
+/// log.
 fn place_damaged(found: &mut [FoundSegment]) {
     for at in 0..found.len() {
         if found[at].header.is_err() {

@@ -1,4 +1,4 @@
-//! Reads a segment's records one after another through a large buffer, and looks for records behind damage.
+//! Reads a segment's records sequentially through a large buffer, and searches for records after corruption.
 
 use std::io;
 
@@ -9,10 +9,10 @@ use super::record::Items;
 use super::RecordNumber;
 use crate::disk::{read_full_at, DiskFile};
 
-/// Read at once: what the kernel copies is still in the processor's cache when it is looked at, which larger reads lose (measured).
-/// A longer record makes the buffer grow to its own length, never beyond the file's.
+/// The size of one read. At this size, the data that the kernel copies is still in the CPU cache when it is parsed;
+/// larger reads measured slower. A larger record grows the buffer to its own length, but never beyond the file's.
 const READ_BYTES: usize = 256 << 10;
-/// Looked at in one go when searching behind damage.
+/// The size of the window for a search after corruption.
 const SEARCH_BYTES: usize = 256 << 10;
 
 /// A part of a file in memory; used for one file after another.
@@ -24,7 +24,7 @@ pub(super) struct ReadBuffer {
     filled: usize,
 }
 
-/// What stands at the reader's offset.
+/// What was found at the reader's offset.
 pub(super) enum ScannedRecord<'a> {
     Record {
         header: RecordHeader,
@@ -32,11 +32,11 @@ pub(super) enum ScannedRecord<'a> {
     },
     /// No record with the expected number, or one that fails its checksum.
     Nothing,
-    /// A record whose checksum holds and whose body makes no sense: no crash leaves that behind.
+    /// A record with a valid checksum but an invalid body. A crash cannot cause that.
     Malformed,
 }
 
-/// Records of the same life of the file behind a bad one.
+/// The valid record headers found after a bad record, from the same use of the file.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Evidence {
     pub records: u64,
@@ -49,7 +49,7 @@ pub(super) struct SegmentReader<'a> {
     sequence: u64,
     crc_seed: u32,
     buffer: &'a mut ReadBuffer,
-    /// Of the next record.
+    /// The offset of the next record.
     pub offset: u64,
 }
 
@@ -71,7 +71,7 @@ impl<'a> SegmentReader<'a> {
         }
     }
 
-    /// The record at the offset, which must have the expected number if there is one. Moves behind it.
+    /// Reads the record at the offset and advances past it. It must have the `expected` number, if one is given.
     pub fn step(&mut self, expected: Option<RecordNumber>) -> io::Result<ScannedRecord<'_>> {
         let (offset, sequence, crc_seed) = (self.offset, self.sequence, self.crc_seed);
         let window = self.window(offset, RECORD_HEADER_BYTES)?;
@@ -98,9 +98,9 @@ impl<'a> SegmentReader<'a> {
         })
     }
 
-    /// Looks from an offset on for record headers with higher numbers than `after`, or without it, than that of a record at
-    /// the very place, which is the torn one. A header is enough: its checksum is salted, so nothing but a write of this log put
-    /// it there.
+    /// Searches from the offset `from` for record headers with numbers above `after`. Without `after`, the bound is the
+    /// number of the torn record at `from`, if there is one. A header is sufficient evidence: its checksum is salted,
+    /// so only a write to this log can have produced it.
     pub fn search(&mut self, from: u64, after: Option<RecordNumber>) -> io::Result<Evidence> {
         let (sequence, crc_seed) = (self.sequence, self.crc_seed);
         let mut found = Evidence::default();
@@ -116,7 +116,7 @@ impl<'a> SegmentReader<'a> {
             let window = self.window(at, SEARCH_BYTES)?;
             let mut pos = 0;
             while pos + RECORD_HEADER_BYTES <= window.len() {
-                // Most places fail here; the whole header is decoded only for the few that do not.
+                // Most offsets fail this test, so the whole header is rarely decoded.
                 let header = (u64_at(window, pos + 16) == sequence)
                     .then(|| RecordHeader::decode(&window[pos..], sequence, crc_seed))
                     .flatten();

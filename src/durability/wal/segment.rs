@@ -1,5 +1,5 @@
-//! Segment files: their names, and how one becomes ready for records. A file carries a segment's name only when
-//! its header is durable, so a bad header under such a name is always damage.
+//! Segment files: their names, and how one is prepared for records. A file gets a segment's name only once its header
+//! is durable, so a bad header under such a name is always corruption.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -13,9 +13,10 @@ use super::layout::{SegmentHeader, COUNT_MAX, END_RECORD_BYTES, SEGMENT_HEADER_B
 use super::RecordNumber;
 use crate::disk::{is_full, write_all_at, SharedDisk, SharedFile};
 
-/// Below this a smaller segment is not worth its file: the disk counts as full.
+/// The minimum size of a segment. With less free space, the disk counts as full.
 pub(super) const SEGMENT_BYTES_MIN: u64 = 16 << 10;
-/// A new segment takes at most this part of the room: a log is freed segment by segment, so it needs several.
+/// A new segment takes at most the free space divided by this. The log is freed one segment at a time, so it needs
+/// several.
 const ROOM_PART: u64 = 4;
 
 pub(super) fn segment_name(worker: u32, sequence: u64) -> String {
@@ -29,16 +30,16 @@ pub(super) fn parse_segment_name(name: &str) -> Option<(u32, u64)> {
         .strip_suffix(".log")?
         .split_once('-')?;
     let parsed = (worker.parse().ok()?, sequence.parse().ok()?);
-    // One spelling only: two files must not claim to be the same segment.
+    // Accept only the canonical form, so that two files cannot claim to be the same segment.
     (parsed.1 <= COUNT_MAX && segment_name(parsed.0, parsed.1) == name).then_some(parsed)
 }
 
-/// Files that no log needs: half made, or kept for recycling by a process that is gone.
+/// Whether a file is no longer needed: partly created, or kept for recycling by an earlier process.
 pub(super) fn is_leftover(name: &str) -> bool {
     name.starts_with("wal-") && (name.ends_with(".tmp") || name.ends_with(".spare"))
 }
 
-/// The highest index by shard that a segment holds.
+/// The highest index of each shard that a segment contains.
 #[derive(Debug, Default)]
 pub(super) struct Holdings {
     by_shard: Vec<Index>,
@@ -53,14 +54,14 @@ impl Holdings {
         self.by_shard[at] = self.by_shard[at].max(index);
     }
 
-    /// Whatever entries of the shard are here, nobody needs them any more.
+    /// Marks the shard's entries in this segment as obsolete.
     pub fn forget(&mut self, shard: ShardId) {
         if let Some(held) = self.by_shard.get_mut(usize::from(shard.0)) {
             *held = Index(0);
         }
     }
 
-    /// The shards whose entries here are not all covered, as `covered` sees it.
+    /// The shards that have entries here beyond the index that `covered` returns.
     pub fn uncovered<'a>(
         &'a self,
         covered: &'a dyn Fn(ShardId) -> Index,
@@ -72,7 +73,7 @@ impl Holdings {
     }
 }
 
-/// A segment that takes records.
+/// A segment that is open for writing.
 pub(super) struct WalSegment {
     pub file: SharedFile,
     pub path: PathBuf,
@@ -88,12 +89,12 @@ pub(super) struct WalSegment {
 }
 
 impl WalSegment {
-    /// Whether a record of that many bytes fits, and an end record behind it.
+    /// Whether a record of `bytes` fits, followed by an end record.
     pub fn has_room(&self, bytes: usize) -> bool {
         self.tail + (bytes + END_RECORD_BYTES) as u64 <= self.capacity
     }
 
-    /// Makes room in the file itself, for a record that is larger than a whole segment; `room` is what the log may take.
+    /// Extends the file if a record of `bytes` does not fit. `room` returns the disk space that the log may use.
     pub fn extend(
         &mut self,
         bytes: usize,
@@ -115,7 +116,7 @@ impl WalSegment {
     }
 }
 
-/// A segment that takes no more records.
+/// A segment that is closed for writing.
 pub(super) struct Closed {
     pub path: PathBuf,
     pub bytes: u64,
@@ -134,25 +135,25 @@ impl From<WalSegment> for Closed {
     }
 }
 
-/// What a new segment is to be.
+/// The parameters of a new segment.
 #[derive(Clone)]
 pub(super) struct SegmentPlan {
     pub disk: SharedDisk,
     pub dir: PathBuf,
     pub header: SegmentHeader,
     pub bytes_wanted: u64,
-    /// Less is of no use; more than `bytes_wanted` for a large record.
+    /// The minimum useful size. It exceeds `bytes_wanted` for a large record.
     pub bytes_needed: u64,
-    /// A freed file to use again.
+    /// A freed file to recycle.
     pub spare: Option<PathBuf>,
     pub headroom: Arc<Headroom>,
     pub expects_small_writes: bool,
-    /// Take what is needed, and no more, even out of the room for snapshots.
+    /// Allocate the minimum size even if that uses the space reserved for snapshots.
     pub at_all_costs: bool,
 }
 
 impl SegmentPlan {
-    /// Makes the file: allocated, its header durable, under its final name.
+    /// Creates the file: allocates it, syncs its header, and renames it to its final name.
     pub fn carry_out(&self) -> Result<WalSegment, WalError> {
         let name = segment_name(self.header.worker, self.header.sequence);
         let path = self.dir.join(&name);
@@ -168,7 +169,8 @@ impl SegmentPlan {
     fn make(&self, temp: &Path, path: &Path) -> Result<WalSegment, WalError> {
         let spare = self.spare.as_ref().filter(|spare| !self.gave_up(spare));
         let file = match spare {
-            // Its former names must be gone for good before it gets new content: under a segment's name it would be damage.
+            // Its old names must be durably gone before it is overwritten. Under an old segment name, the new content
+            // would be corruption.
             Some(spare) => self
                 .disk
                 .rename(spare, temp)
@@ -210,13 +212,13 @@ impl SegmentPlan {
         self.headroom.room(&*self.disk, &self.dir)
     }
 
-    /// Whether the freed file was removed, because the snapshots need its room.
+    /// Removes the spare file if the snapshots need its space, and returns whether it did.
     fn gave_up(&self, spare: &Path) -> bool {
         let short = self.room() == 0;
         short && self.disk.remove(spare).is_ok() && self.disk.sync_dir(&self.dir).is_ok()
     }
 
-    /// Takes the wanted space, or on a nearly full disk as much as there is down to the need.
+    /// Allocates the wanted size or, on a nearly full disk, as much as possible down to the minimum.
     fn allocate(&self, file: &SharedFile, path: &Path, recycled: bool) -> Result<u64, WalError> {
         let failed = |error| no_room(error, &self.dir, path, self.bytes_needed);
         let needed = self.bytes_needed.max(SEGMENT_BYTES_MIN);

@@ -8,7 +8,7 @@ use super::error::WalError;
 use super::RecordNumber;
 use crate::disk::SharedFile;
 
-/// The file that takes records now, and before it those that still wait for their last sync.
+/// The files that still need their final sync, followed by the current one.
 type Unsynced = Vec<(PathBuf, SharedFile)>;
 
 #[derive(Default)]
@@ -16,7 +16,7 @@ pub(super) struct SyncState {
     files: Mutex<Unsynced>,
     written: AtomicU64,
     synced: AtomicU64,
-    /// Held during a sync: a failure that the kernel reports once must not look like success to a second caller.
+    /// Held during a sync. The kernel reports a failure only once, so it must not look like success to a second caller.
     syncing: Mutex<Option<SyncFailure>>,
     failed: AtomicBool,
 }
@@ -61,7 +61,7 @@ impl SyncState {
         RecordNumber(self.synced.load(Ordering::Acquire))
     }
 
-    /// An error once any sync has failed.
+    /// Fails if any sync has failed.
     pub fn check(&self) -> Result<(), WalError> {
         if !self.failed.load(Ordering::Acquire) {
             return Ok(());
@@ -72,13 +72,13 @@ impl SyncState {
         }
     }
 
-    /// Makes everything durable that is written now; says up to which record.
+    /// Makes everything written so far durable, and returns the last record's number.
     pub fn sync(&self) -> Result<RecordNumber, WalError> {
         let mut failure = lock(&self.syncing);
         if let Some(failure) = &*failure {
             return Err(failure.error());
         }
-        // First the number, then the files: whatever has that number or a lower one is in a file of the list.
+        // Read the number before the list, so that every record up to it is in a listed file.
         let through = self.written();
         if through == self.synced() {
             return Ok(through);
@@ -95,7 +95,8 @@ impl SyncState {
                 return Err(failed.error());
             }
         }
-        // All but the last were closed before the list was copied. Files added since stay behind it.
+        // All but the last file were closed before the list was copied. Files added since then come after it, and are
+        // kept.
         lock(&self.files).drain(..files.len().saturating_sub(1));
         self.synced.store(through.0, Ordering::Release);
         Ok(through)
@@ -113,10 +114,10 @@ pub struct WalSyncer {
 }
 
 impl WalSyncer {
-    /// Makes all written records durable; says up to which.
+    /// Makes all written records durable, and returns the last one's number.
     ///
     /// # Errors
-    /// The first failure is final: this and every later call, and every later write, report it. The caller stops
+    /// The first failure is fatal: this and every later call, and every later write, report it. The caller must stop
     /// the process.
     pub fn sync(&self) -> Result<RecordNumber, WalError> {
         self.state.sync()
