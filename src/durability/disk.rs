@@ -1,5 +1,5 @@
-//! The seam between the durability code and storage. `RealDisk` stands behind it in production, `SimDisk`
-//! in the simulator and in tests that cut the power. Knows nothing of logs, snapshots or their bytes.
+//! The interface between the durability code and storage. It is implemented by `RealDisk` in production, and by
+//! `SimDisk` in the simulator and in tests of power failures. Knows nothing of logs, snapshots or their formats.
 
 use std::any::Any;
 use std::io::{self, IoSlice};
@@ -9,62 +9,64 @@ use std::sync::Arc;
 /// No file system has larger blocks.
 pub(super) const BLOCK_BYTES: usize = 4 << 10;
 
-/// A disk as everyone in this room holds it.
+/// A shared handle to a disk.
 pub type SharedDisk = Arc<dyn Disk>;
-/// An open file; the background thread may sync it while its owner writes on.
+/// An open file. The background thread may sync it while its owner keeps writing.
 pub type SharedFile = Arc<dyn DiskFile>;
 
-/// What the durability code asks of a file system.
+/// The file system operations that the durability code needs.
 ///
-/// A created, renamed or removed name is durable only after `sync_dir` of its directory.
+/// A file's creation, rename or removal is durable only after `sync_dir` of its directory.
 pub trait Disk: Send + Sync {
     /// Opens an existing file for reading and writing.
     fn open(&self, path: &Path) -> io::Result<SharedFile>;
-    /// Creates an empty file, or empties the one that is there.
+    /// Creates an empty file, or truncates the existing one.
     fn create(&self, path: &Path) -> io::Result<SharedFile>;
     /// The names of the files in a directory, sorted.
     fn list(&self, dir: &Path) -> io::Result<Vec<String>>;
-    /// Gives a file another name, replacing the file that had it.
+    /// Renames a file, replacing any file at `to`.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
     fn remove(&self, path: &Path) -> io::Result<()>;
-    /// Makes the directory's names durable.
+    /// Makes the directory's entries durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
-    /// Creates a directory and those above it; no error if it is there.
+    /// Creates a directory and its parents. Succeeds if it exists.
     fn create_dir(&self, dir: &Path) -> io::Result<()>;
-    /// Bytes that files in the directory may still take, as far as the file system knows.
+    /// The free space of the directory's file system, in bytes.
     fn free(&self, dir: &Path) -> io::Result<u64>;
-    /// Takes an exclusive lock on a file (created if need be). `WouldBlock`: another process holds it.
+    /// Takes an exclusive lock on a file, creating it if necessary. Fails with `WouldBlock` if another process holds
+    /// the lock.
     fn lock(&self, path: &Path) -> io::Result<DiskLock>;
 }
 
 /// One open file. Offsets and lengths are in bytes.
 pub trait DiskFile: Send + Sync {
-    /// Writes some of `bytes` and says how many: fewer than asked is no error.
+    /// Writes some of `bytes`, and returns how many. A short write is not an error.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<usize>;
-    /// As [`DiskFile::write_at`], for bytes that lie in several pieces, none of them empty.
+    /// The vectored form of [`DiskFile::write_at`]. No piece may be empty.
     fn write_pieces_at(&self, offset: u64, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
         pieces
             .first()
             .map_or(Ok(0), |first| self.write_at(offset, first))
     }
-    /// As [`DiskFile::write_at`], for many bytes that nobody will read soon: they need not go by way of the system's cache. That takes whole blocks
-    /// ([`BLOCK_BYTES`]), in the file and in memory.
+    /// Like [`DiskFile::write_at`], for bulk data that will not be read soon and may bypass the page cache. That
+    /// requires alignment to whole blocks ([`BLOCK_BYTES`]), both in the file and in memory.
     fn write_uncached_at(&self, offset: u64, bytes: &[u8]) -> io::Result<usize> {
         self.write_at(offset, bytes)
     }
-    /// Says that many small writes follow, each behind the last, into space that `allocate` has given: a disk may take
-    /// them by a cheaper way. For the contents of the file, and for what survives, it makes no difference.
+    /// A hint that many small sequential writes follow, into space reserved by `allocate`, so that the disk can use a
+    /// cheaper method. It affects neither the file's contents nor their durability.
     fn expect_small_writes(&self) {}
-    /// Says that what the file holds from `offset` on has no meaning any more, and that writes follow from there, each behind the last.
-    /// Zeros may come behind them, so that no block has to be read to be written in part.
+    /// Declares that the contents from `offset` on are obsolete and will be overwritten sequentially. Writes may then
+    /// be padded with zeros, so that no block has to be read in order to be partly written.
     fn write_over_from(&self, _offset: u64) -> io::Result<()> {
         Ok(())
     }
-    /// Reads some bytes and says how many; 0 at the end of the file.
+    /// Reads some bytes, and returns how many; 0 at the end of the file.
     fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<usize>;
-    /// `fdatasync`: the contents, and the length as far as reading them needs it, are durable.
+    /// `fdatasync`: makes the contents durable, and the length as far as it is needed to read them.
     fn sync(&self) -> io::Result<()>;
-    /// Makes the file at least `len` long with space on the disk for all of it. A full disk shows here, not at a later write.
+    /// Extends the file to at least `len`, and reserves disk space for all of it. A full disk fails this call rather
+    /// than a later write.
     fn allocate(&self, len: u64) -> io::Result<()>;
     fn set_len(&self, len: u64) -> io::Result<()>;
     fn len(&self) -> io::Result<u64>;
@@ -74,7 +76,7 @@ pub trait DiskFile: Send + Sync {
     }
 }
 
-/// Held as long as the lock is to last.
+/// Holds the lock until it is dropped.
 pub struct DiskLock {
     _held: Box<dyn Any + Send + Sync>,
 }
@@ -93,12 +95,12 @@ impl std::fmt::Debug for DiskLock {
     }
 }
 
-/// Writes all of `bytes`, going on after short writes and interruptions.
+/// Writes all of `bytes`, retrying after short writes and interruptions.
 pub(super) fn write_all_at(file: &dyn DiskFile, offset: u64, bytes: &[u8]) -> io::Result<()> {
     write_all_by(|offset, rest| file.write_at(offset, rest), offset, bytes)
 }
 
-/// As [`write_all_at`], by one of a file's ways to write.
+/// Like [`write_all_at`], with the given write function.
 pub(super) fn write_all_by(
     write_at: impl Fn(u64, &[u8]) -> io::Result<usize>,
     mut offset: u64,
@@ -118,7 +120,7 @@ pub(super) fn write_all_by(
     Ok(())
 }
 
-/// As [`write_all_at`], for bytes that lie in several pieces, none of them empty.
+/// The vectored form of [`write_all_at`]. No piece may be empty.
 pub(super) fn write_all_pieces_at(
     file: &dyn DiskFile,
     mut offset: u64,
@@ -138,7 +140,7 @@ pub(super) fn write_all_pieces_at(
     Ok(())
 }
 
-/// Fills `into` as far as the file reaches; says how many bytes there were.
+/// Fills `into`, unless the file ends first. Returns the number of bytes read.
 pub(super) fn read_full_at(file: &dyn DiskFile, offset: u64, into: &mut [u8]) -> io::Result<usize> {
     let mut filled = 0;
     while filled < into.len() {
@@ -152,7 +154,7 @@ pub(super) fn read_full_at(file: &dyn DiskFile, offset: u64, into: &mut [u8]) ->
     Ok(filled)
 }
 
-/// Whether the error means that there is no room: bad luck that may pass, unlike a failing device.
+/// Whether the error means that the disk is full, which may be temporary, unlike a device failure.
 pub(super) fn is_full(error: &io::Error) -> bool {
     matches!(
         error.kind(),

@@ -1,13 +1,13 @@
-//! Memory for writes that go past the system's cache. The system looks each page of such a write up, and has to find and clear each one that is new: one huge
-//! page costs a small part of what 512 small ones do.
+//! A buffer for direct I/O. The kernel looks up every page of such a write, and has to allocate and clear each new one.
+//! One huge page costs a fraction of 512 small ones.
 
 use std::io;
 use std::ops::{Deref, DerefMut};
 
 use memmap2::{Advice, MmapMut};
 
-/// [`HugePage::BYTES`] at an address that is a multiple of them. They are not the allocator's: there they would count for `maxmemory`, and every snapshot would
-/// cost keys.
+/// [`HugePage::BYTES`] of memory, aligned to that size. It does not come from the allocator, where it would count
+/// towards `maxmemory` and make every snapshot evict keys.
 pub struct HugePage {
     memory: MmapMut,
     begin: usize,
@@ -17,10 +17,10 @@ impl HugePage {
     pub const BYTES: usize = 2 << 20;
 
     /// # Errors
-    /// When the system has no memory.
+    /// If the system is out of memory.
     pub fn new() -> io::Result<Self> {
         let memory = MmapMut::map_anon(2 * Self::BYTES)?;
-        // Where there are no huge pages small ones will do.
+        // If huge pages are unavailable, normal pages work too.
         let _ = memory.advise(Advice::HugePage);
         let begin = memory.as_ptr().align_offset(Self::BYTES);
         Ok(Self { memory, begin })

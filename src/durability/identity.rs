@@ -1,5 +1,5 @@
-//! The file that says which node lives in a data directory. It outlives the data: also a node that keeps nothing
-//! (`--durability none`) is the same one after a restart.
+//! The file that stores the id of a data directory's node. It outlives the data, so even a node with
+//! `--durability none` keeps its identity across restarts.
 
 use std::io;
 use std::path::Path;
@@ -11,16 +11,17 @@ use super::marker::{DirectoryError, Marker};
 
 const NAME: &str = "node-id";
 const TEMP_NAME: &str = "node-id.tmp";
-/// An id and a line feed are far shorter; anything longer is something else.
+/// An id and a newline are far shorter, so a longer file is invalid.
 const BYTES_MAX: usize = 256;
 
-/// What markers held before nodes had identities.
+/// The id that markers contained before nodes had identities.
 const UNNAMED: NodeId = NodeId(1);
 
-/// The identity of the node in this (locked) directory; drawn and written durably when there is none yet.
+/// The id of the node in this directory, which must be locked. If there is none yet, a random one is generated and
+/// written durably.
 ///
 /// # Errors
-/// A damaged file, one that contradicts the marker, a failing disk, or no chance to draw by.
+/// The file is corrupt or contradicts the marker, the disk fails, or no randomness is available.
 pub fn node_identity(
     disk: &SharedDisk,
     dir: &Path,
@@ -41,7 +42,7 @@ pub fn node_identity(
         (None, None) => {
             let drawn = draw()
                 .map_err(|error| DirectoryError::io("generate a node id for", &path, error))?;
-            // The few ids that mean something else are as good as impossible; 2 is as good as any other.
+            // The ids 0 and 1 are reserved. Drawing one is practically impossible, and 2 is as good as any other.
             let id = NodeId(drawn.max(2));
             write(disk, dir, id)
         }
@@ -80,7 +81,7 @@ fn write(disk: &SharedDisk, dir: &Path, id: NodeId) -> Result<NodeId, DirectoryE
     });
     written
         .and_then(|()| disk.rename(&temp, &path))
-        // The name is not durable until the directory is.
+        // The rename is not durable until the directory is synced.
         .and_then(|()| disk.sync_dir(dir))
         .map_err(|error| DirectoryError::io("write", &path, error))?;
     Ok(id)

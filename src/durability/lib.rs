@@ -1,7 +1,7 @@
-//! What survives a restart: the write-ahead log, snapshots, the marker of the data directory, the node's identity and what
-//! it is in its cluster, over a `Disk` that
-//! is files in production and a fault-injecting memory in the simulator. Knows nothing of what entries and snapshots
-//! mean. `README.md` here draws the bytes.
+//! The state that survives a restart: the write-ahead log, snapshots, the data directory's marker, and the node's
+//! identity and cluster state. All of it goes through a `Disk`, which is the file system in production and a
+//! fault-injecting in-memory disk in the simulator. Entries and snapshot contents are opaque here. `README.md` in this
+//! directory describes the file formats.
 
 pub mod disk;
 pub mod identity;

@@ -1,5 +1,5 @@
-//! The directory's marker file, which says who lives here and how the last run ended, and the lock against a second
-//! process. Knows nothing of logs and snapshots.
+//! The data directory's marker file, which records its node and how the last run ended, and the lock that keeps out a
+//! second process. Knows nothing of logs and snapshots.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -32,33 +32,33 @@ pub enum DurabilityMode {
     None,
 }
 
-/// How the run before this one ended, as far as the disk is concerned.
+/// How the previous run ended, as far as the disk is concerned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LastStop {
-    /// Everything was synced and every log ended in order.
+    /// A clean shutdown: everything was synced and every log was closed.
     Orderly,
-    /// The process died, the machine went on: everything written is there.
+    /// The process died, but the machine kept running, so nothing written was lost.
     Crash,
-    /// The machine stopped: what was not synced may be gone.
+    /// The machine went down, so unsynced writes may be lost.
     PowerCut,
 }
 
-/// What a data directory says about itself.
+/// The contents of the marker file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Marker {
-    /// Of the run that wrote this. See `boot_id`.
+    /// The boot id of the run that wrote the marker. See `boot_id`.
     pub boot_id: String,
-    /// Set as the very last act of an orderly stop.
+    /// Set as the last step of a clean shutdown.
     pub clean: bool,
     pub durability: DurabilityMode,
     pub threads: u32,
     pub shards: u32,
-    /// Databases of each shard; may grow.
+    /// The number of databases in each shard. It may grow.
     pub databases: u32,
     pub hash_seed: u64,
     pub node_id: NodeId,
-    /// There is a cluster state beside it: where that is missing, nobody knows what this node had promised whom.
+    /// The directory has a cluster state file. If that file is missing, the node's promises to other nodes are unknown.
     #[serde(default)]
     pub cluster_state: bool,
 }
@@ -94,10 +94,10 @@ impl DirectoryError {
     }
 }
 
-/// Creates the data directory if need be and locks it for as long as the result lives.
+/// Creates the data directory if necessary, and locks it until the result is dropped.
 ///
 /// # Errors
-/// `InUse` when another process has it.
+/// `InUse` if another process holds the lock.
 pub fn lock_directory(disk: &SharedDisk, dir: &Path) -> Result<DiskLock, DirectoryError> {
     disk.create_dir(dir)
         .map_err(|error| DirectoryError::io("create", dir, error))?;
@@ -110,7 +110,7 @@ pub fn lock_directory(disk: &SharedDisk, dir: &Path) -> Result<DiskLock, Directo
     })
 }
 
-/// What names this boot of the machine; empty where the system does not say.
+/// The id of the machine's current boot; empty if the system provides none.
 #[must_use]
 pub fn boot_id() -> String {
     let id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
@@ -118,12 +118,14 @@ pub fn boot_id() -> String {
 }
 
 impl LastStop {
-    /// How the run that left this marker ended, seen from this boot. No marker: nothing ran here before.
+    /// How the run that wrote this marker ended, given the current boot id. Without a marker, nothing has run here
+    /// before.
     #[must_use]
     pub fn of(marker: Option<&Marker>, boot_id: &str) -> Self {
         match marker {
             Some(marker) if marker.clean => Self::Orderly,
-            // Not knowing the boot is no reason to call unsynced records damage.
+            // If the boot id is unknown, assume a power cut, so that lost unsynced records are not reported as
+            // corruption.
             Some(marker) if marker.boot_id != boot_id || boot_id.is_empty() => Self::PowerCut,
             _ => Self::Crash,
         }
@@ -131,7 +133,7 @@ impl LastStop {
 }
 
 impl Marker {
-    /// Whether the run that left this marker may have acknowledged writes that the disk has forgotten.
+    /// Whether the run that wrote this marker may have acknowledged writes that the disk has lost.
     #[must_use]
     pub fn is_suspect(&self, boot_id: &str) -> bool {
         self.durability != DurabilityMode::Always
@@ -155,11 +157,11 @@ impl Marker {
         Self::decode(&bytes[..len], &path).map(Some)
     }
 
-    /// Replaces the directory's marker, durably. At a start: only after recovery is through, because a recovery
-    /// that is interrupted must learn the next time how the run before it ended.
+    /// Durably replaces the directory's marker. At startup, call it only after recovery has finished: if recovery is
+    /// interrupted, the next start must still see how the earlier run ended.
     ///
     /// # Errors
-    /// A failing or full disk; the former marker is still there then.
+    /// A failing or full disk. The previous marker is then still in place.
     pub fn write(&self, disk: &SharedDisk, dir: &Path) -> Result<(), DirectoryError> {
         let (temp, path) = (dir.join(MARKER_TEMP_NAME), dir.join(MARKER_NAME));
         let bytes = self.encode();
@@ -173,7 +175,7 @@ impl Marker {
             .map_err(|error| DirectoryError::io("write", &path, error))
     }
 
-    /// A line with the version, the marker for people to read, a line with the checksum of both.
+    /// A line with the version, the marker as readable JSON, and a line with the checksum of both.
     fn encode(&self) -> Vec<u8> {
         let json = serde_json::to_string_pretty(self).unwrap_or_default();
         let text = format!("{FIRST_LINE}{FORMAT_VERSION}\n{json}\n");

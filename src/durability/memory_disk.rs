@@ -1,5 +1,5 @@
-//! A disk in memory, of bounded size: where snapshots lie on their way between nodes that keep nothing. Nothing on it survives the
-//! process; a removed file's memory is free when nobody holds it open any more.
+//! An in-memory disk of bounded size, which holds snapshots in transit between nodes without persistence. Nothing on it
+//! survives the process. A removed file's memory is freed when its last handle is dropped.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,7 +15,7 @@ pub struct MemoryDisk {
     room: Arc<Room>,
 }
 
-/// What all files together may take.
+/// The space limit that all files share.
 struct Room {
     used: AtomicU64,
     max: u64,
@@ -86,12 +86,12 @@ impl Disk for MemoryDisk {
         self.take(path).map(drop)
     }
 
-    /// Nothing here is durable, and nobody expects it.
+    /// Nothing here is durable, and no caller expects it to be.
     fn sync_dir(&self, _dir: &Path) -> io::Result<()> {
         Ok(())
     }
 
-    /// Directories are nothing but parts of names here.
+    /// Directories exist only as path prefixes here.
     fn create_dir(&self, _dir: &Path) -> io::Result<()> {
         Ok(())
     }

@@ -1,20 +1,21 @@
-//! The part of a file that has no meaning yet, or no more, and is written over in order. Each of its blocks is first written whole, and for short writes
-//! many at a time. Where a part of a block is written that the system does not have in memory, it reads that block first, and who writes waits for that. And
-//! a page that is first touched through a map costs four times as much as one that was written before.
+//! Tracks the part of a file whose contents are unused or obsolete, and which is overwritten sequentially. Each of its
+//! blocks is first written in full, many at a time for short writes. A partial write to a block that is not in the page
+//! cache would make the writer wait while the kernel reads that block. Also, a page that is first touched through a
+//! memory map costs four times as much as one that was written before.
 
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 
 const BLOCK_BYTES: u64 = super::disk::BLOCK_BYTES as u64;
-/// How much is written over ahead of short writes, so that most of them find it done.
+/// How much is zeroed ahead of short writes, so that most of them need no extra write.
 const AHEAD_BYTES: u64 = 64 << 10;
 /// Longer writes cover most of their blocks themselves.
 const LONG_BYTES: u64 = BLOCK_BYTES;
 
 static ZEROS: [u8; AHEAD_BYTES as usize] = [0; AHEAD_BYTES as usize];
 
-/// The part of a file that is to be written over.
+/// The byte range that has not been overwritten yet.
 #[derive(Debug)]
 pub(super) struct Outdated {
     from: u64,
@@ -22,7 +23,7 @@ pub(super) struct Outdated {
 }
 
 impl Default for Outdated {
-    /// There is none.
+    /// The empty range.
     fn default() -> Self {
         Self {
             from: u64::MAX,
@@ -36,7 +37,7 @@ impl Outdated {
         Self { from, end }
     }
 
-    /// Prepares the blocks of a write that is about to come. Gives the zeros that it is to have behind its own bytes, to fill its last block.
+    /// Prepares the blocks for an upcoming write. Returns the zeros that the write must append to fill its last block.
     #[inline]
     pub fn make_way(&mut self, file: &File, offset: u64, len: u64) -> io::Result<&'static [u8]> {
         let end = offset + len;
@@ -79,8 +80,8 @@ mod tests {
 
     use super::*;
 
-    /// The log of a node that had been busy for a while waited for the disk at every new page: p99 rose from 2 to 100 ms and more while a backup
-    /// kept the disk busy.
+    /// Regression test: the log of a node that had been busy for a while waited for a disk read at every new page.
+    /// While a backup kept the disk busy, p99 rose from 2 ms to over 100 ms.
     #[test]
     fn each_block_is_written_whole_before_a_part_of_it() {
         let dir = tempfile::tempdir().unwrap();

@@ -1,4 +1,4 @@
-//! The disk of the operating system. Knows nothing of logs and snapshots.
+//! The `Disk` implementation on the operating system's file system. Knows nothing of logs and snapshots.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, IoSlice};
@@ -15,13 +15,13 @@ use super::outdated::Outdated;
 use super::private;
 use super::window::Window;
 
-/// How much is zeroed at once where the file system has no `fallocate`.
+/// How much is zeroed at once if the file system has no `fallocate`.
 const ZERO_FILL_BYTES: usize = 1 << 20;
 
-/// Linux takes one more in a call, which may be needed for zeros.
+/// Linux accepts one more per system call, which is reserved for the zero padding.
 const PIECES_MAX: usize = 1023;
 
-/// Files and directories as the operating system has them.
+/// The operating system's files and directories.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealDisk;
 
@@ -94,7 +94,7 @@ struct RealFile {
 
 #[derive(Default)]
 struct Writing {
-    /// Once small writes are expected.
+    /// Set once small writes are expected.
     window: Option<Window>,
     outdated: Outdated,
 }
@@ -111,7 +111,7 @@ impl RealFile {
         self.writing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// One call for both. Says how many bytes of the `pieces` it has written.
+    /// Writes `pieces` and the `zeros` after them in one system call. Returns how many bytes of `pieces` were written.
     fn write_with(&self, offset: u64, pieces: &[IoSlice], zeros: &[u8]) -> io::Result<usize> {
         let len: usize = pieces.iter().map(|piece| piece.len()).sum();
         let written = match pieces {
@@ -157,7 +157,7 @@ impl DiskFile for RealFile {
             let written = self.file.write_at(bytes, offset);
             fcntl_setfl(&self.file, flags)?;
             match written {
-                // The file system wants other bounds.
+                // The file system requires a different alignment.
                 Err(error) if error.kind() == io::ErrorKind::InvalidInput => {}
                 written => return written,
             }
@@ -190,7 +190,7 @@ impl DiskFile for RealFile {
                 zero_fill(self, before, len)
             }
             Err(error) => {
-                // A partly allocated file would keep the last free blocks of a full disk for nothing.
+                // A partly allocated file would waste the last free blocks of a full disk.
                 self.set_len(before)?;
                 Err(error.into())
             }
@@ -198,7 +198,7 @@ impl DiskFile for RealFile {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        // A mapped page behind the end of its file must not be touched.
+        // A mapped page beyond the end of its file must not be touched.
         let mut writing = self.writing();
         writing.outdated = Outdated::default();
         if let Some(window) = &mut writing.window {

@@ -1,9 +1,9 @@
-//! A disk in memory that does what disks do on bad days: it forgets what was not synced, fills up, fails and tears
-//! writes. The same seed and the same calls give the same faults. For the simulator and for tests.
+//! An in-memory disk that injects faults: it loses unsynced data, fills up, fails calls and tears writes. The same seed
+//! and the same calls give the same faults. For the simulator and for tests.
 //!
-//! What a power cut may do: any subset of the 512-byte sectors written since the last sync keeps its old content (or
-//! that of an earlier unsynced write), the length may fall back, and of the names changed since the last `sync_dir` only
-//! the first few changes hold, as journaling file systems keep their order.
+//! In a power cut, any subset of the 512-byte sectors written since the last sync may keep its old content (or that of
+//! an earlier unsynced write), and the file's length may revert. Of the directory changes since the last `sync_dir`,
+//! only a prefix survives, because journaling file systems preserve their order.
 
 mod file;
 mod names;
@@ -20,7 +20,7 @@ use names::FileNames;
 /// The unit that a power cut keeps or drops.
 pub const SECTOR_BYTES: usize = 512;
 
-/// The calls that change something, for aiming faults at them.
+/// The mutating calls, at which faults can be injected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DiskCall {
     Create,
@@ -44,7 +44,7 @@ struct State {
     files: BTreeMap<u64, SimFile>,
     names: FileNames,
     locked: BTreeSet<PathBuf>,
-    /// Counts crashes: handles opened before one are dead.
+    /// Counts crashes. Handles opened before the last one are invalid.
     life: u64,
     calls: u64,
     stopped: bool,
@@ -54,10 +54,10 @@ struct State {
     capacity: u64,
 }
 
-/// An error that waits for its call.
+/// An error scheduled for a future call.
 struct Planned {
     call: DiskCall,
-    /// So many such calls go well before.
+    /// The number of calls of this kind that succeed first.
     after: u64,
     error: io::ErrorKind,
 }
@@ -83,18 +83,18 @@ impl SimDisk {
         }
     }
 
-    /// Changing calls so far.
+    /// The number of mutating calls so far.
     #[must_use]
     pub fn calls(&self) -> u64 {
         self.state().calls
     }
 
-    /// The process dies, the machine goes on: everything written stays, open files and locks are gone.
+    /// Simulates a process crash: written data survives, but open files and locks do not.
     pub fn process_crash(&self) {
         self.state().restart();
     }
 
-    /// The machine dies: of what was not synced, anything may be missing.
+    /// Simulates a power cut: any unsynced data may be lost.
     pub fn power_cut(&self) {
         let mut state = self.state();
         let state = &mut *state;
@@ -106,42 +106,42 @@ impl SimDisk {
         state.restart();
     }
 
-    /// The process dies in that changing call (counted from now, 1 is the next): it takes effect in part or not at all, and
-    /// every later call fails until `process_crash` or `power_cut`.
+    /// Makes the process die in the `nth` mutating call from now (1 is the next). That call takes effect partly or not
+    /// at all, and every later call fails until `process_crash` or `power_cut`.
     pub fn stop_at_call(&self, nth: u64) {
         let mut state = self.state();
         state.stop_at_call = Some(state.calls + nth);
     }
 
-    /// Whether the planned stop has come.
+    /// Whether the scheduled stop has happened.
     #[must_use]
     pub fn is_stopped(&self) -> bool {
         self.state().stopped
     }
 
-    /// Fails one call of that kind with that error after `after` more of them. A failed sync leaves what it should have
-    /// made durable undurable for good, as Linux does, and lets later syncs succeed.
+    /// Fails one call of this kind with `error`, after `after` more have succeeded. As on Linux, the data of a failed
+    /// sync never becomes durable, even though later syncs succeed.
     pub fn fail(&self, call: DiskCall, after: u64, error: io::ErrorKind) {
         self.state().failing.push(Planned { call, after, error });
     }
 
-    /// Lets writes be short at random.
+    /// Enables random short writes.
     pub fn set_short_writes(&self, on: bool) {
         self.state().short_writes = on;
     }
 
-    /// Sets the bytes that all files together may have.
+    /// Sets the limit on the total size of all files.
     pub fn set_capacity(&self, bytes: u64) {
         self.state().capacity = bytes;
     }
 
-    /// Bytes that all files together have.
+    /// The total size of all files.
     #[must_use]
     pub fn used(&self) -> u64 {
         self.state().used()
     }
 
-    /// Turns one bit of a file over, on the disk and in the cache. False: there is no such bit.
+    /// Flips one bit of a file, on the disk and in the cache. Returns false if there is no such bit.
     pub fn flip_bit(&self, path: &Path, bit: u64) -> bool {
         let mut state = self.state();
         let Some(inode) = state.names.get(path) else {
@@ -185,7 +185,8 @@ impl State {
         Ok(())
     }
 
-    /// Counts a changing call, and fails it if that was planned. `Ok(false)`: the process stops in this call.
+    /// Counts a mutating call, and fails it if that was scheduled. `Ok(false)` means that the process stops in this
+    /// call.
     fn call(&mut self, call: DiskCall) -> io::Result<bool> {
         self.alive()?;
         self.calls += 1;
@@ -208,7 +209,7 @@ impl State {
         error.map_or(Ok(true), |error| Err(error.into()))
     }
 
-    /// A changing call on names: done, or with even odds not done when the process stops in it.
+    /// Runs a directory operation. If the process stops in it, it takes effect with probability one half.
     fn names_call(
         &mut self,
         call: DiskCall,
@@ -348,7 +349,7 @@ impl Handle {
             .files
             .remove(&self.inode)
             .ok_or(io::ErrorKind::NotFound)?;
-        // Without the file's own length; `run` adds it where it matters.
+        // The file is taken out, so `used` and `room` exclude it. `run` accounts for its length where that matters.
         let result = run(&mut state, &mut file);
         state.files.insert(self.inode, file);
         result
@@ -429,7 +430,7 @@ impl DiskFile for Handle {
     }
 }
 
-/// SplitMix64: the disk's chance is a function of its seed alone.
+/// SplitMix64, so that the disk's randomness depends only on its seed.
 fn next(random: &mut u64) -> u64 {
     *random = random.wrapping_add(0x9E37_79B9_7F4A_7C15);
     let mut mixed = *random;

@@ -1,5 +1,5 @@
-//! Snapshot files: the state of one shard at one index, written aside and put in place as a whole, checked as a whole
-//! before anybody may use it. Knows nothing of what the bytes in it mean.
+//! Snapshot files, each with the state of one shard at one index. A snapshot is written to a temporary file and renamed
+//! atomically, and is fully verified before it is used. Its contents are opaque here.
 
 mod format;
 mod gathering;
@@ -23,7 +23,7 @@ pub use reader::SnapshotReader;
 pub use transfer::{remove_older, remove_snapshot, IncomingFile, OutgoingFile, ROOM_LEFT_BYTES};
 pub use writer::{BackgroundSnapshot, SnapshotInfo, SnapshotWriter, CHUNKS_WAITING_MAX};
 
-/// What a snapshot says about itself.
+/// A snapshot's metadata.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct SnapshotMeta {
     pub shard: ShardId,
@@ -31,11 +31,11 @@ pub struct SnapshotMeta {
     pub index: Index,
     /// The term of that index.
     pub term: Term,
-    /// Who belonged to the shard at that index.
+    /// The membership at that index.
     pub membership: Membership,
-    /// Version of the commands' meaning that the state was made with.
+    /// The semantics version under which the state was produced.
     pub semantics: u16,
-    /// The owner's own; up to `META_BYTES_MAX` with everything else.
+    /// Opaque data of the caller. Together with the other fields, it is limited to `META_BYTES_MAX`.
     pub extra: Vec<u8>,
 }
 
@@ -56,7 +56,7 @@ pub enum SnapshotError {
         version: u32,
         known: u32,
     },
-    /// The former snapshot and the log are untouched: try again when there is room.
+    /// The previous snapshot and the log are intact. Retry when there is free space.
     #[error("the disk is full: snapshot {} was aborted; free disk space", path.display())]
     Full { path: PathBuf },
     #[error("cannot {action} snapshot {}: {source}", path.display())]
@@ -70,7 +70,7 @@ pub enum SnapshotError {
 }
 
 impl SnapshotError {
-    /// What is wrong, for another node: paths and what to do about it are no concern of its.
+    /// A short description for another node, without local paths or advice for the operator.
     #[must_use]
     pub fn in_short(&self) -> String {
         match self {
@@ -99,7 +99,7 @@ impl SnapshotError {
     }
 }
 
-/// A snapshot file in the directory; nothing of it has been read.
+/// A snapshot file in the directory, whose contents have not been read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotFile {
     pub shard: ShardId,
@@ -107,10 +107,10 @@ pub struct SnapshotFile {
     pub path: PathBuf,
 }
 
-/// Removes all snapshots of a shard, durably. Those that are being written stay what they are.
+/// Durably removes all snapshots of a shard, except those still being written.
 ///
 /// # Errors
-/// A failing disk; some may be left.
+/// A failing disk; some may remain.
 pub fn remove_snapshots(
     disk: &SharedDisk,
     dir: &Path,
@@ -128,7 +128,7 @@ pub fn remove_snapshots(
         .map_err(|error| SnapshotError::io("sync the directory of", dir, error))
 }
 
-/// The newest snapshot of every shard, in order of shards. Removes what a crash left behind: half-written files, and
+/// The newest snapshot of every shard, in shard order. Removes the leftovers of a crash: partly written files, and
 /// snapshots that a newer one has replaced.
 ///
 /// # Errors
@@ -159,7 +159,7 @@ pub fn find_snapshots(disk: &SharedDisk, dir: &Path) -> Result<Vec<SnapshotFile>
     let mut newest: Vec<SnapshotFile> = Vec::new();
     for file in files {
         if newest.last().is_some_and(|last| last.shard == file.shard) {
-            // It has its name, so the newer one is complete and durable.
+            // The newer snapshot has its final name, so it is complete and durable.
             remove(&file.path)?;
         } else {
             newest.push(file);

@@ -1,5 +1,5 @@
-//! The file that says what a node is in its cluster: which cluster it is pledged to, the newest topology that it knows, and which
-//! replicas it has begun and given up. Written durably whatever the durability mode. Knows nothing of what follows from that.
+//! The cluster state file: the node's bootstrap pledge, the newest topology that it knows, and the replicas that it has
+//! started and dropped. Always written durably, whatever the durability mode. Interpreting it is up to the caller.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -17,39 +17,40 @@ use super::marker::DirectoryError;
 const NAME: &str = "cluster-state";
 const TEMP_NAME: &str = "cluster-state.tmp";
 const MAGIC: [u8; 8] = *b"RINGFCST";
-/// Raised with every change of the bytes that an older program cannot read.
+/// Raised with every format change that an older version cannot read.
 const FORMAT_VERSION: u32 = 1;
 /// Magic and version.
 const HEAD_BYTES: usize = 12;
 const CRC_BYTES: usize = 4;
-/// Where a part has its length: there is no such part.
+/// The length value that marks an absent section.
 const ABSENT: u32 = u32::MAX;
 /// Two topologies of the largest size, and the rest.
 const STATE_BYTES_MAX: usize = 3 * codec::VALUE_BYTES_MAX;
 
-/// The promised ballot is stored as the tombstone of this group, which does not exist: the layout stays one that older versions read.
+/// The promised ballot is stored as the tombstone of this nonexistent group, so that older versions can still read the
+/// file.
 const BALLOT: ShardId = ShardId(META_GROUP.0 - 1);
 
-/// What a node is in its cluster. Groups are the shards, and the meta group under its own number.
+/// A node's persistent cluster state. The groups are the shards, and the meta group under its own id.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PersistentNodeState {
-    /// What the forming of the cluster has to remember, encoded by it. Empty: nothing.
+    /// The bootstrap state, as encoded by the bootstrap code. Empty if there is none.
     pub forming: Vec<u8>,
     /// The topology with which this node founded its cluster, if it did.
     pub founding: Option<Vec<u8>>,
-    /// The newest topology that was kept.
+    /// The newest stored topology.
     pub topology: Option<Vec<u8>>,
-    /// The replicas that this node has begun and not given up.
+    /// The replicas that this node has started and not dropped.
     pub replicas: BTreeMap<ShardId, ReplicaId>,
-    /// The last replica of a group that was given up here: none up to it ever begins again.
+    /// For each group, the last replica that was dropped here. No replica up to that id may ever start again.
     pub tombstones: BTreeMap<ShardId, ReplicaId>,
-    /// Replicas that may have forgotten what they acknowledged, and take part in nothing until that is decided.
+    /// Replicas that may have lost entries that they acknowledged. They do not participate until that is resolved.
     pub suspects: BTreeSet<ShardId>,
-    /// The replicas were begun by a process that kept nothing of them.
+    /// The replicas were started by a process without persistence.
     pub in_memory: bool,
 }
 
-/// The part of a state that is small.
+/// The small fields of the state, which are encoded together.
 #[derive(Encode, Decode)]
 struct Rest {
     node: NodeId,
@@ -60,7 +61,7 @@ struct Rest {
 }
 
 impl PersistentNodeState {
-    /// Takes a replica off the list for good.
+    /// Permanently drops a replica, and records its tombstone.
     pub fn give_up(&mut self, group: ShardId, id: ReplicaId) {
         if self.replicas.get(&group) == Some(&id) {
             self.replicas.remove(&group);
@@ -70,7 +71,7 @@ impl PersistentNodeState {
         *tombstone = id.max(*tombstone);
     }
 
-    /// Promises a ballot for a restart of the meta group, and gives up its replicas up to this id.
+    /// Promises a ballot for a restart of the meta group, and tombstones its replicas up to the id `last`.
     pub fn promise_ballot(&mut self, ballot: Epoch, last: ReplicaId) {
         self.give_up(BALLOT, ReplicaId(ballot.0));
         let tombstone = self.tombstones.entry(META_GROUP).or_default();
@@ -149,7 +150,7 @@ impl PersistentNodeState {
     }
 }
 
-/// The next part: `None` where there is no sense in the bytes.
+/// Takes the next section. The outer `None` means that the bytes are invalid, the inner one that the section is absent.
 fn take_part(body: &mut &[u8]) -> Option<Option<Vec<u8>>> {
     let (len, rest) = body.split_first_chunk()?;
     let len = u32::from_le_bytes(*len);
@@ -162,7 +163,7 @@ fn take_part(body: &mut &[u8]) -> Option<Option<Vec<u8>>> {
     Some(Some(part.to_vec()))
 }
 
-/// Why a replica does not begin or end here.
+/// Why a replica cannot be started or dropped on this node.
 #[derive(Debug, thiserror::Error)]
 pub enum ReplicaError {
     #[error("group {0}: replica {1} was removed from this node and cannot be restarted")]
@@ -179,31 +180,31 @@ pub enum ReplicaError {
     Directory(#[from] DirectoryError),
 }
 
-/// The state of a node as all its threads see it. What it says is durable.
+/// The node's cluster state, shared by all its threads. Everything that it returns is durable.
 pub struct StateKeeper {
     disk: SharedDisk,
     dir: PathBuf,
     node: NodeId,
     kept: Mutex<Kept>,
-    /// Held through a change, its sync included. Always taken before `kept`, which nobody holds while the disk works: whoever only asks
-    /// does not wait for it.
+    /// Held for a whole change, including its sync. Always taken before `kept`, which is never held during I/O, so
+    /// readers do not wait for the disk.
     changing: Mutex<()>,
 }
 
 #[derive(Default)]
 struct Kept {
     state: PersistentNodeState,
-    /// Groups of which snapshots and log may still hold what an earlier replica has left.
+    /// The groups whose snapshots and log may still contain data of an earlier replica.
     littered: BTreeSet<ShardId>,
     /// Whether the file exists.
     is_stored: bool,
 }
 
 impl StateKeeper {
-    /// Reads the state of the node in this (locked) directory; `None` in the second place: there is none yet.
+    /// Reads the node's state from this directory, which must be locked. Also returns whether the file existed.
     ///
     /// # Errors
-    /// A damaged file or that of another node, or a failing disk.
+    /// The file is corrupt or belongs to another node, or the disk fails.
     pub fn open(
         disk: &SharedDisk,
         dir: &Path,
@@ -226,7 +227,7 @@ impl StateKeeper {
         Ok((Arc::new(keeper), existed))
     }
 
-    /// As it is now.
+    /// A copy of the current state.
     pub fn state(&self) -> PersistentNodeState {
         self.lock().state.clone()
     }
@@ -236,7 +237,7 @@ impl StateKeeper {
         self.lock().state.replicas.get(&group).copied()
     }
 
-    /// The last replica of a group that was given up here.
+    /// The last replica of a group that was dropped here.
     pub fn tombstone(&self, group: ShardId) -> Option<ReplicaId> {
         self.lock().state.tombstones.get(&group).copied()
     }
@@ -246,20 +247,20 @@ impl StateKeeper {
         Epoch(self.tombstone(BALLOT).unwrap_or_default().0)
     }
 
-    /// The newest topology that was kept.
+    /// The newest stored topology.
     pub fn topology(&self) -> Option<Topology> {
         let bytes = self.lock().state.topology.clone();
         Topology::decode(&bytes?).ok()
     }
 
-    /// The replicas that take part in nothing until somebody has decided about them.
+    /// The suspect replicas, which do not participate until their state is resolved.
     pub fn suspects(&self) -> Vec<(ShardId, ReplicaId)> {
         let kept = self.lock();
         let id = |group: &ShardId| Some((*group, *kept.state.replicas.get(group)?));
         kept.state.suspects.iter().filter_map(id).collect()
     }
 
-    /// Whether the replica that this node has of a group is one of them.
+    /// Whether this node's replica of a group is suspect.
     pub fn is_suspect(&self, group: ShardId) -> bool {
         self.lock().state.suspects.contains(&group)
     }
@@ -267,7 +268,7 @@ impl StateKeeper {
     /// Changes the state. It is durable when this returns.
     ///
     /// # Errors
-    /// A failing or full disk. What holds is what held before.
+    /// A failing or full disk. The previous state remains in effect.
     pub fn change(
         &self,
         change: impl FnOnce(&mut PersistentNodeState),
@@ -278,7 +279,7 @@ impl StateKeeper {
         self.put(next)
     }
 
-    /// Keeps a topology, unless one is kept that is at least as new: before anything is done because of it.
+    /// Stores a topology, unless the stored one is at least as new. Call it before acting on the topology.
     ///
     /// # Errors
     /// A failing or full disk.
@@ -299,13 +300,13 @@ impl StateKeeper {
         self.put(next)
     }
 
-    /// Notes that these replicas begin, all at once: before the first of them takes part in anything.
+    /// Atomically records that these replicas start. Call it before any of them participates in its group.
     ///
     /// # Errors
-    /// When one of them must not begin here, or a failing disk: nothing was noted then.
+    /// One of them must not start here, or the disk fails. Nothing is recorded then.
     pub fn begin_replicas(&self, begun: &[(ShardId, ReplicaId)]) -> Result<(), ReplicaError> {
         let has_begun = |kept: &Kept, (group, id)| kept.state.replicas.get(&group) == Some(&id);
-        // Without waiting for a change of others: it is noted already.
+        // Already recorded, so do not wait for another thread's change.
         if begun.iter().all(|&one| has_begun(&self.lock(), one)) {
             return Ok(());
         }
@@ -331,17 +332,17 @@ impl StateKeeper {
         Ok(self.put(next)?)
     }
 
-    /// Notes that these replicas end, all at once. None of their groups begins here again before [`StateKeeper::tidied`] says
-    /// that nothing is left of them.
+    /// Atomically records that these replicas are dropped. None of their groups can start here again until
+    /// [`StateKeeper::tidied`] reports that their data is gone.
     ///
     /// # Errors
-    /// A failing disk: nothing was noted then.
+    /// A failing disk. Nothing is recorded then.
     pub fn end_replicas(&self, ended: &[(ShardId, ReplicaId)]) -> Result<(), DirectoryError> {
         let has_ended = |kept: &Kept, (group, id)| {
             kept.state.replicas.get(&group) != Some(&id)
                 && kept.state.tombstones.get(&group) >= Some(&id)
         };
-        // Without waiting for a change of others: it is noted already.
+        // Already recorded, so do not wait for another thread's change.
         if ended.iter().all(|&one| has_ended(&self.lock(), one)) {
             return Ok(());
         }
@@ -359,22 +360,22 @@ impl StateKeeper {
         Ok(())
     }
 
-    /// Snapshots and log may hold what an earlier replica of the group has left.
+    /// Records that snapshots and the log may contain data of an earlier replica of the group.
     pub fn litter(&self, group: ShardId) {
         self.lock().littered.insert(group);
     }
 
-    /// Whether they may.
+    /// Whether snapshots and the log may contain data of an earlier replica of the group.
     pub fn is_littered(&self, group: ShardId) -> bool {
         self.lock().littered.contains(&group)
     }
 
-    /// Neither snapshots nor log bring back, from now on, what earlier replicas of the group have left.
+    /// Records that neither snapshots nor the log can restore data of the group's earlier replicas any more.
     pub fn tidied(&self, group: ShardId) {
         self.lock().littered.remove(&group);
     }
 
-    /// To be called by whoever is changing the state.
+    /// The caller must hold `changing`.
     fn put(&self, next: PersistentNodeState) -> Result<(), DirectoryError> {
         let is_current = {
             let kept = self.lock();
@@ -404,7 +405,7 @@ impl StateKeeper {
         });
         written
             .and_then(|()| self.disk.rename(&temp, &path))
-            // The name is not durable until the directory is.
+            // The rename is not durable until the directory is synced.
             .and_then(|()| self.disk.sync_dir(&self.dir))
             .map_err(failed)
     }

@@ -1,5 +1,5 @@
-//! A small part of a file in memory, through which little is written without a call of the system: what is stored there is in
-//! the system's cache at once, as after a write, and outlives the process. Knows nothing of what is written.
+//! A small memory-mapped window into a file, for small writes without a system call. As after a `write`, the data is
+//! immediately in the page cache, and survives a process crash.
 
 use std::fs::File;
 use std::ptr;
@@ -7,18 +7,18 @@ use std::ptr;
 use memmap2::{MmapOptions, MmapRaw};
 use rustix::fs::fstatfs;
 
-/// How much of the file is mapped at a time. It counts as memory of the process.
+/// How much of the file is mapped at a time. It counts towards the memory of the process.
 const WINDOW_BYTES: u64 = 256 << 10;
-/// Longer writes go through the system: a page that is touched for the first time costs more than its part of a long write.
+/// Larger writes use a system call, because a first page fault costs more than that page's share of a large write.
 const SMALL_BYTES: usize = 4 << 10;
 /// Windows begin at multiples of this; no page is larger.
 const ALIGN: u64 = 64 << 10;
 
-/// File systems (by the number that `statfs` gives) that never refuse a page of allocated space: ext4, XFS, tmpfs. Elsewhere, where a
-/// page may need new room when it is touched again, a full disk would end the process by a signal instead of an error.
+/// The file systems (by `statfs` type) on which writing to allocated space never needs more space: ext4, XFS and tmpfs.
+/// On others, a full disk could kill the process with a signal instead of returning an error.
 const KEEP_SPACE: [u64; 3] = [0xEF53, 0x5846_5342, 0x0102_1994];
 
-/// Where small writes go at present.
+/// The currently mapped part of the file.
 pub(super) struct Window {
     map: Option<MmapRaw>,
     /// Offset in the file of the map's first byte.
@@ -26,7 +26,7 @@ pub(super) struct Window {
 }
 
 impl Window {
-    /// `None` where writes must go through the system.
+    /// Returns `None` if the file system is not safe for mapped writes.
     pub fn for_file(file: &File) -> Option<Self> {
         let kind = fstatfs(file).ok()?.f_type as u64;
         KEEP_SPACE.contains(&kind).then_some(Self {
@@ -35,7 +35,7 @@ impl Window {
         })
     }
 
-    /// Writes `bytes` if they are few and lie within the file; false when they must be written otherwise.
+    /// Writes `bytes` if they are small and within the file. Returns false if the caller must write them another way.
     #[inline]
     pub fn write(&mut self, file: &File, offset: u64, bytes: &[u8]) -> bool {
         if bytes.len() > SMALL_BYTES {
@@ -56,7 +56,7 @@ impl Window {
         true
     }
 
-    /// Gives the memory back.
+    /// Unmaps the window.
     pub fn close(&mut self) {
         self.map = None;
     }
@@ -92,7 +92,7 @@ mod tests {
 
     use super::*;
 
-    /// A window whatever the file system under the test's directory is.
+    /// A window, regardless of the file system of the test's directory.
     fn window() -> Window {
         Window {
             map: None,

@@ -1,6 +1,6 @@
-//! The background threads for disk work that must not hold up a worker's turn: one for syncs every second, snapshot chunks and
-//! removals, and one for the segments of the log that are made ahead, which a turn waits for when they are late. On each, jobs run one
-//! after another in the order in which they were submitted.
+//! The background threads for disk I/O that must not block a worker's turn. One does the periodic syncs, snapshot
+//! chunks and removals. The other preallocates log segments, which a turn has to wait for if they are late. Each runs
+//! its jobs sequentially, in submission order.
 
 use std::io;
 use std::sync::mpsc::{sync_channel, Receiver, RecvTimeoutError, SyncSender};
@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 
 use super::wal::{WalError, WalSyncer};
 
-/// Jobs that may wait. When full, `submit` refuses and the caller tries again later or does the work itself.
+/// The capacity of each job queue. When it is full, `submit` refuses, and the caller retries later or does the work
+/// itself.
 pub const DISK_JOBS_MAX: usize = 1024;
 
 type Job = Box<dyn FnOnce() + Send>;
@@ -25,7 +26,8 @@ pub struct QueueFull;
 /// A handle to the background threads; clones share it. They end when the last handle is gone and their queues are empty.
 #[derive(Clone)]
 pub struct DiskWorker {
-    /// None: jobs run at once, in the caller; for the simulator and for tests, where order must be a function of the seed.
+    /// With `None`, jobs run immediately in the caller. That is for the simulator and for tests, where the order must
+    /// depend only on the seed.
     queues: Option<Queues>,
     syncers: Arc<Mutex<Vec<WalSyncer>>>,
 }
@@ -37,10 +39,11 @@ struct Queues {
 }
 
 impl DiskWorker {
-    /// Starts the threads. With an interval the registered logs are synced that often. The handle ends behind both.
+    /// Starts the threads. If `sync_every` is set, the registered logs are synced at that interval. Joining the handle
+    /// waits for both threads.
     ///
     /// # Errors
-    /// When the system gives no thread.
+    /// If a thread cannot be spawned.
     pub fn start(
         sync_every: Option<Duration>,
         sync_failed: SyncFailed,
@@ -61,7 +64,7 @@ impl DiskWorker {
             .name("ringfort-disk".into())
             .spawn(move || {
                 thread.run();
-                // A job that panicked there has said so.
+                // A panic on that thread has already been reported.
                 let _ = log_thread.join();
             })?;
         Ok((
@@ -73,7 +76,7 @@ impl DiskWorker {
         ))
     }
 
-    /// A worker without a thread: every job runs in the call that submits it, and nobody syncs by the clock.
+    /// A worker without threads. Every job runs in the call that submits it, and there is no periodic sync.
     #[must_use]
     pub fn inline() -> Self {
         Self {
@@ -82,7 +85,7 @@ impl DiskWorker {
         }
     }
 
-    /// Hands a job over. It reports its own completion, usually through a channel that it owns.
+    /// Queues a job. The job reports its own completion, usually through a channel that it owns.
     ///
     /// # Errors
     /// `QueueFull`: the job was dropped.
@@ -90,7 +93,8 @@ impl DiskWorker {
         self.hand_over(job, |queues| &queues.bulk)
     }
 
-    /// As [`DiskWorker::submit`], for what a worker's turn may come to wait for: it waits for nothing else.
+    /// Like [`DiskWorker::submit`], for a job that a worker's turn may have to wait for. It does not queue behind bulk
+    /// work.
     ///
     /// # Errors
     /// `QueueFull`: the job was dropped.
@@ -111,12 +115,12 @@ impl DiskWorker {
         handed.map_err(|_| QueueFull)
     }
 
-    /// Has a log synced at every interval from now on.
+    /// Registers a log for the periodic sync.
     pub fn sync_regularly(&self, syncer: WalSyncer) {
         lock(&self.syncers).push(syncer);
     }
 
-    /// Syncs those logs in the caller: an inline worker has no timer of its own.
+    /// Syncs the registered logs on the calling thread, because an inline worker has no timer.
     ///
     /// # Errors
     /// The first failed sync.
@@ -151,7 +155,7 @@ impl Loop {
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => break,
             }
-            // Looked at after every job too: a long row of snapshot chunks must not put the sync off.
+            // Check after every job too, so that a long run of snapshot chunks cannot delay the sync.
             if let (Some(every), Some(at)) = (self.sync_every, due) {
                 if Instant::now() >= at {
                     self.sync_all();

@@ -1,4 +1,4 @@
-//! The bytes of one simulated file: what reading sees, and what of it would survive a power cut.
+//! The contents of one simulated file: what reads return, and what would survive a power cut.
 
 use std::collections::BTreeMap;
 
@@ -10,9 +10,9 @@ type Sector = [u8; SECTOR_BYTES];
 pub(super) struct SimFile {
     data: Vec<u8>,
     durable_len: usize,
-    /// The durable content of sectors that were written since.
+    /// The durable content of the sectors written since the last sync.
     before: BTreeMap<usize, Sector>,
-    /// The durable content of sectors that a failed sync gave up: the cache takes them for clean.
+    /// The durable content of the sectors whose sync failed. The page cache considers them clean.
     forgotten: BTreeMap<usize, Sector>,
 }
 
@@ -40,7 +40,7 @@ impl SimFile {
         for sector in offset / SECTOR_BYTES..end.div_ceil(SECTOR_BYTES) {
             let written_back = self.before.contains_key(&sector) && below(random, 4) == 0;
             if written_back {
-                // The cache wrote the sector to the disk on its own, as it stood between two writes.
+                // Simulates a background writeback of the sector between two writes.
                 let now = self.sector(sector);
                 self.before.insert(sector, now);
             }

@@ -1,4 +1,4 @@
-//! The names of the simulated disk, and which of their changes are durable.
+//! The directory entries of the simulated disk, and which of their changes are durable.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -52,7 +52,7 @@ impl FileNames {
         self.current.get(path).copied()
     }
 
-    /// Whether a name leads to the file, or could again after a power cut.
+    /// Whether the file has a directory entry, or could have one again after a power cut.
     pub fn holds(&self, inode: u64) -> bool {
         let named = self
             .current

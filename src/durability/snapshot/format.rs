@@ -1,23 +1,23 @@
-//! Names and bytes of snapshot files. `src/durability/README.md` draws them.
+//! The names and the format of snapshot files. `src/durability/README.md` has a diagram.
 
 use crc32fast::Hasher;
 use ringfort_cluster::{Index, ShardId};
 
 const MAGIC: [u8; 8] = *b"RINGSNAP";
-/// Raised with every change of the bytes; an unknown one is refused.
+/// Raised with every change of the format. An unknown version is refused.
 pub(super) const FORMAT_VERSION: u32 = 1;
 /// The longest chunk. A reader needs memory for one.
 pub const CHUNK_BYTES_MAX: usize = 256 << 10;
-/// The longest encoded description.
+/// The maximum size of the encoded metadata.
 pub const META_BYTES_MAX: usize = 17 << 20;
 
-/// Magic, version, length of the description.
+/// Magic, version, and the length of the metadata.
 pub(super) const PREFIX_BYTES: usize = 16;
-/// Behind prefix and description.
+/// The checksum that follows the prefix and the metadata.
 pub(super) const CRC_BYTES: usize = 4;
 /// Length and checksum.
 pub(super) const CHUNK_HEADER_BYTES: usize = 8;
-/// A chunk header with length 0, then chunks, bytes and records, eight bytes each.
+/// A chunk header with length 0, then the counts of chunks, bytes and records, eight bytes each.
 pub(super) const FOOTER_BYTES: usize = CHUNK_HEADER_BYTES + 24;
 
 pub(super) fn name(shard: ShardId, index: Index) -> String {
@@ -28,7 +28,7 @@ pub(super) fn temp_name(shard: ShardId, index: Index) -> String {
     format!("shard-{shard}-{index}.snap.tmp")
 }
 
-/// Of a snapshot that is received; `number` tells those apart that come at the same time.
+/// The name of a snapshot that is being received. `number` distinguishes concurrent transfers.
 pub(super) fn part_name(shard: ShardId, index: Index, number: u64) -> String {
     format!("shard-{shard}-{index}.snap.{number}.part")
 }
@@ -47,11 +47,11 @@ pub(super) fn parse_name(text: &str) -> Option<(ShardId, Index)> {
         .strip_suffix(".snap")?
         .split_once('-')?;
     let parsed = (ShardId(shard.parse().ok()?), Index(index.parse().ok()?));
-    // One spelling only: two files must not claim to be the same snapshot.
+    // Accept only the canonical form, so that two files cannot claim to be the same snapshot.
     (name(parsed.0, parsed.1) == text).then_some(parsed)
 }
 
-/// The start of the file: prefix, description, checksum.
+/// The file header: prefix, metadata and checksum.
 pub(super) fn encode_head(meta: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(PREFIX_BYTES + meta.len() + CRC_BYTES);
     bytes.extend_from_slice(&MAGIC);
@@ -63,13 +63,13 @@ pub(super) fn encode_head(meta: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Why a prefix is not one.
+/// Why a prefix is invalid.
 pub(super) enum BadPrefix {
     Damaged,
     Version(u32),
 }
 
-/// The length of the description that follows the prefix. Not yet covered by a checksum, so bounded.
+/// The length of the metadata that follows the prefix. It is bounded, because its checksum has not been verified yet.
 pub(super) fn decode_prefix(prefix: &[u8; PREFIX_BYTES]) -> Result<usize, BadPrefix> {
     let version = u32_at(prefix, 8);
     let len = u32_at(prefix, 12) as usize;
@@ -82,7 +82,7 @@ pub(super) fn decode_prefix(prefix: &[u8; PREFIX_BYTES]) -> Result<usize, BadPre
     Ok(len)
 }
 
-/// What the file must add up to.
+/// The totals in the footer, which the file's contents must match.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct SnapshotTotals {
     pub chunks: u64,
@@ -99,7 +99,7 @@ impl SnapshotTotals {
         bytes
     }
 
-    /// `bytes` holds at least as many as `encode` gives.
+    /// `bytes` must be at least as long as the output of `encode`.
     pub fn decode(bytes: &[u8]) -> Self {
         Self {
             chunks: u64_at(bytes, 0),
@@ -109,8 +109,8 @@ impl SnapshotTotals {
     }
 }
 
-/// The checksum of a chunk (or, with length 0, of the footer). Starts from the one before it, the first from that of the
-/// head: chunks that are missing, swapped or of another snapshot do not pass.
+/// The checksum of a chunk (or, with length 0, of the footer). It is seeded with the previous chunk's checksum, or the
+/// header's for the first chunk. This detects chunks that are missing, reordered or from another snapshot.
 pub(super) fn chunk_crc(previous: u32, len: u32, bytes: &[u8]) -> u32 {
     let mut hasher = Hasher::new_with_initial(previous);
     hasher.update(&len.to_le_bytes());
@@ -130,7 +130,7 @@ pub(super) fn chunk_header(
     (header, crc)
 }
 
-/// Callers have checked that the bytes are there.
+/// The caller must have checked the bounds.
 pub(super) fn u32_at(bytes: &[u8], at: usize) -> u32 {
     u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
 }

@@ -1,5 +1,6 @@
-//! A file that is written once, from its beginning to its end. Its bytes are gathered, and go to the disk in long writes past the system's cache: to find
-//! pages there and fill them costs ten times as much, and drives out what others read. Knows nothing of snapshots.
+//! A buffered writer for a file that is written once, sequentially. It uses large writes that bypass the page cache,
+//! because allocating and filling cache pages costs ten times as much and evicts other data. Knows nothing of
+//! snapshots.
 
 use std::io;
 use std::ops::DerefMut;
@@ -9,25 +10,27 @@ use memmap2::MmapMut;
 use crate::disk::{write_all_at, write_all_by, SharedFile, BLOCK_BYTES};
 use crate::HugePage;
 
-/// A file of so many bytes is long. A shorter one goes through the cache, and is not worth a huge page.
+/// A file of at least this size counts as large. A smaller one goes through the page cache, and is not worth a huge
+/// page.
 const LONG_BYTES: usize = 512 << 10;
-/// Synced along the way each time so much was written: one sync of a gigabyte would hold up all other disk work.
+/// The file is synced each time this much has been written. A single sync of a gigabyte would stall all other disk I/O.
 const SYNC_EVERY_BYTES: u64 = 16 << 20;
 
 pub(super) struct GatheringFile {
     file: SharedFile,
-    /// A [`HugePage`] once the file is long. Until then it takes only the pages that are used, and is not the allocator's either.
+    /// A [`HugePage`] once the file is large. Until then it is an anonymous mapping, which uses only the pages that are
+    /// touched and also bypasses the allocator.
     buffer: Box<dyn DerefMut<Target = [u8]> + Send>,
     is_long: bool,
     added_max: usize,
-    /// So many of its bytes are not written yet.
+    /// The number of buffered bytes that are not written yet.
     gathered: usize,
     written: u64,
     synced: u64,
 }
 
 impl GatheringFile {
-    /// Up to `added_max` bytes are added between two calls of [`GatheringFile::write_some`].
+    /// The caller may add up to `added_max` bytes between two calls of [`GatheringFile::write_some`].
     pub fn new(file: SharedFile, added_max: usize) -> io::Result<Self> {
         assert!(LONG_BYTES + added_max <= HugePage::BYTES);
         Ok(Self {
@@ -41,7 +44,7 @@ impl GatheringFile {
         })
     }
 
-    /// All bytes that were added.
+    /// The total number of bytes added.
     pub fn bytes(&self) -> u64 {
         self.written + self.gathered as u64
     }
@@ -51,12 +54,12 @@ impl GatheringFile {
         self.gathered += bytes.len();
     }
 
-    /// The last so many bytes, which were added since the last write.
+    /// The last `bytes` bytes, which must have been added since the last write.
     pub fn last_mut(&mut self, bytes: usize) -> &mut [u8] {
         &mut self.buffer[self.gathered - bytes..self.gathered]
     }
 
-    /// Writes once there is no room for more: each write waits for the disk.
+    /// Writes only when the buffer is nearly full, because each write waits for the disk.
     pub fn write_some(&mut self) -> io::Result<()> {
         if !self.is_long && self.gathered >= LONG_BYTES {
             let mut page = HugePage::new()?;
@@ -74,7 +77,7 @@ impl GatheringFile {
         Ok(())
     }
 
-    /// Writes what is left, and makes all durable.
+    /// Writes the remaining bytes, and syncs the file.
     pub fn finish(&mut self) -> io::Result<()> {
         if self.is_long {
             self.write_whole_blocks()?;

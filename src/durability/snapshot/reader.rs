@@ -1,4 +1,4 @@
-//! Reads a snapshot: the whole file is checked before the first byte is given out.
+//! Reads a snapshot. The whole file is verified before the first byte is returned.
 
 use std::io::{self, BufRead, Read};
 use std::path::{Path, PathBuf};
@@ -12,28 +12,28 @@ use super::format::{
 use super::{SnapshotError, SnapshotFile, SnapshotMeta};
 use crate::disk::{read_full_at, SharedDisk, SharedFile};
 
-/// Read at once.
+/// The size of one read from the file.
 const READ_BYTES: usize = 1 << 20;
 
-/// A snapshot whose checksums all hold. Reading gives the stream of bytes that was appended; chunks are borrowed
-/// from the buffer by `fill_buf`.
+/// A snapshot whose checksums have all been verified. Reading it returns the byte stream that was appended. `fill_buf`
+/// borrows chunks from the buffer without copying.
 pub struct SnapshotReader {
     path: PathBuf,
     meta: SnapshotMeta,
     totals: SnapshotTotals,
     input: Input,
-    /// Where the chunks begin, and what their checksums start from.
+    /// The offset of the first chunk, and the seed of its checksum.
     start: (u64, u32),
     crc: u32,
-    /// The unread part of the present chunk, in the input's buffer.
+    /// The unread part of the current chunk, in the input's buffer.
     chunk: std::ops::Range<usize>,
 }
 
 impl SnapshotReader {
-    /// Opens a snapshot and checks all of it.
+    /// Opens a snapshot and verifies all of it.
     ///
     /// # Errors
-    /// Damage (with the byte offset), an unknown version, a failing disk.
+    /// Corruption (with the byte offset), an unknown version, or a failing disk.
     pub fn open(disk: &SharedDisk, file: &SnapshotFile) -> Result<Self, SnapshotError> {
         let reader = Self::open_any(disk, &file.path)?;
         if (reader.meta.shard, reader.meta.index) != (file.shard, file.index) {
@@ -47,10 +47,10 @@ impl SnapshotReader {
         Ok(reader)
     }
 
-    /// As [`SnapshotReader::open`], for a file of any name: its head says what it is.
+    /// Like [`SnapshotReader::open`], for a file with any name. Its header identifies the snapshot.
     ///
     /// # Errors
-    /// As there.
+    /// As for `open`.
     pub fn open_any(disk: &SharedDisk, path: &Path) -> Result<Self, SnapshotError> {
         let path = path.to_owned();
         let opened = disk.open(&path).and_then(Input::new);
@@ -77,7 +77,7 @@ impl SnapshotReader {
         &self.meta
     }
 
-    /// As given to `finish`.
+    /// The number of records, as passed to `finish`.
     #[must_use]
     pub fn records(&self) -> u64 {
         self.totals.records
@@ -89,7 +89,7 @@ impl SnapshotReader {
         self.totals.bytes
     }
 
-    /// Walks all chunks to the end of the file.
+    /// Verifies all chunks up to the end of the file.
     fn check(&mut self) -> Result<SnapshotTotals, SnapshotError> {
         let mut seen = SnapshotTotals::default();
         loop {
@@ -120,7 +120,7 @@ impl SnapshotReader {
         self.chunk = 0..0;
     }
 
-    /// The chunk at the input's offset, checked. A length is believed only within its bound.
+    /// Reads and verifies the next chunk. Its length is checked against the limit before it is used.
     fn next_chunk(&mut self) -> Result<Next, SnapshotError> {
         let io_failed = |path: &Path, error| SnapshotError::io("read", path, error);
         let header = self
@@ -180,7 +180,7 @@ enum Next {
 impl BufRead for SnapshotReader {
     fn fill_buf(&mut self) -> io::Result<&[u8]> {
         if self.chunk.is_empty() && self.input.offset < self.input.len {
-            // Checked a second time: the file may have gone bad since.
+            // Verify again, because the file may have been corrupted since it was opened.
             match self.next_chunk().map_err(io::Error::other)? {
                 Next::Chunk(range) => self.chunk = range,
                 Next::End(_) => {}
@@ -204,7 +204,7 @@ impl Read for SnapshotReader {
     }
 }
 
-/// The checked description of a snapshot, and the length of its file; nothing behind the head is looked at.
+/// Returns a snapshot's verified metadata and the length of its file. Verifies only the header.
 pub(super) fn open_head(
     file: SharedFile,
     path: &Path,
@@ -253,11 +253,11 @@ fn read_head(input: &mut Input, path: &Path) -> Result<(SnapshotMeta, u32), Snap
     Ok((meta, crc))
 }
 
-/// The file through a buffer of bounded size.
+/// Reads the file through a buffer of bounded size.
 struct Input {
     file: SharedFile,
     len: u64,
-    /// Of the next unread byte.
+    /// The offset of the next unread byte.
     offset: u64,
     buffer: Vec<u8>,
     /// The unread part of the buffer.
@@ -275,7 +275,7 @@ impl Input {
         })
     }
 
-    /// Where the next `want` bytes are in the buffer; none if the file ends before.
+    /// The range of the next `want` bytes in the buffer; `None` if the file ends before that.
     fn peek(&mut self, want: usize) -> io::Result<Option<std::ops::Range<usize>>> {
         if self.len.saturating_sub(self.offset) < want as u64 {
             return Ok(None);

@@ -1,5 +1,5 @@
-//! Snapshot files on their way between nodes: one that is read while newer ones may replace it, and one that is received aside and
-//! put in place as a whole. Knows nothing of who sends and who decides.
+//! Snapshot files in transit between nodes. An outgoing file stays readable while newer ones replace it. An incoming
+//! file is received under a temporary name and renamed atomically. The transfer protocol is implemented elsewhere.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -10,14 +10,14 @@ use super::reader::open_head;
 use super::{format, SnapshotError, SnapshotFile, SnapshotMeta};
 use crate::disk::{read_full_at, write_all_at, SharedDisk, SharedFile};
 
-/// Left free on the disk beside a file that is received.
+/// The disk space that must remain free in addition to an incoming file.
 pub const ROOM_LEFT_BYTES: u64 = 1 << 20;
-/// Synced along the way each time so much was written, as a snapshot of this node's own is.
+/// The file is synced each time this much has been written, as with a local snapshot.
 const SYNC_EVERY_BYTES: u64 = 16 << 20;
-/// How often the directory is looked at when the newest file is replaced between a look and its opening.
+/// How often the directory is listed if the newest file keeps being replaced before it can be opened.
 const LOOKS_MAX: usize = 5;
 
-/// A snapshot in place, held open: it can be read to its end also after a newer one has replaced it.
+/// An open snapshot file. It can be read to its end even after a newer one has replaced it.
 pub struct OutgoingFile {
     file: SharedFile,
     path: PathBuf,
@@ -26,10 +26,10 @@ pub struct OutgoingFile {
 }
 
 impl OutgoingFile {
-    /// A shard's newest snapshot in that directory. Only its head is checked: the receiver checks all of it.
+    /// Opens a shard's newest snapshot in `dir`. Only its header is verified, because the receiver verifies all of it.
     ///
     /// # Errors
-    /// A damaged head, an unknown version, a failing disk.
+    /// A corrupt header, an unknown version, or a failing disk.
     pub fn newest(
         disk: &SharedDisk,
         dir: &Path,
@@ -43,7 +43,7 @@ impl OutgoingFile {
             looks += 1;
             let file = match disk.open(&path) {
                 Ok(file) => file,
-                // Replaced by a newer one, which the next look finds.
+                // It was replaced by a newer one, which the next listing finds.
                 Err(error) if error.kind() == ErrorKind::NotFound && looks < LOOKS_MAX => continue,
                 Err(error) => return Err(SnapshotError::io("open", &path, error)),
             };
@@ -57,7 +57,7 @@ impl OutgoingFile {
         }
     }
 
-    /// What it says about itself.
+    /// Its metadata.
     #[must_use]
     pub fn meta(&self) -> &SnapshotMeta {
         &self.meta
@@ -104,13 +104,13 @@ fn newest_path(
     Ok(of_shard.max().map(|(_, name)| dir.join(name)))
 }
 
-/// A snapshot that is being received. Dropped before it is put in place, it leaves nothing behind.
+/// A snapshot that is being received. If it is dropped before `put_in_place`, its file is removed.
 pub struct IncomingFile {
     disk: SharedDisk,
     dir: PathBuf,
     temp: SnapshotFile,
     file: SharedFile,
-    /// As announced.
+    /// The size that the sender announced.
     bytes: u64,
     written: u64,
     unsynced: u64,
@@ -118,7 +118,7 @@ pub struct IncomingFile {
 }
 
 impl IncomingFile {
-    /// Makes a temporary file with room for `bytes`. `number` tells apart what is received for a shard at the same time.
+    /// Creates a temporary file with room for `bytes`. `number` distinguishes concurrent transfers of a shard.
     ///
     /// # Errors
     /// A full or failing disk.
@@ -149,16 +149,16 @@ impl IncomingFile {
             unsynced: 0,
             in_place: false,
         };
-        // Others may take what is free: a full disk shows now, not when most of it has come.
+        // Reserve the space, which others could take. A full disk then fails now, and not near the end of the transfer.
         let allocated = incoming.file.allocate(bytes);
         allocated.map_err(|error| incoming.failed("reserve space for", error))?;
         Ok(incoming)
     }
 
-    /// Adds what came next.
+    /// Appends the next bytes.
     ///
     /// # Errors
-    /// A failing disk, or more than was announced.
+    /// A failing disk, or more bytes than were announced.
     pub fn append(&mut self, bytes: &[u8]) -> Result<(), SnapshotError> {
         if bytes.len() as u64 > self.bytes - self.written {
             return Err(self.damaged("it is longer than announced"));
@@ -173,10 +173,10 @@ impl IncomingFile {
         Ok(())
     }
 
-    /// All has come: makes the contents durable, and says where they can be read and checked.
+    /// Syncs the fully received file, and returns its location so that it can be verified.
     ///
     /// # Errors
-    /// A failing disk, or less than was announced.
+    /// A failing disk, or fewer bytes than were announced.
     pub fn complete(&mut self) -> Result<&SnapshotFile, SnapshotError> {
         if self.written < self.bytes {
             return Err(self.damaged("it is shorter than announced"));
@@ -185,7 +185,8 @@ impl IncomingFile {
         Ok(&self.temp)
     }
 
-    /// Gives the snapshot its name, durably. To be called when it was found to be sound. The shard's older ones stay.
+    /// Durably renames the snapshot to its final name. Call it after verifying the file. The shard's older snapshots
+    /// are kept.
     ///
     /// # Errors
     /// A failing disk.
@@ -243,10 +244,10 @@ pub fn remove_older(disk: &SharedDisk, dir: &Path, shard: ShardId, below: Index)
     }
 }
 
-/// Removes the one snapshot of a shard at an index.
+/// Removes a shard's snapshot at `index`.
 ///
 /// # Errors
-/// A failing disk, or there is none.
+/// A failing disk, or no such snapshot.
 pub fn remove_snapshot(
     disk: &SharedDisk,
     dir: &Path,
@@ -340,7 +341,7 @@ mod tests {
         file.append(b"half").unwrap();
         drop(file);
         assert!(disk.list(dir).unwrap().is_empty());
-        // The process ends: nothing is dropped.
+        // Simulates a crash, in which no destructor runs.
         let mut file = IncomingFile::begin(&disk, dir, to, 2, 100).unwrap();
         file.append(b"half").unwrap();
         std::mem::forget(file);

@@ -1,4 +1,4 @@
-//! Writes a snapshot under a temporary name and puts it in place when all of it is durable.
+//! Writes a snapshot under a temporary name, and renames it once all of it is durable.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -15,19 +15,20 @@ use super::{SnapshotError, SnapshotMeta};
 use crate::disk::{SharedDisk, BLOCK_BYTES};
 use crate::worker::{DiskWorker, QueueFull};
 
-/// Chunks of one snapshot that may wait for the disk. When full, the shard stops producing until there is room.
+/// The maximum number of one snapshot's chunks that may be queued for the disk. At the limit, the shard stops producing
+/// chunks until there is room.
 pub const CHUNKS_WAITING_MAX: usize = 8;
 
-/// A snapshot that is in place and durable.
+/// A snapshot that is durable under its final name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotInfo {
     pub meta: SnapshotMeta,
     pub path: PathBuf,
-    /// Of the file.
+    /// The size of the file.
     pub bytes: u64,
 }
 
-/// A snapshot under construction. Dropped before `finish`, it leaves nothing behind.
+/// A snapshot being written. If it is dropped before `finish`, its file is removed.
 pub struct SnapshotWriter {
     disk: SharedDisk,
     dir: PathBuf,
@@ -36,7 +37,8 @@ pub struct SnapshotWriter {
     file: GatheringFile,
     crc: u32,
     totals: SnapshotTotals,
-    /// The last so many bytes of the file are the chunk that is being filled. Where there are any, room for its header stands before them.
+    /// The size of the chunk being filled, which is at the end of the file. If it is not empty, room for its header
+    /// precedes it.
     chunk_bytes: usize,
     in_place: bool,
 }
@@ -45,7 +47,7 @@ impl SnapshotWriter {
     /// Creates the temporary file.
     ///
     /// # Errors
-    /// A full or failing disk, or a description that is too long.
+    /// A full or failing disk, or metadata that is too large.
     pub fn begin(disk: SharedDisk, dir: &Path, meta: SnapshotMeta) -> Result<Self, SnapshotError> {
         let temp = dir.join(format::temp_name(meta.shard, meta.index));
         let encoded = codec::encode(&meta).map_err(|error| SnapshotError::Meta {
@@ -60,7 +62,7 @@ impl SnapshotWriter {
             return Err(SnapshotError::Meta { path: temp, what });
         }
         let head = format::encode_head(&encoded);
-        // A block is more than a chunk's header and the footer.
+        // One block is enough for a chunk header and the footer.
         let added_max = CHUNK_BYTES_MAX + BLOCK_BYTES;
         let file = disk
             .create(&temp)
@@ -85,10 +87,10 @@ impl SnapshotWriter {
         Ok(writer)
     }
 
-    /// Adds bytes. The reader gives them back as one stream: pieces have no borders there.
+    /// Appends bytes. The reader returns them as one stream, without the boundaries between calls.
     ///
     /// # Errors
-    /// A full or failing disk: drop the writer and try another time.
+    /// A full or failing disk. Drop the writer and retry later.
     pub fn append(&mut self, mut bytes: &[u8]) -> Result<(), SnapshotError> {
         while !bytes.is_empty() {
             if self.chunk_bytes == 0 {
@@ -107,11 +109,11 @@ impl SnapshotWriter {
         Ok(())
     }
 
-    /// Makes the snapshot durable, gives it its name, and only then removes the shard's older ones. `records` is whatever
-    /// the owner counts; the reader gives it back.
+    /// Syncs the snapshot, renames it, and only then removes the shard's older ones. `records` is a count of the
+    /// caller's choice, which the reader returns.
     ///
     /// # Errors
-    /// A full or failing disk; the former snapshot is still in place then.
+    /// A full or failing disk. The previous snapshot is then still in place.
     pub fn finish(mut self, records: u64) -> Result<SnapshotInfo, SnapshotError> {
         self.close_chunk();
         self.totals.records = records;
@@ -128,7 +130,7 @@ impl SnapshotWriter {
             .rename(&self.temp, &path)
             .map_err(|error| SnapshotError::io("install", &path, error))?;
         self.in_place = true;
-        // The rename is not durable until the directory is.
+        // The rename is not durable until the directory is synced.
         self.disk
             .sync_dir(&self.dir)
             .map_err(|error| SnapshotError::io("install", &path, error))?;
@@ -140,7 +142,7 @@ impl SnapshotWriter {
         })
     }
 
-    /// Gives the snapshot up and removes the temporary file, as dropping does.
+    /// Abandons the snapshot and removes the temporary file. Equivalent to dropping the writer.
     pub fn abort(self) {}
 
     fn write_some(&mut self) -> Result<(), SnapshotError> {
@@ -172,7 +174,7 @@ impl Drop for SnapshotWriter {
     }
 }
 
-/// A snapshot whose file work runs on the background thread: its methods only hand work over and never wait.
+/// A snapshot whose file I/O runs on the background thread. Its methods only queue jobs, and never block.
 pub struct BackgroundSnapshot {
     worker: DiskWorker,
     state: Arc<Mutex<State>>,
@@ -208,7 +210,7 @@ impl State {
 }
 
 impl BackgroundSnapshot {
-    /// Plans a snapshot; the file is made with the first chunk.
+    /// Starts a snapshot. The file is created with the first chunk.
     #[must_use]
     pub fn begin(worker: DiskWorker, disk: SharedDisk, dir: &Path, meta: SnapshotMeta) -> Self {
         let state = State::Planned {
@@ -229,18 +231,19 @@ impl BackgroundSnapshot {
         self.waiting.load(Ordering::Acquire) < CHUNKS_WAITING_MAX
     }
 
-    /// Hands bytes over (about `CHUNK_BYTES_MAX` at a time is best). Errors of the disk show at `finish`.
+    /// Queues bytes, ideally about `CHUNK_BYTES_MAX` at a time. Disk errors are reported by `finish`.
     ///
     /// # Errors
-    /// Gives the bytes back when `CHUNKS_WAITING_MAX` wait already, or the worker's queue is full: go on later.
+    /// Returns the bytes if `CHUNKS_WAITING_MAX` chunks are already queued, or the worker's queue is full. Retry later.
     pub fn append(&self, bytes: Vec<u8>) -> Result<(), Vec<u8>> {
         self.append_made(bytes, |bytes| bytes)
     }
 
-    /// As [`BackgroundSnapshot::append`], where the bytes are still to be made of something: that is done on the background thread too.
+    /// Like [`BackgroundSnapshot::append`], but also produces the bytes on the background thread, by calling `make` on
+    /// `source`.
     ///
     /// # Errors
-    /// As there.
+    /// As for `append`.
     pub fn append_made<T: Send + 'static>(
         &self,
         source: T,
@@ -251,7 +254,7 @@ impl BackgroundSnapshot {
         }
         self.waiting.fetch_add(1, Ordering::AcqRel);
         let (state, waiting) = (self.state.clone(), self.waiting.clone());
-        // Behind a lock so that a refused job gives it back.
+        // Shared through a lock, so that it can be taken back if the job is refused.
         let source = Arc::new(Mutex::new(Some(source)));
         let of_job = source.clone();
         let submitted = self.worker.submit(move || {
@@ -268,10 +271,10 @@ impl BackgroundSnapshot {
         })
     }
 
-    /// Puts the snapshot in place once all chunks are written; `done` hears of it on the background thread.
+    /// Finishes the snapshot once all chunks are written, and calls `done` on the background thread.
     ///
     /// # Errors
-    /// Gives the snapshot back when the worker's queue is full: finish it later.
+    /// Returns the snapshot if the worker's queue is full. Retry later.
     pub fn finish(
         self,
         records: u64,
