@@ -13,7 +13,7 @@ pub const ACCESS_TICK_MS: u64 = 4;
 /// The highest count under S3-FIFO, which has two bits for it.
 pub const S3FIFO_COUNT_MAX: u8 = 3;
 
-/// Counter of a new key under LFU, so that it is not evicted at once.
+/// The counter of a new key under LFU, so that it is not evicted immediately.
 const LFU_INIT: u8 = 5;
 /// The time wraps after 198 days. The last 18 hours of that range stand for the future: another replica's clock may be ahead.
 const IDLE_TICKS_MAX: u32 = u32::MAX - (1 << 24);
@@ -46,7 +46,7 @@ impl AccessHistory {
         self.0
     }
 
-    /// As snapshots and messages between nodes hold it.
+    /// The encoding used in snapshots and in messages between nodes.
     pub fn to_bytes(self) -> [u8; Self::BYTES] {
         let [a, b, c, d, e, ..] = self.0.to_le_bytes();
         [a, b, c, d, e]
@@ -112,7 +112,7 @@ pub enum AccessCounting {
 pub struct AccessRules {
     pub counting: AccessCounting,
     pub lfu_log_factor: u32,
-    /// Minutes after which the LFU counter loses one; 0 never.
+    /// The minutes after which the LFU counter decreases by one; 0 for never.
     pub lfu_decay_minutes: u32,
     /// Time is divided into periods of 2^this ticks. Uses within one period count once under S3-FIFO, and are reported once.
     pub period_log2: u8,
@@ -184,7 +184,8 @@ impl AccessClock {
         }
     }
 
-    /// The history of a key that gets a new value at `now`. Under CLIENT NO-TOUCH the value is new all the same, but no use is counted.
+    /// The history of a key that gets a new value at `now`. Under CLIENT NO-TOUCH the value still counts as new, but no
+    /// use is counted.
     #[inline]
     pub fn replaced(&self, access: AccessHistory, now: Timestamp) -> AccessHistory {
         match self.is_untouched() {
@@ -194,7 +195,7 @@ impl AccessClock {
         }
     }
 
-    /// As [`AccessClock::touched`], also under CLIENT NO-TOUCH (TOUCH).
+    /// Like [`AccessClock::touched`], but even under CLIENT NO-TOUCH (for TOUCH).
     #[inline]
     pub fn marked(&self, access: AccessHistory, now: Timestamp) -> AccessHistory {
         match self.rules.counting {
@@ -216,7 +217,7 @@ impl AccessClock {
         AccessHistory::new(now, count)
     }
 
-    /// Whether the other replicas are to learn of a change from `old` to `new`.
+    /// Whether a change from `old` to `new` should be reported to the other replicas.
     #[inline]
     pub(super) fn is_reported(&self, old: AccessHistory, new: AccessHistory) -> bool {
         self.rules.reports_reads && (old.count() != new.count() || self.periods_differ(old, new))
@@ -229,7 +230,7 @@ impl AccessClock {
 
     /// The logarithmic counter after decay, under LFU.
     pub fn frequency(&self, access: AccessHistory, now: Timestamp) -> u8 {
-        // As in Redis, the minutes that have begun since the last use count.
+        // As in Redis, count the minute boundaries crossed since the last use.
         let minutes = now.0 / 60_000 - now.0.saturating_sub(access.idle_ms(now)) / 60_000;
         let decay = minutes.checked_div(u64::from(self.rules.lfu_decay_minutes));
         u64::from(access.count()).saturating_sub(decay.unwrap_or(0)) as u8
@@ -365,7 +366,8 @@ mod tests {
         assert_eq!(read(400), (3, true));
     }
 
-    /// A merged counter decayed twice. The leader then took the key for warmer than the follower did, and never let it be evicted.
+    /// Regression test: a merged counter decayed twice. The leader then considered the key warmer than the follower
+    /// did, and never let it be evicted.
     #[test]
     fn an_lfu_counter_does_not_decay_by_being_merged() {
         let (clock, now) = (clock(AccessCounting::Lfu, 0), after(180_000));

@@ -1,9 +1,9 @@
-//! A point-in-time copy of a keyspace while it goes on changing: what a snapshot is made from, and a digest added up of.
+//! A point-in-time copy of a keyspace that keeps changing, from which snapshots and digests are made.
 //!
-//! The walk goes segment by segment. Before a segment that the walk has not reached is changed, it is copied
-//! out of turn and marked with the capture's generation; the walk passes it by later. So the copy is that of
-//! the instant at which the capture began, no fork is needed, and no step is longer than one segment. Of long values only a copy is kept that
-//! shares nearly all with them: whoever writes the snapshot makes records of them elsewhere.
+//! The capture walks the table segment by segment. Before a segment that it has not reached is changed, that segment is
+//! copied out of order and marked with the capture's generation, so the walk later skips it. The copy therefore shows
+//! the instant at which the capture began, needs no fork, and never takes more than one segment per step. Large values
+//! get only a copy-on-write clone, which the snapshot's writer encodes on another thread.
 
 use std::collections::VecDeque;
 
@@ -24,13 +24,13 @@ pub struct KeyspaceCapture {
     database: u16,
     generation: u32,
     sink: Sink,
-    /// Where the walk stands; `None`: the table is done.
+    /// The hash at which the walk continues; `None` when the table is done.
     next: Option<u64>,
     /// A table that was cleared during the capture, before the walk had finished it.
     aside: Option<KeyTable>,
 }
 
-/// What becomes of the keys.
+/// The destination of the captured keys.
 pub enum Sink {
     Records {
         encode: Encode,
@@ -38,7 +38,7 @@ pub enum Sink {
         with_access: bool,
         copied: Copied,
     },
-    /// Nothing is kept but the sum, so what changes ahead of the walk takes no memory.
+    /// Only the digest is kept, so changes ahead of the walk use no memory.
     Digest(Box<Summing>),
 }
 
@@ -87,7 +87,7 @@ impl Sink {
         }
     }
 
-    /// Bytes of records that were not handed out yet.
+    /// The size of the records that have not been taken yet.
     fn bytes(&self) -> usize {
         match self {
             Self::Records { copied, .. } => copied.work_bytes(),
@@ -96,14 +96,14 @@ impl Sink {
     }
 }
 
-/// To copy a long value takes as long as to write a record of so many bytes.
+/// Cloning a large value takes about as long as encoding a record of this many bytes.
 const LONG_AS_BYTES: usize = 64 << 10;
 
-/// Behind so many bytes of records another piece begins: a buffer that grows is copied.
+/// A new piece is started after this many bytes of records, because growing a buffer copies it.
 const PIECE_BYTES: usize = 256 << 10;
-/// With room for the record that fills it.
+/// The capacity of a piece, with room for the record that fills it.
 const PIECE_ROOM_BYTES: usize = PIECE_BYTES / 4 * 5;
-/// The records of one segment fill a piece if they are of this length.
+/// At this record size, one segment fills a piece.
 const FILLING_BYTES: usize = PIECE_BYTES / 64;
 
 /// What was copied and not yet taken by the snapshot's writer.
@@ -111,7 +111,7 @@ const FILLING_BYTES: usize = PIECE_BYTES / 64;
 pub struct Copied {
     /// Whole records, in pieces.
     pub pieces: VecDeque<Vec<u8>>,
-    /// Keys whose records are still to be made.
+    /// The keys whose records are not encoded yet.
     pub long: Vec<CapturedLongValue>,
     pub keys: u64,
 }
@@ -121,7 +121,7 @@ impl Copied {
         self.pieces.is_empty() && self.long.is_empty()
     }
 
-    /// All records in a row, those that were still to be made too.
+    /// Concatenates all records, and encodes those of the large values too.
     pub fn into_records(self) -> Vec<u8> {
         let mut records = Vec::from(self.pieces).concat();
         for record in self.long {
@@ -130,12 +130,12 @@ impl Copied {
         records
     }
 
-    /// What it took to copy all this, in bytes of records.
+    /// The cost of copying all this, expressed in bytes of records.
     pub(crate) fn work_bytes(&self) -> usize {
         self.pieces.iter().map(Vec::len).sum::<usize>() + self.long.len() * LONG_AS_BYTES
     }
 
-    /// The first piece grows with its records, unless they look like filling it.
+    /// The first piece grows on demand, unless its records are large enough to be likely to fill it.
     #[inline]
     fn add_record(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
         match self.pieces.back().map(Vec::len) {
@@ -152,7 +152,7 @@ impl Copied {
     }
 }
 
-/// A key with a long value, as it was when the capture came to it.
+/// A key with a large value, as it was when the capture copied it.
 pub struct CapturedLongValue {
     database: u16,
     key: Box<[u8]>,
@@ -163,7 +163,7 @@ pub struct CapturedLongValue {
 }
 
 impl CapturedLongValue {
-    /// Its record: on any thread.
+    /// Encodes its record. May be called on any thread.
     pub fn encode(self) -> Vec<u8> {
         let mut bytes = Vec::new();
         self.encode_into(&mut bytes);
@@ -188,7 +188,7 @@ impl KeyspaceCapture {
         }
     }
 
-    /// Copies `segment` if that has not been done yet; to be called before any change to it.
+    /// Copies `segment` if that has not been done yet. Call it before any change to the segment.
     #[inline]
     pub fn before_change(&mut self, segment: &mut TableSegment) {
         if self.awaits(segment) {
@@ -204,23 +204,23 @@ impl KeyspaceCapture {
 
     fn copy(&mut self, segment: &mut TableSegment) {
         segment.copied_in = self.generation;
-        // The keys lie all over the memory: they are waited for together.
+        // The entries are scattered in memory, so prefetch them all to overlap the cache misses.
         segment.entries().for_each(|entry| entry.prefetch_lines());
         for entry in segment.entries_mut() {
             self.sink.add(self.database, entry);
         }
     }
 
-    /// Keeps a cleared table until the walk is through with it.
+    /// Keeps a cleared table until the walk has finished with it.
     pub fn set_aside(&mut self, table: KeyTable) {
-        // A second clear meets keys that are younger than the capture: nothing of them is wanted.
+        // After a second clear, the table has only keys that are newer than the capture, so it is not needed.
         if self.aside.is_none() && self.next.is_some() {
             self.aside = Some(table);
         }
     }
 
-    /// Goes over segments until about `bytes_wanted` bytes are there to be handed out. `table` is the keyspace's own. Returns whether
-    /// the capture is complete.
+    /// Copies segments until about `bytes_wanted` bytes are ready to be taken. `table` is the keyspace's own. Returns
+    /// whether the capture is complete.
     pub fn step(&mut self, table: &mut KeyTable, bytes_wanted: usize) -> bool {
         let mut aside = self.aside.take();
         let walked = aside.as_mut().unwrap_or(table);
@@ -237,7 +237,7 @@ impl KeyspaceCapture {
         self.next.is_none()
     }
 
-    /// Hands out what was copied; nothing where a digest is added up.
+    /// Moves the copied records to `out`. Does nothing for a digest.
     pub fn take_copied(&mut self, out: &mut Copied) {
         if let Sink::Records { copied, .. } = &mut self.sink {
             out.pieces.append(&mut copied.pieces);
@@ -246,7 +246,7 @@ impl KeyspaceCapture {
         }
     }
 
-    /// Hands out what was added up since the last time; nothing where records are copied.
+    /// Takes the digest accumulated since the last call. It is empty for a capture of records.
     pub fn take_digest(&mut self) -> Digest {
         match &mut self.sink {
             Sink::Records { .. } => Digest::default(),

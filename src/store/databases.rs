@@ -1,4 +1,4 @@
-//! All databases of one shard: what a snapshot holds and an entry is applied to.
+//! All databases of one shard: the state that a snapshot contains and that entries are applied to.
 
 mod split;
 
@@ -10,8 +10,8 @@ use super::digest::{Digest, Summing};
 use super::{EventFilter, HashSeed, KeyEvents, KeyMarks, Keyspace, Limits, StrRef};
 use super::{Sessions, Timestamp, TransactionId, ValueRef, SESSIONS_KEY};
 
-/// The numbers under which snapshots and digests know what belongs to no database: shares of transactions, code of functions, and what holds for
-/// all databases: where the wall clock stands, and limits.
+/// The pseudo database numbers under which snapshots and digests store the state outside the databases: transaction
+/// records, function code, and shard-wide values such as the wall clock's offset and the limits.
 const SHARES: u16 = u16::MAX;
 const CODES: u16 = u16::MAX - 1;
 pub(super) const WALL: u16 = u16::MAX - 2;
@@ -19,24 +19,24 @@ pub(super) const WALL: u16 = u16::MAX - 2;
 /// The key of the slot range, in the `wall` keyspace.
 pub(super) const SLOTS: &[u8] = b"slots";
 
-/// The databases of one shard, by number. These come first: every command goes through them.
+/// The databases of one shard, by number. `keyspaces` is the first field, because every command uses it.
 #[repr(C)]
 pub struct Databases {
     keyspaces: Vec<Keyspace>,
-    /// So many of them may hold something, or have held it.
+    /// Only this many leading databases have ever been used.
     reach: usize,
     /// The version of the running or the last write; see [`super::versions`].
     pub(super) version: u32,
     pub(super) limits: Limits,
     seed: HashSeed,
-    /// Counts captures; marks which segments the running one has copied.
+    /// Counts captures, to mark the segments that the current one has copied.
     generation: u32,
-    /// Somebody watches a key of a keyspace.
+    /// Whether any key of any database is watched.
     is_watched: bool,
-    /// What is noted of all keys.
+    /// Which changes and events are recorded.
     event_filter: EventFilter,
     pub sessions: Sessions,
-    /// Of transactions over several shards; see [`super::transactions`].
+    /// The records of cross-shard transactions; see [`super::transactions`].
     pub(super) shares: Box<Keyspace>,
     pub(super) settled: Option<Vec<TransactionId>>,
     /// See [`super::codes`].
@@ -49,7 +49,7 @@ pub struct Databases {
     is_sorting: bool,
 }
 
-/// Which keys data may hold: those of a shard, or those that were gathered.
+/// A predicate for the keys that the data covers: those of a shard, or those gathered for a command.
 pub type KeyScope = Arc<dyn Fn(&[u8]) -> bool + Send + Sync>;
 
 impl Databases {
@@ -95,7 +95,7 @@ impl Databases {
 
     /// Adds another key to the result of [`Databases::copies`].
     pub fn copy_into(&mut self, copies: &mut Databases, database: u16, key: &[u8], now: Timestamp) {
-        // Not `keyspace_mut`: one replica alone does this, and must not put a database in use.
+        // Not `keyspace_mut`: only one replica does this, so it must not mark a database as used.
         let keyspace = &mut self.keyspaces[usize::from(database)];
         if let Some((held, access)) = keyspace.lend(key, now).zip(keyspace.access_of(key, now)) {
             copies.keyspace_mut(database).set_held(key, held, now);
@@ -111,17 +111,17 @@ impl Databases {
         }
     }
 
-    /// What keys the hash of every keyspace here.
+    /// The seed of every keyspace's hash function.
     pub fn seed(&self) -> HashSeed {
         self.seed
     }
 
-    /// Says which keys belong here. All do where nothing was said.
+    /// Sets which keys belong here. With `None`, all do.
     pub fn set_scope(&mut self, scope: Option<KeyScope>) {
         self.scope = scope;
     }
 
-    /// Whether a key belongs here: where it does not, its absence says nothing.
+    /// Whether a key belongs here. If it does not, its absence means nothing.
     pub fn may_hold(&self, key: &[u8]) -> bool {
         self.scope.as_ref().is_none_or(|scope| scope(key))
     }
@@ -136,7 +136,7 @@ impl Databases {
         self.keyspaces.len()
     }
 
-    /// Database `number`; panics when there is none: SELECT has checked it.
+    /// Database `number`. Panics if there is none, which SELECT has ruled out.
     #[inline]
     pub fn keyspace(&self, number: u16) -> &Keyspace {
         &self.keyspaces[usize::from(number)]
@@ -150,7 +150,7 @@ impl Databases {
         keyspace
     }
 
-    /// The first databases, up to the last one that may hold something: mostly one of many.
+    /// The leading databases, up to the last one that may have data. Usually that is only the first.
     pub fn in_use(&self) -> &[Keyspace] {
         &self.keyspaces[..self.reach]
     }
@@ -185,7 +185,7 @@ impl Databases {
         a.touch_all();
         b.touch_all();
         std::mem::swap(a, b);
-        // Whoever watches a key watches it in the database of that number.
+        // Watchers stay with the database number.
         std::mem::swap(&mut a.watched, &mut b.watched);
         std::mem::swap(&mut a.versions, &mut b.versions);
         a.versions.note_swap();
@@ -196,19 +196,19 @@ impl Databases {
         b.note_all_changed();
     }
 
-    /// Has changes of a key noted; see [`Keyspace::watch`].
+    /// Records changes of a key; see [`Keyspace::watch`].
     pub fn watch(&mut self, database: u16, key: &[u8]) {
         self.keyspace_mut(database).watch(key);
         self.is_watched = true;
     }
 
-    /// One fewer waits for changes of a key.
+    /// Removes one watcher of a key.
     pub fn unwatch(&mut self, database: u16, key: &[u8]) {
         self.keyspace_mut(database).unwatch(key);
         self.is_watched = self.keyspaces.iter().any(Keyspace::has_watched_keys);
     }
 
-    /// Whether anybody watches any key.
+    /// Whether any key is watched.
     #[inline]
     pub fn is_watched(&self) -> bool {
         self.is_watched
@@ -225,7 +225,7 @@ impl Databases {
             .collect()
     }
 
-    /// Says what is to be noted of all keys from now on.
+    /// Sets which changes and events are recorded from now on.
     #[inline]
     pub fn set_event_filter(&mut self, event_filter: EventFilter) {
         if self.event_filter != event_filter {
@@ -235,19 +235,19 @@ impl Databases {
         }
     }
 
-    /// Whether anything is noted of all keys.
+    /// Whether any changes or events are recorded.
     #[inline]
     pub fn is_heard(&self) -> bool {
         self.event_filter != EventFilter::default()
     }
 
-    /// Whether readers outside the cluster want to hear of changes.
+    /// Whether changes are being collected for external replicas.
     #[inline]
     pub fn is_echoed(&self) -> bool {
         self.event_filter.echoes
     }
 
-    /// What was noted since the last call, of one database or of all.
+    /// Takes the changes and events recorded since the last call, for one database or for all.
     pub fn take_news(&mut self, database: Option<u16>) -> KeyEvents {
         let mut news = KeyEvents::default();
         let numbered = (0u16..).zip(&mut self.keyspaces);
@@ -257,7 +257,7 @@ impl Databases {
         news
     }
 
-    /// The keys that were asked for in vain since the last call, with their databases.
+    /// Takes the keys whose reads have missed since the last call, with their databases.
     pub fn take_missed(&mut self) -> Vec<(u16, Box<[u8]>)> {
         let keyspaces = (0u16..).zip(&mut self.keyspaces);
         let missed = keyspaces.flat_map(|(number, keyspace)| {
@@ -267,8 +267,8 @@ impl Databases {
         missed.collect()
     }
 
-    /// Takes over what others have said of the data that this replaces: which keys belong here, and who watches what. All of that counts as
-    /// changed.
+    /// Takes over the local state of the data that this replaces: its scope, watchers and event filter. All keys count
+    /// as changed.
     pub fn take_over(&mut self, before: &mut Databases) {
         self.scope = before.scope.take();
         (self.is_watched, self.event_filter) = (before.is_watched, before.event_filter);
@@ -284,7 +284,7 @@ impl Databases {
         self.iter_mut().for_each(Keyspace::clear);
     }
 
-    /// Says how accesses are recorded in each database. This follows the node's settings, and is not replicated data.
+    /// Sets how accesses are recorded in each database. This follows the node's settings, and is not replicated data.
     pub fn set_access_rules(&mut self, rules_of: impl Fn(u16) -> AccessRules) {
         for (keyspace, number) in self.keyspaces.iter_mut().zip(0..=u16::MAX) {
             keyspace.set_access_rules(rules_of(number));
@@ -319,7 +319,7 @@ impl Databases {
         records
     }
 
-    /// The databases and what stands beside them.
+    /// The databases and the internal keyspaces.
     fn all_mut(&mut self) -> impl Iterator<Item = &mut Keyspace> {
         let beside = [&mut *self.shares, &mut *self.codes, &mut *self.wall];
         self.keyspaces.iter_mut().chain(beside)
@@ -334,7 +334,7 @@ impl Databases {
         ])
     }
 
-    /// Where a record of a snapshot goes; none for a number that no snapshot of so many databases holds.
+    /// The keyspace for a snapshot record with this database number; `None` if the number is invalid.
     pub fn place_of_record(&mut self, number: u16) -> Option<&mut Keyspace> {
         match number {
             SHARES => Some(&mut self.shares),
@@ -352,14 +352,14 @@ impl Databases {
         all.map(Keyspace::bytes).sum()
     }
 
-    /// Begins a point-in-time copy; [`Databases::capture_step`] carries it on. One capture at a time: an earlier one that has not
-    /// ended is given up.
+    /// Starts a point-in-time copy, which [`Databases::capture_step`] continues. There is one capture at a time, so an
+    /// unfinished earlier one is abandoned.
     pub fn begin_capture(&mut self, encode: Encode) {
         let sink = |it: &Keyspace| Sink::records(encode, it.access.rules.is_in_snapshots);
         self.begin(true, sink);
     }
 
-    /// Copies about `bytes_wanted` bytes more; true when everything has been handed out.
+    /// Copies about `bytes_wanted` more bytes into `out`. Returns true when the capture is complete.
     pub fn capture_step(&mut self, bytes_wanted: usize, out: &mut Copied) -> bool {
         for keyspace in self.all_mut() {
             let Some(mut capture) = keyspace.capture.take() else {
@@ -376,14 +376,14 @@ impl Databases {
         true
     }
 
-    /// Begins to add up what is here at this instant, and gives the part that is known already; [`Databases::digest_step`] brings the
-    /// others. A capture like that of [`Databases::begin_capture`].
+    /// Starts a digest of the current state, and returns the part that is already known. [`Databases::digest_step`]
+    /// adds the rest. This is a capture, like that of [`Databases::begin_capture`].
     pub fn begin_digest(&mut self) -> Digest {
         self.begin(false, |_| Sink::digest());
         Digest::of_limits(&self.limits)
     }
 
-    /// Adds about `bytes_wanted` bytes more to the sum; true when everything was added.
+    /// Adds about `bytes_wanted` more bytes to `sum`. Returns true when the digest is complete.
     pub fn digest_step(&mut self, bytes_wanted: usize, sum: &mut Digest) -> bool {
         for keyspace in self.all_mut() {
             let Some(mut capture) = keyspace.capture.take() else {
@@ -399,7 +399,7 @@ impl Databases {
         true
     }
 
-    /// Gives up the capture that is under way, if there is one.
+    /// Abandons the capture in progress, if there is one.
     pub fn end_capture(&mut self) {
         for keyspace in self.all_mut() {
             keyspace.capture = None;
@@ -419,8 +419,8 @@ impl Databases {
         });
     }
 
-    /// The sum over all that two replicas share at the same index, in one go. Keys that are due and not yet removed count, as they do
-    /// in the log.
+    /// Computes in one call the digest of everything that two replicas share at the same index. Expired keys that are
+    /// not removed yet are included, because only a log entry removes them.
     pub fn digest(&self) -> Digest {
         let mut sum = Digest::of_limits(&self.limits);
         let mut summing = Summing::default();

@@ -1,9 +1,10 @@
-//! The sum by which replicas are compared (invariant 4): of everything of a shard that two replicas share at the same index, and so of
-//! everything that a snapshot carries: keys, values in their exact encoding with the order of their elements, deadlines, limits. It does not
-//! depend on where a keyspace keeps its keys. Marks of use and the forms of strings that no snapshot keeps are no part of it.
+//! The digest by which replicas are compared (invariant 4). It covers everything that two replicas of a shard share at
+//! the same index, which is what a snapshot carries: keys, values in their exact encoding and element order, expiry
+//! times and limits. It does not depend on the table's layout. It excludes the access history, and the string forms
+//! that snapshots do not preserve.
 //!
-//! DEBUG DIGEST answers another question, whether two servers have the same content whatever its history was: there the order of a set's
-//! members does not count. Here it does, because SPOP and its like go by it.
+//! DEBUG DIGEST has another purpose: it checks that two servers have the same content, whatever their history, so it
+//! ignores the order of a set's members. Here the order counts, because SPOP and similar commands depend on it.
 
 use std::fmt;
 use std::hash::Hasher;
@@ -14,17 +15,17 @@ use super::rdb::put_record;
 use super::versions::is_counted;
 use super::{KeyMarks, Keyspace, Limits, Timestamp, ValueRef};
 
-/// A record's buffer is kept for the next one if it is not larger than this.
+/// A record's buffer is reused for the next one if it is not larger than this.
 const BUFFER_BYTES_KEPT: usize = 64 << 10;
 
-/// The sum of a shard's state, or of a part of it. Parts are joined in any order.
+/// The digest of a shard's state, or of a part of it. Parts can be joined in any order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Digest {
     pub sum: u128,
     pub keys: u64,
 }
 
-/// As 40 hexadecimal digits, like those of DEBUG DIGEST.
+/// Formats it as 40 hexadecimal digits, like DEBUG DIGEST.
 impl fmt::Display for Digest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:040x}", self.sum)
@@ -32,9 +33,9 @@ impl fmt::Display for Digest {
 }
 
 impl Digest {
-    /// Of a shard without keys.
+    /// The digest of a shard without keys.
     pub(super) fn of_limits(limits: &Limits) -> Self {
-        // The others are data.
+        // The other limits are stored as data, and covered that way.
         let numbers = limits.always_held();
         let bytes: Vec<u8> = numbers.iter().flat_map(|n| n.to_le_bytes()).collect();
         Self {
@@ -50,14 +51,15 @@ impl Digest {
 }
 
 impl Keyspace {
-    /// Tells two states of a key apart, by its value and deadline; `None` where there is no such key. The same on every replica of a shard.
+    /// A hash of a key's value and expiry time, which distinguishes its states. `None` if there is no such key. The
+    /// same on every replica of a shard.
     pub fn fingerprint(&self, key: &[u8], now: Timestamp) -> Option<u128> {
         let record = self.record(key, now)?;
         Some(sum_of(&record, b'f'))
     }
 
-    /// Bytes of a key, its value and its deadline as a snapshot holds them; `None` where there is no such key. The same on every replica of a
-    /// shard.
+    /// The size of a key's snapshot record, with its value and expiry time. `None` if there is no such key. The same on
+    /// every replica of a shard.
     pub fn contents_bytes(&self, key: &[u8], now: Timestamp) -> Option<usize> {
         self.record(key, now).map(|record| record.len())
     }
@@ -74,10 +76,10 @@ impl Keyspace {
     }
 }
 
-/// Adds keys up.
+/// Accumulates the digest of keys.
 #[derive(Default)]
 pub(super) struct Summing {
-    /// Of the keys since the last [`Summing::take`].
+    /// The digest of the keys since the last [`Summing::take`].
     digest: Digest,
     /// Bytes of their records.
     bytes: usize,
@@ -85,7 +87,7 @@ pub(super) struct Summing {
 }
 
 impl Summing {
-    /// An [`Encode`](super::Encode) that keeps no more than a sum.
+    /// Adds a key. Like an [`Encode`](super::Encode), but keeps only the record's hash.
     pub fn add(&mut self, database: u16, key: &[u8], marks: KeyMarks, value: ValueRef<'_>) {
         self.record.clear();
         put_record(database, key, marks, value, &mut self.record);
@@ -104,7 +106,7 @@ impl Summing {
         self.bytes
     }
 
-    /// What was added since the last time.
+    /// Takes the digest accumulated since the last call.
     pub fn take(&mut self) -> Digest {
         self.bytes = 0;
         std::mem::take(&mut self.digest)
@@ -112,7 +114,7 @@ impl Summing {
 }
 
 fn sum_of(bytes: &[u8], kind: u8) -> u128 {
-    // The key is fixed: digests of different nodes are compared.
+    // The hash key is fixed, because the digests of different nodes are compared.
     let mut hasher = SipHasher13::new_with_keys(0x7269_6e67_666f_7274, u64::from(kind));
     hasher.write(bytes);
     hasher.finish128().as_u128()

@@ -1,5 +1,5 @@
-//! The ghost queue of S3-FIFO: which keys were evicted lately. A direct-mapped table of short hashes, in which a newer key replaces an
-//! older one. Like the access history it is not replicated data.
+//! The ghost queue of S3-FIFO, which remembers recently evicted keys. It is a direct-mapped table of short hashes, in
+//! which a newer key replaces an older one. Like the access history, it is not replicated data.
 
 use super::memory::allocation_bytes;
 
@@ -16,7 +16,7 @@ pub struct GhostCounts {
 
 #[derive(Default)]
 pub(super) struct Ghost {
-    /// Empty, or a power of two. 0 is a free slot.
+    /// Its length is zero or a power of two. A slot of 0 is free.
     slots: Box<[u16]>,
     pub counts: GhostCounts,
 }
@@ -32,7 +32,7 @@ impl Ghost {
         self.counts.evicted[usize::from(from_main)] += 1;
     }
 
-    /// Whether a key that is being created was evicted lately. Forgets it.
+    /// Returns whether a key that is being created was evicted recently, and forgets it.
     #[inline]
     pub fn take(&mut self, hash: u64) -> bool {
         let at = slot_of(hash, self.slots.len());

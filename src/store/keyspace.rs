@@ -1,8 +1,8 @@
-//! One database of one shard: keys, values, deadlines, memory accounting. Every change of data passes
-//! through here; nothing here knows commands, RESP, clocks or chance.
+//! One database of one shard: keys, values, expiry times and memory accounting. Every change of data goes through here.
+//! It knows nothing of commands or RESP, and uses no clock or randomness.
 //!
-//! A key past its deadline reads as absent. It is removed only by a method that takes `&mut self`, which
-//! only `apply` can call (invariant 3).
+//! An expired key reads as absent. It is removed only by a method that takes `&mut self`, which only `apply` can call
+//! (invariant 3).
 
 mod ahead;
 mod compression;
@@ -49,17 +49,17 @@ pub use names::NamesStep;
 pub use over::PlacedKey;
 pub use versions::{KeyHistory, KeyState};
 
-/// What a write does to the deadline of the key that it replaces.
+/// What a write does to the expiry time of the key that it replaces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Deadline {
-    /// The key stays for good.
+    /// The key does not expire.
     None,
-    /// As it was (SET KEEPTTL, APPEND, INCR).
+    /// The expiry time is unchanged (SET KEEPTTL, APPEND, INCR).
     Keep,
     At(Timestamp),
 }
 
-/// What a write puts beside the value: the deadline, and the number of a client of memcached's protocol.
+/// The metadata that a write stores with the value: the expiry time and the memcached flags.
 type Beside = (Deadline, u64);
 
 // Several threads read a keyspace at once. No `unsafe impl` covers it, so a field with a `Cell` fails
@@ -105,22 +105,22 @@ pub struct Keyspace {
     misses: AtomicU64,
     pub(super) versions: versions::Versions,
     placed: over::PlacedKeys,
-    /// Keys removed because their deadline had passed.
+    /// The number of keys removed because they had expired.
     expired: u64,
     seed: HashSeed,
     limits: Limits,
     /// See [`super::wall`].
     pub(super) wall_ahead_ms: i64,
-    /// For the command that runs next; see [`Keyspace::give`].
+    /// Values passed in memory to the next command; see [`Keyspace::give`].
     given: BTreeMap<Vec<u8>, DetachedValue>,
-    /// Hashes with fields that have a deadline.
+    /// The index of hashes with expiring fields.
     fields: fields::FieldDeadlines,
     eviction: eviction::EvictionState,
     compressed: compression::CompressedBySide,
 }
 
 impl Keyspace {
-    /// `seed` keys the hash: the same on all replicas of a cluster, unknown to clients.
+    /// `seed` keys the hash function. It must be the same on all replicas of a cluster, and unknown to clients.
     pub fn new(seed: HashSeed, limits: Limits) -> Self {
         Self {
             table: KeyTable::new(),
@@ -161,7 +161,8 @@ impl Keyspace {
         self.look(key, now).map(|entry| entry.value())
     }
 
-    /// The entry for [`Keyspace::get`]. It comes back in a register: a value that is handed back in memory has its reader wait for the writes of its parts.
+    /// Finds the entry for [`Keyspace::get`]. A reference is returned in a register, whereas a value returned through
+    /// memory would stall the reader on the stores of its parts.
     fn look(&self, key: &[u8], now: Timestamp) -> Option<&KeyEntry> {
         let found = self.find_live(key, now);
         self.count_look_at(key, found.is_some());
@@ -171,13 +172,13 @@ impl Keyspace {
         found
     }
 
-    /// The value of `key` without any trace of the look (DEBUG, writes); see [`Keyspace::count_look`].
+    /// The value of `key`, without counting a hit or recording an access (DEBUG, writes); see [`Keyspace::count_look`].
     #[inline]
     pub fn peek(&self, key: &[u8], now: Timestamp) -> Option<ValueRef<'_>> {
         self.find_live(key, now).map(|entry| entry.value())
     }
 
-    /// Whether something is stored for `key`, which has this hash, be it due or not.
+    /// Whether `key`, which has this hash, is stored, even if it has expired.
     #[inline]
     pub fn stores(&self, hash: u64, key: &[u8]) -> bool {
         self.table.find(hash, key).is_some()
@@ -195,7 +196,7 @@ impl Keyspace {
         entry.map(|it| it.string().ok_or(WrongType)).transpose()
     }
 
-    /// As [`Keyspace::get_str`], without counting or marking: for writes that look first.
+    /// Like [`Keyspace::get_str`], without counting a hit or recording an access. For writes that read first.
     #[inline]
     pub fn peek_str(&self, key: &[u8], now: Timestamp) -> Result<Option<StrRef<'_>>, WrongType> {
         let entry = self.find_live(key, now);
@@ -211,7 +212,7 @@ impl Keyspace {
         self.look(key, now).map(container_in).transpose()
     }
 
-    /// As [`Keyspace::get_as`], without counting or marking.
+    /// Like [`Keyspace::get_as`], without counting a hit or recording an access.
     pub fn peek_as<T: Container>(
         &self,
         key: &[u8],
@@ -220,7 +221,7 @@ impl Keyspace {
         self.find_live(key, now).map(container_in).transpose()
     }
 
-    /// Deadline of `key`: outer `None` when there is no such key.
+    /// The expiry time of `key`. The outer `None` means that there is no such key.
     pub fn deadline(&self, key: &[u8], now: Timestamp) -> Option<Option<Timestamp>> {
         self.find_live(key, now).map(|entry| entry.deadline())
     }
@@ -236,19 +237,19 @@ impl Keyspace {
         }
     }
 
-    /// The name that OBJECT ENCODING answers.
+    /// The name that OBJECT ENCODING returns.
     pub fn encoding(&self, key: &[u8], now: Timestamp) -> Option<&'static str> {
         let entry = self.find_live(key, now)?;
         Some(entry.value().encoding(entry.is_raw()))
     }
 
-    /// Bytes that `key` takes with all it holds, its place in the table excluded (MEMORY USAGE).
+    /// The memory used by `key` and its value, excluding its table slot (MEMORY USAGE).
     pub fn key_bytes(&self, key: &[u8], now: Timestamp) -> Option<usize> {
         let entry = self.find_live(key, now)?;
         Some(entry.total_bytes())
     }
 
-    /// Number of keys, those included that are due and not yet removed (as DBSIZE counts).
+    /// The number of keys, including expired ones that are not removed yet (as DBSIZE counts).
     pub fn len(&self) -> usize {
         self.table.len()
     }
@@ -257,12 +258,12 @@ impl Keyspace {
         self.table.len() == 0
     }
 
-    /// Number of keys with a deadline.
+    /// The number of keys with an expiry time.
     pub fn len_with_deadline(&self) -> usize {
         self.table.with_deadline()
     }
 
-    /// Mean time to live of the keys that have a deadline, in milliseconds, from a few of them.
+    /// The mean TTL of the keys that have one, in milliseconds, estimated from a sample.
     pub fn ttl_ms_mean(&self, now: Timestamp) -> u64 {
         const RANGES_SAMPLED: usize = 8;
         if self.len_with_deadline() == 0 {
@@ -280,7 +281,7 @@ impl Keyspace {
         sum.checked_div(count).unwrap_or(0)
     }
 
-    /// Bytes that all keys, values and the table take, by allocator size class.
+    /// The memory used by all keys, values and the table, by allocator size class.
     pub fn bytes(&self) -> usize {
         let indexes = self.fields.heap_bytes() + self.eviction.ghost.heap_bytes();
         self.entry_bytes.total() + self.table.heap_bytes() + indexes
@@ -297,13 +298,13 @@ impl Keyspace {
 
     // ---- writing -------------------------------------------------------------------------------------
 
-    /// Sets `key` to a string, whatever it held. Integers in canonical form are kept as such.
+    /// Sets `key` to a string, replacing any value. A canonical integer is stored as an integer.
     #[inline(always)]
     pub fn set_str(&mut self, key: &[u8], bytes: &[u8], deadline: Deadline, now: Timestamp) {
         self.set_string(key, bytes, (deadline, 0), now);
     }
 
-    /// As [`Keyspace::set_str`], for a string in any form. A compressed one is stored as it is.
+    /// Like [`Keyspace::set_str`], for a string in any form. A compressed one is stored as it is.
     #[inline(always)]
     pub fn store_str(
         &mut self,
@@ -320,7 +321,7 @@ impl Keyspace {
 
     #[inline(always)]
     fn set_string(&mut self, key: &[u8], bytes: &[u8], beside: Beside, now: Timestamp) {
-        // Each with the kind known where it is put: the path of a SET is made for one.
+        // One call per kind of content, so that the inlined SET path is specialized for each.
         match canonical_int(bytes) {
             Some(value) => self.put(key, KeyEntryContent::Int(value), beside, now),
             None if bytes.len() <= INLINE_MAX => {
@@ -338,8 +339,8 @@ impl Keyspace {
         }
     }
 
-    /// Sets `key` to a string that is kept as bytes even if it reads as an integer. `edited` as in an entry that
-    /// was edited in place: its encoding is `raw` whatever its length.
+    /// Sets `key` to a string that is stored as bytes even if it parses as an integer. With `edited`, it counts as
+    /// edited in place, so its encoding is `raw` whatever its length.
     pub fn set_bytes(
         &mut self,
         key: &[u8],
@@ -359,17 +360,17 @@ impl Keyspace {
         self.put_other(key, content, (deadline, 0), now);
     }
 
-    /// Sets `key` to an integer (INCR and its kin).
+    /// Sets `key` to an integer (INCR and related commands).
     #[inline]
     pub fn set_int(&mut self, key: &[u8], value: i64, deadline: Deadline, now: Timestamp) {
         self.put_other(key, KeyEntryContent::Int(value), (deadline, 0), now);
     }
 
-    /// Sets `key` to the integer that `change` makes of the string there, or of nothing; the deadline stays.
-    /// One look-up for what INCR does.
+    /// Sets `key` to the integer that `change` computes from its current string, if any, and keeps its expiry time.
+    /// This gives INCR a single lookup.
     ///
     /// # Errors
-    /// That of `change`, and [`WrongType`]; nothing was set then.
+    /// The error of `change`, or [`WrongType`]. Nothing is set then.
     #[inline]
     pub fn change_int<E: From<WrongType>>(
         &mut self,
@@ -398,7 +399,8 @@ impl Keyspace {
         Ok(new)
     }
 
-    /// Sets `key` to any value, whatever it held. One that no key may hold, as it is empty, removes the key.
+    /// Sets `key` to a value of any type, replacing any existing one. An empty container that cannot be stored removes
+    /// the key.
     pub fn set(&mut self, key: &[u8], value: Value, deadline: Deadline, now: Timestamp) {
         match value {
             Value::Str(bytes) if bytes.len() <= INLINE_MAX => {
@@ -424,8 +426,8 @@ impl Keyspace {
         true
     }
 
-    /// Sets or clears the deadline; false if there is no such key. A deadline at or before `now` does not
-    /// remove the key: the caller decides (EXPIRE deletes).
+    /// Sets or clears the expiry time; false if there is no such key. A time at or before `now` does not remove the
+    /// key. That is up to the caller (EXPIRE deletes it).
     pub fn set_deadline(
         &mut self,
         key: &[u8],
@@ -552,7 +554,7 @@ impl Keyspace {
         self.put_found(found, hash, key, content, beside, now);
     }
 
-    /// [`Keyspace::put`], not as part of its caller.
+    /// A non-inlined [`Keyspace::put`].
     fn put_other(
         &mut self,
         key: &[u8],
@@ -563,7 +565,7 @@ impl Keyspace {
         self.put(key, content, beside, now);
     }
 
-    /// As [`Keyspace::put`], where `found` is what [`Keyspace::prepare`] has just given.
+    /// Like [`Keyspace::put`], with the result of a preceding [`Keyspace::prepare`] as `found`.
     #[inline(always)]
     fn put_found(
         &mut self,
@@ -662,8 +664,7 @@ fn container_in<T: Container>(entry: &KeyEntry) -> Result<&T, WrongType> {
     entry.boxed().and_then(T::of).ok_or(WrongType)
 }
 
-/// Whether the entry's deadline has come: Redis counts the millisecond of the deadline itself as past only
-/// when the clock is beyond it.
+/// Whether the entry has expired. As in Redis, a key is still alive during the millisecond of its expiry time.
 #[inline]
 pub(super) fn is_due(entry: &KeyEntry, now: Timestamp) -> bool {
     matches!(entry.deadline(), Some(at) if at < now)

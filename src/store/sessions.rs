@@ -29,10 +29,10 @@ pub struct WriteId {
     pub sequence: u64,
 }
 
-/// What became of a write.
+/// The outcome of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WriteOutcome<'a> {
-    /// With its reply.
+    /// It was applied, with this reply.
     Applied(&'a [u8]),
     NotApplied,
     /// Its record or its reply may have been dropped.
@@ -52,7 +52,7 @@ pub struct WriteRun {
 #[derive(Default)]
 #[repr(C)]
 pub struct Sessions {
-    /// What is left of the run that is being applied. It ends with its entry.
+    /// The remainder of the run that is being applied. It ends with its entry.
     run: WriteRun,
     /// Ordered by id.
     sessions: Vec<Session>,
@@ -66,7 +66,7 @@ pub struct Sessions {
 struct Session {
     id: u64,
     used_at: u64,
-    /// The highest sequence number that it has shown.
+    /// The highest sequence number seen in this session.
     latest: u64,
     /// Writes up to this number are no longer applied.
     fence: u64,
@@ -217,7 +217,7 @@ impl Sessions {
 
     #[cold]
     fn create(&mut self, id: u64) -> usize {
-        // It may have existed before.
+        // The session may have existed before, and been dropped.
         let session = Session {
             id,
             fence: self.forgotten,

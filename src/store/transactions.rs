@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::value::{StrRef, ValueRef};
 use super::{Databases, Deadline, Timestamp, Value};
 
-/// Names one transaction for ever.
+/// Identifies a transaction. Never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TransactionId(pub [u8; 16]);
 
@@ -53,12 +53,12 @@ const PIN_BYTES: usize = 10;
 pub(super) const FENCE: &[u8] = b"fence";
 /// The key of the epoch after that of the newest voided transaction, in the same keyspace.
 const VOIDED: &[u8] = b"voided";
-/// A longer record is shared with its readers instead of copied.
+/// A larger record is shared with its readers instead of copied.
 const LONG_BYTES: usize = 64 << 10;
 /// The kind and the decider.
 const HEAD_BYTES: usize = 3;
 
-/// Nothing here has a deadline, so any time will do.
+/// Nothing here expires, so the time does not matter.
 const ANY_TIME: Timestamp = Timestamp(0);
 
 impl Databases {
@@ -206,13 +206,13 @@ impl Databases {
         id.epoch() < self.number(VOIDED)
     }
 
-    /// Invalidates all stage steps that are still on their way.
+    /// Invalidates all stage steps that are still in flight.
     pub fn raise_fence(&mut self) {
         let fence = self.fence().wrapping_add(1) as i64;
         self.wall.set_int(FENCE, fence, Deadline::None, ANY_TIME);
     }
 
-    /// As [`Databases::put_txn_record`]. The bytes stay where they are.
+    /// Like [`Databases::put_txn_record`], without copying the bytes of a large record.
     pub fn put_prepared(&mut self, id: TransactionId, PreparedRecord(bytes): PreparedRecord) {
         match bytes.len() > LONG_BYTES {
             true => {
@@ -240,14 +240,14 @@ impl Databases {
         self.shares.remove(&id.0, ANY_TIME)
     }
 
-    /// The last entry of a transaction has been applied here: whoever locks keys for it wants to know.
+    /// Records that a transaction's last entry has been applied here, so that the lock owner can release its keys.
     pub fn settle(&mut self, id: TransactionId) {
         if let Some(settled) = &mut self.settled {
             settled.push(id);
         }
     }
 
-    /// Whether anybody wants to know; no part of the data.
+    /// Turns the recording of settled transactions on or off. This is not replicated data.
     pub fn note_settled(&mut self, wanted: bool) {
         match wanted {
             true => drop(self.settled.get_or_insert_default()),
@@ -264,11 +264,11 @@ impl Databases {
     }
 }
 
-/// A [`TxnRecord::Prepared`], as the data has it.
+/// A [`TxnRecord::Prepared`] in its stored encoding.
 pub struct PreparedRecord(Vec<u8>);
 
 impl PreparedRecord {
-    /// `put` appends the effects, which have so many bytes.
+    /// `put` appends the effects, which are `effects_bytes` long.
     pub fn new(decider: u16, effects_bytes: usize, put: impl FnOnce(&mut Vec<u8>)) -> Self {
         let mut bytes = Vec::with_capacity(HEAD_BYTES + effects_bytes);
         bytes.push(PREPARED);

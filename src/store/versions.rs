@@ -10,7 +10,7 @@ use super::keyspace::KeyHistory;
 use super::transactions::FENCE;
 use super::{Databases, Deadline, KeyState, Timestamp, SESSIONS_KEY};
 
-/// Nothing here has a deadline, so any time will do.
+/// Nothing here expires, so the time does not matter.
 const ANY_TIME: Timestamp = Timestamp(0);
 
 /// Present once the shard has applied a write with a version.

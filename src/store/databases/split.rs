@@ -1,11 +1,10 @@
-//! Splits the data of a shard in two. The keys are sorted beforehand, in slices. That is a local and
-//! physical change, which no command, digest or snapshot can observe, so replicas need not agree on
-//! how far it has come.
+//! Splits the data of a shard in two. The keys are sorted beforehand, incrementally. That is a local, physical change,
+//! which no command, digest or snapshot can observe, so replicas need not agree on its progress.
 
 use super::{Databases, KeyScope, SLOTS};
 use crate::{Deadline, Keyspace, StrRef, Timestamp, ValueRef};
 
-/// Nothing beside the databases has a deadline, so any time will do.
+/// Nothing in the internal keyspaces expires, so the time does not matter.
 const ANY_TIME: Timestamp = Timestamp(0);
 
 impl Databases {
@@ -49,12 +48,11 @@ impl Databases {
         self.is_sorting && keyspaces.all(|keyspace| keyspace.sort_step(&mut keys_left))
     }
 
-    /// Returns the child's data, and keeps the parent's. Finishes the sorting first, and gives up a
-    /// running capture. Walks over key names become void. The caller sets the scope and the slots of
-    /// both.
+    /// Returns the child's data, and keeps the parent's. Finishes the sorting first, and abandons a running capture.
+    /// Walks over key names become void. The caller sets the scope and the slots of both.
     ///
-    /// The child gets copies of the limits, function code, wall offset, access rules, fence and key
-    /// history. Transaction records, sessions and watched keys stay here.
+    /// The child gets copies of the limits, function code, wall offset, access rules, fence and key history.
+    /// Transaction records, sessions and watched keys stay here.
     ///
     /// # Panics
     /// Unless [`Databases::begin_sorting`] was called.

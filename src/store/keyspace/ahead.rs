@@ -12,8 +12,8 @@ const TOGETHER_MIN: usize = 4;
 
 type Batch<'a, V> = SmallVec<[((&'a [u8], V), BegunLookup); TOGETHER]>;
 
-/// A lookup that has begun: the key's hash and, after the second step, the place in its segment at
-/// which its fingerprint was seen.
+/// A lookup in progress: the key's hash and, after the second step, the slot in its segment where its fingerprint was
+/// found.
 #[derive(Clone, Copy, Debug)]
 pub struct BegunLookup {
     pub hash: u64,
@@ -21,7 +21,7 @@ pub struct BegunLookup {
 }
 
 impl Keyspace {
-    /// To be called well before the first step, if the keyspace has not been used for a while.
+    /// Call this well before the first step, if the keyspace has not been used for a while.
     #[inline]
     pub fn prefetch_directory(&self, hash: u64) {
         self.table.prefetch_directory(hash);

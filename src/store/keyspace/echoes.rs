@@ -1,24 +1,25 @@
-//! What readers outside the cluster are to be told of a database: which keys were touched, and the commands that bring the same about elsewhere. Those are
-//! bytes here. No part of the data, as all that is noted. Knows no commands.
+//! Collects a database's changes for external replicas: the keys that were touched, and the replication stream that
+//! reproduces the changes. The stream's commands are opaque bytes here. Like all change tracking, this is not
+//! replicated data.
 
 use super::{Keyspace, KeyspaceEvent};
 
-/// A database with more keys is not told key by key when all of them go.
+/// If a database with more keys than this is cleared, its keys are not reported one by one.
 const KEYS_MAX: usize = 10_000;
 
-/// The key of a hash, and fields.
+/// The key of a hash, and its expired fields.
 pub type DueFields = (Box<[u8]>, Vec<Box<[u8]>>);
 
-/// Noted since somebody looked.
+/// The keys touched since the last `take_touched`.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct TouchedKeys {
-    /// In their order; one that was touched again later may stand here again.
+    /// In the order of the changes. A key may appear more than once.
     pub keys: Vec<Box<[u8]>>,
-    /// Those that were removed because their deadline had passed.
+    /// The keys that were removed because they had expired.
     pub due: Vec<Box<[u8]>>,
-    /// Those that went with their last element and came back, so that they have lost their deadline.
+    /// The keys that were removed with their last element and then created again, and so have lost their expiry time.
     pub made_anew: Vec<Box<[u8]>>,
-    /// Fields of hashes that a sweep has removed, with their keys.
+    /// The hash fields that an expiry sweep has removed, with their keys.
     pub due_fields: Vec<DueFields>,
 }
 
@@ -28,12 +29,12 @@ impl TouchedKeys {
     }
 }
 
-/// Commands for others, one behind the other.
+/// A part of the replication stream: consecutive encoded commands.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Echoes {
     pub bytes: Vec<u8>,
     pub commands: u32,
-    /// More keys went at once than can be told.
+    /// More keys were removed at once than can be reported.
     pub is_cut_off: bool,
 }
 
@@ -43,11 +44,11 @@ impl Echoes {
     }
 }
 
-/// What one database keeps for them.
+/// The state that one database keeps for external replicas.
 #[derive(Default)]
 pub(super) struct NotedEchoes {
     touched: TouchedKeys,
-    /// The last key that went with its last element.
+    /// The last key that was removed with its last element.
     emptied: Option<Box<[u8]>>,
     echoes: Echoes,
 }
@@ -77,7 +78,7 @@ impl Keyspace {
         self.watched.as_mut()?.heard.echoes.as_deref_mut()
     }
 
-    /// Whether readers outside the cluster want to hear of changes.
+    /// Whether changes are being collected for external replicas.
     #[inline]
     pub fn is_echoed(&self) -> bool {
         let watched = self.watched.as_ref();
@@ -102,7 +103,7 @@ impl Keyspace {
         })
     }
 
-    /// `write` appends a command for readers.
+    /// Adds one command to the replication stream, which `write` appends.
     pub fn echo(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
         if let Some(noted) = self.noted_echoes() {
             write(&mut noted.echoes.bytes);
@@ -110,7 +111,7 @@ impl Keyspace {
         }
     }
 
-    /// Adds what was told of this database elsewhere.
+    /// Appends the commands that were collected for this database in another keyspace.
     pub fn echo_all(&mut self, told: &Echoes) {
         if let Some(noted) = self.noted_echoes() {
             noted.echoes.bytes.extend_from_slice(&told.bytes);
@@ -119,13 +120,13 @@ impl Keyspace {
         }
     }
 
-    /// What was told since the last call.
+    /// Takes the commands collected since the last call.
     pub fn take_echoes(&mut self) -> Echoes {
         let noted = self.noted_echoes();
         noted.map_or_else(Echoes::default, |noted| std::mem::take(&mut noted.echoes))
     }
 
-    /// All keys are about to go, or have come from elsewhere.
+    /// Records that all keys are about to be removed, or have been replaced.
     pub(crate) fn touch_all(&mut self) {
         if !self.is_echoed() {
             return;
@@ -142,7 +143,7 @@ impl Keyspace {
         }
     }
 
-    /// A sweep has removed these fields.
+    /// Records that an expiry sweep has removed these fields.
     pub(super) fn note_due_fields(&mut self, key: &[u8], fields: Vec<Box<[u8]>>) {
         if let Some(noted) = self.noted_echoes().filter(|_| !fields.is_empty()) {
             noted.touched.due_fields.push((key.into(), fields));
@@ -185,7 +186,7 @@ mod tests {
         let touched = keyspace.take_touched();
         assert_eq!(names(&touched.keys), ["b", "a"]);
         assert!(!keyspace.has_touched());
-        // A write that finds a key past its deadline removes it first.
+        // A write that finds an expired key removes it first.
         keyspace.set_str(b"b", b"w", Deadline::None, Timestamp(1_020));
         let touched = keyspace.take_touched();
         assert_eq!(

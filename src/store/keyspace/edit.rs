@@ -1,4 +1,4 @@
-//! A container under change: the guard that keeps the keyspace's books when the change is over. Knows no commands.
+//! The guard through which a container is modified. It updates the keyspace's accounting when it is dropped.
 
 use std::ops::{Deref, DerefMut};
 
@@ -7,7 +7,7 @@ use crate::entry::KeyEntryContent;
 use crate::table::TablePosition;
 use crate::{Container, Timestamp, Value, WrongType};
 
-/// A container under change; see [`Keyspace::edit`].
+/// Mutable access to a container; see [`Keyspace::edit`].
 pub struct Edit<'a, T: Container> {
     keyspace: &'a mut Keyspace,
     hash: u64,
@@ -18,8 +18,8 @@ pub struct Edit<'a, T: Container> {
 }
 
 impl Keyspace {
-    /// The container at `key` for change, if there is one. When the guard goes and the container is empty,
-    /// the key goes too.
+    /// Mutable access to the container at `key`, if there is one. If the container is empty when the guard is dropped,
+    /// the key is removed.
     pub fn edit<T: Container>(
         &mut self,
         key: &[u8],
@@ -32,7 +32,7 @@ impl Keyspace {
         }
     }
 
-    /// The container at `key` for change, made empty when there is none; see [`Keyspace::edit`].
+    /// Like [`Keyspace::edit`], but creates an empty container if there is none.
     pub fn edit_or_default<T: Container>(
         &mut self,
         key: &[u8],

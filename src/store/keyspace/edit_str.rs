@@ -8,8 +8,8 @@ use crate::value::{StrRef, Value, ValueRef};
 use crate::{Timestamp, WrongType};
 
 impl Keyspace {
-    /// Edits the bytes of a string in place, an absent one as empty; the deadline stays. A string that was
-    /// absent and is still empty afterwards is not made.
+    /// Edits the bytes of a string in place, and keeps its expiry time. A missing key is treated as empty, and is not
+    /// created if it is still empty afterwards.
     pub fn edit_str<R>(
         &mut self,
         key: &[u8],
@@ -19,10 +19,10 @@ impl Keyspace {
         self.edit_str_if(key, now, |_| Ok(()), edit)
     }
 
-    /// As [`Keyspace::edit_str`], where `check` accepts the string that is there.
+    /// Like [`Keyspace::edit_str`], but only if `check` accepts the existing string.
     ///
     /// # Errors
-    /// That of `check`, and [`WrongType`]; nothing was touched then.
+    /// The error of `check`, or [`WrongType`]. Nothing is changed then.
     pub fn edit_str_if<R, E: From<WrongType>>(
         &mut self,
         key: &[u8],
@@ -63,7 +63,7 @@ impl Keyspace {
             entry.set_access(self.access.touched(entry.access(), now));
             return Ok(result);
         }
-        // Redis edits a string in place once it is raw, and makes a new one of any other.
+        // Redis edits a raw string in place, and replaces any other with a new object.
         let kept = (entry.is_raw() && self.access.is_untouched()).then(|| entry.access());
         let mut edited = match entry.inline_str() {
             Some(string) => EditedStr::inline(string),

@@ -1,5 +1,5 @@
-//! What eviction needs of a database: recording accesses, exchanging them with other replicas, showing candidates, and removing the
-//! victims. The choice of victims is the caller's.
+//! A database's support for eviction: recording accesses, exchanging them with other replicas, listing candidates, and
+//! removing the victims. The caller chooses the victims.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -12,9 +12,10 @@ use crate::ghost::{Ghost, GhostCounts};
 use crate::prefetch::prefetch;
 use crate::{Rng, Timestamp};
 
-/// Reports that may wait in one keyspace. Further ones are dropped: the key is reported again at its first read in a later period.
+/// The maximum number of queued reports per keyspace. Further ones are dropped; the key is reported again at its first
+/// read in a later period.
 const REPORTS_MAX: usize = 4096;
-/// Lookups that wait for memory together.
+/// The number of lookups that are prefetched together.
 const PREFETCHED: usize = 16;
 
 /// The access history of the key with this hash, for another replica.
@@ -27,7 +28,7 @@ pub struct AccessReport {
 #[derive(Default)]
 pub(super) struct EvictionState {
     pub ghost: Ghost,
-    /// Several threads may read the keyspace at once.
+    /// Locked, because several threads may read the keyspace at once.
     reports: Mutex<Vec<AccessReport>>,
 }
 
@@ -66,7 +67,7 @@ impl<'a> EvictionCandidate<'a> {
 }
 
 impl Keyspace {
-    /// Says how accesses are recorded from now on.
+    /// Sets how accesses are recorded from now on.
     pub fn set_access_rules(&mut self, rules: AccessRules) {
         if rules.counting != AccessCounting::S3Fifo {
             self.eviction.ghost.clear();
@@ -80,7 +81,7 @@ impl Keyspace {
         self.set_read_access(entry, self.access.touched(entry.access(), now));
     }
 
-    /// Other replicas see writes in the log, but reads only by report.
+    /// Updates the history after a read. Other replicas see writes in the log, but learn of reads only from reports.
     #[inline]
     pub(super) fn set_read_access(&self, entry: &KeyEntry, new: AccessHistory) {
         let old = entry.access();
@@ -103,8 +104,8 @@ impl Keyspace {
         }
     }
 
-    /// Of the keys that another replica has chosen for eviction, each with the history that it knows, those that are here and are about
-    /// as cold. The history of warmer ones is reported.
+    /// Filters the victims that another replica has chosen, each given with the history known there. Returns those that
+    /// exist here and are about as cold. The history of warmer ones is reported.
     pub fn confirm_victims<'a>(
         &self,
         victims: impl Iterator<Item = (&'a [u8], AccessHistory)>,
@@ -177,7 +178,7 @@ impl Keyspace {
         }
     }
 
-    /// The history of a key that is being created: under S3-FIFO one that was evicted lately goes straight to the main queue.
+    /// The history of a new key. Under S3-FIFO, a recently evicted key goes straight to the main queue.
     #[inline]
     pub(super) fn first_access(&mut self, hash: u64, now: Timestamp) -> AccessHistory {
         match self.eviction.ghost.take(hash) {
@@ -214,7 +215,7 @@ impl Keyspace {
         (candidates, range.and_then(|range| range.next).unwrap_or(0))
     }
 
-    /// Up to `wanted` keys from a random place of the table.
+    /// Up to `wanted` keys from a random position in the table.
     pub fn sample(
         &self,
         rng: &mut Rng,
@@ -228,8 +229,8 @@ impl Keyspace {
         })
     }
 
-    /// Removes keys for lack of memory, and returns how many. With `with_deadline_only` a key stays if it has lost its TTL since it
-    /// was chosen. A key that has expired is removed as such, and not counted.
+    /// Evicts keys, and returns how many. With `with_deadline_only`, a key is kept if it has lost its TTL since it was
+    /// chosen. An expired key is removed as expired, and not counted.
     pub fn evict<'a>(
         &mut self,
         keys: impl Iterator<Item = &'a [u8]>,

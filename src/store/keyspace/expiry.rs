@@ -1,12 +1,11 @@
-//! Finds and removes keys that have expired. The choice is the caller's: nothing
-//! here reads a clock.
+//! Finds and removes expired keys. The caller passes in the time; nothing here reads a clock.
 
 use super::{hash_key, is_due, Keyspace, KeyspaceEvent};
 use crate::Timestamp;
 
 impl Keyspace {
-    /// Looks for keys due at `now`, `segments_max` segments from hash `from` on. Returns where to go on
-    /// (`None`: the end was reached) and the hash of a segment in which keys may be due.
+    /// Searches up to `segments_max` segments from hash `from` for keys that have expired at `now`. Returns the hash at
+    /// which to continue (`None` at the end), and the hash of a segment that may have expired keys.
     pub fn next_due(
         &self,
         from: u64,
@@ -16,8 +15,8 @@ impl Keyspace {
         (self.table).next_due(from, now, segments_max, |key| hash_key(self.seed, key))
     }
 
-    /// Removes the keys due at `now` in the part of the hash range from `from` on that one segment covers
-    /// today, at most up to hash `to`. Returns how many.
+    /// Removes the keys that have expired at `now` and whose hashes are from `from` to `to`, except pinned ones.
+    /// Returns how many.
     pub fn remove_due(&mut self, from: u64, to: u64, now: Timestamp) -> usize {
         let mut removed = 0;
         let mut at = Some(from);
@@ -27,7 +26,7 @@ impl Keyspace {
                 break;
             };
             let seed = self.seed;
-            // The keys are copied into one buffer: they are needed while the table changes.
+            // Copy the keys into one buffer, because they are needed while the table changes.
             let (mut keys, mut due) = (Vec::new(), Vec::new());
             let is_swept =
                 |hash: &u64| (from..=to).contains(hash) && !self.versions.is_pinned(*hash);

@@ -1,5 +1,5 @@
-//! Which hashes have fields that are due, and the removal of those fields. Replicas that hold the same know the same here, so that a number of
-//! fields tells all of them which ones go.
+//! Finds the hashes with expired fields, and removes those fields. Replicas with the same data find them in the same
+//! order, so a count of fields is enough for all to remove the same ones.
 
 use super::Keyspace;
 use crate::entry::KeyEntry;
@@ -7,18 +7,18 @@ use crate::pieced_map::PiecedMap;
 use crate::table::Side;
 use crate::{Container, Hash, Timestamp};
 
-/// Deadlines of fields, as far as others have to know of them.
+/// The keyspace's index of hashes with expiring fields.
 #[derive(Default)]
 pub(super) struct FieldDeadlines {
-    /// Of each hash that has any the moment, by the wall clock, before which none is due ([`Hash::deadline_bound`]), and the hash of its key.
-    /// One map for each side of the table.
+    /// For each such hash, the wall-clock time before which no field expires ([`Hash::deadline_bound`]), and the hash
+    /// of its key. One map for each side of the table.
     first: [PiecedMap<(Timestamp, u64), ()>; 2],
-    /// Fields removed because theirs had passed.
+    /// The number of fields removed because they had expired.
     expired: u64,
 }
 
 impl FieldDeadlines {
-    /// An entry has come.
+    /// Records an added entry.
     #[inline]
     pub fn note(&mut self, side: Side, hash: u64, entry: &KeyEntry) {
         if entry.boxed().is_some() {
@@ -26,7 +26,7 @@ impl FieldDeadlines {
         }
     }
 
-    /// An entry goes.
+    /// Records a removed entry.
     #[inline]
     pub fn forget(&mut self, hash: u64, entry: &KeyEntry) {
         if self.len() > 0 && entry.boxed().is_some() {
@@ -34,7 +34,7 @@ impl FieldDeadlines {
         }
     }
 
-    /// The bound of a hash is another one now.
+    /// Updates the bound of a hash.
     pub fn change(
         &mut self,
         side: Side,
@@ -82,14 +82,14 @@ impl FieldDeadlines {
         self.first = Default::default();
     }
 
-    /// Takes out those of the child's side.
+    /// Takes out the child's side of the index.
     pub fn split_off(&mut self) -> Self {
         let mut child = Self::default();
         child.first[Side::Parent as usize] = std::mem::take(&mut self.first[Side::Child as usize]);
         child
     }
 
-    /// What the allocator holds for it.
+    /// The heap memory of the index.
     #[inline]
     pub fn heap_bytes(&self) -> usize {
         self.first.iter().map(PiecedMap::heap_bytes).sum()
@@ -101,7 +101,7 @@ fn deadline_bound(entry: &KeyEntry) -> Option<Timestamp> {
 }
 
 impl Keyspace {
-    /// Moments of the wall clock are what the deadlines of fields are.
+    /// Converts the shard's time to wall-clock time, in which fields' expiry times are stored.
     #[inline]
     pub fn wall_now(&self, now: Timestamp) -> Timestamp {
         Timestamp(self.wall_ms(now))
@@ -127,12 +127,12 @@ impl Keyspace {
         })
     }
 
-    /// Number of hashes with fields that have a deadline.
+    /// The number of hashes with expiring fields.
     pub fn len_with_field_deadline(&self) -> usize {
         self.fields.len()
     }
 
-    /// How many hashes have fields that are due, among the first `max` that may.
+    /// How many hashes have expired fields, among the first `max` that may have.
     pub fn hashes_with_due_fields(&mut self, now: Timestamp, max: usize) -> usize {
         let now = self.wall_now(now);
         let may_be = self.fields.before(now, max);
@@ -143,7 +143,7 @@ impl Keyspace {
         due.count()
     }
 
-    /// Gives the earliest deadline in a hash that has this bound, which is the bound from now on.
+    /// Tightens the `bound` of a hash to its actual earliest expiry time, and returns that.
     fn renew_bound(&mut self, bound: Timestamp, hash: u64) -> Option<Timestamp> {
         let found = self.table.find_hash(hash, |key| self.hash(key));
         let place = found.map(|(place, _)| place);
@@ -167,8 +167,8 @@ impl Keyspace {
         next
     }
 
-    /// Removes fields that are due, those of the earliest deadlines first: of at most `hashes_max` hashes, and about `fields_max` in all. Returns
-    /// how many. `told` hears of each key before it is gone.
+    /// Removes expired fields, earliest first, from at most `hashes_max` hashes and about `fields_max` in total.
+    /// Returns how many. `told` is called with each key before its fields are removed.
     pub fn remove_due_fields(
         &mut self,
         now: Timestamp,
@@ -180,7 +180,7 @@ impl Keyspace {
             let Some((at, hash)) = self.fields.earliest().filter(|(at, _)| *at < wall) else {
                 break;
             };
-            // Replicas may differ in their bounds, and must not in what they remove.
+            // Replicas may have different bounds, but must remove the same fields.
             if self.renew_bound(at, hash) != Some(at) {
                 continue;
             }
@@ -205,19 +205,19 @@ impl Keyspace {
                 removed += hash.remove_due(wall, max);
             }
             self.note_due_fields(&key, due);
-            // Nobody has used it.
+            // Expiry does not count as an access.
             self.set_access_of(&key, access, now);
         }
         self.count_expired_fields(removed);
         removed
     }
 
-    /// So many fields were removed because they were due.
+    /// Adds to the count of expired fields.
     pub fn count_expired_fields(&mut self, count: usize) {
         self.fields.expired += count as u64;
     }
 
-    /// How many were since the last call.
+    /// The number of fields that have expired since the last call.
     pub fn take_expired_fields(&mut self) -> u64 {
         std::mem::take(&mut self.fields.expired)
     }
@@ -280,7 +280,7 @@ mod tests {
         assert_eq!(keyspace.take_expired_fields(), 3);
     }
 
-    /// A deadline that was put off moved the hash among all others each time.
+    /// Regression test: extending an expiry time used to move the hash in the index each time.
     #[test]
     fn deadlines_that_were_put_off_count_by_what_they_are_now() {
         let [mut one, mut other] = [(); 2].map(|()| Keyspace::new((1, 2), Limits::default()));

@@ -1,4 +1,4 @@
-//! A value on its way from one key to another, with all that OBJECT ENCODING tells of it. Knows no commands.
+//! Values that are detached from their key to be moved or copied, with everything that OBJECT ENCODING shows of them.
 
 use std::sync::Arc;
 
@@ -9,10 +9,10 @@ use crate::entry::{KeyEntry, KeyMarks};
 use crate::value::canonical_int;
 use crate::{StrRef, Timestamp, Value, ValueRef};
 
-/// A value that takes more is shared and not copied where a command elsewhere works on it.
+/// A larger value is shared instead of copied when a command works on it in another keyspace.
 const COPIED_BYTES_MAX: usize = 16 << 10;
 
-/// A value as its key held it.
+/// A value with the metadata of its key.
 #[derive(Clone, Debug)]
 pub struct DetachedValue {
     pub value: Value,
@@ -22,19 +22,19 @@ pub struct DetachedValue {
     pub item_flags: u64,
 }
 
-/// How a string is kept, where its bytes alone do not tell.
+/// A string's representation, for the cases in which its bytes do not determine it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StringForm {
-    /// As [`Keyspace::set_str`] keeps these bytes. All containers, too.
+    /// The form in which [`Keyspace::set_str`] stores these bytes. Also used for all containers.
     Natural,
-    /// As bytes, although they read as an integer (INCRBYFLOAT).
+    /// Stored as bytes, although they parse as an integer (INCRBYFLOAT).
     Bytes,
-    /// As bytes that were edited in place: `raw` whatever their length (APPEND, SETRANGE).
+    /// Edited in place, and therefore `raw` whatever its length (APPEND, SETRANGE).
     Raw,
 }
 
 impl DetachedValue {
-    /// What stands beside it.
+    /// Its key's metadata, without a version.
     pub fn marks(&self) -> KeyMarks {
         KeyMarks {
             deadline: self.deadline,
@@ -43,7 +43,7 @@ impl DetachedValue {
         }
     }
 
-    /// A long value is shared from now on, so that it can be handed on without a copy.
+    /// Makes a large value shared, so that it can be passed on without a copy.
     pub fn share(&mut self) {
         share_long(&mut self.value);
     }
@@ -68,7 +68,8 @@ impl StringForm {
 }
 
 impl Keyspace {
-    /// A copy of what `key` holds, without any trace of the look. What is shared already is shared with one more.
+    /// A copy of the value of `key`, without counting a hit or recording an access. A value that is already shared only
+    /// gets another reference.
     pub fn held(&self, key: &[u8], now: Timestamp) -> Option<DetachedValue> {
         let entry = self.find_live(key, now)?;
         let value = match entry.boxed() {
@@ -83,7 +84,7 @@ impl Keyspace {
         })
     }
 
-    /// As [`Keyspace::held`], for a command that works on it elsewhere: what is long is shared from now on.
+    /// Like [`Keyspace::held`], for a command that runs in another keyspace. A large value is made shared first.
     pub fn lend(&mut self, key: &[u8], now: Timestamp) -> Option<DetachedValue> {
         if self.is_empty() {
             return None;
@@ -94,7 +95,7 @@ impl Keyspace {
         self.held(key, now)
     }
 
-    /// An empty keyspace in which a command does with what this one lends what it would do here.
+    /// An empty keyspace with this one's settings, in which a command behaves the same on lent values as it would here.
     pub fn elsewhere(&self) -> Keyspace {
         let mut keyspace = Keyspace::new((0, 0), self.limits);
         (keyspace.wall_ahead_ms, keyspace.access) = (self.wall_ahead_ms, self.access.clone());
@@ -102,7 +103,7 @@ impl Keyspace {
         keyspace
     }
 
-    /// Bytes of the string at `key` that are copied when it is changed, since somebody else has them too.
+    /// The bytes that a change of the string at `key` would have to copy, because it is shared.
     pub fn copied_to_change(&self, key: &[u8], now: Timestamp) -> usize {
         let entry = self.find_live(key, now);
         match entry.and_then(|entry| entry.boxed()) {
@@ -115,7 +116,7 @@ impl Keyspace {
         }
     }
 
-    /// The string at `key` where it lies in memory that others may have too.
+    /// The string at `key`, if it is stored in a shared zero-copy buffer.
     pub fn brought(&self, key: &[u8], now: Timestamp) -> Option<&Bytes> {
         let entry = self.find_live(key, now)?;
         match entry.boxed()? {
@@ -124,7 +125,7 @@ impl Keyspace {
         }
     }
 
-    /// The value of `key` where it is shared.
+    /// The value of `key`, if it is shared.
     pub fn shared(&self, key: &[u8], now: Timestamp) -> Option<&Arc<Value>> {
         let entry = self.find_live(key, now)?;
         match entry.boxed()? {
@@ -133,33 +134,33 @@ impl Keyspace {
         }
     }
 
-    /// What the next command is about to set `key` to lies in this process already: it need not be read from the log.
+    /// Provides the value that the next command will set `key` to, so that it need not be decoded from the log.
     pub fn give(&mut self, key: Vec<u8>, held: DetachedValue) {
         self.given.insert(key, held);
     }
 
-    /// Whether anything was given for `key`.
+    /// Whether a value was provided for `key`.
     pub fn is_given(&self, key: &[u8]) -> bool {
         self.given.contains_key(key)
     }
 
-    /// What was given for `key`.
+    /// Takes the value that was provided for `key`.
     pub fn take_given(&mut self, key: &[u8]) -> Option<DetachedValue> {
         self.given.remove(key)
     }
 
-    /// The command for which something was given has run.
+    /// Drops the provided values, after their command has run.
     pub fn forget_given(&mut self) {
         self.given.clear();
     }
 
-    /// How the string at `key` is kept.
+    /// The representation of the string at `key`.
     pub fn string_form(&self, key: &[u8], now: Timestamp) -> Option<StringForm> {
         let entry = self.find_live(key, now)?;
         Some(StringForm::of(entry))
     }
 
-    /// Removes `key` and hands out what it held.
+    /// Removes `key` and returns its value.
     pub fn take(&mut self, key: &[u8], now: Timestamp) -> Option<DetachedValue> {
         let hash = self.hash(key);
         let place = self.prepare(hash, key, now)?;
@@ -179,7 +180,7 @@ impl Keyspace {
         })
     }
 
-    /// Sets `key` to what another key held, whatever it held itself.
+    /// Sets `key` to a detached value, replacing any existing one.
     pub fn set_held(&mut self, key: &[u8], held: DetachedValue, now: Timestamp) {
         let deadline = held.deadline.map_or(Deadline::None, Deadline::At);
         match (held.value, held.form) {

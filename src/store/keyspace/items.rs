@@ -1,4 +1,4 @@
-//! What clients of memcached's protocol keep of a string beside its bytes, and the entries that are made anew for that. Knows no commands.
+//! The metadata that memcached clients store with a string, and the reallocation of entries that it requires.
 
 use std::hash::Hasher;
 
@@ -10,12 +10,12 @@ use crate::rdb::KeyRecord;
 use crate::table::TablePosition;
 use crate::{StrRef, Timestamp, Value, ValueRef, WrongType};
 
-/// A string with what clients of memcached's protocol know of it.
+/// A string with its memcached metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Item<'a> {
     pub string: StrRef<'a>,
     pub marks: KeyMarks,
-    /// When it was used last, in the clock's terms.
+    /// Its access history, which includes the time of its last use.
     pub access: crate::AccessHistory,
     /// Whether a memcached client had read this value on this replica before.
     pub was_fetched: bool,
@@ -25,7 +25,7 @@ impl Item<'_> {
     /// A hash of the bytes and flags, never 0: the CAS number of an item without a version.
     pub fn content_hash(&self) -> u64 {
         let flags = self.marks.without(ITEM_WON).item_flags;
-        // The key is fixed: clients compare what different nodes say.
+        // The hash key is fixed, because clients compare the values from different nodes.
         let mut hasher = SipHasher13::new_with_keys(0x6974_656d, flags);
         self.string.with_bytes(|bytes| hasher.write(bytes));
         hasher.finish().max(1)
@@ -33,10 +33,10 @@ impl Item<'_> {
 }
 
 impl Keyspace {
-    /// As [`Keyspace::get_str`], with what stands beside the string.
+    /// Like [`Keyspace::get_str`], with the string's metadata.
     ///
     /// # Errors
-    /// Where the key holds something else.
+    /// If the key holds another type.
     #[inline]
     pub fn get_item(&self, key: &[u8], now: Timestamp) -> Result<Option<Item<'_>>, WrongType> {
         let Some(entry) = self.find_live(key, now) else {
@@ -52,10 +52,10 @@ impl Keyspace {
         Ok(Some(item))
     }
 
-    /// As [`Keyspace::get_item`], but does not record the access.
+    /// Like [`Keyspace::get_item`], but does not record the access.
     ///
     /// # Errors
-    /// As there.
+    /// As for `get_item`.
     pub fn get_item_untouched(
         &self,
         key: &[u8],
@@ -74,16 +74,16 @@ impl Keyspace {
         }
     }
 
-    /// As [`Keyspace::get_item`], without counting or marking.
+    /// Like [`Keyspace::get_item`], without counting a hit or recording an access.
     ///
     /// # Errors
-    /// As there.
+    /// As for `get_item`.
     pub fn peek_item(&self, key: &[u8], now: Timestamp) -> Result<Option<Item<'_>>, WrongType> {
         let found = self.find_live(key, now);
         found.map(item_in).transpose()
     }
 
-    /// As [`Keyspace::set_str`], with a number that is kept beside the string.
+    /// Like [`Keyspace::set_str`], with memcached flags.
     pub fn set_item(
         &mut self,
         key: &[u8],
@@ -95,7 +95,7 @@ impl Keyspace {
         self.set_string(key, bytes, (deadline, item_flags), now);
     }
 
-    /// As [`Keyspace::set_item`], for a string in any form. A compressed one is stored as it is.
+    /// Like [`Keyspace::set_item`], for a string in any form. A compressed one is stored as it is.
     pub fn store_item(
         &mut self,
         key: &[u8],
@@ -114,7 +114,7 @@ impl Keyspace {
         self.put_other(key, content, (deadline, item_flags), now);
     }
 
-    /// Sets a key to what a record says of it.
+    /// Restores a key from a snapshot record.
     pub fn set_recorded(&mut self, record: KeyRecord, now: Timestamp) {
         let deadline = record.deadline.map_or(Deadline::None, Deadline::At);
         self.set(&record.key, record.value, deadline, now);
@@ -129,13 +129,13 @@ impl Keyspace {
         }
     }
 
-    /// What stands beside the value of `key`.
+    /// The metadata of `key`.
     pub fn marks(&self, key: &[u8], now: Timestamp) -> KeyMarks {
         let found = self.find_live(key, now);
         found.map_or_else(KeyMarks::default, |entry| entry.marks())
     }
 
-    /// Changes what is kept beside a string; see [`KeyMarks`].
+    /// Sets the memcached flags of a string; see [`KeyMarks`].
     pub fn mark_item(&mut self, key: &[u8], item_flags: u64, now: Timestamp) {
         let hash = self.hash(key);
         if let Some(place) = self.prepare(hash, key, now) {
@@ -218,7 +218,7 @@ mod tests {
                     (bytes.clone(), item_flags)
                 );
             }
-            // A deadline that comes or goes leaves it.
+            // Setting or clearing the expiry time keeps the flags.
             for deadline in [Some(Timestamp(9_000)), None] {
                 assert!(keyspace.set_deadline(key, deadline, NOW));
                 assert_eq!(

@@ -1,5 +1,5 @@
-//! What happens to the keys of a database, noted for those who want to hear of all of it: caches of clients and keyspace events. No part of the
-//! data: each replica may have it its own way. Knows neither clients nor channels, and no command's words.
+//! Records what happens to the keys of a database, for client-side caching and keyspace notifications. This is not
+//! replicated data, so each replica may record different things. Knows nothing of clients, channels or commands.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -7,43 +7,44 @@ use super::echoes::NotedEchoes;
 use super::Keyspace;
 use crate::Timestamp;
 
-/// What is noted. Where that is nothing, a write pays what it pays for watched keys: one comparison.
+/// Selects what is recorded. If nothing is, a write costs only the one comparison that it needs for watched keys
+/// anyway.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EventFilter {
     /// Keys that were touched.
     pub changes: bool,
     pub events: bool,
-    /// Keys that were read and are not there.
+    /// Keys that were read but do not exist.
     pub misses: bool,
-    /// What others outside the cluster need to have the same data; see [`Keyspace::is_echoed`].
+    /// The replication stream for external replicas; see [`Keyspace::is_echoed`].
     pub echoes: bool,
 }
 
 /// What happened to a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyspaceEvent {
-    /// It was not there, and is.
+    /// It was created.
     New,
-    /// It was removed because its deadline had passed.
+    /// It was removed because it had expired.
     Expired,
-    /// It was given up for lack of memory.
+    /// It was evicted.
     Evicted,
-    /// Its last element went, and the key with it.
+    /// It was removed with its last element.
     Emptied,
-    /// Somebody asked for it in vain.
+    /// It was read, but does not exist.
     Missed,
-    /// What a command says of it, and the kind of event that this is: a number that the store does not know.
+    /// An event that a command reports, with its name and its class. The class is opaque to the store.
     Named { kind: u32, name: &'static str },
 }
 
-/// What was noted.
+/// The recorded changes and events.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct KeyEvents {
-    /// Keys that were touched, in this order. One that was touched several times may stand here several times.
+    /// The keys that were touched, in order. A key may appear more than once.
     pub changed: Vec<Box<[u8]>>,
-    /// All keys of a database went, or came from elsewhere.
+    /// All keys of a database were removed or replaced.
     pub all_changed: bool,
-    /// With the database and the key of each.
+    /// Each event with its database and key.
     pub events: Vec<(u16, Box<[u8]>, KeyspaceEvent)>,
 }
 
@@ -53,7 +54,7 @@ impl KeyEvents {
     }
 }
 
-/// What one database notes.
+/// The changes and events recorded in one database.
 #[derive(Default)]
 pub(super) struct NotedEvents {
     event_filter: EventFilter,
@@ -91,8 +92,7 @@ impl NotedEvents {
         if !self.event_filter.events {
             return;
         }
-        // That a key is gone is told behind what the command says that it did to it.
-        // Not so where it has come back meanwhile.
+        // A key's removal is reported after the command's own event, unless the key has been created again since.
         let is_end = |known: &(Box<[u8]>, KeyspaceEvent)| {
             *known.0 == *key && matches!(known.1, KeyspaceEvent::Emptied | KeyspaceEvent::New)
         };
@@ -130,7 +130,7 @@ impl NotedEvents {
 }
 
 impl Keyspace {
-    /// Says what is to be noted from now on; what was noted before and not taken is forgotten.
+    /// Sets what is recorded from now on, and discards anything recorded but not taken.
     pub(crate) fn set_event_filter(&mut self, event_filter: EventFilter) {
         let watched = self.watched.get_or_insert_default();
         watched.heard = NotedEvents {
@@ -141,46 +141,47 @@ impl Keyspace {
         self.drop_idle_watch();
     }
 
-    /// Notes what another one does, from now on.
+    /// Copies the event filter of another keyspace.
     pub fn hear_as(&mut self, other: &Keyspace) {
         let watched = other.watched.as_ref();
         let event_filter = watched.map(|watched| watched.heard.event_filter);
         self.set_event_filter(event_filter.unwrap_or_default());
     }
 
-    /// What was noted since the last call, as of the database with this number.
+    /// Moves everything recorded since the last call into `news`, labelled with `database`.
     pub fn take_news(&mut self, database: u16, news: &mut KeyEvents) {
         if let Some(watched) = &mut self.watched {
             watched.heard.take(database, news);
         }
     }
 
-    /// The keys that were asked for in vain.
+    /// Takes the keys whose reads have missed.
     pub(crate) fn take_missed(&mut self) -> Vec<Box<[u8]>> {
         let watched = self.watched.as_mut();
         watched.map_or_else(Vec::new, |watched| watched.heard.take_missed())
     }
 
-    /// Whether anything may be noted: else nobody hears what commands say.
+    /// Whether anything may be recorded. If not, the events that commands report are ignored.
     #[inline(always)]
     pub fn is_heard(&self) -> bool {
         self.watched.is_some()
     }
 
-    /// A command says what it did to a key.
+    /// Reports a command's keyspace event for a key.
     #[inline(always)]
     pub fn notify(&mut self, kind: u32, name: &'static str, key: &[u8]) {
         self.versions.has_notified = true;
         self.note_event(key, KeyspaceEvent::Named { kind, name });
     }
 
-    /// How many events were noted and not taken.
+    /// The number of events that were recorded but not taken.
     pub fn events_noted(&self) -> usize {
         let watched = self.watched.as_ref();
         watched.map_or(0, |watched| watched.heard.events.len())
     }
 
-    /// Forgets the events behind so many, but for keys past their deadline: a command has left everything else as it was.
+    /// Discards the events after the first `behind`, except for expiries. For a command that turned out to change
+    /// nothing else.
     pub fn forget_events(&mut self, behind: usize) {
         if let Some(watched) = &mut self.watched {
             let events = &mut watched.heard.events;
@@ -189,14 +190,14 @@ impl Keyspace {
         }
     }
 
-    /// What `key` holds from now on has no elements.
+    /// Removes `key` because its new value has no elements.
     pub(super) fn empty(&mut self, key: &[u8], now: Timestamp) {
         if self.remove(key, now) {
             self.note_event(key, KeyspaceEvent::Emptied);
         }
     }
 
-    /// Something happened to a key.
+    /// Records an event for a key.
     #[inline(always)]
     pub fn note_event(&mut self, key: &[u8], event: KeyspaceEvent) {
         if self.watched.is_some() {
@@ -211,7 +212,7 @@ impl Keyspace {
         }
     }
 
-    /// Somebody asked for a key that is not there.
+    /// Records a read of a missing key.
     #[inline(always)]
     pub(super) fn note_miss(&self, key: &[u8]) {
         if let Some(watched) = &self.watched {
@@ -221,7 +222,8 @@ impl Keyspace {
         }
     }
 
-    /// Runs `change`, which brings about here what a command has done elsewhere: what that was is told there.
+    /// Runs `change` without recording events. It replays the effects of a command that ran elsewhere, and was reported
+    /// there.
     pub fn without_events<R>(&mut self, change: impl FnOnce(&mut Self) -> R) -> R {
         let before = self.set_hears_events(false);
         let result = change(self);

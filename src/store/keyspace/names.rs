@@ -1,5 +1,5 @@
-//! The names of all keys as they were at one instant, read in slices while the keyspace goes on changing: before a key comes or goes ahead of the
-//! walk, it is noted whether it was there. Writes pay nothing while nobody walks.
+//! Lists all key names as of one instant, incrementally, while the keyspace keeps changing. Before a key ahead of the
+//! walk is changed, the walk records whether it existed. Writes cost nothing extra while there is no walk.
 
 use std::collections::BTreeMap;
 
@@ -10,27 +10,27 @@ use crate::Timestamp;
 #[derive(Debug)]
 pub(crate) struct KeyNamesWalk {
     number: u64,
-    /// The instant: keys that were due then are not there.
+    /// The instant of the walk. Keys that had expired by then are omitted.
     now: Timestamp,
-    /// The hash to go on from; none at the end.
+    /// The hash at which to continue; `None` at the end.
     next: Option<u64>,
-    /// Keys ahead of the walk that were touched since, and whether they were there.
+    /// The keys ahead of the walk that were touched since it began, and whether they existed then.
     touched: BTreeMap<Box<[u8]>, bool>,
-    /// All keys have changed at once: what was read of them is worth nothing.
+    /// All keys have changed at once, so the names read so far are invalid.
     is_void: bool,
 }
 
-/// How a slice has ended.
+/// The result of one step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NamesStep {
     More,
     Done,
-    /// All keys went, or came from elsewhere: whoever walks has to begin anew. The walk is over.
+    /// All keys were removed or replaced. The walk has ended, and the caller must start over.
     Void,
 }
 
 impl Keyspace {
-    /// Begins a walk over the names of all keys that are there now; to be carried on until it ends, or [`Keyspace::end_names`] is called.
+    /// Starts a walk over the names of all current keys. Continue it until it ends, or call [`Keyspace::end_names`].
     pub fn begin_names(&mut self, number: u64, now: Timestamp) {
         let watched = self.watched.get_or_insert_default();
         watched.names.push(KeyNamesWalk {
@@ -42,7 +42,7 @@ impl Keyspace {
         });
     }
 
-    /// Shows the names in at most `segments` more segments of the table, of 64 keys each.
+    /// Visits the names in up to `segments` more table segments, of at most 64 keys each.
     pub fn names_step(
         &mut self,
         number: u64,
@@ -65,7 +65,7 @@ impl Keyspace {
         NamesStep::Done
     }
 
-    /// Nobody wants the rest.
+    /// Abandons a walk.
     pub fn end_names(&mut self, number: u64) {
         self.take_names(number);
     }
@@ -78,7 +78,7 @@ impl Keyspace {
         Some(taken)
     }
 
-    /// Gives the hash behind the segment.
+    /// Visits one segment's names, and returns the first hash after it.
     fn show_segment(
         &self,
         names: &KeyNamesWalk,
@@ -100,7 +100,7 @@ impl Keyspace {
         range.next
     }
 
-    /// `key` is about to come, to change or to go.
+    /// Called before `key` is created, changed or removed.
     pub(super) fn note_named(&mut self, key: &[u8]) {
         let Some(watched) = &mut self.watched else {
             return;
@@ -137,7 +137,7 @@ mod tests {
         keyspace.set_str(number.to_string().as_bytes(), b"v", deadline, NOW);
     }
 
-    /// KEYS held everybody up until all keys of a node were read.
+    /// Regression test: KEYS blocked all clients until it had read every key of a node.
     #[test]
     fn a_walk_shows_the_keys_of_its_first_instant_whatever_happens_meanwhile() {
         for seed in 0..20 {
@@ -157,7 +157,7 @@ mod tests {
             keyspace.begin_names(7, NOW);
             let mut seen = Vec::new();
             while keyspace.names_step(7, 1, |name| seen.push(name.to_vec())) == NamesStep::More {
-                // Many go, so that segments merge; some come; some are due by now.
+                // Remove many keys, so that segments merge. Also add some, and let some expire.
                 for _ in 0..60 {
                     let victim = rng.below(3_000).to_string();
                     keyspace.remove(victim.as_bytes(), NOW);

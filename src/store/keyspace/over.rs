@@ -14,8 +14,8 @@ pub struct PlacedKey<'a> {
     pub now: Timestamp,
 }
 
-/// The redirected keys. They are not really `'static`: they are set only during
-/// [`Keyspace::read_over`], and what is found through them borrows from `self`.
+/// The redirected keys. They are not really `'static`: they are set only during [`Keyspace::read_over`], and what is
+/// found through them borrows from `self`.
 #[derive(Default)]
 pub(super) struct PlacedKeys(Option<&'static [PlacedKey<'static>]>);
 

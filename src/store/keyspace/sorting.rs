@@ -1,5 +1,5 @@
-//! Sorts the keys of one database onto the two sides of its table, and splits it there. Moving a key
-//! between the sides is not a change of data, so nothing is noted or versioned.
+//! Sorts the keys of one database onto the two sides of its table, and splits it there. Moving a key between the sides
+//! is not a change of data, so it records no event and changes no version.
 
 use super::names::KeyNamesWalk;
 use super::{hash_key, Keyspace};

@@ -1,4 +1,4 @@
-//! What looks leave behind: counted hits and misses, and the marks of use that eviction reads. Knows no commands.
+//! The side effects of lookups: the hit and miss counters, and the access history that eviction uses.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -6,7 +6,7 @@ use super::Keyspace;
 use crate::{shared_lookups, Timestamp};
 
 impl Keyspace {
-    /// Counts a look that left no other trace (EXISTS, TTL, OBJECT).
+    /// Counts a hit or miss, without recording an access (EXISTS, TTL, OBJECT).
     #[inline]
     pub fn count_look(&self, found: bool) {
         if !shared_lookups::counts(found) {
@@ -16,7 +16,7 @@ impl Keyspace {
         }
     }
 
-    /// As [`Keyspace::count_look`], where a key that is not there is told of.
+    /// Like [`Keyspace::count_look`], and also records a miss event for a missing key.
     #[inline]
     pub fn count_look_at(&self, key: &[u8], found: bool) {
         self.count_look(found);
@@ -25,8 +25,8 @@ impl Keyspace {
         }
     }
 
-    /// Marks `key` as used and counts the look; false if there is no such key. Marks it for a client whose
-    /// looks leave no mark, too: that is what TOUCH is for.
+    /// Records an access to `key` and counts the lookup; false if there is no such key. It does so even under CLIENT
+    /// NO-TOUCH, because that is the purpose of TOUCH.
     pub fn touch(&self, key: &[u8], now: Timestamp) -> bool {
         let found = self.find_live(key, now);
         self.count_look_at(key, found.is_some());
@@ -36,7 +36,7 @@ impl Keyspace {
         found.is_some()
     }
 
-    /// Marks `key` as used without counting the look, which is counted elsewhere.
+    /// Records an access to `key` without counting the lookup, which is counted elsewhere.
     pub fn mark_used(&self, key: &[u8], now: Timestamp) {
         if let Some(entry) = self.find_live(key, now) {
             self.note_read(entry, now);
@@ -52,7 +52,7 @@ impl Keyspace {
         (*self.hits.get_mut(), *self.misses.get_mut()) = counts;
     }
 
-    /// While set, looks and changes leave no mark of use (CLIENT NO-TOUCH). New values are marked as ever.
+    /// While set, reads and in-place changes record no access (CLIENT NO-TOUCH). New values are recorded as usual.
     pub fn set_untouched(&mut self, untouched: bool) {
         self.access.set_untouched(untouched);
     }

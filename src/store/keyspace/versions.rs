@@ -35,7 +35,7 @@ pub(crate) struct Versions {
 pub struct KeyHistory {
     creations: u32,
     removals: u32,
-    /// SWAPDB replaces keys by others, which may have the same versions.
+    /// Counts SWAPDBs, which replace keys with others that may have the same versions.
     swaps: u32,
     /// The low hash bits of the last created keys, oldest first.
     created: VecDeque<u32>,
@@ -156,7 +156,7 @@ impl Keyspace {
         self.versions.edited.is_some() && !self.versions.has_notified
     }
 
-    /// The running write has left `key` as it was, so the key gets its version back.
+    /// Restores the version of `key`, because the running write has left it unchanged.
     pub fn undo_edit(&mut self, key: &[u8]) {
         let hash = self.hash(key);
         if let Some((_, version)) = self.versions.edited.take().filter(|it| it.0 == hash) {

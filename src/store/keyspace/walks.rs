@@ -1,4 +1,4 @@
-//! Walks over the keys of a database, and a key drawn from them. Knows no commands.
+//! Iterates over the keys of a database, and picks random keys.
 
 use super::{is_due, Keyspace};
 use crate::entry::{KeyEntry, KeyMarks};
@@ -6,9 +6,9 @@ use crate::table::TableSegment;
 use crate::{Rng, Timestamp, ValueRef};
 
 impl Keyspace {
-    /// One step of SCAN: calls `visit` for every key of at least one segment from hash `cursor` on, until
-    /// `wanted` keys were seen. Returns the hash to go on from; `None` at the end. A key that is there
-    /// during the whole walk is visited exactly once.
+    /// One step of SCAN. Calls `visit` for every key of at least one segment from hash `cursor` on, until `wanted` keys
+    /// have been seen. Returns the hash at which to continue; `None` at the end. A key that exists during the whole
+    /// scan is visited exactly once.
     pub fn scan(
         &self,
         mut cursor: u64,
@@ -26,7 +26,7 @@ impl Keyspace {
                 .map(|entry| (self.hash(entry.key()), entry))
                 .filter(|&(hash, _)| range.contains(hash))
                 .collect();
-            // By hash, then key: an order that does not depend on how the segment came to be.
+            // Sort by hash and then by key, so that the order does not depend on the segment's history.
             entries.sort_unstable_by(|a, b| (a.0, a.1.key()).cmp(&(b.0, b.1.key())));
             seen += entries.len();
             for (_, entry) in &entries {
@@ -39,7 +39,7 @@ impl Keyspace {
         }
     }
 
-    /// Calls `visit` for each key, in no promised order.
+    /// Calls `visit` for each key, in no particular order.
     pub fn for_each(
         &self,
         now: Timestamp,
@@ -48,7 +48,7 @@ impl Keyspace {
         self.for_each_marked(now, |key, value, marks| visit(key, value, marks.deadline));
     }
 
-    /// As [`Keyspace::for_each`], with all that stands beside the value.
+    /// Like [`Keyspace::for_each`], with all of each key's metadata.
     pub fn for_each_marked(
         &self,
         now: Timestamp,
@@ -62,9 +62,9 @@ impl Keyspace {
         }
     }
 
-    /// A key drawn evenly from all; `None` if there is none that is not due.
+    /// A uniformly random key; `None` if there is no unexpired key.
     pub fn random_key(&self, rng: &mut Rng, now: Timestamp) -> Option<&[u8]> {
-        /// Draws that miss (empty places, keys that are due) before the walk gives up on chance.
+        /// The number of failed draws (empty slots or expired keys) before falling back to a linear search.
         const DRAWS_MAX: usize = 4096;
         if self.is_empty() {
             return None;

@@ -1,5 +1,5 @@
-//! Keys that somebody waits to see changed: clients that block. Only what is watched is noted, so a keyspace
-//! that nobody watches pays one comparison a write. No part of the data: replicas may watch what they like.
+//! Tracks changes to the keys that blocked clients wait for. Only watched keys are recorded, so without any, a write
+//! costs one comparison. This is not replicated data: each replica may watch different keys.
 
 use std::collections::BTreeMap;
 
@@ -7,17 +7,17 @@ use super::key_events::NotedEvents;
 use super::names::KeyNamesWalk;
 use super::Keyspace;
 
-/// The watched keys of one database, and what is noted of all keys.
+/// The watched keys of one database, and its other change tracking.
 #[derive(Default)]
 pub(crate) struct AwaitedKeys {
-    /// How many wait for each.
+    /// The number of watchers of each key.
     keys: BTreeMap<Box<[u8]>, usize>,
-    /// Changed since somebody looked, each with its place in the order in which that happened.
+    /// The keys changed since the last `take_changed`, each with the sequence number of its first change.
     changed: BTreeMap<Box<[u8]>, u64>,
-    /// So many changes have been noted.
+    /// The number of changes recorded so far.
     changes: u64,
     pub(super) heard: NotedEvents,
-    /// Walks over all names that are under way.
+    /// The walks over key names that are in progress.
     pub(super) names: Vec<KeyNamesWalk>,
 }
 
@@ -31,7 +31,7 @@ impl AwaitedKeys {
 }
 
 impl Keyspace {
-    /// Has changes of `key` noted, until [`Keyspace::unwatch`] was called as often as this.
+    /// Records changes of `key` until [`Keyspace::unwatch`] has been called as many times as this.
     pub fn watch(&mut self, key: &[u8]) {
         let watched = self.watched.get_or_insert_default();
         match watched.keys.get_mut(key) {
@@ -40,7 +40,7 @@ impl Keyspace {
         }
     }
 
-    /// One fewer waits for changes of `key`.
+    /// Removes one watcher of `key`.
     pub fn unwatch(&mut self, key: &[u8]) {
         let Some(watched) = &mut self.watched else {
             return;
@@ -55,13 +55,13 @@ impl Keyspace {
         self.drop_idle_watch();
     }
 
-    /// Whether anybody waits for changes of certain keys.
+    /// Whether any key is watched.
     pub(crate) fn has_watched_keys(&self) -> bool {
         let watched = self.watched.as_ref();
         watched.is_some_and(|watched| !watched.keys.is_empty())
     }
 
-    /// Writes pay nothing when nobody wants to know.
+    /// Drops the tracking state if it is unused, so that writes skip it.
     pub(super) fn drop_idle_watch(&mut self) {
         let is_idle = |watched: &AwaitedKeys| {
             watched.keys.is_empty() && watched.names.is_empty() && !watched.heard.is_on()
@@ -71,8 +71,8 @@ impl Keyspace {
         }
     }
 
-    /// The watched keys that a write has touched since the last call, in the order in which they first were. A write that found what it would have made
-    /// (SADD of a member that is there) counts as well.
+    /// The watched keys that writes have touched since the last call, in the order of their first change. A write that
+    /// changed nothing (SADD of an existing member) counts too.
     pub fn take_changed(&mut self) -> Vec<Box<[u8]>> {
         let changed = self.watched.as_mut().map(|watched| &mut watched.changed);
         let mut changed: Vec<_> = changed.map_or_else(Vec::new, |changed| {
@@ -82,7 +82,7 @@ impl Keyspace {
         changed.into_iter().map(|(key, _)| key).collect()
     }
 
-    /// `key` is about to change, or has.
+    /// Records that `key` is about to change, or just has.
     #[inline(always)]
     pub(super) fn note_change(&mut self, key: &[u8]) {
         if self.watched.is_some() {
@@ -101,7 +101,7 @@ impl Keyspace {
         }
     }
 
-    /// All keys go, or come from elsewhere.
+    /// Records that all keys are removed or replaced.
     pub(crate) fn note_all_changed(&mut self) {
         self.touch_all();
         if let Some(watched) = &mut self.watched {
@@ -152,7 +152,8 @@ mod tests {
         assert!(!databases.is_watched());
     }
 
-    /// Who waits for a key that became ready first was overtaken by who waits for one whose name comes first in the alphabet.
+    /// Regression test: waiters were served in the alphabetical order of their keys, instead of the order in which the
+    /// keys became ready.
     #[test]
     fn changed_keys_come_in_the_order_in_which_they_changed() {
         let now = Timestamp(1_000);
