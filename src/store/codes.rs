@@ -1,14 +1,14 @@
-//! The code of functions that entries of a shard's log have brought: later ones name it by its digest. It lies in a keyspace of its own beside the
-//! databases, so it is replicated data like any key, as the shares of transactions are. Knows no functions.
+//! The function code that a shard's log entries have loaded, to which later entries refer by digest. It is stored in an
+//! internal keyspace, so it is replicated like any key, as transaction records are. The code is opaque here.
 
 use super::value::{StrRef, ValueRef};
 use super::{Databases, Deadline, Timestamp};
 
-/// Nothing here has a deadline, so any time will do.
+/// Nothing here expires, so the time does not matter.
 const ANY_TIME: Timestamp = Timestamp(0);
 
 impl Databases {
-    /// The code of this digest, if the shard has it.
+    /// The code with this digest, if the shard has it.
     pub fn code(&self, digest: &[u8]) -> Option<&[u8]> {
         match self.codes.peek(digest, ANY_TIME)? {
             ValueRef::Str(StrRef::Bytes(bytes)) => Some(bytes),
@@ -26,7 +26,7 @@ impl Databases {
         self.codes.clear();
     }
 
-    /// The digests of all code that is here, in no promised order, and the bytes that it takes.
+    /// The digests of all stored code, in no particular order, and its total size.
     pub fn codes(&self) -> (Vec<Vec<u8>>, usize) {
         let (mut digests, mut bytes) = (Vec::new(), 0);
         self.codes.for_each(ANY_TIME, |digest, value, _| {

@@ -1,28 +1,29 @@
-//! The container types: what the server has to know of each, beside what its commands do with it. Each is declared once, here. Strings are none: they
-//! live inside their entry and are read and written as bytes.
+//! The container types, and what the server needs to know about each apart from its commands. Each is declared once,
+//! here. Strings are not containers: they are stored in their entry, and are read and written as bytes.
 
 use super::json::Json;
 use super::value::Value;
 use super::{Array, Bloom, Hash, List, Set, SetView, Stream, Timestamp, VectorSet, ZSet, ZSetView};
 
-/// A value of so many allocations is read elsewhere where all of it is wanted: it takes a good part of a millisecond.
+/// A value with more allocations than this is traversed on another thread, because that takes a good part of a
+/// millisecond.
 const LONG_ALLOCATIONS: usize = 16 * 1024;
-/// Those of a list are 8 KiB each.
+/// The same limit for lists, whose nodes are 8 KiB each.
 const LONG_LIST_NODES: usize = 128;
 /// For types whose cost follows their bytes, not their elements.
 const LONG_BYTES: usize = 1 << 20;
 
-/// A container type that a key can hold. Its bytes are declared beside: [`super::rdb`].
+/// A container type that a key can hold. Its serialization is declared in [`super::rdb`].
 pub trait Container: Default + Clone {
-    /// The name that TYPE answers.
+    /// The name that TYPE returns.
     const TYPE_NAME: &'static str;
-    /// Whether a key stays when the last element goes.
+    /// Whether a key remains when its last element is removed.
     const MAY_BE_EMPTY: bool;
     /// The first semantics version whose nodes can hold it. RESTORE refuses it before.
     const SEMANTICS: u16 = 1;
 
     fn of(value: &Value) -> Option<&Self>;
-    /// For change: a copy where somebody else still looks at it.
+    /// Mutable access to the container, which is copied first if it is shared.
     fn of_mut(value: &mut Value) -> Option<&mut Self>;
     fn into_value(self) -> Value;
 
@@ -32,7 +33,7 @@ pub trait Container: Default + Clone {
     fn heap_bytes(&self) -> usize;
     /// About how many allocations it holds.
     fn allocations(&self) -> usize;
-    /// The name that OBJECT ENCODING answers.
+    /// The name that OBJECT ENCODING returns.
     fn encoding(&self) -> &'static str;
 
     fn type_name(&self) -> &'static str {
@@ -53,27 +54,28 @@ pub trait Container: Default + Clone {
         self.allocations() > LONG_ALLOCATIONS
     }
 
-    /// Brings the memory nearer that lies `step` pointers behind the container, where commands begin; those before it are near. False where there is no more.
+    /// Prefetches the memory that is `step` pointers away from the container, on the path to where commands start. The
+    /// earlier steps must have been taken. Returns false if there is no further step.
     #[inline]
     fn reach(&self, _step: usize) -> bool {
         false
     }
 
-    /// No element is due before this moment of the wall clock; none where none has a deadline.
+    /// A wall-clock time before which no element expires; `None` if no element has an expiry time.
     #[inline]
     fn deadline_bound(&self) -> Option<Timestamp> {
         None
     }
 }
 
-/// All container types. What goes over them goes by this list.
+/// The list of all container types, from which the macros below are expanded.
 macro_rules! containers {
     ($then:ident! $($rest:tt)*) => {
         $then!(@[Array List Hash Set ZSet Stream VectorSet Bloom Json] $($rest)*)
     };
 }
 
-/// Does the same with a container of any type. The other variants of the enum stand behind.
+/// Evaluates the same expression for a container of any type. The arms for the enum's other variants follow it.
 macro_rules! of_container {
     (@[$($type:ident)*] $enum:ident, $value:expr, $container:ident => $same:expr, $($other:pat => $done:expr,)*) => {
         match $value {
@@ -86,7 +88,7 @@ macro_rules! of_container {
     };
 }
 
-/// Does the same for every container type: `$type` is one after the other.
+/// Evaluates the same expression for every container type, with `$type` bound to each in turn.
 macro_rules! each_container {
     (@[$($each:ident)*] $type:ident => $same:expr) => {
         $({
@@ -99,7 +101,7 @@ macro_rules! each_container {
     };
 }
 
-/// How a type stands in [`Value`], and what all types have by the same names.
+/// Implements a type's conversions to and from [`Value`], and the methods that all types have under the same names.
 macro_rules! in_value {
     ($type:ident) => {
         fn of(value: &Value) -> Option<&Self> {
@@ -111,7 +113,7 @@ macro_rules! in_value {
         }
 
         fn of_mut(value: &mut Value) -> Option<&mut Self> {
-            // No copy is made for a command that fails.
+            // Check the type first, so that a command that fails causes no copy.
             Self::of(value)?;
             match value.own() {
                 Value::$type(inner) => Some(inner),
@@ -180,7 +182,7 @@ impl Container for Bloom {
     in_value!(Bloom);
 
     fn allocations(&self) -> usize {
-        // Freeing large blocks costs by the kilobyte.
+        // The cost of freeing large blocks grows with their size in kilobytes.
         self.heap_bytes().div_ceil(1024)
     }
 

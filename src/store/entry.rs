@@ -414,7 +414,7 @@ impl KeyEntry {
     pub fn set_access(&self, access: AccessHistory) {
         let old = self.word();
         let new = old & ((1 << ACCESS_SHIFT) - 1) | access.bits() << ACCESS_SHIFT;
-        // A hot key is used many times within a tick: its cache line stays clean then.
+        // Skip a redundant store, so that the cache line of a hot key stays clean within a tick.
         if new != old {
             self.shared_word().store(new, Relaxed);
         }

@@ -1,7 +1,8 @@
-//! Large values and tables are freed on a thread beside those that serve: a hash of a million fields takes a tenth of a second and more. Who
-//! serves hands them over at once. What is small is freed where it is.
+//! Lazy freeing: large values and tables are handed to a background thread, because freeing a hash of a million fields
+//! takes a tenth of a second or more. Small ones are freed inline.
 //!
-//! The thread is not begun here ([`free_for_others`]). Where there is none, as in tools and most tests, all is freed where it is.
+//! The caller starts the thread ([`free_for_others`]). Without one, as in tools and most tests, everything is freed
+//! inline.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::{channel, Sender};
@@ -11,10 +12,11 @@ use super::entry::KeyEntry;
 use super::table::KeyTable;
 use super::Value;
 
-/// What holds no more allocations is freed in microseconds.
+/// A value with at most this many allocations is freed inline, in microseconds.
 const FREED_AT_ONCE: usize = 128;
-/// While more allocations wait than this, values are freed where they are: whoever makes and drops them without end waits for their end, and
-/// the memory that is still taken stays bounded. A keyspace always goes elsewhere: it is not filled as fast as it is freed.
+/// While more allocations than this are queued, values are freed inline. That applies backpressure to a client that
+/// keeps creating and deleting them, and bounds the memory that waits to be freed. Whole keyspaces are exempt, because
+/// they cannot be filled as fast as they are freed.
 const WAITING_MAX: u64 = 16 << 20;
 
 static THREAD: OnceLock<Sender<Gone>> = OnceLock::new();
@@ -23,14 +25,14 @@ static KEYS_WAITING: AtomicU64 = AtomicU64::new(0);
 static BYTES_WAITING: AtomicU64 = AtomicU64::new(0);
 static KEYS_FREED: AtomicU64 = AtomicU64::new(0);
 
-/// What goes, or went, on the thread beside.
+/// Statistics of the background thread.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FreedElsewhere {
-    /// Keys whose memory is still taken.
+    /// The keys that are not freed yet.
     pub keys_waiting: u64,
-    /// That memory, or more: what is under way counts until all of it is free.
+    /// An upper bound on their memory: an item that is being freed counts in full until it is done.
     pub bytes_waiting: u64,
-    /// Since the start.
+    /// The keys freed since the process started.
     pub keys_freed: u64,
 }
 
@@ -42,7 +44,7 @@ pub fn freed_elsewhere() -> FreedElsewhere {
     }
 }
 
-/// Nobody can reach it any more.
+/// An unreachable value or table that waits to be freed.
 struct Gone {
     what: What,
     bytes: u64,
@@ -54,7 +56,7 @@ enum What {
 }
 
 impl Gone {
-    /// Keys, and about how many allocations.
+    /// The number of keys, and the approximate number of allocations.
     fn size(&self) -> (u64, u64) {
         match &self.what {
             What::Value(value) => (1, value.allocations() as u64),
@@ -62,7 +64,7 @@ impl Gone {
         }
     }
 
-    /// Gives it back where no thread takes it.
+    /// Sends it to the background thread, or returns it if there is none.
     fn hand_over(self) -> Result<(), What> {
         let Some(thread) = THREAD.get() else {
             return Err(self.what);
@@ -75,7 +77,7 @@ impl Gone {
     }
 }
 
-/// Frees what all other threads drop, for as long as the process lives. To be called on a thread of its own.
+/// Frees what the other threads hand over, until the process exits. Call it on a dedicated thread.
 pub fn free_for_others() {
     let (sender, gone) = channel::<Gone>();
     if THREAD.set(sender).is_err() {
@@ -101,11 +103,11 @@ pub(super) fn free_value(value: Box<Value>) {
     }
     let bytes = value.total_bytes() as u64;
     let what = What::Value(value);
-    // What comes back is freed here.
+    // If the value is returned, it is freed here.
     drop(Gone { what, bytes }.hand_over());
 }
 
-/// `bytes`: of the table and all that it holds, as far as is known.
+/// Frees a table. `bytes` is the size of the table and its entries, as far as it is known.
 pub(super) fn free_table(table: KeyTable, bytes: usize) {
     let is_small = table.len() <= FREED_AT_ONCE;
     let (what, bytes) = (What::Table(table), bytes as u64);
@@ -123,7 +125,7 @@ mod tests {
     use super::*;
     use crate::{Deadline, Keyspace, Limits, Set, Timestamp};
 
-    /// Freeing a hash of a million fields held other clients up for 0.1 to 1.3 s.
+    /// Regression test: freeing a hash of a million fields blocked other clients for 0.1 to 1.3 s.
     #[test]
     fn what_is_large_goes_elsewhere_and_what_is_small_does_not() {
         let now = Timestamp(1_000);
@@ -135,7 +137,7 @@ mod tests {
         let put = |keyspace: &mut Keyspace, members| {
             keyspace.set(b"k", set_of(members), Deadline::None, now);
         };
-        // Nobody takes anything yet, or other tests' thread does.
+        // There is no background thread yet, unless another test has started one.
         let before = freed_elsewhere().keys_freed;
         put(&mut keyspace, 1_000);
         assert!(keyspace.remove(b"k", now));

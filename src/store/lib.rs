@@ -1,5 +1,5 @@
-//! The data of a shard: keyspaces, value types, expiry, memory accounting. Knows no RESP, reads no clock
-//! and no random source (invariant 2): time and chance come in as arguments.
+//! The data of a shard: keyspaces, value types, expiry and memory accounting. Knows nothing of RESP, and reads no clock
+//! or random source (invariant 2): time and randomness are passed in as arguments.
 
 mod access;
 mod array;

@@ -1,15 +1,15 @@
-//! Settings that decide about data: when compact encodings give way to full ones, and how long a string may get. Each is declared here, once;
-//! what log entries, snapshots and digests hold of them follows from the list.
+//! The settings that affect the data: when compact encodings convert to full ones, and the maximum length of a string.
+//! Each is declared once, here, and its representation in log entries, snapshots and digests is derived from that list.
 
 use super::value::{StrRef, ValueRef};
 use super::{Databases, Deadline, Timestamp};
 
-/// So many limits stand in every log entry that sets them, and in front of every snapshot.
+/// The number of limits that are in every log entry that sets them, and at the start of every snapshot.
 pub const LIMITS_ALWAYS_HELD: usize = 9;
 
 macro_rules! limits {
     ($($(#[$doc:meta])* $name:ident: $type:ty = $default:expr, since $semantics:literal;)*) => {
-        /// Redis' settings of the same names. They change by log entries only.
+        /// The Redis settings of the same names. They change only through log entries.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub struct Limits {
             $($(#[$doc])* pub $name: $type,)*
@@ -26,7 +26,8 @@ macro_rules! limits {
                 vec![$(self.$name as i64,)*]
             }
 
-            /// The reverse of [`Limits::to_numbers`]; `None` where there are too few or more than this program knows.
+            /// The inverse of [`Limits::to_numbers`]. `None` if there are too few numbers, or more than this program
+            /// knows.
             pub fn from_numbers(numbers: &[i64]) -> Option<Self> {
                 let mut left = numbers.iter();
                 let mut limits = Self::default();
@@ -36,7 +37,7 @@ macro_rules! limits {
                 (numbers.len() >= LIMITS_ALWAYS_HELD && left.next().is_none()).then_some(limits)
             }
 
-            /// Those that nodes do not know under a version of the semantics have their defaults.
+            /// Resets the limits that do not exist in this semantics version to their defaults.
             #[must_use]
             pub fn known_under(mut self, semantics: u16) -> Self {
                 let defaults = Self::default();
@@ -49,19 +50,20 @@ macro_rules! limits {
     };
 }
 
-// Their order is that of log entries and snapshots: a new one comes last. `since`: the first version of the semantics whose nodes know it.
+// Log entries and snapshots use this order, so add new limits at the end. `since` is the first semantics version that
+// has the limit.
 limits! {
     hash_max_listpack_entries: u32 = 128, since 1;
     hash_max_listpack_value: u32 = 64, since 1;
-    /// Positive: entries a list node; negative: -1 to -5 for 4, 8, 16, 32, 64 KiB a node.
+    /// If positive, the entries per list node. If negative, -1 to -5 for 4, 8, 16, 32 or 64 KiB per node.
     list_max_listpack_size: i32 = -2, since 1;
     set_max_intset_entries: u32 = 512, since 1;
     set_max_listpack_entries: u32 = 128, since 1;
     set_max_listpack_value: u32 = 64, since 1;
     zset_max_listpack_entries: u32 = 128, since 1;
     zset_max_listpack_value: u32 = 64, since 1;
-    /// Longest string that a command may build (`proto-max-bulk-len`): part of the data's rules, since
-    /// replicas must agree on which APPEND is refused.
+    /// The longest string that a command may build (`proto-max-bulk-len`). It is replicated, because replicas must
+    /// agree on which APPEND is refused.
     bulk_len_max: u64 = 512 << 20, since 1;
     /// Bytes of the largest sparse HyperLogLog.
     hll_sparse_max_bytes: u64 = 3000, since 2;
@@ -72,8 +74,8 @@ limits! {
 }
 
 impl Limits {
-    /// For log entries: the first [`LIMITS_ALWAYS_HELD`], and those behind them up to the last one that has not its default. So nodes that know fewer are
-    /// told of no more.
+    /// The encoding for log entries: the first [`LIMITS_ALWAYS_HELD`] limits, and further ones up to the last that
+    /// differs from its default. Older nodes thus never receive a limit that they do not know.
     pub fn to_numbers(self) -> Vec<i64> {
         let (mut numbers, defaults) = (self.all_numbers(), Self::default().all_numbers());
         while numbers.len() > LIMITS_ALWAYS_HELD
@@ -84,16 +86,16 @@ impl Limits {
         numbers
     }
 
-    /// The first ones, for snapshots. The others lie beside the databases.
+    /// The first limits, for the start of a snapshot. The others are stored in an internal keyspace.
     pub fn always_held(self) -> [i64; LIMITS_ALWAYS_HELD] {
         let numbers = self.all_numbers();
         std::array::from_fn(|at| numbers[at])
     }
 }
 
-/// Nothing here has a deadline, so any time will do.
+/// Nothing here expires, so the time does not matter.
 const ANY_TIME: Timestamp = Timestamp(0);
-/// The key that holds the limits behind the first ones, 8 bytes each.
+/// The key that holds the limits after the first ones, 8 bytes each.
 const FURTHER: &[u8] = b"limits";
 
 impl Databases {
@@ -102,7 +104,7 @@ impl Databases {
         &self.limits
     }
 
-    /// They decide about encodings and the order of elements, so they change by log entries only.
+    /// Sets the limits. They determine encodings and the order of elements, so only log entries may change them.
     pub fn set_limits(&mut self, limits: Limits) {
         let numbers = limits.to_numbers();
         match &numbers[LIMITS_ALWAYS_HELD..] {
@@ -117,14 +119,14 @@ impl Databases {
         self.use_limits(limits);
     }
 
-    /// To be called when the records of a snapshot have been put back.
+    /// Call this after loading the records of a snapshot.
     pub(super) fn recall_limits(&mut self) {
         let mut numbers = self.limits.always_held().to_vec();
         if let Some(ValueRef::Str(StrRef::Bytes(further))) = self.wall.peek(FURTHER, ANY_TIME) {
             let further = further.chunks_exact(8);
             numbers.extend(further.map(|eight| i64::from_le_bytes(eight.try_into().expect("8"))));
         }
-        // A cluster's semantics see to it that nobody gets more than it knows.
+        // The cluster's semantics version ensures that no node receives more limits than it knows.
         if let Some(limits) = Limits::from_numbers(&numbers) {
             self.use_limits(limits);
         }

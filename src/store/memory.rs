@@ -1,8 +1,8 @@
-//! What an allocation really costs: the size classes of jemalloc, the allocator we run on.
-//! Containers add these up as they change, so that memory use is known without asking the allocator.
+//! The real cost of an allocation, according to the size classes of jemalloc, our allocator. Containers add these up as
+//! they change, so that memory use is known without asking the allocator.
 //!
 //! Classes: <https://jemalloc.net/jemalloc.3.html>, table "Size classes", quantum 16 bytes. Since 5.3.1
-//! (`disable_large_size_classes`, on by default) what is larger than 16 KiB is rounded to whole pages only.
+//! (`disable_large_size_classes`, on by default), sizes above 16 KiB are only rounded to whole pages.
 
 const PAGE_BYTES: usize = 4096;
 
@@ -14,7 +14,7 @@ pub const fn allocation_bytes(requested: usize) -> usize {
         1..=8 => 8,
         9..=128 => (requested + 15) & !15,
         _ => {
-            // Four classes to each doubling: a quarter of the power of two below, but no more than a page.
+            // There are four classes per doubling, so the step is a quarter of the power of two below, up to a page.
             let doubling = usize::BITS - 1 - (requested - 1).leading_zeros();
             let quarter = 1usize << (doubling - 2);
             let step = if quarter < PAGE_BYTES {

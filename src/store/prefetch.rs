@@ -1,10 +1,10 @@
-//! Memory that is about to be read, brought nearer ahead of need.
+//! Prefetches memory that is about to be read into the CPU cache.
 
 const LINE_BYTES: usize = 64;
-/// Of a longer range the processor fetches the rest by itself, as soon as it is read.
+/// The hardware prefetcher fetches the rest of a longer range once it is being read.
 const LINES_MAX: usize = 8;
 
-/// Asks the processor to bring a line of memory nearer; never faults.
+/// Prefetches the cache line at `address`. Never faults.
 #[inline]
 pub fn prefetch<T>(address: *const T) {
     #[cfg(target_arch = "x86_64")]
@@ -17,7 +17,7 @@ pub fn prefetch<T>(address: *const T) {
     let _ = address;
 }
 
-/// The same with so many bytes from an address on, in no more than eight lines.
+/// Prefetches `bytes` from `address` on, up to eight cache lines.
 #[inline]
 pub fn prefetch_range<T>(address: *const T, bytes: usize) {
     if bytes == 0 {

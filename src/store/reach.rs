@@ -1,5 +1,5 @@
-//! The memory of containers, brought nearer for commands that are about to run. Each pointer is followed for all of them before the next one, so that
-//! they wait for memory together. Changes nothing.
+//! Prefetches the containers of commands that are about to run. Each level of pointers is followed for all of them
+//! before the next, so that their cache misses overlap. Changes nothing.
 
 use smallvec::SmallVec;
 
@@ -7,10 +7,10 @@ use super::listpack::Listpack;
 use super::prefetch::prefetch;
 use super::{BegunLookup, Keyspace, Value};
 
-/// As many as the processor waits for at a time.
+/// About the number of cache misses that the CPU can have outstanding.
 pub const REACHED_TOGETHER: usize = 8;
 
-/// Reaches for what the keys hold whose look-ups have been begun.
+/// Prefetches the values of keys whose lookups have begun.
 pub fn reach_values<'a>(keys: impl Iterator<Item = (&'a Keyspace, &'a [u8], BegunLookup)> + Clone) {
     for (keyspace, _, begun) in keys.clone() {
         if let Some(place) = begun.place {
@@ -47,7 +47,7 @@ mod tests {
     use super::*;
     use crate::{Deadline, Hash, Limits, Stream, StreamId, Timestamp};
 
-    /// How many pointers are followed behind a value.
+    /// How many pointers are followed from a value.
     fn steps(value: Value) -> usize {
         (0..100).take_while(|step| value.reach(*step)).count()
     }

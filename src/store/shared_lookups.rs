@@ -52,7 +52,7 @@ thread_local! {
     static COUNTED_BY: Cell<CountedBy> = const { Cell::new(CountedBy::Keyspace) };
     static HITS: Cell<u64> = const { Cell::new(0) };
     static MISSES: Cell<u64> = const { Cell::new(0) };
-    /// With the keyspace that it is valid for: another one may have a different seed.
+    /// The hash, with the keyspace that it is valid for, because another one may have a different seed.
     static KNOWN_HASH: Cell<(*const Keyspace, KnownHash)> =
         const { Cell::new((std::ptr::null(), KnownHash::NONE)) };
     static RNG_STATE: AtomicU64 = const { AtomicU64::new(1) };

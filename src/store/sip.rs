@@ -1,11 +1,11 @@
-//! SipHash-1-3 of a byte string in one go: the keyed hash that orders keyspaces. Knows nothing of them.
+//! One-shot SipHash-1-3 of a byte string: the keyed hash that orders keyspaces.
 //!
-//! After Aumasson and Bernstein, "SipHash: a fast short-input PRF" (2012), with one round a word and three at the end. The
-//! `siphasher` crate computes the same; taking its input in pieces costs it twice the time for a key.
+//! After Aumasson and Bernstein, "SipHash: a fast short-input PRF" (2012), with one round per word and three at the
+//! end. The `siphasher` crate computes the same, but its streaming interface takes twice as long for a key.
 
 use super::word;
 
-/// What keys the hash of a keyspace: the same on all replicas of a cluster, unknown to clients.
+/// The key of a keyspace's hash function. It is the same on all replicas of a cluster, and unknown to clients.
 pub type HashSeed = (u64, u64);
 
 /// The hash that orders the keys of a keyspace.
@@ -27,7 +27,7 @@ fn sip13((k0, k1): HashSeed, bytes: &[u8]) -> u64 {
     for eight in &mut words {
         state.take(u64::from_le_bytes(eight.try_into().expect("eight bytes")));
     }
-    // The last word: what is left, and the length in the highest byte.
+    // The last word has the remaining bytes, and the length in its highest byte.
     state.take(word(words.remainder()) | (bytes.len() as u64) << 56);
     state.c ^= 0xff;
     state.round();

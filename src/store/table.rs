@@ -83,7 +83,7 @@ impl SegmentPtr {
     }
 }
 
-/// No place is likely.
+/// The hint value for no likely place.
 const NOWHERE: u8 = u8::MAX;
 
 /// Added to a place hint if several places have the fingerprint: only the keys can tell them apart.
@@ -371,7 +371,7 @@ impl KeyTable {
         let mut upper = TableSegment::new(depth, segment.copied_in);
         segment.depth = depth;
         let mut earliest = Timestamp(u64::MAX);
-        // Without this, one cache miss after another took most of the time of growing a table.
+        // Prefetch the entries. Otherwise serial cache misses take most of the time of growing a table.
         segment.expect_entries();
         for index in ones(segment.occupied) {
             let entry = segment.entry(index);
@@ -583,7 +583,7 @@ impl KeyTable {
         *self = Self::new();
     }
 
-    /// All segments, side by side, in order of their hash range.
+    /// All segments of one side and then the other, each in hash order.
     pub fn segments(&self) -> impl Iterator<Item = &TableSegment> + '_ {
         let mut slot = 0;
         std::iter::from_fn(move || {

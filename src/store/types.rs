@@ -4,7 +4,7 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Timestamp(pub u64);
 
-/// Pseudo-random numbers that every replica draws alike: seeded from an entry's stamp.
+/// A pseudo-random generator that yields the same numbers on every replica, because it is seeded from an entry's stamp.
 ///
 /// The generator is SplitMix64 (Steele, Lea, Flood: "Fast splittable pseudorandom number generators").
 #[derive(Clone, Debug)]
@@ -36,13 +36,13 @@ impl Rng {
         (self.next_u64() >> 11) as f64 / (1u64 << 53) as f64
     }
 
-    /// A number below `bound`, without modulo bias worth speaking of; `bound` must not be 0.
+    /// A number below `bound`, with negligible bias. `bound` must not be 0.
     #[inline]
     pub fn below(&mut self, bound: usize) -> usize {
         ((u128::from(self.next_u64()) * bound as u128) >> 64) as usize
     }
 }
 
-/// The key exists and holds another type than the command works on.
+/// The key exists, but its type is not the one that the command works on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WrongType;

@@ -26,15 +26,16 @@ pub enum Value {
     VectorSet(VectorSet),
     Json(Json),
     Bloom(Bloom),
-    /// One of these that a command over several shards works on as well. Whoever changes it here has it for himself first ([`Value::own`]).
+    /// A value that a cross-shard command also references. It is copied on write ([`Value::own`]).
     Shared(Arc<Value>),
-    /// A long string in the log entry that has brought it. Boxed: each container carries this enum's size.
+    /// A large string that is a slice of the log entry that wrote it. Boxed, because every container pays for this
+    /// enum's size.
     Brought(Box<Bytes>),
     /// A string that stays compressed until a command edits it.
     Compressed(Compressed),
 }
 
-/// That much memory each container takes beside its own.
+/// Every container takes this much memory in addition to its own.
 const _: () = assert!(std::mem::size_of::<Value>() <= 32);
 
 /// A borrowed value.
@@ -86,8 +87,8 @@ impl<'a> StrRef<'a> {
         }
     }
 
-    /// Appends `range`, which must lie within the string, to `out`. Of a compressed string, only the
-    /// blocks in that range are decoded.
+    /// Appends `range`, which must be within the string, to `out`. For a compressed string, only the blocks in that
+    /// range are decoded.
     #[inline]
     pub fn append_to(&self, range: Range<usize>, out: &mut Vec<u8>) {
         match self {
@@ -113,7 +114,7 @@ impl<'a> StrRef<'a> {
         self.len() == 0
     }
 
-    /// As SET keeps it, whatever it has become since: bytes that read as an integer are one.
+    /// The form in which SET would store it: bytes that parse as a canonical integer become one.
     #[must_use]
     pub fn natural(self) -> Self {
         match self {
@@ -122,9 +123,9 @@ impl<'a> StrRef<'a> {
         }
     }
 
-    /// The name that OBJECT ENCODING answers; `is_raw`: its bytes were edited in place.
+    /// The name that OBJECT ENCODING returns. `is_raw` means that its bytes were edited in place.
     pub fn encoding(self, is_raw: bool) -> &'static str {
-        /// Longest string that Redis keeps beside its object header.
+        /// The longest string that Redis embeds in its object header.
         const EMBSTR_MAX: usize = 44;
         match self {
             StrRef::Int(_) => "int",
@@ -134,7 +135,7 @@ impl<'a> StrRef<'a> {
     }
 }
 
-/// A string that is copied because it changes often grows next: it must not be copied once more for that.
+/// Copies a string with spare capacity. One that is copied on write often grows next, which must not copy it again.
 fn copy_with_room(bytes: &[u8]) -> Value {
     let mut copy = Vec::with_capacity(bytes.len() + ROOM_BYTES.min(bytes.len() / 8));
     copy.extend_from_slice(bytes);
@@ -163,7 +164,7 @@ impl Value {
         }
     }
 
-    /// The value for change: a copy where somebody else still looks at it.
+    /// Mutable access to the value, which is copied first if it is shared.
     pub fn own(&mut self) -> &mut Value {
         if matches!(self, Value::Shared(_) | Value::Brought(_)) {
             self.take_over();
@@ -187,7 +188,7 @@ impl Value {
         };
     }
 
-    /// From now on a clone is the same value, for any thread, and no copy.
+    /// Makes the value shared, so that a clone is only another reference, usable on any thread.
     pub fn share(&mut self) {
         if !matches!(self, Value::Shared(_)) {
             let value = std::mem::replace(self, Value::Str(Vec::new()));
@@ -212,13 +213,13 @@ impl Value {
 
 const BYTES_BOX: usize = allocation_bytes(std::mem::size_of::<Bytes>());
 
-/// What a long string that was copied may grow by before it is copied again.
+/// The maximum spare capacity of a large string that was copied on write.
 const ROOM_BYTES: usize = 1 << 20;
-/// A longer string is rather shared than copied.
+/// A longer string is shared rather than copied.
 const LONG_STRING_BYTES: usize = 256 << 10;
 
 impl Value {
-    /// Whether it takes long to go over all of it, while a copy, which shares nearly everything with it, is made at once.
+    /// Whether it is slow to traverse, but cheap to clone, because a clone shares nearly all of its memory.
     pub fn is_long(&self) -> bool {
         of_container!(Value, self, container => container.is_long(),
             Value::Str(_) | Value::Brought(_) | Value::Compressed(_) => false,
@@ -234,7 +235,7 @@ impl Value {
         )
     }
 
-    /// A copy that is made at once, of a value that it takes long to go over.
+    /// A cheap clone of a value that is slow to traverse; `None` for any other value.
     pub fn copy_of_long(&mut self) -> Option<Value> {
         if matches!(self, Value::Str(bytes) if bytes.len() > LONG_STRING_BYTES) {
             self.share();
@@ -247,7 +248,7 @@ impl Value {
         is_copied_at_once.then(|| self.clone())
     }
 
-    /// About how many allocations it holds: by that goes how long it takes to free.
+    /// The approximate number of its allocations, which determines how long it takes to free.
     pub fn allocations(&self) -> usize {
         of_container!(Value, self, container => container.allocations(),
             Value::Str(_) | Value::Brought(_) | Value::Compressed(_) => 1,
@@ -255,7 +256,7 @@ impl Value {
         )
     }
 
-    /// Whether a key may hold it: most types end with their last element.
+    /// Whether a key may hold it. Most types are removed with their last element.
     pub fn keeps_its_key(&self) -> bool {
         of_container!(Value, self, container => container.keeps_its_key(),
             Value::Str(_) | Value::Brought(_) | Value::Compressed(_) => true,
@@ -265,7 +266,8 @@ impl Value {
 }
 
 impl ValueRef<'_> {
-    /// Whether it is a stream most of whose entries are elsewhere ([`StreamLog::be_bare`](super::StreamLog::be_bare)).
+    /// Whether it is a stream from which most entries have been left out
+    /// ([`StreamLog::be_bare`](super::StreamLog::be_bare)).
     pub fn is_bare(&self) -> bool {
         matches!(self, ValueRef::Stream(stream) if stream.is_bare)
     }
@@ -280,14 +282,14 @@ impl ValueRef<'_> {
         )
     }
 
-    /// The name that TYPE answers.
+    /// The name that TYPE returns.
     pub fn type_name(&self) -> &'static str {
         of_container!(ValueRef, self, container => container.type_name(),
             ValueRef::Str(_) => "string",
         )
     }
 
-    /// The name that OBJECT ENCODING answers; `is_raw`: the bytes of a string were edited in place.
+    /// The name that OBJECT ENCODING returns. `is_raw` means that the bytes of a string were edited in place.
     pub fn encoding(&self, is_raw: bool) -> &'static str {
         of_container!(ValueRef, self, container => container.encoding(),
             ValueRef::Str(string) => string.encoding(is_raw),
@@ -308,7 +310,7 @@ impl ValueRef<'_> {
         )
     }
 
-    /// A copy that shares with a long value whatever neither of the two changes.
+    /// An owned copy. For a large container, it shares the parts that neither side changes.
     pub fn to_value(&self) -> Value {
         of_container!(ValueRef, *self, container => container.clone().into_value(),
             ValueRef::Str(StrRef::Compressed(string)) => Value::Compressed(string.into()),

@@ -1,12 +1,13 @@
-//! How far the wall clock is ahead of the time by which the keys of a shard live. It lies in a keyspace beside the databases, so it is
-//! replicated data like any key, as the shares of transactions are: nothing where the wall clock was never put right.
+//! The offset of the wall clock from the shard's time, by which keys expire. It is stored in an internal keyspace, so
+//! it is replicated like any key, as transaction records are. Nothing is stored unless the wall clock has been
+//! corrected.
 
 use super::value::{StrRef, ValueRef};
 use super::{Databases, Deadline, Keyspace, Timestamp};
 
-/// Nothing here has a deadline, so any time will do.
+/// Nothing here expires, so the time does not matter.
 const ANY_TIME: Timestamp = Timestamp(0);
-/// Another key here holds [limits](super::limits).
+/// The key of the offset. Another key in this keyspace holds the [limits](super::limits).
 const AHEAD: &[u8] = b"ahead";
 
 impl Databases {
@@ -15,7 +16,7 @@ impl Databases {
         self.wall_ahead_ms
     }
 
-    /// What the wall clock shows at a moment of the shard's time.
+    /// Converts the shard's time to wall-clock time.
     pub fn wall_at(&self, at: Timestamp) -> Timestamp {
         Timestamp(at.0.saturating_add_signed(self.wall_ahead_ms))
     }
@@ -30,7 +31,7 @@ impl Databases {
         self.recall_wall();
     }
 
-    /// To be called when the records of a snapshot have been put back.
+    /// Rebuilds the derived state. Call it after loading the records of a snapshot.
     pub fn recall(&mut self) {
         self.recall_wall();
         self.recall_limits();
@@ -51,12 +52,12 @@ impl Databases {
 }
 
 impl Keyspace {
-    /// What the wall clock shows at a moment of the shard's time, in milliseconds.
+    /// Converts the shard's time to wall-clock time, in milliseconds.
     pub fn wall_ms(&self, at: Timestamp) -> u64 {
         at.0.saturating_add_signed(self.wall_ahead_ms)
     }
 
-    /// The moment of the shard's time at which the wall clock shows this, in milliseconds; perhaps before all time.
+    /// Converts wall-clock time to the shard's time, in milliseconds. The result may be negative.
     pub fn at_wall_ms(&self, ms: i64) -> i64 {
         ms.saturating_sub(self.wall_ahead_ms)
     }

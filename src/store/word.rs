@@ -1,6 +1,6 @@
-//! Byte strings as words, so that short ones are compared and moved at once. Knows nothing of what they mean.
+//! Reads byte strings as machine words, so that short ones are compared and copied quickly.
 
-/// At most eight bytes as a little-endian number; what is missing is zero.
+/// Up to eight bytes as a little-endian number, padded with zeros.
 #[inline(always)]
 pub fn word(bytes: &[u8]) -> u64 {
     let four = |at: usize| {
@@ -11,14 +11,14 @@ pub fn word(bytes: &[u8]) -> u64 {
     let one = |at: usize| u64::from(bytes[at]) << (8 * at);
     match bytes.len() {
         0 => 0,
-        // Bytes that are read twice come to lie on themselves.
+        // Bytes that are read twice land on the same position, so the overlap is harmless.
         len @ 1..=3 => one(0) | one(len / 2) | one(len - 1),
         len @ 4..=7 => four(0) | four(len - 4) << (8 * (len - 4)),
         _ => u64::from_le_bytes(bytes[..8].try_into().expect("eight bytes")),
     }
 }
 
-/// Longest byte strings that [`same_bytes`] compares here.
+/// The longest byte strings that [`same_bytes`] compares inline.
 const SAME_HERE_MAX: usize = 64;
 
 /// Whether two byte strings are the same; for keys, which are short, faster than a call to `memcmp`.

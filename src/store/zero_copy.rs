@@ -1,4 +1,5 @@
-//! A string of megabytes stays where it lies in memory: in the log entry that has brought it. To copy it would take a worker, and the memory, once more.
+//! Keeps a string of megabytes in the buffer of the log entry that wrote it. Copying it would stall the worker and
+//! double its memory.
 
 use std::cell::Cell;
 
@@ -6,17 +7,18 @@ use bytes::Bytes;
 
 use super::Value;
 
-/// Shorter strings are copied: that takes about a millisecond, and less memory where an entry came in one frame with others.
+/// Shorter strings are copied. That takes about a millisecond, and saves memory if the entry shares a frame with
+/// others.
 const LONG_BYTES: usize = 2 << 20;
-/// A string that is a smaller part of its entry is copied: it would hold the memory of all others there.
+/// A string that is less than this fraction of its entry is copied, because it would pin the memory of the rest.
 const PART_MIN: (usize, usize) = (7, 8);
 
 thread_local! {
-    /// What is being applied, if it is long.
+    /// The entry that is being applied, if it is large.
     static ENTRY: Cell<Option<Bytes>> = const { Cell::new(None) };
 }
 
-/// As long as this is there strings of the entry may stay in it.
+/// While this guard lives, strings may be stored as slices of the entry.
 pub struct Brings;
 
 impl Drop for Brings {
@@ -25,7 +27,7 @@ impl Drop for Brings {
     }
 }
 
-/// An entry is about to be applied on this thread.
+/// Registers the entry that is about to be applied on this thread.
 #[inline]
 pub fn brings(entry: &Bytes) -> Option<Brings> {
     (entry.len() > LONG_BYTES).then(|| {
@@ -34,7 +36,7 @@ pub fn brings(entry: &Bytes) -> Option<Brings> {
     })
 }
 
-/// A string that is too long to lie beside its key.
+/// Builds the value of a string that is too long to be stored inline.
 pub(super) fn string(bytes: &[u8]) -> Value {
     match bytes.len() >= LONG_BYTES {
         true => in_entry(bytes).map_or_else(
@@ -83,7 +85,7 @@ mod tests {
         assert_eq!(place_of(&keyspace, b"most"), most.as_ptr());
         assert_ne!(place_of(&keyspace, b"half"), half.as_ptr());
         assert_ne!(place_of(&keyspace, b"later"), most.as_ptr());
-        // It is like any other, and counts as such.
+        // It behaves like any other string, and is accounted for like one.
         let bytes = |key| keyspace.key_bytes(key, NOW).unwrap();
         assert!(bytes(b"most").abs_diff(bytes(b"later")) <= 64);
         let appended = keyspace.edit_str(b"most", NOW, |string| {

@@ -1,4 +1,4 @@
-//! Moves an entry and its value to other blocks of the allocator.
+//! Reallocates an entry and its value, for defragmentation.
 
 use std::alloc::{alloc, handle_alloc_error};
 use std::ptr::NonNull;

@@ -1,11 +1,13 @@
-//! One key of a snapshot or of a move between shards: database, deadline, key, value in its exact encoding.
+//! The record of one key in a snapshot or in a move between shards: its database, expiry time, key, and value in its
+//! exact encoding.
 //!
 //! ```text
-//! database: length | parts: u8 | deadline: u64 ms, where parts has 1 | item flags: u64, where it has 2
-//! | version: u32, where it has 4 (from semantics version 6 on) | key: string | value: type byte, body
+//! database: length | parts: u8 | deadline: u64 ms, if parts has 1 | item flags: u64, if it has 2
+//! | version: u32, if it has 4 (from semantics version 5 on) | key: string | value: type byte, body
 //! ```
 //!
-//! From semantics version 6 on, a record of a snapshot may be preceded by `0xFF | access history: 5 bytes`. No length begins with that byte.
+//! From semantics version 4 on, a snapshot's record may be preceded by `0xFF | access history: 5 bytes`. No length
+//! starts with that byte.
 
 use std::borrow::Cow;
 
@@ -29,7 +31,7 @@ pub struct KeyRecord {
     pub value: Value,
 }
 
-/// The parts that a record has only where they are needed.
+/// The flags of a record's optional parts.
 const DEADLINE: u8 = 1;
 const ITEM_FLAGS: u8 = 2;
 const VERSION: u8 = 4;
@@ -85,7 +87,7 @@ pub fn put_record(
     encode_value(value, Form::Exact, out);
 }
 
-/// The keys in bytes that [`put_record`] wrote, one after the other; ends behind the first error.
+/// Iterates over the records that [`put_record`] wrote. Ends after the first error.
 pub struct KeyRecords<'a> {
     reader: Option<Reader<'a>>,
 }
@@ -99,7 +101,7 @@ impl<'a> KeyRecords<'a> {
 }
 
 impl KeyRecords<'_> {
-    /// Shows the next key, a string without a copy of it; none behind the last one.
+    /// Passes the next key to `show`, without copying a string value. Returns `None` after the last key.
     pub fn show_next<R>(
         &mut self,
         show: impl FnOnce(u16, &[u8], KeyMarks, ValueRef<'_>) -> R,
@@ -126,7 +128,8 @@ impl Iterator for KeyRecords<'_> {
     }
 }
 
-/// Deadline and value of the first key in what [`put_record`] wrote, where the value is a string that its entry will hold itself, with nothing else beside it: without a copy.
+/// The expiry time and value of the first record that [`put_record`] wrote, without a copy. `None` unless the value is
+/// a string short enough to be stored inline, and has no memcached flags.
 pub fn short_string(bytes: &[u8]) -> Option<(Option<Timestamp>, Cow<'_, [u8]>)> {
     let mut reader = Reader::new(bytes);
     let (_, marks, _) = read_head(&mut reader).ok()?;
@@ -169,7 +172,7 @@ fn read_record(reader: &mut Reader<'_>) -> Result<KeyRecord, BadFormat> {
     })
 }
 
-/// What stands before the value.
+/// The fields that precede the value.
 type Head<'a> = (u16, KeyMarks, Cow<'a, [u8]>);
 
 fn read_head<'a>(reader: &mut Reader<'a>) -> Result<Head<'a>, BadFormat> {

@@ -1,11 +1,12 @@
-//! Moves the segments and the directory of a key table to other blocks of the allocator.
+//! Reallocates the segments and the directory of a key table, for defragmentation.
 
 use super::{KeyTable, SegmentPtr, Side, TableSegment};
 use crate::entry::KeyEntry;
 use crate::Mover;
 
 impl KeyTable {
-    /// Defragments the segment that covers `hash`, without its entries; with the first segment also the directory.
+    /// Defragments the segment that covers `hash`, but not its entries. For the first segment, it also moves the
+    /// directory.
     pub fn defrag_segment(&mut self, side: Side, hash: u64, mover: &mut Mover<'_>) {
         let slot = self.slot_on(side, hash);
         let Some(&old) = self.directory.get(slot) else {

@@ -1,14 +1,14 @@
-//! Sixty-four places of the table, and how one of them is found in one look. Knows no other segment.
+//! One segment of the table: 64 places, whose fingerprints are all compared at once. Knows nothing of other segments.
 
 use crate::entry::KeyEntry;
 use crate::prefetch::prefetch;
 use crate::Timestamp;
 
-/// Places of a segment; a bit mask of them fits one word.
+/// The number of places in a segment. A bit mask of them fits into one word.
 pub(super) const PLACES: usize = 64;
 
-/// Ten cache lines: fingerprints, the small fields, pointers. A look-up touches the first, one of the last eight,
-/// and the entry.
+/// Ten cache lines: the fingerprints, the small fields, and the pointers. A lookup touches the first, one of the last
+/// eight, and the entry.
 #[repr(C, align(64))]
 pub struct TableSegment {
     /// One byte of each key's hash, never 0; 0 where the place is empty.
@@ -16,13 +16,13 @@ pub struct TableSegment {
     pub(super) occupied: u64,
     /// Which places hold an entry with a deadline.
     pub(super) with_deadline: u64,
-    /// No deadline in here is earlier; exact after a sweep, else a lower bound.
+    /// A lower bound on the entries' deadlines, which is exact after a sweep.
     pub(super) earliest: Timestamp,
     /// How many top bits of the hash all entries here share.
     pub(super) depth: u8,
     /// Generation of the last snapshot that has copied this segment.
     pub copied_in: u32,
-    /// Entries beyond 64 that no split within the directory's bound could part.
+    /// The entries beyond 64 that no split within the directory's size limit could separate.
     pub(super) overflow: Vec<KeyEntry>,
     pub(super) entries: [Option<KeyEntry>; PLACES],
 }
@@ -119,7 +119,7 @@ impl TableSegment {
         self.entries_at(self.occupied)
     }
 
-    /// Those that may have a deadline; the others are not looked at.
+    /// The entries that may have a deadline. The others are not read.
     pub fn entries_with_deadline(&self) -> impl Iterator<Item = &KeyEntry> {
         self.entries_at(self.with_deadline)
     }
@@ -141,24 +141,24 @@ impl TableSegment {
         }
     }
 
-    /// Those at the places of a mask, and all beyond the places.
+    /// The entries at the places in a mask, and all overflow entries.
     pub(super) fn entries_at(&self, places: u64) -> impl Iterator<Item = &KeyEntry> {
         ones(places)
             .map(|index| self.entries[index].as_ref().expect("occupied place"))
             .chain(self.overflow.iter())
     }
 
-    /// All of them are about to be looked at: they lie all over the memory, and are waited for together.
+    /// Prefetches all entries. They are scattered in memory, so this overlaps their cache misses.
     pub fn expect_entries(&self) {
         self.entries().for_each(|entry| prefetch(entry.lines().0));
     }
 
-    /// Whether it covers hashes before `from`, which is one of its own.
+    /// Whether it covers hashes before `from`, which must be in its range.
     pub fn begins_before(&self, from: u64) -> bool {
         u64::MAX.checked_shr(u32::from(self.depth)).unwrap_or(0) & from != 0
     }
 
-    /// The first hash after those that it covers, of which `hash` is one; `None` for the last segment.
+    /// The first hash after its range, which must contain `hash`; `None` for the last segment.
     pub fn end(&self, hash: u64) -> Option<u64> {
         (hash | u64::MAX.checked_shr(u32::from(self.depth)).unwrap_or(0)).checked_add(1)
     }

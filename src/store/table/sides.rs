@@ -48,7 +48,7 @@ pub(super) struct ChildCounts {
     pub segments: usize,
 }
 
-/// The hashes from one on, up to the first end of a segment on either side.
+/// The hashes from a given one up to the first end of a segment on either side.
 #[derive(Clone, Copy)]
 pub struct HashRange<'a> {
     parent: &'a TableSegment,
@@ -118,7 +118,7 @@ impl KeyTable {
         segment.expect_entries();
         let (occupied, overflow) = (segment.occupied, segment.overflow.len());
         let next = segment.end(hash);
-        // Taking from the overflow moves its last entry, so that goes backwards.
+        // Taking from the overflow moves its last entry, so iterate over it backwards.
         for index in ones(occupied).chain((PLACES..PLACES + overflow).rev()) {
             let place = TablePosition { slot, index };
             if self.side_for(self.entry(place).key()) != side {
@@ -165,7 +165,7 @@ impl KeyTable {
         })
     }
 
-    /// Beyond the directory if the table lacks that side.
+    /// The directory slot of `hash` on one side. It is out of bounds if the table lacks that side.
     #[inline(always)]
     pub(super) fn slot_on(&self, side: Side, hash: u64) -> usize {
         (side as usize) << self.depth | self.slot_of(hash)
@@ -195,7 +195,7 @@ impl KeyTable {
     }
 }
 
-/// A copy of one side's slots, halved as often as no segment is lost by it.
+/// A copy of one side's slots, halved as often as possible without losing a segment.
 fn smallest_directory(slots: &[SegmentPtr]) -> Vec<SegmentPtr> {
     let mut step = 1;
     let is_halvable = |step: usize| {
