@@ -1,4 +1,4 @@
-//! The limits, sizes and load that a node adds to its report from semantics version 7 on. Does not interpret them.
+//! The limits, sizes and load that a node adds to its report from semantics version 8 on. Does not interpret them.
 
 use super::{
     decode, encode, Controller, ControllerMessageError, SplitProgress, GROUPS_OF_REPORT_MAX,

@@ -3,10 +3,10 @@
 //!
 //! ```text
 //! database: length | parts: u8 | deadline: u64 ms, if parts has 1 | item flags: u64, if it has 2
-//! | version: u32, if it has 4 (from semantics version 5 on) | key: string | value: type byte, body
+//! | version: u32, if it has 4 (from semantics version 6 on) | key: string | value: type byte, body
 //! ```
 //!
-//! From semantics version 4 on, a snapshot's record may be preceded by `0xFF | access history: 5 bytes`. No length
+//! From semantics version 6 on, a snapshot's record may be preceded by `0xFF | access history: 5 bytes`. No length
 //! starts with that byte.
 
 use std::borrow::Cow;
