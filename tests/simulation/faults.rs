@@ -58,6 +58,8 @@ impl Simulation {
             Fault::BadNetwork => self.bad_network(),
             Fault::ClockJump => self.clock_jump(machine),
             Fault::Pause => self.pause(machine),
+            Fault::PauseOfAll => self.pause_all(),
+            Fault::LinkReset => self.context.reset_links(machine),
             Fault::Join => self.join(machine),
             Fault::Leave => self.leave(machine),
             Fault::ChangeCutOff | Fault::ShardSplit => false,
@@ -286,6 +288,15 @@ impl Simulation {
             self.context.agenda.at(until + SECOND / 2, relief);
         }
         is_running
+    }
+
+    fn pause_all(&mut self) -> bool {
+        let (now, rng) = (self.context.now(), &mut self.context.rng);
+        let until = now + rng.between(50, 7000) * MILLISECOND;
+        for node in &mut self.nodes {
+            node.paused_until = node.paused_until.max(until + rng.below(100 * MILLISECOND));
+        }
+        true
     }
 
     fn disk_fault(&mut self, fault: Fault, machine: usize) -> bool {

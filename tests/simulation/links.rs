@@ -47,6 +47,8 @@ pub struct Link {
     in_flight: VecDeque<(Micros, Option<Bytes>)>,
     is_scheduled: bool,
     is_accepted: bool,
+    /// Both ends will find it broken.
+    is_reset: bool,
 }
 
 pub struct LinkEnd {
@@ -201,6 +203,7 @@ impl WorkerLinks {
                             in_flight: VecDeque::new(),
                             is_scheduled: false,
                             is_accepted: false,
+                            is_reset: false,
                         });
                         context.enqueue(link, system::now(), None);
                         let is_up = false;
@@ -267,6 +270,20 @@ impl LinkEnd {
 }
 
 impl Context {
+    /// Resets about half of the open links from and to a machine. False if that is none.
+    pub fn reset_links(&mut self, machine: usize) -> bool {
+        let mut has_reset = false;
+        for link in &mut self.links {
+            let ends = [&link.sender, &link.receiver];
+            let is_open = ends.iter().all(|it| !it.is_closed);
+            if is_open && ends.iter().any(|it| it.process.machine == machine) && self.rng.one_in(2)
+            {
+                (link.is_reset, has_reset) = (true, true);
+            }
+        }
+        has_reset
+    }
+
     fn enqueue(&mut self, link: usize, at: Micros, frame: Option<Bytes>) {
         let (from, to) = self.machines_of(link);
         let due = self.network.send(at, from, to)[0].unwrap_or(at + RETRANSMIT_US);
@@ -309,6 +326,7 @@ impl Context {
         let (is_connected, receiver) = (self.connects(from, to), &self.links[link].receiver);
         let is_reset = is_connected && (receiver.is_closed || !self.is_running(receiver.process));
         let breaks = self.rng.per_mille(self.network.settings.loss_per_mille / 8);
+        let breaks = breaks || self.links[link].is_reset;
         is_reset || breaks || self.links[link].sender.has_timed_out(now, is_connected)
     }
 
@@ -317,7 +335,7 @@ impl Context {
         let is_connected = self.connects(from, to);
         let link = &mut self.links[link];
         let has_ended = is_connected && link.sender.is_closed && link.in_flight.is_empty();
-        has_ended || link.receiver.has_timed_out(now, is_connected)
+        has_ended || link.is_reset || link.receiver.has_timed_out(now, is_connected)
     }
 
     fn close_at_sender(&mut self, link: usize) {

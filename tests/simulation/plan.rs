@@ -47,6 +47,10 @@ pub enum Fault {
     SlowDisk,
     /// The process stands still, often for longer than an election takes.
     Pause,
+    /// All processes stand still together, as when their host is suspended.
+    PauseOfAll,
+    /// Some links of a machine are reset, while both ends keep running.
+    LinkReset,
     Partition,
     FlappingPartition,
     LeaderCutOff,
@@ -82,6 +86,8 @@ impl Fault {
         Self::ShortWrites,
         Self::SlowDisk,
         Self::Pause,
+        Self::PauseOfAll,
+        Self::LinkReset,
         Self::Partition,
         Self::FlappingPartition,
         Self::LeaderCutOff,
@@ -181,7 +187,7 @@ impl Plan {
         let drawn = Fault::DRAWN.iter().copied();
         let mut faults: Vec<Fault> = drawn.filter(|_| rng.one_in(3)).collect();
         faults.push(Fault::DRAWN[rng.index(Fault::DRAWN.len())]);
-        // Many attempts at a fault are not possible. Each kind is frequent in one of any 21
+        // Many attempts at a fault are not possible. Each kind is frequent in one of any 23
         // consecutive seeds, so that a short run does not depend on luck to see them all.
         faults.extend([Fault::DRAWN[seed as usize % Fault::DRAWN.len()]; 4]);
         let mut plan = Self {

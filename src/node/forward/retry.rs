@@ -675,7 +675,7 @@ impl Forwarding {
             self.hold_again(sent.held);
             return None;
         }
-        if reply.is_empty() && sent.held.may_block() {
+        if reply.is_empty() && sent.held.may_block() && !planted!(WaiterLostWithLink) {
             // It was cancelled and has taken nothing. If this node did not ask for that, a leader
             // before semantics version 9 has lost its link.
             self.needs_retry = true;
