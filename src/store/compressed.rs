@@ -98,7 +98,7 @@ impl<'a> CompressedRef<'a> {
         take_length(self.0).map_or(0, |(len, _)| len)
     }
 
-    /// Appends `range` of the original string, which must lie within it, to `out`.
+    /// Appends `range` of the original string, which must be in bounds, to `out`.
     pub fn append_to(self, range: Range<usize>, out: &mut Vec<u8>) {
         let (len, mut rest) = (self.original_len(), &self.0[LENGTH_BYTES..]);
         for start in (0..range.end).step_by(BLOCK_BYTES) {

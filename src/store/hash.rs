@@ -1,5 +1,5 @@
-//! The hash type: a listpack of fields and values while small, a table beyond. Holds pairs and their order;
-//! knows neither keys nor replies.
+//! The hash type: a listpack of fields and values while small, a hash table once it grows. Stores the pairs and their
+//! order; knows nothing of keys or replies.
 
 mod deadlines;
 #[cfg(test)]
@@ -15,14 +15,14 @@ use crate::Mover;
 use deadlines::HashDeadlines;
 use std::collections::HashSet;
 
-/// Pairs of field and value.
+/// Field-value pairs.
 ///
-/// The order of the pairs is a function of the history of operations alone: a listpack keeps the order of
-/// arrival, a table moves its last pair into the place of a removed one. A hash that became a table stays one.
+/// The order of the pairs depends only on the history of operations: a listpack keeps insertion order, and a table
+/// moves its last pair into the position of a removed one. A table is never converted back to a listpack.
 #[derive(Clone)]
 pub struct Hash {
     repr: Repr,
-    /// Of the fields that have one.
+    /// The expiry times of the fields that have one.
     deadlines: Option<Box<HashDeadlines>>,
 }
 
@@ -36,11 +36,11 @@ enum Repr {
 #[derive(Clone, Default)]
 struct Table {
     fields: MemberTable<Box<[u8]>>,
-    /// Bytes that the allocator holds for the values.
+    /// Bytes allocated for the values.
     values_bytes: usize,
 }
 
-/// The pairs given do not make a hash: a field without a value, or one field twice.
+/// The pairs do not form a valid hash: a field has no value, or appears twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("not the fields and values of a hash")]
 pub struct BadPairs;
@@ -65,7 +65,7 @@ impl Hash {
         Repr::Packed(Listpack::new()).into()
     }
 
-    /// A hash of these pairs, in the encoding that they ask for; the last value of a field counts.
+    /// Builds a hash in the encoding that suits these pairs. For a repeated field, the last value wins.
     pub fn from_pairs<'p>(
         pairs: impl IntoIterator<Item = (&'p [u8], &'p [u8])>,
         limits: &Limits,
@@ -77,7 +77,7 @@ impl Hash {
         hash
     }
 
-    /// Exactly the hash that a listpack holds, encoded as `listpack` whatever its size.
+    /// Builds a hash from a listpack, keeping the `listpack` encoding regardless of size.
     pub fn from_listpack(listpack: Listpack) -> Result<Self, BadPairs> {
         let mut fields = HashSet::new();
         let mut elements = listpack.iter();
@@ -89,7 +89,7 @@ impl Hash {
         Ok(Repr::Packed(listpack).into())
     }
 
-    /// Exactly the hash of these pairs in this order, encoded as `hashtable` whatever its size.
+    /// Builds a hash with the pairs in this order, encoded as `hashtable` regardless of size.
     pub fn from_pairs_as_hashtable<'p>(
         pairs: impl IntoIterator<Item = (&'p [u8], &'p [u8])>,
     ) -> Result<Self, BadPairs> {
@@ -106,7 +106,7 @@ impl Hash {
         Ok(Repr::Table(Box::new(table)).into())
     }
 
-    /// The listpack of a hash that is one.
+    /// The underlying listpack, if the hash has that encoding.
     pub fn as_listpack(&self) -> Option<&Listpack> {
         match &self.repr {
             Repr::Packed(listpack) => Some(listpack),
@@ -129,7 +129,7 @@ impl Hash {
         }
     }
 
-    /// As OBJECT ENCODING names it.
+    /// The name that OBJECT ENCODING returns.
     pub fn encoding(&self) -> &'static str {
         match &self.repr {
             Repr::Packed(_) if self.deadlines.is_some() => "listpackex",
@@ -138,7 +138,7 @@ impl Hash {
         }
     }
 
-    /// Bytes taken from the allocator, beyond the hash's own struct.
+    /// Heap bytes allocated, excluding the struct itself.
     pub fn heap_bytes(&self) -> usize {
         let pairs_bytes = match &self.repr {
             Repr::Packed(listpack) => listpack.heap_bytes(),
@@ -172,14 +172,14 @@ impl Hash {
         }
     }
 
-    /// Sets a field, which has no deadline then; true where it is new.
+    /// Sets a field and clears its TTL. Returns true if the field is new.
     #[inline]
     pub fn set(&mut self, field: &[u8], value: &[u8], limits: &Limits) -> bool {
         self.forget_deadline(field);
         self.change(field, value, limits)
     }
 
-    /// Sets a field that keeps its deadline; true where it is new.
+    /// Sets a field and keeps its TTL. Returns true if the field is new.
     pub fn change(&mut self, field: &[u8], value: &[u8], limits: &Limits) -> bool {
         self.make_room(std::iter::once((field, value)), limits);
         match &mut self.repr {
@@ -200,8 +200,8 @@ impl Hash {
         }
     }
 
-    /// Sets several fields; gives how many are new. The encoding is decided on all of them at once, before
-    /// the first is set.
+    /// Sets several fields and returns how many are new. The encoding is chosen for the whole batch before the first
+    /// field is set.
     pub fn extend<'p, I>(&mut self, pairs: I, limits: &Limits) -> usize
     where
         I: Iterator<Item = (&'p [u8], &'p [u8])> + Clone,
@@ -212,7 +212,7 @@ impl Hash {
             .count()
     }
 
-    /// Removes a field; false where there is none.
+    /// Removes a field. Returns false if it does not exist.
     pub fn remove(&mut self, field: &[u8]) -> bool {
         self.forget_field(field);
         match &mut self.repr {
@@ -239,7 +239,7 @@ impl Hash {
         }
     }
 
-    /// The pair at `index` in order. Walks in a listpack; at once in a table.
+    /// The pair at `index`. O(n) in a listpack, O(1) in a table.
     pub fn pair_at(&self, index: usize) -> Option<(Element<'_>, Element<'_>)> {
         match &self.repr {
             Repr::Packed(listpack) => {
@@ -254,7 +254,7 @@ impl Hash {
         }
     }
 
-    /// A pair drawn evenly from all; none where the hash is empty.
+    /// A uniformly random pair; `None` if the hash is empty.
     pub fn random(&self, rng: &mut Rng) -> Option<(Element<'_>, Element<'_>)> {
         match self.len() {
             0 => None,
@@ -262,9 +262,9 @@ impl Hash {
         }
     }
 
-    /// One step of HSCAN: shows about `count` pairs and gives the cursor to go on from; 0 begins and 0
-    /// ends. A listpack is shown whole. A pair that is there during the whole walk is shown at least once;
-    /// see [`MemberTable::scan`].
+    /// One step of HSCAN: visits about `count` pairs and returns the next cursor. A scan starts and ends with cursor 0.
+    /// A listpack is visited in one step. A pair that exists throughout the scan is visited at least once; see
+    /// [`MemberTable::scan`].
     pub fn scan<'a>(
         &'a self,
         cursor: u64,
@@ -282,8 +282,8 @@ impl Hash {
         }
     }
 
-    /// Turns a listpack into a table where what comes in does not belong into one: too many pairs, a
-    /// long field or value, or too much in all.
+    /// Converts a listpack to a table if the incoming pairs exceed its limits: too many pairs, a field or value that is
+    /// too long, or too many bytes in total.
     fn make_room<'p>(
         &mut self,
         pairs: impl Iterator<Item = (&'p [u8], &'p [u8])>,
@@ -306,7 +306,7 @@ impl Hash {
         }
     }
 
-    /// The table, made of the listpack if there is none yet.
+    /// Returns the table, converting the listpack first if necessary.
     fn table_mut(&mut self) -> &mut Table {
         if let Repr::Packed(_) = &self.repr {
             self.unpack_deadlines();
@@ -356,12 +356,12 @@ impl Table {
     }
 }
 
-/// Where a field stands in a listpack of pairs.
+/// The position of a field in a listpack of pairs.
 fn field_position(listpack: &Listpack, field: &[u8]) -> Option<Position> {
     listpack.find(listpack.first(), field, 1)
 }
 
-/// Same pairs in the same order with the same deadlines, whatever the encoding.
+/// Hashes are equal if they have the same pairs in the same order with the same expiry times, regardless of encoding.
 impl PartialEq for Hash {
     fn eq(&self, other: &Self) -> bool {
         self.len() == other.len()
@@ -393,7 +393,7 @@ impl<'a> Iterator for HashIter<'a> {
         match self {
             HashIter::Packed(elements) => Some((elements.next()?, elements.next()?)),
             HashIter::Table(pairs) => {
-                // They lie all over the memory.
+                // The pairs are scattered in memory, so prefetch them.
                 if let Some((field, value)) = pairs.ahead(AHEAD) {
                     prefetch(field.as_ptr());
                     prefetch(value.as_ptr());

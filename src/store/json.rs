@@ -1,9 +1,9 @@
-//! JSON documents. Knows no paths and no commands.
+//! JSON documents. Knows nothing of paths or commands.
 //!
-//! A scalar, or a container of at most [`TEXT_BYTES_MAX`], is stored as canonical text
-//! ([`text`]). A larger container is a B-tree of runs of such text ([`rope`]), and a large object
-//! also has a hash index ([`index`]). So a document takes little more memory than its text, and a
-//! change costs one run and the way down to it. Clones share all parts.
+//! A scalar, or a container of at most [`TEXT_BYTES_MAX`], is stored as canonical text ([`text`]). A larger container
+//! is a B-tree of runs of such text ([`rope`]), and a large object also has a hash index ([`index`]). So a document
+//! takes little more memory than its text, and a change rewrites only one run and the path to it. Clones share all
+//! parts.
 //!
 //! The layout depends on a document's history, so nothing that a command returns may depend on it.
 
@@ -31,9 +31,9 @@ pub use parse::{ParseError, Parsed};
 pub use text::{escape, unescape};
 pub use view::{JsonRef, Kind, Members, Number};
 
-/// The most containers that may be nested, as in Redis.
+/// The maximum nesting depth of containers, as in Redis.
 pub const DEPTH_MAX: usize = 128;
-/// The most bytes of a document's canonical text. Its DUMP then fits in one argument of RESTORE.
+/// The maximum size of a document's canonical text, chosen so that its DUMP fits in one argument of RESTORE.
 pub const BYTES_MAX: usize = 256 << 20;
 
 /// A container with more text is a [`Large`].
@@ -76,7 +76,7 @@ impl Default for Json {
 }
 
 impl Json {
-    /// Parses and validates JSON text. Of equal keys, the first keeps its place and gets the last value.
+    /// Parses and validates JSON text. A duplicate key keeps its first position and takes its last value.
     pub fn parse(text: &[u8]) -> Result<Parsed, ParseError> {
         parse::parse(text, None)
     }
@@ -90,7 +90,7 @@ impl Json {
         Self::from_text(if value { b"true" } else { b"false" })
     }
 
-    /// An empty object, or else an empty array.
+    /// An empty object for `Kind::Object`, otherwise an empty array.
     pub fn empty(kind: Kind) -> Self {
         Self::from_text(if kind == Kind::Object { b"{}" } else { b"[]" })
     }
@@ -130,7 +130,7 @@ impl Json {
         self.edit(steps, &edit);
     }
 
-    /// The members of the root; 1 for a scalar.
+    /// The number of members of the root; 1 for a scalar.
     pub fn len(&self) -> usize {
         self.root().member_count().unwrap_or(1)
     }
@@ -155,7 +155,7 @@ impl Json {
         }
     }
 
-    /// What Redis answers for the value of any module.
+    /// The encoding that Redis reports for any module value.
     pub fn encoding(&self) -> &'static str {
         "raw"
     }
@@ -219,7 +219,7 @@ const fn arc_heap_bytes<T>() -> usize {
     allocation_bytes(ARC_BYTES + size_of::<T>())
 }
 
-/// The contents of `arc`, unless they are shared. Moves its block first if `is_due`.
+/// The contents of `arc`, unless they are shared. Relocates the allocation first if `is_due`.
 fn enter<'a, T>(arc: &'a mut Arc<T>, is_due: bool, mover: &mut Mover<'_>) -> Option<&'a mut T> {
     match is_due {
         true => mover.arc(arc),

@@ -1,5 +1,6 @@
-//! Vector sets: elements with a vector each, and attributes in JSON if they like, found by how near they are to another vector. Time and chance come from
-//! outside, and all arithmetic is the same on every processor, so replicas agree to the last bit.
+//! Vector sets: elements that each have a vector and optional JSON attributes, searched by similarity to a query
+//! vector. Time and randomness are passed in, and all arithmetic gives the same result on every CPU, so replicas are
+//! bit-identical.
 
 mod component;
 mod dot;
@@ -23,42 +24,42 @@ use crate::Mover;
 use component::Component;
 use graph::VectorGraph;
 
-/// No vector has more components.
+/// The maximum number of components in a vector.
 pub const VECTOR_DIMENSION_MAX: usize = 1 << 16;
-/// No element is on a higher level of the graph.
+/// The maximum level of an element in the graph.
 const LEVEL_MAX: usize = 16;
-/// One in so many is on the next level as well.
+/// One element in this many is promoted to the next level.
 const LEVEL_SHARE: usize = 4;
 
-/// What is settled with the first element.
+/// The parameters that are fixed when the first element is added.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct VectorForm {
-    /// Components of a vector in the set.
+    /// The dimension of the stored vectors.
     pub dimension: usize,
-    /// Components of a vector as it is given, where the set keeps fewer.
+    /// The dimension of the input vectors, if the set reduces them.
     pub reduced_from: Option<usize>,
     pub quantisation: Quantisation,
-    /// So many others an element is linked to; twice as many on the lowest level.
+    /// The maximum number of links per element and level (HNSW's M); twice as many on level 0.
     pub links: usize,
 }
 
 impl VectorForm {
-    /// How many links there are where nobody asks for another number, and what numbers may be asked for.
+    /// The default number of links, followed by the allowed range.
     pub const LINKS: usize = 16;
     pub const LINKS_MAX: usize = 4096;
     pub const LINKS_MIN: usize = 4;
 
-    /// Components of a vector as it is given.
+    /// The dimension of the input vectors.
     pub fn given(&self) -> usize {
         self.reduced_from.unwrap_or(self.dimension)
     }
 
-    /// What Redis multiplies vectors with that it reduces, as it stores it.
+    /// The projection matrix that Redis uses for dimension reduction, in Redis' serialized form.
     pub fn matrix(given: usize, dimension: usize) -> impl Iterator<Item = u8> {
         reduced::matrix(given, dimension).flat_map(f32::to_le_bytes)
     }
 
-    /// What the lists of links take of an element that is on so many levels.
+    /// The size of the link lists of an element that is on `levels` levels.
     pub fn link_bytes(&self, levels: usize) -> usize {
         (levels + (levels + 1) * self.links) * size_of::<u32>()
     }
@@ -71,7 +72,7 @@ enum Graph {
     Bits(VectorGraph<u64>),
 }
 
-/// Does the same with a graph of any kind.
+/// Evaluates the same expression for any variant of `Graph`.
 macro_rules! in_graph {
     ($graph:expr, $it:ident => $same:expr) => {
         match $graph {
@@ -83,16 +84,16 @@ macro_rules! in_graph {
 }
 use in_graph;
 
-/// What an element has beside its vector.
+/// Per-element data other than the vector.
 #[derive(Clone, Default)]
 struct Extra {
-    /// The length that its vector had.
+    /// The vector's norm before normalization.
     length: f32,
-    /// Empty where there are none.
+    /// Empty if the element has no attributes.
     attributes: Box<[u8]>,
 }
 
-/// A vector set. Small where it lies: most values are of another type.
+/// A vector set. Boxed to keep the value enum small, since most values are of other types.
 #[derive(Clone, Default)]
 pub struct VectorSet(Option<Box<Vectors>>);
 
@@ -112,7 +113,7 @@ struct Vectors {
 pub struct RawVector {
     pub bytes: Vec<u8>,
     pub length: f32,
-    /// The greatest component, where the others are relative to it.
+    /// The largest absolute component, if the components are quantized relative to it.
     pub range: Option<f32>,
 }
 
@@ -140,14 +141,14 @@ impl VectorSet {
         })))
     }
 
-    /// Nothing is settled in one that never had an element.
+    /// Returns the default form if the set has not been initialized.
     pub fn form(&self) -> VectorForm {
         self.0
             .as_ref()
             .map_or_else(VectorForm::default, |it| it.form)
     }
 
-    /// Panics where there are no elements, as all that is asked of one does.
+    /// Panics if the set has not been initialized, so all per-element accessors do too.
     fn inner(&self) -> &Vectors {
         self.0.as_ref().expect("a set that has elements")
     }
@@ -188,12 +189,12 @@ impl VectorSet {
         self.inner().with_attributes
     }
 
-    /// How many vectors were ever added, those in the place of others included.
+    /// How many vectors were ever added, including replacements.
     pub fn added(&self) -> u64 {
         self.inner().added
     }
 
-    /// The number of an element; it holds until the next change.
+    /// The index of an element, valid until the next change.
     pub fn find(&self, element: &[u8]) -> Option<usize> {
         self.0.as_ref()?.elements.find(element)
     }
@@ -207,7 +208,7 @@ impl VectorSet {
         Some(&**attributes).filter(|attributes| !attributes.is_empty())
     }
 
-    /// Empty attributes are none.
+    /// An empty string removes the attributes.
     pub fn set_attributes(&mut self, index: usize, attributes: &[u8]) {
         let it = self.0.as_mut().expect("a set that has elements");
         let old = std::mem::replace(
@@ -220,8 +221,9 @@ impl VectorSet {
         it.attribute_bytes -= allocation_bytes(old.len());
     }
 
-    /// Adds an element, or gives it another vector; says whether it is new. The vector has [`VectorForm::given`] finite components. `considered`: how many of
-    /// its neighbours it may be linked to.
+    /// Adds an element or replaces its vector, and returns whether it is new. The vector must have
+    /// [`VectorForm::given`] finite components. `considered` is the number of candidate neighbours to link to (HNSW's
+    /// efConstruction).
     pub fn add(
         &mut self,
         element: &[u8],
@@ -255,7 +257,7 @@ impl VectorSet {
         old.is_none()
     }
 
-    /// Takes out an element. The last one gets its number.
+    /// Removes an element. The last element takes over its index.
     pub fn remove(&mut self, index: usize) {
         self.set_attributes(index, b"");
         let it = self.0.as_mut().expect("a set that has elements");
@@ -263,7 +265,7 @@ impl VectorSet {
         it.elements.swap_remove(index);
     }
 
-    /// About the vector that was given; where the set keeps fewer components, these.
+    /// An approximation of the input vector, or of its projection if the set reduces dimensions.
     pub fn vector(&self, index: usize) -> Vec<f32> {
         let it = self.inner();
         let mut vector =
@@ -287,7 +289,7 @@ impl VectorSet {
         }
     }
 
-    /// Whom an element is linked to, from the highest level on, with the distances.
+    /// An element's neighbours and their distances, highest level first.
     pub fn links(&self, index: usize) -> Vec<Vec<(usize, f32)>> {
         in_graph!(&self.inner().graph, graph => {
             let links = graph.links();
@@ -300,16 +302,16 @@ impl VectorSet {
         })
     }
 
-    /// The numbers of those whom an element is linked to, from the lowest level on.
+    /// The indexes of an element's neighbours, lowest level first.
     pub fn neighbours(&self, index: usize) -> Vec<&[u32]> {
         let links = in_graph!(&self.inner().graph, graph => graph.links());
         let levels = 0..=links.level_of(index);
         levels.map(|level| links.of(level, index)).collect()
     }
 
-    /// About how many elements a search looks at that keeps, or follows, so many.
+    /// Estimates how many elements a search visits if it keeps, or expands, `followed` candidates.
     pub fn looked_at(&self, followed: usize, whole: bool) -> usize {
-        /// Most neighbours of a node have been seen before.
+        /// Unvisited neighbours per expanded node; most of its neighbours have already been visited.
         const NEW_OF_EACH: usize = 16;
         match whole || in_graph!(&self.inner().graph, graph => graph.is_searched_whole(followed)) {
             true => self.len(),
@@ -317,8 +319,8 @@ impl VectorSet {
         }
     }
 
-    /// The `count` elements nearest to a vector, the nearest first. `whole`: all are looked at, else nearly always the same are found. The vector has as many
-    /// components as were given, or as the set keeps.
+    /// The `count` elements nearest to a vector, nearest first. With `whole`, the search is exhaustive; otherwise it is
+    /// approximate, and nearly always gives the same result. The vector has either the input or the stored dimension.
     pub fn nearest(&self, vector: &[f32], count: usize, whole: bool) -> Vec<FoundVector> {
         let it = self.inner();
         let (vector, _) = normal(vector, it.form);
@@ -327,7 +329,8 @@ impl VectorSet {
         })
     }
 
-    /// As [`VectorSet::nearest`], of those elements whose attributes pass. No more than `effort` elements are followed to others.
+    /// Like [`VectorSet::nearest`], but only among elements whose attributes pass the filter. Expands at most `effort`
+    /// nodes.
     pub fn nearest_passing(
         &self,
         vector: &[f32],
@@ -354,9 +357,10 @@ impl VectorSet {
     }
 }
 
-/// A vector in the set's number of components and with a length of 1, and the length that it had. One of zeros stays as it is.
+/// Reduces a vector to the set's dimension and normalizes it. Also returns its original norm. A zero vector is
+/// unchanged.
 fn normal(given: &[f32], form: VectorForm) -> (Vec<f32>, f32) {
-    /// Sums of so much less never become infinite.
+    /// After scaling by this factor, the sums cannot overflow to infinity.
     const MUCH_LESS: f32 = 1.0 / (VECTOR_DIMENSION_MAX * 16) as f32;
     let mut vector = match given.len() == form.dimension {
         true => given.to_vec(),
@@ -367,7 +371,7 @@ fn normal(given: &[f32], form: VectorForm) -> (Vec<f32>, f32) {
         let (vector, length) = normal(&less, form);
         return (vector, (length / MUCH_LESS).min(f32::MAX));
     }
-    // In the order in which Redis adds them up, so that its numbers come out.
+    // Sum in the same order as Redis, to get identical results.
     let fours = vector.chunks_exact(4);
     let rest = fours.remainder().iter().map(|float| float * float);
     let fours = fours.map(|four| four.iter().map(|float| float * float).sum::<f32>());
@@ -376,7 +380,7 @@ fn normal(given: &[f32], form: VectorForm) -> (Vec<f32>, f32) {
         vector.iter_mut().for_each(|float| *float /= length);
         return (vector, length);
     }
-    // The squares were too large, or too small.
+    // The squares overflowed or underflowed, so retry in double precision.
     let squares = vector.iter().map(|float| f64::from(*float).powi(2));
     let length = squares.sum::<f64>().sqrt();
     if length > 0.0 {

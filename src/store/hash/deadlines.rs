@@ -1,4 +1,5 @@
-//! Deadlines of a hash's fields. They go by the wall clock, so that a hash has the same ones wherever it is taken. Knows no clock itself.
+//! Expiry times of hash fields. They are wall-clock times, so they stay valid wherever the hash is moved. Never reads a
+//! clock itself.
 
 use smallvec::SmallVec;
 
@@ -8,35 +9,37 @@ use crate::memory::allocation_bytes;
 use crate::Mover;
 use crate::{Limits, ScoreBound, ScoreRange, Timestamp, ZSet};
 
-/// Those of the fields that have one; there is at least one. Short, for there may be millions of hashes that have some.
+/// The expiry times of a hash's fields; at least one field has one. Kept small, because millions of hashes may have
+/// them.
 #[derive(Clone)]
 pub(super) enum HashDeadlines {
-    /// In a hash that is a listpack: the first fields have the same, and the others none.
+    /// For a listpack whose leading fields share one expiry time and whose other fields have none.
     Same {
         at_ms: u64,
-        /// By how much it has been put off since [`Hash::renew_deadline_bound`].
+        /// How far the expiry has been postponed since [`Hash::renew_deadline_bound`].
         put_off_ms: u32,
         fields: u16,
     },
-    /// In any other such hash.
+    /// For any other listpack.
     Each(Box<EachDeadline>),
-    /// As the score of a field, in milliseconds.
+    /// For a table: each field's score is its expiry time in milliseconds.
     Table(Box<ZSet>),
 }
 
 const _: () = assert!(std::mem::size_of::<HashDeadlines>() <= 16);
 
-/// Deadlines in the order of the fields.
+/// Expiry times in field order.
 #[derive(Clone)]
 pub(super) struct EachDeadline {
     earliest_ms: u64,
-    /// No field has had an earlier one since [`Hash::renew_deadline_bound`].
+    /// A lower bound on all expiry times since [`Hash::renew_deadline_bound`].
     bound_ms: u64,
-    /// For each field 0 where it has none, else 1 more than what lies between its deadline and the earliest. Fields behind the last element have none.
+    /// Per field: 0 if it has no expiry, otherwise its offset from `earliest_ms` plus 1. Fields past the last element
+    /// have no expiry.
     behind: Listpack,
 }
 
-/// The same, in milliseconds; 0: none.
+/// Decoded expiry times in field order, in milliseconds; 0 means no expiry.
 type Plain = SmallVec<[u64; 16]>;
 
 impl EachDeadline {
@@ -62,7 +65,7 @@ impl EachDeadline {
     /// See [`HashDeadlines::change_in_place`].
     fn change_in_place(&mut self, place: usize, at: Timestamp) -> bool {
         let old = self.behind.seek(place as i64);
-        // Of several the earliest may be this one.
+        // If this field has the earliest expiry, the minimum may change, so it cannot be updated in place.
         let old = old.filter(|&old| !matches!(self.behind.get(old), Element::Int(1)));
         let Some(old) = old.filter(|_| at.0 >= self.earliest_ms) else {
             return false;
@@ -75,7 +78,7 @@ impl EachDeadline {
 }
 
 impl HashDeadlines {
-    /// Those of a listpack. None where no field has one.
+    /// Encodes the expiry times of a listpack. `None` if no field has one.
     fn of(mut plain: Plain) -> Option<Self> {
         while plain.last() == Some(&0) {
             plain.pop();
@@ -93,7 +96,7 @@ impl HashDeadlines {
         })
     }
 
-    /// Those of a listpack, in the order of its fields.
+    /// The expiry times of a listpack, in field order.
     fn packed(&self) -> impl Iterator<Item = u64> + '_ {
         let (at_ms, same, each) = match self {
             Self::Same { at_ms, fields, .. } => (*at_ms, *fields, None),
@@ -104,7 +107,8 @@ impl HashDeadlines {
         std::iter::repeat_n(at_ms, same.into()).chain(each)
     }
 
-    /// Changes that of one field of a listpack where the earliest stays, or is this one alone. False, and nothing done, where it is not so.
+    /// Updates one field's expiry in a listpack, provided that the earliest expiry is unaffected or this is the only
+    /// field with one. Otherwise returns false and changes nothing.
     fn change_in_place(&mut self, place: usize, at: Timestamp) -> bool {
         match self {
             Self::Same {
@@ -145,15 +149,15 @@ impl HashDeadlines {
 }
 
 impl Hash {
-    /// The latest deadline that a field may have: that of Redis.
+    /// The maximum expiry time of a field, as in Redis.
     pub const DEADLINE_MAX_MS: u64 = (1 << 46) - 1;
 
-    /// The fields that have a deadline, from the earliest on.
+    /// The fields that have an expiry time, earliest first.
     pub fn deadlines(&self) -> Vec<(Element<'_>, Timestamp)> {
         self.first_deadlines(usize::MAX)
     }
 
-    /// No more than `max` of them.
+    /// The `max` fields that expire first.
     fn first_deadlines(&self, max: usize) -> Vec<(Element<'_>, Timestamp)> {
         match self.deadlines.as_deref() {
             None => Vec::new(),
@@ -168,7 +172,7 @@ impl Hash {
                 let all = all.filter(|(_, ms)| *ms > 0);
                 let mut timed: Vec<_> =
                     all.map(|((field, _), ms)| (field, Timestamp(ms))).collect();
-                // As in a table, where the names decide between equal ones.
+                // Break ties by field name, as a table does.
                 timed.sort_by_cached_key(|(field, at)| (*at, field.to_box()));
                 timed.truncate(max);
                 timed
@@ -176,7 +180,7 @@ impl Hash {
         }
     }
 
-    /// The earliest deadline of a field.
+    /// The earliest expiry time of any field.
     #[inline]
     pub fn next_deadline(&self) -> Option<Timestamp> {
         match self.deadlines.as_deref()? {
@@ -189,8 +193,8 @@ impl Hash {
         }
     }
 
-    /// No field has an earlier deadline. Where one is put off again and again, as sessions are, the bound stays: who keeps hashes in the order of
-    /// their deadlines need not move this one each time.
+    /// A lower bound on the fields' expiry times. It stays put when an expiry is postponed repeatedly (typical for
+    /// sessions), so an index of hashes by expiry need not be updated each time.
     #[inline]
     pub fn deadline_bound(&self) -> Option<Timestamp> {
         match self.deadlines.as_deref()? {
@@ -202,7 +206,7 @@ impl Hash {
         }
     }
 
-    /// The bound is the earliest deadline again.
+    /// Resets the bound to the earliest expiry time.
     pub fn renew_deadline_bound(&mut self) {
         match self.deadlines.as_deref_mut() {
             Some(HashDeadlines::Same { put_off_ms, .. }) => *put_off_ms = 0,
@@ -219,13 +223,13 @@ impl Hash {
         (ms > 0).then_some(Timestamp(ms))
     }
 
-    /// Which of the fields it is, in order.
+    /// The index of the field in iteration order.
     fn place_of(&self, field: &[u8]) -> Option<usize> {
         self.iter()
             .position(|(other, _)| other.with_bytes(|other| other == field))
     }
 
-    /// Those of a listpack, to be changed.
+    /// Decodes the expiry times of a listpack for editing.
     fn plain_deadlines(&self) -> Plain {
         let deadlines = self.deadlines.iter();
         deadlines.flat_map(|it| it.packed()).collect()
@@ -235,7 +239,7 @@ impl Hash {
         self.deadlines = HashDeadlines::of(plain).map(Box::new);
     }
 
-    /// Sets or clears the deadline of a field, which must be there.
+    /// Sets or clears the expiry time of a field, which must exist.
     pub fn set_deadline(&mut self, field: &[u8], deadline: Option<Timestamp>, limits: &Limits) {
         let Some(at) = deadline else {
             return self.forget_deadline(field);
@@ -262,7 +266,7 @@ impl Hash {
         self.put_plain(plain);
     }
 
-    /// The field stays for good.
+    /// Makes the field persistent.
     #[inline]
     pub fn forget_deadline(&mut self, field: &[u8]) {
         if self.deadlines.is_some() {
@@ -270,7 +274,7 @@ impl Hash {
         }
     }
 
-    /// The field is about to be removed.
+    /// Drops the expiry entry of a field that is about to be removed.
     #[inline]
     pub(super) fn forget_field(&mut self, field: &[u8]) {
         if self.deadlines.is_some() {
@@ -299,7 +303,7 @@ impl Hash {
         self.put_plain(plain);
     }
 
-    /// The listpack is about to become a table.
+    /// Converts the expiry times to table form. Call it before converting the listpack to a table.
     pub(super) fn unpack_deadlines(&mut self) {
         if self.deadlines.is_none() {
             return;
@@ -311,25 +315,25 @@ impl Hash {
         self.deadlines = Some(Box::new(HashDeadlines::Table(Box::new(table))));
     }
 
-    /// The value of a field that is not due.
+    /// The value of a field, unless it has expired.
     #[inline]
     pub fn get_live(&self, field: &[u8], now: Timestamp) -> Option<Element<'_>> {
         self.get(field).filter(|_| !self.is_due(field, now))
     }
 
-    /// Whether the deadline of a field has come.
+    /// Whether the field has expired.
     #[inline]
     pub fn is_due(&self, field: &[u8], now: Timestamp) -> bool {
         self.has_due(now) && self.deadline(field).is_some_and(|at| at < now)
     }
 
-    /// Whether the deadline of any field has come.
+    /// Whether any field has expired.
     #[inline]
     pub fn has_due(&self, now: Timestamp) -> bool {
         self.next_deadline().is_some_and(|at| at < now)
     }
 
-    /// Number of fields that are not due.
+    /// The number of unexpired fields.
     pub fn len_live(&self, now: Timestamp) -> usize {
         self.len() - self.due(now)
     }
@@ -351,7 +355,7 @@ impl Hash {
         }
     }
 
-    /// Fields that are not due, and their values, in order.
+    /// The unexpired fields and their values, in order.
     pub fn iter_live(&self, now: Timestamp) -> impl Iterator<Item = (Element<'_>, Element<'_>)> {
         let has_due = self.has_due(now);
         let is_due = move |field: &Element<'_>| field.with_bytes(|field| self.is_due(field, now));
@@ -359,19 +363,19 @@ impl Hash {
             .filter(move |(field, _)| !has_due || !is_due(field))
     }
 
-    /// Removes a field if it is due.
+    /// Removes a field if it has expired.
     #[inline]
     pub fn remove_if_due(&mut self, field: &[u8], now: Timestamp) -> bool {
         self.is_due(field, now) && self.remove(field)
     }
 
-    /// Removes those that are due, but no more than `max`, from the earliest on. Returns how many.
+    /// Removes up to `max` expired fields, earliest first. Returns how many were removed.
     pub fn remove_due(&mut self, now: Timestamp, max: usize) -> usize {
         let due = self.due_fields(now, max);
         due.iter().filter(|field| self.remove(field)).count()
     }
 
-    /// Those that [`Hash::remove_due`] removes.
+    /// The fields that [`Hash::remove_due`] would remove.
     pub fn due_fields(&self, now: Timestamp, max: usize) -> Vec<Box<[u8]>> {
         if !self.has_due(now) {
             return Vec::new();

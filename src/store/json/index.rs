@@ -18,7 +18,7 @@ const FIRST_SLOT: u32 = 2;
 
 #[derive(Clone, Debug)]
 pub(super) struct KeyIndex {
-    /// Random, against crafted keys. Nothing that leaves the index depends on it.
+    /// Randomly seeded, to resist hash flooding. No result depends on the seed.
     hasher: RandomState,
     capacity: usize,
     pages: Box<[Arc<[u32]>]>,
@@ -78,7 +78,7 @@ impl KeyIndex {
         (pages.skip(pages_before(window.start))).for_each(|page| mover.arc_slice(page));
     }
 
-    /// The key's hash bits as an entry has them, and the places to try.
+    /// The key's hash tag as stored in an entry, and its probe sequence.
     #[inline]
     fn probe(&self, key: &[u8]) -> (u32, impl Iterator<Item = usize>) {
         let hash = self.hasher.hash_one(key);

@@ -9,7 +9,7 @@ use super::{arc_heap_bytes, enter, text, Edit, Json, JsonRef, Step, TEXT_BYTES_M
 use crate::sharing::own;
 use crate::Mover;
 
-/// An object that exceeds both gets an index. In a smaller one, it would add half the size of the text.
+/// An object that exceeds both limits gets an index. In a smaller one, the index would add half the size of the text.
 const UNINDEXED_MEMBERS_MAX: usize = 32;
 const UNINDEXED_BYTES_MAX: usize = 4096;
 /// An object is rebuilt when it has more slots than this for each member.
@@ -22,7 +22,7 @@ const ROOMY: usize = 7;
 pub(super) struct Large {
     rope: Rope,
     index: Option<Arc<KeyIndex>>,
-    /// Only objects have them.
+    /// Always 0 for an array.
     tombstones: u32,
     is_object: bool,
 }

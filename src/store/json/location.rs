@@ -1,4 +1,4 @@
-//! The place of one value in a document, as the steps from the root to it.
+//! The location of one value in a document, as the steps from the root to it.
 
 use smallvec::SmallVec;
 
@@ -11,7 +11,7 @@ const INDEX_START: u8 = 1;
 /// From a container to one of its members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step<'a> {
-    /// In the form that [`escape`](super::escape) gives it.
+    /// Escaped as by [`escape`](super::escape).
     Key(&'a [u8]),
     Index(usize),
 }
@@ -56,7 +56,7 @@ impl Location {
         self.steps().count()
     }
 
-    /// Whether it is `other` or lies inside it.
+    /// Whether it is `other` or a descendant of it.
     pub fn is_within(&self, other: &Self) -> bool {
         self.0.starts_with(&other.0)
     }

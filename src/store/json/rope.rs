@@ -186,7 +186,7 @@ impl Rope {
         *self = Self::join(ropes);
     }
 
-    /// Appends to `out` what takes the place of this subtree.
+    /// Appends the subtrees that replace this one to `out`.
     fn rework_into(
         self,
         range: Range<usize>,
@@ -255,7 +255,7 @@ impl Rope {
         }
     }
 
-    /// One tree of adjacent subtrees.
+    /// Joins adjacent subtrees into one tree.
     fn join(mut ropes: Ropes) -> Self {
         while ropes.len() > 1 {
             Self::group(std::mem::take(&mut ropes).into_vec(), &mut ropes);
@@ -397,7 +397,7 @@ impl Packer {
     }
 }
 
-/// Slots in their order. It descends from the root once for each leaf.
+/// Iterates over the slots in order, descending from the root once per leaf.
 pub(super) struct Slots<'a> {
     rope: &'a Rope,
     /// The unread part of the current run.

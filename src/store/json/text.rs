@@ -21,7 +21,7 @@ pub(super) const SHORT_ESCAPES: [(u8, u8); 7] = [
     (b't', b'\t'),
 ];
 
-/// A string as canonical text has it between the quotes.
+/// Escapes a string as in canonical text, without the quotes.
 pub fn escape(string: &[u8]) -> Cow<'_, [u8]> {
     if !string.iter().copied().any(needs_escape) {
         return Cow::Borrowed(string);
@@ -149,7 +149,7 @@ pub(super) struct Spans<'a> {
 }
 
 impl<'a> Spans<'a> {
-    /// A scalar has none.
+    /// Yields nothing for a scalar.
     #[inline]
     pub fn new(text: &'a [u8]) -> Self {
         let at = if is_container(text) { 1 } else { text.len() };
@@ -193,7 +193,7 @@ pub(super) fn edit(text: &[u8], steps: &[Step<'_>], edit: &Edit<'_>) -> Json {
     });
     let container = &text[within.clone()];
     let end = container.len() - 1;
-    // The bytes of whole members that go, without the commas around them.
+    // The byte range of the members to remove, excluding the surrounding commas.
     let (gone, label, values) = match *edit {
         Edit::Member(key, value) => {
             let values = value.map_or(&[][..], std::slice::from_ref);

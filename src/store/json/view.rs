@@ -126,7 +126,7 @@ impl<'a> JsonRef<'a> {
         location.steps().try_fold(self, JsonRef::get)
     }
 
-    /// A scalar has none.
+    /// Yields nothing for a scalar.
     pub fn members(self) -> Members<'a> {
         self.elements_from(0)
     }
@@ -149,7 +149,7 @@ impl<'a> JsonRef<'a> {
         }
     }
 
-    /// How many members adding a key to this object would visit. That is rarely more than none.
+    /// How many members adding a key to this object would visit: 0, unless the index must be rebuilt.
     pub fn insert_work(self) -> usize {
         match self.0 {
             Layout::Large(large) if large.is_index_full() => large.len(),

@@ -1,21 +1,21 @@
-//! The three forms in which a set keeps its vectors, and the distance between two in each. It is 1 less the cosine of the angle: 0 for the same
-//! direction, 2 for the opposite one.
+//! The three formats in which a set stores vectors, and the distance function for each. The distance is 1 minus the
+//! cosine of the angle: 0 for the same direction, 2 for opposite directions.
 
 use super::dot;
 
-/// What a vector becomes in the set.
+/// The format in which a set stores its vectors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum Quantisation {
     Floats = 0,
-    /// Of a byte each, relative to the greatest component.
+    /// One byte per component, scaled relative to the largest absolute component.
     #[default]
     Bytes = 1,
-    /// Of a bit each, which is its sign.
+    /// One bit per component: its sign.
     Bits = 2,
 }
 
 impl Quantisation {
-    /// As VINFO and VEMB call it.
+    /// The name that VINFO and VEMB return.
     pub fn name(self) -> &'static str {
         match self {
             Quantisation::Floats => "f32",
@@ -25,21 +25,21 @@ impl Quantisation {
     }
 }
 
-/// What rows of vectors consist of.
+/// The element type of a row that stores a vector.
 pub trait Component: Copy + Default + std::fmt::Debug {
-    /// Elements of the row of a vector with so many components.
+    /// The row length for a vector of this dimension.
     fn width(dimension: usize) -> usize;
-    /// The row of a vector whose length is 1.
+    /// Encodes a unit vector as a row.
     fn pack(vector: &[f32]) -> Vec<Self>;
     fn unpack(row: &[Self], dimension: usize) -> Vec<f32>;
     fn distance(a: &[Self], b: &[Self], dimension: usize) -> f32;
 
-    /// As Redis stores and shows it: without the range, which is the greatest component.
+    /// The bytes as Redis stores and returns them: without the range (the largest absolute component).
     fn to_bytes(row: &[Self]) -> Vec<u8>;
     fn range(_: &[Self]) -> Option<f32> {
         None
     }
-    /// None where no vector has become that.
+    /// `None` if the bytes cannot be the encoding of any vector.
     fn from_bytes(bytes: &[u8], range: f32) -> Option<Vec<Self>>;
 }
 
@@ -68,16 +68,16 @@ impl Component for f32 {
     fn from_bytes(bytes: &[u8], _: f32) -> Option<Vec<f32>> {
         let floats = bytes.chunks_exact(4).map(|bytes| {
             let float = f32::from_le_bytes(bytes.try_into().expect("four bytes"));
-            // More would be no vector of length 1.
+            // A larger component cannot belong to a unit vector.
             (float.abs() <= 2.0).then_some(float)
         });
         floats.collect()
     }
 }
 
-/// Behind the components of a row of bytes stands their range.
+/// In a row of bytes, the range is stored after the components.
 const RANGE_BYTES: usize = 4;
-/// What the greatest component becomes.
+/// The quantized value of the largest component.
 const BYTE_MAX: f32 = 127.0;
 
 #[inline]

@@ -1,7 +1,7 @@
-//! How alike two vectors are: sums that come out the same on every processor. Those of bytes and bits are integers; those of floats are added up in one
-//! order. Each sum is there twice, for any processor and for x86 with AVX2.
+//! Dot products and Hamming distance, with identical results on every CPU: bytes and bits use integer sums, and floats
+//! are summed in a fixed order. Each has a portable version and one for x86 (AVX2 or POPCNT).
 
-/// The sum of the products of two vectors' components.
+/// The dot product of two float vectors.
 #[inline]
 pub fn floats(a: &[f32], b: &[f32]) -> f32 {
     #[cfg(target_arch = "x86_64")]
@@ -12,7 +12,7 @@ pub fn floats(a: &[f32], b: &[f32]) -> f32 {
     portable::floats(a, b)
 }
 
-/// The same for bytes, none of which is -128.
+/// The dot product of two byte vectors. No component may be -128.
 #[inline]
 pub fn bytes(a: &[i8], b: &[i8]) -> i32 {
     #[cfg(target_arch = "x86_64")]
@@ -38,7 +38,8 @@ pub fn bits(a: &[u64], b: &[u64]) -> u32 {
     portable::bits(a, b)
 }
 
-/// Floats are added up in four times eight sums: then these one to the other, and what is left behind the last whole 32.
+/// Floats are summed in 4 x 8 accumulators. These are then added together, followed by the remainder after the last
+/// full chunk of 32.
 const LANES: usize = 8;
 const FLOATS: usize = 4 * LANES;
 
@@ -87,7 +88,7 @@ mod avx2 {
 
     use super::{joined, portable, FLOATS, LANES};
 
-    /// Bytes of two registers.
+    /// The size of two registers.
     const BYTES: usize = 64;
 
     #[target_feature(enable = "avx2")]
@@ -102,7 +103,7 @@ mod avx2 {
                 for (at, sum) in sums.iter_mut().enumerate() {
                     let a = _mm256_loadu_ps(a.as_ptr().add(at * LANES));
                     let b = _mm256_loadu_ps(b.as_ptr().add(at * LANES));
-                    // Not fused: that would round otherwise than the portable sum.
+                    // No fused multiply-add: it would round differently from the portable version.
                     *sum = _mm256_add_ps(*sum, _mm256_mul_ps(a, b));
                 }
             }

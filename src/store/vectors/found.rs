@@ -1,9 +1,9 @@
-//! What a search has found, in the order of its distance.
+//! Search results, ordered by distance.
 
 use std::collections::BinaryHeap;
 
-/// A node and its distance, in one number that sorts: 31 bits of the distance, which is never negative, 32 of the node, and one that says whether its links
-/// were followed. Of two at the same distance the one with the lower number comes first, on every replica.
+/// A node and its distance, packed into one sortable integer: 31 bits of distance (never negative), 32 bits of node
+/// index, and one bit that is set once the node has been expanded. Ties go to the lower index, on every replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Found(u64);
 
@@ -22,12 +22,12 @@ impl Found {
     }
 }
 
-/// The nearest that were found, and which of them is to be followed next.
+/// The nearest candidates found so far, and which one to expand next.
 pub struct Pool {
     /// The nearest first.
     found: Vec<Found>,
     size: usize,
-    /// All before it were followed.
+    /// All candidates before this index have been expanded.
     next: usize,
 }
 
@@ -40,7 +40,7 @@ impl Pool {
         }
     }
 
-    /// False where so many nearer ones are there.
+    /// Returns false if the pool is already full of nearer candidates.
     #[inline]
     pub fn add(&mut self, found: Found) -> bool {
         if self.found.len() == self.size {
@@ -55,7 +55,7 @@ impl Pool {
         true
     }
 
-    /// The nearest whose links were not followed yet: they are to be now.
+    /// Returns the nearest unexpanded candidate and marks it as expanded.
     #[inline]
     pub fn follow(&mut self) -> Option<usize> {
         while let Some(found) = self.found.get_mut(self.next) {
@@ -73,7 +73,7 @@ impl Pool {
     }
 }
 
-/// The nearest of many that come in any order.
+/// Keeps the `size` nearest of the candidates, which may arrive in any order.
 pub struct Nearest {
     found: BinaryHeap<Found>,
     size: usize,

@@ -1,5 +1,6 @@
-//! Vectors and the graph over them, in which the nearest are found without looking at all: a hierarchical navigable small world (Malkov, Yashunin:
-//! "Efficient and robust approximate nearest neighbor search"), with links that go both ways. Knows numbers of nodes, no names.
+//! The vectors and their index for approximate nearest-neighbour search: a hierarchical navigable small world (HNSW;
+//! Malkov, Yashunin: "Efficient and robust approximate nearest neighbor search") with bidirectional links. Knows nodes
+//! by index only, not by name.
 
 use super::component::Component;
 use super::found::{Found, Nearest, Pool};
@@ -8,20 +9,20 @@ use super::rows::Rows;
 use crate::prefetch::prefetch_range;
 use crate::Mover;
 
-/// Up to so many vectors all are looked at: they lie in a row, and that is as quick.
+/// Up to this many vectors are searched exhaustively: they are contiguous in memory, so that is just as fast.
 const SEARCHED_WHOLE: usize = 2048;
-/// A search that keeps more than the so many'th part of all looks at all as well ...
+/// A search is also exhaustive if it keeps more than one in this many of all vectors ...
 const LOOKED_AT_PER_KEPT: usize = 16;
-/// ... and so does one that keeps more than this: the order of the nearest is kept in one list.
+/// ... or more than this many vectors, because the candidates are kept in a single sorted list.
 const KEPT_MAX: usize = 10_000;
-/// An insertion considers no more: links are few.
+/// The maximum number of candidates for an insertion, which needs only a few links.
 const CONSIDERED_MAX: usize = 1000;
-/// So many neighbours ahead memory is fetched.
+/// The prefetch distance, in neighbours.
 const AHEAD: usize = 4;
 const MENDED_AMONG: usize = 64;
-/// No more links of a node are compared with each other, however many it has.
+/// At most this many of a node's links are compared with each other.
 const COMPARED_MAX: usize = 64;
-/// Whoever has fewer links gets others.
+/// A node with fewer links is given new ones.
 const LINKS_MIN: usize = 3;
 
 #[derive(Clone)]
@@ -29,11 +30,11 @@ pub struct VectorGraph<T> {
     pub dimension: usize,
     rows: Rows<T>,
     links: Links,
-    /// Where searches begin: the first node of those on the highest level.
+    /// The entry point of searches: the first node on the highest level.
     entry: usize,
 }
 
-/// Which nodes a search has seen.
+/// The set of nodes that a search has visited.
 struct Seen(Vec<u64>);
 
 impl Seen {
@@ -41,7 +42,7 @@ impl Seen {
         Self(vec![0; nodes.div_ceil(64)])
     }
 
-    /// False where it was seen before.
+    /// Returns false if the node was already visited.
     #[inline]
     fn add(&mut self, node: usize) -> bool {
         let (word, bit) = (&mut self.0[node / 64], 1 << (node % 64));
@@ -103,7 +104,8 @@ impl<T: Component> VectorGraph<T> {
         T::distance(self.rows.at(a), self.rows.at(b), self.dimension)
     }
 
-    /// The `count` nearest to a vector, the nearest first; nearly always all of them. `whole`: certainly.
+    /// The `count` nodes nearest to a vector, nearest first. The result is nearly always exact, and always with
+    /// `whole`.
     pub fn nearest(&self, row: &[T], count: usize, whole: bool) -> Vec<Found> {
         let count = count.min(self.len());
         if whole || self.is_searched_whole(count) {
@@ -113,7 +115,7 @@ impl<T: Component> VectorGraph<T> {
         self.nearest_on(0, row, &[from], count)
     }
 
-    /// Whether to look at all costs no more than a search that follows the links of so many.
+    /// Whether an exhaustive search costs no more than a graph search that expands `followed` nodes.
     pub fn is_searched_whole(&self, followed: usize) -> bool {
         let len = self.len();
         len <= SEARCHED_WHOLE || followed > len / LOOKED_AT_PER_KEPT || followed > KEPT_MAX
@@ -135,7 +137,7 @@ impl<T: Component> VectorGraph<T> {
         nearest.into_found()
     }
 
-    /// Goes from the highest level down to this one, on each to where no link leads nearer.
+    /// Descends greedily from the top level to level `to`: on each level above it, moves until no neighbour is nearer.
     fn descend(&self, row: &[T], to: usize) -> Found {
         let mut nearest = self.found(row, self.entry);
         for level in (to + 1..=self.top()).rev() {
@@ -151,7 +153,7 @@ impl<T: Component> VectorGraph<T> {
         nearest
     }
 
-    /// The nearest on a level, found by following links from nodes there.
+    /// The `count` nearest nodes on a level, found by following links from the nodes in `from`.
     fn nearest_on(&self, level: usize, row: &[T], from: &[Found], count: usize) -> Vec<Found> {
         let (mut seen, mut pool) = (Seen::new(self.len()), Pool::new(count));
         for found in from {
@@ -161,7 +163,7 @@ impl<T: Component> VectorGraph<T> {
         let mut fresh = Vec::with_capacity(self.links.room(level));
         while let Some(node) = pool.follow() {
             self.look_at_links(level, node, row, &mut seen, &mut fresh, |found| {
-                // It will be followed soon.
+                // Prefetch its links, because it will be expanded soon.
                 if pool.add(found) {
                     let links = self.links.list(level, found.node());
                     prefetch_range(links.as_ptr(), size_of_val(links));
@@ -171,7 +173,7 @@ impl<T: Component> VectorGraph<T> {
         pool.into_found()
     }
 
-    /// Shows whom a node is linked to and who was not seen before.
+    /// Calls `show` for each unvisited neighbour of a node.
     #[inline]
     fn look_at_links(
         &self,
@@ -202,7 +204,7 @@ impl<T: Component> VectorGraph<T> {
         prefetch_range(row.as_ptr(), size_of_val(row));
     }
 
-    /// The `count` nearest of those that pass. Follows the links of no more than `effort` nodes, so there may be fewer.
+    /// The `count` nearest nodes that pass the filter. Expands at most `effort` nodes, so it may return fewer.
     pub fn nearest_passing(
         &self,
         row: &[T],
@@ -216,7 +218,7 @@ impl<T: Component> VectorGraph<T> {
         }
         let from = self.descend(row, 0);
         let (mut seen, mut nearest) = (Seen::new(self.len()), Nearest::new(count));
-        // Those that do not pass lead on as well.
+        // Nodes that fail the filter are still expanded.
         let mut pool = Pool::new(effort);
         let mut fresh = Vec::new();
         let mut take = |found: Found, pool: &mut Pool| {
@@ -246,7 +248,7 @@ impl<T: Component> VectorGraph<T> {
         self.links.push(level);
     }
 
-    /// Adds a vector; its number is the next one. `considered`: how many of its neighbours it may be linked to.
+    /// Adds a vector at the next index. `considered` is the number of candidate neighbours to link to.
     pub fn push(&mut self, row: &[T], level: usize, considered: usize) {
         let (node, top) = (self.len(), self.top());
         self.push_alone(row, level);
@@ -264,7 +266,7 @@ impl<T: Component> VectorGraph<T> {
         }
     }
 
-    /// Links a node to the best of some candidates, which come in the order of their distance.
+    /// Links a node to the best of the candidates, which must be sorted by distance.
     fn connect(&mut self, level: usize, node: usize, candidates: &[Found]) {
         let room = self.links.room(level);
         let wanted = if level == 0 { room / 2 } else { room };
@@ -275,7 +277,7 @@ impl<T: Component> VectorGraph<T> {
             if chosen.len() == wanted {
                 break;
             }
-            // Whoever is nearer to one that is chosen is reached by way of that one.
+            // A candidate that is closer to a chosen neighbour than to the node is reachable through that neighbour.
             let is_reached = |it: &Found| self.distance(it.node(), found.node()) < found.distance();
             match chosen.iter().any(is_reached) {
                 true => passed_over.push(*found),
@@ -287,7 +289,7 @@ impl<T: Component> VectorGraph<T> {
         for found in &chosen {
             self.offer(level, found.node(), node, found.distance());
         }
-        // Where all are alike nobody needs another link.
+        // If all vectors are alike, no neighbour accepts a new link, so force the minimum.
         for found in chosen {
             if self.links.of(level, node).len() >= LINKS_MIN {
                 break;
@@ -296,7 +298,7 @@ impl<T: Component> VectorGraph<T> {
         }
     }
 
-    /// Puts a node between another one and whom that is linked to, so that nobody has fewer links than before.
+    /// Splices `new` into one of the links of `node`, so that no node loses a link.
     fn squeeze_in(&mut self, level: usize, node: usize, new: usize) {
         let of_new = self.links.of(level, new);
         let is_free = |it: &&u32| **it as usize != new && !of_new.contains(it);
@@ -311,7 +313,7 @@ impl<T: Component> VectorGraph<T> {
         }
     }
 
-    /// Links a node to a new one. Where it has no room it gives up the link that it needs least, if that is not the new one.
+    /// Links `node` to `new`. If `node` is full, it drops its least useful link, which may be the new one.
     fn offer(&mut self, level: usize, node: usize, new: usize, distance: f32) {
         if !self.links.is_full(level, node) {
             return self.links.link(level, node, new);
@@ -341,7 +343,7 @@ impl<T: Component> VectorGraph<T> {
         }
     }
 
-    /// Takes out a vector. The last one gets its number.
+    /// Removes a vector. The last vector takes over its index.
     pub fn swap_remove(&mut self, node: usize) {
         let mut poor = Vec::new();
         for level in 0..=self.links.level_of(node) {
@@ -371,7 +373,7 @@ impl<T: Component> VectorGraph<T> {
         }
     }
 
-    /// Links those to each other that were linked by one that has gone: each to the nearest that has room as well.
+    /// Reconnects the neighbours of a removed node in pairs, nearest first. Each has just gained room for one link.
     fn join(&mut self, level: usize, nodes: &[u32]) {
         let mut pairs = Vec::with_capacity(nodes.len() * nodes.len() / 2);
         for (at, a) in nodes.iter().enumerate() {
@@ -393,7 +395,7 @@ impl<T: Component> VectorGraph<T> {
         }
     }
 
-    /// Links a node anew that has few links left, if there are others.
+    /// Finds new neighbours, if there are any, for a node that has too few links left.
     fn mend(&mut self, level: usize, node: usize) {
         if self.links.of(level, node).len() >= LINKS_MIN {
             return;
@@ -406,7 +408,7 @@ impl<T: Component> VectorGraph<T> {
         self.connect(level, node, &candidates);
     }
 
-    /// To be called when links were changed from outside.
+    /// Recomputes the entry point. Call it after changing the links directly.
     pub fn find_entry(&mut self) {
         let best = (0..self.len()).max_by_key(|node| (self.links.level_of(*node), !*node));
         self.entry = best.unwrap_or(0);

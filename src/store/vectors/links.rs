@@ -1,5 +1,5 @@
-//! Who is linked to whom: the graph without the vectors. Every link goes both ways, so whoever leaves knows who must be told. All nodes are on level 0,
-//! some on the levels above as well, and links join nodes of one level.
+//! The adjacency lists of the graph, without the vectors. Every link is bidirectional, so removing a node can find all
+//! links to it. All nodes are on level 0 and some are also on higher levels; a link joins two nodes on the same level.
 
 use super::rows::Rows;
 use crate::member_table::ChunkedVec;
@@ -8,13 +8,13 @@ use crate::Mover;
 
 #[derive(Clone)]
 pub struct Links {
-    /// So many links has a node above level 0, and twice as many there.
+    /// The maximum number of links per node above level 0; twice as many on level 0.
     links_max: usize,
-    /// Of level 0: how many there are, then these.
+    /// The lists for level 0: a count followed by the links.
     ground: Rows<u32>,
-    /// The same of the levels above, one behind the other.
+    /// The lists for the higher levels, in the same format, concatenated per node.
     above: ChunkedVec<Box<[u32]>>,
-    /// Of the boxes.
+    /// Bytes allocated for the boxes in `above`.
     above_bytes: usize,
 }
 
@@ -40,7 +40,7 @@ impl Links {
         }
     }
 
-    /// The highest level on which a node is.
+    /// The highest level that a node is on.
     pub fn level_of(&self, node: usize) -> usize {
         self.above.at(node).len() / (1 + self.links_max)
     }
@@ -51,7 +51,7 @@ impl Links {
         &list[1..=list[0] as usize]
     }
 
-    /// Where they lie, with room for others.
+    /// A node's raw list: the count, the links and the unused slots.
     #[inline]
     pub fn list(&self, level: usize, node: usize) -> &[u32] {
         match level {
@@ -63,7 +63,7 @@ impl Links {
         }
     }
 
-    /// Their number and their places.
+    /// Mutable access to a node's raw list.
     fn list_mut(&mut self, level: usize, node: usize) -> &mut [u32] {
         match level {
             0 => self.ground.at_mut(node),
@@ -86,7 +86,7 @@ impl Links {
         self.above.push(above);
     }
 
-    /// Links two nodes that are not, and both have room.
+    /// Links two nodes. They must not be linked yet, and both must have room.
     pub fn link(&mut self, level: usize, a: usize, b: usize) {
         let is_linked = self.add_one(level, a, b) && self.add_one(level, b, a);
         assert!(
@@ -95,7 +95,7 @@ impl Links {
         );
     }
 
-    /// One half of a link. False where there is no room.
+    /// Adds one direction of a link. Returns false if there is no room.
     pub fn add_one(&mut self, level: usize, from: usize, to: usize) -> bool {
         let list = self.list_mut(level, from);
         let count = list[0] as usize + 1;
@@ -121,7 +121,7 @@ impl Links {
         }
     }
 
-    /// Takes out a node that has no links any more. The last one gets its number.
+    /// Removes a node whose links have all been removed. The last node takes over its index.
     pub fn swap_remove(&mut self, node: usize) {
         let last = self.len() - 1;
         if node != last {

@@ -1,4 +1,5 @@
-//! Vectors with fewer components than were given: each is the sum of all that were, with signs that are the same on every node.
+//! Dimension reduction. Each output component is a signed sum of all input components, with the same signs on every
+//! node.
 
 /// The first `wanted` components of the vector's Walsh-Hadamard transform, scaled as Redis does it.
 pub fn reduced(vector: &[f32], wanted: usize) -> Vec<f32> {
@@ -22,7 +23,7 @@ fn scale(given: usize) -> f32 {
     (1.0 / (given as f64).sqrt()) as f32
 }
 
-/// What Redis multiplies vectors with, row by row: the signs of the sums, scaled.
+/// The equivalent projection matrix that Redis uses, row by row: the scaled signs of the sums.
 pub fn matrix(given: usize, wanted: usize) -> impl Iterator<Item = f32> {
     let scale = scale(given);
     let is_added = |row: usize, column: usize| (row & column).count_ones() % 2 == 0;

@@ -1,5 +1,5 @@
-//! Rows of equal length, found by their number: the vectors of a set, and what its graph links. They lie in pieces that a copy shares until one of the
-//! two changes them.
+//! An array of fixed-width rows, used for a set's vectors and for its graph's links. The rows are stored in
+//! copy-on-write pieces that clones share.
 
 use std::sync::Arc;
 
@@ -7,16 +7,16 @@ use crate::memory::allocation_bytes;
 use crate::sharing::ARC_BYTES;
 use crate::Mover;
 
-/// No piece holds more, unless a row does. It is copied in some microseconds.
+/// The maximum size of a piece, unless a single row is larger. Copying one takes a few microseconds.
 const PIECE_BYTES: usize = 64 << 10;
 
 #[derive(Clone, Debug)]
 pub struct Rows<T> {
-    /// All full but the last one, which grows.
+    /// All pieces are full except the last, which grows.
     pieces: Vec<Arc<[T]>>,
-    /// Elements of a row.
+    /// The number of elements per row.
     width: usize,
-    /// A piece holds two to the power of this rows.
+    /// A piece holds `1 << shift` rows.
     shift: u32,
     len: usize,
 }
@@ -36,7 +36,7 @@ impl<T: Copy + Default> Rows<T> {
         self.len
     }
 
-    /// Panics when there are not so many rows, as all here do.
+    /// Panics if `row` is out of bounds, as do the other accessors.
     #[inline]
     pub fn at(&self, row: usize) -> &[T] {
         let start = (row & self.mask()) * self.width;
@@ -53,11 +53,11 @@ impl<T: Copy + Default> Rows<T> {
         (1 << self.shift) - 1
     }
 
-    /// Adds a row of defaults.
+    /// Appends a row of default values.
     pub fn push(&mut self) -> &mut [T] {
         let (row, within) = (self.len, self.len & self.mask());
         if within == 0 {
-            // The first piece begins small: most sets are.
+            // The first piece starts small, because most sets are small.
             let rows = if row == 0 { 1 } else { self.mask() + 1 };
             self.pieces.push(empty(rows * self.width));
         } else if let Some(last) = self.pieces.last_mut() {
@@ -73,7 +73,7 @@ impl<T: Copy + Default> Rows<T> {
         added
     }
 
-    /// Takes out a row; the last one moves there.
+    /// Removes a row and moves the last row into its place.
     pub fn swap_remove(&mut self, row: usize) {
         let last = self.len - 1;
         if row != last {
@@ -86,7 +86,7 @@ impl<T: Copy + Default> Rows<T> {
         }
     }
 
-    /// Bytes that the allocator holds for all.
+    /// Total heap bytes allocated.
     pub fn heap_bytes(&self) -> usize {
         let of = |piece: &Arc<[T]>| allocation_bytes(ARC_BYTES + size_of_val::<[T]>(piece));
         let list = allocation_bytes(self.pieces.capacity() * size_of::<Arc<[T]>>());

@@ -1,29 +1,30 @@
-//! Puts a vector set together again from what was stored of it. The links are checked: one that goes only one way would lead into nothing one day.
+//! Rebuilds a vector set from its serialized form. Links are validated, because a one-way link would dangle once its
+//! target is removed.
 
 use super::component::Component;
 use super::graph::VectorGraph;
 use super::{in_graph, Extra, Graph, VectorForm, VectorSet};
 use crate::member_table::hash_unforeseen;
 
-/// An element as it was stored.
+/// A serialized element.
 pub struct StoredVector<'a> {
-    /// By this others are linked to it. The greatest one says how many vectors were ever added.
+    /// The ID by which links refer to this element. The largest ID is the number of vectors ever added.
     pub id: u64,
     pub element: &'a [u8],
-    /// Empty where there are none.
+    /// Empty if the element has no attributes.
     pub attributes: &'a [u8],
     /// See [`super::RawVector`].
     pub bytes: &'a [u8],
     pub length: f32,
     pub range: f32,
-    /// The ids of those whom it is linked to, from the lowest level on.
+    /// The IDs of its neighbours, lowest level first.
     pub links: Vec<Vec<u64>>,
 }
 
-/// No set has ever had so many vectors.
+/// No real set reaches this many insertions.
 const ID_MAX: u64 = 1 << 62;
 
-/// Takes one element after the other.
+/// Builds a set one element at a time.
 pub struct VectorsReader {
     set: VectorSet,
     ids: Vec<u64>,
@@ -39,7 +40,7 @@ impl VectorsReader {
         }
     }
 
-    /// None where it cannot be true.
+    /// `None` if the element is invalid.
     pub fn push(&mut self, stored: StoredVector<'_>) -> Option<()> {
         let it = self.set.0.as_mut()?;
         let is_right = (1..=ID_MAX).contains(&stored.id)
@@ -65,7 +66,7 @@ impl VectorsReader {
         Some(())
     }
 
-    /// None where the links cannot be true.
+    /// `None` if the links are invalid.
     pub fn finish(mut self) -> Option<VectorSet> {
         let numbers = Numbers::of(&self.ids)?;
         let it = self.set.0.as_mut()?;
@@ -85,14 +86,14 @@ fn push_row<T: Component>(
     Some(())
 }
 
-/// Nodes by their ids.
+/// Maps IDs to node indexes.
 struct Numbers<'a> {
     ids: &'a [u64],
     sorted: Vec<(u64, u32)>,
 }
 
 impl<'a> Numbers<'a> {
-    /// None where two have the same.
+    /// `None` if an ID appears twice.
     fn of(ids: &'a [u64]) -> Option<Self> {
         let mut sorted: Vec<(u64, u32)> = ids.iter().copied().zip(0..).collect();
         sorted.sort_unstable();
@@ -101,7 +102,7 @@ impl<'a> Numbers<'a> {
     }
 
     fn of_id(&self, id: u64) -> Option<usize> {
-        // Most sets are written so that the ids go down one by one.
+        // Most sets are written with consecutive descending IDs.
         let likely = self.ids.first()?.wrapping_sub(id) as usize;
         if self.ids.get(likely) == Some(&id) {
             return Some(likely);
@@ -116,7 +117,7 @@ fn link_all<T: Component>(
     links: &[Vec<Vec<u64>>],
     numbers: &Numbers<'_>,
 ) -> Option<()> {
-    // Both halves of a link give the same hash, which is gone when it comes a second time.
+    // Both directions of a link have the same hash, so they cancel out under XOR.
     let mut halves = 0u64;
     let hash = |level: usize, low: usize, high: usize| {
         let link = [level, low, high].map(usize::to_le_bytes);
@@ -132,7 +133,7 @@ fn link_all<T: Component>(
                     return None;
                 }
                 halves ^= hash(level, node.min(other), node.max(other));
-                // Redis lets some have more links than others.
+                // Redis lets some nodes exceed the link limit.
                 if !graph.links_mut().add_one(level, node, other) {
                     without_room.push((level, node, other));
                 }
