@@ -1,4 +1,4 @@
-//! Failed attempts to log in, and to do what a user has no right to: what ACL LOG shows. Bounded in entries and in what it keeps of each.
+//! ACL LOG: failed logins and denied operations. Both the number of entries and their size are bounded.
 
 use std::collections::VecDeque;
 
@@ -11,19 +11,19 @@ use crate::framework::host::ClientReport;
 /// Entries kept; Redis' default of `acllog-max-len`.
 pub const ENTRIES_MAX: usize = 128;
 
-/// Bytes kept of names of users and keys, which anybody can send.
+/// The maximum stored length of user and key names, which are untrusted input.
 pub const NAME_BYTES_MAX: usize = 256;
 
-/// Equal attempts within this time of each other are one entry.
+/// Identical attempts within this interval are merged into one entry.
 const JOINED_WITHIN_MS: u64 = 60_000;
 
-/// Newest entries among which a new attempt looks for its own.
+/// How many of the newest entries are searched for one to merge with.
 const JOINED_AMONG: usize = 10;
 
-/// What somebody has tried in vain.
+/// A denied attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeniedAttempt {
-    /// What was missing: `auth`, `command`, `key`, `channel`, `database`.
+    /// The reason for the denial: `auth`, `command`, `key`, `channel`, `database`.
     pub reason: &'static str,
     /// Where it was called: `toplevel`, `multi`, `lua`.
     pub context: &'static str,
@@ -33,7 +33,8 @@ pub struct DeniedAttempt {
 }
 
 impl DeniedAttempt {
-    /// A denial in a script, and its client's line. `client` is none if that has disconnected or is not known.
+    /// A denial in a script, with its client's CLIENT LIST line. `client` is `None` if the client has disconnected or
+    /// is unknown.
     pub fn of_script(denial: &ScriptDenial, client: Option<ClientReport>) -> (Self, String) {
         let client = info_of(&client.unwrap_or_else(|| ClientReport {
             id: denial.client.map_or(0, |client| client.id),
@@ -50,7 +51,7 @@ impl DeniedAttempt {
     }
 }
 
-/// One entry: equal attempts, one soon after the other.
+/// One entry: identical attempts in quick succession.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AclLogEntry {
     pub id: u64,

@@ -1,5 +1,5 @@
-//! What the audit tells of a command: whether it changes users, settings or the server that is followed, and its words without passwords. Who has called it, and where that is written, is the
-//! node's business.
+//! Audit records of commands: whether a command changes users, settings or the replication source, and its arguments
+//! with passwords redacted. The node identifies the caller and writes the record.
 
 use ringfort_protocol::{Args, OwnedArgs};
 use ringfort_store::{canonical_int, Timestamp};
@@ -8,10 +8,10 @@ use super::monitor::redacted;
 use super::scripting::ScriptCaller;
 use super::{Call, Registered};
 
-/// Bytes of a line that tell what was called.
+/// The maximum length of the command text in an audit line.
 const TEXT_BYTES_MAX: usize = 1024;
 
-/// What a command has changed, and how it was called; none where it changes nothing of the kind.
+/// The category that a command changes and its redacted text, or `None` if it makes no such change.
 pub fn change_of(command: &Registered, args: &Args) -> Option<(&'static str, String)> {
     match command.full_name.as_str() {
         "acl|setuser" => {
@@ -56,7 +56,7 @@ pub fn flush_of(command: &Registered, args: &Args, databases: u32) -> Option<Str
 pub struct ScriptFlush {
     pub command: String,
     pub database: u16,
-    /// The stamp of its entry.
+    /// The timestamp of its log entry.
     pub at: Timestamp,
     /// Both are empty while the cluster has nodes of an older version.
     pub user: Vec<u8>,
@@ -78,7 +78,7 @@ impl ScriptFlush {
     }
 }
 
-/// A rule of ACL SETUSER, or what kind of a secret it is.
+/// An ACL SETUSER rule, with any secret redacted except for its prefix.
 fn without_secret(rule: &[u8]) -> &[u8] {
     match rule.first() {
         Some(b'>') => b">(redacted)",
@@ -89,7 +89,7 @@ fn without_secret(rule: &[u8]) -> &[u8] {
     }
 }
 
-/// Words that anybody may have sent, as a bounded text of one line.
+/// Formats untrusted arguments as one escaped line of bounded length.
 pub fn text_of_words<'a>(words: impl Iterator<Item = &'a [u8]>) -> String {
     let mut text = String::new();
     for word in words {

@@ -1,5 +1,5 @@
-//! What the commands that wait have in common: for what they wait, and how long. Their handlers do not wait: they answer null where they find
-//! nothing, as within a transaction or a script, and the node asks them again when it may be worth it.
+//! Shared code of the blocking commands: what they wait for, and for how long. The handlers never block. They reply
+//! null if they find no data, as they do in a transaction or script, and the node retries them when a key may be ready.
 
 use ringfort_protocol::{parse_f64, parse_f64_loosely, Args, LongDouble};
 use ringfort_store::{Keyspace, Timestamp, ValueRef};
@@ -8,11 +8,11 @@ use super::streams::block_at;
 use super::{Call, CommandError};
 use crate::framework::spec::{Command, CommandFamily, KeyFlags};
 
-/// What a client waits for whose command finds nothing at its keys.
+/// What a client blocks on when its command finds no data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BlockingWait {
     pub kind: BlockingType,
-    /// It waits at its keys with this flag.
+    /// The client blocks on the keys that have this flag.
     pub keys: KeyFlags,
     pub timeout: TimeoutAt,
 }
@@ -26,8 +26,8 @@ pub enum BlockingType {
 }
 
 impl BlockingType {
-    /// The type of which a command brings new elements: whoever waits for them is asked right behind such a command. What any other one makes appear
-    /// shows when it is applied.
+    /// The type to which a command adds elements. Blocked clients are retried immediately after such a command. Values
+    /// created by any other command are noticed when it is applied.
     pub fn brought_by(command: &Command) -> Option<BlockingType> {
         match command.family {
             CommandFamily::Stream if command.name == "XADD" => Some(BlockingType::Stream),
@@ -54,7 +54,7 @@ impl BlockingType {
         }
     }
 
-    /// The internal command that waits at the leader of a shard until a key holds such a value, and takes nothing.
+    /// The internal command that blocks on a shard's leader until a key holds this type, without consuming anything.
     pub fn announced_by(self) -> &'static str {
         match self {
             BlockingType::List => "RF.LISTS",
@@ -64,23 +64,23 @@ impl BlockingType {
     }
 }
 
-/// Where the timeout stands among the arguments.
+/// The position of the timeout among the arguments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TimeoutAt {
-    /// Behind the command's name.
+    /// Directly after the command name.
     First,
     Last,
-    /// Behind BLOCK, without which the command does not wait.
+    /// After BLOCK, without which the command does not block.
     Block,
 }
 
-/// What stands at a key for which somebody waits.
+/// The state of a key on which a client is blocked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BlockingKeyState {
     Nothing,
-    /// So many of those who wait can be served, each with an element at least.
+    /// Up to this many blocked clients can be served, each with at least one element.
     Elements(BlockingType, usize),
-    /// A value of a type for which nobody waits.
+    /// A value of a type that no command blocks on.
     Other,
 }
 
@@ -91,7 +91,7 @@ impl BlockingKeyState {
             Some(ValueRef::List(list)) => {
                 BlockingKeyState::Elements(BlockingType::List, list.len())
             }
-            // Nobody takes an entry away: what is new to whom is looked at one by one.
+            // Reads do not consume stream entries, so each blocked client is checked individually.
             Some(ValueRef::Stream(_)) => BlockingKeyState::Elements(BlockingType::Stream, 0),
             Some(ValueRef::ZSet(zset)) => {
                 BlockingKeyState::Elements(BlockingType::ZSet, zset.len())
@@ -102,7 +102,7 @@ impl BlockingKeyState {
 }
 
 impl BlockingWait {
-    /// Waits for a list from which it takes, with the timeout as the last argument.
+    /// Blocks on a list to pop from, with the timeout as the last argument.
     pub const LIST: BlockingWait = BlockingWait {
         kind: BlockingType::List,
         keys: KeyFlags::DELETE,
@@ -131,7 +131,7 @@ impl BlockingWait {
         }
     }
 
-    /// Milliseconds that the call may wait; `None`: for ever.
+    /// The call's timeout in milliseconds; `None` means no timeout.
     ///
     /// # Errors
     /// As [`timeout_ms`].
@@ -152,10 +152,10 @@ impl BlockingWait {
     }
 }
 
-/// The seconds at argument `at`, as milliseconds; `None` for 0: for ever.
+/// Parses argument `at` as seconds and returns milliseconds. 0 yields `None`, which means no timeout.
 ///
 /// # Errors
-/// Where it is no number, negative, or ends behind the end of all time.
+/// If the timeout is not a number, is negative, or would overflow the timestamp.
 pub fn timeout_ms(call: &Call, at: usize) -> Result<Option<u64>, CommandError> {
     let text = call.arg(at);
     if LongDouble::parse(text).is_none() {
@@ -163,7 +163,7 @@ pub fn timeout_ms(call: &Call, at: usize) -> Result<Option<u64>, CommandError> {
             "ERR timeout is not a float or out of range",
         ));
     }
-    // What only Redis' wider numbers can hold is as good as infinite, or next to nothing.
+    // Values that only Redis' long double can represent are treated as infinite or as nearly zero.
     let beyond = || match (text.starts_with(b"-"), parse_f64_loosely(text)) {
         (true, Some(0.0)) => -f64::MIN_POSITIVE,
         (false, Some(0.0)) => f64::MIN_POSITIVE,

@@ -1,10 +1,11 @@
-//! Which commands a client may not call by HTTP, where each request stands alone: those that wait, and those that change or speak of their connection.
+//! The commands that are not available over HTTP, where requests are stateless: blocking commands, and commands that
+//! change or depend on connection state.
 
 use ringfort_protocol::Args;
 
 use super::{CommandError, Registered};
 
-/// By their full names, in order.
+/// Full names, sorted for binary search.
 const OF_CONNECTIONS: &[&str] = &[
     "asking",
     "auth",
@@ -35,7 +36,7 @@ const OF_CONNECTIONS: &[&str] = &[
     "watch",
 ];
 
-/// Why a call cannot come by HTTP; none if it can.
+/// The error for a call that is not available over HTTP, or `None` if it is allowed.
 pub fn http_refusal(command: &Registered, args: &Args) -> Option<CommandError> {
     let name = command.full_name.as_str();
     let waits = command.command.waits.as_ref();

@@ -1,4 +1,4 @@
-//! How an element of a container goes into a reply, and how a value does that is gone over as a whole.
+//! Writes container elements to a reply, and checks the size of values that are traversed in full.
 
 use ringfort_protocol::{Reply, TooLong};
 use ringfort_store::listpack::Element;
@@ -13,10 +13,10 @@ pub fn write_element(reply: &mut Reply, element: Element<'_>) {
     }
 }
 
-/// To be called before all of these values are gone over.
+/// Call this before traversing all of these values.
 ///
 /// # Errors
-/// Where that is to be done elsewhere, as [`Reply::expect`] says.
+/// If the work must be offloaded; see [`Reply::expect`].
 pub fn expect_values<'a>(
     reply: &Reply,
     values: impl Iterator<Item = ValueRef<'a>>,

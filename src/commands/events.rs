@@ -1,5 +1,5 @@
-//! Keyspace events: what commands say of the keys that they change. Where that is one word about the first key the command's entry in the table has
-//! it; handlers say the rest ([`Keyspace::notify`]). Who hears it is the node's business.
+//! Keyspace events. If a command emits a single event for its first key, its table entry declares it. Handlers emit all
+//! other events ([`Keyspace::notify`]). The node delivers them.
 
 use ringfort_protocol::Reply;
 use ringfort_settings::event_kind;
@@ -30,17 +30,17 @@ pub const BY_EVENT: u32 = event_kind(b'E');
 pub struct KeyEvent {
     kind: u32,
     name: &'static str,
-    /// Also where the reply is that there was nothing to do.
+    /// Emit the event even if the reply indicates a no-op.
     always: bool,
 }
 
-/// Said whenever the command succeeds.
+/// An event that is emitted whenever the command succeeds.
 pub const fn always(kind: u32, name: &'static str) -> Option<KeyEvent> {
     let always = true;
     Some(KeyEvent { kind, name, always })
 }
 
-/// Said unless the reply is 0, -1, null or empty: nothing was changed then.
+/// An event that is emitted unless the reply is 0, -1, null or empty, which means that nothing changed.
 pub const fn if_any(kind: u32, name: &'static str) -> Option<KeyEvent> {
     let always = false;
     Some(KeyEvent { kind, name, always })
@@ -65,7 +65,7 @@ pub fn told(event: KeyspaceEvent) -> (u32, &'static str) {
 
 type Write = fn(&mut Keyspace, &Call, &mut Reply) -> CommandResult;
 
-/// Runs a write on its database. Costs one comparison more than the handler where nobody hears what it says.
+/// Runs a write on its database. Without event listeners, this adds only one comparison to the cost of the handler.
 ///
 /// # Errors
 /// That of the handler.
@@ -108,17 +108,17 @@ fn run_heard(
     reply: &mut Reply,
 ) -> CommandResult {
     if keyspace.is_echoed() {
-        // What was done by no write of its own.
+        // First replicate the changes that no write command made.
         tell_rest(keyspace, call.now);
     }
     let (mark, before) = (reply.mark(), keyspace.events_noted());
     let result = run(keyspace, call, reply);
     match (&result, command.event) {
-        // It has left everything as it was.
+        // A failed command changes nothing.
         (Err(_), _) => keyspace.forget_events(before),
         (Ok(()), Some(event)) if event.always || !is_nothing(reply.since(mark)) => {
             let (kind, name) = (event.kind, event.name);
-            // Not `notify`: what this replica hears must not affect versions.
+            // Not `notify`: key versions must not depend on whether this replica has listeners.
             keyspace.note_event(call.arg(1), KeyspaceEvent::Named { kind, name });
         }
         _ => {}

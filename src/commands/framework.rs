@@ -1,4 +1,4 @@
-//! What all command families build on: the table, calls, sessions and errors.
+//! The foundation of all command families: the command table, calls, sessions and errors.
 
 pub(crate) mod call;
 pub(crate) mod error;

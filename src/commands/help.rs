@@ -1,11 +1,11 @@
-//! HELP of containers: written from the table, in the form that Redis gives it.
+//! The HELP subcommand of containers, generated from the command table in Redis' format.
 
 use ringfort_protocol::Reply;
 
 use super::{registry, Call, CommandError, CommandResult, Host};
 use crate::framework::spec::{Arg, ArgKind, Arity, Command, Flags, Run};
 
-/// What HELP is in every container.
+/// The HELP entry that all containers share.
 pub const HELP: Command = Command {
     name: "HELP",
     summary: "Describes the subcommands.",
@@ -52,7 +52,7 @@ fn lines(container: &Command) -> Vec<String> {
     lines
 }
 
-/// An argument as people write it: `[TYPE (NORMAL|PUBSUB)]`, `<key> [<key> ...]`.
+/// The usage syntax of an argument: `[TYPE (NORMAL|PUBSUB)]`, `<key> [<key> ...]`.
 fn usage(arg: &Arg) -> String {
     let plain = match arg.kind {
         ArgKind::PureToken => String::new(),

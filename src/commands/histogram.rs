@@ -1,16 +1,17 @@
-//! Durations counted in buckets of growing width: what LATENCY HISTOGRAM and INFO latencystats read.
-//! Our own, since a worker counts in plain cells while others read them, and the bounds are shown as Redis shows its own.
+//! A latency histogram with exponentially growing buckets, for LATENCY HISTOGRAM and INFO latencystats. It is a custom
+//! implementation because a worker updates plain counters while other threads read them, and the bounds must be
+//! displayed as Redis displays them.
 
 /// Buckets within each doubling of the duration.
 const STEPS: usize = 8;
 
-/// Upper bound of the first bucket, in nanoseconds; Redis, too, resolves no finer.
+/// Upper bound of the first bucket, in nanoseconds. Redis has the same resolution.
 pub const FIRST_NS: u64 = 1 << 10;
 
 /// Doublings: the last bucket begins at about 18 minutes.
 const DOUBLINGS: usize = 30;
 
-/// Number of buckets; the last one also takes all that is longer.
+/// Number of buckets. The last one also counts all longer durations.
 pub const BUCKETS: usize = DOUBLINGS * STEPS + 1;
 
 /// The bucket of a duration.
@@ -19,7 +20,7 @@ pub fn bucket_of(nanoseconds: u64) -> usize {
     if nanoseconds <= FIRST_NS {
         return 0;
     }
-    // Bounds are inclusive, so the exact powers of two belong below.
+    // Upper bounds are inclusive, so an exact power of two falls into the lower bucket.
     let above = nanoseconds - 1;
     let doubling = above.ilog2() as usize - FIRST_NS.ilog2() as usize;
     let step = (above >> (above.ilog2() as usize - STEPS.ilog2() as usize)) as usize % STEPS;
@@ -37,8 +38,8 @@ pub fn upper_bound_ns(bucket: usize) -> u64 {
     }
 }
 
-/// How Redis prints a bound: its histogram resolves two digits, and names the top of the range that it cannot
-/// tell from the bound (65536 ns show as 66 us).
+/// A bound as Redis prints it. Its histogram has two significant digits and reports the highest equivalent value (65536
+/// ns is shown as 66 us).
 fn shown_bound_us(bound_ns: u64) -> u64 {
     (bound_ns + bound_ns / 128 - 1) / 1_000
 }

@@ -1,11 +1,11 @@
-//! Events that took long: what LATENCY LATEST and HISTORY show. Bounded in events and in samples an event.
+//! Latency events for LATENCY LATEST and HISTORY. The number of events and the samples per event are bounded.
 
 use std::collections::BTreeMap;
 
 /// Samples kept of one event.
 pub const SAMPLES_MAX: usize = 160;
 
-/// Events that are told apart; the names come from our own code.
+/// The maximum number of distinct events. The names come from our own code.
 const EVENTS_MAX: usize = 64;
 
 /// One slow occurrence.
@@ -56,7 +56,7 @@ pub struct LatencyLog {
 }
 
 impl LatencyLog {
-    /// Takes an occurrence in. Whether it was slow enough is the caller's decision.
+    /// Records a sample. The caller checks the latency threshold.
     pub fn record(&mut self, event: &'static str, sample: Sample) {
         if self.events.len() < EVENTS_MAX || self.events.contains_key(event) {
             self.events.entry(event).or_default().record(sample);
@@ -74,14 +74,14 @@ impl LatencyLog {
             .map(|(_, event)| event)
     }
 
-    /// Forgets one event; false if it is unknown.
+    /// Removes one event; returns false if it is unknown.
     pub fn reset_one(&mut self, name: &[u8]) -> bool {
         let before = self.events.len();
         self.events.retain(|known, _| known.as_bytes() != name);
         self.events.len() < before
     }
 
-    /// Forgets all events and says how many there were.
+    /// Removes all events and returns their number.
     pub fn reset(&mut self) -> usize {
         std::mem::take(&mut self.events).len()
     }

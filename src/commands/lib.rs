@@ -1,5 +1,5 @@
-//! The command table: a file per family, one entry per command, and the handlers. Knows store and protocol,
-//! no sockets, no node.
+//! The command table and the handlers: one file per family, one entry per command. Depends on the store and the
+//! protocol, but not on sockets or the node.
 
 pub mod acl;
 pub mod acl_log;
@@ -73,7 +73,7 @@ pub use server::{new_password, set_here, FollowedLink, FollowedServer, MirrorOrd
 pub use wait::Acknowledged;
 
 /// Every family's commands.
-// One family a line.
+// One family per line.
 static FAMILIES: &[&[Command]] = &[
     arrays::COMMANDS,
     bitmaps::COMMANDS,
@@ -116,6 +116,6 @@ static FAMILIES: &[&[Command]] = &[
     wait::COMMANDS,
     zsets::MEMBERS,
     zsets::RANGES,
-    // Behind those that they stand for.
+    // Must come after the commands that they stand for.
     items::COMMANDS,
 ];

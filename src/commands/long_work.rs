@@ -1,16 +1,17 @@
-//! Writes that may go over many elements say so before they change anything: they are wanted elsewhere then ([`Reply::expect`]).
+//! Size checks for writes that may traverse many elements. A write calls them before it changes anything, so that it
+//! can be offloaded if it is large ([`Reply::expect`]).
 
 use ringfort_protocol::{Reply, TooLong};
 use ringfort_store::{Keyspace, Timestamp};
 
 use super::Call;
 
-/// So many bytes of an encoded value are read in the time that it takes to go over an element.
+/// Decoding this many bytes takes about as long as visiting one element.
 const READ_LIKE_ONE: usize = 64;
-/// That takes a millisecond or two.
+/// Copying this many bytes takes a millisecond or two.
 const COPIED_AT_ONCE: usize = 4 << 20;
 
-/// To be called before a write goes over `wanted` elements of its first key, or over all that there are.
+/// Call this before a write traverses `wanted` elements of its first key, or all of them if there are fewer.
 #[inline]
 pub fn expect_elements(
     keyspace: &Keyspace,
@@ -24,7 +25,7 @@ pub fn expect_elements(
     }
 }
 
-/// As [`expect_elements`], of the first of these keys that is there.
+/// Like [`expect_elements`], for the first of `keys` that exists.
 pub fn expect_elements_of_first<'a>(
     keyspace: &Keyspace,
     call: &Call,
@@ -44,13 +45,13 @@ fn elements(keyspace: &Keyspace, key: &[u8], now: Timestamp) -> usize {
     keyspace.peek(key, now).map_or(0, |value| value.elements())
 }
 
-/// To be called before an encoded value of so many bytes is read.
+/// Call this before decoding a value of `bytes` bytes.
 #[inline]
 pub fn expect_encoded(reply: &Reply, bytes: usize) -> Result<(), TooLong> {
     reply.expect(bytes / READ_LIKE_ONE)
 }
 
-/// To be called before the string at a write's first key is changed in place: it may have to be copied for that.
+/// Call this before modifying the string at a write's first key in place, which may require a copy.
 #[inline]
 pub fn expect_change(keyspace: &Keyspace, call: &Call, reply: &Reply) -> Result<(), TooLong> {
     let copied = keyspace.copied_to_change(call.arg(1), call.now);

@@ -1,4 +1,4 @@
-//! MONITOR: which commands are shown, and as what. Who sees them is the node's business.
+//! MONITOR: which commands are shown, and in what format. The node delivers the lines.
 
 use ringfort_protocol::{Args, OwnedArgs, Reply};
 use ringfort_settings::find;
@@ -9,13 +9,13 @@ use crate::framework::registry::Registered;
 use crate::framework::session::{Session, Topic};
 use crate::framework::spec::Flags;
 
-/// Bytes of arguments in one line. Of what is longer the line says how much it leaves out.
+/// The maximum bytes of arguments per line. A truncated line says how much was omitted.
 const LINE_BYTES_MAX: usize = 1 << 20;
 
-/// What stands in the place of a password.
+/// The placeholder for a password.
 const REDACTED: &[u8] = b"(redacted)";
 
-/// Asked a second time it says nothing, as in Redis.
+/// As in Redis, a repeated MONITOR gets no reply.
 pub fn monitor(
     session: &mut Session,
     host: &dyn Host,
@@ -29,7 +29,7 @@ pub fn monitor(
     Ok(())
 }
 
-/// Whether monitors see calls of a command. What administrators do is not shown.
+/// Whether monitors see calls of a command. Admin commands are not shown.
 pub fn is_shown(command: &Registered) -> bool {
     let flags = command.command.flags;
     !flags.has(Flags::ADMIN) && (!flags.has(Flags::SKIP_MONITOR) || command.command.is_scripting())
@@ -44,7 +44,7 @@ pub fn line(now_us: u64, database: u16, by: &str, args: &[u8]) -> Vec<u8> {
     line
 }
 
-/// Where passwords stand among the arguments, and names of those who have them.
+/// The argument indexes of passwords and user names.
 fn secrets(command: &Registered, args: &Args) -> Vec<usize> {
     match command.full_name.as_str() {
         "auth" => (1..args.len()).collect(),
@@ -75,7 +75,7 @@ fn secrets(command: &Registered, args: &Args) -> Vec<usize> {
     }
 }
 
-/// The arguments without passwords; none where there are none.
+/// The arguments with passwords redacted, or `None` if they contain none.
 pub fn redacted(command: &Registered, args: &Args) -> Option<OwnedArgs> {
     let secrets = secrets(command, args);
     (!secrets.is_empty()).then(|| {
@@ -101,7 +101,7 @@ pub fn put_args(args: &Args, out: &mut Vec<u8>) {
             out.extend_from_slice(format!("... ({} more bytes)", rest.len()).as_bytes());
         }
         out.push(b'"');
-        // A word costs something even if it is empty.
+        // Even an empty argument counts against the limit.
         left = left.saturating_sub(shown.len() + 1);
     }
 }

@@ -1,4 +1,4 @@
-//! Random picks from containers: SPOP, SRANDMEMBER, HRANDFIELD, ZRANDMEMBER. Knows indexes, no containers.
+//! Random picks from containers: SPOP, SRANDMEMBER, HRANDFIELD, ZRANDMEMBER. Works on indexes only.
 
 use super::{CommandError, CommandResult};
 use ringfort_protocol::Reply;
@@ -8,11 +8,11 @@ use std::collections::HashMap;
 /// The shortest bulk string, which every pick costs at least: `$0\r\n\r\n`.
 const PICK_BYTES_MIN: u64 = 6;
 
-/// `count` different indexes below `len`, every choice and order as likely as any other; all of them when there are
-/// no more.
+/// Returns `count` distinct indexes below `len`, or all of them if there are fewer. Every selection and order is
+/// equally likely.
 pub fn distinct_indexes(rng: &mut Rng, len: usize, count: usize) -> Vec<usize> {
     let count = count.min(len);
-    // Fisher and Yates' shuffle, broken off after `count` steps; only places that changed are kept.
+    // A Fisher-Yates shuffle that stops after `count` steps and stores only the positions that changed.
     let mut moved: HashMap<usize, usize> = HashMap::new();
     (0..count)
         .map(|at| {
@@ -23,10 +23,10 @@ pub fn distinct_indexes(rng: &mut Rng, len: usize, count: usize) -> Vec<usize> {
         .collect()
 }
 
-/// To be called before `count` different elements of `len` are drawn, or `-count` with repeats.
+/// Call this before picking `count` distinct elements out of `len`, or `-count` elements with repeats.
 ///
 /// # Errors
-/// Where that is to be done elsewhere, as [`Reply::expect`] says; where it could not be answered in `bytes_max` bytes.
+/// If the work must be offloaded (see [`Reply::expect`]), or the reply cannot fit in `bytes_max` bytes.
 pub fn expect_picks(reply: &Reply, count: i64, len: usize, bytes_max: u64) -> CommandResult {
     let picks = match usize::try_from(count) {
         Ok(count) => count.min(len),
@@ -38,9 +38,9 @@ pub fn expect_picks(reply: &Reply, count: i64, len: usize, bytes_max: u64) -> Co
     Ok(reply.expect_look_ups(picks)?)
 }
 
-/// Writes `count` picks with repeats from `len` elements by `write`. The reply may be far larger than the data
-/// it is drawn from, so it ends with an error beyond `bytes_max`: a server that runs out of memory serves
-/// nobody. [`expect_picks`] refuses a count that cannot fit before the first pick.
+/// Calls `write` for `count` picks with repeats from `len` elements. The reply may be far larger than the data, so it
+/// fails beyond `bytes_max` to keep the server from running out of memory. [`expect_picks`] rejects a count that cannot
+/// fit before the first pick.
 pub fn write_repeated_picks(
     reply: &mut Reply,
     rng: &mut Rng,

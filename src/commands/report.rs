@@ -1,4 +1,4 @@
-//! What a node tells of itself: plain numbers, gathered by the node, shown by INFO and by the metrics page.
+//! A node's statistics: plain numbers that the node collects for INFO and the metrics page.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ pub const REDIS_VERSION: &str = "8.8.0";
 /// The version of this program.
 pub const RINGFORT_VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// Everything at one moment. Counters count since the start or the last CONFIG RESETSTAT.
+/// All statistics at one point in time. Counters start at startup or at the last CONFIG RESETSTAT.
 #[derive(Clone, Debug, Default)]
 pub struct InfoReport {
     pub now: Timestamp,
@@ -47,32 +47,32 @@ pub struct InfoReport {
     pub tracking: TrackingReport,
     /// Entries in SLOWLOG.
     pub slowlog_length: u64,
-    /// Unix time in seconds at which the certificate for clients ends; 0: there is none.
+    /// The expiry of the client-facing certificate, in Unix seconds; 0 if there is none.
     pub certificate_ends: i64,
-    /// The same of the one for other nodes.
+    /// The same for the peer certificate.
     pub peer_certificate_ends: i64,
-    /// How old the newest moment is that can be restored from the backup which this node keeps; 0 where it keeps none.
+    /// The age of the latest restorable point in this node's backup; 0 if it keeps no backup.
     pub backup_behind_ms: u64,
-    /// By when they came.
+    /// In the order in which they connected.
     pub mirrors: Vec<MirrorReport>,
 }
 
-/// A Redis, or a tool, that follows the cluster from outside. Each has a stream of its own.
+/// An external replica: a Redis server or a tool that replicates from the cluster. Each has its own stream.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MirrorReport {
-    /// Of its stream.
+    /// The id of its replication stream.
     pub id: String,
     pub host: String,
-    /// Where it listens; 0 where it has not said.
+    /// Its listening port; 0 if it has not reported one.
     pub port: u16,
-    /// It has all data of the beginning.
+    /// Whether it has received the full initial sync.
     pub is_online: bool,
-    /// Bytes of the stream so far, and how many of them it has carried out.
+    /// The bytes of the stream so far, and how many of them it has applied.
     pub offset: u64,
     pub acknowledged: u64,
-    /// Since it has said so.
+    /// The time since its last acknowledgement.
     pub silent_seconds: u64,
-    /// Bytes of the stream that are kept, and the number of the first of them.
+    /// The size of the backlog in bytes, and the offset of its first byte.
     pub held_bytes: u64,
     pub first: u64,
 }
@@ -82,17 +82,17 @@ pub struct MirrorReport {
 pub enum ServingState {
     #[default]
     Ready,
-    /// For other nodes, to form a cluster or to be taken in; the reason in words.
+    /// Waiting for other nodes, to bootstrap or join a cluster. Holds the reason.
     Waiting(String),
     /// Reading snapshot and log.
     Loading,
     /// Reads only, for this reason (a full disk).
     WritesRefused(String),
-    /// On its way down.
+    /// Shutting down.
     Stopping,
 }
 
-/// What does not change while the process lives.
+/// Properties that are constant for the lifetime of the process.
 #[derive(Clone, Debug, Default)]
 pub struct Identity {
     /// 40 hexadecimal digits, new with each start.
@@ -104,7 +104,7 @@ pub struct Identity {
     /// Kernel's name, release and machine.
     pub os: String,
     pub executable: String,
-    /// Empty: none.
+    /// Empty if there is none.
     pub config_file: String,
     /// Where clients connect: `ip:port`.
     pub listeners: Vec<std::net::SocketAddr>,
@@ -116,9 +116,9 @@ pub struct Identity {
 pub struct ClientsReport {
     pub connected: u64,
     pub blocked: u64,
-    /// With any subscription.
+    /// Clients with at least one subscription.
     pub subscribed: u64,
-    /// With WATCH, and the keys that they watch.
+    /// Clients that use WATCH, and the number of keys that they watch.
     pub watching: u64,
     pub watched_keys: u64,
     /// Bytes of the largest query buffer and of the longest unsent reply.
@@ -135,7 +135,7 @@ pub struct MemoryReport {
     pub used: u64,
     pub peak: u64,
     pub peak_at: Timestamp,
-    /// `used` before any data was there.
+    /// `used` before any data was loaded.
     pub startup: u64,
     /// Keys, values and their tables.
     pub dataset: u64,
@@ -143,7 +143,7 @@ pub struct MemoryReport {
     pub compressed_values: u64,
     pub compressed_bytes: u64,
     pub compressed_original_bytes: u64,
-    /// The allocator's own figures.
+    /// The allocator's own statistics.
     pub allocated: u64,
     pub active: u64,
     pub resident: u64,
@@ -157,13 +157,13 @@ pub struct MemoryReport {
     pub libraries: u64,
     pub functions: u64,
     pub functions_bytes: u64,
-    /// What Lua takes on all threads.
+    /// The memory that Lua uses on all threads.
     pub lua_bytes: u64,
     pub parts: OverheadReport,
     pub freed_elsewhere: FreedElsewhere,
 }
 
-/// One part of the memory beside the dataset, in bytes.
+/// One category of memory other than the dataset, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct BudgetUse {
     pub used: u64,
@@ -210,11 +210,11 @@ pub struct CpuReport {
     pub system_children: f64,
 }
 
-/// The file system that holds the data directory; 0 where it does not tell.
+/// The file system that holds the data directory. Sizes are 0 if they are unavailable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskReport {
     pub size_bytes: u64,
-    /// What this process may still take.
+    /// The space available to this process.
     pub free_bytes: u64,
 }
 
@@ -225,7 +225,7 @@ pub struct LogReport {
     pub segments: u64,
     pub appended_bytes: u64,
     pub syncs: u64,
-    /// Syncs that are under way or due.
+    /// Syncs that are running or waiting to run.
     pub syncs_pending: u64,
     /// Entries that shards have applied.
     pub entries_applied: u64,
@@ -234,22 +234,22 @@ pub struct LogReport {
     pub snapshots_taken: u64,
     pub snapshots_failed: u64,
     pub snapshot_running_since: Option<Timestamp>,
-    /// When all shards had a finished snapshot; 0: at the start.
+    /// When all shards last had a complete snapshot; 0 stands for startup.
     pub last_snapshot: Timestamp,
     pub last_snapshot_seconds: Option<u64>,
     pub last_snapshot_failed: bool,
     pub changes_since_snapshot: u64,
-    /// Keys read at the start.
+    /// Keys loaded at startup.
     pub keys_loaded: u64,
 }
 
 /// The cluster as this node sees it.
 #[derive(Clone, Debug, Default)]
 pub struct ClusterReport {
-    /// The same at all its nodes.
+    /// The cluster id, which is the same on all nodes.
     pub id: String,
     pub figures: ClusterFigures,
-    /// Of which this node finds none that it can reach.
+    /// Shards for which this node knows no reachable leader.
     pub shards_without_leader: u64,
     pub founding_shards: u16,
     /// The first slot of each shard that has split off, in order.
@@ -272,7 +272,7 @@ pub struct PubSubReport {
     pub shard_channels: u64,
 }
 
-/// Clients of this node that cache what they read, and what is remembered for them.
+/// This node's clients that use client-side caching, and the size of the tracking table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TrackingReport {
     pub clients: u64,
@@ -282,22 +282,22 @@ pub struct TrackingReport {
     pub prefixes: u64,
 }
 
-/// How the node's wall clock stands to those of the others.
+/// The offset of the node's wall clock from those of the other nodes.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ClockReport {
-    /// What it is ahead of that of most nodes, in microseconds.
+    /// How far it is ahead of the majority's clocks, in microseconds.
     pub ahead_us: i64,
-    /// So far that the node leads nothing.
+    /// Whether the offset is so large that the node leads no group.
     pub is_far: bool,
 }
 
-/// Snapshots on their way to other nodes, and what holds them back.
+/// Snapshot transfers to other nodes, and their throttling.
 #[derive(Clone, Debug, Default)]
 pub struct MovesReport {
     pub sent_bytes: u64,
-    /// The part of the allowed pace that clients' writes leave them now: up to 1.
+    /// The fraction of the allowed rate that client writes currently leave to transfers, at most 1.
     pub share: f64,
-    /// The time that 99 of 100 writes of the last seconds did not exceed; 0 when there were none.
+    /// The 99th percentile of write latency over the last few seconds; 0 if there were no writes.
     pub write_p99_us: u64,
 }
 
@@ -313,7 +313,7 @@ pub struct WorkerTotals {
     pub defrag_key_hits: u64,
     pub defrag_key_misses: u64,
     pub defrag_ms: u64,
-    /// Whose unfinished request, or unsent replies, were too long.
+    /// Connections closed because their incomplete request or their unsent replies exceeded the limit.
     pub closed_for_input: u64,
     pub closed_for_output: u64,
     pub commands_processed: u64,
@@ -327,11 +327,11 @@ pub struct WorkerTotals {
     pub keyspace_hits: u64,
     pub keyspace_misses: u64,
     pub expired_keys: u64,
-    /// Fields of hashes.
+    /// Expired hash fields.
     pub expired_fields: u64,
     pub evicted_keys: u64,
     pub auth_denied: u64,
-    /// Certificates that name nobody who may log in.
+    /// Client certificates that match no user who may log in.
     pub certificates_denied: u64,
     pub commands_denied: u64,
     pub keys_denied: u64,
@@ -368,12 +368,12 @@ pub struct CommandUse {
 }
 
 impl CommandUse {
-    /// Whether nodes call it for themselves, and no client does.
+    /// Whether it is an internal command, which only nodes call.
     pub fn is_internal(&self) -> bool {
         self.name.starts_with("rf.")
     }
 
-    /// Counts what ran under another name too.
+    /// Merges in the statistics recorded under another command name.
     pub fn add(&mut self, other: &Self) {
         self.calls += other.calls;
         self.nanoseconds += other.nanoseconds;
@@ -399,18 +399,18 @@ impl CommandUse {
 pub struct DatabaseSize {
     pub number: u32,
     pub keys: u64,
-    /// Keys with a deadline.
+    /// Keys with an expiry.
     pub expires: u64,
     /// Mean time to live of those, in milliseconds.
     pub ttl_ms_mean: u64,
-    /// Hashes whose fields have deadlines.
+    /// Hashes that have fields with an expiry.
     pub with_timed_fields: u64,
     /// What counts against `maxmemory` and the quota.
     pub bytes: u64,
 }
 
 impl DatabaseSize {
-    /// Adds what another shard or worker has of the same database.
+    /// Adds the same database's size on another shard or worker.
     pub fn add(&mut self, part: &DatabaseSize) {
         let expires = self.expires + part.expires;
         // A mean of means, weighted by how many keys each stands for.
@@ -431,12 +431,12 @@ pub struct DatabaseCounts {
     pub evicted_keys: u64,
 }
 
-/// One database as a cache, on this node.
+/// The cache statistics of one database on this node.
 #[derive(Clone, Copy, Debug)]
 pub struct DatabaseReport {
     pub number: u16,
     pub bytes: u64,
-    /// 0: it has none.
+    /// 0 if there is no quota.
     pub quota_bytes: u64,
     pub policy: MaxmemoryPolicy,
     pub counts: DatabaseCounts,
@@ -464,15 +464,16 @@ impl InfoReport {
     }
 }
 
-/// One worker's own figures.
+/// The statistics of one worker.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct WorkerReport {
     pub shards: u64,
-    /// Of these, those that it leads, those in which it votes, and those of which it has a copy without a vote: most are being filled.
+    /// Of these shards, the numbers for which it is the leader, a voter and a learner. Learners are usually catching
+    /// up.
     pub shards_led: u64,
     pub shards_voting: u64,
     pub shards_learning: u64,
-    /// Of the shards that it leads, the copies on other nodes that lack more than the newest entries, or do not answer.
+    /// The remote replicas of the shards it leads that lag by more than the newest entries or do not respond.
     pub copies_behind: u64,
     /// 1 on the meta leader while the shard leaders follow one node's writes.
     pub leaders_on_writer: u64,
@@ -485,11 +486,11 @@ pub struct WorkerReport {
     pub read_leases: u64,
     /// Raft groups that are not idle.
     pub groups_active: u64,
-    /// Of the running pass of defragmentation, 0 without one: its share of the worker's time, and its age.
+    /// The running defragmentation pass: its share of the worker's time, and its age. 0 if none is running.
     pub defrag_effort_percent: u64,
     pub defrag_current_ms: u64,
     pub connected_clients: u64,
-    /// From their sockets, and to them.
+    /// Reads from and writes to client sockets.
     pub reads: u64,
     pub writes: u64,
     pub commands_processed: u64,

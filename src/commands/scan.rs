@@ -1,4 +1,4 @@
-//! What HSCAN, SSCAN, ZSCAN and SCAN have in common: the cursor, the options, and the answer to a step.
+//! Shared code of HSCAN, SSCAN, ZSCAN and SCAN: the cursor, the options and the reply.
 
 use super::element::write_element;
 use super::{Call, CommandError, CommandResult};
@@ -7,12 +7,13 @@ use ringfort_settings::glob;
 use ringfort_store::listpack::Element;
 use ringfort_store::{Container, Keyspace, Timestamp};
 
-/// Elements that a step shows unless COUNT says otherwise.
+/// The number of elements per step if COUNT is not given.
 const COUNT_DEFAULT: usize = 10;
-/// One step looks at no more elements, whatever COUNT says: other clients wait meanwhile.
+/// The maximum number of elements per step, regardless of COUNT, because a step blocks other clients.
 pub const COUNT_MAX: usize = 10_000;
 
-/// A cursor as `strtoull` of C reads it: blanks and a sign may lead. Redis refuses nothing at all, and a plain negative number.
+/// Parses a cursor like C's `strtoull`, which allows leading whitespace and a sign. Like Redis, rejects an empty string
+/// and a plain negative number.
 pub fn parse_cursor(text: &[u8]) -> Result<u64, CommandError> {
     let invalid = || CommandError::new("ERR invalid cursor");
     if parse_i64(text).is_some_and(|number| number < 0) {
@@ -37,21 +38,21 @@ pub fn parse_cursor(text: &[u8]) -> Result<u64, CommandError> {
     })
 }
 
-/// The options behind the cursor.
+/// The options that follow the cursor.
 pub struct ScanOptions<'a> {
     /// About how many elements to look at in this step; at least 1, and [`COUNT_MAX`] at most.
     pub count: usize,
-    /// COUNT as it was given. SCAN takes several steps for a greater one.
+    /// COUNT as the client gave it. SCAN takes several steps if it exceeds `count`.
     pub count_asked: usize,
     pattern: Option<&'a [u8]>,
     /// The type of SCAN's TYPE, for commands that take it.
     pub type_name: Option<&'a [u8]>,
-    /// Shows no values of a hash.
+    /// NOVALUES: omit the values of a hash.
     pub is_without_values: bool,
 }
 
 impl<'a> ScanOptions<'a> {
-    /// Reads the options from argument `first` on; TYPE is one where `with_type`.
+    /// Parses the options from argument `first` on. TYPE is accepted only if `with_type`.
     pub fn parse(call: &Call<'a>, first: usize, with_type: bool) -> Result<Self, CommandError> {
         let mut options = Self {
             count: COUNT_DEFAULT,
@@ -94,7 +95,7 @@ impl<'a> ScanOptions<'a> {
         Ok(options)
     }
 
-    /// Whether the pattern, if there is one, lets `text` through.
+    /// Whether `text` matches the pattern. True if there is no pattern.
     pub fn lets_through(&self, text: &[u8]) -> bool {
         self.pattern
             .is_none_or(|pattern| glob::matches(pattern, text))
@@ -103,12 +104,12 @@ impl<'a> ScanOptions<'a> {
 
 /// A container whose elements HSCAN, SSCAN or ZSCAN shows.
 pub trait Scanned: Container {
-    /// What belongs to an element.
+    /// The data associated with an element, such as a value or a score.
     type With<'a>;
-    /// How many words the two are in a reply.
+    /// The number of reply items for an element and its associated data.
     const WORDS: usize;
 
-    /// Goes over about `count` elements behind a cursor; gives the next cursor. `now` is what the wall clock shows.
+    /// Visits about `count` elements from `cursor` on and returns the next cursor. `now` is the wall-clock time.
     fn step<'a>(
         &'a self,
         cursor: u64,
@@ -127,7 +128,7 @@ pub fn scan<T: Scanned + 'static>(
     reply: &mut Reply,
 ) -> CommandResult {
     let cursor = parse_cursor(call.arg(2))?;
-    // As in Redis, the options of a scan over nothing are not looked at.
+    // As in Redis, the options are not validated if the key does not exist.
     let Some(container) = keyspace.get_as::<T>(call.arg(1), call.now)? else {
         reply.array(2);
         reply.bulk(b"0");

@@ -1,8 +1,9 @@
-//! The arguments of commands that pop from the first of several keys that holds something: LMPOP, ZMPOP, and their forms that wait.
+//! The arguments of commands that pop from the first non-empty key of several: LMPOP, ZMPOP and their blocking
+//! variants.
 
 use super::{Call, CommandError};
 
-/// `numkeys key [key ...] where [COUNT count]`. `End` is what the word `where` names: the end from which is popped.
+/// `numkeys key [key ...] where [COUNT count]`. `End` is the parsed `where`: the end to pop from.
 pub struct Several<End> {
     first: usize,
     keys: usize,
@@ -11,17 +12,17 @@ pub struct Several<End> {
 }
 
 impl<End> Several<End> {
-    /// The number of keys stands at argument `at`; `end` reads the word behind the keys.
+    /// The key count is at argument `at`. `end` parses the keyword after the keys.
     ///
     /// # Errors
-    /// What is wrong with the arguments, in the order in which Redis finds it.
+    /// If the arguments are invalid. They are checked in the same order as in Redis.
     pub fn parse(
         call: &Call,
         at: usize,
         end: impl FnOnce(&Call, usize) -> Result<End, CommandError>,
     ) -> Result<Self, CommandError> {
         let keys = call.int_at_least(at, 1, "ERR numkeys should be greater than 0")? as usize;
-        // A number of keys beyond the arguments leaves no word.
+        // A key count that is too large leaves no argument for `where`.
         let end_at = keys.saturating_add(at + 1);
         if end_at >= call.len() {
             return Err(CommandError::Syntax);
@@ -29,7 +30,7 @@ impl<End> Several<End> {
         let end = end(call, end_at)?;
         let behind = end_at + 1;
         let (count, read) = match call.is_word(behind, "COUNT") && call.len() > behind + 1 {
-            // One that is none is told before what is wrong behind it.
+            // An invalid count is reported before any syntax error that follows it.
             true => {
                 let error = "ERR count should be greater than 0";
                 (call.int_at_least(behind + 1, 1, error)?, 2)

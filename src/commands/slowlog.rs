@@ -1,4 +1,4 @@
-//! The last commands that took long: what SLOWLOG shows. Bounded in entries and in bytes an entry.
+//! SLOWLOG: the most recent slow commands. The number of entries and the bytes per entry are bounded.
 
 use std::collections::VecDeque;
 
@@ -72,7 +72,7 @@ impl SlowLog {
     }
 }
 
-/// The arguments as Redis shortens them: what is left out is said in words.
+/// Truncates the arguments as Redis does, with a note on how much was omitted.
 pub fn shortened(args: &Args) -> Vec<Vec<u8>> {
     let shown = match args.len() {
         n if n > ARGUMENTS_MAX => ARGUMENTS_MAX - 1,

@@ -1,6 +1,6 @@
-//! Counts the commands that other commands run: those of a transaction, and those that scripts call. They run where their entry is applied, on
-//! every replica; the one that answers the client counts them, for the others there is [`uncounted`]. Each thread has a tally, which its worker
-//! takes with every turn.
+//! Statistics for nested commands: those in a transaction and those called by scripts. They run on every replica when
+//! the entry is applied, but only the replica that answers the client counts them; the others use [`uncounted`]. Each
+//! thread has a tally, which its worker drains on every event loop iteration.
 
 use std::cell::{Cell, RefCell};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -15,22 +15,22 @@ use super::monitor;
 use super::scripting::ScriptClient;
 use super::{CommandNames, Registered};
 
-/// Slow commands that are kept until somebody asks for them; further ones are not noted.
+/// The maximum number of slow commands buffered until they are collected. Further ones are dropped.
 const SLOW_MAX: usize = 128;
 
-/// Bytes of what scripts have called that are kept for monitors until somebody asks for them; what is beyond them is only counted.
+/// The maximum bytes of script calls buffered for monitors until they are collected. Further calls are only counted.
 const SHOWN_BYTES_MAX: usize = 1 << 20;
 
-/// Calls for which scripts had no right that are kept until somebody asks for them.
+/// The maximum number of ACL denials in scripts buffered until they are collected.
 const DENIED_MAX: usize = 32;
 
 /// Flushes by scripts that are logged per turn.
 const FLUSHES_MAX: usize = 128;
 
-/// How many nodes of this process have to tell a monitor what scripts call.
+/// The number of nodes in this process that report script calls to a monitor.
 static SHOWING: AtomicUsize = AtomicUsize::new(0);
 
-/// What has become of the calls of one command.
+/// The call statistics of one command.
 #[derive(Clone)]
 pub struct CommandCalls {
     /// [`Registered::id`].
@@ -38,7 +38,7 @@ pub struct CommandCalls {
     pub calls: u64,
     pub nanoseconds: u64,
     pub failed: u64,
-    /// They were refused before they ran.
+    /// Calls that were rejected before they ran.
     pub rejected: u64,
 }
 
@@ -56,11 +56,11 @@ pub struct CommandTally {
     pub ran: Vec<CommandCalls>,
     /// Kinds of errors (`WRONGTYPE`), and how often each came.
     pub errors: Vec<(String, u64)>,
-    /// What is to be told of the calls of scripts.
+    /// The script calls to report.
     pub shown: Option<Box<ScriptCalls>>,
 }
 
-/// A call of a script that its caller has no right to.
+/// A script call that the caller's ACL denied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScriptDenial {
     pub what: DeniedWhat,
@@ -71,13 +71,13 @@ pub struct ScriptDenial {
     pub client: Option<ScriptClient>,
 }
 
-/// Calls by scripts that others are to see.
+/// Script calls to report to monitors and logs.
 #[derive(Clone, Default)]
 pub struct ScriptCalls {
-    /// While a monitor wants to know.
+    /// Recorded only while a monitor is attached.
     pub calls: Vec<ScriptCall>,
     bytes: usize,
-    /// Further ones for which there was no room.
+    /// The number of calls dropped because the buffer was full.
     pub dropped: u64,
     /// For the audit log.
     pub flushes: Vec<ScriptFlush>,
@@ -93,7 +93,7 @@ pub struct ScriptCall {
     pub text: Vec<u8>,
 }
 
-/// The beginning of a command; none where nobody counts.
+/// The start time of a command; `None` if counting is disabled.
 pub type Started = Option<Instant>;
 
 thread_local! {
@@ -105,7 +105,7 @@ thread_local! {
     static SLOW_NS: Cell<u64> = const { Cell::new(u64::MAX) };
 }
 
-/// While this lives the thread counts nothing.
+/// A guard that disables counting on this thread until it is dropped.
 pub struct Uncounted(bool);
 
 impl Drop for Uncounted {
@@ -114,23 +114,23 @@ impl Drop for Uncounted {
     }
 }
 
-/// What runs now another node counts, or has counted.
+/// Disables counting for commands that another node counts or has counted.
 pub fn uncounted() -> Uncounted {
     Uncounted(IS_COUNTED.replace(false))
 }
 
-/// Commands that take so long are kept, with their arguments.
+/// Sets the duration from which commands are recorded as slow, with their arguments.
 pub fn keep_slower_than(nanoseconds: u64) {
     SLOW_NS.set(nanoseconds);
 }
 
-/// A command begins.
+/// Starts timing a command.
 #[inline]
 pub fn start() -> Started {
     IS_COUNTED.get().then(Instant::now)
 }
 
-/// A node begins to tell a monitor what scripts call, or needs not do so any more.
+/// Records that a node starts or stops reporting script calls to a monitor.
 pub fn show_scripts(begins: bool) {
     match begins {
         true => SHOWING.fetch_add(1, Relaxed),
@@ -138,7 +138,7 @@ pub fn show_scripts(begins: bool) {
     };
 }
 
-/// A script calls a command. `names`: what it calls commands, where that is not as in the table.
+/// Records a script's call for monitors. `names` holds the script's renamed commands, if any.
 #[inline]
 pub fn called_by_script(
     command: &Registered,
@@ -167,7 +167,7 @@ fn keep_shown(database: u16, args: &Args) {
     });
 }
 
-/// A script calls what its caller has no right to.
+/// Records a script call that the caller's ACL denied.
 #[cold]
 pub fn denied(denial: ScriptDenial) {
     if !IS_COUNTED.get() {
@@ -181,7 +181,7 @@ pub fn denied(denial: ScriptDenial) {
     });
 }
 
-/// A script has run a command for all shards, which may be a flush.
+/// Called when a script has run an all-shard command. Records it if it is a flush.
 #[cold]
 pub fn flushed(command: &Registered, call: &super::Call, caller: Option<&[u8]>) {
     let Some(flush) = ScriptFlush::of(command, call, caller).filter(|_| IS_COUNTED.get()) else {
@@ -195,7 +195,7 @@ pub fn flushed(command: &Registered, call: &super::Call, caller: Option<&[u8]>) 
     });
 }
 
-/// The command that began at `started` has ended.
+/// Records the completion of the command that began at `started`.
 pub fn ended(started: Started, command: &'static Registered, args: &Args, error: Option<&[u8]>) {
     let Some(started) = started else { return };
     let nanoseconds = started.elapsed().as_nanos() as u64;
@@ -212,7 +212,7 @@ pub fn ended(started: Started, command: &'static Registered, args: &Args, error:
     }
 }
 
-/// A call was refused; `command`: none where it named none.
+/// Records a rejected call. `command` is `None` if the command is unknown.
 #[cold]
 pub fn refused(command: Option<&'static Registered>, error: &str) {
     if IS_COUNTED.get() {
@@ -269,18 +269,18 @@ fn note_slow(command: &'static Registered, args: &Args, nanoseconds: u64) {
     });
 }
 
-/// A script begins: what went wrong before has nothing to do with it.
+/// Called when a script starts, so that earlier errors are not attributed to it.
 #[inline]
 pub fn script_begins() {
     LAST_ERROR.with_borrow_mut(String::clear);
 }
 
-/// Whether the error with which a script ends is that of a command which it has called: that one is counted already.
+/// Whether a script's final error came from a command that it called, and so is already counted.
 pub fn was_told(error: &[u8]) -> bool {
     LAST_ERROR.with_borrow(|last| !last.is_empty() && error.starts_with(last.as_bytes()))
 }
 
-/// What was counted since the last time, if anything was.
+/// Takes the tally, unless it is empty.
 #[inline]
 pub fn take() -> Option<CommandTally> {
     TALLY.with_borrow_mut(|tally| {
@@ -289,23 +289,23 @@ pub fn take() -> Option<CommandTally> {
     })
 }
 
-/// What is counted so far, for [`go_back_to`].
+/// A copy of the current tally, for [`go_back_to`].
 pub fn copy() -> CommandTally {
     TALLY.with_borrow(Clone::clone)
 }
 
-/// What was counted since never took place.
+/// Restores an earlier tally and discards the recorded slow commands.
 pub fn go_back_to(before: CommandTally) {
     TALLY.set(before);
     SLOW.take();
 }
 
-/// The slow commands since the last time.
+/// Takes the slow commands recorded since the last call.
 pub fn take_slow() -> Vec<SlowCall> {
     SLOW.take()
 }
 
-/// What [`take_slow`] has given took place only now.
+/// Puts back commands from [`take_slow`], as if they had just run.
 pub fn give_back_slow(mut slow: Vec<SlowCall>) {
     SLOW.with_borrow_mut(|all| all.append(&mut slow));
 }

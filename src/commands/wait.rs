@@ -1,4 +1,5 @@
-//! WAIT and WAITAOF: how many replicas have what a connection has written. The handlers read the question; the node finds the answer.
+//! WAIT and WAITAOF: how many replicas have a connection's writes. The handlers parse the request, and the node answers
+//! it.
 
 use ringfort_protocol::Reply;
 use ringfort_settings::Durability;
@@ -46,17 +47,18 @@ pub static COMMANDS: &[Command] = &[
     },
 ];
 
-/// What a connection wants to hear before it goes on.
+/// The acknowledgements that a connection waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Acknowledged {
-    /// The connection's number.
+    /// The client id.
     pub client: u64,
     /// The shards that it wrote to: bit `s % 64` stands for shard `s`.
     pub wrote: u64,
     pub replicas: u64,
-    /// WAITAOF: how many leaders' logs must be on disk, 0 or 1, and those of so many replicas.
+    /// Set for WAITAOF: `numlocal`, 0 or 1, for the leaders' logs. The logs of `replicas` replicas must then be synced
+    /// too.
     pub synced: Option<u64>,
-    /// None: for ever.
+    /// `None` means no timeout.
     pub timeout_ms: Option<u64>,
 }
 
@@ -83,7 +85,7 @@ fn waitaof(session: &mut Session, host: &dyn Host, call: &Call, _: &mut Reply) -
                 "ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.",
             ))
         }
-        // Nodes tell each other what they have written, not what they have synced since.
+        // Nodes report to each other what they have written, not what they have synced since.
         Durability::None | Durability::Everysec if replicas > 0 => return Err(CommandError::new(
             "ERR WAITAOF can wait for replicas only where all nodes run with --durability always",
         )),

@@ -1,33 +1,34 @@
-//! One invocation of a command: its arguments, and the time and chance it may use.
+//! One invocation of a command: its arguments, and the time and random seed it may use.
 
 use ringfort_protocol::{Args, Proto};
 use ringfort_store::{Rng, Timestamp};
 
 use crate::CommandError;
 
-/// What a handler is given beside the data it works on.
+/// The input of a handler, other than the data it works on.
 #[derive(Clone, Copy)]
 pub struct Call<'a> {
     /// The whole argument vector; `args[0]` is the command's name, for a subcommand `args[1]` too.
     pub args: Args<'a>,
-    /// The entry's stamp, or for a read the node's clock; never older than the shard's last stamp.
+    /// The log entry's timestamp, or the node's clock for a read. Never older than the shard's last timestamp.
     pub now: Timestamp,
     /// Seed of this command's random choices; the same on every replica.
     pub seed: u64,
     /// The selected database.
     pub database: u16,
     pub proto: Proto,
-    /// The version of the rules under which the entry was written; for what is in no entry the newest that counts here.
+    /// The semantics version under which the log entry was written. Without an entry, the newest version in effect
+    /// here.
     pub semantics: u16,
 }
 
 impl<'a> Call<'a> {
-    /// The rules that every handler has ever known.
+    /// The first semantics version, which every release supports.
     pub const SEMANTICS_FIRST: u16 = 1;
-    /// The newest rules that the handlers know.
+    /// The newest semantics version that the handlers support.
     pub const SEMANTICS_NEWEST: u16 = 9;
 
-    /// Whether to answer as Redis 8.2 where that differs from 7.2, whose answers the first release gives.
+    /// Whether to reply like Redis 8.2 in the cases where it differs from 7.2. The first release replies like 7.2.
     #[inline]
     pub fn is_like_redis_8(&self) -> bool {
         self.semantics >= 3
@@ -67,13 +68,13 @@ impl<'a> Call<'a> {
         self.args.is_empty()
     }
 
-    /// Random choices of this call.
+    /// The deterministic random number generator of this call.
     #[inline]
     pub fn rng(&self) -> Rng {
         Rng::new(self.seed)
     }
 
-    /// Whether argument `index` is there and is the word `word`, in any case.
+    /// Whether argument `index` exists and equals `word`, ignoring case.
     pub fn is_word(&self, index: usize, word: &str) -> bool {
         self.args
             .get(index)
@@ -96,7 +97,7 @@ impl<'a> Call<'a> {
         Ok(value)
     }
 
-    /// As [`Call::int`], at least `min`; else, and where it is no integer, the error is `message`.
+    /// Like [`Call::int`], but fails with `message` if the argument is below `min` or is not an integer.
     pub fn int_at_least(
         &self,
         index: usize,
@@ -114,7 +115,7 @@ impl<'a> Call<'a> {
 mod tests {
     use crate::testing::TestShard;
 
-    /// A script or a transaction may do with an answer what it likes, and nodes of the last release run it too.
+    /// Scripts and transactions can depend on any reply, and nodes of the previous release run them too.
     #[test]
     fn answers_stay_while_nodes_of_the_last_release_are_left() {
         let mut old = TestShard::new();

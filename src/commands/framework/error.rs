@@ -1,4 +1,4 @@
-//! What a command answers when it cannot do what it was asked: Redis' errors, to the letter.
+//! Command errors, with exactly the same texts as in Redis.
 
 use std::borrow::Cow;
 
@@ -15,16 +15,16 @@ pub enum CommandError {
     NoSuchKey,
     IndexOutOfRange,
     OutOfRange,
-    /// The answer is to be made beside the worker. No client hears of it.
+    /// The reply is too large to build on the worker and must be offloaded. Never sent to a client.
     TooLong,
-    /// A complete error text with its code that a constant holds. By reference, and the next one in a box: the result of a command comes
-    /// back in two registers.
+    /// A constant error text, including its code. The double reference, like the box in the next variant, keeps a
+    /// command's result small enough to be returned in two registers.
     Fixed(&'static &'static str),
     /// A complete error text with its code: `ERR min or max is not a float`.
     Other(Box<Cow<'static, str>>),
 }
 
-/// What a handler returns: its reply is written, or this error takes the place of what was written.
+/// The result of a handler. On success the reply has been written; an error replaces any partial reply.
 pub type CommandResult = Result<(), CommandError>;
 
 impl CommandError {

@@ -1,4 +1,4 @@
-//! Who may run a command: asked by the node before it runs one.
+//! The permission checks that the node makes before it runs a command.
 
 use std::net::IpAddr;
 
@@ -39,7 +39,8 @@ pub fn refusal(command: &Command, session: &Session, host: &dyn Host) -> Option<
     None
 }
 
-/// Why this session's user may not make a call; `None` if it may. To be asked where the session [is limited](Session::is_limited).
+/// The ACL error for this call, or `None` if the user may make it. Needed only if the session [is
+/// limited](Session::is_limited).
 pub fn denial(
     command: &'static Registered,
     args: &Args,
@@ -53,7 +54,7 @@ pub fn denial(
     }
 }
 
-/// SORT leads to keys that its caller does not name: BY and GET are for those who may read all.
+/// SORT's BY and GET read keys that the caller does not name, so they require read access to all keys.
 pub fn patterns_refusal(
     user: &User,
     command: &'static Registered,
@@ -83,7 +84,7 @@ fn refused(
     }
 }
 
-/// For ACL LOG: why it was refused, and whether within MULTI; to do what, and as whom.
+/// Records a denial in ACL LOG: the reason, whether it happened inside MULTI, the object and the user.
 #[cold]
 pub(crate) fn note_denied(
     session: &Session,
@@ -105,14 +106,15 @@ pub(crate) fn note_denied(
     log.record(attempt, client.trim_end().to_string(), host.now());
 }
 
-/// Whether no node of the cluster is too old for a command.
+/// Whether every node of the cluster supports the command.
 #[inline]
 pub fn is_known_to_all(command: &Command, host: &dyn Host) -> bool {
     command.semantics <= Call::SEMANTICS_FIRST || command.semantics <= host.semantics()
 }
 
-/// Why a subscriber may not run this command; `None` if it may. To be asked where a connection has subscriptions: in RESP2 a reply could
-/// not be told from a message. Who has only asked for MONITOR may do what has nothing to do with data.
+/// The error for a command that a subscribed connection may not run, or `None` if it is allowed. In RESP2, a reply
+/// would be indistinguishable from a message. A connection that only runs MONITOR may use any command that does not
+/// touch data.
 #[cold]
 pub fn subscriber_refusal(command: &Registered, session: &Session) -> Option<CommandError> {
     let is_allowed = session.proto == Proto::Resp3
@@ -134,7 +136,7 @@ pub fn subscriber_refusal(command: &Registered, session: &Session) -> Option<Com
     ))
 }
 
-/// Whether it reads or writes data, or other nodes would have to hear of it.
+/// Whether the command reads or writes data, or must be propagated to other nodes.
 fn turns_to_data(command: &Registered) -> bool {
     let flags = command.command.flags;
     flags.has(Flags::READONLY)
@@ -151,7 +153,7 @@ fn debug_allowed(session: &Session, host: &dyn Host) -> bool {
     }
 }
 
-/// Whether `ip:port` is a loopback address, or the path of a Unix socket.
+/// Whether the address is a loopback `ip:port` or the path of a Unix socket.
 pub fn is_local(address: &str) -> bool {
     if address.starts_with('/') {
         return true;

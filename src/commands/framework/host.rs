@@ -1,5 +1,5 @@
-//! What a node offers to the commands that ask or change it: the seam between the command table, which knows
-//! no node, and the node, which knows the table.
+//! The interface through which commands query or change their node. The node depends on the command table; this trait
+//! keeps the table from depending on the node.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -22,7 +22,7 @@ use crate::server::{FollowedServer, MirrorOrder};
 use crate::slowlog::SlowLog;
 use crate::wait::Acknowledged;
 
-/// Services of a node. Every call returns at once, but for [`Host::sleep`].
+/// The services of a node. No method blocks, except [`Host::sleep`].
 pub trait Host {
     /// The node's wall clock.
     fn now(&self) -> Timestamp;
@@ -32,7 +32,7 @@ pub trait Host {
 
     fn settings(&self) -> &Settings;
 
-    /// All that INFO shows.
+    /// The data for INFO.
     fn report(&self) -> InfoReport;
 
     /// [`InfoReport::mirrors`] alone.
@@ -43,13 +43,14 @@ pub trait Host {
     /// [`InfoReport::commands`] alone.
     fn command_use(&self) -> Vec<CommandUse>;
 
-    /// Sets the counters to nothing (CONFIG RESETSTAT); gauges stay.
+    /// Resets the counters (CONFIG RESETSTAT). Gauges are not affected.
     fn reset_statistics(&self);
 
-    /// Counts a failed attempt to log in, or (`what`) to do what a user has no right to.
+    /// Counts a failed login or, if `what` is set, an ACL denial.
     fn count_denied(&self, what: Option<DeniedWhat>);
 
-    /// Decides a login from an address (`ip:port`), if that can be done at once; else it is left to the node ([`Pending::Login`]).
+    /// Authenticates a login from `ip:port` if that is possible without blocking. Otherwise returns `None`, and the
+    /// login is left to the node ([`Pending::Login`]).
     fn decide_login(
         &self,
         from: &str,
@@ -57,7 +58,7 @@ pub trait Host {
         password: &[u8],
     ) -> Option<Result<(), LoginRefusal>>;
 
-    /// Whether this node knows what has changed in the cluster up to a few seconds ago.
+    /// Whether this node's view of the cluster is at most a few seconds out of date.
     fn hears_cluster(&self) -> bool;
 
     /// The users of the cluster, as this node knows them.
@@ -82,45 +83,45 @@ pub trait Host {
     /// The functions of the cluster, as this node knows them.
     fn functions(&self) -> Arc<Functions>;
 
-    /// Fills `bytes` with what nobody can guess.
+    /// Fills `bytes` with cryptographically secure random data.
     ///
     /// # Errors
-    /// When the system gives none.
+    /// If the operating system provides no random data.
     fn fill_random(&self, bytes: &mut [u8]) -> std::io::Result<()>;
 
-    /// All connections of this node, in no promised order.
+    /// All connections of this node, in no particular order.
     fn clients(&self) -> Vec<ClientReport>;
 
     /// One connection of this node.
     fn client(&self, id: u64) -> Option<ClientReport>;
 
-    /// Closes a connection; false if there is none of this number. Commands that it sent before are still
-    /// applied; their replies are dropped.
+    /// Closes a connection; returns false if the id is unknown. Commands that it has already sent are still applied,
+    /// but their replies are dropped.
     fn kill_client(&self, id: u64) -> bool;
 
-    /// Ends the wait of a connection whose command waits, as if its time were over or (`is_error`) with an error; false if none of this
-    /// number waits.
+    /// Unblocks a client, as if it had timed out or, with `is_error`, with an error. Returns false if no client with
+    /// this id is blocked.
     fn unblock_client(&self, id: u64, is_error: bool) -> bool;
 
-    /// Holds clients' commands back until the pause is over. A pause replaces the one before unless that one
-    /// is stricter or longer.
+    /// Suspends client commands until the pause ends. A pause replaces the previous one unless that one is stricter or
+    /// longer.
     fn pause_clients(&self, pause: Pause);
 
     fn unpause_clients(&self);
 
-    /// Begins a snapshot of all shards; false if one is running.
+    /// Starts a snapshot of all shards; returns false if one is already running.
     fn begin_snapshot(&self) -> bool;
 
-    /// Stops the calling worker (DEBUG SLEEP).
+    /// Blocks the calling worker (DEBUG SLEEP).
     fn sleep(&self, duration: Duration);
 
-    /// Whether keys that are due are removed before anybody asks for them.
+    /// Enables or disables active expiry, which removes expired keys before they are accessed.
     fn set_active_expire(&self, on: bool);
 
-    /// A new `master_replid`.
+    /// Generates a new `master_replid`.
     fn change_replication_id(&self);
 
-    /// Gives memory that is free back to the system (MEMORY PURGE).
+    /// Returns free memory to the operating system (MEMORY PURGE).
     fn purge_memory(&self);
 
     /// The allocator's own report, as text.
@@ -129,10 +130,10 @@ pub trait Host {
     /// The cluster as this node knows it now.
     fn cluster_view(&self) -> Arc<RedisClusterView>;
 
-    /// The version of the semantics that all nodes of the cluster know.
+    /// The newest semantics version that all nodes of the cluster support.
     fn semantics(&self) -> u16;
 
-    /// A connection will read at followers.
+    /// Signals that a connection intends to read from followers.
     fn want_follower_reads(&self) {}
 
     /// The slot of a key, below [`crate::cluster::view::SLOTS`].
@@ -147,19 +148,20 @@ pub trait Host {
     /// Ends all subscriptions of a connection of the calling worker.
     fn unsubscribe_all(&self, client: u64);
 
-    /// What a connection of the calling worker is subscribed to, in no promised order.
+    /// The subscriptions of a connection of the calling worker, in no particular order.
     fn subscriptions(&self, client: u64, topic: Topic) -> Vec<Arc<[u8]>>;
 
-    /// A subscriber goes on in another version of the protocol.
+    /// Records that a subscriber has switched to another protocol version.
     fn subscriber_speaks(&self, client: u64, proto: Proto);
 
-    /// Takes up what a connection of the calling worker says of its cache: [`Session::tracking`], and the protocol that it speaks.
+    /// Applies the client-side caching state of a connection of the calling worker: [`Session::tracking`] and its
+    /// protocol version.
     fn track(&self, session: &Session);
 
-    /// Brings a message to all subscribers of a channel, on whatever node; gives how many there are within `reach`.
+    /// Delivers a message to the channel's subscribers on all nodes. Returns the number of subscribers within `reach`.
     fn publish(&self, reach: ClientReach, topic: Topic, channel: &[u8], message: &[u8]) -> u64;
 
-    /// The subscribers of one name.
+    /// The number of subscribers to `name`.
     fn subscribers(&self, reach: ClientReach, topic: Topic, name: &[u8]) -> u64;
 
     /// Names with subscribers: all, or those that match a pattern.
@@ -168,17 +170,17 @@ pub trait Host {
     /// The number of names with subscribers.
     fn count_topics(&self, reach: ClientReach, topic: Topic) -> u64;
 
-    /// The address of the node that Sentinel names, if this node has a Sentinel port and is another.
+    /// The address of the master that Sentinel reports, if this node has a Sentinel port and is not that master.
     fn sentinel_master(&self, _is_tls: bool) -> Option<(String, u16)> {
         None
     }
 
-    /// The server that this node follows, if it does (REPLICAOF).
+    /// The server that this node replicates from, if any (REPLICAOF).
     fn followed(&self) -> Option<FollowedServer> {
         None
     }
 
-    /// Revokes a shutdown that waits for something; false if there is none.
+    /// Cancels a pending shutdown; returns false if there is none.
     fn abort_shutdown(&self) -> bool;
 }
 
@@ -186,19 +188,19 @@ pub trait Host {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pause {
     pub until: Timestamp,
-    /// Reads go on.
+    /// If set, reads are not paused.
     pub writes_only: bool,
 }
 
-/// What a handler leaves to the node because it takes time. The handler has written no reply: the node writes it when
-/// the work is done, and until then takes no further command from the connection.
+/// Slow work that a handler defers to the node. The handler writes no reply. The node writes it when the work is done,
+/// and runs no further command from the connection until then.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Pending {
     /// SAVE: `+OK` once all shards have a new snapshot, an error when that fails.
     Save,
     /// DEBUG RELOAD: `+OK` once all shards were read back from a fresh snapshot.
     Reload,
-    /// INFO: when all workers have told their figures of now.
+    /// INFO: replies once all workers have reported their current stats.
     Info(OwnedArgs),
     /// CLUSTER COUNTKEYSINSLOT and GETKEYSINSLOT: the number of keys, or at most `keys_max` of them.
     SlotKeys {
@@ -206,40 +208,42 @@ pub enum Pending {
         database: u16,
         keys_max: Option<usize>,
     },
-    /// The connections to and from other nodes.
+    /// Lists the links to and from other nodes.
     Links(Proto),
-    /// PSYNC and SYNC: the connection sends what its client is to follow, and runs no further command.
+    /// PSYNC and SYNC: the connection becomes a replication stream and runs no further commands.
     Mirror(Box<MirrorOrder>),
-    /// MIGRATE: the keys go to another server.
+    /// MIGRATE: moves keys to another server.
     Migrate(Box<MigrateOrder>),
     /// CLUSTER SLOT-STATS: how many keys each slot has.
     SlotStats(SlotStatsQuestion),
-    /// WAIT and WAITAOF: the number of replicas, or that of synced logs and that of replicas' synced logs.
+    /// WAIT and WAITAOF: WAIT returns the number of replicas, WAITAOF the numbers of synced local and replica logs.
     Acknowledged(Acknowledged),
-    /// SHUTDOWN: no reply, the process ends; or an error.
+    /// SHUTDOWN: the process exits without a reply, or the client gets an error.
     Shutdown(Shutdown),
-    /// WATCH: the keys that [`Session::watched`](super::Session) does not know the state of are looked at.
+    /// WATCH: looks up the keys in [`Session::watched`](super::Session) whose state is not known yet.
     Watch,
-    /// EXEC: the steps that it has left in the session are run, one after the other.
+    /// EXEC: runs the steps that it left in the session, in order.
     Steps,
-    /// FUNCTION LOAD, DELETE, FLUSH and RESTORE: the cluster changes its functions.
+    /// FUNCTION LOAD, DELETE, FLUSH and RESTORE: changes the cluster's functions.
     Functions(OwnedArgs),
-    /// AUTH and HELLO: when it is known whether the password is right, the command is run again.
+    /// AUTH and HELLO: verifies the password, then runs the command again.
     Login(OwnedArgs),
-    /// ACL SETUSER and its like: the cluster changes its users.
+    /// ACL SETUSER and similar commands: changes the cluster's users.
     Users(OwnedArgs),
-    /// CLIENT LIST and its like with `admin-scope cluster`: the other nodes run it too.
+    /// CLIENT LIST and similar commands with `admin-scope cluster`: runs the command on the other nodes too.
     Clients(Box<ClusterClientCall>),
-    /// CONFIG SET that concerns all nodes: the cluster stores `shared`, and the password of the user `default` if there is a new one; then this node sets the rest.
+    /// CONFIG SET of cluster-wide settings: the cluster stores `shared` and any new password of the `default` user,
+    /// then this node applies the remaining settings.
     SharedSettings { shared: Vec<Named>, args: OwnedArgs },
-    /// REPLICAOF: the cluster follows this server from now on; with none it ends that, when nothing is missing. `args`: the call.
+    /// REPLICAOF: the cluster starts to replicate from `server`. With `None`, it stops once it has caught up. `args` is
+    /// the original call.
     Follow {
         server: Option<(String, u16)>,
         args: OwnedArgs,
     },
-    /// FCALL of a function that this node does not know: it learns what is new, and runs the command after that.
+    /// FCALL of a function that this node does not know: fetches the latest functions, then runs the command.
     UnknownFunction(OwnedArgs),
-    /// EVALSHA of a script that this node does not have: it asks the other nodes, and then runs the command.
+    /// EVALSHA of a script that this node does not have: requests it from the other nodes, then runs the command.
     UnknownScript(OwnedArgs),
     /// SCRIPT LOAD, EXISTS and FLUSH in a cluster.
     Scripts(crate::scripting::ScriptTask),
@@ -248,11 +252,11 @@ pub enum Pending {
 /// SHUTDOWN's options.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Shutdown {
-    /// `Some(false)`: without a last snapshot (NOSAVE); the log is synced in any case.
+    /// `Some(false)` skips the final snapshot (NOSAVE). The log is always synced.
     pub save: Option<bool>,
-    /// Wait for nothing.
+    /// Shut down without waiting.
     pub now: bool,
-    /// Go down even if the last snapshot fails.
+    /// Shut down even if the final snapshot fails.
     pub force: bool,
 }
 
@@ -270,9 +274,9 @@ pub struct ClientReport {
     pub idle_seconds: u64,
     pub database: u16,
     pub subscribed: Subscribed,
-    /// Waits in a blocking command.
+    /// Whether it is waiting in a blocking command.
     pub blocked: bool,
-    /// Unread bytes of commands, and room for more.
+    /// Used and free bytes of the query buffer.
     pub query_bytes: u64,
     pub query_free_bytes: u64,
     pub argument_bytes: u64,
@@ -288,22 +292,22 @@ pub struct ClientReport {
     pub no_touch: bool,
     /// READONLY.
     pub readonly: bool,
-    /// It follows as a replica would.
+    /// Whether it is an external replica.
     pub is_mirror: bool,
     /// CLIENT TRACKING.
     pub tracking: Option<Box<Tracking>>,
-    /// The client is gone that was to hear of changes in its place.
+    /// The client that its invalidation messages are redirected to has disconnected.
     pub has_broken_redirect: bool,
-    /// Commands since MULTI.
+    /// The number of commands queued since MULTI.
     pub queued: Option<usize>,
-    /// Keys that it watches.
+    /// The number of watched keys.
     pub watched: usize,
     /// The number of the worker that serves it.
     pub worker: u16,
-    /// Since it came: bytes read from it, bytes sent to it, and commands.
+    /// Totals since it connected: bytes read, bytes sent and commands.
     pub input_bytes: u64,
     pub sent_bytes: u64,
     pub commands: u64,
-    /// Will be closed once its replies are out.
+    /// Will be closed once its replies are sent.
     pub closing: bool,
 }

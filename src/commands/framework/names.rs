@@ -1,5 +1,5 @@
-//! `rename-command`: by which names clients of a node call commands. Behind the door to a node, in its log and on other nodes, each command has the
-//! name of the table.
+//! `rename-command`: the command names that a node's clients use. Names are translated on arrival; the log and other
+//! nodes always see the names in the command table.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -11,20 +11,20 @@ use ringfort_settings::{RenamedCommand, Startup};
 use super::spec::Flags;
 use crate::{registry, Host, Registered};
 
-/// What differs from the table.
+/// The names that differ from the command table.
 #[derive(Clone, Default)]
 pub struct CommandNames {
-    /// By names in small letters; none: no command is called so.
+    /// Keyed by lowercase name. `None` means that the name is disabled.
     changed: HashMap<Vec<u8>, Option<&'static Registered>>,
-    /// The same for the terms of a script, see [`CommandNames::text`].
+    /// The same mapping, serialized for a script's terms; see [`CommandNames::text`].
     text: Vec<u8>,
 }
 
 impl CommandNames {
-    /// Renames one command after the other, as they were given.
+    /// Applies the renames in the given order.
     ///
     /// # Errors
-    /// In Redis' words, with the name that is none; a new name is not told.
+    /// Redis' message if the old name is unknown or the new one is taken. It never reveals the new name.
     pub fn new(renamed: &[RenamedCommand]) -> Result<Self, String> {
         let mut names = Self::default();
         for RenamedCommand { old, new } in renamed {
@@ -43,14 +43,14 @@ impl CommandNames {
         Ok(names)
     }
 
-    /// Those of a node; none where it has only the names of the table.
+    /// The names of a node, or `None` if it renames no command.
     pub fn of(startup: &Startup) -> Option<Self> {
         let renamed = &startup.renamed_commands;
-        // The node has looked at them before it began.
+        // The renames were validated at startup.
         (!renamed.is_empty()).then(|| Self::new(renamed).unwrap_or_default())
     }
 
-    /// As [`CommandNames::of`], those of the table where a node has no others.
+    /// Like [`CommandNames::of`], but defaults to the names in the command table.
     pub(crate) fn here(host: &dyn Host) -> Self {
         Self::of(host.settings().startup()).unwrap_or_default()
     }
@@ -68,12 +68,12 @@ impl CommandNames {
             .insert(name.to_ascii_lowercase().into_bytes(), command);
     }
 
-    /// Whether a name means something else than in the table.
+    /// Whether `rename-command` has changed the meaning of a name.
     pub fn changes(&self, name: &[u8]) -> bool {
         self.changed.contains_key(&*name.to_ascii_lowercase())
     }
 
-    /// The command that is called so.
+    /// Looks up a command by the name that clients use.
     pub fn find(&self, name: &[u8]) -> Option<&'static Registered> {
         match self.changed.get(&*name.to_ascii_lowercase()) {
             Some(changed) => *changed,
@@ -83,18 +83,19 @@ impl CommandNames {
         }
     }
 
-    /// The arguments of a call with the name of the table; none where they have it.
+    /// The arguments with the command name translated to the table's name, or `None` if no translation is needed.
     pub fn translated(&self, args: &Args) -> Option<OwnedArgs> {
         let name = args.get(0)?;
         let name = match self.changed.get(&*name.to_ascii_lowercase())? {
             Some(meant) => meant.command.name.as_bytes().to_vec(),
-            // No command has such a name, and errors show what is before the end.
+            // No command name contains a NUL, and error messages print only the part before it.
             None => [name, b"\0"].concat(),
         };
         Some(OwnedArgs::new(std::iter::once(&*name).chain(args.from(1))))
     }
 
-    /// The arguments of a call with the name by which this node's clients know the command, for those who read of it; none where that is the table's.
+    /// The arguments with the command name that this node's clients use, for display. `None` if that is the table's
+    /// name.
     pub fn as_called(&self, args: &Args) -> Option<OwnedArgs> {
         let name = args.get(0)?;
         let is_it = |named: &Option<&'static Registered>| {
@@ -106,7 +107,8 @@ impl CommandNames {
         ))
     }
 
-    /// What the terms of a script say of them: it runs on other nodes too. Hexadecimal digits, for names may have any letter.
+    /// The serialized mapping, which goes into a script's terms because the script also runs on other nodes. Names are
+    /// hex-encoded, since they may contain any character.
     pub fn text(&self) -> &[u8] {
         &self.text
     }
@@ -122,12 +124,12 @@ impl CommandNames {
                 format!("{}:{meant}", digits(name))
             })
             .collect();
-        // All replicas keep the same entry.
+        // Sort, so that the serialized form is deterministic.
         words.sort_unstable();
         words.join(",").into_bytes()
     }
 
-    /// Reads what [`CommandNames::text`] has given. Of what is damaged the commands are missing.
+    /// Parses the output of [`CommandNames::text`]. Malformed entries map to no command.
     fn from_text(text: &[u8]) -> Self {
         let mut names = Self {
             text: text.to_vec(),
@@ -148,11 +150,11 @@ impl CommandNames {
 }
 
 thread_local! {
-    /// Scripts of one node come with the same text.
+    /// The last parsed mapping: all scripts from one node carry the same text.
     static KEPT: RefCell<Rc<CommandNames>> = RefCell::default();
 }
 
-/// The names of a script whose terms say this.
+/// The command names for a script whose terms contain `text`.
 pub(crate) fn of_script(text: &[u8]) -> Rc<CommandNames> {
     KEPT.with_borrow_mut(|kept| {
         if kept.text != text {

@@ -9,7 +9,7 @@ use super::spec::{Begin, Command, CommandFamily, Find, Flags, KeyFlags, KeySpec,
 use crate::acl::access_of;
 use crate::{Call, FAMILIES};
 
-/// A command with what the registry adds.
+/// A command and the properties that the registry derives for it.
 pub struct Registered {
     pub command: &'static Command,
     /// Dense number, for per-command counters; not stable over versions, never stored.
@@ -17,42 +17,43 @@ pub struct Registered {
     /// Lower case, as Redis prints it: `getdel`, `config|get`.
     pub full_name: String,
     pub subcommands: Vec<&'static Registered>,
-    /// Whether a call costs the container's name before its own (`CONFIG GET`).
+    /// Whether a call has the container's name before the command's own (`CONFIG GET`).
     pub is_subcommand: bool,
-    /// Where the key is, for a command that has exactly one.
+    /// The argument index of the key, if the command has exactly one.
     pub single_key: Option<usize>,
-    /// What is done to that key, where no option says so: see [`Registered::one_key`].
+    /// How that key is accessed, unless that depends on options; see [`Registered::one_key`].
     access: Option<u8>,
-    /// Where the first key is, for a command that names keys at a fixed place: its look-up may begin early.
+    /// The argument index of the first key, if it is fixed. Allows the lookup to start early.
     pub first_key: Option<usize>,
-    /// Copies of what every call asks: [`Command::is_write`], [`Command::runs_on_shards`].
+    /// Cached because every call needs them: [`Command::is_write`], [`Command::runs_on_shards`].
     pub is_write: bool,
     pub runs_on_shards: bool,
-    /// Whether it may have to wait for its keys.
+    /// Whether it may block on its keys.
     pub may_wait: bool,
-    /// Whether its shard's leader does with it what it does with no other: it may wait, is answered from what the node knows, or names code.
+    /// Whether the shard's leader handles it specially: it may block, is answered from the node's own state, refers to
+    /// script code, or wraps another command.
     pub is_special: bool,
-    /// Whether it works on one key, whose shard runs it, and no more has to be known to send it there.
+    /// Whether it works on a single key and can be routed to that key's shard with no further checks.
     pub is_simple: bool,
-    /// Whether it reads the keys that it names, in one database, and nothing else.
+    /// Whether it only reads the keys that it names, in one database.
     pub reads_named_keys: bool,
-    /// Id of the command by which the rights to this one go: its own, or that of the one that it stands for.
+    /// The id of the command whose ACL permissions apply: its own, or that of the command it stands for.
     pub rights: usize,
-    /// There may be nodes that do not know it; see [`Command::semantics`].
+    /// Whether older nodes may not support it; see [`Command::semantics`].
     pub is_new: bool,
     /// Whether other clients commonly take it as a sign that earlier writes are done; see [`SIGNALS`].
     pub signals: bool,
     /// Whether it is refused when memory is full.
     pub takes_memory: bool,
-    /// Whether it mostly goes through memory that lies elsewhere than its key's entry.
+    /// Whether it usually accesses memory outside its key's table entry.
     pub reaches_far: bool,
-    /// Whether it mostly goes through strings, and not only their beginnings.
+    /// Whether it usually reads far into a string value, not just its start.
     pub reads_strings_far: bool,
-    /// It only takes away what its keys hold: where none of them is there it does nothing.
+    /// Whether it only removes data, and so is a no-op if none of its keys exists.
     pub only_takes: bool,
-    /// With so many arguments it may change nothing, for that or by [`Command::leaves`].
+    /// The minimum argument count at which it may be a no-op, because of `only_takes` or [`Command::leaves`].
     pub may_idle_from: usize,
-    /// Nothing is left to be looked up behind the name, and the command is one.
+    /// Whether the name alone resolves it: it has no subcommands and is not a container.
     is_plain: bool,
     name: Name,
     /// As in [`Slot`].
@@ -98,19 +99,19 @@ pub struct Registry {
     slots: Box<[Option<Slot>; SLOTS]>,
 }
 
-/// Places of the table of names, a power of two far above the number of commands.
+/// The size of the name hash table: a power of two well above the number of commands.
 const SLOTS: usize = 1024;
 
-/// A command by its name.
+/// An entry of the name hash table.
 #[derive(Clone, Copy)]
 struct Slot {
     name: Name,
-    /// `0x20` at each letter of the name's beginning: the one bit in which `a` and `A` differ.
+    /// `0x20` for each letter in the name's first eight bytes: the one bit in which `a` and `A` differ.
     letters: u64,
     command: &'static Registered,
 }
 
-/// What is compared of a name first: its length and its first eight bytes, the first one lowest.
+/// The part of a name that is compared first: its length and its first eight bytes, little-endian.
 #[derive(Clone, Copy)]
 struct Name {
     start: u64,
@@ -118,14 +119,14 @@ struct Name {
 }
 
 impl Slot {
-    /// Compares what [`Name`] does not hold.
+    /// Compares the bytes after the prefix that [`Name`] holds.
     fn has_end_of(&self, name: &[u8]) -> bool {
         self.command.command.name.as_bytes()[8..].eq_ignore_ascii_case(&name[8..])
     }
 }
 
 impl Registered {
-    /// What clients call it.
+    /// The name under which clients know the command.
     pub fn known_as(&self) -> &'static str {
         &registry().by_id[self.rights].full_name
     }
@@ -136,7 +137,7 @@ impl Registered {
         self.is_plain && self.is_called(args.at(0))
     }
 
-    /// Whether a command of a short name is called so.
+    /// Whether `name` is this command's name. Always false for subcommands and for names longer than eight bytes.
     #[inline]
     fn is_called(&self, name: &[u8]) -> bool {
         name.len() == self.name.len
@@ -156,7 +157,7 @@ impl Name {
         }
     }
 
-    /// Where a name of any case is looked for first.
+    /// The first slot to probe for this name, ignoring case.
     #[inline]
     fn slot(self) -> usize {
         let folded = (self.start | 0x2020_2020_2020_2020) ^ self.len as u64;
@@ -170,7 +171,7 @@ impl Name {
     }
 }
 
-/// Why there is nothing to run: the text of the error reply.
+/// The error text for a call that cannot be resolved to a command.
 pub type Unresolved = String;
 
 static REGISTRY: LazyLock<Registry> = LazyLock::new(Registry::build);
@@ -295,7 +296,7 @@ impl Registry {
         registered
     }
 
-    /// The command of this name, in any case; internal ones included.
+    /// Looks up a command by name, ignoring case. Includes internal commands.
     #[inline]
     pub fn find(&self, name: &[u8]) -> Option<&'static Registered> {
         let wanted = Name::of(name);
@@ -312,8 +313,8 @@ impl Registry {
         None
     }
 
-    /// As [`Registry::resolve`] where that succeeds; without the text of an error. `guess`: what it may well be, since pipelines
-    /// mostly call one command over and over.
+    /// Like [`Registry::resolve`], but returns no error text. `guess` is tried first, since pipelines tend to repeat
+    /// one command.
     #[inline]
     pub fn called(
         &self,
@@ -347,7 +348,7 @@ impl Registry {
         }
     }
 
-    /// The command or subcommand that `args` name, even if their number is wrong.
+    /// The command or subcommand that `args` name, without checking the arity.
     pub fn named(&self, args: &Args) -> Option<&'static Registered> {
         let found = self.find(args.at(0))?;
         if found.subcommands.is_empty() || args.len() < 2 {
@@ -358,7 +359,7 @@ impl Registry {
         subcommands.find(|sub| sub.command.name.as_bytes().eq_ignore_ascii_case(name))
     }
 
-    /// What a client hears that calls a command it may not know of.
+    /// The "unknown command" error, also used for commands that are hidden from the client.
     pub fn unknown(&self, args: &Args) -> Unresolved {
         unknown_command(args)
     }
@@ -393,7 +394,7 @@ pub fn wrong_arity_of(name: &str) -> String {
     format!("ERR wrong number of arguments for '{name}' command")
 }
 
-/// How containers answer a mistake behind the name of their subcommand.
+/// The error of a container for invalid arguments after the subcommand name.
 pub fn subcommand_syntax(args: &Args) -> String {
     format!(
         "ERR unknown subcommand or wrong number of arguments for '{}'. Try {} HELP.",
@@ -405,7 +406,7 @@ pub fn subcommand_syntax(args: &Args) -> String {
 fn unknown_command(args: &Args) -> String {
     let name = printable(args.at(0), 128);
     let mut text = format!("ERR unknown command '{name}'");
-    // The start stays Redis': clients probe for modules by it.
+    // Keep Redis' prefix: clients match on it to detect modules.
     if let Some(feature) = missing_module(&name) {
         return format!("{text}: ringfort does not support {feature}");
     }
@@ -437,7 +438,7 @@ fn missing_module(command: &str) -> Option<&'static str> {
 }
 
 fn printable(bytes: &[u8], bytes_max: usize) -> String {
-    // Redis prints names as C strings: nothing behind a NUL.
+    // Redis prints names as C strings, so stop at the first NUL.
     let end = bytes
         .iter()
         .position(|&byte| byte == 0)
@@ -479,7 +480,8 @@ fn first_key(command: &Command) -> Option<usize> {
 
 /// Calls `visit` with the argument index and flags of every key of a call whose arity was checked.
 ///
-/// Counts that are no numbers or reach beyond the arguments yield no keys: the handler answers the error. Returns whether all counts hold.
+/// A key count that is not a positive number or exceeds the arguments yields no keys; the handler reports the error.
+/// Returns whether all counts are valid.
 #[inline]
 pub fn for_each_key(
     command: &Command,
@@ -538,7 +540,7 @@ pub fn for_each_key(
 }
 
 impl Registered {
-    /// Where the key is, for a command that has exactly one, and what this call does to it: see [`access_of`].
+    /// For a single-key command, the key's argument index and how this call accesses it; see [`access_of`].
     #[inline]
     pub(crate) fn one_key(&self, args: &Args) -> Option<(usize, u8)> {
         let in_call = || access_of(flags_in_call(args, self.command.keys[0].flags));
@@ -547,7 +549,7 @@ impl Registered {
     }
 }
 
-/// What a call does to a key where that depends on its options.
+/// Resolves key flags that depend on the call's options.
 pub fn flags_in_call(args: &Args, flags: KeyFlags) -> KeyFlags {
     if !flags.has(KeyFlags::VARIABLE_FLAGS) {
         return flags;
@@ -559,7 +561,7 @@ pub fn flags_in_call(args: &Args, flags: KeyFlags) -> KeyFlags {
             false => KeyFlags::OW_UPDATE,
         };
     }
-    // BITFIELD only reads where all its operations do.
+    // BITFIELD is read-only if all of its operations are.
     let mut at = 2;
     while at < args.len() {
         at += match () {

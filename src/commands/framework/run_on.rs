@@ -1,4 +1,5 @@
-//! Runs a command of any kind on data that the caller holds: a scratch keyspace, or a shard on behalf of a command that runs others.
+//! Runs any kind of command on data supplied by the caller: a scratch keyspace, or a shard on behalf of a command that
+//! runs other commands.
 
 use ringfort_protocol::Reply;
 use ringfort_store::Databases;
@@ -10,7 +11,8 @@ use crate::{Call, CommandError, CommandResult, Registered, Run};
 /// Runs `command` on the databases of a shard, or on a scratch copy of keys.
 ///
 /// # Errors
-/// That of the handler; what it had written to `reply` is to be dropped then. Also where the command does not work on keys.
+/// The handler's error, in which case the caller must discard what was written to `reply`. Also fails if the command
+/// does not work on keys.
 pub fn run_on(
     databases: &mut Databases,
     command: &Registered,

@@ -1,4 +1,4 @@
-//! What a connection remembers between commands: plain data, no sockets.
+//! The state that a connection keeps between commands: plain data, no sockets.
 
 use std::sync::Arc;
 
@@ -22,17 +22,17 @@ pub struct Session {
     pub database: u16,
     pub proto: Proto,
     pub authenticated: bool,
-    /// As whom it speaks; none: as `default`, who may do everything.
+    /// The current user. `None` means `default` with full permissions.
     pub user: Option<Arc<User>>,
-    /// The user may not do everything: each command is looked at.
+    /// The user has restricted permissions, so each command is checked.
     pub is_limited: bool,
-    /// It is the node itself: it may do everything whatever users there are, and calls commands by the names of the table.
+    /// The node's own internal session. It bypasses ACLs and `rename-command`.
     pub is_own: bool,
-    /// It carries what a client asks by HTTP: no command may leave a trace on it.
+    /// The session serves HTTP requests, so no command may leave state on it.
     pub is_by_http: bool,
-    /// What has come of the login that it waited for; the command that wanted it takes it from here.
+    /// The result of a deferred login, which the command consumes when it runs again.
     pub login: Option<Result<(), LoginRefusal>>,
-    /// Of the users as they were when it was last seen who the user is.
+    /// The version of the user table when the session's user was last looked up.
     pub users_version: u64,
     pub name: Vec<u8>,
     pub lib_name: Vec<u8>,
@@ -46,43 +46,44 @@ pub struct Session {
     pub is_cluster: bool,
     /// The connection came in by a Sentinel port.
     pub is_sentinel: bool,
-    /// The client speaks memcached's protocol, and its requests come as calls of commands made for that.
+    /// The client uses the memcached protocol. Its requests are translated into dedicated commands.
     pub is_items: bool,
     /// The client speaks TLS.
     pub is_tls: bool,
     /// READONLY: replicas may answer its reads.
     pub is_readonly: bool,
     pub replies: ReplyMode,
-    /// Set by QUIT and by CLIENT KILL of oneself: close once the reply is out.
+    /// Set by QUIT and by a CLIENT KILL of the connection itself: close once the reply is sent.
     pub close_after_reply: bool,
-    /// Work that the node has still to do before the reply; the node takes it from here.
+    /// Deferred work that the node takes from here and completes before it replies.
     pub pending: Option<Pending>,
-    /// Whether the reply to `pending` goes out (CLIENT REPLY).
+    /// Whether the reply to `pending` is sent (CLIENT REPLY).
     pub wants_pending: bool,
-    /// The commands since MULTI.
+    /// The commands queued since MULTI.
     pub queue: Option<Box<Queue>>,
-    /// What WATCH has seen.
+    /// The watched keys and their state at the time of WATCH.
     pub watched: Option<Box<WatchedKeys>>,
-    /// What EXEC has still to do.
+    /// The remaining steps of EXEC.
     pub steps: Option<Box<Steps>>,
-    /// Set by a command whose reply must be there before the next one of the connection is run: it may take long, or lies in several places
-    /// at once. The connection takes the mark away.
+    /// Set by a command that must be answered before the connection's next command runs, because it may take long or is
+    /// in progress in several places at once. The connection clears the flag.
     pub waits_for_reply: bool,
-    /// Set with `waits_for_reply` by a command that was not run: it is to be run again when everything before it is answered.
+    /// Set together with `waits_for_reply` by a command that did not run. It is retried once all earlier commands are
+    /// answered.
     pub runs_again: bool,
     /// Its next commands may have to wait for earlier ones (`node/txn/pipeline.rs`).
     pub is_ordered: bool,
-    /// How many subscriptions the connection has; the node knows to what.
+    /// Subscription counts. The node keeps the names.
     pub subscribed: Subscribed,
-    /// CLIENT TRACKING: the client keeps what it has read, and hears when that changes.
+    /// CLIENT TRACKING: the client caches what it reads and receives invalidation messages.
     pub tracking: Option<Box<Tracking>>,
-    /// What it has said by REPLCONF.
+    /// The options that it sent with REPLCONF.
     pub mirror: Option<Box<MirrorTraits>>,
     /// The shards that it may have written to since it was opened: bit `s % 64` stands for shard `s`. For WAIT.
     pub wrote: u64,
     /// Id of the last command, `usize::MAX` before the first.
     pub last_command: usize,
-    /// A command has run that may have changed this; the connection takes the mark away.
+    /// Set when a command may have changed the session. The connection clears the flag.
     pub is_changed: bool,
 }
 
@@ -90,11 +91,11 @@ pub struct Session {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Topic {
     Channel,
-    /// All channels whose names match it.
+    /// All channels whose names match a pattern.
     Pattern,
-    /// Channels apart from the others, which have slots.
+    /// A separate namespace of channels that are assigned to slots.
     ShardChannel,
-    /// What clients call (MONITOR). It has no names.
+    /// The feed of executed commands (MONITOR). It has no names.
     Commands,
 }
 
@@ -107,7 +108,8 @@ impl Topic {
     ];
 }
 
-/// How much of the cluster a connection sees: by the plain port it is one Redis, by the cluster port each node is one.
+/// How much of the cluster a connection sees. On the plain port the cluster appears as one Redis server; on the cluster
+/// port each node does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientReach {
     Cluster,
@@ -131,12 +133,12 @@ impl Subscribed {
         self.channels | self.patterns | self.shard_channels | self.commands != 0
     }
 
-    /// Whether any of them is to what clients publish.
+    /// Whether there is any pub/sub subscription, as opposed to MONITOR.
     pub fn is_to_channels(&self) -> bool {
         self.channels | self.patterns | self.shard_channels != 0
     }
 
-    /// Whether the connection shows what clients call.
+    /// Whether the connection runs MONITOR.
     pub fn is_monitor(&self) -> bool {
         self.commands != 0
     }
@@ -150,7 +152,7 @@ impl Subscribed {
         }
     }
 
-    /// The number that a change of such a subscription is answered with: shard channels are counted apart.
+    /// The count in the reply to a subscribe or unsubscribe command. Shard channels are counted separately.
     pub fn told(&self, topic: Topic) -> u32 {
         match topic {
             Topic::Channel | Topic::Pattern => self.channels + self.patterns,
@@ -171,7 +173,7 @@ pub enum ReplyMode {
 }
 
 impl Session {
-    /// A fresh connection; `authenticated` when no password is asked for.
+    /// A new connection. `authenticated` is true if no password is required.
     pub fn new(id: u64, address: String, local_address: String, authenticated: bool) -> Self {
         Self {
             id,
@@ -215,14 +217,15 @@ impl Session {
         }
     }
 
-    /// It speaks as this user from now on, with the rights that the user has now.
+    /// Switches the session to this user, with the user's current permissions.
     pub fn speak_as(&mut self, user: &Arc<User>) {
         self.is_limited = !user.may_all();
         let is_usual = !self.is_limited && user.name() == DEFAULT_USER;
         self.user = (!is_usual).then(|| user.clone());
     }
 
-    /// Other users may have become known since it has logged in, if it has: whoever may be another one now has to do so anew.
+    /// Requires a new login if the session's identity may have become ambiguous because more users have become known
+    /// since it logged in.
     pub fn prove_again(&mut self, users: &Users, login: Option<OwnedArgs>) {
         if self.is_own || users.is_known_alone(self.user_name()) {
             return;
@@ -231,7 +234,7 @@ impl Session {
         self.authenticated &= users.find(self.user_name()).is_some_and(is_open);
         if let Some(login) = login.filter(|_| !self.authenticated) {
             self.pending = Some(Pending::Login(login));
-            // It was answered before.
+            // The client already has the reply to the original login.
             self.wants_pending = false;
         }
     }
@@ -241,7 +244,7 @@ impl Session {
         self.user.as_ref().map_or(DEFAULT_USER, |user| user.name())
     }
 
-    /// A command was refused since MULTI: EXEC will run none.
+    /// Records that a command was rejected after MULTI, so that EXEC aborts.
     #[cold]
     pub fn spoil_queue(&mut self) {
         if let Some(queue) = &mut self.queue {
@@ -249,7 +252,7 @@ impl Session {
         }
     }
 
-    /// The command that is about to run waits until all before it are answered. `wanted`: whether its reply goes out.
+    /// Defers the current command until all earlier ones are answered. `wanted` is whether its reply is sent.
     pub fn run_later(&mut self, wanted: bool) {
         (self.waits_for_reply, self.runs_again) = (true, true);
         // CLIENT REPLY SKIP was for this command.
@@ -258,7 +261,7 @@ impl Session {
         }
     }
 
-    /// What its questions about the cluster mean.
+    /// The scope of its queries: the whole cluster or this node.
     pub fn reach(&self) -> ClientReach {
         match self.is_cluster {
             true => ClientReach::Node,
@@ -284,11 +287,11 @@ impl Session {
         }
     }
 
-    /// RESET: back to the state of a fresh connection, which speaks as `default`.
+    /// RESET: restores the state of a new connection, with the user `default`.
     pub fn reset(&mut self, default: &Arc<User>) {
         let address = std::mem::take(&mut self.address);
         let local_address = std::mem::take(&mut self.local_address);
-        // The same library still speaks here, by the same port.
+        // The client library and the port have not changed.
         let lib_name = std::mem::take(&mut self.lib_name);
         let lib_version = std::mem::take(&mut self.lib_version);
         *self = Session {

@@ -1,28 +1,28 @@
-//! What has to be looked at before a command of a session runs. This is the one place that says so: the node makes these checks and no others, and a
-//! session takes the short way only as long as they allow it.
+//! The checks that are needed before a session's command runs. This is their only definition: the node makes exactly
+//! these checks, and they decide whether a session may take the fast path.
 
 use crate::{Flags, Registered, ReplyMode, Session};
 
-/// One thing that is looked at. They are made in this order.
+/// One check. Checks run in declaration order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SessionCheck {
-    /// CLIENT REPLY: the reply may not be wanted.
+    /// CLIENT REPLY: the reply may be suppressed.
     Replies,
     /// Earlier commands of the pipeline are deferred, and this one must not overtake them.
     Order,
-    /// CLIENT TRACKING: what it reads is remembered.
+    /// CLIENT TRACKING: the keys that it reads are tracked.
     Tracking,
-    /// [`super::gate::refusal`]: the client has not logged in, or the command is not for everybody yet.
+    /// [`super::gate::refusal`]: the client is not authenticated, or the command is not generally available.
     Gate,
-    /// It has come by HTTP, where some commands are not to be had.
+    /// The request arrived over HTTP, which does not allow all commands.
     Http,
-    /// The user may not do everything.
+    /// The user has restricted permissions.
     Rights,
-    /// It has come by the cluster port: the keys must be led here.
+    /// The request arrived on the cluster port, so this node must lead its keys.
     Slot,
-    /// A subscriber may run few commands.
+    /// A subscriber may run only a few commands.
     Subscriber,
-    /// Behind MULTI it is queued.
+    /// After MULTI, the command is queued.
     Queue,
 }
 
@@ -39,26 +39,26 @@ impl SessionCheck {
         Self::Queue,
     ];
 
-    /// The set of this check, where it is due; else the empty one.
+    /// The bit of this check if `is_due`, otherwise 0.
     #[inline(always)]
     const fn when(self, is_due: bool) -> u16 {
         (is_due as u16) << self as u16
     }
 }
 
-/// Some of them.
+/// A set of checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SessionChecks(u16);
 
 impl SessionChecks {
     pub const NONE: Self = Self(0);
 
-    /// Those that the short way makes too. No simple command is refused by HTTP.
+    /// The checks that the fast path covers too. HTTP allows every simple command.
     const OF_SHORT_WAY: u16 = SessionCheck::Http.when(true)
         | SessionCheck::Rights.when(true)
         | SessionCheck::Slot.when(true);
 
-    /// With what a command asks for itself, whoever calls it.
+    /// Adds the checks that the command requires regardless of the session.
     #[inline]
     pub fn with_those_of(self, command: Option<&Registered>) -> Self {
         let is_gated = command.is_some_and(|it| it.is_new || it.command.flags.has(Flags::DEBUG));
@@ -75,7 +75,7 @@ impl SessionChecks {
         self.0 == 0
     }
 
-    /// In the order in which they are made.
+    /// Iterates over the checks in the order in which they run.
     #[inline]
     pub fn iter(self) -> impl Iterator<Item = SessionCheck> {
         let mut left = self.0;
@@ -88,10 +88,10 @@ impl SessionChecks {
 }
 
 impl Session {
-    /// What has to be looked at before its next command runs.
+    /// The checks that are needed before the session's next command runs.
     #[inline]
     pub fn checks(&self) -> SessionChecks {
-        // Every field is named: who adds one has to say whether it matters here.
+        // Destructure exhaustively, so that adding a field forces a decision on whether it needs a check.
         let Self {
             replies,
             is_ordered,
@@ -102,11 +102,11 @@ impl Session {
             is_cluster,
             subscribed,
             queue,
-            // They go down with the call.
+            // These are passed along with the call.
             database: _,
             proto: _,
             no_touch: _,
-            // They matter within one of the checks, or to single commands.
+            // These matter only inside one of the checks, or to individual commands.
             user: _,
             is_own: _,
             login: _,
@@ -147,10 +147,11 @@ impl Session {
         )
     }
 
-    /// Whether its commands of one key may take the short way: no more is to be looked at than its rights to the key, and who leads that.
+    /// Whether its single-key commands may take the fast path, which checks only the permissions on the key and the
+    /// key's leader.
     #[inline]
     pub fn is_simple(&self) -> bool {
-        // Reads that run beside each other always leave a mark of use.
+        // Concurrent reads always record the access, which NO-TOUCH forbids.
         self.checks().0 & !SessionChecks::OF_SHORT_WAY == 0 && !self.no_touch
     }
 }

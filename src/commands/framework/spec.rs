@@ -21,43 +21,44 @@ pub use arg::{Arg, ArgKind};
 pub struct Command {
     /// Upper case, without its container's name: `GETDEL`, or `GET` within CONFIG.
     pub name: &'static str,
-    /// Version of Redis that brought it.
+    /// The Redis version that introduced it.
     pub since: &'static str,
     pub family: CommandFamily,
-    /// The term, then what its letters count: `O(N), N: keys`.
+    /// The big-O term, then the meaning of its variables: `O(N), N: keys`.
     pub complexity: &'static str,
     /// What it does here, in one short sentence of our own, for COMMAND DOCS and HELP.
     pub summary: &'static str,
     /// Arguments, the name (and the container's name) included.
     pub arity: Arity,
     pub keys: &'static [KeySpec],
-    /// Which of its arguments are channels, for the rights of users.
+    /// Which of its arguments are channels, for ACL checks.
     pub channels: ChannelUse,
     pub args: &'static [Arg],
     /// ACL categories beyond those that the flags imply (`@read`, `@write`, `@fast`, `@slow` ...).
     pub acl: Acl,
     pub flags: Flags,
-    /// The first version of the semantics whose nodes know it. It is refused until all nodes of the cluster do.
+    /// The first semantics version that supports it. It is refused until all nodes of the cluster do.
     pub semantics: u16,
-    /// The command of clients that a node has put it in the place of: what is counted of it is counted of that one.
+    /// The client command that a node replaces with this one. Its statistics are attributed to that command.
     pub stands_for: Option<&'static str>,
     pub run: Run,
-    /// The keyspace event of its first key when that was changed. Other handlers notify by themselves, or not at all: see [`crate::events`].
+    /// The keyspace event emitted when its first key changes. Without one, the handler emits its own events, if any;
+    /// see [`crate::events`].
     pub event: Option<KeyEvent>,
-    /// How readers outside the cluster are told of it.
+    /// How it appears in the replication stream for external replicas.
     pub echo: Echo,
     pub spread: Spread,
-    /// Keys beyond [`Command::keys`] that only the values tell (SORT's BY and GET).
+    /// Keys in addition to [`Command::keys`] that depend on stored values (SORT's BY and GET).
     pub more_keys: Option<MoreKeys>,
-    /// Finds the keys where [`Command::keys`] cannot say where they are: in commands that hold others.
+    /// Finds the keys of a command that contains other commands, which [`Command::keys`] cannot describe.
     pub keys_within: Option<KeysWithin>,
-    /// What a client waits for when the command finds nothing.
+    /// What a client blocks on when the command finds no data.
     pub waits: Option<BlockingWait>,
-    /// It changes little of what its keys hold, which may lie in several shards.
+    /// How to split it into one command per shard. For commands that change a small part of values on several shards.
     pub apart: Option<PerShardPlan>,
-    /// Of [`Run::Databases`]: whether these arguments name no other database than the selected one.
+    /// For [`Run::Databases`]: whether these arguments refer only to the selected database.
     pub stays_in_database: Option<fn(&Args) -> bool>,
-    /// Of a write that may leave its one key as it is.
+    /// No-op detection for a single-key write.
     pub leaves: Option<Leaves>,
     pub subcommands: &'static [Command],
     /// What changed in which version, for COMMAND DOCS.
@@ -68,12 +69,12 @@ pub struct Command {
     pub tips: &'static [&'static str],
 }
 
-/// How a write is answered that leaves its key as it is. That is asked before the write is put into the log.
+/// Detects and answers a write that would not change its key, before the write is appended to the log.
 #[derive(Clone, Copy)]
 pub struct Leaves {
     /// Calls with fewer arguments always change something.
     pub args_min: usize,
-    /// Answers as a read does; `false`, without a word, where there is something to change, or to complain of.
+    /// Writes the reply, like a read. Returns `false` and writes nothing if the call would change the key or fail.
     pub answer: fn(&Keyspace, &Call, &mut Reply) -> bool,
 }
 
@@ -109,7 +110,7 @@ impl Command {
         tips: &[],
     };
 
-    /// The same for a command that only holds others.
+    /// Defaults for a container, which only holds subcommands.
     pub const CONTAINER: Command = Command {
         complexity: "Depends on the subcommand",
         arity: Arity::AtLeast(2),
@@ -146,7 +147,7 @@ impl Command {
         ];
         let mut categories = self.acl;
         for (flag, category) in implied {
-            // Scripts that only read are no reads to Redis.
+            // Redis does not put read-only scripts in `@read`.
             let is_excluded = flag == Flags::READONLY && self.acl.has(Acl::SCRIPTING);
             if self.flags.has(flag) && !is_excluded {
                 categories = categories.and(category);
@@ -168,85 +169,85 @@ impl Command {
     }
 }
 
-/// How a command runs. The type of the function is its permission.
+/// How a command runs. The handler's type determines what it can access.
 #[derive(Clone, Copy)]
 pub enum Run {
-    /// Reads one shard; runs at once at the leader.
+    /// Reads one shard; runs immediately on the leader.
     Read(fn(&Keyspace, &Call, &mut Reply) -> CommandResult),
-    /// As `Read`, with all databases of the shard in reach.
+    /// Like `Read`, with access to all databases of the shard.
     View(fn(&Databases, &Call, &mut Reply) -> CommandResult),
     /// Changes one database of one shard; runs when its entry is applied.
     Write(fn(&mut Keyspace, &Call, &mut Reply) -> CommandResult),
-    /// As `Write`, with all databases of the shard in reach (MOVE, SWAPDB, FLUSHALL).
+    /// Like `Write`, with access to all databases of the shard (MOVE, SWAPDB, FLUSHALL).
     Databases(fn(&mut Databases, &Call, &mut Reply) -> CommandResult),
     /// Works on the connection's own state.
     Session(fn(&mut Session, &dyn Host, &Call, &mut Reply) -> CommandResult),
-    /// Asks or changes the node.
+    /// Queries or changes the node.
     Admin(fn(&dyn Host, &Call, &mut Reply) -> CommandResult),
-    /// Asks the leader of a shard for what it knows of its group: answered by the node.
+    /// Queries a shard's leader about its Raft group. The node answers it.
     Group,
-    /// Changes the topology: applied by the node, on the copy of the meta group.
+    /// Changes the topology. The node applies it to its replica of the meta group.
     Meta,
-    /// Asked of the replica that leads a shard: runs in order with reads and writes, on what the leader keeps in memory.
+    /// Runs on the shard's leader, against its in-memory state, in order with reads and writes.
     Leader,
     /// Only its subcommands run.
     Container,
 }
 
-/// Given the keyspace that holds the declared keys: the further keys that a call reads.
+/// Returns the additional keys that a call reads, given the keyspace that holds its declared keys.
 pub type MoreKeys = fn(&Keyspace, &Call) -> Result<Further, CommandError>;
 
 /// Keys that a call reads without naming them.
 #[derive(Debug, Default)]
 pub struct Further {
     pub keys: Vec<Vec<u8>>,
-    /// All that it wants to know of them: their strings ...
+    /// Whether it needs their string values.
     pub strings: bool,
-    /// ... and these fields of hashes.
+    /// The hash fields that it needs. It reads nothing else from these keys.
     pub fields: Vec<Vec<u8>>,
 }
 
 /// Calls back with the argument index and flags of every key of a call.
 pub type KeysWithin = fn(&Args, &mut dyn FnMut(usize, KeyFlags));
 
-/// What happens when the keys of a command lie in several shards.
+/// How a command runs when its keys are on several shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Spread {
     /// It needs all its keys in one place: their values are gathered in a scratch keyspace, the same
     /// handler runs there, and what it wrote to its written keys goes back to their shards.
     Together,
-    /// Each shard runs the command with its own keys only (a key with the `step - 1` arguments behind it);
-    /// the replies are merged.
+    /// Each shard runs the command with only its own keys, each followed by its `step - 1` arguments. The replies are
+    /// merged.
     ByKey(Merge),
-    /// Each of its streams is read for itself (XREAD, XREADGROUP); the reply has those with something to show.
+    /// Each stream is read independently (XREAD, XREADGROUP). The reply lists the streams that returned data.
     EachStream,
     /// Every shard runs it, whatever its arguments (DBSIZE, FLUSHALL); the replies are merged.
     Everywhere(Merge),
-    /// Shard after shard, under a cursor that names shard and place (SCAN).
+    /// One shard after another, with a cursor that encodes the shard and the position in it (SCAN).
     Cursor,
-    /// One shard, drawn by its number of keys (RANDOMKEY).
+    /// One random shard, weighted by its number of keys (RANDOMKEY).
     Draw,
 }
 
 impl Spread {
-    /// Whether every shard runs the command, and the replies are merged so.
+    /// Whether every shard runs the command and the replies are merged with `merge`.
     pub fn merges_by(self, merge: Merge) -> bool {
         self == Self::Everywhere(merge)
     }
 }
 
-/// How the replies of several shards become one. An error of any part is the reply.
+/// How the replies of several shards are merged. An error from any shard becomes the reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Merge {
     /// Integers are added.
     Sum,
     /// All must be `+OK`.
     Ok,
-    /// Arrays with one element a key, put back into the order of the keys (MGET).
+    /// Arrays with one element per key, restored to the order of the keys (MGET).
     InKeyOrder,
     /// Arrays are joined (KEYS).
     Concat,
-    /// What each node says to SCRIPT KILL: that it has ended one, else why not.
+    /// The nodes' replies to SCRIPT KILL: success if any node killed a script, otherwise the reason why none did.
     Killed,
     /// Hexadecimal simple strings of 40 digits are combined by wrapping addition (DEBUG DIGEST).
     AddHex,
@@ -352,7 +353,7 @@ macro_rules! bit_set {
                 self.0 & other.0 == other.0
             }
 
-            /// What Redis calls so, in small letters.
+            /// Looks up a member by its lowercase Redis name.
             pub fn named(name: &str) -> Option<$type> {
                 let all = [$(($type::$name, $text)),*];
                 let is_it = |(_, text): &&($type, &str)| !text.is_empty() && *text == name;
@@ -385,7 +386,7 @@ bit_set! {
     STALE = 8, "stale";
     SKIP_MONITOR = 9, "skip_monitor";
     SKIP_SLOWLOG = 10, "skip_slowlog";
-    /// On the cluster port of Redis it needs no ASKING before it.
+    /// On the cluster port, it needs no preceding ASKING, as in Redis.
     ASKING = 18, "asking";
     FAST = 11, "fast";
     /// Allowed before AUTH.
@@ -396,11 +397,12 @@ bit_set! {
     NO_ASYNC_LOADING = 16, "no_async_loading";
     /// Its keys may all be left out.
     NO_MANDATORY_KEYS = 17, "no_mandatory_keys";
-    /// Redis has it from a module: its name is in capitals there, it is in no ACL category, and it is said to take any number of arguments.
+    /// A module command in Redis: its name is reported in upper case, its flags imply no ACL categories, and it is
+    /// reported to take any number of arguments.
     MODULE = 19, "module";
-    /// Ours: a node makes it for its own log entries; clients cannot call it.
+    /// Ours: generated by a node for its own log entries. Clients cannot call it.
     INTERNAL = 24, "";
-    /// Ours: but those can that bring back a backup.
+    /// Ours: an internal command that clients may call to restore a backup.
     RESTORES = 23, "";
     /// Ours: a container whose subcommands COMMAND does not show (DEBUG).
     OPAQUE = 25, "";
@@ -410,11 +412,12 @@ bit_set! {
     CLUSTER_LIMITED = 27, "";
     /// Ours: a step of a transaction over several shards.
     PROTOCOL = 28, "";
-    /// Ours: answers in the form of messages: also a subscriber of RESP2 may call it, and CLIENT REPLY does not silence it.
+    /// Ours: replies with push messages. A RESP2 subscriber may call it, and CLIENT REPLY does not suppress it.
     PUSHES = 29, "";
-    /// Ours: begins when all that its connection has asked before is answered, because others see at once what it does.
+    /// Ours: starts only when all earlier commands of its connection are answered, because other clients see its effect
+    /// immediately.
     AFTER_OTHERS = 30, "";
-    /// Ours: runs code that its shard may know, so that its entry need not hold it.
+    /// Ours: runs script code that its shard may already have, in which case the log entry omits the code.
     BY_CODE = 31, "";
 }
 
@@ -445,11 +448,11 @@ bit_set! {
     SCRIPTING = 20, "scripting";
     BLOOM = 25, "bloom";
     JSON = 26, "json";
-    /// Ours: to see the state of the cluster by HTTP. No command belongs to it.
+    /// Ours: permission to view the cluster's state over HTTP. Contains no commands.
     STATUS = 21, "status";
-    /// Ours: to operate the cluster by HTTP. No command belongs to it.
+    /// Ours: permission to operate the cluster over HTTP. Contains no commands.
     OPERATE = 22, "operate";
-    /// Ours: to read keys by HTTP. No command belongs to it.
+    /// Ours: permission to read keys over HTTP. Contains no commands.
     BROWSE = 23, "browse";
 }
 
@@ -480,7 +483,7 @@ impl KeyFlags {
     pub const OW_INSERT: KeyFlags = KeyFlags::OW.and(KeyFlags::INSERT);
     pub const RM_DELETE: KeyFlags = KeyFlags::RM.and(KeyFlags::DELETE);
 
-    /// Whether the key's value is changed, by which rights to keys go.
+    /// Whether the key's value is changed. ACL key permissions are based on this.
     #[inline]
     pub fn changes(self) -> bool {
         let changes = KeyFlags::UPDATE.0 | KeyFlags::INSERT.0 | KeyFlags::DELETE.0;
@@ -493,13 +496,13 @@ impl KeyFlags {
     }
 }
 
-/// Where keys stand among the arguments (Redis' key specifications).
+/// The positions of keys among the arguments (Redis' key specifications).
 #[derive(Clone, Copy)]
 pub struct KeySpec {
     pub begin: Begin,
     pub find: Find,
     pub flags: KeyFlags,
-    /// A word to the reader of COMMAND INFO.
+    /// A note shown by COMMAND INFO.
     pub notes: Option<&'static str>,
 }
 
@@ -507,24 +510,24 @@ pub struct KeySpec {
 pub enum Begin {
     /// At this argument (the name is argument 0; for a subcommand the container's name is).
     Index(usize),
-    /// Behind this word, searched for from an argument on (negative: from the end, backwards).
+    /// After this keyword, searching from argument `from` (if negative, backwards from the end).
     Keyword { word: &'static str, from: i32 },
-    /// Cannot be told from the arguments' places (SORT's BY and GET).
+    /// Cannot be determined from argument positions (SORT's BY and GET).
     Unknown,
-    /// Only the command's own grammar tells (SORT's STORE); to clients it is as unknown as above.
+    /// Found by parsing the command (SORT's STORE). Reported to clients as unknown.
     Found(fn(&Args) -> Option<usize>),
 }
 
 #[derive(Clone, Copy)]
 pub enum Find {
-    /// `last` relative to the first key; -1: to the last argument, -2: to the one before ...; `limit` 0 or 1: no
-    /// limit; n: only the first n-th part of the rest.
+    /// `last` is relative to the first key; -1 is the last argument, -2 the one before it, and so on. A `limit` of 0 or
+    /// 1 means no limit; n means only the first 1/n of the remaining arguments.
     Range {
         last: i32,
         step: usize,
         limit: usize,
     },
-    /// The number of keys stands at `count_at` and the first key at `first` (both relative to the begin).
+    /// The key count is at `count_at` and the first key at `first`, both relative to the start position.
     Count {
         count_at: usize,
         first: usize,

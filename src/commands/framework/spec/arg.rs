@@ -1,4 +1,4 @@
-//! How the arguments of a command are declared. COMMAND DOCS shows them; nothing is parsed by them.
+//! Argument declarations. COMMAND DOCS shows them; they are not used for parsing.
 
 /// One argument, for COMMAND DOCS.
 #[derive(Clone, Copy)]
@@ -90,7 +90,7 @@ impl Arg {
         Arg::new(name, ArgKind::UnixTime)
     }
 
-    /// A word without a value.
+    /// A keyword without a value.
     pub const fn word(name: &'static str, token: &'static str) -> Arg {
         Arg {
             token: Some(token),
@@ -126,7 +126,7 @@ impl Arg {
         }
     }
 
-    /// May repeat, each time with its word (`GET pattern GET pattern`).
+    /// May repeat, each time with its keyword (`GET pattern GET pattern`).
     pub const fn multiple_token(self) -> Arg {
         Arg {
             multiple: true,
@@ -135,7 +135,7 @@ impl Arg {
         }
     }
 
-    /// A value behind a word (`EX seconds`).
+    /// A value that follows a keyword (`EX seconds`).
     pub const fn after(self, token: &'static str) -> Arg {
         Arg {
             token: Some(token),
