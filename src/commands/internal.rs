@@ -22,12 +22,12 @@ use crate::framework::spec::{
 };
 use crate::transactions::guards::VERSIONS_SINCE;
 
-/// An option that the import adds to writes of a Redis server, so that they have the same result here.
-/// XADD then names both the entry's id and its idempotent id, and is no duplicate. BF.RESERVE and
-/// BF.INSERT size the filter exactly as Redis does.
+/// An option that the import adds to writes from a Redis server, so that they have the same result here. With it, XADD
+/// takes both the entry id and the idempotent id, and is never treated as a duplicate. BF.RESERVE and BF.INSERT size
+/// the filter exactly as Redis does.
 pub const REPLAY: &str = "RF.REPLAY";
 
-/// Commands that wait for a shard to have something, and take nothing.
+/// Defaults for the commands that block until a key has data, without consuming it.
 const AWAIT: Command = Command {
     since: "7.2.0",
     family: CommandFamily::Generic,
@@ -204,14 +204,15 @@ pub static COMMANDS: &[Command] = &[
 
 const NOT_UNWRAPPED: CommandError = CommandError::Syntax;
 
-/// The command that sets a key to a value from elsewhere.
+/// The command that sets a key to a value computed elsewhere.
 pub const PUT: &str = "RF.PUT";
 
-/// RF.PUT's words for [`StringForm::Raw`] and [`StringForm::Bytes`], which the record does not tell.
+/// RF.PUT's options for [`StringForm::Raw`] and [`StringForm::Bytes`], which the record does not encode.
 const RAW: &str = "RAW";
 const BYTES: &str = "BYTES";
 
-/// The arguments of RF.PUT; `record` appends what [`put_record`](ringfort_store::rdb::put_record) makes. In memory there is `room` before it.
+/// The arguments of RF.PUT. `record` appends the output of [`put_record`](ringfort_store::rdb::put_record). `room`
+/// bytes are reserved before it in the buffer.
 pub fn put_args(
     key: &[u8],
     form: StringForm,
@@ -276,7 +277,7 @@ fn put(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandResult
         return Ok(());
     }
     expect_encoded(reply, call.arg(2).len())?;
-    // By far the most: a string is put where it belongs without a copy on the way.
+    // By far the most common case: store a string directly, without an intermediate copy.
     match short_string(call.arg(2)).filter(|_| call.len() == 3) {
         Some((deadline, string)) => {
             let deadline = deadline.map(|at| own_time(keyspace, at));
@@ -291,20 +292,20 @@ fn put(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandResult
 
 fn put_held(keyspace: &mut Keyspace, key: &[u8], mut held: DetachedValue, now: Timestamp) {
     held.deadline = held.deadline.map(|at| own_time(keyspace, at));
-    // What that was is told where the command ran.
+    // The keyspace events are published where the original command ran.
     keyspace.without_events(|keyspace| keyspace.set_held(key, held, now));
 }
 
-/// A deadline by the wall clock, since it may come from another shard, by the time of this one.
+/// Converts a wall-clock expiry time, which may come from another shard, to this shard's time.
 fn own_time(keyspace: &Keyspace, at: Timestamp) -> Timestamp {
     let at = i64::try_from(at.0).unwrap_or(i64::MAX);
     Timestamp(keyspace.at_wall_ms(at).max(0) as u64)
 }
 
-/// What the arguments of RF.PUT say.
+/// Decodes the value in the arguments of RF.PUT.
 ///
 /// # Errors
-/// When they make no sense.
+/// If the record is malformed.
 pub fn held_in(args: &Args) -> Result<DetachedValue, CommandError> {
     let is = |word: &str| args.get(3).is_some_and(|arg| arg == word.as_bytes());
     let record = KeyRecords::new(args.at(2)).next().and_then(Result::ok);
@@ -368,7 +369,7 @@ fn sweep(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandResu
     Ok(())
 }
 
-/// So many hashes, and fields in all, one RF.SWEEPFIELDS goes over: others wait meanwhile.
+/// The maximum numbers of hashes and of fields that one RF.SWEEPFIELDS visits, because it blocks other commands.
 pub const FIELDS_SWEPT: (usize, usize) = (64, 4096);
 
 fn sweep_fields(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {

@@ -1,5 +1,5 @@
-//! Transactions: what a connection says about them, and what it remembers. The node queues the commands between MULTI and EXEC
-//! (`Worker::dispatch`) and runs them; how several become one is in [`packed`].
+//! The transaction commands and their per-connection state. The node queues the commands between MULTI and EXEC
+//! (`Worker::dispatch`) and runs them; [`packed`] combines them into one command.
 
 pub mod guards;
 pub mod packed;
@@ -92,7 +92,7 @@ fn multi(session: &mut Session, _: &dyn Host, _: &Call, reply: &mut Reply) -> Co
     Ok(())
 }
 
-/// EXEC where there is no transaction; within one the node does it.
+/// EXEC outside a transaction. Inside one, the node handles EXEC itself.
 fn exec_alone(_: &mut Session, _: &dyn Host, _: &Call, _: &mut Reply) -> CommandResult {
     Err(CommandError::new("ERR EXEC without MULTI"))
 }
@@ -112,7 +112,7 @@ fn unwatch(session: &mut Session, _: &dyn Host, _: &Call, reply: &mut Reply) -> 
     Ok(())
 }
 
-/// Notes the keys; the node looks at them and answers.
+/// Records the keys. The node looks up their state and replies.
 fn watch(session: &mut Session, _: &dyn Host, call: &Call, _: &mut Reply) -> CommandResult {
     if session.queue.is_some() {
         return Err(CommandError::new("ERR WATCH inside MULTI is not allowed"));

@@ -224,8 +224,8 @@ impl Session {
         self.user = (!is_usual).then(|| user.clone());
     }
 
-    /// Requires a new login if the session's identity may have become ambiguous because more users have become known
-    /// since it logged in.
+    /// Called once the cluster's users are known. A session that logged in before then must authenticate again, unless
+    /// its user was already fully known to this node or needs no password.
     pub fn prove_again(&mut self, users: &Users, login: Option<OwnedArgs>) {
         if self.is_own || users.is_known_alone(self.user_name()) {
             return;

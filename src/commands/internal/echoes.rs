@@ -1,8 +1,9 @@
-//! What a write has done, told as commands that any Redis since 7.0 carries out with the same outcome: neither time nor chance decides about them any more.
-//! For readers outside the cluster, such as a Redis that is a replica of it. Whoever holds the same data before has the same behind them.
+//! The replication stream for external replicas, such as a Redis server that replicates from the cluster. Each write is
+//! translated into deterministic commands ("echoes") that depend on neither time nor randomness and that Redis 7.0 and
+//! later support. A replica with the same data before them has the same data after them.
 //!
-//! Without a word in the command table each key that a command has touched is told with all that it holds now. That is right for every command. Those that
-//! change little of long values have an [`Echo`] of their own.
+//! By default, every key that a command touched is sent with its full new value, which is correct for any command.
+//! Commands that make small changes to large values declare their own [`Echo`] in the command table.
 
 pub mod lists;
 pub mod parts;
@@ -17,38 +18,40 @@ use ringfort_store::{Databases, Keyspace, Timestamp, ValueRef};
 
 use crate::{Call, Command};
 
-/// Tells what a call has done, from its reply and from what the keyspace holds now. False where it cannot: its keys are told with all that they hold then.
+/// Emits the effects of a call, given its reply and the resulting keyspace. Returns false if it cannot, in which case
+/// the full values of the touched keys are sent.
 pub type TellEcho = fn(&mut Keyspace, &Call, &[u8]) -> bool;
 
-/// How a command is told to readers outside the cluster.
+/// How a command is propagated to external replicas.
 #[derive(Clone, Copy)]
 pub enum Echo {
-    /// By the values that the touched keys have now.
+    /// As the new values of the touched keys.
     Values,
-    /// By what it did. It did nothing where it failed.
+    /// As its effects. A failed command has none.
     Done(TellEcho),
-    /// By how the parts are now that it names, also where it failed: it may have removed some that were due.
+    /// As the new state of the parts of the value that it names. This also applies if it failed, because it may have
+    /// removed expired parts.
     Parts(TellEcho),
 }
 
-/// The call itself.
+/// Propagates the call verbatim.
 pub const SAME: Echo = Echo::Done(same);
-/// The call itself, unless it answers that there was nothing to do.
+/// Propagates the call verbatim, unless its reply is 0.
 pub const UNLESS_ZERO: Echo = Echo::Done(unless_zero);
 pub const STRING_PART: Echo = Echo::Done(string_part);
 pub const DEADLINE: Echo = Echo::Done(deadline);
 
-/// Told to be gone by one command.
+/// The maximum number of keys in one DEL.
 const KEYS_TOGETHER: usize = 1_000;
-/// Strings of fewer bytes are told as a whole.
+/// Strings up to this length are sent in full.
 const SHORT_BYTES: usize = 256;
 
-/// Appends a command for readers.
+/// Appends a command to the replication stream.
 pub fn echo<const N: usize>(keyspace: &mut Keyspace, words: [&[u8]; N]) {
     echo_all(keyspace, words.into_iter());
 }
 
-/// As [`echo`], with any number of words.
+/// Like [`echo`], with any number of arguments.
 pub fn echo_all<'a>(keyspace: &mut Keyspace, words: impl Iterator<Item = &'a [u8]> + Clone) {
     keyspace.echo(|out| {
         let mut out = Reply::new(out, Proto::Resp2);
@@ -57,7 +60,7 @@ pub fn echo_all<'a>(keyspace: &mut Keyspace, words: impl Iterator<Item = &'a [u8
     });
 }
 
-/// To be called when a write has run on a keyspace that is echoed, and at no other time.
+/// Propagates a write. Call this only directly after a write has run on a keyspace that has external replicas.
 #[cold]
 pub(crate) fn tell(
     command: &Command,
@@ -73,7 +76,7 @@ pub(crate) fn tell(
         Echo::Parts(_) => &touched.made_anew[..],
         _ => &[],
     };
-    // A replica does not know that they are due before it is told.
+    // A replica does not expire keys on its own, so delete them explicitly.
     for key in touched.due.iter().chain(made_anew) {
         echo(keyspace, [b"DEL", key]);
     }
@@ -98,11 +101,11 @@ pub(crate) fn tell(
     if !is_told {
         tell_values(keyspace, &touched.keys, call.now);
     }
-    // To look is not to touch.
+    // Reading the values must not mark any key as touched.
     debug_assert!(!keyspace.has_touched());
 }
 
-/// Tells of all keys that were touched and not told of yet.
+/// Propagates all touched keys that have not been propagated yet.
 pub fn tell_rest(keyspace: &mut Keyspace, now: Timestamp) {
     if keyspace.has_touched() {
         let touched = keyspace.take_touched();
@@ -118,7 +121,7 @@ pub fn tell_rest_of_all(databases: &mut Databases, now: Timestamp) {
 }
 
 fn tell_values(keyspace: &mut Keyspace, keys: &[Box<[u8]>], now: Timestamp) {
-    // Each once, whatever was done to it.
+    // Send each key once, however often it was changed.
     let keys: BTreeSet<&[u8]> = keys.iter().map(|key| &**key).collect();
     let (there, gone): (Vec<&[u8]>, Vec<&[u8]>) = keys
         .into_iter()
@@ -134,7 +137,7 @@ fn tell_values(keyspace: &mut Keyspace, keys: &[Box<[u8]>], now: Timestamp) {
         .for_each(|key| tell_value(keyspace, key, now));
 }
 
-/// Tells a key with all that it holds.
+/// Propagates the full value of a key.
 fn tell_value(keyspace: &mut Keyspace, key: &[u8], now: Timestamp) {
     let deadline = keyspace.deadline(key, now).flatten();
     let at = deadline.map_or(0, |at| keyspace.wall_ms(at));
@@ -158,7 +161,7 @@ fn tell_value(keyspace: &mut Keyspace, key: &[u8], now: Timestamp) {
     }
 }
 
-/// The call itself: it comes to the same wherever its keys hold the same.
+/// Propagates the call verbatim. For commands whose result depends only on the values of their keys.
 pub fn same(keyspace: &mut Keyspace, call: &Call, _: &[u8]) -> bool {
     echo_all(keyspace, call.args.from(0));
     true
@@ -168,13 +171,13 @@ fn unless_zero(keyspace: &mut Keyspace, call: &Call, reply: &[u8]) -> bool {
     reply.starts_with(b":0") || same(keyspace, call, reply)
 }
 
-/// [`same`], of a command that changes a part of a string. A short one is told as a whole.
+/// Like [`same`], for a command that changes part of a string. A short string is sent in full instead.
 fn string_part(keyspace: &mut Keyspace, call: &Call, reply: &[u8]) -> bool {
     let held = keyspace.peek_str(call.arg(1), call.now).ok().flatten();
     held.is_some_and(|string| string.len() > SHORT_BYTES) && same(keyspace, call, reply)
 }
 
-/// The deadline that the first key has now.
+/// Propagates the current expiry of the first key.
 fn deadline(keyspace: &mut Keyspace, call: &Call, _: &[u8]) -> bool {
     let key = call.arg(1);
     match keyspace.deadline(key, call.now) {

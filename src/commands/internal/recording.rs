@@ -24,7 +24,7 @@ pub struct RecordedWrite {
 pub struct RecordedCommand {
     args: OwnedArgs,
     seed: u64,
-    /// It depends on neither.
+    /// Whether it depends on neither the time nor the seed.
     is_timeless: bool,
 }
 
@@ -64,7 +64,7 @@ pub fn rename_effect(source: &[u8], key: &[u8], now: Timestamp) -> OwnedArgs {
     ])
 }
 
-/// Writes that do the same to the same value whenever they run, and change one key.
+/// Single-key writes whose effect on a given value does not depend on when they run.
 const TIMELESS: &[&str] = &[
     "APPEND",
     "HDEL",
@@ -137,7 +137,7 @@ struct Touched {
     existed: bool,
 }
 
-/// Runs a write with a version of its own, which shows the keys that it has changed.
+/// Runs a write under a new version number, which identifies the keys that it changes.
 pub(crate) fn run_recorded(
     databases: &mut Databases,
     command: &Registered,
@@ -226,7 +226,7 @@ pub(crate) fn run_recorded(
 fn itself(keyspace: &Keyspace, command: &Registered, call: &Call, key: &[u8]) -> (OwnedArgs, bool) {
     let name = command.command.name;
     let is_timeless = match keyspace.peek(key, call.now) {
-        // Fields may have expired by then.
+        // Fields may have expired by the time the write is repeated.
         Some(ValueRef::Hash(hash)) if hash.next_deadline().is_some() => false,
         Some(ValueRef::Stream(stream)) if name == "XADD" => {
             match streams::with_id(call, stream.last_id) {

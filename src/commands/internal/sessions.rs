@@ -28,7 +28,7 @@ pub const READ: &str = "RF.READ";
 
 /// The length of the argument of RF.ONCE.
 pub const RUN_BYTES: usize = 19;
-/// An RF.READ of more elements has an empty reply: it runs on every replica, and on their workers.
+/// An RF.READ of more elements than this has an empty reply, because it runs on the worker of every replica.
 const READ_ELEMENTS_MAX: usize = 50_000;
 
 const INVALID: CommandError = CommandError::Syntax;

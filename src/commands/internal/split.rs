@@ -7,24 +7,24 @@ use ringfort_store::{Keyspace, Timestamp};
 
 use crate::{for_each_key, Command};
 
-/// What such a command does.
+/// The kind of command, which determines how it is split.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PerShardPlan {
-    /// It takes from the first key that holds something (BLPOP, ZMPOP ...): for that key alone it does the same.
+    /// Pops from the first non-empty key (BLPOP, ZMPOP ...). It becomes the same command with only that key.
     TakesFromFirst,
-    /// An element leaves one list for another. The words for the ends stand behind the keys; without them it goes from tail to head.
+    /// Moves an element between lists. The keywords for the ends follow the keys; the default is tail to head.
     MovesElement,
-    /// A member leaves one set for another.
+    /// Moves a member between sets.
     MovesMember,
     /// JSON.MSET: each key gets its own paths and values.
     SetsPaths,
 }
 
-/// What a command does to one key: the key, and the command for it.
+/// A key, and the command that applies the change to it.
 pub type Piece<'a> = (&'a [u8], OwnedArgs);
 
 impl PerShardPlan {
-    /// The commands for the keys: `has_changed` says what the whole has changed, and `after` has what it has left.
+    /// The per-key commands. `has_changed` says which keys the full command changed, and `after` holds its result.
     pub fn pieces<'a>(
         self,
         command: &Command,
@@ -77,7 +77,7 @@ impl PerShardPlan {
     }
 }
 
-/// The command for the key from which was taken, if any was.
+/// The command for the key that was popped from, if any.
 fn taken<'a>(
     command: &Command,
     args: &Args<'a>,
@@ -87,7 +87,7 @@ fn taken<'a>(
     for_each_key(command, args, |at, _| places.push(at));
     let (first, last) = (*places.first()?, *places.last()?);
     let at = places.into_iter().find(|at| has_changed(args.at(*at)))?;
-    // Only those with a number of keys have anything before them.
+    // Only commands with a key count have arguments before the keys.
     let before = args.from(0).take(first).enumerate();
     let before = before.map(|(at, word)| match at > 0 && at + 1 == first {
         true => b"1",
@@ -98,7 +98,7 @@ fn taken<'a>(
     Some((args.at(at), OwnedArgs::new(only)))
 }
 
-/// The end that a word names.
+/// The list end that argument `at` names, or `without` if the command has no such argument.
 fn end(args: &Args, at: usize, without: Side) -> Side {
     match args.get(at).filter(|_| args.len() > 4) {
         Some(word) if word.eq_ignore_ascii_case(b"LEFT") => Side::Head,

@@ -8,8 +8,8 @@
 //! RF.SEAL id receipts          see `sessions::Receipts`
 //! ```
 //!
-//! A transaction that runs forwarded writes must record their replies when it commits. One shard
-//! therefore stages it *tentatively*, and votes only with RF.SEAL, which brings the replies.
+//! A transaction that runs forwarded writes must record their replies when it commits. One shard therefore stages it
+//! *tentatively*, and votes only with RF.SEAL, which carries the replies.
 
 use ringfort_protocol::{Args, OwnedArgs, Proto, Reply};
 use ringfort_store::{Databases, Timestamp, TransactionId, TxnRecord};
@@ -50,7 +50,7 @@ pub static COMMANDS: &[Command] = &[
 ];
 
 // The replies of these commands. RF.STAGE may also reply with the shard's fence, as an integer.
-/// The shard has voted for the transaction. The replies of its commands may take this one's place.
+/// The shard has voted for the transaction. The replies of its commands may be sent instead of this one.
 pub const STAGED: &[u8] = b"+STAGED\r\n";
 /// The shard has applied the transaction.
 pub const COMMITTED: &[u8] = b"+COMMITTED\r\n";
@@ -60,7 +60,7 @@ pub const ABORTED: &[u8] = b"+ABORTED\r\n";
 pub const CHANGED: &[u8] = b"+CHANGED\r\n";
 /// A key was written since WATCH.
 pub const WATCHED: &[u8] = b"+WATCHED\r\n";
-/// The sender of a forwarded write has given it up, so the transaction has aborted.
+/// The sender of a forwarded write has given up on it, so the transaction has aborted.
 pub const SETTLED: &[u8] = b"+SETTLED\r\n";
 
 /// The error of a shard that cannot know its vote: it has restarted empty since the transaction
@@ -150,7 +150,7 @@ fn stage(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandRe
         databases.settle(id);
         return Err(invalid());
     } else if call.semantics < VERSIONS_SINCE {
-        // This leader has not heard of the upgrade yet.
+        // This leader does not know about the upgrade yet.
         reply.raw(CHANGED);
     } else if !is_recent(head.ran_at, databases.wall_at(call.now)) {
         reply.raw(CHANGED);
@@ -179,7 +179,7 @@ fn stage(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandRe
     Ok(())
 }
 
-/// Whether commands that ran at `ran_at` have judged TTLs about as this shard does.
+/// Whether `ran_at` is close enough to this shard's time for TTLs to have been evaluated about the same way.
 fn is_recent(ran_at: Timestamp, now: Timestamp) -> bool {
     let range = now.0.saturating_sub(RUN_AGE_MS_MAX)..=now.0 + RUN_AHEAD_MS_MAX;
     ran_at == Timestamp(0) || range.contains(&ran_at.0)
@@ -346,7 +346,7 @@ pub fn write_replies(databases: &mut Databases, call: &Call, reply: &mut Reply) 
     let mut copies = databases.copies(written.iter().copied(), call.now);
     let mut is_written = written.clone();
     is_written.sort_unstable();
-    // Nothing is limited here, so no command is too long.
+    // No size limit applies here, so no command fails with `TooLong`.
     let _ = packed::run_all(&call, items, reply, |command, call, reply| {
         let mut keys = SmallVec::<[(u16, &[u8]); 4]>::new();
         for_each_key(command.command, &call.args, |at, _| {
@@ -466,7 +466,7 @@ mod tests {
         assert_eq!(shard.run("GET n"), "$1 1");
     }
 
-    /// Regression: a node whose clock was an hour fast took a key for expired.
+    /// Regression: a node whose clock was an hour fast treated a key as expired.
     #[test]
     fn commands_that_ran_by_a_wrong_clock_are_refused() {
         let mut shard = TestShard::new();

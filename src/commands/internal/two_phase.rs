@@ -85,23 +85,23 @@ pub static COMMANDS: &[Command] = &[
     },
 ];
 
-/// A command that a transaction has run on one of a shard's databases once it is committed.
+/// A command that runs on one database of a shard once its transaction commits.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Effect {
     pub database: u16,
-    /// The name, the keys, and what the command needs more.
+    /// The command name, the keys and any other arguments.
     pub args: OwnedArgs,
 }
 
 impl Effect {
-    /// What stands before it in the arguments of a step.
+    /// The two arguments that precede it in a step: its database and its argument count.
     fn head(&self) -> [String; 2] {
         let count = self.args.as_args().len();
         [self.database.to_string(), count.to_string()]
     }
 }
 
-/// What a transaction does to one shard: each effect is its database, the number of its arguments, and these.
+/// A transaction's effects on one shard. Each is encoded as its database, its argument count and its arguments.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Effects(OwnedArgs);
 
@@ -112,7 +112,7 @@ impl Effects {
         let Some(longest) = (0..effects.len()).max_by_key(bytes) else {
             return Self::default();
         };
-        // That one may be long: it stays where it is in memory, and the others are put to it.
+        // The largest effect may be big, so avoid copying it: reuse its buffer and add the others around it.
         let behind = effects.split_off(longest + 1);
         let longest = effects.pop().expect("one of them is the longest");
         effects
@@ -127,7 +127,7 @@ impl Effects {
         Self(args)
     }
 
-    /// As [`Effects::new`]; `lay_out` puts their words where they are to lie in memory.
+    /// Like [`Effects::new`], but `lay_out` decides where in memory the arguments are stored.
     pub fn laid_out(
         effects: &[Effect],
         lay_out: impl FnOnce(&mut dyn ExactSizeIterator<Item = &[u8]>) -> OwnedArgs,
@@ -174,7 +174,7 @@ impl Effects {
     }
 }
 
-/// The id that stands behind the name of each of these commands.
+/// The transaction id, which is the first argument of each of these commands.
 pub fn id_of(args: &Args) -> Option<TransactionId> {
     args.get(1)?.try_into().ok().map(TransactionId)
 }
@@ -241,10 +241,10 @@ fn put_effect(args: &mut OwnedArgs, effect: &Effect) {
     args.extend(effect.args.as_args().from(0));
 }
 
-/// The effects in the arguments of a step, each with its database and its command.
+/// Visits the effects in the arguments of a step, each with its database and its command.
 ///
 /// # Errors
-/// Where they make no sense, or `visit` says so.
+/// If the effects are malformed, or `visit` fails.
 fn for_each_effect<'a>(
     args: &Args<'a>,
     mut visit: impl FnMut(u16, &'static Registered, Args<'a>) -> CommandResult,
@@ -267,7 +267,7 @@ pub fn for_each_changed_key<'a>(args: &Args<'a>, visit: impl FnMut(&'a [u8])) {
     packed::for_each_key_from(args, EFFECTS_AT, visit);
 }
 
-/// Where the effects begin among the arguments of a step.
+/// The index of the first effect in the arguments of a step.
 const EFFECTS_AT: usize = 3;
 
 fn number<T: TryFrom<i64>>(text: &[u8]) -> Result<T, CommandError> {
@@ -279,7 +279,7 @@ fn id(call: &Call) -> Result<TransactionId, CommandError> {
     id_of(&call.args).ok_or(CommandError::new("ERR no id of a transaction"))
 }
 
-/// Prepared effects must be certain to apply.
+/// Validates the effects: once prepared, they must not fail to apply.
 fn check(databases: &Databases, args: &Args) -> CommandResult {
     for_each_effect(args, |database, command, _| {
         let is_known = usize::from(database) < databases.count();
@@ -295,10 +295,11 @@ fn is_put(command: &Registered) -> bool {
     command.command.name == "RF.PUT"
 }
 
-/// The values to which the effects of a step set keys: with the database and the key of each. Long ones are read before the step is run.
+/// The values that a step's effects store, each with its database and key. Used to decode large values before the step
+/// runs.
 pub fn values_in(args: &Args) -> Vec<(u16, Vec<u8>, DetachedValue)> {
     let mut values = Vec::new();
-    // Whoever carries the step out says what is wrong with it.
+    // Errors are reported when the step is applied.
     let _ = for_each_effect(args, |database, command, words| {
         if is_put(command) {
             values.push((database, words.at(1).to_vec(), held_in(&words)?));
@@ -308,7 +309,7 @@ pub fn values_in(args: &Args) -> Vec<(u16, Vec<u8>, DetachedValue)> {
     values
 }
 
-/// To be called before any effect is carried out.
+/// Checks whether the values are too large to decode here. Call this before applying any effect.
 fn expect_values(databases: &Databases, args: &Args, reply: &Reply) -> CommandResult {
     let mut bytes = 0;
     for_each_effect(args, |database, command, words| {
@@ -332,10 +333,10 @@ fn carry_out(databases: &mut Databases, call: &Call, args: &Args) -> CommandResu
         nobody_reads.clear();
         let mut reply = Reply::new(&mut nobody_reads, Proto::Resp2);
         if matches!(command.command.spread, Spread::ByKey(_)) {
-            // A part of a whole that has run nowhere else (MSET).
+            // One shard's part of a command that has not run anywhere else (MSET).
             return run_on(databases, command, &call, &mut reply);
         }
-        // What that was is told where the whole command ran.
+        // The keyspace events are published where the full command ran.
         let Run::Write(run) = command.command.run else {
             return Err(CommandError::new("ERR effects that make no sense"));
         };
@@ -352,9 +353,9 @@ pub struct PreparedStep<'a> {
 }
 
 impl<'a> PreparedStep<'a> {
-    /// From what [`TxnRecord::Prepared`] holds.
+    /// Parses the bytes stored in [`TxnRecord::Prepared`].
     pub fn new(bytes: &'a [u8]) -> Self {
-        // What stands before the effects is not kept.
+        // The arguments before the effects are not stored.
         let mut spans = vec![(0, 0); EFFECTS_AT];
         let mut at = 0;
         while let Some(len) = bytes.get(at..).and_then(|rest| rest.first_chunk()) {
@@ -372,7 +373,7 @@ impl<'a> PreparedStep<'a> {
         Args::new(self.bytes, &self.spans)
     }
 
-    /// The stored words alone.
+    /// Only the stored arguments, without the placeholders before them.
     pub fn words(&self) -> Args<'_> {
         Args::new(self.bytes, &self.spans[EFFECTS_AT..])
     }
@@ -384,7 +385,7 @@ impl<'a> PreparedStep<'a> {
     }
 }
 
-/// Appends words as [`PreparedStep::new`] reads them.
+/// Appends arguments in the format that [`PreparedStep::new`] reads.
 pub fn put_words<'a>(words: impl Iterator<Item = &'a [u8]>, out: &mut Vec<u8>) {
     for word in words {
         out.extend((word.len() as u32).to_le_bytes());
@@ -401,7 +402,8 @@ fn prepare(databases: &mut Databases, call: &Call, reply: &mut Reply) -> Command
     Ok(())
 }
 
-/// What RF.PREPARE or RF.TAKE puts to the data of its shard, where it was found to be long; none of another step.
+/// Builds the record that an RF.PREPARE or RF.TAKE stores in its shard, for use when the step is large. `None` for
+/// other steps.
 pub fn prepared_in(args: &Args) -> Option<PreparedRecord> {
     let is_prepare = [&b"RF.PREPARE"[..], b"RF.TAKE"].contains(&args.at(0));
     let decider = number(args.get(2)?).ok().filter(|_| is_prepare)?;
@@ -529,7 +531,7 @@ mod tests {
     #[test]
     fn a_decision_is_kept_for_those_who_may_ask() {
         let mut shard = TestShard::new();
-        // Where nobody has promised anything its coordinator may.
+        // If no other shard has prepared, only the coordinator needs the record.
         for others in [vec![3, 60], Vec::new()] {
             run(
                 &mut shard,

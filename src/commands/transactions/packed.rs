@@ -1,14 +1,16 @@
-//! Several commands as one, for EXEC: so they are one entry of the log, and nothing comes between them. Clients cannot call it.
+//! The internal commands that pack a transaction's commands into one, so that they form a single log entry and run
+//! atomically. Clients cannot call them.
 //!
 //! ```text
-//! RF.EXEC      item ...      may take memory, and is refused where there is none
-//! RF.EXECFREE  item ...      changes data, and takes none, or is the rest of a transaction that has begun
+//! RF.EXEC      item ...      may allocate, and is refused when memory is full
+//! RF.EXECFREE  item ...      writes without allocating, or continues a transaction that has begun
 //! RF.EXECREAD  item ...      only reads, in one database
 //!
-//! item   ? database key state      runs nothing unless the key is in this state (RF.STATE): the reply is null then
-//!        + count key ...           its scripts may turn to keys that nobody has named. It runs on copies, and these keys were missing so far
+//! item   ? database key state      unless the key is in this state (RF.STATE), nothing runs and the reply is null
+//!        + count key ...           scripts may use undeclared keys, so it runs on copies; these are the keys
+//!                                  that earlier runs were missing
 //!        = reply                   a reply that is known already (SELECT, PING)
-//!        database count arg ...    a command of so many arguments
+//!        database count arg ...    a command with `count` arguments
 //!        & database count arg ...  another shard's share of a command such as DEL, which does not count as a call
 //! ```
 //!
@@ -44,7 +46,7 @@ const PACKED: Command = Command {
     ..Command::BASE
 };
 
-/// What SLOWLOG shows are the commands within.
+/// SLOWLOG shows the nested commands instead.
 const OWN: Flags = Flags::INTERNAL.and(Flags::SKIP_SLOWLOG);
 const WRITE: Flags = Flags::WRITE.and(OWN);
 
@@ -90,19 +92,19 @@ pub static COMMANDS: &[Command] = &[
 pub enum Item<'a> {
     Guard {
         database: u16,
-        /// Its place among the arguments.
+        /// The argument index of the key.
         key: usize,
         state: &'a [u8],
     },
     Known(&'a [u8]),
     Found {
-        /// The place of the first key.
+        /// The argument index of the first key.
         first: usize,
         count: usize,
     },
     Command {
         database: u16,
-        /// The place of its name.
+        /// The argument index of the command name.
         first: usize,
         args: Args<'a>,
         is_counted: bool,
@@ -137,7 +139,7 @@ impl<'a> Item<'a> {
     }
 }
 
-/// A walk over the arguments, which ends where they make no item.
+/// An iterator over the items in the arguments. It stops at the first malformed item.
 #[derive(Clone)]
 pub struct Items<'a> {
     args: Args<'a>,
@@ -212,14 +214,15 @@ impl<'a> Iterator for Items<'a> {
     }
 }
 
-/// Whether a shard with so many databases can run all that a call holds: what came from another node may be of another version.
+/// Whether a shard with this many databases can run all nested commands of a call. The call may come from a node of
+/// another version.
 pub fn can_run(command: &Command, args: &Args, databases: usize) -> bool {
     if command.keys_within.is_none() {
         return true;
     }
     let only_reads = matches!(command.run, Run::Read(_));
     let may_be_within = |within: &Registered| match within.command.run {
-        // One within the other, and so on, would end the stack.
+        // Unbounded nesting would overflow the stack.
         _ if within.command.keys_within.is_some() => false,
         Run::Read(_) => true,
         _ => within.runs_on_shards && !only_reads,
@@ -242,7 +245,7 @@ pub fn has_guards(command: &Command, args: &Args) -> bool {
     command.keys_within.is_some() && args.get(1) == Some(GUARD)
 }
 
-/// Whether a call holds others, of which some are scripts.
+/// Whether a call has nested commands, at least one of which is a script.
 pub fn holds_scripts(command: &Command, args: &Args) -> bool {
     let is_script = |item| match item {
         Item::Command { args, .. } => {
@@ -254,7 +257,7 @@ pub fn holds_scripts(command: &Command, args: &Args) -> bool {
     command.keys_within.is_some() && Items::new(*args).any(is_script)
 }
 
-/// Whether a shard with so many databases can stage these items.
+/// Whether a shard with this many databases can stage these items.
 pub(crate) fn are_stageable(mut items: Items, databases: usize) -> bool {
     let all_fit = items.by_ref().all(|item| match item {
         Item::Guard { .. } => true,
@@ -281,7 +284,7 @@ pub fn after_versioned_guards(args: &Args) -> usize {
     1 + 4 * versioned_guards(args).count()
 }
 
-/// The calls of scripts that a call holds, with their databases: itself, or those within it.
+/// The script calls in a call, with their databases: the call itself, or its nested commands.
 pub fn scripts_within<'a>(
     command: &Command,
     database: u16,
@@ -358,13 +361,13 @@ fn exec(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandRes
     Ok(())
 }
 
-/// Whether scripts within a transaction may turn to keys that nobody has named.
+/// Whether the scripts in a transaction may access undeclared keys.
 pub fn may_find_keys(args: &Args) -> bool {
     args.at(0).starts_with(b"RF.EXEC")
         && Items::new(*args).any(|item| matches!(item, Item::Found { .. }))
 }
 
-/// Where the keys stand that were found.
+/// The argument indexes of the undeclared keys discovered so far.
 pub fn found_places(args: &Args) -> Vec<usize> {
     let places = Items::new(*args).filter_map(|item| match item {
         Item::Found { first, count } => Some(first..first + count),
@@ -373,7 +376,7 @@ pub fn found_places(args: &Args) -> Vec<usize> {
     places.flatten().collect()
 }
 
-/// The arguments of such a transaction with further keys. None where that were too many, or it has been run too often.
+/// The transaction's arguments with more discovered keys added. `None` if that exceeds the limit on keys or on runs.
 pub fn with_found_keys(args: &Args, keys: &[Vec<u8>]) -> Option<OwnedArgs> {
     let found = Items::new(*args).filter_map(|item| match item {
         Item::Found { count, .. } => Some(count),
@@ -413,7 +416,7 @@ fn exec_read(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResu
     )
 }
 
-/// Whether all watched keys are as WATCH has seen them.
+/// Whether all watched keys are unchanged since WATCH.
 fn are_as_seen<'a>(call: &Call, keyspace: impl Fn(u16) -> &'a Keyspace) -> bool {
     let mut all = Items::new(call.args).map_while(|item| item.guard(&call.args));
     all.all(|it| guards::holds_in(keyspace(it.database), it.key, it.state, call.now))
@@ -426,7 +429,7 @@ pub(crate) fn call_within<'a>(
     database: u16,
     args: Args<'a>,
 ) -> Call<'a> {
-    // Not the step by which the seeds of an entry's commands differ: none would be used twice.
+    // Use a different seed increment from the one between an entry's commands, so that no seed is used twice.
     let step = number.wrapping_mul(0xD1B5_4A32_D192_ED03);
     Call {
         args,
@@ -457,7 +460,7 @@ pub(crate) fn run_all(
         let (mark, started) = (reply.mark(), is_counted.then(tally::start).flatten());
         match run(command, &call_within(call, number, database, args), reply) {
             Ok(()) => {}
-            // Then the transaction as a whole is answered beside the worker.
+            // The whole transaction is then offloaded from the worker.
             Err(CommandError::TooLong) => return Err(CommandError::TooLong),
             Err(error) => {
                 reply.rewind(mark);
@@ -488,7 +491,7 @@ pub struct Packing {
     /// The items so far.
     words: OwnedArgs,
     replies: usize,
-    /// Of the first item that has one.
+    /// The database of the first item that has one.
     database: Option<u16>,
     is_in_several_databases: bool,
     writes: bool,
@@ -497,7 +500,7 @@ pub struct Packing {
 }
 
 impl Packing {
-    /// Reserves room for so many items, with so many arguments and bytes in all.
+    /// Reserves space for `items` items, with `args` arguments and `bytes` bytes in total.
     pub fn with_capacity(items: usize, args: usize, bytes: usize) -> Self {
         Self {
             words: OwnedArgs::with_capacity(1 + 2 * items + args, 16 + 8 * items + bytes),
@@ -505,7 +508,7 @@ impl Packing {
         }
     }
 
-    /// Nothing will run unless these keys are as WATCH has seen them.
+    /// Adds guards, so that nothing runs unless these keys are unchanged since WATCH.
     pub fn watched(&mut self, watched: Option<&WatchedKeys>) {
         for (database, key, state) in watched.iter().flat_map(|watched| watched.states()) {
             self.guard(database, key, state);
@@ -523,7 +526,7 @@ impl Packing {
         self.replies += 1;
     }
 
-    /// A script within may use undeclared keys.
+    /// Records that a nested script may use undeclared keys.
     pub fn may_find_keys(&mut self) {
         self.may_find_keys = true;
     }

@@ -1,4 +1,4 @@
-//! What a connection holds of its transaction: queued commands, watched keys, and what EXEC has still to do. Plain data.
+//! A connection's transaction state: queued commands, watched keys and the remaining steps of EXEC. Plain data.
 
 use std::collections::btree_map::{BTreeMap, Entry};
 
@@ -7,13 +7,13 @@ use ringfort_protocol::{Args, OwnedArgs, Span};
 use super::super::{registry, CommandError, Flags, Registered};
 use crate::framework::session::ReplyMode;
 
-/// Bytes that the queued commands of one connection may take: as many as Redis lets a client send unprocessed.
+/// The maximum bytes of queued commands per connection. Equal to Redis' query buffer limit.
 const QUEUE_BYTES_MAX: usize = 1 << 30;
-/// Arguments of all queued commands together, with two for each command.
+/// The maximum total number of queued arguments, counting two extra per command.
 const QUEUE_WORDS_MAX: usize = 16 << 20;
-/// Bytes of commands that lie together, but for a longer one, which is alone.
+/// The size of one chunk of the queue. A larger command gets a chunk of its own.
 const PART_BYTES: usize = 1 << 20;
-/// Keys that one connection may watch, and their bytes.
+/// The maximum number and total size of the keys that one connection may watch.
 const WATCHED_KEYS_MAX: usize = 10_000;
 const WATCHED_BYTES_MAX: usize = 64 << 20;
 
@@ -22,18 +22,18 @@ const WATCHED_BYTES_MAX: usize = 64 << 20;
 pub struct Queue {
     parts: Vec<Part>,
     commands: usize,
-    /// Of all arguments.
+    /// The total size of all arguments.
     bytes: usize,
     words: usize,
-    /// One was refused: EXEC runs none.
+    /// A command was rejected, so EXEC aborts.
     pub is_spoiled: bool,
-    /// Some go through the log.
+    /// Whether any command is a write.
     pub writes: bool,
-    /// Some may take memory.
+    /// Whether any command may allocate memory.
     pub grows: bool,
 }
 
-/// Commands that lie together. A queue of one piece would be copied as it grows, while others wait.
+/// A chunk of commands stored contiguously. A single buffer would be copied as it grows, which blocks other clients.
 #[derive(Clone, Debug, Default)]
 struct Part {
     bytes: Vec<u8>,
@@ -45,7 +45,7 @@ struct Part {
 struct Queued {
     /// [`Registered::id`].
     id: usize,
-    /// Behind its last argument in `spans`.
+    /// The index in `spans` after its last argument.
     end: usize,
 }
 
@@ -55,7 +55,7 @@ impl Queue {
         self.commands
     }
 
-    /// The number of all their arguments, and the bytes of these.
+    /// The total number of arguments, and their size in bytes.
     pub fn size(&self) -> (usize, usize) {
         (self.words, self.bytes)
     }
@@ -64,7 +64,7 @@ impl Queue {
         self.commands == 0
     }
 
-    /// Memory that the commands take, about.
+    /// The approximate memory usage of the commands.
     pub fn held_bytes(&self) -> usize {
         self.bytes + self.words * std::mem::size_of::<Span>()
     }
@@ -72,7 +72,7 @@ impl Queue {
     /// Adds a command.
     ///
     /// # Errors
-    /// When there are too many; it was not added then.
+    /// If the queue is full. The command is not added.
     pub fn push(&mut self, command: &'static Registered, args: &Args) -> Result<(), CommandError> {
         let payload = args.payload_bytes();
         let (bytes, words) = (self.bytes + payload, self.words + args.len() + 2);
@@ -132,7 +132,7 @@ impl Part {
 /// The keys that a connection watches, by database, and the state in which it saw them.
 #[derive(Clone, Debug, Default)]
 pub struct WatchedKeys {
-    /// As RF.STATE tells it; `None` until it was asked.
+    /// The state that RF.STATE returned; `None` until it has been queried.
     keys: BTreeMap<(u16, Vec<u8>), Option<Vec<u8>>>,
     bytes: usize,
 }
@@ -142,10 +142,10 @@ impl WatchedKeys {
         self.keys.len()
     }
 
-    /// Watches keys; those that are watched already stay as they were seen first.
+    /// Watches keys. Keys that are already watched keep their original state.
     ///
     /// # Errors
-    /// When there are too many.
+    /// If too many keys are watched.
     pub fn add<'a>(
         &mut self,
         database: u16,
@@ -170,7 +170,7 @@ impl WatchedKeys {
         unseen.map(|((_, key), _)| key.as_slice())
     }
 
-    /// Takes the states of the [`WatchedKeys::unseen`] keys, in their order.
+    /// Stores the states of the [`WatchedKeys::unseen`] keys, given in the same order.
     pub fn see<'a>(&mut self, states: impl Iterator<Item = &'a [u8]>) {
         let unseen = self.keys.values_mut().filter(|state| state.is_none());
         for (place, state) in unseen.zip(states) {
@@ -178,7 +178,7 @@ impl WatchedKeys {
         }
     }
 
-    /// They could not be looked at.
+    /// Drops the keys whose state could not be queried.
     pub fn forget_unseen(&mut self) {
         self.keys.retain(|_, state| state.is_some());
         self.bytes = self.keys.keys().map(|(_, key)| key.len()).sum();
@@ -193,13 +193,13 @@ impl WatchedKeys {
     }
 }
 
-/// What EXEC has still to do where its commands cannot all run as one.
+/// The remaining steps of an EXEC whose commands cannot all run as one.
 #[derive(Clone, Debug)]
 pub struct Steps {
     pub steps: Vec<QueuedCommand>,
     /// Replies of all steps together.
     pub replies: usize,
-    /// The connection's database afterwards, and what CLIENT REPLY has made of its replies.
+    /// The connection's database and CLIENT REPLY mode after the transaction.
     pub database: u16,
     pub mode: ReplyMode,
 }
@@ -209,6 +209,6 @@ pub struct Steps {
 pub struct QueuedCommand {
     pub database: u16,
     pub args: OwnedArgs,
-    /// How many replies a packed one brings.
+    /// For a packed command, the number of replies that it returns.
     pub packed: Option<usize>,
 }

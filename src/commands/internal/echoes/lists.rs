@@ -1,4 +1,5 @@
-//! Echoes of pops and moves, of lists and sorted sets: what was waited for, or taken from one of several keys, is told as the plain command that takes it.
+//! Propagation of pops and moves on lists and sorted sets. A blocking or multi-key command is rewritten as the
+//! equivalent plain command.
 
 use ringfort_store::Keyspace;
 
@@ -12,7 +13,7 @@ pub const HIGHEST: Echo = Echo::Done(highest);
 pub const SEVERAL: Echo = Echo::Done(several);
 pub const WAITED_MOVE: Echo = Echo::Done(waited_move);
 
-/// The strings in a reply, however deep they lie.
+/// The bulk strings in a reply, at any nesting depth.
 pub fn texts(reply: &[u8]) -> Vec<&[u8]> {
     let (mut found, mut at) = (Vec::new(), 0);
     while let Some(len) = reply[at..].iter().position(|byte| *byte == b'\n') {
@@ -31,7 +32,7 @@ pub fn texts(reply: &[u8]) -> Vec<&[u8]> {
     found
 }
 
-/// How many elements the array has that stands behind the key in the reply of LMPOP and its like.
+/// The length, as digits, of the array that follows the key in the reply of LMPOP and similar commands.
 fn taken(reply: &[u8]) -> Option<&[u8]> {
     let key = *texts(reply).first()?;
     let behind = key.as_ptr() as usize + key.len() - reply.as_ptr() as usize;
@@ -41,7 +42,7 @@ fn taken(reply: &[u8]) -> Option<&[u8]> {
     Some(&rest[array..array + end])
 }
 
-/// Tells `name` of the key in the reply.
+/// Emits the command `name` for the key in the reply.
 fn of_key(keyspace: &mut Keyspace, reply: &[u8], name: &[u8]) -> bool {
     if let Some(key) = texts(reply).first() {
         echo(keyspace, [name, key]);
@@ -69,7 +70,7 @@ fn highest(keyspace: &mut Keyspace, _: &Call, reply: &[u8]) -> bool {
     of_key(keyspace, reply, b"ZPOPMAX")
 }
 
-/// LMPOP, ZMPOP, and those that wait: the number of keys, the keys, and from where.
+/// LMPOP, ZMPOP and their blocking variants. The arguments are the key count, the keys and the end to pop from.
 fn several(keyspace: &mut Keyspace, call: &Call, reply: &[u8]) -> bool {
     let waits = call
         .arg(0)
@@ -94,7 +95,7 @@ fn several(keyspace: &mut Keyspace, call: &Call, reply: &[u8]) -> bool {
     true
 }
 
-/// BLMOVE and BRPOPLPUSH: as those that do not wait, where anything was moved.
+/// BLMOVE and BRPOPLPUSH: emits the non-blocking variant if an element was moved.
 fn waited_move(keyspace: &mut Keyspace, call: &Call, reply: &[u8]) -> bool {
     if !texts(reply).is_empty() {
         let name = &call.arg(0)[1..];

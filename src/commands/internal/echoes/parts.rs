@@ -1,4 +1,5 @@
-//! Echoes of writes that name what they change within a value: fields of hashes, members of sorted sets. What these are now is told.
+//! Propagation of writes that name the hash fields or sorted set members they change. The new state of those fields or
+//! members is sent.
 
 use ringfort_protocol::format_double;
 use ringfort_store::{Hash, Keyspace, ZSet};
@@ -16,7 +17,7 @@ pub const PLACED: Echo = Echo::Done(placed);
 pub const INCREMENTED: Echo = Echo::Done(incremented);
 pub const DRAWN: Echo = Echo::Done(drawn);
 
-/// What was named: every `step`th argument from `first` on, and as many as `count`.
+/// The arguments that name fields or members: every `step`th one from `first` on, at most `count`.
 struct Named {
     first: usize,
     step: usize,
@@ -105,7 +106,7 @@ fn tell_fields(keyspace: &mut Keyspace, call: &Call, named: &Named) -> bool {
             }
         }
     }
-    // In this order, so that the hash does not go in between, and its deadline with it.
+    // Set before deleting, so that the hash never becomes empty in between and loses its TTL.
     let words = |name: &'static [u8]| [name, key].into_iter();
     if !there.is_empty() {
         echo_all(
@@ -155,7 +156,7 @@ fn tell_members(keyspace: &mut Keyspace, call: &Call, named: &Named) -> bool {
     };
     let mut there = Vec::new();
     for member in named.in_call(call) {
-        // Those that are not there were not added.
+        // A member that does not exist was not added.
         if let Some(score) = zset.score(member) {
             there.push(format_double(score).as_bytes().to_vec());
             there.push(member.to_vec());
@@ -168,7 +169,7 @@ fn tell_members(keyspace: &mut Keyspace, call: &Call, named: &Named) -> bool {
     true
 }
 
-/// SPOP: the members in the reply are gone.
+/// SPOP: removes the members listed in the reply.
 fn drawn(keyspace: &mut Keyspace, call: &Call, reply: &[u8]) -> bool {
     let key = call.arg(1);
     if !keyspace.contains(key, call.now) {
