@@ -1,5 +1,5 @@
-//! A sparse array of strings with 64-bit indexes. Memory and time depend on the elements that
-//! exist, not on their indexes. Knows no commands.
+//! A sparse array of strings with 64-bit indexes. Memory and time depend on the elements that exist, not on their
+//! indexes. Knows nothing of commands.
 
 mod slice;
 #[cfg(test)]
@@ -19,7 +19,7 @@ pub struct Array(Box<Slices>);
 
 #[derive(Clone, Debug, Default)]
 struct Slices {
-    /// By `index / SLICE_LEN`. None is empty.
+    /// Keyed by `index / SLICE_LEN`. No slice is empty.
     map: PiecedMap<u64, Arc<Slice>>,
     count: usize,
     /// The sum of [`Slice::heap_bytes`].
@@ -29,7 +29,7 @@ struct Slices {
 
 impl Array {
     pub const INDEX_MAX: u64 = u64::MAX - 1;
-    /// Consecutive indexes that are stored together.
+    /// The number of consecutive indexes that are stored together.
     pub const SLICE_LEN: u64 = u64::BITS as u64;
 
     /// The number of elements.

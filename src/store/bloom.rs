@@ -1,5 +1,5 @@
-//! Scalable Bloom filters (Almeida et al., 2007): a chain of layers, each larger and more precise
-//! than the one before. Knows no commands and no stored format.
+//! Scalable Bloom filters (Almeida et al., 2007): a chain of layers, each larger and more precise than the one before.
+//! Knows nothing of commands or serialization.
 //!
 //! Sizes and bit positions are those of Redis, or of Valkey for a filter that came from there, so a
 //! filter can be copied between servers and both copies then change identically. Logarithms come
@@ -18,11 +18,11 @@ use crate::sharing::{own, ARC_BYTES};
 pub use bits::BloomBits;
 pub use hashing::BloomHashing;
 
-/// All layers together. A DUMP payload of this size still fits into one request.
+/// The size limit for all layers together. A DUMP payload of this size still fits into one request.
 pub const BLOOM_BYTES_MAX: usize = 500 << 20;
 /// Bounds the time of a lookup, which visits every layer.
 pub const BLOOM_LAYERS_MAX: usize = 1024;
-/// More than the smallest positive error rate needs.
+/// Exceeds the number of hashes that the smallest positive error rate needs.
 const HASHES_MAX: u32 = 1100;
 
 /// A Bloom filter. Clones share their bits until one of them changes.
@@ -34,7 +34,7 @@ struct Chain {
     scaling: BloomScaling,
     /// Never empty. Items are added to the last one.
     layers: Vec<BloomLayer>,
-    /// Kept here, because every write asks for it.
+    /// Cached, because every write needs it.
     layers_heap_bytes: usize,
 }
 
@@ -54,7 +54,7 @@ pub struct BloomLayer {
     pub capacity: u64,
     pub items: u64,
     pub error_rate: f64,
-    /// Bits that an item sets.
+    /// The number of bits that an item sets.
     pub hashes: u32,
     pub bits: BloomBits,
 }
@@ -62,7 +62,7 @@ pub struct BloomLayer {
 /// Why an item cannot be added, or a filter cannot be created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BloomFull {
-    /// It holds its capacity and does not scale.
+    /// The filter is at capacity and does not scale.
     NotScaling,
     /// It would exceed [`BLOOM_BYTES_MAX`] or [`BLOOM_LAYERS_MAX`].
     TooLarge,
@@ -93,7 +93,7 @@ impl BloomScaling {
         }
     }
 
-    /// Capacity and error rate of the layer after one with these.
+    /// The capacity and error rate of the next layer, given those of the current one.
     fn next(&self, (capacity, error_rate): (u64, f64)) -> (u64, f64) {
         let capacity = capacity.saturating_mul(self.expansion.into());
         (capacity, error_rate * self.tightening)
@@ -116,12 +116,12 @@ impl BloomScaling {
 }
 
 impl Bloom {
-    /// What BF.ADD creates in Redis.
+    /// The defaults that BF.ADD uses in Redis.
     pub const DEFAULT_CAPACITY: u64 = 100;
     pub const DEFAULT_ERROR_RATE: f64 = 0.01;
     pub const DEFAULT_EXPANSION: u32 = 2;
 
-    /// An empty filter. `capacity` is positive, and `error_rate` lies between 0 and 1.
+    /// An empty filter. `capacity` must be positive, and `error_rate` between 0 and 1.
     pub fn new(scaling: BloomScaling, capacity: u64, error_rate: f64) -> Result<Self, BloomFull> {
         let size = (capacity, scaling.first_error_rate(error_rate));
         let layer = scaling.layer(size, BLOOM_BYTES_MAX)?;
@@ -131,7 +131,7 @@ impl Bloom {
     /// A filter from untrusted parts; `None` unless they form a valid one.
     pub fn from_layers(scaling: BloomScaling, layers: Vec<BloomLayer>) -> Option<Self> {
         let is_fraction = |rate: f64| rate > 0.0 && rate < 1.0;
-        // Sums of counts then fit into the integers of replies.
+        // This limit keeps sums of counts within the range of an integer reply.
         let count_max = i64::MAX as u64 / BLOOM_LAYERS_MAX as u64;
         let is_valid = |layer: &BloomLayer| {
             (1..=count_max).contains(&layer.capacity)
@@ -188,7 +188,7 @@ impl Bloom {
         bytes.min(BLOOM_BYTES_MAX)
     }
 
-    /// Overwrites bits of a layer. `offset + bytes.len()` lies within it.
+    /// Overwrites bits of a layer. `offset + bytes.len()` must not exceed its size.
     pub fn write_bits(&mut self, layer: usize, offset: usize, bytes: &[u8]) {
         own(&mut self.0).layers[layer].bits.write(offset, bytes);
     }
@@ -201,7 +201,7 @@ impl Bloom {
         &self.0.layers
     }
 
-    /// Items that were added and not taken for duplicates.
+    /// The number of items added, excluding those treated as duplicates.
     pub fn items(&self) -> u64 {
         self.layers().iter().map(|layer| layer.items).sum()
     }

@@ -1,4 +1,5 @@
-//! Defragmentation: moves data out of sparsely used slabs of the allocator, so that these become free. Does not decide when to run.
+//! Defragmentation: moves data out of the allocator's sparsely used slabs, so that they can be freed. Does not decide
+//! when to run.
 //!
 //! A move allocates a block of the same size, copies, and frees the old block. Contents, order, capacities and access bits stay as they are,
 //! so a replica may do it at any time, and a running snapshot, digest or scan does not notice. Parts that are shared with a reader or a
@@ -23,7 +24,7 @@ pub trait SlabUsage {
     /// Whether moving this block helps to empty its slab.
     ///
     /// # Safety
-    /// `address` lies within a live block of the global allocator that has at most 14 KiB.
+    /// `address` must point into a live block of the global allocator of at most 14 KiB.
     unsafe fn is_sparse(&self, address: *const u8) -> bool;
 }
 
@@ -34,7 +35,7 @@ pub struct MoveCounts {
     pub hits: u64,
     /// Blocks that were examined and left in place.
     pub misses: u64,
-    /// Keys of which something was moved, and keys of which nothing was.
+    /// Keys with at least one moved block, and keys with none.
     pub key_hits: u64,
     pub key_misses: u64,
     pub moved_bytes: u64,
@@ -47,11 +48,11 @@ pub struct DefragCursor {
     side: Side,
     /// A hash in the current segment.
     hash: u64,
-    /// Keys of that segment that are done.
+    /// The number of keys in that segment that are done.
     keys: usize,
-    /// Items of the next key's value that are done; see [`Mover::each`].
+    /// The number of items in the next key's value that are done; see [`Mover::each`].
     items: usize,
-    /// Whether something of that key was moved.
+    /// Whether any block of that key was moved.
     is_key_hit: bool,
 }
 
@@ -120,7 +121,7 @@ impl Value {
     }
 }
 
-/// Moves the blocks that it is shown, if their slabs are sparse, and bounds the work of one step.
+/// Moves the blocks passed to it if their slabs are sparse, and bounds the work of one step.
 ///
 /// The thread's allocator cache must be off while it is used: a cached block would be handed out again by the next move.
 pub struct Mover<'a> {
@@ -172,10 +173,10 @@ impl<'a> Mover<'a> {
         }
     }
 
-    /// Whether to move a block, which the caller then does.
+    /// Decides whether to move a block. If it returns true, the caller must move it.
     ///
     /// # Safety
-    /// Unless `bytes` is 0, `address` lies within a live block of the global allocator that has this size.
+    /// Unless `bytes` is 0, `address` must point into a live block of the global allocator of that size.
     pub(crate) unsafe fn should_move<T>(&mut self, address: *const T, bytes: usize) -> bool {
         if bytes == 0 || bytes > SLAB_BLOCK_BYTES_MAX {
             return false;
@@ -220,7 +221,7 @@ impl<'a> Mover<'a> {
 
     pub(crate) fn deque<T>(&mut self, deque: &mut VecDeque<T>) {
         let bytes = deque.capacity() * size_of::<T>();
-        // SAFETY: an element lies within the block.
+        // SAFETY: a reference to an element points into the block.
         if (deque.front()).is_some_and(|front| unsafe { self.should_move(front, bytes) }) {
             let mut moved = VecDeque::with_capacity(deque.capacity());
             moved.append(deque);
@@ -230,7 +231,7 @@ impl<'a> Mover<'a> {
 
     pub(crate) fn hash_table<T: Copy>(&mut self, table: &mut HashTable<T>) {
         let (first, bytes) = (table.iter().next(), table.allocation_size());
-        // SAFETY: an element lies within the block.
+        // SAFETY: a reference to an element points into the block.
         if first.is_some_and(|first| unsafe { self.should_move(first, bytes) }) {
             // A clone has the same buckets.
             *table = table.clone();
@@ -240,11 +241,11 @@ impl<'a> Mover<'a> {
     /// Returns the contents, so that their own blocks can be moved; `None` if they are shared.
     pub(crate) fn arc<'v, T>(&mut self, arc: &'v mut Arc<T>) -> Option<&'v mut T> {
         let contents: *const T = Arc::get_mut(arc)?;
-        // SAFETY: the contents lie within the block. The old `Arc` is read once and overwritten,
-        // and nothing between unwinds: it has one owner.
+        // SAFETY: `contents` points into the block. The old `Arc` is read once and overwritten, and nothing in between
+        // unwinds, because it has a single owner.
         unsafe {
             if self.should_move(contents, ARC_BYTES + size_of::<T>()) {
-                // Keeps the old block allocated until the new one is.
+                // Keep the old block allocated until the new one exists.
                 let old_block = Arc::downgrade(arc);
                 let contents = Arc::into_inner(std::ptr::read(arc)).unwrap_unchecked();
                 std::ptr::write(arc, Arc::new(contents));
@@ -257,7 +258,7 @@ impl<'a> Mover<'a> {
     pub(crate) fn arc_slice<T: Copy>(&mut self, arc: &mut Arc<[T]>) {
         let bytes = ARC_BYTES + size_of_val(&**arc);
         let is_own = !arc.is_empty() && Arc::strong_count(arc) == 1;
-        // SAFETY: the first element lies within the block.
+        // SAFETY: the pointer to the first element points into the block.
         if is_own && unsafe { self.should_move(arc.as_ptr(), bytes) } {
             *arc = Arc::from(&**arc);
         }

@@ -1,5 +1,5 @@
-//! A string while a command edits it. An inline string is edited within its key entry as long as it
-//! fits, so a small change costs no copy.
+//! A string that a command is editing. An inline string is edited within its key entry as long as it fits, so a small
+//! change needs no copy.
 
 use std::cell::Cell;
 use std::ops::{Deref, DerefMut};
@@ -10,7 +10,7 @@ use super::entry::{InlineStr, INLINE_MAX};
 const SPARE_BYTES_MAX: usize = 2 * INLINE_MAX;
 
 thread_local! {
-    /// The buffer for short strings that are new or outgrow their entry: edits need not allocate.
+    /// A reusable buffer for short strings that are new or outgrow their entry, so that edits need not allocate.
     static SPARE_BYTES: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
 

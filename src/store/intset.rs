@@ -1,5 +1,5 @@
-//! A sorted set of integers in one buffer, in Redis' intset layout, so that DUMP payloads and snapshots
-//! carry it as it is. Knows nothing of the set type that wraps it.
+//! A sorted set of integers in one buffer. It uses Redis' intset layout, so DUMP payloads and snapshots can contain it
+//! verbatim. Knows nothing of the set type that wraps it.
 //!
 //! ```text
 //! offset  0          4          8
@@ -8,21 +8,21 @@
 //!         +----------+----------+---------+---------+----
 //! ```
 //!
-//! `encoding` (2, 4 or 8) is the width of every integer in bytes: the widest member decides. It never
-//! shrinks again, as in Redis.
+//! `encoding` (2, 4 or 8) is the width of every integer in bytes, determined by the widest member. As in Redis, it
+//! never shrinks.
 
 use super::memory::allocation_bytes;
 use crate::Mover;
 
 const HEADER_BYTES: usize = 8;
 
-/// A strictly ascending sequence of integers; see the module's picture for its bytes.
+/// A strictly ascending sequence of integers; see the module documentation for the layout.
 #[derive(Clone, PartialEq, Eq)]
 pub struct IntSet {
     buf: Vec<u8>,
 }
 
-/// Why bytes are not an intset.
+/// Why a byte string is not a valid intset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum IntSetError {
     #[error("intset header is short, empty or of an unknown width")]
@@ -41,8 +41,8 @@ impl IntSet {
         Self { buf }
     }
 
-    /// Takes bytes from outside: checks width, length and order, so that every later access is in bounds.
-    /// An empty intset is refused as well: an empty set has no key.
+    /// Parses untrusted bytes. Checks width, length and order, so that every later access is in bounds. An empty intset
+    /// is rejected too, because a key never holds an empty set.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, IntSetError> {
         let (header, body) = bytes
             .split_at_checked(HEADER_BYTES)
@@ -62,7 +62,7 @@ impl IntSet {
         ascending.then_some(set).ok_or(IntSetError::Order)
     }
 
-    /// The whole buffer, as [`IntSet::from_bytes`] takes it.
+    /// The whole buffer, in the format that [`IntSet::from_bytes`] accepts.
     pub fn as_bytes(&self) -> &[u8] {
         &self.buf
     }
@@ -84,7 +84,7 @@ impl IntSet {
         self.search(value).is_ok()
     }
 
-    /// False when it was there already.
+    /// Returns false if the value was already present.
     pub fn add(&mut self, value: i64) -> bool {
         let Err(position) = self.search(value) else {
             return false;
@@ -103,7 +103,7 @@ impl IntSet {
         true
     }
 
-    /// False when it was not there.
+    /// Returns false if the value was not present.
     pub fn remove(&mut self, value: i64) -> bool {
         let Ok(position) = self.search(value) else {
             return false;
@@ -120,7 +120,7 @@ impl IntSet {
         (0..self.len()).map(|index| self.at(index))
     }
 
-    /// Bytes that the allocator holds for this set.
+    /// Heap bytes allocated for this set.
     pub fn heap_bytes(&self) -> usize {
         allocation_bytes(self.buf.capacity())
     }
@@ -129,7 +129,7 @@ impl IntSet {
         le_u32(&self.buf[..4]) as usize
     }
 
-    /// The position of `value`, or where it would have to stand.
+    /// The position of `value`, or the position at which to insert it.
     fn search(&self, value: i64) -> Result<usize, usize> {
         if width_of(value) > self.width() {
             return Err(if value < 0 { 0 } else { self.len() });
@@ -175,8 +175,8 @@ impl IntSet {
         }
     }
 
-    /// Room for `additional` bytes, rounded up to what the allocator hands out anyway: no slack that
-    /// nobody can use, and no reallocation for every member.
+    /// Reserves `additional` bytes, rounded up to the allocator's size class. This wastes no memory, and avoids a
+    /// reallocation for every member.
     fn reserve(&mut self, additional: usize) {
         let needed = self.buf.len() + additional;
         if needed > self.buf.capacity() {

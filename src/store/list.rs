@@ -1,5 +1,5 @@
-//! The list type: one listpack while small, a chain of listpacks beyond. Holds elements and their order;
-//! knows neither keys nor replies.
+//! The list type: one listpack while small, a chain of listpacks (a quicklist) once it grows. Stores the elements and
+//! their order; knows nothing of keys or replies.
 
 mod node;
 mod quicklist;
@@ -24,9 +24,9 @@ pub enum Side {
 
 /// A list of byte strings.
 ///
-/// Its encoding follows Redis: a listpack becomes a quicklist when what is about to be added takes it over
-/// `list-max-listpack-size`; a quicklist becomes a listpack again when removals left one node of at most
-/// half that size. Both follow from the history of operations alone, so that replicas agree.
+/// Its encoding follows Redis: a listpack becomes a quicklist when an insertion would exceed `list-max-listpack-size`,
+/// and a quicklist becomes a listpack again when removals leave a single node of at most half that size. Both
+/// conversions depend only on the history of operations, so replicas agree.
 #[derive(Clone)]
 pub struct List {
     repr: Repr,
@@ -49,7 +49,7 @@ impl List {
         Self::from_listpack(Listpack::new())
     }
 
-    /// A list of these values, in the encoding that its size asks for.
+    /// Builds a list of these values, in the encoding that suits its size.
     pub fn from_values<'v>(values: impl IntoIterator<Item = &'v [u8]>, limits: &Limits) -> Self {
         let limit = NodeLimit::new(limits);
         let mut list = Self::new();
@@ -65,14 +65,14 @@ impl List {
         list
     }
 
-    /// Exactly the list that a listpack holds, encoded as `listpack` whatever its size.
+    /// Builds a list from a listpack, keeping the `listpack` encoding regardless of size.
     pub fn from_listpack(listpack: Listpack) -> Self {
         Self {
             repr: Repr::Packed(listpack),
         }
     }
 
-    /// Exactly the quicklist of these nodes; empty ones are left out.
+    /// Builds a quicklist from exactly these nodes, skipping empty ones.
     pub fn from_nodes(nodes: impl IntoIterator<Item = OwnedNode>) -> Self {
         let mut quick = Quicklist::default();
         for node in nodes {
@@ -83,7 +83,7 @@ impl List {
         }
     }
 
-    /// The nodes in order; a list encoded as `listpack` is one of them.
+    /// The nodes in order. A list encoded as `listpack` has a single node.
     pub fn nodes(&self) -> impl Iterator<Item = NodeRef<'_>> {
         let (packed, quick) = match &self.repr {
             Repr::Packed(listpack) => (Some(NodeRef::Packed(listpack)), None),
@@ -92,7 +92,7 @@ impl List {
         packed.into_iter().chain(quick.into_iter().flatten())
     }
 
-    /// How many there are of [`List::nodes`].
+    /// The number of [`List::nodes`].
     pub fn node_count(&self) -> usize {
         match &self.repr {
             Repr::Packed(_) => 1,
@@ -100,7 +100,7 @@ impl List {
         }
     }
 
-    /// The listpack of a list that is one.
+    /// The underlying listpack, if the list has that encoding.
     pub fn as_listpack(&self) -> Option<&Listpack> {
         match &self.repr {
             Repr::Packed(listpack) => Some(listpack),
@@ -124,7 +124,7 @@ impl List {
         }
     }
 
-    /// As OBJECT ENCODING names it.
+    /// The name that OBJECT ENCODING returns.
     pub fn encoding(&self) -> &'static str {
         match &self.repr {
             Repr::Packed(_) => "listpack",
@@ -132,7 +132,7 @@ impl List {
         }
     }
 
-    /// Bytes taken from the allocator, beyond the list's own struct.
+    /// Heap bytes allocated, excluding the struct itself.
     pub fn heap_bytes(&self) -> usize {
         match &self.repr {
             Repr::Packed(listpack) => listpack.heap_bytes(),
@@ -147,8 +147,7 @@ impl List {
         self.extend(side, std::iter::once(value), limits);
     }
 
-    /// Adds elements at an end, one after the other. The encoding is decided on all of them at once, before
-    /// the first is added.
+    /// Pushes elements at one end, in order. The encoding is chosen for the whole batch before the first is added.
     pub fn extend<'v, I>(&mut self, side: Side, values: I, limits: &Limits)
     where
         I: Iterator<Item = &'v [u8]> + Clone,
@@ -177,15 +176,15 @@ impl List {
         })
     }
 
-    /// Takes the element at an end.
+    /// Removes and returns the element at one end.
     pub fn pop(&mut self, side: Side, limits: &Limits) -> Option<Vec<u8>> {
         let value = self.peek(side)?.to_vec();
         self.drop_end(side, 1, limits);
         Some(value)
     }
 
-    /// Moves the element at one end to an end (LMOVE of a list to itself); gives the element. The encoding
-    /// is decided once the element is back, so that a list whose size does not change keeps it.
+    /// Pops an element at `from`, pushes it at `to` and returns it (LMOVE of a list to itself). The encoding is chosen
+    /// only after the push, so a list whose size does not change keeps its encoding.
     pub fn rotate(&mut self, from: Side, to: Side, limits: &Limits) -> Option<Vec<u8>> {
         let value = self.peek(from)?.to_vec();
         let at = match from {
@@ -207,7 +206,7 @@ impl List {
         self.remove_range(start, count, limits);
     }
 
-    /// The element at an index, negative from the end.
+    /// The element at an index. Negative indexes count from the end.
     pub fn get(&self, index: i64) -> Option<Element<'_>> {
         match &self.repr {
             Repr::Packed(listpack) => listpack.get_index(index),
@@ -215,7 +214,7 @@ impl List {
         }
     }
 
-    /// Replaces the element at an index, negative from the end; false where there is none.
+    /// Replaces the element at an index; negative indexes count from the end. Returns false if it is out of range.
     pub fn set(&mut self, index: i64, value: &[u8], limits: &Limits) -> bool {
         self.make_room(value.len(), 1, limits);
         let Some(index) = self.absolute(index) else {
@@ -234,7 +233,7 @@ impl List {
         true
     }
 
-    /// Inserts `value` before or after the first element equal to `pivot`; false where there is none.
+    /// Inserts `value` before or after the first element equal to `pivot`. Returns false if there is no such element.
     pub fn insert(&mut self, pivot: &[u8], value: &[u8], before: bool, limits: &Limits) -> bool {
         self.make_room(value.len(), 1, limits);
         match &mut self.repr {
@@ -252,8 +251,8 @@ impl List {
         }
     }
 
-    /// Removes elements equal to `value`: up to `count` from the head, up to `-count` from the tail, or
-    /// all for 0. Gives how many it removed.
+    /// Removes elements equal to `value`: up to `count` from the head, up to `-count` from the tail, or all for 0.
+    /// Returns how many were removed.
     pub fn remove(&mut self, count: i64, value: &[u8], limits: &Limits) -> usize {
         let max = match count {
             0 => usize::MAX,
@@ -330,8 +329,7 @@ impl List {
         }
     }
 
-    /// Indices of the elements equal to `value`, from one end to the other, among the first `max_len`
-    /// elements met.
+    /// The indexes of the elements equal to `value`, searching from one end and examining at most `max_len` elements.
     pub fn positions<'l>(
         &'l self,
         value: &'l [u8],
@@ -354,7 +352,7 @@ impl List {
             })
     }
 
-    /// Chooses the encoding by size alone, as after loading a foreign dump.
+    /// Chooses the encoding by size alone, for example after loading a dump from another server.
     pub fn settle(&mut self, limits: &Limits) {
         let limit = NodeLimit::new(limits);
         match &mut self.repr {
@@ -373,7 +371,7 @@ impl List {
         }
     }
 
-    /// The index counted from the head, where the list has it.
+    /// Converts an index to an offset from the head; `None` if it is out of range.
     fn absolute(&self, index: i64) -> Option<usize> {
         let len = self.len();
         let index = match index {
@@ -383,7 +381,7 @@ impl List {
         (index < len).then_some(index)
     }
 
-    /// Turns a listpack into a quicklist where `bytes` in `count` more elements would not fit.
+    /// Converts a listpack to a quicklist if `count` more elements, of `bytes` in total, would not fit.
     fn make_room(&mut self, bytes: usize, count: usize, limits: &Limits) {
         if let Repr::Packed(listpack) = &self.repr {
             let bytes = listpack.bytes().saturating_add(bytes);
@@ -393,7 +391,7 @@ impl List {
         }
     }
 
-    /// Turns a quicklist that removals left small into a listpack.
+    /// Converts a quicklist back to a listpack if removals have made it small enough.
     fn shrink(&mut self, limits: &Limits) {
         if let Repr::Quick(quick) = &mut self.repr {
             let limit = NodeLimit::new(limits);
@@ -405,7 +403,7 @@ impl List {
         }
     }
 
-    /// The quicklist, made of the listpack if there is none yet.
+    /// Returns the quicklist, converting the listpack first if necessary.
     fn quick_mut(&mut self) -> &mut Quicklist {
         if let Repr::Packed(listpack) = &mut self.repr {
             let mut quick = Quicklist::default();
@@ -429,7 +427,7 @@ impl List {
     }
 }
 
-/// Same elements in the same order, whatever the encoding.
+/// Lists are equal if they have the same elements in the same order, regardless of encoding.
 impl PartialEq for List {
     fn eq(&self, other: &Self) -> bool {
         self.len() == other.len() && self.iter().eq(other.iter())
@@ -444,7 +442,7 @@ impl std::fmt::Debug for List {
     }
 }
 
-/// Elements of a list, in the direction in which the iteration began.
+/// Iterates over a list's elements in the direction chosen at construction.
 #[derive(Clone)]
 pub struct ListIter<'a> {
     node: NodeIter<'a>,

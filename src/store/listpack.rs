@@ -1,5 +1,5 @@
-//! A packed sequence of integers and byte strings in one allocation, in Redis' listpack layout, so that
-//! the bytes go into snapshots and DUMP payloads as they are. Knows nothing of the types built on it.
+//! A packed sequence of integers and byte strings in one allocation. It uses Redis' listpack layout, so snapshots and
+//! DUMP payloads can contain it verbatim. Knows nothing of the types built on it.
 //!
 //! ```text
 //! total bytes: u32 | elements: u16 | element ... | 0xFF
@@ -11,7 +11,7 @@ mod packer;
 #[cfg(test)]
 mod tests;
 
-/// Only text that comes back unchanged may be kept as a number.
+/// Only text that round-trips unchanged may be stored as a number.
 pub use super::value::canonical_int as parse_int;
 pub use codec::{decode_bare, encoded_len, write_bare, Element, Needle};
 pub use packer::ListpackPacker;
@@ -23,22 +23,22 @@ use codec::{backlen_bytes, backlen_is, checked_entry_len, decode, read_backlen, 
 const HEADER_BYTES: usize = 6;
 const COUNT_UNKNOWN: u16 = u16::MAX;
 
-/// No listpack grows beyond this; ask [`Listpack::has_room_for`] before adding to one that may.
+/// The maximum size of a listpack. Check [`Listpack::has_room_for`] before adding to one that could exceed it.
 pub const LISTPACK_BYTES_MAX: usize = 1 << 30;
 
-/// Most bytes one element takes besides its own.
+/// The maximum encoding overhead of one element, in bytes.
 pub const ELEMENT_OVERHEAD_MAX: usize = 10;
 
 /// A sequence packed into one buffer.
 ///
-/// Elements are found by walking, so keep it short; [`Position`]s are good until the next change.
+/// Lookups are linear, so keep it short. A [`Position`] is valid until the next change.
 #[derive(Clone)]
 pub struct Listpack {
     /// The listpack and, after it, unused bytes up to the allocator's size class.
     buf: Box<[u8]>,
 }
 
-/// Where an element lies in a listpack.
+/// The position of an element in a listpack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Position(usize);
 
@@ -60,7 +60,7 @@ impl Listpack {
         Self::with_capacity(Self::EMPTY_BYTES)
     }
 
-    /// An empty listpack with room for `bytes` in all, header included.
+    /// An empty listpack with a capacity of `bytes`, including the header.
     pub fn with_capacity(bytes: usize) -> Self {
         let capacity = allocation_bytes(bytes.clamp(Self::EMPTY_BYTES, LISTPACK_BYTES_MAX));
         let mut buf = vec![0; capacity].into_boxed_slice();
@@ -69,8 +69,8 @@ impl Listpack {
         Self { buf }
     }
 
-    /// Takes in bytes that nobody vouches for: every length, every backlen, the count and the end are
-    /// checked, so that no later operation can go wrong.
+    /// Parses untrusted bytes. Validates every length, every backlen, the count and the terminator, so that no later
+    /// operation can fail.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, BadListpack> {
         if bytes.len() < Self::EMPTY_BYTES || bytes.len() > LISTPACK_BYTES_MAX {
             return Err(BadListpack);
@@ -103,7 +103,7 @@ impl Listpack {
         Ok(listpack)
     }
 
-    /// The listpack in its layout.
+    /// The encoded listpack.
     pub fn as_bytes(&self) -> &[u8] {
         &self.buf[..self.bytes()]
     }
@@ -112,19 +112,19 @@ impl Listpack {
         self.buf.as_ptr()
     }
 
-    /// Length of the layout.
+    /// The encoded length in bytes.
     #[inline]
     pub fn bytes(&self) -> usize {
         read_total(&self.buf)
     }
 
-    /// Bytes taken from the allocator.
+    /// Heap bytes allocated.
     #[inline]
     pub fn heap_bytes(&self) -> usize {
         allocation_bytes(self.buf.len())
     }
 
-    /// Number of elements. Counts them where there are 65,535 or more.
+    /// The number of elements. O(n) if there are 65,535 or more.
     #[inline]
     pub fn len(&self) -> usize {
         match self.count() {
@@ -137,8 +137,8 @@ impl Listpack {
         self.bytes() == Self::EMPTY_BYTES
     }
 
-    /// Whether elements of `added` bytes in all (each with [`ELEMENT_OVERHEAD_MAX`]) still fit under
-    /// [`LISTPACK_BYTES_MAX`]. Adding without room is a bug of the caller and panics.
+    /// Whether `added` more bytes (including [`ELEMENT_OVERHEAD_MAX`] per element) still fit within
+    /// [`LISTPACK_BYTES_MAX`]. Adding beyond that is a bug in the caller, and panics.
     pub fn has_room_for(&self, added: usize) -> bool {
         self.bytes()
             .checked_add(added)
@@ -153,13 +153,13 @@ impl Listpack {
         self.splice(HEADER_BYTES, 0, Element::of(value));
     }
 
-    /// Appends an element without a look whether its bytes are a number: for one taken from another
-    /// listpack and for numbers.
+    /// Appends an element without checking whether its bytes parse as a number. Use it for integers and for elements
+    /// taken from another listpack.
     pub fn push_element_back(&mut self, element: Element<'_>) {
         self.splice(self.end(), 0, element);
     }
 
-    /// Appends elements as they are, and makes room for all of them at once.
+    /// Appends elements without re-parsing them, reserving space for all at once.
     pub fn push_elements_back(&mut self, elements: &[Element<'_>]) {
         let mut at = self.end();
         let lengths = elements.iter().map(|element| encoded_len(*element));
@@ -182,25 +182,25 @@ impl Listpack {
         self.splice(next, 0, Element::of(value));
     }
 
-    /// Puts `value` in the place of an element, which keeps its position.
+    /// Replaces an element with `value`. Its position stays valid.
     pub fn replace(&mut self, at: Position, value: &[u8]) {
         let old = decode(&self.buf, at.0).1 - at.0;
         self.splice(at.0, old, Element::of(value));
     }
 
-    /// As [`Listpack::replace`], with an element as it is.
+    /// Like [`Listpack::replace`], for an element that is already parsed.
     pub fn replace_element(&mut self, at: Position, element: Element<'_>) {
         let old = decode(&self.buf, at.0).1 - at.0;
         self.splice(at.0, old, element);
     }
 
-    /// Removes an element; gives the one that takes its position, if any.
+    /// Removes an element and returns the position of its successor, if any.
     pub fn remove(&mut self, at: Position) -> Option<Position> {
         self.remove_range(at, 1);
         self.position_at(at.0)
     }
 
-    /// Removes up to `count` elements from `at` on; gives how many there were to remove.
+    /// Removes up to `count` elements starting at `at`. Returns how many were removed.
     pub fn remove_range(&mut self, at: Position, count: usize) -> usize {
         let end = self.end();
         let mut stop = at.0;
@@ -226,7 +226,7 @@ impl Listpack {
         removed
     }
 
-    /// Removes up to `max` elements equal to `value`, in one pass over the bytes; gives how many.
+    /// Removes up to `max` elements equal to `value`, in one pass. Returns how many were removed.
     pub fn remove_matching(&mut self, value: &[u8], max: usize) -> usize {
         let needle = Needle::new(value);
         let end = self.end();
@@ -247,7 +247,7 @@ impl Listpack {
         removed
     }
 
-    /// As [`Listpack::remove_matching`], from the end backwards.
+    /// Like [`Listpack::remove_matching`], but starts at the end.
     pub fn remove_matching_back(&mut self, value: &[u8], max: usize) -> usize {
         let needle = Needle::new(value);
         let end = self.end();
@@ -295,7 +295,7 @@ impl Listpack {
         if count.is_some_and(|count| index >= count || index < -count) {
             return None;
         }
-        // Walk from the nearer end where the count tells which that is.
+        // If the count is known, walk from the nearer end.
         let index = match count {
             Some(count) if index >= 0 && index > count / 2 => index - count,
             Some(count) if index < 0 && -index > count / 2 + 1 => index + count,
@@ -321,13 +321,13 @@ impl Listpack {
         decode(&self.buf, at.0).0
     }
 
-    /// The element at an index, negative from the end.
+    /// The element at an index. Negative indexes count from the end.
     pub fn get_index(&self, index: i64) -> Option<Element<'_>> {
         self.seek(index).map(|at| self.get(at))
     }
 
-    /// The first element equal to `value` from `from` on, when after each one looked at `skip` more are
-    /// passed over: 1 looks at the fields of field-value pairs alone.
+    /// Finds the first element equal to `value`, starting at `from` and skipping `skip` elements after each comparison.
+    /// With a `skip` of 1, only the fields of field-value pairs are compared.
     pub fn find(&self, from: Option<Position>, value: &[u8], skip: usize) -> Option<Position> {
         let needle = Needle::new(value);
         let end = self.end();
@@ -397,7 +397,7 @@ impl Listpack {
         (offset > HEADER_BYTES).then(|| Position(previous(&self.buf, offset)))
     }
 
-    /// Offset of the end byte.
+    /// The offset of the terminator byte.
     #[inline]
     fn end(&self) -> usize {
         self.bytes() - 1
@@ -411,7 +411,7 @@ impl Listpack {
         self.buf[4..6].copy_from_slice(&count.to_le_bytes());
     }
 
-    /// Puts `element` at `at` in the place of `removed` bytes: one whole element, or none.
+    /// Writes `element` at `at`, replacing `removed` bytes, which must be one whole element or 0.
     fn splice(&mut self, at: usize, removed: usize, element: Element<'_>) {
         self.open(at, removed, encoded_len(element));
         codec::write(element, &mut self.buf[at..]);
@@ -420,7 +420,7 @@ impl Listpack {
         }
     }
 
-    /// Makes the `removed` bytes at `at` a gap of `added` bytes, growing the buffer if it must.
+    /// Replaces the `removed` bytes at `at` with a gap of `added` bytes, growing the buffer if necessary.
     fn open(&mut self, at: usize, removed: usize, added: usize) {
         if removed == added {
             return;
@@ -456,8 +456,8 @@ impl Listpack {
         self.open(at, bytes, 0);
     }
 
-    /// Gives memory back once an eighth of what is in use lies unused beyond it. The margin keeps a
-    /// listpack that grows and shrinks by one element from reallocating each time.
+    /// Shrinks the buffer once the unused space exceeds an eighth of the used space. The margin prevents a reallocation
+    /// each time a listpack grows and shrinks by one element.
     fn release_slack(&mut self) {
         let total = self.bytes();
         if allocation_bytes(total + total / 8) < self.buf.len() {
@@ -472,7 +472,7 @@ impl Listpack {
     }
 }
 
-/// Same elements in the same order.
+/// Listpacks are equal if they have the same elements in the same order.
 impl PartialEq for Listpack {
     fn eq(&self, other: &Self) -> bool {
         self.as_bytes() == other.as_bytes() || self.iter().eq(other.iter())
@@ -497,7 +497,7 @@ impl<'a> FromIterator<&'a [u8]> for Listpack {
     }
 }
 
-/// Elements of a listpack from either end.
+/// A double-ended iterator over the elements of a listpack.
 #[derive(Clone)]
 pub struct ListpackIter<'a> {
     bytes: &'a [u8],
@@ -530,8 +530,8 @@ impl DoubleEndedIterator for ListpackIter<'_> {
     }
 }
 
-/// What a listpack that must grow takes beyond its need. Up to 16 KiB the allocator's classes are far enough
-/// apart to make growth rare; beyond they are pages, and growing page by page would copy too often.
+/// The extra capacity to reserve when a listpack grows. Up to 16 KiB, the allocator's size classes are far enough apart
+/// to make reallocation rare. Above that they are pages, and growing page by page would copy too often.
 fn headroom(bytes: usize) -> usize {
     const CLASSES_APART_BYTES_MAX: usize = 16 << 10;
     if bytes <= CLASSES_APART_BYTES_MAX {
@@ -541,7 +541,7 @@ fn headroom(bytes: usize) -> usize {
     }
 }
 
-/// Start of the element that ends where `offset` begins.
+/// The start of the element that ends just before `offset`.
 fn previous(bytes: &[u8], offset: usize) -> usize {
     let (entry, backlen) = read_backlen(bytes, offset);
     offset - backlen - entry

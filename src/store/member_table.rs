@@ -1,13 +1,12 @@
-//! Byte strings with a value each, found by hash or by index: what full sets and sorted sets stand on.
-//! Knows nothing of types or encodings.
+//! A map from byte strings to values, with lookup by hash or by index. It backs large sets and sorted sets. Knows
+//! nothing of types or encodings.
 //!
-//! Members lie densely in the order of their arrival; a removal moves the last one into the gap. So the
-//! order, and with it every random pick and every scan, is a function of the operation history alone
-//! (invariant 4): a copy that takes the members in order behaves alike. The hash decides nothing
-//! that anyone can see.
+//! Members are stored densely in insertion order; a removal moves the last one into the gap. So the order, and with it
+//! every random pick and every scan, depends only on the operation history (invariant 4), and a copy built by inserting
+//! the members in order behaves identically. The hash function has no observable effect.
 //!
-//! Memory: 16 bytes a member plus its value and its own bytes, and 9 bytes a bucket of the index, which
-//! is filled between 7/16 and 7/8.
+//! Memory: 16 bytes per member plus its value and its own bytes, and 9 bytes per bucket of the index, whose load factor
+//! is between 7/16 and 7/8.
 //!
 //! A clone shares all members. The first changes to either table go into an `overlay`; after more
 //! of them, the table unshares the pieces that it changes.
@@ -27,16 +26,16 @@ use pieces::ChunkedVecIter;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::{Arc, OnceLock};
 
-/// Below this capacity a table never gives memory back.
+/// A table never shrinks below this capacity.
 const SHRINK_CAPACITY_MIN: usize = 64;
 
-/// Whoever goes over many members has the memory of those so many places ahead fetched meanwhile.
+/// The prefetch distance, in members, when iterating over many of them.
 pub(super) const AHEAD: usize = 12;
 
-/// Members are numbered with `u32`: the memory they take ends a node long before.
+/// Members are indexed with `u32`. A node runs out of memory long before reaching this limit.
 const MEMBERS_MAX: usize = u32::MAX as usize;
 
-/// See the module's text.
+/// See the module documentation.
 #[derive(Clone)]
 pub(super) struct MemberTable<V> {
     base: Arc<Members<V>>,
@@ -47,7 +46,7 @@ pub(super) struct MemberTable<V> {
 struct Members<V> {
     members: ChunkedVec<KeyedMember<V>>,
     index: Index,
-    /// Bytes that the allocator holds for all the boxes.
+    /// Bytes allocated for the members' boxes.
     boxes_bytes: usize,
 }
 
@@ -109,11 +108,11 @@ impl<V> MemberTable<V> {
         }
     }
 
-    /// Shows about `count` members and answers the cursor to go on from; 0 begins and 0 ends a walk.
+    /// Visits about `count` members and returns the next cursor. A scan starts and ends with cursor 0.
     ///
-    /// The walk goes downwards: a cursor is the number of members still to visit, those with the lowest
-    /// indexes. A removal moves only the last member, and only to a lower index: from the part
-    /// already seen, or within the part to come. So whoever stays all the time is seen.
+    /// The scan goes from high indexes to low: the cursor is the number of members still to visit. A removal moves only
+    /// the last member, and only to a lower index, so an unvisited member never moves into the visited part. Every
+    /// member that exists throughout the scan is therefore visited.
     pub fn scan<'a>(
         &'a self,
         cursor: u64,
@@ -133,7 +132,7 @@ impl<V> MemberTable<V> {
         start as u64
     }
 
-    /// Bytes that the allocator holds for this table.
+    /// Heap bytes allocated for this table.
     pub fn heap_bytes(&self) -> usize {
         let Members { members, index, .. } = &*self.base;
         let shell = allocation_bytes(ARC_BYTES + size_of::<Members<V>>());
@@ -144,14 +143,14 @@ impl<V> MemberTable<V> {
         (self.overlay.as_ref()).map_or(self.base.boxes_bytes, |overlay| overlay.boxes_bytes)
     }
 
-    /// What [`MemberTable::heap_bytes`] must answer, counted anew.
+    /// The expected result of [`MemberTable::heap_bytes`], recomputed from scratch.
     #[cfg(test)]
     pub fn recount_bytes(&self) -> usize {
         let boxes = self.iter().map(|it| allocation_bytes(it.0.len()));
         self.heap_bytes() - self.boxes_bytes() + boxes.sum::<usize>()
     }
 
-    /// `value` moves what a member's value owns.
+    /// `value` defragments the allocations that a member's value owns.
     pub fn defrag<'m>(
         &mut self,
         mover: &mut Mover<'m>,
@@ -168,7 +167,7 @@ impl<V> MemberTable<V> {
     }
 }
 
-/// Where a change goes.
+/// Where a change is applied.
 enum Target<'a, V> {
     Base(&'a mut Members<V>),
     Overlay(&'a mut Overlay<V>, &'a Members<V>),
@@ -182,7 +181,7 @@ impl<V: Clone> MemberTable<V> {
         }
     }
 
-    /// Appends a member that is not there yet and answers its index; else `Err` with the one it has.
+    /// Appends a new member and returns its index. If it already exists, returns `Err` with its index.
     pub fn insert(&mut self, member: &[u8], value: V) -> Result<usize, usize> {
         let hash = hash_of(member);
         if let Some(index) = self.find_hashed(hash, member) {
@@ -202,7 +201,7 @@ impl<V: Clone> MemberTable<V> {
         Ok(index)
     }
 
-    /// Takes out the member at `index`; the last one moves there.
+    /// Removes the member at `index` and moves the last one into its place.
     pub fn swap_remove(&mut self, index: usize) -> KeyedMember<V> {
         match self.target() {
             Target::Base(base) => base.swap_remove(index),
@@ -260,12 +259,12 @@ impl<V: Clone> Members<V> {
 #[derive(Clone)]
 pub struct MemberIter<'a, V> {
     base: ChunkedVecIter<'a, KeyedMember<V>>,
-    /// With the index of the next member.
+    /// The overlay and the index of the next member.
     overlay: Option<(&'a Overlay<V>, usize)>,
 }
 
 impl<'a, V> MemberIter<'a, V> {
-    /// A member that probably comes so many places after the next one, for prefetching.
+    /// The member that is probably `places` positions after the next one, for prefetching.
     #[inline]
     pub fn ahead(&self, places: usize) -> Option<&'a KeyedMember<V>> {
         self.base.ahead(places)
@@ -293,13 +292,13 @@ impl<'a, V> Iterator for MemberIter<'a, V> {
 
 impl<V> ExactSizeIterator for MemberIter<'_, V> {}
 
-/// Keyed, so that no client can choose members that collide. The key differs from process to process:
-/// nothing that leaves the table depends on it, so replicas agree nevertheless (invariant 2).
+/// A keyed hash, so that clients cannot choose colliding members. The key differs between processes, but no observable
+/// result depends on it, so replicas still agree (invariant 2).
 fn hash_of(member: &[u8]) -> u32 {
     hash_unforeseen(member) as u32
 }
 
-/// A hash that nobody outside can foresee. It must not show in the data.
+/// A hash with a secret per-process key. It must never affect the stored data.
 pub(super) fn hash_unforeseen(bytes: &[u8]) -> u64 {
     static KEY: OnceLock<HashSeed> = OnceLock::new();
     let key = KEY.get_or_init(|| {

@@ -13,7 +13,7 @@ pub fn murmur64a(bytes: &[u8], seed: u64) -> u64 {
         hash = (hash ^ word).wrapping_mul(FACTOR);
     }
     if !rest.is_empty() {
-        // The end of a word that was read already costs no loop over the rest.
+        // Reload the last eight bytes and shift, which avoids a loop over the remainder.
         let word = match bytes.last_chunk() {
             Some(last) => u64::from_le_bytes(*last) >> (u64::BITS as usize - 8 * rest.len()),
             None => (rest.iter().rev()).fold(0, |word, &byte| word << 8 | u64::from(byte)),

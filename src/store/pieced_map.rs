@@ -1,5 +1,5 @@
-//! A sorted map, in pieces that a copy shares with it until one of the two changes them. Most keys come at the end and go at the beginning: so its pieces are
-//! full, where a tree's are half empty.
+//! A sorted map stored in copy-on-write pieces that clones share. Keys are mostly inserted at the end and removed from
+//! the front, so its pieces stay full, whereas a B-tree's nodes would be half empty.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use super::shared_deque::SharedDeque;
 use super::sharing::{own, ARC_BYTES};
 use crate::Mover;
 
-/// A piece that is full is divided, or a new one begins behind it.
+/// When a piece is full, it is split or a new one is started after it.
 const PIECE_MAX: usize = 128;
 
 type Piece<K, V> = Vec<(K, V)>;
@@ -17,7 +17,8 @@ type Piece<K, V> = Vec<(K, V)>;
 /// A piece that is not empty.
 #[derive(Clone, Debug)]
 struct Place<K, V> {
-    /// No key in it is greater, and none behind it smaller: so nobody need look into the others to find it.
+    /// An upper bound on the keys in this piece, and a lower bound on those in later pieces, so a search need not load
+    /// other pieces.
     until: K,
     piece: Arc<Piece<K, V>>,
 }
@@ -26,7 +27,7 @@ struct Place<K, V> {
 pub struct PiecedMap<K, V> {
     pieces: SharedDeque<Place<K, V>>,
     len: usize,
-    /// Of the pieces.
+    /// Bytes allocated for the pieces.
     bytes: usize,
 }
 
@@ -55,7 +56,7 @@ impl<K: Copy + Ord, V: Clone> PiecedMap<K, V> {
         self.len == 0
     }
 
-    /// Bytes of all but what the values own.
+    /// Heap bytes allocated, excluding what the values own.
     pub fn heap_bytes(&self) -> usize {
         self.bytes + self.pieces.heap_bytes()
     }
@@ -67,7 +68,7 @@ impl<K: Copy + Ord, V: Clone> PiecedMap<K, V> {
     /// The piece in which a key is, or would be.
     fn piece_of(&self, key: K) -> usize {
         let ends_before = |place: &Place<K, V>| place.until < key;
-        // Near the end nearly always.
+        // The key is nearly always close to the end.
         let mut last = self.pieces.iter().rev().take(2);
         match last.position(ends_before) {
             Some(behind) => self.pieces.len() - behind,
@@ -82,7 +83,7 @@ impl<K: Copy + Ord, V: Clone> PiecedMap<K, V> {
         at.ok().map(|at| (piece, at))
     }
 
-    /// A piece for change. A copy of a shared one takes no more memory than it needs.
+    /// Mutable access to a piece. A shared piece is copied first, without spare capacity.
     fn piece_mut(&mut self, number: usize) -> &mut Piece<K, V> {
         let place = &mut self.pieces[number];
         let before = bytes_of(&place.piece);
@@ -115,7 +116,7 @@ impl<K: Copy + Ord, V: Clone> PiecedMap<K, V> {
         Some((*key, value))
     }
 
-    /// Steps 1 to 3 on the way to the last value; see [`crate::Container::reach`].
+    /// Prefetch steps 1 to 3 on the path to the last value; see [`crate::Container::reach`].
     pub fn reach_last(&self, step: usize) -> bool {
         let Some(Place { piece, .. }) = self.pieces.back() else {
             return false;
@@ -137,7 +138,7 @@ impl<K: Copy + Ord, V: Clone> PiecedMap<K, V> {
         Some((*key, value))
     }
 
-    /// Puts a value where none is, or in the place of another.
+    /// Inserts a value, and returns the one that it replaces, if any.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         let number = self.piece_of(key);
         if number == self.pieces.len() {
@@ -167,7 +168,7 @@ impl<K: Copy + Ord, V: Clone> PiecedMap<K, V> {
         None
     }
 
-    /// Behind all that are there.
+    /// Appends a key that is greater than all existing keys.
     fn push(&mut self, key: K, value: V) {
         self.len += 1;
         let last = self.pieces.len().wrapping_sub(1);
@@ -200,7 +201,7 @@ impl<K: Copy + Ord, V: Clone> PiecedMap<K, V> {
             self.pieces.remove(number);
             return Some(value);
         }
-        // What is left of a piece of which most are gone must not keep its memory.
+        // Shrink a piece that is mostly empty.
         if piece.capacity() > 8 && piece.len() <= piece.capacity() / 4 {
             piece.shrink_to(piece.capacity() / 2);
         }
@@ -214,7 +215,7 @@ impl<K: Copy + Ord, V: Clone> PiecedMap<K, V> {
         all.map(|(key, value)| (*key, value))
     }
 
-    /// From a key on.
+    /// Iterates in ascending order, starting at `key`.
     pub fn iter_from(&self, key: K) -> impl Iterator<Item = (K, &V)> + '_ {
         let pieces = self.pieces.range(self.piece_of(key)..self.pieces.len());
         let all = pieces.flat_map(|place| place.piece.iter());
@@ -222,7 +223,7 @@ impl<K: Copy + Ord, V: Clone> PiecedMap<K, V> {
             .map(|(key, value)| (*key, value))
     }
 
-    /// From a key back to the first one.
+    /// Iterates in descending order, starting at `key`.
     pub fn iter_back_from(&self, key: K) -> impl Iterator<Item = (K, &V)> + '_ {
         let end = (self.piece_of(key) + 1).min(self.pieces.len());
         let pieces = self.pieces.range(0..end).rev();
@@ -231,7 +232,7 @@ impl<K: Copy + Ord, V: Clone> PiecedMap<K, V> {
             .map(|(key, value)| (*key, value))
     }
 
-    /// `value` moves what a value owns. It is not shown those of shared pieces.
+    /// `value` defragments the allocations that a value owns. Values in shared pieces are skipped.
     pub fn defrag<'m>(
         &mut self,
         mover: &mut Mover<'m>,

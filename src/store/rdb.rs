@@ -1,9 +1,10 @@
-//! The RDB object encoding of one value: what DUMP, RESTORE, snapshots and moves between shards carry.
-//! Knows no files and no commands.
+//! The RDB object encoding of one value, as used by DUMP, RESTORE, snapshots and moves between shards. Knows nothing of
+//! files or commands.
 //!
-//! A value is its type byte and a body made of lengths and strings (`wire`). Redis 8.2 writes RDB version 12;
-//! everything that its RESTORE reads is read here, and what is written here it reads, except for
-//! values that use features of Redis 8.6 and 8.8. All input is checked: sizes before anything is allocated, packed layouts element by element.
+//! A value is a type byte followed by a body of lengths and strings (`wire`). Redis 8.2 writes RDB version 12. This
+//! module reads everything that its RESTORE accepts, and Redis 8.2 reads everything written here, except values that
+//! use features of Redis 8.6 and 8.8. All input is validated: sizes before anything is allocated, and packed layouts
+//! element by element.
 
 mod array;
 mod bloom;
@@ -45,17 +46,17 @@ use std::borrow::Cow;
 use super::listpack::Listpack;
 use super::{Limits, Value, ValueRef};
 
-/// RDB version of Redis 8.2, which has deadlines of fields and vector sets.
+/// The RDB version of Redis 8.2, which has hash field expiry and vector sets.
 const VERSION: u16 = 12;
-/// That of Redis 8.6.
+/// The RDB version of Redis 8.6.
 const VERSION_OF_8_6: u16 = 13;
-/// That of Redis 8.8, the newest that is read.
+/// The RDB version of Redis 8.8, the newest that can be read.
 const VERSION_READ_MAX: u16 = 14;
-/// That of Redis 7.2: nodes that know none of these write it, and refuse newer ones.
+/// The RDB version of Redis 7.2. Nodes without the newer features write it, and reject newer versions.
 const VERSION_OF_OLD_NODES: u16 = 11;
-/// That of Redis 7.0. Its layouts of strings, lists, hashes, sorted sets and sets of numbers are those of today.
+/// The RDB version of Redis 7.0. Its layouts of strings, lists, hashes, sorted sets and integer sets are still current.
 const VERSION_OF_7_0: u16 = 10;
-/// Version and checksum behind a DUMP payload.
+/// The version and checksum at the end of a DUMP payload.
 const FOOTER_BYTES: usize = 2 + 8;
 
 /// Type bytes of the format.
@@ -66,7 +67,7 @@ pub mod kind {
     pub const ZSET: u8 = 3;
     pub const HASH: u8 = 4;
     pub const ZSET_2: u8 = 5;
-    /// A value of a module: which one stands behind it.
+    /// A module value. The module's ID follows.
     pub const MODULE: u8 = 7;
     pub const HASH_ZIPMAP: u8 = 9;
     pub const LIST_ZIPLIST: u8 = 10;
@@ -83,16 +84,16 @@ pub mod kind {
     pub const STREAM_3: u8 = 21;
     pub const HASH_TIMED: u8 = 24;
     pub const HASH_LISTPACK_TIMED: u8 = 25;
-    /// Since Redis 8.6, with what producers have sent.
+    /// Since Redis 8.6: adds the producers' idempotent IDs.
     pub const STREAM_4: u8 = 26;
-    /// Since Redis 8.8, with what consumers have given back.
+    /// Since Redis 8.8: adds the entries that consumers have released.
     pub const STREAM_5: u8 = 27;
     /// Since Redis 8.8.
     pub const ARRAY: u8 = 28;
-    /// Ours, in [`super::Form::Exact`] only: a list that is one listpack. Redis writes it as a quicklist of
-    /// one node and decides anew when it reads it.
+    /// A Ringfort extension, in [`super::Form::Exact`] only: a list that is one listpack. Redis writes such a list as a
+    /// quicklist of one node, and chooses the encoding again on load.
     pub const LIST_LISTPACK: u8 = 200;
-    /// Ours, in [`super::Form::Exact`] only: a blob that holds a compressed string.
+    /// A Ringfort extension, in [`super::Form::Exact`] only: a blob that holds a compressed string.
     pub const STRING_COMPRESSED: u8 = 210;
 }
 
@@ -111,8 +112,8 @@ pub enum RestoreError {
     BadFormat,
 }
 
-/// The payload that DUMP answers: value, RDB version, CRC-64 of both. `is_old`: as nodes write it that know neither streams, vector sets nor deadlines of
-/// fields.
+/// The payload that DUMP returns: the value, the RDB version, and a CRC-64 of both. With `is_old`, it is written as by
+/// nodes that support neither streams, vector sets nor hash field expiry.
 pub fn dump(value: ValueRef<'_>, is_old: bool) -> Vec<u8> {
     let mut out = Vec::new();
     encode_value(value, Form::Dump, &mut out);
@@ -128,8 +129,8 @@ fn version(is_old: bool) -> u16 {
     }
 }
 
-/// Makes the type byte and body of a value, as a file of Redis holds them, the payload of a DUMP: of the lowest version that has the type, so that older
-/// servers read it too.
+/// Turns a value's type byte and body, as stored in an RDB file, into a DUMP payload. Uses the lowest version that has
+/// the type, so that older servers can read it too.
 pub fn seal_value(out: &mut Vec<u8>) {
     seal(out, version_of(out));
 }
@@ -145,12 +146,12 @@ fn version_of(value: &[u8]) -> u16 {
     }
 }
 
-/// Type byte and body of the value in the payload of a DUMP, of whatever version that is. Its checksum is not looked at.
+/// The type byte and body of the value in a DUMP payload of any version. Does not verify the checksum.
 pub fn value_in_dump(payload: &[u8]) -> &[u8] {
     &payload[..payload.len().saturating_sub(FOOTER_BYTES)]
 }
 
-/// The string in type byte and body of a value, if it is one.
+/// Decodes a value's type byte and body, if it is a string.
 pub fn string_in(value: &[u8]) -> Option<Cow<'_, [u8]>> {
     let mut reader = wire::Reader::new(value);
     match reader.byte() {
@@ -170,7 +171,7 @@ fn seal(out: &mut Vec<u8>, version: u16) {
     out.extend_from_slice(&checksum.to_le_bytes());
 }
 
-/// What stands before a payload's version and checksum, if both are right.
+/// Validates a payload's version and checksum, and returns the bytes before them.
 fn checked(payload: &[u8], version_max: u16) -> Result<&[u8], RestoreError> {
     let split = payload.len().checked_sub(FOOTER_BYTES);
     let (value, footer) = payload.split_at(split.ok_or(RestoreError::VersionOrChecksum)?);
@@ -183,7 +184,7 @@ fn checked(payload: &[u8], version_max: u16) -> Result<&[u8], RestoreError> {
     Ok(value)
 }
 
-/// The value of a DUMP payload, in the encoding that `limits` ask for. `is_old`: see [`dump`].
+/// Decodes a DUMP payload, choosing the value's encoding according to `limits`. For `is_old`, see [`dump`].
 pub fn restore(payload: &[u8], limits: &Limits, is_old: bool) -> Result<Value, RestoreError> {
     let version_max = match is_old {
         true => VERSION_OF_OLD_NODES,

@@ -1,5 +1,4 @@
-//! The set type: which encoding it is in, when that changes, and one interface to all three. Knows no
-//! commands.
+//! The set type: its three encodings, the conversions between them, and a common interface. Knows nothing of commands.
 //!
 //! | encoding | while |
 //! |---|---|
@@ -7,7 +6,7 @@
 //! | listpack | at most `set_max_listpack_entries`, none longer than `set_max_listpack_value` bytes |
 //! | hashtable | always |
 //!
-//! A set never goes back to a smaller encoding while it lives, as in Redis.
+//! As in Redis, a set is never converted back to a smaller encoding.
 
 #[cfg(test)]
 mod tests;
@@ -20,7 +19,7 @@ use super::prefetch::prefetch;
 use super::{canonical_int, Limits, Rng};
 use crate::Mover;
 
-/// Members without order and without repeats; see the module's text for its encodings.
+/// An unordered collection of unique members; see the module documentation for its encodings.
 #[derive(Clone)]
 pub struct Set(Encoded);
 
@@ -28,31 +27,31 @@ pub struct Set(Encoded);
 enum Encoded {
     IntSet(IntSet),
     Listpack(Listpack),
-    /// Boxed: most sets are small, and each key carries this enum's size.
+    /// Boxed, because most sets are small and every key pays for this enum's size.
     Table(Box<MemberTable<()>>),
 }
 
-/// What a snapshot or DUMP keeps of a set: enough to bring it back exactly.
+/// The parts of a set that a snapshot or DUMP needs to restore it exactly.
 pub enum SetView<'a> {
     IntSet(&'a IntSet),
     Listpack(&'a Listpack),
-    /// The members of [`Set::iter`] in its order are the rest.
+    /// Serialize the members in the order of [`Set::iter`].
     Table,
 }
 
-/// A listpack does not hold a set: it is empty or has an element twice.
+/// The listpack is not a valid set: it is empty or has a duplicate element.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("not the listpack of a set")]
 pub struct BadSetListpack;
 
 impl Set {
-    /// An empty set that takes the encoding its members ask for as they come.
+    /// An empty set, whose encoding changes as members are added.
     pub fn new() -> Self {
         Self(Encoded::IntSet(IntSet::new()))
     }
 
-    /// An empty set for `expected` members of which `first` is the first: where they cannot fit a
-    /// compact encoding it starts as a hash table.
+    /// An empty set sized for `expected` members, starting with `first`. It starts as a hash table if they cannot fit a
+    /// compact encoding.
     pub fn expecting(first: &[u8], expected: usize, limits: &Limits) -> Self {
         if canonical_int(first).is_some() && expected <= limits.set_max_intset_entries as usize {
             Self::new()
@@ -63,8 +62,8 @@ impl Set {
         }
     }
 
-    /// To be called before `expected` members are added at once: a compact set that those alone would
-    /// outgrow becomes a hash table.
+    /// Call it before adding `expected` members at once. Converts a compact set to a hash table if that number alone
+    /// exceeds its limit.
     pub fn expect(&mut self, expected: usize, limits: &Limits) {
         let most = match self.0 {
             Encoded::IntSet(_) => limits.set_max_intset_entries,
@@ -93,7 +92,7 @@ impl Set {
         Ok(Self(Encoded::Listpack(listpack)))
     }
 
-    /// A set in the hashtable encoding with its members in the given order. Repeats are left out.
+    /// A set in the hashtable encoding with its members in the given order. Duplicates are skipped.
     pub fn from_members<'a>(members: impl IntoIterator<Item = &'a [u8]>) -> Self {
         let mut table = Box::<MemberTable<()>>::default();
         for member in members {
@@ -131,7 +130,7 @@ impl Set {
         self.len() == 0
     }
 
-    /// Bytes that the allocator holds for this set. O(1).
+    /// Heap bytes allocated for this set. O(1).
     pub fn heap_bytes(&self) -> usize {
         match &self.0 {
             Encoded::IntSet(intset) => intset.heap_bytes(),
@@ -160,7 +159,7 @@ impl Set {
         }
     }
 
-    /// False when it was there already. May change the encoding.
+    /// Returns false if the member was already present. May change the encoding.
     pub fn add(&mut self, member: &[u8], limits: &Limits) -> bool {
         match &mut self.0 {
             Encoded::IntSet(_) => self.add_to_intset(member, limits),
@@ -181,7 +180,7 @@ impl Set {
         }
     }
 
-    /// False when it was not there.
+    /// Returns false if the member was not present.
     pub fn remove(&mut self, member: &[u8]) -> bool {
         match &mut self.0 {
             Encoded::IntSet(intset) => {
@@ -204,7 +203,7 @@ impl Set {
         })
     }
 
-    /// The member at `index`, which must be below [`Set::len`]. A walk for listpacks, else O(1).
+    /// The member at `index`, which must be below [`Set::len`]. O(n) for a listpack, otherwise O(1).
     pub fn at(&self, index: usize) -> Element<'_> {
         let found = match &self.0 {
             Encoded::IntSet(intset) => intset.get(index).map(Element::Int),
@@ -214,19 +213,19 @@ impl Set {
         found.unwrap_or_else(|| panic!("member {index} of {}", self.len()))
     }
 
-    /// Any member, each as likely as the next; none when the set is empty.
+    /// A uniformly random member; `None` if the set is empty.
     pub fn random(&self, rng: &mut Rng) -> Option<Element<'_>> {
         let len = self.len();
         (len > 0).then(|| self.at(rng.below(len)))
     }
 
-    /// Takes out a member as [`Set::random`] picks it.
+    /// Removes and returns a member chosen as by [`Set::random`].
     pub fn pop_random(&mut self, rng: &mut Rng) -> Option<Box<[u8]>> {
         let len = self.len();
         (len > 0).then(|| self.take(rng.below(len)))
     }
 
-    /// Takes out the member at `index`, which must be below [`Set::len`].
+    /// Removes and returns the member at `index`, which must be below [`Set::len`].
     pub fn take(&mut self, index: usize) -> Box<[u8]> {
         let member = match &mut self.0 {
             Encoded::Table(table) => return table.swap_remove(index).0,
@@ -236,8 +235,8 @@ impl Set {
         member
     }
 
-    /// Shows about `count` members and answers the cursor to go on from; 0 begins and 0 ends a walk.
-    /// Compact encodings show all at once, as in Redis. Members that stay are never missed.
+    /// Visits about `count` members and returns the next cursor. A scan starts and ends with cursor 0. As in Redis,
+    /// compact encodings are visited in one step. A member that exists throughout the scan is never missed.
     pub fn scan<'a>(&'a self, cursor: u64, count: usize, mut show: impl FnMut(Element<'a>)) -> u64 {
         match &self.0 {
             Encoded::Table(table) => {
@@ -275,7 +274,7 @@ impl Set {
         true
     }
 
-    /// Changes to the hashtable encoding, members in their order.
+    /// Converts to the hashtable encoding, preserving the order of the members.
     fn become_table(&mut self) -> &mut MemberTable<()> {
         if !matches!(self.0, Encoded::Table(_)) {
             let mut table = Box::new(MemberTable::with_capacity(self.len() + 1));
@@ -339,7 +338,7 @@ impl<'a> Iterator for SetMembers<'a> {
             }
             Walk::Listpack(elements) => elements.next(),
             Walk::Table(members) => {
-                // They lie all over the memory.
+                // The members are scattered in memory, so prefetch them.
                 if let Some((member, ())) = members.ahead(AHEAD) {
                     prefetch(member.as_ptr());
                 }
@@ -355,7 +354,7 @@ fn listpack_takes(len: usize, member_bytes: usize, limits: &Limits) -> bool {
         && member_bytes <= limits.set_max_listpack_value as usize
 }
 
-/// Length of an integer in decimal; 0 for none.
+/// The length of an integer in decimal; 0 for `None`.
 fn digits(value: Option<i64>) -> usize {
     value.map_or(0, |value| Element::Int(value).byte_len())
 }

@@ -31,7 +31,7 @@ struct Rest<T> {
 
 #[derive(Clone, Debug)]
 struct Chunk<T> {
-    /// The length of `elements`, which a walk thus need not load.
+    /// The length of `elements`, cached so that a walk need not load the chunk.
     len: usize,
     elements: Arc<VecDeque<T>>,
 }
@@ -73,7 +73,7 @@ impl<T> SharedDeque<T> {
         self.range(0..self.len())
     }
 
-    /// `range` must lie within the deque.
+    /// `range` must be in bounds.
     pub fn range(&self, range: Range<usize>) -> Iter<'_, T> {
         let (front, back) = match range.is_empty() {
             true => ((0, 0), (0, 0)),
@@ -100,8 +100,8 @@ impl<T> SharedDeque<T> {
         in_head + passed + partly.map_or(0, |it| it.elements.partition_point(&is_before))
     }
 
-    /// Bytes that the allocator holds, without what the elements own. The unused capacity of later
-    /// chunks is left out: in a queue they are full.
+    /// Heap bytes allocated, excluding what the elements own. The spare capacity of later chunks is ignored, because in
+    /// a queue they are full.
     pub fn heap_bytes(&self) -> usize {
         let chunk = allocation_bytes(ARC_BYTES + size_of::<VecDeque<T>>()) + size_of::<Chunk<T>>();
         let rest = self.rest.as_ref();
@@ -111,7 +111,7 @@ impl<T> SharedDeque<T> {
             })
     }
 
-    /// `element` moves what an element owns. It is not shown those of shared chunks.
+    /// `element` defragments the allocations that an element owns. Elements of shared chunks are skipped.
     pub fn defrag<'m>(
         &mut self,
         mover: &mut Mover<'m>,
@@ -220,7 +220,7 @@ impl<T: Clone> SharedDeque<T> {
         element.expect("an index that exists")
     }
 
-    /// Removes the elements of `range`, and shows each to `removed`.
+    /// Removes the elements of `range`, and calls `removed` for each.
     pub fn remove_range(&mut self, range: Range<usize>, mut removed: impl FnMut(&T)) {
         let mut left = range.len();
         while left > 0 {
@@ -286,7 +286,7 @@ impl<T: Clone> IndexMut<usize> for SharedDeque<T> {
     }
 }
 
-/// A range of elements, from both ends.
+/// A double-ended iterator over a range of elements.
 pub struct Iter<'a, T> {
     deque: &'a SharedDeque<T>,
     front: Position,

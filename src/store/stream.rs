@@ -1,4 +1,4 @@
-//! Streams: entries of fields and values in the order of their ids, and the groups of consumers that read them.
+//! Streams: entries of field-value pairs ordered by id, and the consumer groups that read them.
 
 mod consumers;
 mod group;
@@ -27,10 +27,11 @@ use crate::Mover;
 
 type IdMap<V> = PiecedMap<StreamId, V>;
 
-/// No node grows beyond this, whatever its limits say. Its numbers and its last entry's take little more.
+/// A hard limit on the size of a node, regardless of the settings. It leaves room in a listpack for the node's header
+/// and its last entry's metadata.
 const NODE_BYTES_MAX: usize = LISTPACK_BYTES_MAX - (1 << 20);
 
-/// A stream. Small where it lies: most values are of another type.
+/// A stream. Boxed to keep the value enum small, since most values are of other types.
 #[derive(Clone, Debug, Default)]
 pub struct Stream(Box<StreamLog>);
 
@@ -88,12 +89,12 @@ impl DerefMut for Stream {
 
 #[derive(Clone, Debug, Default)]
 pub struct StreamLog {
-    /// By the id that those of their entries count from.
+    /// Keyed by master id, to which the ids of a node's entries are relative.
     nodes: IdMap<Arc<StreamNode>>,
     len: usize,
-    /// Of the nodes' entries.
+    /// Heap bytes allocated for the nodes' entries.
     packed_bytes: usize,
-    /// The greatest id that it has ever had: new ones are greater.
+    /// The greatest id ever added. New ids must be greater.
     pub last_id: StreamId,
     first_id: StreamId,
     pub max_deleted_id: StreamId,
@@ -102,21 +103,21 @@ pub struct StreamLog {
     groups: BTreeMap<Box<[u8]>, Arc<ConsumerGroup>>,
     /// `None` until idempotent production is used or configured.
     pub producers: Option<Box<Producers>>,
-    /// Most of its entries are elsewhere, and its groups: see [`StreamLog::be_bare`].
+    /// Whether its groups and most of its entries have been left out; see [`StreamLog::be_bare`].
     pub is_bare: bool,
 }
 
-/// How far a stream is cut.
+/// How far to trim a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StreamBound {
-    /// So many entries are left.
+    /// Keep this many entries (MAXLEN).
     Length(usize),
-    /// Entries before this id go.
+    /// Remove the entries before this id (MINID).
     First(StreamId),
 }
 
 impl StreamLog {
-    /// Puts one together again from what [`StreamLog::nodes`] and its like have shown.
+    /// Rebuilds a stream from nodes such as [`StreamLog::nodes`] returns.
     pub fn from_nodes(nodes: impl IntoIterator<Item = (StreamId, StreamNode)>) -> Self {
         let mut log = Self::default();
         for (master, node) in nodes {
@@ -136,7 +137,7 @@ impl StreamLog {
         self.len == 0
     }
 
-    /// The last node, and how many entries each of those before it has.
+    /// A copy of the stream with only its last node, and the entry count of each earlier node.
     pub fn end(&self) -> (Self, Vec<u32>) {
         let last = self
             .nodes
@@ -153,14 +154,14 @@ impl StreamLog {
         (end, counts.collect())
     }
 
-    /// Puts nodes of so many entries before what [`StreamLog::end`] has given. That is enough to add to the stream, to count its entries, and to cut whole nodes
-    /// off.
+    /// Prepends placeholder nodes with the given entry counts to the result of [`StreamLog::end`]. That is enough to
+    /// append to the stream, count its entries, and trim whole nodes.
     pub fn be_bare(&mut self, counts: impl Iterator<Item = u32>) {
         for (number, count) in (1..).zip(counts) {
             let node = StreamNode::of_count(count as usize);
             self.packed_bytes += node.heap_bytes();
             self.len += count as usize;
-            // No id of a node that has so many before it is smaller.
+            // The nth node's real id cannot be smaller than 0-n, so the placeholders sort first.
             self.nodes.insert(StreamId::new(0, number), Arc::new(node));
         }
         self.is_bare = true;
@@ -170,7 +171,7 @@ impl StreamLog {
         self.nodes.iter().map(|(id, node)| (id, &**node))
     }
 
-    /// The first node that begins at an id or behind it, with the ids of its entries.
+    /// The first node whose master id is at least `from`, with the ids of its entries.
     pub fn ids_of_node(&self, from: StreamId) -> Option<(StreamId, Vec<StreamId>)> {
         let (master, node) = self.nodes.iter_from(from).next()?;
         let ids = node.entries(master).map(|entry| entry.id);
@@ -193,7 +194,7 @@ impl StreamLog {
             + groups.sum::<usize>()
     }
 
-    /// See [`Container::reach`]: entries come at the end.
+    /// Prefetches the end of the stream, where entries are appended; see [`Container::reach`].
     pub(super) fn reach(&self, step: usize) -> bool {
         const NODE: usize = 4;
         match step {
@@ -217,7 +218,7 @@ impl StreamLog {
         self.nodes.len() + groups.sum::<usize>() + 4 * producers
     }
 
-    /// The id of the first entry; 0-0 where there is none.
+    /// The id of the first entry; 0-0 if the stream is empty.
     pub fn first_id(&self) -> StreamId {
         self.first_id
     }
@@ -230,16 +231,16 @@ impl StreamLog {
         self.first_id = first.unwrap_or_default();
     }
 
-    /// The id of the last entry that is there; deleted ones do not count.
+    /// The id of the last entry that has not been deleted.
     pub fn last_entry_id(&self) -> Option<StreamId> {
         self.entries_back_from(StreamId::MAX)
             .next()
             .map(|entry| entry.id)
     }
 
-    /// The entries from an id on.
+    /// The entries in ascending order, starting at `id`.
     pub fn entries_from(&self, id: StreamId) -> impl Iterator<Item = StreamEntry<'_>> {
-        // The id may lie within a node that begins before it.
+        // The id may be inside a node that starts before it.
         let begin = self
             .nodes
             .iter_back_from(id)
@@ -249,7 +250,7 @@ impl StreamLog {
         nodes.flat_map(move |(master, node)| node.entries_from(master, id))
     }
 
-    /// The entries from an id back to the first one.
+    /// The entries in descending order, starting at `id`.
     pub fn entries_back_from(&self, id: StreamId) -> impl Iterator<Item = StreamEntry<'_>> {
         let nodes = self.nodes.iter_back_from(id);
         let entries = nodes.flat_map(|(master, node)| node.entries_back(master));
@@ -261,7 +262,7 @@ impl StreamLog {
         found.filter(|entry| entry.id == id)
     }
 
-    /// Whether an entry of these fields and values can be kept: a node is packed in one piece.
+    /// Whether an entry with these pairs is small enough to store. A node must fit into a single listpack.
     pub fn takes(pairs: &[StreamPair<'_>]) -> bool {
         let bytes = pairs.iter().map(|(field, value)| {
             let overhead = 2 * ELEMENT_OVERHEAD_MAX;
@@ -270,7 +271,7 @@ impl StreamLog {
         bytes.sum::<usize>() < NODE_BYTES_MAX
     }
 
-    /// Adds an entry, whose id is greater than all before, and which the stream [`takes`](Self::takes).
+    /// Appends an entry. Its id must be greater than all previous ids, and [`takes`](Self::takes) must accept it.
     pub fn push(&mut self, id: StreamId, pairs: &[StreamPair<'_>], limits: &Limits) {
         let added: usize = pairs
             .iter()
@@ -308,7 +309,7 @@ impl StreamLog {
         }
     }
 
-    /// Deletes the entry of an id; false where there is none.
+    /// Deletes the entry with this id. Returns false if it does not exist.
     pub fn delete(&mut self, id: StreamId) -> bool {
         let Some(master) = self
             .nodes
@@ -328,7 +329,7 @@ impl StreamLog {
         is_gone
     }
 
-    /// Changes a node, which goes with its last entry.
+    /// Modifies a node, and removes it if no live entries remain.
     fn change_node<R>(&mut self, master: StreamId, change: impl FnOnce(&mut StreamNode) -> R) -> R {
         let node = self.nodes.get_mut(master).expect("it was just seen");
         let before = node.heap_bytes();
@@ -342,7 +343,8 @@ impl StreamLog {
         result
     }
 
-    /// Deletes entries at the beginning; gives how many. `at_most`, unless it is 0, bounds the work. `whole_nodes`: only such as go as a whole.
+    /// Deletes entries from the front and returns how many. `at_most` limits the work, unless it is 0. With
+    /// `whole_nodes`, only entire nodes are removed.
     pub fn trim(&mut self, bound: StreamBound, whole_nodes: bool, at_most: usize) -> usize {
         let mut deleted = 0;
         while let Some((master, node)) = self.nodes.first() {
@@ -390,7 +392,7 @@ impl StreamLog {
         deleted
     }
 
-    /// About how many entries a range has; counted no further than this.
+    /// Estimates the number of entries in a range. Once the count exceeds `up_to`, returns the stream's length instead.
     pub fn count_about(&self, start: StreamId, end: StreamId, up_to: usize) -> usize {
         let begin = self.nodes.iter_back_from(start).next();
         let nodes = self
@@ -406,7 +408,7 @@ impl StreamLog {
         count
     }
 
-    /// The groups, by their names.
+    /// The groups, ordered by name.
     pub fn groups(&self) -> impl Iterator<Item = (&[u8], &ConsumerGroup)> {
         self.groups.iter().map(|(name, group)| (&**name, &**group))
     }
@@ -427,7 +429,7 @@ impl StreamLog {
         self.groups.values_mut().map(own)
     }
 
-    /// Adds a group; false where it is there.
+    /// Adds a group. Returns false if it already exists.
     pub fn add_group(&mut self, name: &[u8], group: ConsumerGroup) -> bool {
         if self.groups.contains_key(name) {
             return false;
@@ -440,13 +442,13 @@ impl StreamLog {
         self.groups.remove(name).is_some()
     }
 
-    /// Its own window for idempotent ids, or else that of the settings.
+    /// The stream's own window for idempotent ids, or else the configured default.
     pub fn window(&self, limits: &Limits) -> IdempotencyWindow {
         let own = self.producers.as_ref().map(|it| it.window());
         own.unwrap_or_else(|| IdempotencyWindow::of(limits))
     }
 
-    /// The first use fixes the window at that of the settings.
+    /// On first use, the stream adopts the configured default window.
     pub fn producers_mut(&mut self, limits: &Limits) -> &mut Producers {
         let new = || Box::new(Producers::new(IdempotencyWindow::of(limits)));
         self.producers.get_or_insert_with(new)
@@ -465,7 +467,8 @@ impl StreamLog {
         }
     }
 
-    /// How many entries were added up to an id, itself included, since the stream began. None where deleted ones leave that open.
+    /// How many entries were ever added up to and including `id`. `None` if that cannot be determined, for example
+    /// because of deletions.
     pub fn entries_up_to(&self, id: StreamId) -> Option<u64> {
         if self.entries_added == 0 {
             return Some(0);
@@ -473,7 +476,7 @@ impl StreamLog {
         if self.is_empty() && id <= self.last_id {
             return Some(self.entries_added);
         }
-        // Something behind it was deleted: so nobody can tell how many there were.
+        // A later entry was deleted, so the count is unknown.
         if id != StreamId::MIN && id < self.max_deleted_id {
             return None;
         }
@@ -493,7 +496,7 @@ impl StreamLog {
         }
     }
 
-    /// Whether entries from an id on were deleted one by one.
+    /// Whether any entry at or after `id` was deleted individually.
     pub fn has_gaps_from(&self, id: StreamId) -> bool {
         !self.is_empty() && self.max_deleted_id != StreamId::MIN && id <= self.max_deleted_id
     }

@@ -1,4 +1,4 @@
-//! The sorted set type: which encoding it is in, when that changes, and one interface to both. Knows no
+//! The sorted set type: its two encodings, the conversions between them, and a common interface. Knows nothing of
 //! commands.
 //!
 //! | encoding | while |
@@ -6,11 +6,11 @@
 //! | listpack | at most `zset_max_listpack_entries`, none longer than `zset_max_listpack_value` bytes |
 //! | skiplist | always; the name is Redis', the order is kept in a counted B+ tree |
 //!
-//! A sorted set never goes back to the smaller encoding while it lives, as in Redis, except where a command
-//! stores a new one ([`ZSet::compact`]).
+//! As in Redis, a sorted set is never converted back to the smaller encoding, except when a command stores a new one
+//! ([`ZSet::compact`]).
 //!
-//! Ranks count from the lowest (score, member). Ranges of every kind become a range of ranks first:
-//! counting, reading in either direction and removing all go on from there.
+//! Ranks count from the lowest (score, member). Every kind of range is first converted to a range of ranks, on which
+//! counting, reading in either direction and removal all operate.
 
 mod bounds;
 mod compact;
@@ -38,19 +38,19 @@ pub struct ZSet(Encoded);
 #[derive(Clone)]
 enum Encoded {
     Compact(Compact),
-    /// Boxed: most sorted sets are small, and each key carries this enum's size.
+    /// Boxed, because most sorted sets are small and every key pays for this enum's size.
     Full(Box<FullZSet>),
 }
 
-/// What a snapshot or DUMP keeps of a sorted set: enough to bring it back exactly.
+/// The parts of a sorted set that a snapshot or DUMP needs to restore it exactly.
 pub enum ZSetView<'a> {
     /// Member, score, member, score, in order.
     Listpack(&'a Listpack),
-    /// Members and scores in the order to restore them in, which is not that of rank.
+    /// Members and scores in table order, in which they must be restored. This is not rank order.
     Table(full::ScoredMembers<'a>),
 }
 
-/// The bytes or members given are not a sorted set: out of order, a member twice, a score that is none.
+/// The input is not a valid sorted set: it is out of order, or has a duplicate member or an invalid score.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("not a sorted set")]
 pub struct BadZSet;
@@ -60,15 +60,15 @@ pub struct BadZSet;
 pub enum Updated {
     /// The member is new.
     Added,
-    /// The member's score is another one now.
+    /// The member's score changed.
     Changed,
     /// Nothing changed.
     Unchanged,
 }
 
 impl ZSet {
-    /// An empty sorted set for `expected` members, the first of `first_bytes` bytes: where they cannot fit
-    /// the listpack encoding it starts without.
+    /// An empty sorted set sized for `expected` members, the first of `first_bytes` bytes. It starts in the skiplist
+    /// encoding if they cannot fit a listpack.
     pub fn expecting(expected: usize, first_bytes: usize, limits: &Limits) -> Self {
         if expected <= limits.zset_max_listpack_entries as usize
             && first_bytes <= limits.zset_max_listpack_value as usize
@@ -80,8 +80,8 @@ impl ZSet {
         }
     }
 
-    /// To be called before `expected` members are added at once: a compact sorted set that those alone
-    /// would outgrow changes its encoding.
+    /// Call it before adding `expected` members at once. Converts a compact sorted set if that number alone exceeds its
+    /// limit.
     pub fn expect(&mut self, expected: usize, limits: &Limits) {
         if expected > limits.zset_max_listpack_entries as usize {
             self.become_full();
@@ -117,7 +117,7 @@ impl ZSet {
         }
     }
 
-    /// Whether all is in one listpack: then [`ZSet::at`] and [`ZSet::score`] walk.
+    /// Whether it is stored as a listpack, in which case [`ZSet::at`] and [`ZSet::score`] are O(n).
     pub fn is_compact(&self) -> bool {
         matches!(self.0, Encoded::Compact(_))
     }
@@ -133,7 +133,7 @@ impl ZSet {
         self.len() == 0
     }
 
-    /// Bytes that the allocator holds for this sorted set. O(1).
+    /// Heap bytes allocated for this sorted set. O(1).
     pub fn heap_bytes(&self) -> usize {
         match &self.0 {
             Encoded::Compact(compact) => compact.heap_bytes(),
@@ -158,10 +158,10 @@ impl ZSet {
         }
     }
 
-    /// Gives the member a score, adding it where it is not there; the encoding may change.
+    /// Sets a member's score, adding the member if necessary. May change the encoding.
     ///
-    /// `decide` sees the score the member has and answers the one it shall have, or none to leave all as
-    /// it is. NaN counts as none: it has no place in the order.
+    /// `decide` receives the current score and returns the new one, or `None` to change nothing. NaN is treated as
+    /// `None`, because it cannot be ordered.
     pub fn update(
         &mut self,
         member: &[u8],
@@ -204,12 +204,12 @@ impl ZSet {
         }
     }
 
-    /// Sets a member's score; a NaN is left out. See [`ZSet::update`].
+    /// Sets a member's score; NaN is ignored. See [`ZSet::update`].
     pub fn insert(&mut self, member: &[u8], score: f64, limits: &Limits) -> Updated {
         self.update(member, limits, |_| Some(score))
     }
 
-    /// Takes a member out and answers its score.
+    /// Removes a member and returns its score.
     pub fn remove(&mut self, member: &[u8]) -> Option<f64> {
         match &mut self.0 {
             Encoded::Compact(compact) => {
@@ -221,7 +221,7 @@ impl ZSet {
         }
     }
 
-    /// The ranks of the members whose scores lie in `range`.
+    /// The ranks of the members whose scores are in `range`.
     pub fn ranks_by_score(&self, range: &ScoreRange) -> Range<usize> {
         let (start, end) = match &self.0 {
             Encoded::Compact(compact) => (
@@ -236,7 +236,7 @@ impl ZSet {
         start..end.max(start)
     }
 
-    /// The ranks of the members that lie in `range`. Means something only where all scores are alike.
+    /// The ranks of the members in `range`. Meaningful only if all scores are equal.
     pub fn ranks_by_lex(&self, range: &LexRange<'_>) -> Range<usize> {
         let (start, end) = match &self.0 {
             Encoded::Compact(compact) => (
@@ -251,7 +251,7 @@ impl ZSet {
         start..end.max(start)
     }
 
-    /// Members and scores from `ranks.start` up to but without `ranks.end`; `.rev()` goes downwards.
+    /// The members and scores in a half-open range of ranks. Use `.rev()` for descending order.
     pub fn pairs(&self, ranks: Range<usize>) -> Pairs<'_> {
         let end = ranks.end.min(self.len());
         let ranks = ranks.start.min(end)..end;
@@ -266,7 +266,7 @@ impl ZSet {
         self.pairs(0..self.len())
     }
 
-    /// Takes out the members with these ranks and answers how many they were.
+    /// Removes the members with these ranks and returns how many were removed.
     pub fn remove_ranks(&mut self, ranks: Range<usize>) -> usize {
         let end = ranks.end.min(self.len());
         let ranks = ranks.start.min(end)..end;
@@ -286,19 +286,19 @@ impl ZSet {
         removed
     }
 
-    /// Takes out the lowest member.
+    /// Removes and returns the lowest member.
     pub fn pop_first(&mut self) -> Option<(Box<[u8]>, f64)> {
         (!self.is_empty()).then(|| self.pop(0))?
     }
 
-    /// Takes out the highest member.
+    /// Removes and returns the highest member.
     pub fn pop_last(&mut self) -> Option<(Box<[u8]>, f64)> {
         let last = self.len().checked_sub(1)?;
         self.pop(last)
     }
 
-    /// The member at `index`, which must be below [`ZSet::len`], in an order that depends on the
-    /// operation history alone: for random picks. A walk for listpacks, else O(1).
+    /// The member at `index`, which must be below [`ZSet::len`], in an order that depends only on the operation
+    /// history. Used for random picks. O(n) for a listpack, otherwise O(1).
     pub fn at(&self, index: usize) -> (Element<'_>, f64) {
         match &self.0 {
             Encoded::Compact(compact) => compact
@@ -312,14 +312,14 @@ impl ZSet {
         }
     }
 
-    /// Any member, each as likely as the next; none when there is none.
+    /// A uniformly random member; `None` if the set is empty.
     pub fn random(&self, rng: &mut Rng) -> Option<(Element<'_>, f64)> {
         let len = self.len();
         (len > 0).then(|| self.at(rng.below(len)))
     }
 
-    /// Shows about `count` members and answers the cursor to go on from; 0 begins and 0 ends a walk.
-    /// The listpack encoding shows all at once, as in Redis. Members that stay are never missed.
+    /// Visits about `count` members and returns the next cursor. A scan starts and ends with cursor 0. As in Redis, a
+    /// listpack is visited in one step. A member that exists throughout the scan is never missed.
     pub fn scan<'a>(
         &'a self,
         cursor: u64,
@@ -337,8 +337,8 @@ impl ZSet {
         }
     }
 
-    /// Goes back to the listpack encoding where `limits` allow it: for a sorted set that a command has
-    /// built and is about to store.
+    /// Converts back to the listpack encoding if `limits` allow it. Used for a sorted set that a command has built and
+    /// is about to store.
     pub fn compact(&mut self, limits: &Limits) {
         let Encoded::Full(full) = &self.0 else {
             return;
@@ -370,7 +370,7 @@ impl ZSet {
         }
     }
 
-    /// Adds a member that is not there to a sorted set in the listpack encoding.
+    /// Adds a new member to a sorted set in the listpack encoding, converting it if the member does not fit.
     fn insert_compact(&mut self, member: &[u8], score: f64, limits: &Limits) {
         match &mut self.0 {
             Encoded::Compact(compact)
@@ -386,7 +386,7 @@ impl ZSet {
         }
     }
 
-    /// Changes to the skiplist encoding, members by rank.
+    /// Converts to the skiplist encoding, inserting the members in rank order.
     fn become_full(&mut self) -> &mut FullZSet {
         if let Encoded::Compact(compact) = &self.0 {
             let mut full = Box::new(FullZSet::with_capacity(compact.len() + 1));
@@ -425,12 +425,12 @@ impl std::fmt::Debug for ZSet {
     }
 }
 
-/// The score to set, if it is one and another than the current.
+/// The score to set, unless it is NaN or equals the current score.
 fn wanted(current: Option<f64>, decide: impl FnOnce(Option<f64>) -> Option<f64>) -> Option<f64> {
     decide(current).filter(|score| !score.is_nan() && current != Some(*score))
 }
 
-/// Members and scores by rank, from both ends; see [`ZSet::pairs`].
+/// A double-ended iterator over members and scores in rank order; see [`ZSet::pairs`].
 #[derive(Clone)]
 pub struct Pairs<'a>(Walk<'a>);
 

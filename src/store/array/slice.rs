@@ -9,7 +9,7 @@ use crate::Mover;
 
 /// Longer values have their own allocation, so a write moves about 4 KiB at most.
 pub const INLINE_BYTES_MAX: usize = 64;
-/// In place of a length: the value is in [`Slice::long`].
+/// A length byte that means the value is stored in [`Slice::long`].
 const LONG: u8 = u8::MAX;
 
 #[derive(Clone, Debug, Default)]
@@ -25,11 +25,11 @@ pub struct Slice {
 
 /// Where an element is, or would be inserted.
 struct Position {
-    /// Of its length in `packed`.
+    /// The index of its length byte in `packed`.
     rank: usize,
-    /// Of its bytes in `packed`, if it is short.
+    /// The offset of its bytes in `packed`, if it is short.
     start: usize,
-    /// In `long`, if it is long.
+    /// Its index in `long`, if it is long.
     long: usize,
 }
 

@@ -82,7 +82,7 @@ impl BloomBits {
             + allocation_bytes(self.len % PAGE_BYTES)
     }
 
-    /// Full pages are not in slabs, so only the last one can gain by a move.
+    /// Full pages are too large for slabs, so only the last one benefits from being moved.
     pub(super) fn defrag(&mut self, mover: &mut Mover<'_>) {
         mover.vec(&mut self.pages);
         if let Some(page) = self.pages.last_mut().and_then(|page| mover.arc(page)) {

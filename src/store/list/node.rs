@@ -1,5 +1,5 @@
-//! A node of a quicklist and what the settings let it hold: a listpack of bounded size, or one element
-//! too big for that. Knows nothing of the chain.
+//! A quicklist node and its size limits. A node is either a listpack of bounded size or a single element too large for
+//! one. Knows nothing of the chain of nodes.
 
 use super::super::listpack::{self, Element, Listpack, ELEMENT_OVERHEAD_MAX};
 use super::super::memory::allocation_bytes;
@@ -8,19 +8,19 @@ use super::super::Limits;
 use super::Side;
 use std::sync::Arc;
 
-/// Bytes of a node where `list-max-listpack-size` counts elements: keeps a node of many or of big
-/// elements quick to change.
+/// The byte limit of a node when `list-max-listpack-size` counts elements. It keeps nodes with many or large elements
+/// cheap to modify.
 const COUNTED_NODE_BYTES_MAX: usize = 8192;
 const NODE_ELEMENTS_MAX: usize = 32_767;
-/// Node sizes of the settings -1 to -5.
+/// The node sizes for the setting values -1 to -5.
 const NODE_BYTES: [usize; 5] = [4096, 8192, 16_384, 32_768, 65_536];
-/// What Redis takes for the cost of an element whose encoding is not known yet.
+/// Redis' estimate of the overhead of an element whose encoding is not known yet.
 pub(super) const ELEMENT_OVERHEAD_ESTIMATE: usize = 8;
-/// What `list-max-listpack-size` allows a node, or a list kept as one listpack.
+/// The limits that `list-max-listpack-size` puts on a node, or on a list stored as one listpack.
 #[derive(Clone, Copy)]
 pub(super) struct NodeLimit {
     bytes: usize,
-    /// Set where the setting counts elements.
+    /// Set if the setting counts elements.
     count: Option<usize>,
 }
 
@@ -42,13 +42,13 @@ impl NodeLimit {
         }
     }
 
-    /// Whether a node must not hold that much.
+    /// Whether a node of this size would exceed the limit.
     pub(super) fn exceeded(&self, bytes: usize, count: usize) -> bool {
         bytes > self.bytes || self.count.is_some_and(|max| count > max)
     }
 
-    /// Whether a quicklist of one such node may become a listpack. Where the setting counts elements
-    /// their bytes do not matter here, as in Redis.
+    /// Whether a quicklist with a single node of this size may become a listpack. As in Redis, bytes are ignored here
+    /// if the setting counts elements.
     pub(super) fn fits(&self, bytes: usize, count: usize) -> bool {
         match self.count {
             Some(max) => count <= max,
@@ -56,8 +56,8 @@ impl NodeLimit {
         }
     }
 
-    /// As [`NodeLimit::fits`] after a removal: at half the limit, so that a list that stays around it is
-    /// not converted back and forth.
+    /// Like [`NodeLimit::fits`], for use after a removal. Uses half the limit, so that a list whose size hovers around
+    /// the limit is not converted back and forth.
     pub(super) fn fits_half(&self, bytes: usize, count: usize) -> bool {
         match self.count {
             Some(max) => count <= max / 2,
@@ -65,7 +65,7 @@ impl NodeLimit {
         }
     }
 
-    /// Whether an element fills a node alone.
+    /// Whether an element needs a node of its own.
     pub(super) fn too_big(&self, value: &[u8]) -> bool {
         value.len() + ELEMENT_OVERHEAD_MAX > self.bytes
     }
@@ -84,7 +84,8 @@ pub enum NodeRef<'a> {
     Plain(&'a [u8]),
 }
 
-/// A node, with the number of its elements at hand without a look at its bytes. Its bytes are shared with copies of the list.
+/// A node with its element count cached, so that reading the count does not touch its bytes. The bytes are shared with
+/// clones of the list.
 #[derive(Clone)]
 pub enum QuicklistNode {
     Packed(Arc<Listpack>, u32),
@@ -117,7 +118,7 @@ impl QuicklistNode {
         }
     }
 
-    /// Whether the node takes one more element.
+    /// Whether the node has room for this element.
     pub(super) fn admits(&self, value: &[u8], limit: NodeLimit) -> bool {
         match self {
             QuicklistNode::Packed(listpack, count) => {
@@ -137,7 +138,7 @@ impl QuicklistNode {
         }
     }
 
-    /// Puts `value` between elements so that it gets index `gap`; only for a node that admits it.
+    /// Inserts `value` at index `gap`. The node must have room for it.
     pub(super) fn insert(&mut self, gap: usize, value: &[u8]) {
         if let QuicklistNode::Packed(listpack, count) = self {
             let listpack = own(listpack);
@@ -171,7 +172,7 @@ impl QuicklistNode {
     }
 }
 
-/// Elements of one node from either end.
+/// A double-ended iterator over the elements of one node.
 #[derive(Clone)]
 pub enum NodeIter<'a> {
     Packed(listpack::ListpackIter<'a>),

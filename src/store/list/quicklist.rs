@@ -1,5 +1,5 @@
-//! A chain of nodes: listpacks of bounded size, with elements too big for one in plain nodes of their
-//! own. Keeps its length and memory as running sums. Knows nothing of when a list becomes one.
+//! A chain of nodes: listpacks of bounded size, and plain nodes for elements too large for a listpack. Keeps running
+//! totals of its length and memory. Does not decide when a list is converted to a quicklist.
 
 use super::super::listpack::{self, Element, Listpack, Needle, ELEMENT_OVERHEAD_MAX};
 use super::node::{
@@ -11,7 +11,7 @@ use crate::sharing::own;
 use crate::Mover;
 use std::sync::Arc;
 
-/// Header and end of one of two listpacks fall away when they are merged.
+/// Merging two listpacks saves one header and one terminator.
 const MERGE_SAVES: usize = 7;
 
 /// The chain. No node in it is empty.
@@ -56,7 +56,7 @@ impl Quicklist {
         }
     }
 
-    /// The only node as a listpack, where `fits` lets it be one: it is then no longer here.
+    /// If there is exactly one node and `fits` accepts it, removes it and returns it as a listpack.
     pub(super) fn take_as_listpack(
         &mut self,
         fits: impl Fn(usize, usize) -> bool,
@@ -135,8 +135,8 @@ impl Quicklist {
         Some((elements, self.nodes.range(0..node)))
     }
 
-    /// Replaces the element at an index that exists. Where its node would grow beyond the limit, the
-    /// node is split around it instead.
+    /// Replaces the element at `index`, which must exist. If its node would exceed the limit, the node is split around
+    /// the element instead.
     pub(super) fn replace(&mut self, index: usize, value: &[u8], limit: NodeLimit) {
         let Some((i, local)) = self.locate(index) else {
             return;
@@ -165,7 +165,7 @@ impl Quicklist {
         }
     }
 
-    /// Inserts beside the first element equal to `pivot`; false where there is none.
+    /// Inserts before or after the first element equal to `pivot`. Returns false if there is no such element.
     pub(super) fn insert(
         &mut self,
         pivot: &[u8],
@@ -230,7 +230,7 @@ impl Quicklist {
             return;
         };
         let mut left = count.min(self.len - start);
-        // Whole nodes first cost nothing to look into; they leave in one move.
+        // Trim the partial first node. Whole nodes are then removed in one operation, without being decoded.
         if local > 0 {
             let here = left.min(self.nodes[i].count() - local);
             self.change(i, |node| node.remove_range(local, here));
@@ -249,8 +249,8 @@ impl Quicklist {
         }
     }
 
-    /// Inserts into node `i` at index `gap` of it; `before` tells the half that gets the element if the
-    /// node must be split, and which neighbour may get it at the node's edge.
+    /// Inserts into node `i` at index `gap`. If the node must be split, `before` selects the half that gets the
+    /// element. At the edge of a full node, the element goes to the adjacent node if that has room.
     fn insert_at(&mut self, i: usize, gap: usize, value: &[u8], before: bool, limit: NodeLimit) {
         if self.nodes[i].admits(value, limit) {
             self.change(i, |node| node.insert(gap, value));
@@ -301,7 +301,7 @@ impl Quicklist {
         }
     }
 
-    /// After a split at `center`: merges what has become small with its neighbours.
+    /// After a split at `center`, merges nodes that have become small with their neighbours.
     fn merge_around(&mut self, mut center: usize, limit: NodeLimit) {
         if center >= 2 && self.merge(center - 2, limit) {
             center -= 1;
@@ -313,7 +313,7 @@ impl Quicklist {
         self.merge(center, limit);
     }
 
-    /// Merges node `i` and the one after it where both exist and fit into one.
+    /// Merges node `i` with the next one, if both exist and fit into one node.
     fn merge(&mut self, i: usize, limit: NodeLimit) -> bool {
         let (
             Some(QuicklistNode::Packed(left, left_count)),
@@ -338,7 +338,7 @@ impl Quicklist {
         true
     }
 
-    /// Node and index within it of the element at `index`, walking from the nearer end.
+    /// The node that holds the element at `index`, and the index within that node. Searches from the nearer end.
     fn locate(&self, index: usize) -> Option<(usize, usize)> {
         if index >= self.len {
             return None;
@@ -363,7 +363,7 @@ impl Quicklist {
         None
     }
 
-    /// Changes a node, keeping the sums.
+    /// Modifies a node and updates the running totals.
     #[inline]
     fn change<R>(&mut self, i: usize, change: impl FnOnce(&mut QuicklistNode) -> R) -> R {
         let node = &mut self.nodes[i];

@@ -1,4 +1,4 @@
-//! How one element lies in a listpack: encoding, data and backlen. Knows nothing of the sequence around it.
+//! The format of one listpack element: encoding, data and backlen. Knows nothing of the surrounding sequence.
 //!
 //! ```text
 //! 0xxxxxxx                     unsigned 7 bit integer
@@ -10,9 +10,9 @@
 //! 11111111                     end of the listpack
 //! ```
 //!
-//! After encoding and data comes the backlen, the length of the two, 7 bits a byte, to be read from its
-//! last byte backwards; every byte but the one that is read last has its top bit set.
-//! Format: <https://github.com/antirez/listpack/blob/master/listpack.md>.
+//! The encoding and data are followed by the backlen: their combined length, 7 bits per byte, read backwards from its
+//! last byte. Every byte except the one read last has its top bit set. Format:
+//! <https://github.com/antirez/listpack/blob/master/listpack.md>.
 
 use crate::value::canonical_int as parse_int;
 use std::cmp::Ordering;
@@ -25,7 +25,7 @@ const SHORT_STRING: u8 = 0x80;
 const STRING_SHORT_MAX: usize = 63;
 const STRING_MEDIUM_MAX: usize = 4095;
 
-/// One element: integers in canonical decimal are kept as numbers, all else as bytes.
+/// One element. Canonical decimal integers are stored as numbers, everything else as bytes.
 #[derive(Clone, Copy, Debug)]
 pub enum Element<'a> {
     Int(i64),
@@ -33,7 +33,7 @@ pub enum Element<'a> {
 }
 
 impl<'a> Element<'a> {
-    /// The element as the encoder would keep these bytes.
+    /// Parses bytes into the element that the encoder would store.
     pub fn of(bytes: &'a [u8]) -> Self {
         match parse_int(bytes) {
             Some(value) => Element::Int(value),
@@ -55,12 +55,12 @@ impl<'a> Element<'a> {
         self.with_bytes(|bytes| out.extend_from_slice(bytes));
     }
 
-    /// The element as bytes of its own.
+    /// Copies the element's bytes into a vector.
     pub fn to_vec(&self) -> Vec<u8> {
         self.with_bytes(|bytes| bytes.to_vec())
     }
 
-    /// The element as a box of its own.
+    /// Copies the element's bytes into a box.
     pub fn to_box(&self) -> Box<[u8]> {
         self.with_bytes(|bytes| bytes.into())
     }
@@ -79,13 +79,13 @@ impl<'a> Element<'a> {
         }
     }
 
-    /// Order of the two as bytes.
+    /// Compares the element's bytes with `other` lexicographically.
     pub fn cmp_bytes(&self, other: &[u8]) -> Ordering {
         self.with_bytes(|bytes| bytes.cmp(other))
     }
 }
 
-/// Equality of what the elements say: a number equals its decimal text.
+/// Compares by content: a number equals its decimal text.
 impl PartialEq for Element<'_> {
     fn eq(&self, other: &Self) -> bool {
         match (*self, *other) {
@@ -100,7 +100,7 @@ impl PartialEq for Element<'_> {
 
 impl Eq for Element<'_> {}
 
-/// A value to look for, parsed once however many elements it is compared with.
+/// A search value, parsed once for comparison with many elements.
 #[derive(Clone, Copy)]
 pub struct Needle<'a> {
     bytes: &'a [u8],
@@ -134,7 +134,7 @@ pub fn encoded_len(element: Element<'_>) -> usize {
     }
 }
 
-/// Writes an element to the beginning of `out`; gives the bytes that it takes.
+/// Writes an element at the start of `out` and returns the number of bytes written.
 #[inline]
 pub(super) fn write(element: Element<'_>, out: &mut [u8]) -> usize {
     match element {
@@ -216,7 +216,7 @@ impl<'a> Encoded<'a> {
         backlen.copy_from_slice(&self.backlen[..backlen.len()]);
     }
 
-    /// Gives the bytes written.
+    /// Returns the number of bytes written.
     fn write_bare(&self, out: &mut [u8]) -> usize {
         let head = usize::from(self.head_len);
         let end = head + self.payload.len();
@@ -271,8 +271,8 @@ fn string_head(len: usize) -> ([u8; 9], usize) {
     }
 }
 
-/// Bytes the backlen of an entry of `entry_len` takes. The odd limits, one below what would fit, are
-/// the format's own: a reader that walks forward relies on them.
+/// The size of the backlen for an entry of `entry_len` bytes. The limits that are one below what would fit are part of
+/// the format: a reader that walks forward relies on them.
 #[inline]
 pub(super) fn backlen_bytes(entry_len: usize) -> usize {
     match entry_len {
@@ -305,8 +305,8 @@ pub(super) fn put_backlen(entry_len: usize, out: &mut [u8]) {
     out[..len].copy_from_slice(&bytes[..len]);
 }
 
-/// Reads the backlen that ends just before `end`; gives the length of encoding and data and the bytes
-/// the backlen itself takes.
+/// Reads the backlen that ends just before `end`. Returns the length of the encoding and data, and the size of the
+/// backlen itself.
 #[inline]
 pub(super) fn read_backlen(bytes: &[u8], end: usize) -> (usize, usize) {
     let mut value = 0;
@@ -321,14 +321,13 @@ pub(super) fn read_backlen(bytes: &[u8], end: usize) -> (usize, usize) {
     }
 }
 
-/// Decodes the element at `at`, which must be the start of a valid one; gives it and the offset of
-/// what follows it.
+/// Decodes the element at `at`, which must be the start of a valid one. Returns it and the offset that follows it.
 #[inline]
 pub(super) fn decode(bytes: &[u8], at: usize) -> (Element<'_>, usize) {
     decode_with::<true>(bytes, at)
 }
 
-/// As [`decode`], where elements have no backlens.
+/// Like [`decode`], for elements without backlens.
 #[inline]
 pub fn decode_bare(bytes: &[u8], at: usize) -> (Element<'_>, usize) {
     decode_with::<false>(bytes, at)
@@ -336,7 +335,7 @@ pub fn decode_bare(bytes: &[u8], at: usize) -> (Element<'_>, usize) {
 
 #[inline(always)]
 fn decode_with<const BACKLENS: bool>(bytes: &[u8], at: usize) -> (Element<'_>, usize) {
-    // Of all but long strings it is one byte.
+    // The backlen is one byte for everything except long strings.
     let back = usize::from(BACKLENS);
     let first = bytes[at];
     match first {
@@ -349,7 +348,7 @@ fn decode_with<const BACKLENS: bool>(bytes: &[u8], at: usize) -> (Element<'_>, u
         0x00..=0x7F => (Element::Int(i64::from(first)), at + 1 + back),
         0xC0..=0xDF => {
             let bits = u16::from_be_bytes([first & 0x1F, bytes[at + 1]]);
-            // Move the 13th bit up to the sign and back.
+            // Sign-extend from 13 bits.
             let number = i64::from(((bits << 3) as i16) >> 3);
             (Element::Int(number), at + 2 + back)
         }
@@ -399,8 +398,8 @@ fn int_at(bytes: &[u8], at: usize, width: usize) -> i64 {
     i64::from_le_bytes(wide) >> (64 - 8 * width)
 }
 
-/// Length of encoding and data of the entry at `at` in bytes nobody vouches for, or nothing where they
-/// are not an entry that lies wholly before the end.
+/// The length of the encoding and data of the entry at `at` in untrusted bytes. `None` unless it is a valid entry that
+/// ends before the terminator.
 pub(super) fn checked_entry_len(bytes: &[u8], at: usize) -> Option<usize> {
     let rest = bytes.get(at..)?;
     let len = match *rest.first()? {

@@ -1,22 +1,23 @@
-//! Writes a listpack whose length is known to the end of a buffer, from elements that are encoded already and lack their backlens.
+//! Appends a listpack of known size to a buffer, from elements that are already encoded but have no backlens.
 
 use super::codec::{self, backlen_bytes, put_backlen, Element, END};
 use super::{COUNT_UNKNOWN, HEADER_BYTES};
 
-/// Copied at a time: a copy of known length takes the processor less than one of the few bytes that most elements have.
+/// Short elements are copied as a block of this size, because a fixed-size copy is faster than a variable-size copy of
+/// a few bytes.
 const COPIED_TOGETHER: usize = 16;
 
 /// A listpack that is being written.
 pub struct ListpackPacker<'a> {
     out: &'a mut Vec<u8>,
     start: usize,
-    /// Where the next element comes.
+    /// The offset at which the next element is written.
     at: usize,
     count: usize,
 }
 
 impl<'a> ListpackPacker<'a> {
-    /// `bytes`: what all of it will take.
+    /// `bytes` is the exact size of the finished listpack.
     pub fn begin(out: &'a mut Vec<u8>, bytes: usize) -> Self {
         let start = out.len();
         out.resize(start + bytes + COPIED_TOGETHER, 0);
@@ -33,7 +34,7 @@ impl<'a> ListpackPacker<'a> {
         self.count += 1;
     }
 
-    /// Adds so many elements that lie in `bare` from a place on; gives where the next one begins.
+    /// Adds `count` elements from `bare`, starting at offset `from`. Returns the offset of the next element.
     #[inline]
     pub fn push_bare(&mut self, bare: &[u8], mut from: usize, count: usize) -> usize {
         for _ in 0..count {
@@ -53,10 +54,10 @@ impl<'a> ListpackPacker<'a> {
         from
     }
 
-    /// Writes head and end.
+    /// Writes the header and the terminator.
     ///
     /// # Panics
-    /// Where it has become longer or shorter than was said.
+    /// If the size differs from the one passed to `begin`.
     pub fn end(self) {
         let (start, end) = (self.start, self.at + 1);
         assert_eq!(

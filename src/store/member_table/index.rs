@@ -1,5 +1,5 @@
-//! Where the members of a table are, by their hashes. Many of them in parts that grow and split one at a time, so that neither growth nor a copy
-//! holds anybody up: linear hashing, after Litwin (1980). Few members are one part.
+//! The hash index of a table's members. A large index is divided into parts that grow and split one at a time, so that
+//! neither growth nor copying causes a stall: linear hashing (Litwin, 1980). A small index has a single part.
 
 use std::sync::Arc;
 
@@ -9,21 +9,21 @@ use crate::memory::allocation_bytes;
 use crate::sharing::{own, ARC_BYTES};
 use crate::Mover;
 
-/// Members for each part, on average.
+/// The average number of members per part.
 const PART: usize = 8 * 1024;
-/// The bits of a hash that choose the part; a part goes by those below, and by the highest.
+/// The hash bits from this one up select the part. Within a part, the lower bits and the highest bits are used.
 const PART_SHIFT: u32 = 15;
-/// Below this capacity a part never gives memory back.
+/// A part never shrinks below this capacity.
 const SHRINK_CAPACITY_MIN: usize = 64;
 
-/// Which index a hash stands for; 32 bits of the hash are kept to grow without hashing members anew.
+/// A member's index and 32 bits of its hash, which are stored so that growing does not rehash the members.
 #[derive(Clone, Copy)]
 pub(super) struct HashedIndex {
     pub hash: u32,
     pub index: u32,
 }
 
-/// The 32 bits twice: a part takes its buckets from the low end and its tags from the high end.
+/// Repeats the 32 bits, because a part takes its bucket from the low bits and its tag from the high bits.
 pub(super) fn spread(hash: u32) -> u64 {
     u64::from(hash) << 32 | u64::from(hash)
 }
@@ -37,7 +37,7 @@ pub(super) struct Index {
     first: HashTable<HashedIndex>,
     rest: Vec<Arc<HashTable<HashedIndex>>>,
     len: usize,
-    /// Bytes that the allocator holds for the buckets of `rest`.
+    /// Bytes allocated for the buckets of `rest`.
     rest_bytes: usize,
 }
 
@@ -51,7 +51,7 @@ impl Index {
         }
     }
 
-    /// Which member has this hash and `is_it`.
+    /// The index of the member that has this hash and satisfies `is_it`.
     #[inline]
     pub fn find(&self, hash: u32, mut is_it: impl FnMut(u32) -> bool) -> Option<usize> {
         let part = match self.part_of(hash) {
@@ -62,7 +62,7 @@ impl Index {
         found.map(|slot| slot.index as usize)
     }
 
-    /// Adds a member that is not there.
+    /// Adds a member, which must not be present.
     pub fn insert(&mut self, slot: HashedIndex) {
         self.change(self.part_of(slot.hash), |part| {
             part.insert_unique(spread(slot.hash), slot, spread_of);
@@ -73,7 +73,7 @@ impl Index {
         }
     }
 
-    /// Takes out the member at `index`, whose hash is known.
+    /// Removes a member, given its hash and index.
     pub fn remove(&mut self, slot: HashedIndex) {
         self.change(self.part_of(slot.hash), |part| {
             part.find_entry(spread(slot.hash), |other| other.index == slot.index)
@@ -90,7 +90,7 @@ impl Index {
         }
     }
 
-    /// The member of this hash has another index now.
+    /// Records that a member has moved to `index`.
     pub fn renumber(&mut self, slot: HashedIndex, index: u32) {
         self.change(self.part_of(slot.hash), |part| {
             part.find_mut(spread(slot.hash), |other| other.index == slot.index)
@@ -106,7 +106,7 @@ impl Index {
             + self.rest_bytes
     }
 
-    /// Of so many parts the lower ones have split already, or are not to split yet.
+    /// The part for a hash. If the part that its bits select does not exist yet, it belongs to that part's parent.
     #[inline]
     fn part_of(&self, hash: u32) -> usize {
         match self.rest.len() {
@@ -123,7 +123,7 @@ impl Index {
         }
     }
 
-    /// Changes a part, keeping the sum.
+    /// Modifies a part and updates the byte total.
     #[inline]
     fn change(&mut self, number: usize, change: impl FnOnce(&mut HashTable<HashedIndex>)) {
         if number == 0 {
@@ -135,7 +135,7 @@ impl Index {
         self.rest_bytes = self.rest_bytes + allocation_bytes(part.allocation_size()) - before;
     }
 
-    /// The part from which part `number` came, and to which it goes back.
+    /// The part that part `number` was split from, and is merged back into.
     fn parent(number: usize) -> usize {
         number & (usize::MAX >> number.leading_zeros() >> 1)
     }

@@ -9,7 +9,7 @@ use super::index::{spread, HashedIndex};
 use super::{hash_of, KeyedMember, Members};
 use crate::memory::allocation_bytes;
 
-/// After this many changes, a table gets members of its own.
+/// After this many changes, a table stops using the overlay and unshares its members.
 pub(super) const CHANGES_MAX: usize = 256;
 
 #[derive(Clone)]
@@ -82,7 +82,7 @@ impl<V: Clone> Overlay<V> {
         removed
     }
 
-    /// The member at a position, which the caller then fills or cuts off.
+    /// Takes the member at a position. The caller then refills the position or truncates it away.
     fn take(&mut self, base: &Members<V>, index: usize) -> KeyedMember<V> {
         let Some(member) = self.replaced.remove(&(index as u32)) else {
             return base.members.at(index).clone();
@@ -94,7 +94,7 @@ impl<V: Clone> Overlay<V> {
         member
     }
 
-    /// Applies the changes to the members that they were made to.
+    /// Applies the changes to the base on which they were made.
     pub fn merge_into(self, base: &mut Members<V>) {
         while base.members.len() > self.len {
             base.swap_remove(base.members.len() - 1);

@@ -1,5 +1,5 @@
-//! A vector in pieces, of which a copy shares all but the first: to copy a million elements, or to grow beyond them, holds nobody up. A shared piece
-//! is copied before its first change. Short vectors are one plain piece.
+//! A chunked vector whose clones share all pieces but the first, so that cloning or growing a million elements causes
+//! no stall. A shared piece is copied on its first write. A short vector is a single plain piece.
 
 use std::sync::Arc;
 
@@ -7,13 +7,13 @@ use crate::memory::allocation_bytes;
 use crate::sharing::{own, ARC_BYTES};
 use crate::Mover;
 
-/// Elements of a piece: copied in well below a millisecond, whatever they own.
+/// Elements per piece. Copying a piece takes well under a millisecond, including what its elements own.
 pub(super) const PIECE: usize = 1024;
 
 #[derive(Clone)]
 pub struct ChunkedVec<T> {
     first: Vec<T>,
-    /// All full but the last, and none empty.
+    /// All are full except the last, and none is empty.
     rest: Vec<Arc<Vec<T>>>,
 }
 
@@ -55,7 +55,7 @@ impl<T> ChunkedVec<T> {
         }
     }
 
-    /// Bytes that the allocator holds for the vector, without what the elements own.
+    /// Heap bytes allocated for the vector, excluding what the elements own.
     pub fn heap_bytes(&self) -> usize {
         let bytes_of = |capacity: usize| allocation_bytes(capacity * size_of::<T>());
         let Some(last) = self.rest.last() else {
@@ -68,7 +68,7 @@ impl<T> ChunkedVec<T> {
             + bytes_of(last.capacity())
     }
 
-    /// `element` moves what an element owns. It is not shown those of shared pieces.
+    /// `element` defragments the allocations that an element owns. Elements of shared pieces are skipped.
     pub fn defrag<'m>(
         &mut self,
         mover: &mut Mover<'m>,
@@ -107,7 +107,7 @@ impl<T: Clone> ChunkedVec<T> {
     pub fn push(&mut self, element: T) {
         if self.first.len() < PIECE {
             if self.first.len() == self.first.capacity() {
-                // Half as much again, not twice: the slack is memory that no one uses.
+                // Grow by half instead of doubling, to waste less memory.
                 let more = (self.first.len() / 2).max(4);
                 self.first.reserve_exact(more.min(PIECE - self.first.len()));
             }
@@ -117,7 +117,7 @@ impl<T: Clone> ChunkedVec<T> {
             self.rest.push(Arc::new(Vec::with_capacity(PIECE)));
         }
         let last = own(self.rest.last_mut().expect("there is one now"));
-        // That of a copy is full.
+        // A cloned piece has no spare capacity.
         last.reserve_exact(PIECE - last.len());
         last.push(element);
     }
@@ -134,7 +134,8 @@ impl<T: Clone> ChunkedVec<T> {
         element
     }
 
-    /// Takes out the element at `index`; the last one moves there. Panics when `index` is not below [`ChunkedVec::len`].
+    /// Removes the element at `index` and moves the last one into its place. Panics when `index` is not below
+    /// [`ChunkedVec::len`].
     pub fn swap_remove(&mut self, index: usize) -> T {
         let last = self.pop().expect("an index that exists");
         match index == self.len() {
@@ -143,7 +144,7 @@ impl<T: Clone> ChunkedVec<T> {
         }
     }
 
-    /// Gives memory back where seven eighths of it lie unused.
+    /// Shrinks the allocation if more than seven eighths of it are unused.
     pub fn shrink_when_sparse(&mut self, capacity_min: usize) {
         let (len, capacity) = (self.first.len(), self.first.capacity());
         if capacity > capacity_min && len < capacity / 8 {
@@ -168,7 +169,7 @@ impl<T> Clone for ChunkedVecIter<'_, T> {
 }
 
 impl<'a, T> ChunkedVecIter<'a, T> {
-    /// The element so many places behind the next one, if it lies in the same piece: for having its memory fetched ahead.
+    /// The element `places` positions after the next one, if it is in the same piece. For prefetching.
     #[inline]
     pub fn ahead(&self, places: usize) -> Option<&'a T> {
         self.piece.as_slice().get(places)

@@ -136,7 +136,7 @@ fn put_valkey(filter: &Bloom, seed: &[u8; 32], out: &mut Vec<u8>) {
     put_number(out, scaling.expansion as usize);
     put_double(out, layers[0].error_rate);
     put_double(out, scaling.tightening);
-    // "The seed is random": Valkey then accepts any.
+    // Set the "seed is random" flag, so that Valkey accepts any seed.
     put_number(out, 1);
     for layer in layers {
         let bytes = layer.bits.len();
@@ -221,7 +221,7 @@ pub fn bloom_header(filter: &Bloom) -> Option<Vec<u8>> {
 pub struct BloomHeader {
     scaling: BloomScaling,
     items: u64,
-    /// Each still without bits, and with the size that they will have.
+    /// The layers, still without their bits, each with its size in bytes.
     layers: Vec<(BloomLayer, usize)>,
 }
 

@@ -1,4 +1,4 @@
-//! Which type bytes are whose: the encoding of each container type, declared once.
+//! Maps type bytes to container types. Declares the RDB encoding of each type in one place.
 
 use super::array::{put_array, read_array};
 use super::bloom::{self, put_bloom, read_bloom};
@@ -16,19 +16,19 @@ use crate::{Array, Bloom, Container, Hash, List, Set, Stream, Value, VectorSet, 
 
 /// How the values of a type are written and read.
 pub trait StoredContainer: Container {
-    /// The type bytes in front of them.
+    /// The type bytes that identify this type.
     const KINDS: &'static [u8];
-    /// For [`kind::MODULE`], which several types share: the ids of this one.
+    /// The module IDs of this type, for [`kind::MODULE`], which several types share.
     const MODULES: &'static [ModuleId] = &[];
 
     /// Appends type byte and body.
     fn put(&self, form: Form, out: &mut Vec<u8>);
 
-    /// Reads what stands behind one of [`StoredContainer::KINDS`].
+    /// Reads the body that follows one of [`StoredContainer::KINDS`].
     fn read(kind: u8, reader: &mut Reader<'_>, decoding: Decoding<'_>) -> Result<Self, BadFormat>;
 }
 
-/// The container behind a type byte.
+/// Reads the container that follows a type byte.
 pub fn read_container(
     kind: u8,
     reader: &mut Reader<'_>,

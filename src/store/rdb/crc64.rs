@@ -9,7 +9,7 @@ pub fn crc64(bytes: &[u8]) -> u64 {
     checksum(JONES, bytes)
 }
 
-/// The checksum of what comes in pieces: that of a whole file.
+/// An incremental checksum, used for whole files.
 pub struct RunningCrc64(Digest);
 
 impl Default for RunningCrc64 {
@@ -23,12 +23,12 @@ impl RunningCrc64 {
         self.0.update(bytes);
     }
 
-    /// Of everything until now.
+    /// The checksum of all bytes so far.
     pub fn finish(self) -> u64 {
         self.0.finalize()
     }
 
-    /// Of `head` followed by everything until now.
+    /// The checksum of `head` followed by all bytes so far.
     pub fn finish_after(self, head: &[u8]) -> u64 {
         checksum_combine(JONES, crc64(head), self.0.finalize(), self.0.get_amount())
     }

@@ -1,4 +1,4 @@
-//! Bytes that nobody vouches for to values.
+//! Decodes values from untrusted bytes.
 
 use std::borrow::Cow;
 
@@ -10,16 +10,16 @@ use crate::list::OwnedNode;
 use crate::listpack::{Element, Listpack, ELEMENT_OVERHEAD_MAX};
 use crate::{CompressedRef, Hash, IntSet, Limits, List, Set, Value, ZSet};
 
-/// In which encoding a value comes back.
+/// How the in-memory encoding of a decoded value is chosen.
 #[derive(Clone, Copy, Debug)]
 pub enum Decoding<'a> {
-    /// In the one it was written in, element for element: replicas must not differ.
+    /// Reproduce the encoding it was written in, element for element, because replicas must not differ.
     Exact,
-    /// In the one that its size asks for, as RESTORE decides.
+    /// Choose the encoding by size, as RESTORE does.
     Natural(&'a Limits),
 }
 
-/// The value that `bytes` hold, all of them. What no key may hold, as it is empty, is refused.
+/// Decodes a value that must span all of `bytes`. Rejects empty values that a key may not hold.
 pub fn decode_value(bytes: &[u8], decoding: Decoding<'_>) -> Result<Value, BadFormat> {
     let mut reader = Reader::new(bytes);
     let value = read_value(&mut reader, decoding)?;
@@ -29,7 +29,7 @@ pub fn decode_value(bytes: &[u8], decoding: Decoding<'_>) -> Result<Value, BadFo
     }
 }
 
-/// The value at the reader's place.
+/// Reads the value at the reader's position.
 pub fn read_value(reader: &mut Reader<'_>, decoding: Decoding<'_>) -> Result<Value, BadFormat> {
     match reader.byte()? {
         kind::STRING => Ok(Value::Str(reader.string()?.into_owned())),
@@ -37,7 +37,7 @@ pub fn read_value(reader: &mut Reader<'_>, decoding: Decoding<'_>) -> Result<Val
     }
 }
 
-/// The value behind its type byte, if that is not a plain string's.
+/// Reads the body that follows a type byte other than that of a plain string.
 pub(super) fn read_elements(
     kind: u8,
     reader: &mut Reader<'_>,
@@ -100,7 +100,7 @@ pub(super) fn read_list(
 fn list_of<'a>(values: impl Iterator<Item = &'a [u8]>, decoding: Decoding<'_>) -> List {
     match decoding {
         Decoding::Natural(limits) => List::from_values(values, limits),
-        // Nothing of ours writes this form: any encoding is exact.
+        // Ringfort never writes this form, so any encoding counts as exact.
         Decoding::Exact => List::from_values(values, &Limits::default()),
     }
 }
@@ -149,7 +149,7 @@ fn read_plain_set(reader: &mut Reader<'_>, decoding: Decoding<'_>) -> Result<Set
             set
         }
     };
-    // Members that stand there twice were merged.
+    // A smaller length means that there were duplicate members.
     match set.len() == members.len() {
         true => Ok(set),
         false => Err(BadFormat),
@@ -213,7 +213,7 @@ pub(super) fn hash_of<'p>(
         }
         Decoding::Natural(limits) => Hash::from_pairs(borrowed, limits),
     };
-    // Fields that stand there twice were merged.
+    // A smaller length means that there were duplicate fields.
     match hash.len() == count {
         true => Ok(hash),
         false => Err(BadFormat),

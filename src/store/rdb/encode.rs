@@ -1,4 +1,4 @@
-//! Values to bytes.
+//! Encodes values in the RDB format.
 
 use super::containers::StoredContainer;
 use super::wire::{put_blob, put_int, put_len, put_string};
@@ -7,12 +7,12 @@ use crate::list::NodeRef;
 use crate::listpack::Element;
 use crate::{Hash, List, Set, SetView, StrRef, ValueRef, ZSet, ZSetView};
 
-/// For whom a value is written.
+/// The intended reader of an encoded value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Form {
-    /// For any Redis.
+    /// Any Redis server.
     Dump,
-    /// For ourselves: tells encodings apart that Redis' format does not.
+    /// Ringfort itself. Distinguishes encodings that Redis' format does not.
     Exact,
 }
 

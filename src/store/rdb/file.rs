@@ -1,4 +1,4 @@
-//! Writes a `dump.rdb`: what Redis loads at its start. The values are those of DUMP.
+//! Writes a `dump.rdb`, the file that Redis loads at startup. Values are encoded as for DUMP.
 
 use std::io::{self, Seek, Write};
 
@@ -20,7 +20,7 @@ mod code {
 /// A `dump.rdb` that is being written.
 pub struct RdbWriter<W> {
     out: W,
-    /// Of everything after the header.
+    /// The checksum of everything after the header.
     sum: RunningCrc64,
     /// The RDB version. It rises when a value needs a newer one.
     format: u16,
@@ -28,23 +28,24 @@ pub struct RdbWriter<W> {
     database: Option<u16>,
     piece: Vec<u8>,
     value: Vec<u8>,
-    /// For a Redis 7.0.
+    /// Whether the file is for Redis 7.0.
     is_older: bool,
 }
 
 impl<W: Write> RdbWriter<W> {
-    /// `version`: that of the program which writes, for people.
+    /// `version` is the version of the writing program, recorded for information only.
     ///
     /// # Errors
-    /// Those of the output, as everywhere here.
+    /// Returns the output's I/O errors, as do all methods of this type.
     pub fn new(out: W, version: &str) -> io::Result<Self> {
         Self::of_version(out, version, VERSION)
     }
 
-    /// As [`RdbWriter::new`], for Redis 7.0 and everything behind it: without vector sets, and without deadlines of fields.
+    /// Like [`RdbWriter::new`], but for Redis 7.0 and later. Omits module values (such as vector sets), arrays, and the
+    /// expiry times of hash fields.
     ///
     /// # Errors
-    /// As there.
+    /// Returns the output's I/O errors.
     pub fn for_older(out: W, version: &str) -> io::Result<Self> {
         Self::of_version(out, version, VERSION_OF_7_0)
     }
@@ -67,14 +68,14 @@ impl<W: Write> RdbWriter<W> {
         Ok(file)
     }
 
-    /// A library of functions; before the first key.
+    /// Writes a function library. Call it before the first key.
     pub fn function(&mut self, code: &[u8]) -> io::Result<()> {
         self.piece.push(code::FUNCTION);
         put_blob(&mut self.piece, code);
         self.hand_out()
     }
 
-    /// A key; those of a database come one after the other.
+    /// Writes a key. The keys of one database must be written consecutively.
     pub fn key(
         &mut self,
         database: u16,
@@ -100,7 +101,7 @@ impl<W: Write> RdbWriter<W> {
             self.piece.push(code::DEADLINE_MS);
             self.piece.extend(ms.to_le_bytes());
         }
-        // The key stands between the type and the rest of the value.
+        // The key goes between the type byte and the rest of the value.
         self.piece.push(self.value[0]);
         put_blob(&mut self.piece, key);
         self.hand_out()?;
@@ -108,8 +109,8 @@ impl<W: Write> RdbWriter<W> {
         self.out.write_all(&self.value[1..])
     }
 
-    /// Gives the output back, with all of it written. The header gets the final version, so
-    /// that an older Redis refuses the file at once instead of failing at an unknown type.
+    /// Finishes the file and returns the output. The header gets the final version, so that an older Redis rejects the
+    /// file at once instead of failing at an unknown type.
     pub fn end(mut self) -> io::Result<W>
     where
         W: Seek,

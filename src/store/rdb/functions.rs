@@ -1,15 +1,16 @@
-//! The payload of FUNCTION DUMP: the code of each library behind a mark, then what stands behind every payload. Knows no Lua.
+//! The payload of FUNCTION DUMP: an opcode and the code for each library, then the usual DUMP footer. Knows nothing of
+//! Lua.
 
 use super::wire::{self, Reader};
 use super::{checked, seal, RestoreError};
 
-/// Stands before the code of a library.
+/// The opcode that precedes a library's code.
 const LIBRARY: u8 = 245;
 
-/// The RDB version that brought functions. What follows it has not changed since, so Redis 7.0 reads it as well as 8.8.
+/// The RDB version that introduced functions. Their format has not changed since, so both Redis 7.0 and 8.8 read it.
 const VERSION: u16 = 10;
 
-/// What the compressed libraries of a payload may become: more than anybody has.
+/// The maximum decompressed size of a payload's libraries, far above any realistic size.
 const BYTES_MAX: usize = 64 << 20;
 
 /// Why FUNCTION RESTORE refuses a payload.
@@ -37,7 +38,7 @@ pub fn dump_functions<'a>(codes: impl IntoIterator<Item = &'a [u8]>) -> Vec<u8> 
 /// The libraries of a payload, in its order.
 ///
 /// # Errors
-/// When it is damaged, of a newer version, or holds anything else.
+/// If the payload is corrupt, has a newer version, or contains anything but libraries.
 pub fn restore_functions(payload: &[u8]) -> Result<Vec<Vec<u8>>, BadFunctions> {
     let mut reader = Reader::bounded(checked(payload, super::VERSION_READ_MAX)?, BYTES_MAX);
     let mut codes = Vec::new();

@@ -4,7 +4,7 @@ use super::wire::{BadFormat, Reader};
 use crate::listpack::Element;
 
 const END: u8 = 0xFF;
-/// Length bytes from here on: a `u32` follows.
+/// A length byte with this value is followed by the length as a `u32`.
 const LONG: u8 = 0xFE;
 
 /// The elements of a ziplist:
@@ -58,7 +58,7 @@ fn ziplist_element<'a>(reader: &mut Reader<'a>) -> Result<Element<'a>, BadFormat
     };
     let mut value = [0u8; 8];
     value[8 - integer_bytes..].copy_from_slice(reader.take(integer_bytes)?);
-    // From the top bytes down again, so that the sign is kept.
+    // An arithmetic shift down from the top bytes extends the sign.
     let value = i64::from_le_bytes(value) >> (64 - 8 * integer_bytes);
     Ok(Element::Int(value))
 }
@@ -83,7 +83,7 @@ pub fn zipmap(bytes: &[u8]) -> Result<Vec<Element<'_>>, BadFormat> {
     Ok(elements)
 }
 
-/// `None` at the end mark.
+/// `None` at the terminator.
 fn zipmap_len(reader: &mut Reader<'_>) -> Result<Option<usize>, BadFormat> {
     match reader.byte()? {
         END => Ok(None),

@@ -1,14 +1,15 @@
-//! Reads LZF, the compression of strings in DUMP payloads. Written ones are not compressed.
+//! Decompresses LZF, which Redis uses for strings in DUMP payloads. Ringfort writes them uncompressed.
 //!
-//! A control byte below 32 announces a run of that many plus one literal bytes. Else its top three bits are a
-//! length (7: one more byte to add), the other five and the next byte a distance back into what was written.
+//! A control byte below 32 is followed by that many literal bytes plus one. Otherwise its top three bits are a match
+//! length (7 means that another byte is added to it), and its other five bits and the next byte are a distance back
+//! into the output.
 
-/// Most bytes that one byte of input can turn into: a match of 264 bytes takes three.
+/// The maximum output per byte of input: a match of 264 bytes is encoded in three.
 pub const EXPANSION_MAX: usize = 88;
 
-/// Unpacks to exactly `len` bytes; `None` when `packed` does not hold that.
+/// Decompresses to exactly `len` bytes; `None` if `packed` is invalid or has another length.
 pub fn decompress(packed: &[u8], len: usize) -> Option<Vec<u8>> {
-    // Before anything is allocated: the announced length must be within reach.
+    // Check that the declared length is possible before allocating.
     if len > packed.len().checked_mul(EXPANSION_MAX)? {
         return None;
     }
@@ -34,7 +35,7 @@ pub fn decompress(packed: &[u8], len: usize) -> Option<Vec<u8>> {
         if out.len() + run > len {
             return None;
         }
-        // The run may reach into what it writes.
+        // A match may overlap its own output.
         for at in start..start + run {
             out.push(out[at]);
         }

@@ -1,4 +1,4 @@
-//! DUMP payloads for a Redis that is older than the one whose payloads we write: for MIGRATE.
+//! Converts DUMP payloads for Redis versions older than the one whose format we write. Used by MIGRATE.
 
 use super::decode::{decode_value, Decoding};
 use super::encode::{encode_value, put_element, Form};
@@ -7,8 +7,8 @@ use super::wire::{put_len, Reader};
 use super::{checked, kind, listpack, seal, BadFormat, VERSION_OF_7_0, VERSION_READ_MAX};
 use crate::{Limits, Value, ValueRef};
 
-/// The value of a payload that [`dump`](super::dump) has written, as Redis 7.0 and everything behind it read it. None where 7.0 has nothing of the kind:
-/// vector sets, and hashes whose fields have deadlines.
+/// Converts a payload written by [`dump`](super::dump) for Redis 7.0 and later. `None` if 7.0 has no equivalent: module
+/// values (such as vector sets), arrays, and hashes with field expiry.
 pub fn for_older_redis(payload: &[u8]) -> Option<Vec<u8>> {
     let value = checked(payload, VERSION_READ_MAX).ok()?;
     let is_timed = [kind::HASH_TIMED, kind::HASH_LISTPACK_TIMED].contains(value.first()?);
@@ -17,14 +17,16 @@ pub fn for_older_redis(payload: &[u8]) -> Option<Vec<u8>> {
     Some(out)
 }
 
-/// As [`for_older_redis`], but fields of hashes stay without their deadlines: for whoever hears when they go.
+/// Like [`for_older_redis`], but keeps hash fields and drops their expiry times. For an external replica, which is
+/// notified when the fields expire.
 pub fn for_older_mirror(payload: &[u8]) -> Option<Vec<u8>> {
     let mut out = older_value(checked(payload, VERSION_READ_MAX).ok()?)?;
     seal(&mut out, VERSION_OF_7_0);
     Some(out)
 }
 
-/// Type byte and body of a value as 7.0 reads them, hashes without deadlines of fields. None of a vector set.
+/// Converts a value's type byte and body for Redis 7.0, dropping the expiry times of hash fields. `None` for module
+/// values and arrays.
 pub(super) fn older_value(value: &[u8]) -> Option<Vec<u8>> {
     Some(match *value.first()? {
         kind::MODULE | kind::ARRAY => return None,
@@ -48,7 +50,7 @@ fn untimed_hash(value: &[u8]) -> Option<Vec<u8>> {
     Some(out)
 }
 
-/// Small sets of strings are packed since 7.2.
+/// Small sets of strings are stored as listpacks only since 7.2.
 fn plain_set(packed: &[u8]) -> Result<Vec<u8>, BadFormat> {
     let members = listpack(&mut Reader::new(packed))?;
     let mut out = vec![kind::SET];
@@ -59,7 +61,7 @@ fn plain_set(packed: &[u8]) -> Result<Vec<u8>, BadFormat> {
     Ok(out)
 }
 
-/// 7.2 has added when a consumer was active, 8.6 idempotent ids, and 8.8 released entries.
+/// Redis 7.2 added the consumers' active time, 8.6 idempotent ids, and 8.8 released entries.
 fn older_stream(value: &[u8]) -> Option<Vec<u8>> {
     let value = decode_value(value, Decoding::Natural(&Limits::default()));
     let Ok(Value::Stream(mut stream)) = value else {

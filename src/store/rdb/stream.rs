@@ -5,7 +5,7 @@ use super::{kind, listpack, Decoding, Form};
 use crate::stream::{ConsumerGroup, StreamNode};
 use crate::{IdempotencyWindow, Limits, Producers, Stream, StreamId, StreamLog};
 
-/// What a group whose progress nobody knows has in the place of its number of entries.
+/// The `entries_read` value of a group whose progress is unknown.
 const UNKNOWN: u64 = u64::MAX;
 /// In [`Form::Exact`]: the stream has no window of its own, and follows the settings.
 const NO_WINDOW: IdempotencyWindow = IdempotencyWindow {
@@ -86,7 +86,7 @@ fn put_group(group: &ConsumerGroup, kind: u8, out: &mut Vec<u8>) {
         put_blob(out, &consumer.name);
         out.extend_from_slice(&consumer.seen_ms.to_le_bytes());
         if kind >= kind::STREAM_3 {
-            // Never is -1.
+            // -1 means never.
             let active = consumer.active_ms.unwrap_or(u64::MAX);
             out.extend_from_slice(&active.to_le_bytes());
         }
@@ -103,8 +103,8 @@ fn put_group(group: &ConsumerGroup, kind: u8, out: &mut Vec<u8>) {
     }
 }
 
-/// Version 1 knows no more of a stream than its last id, version 2 not when a consumer was active. Version 4 has brought what producers have sent, and
-/// version 5 what consumers have given back.
+/// Version 1 stores no stream metadata but the length and last id, and version 2 lacks the consumers' active time.
+/// Version 4 adds the producers' idempotent ids, and version 5 the entries that consumers have released.
 pub(super) fn read_stream(
     kind: u8,
     reader: &mut Reader<'_>,
@@ -152,7 +152,7 @@ pub(super) fn read_stream(
     Ok(Stream::from(log))
 }
 
-/// `None` for a stream that has never used them: Redis writes its defaults for every stream.
+/// `None` for a stream that has never used idempotent ids. Redis writes its defaults for every stream.
 fn read_producers(
     reader: &mut Reader<'_>,
     decoding: Decoding<'_>,
@@ -200,7 +200,7 @@ fn read_group(
         _ => Some(reader.len()? as u64).filter(|read| *read != UNKNOWN),
     };
     let mut group = ConsumerGroup::new(last_id, entries_read);
-    // Whose they are is said behind them.
+    // The owners of the pending entries are listed later, with the consumers.
     let pending = (0..reader.count(25)?).map(|_| {
         let (id, delivered_ms) = (read_raw_id(reader)?, reader.u64()?);
         Ok((id, (delivered_ms, reader.len()? as u64)))
@@ -233,7 +233,7 @@ fn read_group(
     }
 }
 
-/// Reads the ids that are pending at a consumer, or without one those that are released.
+/// Reads the ids that are pending for a consumer or, if `consumer` is `None`, the released ids.
 fn assign(
     reader: &mut Reader<'_>,
     group: &mut ConsumerGroup,

@@ -1,5 +1,5 @@
-//! Hashes with fields that have a deadline: types of their own, which Redis has written since RDB version 12. Deadlines are Unix times in
-//! milliseconds.
+//! Hashes with field expiry. They have their own RDB types, which Redis has written since RDB version 12. Expiry times
+//! are Unix times in milliseconds.
 
 use super::decode::{hash_of, Decoding};
 use super::encode::{put_element, Form};
@@ -21,7 +21,7 @@ pub fn put_timed_hash(hash: &Hash, form: Form, out: &mut Vec<u8>) {
         out.extend(earliest.to_le_bytes());
         let mut fields: Vec<Field<'_>> = fields.collect();
         if form == Form::Dump {
-            // Redis relies on that order, with those behind that have none.
+            // Redis requires fields to be sorted by expiry time, with persistent fields last.
             fields.sort_by_key(|(_, _, deadline)| deadline.unwrap_or(Timestamp(u64::MAX)));
         }
         let mut listpack = Listpack::new();
@@ -75,7 +75,7 @@ pub fn read_timed_hash(
     Ok(hash)
 }
 
-/// A field, its value and its deadline.
+/// A field, its value and its expiry time.
 type OwnedField = (Box<[u8]>, Box<[u8]>, Option<Timestamp>);
 
 fn packed(listpack: &Listpack) -> Result<Vec<OwnedField>, BadFormat> {
@@ -102,7 +102,7 @@ fn plain(earliest: u64, reader: &mut Reader<'_>) -> Result<Vec<OwnedField>, BadF
     fields.collect()
 }
 
-/// 0 stands for none.
+/// 0 means no expiry.
 fn deadline(ms: u64) -> Result<Option<Timestamp>, BadFormat> {
     match ms {
         0 => Ok(None),

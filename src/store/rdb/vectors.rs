@@ -15,13 +15,13 @@ pub(super) const MODULE: ModuleId = ModuleId::new(b"vectorset", 0);
 const HAS_MATRIX: usize = 1;
 const HAS_ATTRIBUTES: usize = 2;
 
-/// A matrix of more components is left out, though Redis could not do without.
+/// A projection matrix with more components is omitted, although Redis cannot load the set without it.
 const MATRIX_MAX: usize = 1 << 24;
-/// What lists of links may take for each byte that is read, and in any case.
+/// The memory budget for link lists while decoding: an allowance per input byte, plus a fixed one.
 const LINK_BYTES_FOR_EACH: usize = 64;
 const LINK_BYTES_ALWAYS: usize = 64 << 20;
 
-/// Two floats in one number.
+/// Packs two floats into one integer.
 fn joined(low: f32, high: f32) -> usize {
     (u64::from(high.to_bits()) << 32 | u64::from(low.to_bits())) as usize
 }
@@ -51,7 +51,7 @@ pub(super) fn put_vectors(set: &VectorSet, form: Form, out: &mut Vec<u8>) {
         };
         put_bytes(out, &matrix);
     }
-    // They go down, so that the greatest one comes first.
+    // IDs descend, so that the largest one comes first.
     let id = |index: usize| set.added() as usize - index;
     for index in 0..set.len() {
         put_bytes(out, set.element(index));
@@ -95,7 +95,7 @@ pub(super) fn read_vectors(reader: &mut Reader<'_>) -> Result<VectorSet, BadForm
         2 => Quantisation::Bits,
         _ => return Err(BadFormat),
     };
-    // The first versions did not write it.
+    // Early versions did not write the number of links.
     let links = match settled >> 8 & 0xFFFF {
         0 => VectorForm::LINKS,
         links => within(links, VectorForm::LINKS_MIN..=VectorForm::LINKS_MAX)?,
@@ -138,7 +138,8 @@ pub(super) fn read_vectors(reader: &mut Reader<'_>) -> Result<VectorSet, BadForm
     set.finish().ok_or(BadFormat)
 }
 
-/// How many components are given. The matrix must be the one that all sets have; our own do not always write it.
+/// Returns the input dimension. The matrix must be the standard one that all sets use, or empty, because Ringfort does
+/// not always write it.
 fn read_matrix(reader: &mut Reader<'_>, dimension: usize) -> Result<usize, BadFormat> {
     let given = within(number(reader)?, dimension..=VECTOR_DIMENSION_MAX)?;
     let matrix = string(reader)?;
@@ -150,9 +151,9 @@ fn read_matrix(reader: &mut Reader<'_>, dimension: usize) -> Result<usize, BadFo
 
 type Levels = Vec<Vec<u64>>;
 
-/// An element's id, the ids of those whom it is linked to on each level, its vector's length and range.
+/// Reads an element's ID, the IDs of its neighbours on each level, and its vector's norm and range.
 fn read_links(reader: &mut Reader<'_>) -> Result<(u64, Levels, [f32; 2]), BadFormat> {
-    /// Behind its links each level has another number since this version.
+    /// Since this version, the links of each level are followed by one more number.
     const WITH_WORST: usize = 1;
     let mut left = number(reader)?;
     let mut next = |reader: &mut Reader<'_>| {
@@ -166,7 +167,7 @@ fn read_links(reader: &mut Reader<'_>) -> Result<(u64, Levels, [f32; 2]), BadFor
     for _ in 0..=level {
         let count = next(reader)?;
         next(reader)?;
-        // Each takes two bytes at least.
+        // Each ID takes at least two bytes.
         let mut ids = Vec::with_capacity(within(count, 0..=reader.left() / 2)?);
         for _ in 0..count {
             ids.push(next(reader)? as u64);

@@ -4,12 +4,13 @@ use std::borrow::Cow;
 
 use super::lzf;
 
-/// The bytes are not what their type says. One error for all damage: RESTORE answers it with one text.
+/// The bytes are not valid for their type. One error covers all corruption, because RESTORE has a single message for
+/// it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("bad data format")]
 pub struct BadFormat;
 
-/// Marks of the first byte of a length, in its top two bits or whole.
+/// Tags in the first byte of a length: either its top two bits or the whole byte.
 const LENGTH_14_BITS: u8 = 0x40;
 const LENGTH_32_BITS: u8 = 0x80;
 const LENGTH_64_BITS: u8 = 0x81;
@@ -18,7 +19,7 @@ const ENCODED_INT8: u8 = 0;
 const ENCODED_INT16: u8 = 1;
 const ENCODED_INT32: u8 = 2;
 const ENCODED_LZF: u8 = 3;
-/// Longer text is never an integer of 32 bits.
+/// Longer text cannot be a 32-bit integer.
 const INTEGER_TEXT_MAX: usize = 11;
 
 /// Appends a length.
@@ -49,7 +50,7 @@ pub fn put_string(out: &mut Vec<u8>, bytes: &[u8]) {
     put_blob(out, bytes);
 }
 
-/// Appends a string that is no number.
+/// Appends a string verbatim, without trying the integer encoding.
 pub fn put_blob(out: &mut Vec<u8>, bytes: &[u8]) {
     put_len(out, bytes.len());
     out.extend_from_slice(bytes);
@@ -77,14 +78,14 @@ fn put_small_int(out: &mut Vec<u8>, value: i64) -> bool {
     true
 }
 
-/// Bytes that the compressed strings of one value may become. Without a bound a payload of 512 MiB could
-/// ask for 44 GiB.
+/// The maximum total decompressed size of one value's strings. Without a limit, a payload of 512 MiB could expand to 44
+/// GiB.
 const DECOMPRESSED_BYTES_MAX: usize = 2 << 30;
 
-/// A reading position in bytes that nobody vouches for.
+/// A cursor over untrusted bytes.
 pub struct Reader<'a> {
     rest: &'a [u8],
-    /// What compressed strings may still become.
+    /// The remaining budget for decompressed strings.
     decompressed_bytes_left: usize,
 }
 
@@ -93,7 +94,7 @@ impl<'a> Reader<'a> {
         Self::bounded(bytes, DECOMPRESSED_BYTES_MAX)
     }
 
-    /// For bytes whose compressed strings may become `decompressed_bytes_max` bytes together.
+    /// A reader whose compressed strings may expand to `decompressed_bytes_max` bytes in total.
     pub fn bounded(bytes: &'a [u8], decompressed_bytes_max: usize) -> Self {
         Self {
             rest: bytes,
@@ -152,8 +153,8 @@ impl<'a> Reader<'a> {
         usize::try_from(len).map_err(|_| BadFormat)
     }
 
-    /// A number of things to come, each of at least `bytes_each` bytes: never more than the rest can hold,
-    /// so that it may size an allocation.
+    /// Reads a count of items that each take at least `bytes_each` bytes. Rejects a count that the remaining input
+    /// cannot hold, so the result is safe for sizing an allocation.
     pub fn count(&mut self, bytes_each: usize) -> Result<usize, BadFormat> {
         let count = self.len()?;
         if count > self.rest.len() / bytes_each {

@@ -19,7 +19,7 @@ pub(super) struct Consumers {
     names: Vec<Arc<Names>>,
     /// By number. All chunks but the last are full.
     slots: Vec<Arc<Vec<Option<StreamConsumer>>>>,
-    /// The numbers of removed consumers, which are used again.
+    /// The numbers of removed consumers, available for reuse.
     free: Vec<u32>,
     name_bytes: usize,
 }
@@ -128,7 +128,7 @@ impl Consumers {
 }
 
 fn name_bytes(name: &[u8]) -> usize {
-    // The consumer has its name, and so has the index of names.
+    // The name is stored twice: in the consumer and in the name index.
     2 * allocation_bytes(name.len()) + 48
 }
 

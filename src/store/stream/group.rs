@@ -1,11 +1,11 @@
-//! A consumer group: how far it has read, who reads, and what was delivered and not acknowledged yet.
+//! A consumer group: its read position, its consumers, and the entries delivered but not yet acknowledged.
 
 use super::consumers::Consumers;
 use super::{IdMap, StreamId};
 use crate::pieced_map::PiecedMap;
 use crate::Mover;
 
-/// In place of a consumer's number.
+/// The consumer number of a released entry.
 const RELEASED: u32 = u32::MAX;
 
 /// An entry that was delivered and not acknowledged.
@@ -61,7 +61,7 @@ impl StreamConsumer {
 pub struct ConsumerGroup {
     /// The last entry that was delivered.
     pub last_id: StreamId,
-    /// How many entries were delivered since the stream began, where that is known.
+    /// How many entries were delivered since the stream was created, if known.
     pub entries_read: Option<u64>,
     pending: IdMap<PendingEntry>,
     consumers: Consumers,
@@ -80,9 +80,9 @@ impl ConsumerGroup {
         }
     }
 
-    /// About what it takes.
+    /// An estimate of the heap bytes allocated.
     pub fn heap_bytes(&self) -> usize {
-        // Each entry is pending at one consumer as well.
+        // Each entry is also in one consumer's pending list.
         let by_consumer = self.pending.len() * std::mem::size_of::<StreamId>();
         let by_time = self.by_time.as_ref().map_or(0, PiecedMap::heap_bytes);
         let indexes = by_consumer + by_time + self.released.heap_bytes();
@@ -93,7 +93,7 @@ impl ConsumerGroup {
         self.pending.pieces() + 3 * self.consumers.len()
     }
 
-    /// The consumers, by their names.
+    /// The consumers, ordered by name.
     pub fn consumers(&self) -> impl Iterator<Item = &StreamConsumer> {
         self.consumers.iter()
     }
@@ -144,12 +144,12 @@ impl ConsumerGroup {
         self.pending.contains(id)
     }
 
-    /// What is pending from an id on.
+    /// The pending entries, starting at `id`.
     pub fn pending_from(&self, id: StreamId) -> impl Iterator<Item = (StreamId, &PendingEntry)> {
         self.pending.iter_from(id)
     }
 
-    /// The same, of one consumer.
+    /// One consumer's pending entries, starting at `from`.
     pub fn pending_of(
         &self,
         consumer: &[u8],
@@ -210,7 +210,7 @@ impl ConsumerGroup {
         self.released().chain(owned)
     }
 
-    /// Notes an entry as delivered to a consumer, which is there. Whoever had it before has it no more.
+    /// Records that an entry was delivered to a consumer, which must exist. Any previous owner loses the entry.
     pub fn deliver(&mut self, id: StreamId, consumer: &[u8], delivered_ms: u64, deliveries: u64) {
         let Some(number) = self.consumers.number_of(consumer) else {
             return;
@@ -231,7 +231,7 @@ impl ConsumerGroup {
         self.released.insert(position, id);
     }
 
-    /// An entry is pending no more; false where it was not.
+    /// Removes an entry from the pending list. Returns false if it was not pending.
     pub fn acknowledge(&mut self, id: StreamId) -> bool {
         let Some(entry) = self.pending.remove(id) else {
             return false;

@@ -1,4 +1,4 @@
-//! The id of an entry: a time and a number within it.
+//! The id of a stream entry: a time in milliseconds and a sequence number.
 
 /// Entries are in the order of their ids.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -18,7 +18,7 @@ impl StreamId {
         Self { ms, seq }
     }
 
-    /// The id right behind this one.
+    /// The next higher id.
     pub fn next(self) -> Option<Self> {
         match self.seq.checked_add(1) {
             Some(seq) => Some(Self { seq, ..self }),
@@ -26,7 +26,7 @@ impl StreamId {
         }
     }
 
-    /// The id whose parts are greater by these numbers, which may be below 0.
+    /// Adds signed deltas to the two parts, wrapping on overflow.
     pub fn plus(self, ms: i64, seq: i64) -> Self {
         Self {
             ms: self.ms.wrapping_add_signed(ms),
@@ -34,7 +34,7 @@ impl StreamId {
         }
     }
 
-    /// The id right before this one.
+    /// The next lower id.
     pub fn previous(self) -> Option<Self> {
         match self.seq.checked_sub(1) {
             Some(seq) => Some(Self { seq, ..self }),
@@ -42,7 +42,7 @@ impl StreamId {
         }
     }
 
-    /// As the RDB format has it: both numbers with their high byte first.
+    /// The RDB form: both numbers big-endian.
     pub fn to_bytes(self) -> [u8; 16] {
         let mut bytes = [0; 16];
         bytes[..8].copy_from_slice(&self.ms.to_be_bytes());

@@ -1,4 +1,5 @@
-//! Entries of a stream that lie together: shorter than Redis packs them, and packed as there for snapshots and DUMP payloads.
+//! A block of consecutive stream entries. Its in-memory format is more compact than Redis' listpack, to which it is
+//! converted for snapshots and DUMP payloads.
 //!
 //! ```text
 //! here:      field ... | entry ...
@@ -7,8 +8,8 @@
 //! entry:     flags | ms | seq | value ...                          (the fields are those in front)
 //!            flags | ms | seq | fields | field | value ...
 //! ```
-//! Elements are written as in a listpack, but none has its length behind it: who comes from behind sees where entries begin first. The two parts of an id count
-//! from those of the node's own id.
+//! Elements are encoded as in a listpack, but without backlens, so reverse iteration first scans forward for the entry
+//! offsets. Both parts of an entry's id are stored as deltas from the node's master id.
 
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
@@ -22,10 +23,10 @@ use crate::Mover;
 
 const DELETED: i64 = 1;
 const SAME_FIELDS: i64 = 2;
-/// Flags and id of an entry.
+/// The number of elements in an entry's header: the flags and the two parts of the id.
 const ENTRY_HEAD: usize = 3;
 
-/// A longer node grows by what it needs and little more.
+/// A larger node reserves only a little spare capacity when it grows.
 const GROWN_FASTER_BYTES_MAX: usize = 8 << 10;
 
 /// A field, and its value.
@@ -34,20 +35,21 @@ pub type StreamPair<'a> = (&'a [u8], &'a [u8]);
 #[derive(Debug, Default)]
 pub struct StreamNode {
     bytes: Vec<u8>,
-    /// How many stand in front.
+    /// The number of master fields at the start of the node.
     fields: u32,
-    /// Where entries begin: the first one, the last one, and the one that was looked for last. Who reads a stream looks for the next one then.
+    /// The offsets of the first entry, the last entry, and the most recently sought one. The latter speeds up
+    /// sequential readers, which seek the following entry next.
     first_at: u32,
     last_at: u32,
     sought_at: AtomicU32,
     live: u32,
     deleted: u32,
-    /// What all of this takes in a listpack, but for the numbers of entries.
+    /// The size of the contents as listpack elements, excluding the two entry counts.
     packed_bytes: u32,
 }
 
 impl Clone for StreamNode {
-    /// Takes as much memory: whoever counts that need not know which nodes were copied.
+    /// Preserves the capacity, so that memory accounting need not know which nodes were copied.
     fn clone(&self) -> Self {
         let mut bytes = Vec::with_capacity(self.bytes.capacity());
         bytes.extend_from_slice(&self.bytes);
@@ -59,15 +61,15 @@ impl Clone for StreamNode {
     }
 }
 
-/// An entry as it lies in its node.
+/// A view of an entry in its node.
 #[derive(Clone)]
 pub struct StreamEntry<'a> {
     pub id: StreamId,
     at: usize,
     flags: i64,
-    /// Those of the node, where the entry has the same.
+    /// The node's master fields, used if the entry has the same fields.
     fields: Elements<'a>,
-    /// Values, or fields and values in turn.
+    /// The values, or alternating fields and values.
     rest: Elements<'a>,
     /// How many fields it has.
     count: usize,
@@ -97,10 +99,10 @@ impl<'a> StreamEntry<'a> {
     }
 }
 
-/// What is added to a node together.
+/// Elements that are appended to a node together.
 type Added<'a> = SmallVec<[Element<'a>; 16]>;
 
-/// The elements from a place on, one after the other.
+/// Iterates over the elements, starting at an offset.
 #[derive(Clone, Copy)]
 struct Elements<'a> {
     bytes: &'a [u8],
@@ -129,7 +131,7 @@ fn int(element: Option<Element<'_>>) -> Option<i64> {
 }
 
 impl StreamNode {
-    /// One without entries, for such as have these fields.
+    /// An empty node, with the fields of `pairs` as its master fields.
     pub fn new(pairs: &[StreamPair<'_>]) -> Self {
         let fields = pairs.iter().map(|(field, _)| Element::of(field));
         Self::of_fields(&fields.collect::<Added>())
@@ -145,7 +147,7 @@ impl StreamNode {
         node
     }
 
-    /// One of which is known how many entries it has, and nothing else.
+    /// A placeholder node that has an entry count but no contents.
     pub fn of_count(live: usize) -> Self {
         Self {
             live: live as u32,
@@ -153,7 +155,7 @@ impl StreamNode {
         }
     }
 
-    /// Takes in a node that nobody vouches for. None where it makes no sense.
+    /// Parses and validates an untrusted node. `None` if it is invalid.
     pub fn checked(pack: &Listpack, master: StreamId) -> Option<Self> {
         let mut all = pack.iter();
         let counted = (int(all.next())?, int(all.next())?);
@@ -198,7 +200,8 @@ impl StreamNode {
         (counted == found && node.live > 0).then_some(node)
     }
 
-    /// Appends the listpack that Redis packs it as, which takes [`StreamNode::bytes`]. A snapshot does so for all entries that there are.
+    /// Appends the node in Redis' listpack format, which takes [`StreamNode::bytes`]. A snapshot runs this over every
+    /// entry.
     pub fn pack_into(&self, out: &mut Vec<u8>) {
         let mut pack = ListpackPacker::begin(out, self.bytes());
         let numbers = [self.live, self.deleted, self.fields];
@@ -213,7 +216,7 @@ impl StreamNode {
             at = pack.push_bare(&self.bytes, at, ENTRY_HEAD);
             let rest = match flags & SAME_FIELDS != 0 {
                 true => fields,
-                // The number of its fields, and these with their values.
+                // The field count, followed by the fields and values.
                 false => 1 + 2 * int(self.elements_at(at).next()).unwrap_or_default() as usize,
             };
             at = pack.push_bare(&self.bytes, at, rest);
@@ -232,23 +235,23 @@ impl StreamNode {
         allocation_bytes(self.bytes.capacity())
     }
 
-    /// Brings nearer what the next entry is compared with, and the place where it comes.
+    /// Prefetches the master fields, which the next entry is compared with, and the position where it will be written.
     pub(super) fn reach(&self) {
         prefetch(self.bytes.as_ptr());
         prefetch(self.bytes.as_ptr().wrapping_add(self.bytes.len()));
     }
 
-    /// How many entries there are, and how many of them were deleted.
+    /// The numbers of live and of deleted entries.
     pub fn counts(&self) -> (usize, usize) {
         (self.live as usize, self.deleted as usize)
     }
 
-    /// No more entries will come.
+    /// Releases spare capacity, once no more entries will be added.
     pub fn finish(&mut self) {
         self.bytes.shrink_to_fit();
     }
 
-    /// Adds an entry behind all others.
+    /// Appends an entry.
     pub fn push(&mut self, master: StreamId, id: StreamId, pairs: &[StreamPair<'_>]) {
         let has_same = self.fields as usize == pairs.len() && {
             let mut same = self.elements_at(0).zip(pairs);
@@ -273,7 +276,7 @@ impl StreamNode {
         self.add(&elements);
     }
 
-    /// Adds a live entry, whole.
+    /// Appends a live entry, given all of its elements.
     fn add(&mut self, entry: &[Element<'_>]) {
         self.last_at = self.bytes.len() as u32;
         self.write(entry);
@@ -306,7 +309,7 @@ impl StreamNode {
         Elements { bytes, at }
     }
 
-    /// The entry that `from` begins with.
+    /// Decodes the entry at `from` and advances past it.
     fn entry<'a>(&'a self, master: StreamId, from: &mut Elements<'a>) -> Option<StreamEntry<'a>> {
         let at = from.at;
         let flags = int(from.next())?;
@@ -330,12 +333,12 @@ impl StreamNode {
         })
     }
 
-    /// Its entries, the first one first.
+    /// The live entries in ascending order.
     pub fn entries(&self, master: StreamId) -> impl Iterator<Item = StreamEntry<'_>> {
         self.entries_from(master, StreamId::MIN)
     }
 
-    /// Its entries from an id on.
+    /// The live entries, starting at `id`.
     pub fn entries_from(
         &self,
         master: StreamId,
@@ -349,7 +352,7 @@ impl StreamNode {
         entries.filter(StreamEntry::is_live)
     }
 
-    /// Goes to the first entry that has an id, or a greater one.
+    /// Seeks to the first entry whose id is at least `id`.
     fn seek(&self, master: StreamId, id: StreamId) -> Elements<'_> {
         let mut here = self.elements_at(self.sought_at.load(Relaxed).max(self.first_at) as usize);
         let sought = self.entry(master, &mut here.clone());
@@ -367,11 +370,11 @@ impl StreamNode {
         here
     }
 
-    /// The same, the last one first.
+    /// The live entries in descending order.
     pub fn entries_back(&self, master: StreamId) -> impl Iterator<Item = StreamEntry<'_>> {
         let is_there = self.last_at >= self.first_at && !self.bytes.is_empty();
         let mut next = is_there.then_some(self.last_at as usize);
-        // Where those before the last one begin: often nobody asks for them.
+        // The offsets of the earlier entries are computed lazily, because often only the last entry is needed.
         let mut before: Option<Vec<usize>> = None;
         let entries = std::iter::from_fn(move || {
             let at = match next.take() {
@@ -383,7 +386,7 @@ impl StreamNode {
         entries.filter(StreamEntry::is_live)
     }
 
-    /// Where all entries but the last one begin.
+    /// The offsets of all entries except the last.
     fn places(&self) -> Vec<usize> {
         let mut all = self.elements_at(self.first_at as usize);
         let entries = std::iter::from_fn(|| self.entry(StreamId::MIN, &mut all));
@@ -393,7 +396,7 @@ impl StreamNode {
             .collect()
     }
 
-    /// Marks the first entries as deleted, as long as `goes` says so. Gives how many.
+    /// Marks leading entries as deleted while `goes` returns true. Returns how many.
     pub fn delete_first(
         &mut self,
         master: StreamId,
@@ -405,14 +408,14 @@ impl StreamNode {
         going.len()
     }
 
-    /// Marks the entry of an id as deleted; false where there is none.
+    /// Marks the entry with this id as deleted. Returns false if it does not exist.
     pub fn delete(&mut self, master: StreamId, id: StreamId) -> bool {
         let found = self.entries_from(master, id).next();
         let found = found.filter(|entry| entry.id == id).map(|entry| entry.at);
         found.inspect(|at| self.mark_deleted(*at)).is_some()
     }
 
-    /// Flags take one byte whatever they say.
+    /// The flags always take one byte, so they can be changed in place.
     fn mark_deleted(&mut self, at: usize) {
         self.bytes[at] |= DELETED as u8;
         (self.live, self.deleted) = (self.live - 1, self.deleted + 1);

@@ -49,13 +49,13 @@ impl IdempotencyWindow {
 #[derive(Clone, Debug)]
 pub struct Producers {
     window: IdempotencyWindow,
-    /// Ids ever recorded.
+    /// The number of ids ever recorded.
     pub added: u64,
-    /// Messages ever recognized as duplicates.
+    /// The number of messages ever recognized as duplicates.
     pub duplicates: u64,
     /// Whether the latest idempotent XADD was a duplicate. Its reply does not show that. Not stored.
     pub was_duplicate: bool,
-    /// By a 128-bit hash of the name. No producer is without ids.
+    /// Keyed by a 128-bit hash of the name. Every producer has at least one id.
     by_hash: PiecedMap<u128, Arc<Producer>>,
     /// The sum of [`Producer::bytes`].
     bytes: usize,
@@ -114,7 +114,7 @@ impl Producers {
         self.added = self.added.wrapping_add(1);
     }
 
-    /// Frees the expired ids of a few producers, which the id of a new entry selects.
+    /// Frees the expired ids of a few producers, chosen by hashing the id of a new entry.
     pub fn sweep(&mut self, new_entry: StreamId, now_ms: u64) {
         let from = self.by_hash.iter_from(hash_of(&new_entry.to_bytes()));
         let chosen = from.chain(self.by_hash.iter());
@@ -190,7 +190,7 @@ impl Producer {
 
     fn push(&mut self, id: &[u8], entry: StreamId) {
         let id: Arc<[u8]> = id.into();
-        // An expired id that was not freed yet is used again.
+        // This reuses an id that has expired but has not been freed yet.
         if self.entries.remove(&id).is_some() {
             let at = self.order.iter().position(|it| it.0 == id);
             self.order.remove(at.expect("both hold the same ids"));

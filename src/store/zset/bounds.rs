@@ -1,8 +1,8 @@
-//! The ends of ranges over scores and over members. Knows nothing of how a sorted set is stored.
+//! The bounds of score ranges and lexicographic ranges. Knows nothing of how a sorted set is stored.
 
 use std::cmp::Ordering;
 
-/// One end of a range of scores; infinities are scores like others.
+/// One end of a range of scores. Infinities are ordinary scores.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum ScoreBound {
     Inclusive(f64),
@@ -17,7 +17,7 @@ pub struct ScoreRange {
 }
 
 impl ScoreRange {
-    /// Whether `score` lies below the range.
+    /// Whether `score` is below the range.
     pub fn starts_after(&self, score: f64) -> bool {
         match self.min {
             ScoreBound::Inclusive(min) => score < min,
@@ -25,7 +25,7 @@ impl ScoreRange {
         }
     }
 
-    /// Whether `score` lies above the range.
+    /// Whether `score` is above the range.
     pub fn ends_before(&self, score: f64) -> bool {
         match self.max {
             ScoreBound::Inclusive(max) => score > max,
@@ -34,7 +34,7 @@ impl ScoreRange {
     }
 }
 
-/// One end of a range of members, for sets whose scores are all alike.
+/// One end of a lexicographic range, for sets whose scores are all equal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LexBound<'a> {
     /// `-`: before every member.
@@ -53,7 +53,7 @@ pub struct LexRange<'a> {
 }
 
 impl LexRange<'_> {
-    /// Whether `member` lies below the range.
+    /// Whether `member` is below the range.
     pub fn starts_after(&self, member: &[u8]) -> bool {
         match self.min {
             LexBound::Least => false,
@@ -63,7 +63,7 @@ impl LexRange<'_> {
         }
     }
 
-    /// Whether `member` lies above the range.
+    /// Whether `member` is above the range.
     pub fn ends_before(&self, member: &[u8]) -> bool {
         match self.max {
             LexBound::Least => true,

@@ -1,7 +1,8 @@
-//! The small form of a sorted set: one listpack of member, score, member, score, in order. Knows no limits.
+//! The small encoding of a sorted set: one sorted listpack of alternating members and scores. Does not enforce size
+//! limits.
 //!
-//! Every operation walks; the owner keeps it short. Integral scores are listpack integers, others their
-//! shortest decimal that reads back as the same double. As in Redis, -0 becomes 0.
+//! Every operation is O(n), so the owner keeps it short. Integral scores are stored as listpack integers, and others as
+//! the shortest decimal that round-trips to the same double. As in Redis, -0 becomes 0.
 
 use super::bounds::compare;
 use crate::listpack::{self, Element, Listpack, Position, ELEMENT_OVERHEAD_MAX};
@@ -9,10 +10,10 @@ use crate::member_table::MemberTable;
 use crate::Mover;
 use std::ops::Range;
 
-/// The longest decimal that a score takes.
+/// The maximum length of a score in decimal.
 const SCORE_BYTES_MAX: usize = 24;
 
-/// Up to here every integral double is an `i64` with the same value.
+/// Below this limit, every integral double converts exactly to an `i64`.
 const INTEGRAL_SCORE_MAX: f64 = 4_611_686_018_427_387_904.0;
 
 #[derive(Clone)]
@@ -34,7 +35,8 @@ impl Compact {
         }
     }
 
-    /// Takes a listpack from outside: pairs, readable scores, strictly in order, no member twice.
+    /// Validates an untrusted listpack: it must hold pairs with valid scores, in strict order, without duplicate
+    /// members.
     pub fn from_listpack(pairs: Listpack) -> Option<Self> {
         let mut seen = MemberTable::with_capacity(0);
         let mut last: Option<(f64, Vec<u8>)> = None;
@@ -65,7 +67,7 @@ impl Compact {
         self.pairs.heap_bytes()
     }
 
-    /// Whether the buffer can take one more member of so many bytes.
+    /// Whether the buffer has room for one more member of `member_bytes`.
     pub fn has_room_for(&self, member_bytes: usize) -> bool {
         self.pairs
             .has_room_for(member_bytes + SCORE_BYTES_MAX + 2 * ELEMENT_OVERHEAD_MAX)
@@ -125,14 +127,14 @@ impl Compact {
         }
     }
 
-    /// How many members come first for which `before` holds.
+    /// The number of leading members for which `before` holds.
     pub fn count(&self, mut before: impl FnMut(Element<'_>, f64) -> bool) -> usize {
         self.pairs(0..self.len())
             .take_while(|&(member, score)| before(member, score))
             .count()
     }
 
-    /// Members and scores in order of rank; `ranks` must lie within the length.
+    /// Members and scores in rank order. `ranks` must be in bounds.
     pub fn pairs(&self, ranks: Range<usize>) -> CompactPairs<'_> {
         let mut elements = self.pairs.iter();
         if ranks.start > 0 {
@@ -161,7 +163,7 @@ impl Compact {
     }
 }
 
-/// Members and scores by rank, from both ends.
+/// A double-ended iterator over members and scores in rank order.
 #[derive(Clone)]
 pub(super) struct CompactPairs<'a> {
     elements: listpack::ListpackIter<'a>,
@@ -190,7 +192,7 @@ impl DoubleEndedIterator for CompactPairs<'_> {
     }
 }
 
-/// Room to write a score in.
+/// Buffers for formatting a score.
 struct ScoreText {
     int: itoa::Buffer,
     real: ryu::Buffer,
@@ -208,14 +210,14 @@ impl ScoreText {
         let text = if score.fract() == 0.0 && score.abs() < INTEGRAL_SCORE_MAX {
             self.int.format(score as i64)
         } else {
-            // Infinities included: they read back as themselves.
+            // This includes infinities, which round-trip.
             self.real.format(score)
         };
         text.as_bytes()
     }
 }
 
-/// A score that this module wrote, or checked when it came in.
+/// Parses a score that this module wrote or has already validated.
 fn stored_score(element: Element<'_>) -> f64 {
     parse_score(element).expect("every second element is a score")
 }

@@ -1,4 +1,5 @@
-//! The big form of a sorted set: members by hash in a table, their order in a tree. Knows no limits.
+//! The large encoding of a sorted set: a hash table of the members and a tree for their order. Does not enforce size
+//! limits.
 
 use super::bounds::compare;
 use super::tree::{self, ScoreTree, ScoredId, Seek};
@@ -41,7 +42,7 @@ impl FullZSet {
         (member, *score)
     }
 
-    /// Adds a member that is not there yet; false when it is.
+    /// Adds a member. Returns false if it already exists.
     pub fn insert(&mut self, member: &[u8], score: f64) -> bool {
         let Ok(index) = self.table.insert(member, score) else {
             return false;
@@ -52,7 +53,7 @@ impl FullZSet {
         true
     }
 
-    /// Gives the member at `index` another score.
+    /// Changes the score of the member at `index`.
     pub fn rescore(&mut self, index: usize, score: f64) {
         let (member, old) = self.table.at(index);
         let found = self.tree.remove(seek(&self.table, *old, member));
@@ -63,7 +64,7 @@ impl FullZSet {
         *self.table.value_mut(index) = score;
     }
 
-    /// Takes out the member at `index`; the table's last member moves there.
+    /// Removes the member at `index` and moves the table's last member into its place.
     pub fn remove(&mut self, index: usize) -> (Box<[u8]>, f64) {
         let (member, score) = self.table.at(index);
         let found = self.tree.remove(seek(&self.table, *score, member));
@@ -88,12 +89,12 @@ impl FullZSet {
         self.tree.rank(|entry| seek(entry) == Ordering::Less)
     }
 
-    /// How many members come first for which `before` holds, by score.
+    /// The number of leading members whose score satisfies `before`.
     pub fn count_scores(&self, before: impl Fn(f64) -> bool) -> usize {
         self.tree.rank(|entry| before(entry.score))
     }
 
-    /// How many members come first for which `before` holds, by member.
+    /// The number of leading members that satisfy `before`.
     pub fn count_members(&self, before: impl Fn(&[u8]) -> bool) -> usize {
         self.tree
             .rank(|entry| before(self.table.at(entry.id as usize).0))
@@ -112,8 +113,8 @@ impl FullZSet {
         ScoredMembers(self.table.iter())
     }
 
-    /// Builds the table in the given order, and the tree with full leaves. None when a member comes twice
-    /// or a score is NaN.
+    /// Builds the table in the given order, and the tree with full leaves. `None` if a member appears twice or a score
+    /// is NaN.
     pub fn from_members<'a>(members: impl Iterator<Item = (&'a [u8], f64)>) -> Option<Self> {
         let mut table = MemberTable::with_capacity(members.size_hint().0.min(PRESIZED_MEMBERS_MAX));
         for (member, score) in members {
@@ -129,14 +130,14 @@ impl FullZSet {
         ids.sort_unstable_by(|&a, &b| compare(key(a), key(b)));
         let mut tree = ScoreTree::new();
         for id in ids {
-            // All that are there come before: no comparison needed.
+            // The ids are sorted, so each one is appended without a comparison.
             let (score, _) = key(id);
             tree.insert(ScoredId { score, id }, |_| Ordering::Less);
         }
         Some(Self { table, tree })
     }
 
-    /// Shows about `count` members; see [`MemberTable::scan`].
+    /// Visits about `count` members; see [`MemberTable::scan`].
     pub fn scan<'a>(
         &'a self,
         cursor: u64,
@@ -159,7 +160,7 @@ impl FullZSet {
     }
 }
 
-/// A size hint from outside may be a lie; up to here it is believed.
+/// The size hint is untrusted, so preallocate at most this many members.
 const PRESIZED_MEMBERS_MAX: usize = 1 << 16;
 
 /// Members and scores in the order of their table.
@@ -170,7 +171,7 @@ impl<'a> Iterator for ScoredMembers<'a> {
     type Item = (&'a [u8], f64);
 
     fn next(&mut self) -> Option<Self::Item> {
-        // They lie all over the memory.
+        // The members are scattered in memory, so prefetch them.
         if let Some((member, _)) = self.0.ahead(AHEAD) {
             prefetch(member.as_ptr());
         }
@@ -184,7 +185,7 @@ impl<'a> Iterator for ScoredMembers<'a> {
 
 impl ExactSizeIterator for ScoredMembers<'_> {}
 
-/// Members and scores by rank, from both ends.
+/// A double-ended iterator over members and scores in rank order.
 #[derive(Clone)]
 pub(super) struct FullPairs<'a> {
     table: &'a MemberTable<f64>,
@@ -215,10 +216,10 @@ impl DoubleEndedIterator for FullPairs<'_> {
     }
 }
 
-/// Where (`score`, `member`) stands among the entries of the tree.
+/// A comparator that locates (`score`, `member`) among the entries of the tree.
 fn seek<'a>(table: &'a MemberTable<f64>, score: f64, member: &'a [u8]) -> impl Seek + 'a {
     move |entry: ScoredId| match entry.score.partial_cmp(&score) {
-        // The entry's member lies elsewhere in memory: fetched only where scores do not decide.
+        // Loading the member may miss the cache, so do it only to break a tie.
         Some(Ordering::Equal) | None => table.at(entry.id as usize).0.cmp(member),
         Some(unequal) => unequal,
     }

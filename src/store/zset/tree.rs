@@ -1,10 +1,10 @@
-//! The order of a sorted set: a counted B+ tree of (score, member id). Members themselves stay in the
-//! table beside it; the tree asks for them, through the caller's `seek`, only where scores are equal.
-//! Knows no commands and no encodings. Our own, since `BTreeMap` knows no ranks.
+//! The order of a sorted set: a counted B+ tree of (score, member id). The members themselves stay in the table; the
+//! tree compares them, through the caller's `seek`, only when scores are equal. Knows nothing of commands or encodings.
+//! It is a custom tree because `BTreeMap` does not support ranks.
 //!
-//! Leaves hold scores and ids in two arrays, 12 bytes an entry, and fill one allocation of 768 bytes.
-//! Inner nodes hold, for each child, its first entry and the number of entries below it: so rank, select and
-//! the bounds of a range are one descent each. Every leaf has the same depth.
+//! Leaves hold scores and ids in two arrays, 12 bytes per entry, and fill one allocation of 768 bytes. Inner nodes hold
+//! each child's first entry and entry count, so rank, select and each bound of a range take one descent. All leaves
+//! have the same depth.
 
 mod node;
 mod range;
@@ -25,11 +25,11 @@ pub(super) struct ScoredId {
     pub id: u32,
 }
 
-/// How an entry of the tree stands to the one that is sought.
+/// Compares an entry of the tree with the target of a search.
 pub(super) trait Seek: Fn(ScoredId) -> Ordering {}
 impl<F: Fn(ScoredId) -> Ordering> Seek for F {}
 
-/// See the module's text.
+/// See the module documentation.
 #[derive(Clone)]
 pub(super) struct ScoreTree {
     root: TreeNode,
@@ -47,7 +47,7 @@ impl ScoreTree {
         }
     }
 
-    /// Puts `entry` where `seek` says it belongs; an equal one must not be there.
+    /// Inserts `entry` at the position that `seek` finds. An equal entry must not exist.
     pub fn insert(&mut self, entry: ScoredId, seek: impl Seek) {
         self.len += 1;
         if let Some(sibling) = self.root.insert(entry, &seek, &mut self.nodes) {
@@ -58,7 +58,7 @@ impl ScoreTree {
         }
     }
 
-    /// Takes out the entry that `seek` calls equal; false when there is none.
+    /// Removes the entry that `seek` matches. Returns false if there is none.
     pub fn remove(&mut self, seek: impl Seek) -> bool {
         if !self.root.remove(&seek, &mut self.nodes) {
             return false;
@@ -74,7 +74,7 @@ impl ScoreTree {
         true
     }
 
-    /// The member of the entry that `seek` calls equal is called `id` from now on. The entry must be there.
+    /// Changes the id of the entry that `seek` matches, which must exist.
     pub fn renumber(&mut self, id: u32, seek: impl Seek) {
         self.root.renumber(id, &seek);
     }
@@ -84,19 +84,19 @@ impl ScoreTree {
         self.root.rank(&before)
     }
 
-    /// The entry at `rank`; panics when there are not so many.
+    /// The entry at `rank`. Panics if it is out of bounds.
     pub fn at(&self, rank: usize) -> ScoredId {
         let (leaf, at) = self.leaf_at(rank);
         leaf.get(at)
     }
 
-    /// The entries with ranks from `start` up to but without `end`, from both ends.
+    /// A double-ended iterator over the entries with ranks in `start..end`.
     pub fn range(&self, start: usize, end: usize) -> Range<'_> {
         let end = end.min(self.len);
         Range::new(self, start.min(end), end)
     }
 
-    /// Bytes that the allocator holds for all nodes.
+    /// Heap bytes allocated for all nodes.
     pub fn heap_bytes(&self) -> usize {
         let inner = allocation_bytes(ARC_BYTES + size_of::<node::Children>())
             + allocation_bytes(node::INNER_CHILDREN * size_of::<Child>());
@@ -110,7 +110,7 @@ impl ScoreTree {
     }
 
     pub fn defrag(&mut self, mover: &mut Mover<'_>) {
-        // Entries whose nodes are moved in one go.
+        // The number of ranks whose nodes are defragmented together.
         const RANKS: usize = 256;
         mover.each(self.len.div_ceil(RANKS), |mover, index| {
             self.root

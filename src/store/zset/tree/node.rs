@@ -1,4 +1,4 @@
-//! The nodes of the counted B+ tree: what happens below the root. Knows nothing of the set's length.
+//! The nodes of the counted B+ tree, and the operations below the root. Knows nothing of the set's length.
 
 use super::{ScoredId, Seek};
 use crate::sharing::own;
@@ -6,13 +6,13 @@ use crate::Mover;
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-/// 62 entries make a leaf of 752 bytes: with the count of its owners the allocator's class of 768, well filled.
+/// 62 entries make a leaf of 752 bytes, which with its reference counts fills the allocator's 768-byte size class.
 pub(super) const LEAF_ENTRIES: usize = 62;
 /// 64 children of 32 bytes: an allocation of 2048 bytes.
 pub(super) const INNER_CHILDREN: usize = 64;
-/// A node that a removal left this empty looks for a neighbour to join.
+/// When a removal leaves a node with at most this many entries or children, it tries to merge with a neighbour.
 const SPARSE_AT_MOST: usize = 16;
-/// Two neighbours join when they leave room for what may come.
+/// Two neighbours merge only if the result is at most this large, which leaves room for insertions.
 const JOINED_AT_MOST: usize = 48;
 
 /// Nodes are shared with clones of the tree, so a change copies only its path.
@@ -34,7 +34,7 @@ pub(super) struct TreeLeaf {
 
 #[derive(Clone)]
 pub(super) struct Child {
-    /// The first entry of this subtree, its two halves apart: the child is eight bytes smaller so.
+    /// The first entry of this subtree. Storing its fields separately saves eight bytes of padding.
     first_score: f64,
     first_id: u32,
     /// Entries in this subtree; members are numbered with `u32`, so it fits.
@@ -42,7 +42,7 @@ pub(super) struct Child {
     node: TreeNode,
 }
 
-/// How many nodes a tree has; every node is made and dropped through it.
+/// Counts a tree's nodes. Every node is created and dropped through it.
 #[derive(Clone, Copy, Default, Debug, PartialEq)]
 pub(super) struct NodeCount {
     pub leaves: usize,
@@ -73,10 +73,10 @@ impl NodeCount {
 }
 
 impl TreeNode {
-    /// Puts `entry` into this subtree; answers the right half when this node had to split.
+    /// Inserts `entry` into this subtree. Returns the new right sibling if this node was split.
     ///
-    /// A full node to whose end something comes hands only that to its new sibling: a set filled in
-    /// ascending order has full nodes.
+    /// When appending to a full node, only the new item goes to the sibling, so a set filled in ascending order has
+    /// full nodes.
     pub fn insert(
         &mut self,
         entry: ScoredId,
@@ -106,8 +106,8 @@ impl TreeNode {
         }
     }
 
-    /// Takes the entry that `seek` calls equal out of this subtree; false when there is none. A leaf or
-    /// inner node below this one that is left sparse joins a neighbour; an empty one goes.
+    /// Removes the entry that `seek` matches from this subtree. Returns false if there is none. A descendant node that
+    /// becomes sparse merges with a neighbour, and an empty one is removed.
     pub fn remove(&mut self, seek: &impl Seek, nodes: &mut NodeCount) -> bool {
         match self {
             TreeNode::Leaf(leaf) => own(leaf).remove(seek),
@@ -163,7 +163,7 @@ impl TreeNode {
         }
     }
 
-    /// The leaf that holds the entry at `rank`, and where in it; `rank` must lie in this subtree.
+    /// The leaf that holds the entry at `rank`, and its index there. `rank` must be within this subtree.
     pub fn leaf_at(&self, mut rank: usize) -> (&TreeLeaf, usize) {
         let mut node = self;
         loop {
@@ -189,7 +189,7 @@ impl TreeNode {
         }
     }
 
-    /// The only child of an inner node, taken out.
+    /// Removes and returns the child of an inner node that has exactly one.
     pub fn take_only_child(&mut self) -> Option<TreeNode> {
         match self {
             TreeNode::Inner(children) if children.len() == 1 => {
@@ -214,7 +214,7 @@ impl TreeNode {
         }
     }
 
-    /// Entries of a leaf, children of an inner node.
+    /// The number of entries in a leaf, or of children in an inner node.
     fn width(&self) -> usize {
         match self {
             TreeNode::Leaf(leaf) => leaf.len(),
@@ -305,7 +305,7 @@ impl Child {
         }
     }
 
-    /// To be called after every change below.
+    /// Call it after every change to the subtree.
     fn refresh_first(&mut self) {
         let first = self.node.first();
         self.first_score = first.score;
@@ -398,7 +398,7 @@ impl TreeLeaf {
     }
 }
 
-/// The child under which `seek`'s entry is, or would have to come.
+/// The child whose subtree holds, or would hold, the entry that `seek` matches.
 fn child_for(children: &[Child], seek: &impl Seek) -> usize {
     children
         .partition_point(|child| seek(child.first()) != Ordering::Greater)
@@ -431,7 +431,7 @@ fn insert_child(
     Some(Child::of(TreeNode::Inner(sibling)))
 }
 
-/// Joins the sparse child at `at` with the neighbour that leaves more room, if one leaves enough.
+/// Merges the sparse child at `at` with its smaller neighbour, if the result is small enough.
 fn join_neighbour(children: &mut Vec<Child>, at: usize, nodes: &mut NodeCount) {
     let width = |at: usize| children.get(at).map_or(usize::MAX, |c| c.node.width());
     let before = width(at.wrapping_sub(1));
@@ -448,7 +448,7 @@ fn join_neighbour(children: &mut Vec<Child>, at: usize, nodes: &mut NodeCount) {
 
 #[cfg(test)]
 impl TreeNode {
-    /// Counts nodes anew and checks everything that must hold between a node and its children.
+    /// Recounts the nodes and checks all invariants between a node and its children.
     pub fn check(&self, depth_below: usize, nodes: &mut NodeCount) {
         match self {
             TreeNode::Leaf(leaf) => {

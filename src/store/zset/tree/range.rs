@@ -1,4 +1,4 @@
-//! Walks a stretch of the tree from both ends. A walk descends once a leaf, not once an entry.
+//! A double-ended iterator over a range of the tree. It descends once per leaf, not once per entry.
 
 use super::{node::TreeLeaf, ScoreTree, ScoredId};
 use std::iter::FusedIterator;
@@ -9,9 +9,9 @@ pub(in crate::zset) struct Range<'a> {
     tree: &'a ScoreTree,
     start: usize,
     end: usize,
-    /// The leaf that holds `start`, and where in it.
+    /// The leaf that holds `start`, and the index in it.
     front: Option<(&'a TreeLeaf, usize)>,
-    /// The leaf that holds `end - 1`, and where in it.
+    /// The leaf and index of the entry last returned from the back.
     back: Option<(&'a TreeLeaf, usize)>,
 }
 
