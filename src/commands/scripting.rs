@@ -1,8 +1,8 @@
-//! Lua scripts and functions: EVAL, FCALL and their kin, SCRIPT and FUNCTION.
+//! Lua scripts and functions: EVAL, FCALL and their variants, SCRIPT and FUNCTION.
 //!
-//! A script is one command of the log: every replica runs it, with the clock and the chance of the entry's stamp. So an entry holds
-//! the script itself: the node puts it in the place of an EVALSHA's digest ([`Scripts`] knows it), and the code of a library behind the name of an
-//! FCALL's function ([`Functions`] knows it), before it goes on.
+//! A script is one command in the log. Every replica runs it with the entry's timestamp and random seed, so the entry
+//! must contain the script itself. Before it passes a call on, the node replaces an EVALSHA's digest with the script
+//! (from [`Scripts`]), and appends the library's code to an FCALL's function name (from [`Functions`]).
 
 pub mod busy;
 mod cache;
@@ -43,12 +43,12 @@ use shebang::ScriptFlags;
 
 use super::{CommandError, Registered};
 
-/// Whether a script that works on copies was put off: it runs beside its worker.
+/// Whether a script that works on copies was deferred, and so runs on a background thread.
 pub fn was_put_off(args: &Args) -> bool {
     Terms::on_copies(args).is_some_and(|terms| !terms.may_be_put_off)
 }
 
-/// The keys that a script wants beside those that it has, where that is its reply.
+/// The additional keys that a script needs, if its reply is a request for keys.
 pub fn wanted_keys(reply: &[u8]) -> Option<Vec<Vec<u8>>> {
     let mut rest = reply.strip_prefix(WANTS)?;
     let mut keys = Vec::new();
@@ -60,7 +60,7 @@ pub fn wanted_keys(reply: &[u8]) -> Option<Vec<Vec<u8>>> {
     Some(keys)
 }
 
-/// Writes the reply of a script, or of a transaction, that wants these keys.
+/// Writes the reply with which a script or a transaction requests these keys.
 pub fn put_wanted_keys(keys: &[Vec<u8>], reply: &mut Reply) {
     reply.raw(WANTS);
     for key in keys {
@@ -69,10 +69,10 @@ pub fn put_wanted_keys(keys: &[Vec<u8>], reply: &mut Reply) {
     }
 }
 
-/// Finds what a call is to run, before the node brings it to its data. A new script becomes known to the node.
+/// Resolves the code that a call runs, before the node routes it. A new script is added to the node's cache.
 ///
 /// # Errors
-/// The call is wrong, or what it names is not known, or no script.
+/// If the call is invalid, or its script or function is unknown or does not compile.
 pub fn prepare(
     command: &'static Registered,
     args: &Args,
@@ -84,7 +84,7 @@ pub fn prepare(
     }
 }
 
-/// What the script or the function of a call says of itself; nothing where it is not known.
+/// The flags that a call's script or function declares; empty if it is unknown.
 fn flags_of(
     command: &Registered,
     args: &Args,
@@ -92,7 +92,7 @@ fn flags_of(
 ) -> ScriptFlags {
     let name = command.command.name;
     if name.contains("FCALL") {
-        // On its way to its shard it has its library's code behind it.
+        // In a routed call, the library's code follows the function name.
         let named =
             fcall::Callee::read(args.at(1)).map_or(args.at(1), |callee| callee.name.as_bytes());
         let found = functions.find(named);
@@ -106,12 +106,12 @@ fn flags_of(
     shebang::parse(body).map_or(ScriptFlags::default(), |(flags, _)| flags)
 }
 
-/// Whether a call that could write promises not to.
+/// Whether a call is read-only, either by its command or by the `no-writes` flag.
 pub fn only_reads(command: &Registered, args: &Args, known: (&Scripts, &Functions)) -> bool {
     !command.is_write || flags_of(command, args, known).has(ScriptFlags::NO_WRITES)
 }
 
-/// What becomes of a call while memory is full.
+/// How a call is handled when memory is full.
 pub fn when_full(command: &Registered, args: &Args, known: (&Scripts, &Functions)) -> WhenFull {
     match command.is_write {
         true => WhenFull::of(flags_of(command, args, known)),
@@ -119,7 +119,8 @@ pub fn when_full(command: &Registered, args: &Args, known: (&Scripts, &Functions
     }
 }
 
-/// The arguments of a script that was asked for while memory is full. Replicas must refuse the same of its commands, so the entry says so.
+/// The arguments of a script that was submitted while memory was full. The entry records this, because all replicas
+/// must refuse the same commands.
 pub fn carefully(args: &Args) -> OwnedArgs {
     match args.at(0) {
         b"RF.EVAL" => Terms::changed(args, |terms| terms.is_full = true),

@@ -1,5 +1,5 @@
-//! The scripts of a node that take long, for those who want to end them (SCRIPT KILL and FUNCTION KILL), and for those who have to wait. Each thread that
-//! runs scripts says for which node it does ([`BusyScripts::join`]).
+//! Tracks a node's long-running scripts, for SCRIPT KILL, FUNCTION KILL and the clients that have to wait. Each thread
+//! that runs scripts registers with its node ([`BusyScripts::join`]).
 
 use std::cell::{Cell, RefCell};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
@@ -23,16 +23,16 @@ const FUNCTION_RUNS: &str =
 /// Characters of a script that [`LongScript::excerpt`] keeps.
 const EXCERPT_CHARS_MAX: usize = 100;
 
-/// A script that takes long.
+/// A long-running script.
 pub struct Busy {
-    /// The name of the function; none for a script.
+    /// The function name; `None` for a script.
     pub function: Option<String>,
-    /// As its client has asked; nothing where that is not known.
+    /// The call as the client sent it; empty if that is unknown.
     pub asked: OwnedArgs,
     pub since: Instant,
-    /// The worker whose thread it has until it ends; none where it runs beside them.
+    /// The worker whose thread it occupies until it ends; `None` if it runs on a background thread.
     worker: Option<u16>,
-    /// It runs to its end: it has written, or stands in the log.
+    /// It cannot be killed, because it has written or is in the log.
     is_bound: bool,
     is_killed: AtomicBool,
 }
@@ -51,25 +51,26 @@ pub struct LongScript {
     pub is_killable: bool,
 }
 
-/// Those of one node, the oldest first.
+/// The long-running scripts of one node, oldest first.
 #[derive(Clone, Default)]
 pub struct BusyScripts(Arc<All>);
 
 #[derive(Default)]
 struct All {
     list: Mutex<Vec<Arc<Busy>>>,
-    /// So many of them have a worker's thread.
+    /// The number of scripts that occupy a worker thread.
     holding: AtomicUsize,
 }
 
 impl BusyScripts {
-    /// The scripts of this thread are among them from now on. `worker`: whose thread it is, if it is one's.
+    /// Registers this thread, so that its scripts are tracked here. `worker` is set if it is a worker's thread.
     pub fn join(&self, worker: Option<u16>) {
         ALL.set(self.clone());
         WORKER.set(worker);
     }
 
-    /// For how long a script has had a worker's thread to itself; none where none has. Costs one load while there is none.
+    /// How long a script has blocked this worker, or `None` if none does. Costs one atomic load if no worker is
+    /// blocked.
     #[inline]
     pub fn held_for(&self, worker: u16) -> Option<Duration> {
         match self.0.holding.load(Relaxed) {
@@ -97,23 +98,23 @@ impl BusyScripts {
     }
 }
 
-/// A script is known as long as this lives.
+/// A guard that keeps a script registered until it is dropped.
 pub struct Entered(Arc<Busy>, BusyScripts);
 
 thread_local! {
     static ALL: RefCell<BusyScripts> = RefCell::default();
     static WORKER: Cell<Option<u16>> = const { Cell::new(None) };
-    /// The script that this thread tries out.
+    /// The script that this thread runs speculatively.
     static ON_TRIAL: RefCell<Option<Entered>> = const { RefCell::new(None) };
 }
 
 impl Entered {
-    /// One that runs on this thread. `args` are those of the entry, or of the question.
+    /// Registers a script that runs on this thread. `args` come from the log entry or from the request.
     pub fn here(args: &Args, is_bound: bool) -> Self {
         Self::new(args, WORKER.get(), is_bound)
     }
 
-    /// One that is to run on a thread of its own.
+    /// Registers a script that will run on its own thread.
     pub fn beside(args: &Args) -> Self {
         Self::new(args, None, false)
     }
@@ -174,7 +175,7 @@ impl Busy {
     }
 }
 
-/// This thread tries a script out, until `f` has ended.
+/// Marks this thread as running `busy` speculatively while `f` runs.
 pub fn while_on_trial<R>(busy: Entered, f: impl FnOnce() -> R) -> R {
     ON_TRIAL.set(Some(busy));
     let result = f();
@@ -186,7 +187,7 @@ pub fn is_on_trial() -> bool {
     ON_TRIAL.with_borrow(Option::is_some)
 }
 
-/// Whether somebody has ended the script that this thread tries out.
+/// Whether the script that this thread runs speculatively has been killed.
 pub fn is_killed_here() -> bool {
     ON_TRIAL.with_borrow(|busy| busy.as_ref().is_some_and(Entered::is_killed))
 }
@@ -195,12 +196,12 @@ fn all() -> BusyScripts {
     ALL.with_borrow(Clone::clone)
 }
 
-/// The script that runs longest.
+/// The longest-running script.
 pub fn oldest() -> Option<Arc<Busy>> {
     all().list().first().cloned()
 }
 
-/// How many scripts have a thread of their own.
+/// The number of scripts that run on their own threads.
 pub fn beside() -> usize {
     all()
         .list()
@@ -209,10 +210,10 @@ pub fn beside() -> usize {
         .count()
 }
 
-/// Ends the functions, or the scripts, that may be ended.
+/// Kills all killable functions, or all killable scripts.
 ///
 /// # Errors
-/// The error reply where there is none.
+/// The error reply if there is nothing to kill.
 pub fn kill(functions: bool) -> Result<(), &'static str> {
     let all = all();
     let all = all.list();
@@ -234,7 +235,7 @@ pub fn kill(functions: bool) -> Result<(), &'static str> {
     })
 }
 
-/// Whether a reply says that there is nothing to end.
+/// Whether a reply says that no script is running.
 pub fn is_idle(reply: &[u8]) -> bool {
     reply.starts_with(b"-NOTBUSY ")
 }

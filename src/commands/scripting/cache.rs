@@ -7,10 +7,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::lua::sha1_hex;
 
-/// Scripts that only EVAL has cached. Beyond that the least recently used goes, as in Redis.
+/// The maximum number of scripts cached only by EVAL. As in Redis, the least recently used one is evicted.
 const RUN_SCRIPTS_MAX: usize = 500;
-/// Redis does not limit loaded scripts. Here the least recently used go beyond these bounds, which
-/// cover all scripts, and their clients get NOSCRIPT.
+/// Limits on all cached scripts. Redis does not limit loaded scripts; here the least recently used are evicted, and
+/// their clients get NOSCRIPT.
 const SCRIPTS_MAX: usize = 100_000;
 const SCRIPT_BYTES_MAX: usize = 128 << 20;
 
@@ -24,7 +24,7 @@ pub fn parse_sha(digits: &[u8]) -> Option<Sha> {
     sha.iter().all(u8::is_ascii_hexdigit).then_some(sha)
 }
 
-/// How a script came into the cache.
+/// How a script entered the cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ScriptOrigin {
     /// By EVAL.
@@ -33,7 +33,7 @@ pub enum ScriptOrigin {
     Loaded,
 }
 
-/// Scripts on their way to another node.
+/// A batch of scripts sent to another node.
 #[derive(Debug, Default)]
 pub struct ScriptBatch {
     /// The generation of the cache that they come from.
@@ -50,7 +50,7 @@ pub struct ScriptBatch {
 #[derive(Default)]
 pub struct Scripts {
     known: Mutex<Known>,
-    /// Counts how often scripts were removed, which invalidates what threads have noted.
+    /// Incremented when scripts are removed, which invalidates the threads' records of what is cached.
     epoch: AtomicU64,
 }
 
@@ -59,7 +59,7 @@ struct Known {
     run: BTreeMap<Sha, Script>,
     loaded: BTreeMap<Sha, Script>,
     bytes: usize,
-    /// Counts uses.
+    /// A logical clock for LRU, incremented on each use.
     clock: u64,
     generation: u64,
     evicted: u64,
@@ -137,8 +137,8 @@ impl Scripts {
         self.known().generation
     }
 
-    /// Copies scripts in digest order, starting behind `after`: those in `only`, or else all.
-    /// `size` is what a text takes of `bytes_max`. A script that exceeds it alone is left out.
+    /// Copies scripts in digest order, starting after `after`: those in `only`, or else all. `size` gives a script's
+    /// cost against `bytes_max`. A script that exceeds the limit by itself is skipped.
     pub fn export(
         &self,
         only: Option<&[Sha]>,
@@ -189,7 +189,7 @@ impl Scripts {
         }
     }
 
-    /// Their number, and the bytes of their text.
+    /// The number of scripts, and their total size in bytes.
     pub fn size(&self) -> (usize, usize) {
         let known = self.known();
         (known.len(), known.bytes)
@@ -244,7 +244,8 @@ impl Known {
         true
     }
 
-    /// Frees a tenth, so that this is rare. Loaded scripts go last, and the newest stays.
+    /// Evicts down to 90% of the limits, so that this rarely runs. Loaded scripts are evicted last, and the newest is
+    /// kept.
     fn make_room(&mut self) {
         let run = self.run.iter().map(|it| (ScriptOrigin::Run, it));
         let loaded = self.loaded.iter().map(|it| (ScriptOrigin::Loaded, it));

@@ -1,4 +1,4 @@
-//! EVAL and its kin: from the arguments of a call to the script that runs.
+//! EVAL and its variants: resolves a call to its script and runs it.
 
 use crate::{Call, CommandError, CommandResult, Registered};
 use ringfort_protocol::{Args, OwnedArgs, Reply};
@@ -13,7 +13,7 @@ use super::texts::{self, ScriptText};
 
 const NOSCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
 
-/// How many keys a call names, checked against its arguments. `no_number` is the error where that is none.
+/// The call's key count, checked against its arguments. `no_number` is the error if it is not an integer.
 pub fn key_count(args: &Args, no_number: CommandError) -> Result<usize, CommandError> {
     let count = ringfort_store::canonical_int(args.at(2)).ok_or(no_number)?;
     if count > args.len() as i64 - 3 {
@@ -24,11 +24,11 @@ pub fn key_count(args: &Args, no_number: CommandError) -> Result<usize, CommandE
     usize::try_from(count).map_err(|_| CommandError::new("ERR Number of keys can't be negative"))
 }
 
-/// What becomes of a script while memory is full.
+/// How a script is handled when memory is full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WhenFull {
     Runs,
-    /// Its commands that would need memory are refused, until one has written.
+    /// Its commands that may allocate memory are refused, unless it has already written.
     RunsCarefully,
     Refused,
 }
@@ -46,7 +46,7 @@ impl WhenFull {
     }
 }
 
-/// A call that can go to its data.
+/// A call that is ready to be routed to its data.
 pub struct PreparedEval {
     /// Whether the command that runs may write.
     pub is_write: bool,
@@ -54,17 +54,17 @@ pub struct PreparedEval {
     /// code, terms, or the name of the read-only variant.
     pub args: Option<OwnedArgs>,
     pub when_full: WhenFull,
-    /// It must not run on the cluster port.
+    /// Whether it is forbidden on the cluster port.
     pub no_cluster: bool,
-    /// It may take long.
+    /// Whether it may contain a loop, and so run for a long time.
     pub may_loop: bool,
-    /// It uses no keys but those that its caller names.
+    /// Whether it uses only the keys that its caller declares.
     pub names_its_keys: bool,
-    /// Its terms say so: its client has to wait for the reply.
+    /// Whether its terms allow deferring it. Its connection must then wait for the reply.
     pub may_be_put_off: bool,
-    /// The digest of a script; none of a function.
+    /// The script's digest; `None` for a function.
     pub sha: Option<Sha>,
-    /// The script that the call names by its digest. It has to come into its place before the call leaves this thread.
+    /// The script that the call names by digest. It must replace the digest before the call leaves this thread.
     pub text: Option<ScriptText>,
 }
 
@@ -73,7 +73,7 @@ impl PreparedEval {
     /// the script or the function declares.
     ///
     /// # Errors
-    /// One that may write cannot be run by a command that only reads.
+    /// If a read-only command calls a script that may write.
     pub fn new(
         (command, call): (&Registered, &Args),
         mut args: Option<OwnedArgs>,
@@ -82,7 +82,7 @@ impl PreparedEval {
         check_flags(flags, !command.is_write)?;
         let is_read = !command.is_write || flags.has(ScriptFlags::NO_WRITES);
         if is_read && command.is_write {
-            // A script that promises to write nothing needs no log entry.
+            // A script with the `no-writes` flag needs no log entry.
             let call = args.as_ref().map_or(*call, OwnedArgs::as_args);
             args = Some(call.renamed(&format!("{}_RO", command.command.name)));
         }
@@ -104,7 +104,7 @@ impl PreparedEval {
 }
 
 impl PreparedEval {
-    /// Puts the script in the place of its digest. `args` are those of the call.
+    /// Replaces the digest with the script's text. `args` are those of the call.
     pub fn put_text(&mut self, args: &Args) {
         if let Some(text) = self.text.take() {
             let args = self.args.as_ref().map_or(*args, OwnedArgs::as_args);
@@ -112,7 +112,7 @@ impl PreparedEval {
         }
     }
 
-    /// Has it run on terms of its own. `args` are those that it has so far.
+    /// Rewrites the call as the internal command that carries `terms`. `args` are its current arguments.
     pub fn lay_down(&mut self, terms: Terms, args: &Args) {
         let name: &[u8] = match (is_function(args.at(0)), self.is_write) {
             (true, true) => b"RF.FCALL",
@@ -128,11 +128,11 @@ impl PreparedEval {
     }
 }
 
-/// Finds and compiles the script of a call, before the node brings it to its data. Makes it known to the node. One that the call names by its digest is still to be
-/// put there ([`PreparedEval::put_text`]).
+/// Resolves and compiles a call's script before the node routes it, and adds it to the node's cache. If the call names
+/// it by digest, the caller must still insert the text ([`PreparedEval::put_text`]).
 ///
 /// # Errors
-/// The call is wrong, or its script is not known or no script.
+/// If the call is invalid, or its script is unknown or does not compile.
 pub fn prepare(
     command: &'static Registered,
     args: &Args,
@@ -166,7 +166,7 @@ pub fn prepare(
     })
 }
 
-/// The script that a call names, as this thread has it compiled. None for a function, and where the node does not know it or it is none.
+/// A call's script, compiled for this thread. `None` for a function, and if the script is unknown or does not compile.
 pub fn find_script(command: &Registered, args: &Args, scripts: &Scripts) -> Option<Compiled> {
     let found = match command.command.name {
         "EVAL" | "EVAL_RO" => None,
@@ -181,7 +181,7 @@ pub fn find_script(command: &Registered, args: &Args, scripts: &Scripts) -> Opti
     compiled.ok()
 }
 
-/// A script that says of itself that it may write cannot be run by the commands that only read.
+/// Read-only commands cannot run a script whose declared flags allow writes.
 fn check_flags(flags: ScriptFlags, is_read: bool) -> Result<(), CommandError> {
     if is_read && flags.has(ScriptFlags::DECLARED) && !flags.has(ScriptFlags::NO_WRITES) {
         return Err(CommandError::new(
@@ -191,7 +191,7 @@ fn check_flags(flags: ScriptFlags, is_read: bool) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Runs EVAL, and EVALSHA with the script in the place of its digest.
+/// Runs EVAL, or an EVALSHA whose digest has been replaced with the script.
 pub fn eval(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandResult {
     run(
         Data::Write(databases),
@@ -201,7 +201,7 @@ pub fn eval(databases: &mut Databases, call: &Call, reply: &mut Reply) -> Comman
     )
 }
 
-/// Runs EVAL where memory was full when it was asked.
+/// Runs an EVAL that was submitted while memory was full.
 pub fn eval_full(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandResult {
     let terms = Terms {
         is_full: true,
@@ -210,7 +210,7 @@ pub fn eval_full(databases: &mut Databases, call: &Call, reply: &mut Reply) -> C
     run(Data::Write(databases), call, terms, reply)
 }
 
-/// Runs EVAL on terms of its own.
+/// Runs EVAL with explicit terms.
 pub fn eval_on_terms(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandResult {
     let (call, terms) = Terms::take(call)?;
     run(Data::Write(databases), &call, terms, reply)
@@ -226,22 +226,22 @@ pub fn eval_ro(databases: &Databases, call: &Call, reply: &mut Reply) -> Command
     )
 }
 
-/// Runs EVAL_RO on terms of its own.
+/// Runs EVAL_RO with explicit terms.
 pub fn eval_ro_on_terms(databases: &Databases, call: &Call, reply: &mut Reply) -> CommandResult {
     let (call, terms) = Terms::take(call)?;
     run(Data::Read(databases), &call, terms, reply)
 }
 
-/// Runs a script. `call` names it as its entry does.
+/// Runs a script. `call` has the form that is stored in the log entry.
 pub(super) fn run(data: Data, call: &Call, terms: Terms, reply: &mut Reply) -> CommandResult {
     key_count(&call.args, CommandError::NotAnInteger)?;
     let body = call.arg(1);
     let lent = texts::lent(body);
-    // One that nobody has looked up.
+    // The digest was never resolved to a script.
     if lent.is_none() && texts::digest(body).is_some() && is_by_digest(call) {
         return Err(CommandError::new(NOSCRIPT));
     }
-    // What runs beside its shard may be of either kind.
+    // A speculative run may be either read-only or not, so check the command name too.
     let only_reads = matches!(data, Data::Read(_)) || call.arg(0).ends_with(b"_RO");
     lua::with(|lua| {
         let compiled = match &lent {
@@ -250,7 +250,7 @@ pub(super) fn run(data: Data, call: &Call, terms: Terms, reply: &mut Reply) -> C
         };
         let compiled = compiled.map_err(CommandError::new)?;
         if compiled.flags.has(ScriptFlags::ALLOW_KEY_LOCKING) && !call.has_semantics_6() {
-            // What replicas of older versions answer.
+            // Reply as replicas of older versions do.
             let text = "ERR Unexpected flag in script shebang: allow-key-locking";
             return Err(CommandError::new(text));
         }

@@ -1,5 +1,6 @@
-//! FCALL and its kin. The node puts the code of the library behind the name of the function, so that an entry of the log holds all that a replica
-//! needs, whatever has become of the library since. The leader of a shard leaves the code out again where an earlier entry has brought it (RF.CODE).
+//! FCALL and its variants. The node appends the library's code to the function name, so that the log entry is
+//! self-contained even if the library changes later. The shard's leader omits the code if an earlier entry has stored
+//! it (RF.CODE).
 
 use crate::{Call, CommandError, CommandResult, Registered};
 use ringfort_protocol::{Args, OwnedArgs, Reply};
@@ -13,20 +14,21 @@ use super::texts;
 
 const NOT_FOUND: CommandError = CommandError::Fixed(&"ERR Function not found");
 
-/// How an entry names a function: its name, the end of a line, the digest of its library's code, and the code, where the shard may not know it.
+/// A function as a log entry names it: its name, a newline, the digest of its library's code, and the code itself if
+/// the shard may not have it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Callee<'a> {
     pub name: &'a str,
-    /// [`DIGEST_BYTES`] of them.
+    /// [`DIGEST_BYTES`] bytes long.
     pub digest: &'a [u8],
     pub code: &'a [u8],
 }
 
-/// The digits of a SHA-1.
+/// The length of a SHA-1 in hexadecimal digits.
 const DIGEST_BYTES: usize = 40;
 
 impl<'a> Callee<'a> {
-    /// Reads the argument of a call. None for the bare name that a client gives: it has no such byte.
+    /// Parses a call's function argument. `None` for a plain name from a client, which has no newline.
     pub fn read(argument: &'a [u8]) -> Option<Self> {
         let end = memchr::memchr(b'\n', argument)?;
         let name = std::str::from_utf8(&argument[..end]).ok()?;
@@ -54,13 +56,13 @@ pub fn function_of(args: &Args) -> Option<String> {
     Some(String::from_utf8_lossy(name).into_owned())
 }
 
-/// The arguments of a script's or a function's call as its client gave them, for those who read of it; none where they are as they were.
+/// The arguments of a script or function call as the client sent them, for display. `None` if they are unchanged.
 pub fn as_asked(args: &Args) -> Option<OwnedArgs> {
-    // The code of a library that is loaded has no call.
+    // Loading a library runs code without any call.
     let name = args.get(0)?;
     let (name, args) = match name.strip_prefix(b"RF.") {
         Some(b"EVAL.FULL") => (&b"EVAL"[..], *args),
-        // Their last argument is the node's.
+        // The last argument is the terms, which the node added.
         Some(asked @ (b"EVAL" | b"EVAL_RO" | b"FCALL" | b"FCALL_RO")) => {
             (asked, args.part(0, args.len() - 1)?)
         }
@@ -85,7 +87,7 @@ pub fn as_asked(args: &Args) -> Option<OwnedArgs> {
     ))
 }
 
-/// The arguments of a call with its library's code behind the name again, where the shard has it.
+/// The arguments of a call with the library's code restored after the name, if the shard has the code.
 pub fn with_code(args: &Args, databases: &Databases) -> Option<OwnedArgs> {
     let callee = Callee::read(args.get(1).filter(|_| is_function(args.at(0)))?)?;
     let code = databases
@@ -100,10 +102,10 @@ fn count_of(args: &Args) -> Result<usize, CommandError> {
     key_count(args, CommandError::new("ERR Bad number of keys provided"))
 }
 
-/// Finds the function of a call, before the node brings it to its data.
+/// Resolves a call's function before the node routes it.
 ///
 /// # Errors
-/// The call is wrong, or there is no such function.
+/// If the call is invalid or the function does not exist.
 pub fn prepare(
     command: &'static Registered,
     args: &Args,
@@ -136,7 +138,7 @@ pub fn fcall(databases: &mut Databases, call: &Call, reply: &mut Reply) -> Comma
     )
 }
 
-/// Runs FCALL on terms of its own.
+/// Runs FCALL with explicit terms.
 pub fn fcall_on_terms(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandResult {
     let (call, terms) = Terms::take(call)?;
     run(Data::Write(databases), &call, terms, reply)
@@ -152,7 +154,7 @@ pub fn fcall_ro(databases: &Databases, call: &Call, reply: &mut Reply) -> Comman
     )
 }
 
-/// Runs FCALL_RO on terms of its own.
+/// Runs FCALL_RO with explicit terms.
 pub fn fcall_ro_on_terms(databases: &Databases, call: &Call, reply: &mut Reply) -> CommandResult {
     let (call, terms) = Terms::take(call)?;
     run(Data::Read(databases), &call, terms, reply)
@@ -162,7 +164,7 @@ pub fn fcall_ro_on_terms(databases: &Databases, call: &Call, reply: &mut Reply) 
 pub(super) fn run(data: Data, call: &Call, terms: Terms, reply: &mut Reply) -> CommandResult {
     count_of(&call.args)?;
     let callee = Callee::read(call.arg(1)).ok_or(NOT_FOUND)?;
-    // What runs beside its shard may be of either kind.
+    // A speculative run may be either read-only or not, so check the command name too.
     let only_reads = matches!(data, Data::Read(_)) || call.arg(0).ends_with(b"_RO");
     lua::with(|lua| {
         let code = match callee.code {
@@ -178,7 +180,7 @@ pub(super) fn run(data: Data, call: &Call, terms: Terms, reply: &mut Reply) -> C
     })
 }
 
-/// RF.CODE: the shard keeps code under its digest. With ANEW it forgets all other first.
+/// RF.CODE: stores code in the shard under its digest. With ANEW, drops all other stored code first.
 pub fn keep_code(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandResult {
     if call.is_word(3, ANEW) {
         databases.drop_codes();

@@ -1,30 +1,31 @@
-//! Scripts that may turn to keys that nobody has named. Within a transaction this hears of such keys, and is run again with them. Where somebody looks afterwards
-//! what they hold, the scripts go on as if there were nothing: most turn to keys that they are about to make.
+//! Support for scripts that may access undeclared keys. In a transaction, such keys are collected here and the
+//! transaction is run again with them. If the caller checks the keys afterwards, a script continues as if they did not
+//! exist, because most undeclared keys are ones that the script is about to create.
 
 use std::cell::RefCell;
 
 use super::listing::is_stand_in;
 
-/// What has kept scripts of a transaction from taking place.
+/// The reasons why a transaction's scripts could not complete.
 #[derive(Default)]
 pub struct Hindrances {
-    /// Keys that were missing, each once.
+    /// The missing keys, without duplicates.
     pub missing: Vec<Vec<u8>>,
-    /// One was ended for want of keys, or of the entries of a stream.
+    /// A script was stopped because it lacked keys or the entries of a stream.
     pub wants: bool,
-    /// One of them takes long, and may be put off.
+    /// A script is long-running and can be deferred.
     pub is_put_off: bool,
 }
 
 thread_local! {
-    /// Those so far; none where no such transaction runs.
+    /// The reasons collected so far; `None` unless such a transaction is running.
     static HINDRANCES: RefCell<Option<Hindrances>> = const { RefCell::new(None) };
-    /// Keys that were taken for missing; none where nobody will look whether they are.
+    /// The keys that were assumed not to exist; `None` if the caller will not verify such assumptions.
     static ASSUMED: RefCell<Option<Vec<Vec<u8>>>> = const { RefCell::new(None) };
 }
 
-/// Runs a command whose scripts may come to their end without keys that they turn to. Gives these keys, each once: what has come of it holds only if
-/// nothing is there.
+/// Runs a command whose scripts may assume that undeclared keys do not exist. Returns those keys, without duplicates.
+/// The result is valid only if none of them exists.
 pub fn while_assuming<R>(run: impl FnOnce() -> R) -> (R, Vec<Vec<u8>>) {
     ASSUMED.set(Some(Vec::new()));
     let result = run();
@@ -34,7 +35,8 @@ pub fn while_assuming<R>(run: impl FnOnce() -> R) -> (R, Vec<Vec<u8>>) {
     (result, assumed)
 }
 
-/// A script has come to its end as if these keys were missing. Whether that may stand until somebody has looked.
+/// Records that a script has completed assuming that these keys do not exist. Returns whether the result may stand
+/// until that is verified.
 pub(super) fn may_assume(missing: &[Vec<u8>]) -> bool {
     ASSUMED.with_borrow_mut(|assumed| match assumed {
         Some(assumed) if !missing.iter().any(|key| is_stand_in(key)) => {
@@ -45,13 +47,13 @@ pub(super) fn may_assume(missing: &[Vec<u8>]) -> bool {
     })
 }
 
-/// Runs the commands of a transaction. Gives what its scripts have met with.
+/// Runs the commands of a transaction, and returns what kept its scripts from completing.
 pub fn while_finding<R>(run: impl FnOnce() -> R) -> (R, Hindrances) {
     HINDRANCES.set(Some(Hindrances::default()));
     let result = run();
     let mut met = HINDRANCES.take().unwrap_or_default();
     if !met.missing.is_empty() {
-        // It runs again in any case.
+        // The transaction runs again anyway, so fetch the assumed keys too.
         ASSUMED.with_borrow(|assumed| met.missing.extend(assumed.iter().flatten().cloned()));
     }
     met.missing.sort_unstable();
@@ -59,7 +61,7 @@ pub fn while_finding<R>(run: impl FnOnce() -> R) -> (R, Hindrances) {
     (result, met)
 }
 
-/// Whether the script that begins is within such a transaction.
+/// Whether the current script is part of such a transaction.
 pub(super) fn is_on() -> bool {
     HINDRANCES.with_borrow(Option::is_some)
 }

@@ -1,5 +1,4 @@
-//! The functions of the cluster: which libraries there are, and what FUNCTION's subcommands make of them. Where they are kept, and how they come to
-//! all nodes, is the node's affair.
+//! The cluster's function libraries, and how the FUNCTION subcommands change them. The node stores and replicates them.
 
 mod library;
 mod manage;
@@ -18,29 +17,30 @@ use library::{name_of, Library};
 
 pub use table::COMMANDS;
 
-/// What the code of a library, or a payload of FUNCTION RESTORE, may have in bytes: more than the cluster keeps of all together.
+/// The maximum size of a library's code or of a FUNCTION RESTORE payload. It exceeds what the cluster stores for all
+/// libraries together.
 const CODE_BYTES_MAX: usize = 1 << 20;
 
-/// All libraries of the cluster at one moment.
+/// A snapshot of all libraries of the cluster.
 #[derive(Clone, Debug, Default)]
 pub struct Functions {
     libraries: BTreeMap<String, Arc<Library>>,
-    /// By their names in lower case: FCALL does not look at the case. With the places that they have in their libraries.
+    /// Each function's library and its index there, by lowercase name: FCALL ignores case.
     functions: BTreeMap<String, (Arc<Library>, usize)>,
 }
 
-/// What one command makes of the libraries.
+/// The change that one command makes to the libraries.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct LibraryChange {
-    /// Libraries by name as they are to be kept; none: it is to go.
+    /// The encoded libraries to store, by name. `None` deletes the library.
     pub items: Vec<(String, Option<Vec<u8>>)>,
-    /// What the client is told when that is done.
+    /// The reply to send once the change is applied.
     pub reply: Vec<u8>,
     /// The first semantics version whose nodes can run all libraries after the change; 0 for any.
     pub semantics: u16,
 }
 
-/// What becomes of the libraries that are there when others are restored.
+/// How FUNCTION RESTORE treats existing libraries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Policy {
     Append,
@@ -58,7 +58,7 @@ impl Functions {
         self.libraries.values().map(|library| &library.code[..])
     }
 
-    /// The libraries that are kept as `items`. One that cannot be read was written by a newer version, and is passed over.
+    /// Decodes the stored libraries. One that cannot be decoded was written by a newer version and is skipped.
     pub fn new<'a>(items: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> Self {
         let mut all = Self::default();
         for (name, bytes) in items {
@@ -72,7 +72,7 @@ impl Functions {
         all
     }
 
-    /// Adds a library whose functions have no names that others have.
+    /// Adds a library whose function names do not conflict with existing ones.
     fn put(&mut self, library: Arc<Library>) {
         for (at, function) in library.functions.iter().enumerate() {
             let name = function.name.to_ascii_lowercase();
@@ -89,7 +89,7 @@ impl Functions {
         removed.is_some()
     }
 
-    /// The function of this name, in any case, and its library.
+    /// Looks up a function and its library by name, ignoring case.
     pub fn find(&self, name: &[u8]) -> Option<(&Function, &Library)> {
         let name = std::str::from_utf8(name).ok()?;
         let (library, at) = match self.functions.get(name) {
@@ -99,16 +99,16 @@ impl Functions {
         Some((&library.functions[*at], library))
     }
 
-    /// How many libraries there are, how many functions, and the bytes of their code.
+    /// The number of libraries, the number of functions, and the size of their code in bytes.
     pub fn size(&self) -> (usize, usize, usize) {
         let bytes = self.libraries.values().map(|library| library.code.len());
         (self.libraries.len(), self.functions.len(), bytes.sum())
     }
 
-    /// What a call of FUNCTION LOAD, DELETE, FLUSH or RESTORE makes of the libraries.
+    /// Computes the change that FUNCTION LOAD, DELETE, FLUSH or RESTORE makes.
     ///
     /// # Errors
-    /// What its client is told; nothing is to change then.
+    /// The error reply for the client. Nothing changes in that case.
     pub fn change(&self, args: &Args) -> Result<LibraryChange, CommandError> {
         let is = |name: &str| args.at(1).eq_ignore_ascii_case(name.as_bytes());
         let (after, name) = if is("LOAD") {
@@ -145,7 +145,7 @@ impl Functions {
         })
     }
 
-    /// What differs.
+    /// The libraries that differ between `self` and `after`.
     fn items_to(&self, after: &Self) -> Vec<(String, Option<Vec<u8>>)> {
         let both = self.libraries.keys().chain(after.libraries.keys());
         let names: BTreeSet<&String> = both.collect();
@@ -160,7 +160,7 @@ impl Functions {
             .collect()
     }
 
-    /// Adds a library by its code, in the place of one of its name if `replace` says so.
+    /// Adds a library from its code. With `replace`, it may replace a library of the same name.
     fn create(&mut self, code: &[u8], replace: bool) -> Result<String, CommandError> {
         if code.len() > CODE_BYTES_MAX {
             return Err(too_long(code.len()));
@@ -176,7 +176,7 @@ impl Functions {
         Ok(name)
     }
 
-    /// Two libraries cannot have functions of one name.
+    /// Function names must be unique across libraries.
     fn check_names(&self, library: &Library) -> Result<(), CommandError> {
         let mut names = library.functions.iter().map(|function| &function.name);
         match names.find(|name| self.functions.contains_key(&name.to_ascii_lowercase())) {

@@ -1,6 +1,7 @@
-//! Which keys a script uses beside those that its caller names, as far as its last calls have shown. Most are one of its arguments with something
-//! behind it (`KEYS[1] .. ':lock'`). Others have an element between these, which the script takes from a list: the next job of a queue. Who brings such keys along
-//! need not run the script once more for them. It is no more than a guess: a wrong one costs a look at a key that the script does not use.
+//! Predicts a script's undeclared keys from its recent calls. Most are an argument plus a suffix (`KEYS[1] ..
+//! ':lock'`). Others also contain an element that the script pops from a list, such as the next job of a queue.
+//! Fetching these keys in advance saves running the script again. A wrong prediction only costs a lookup of an unused
+//! key.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -16,39 +17,39 @@ use super::lua;
 use super::terms::Terms;
 use crate::{Call, Registered};
 
-/// Scripts of which habits are known. Beyond that all are learned anew.
+/// The maximum number of scripts tracked. Beyond it, all are learned again from scratch.
 const SCRIPTS_MAX: usize = 1_000;
-/// Keys of one script that are brought along, and others that it has used once.
+/// Per script, the maximum numbers of predicted keys and of candidates, which have been seen only once.
 const KEYS_MAX: usize = 32;
 const CANDIDATES_MAX: usize = 64;
-/// What stands behind an argument in a longer one is rather data.
+/// A longer suffix is more likely data than a fixed part of the key.
 const ENDING_BYTES_MAX: usize = 64;
-/// Of the keys and of the other arguments of a call, the first ones are looked at.
+/// Only this many of a call's keys, and this many of its other arguments, are examined.
 const PLACES_MAX: usize = 64;
-/// Habits change: after so many calls they are learned anew.
+/// Access patterns change, so they are learned again after this many calls.
 const CALLS_MAX: u32 = 10_000;
-/// Lessons that nobody has taken.
+/// The maximum number of samples buffered until they are collected.
 const LESSONS_MAX: usize = 200;
-/// Elements that one run of a script has taken from lists, of which is known where they come from, and their length.
+/// The maximum number of popped list elements tracked per script run, and the maximum length of each.
 const TAKEN_MAX: usize = 16;
 const TAKEN_BYTES_MAX: usize = 256;
 
-/// Where an argument of a script stands.
+/// The position of a script's argument, in KEYS or in ARGV.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ArgumentPlace {
     Key(usize),
     Argument(usize),
 }
 
-/// An end of a list from which a script takes an element.
+/// A list, and the end from which a script pops an element.
 type ListEnd = (ArgumentPlace, Side);
 
-/// How a script makes a key.
+/// A template for how a script builds a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct MadeKey {
-    /// None for one that is always the same.
+    /// The argument that is the key's prefix; `None` for a constant key.
     from: Option<ArgumentPlace>,
-    /// Behind that stands what it takes there.
+    /// If set, the element popped from this list follows the prefix.
     element: Option<ListEnd>,
     ending: Vec<u8>,
 }
@@ -56,14 +57,14 @@ struct MadeKey {
 /// As [`ListEnd`], with the database and the key of the list.
 type DatabaseEnd<'a> = (u16, &'a [u8], Side);
 
-/// An element that a script has taken from a list.
+/// An element that a script has popped from a list.
 struct TakenElement {
     list: Vec<u8>,
     side: Side,
     bytes: Vec<u8>,
 }
 
-/// What one run of a script has shown.
+/// The observations from one run of a script.
 pub struct KeySample {
     sha: Sha,
     missed: Vec<MadeKey>,
@@ -73,16 +74,16 @@ pub struct KeySample {
 
 thread_local! {
     static LESSONS: RefCell<Vec<KeySample>> = const { RefCell::new(Vec::new()) };
-    /// By the script that runs.
+    /// The elements that the running script has popped.
     static TAKEN: RefCell<Vec<TakenElement>> = const { RefCell::new(Vec::new()) };
 }
 
-/// A script begins that may turn to keys which nobody has named.
+/// Called when a script starts that may access undeclared keys.
 pub(super) fn begins() {
     TAKEN.with_borrow_mut(Vec::clear);
 }
 
-/// It has called a command, which has answered this.
+/// Records the element in `reply`, if the script's command popped one from a list.
 pub(super) fn note_taken(command: &Registered, call: &Call, reply: &[u8]) {
     let side = match command.command.name {
         "RPOPLPUSH" | "RPOP" => Side::Tail,
@@ -106,7 +107,7 @@ pub(super) fn note_taken(command: &Registered, call: &Call, reply: &[u8]) {
     });
 }
 
-/// What scripts of this thread have shown since the last call.
+/// Takes the samples that this thread's scripts have produced since the last call.
 pub fn take_lessons() -> Vec<KeySample> {
     LESSONS.take()
 }
@@ -119,7 +120,7 @@ fn note(lesson: KeySample) {
     });
 }
 
-/// A script has missed keys. Of those that its call names the last ones, `found`, were put to them.
+/// Records the keys that a script was missing. The last `found` keys of its call were added by earlier runs.
 pub(super) fn missed(sha: &Sha, args: &Args, found: u32, keys: &[Vec<u8>]) {
     let named = Named::of(args, found as usize);
     let made = keys
@@ -133,7 +134,7 @@ pub(super) fn missed(sha: &Sha, args: &Args, found: u32, keys: &[Vec<u8>]) {
     });
 }
 
-/// A script was put off.
+/// Records that a script was deferred.
 pub(super) fn took_long(sha: &Sha) {
     note(KeySample {
         took_long: true,
@@ -141,7 +142,7 @@ pub(super) fn took_long(sha: &Sha) {
     });
 }
 
-/// A script looks at entries of a long stream.
+/// Records that a script reads the entries of a large stream.
 pub(super) fn needed_entries(sha: &Sha) {
     note(KeySample {
         needs_entries: true,
@@ -164,7 +165,7 @@ impl KeySample {
 struct Named<'a> {
     args: Args<'a>,
     keys: usize,
-    /// Where those begin that are no keys.
+    /// The index of the first argument after the keys.
     behind: usize,
 }
 
@@ -191,7 +192,7 @@ impl<'a> Named<'a> {
         keys.chain((0..others).map(ArgumentPlace::Argument))
     }
 
-    /// By an argument and an element that this script has taken from a list, if a key is made of such.
+    /// The template of a key that consists of an argument and a popped list element, if it does.
     fn made_of_element(&self, key: &[u8], taken: &[TakenElement]) -> Option<MadeKey> {
         taken.iter().find_map(|taken| {
             let is_list = |place: &ArgumentPlace| {
@@ -201,7 +202,7 @@ impl<'a> Named<'a> {
             self.places().find_map(|place| {
                 let word = self.at(place).filter(|word| !word.is_empty())?;
                 let ending = key.strip_prefix(word)?.strip_prefix(&taken.bytes[..])?;
-                // Else it is another element, of which this one is the beginning.
+                // Otherwise the popped element is only a prefix of a different element.
                 let is_whole = !ending.first().is_some_and(u8::is_ascii_alphanumeric);
                 (is_whole && ending.len() <= ENDING_BYTES_MAX).then(|| MadeKey {
                     from: Some(place),
@@ -212,7 +213,8 @@ impl<'a> Named<'a> {
         })
     }
 
-    /// By the longest argument with which a key begins. None where it is hardly made of any.
+    /// Derives a key's template from the longest argument that is a prefix of it. `None` if the remaining suffix is too
+    /// long.
     fn how_made(&self, key: &[u8]) -> Option<MadeKey> {
         let of_element = TAKEN.with_borrow(|taken| self.made_of_element(key, taken));
         if of_element.is_some() {
@@ -223,7 +225,7 @@ impl<'a> Named<'a> {
             !word.is_empty() && key.starts_with(word)
         };
         let len = |place: &ArgumentPlace| self.at(*place).map_or(0, <[u8]>::len);
-        // Of several that are as long, the first.
+        // On a tie, keep the first.
         let from =
             self.places().filter(begins).reduce(
                 |best, next| {
@@ -253,9 +255,9 @@ impl<'a> Named<'a> {
 
 #[derive(Default)]
 struct Habits {
-    /// They were used by more than one call.
+    /// Templates seen in more than one call.
     keys: Vec<MadeKey>,
-    /// By one, the latest last.
+    /// Templates seen in one call, newest last.
     candidates: Vec<MadeKey>,
     takes_long: bool,
     needs_entries: bool,
@@ -283,7 +285,7 @@ impl Habits {
     }
 }
 
-/// What is known of the scripts that a worker runs.
+/// The learned access patterns of the scripts that a worker runs.
 #[derive(Default)]
 pub struct KeyPredictor {
     scripts: HashMap<Sha, Habits>,
@@ -304,14 +306,15 @@ impl KeyPredictor {
         }
     }
 
-    /// Whether a script was put off not long ago.
+    /// Whether a script was recently deferred.
     pub fn takes_long(&self, sha: &Sha) -> bool {
         self.scripts
             .get(sha)
             .is_some_and(|habits| habits.takes_long)
     }
 
-    /// Whether a call runs a script that has not needed the entries of long streams. Of functions nothing is known.
+    /// Whether a call runs a script that has not needed the entries of large streams so far. False for functions, which
+    /// are not tracked.
     pub fn needs_no_entries(&self, call: &Args) -> bool {
         let sha = lua::digest_of(call.at(1));
         sha.is_some_and(|sha| {
@@ -320,7 +323,7 @@ impl KeyPredictor {
         })
     }
 
-    /// The arguments of a call that has terms, with the keys that the script will probably use beside those that they name. None where there are none.
+    /// Adds the predicted undeclared keys to the arguments of a call that has terms. `None` if there are none.
     pub fn with_usual_keys(
         &mut self,
         sha: &Sha,
@@ -347,11 +350,12 @@ impl KeyPredictor {
     }
 }
 
-/// Tells what stands in a list, counted from one of its ends.
+/// Returns the list element at an index, counted from the given end.
 pub type ElementAt<'a> = dyn Fn(u16, &[u8], Side, usize) -> Option<Vec<u8>> + 'a;
 
 impl KeyPredictor {
-    /// The keys that scripts will probably make of elements which they take from lists. `calls`: with their databases and terms, in the order in which they will run.
+    /// Predicts the keys that scripts will build from popped list elements. `calls` are in execution order, each with
+    /// its database and terms.
     pub fn keys_of_elements<'a>(
         &self,
         calls: impl Iterator<Item = (u16, Args<'a>)>,
@@ -409,7 +413,7 @@ mod tests {
         OwnedArgs::new(["RF.EVAL", "body", "2", "q:wait", job, "q:", "7", "9 found0"])
     }
 
-    /// As if the script had missed these keys.
+    /// Simulates a run in which the script missed these keys.
     fn run(habits: &mut KeyPredictor, job: &str, keys: &[&str]) {
         let args = call(job);
         let args = args.as_args();
@@ -437,7 +441,7 @@ mod tests {
         run(&mut habits, "q:2", &["q:2:lock", "q:32", "q:meta", "fixed"]);
         let expected = ["fixed", "q:3:lock", "q:meta"];
         assert_eq!(guess(&mut habits, "q:3"), expected);
-        // What it has already is not brought twice.
+        // Keys that the call already has are not added again.
         assert_eq!(guess(&mut habits, "q:meta"), ["fixed", "q:meta:lock"]);
     }
 

@@ -1,5 +1,6 @@
-//! KEYS, SCAN, DBSIZE and RANDOMKEY of scripts that work on copies: they go over what the script has. So the names that fit are found first, over all shards, and the
-//! script is run again with these keys. What it wants listed stands among the keys that were found, under a name that no client would choose.
+//! KEYS, SCAN, DBSIZE and RANDOMKEY in scripts that work on copies. These commands see only the keys that the script
+//! has, so the matching names are first collected from all shards, and the script is run again with those keys. The
+//! request for a listing is a placeholder among the discovered keys, with a name that no client would choose.
 
 use ringfort_protocol::{Args, OwnedArgs};
 use ringfort_store::canonical_int;
@@ -8,24 +9,24 @@ use super::terms::Terms;
 use crate::transactions::packed;
 use crate::{Call, Command};
 
-/// In front of the number of a database and a pattern: it is to be listed, or was.
+/// The placeholder prefixes for a requested and a completed listing. A database number and a pattern follow.
 const WANTED: &str = "\0to be listed ";
 const LISTED: &str = "\0was listed ";
 
-/// Keys of a database that are to be found.
+/// A request to list the matching keys of a database.
 pub struct WantedNames {
-    /// Where that stands among the arguments.
+    /// The argument index of the placeholder.
     place: usize,
     pub database: u16,
     pub pattern: Vec<u8>,
 }
 
-/// Whether a command goes over all keys in such a way.
+/// Whether a command enumerates keys in this way.
 pub(super) fn lists_keys(command: &Command) -> bool {
     ["KEYS", "SCAN", "DBSIZE", "RANDOMKEY"].contains(&command.name)
 }
 
-/// The pattern of KEYS or SCAN; the others go over all names.
+/// The pattern of KEYS or SCAN. The other commands match all names.
 fn pattern_of<'a>(call: &Call<'a>) -> &'a [u8] {
     if call.is_word(0, "KEYS") {
         return call.arg(1);
@@ -35,7 +36,7 @@ fn pattern_of<'a>(call: &Call<'a>) -> &'a [u8] {
     found.map_or(b"*", |at| call.arg(at + 1))
 }
 
-/// The keys that stand for such a call: before the names were found, and after that.
+/// The placeholder keys for such a call: before and after the names are listed.
 pub(super) fn stand_ins(call: &Call) -> [Vec<u8>; 2] {
     [WANTED, LISTED].map(|word| {
         let word = format!("{word}{} ", call.database).into_bytes();
@@ -43,14 +44,14 @@ pub(super) fn stand_ins(call: &Call) -> [Vec<u8>; 2] {
     })
 }
 
-/// Whether a key stands for such a call.
+/// Whether a key is such a placeholder.
 pub fn is_stand_in(key: &[u8]) -> bool {
     [WANTED, LISTED]
         .iter()
         .any(|word| key.starts_with(word.as_bytes()))
 }
 
-/// What the script, or the scripts of the transaction, with these arguments want listed next.
+/// The next listing requested in the arguments of a script or a transaction.
 pub fn wanted_names(args: &Args) -> Option<WantedNames> {
     let places = match packed::may_find_keys(args) {
         true => packed::found_places(args),
@@ -68,7 +69,7 @@ pub fn wanted_names(args: &Args) -> Option<WantedNames> {
 }
 
 impl WantedNames {
-    /// The arguments, with the names that were found. None where these are too many.
+    /// The arguments with the listed names added. `None` if there are too many.
     pub fn found(&self, args: &Args, names: &[Vec<u8>]) -> Option<OwnedArgs> {
         let listed = format!("{LISTED}{} ", self.database).into_bytes();
         let listed = [&listed[..], &self.pattern].concat();
@@ -78,7 +79,8 @@ impl WantedNames {
     }
 }
 
-/// The arguments of a script, or of a transaction with scripts, with further keys. None where it would have too many, or was run too often.
+/// The arguments of a script, or of a transaction with scripts, with more keys added. `None` if that exceeds the limit
+/// on keys or on runs.
 pub fn with_keys(args: &Args, keys: &[Vec<u8>]) -> Option<OwnedArgs> {
     match packed::may_find_keys(args) {
         true => packed::with_found_keys(args, keys),

@@ -1,6 +1,6 @@
-//! Runs scripts: each thread has one state of Lua, and keeps what it has compiled.
+//! Runs scripts. Each thread has one Lua state and caches its compiled scripts.
 //!
-//! A script finds the state as every other did, on every replica: `globals` and `limits` see to it.
+//! Every script starts from the same observable state on every replica; `globals` and `limits` ensure that.
 
 mod base;
 mod bits;
@@ -54,35 +54,35 @@ pub use loan::{Borrower, Loan};
 pub use redis::sha1_hex;
 pub use running::{take_published, Data, RunningScript, Said};
 
-/// Scripts that a thread keeps compiled, and the bytes of their text. Beyond that it begins anew: who makes a new script for every
-/// call must not fill the memory.
+/// The maximum number and total text size of a thread's compiled scripts. Beyond that the cache is cleared, so that a
+/// client that generates a new script for each call cannot exhaust memory.
 const COMPILED_MAX: usize = 1_000;
 const COMPILED_BYTES_MAX: usize = 16 << 20;
-/// Texts that are found by their place.
+/// The maximum number of scripts cached by the address of their text.
 const PLACED_MAX: usize = 100;
 
-/// Instructions that the code of a library may run to register its functions. That happens again with each call of one.
+/// The instruction limit for a library's code to register its functions. That code runs again on every function call.
 const LOADING_INSTRUCTIONS_MAX: i64 = 5_000_000;
 
-/// What a text is.
+/// The kind of source code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Code {
     Script,
     Library,
 }
 
-/// A script, or the code of a library, that can be run.
+/// A compiled script or library.
 #[derive(Clone)]
 pub struct Compiled {
     pub body: Arc<[u8]>,
     pub sha: [u8; 40],
     pub flags: ScriptFlags,
-    /// It may take long.
+    /// Whether it may contain a loop, and so run for a long time.
     pub may_loop: bool,
-    /// It uses no keys but those in KEYS.
+    /// Whether it uses only the keys in KEYS.
     pub names_its_keys: bool,
     code: Code,
-    /// Where the state keeps the function.
+    /// The function's reference in the Lua registry.
     function: c_int,
 }
 
@@ -92,25 +92,25 @@ pub struct Lua {
     memory: *mut ScriptMemory,
     compiled: HashMap<Arc<[u8]>, Compiled, BuildHasherDefault<TextHasher>>,
     compiled_bytes: usize,
-    /// Some of them by the place of their text in memory, where that lies as long as it is held here.
+    /// Compiled scripts by the address of their text, which is stable while the `Arc` is held here.
     placed: HashMap<usize, (Arc<[u8]>, Compiled)>,
-    /// Functions whose scripts the node was told of since the epoch began.
+    /// The functions whose scripts were reported to the node's cache in the current epoch.
     noted: HashSet<c_int>,
     epoch: u64,
-    /// Where the state keeps the table of globals.
+    /// The registry reference of the globals table.
     globals: c_int,
-    /// A step of the collector is due when more is in use.
+    /// The memory usage above which a garbage collection step runs.
     collect_at: usize,
     /// What [`lua_bytes`] counts for this thread.
     told: usize,
     buffers: Buffers,
-    /// Of Redis, as scripts see it now.
+    /// The Redis version that scripts currently see.
     version: &'static str,
 }
 
 static LUA_BYTES: AtomicU64 = AtomicU64::new(0);
 
-/// The memory that Lua takes on all threads of the process, to some 64 KiB each.
+/// The memory that Lua uses on all threads of the process, accurate to about 64 KiB per thread.
 pub fn lua_bytes() -> u64 {
     LUA_BYTES.load(Relaxed)
 }
@@ -133,7 +133,7 @@ thread_local! {
     static LUA: Cell<Option<Box<Lua>>> = const { Cell::new(None) };
 }
 
-/// Runs `f` with the state of this thread, which is made at the first use.
+/// Runs `f` with this thread's Lua state, which is created on first use.
 pub fn with<R>(f: impl FnOnce(&mut Lua) -> R) -> R {
     let mut lua = LUA.take().unwrap_or_else(|| Box::new(Lua::new()));
     let result = f(&mut lua);
@@ -194,7 +194,7 @@ impl Lua {
         unsafe { Stack::new(self.state) }
     }
 
-    /// Takes the text on top of the stack.
+    /// Pops the string on top of the stack.
     fn take_text(&self) -> String {
         let stack = self.stack();
         let text = stack.bytes(-1).unwrap_or(b"unknown error");
@@ -203,7 +203,7 @@ impl Lua {
         text
     }
 
-    /// The script of this text, compiled.
+    /// Compiles a script, or returns it from the cache.
     ///
     /// # Errors
     /// The text of an error reply.
@@ -218,7 +218,7 @@ impl Lua {
         Ok(self.keep(body, flags, Code::Script, function))
     }
 
-    /// The code of a library, compiled. Its first line was looked at by others.
+    /// Compiles a library, or returns it from the cache. The caller has validated its shebang line.
     ///
     /// # Errors
     /// The text of an error reply.
@@ -226,7 +226,7 @@ impl Lua {
         if let Some(compiled) = self.known(body, Code::Library) {
             return Ok(compiled);
         }
-        // The end of the first line stays, so that errors name the right lines.
+        // Keep the shebang's newline, so that errors have the right line numbers.
         let code = &body[memchr::memchr(b'\n', body).unwrap_or(body.len())..];
         let function = self.load(code, c"@user_function");
         let function = function.map_err(|text| format!("ERR Error compiling function: {text}"))?;
@@ -238,12 +238,12 @@ impl Lua {
         known.filter(|known| known.code == code).cloned()
     }
 
-    /// Compiles code and gives the place of the function that it makes, or what is wrong with it.
+    /// Compiles code and returns the function's registry reference, or the compile error.
     fn load(&mut self, code: &[u8], name: &CStr) -> Result<c_int, String> {
         if self.compiled.len() >= COMPILED_MAX || self.compiled_bytes > COMPILED_BYTES_MAX {
             self.forget();
         }
-        // With this byte compiled code begins, which is not to be trusted.
+        // This byte starts Lua bytecode, which cannot be trusted. A leading space turns it into a syntax error.
         let code = match code.first() {
             Some(0x1b) => b" \x1b",
             _ => code,
@@ -275,7 +275,7 @@ impl Lua {
         compiled
     }
 
-    /// As [`Lua::compile`], of a text that others keep too: it is found by its place in memory, without a look at it.
+    /// Like [`Lua::compile`], for a shared text. It is looked up by address, without hashing it.
     ///
     /// # Errors
     /// The text of an error reply.
@@ -294,7 +294,7 @@ impl Lua {
         Ok(compiled)
     }
 
-    /// Whether a script is asked for for the first time in an epoch of the node's scripts.
+    /// Records the use of a script. Returns whether it is the first in this epoch of the node's script cache.
     pub fn note(&mut self, compiled: &Compiled, epoch: u64) -> bool {
         if self.epoch != epoch {
             self.epoch = epoch;
@@ -308,7 +308,7 @@ impl Lua {
         self.noted.clear();
         self.placed.clear();
         for (_, compiled) in self.compiled.drain() {
-            // SAFETY: the state is open, and the function is used no more.
+            // SAFETY: the state is open, and the function is no longer used.
             unsafe { ffi::luaL_unref(self.state, REGISTRY, compiled.function) };
         }
         self.compiled_bytes = 0;
@@ -317,12 +317,12 @@ impl Lua {
         self.collect_at = self.used() + COLLECT_AFTER_MIN;
     }
 
-    /// Runs a script and writes its reply, be it an error.
+    /// Runs a script and writes its reply or error.
     pub fn run(&mut self, script: &Compiled, running: RunningScript, reply: &mut Reply) {
         self.answer(script, &script.sha, running, reply);
     }
 
-    /// Calls a function of a library and writes its reply, be it an error.
+    /// Calls a library's function and writes its reply or error.
     pub fn call<'a>(
         &mut self,
         library: &Compiled,
@@ -387,12 +387,12 @@ impl Lua {
         }
     }
 
-    /// Has the code of a library register its functions.
+    /// Runs a library's code and returns the functions that it registers.
     ///
     /// # Errors
     /// The text of an error reply.
     pub fn learn(&mut self, library: &Compiled) -> Result<Vec<Function>, String> {
-        // It turns to no data, and is called by nobody.
+        // Registration accesses no data and has no caller.
         let databases = Databases::new(0, (0, 0), Limits::default());
         let call = Call {
             args: Args::new(&[], &[]),
@@ -430,7 +430,7 @@ impl Lua {
         }
     }
 
-    /// Has Lua call `call` with `step`, for a script that runs meanwhile.
+    /// Calls `call` with `step` in Lua's protected mode, with `running` as the current script.
     fn protect<T>(&mut self, running: &mut RunningScript, call: ffi::lua_CFunction, step: &mut T) {
         let version = redis::version(running.call.semantics);
         if self.version != version {
@@ -448,7 +448,7 @@ impl Lua {
             (status, (*self.memory).end())
         };
         if status != ffi::LUA_OK {
-            // Memory ran out where no script could catch it, perhaps while the code of a library ran.
+            // Memory ran out outside any script's error handler, possibly while a library's code was running.
             self.stack().set_len(0);
             library::leave(self.stack(), self.globals);
             running.excess.get_or_insert(Excess::Memory);
@@ -464,7 +464,7 @@ impl Lua {
             let used = self.used();
             self.collect_at = used + (used / 2).max(COLLECT_AFTER_MIN);
         }
-        /// What a change has to be worth to be told.
+        /// The minimum change that is reported to `LUA_BYTES`.
         const STEP: usize = 64 << 10;
         if self.used().abs_diff(self.told) > STEP {
             self.tell(self.used());
@@ -478,7 +478,7 @@ impl Lua {
     }
 }
 
-/// Whether code has anything by which it could go round.
+/// Whether the code contains any keyword that allows a loop or recursion.
 fn may_loop(body: &[u8]) -> bool {
     let words: [&[u8]; 4] = [b"for", b"while", b"repeat", b"function"];
     words
@@ -486,7 +486,7 @@ fn may_loop(body: &[u8]) -> bool {
         .any(|word| memchr::memmem::find(body, word).is_some())
 }
 
-/// Writes what comes of a script that did not end by itself.
+/// Writes the reply for a script that was stopped before it completed.
 fn end_early(excess: Excess, running: &RunningScript, name: &[u8], reply: &mut Reply) {
     let text = limits::text_of(excess, running);
     match excess {
@@ -508,14 +508,15 @@ fn end_early(excess: Excess, running: &RunningScript, name: &[u8], reply: &mut R
     }
 }
 
-/// In place of a reply, which never begins so: the script is to be tried out first, it was and has more to do, or its data were gone.
+/// Markers that replace a reply; no real reply starts with a NUL. In order: the script must first run speculatively,
+/// its speculative run needs to do more than read, or its data is no longer available.
 pub const PUT_OFF: &[u8] = b"\0put off";
 pub const TRIED: &[u8] = b"\0tried";
 pub const LOST: &[u8] = b"\0lost";
-/// It turns to keys that it does not have. They stand behind it, each with its length in front (u32, little-endian).
+/// The marker for a script that needs more keys. The keys follow, each prefixed with its length (u32, little-endian).
 pub const WANTS: &[u8] = b"\0wants";
 
-/// Garbage that is not worth a round of the collector.
+/// The minimum growth in bytes that justifies a garbage collection cycle.
 const COLLECT_AFTER_MIN: usize = 1 << 20;
 
 impl Drop for Lua {
@@ -529,7 +530,7 @@ impl Drop for Lua {
     }
 }
 
-/// Fills a new state, and notes the place of the globals in the integer that it is given.
+/// Initializes a new state, and stores the registry reference of the globals in the integer passed as its argument.
 unsafe extern "C-unwind" fn prepare(state: *mut ffi::lua_State) -> c_int {
     // SAFETY: `Lua::new` calls it.
     unsafe {

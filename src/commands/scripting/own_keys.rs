@@ -1,22 +1,23 @@
-//! Whether a script uses no other keys than those that its caller names: where that can be seen from its text it runs in the shard of these keys. Of any
-//! other script nobody knows before it has run. Text that is no Lua says nothing either.
+//! Static analysis of whether a script uses only the keys that its caller declares. If its text shows that, it runs in
+//! the shard of those keys. For any other script, including text that is not valid Lua, the keys are unknown until it
+//! runs.
 
 use std::collections::HashSet;
 
 use super::listing::lists_keys;
 use crate::registry;
 
-/// A word, a sign, or a string of a script.
+/// A lexical token of a script.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Token<'a> {
     Word(&'a [u8]),
     Number,
-    /// Without its quotes.
+    /// A string literal, without its quotes.
     Text(&'a [u8]),
     Sign(u8),
 }
 
-/// The tokens of a script, comments left out. None where a string or a comment does not end.
+/// Tokenizes a script, skipping comments. `None` if a string or comment is unterminated.
 fn tokens(text: &[u8]) -> Option<Vec<Token<'_>>> {
     let (mut tokens, mut at) = (Vec::new(), 0);
     while let Some(&byte) = text.get(at) {
@@ -54,7 +55,7 @@ fn tokens(text: &[u8]) -> Option<Vec<Token<'_>>> {
     Some(tokens)
 }
 
-/// The bytes before the quote that ends a string.
+/// The number of bytes before a string's closing quote.
 fn end_of_text(text: &[u8], quote: u8) -> Option<usize> {
     let mut at = 0;
     while *text.get(at)? != quote {
@@ -63,13 +64,13 @@ fn end_of_text(text: &[u8], quote: u8) -> Option<usize> {
     Some(at)
 }
 
-/// Whether `[[` or `[==[` stands here.
+/// Whether `text` starts with a long bracket, such as `[[` or `[==[`.
 fn is_long(text: &[u8]) -> bool {
     let signs = text[1..].iter().take_while(|byte| **byte == b'=').count();
     text.get(1 + signs) == Some(&b'[')
 }
 
-/// The text between such brackets, and how long it is with them.
+/// The text between long brackets, and its length including the brackets.
 fn long_text(text: &[u8]) -> Option<(&[u8], usize)> {
     let signs = text[1..].iter().take_while(|byte| **byte == b'=').count();
     let end = [&b"]"[..], &text[1..=signs], b"]"].concat();
@@ -78,7 +79,7 @@ fn long_text(text: &[u8]) -> Option<(&[u8], usize)> {
     Some((&text[first..first + len], first + len + end.len()))
 }
 
-/// The expressions up to the bracket that closes, or up to the end, apart at their commas.
+/// Splits the tokens up to the closing bracket, or up to the end, into comma-separated expressions.
 fn expressions<'t, 'a>(tokens: &'t [Token<'a>]) -> Vec<&'t [Token<'a>]> {
     let (mut found, mut first, mut depth) = (Vec::new(), 0, 0);
     for (at, token) in tokens.iter().enumerate() {
@@ -100,7 +101,7 @@ fn expressions<'t, 'a>(tokens: &'t [Token<'a>]) -> Vec<&'t [Token<'a>]> {
     found
 }
 
-/// `KEYS[...]`, or `keys[...]` as functions mostly call what they are given, and nothing behind it.
+/// Whether an expression is exactly `KEYS[...]`, or `keys[...]`, the usual parameter name in functions.
 fn is_of_keys(expression: &[Token]) -> bool {
     match expression {
         [Token::Word(b"KEYS" | b"keys"), Token::Sign(b'['), inner @ .., Token::Sign(b']')] => {
@@ -110,19 +111,19 @@ fn is_of_keys(expression: &[Token]) -> bool {
     }
 }
 
-/// Names that hold keys of the caller and are never given anything else.
+/// The variables that hold a declared key and are never reassigned.
 fn names_of_keys<'a>(tokens: &[Token<'a>]) -> HashSet<&'a [u8]> {
     let (mut names, mut given) = (HashSet::new(), HashSet::new());
     for (at, window) in tokens.windows(2).enumerate() {
         let [Token::Word(word), Token::Sign(b'=')] = window else {
             continue;
         };
-        // `==` compares.
+        // `==` is a comparison.
         if tokens.get(at + 2) == Some(&Token::Sign(b'=')) || !given.insert(*word) {
             names.remove(word);
             continue;
         }
-        // One name of one statement, whose value ends where the next statement begins.
+        // Accept only a single `local` assignment whose value is directly followed by the next statement.
         let value = &tokens[at + 2..];
         let len = value.iter().position(|token| *token == Token::Sign(b']'));
         let value = len.map_or(value, |len| &value[..=len]);
@@ -163,7 +164,7 @@ pub fn names_its_keys(body: &[u8]) -> bool {
         if !matches!(token, Token::Word(b"redis" | b"server")) {
             return true;
         }
-        // Another way to call commands cannot be followed.
+        // Any other way of calling commands cannot be analyzed.
         let [Token::Sign(b'.'), Token::Word(function), rest @ ..] = &tokens[at + 1..] else {
             return false;
         };
@@ -182,7 +183,7 @@ pub fn names_its_keys(body: &[u8]) -> bool {
         };
         match command.single_key {
             Some(1) => arguments.first().is_none_or(is_key),
-            // They go over all keys.
+            // These enumerate all keys.
             _ if lists_keys(command.command) => false,
             _ if command.command.keys.is_empty() && command.subcommands.is_empty() => true,
             _ => arguments.iter().all(is_key),

@@ -1,4 +1,4 @@
-//! SCRIPT: the script cache, and the end of scripts that run too long.
+//! SCRIPT: manages the script cache and kills long-running scripts.
 
 use crate::{Call, CommandError, CommandResult, Host, Pending, Registered, Session};
 use ringfort_protocol::{Args, OwnedArgs, Reply};
@@ -87,7 +87,7 @@ pub fn flush(
     Ok(())
 }
 
-/// SCRIPT KILL and FUNCTION KILL. Where nothing runs here the node asks the others (RF.KILL).
+/// SCRIPT KILL and FUNCTION KILL. If nothing is running here, the node asks the other nodes (RF.KILL).
 pub fn kill(_: &dyn Host, call: &Call, reply: &mut Reply) -> CommandResult {
     let functions = call.is_word(0, "FUNCTION");
     busy::kill(functions).map_err(CommandError::new)?;
@@ -95,7 +95,8 @@ pub fn kill(_: &dyn Host, call: &Call, reply: &mut Reply) -> CommandResult {
     Ok(())
 }
 
-/// RF.KILL: the same, asked of every node. What there is to say is no error: others may say more.
+/// RF.KILL: the same, sent to every node. A failure is a status reply and not an error, because another node may
+/// succeed.
 pub fn kill_here(_: &Databases, call: &Call, reply: &mut Reply) -> CommandResult {
     match busy::kill(call.is_word(1, "FUNCTION")) {
         Ok(()) => reply.ok(),

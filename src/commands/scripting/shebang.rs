@@ -1,24 +1,25 @@
-//! The first line of a script, if it begins with `#!`: the engine and what the script promises. Functions promise the same by other ways.
+//! A script's optional `#!` line, which declares its engine and flags. Functions declare the same flags when they are
+//! registered.
 
-/// What a script or a function says of itself.
+/// The flags that a script or function declares.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct ScriptFlags(u8);
 
 impl ScriptFlags {
     pub const NO_WRITES: Self = Self(1);
     pub const ALLOW_OOM: Self = Self(2);
-    /// No node here answers with old data.
+    /// Has no effect: no node serves stale data.
     const ALLOW_STALE: Self = Self(4);
     pub const NO_CLUSTER: Self = Self(8);
-    /// Keys may always lie in several slots.
+    /// Has no effect: keys may always be in several slots.
     const ALLOW_CROSS_SLOT_KEYS: Self = Self(16);
     /// Upstash's flag for scripts that need only their keys locked. Every script gets that here, so it changes nothing. Known from semantics
     /// version 6 on.
     pub const ALLOW_KEY_LOCKING: Self = Self(32);
-    /// It says anything at all. Scripts without such a line are run as they always were.
+    /// Set if the script has a shebang at all. Scripts without one keep the legacy behaviour.
     pub const DECLARED: Self = Self(128);
 
-    /// As Redis orders them.
+    /// In Redis' order.
     const NAMES: [(&'static str, Self); 6] = [
         ("no-writes", Self::NO_WRITES),
         ("allow-oom", Self::ALLOW_OOM),
@@ -42,7 +43,7 @@ impl ScriptFlags {
         found.map(|(_, flag)| *flag)
     }
 
-    /// The flag of this name, which scripts have to write in lower case and functions as they like.
+    /// Looks up a flag by name, ignoring case. Functions may use any case; scripts must use lower case.
     pub fn named_in_any_case(name: &[u8]) -> Option<Self> {
         let mut known = Self::NAMES.iter();
         let found = known.find(|(known, _)| name.eq_ignore_ascii_case(known.as_bytes()));
@@ -55,7 +56,7 @@ impl ScriptFlags {
         here.map(|(name, _)| *name).collect()
     }
 
-    /// As a byte, to be kept; [`ScriptFlags::from_bits`] reads it.
+    /// The flags as a byte for storage; [`ScriptFlags::from_bits`] reads it.
     pub fn bits(self) -> u8 {
         self.0
     }
@@ -65,7 +66,7 @@ impl ScriptFlags {
     }
 }
 
-/// Gives the flags, and the code behind the line: its end stays, so that errors name the right lines.
+/// Returns the flags and the code after the shebang. The newline is kept, so that errors have the right line numbers.
 ///
 /// # Errors
 /// The text of an error reply.

@@ -1,5 +1,6 @@
-//! Tries a script out that takes long before it writes anything: on a thread of its own, with the data of its shard on loan, so that others are served and
-//! somebody may end it. When it has more to do than to read it is run again as a whole, by the log.
+//! Speculative execution of a script that runs long before its first write. It runs on its own thread and borrows the
+//! shard's data, so that other clients are served and the script can be killed. If it needs to do more than read, it is
+//! run again from the start through the log.
 
 use std::time::Instant;
 
@@ -13,7 +14,7 @@ use super::lua::{take_published, Borrower, Data, Said, LOST, TRIED};
 use super::terms::Terms;
 use super::{eval, fcall};
 
-/// What has come of it.
+/// The result of a speculative run.
 pub struct SpeculativeRun {
     pub outcome: TrialOutcome,
     pub reply: Vec<u8>,
@@ -26,27 +27,28 @@ pub struct SpeculativeRun {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TrialOutcome {
-    /// The reply holds if the data were the same all the time.
+    /// It completed. The reply is valid if the data did not change during the run.
     Ended,
-    /// It was ended, and has changed nothing but what it may have written nowhere, or on copies.
+    /// It exceeded a limit. Any writes went only to scratch data or to copies.
     Stopped,
-    /// By SCRIPT KILL: copies that it has written to are to be thrown away.
+    /// SCRIPT KILL stopped it. Any copies that it wrote to must be discarded.
     Killed,
-    /// It would write now.
+    /// It is about to write.
     Writes,
-    /// Its data are elsewhere.
+    /// Its data is no longer available here.
     Lost,
 }
 
-/// Where a script is tried out.
+/// The data that a speculative run works on.
 pub enum TrialData<'a> {
-    /// Beside its shard.
+    /// Data borrowed from its shard.
     Beside(&'a Borrower),
-    /// On data of its own: it names no key, or works on copies.
+    /// Its own data: it declares no keys, or works on copies.
     Nowhere(&'a mut Databases),
 }
 
-/// Tries a script out. `call` is one of RF.EVAL or its like; `busy`: as what others know it.
+/// Runs a script speculatively. `call` is an RF.EVAL or one of its variants; `busy` is its registration as a running
+/// script.
 pub fn try_out(call: &Call, place: TrialData, busy: Entered) -> SpeculativeRun {
     let began = Instant::now();
     let mut reply = Vec::new();
@@ -65,7 +67,7 @@ pub fn try_out(call: &Call, place: TrialData, busy: Entered) -> SpeculativeRun {
     let outcome = match &reply {
         reply if reply.starts_with(TRIED) => TrialOutcome::Writes,
         reply if reply.starts_with(LOST) => TrialOutcome::Lost,
-        // It may have come to its end all the same.
+        // It may have completed despite the kill.
         reply if was_killed && reply.starts_with(b"-ERR Script killed ") => TrialOutcome::Killed,
         reply if reply.starts_with(b"-ERR the script was ended") => TrialOutcome::Stopped,
         _ => TrialOutcome::Ended,
@@ -93,7 +95,7 @@ fn run(data: Data, call: &Call, reply: &mut Reply) -> Result<(), CommandError> {
     }
 }
 
-/// The arguments of a call that was put off, for a second one that is not.
+/// The arguments with which a deferred call is run again, this time without being deferred.
 pub fn as_a_whole(args: &Args) -> OwnedArgs {
     Terms::changed(args, |terms| terms.may_be_put_off = false)
 }

@@ -1,4 +1,4 @@
-//! Declarations of EVAL and its kin, and of SCRIPT.
+//! Declarations of EVAL and its variants, and of SCRIPT.
 
 use crate::framework::spec::{
     Acl, Arg, Arity, Command, CommandFamily, Flags, KeyFlags, KeySpec, Merge, Run, Spread,

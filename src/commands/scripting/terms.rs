@@ -1,34 +1,35 @@
-//! By what rules a script runs. Replicas must end it alike, so what is not so for every script stands in its entry: the last argument of RF.EVAL
-//! and its like.
+//! A script's terms: the parameters of its execution. All replicas must reach the same result, so whatever varies
+//! between calls is stored in the log entry, as the last argument of RF.EVAL and its variants.
 
 use std::ops::Range;
 
 use crate::{Call, CommandError, Session};
 use ringfort_protocol::{Args, OwnedArgs};
 
-/// Instructions of Lua that a script may run where nothing else is said: the default of `script-instructions-max`. A call of a command counts a
-/// hundred, so fifty million of them are allowed.
+/// The default of `script-instructions-max`, the number of Lua instructions that a script may run. A command call
+/// counts as 100, so this allows 50 million calls.
 pub const INSTRUCTIONS_DEFAULT: i64 = 5_000_000_000;
 
-/// So many keys that its caller has not named a script may use.
+/// The maximum number of undeclared keys that a script may use.
 pub const FOUND_KEYS_MAX: u32 = 50_000;
-/// It is run once more for those that it was found to use, and for those that only these have led it to, but no more often than this.
+/// The maximum number of reruns. A script is run again with the keys that it was found to use, and those may lead it to
+/// more keys.
 pub const FOUND_RUNS_MAX: u32 = 1_000;
 
-/// What it was under the first semantics.
+/// The instruction limit under the first semantics version.
 const INSTRUCTIONS_ONCE: i64 = 100_000_000;
 
-/// Since these semantics scripts may run long, and their garbage is collected meanwhile.
+/// The first semantics version in which scripts may run long, with garbage collection while they run.
 const LONG_SCRIPTS_SINCE: u16 = 3;
 
-/// Since these semantics there are users who may not do everything, and nodes that call commands otherwise.
+/// The first semantics version with restricted users and renamed commands.
 const USERS: u16 = 3;
 
-/// What precedes the caller.
+/// The prefix of the caller field.
 const BY: &[u8] = b" by:";
-/// What stands between the terms and the rights of a caller.
+/// The separator before the caller's permissions.
 const AS: &[u8] = b" as ";
-/// What stands before the names of commands.
+/// The prefix of the renamed commands field.
 const CALLS: &[u8] = b" calls:";
 
 /// The connection that has called a script. Scripts run on other nodes too, and report their ACL denials to its node.
@@ -71,36 +72,38 @@ impl<'a> ScriptCaller<'a> {
     }
 }
 
-/// The rules of one script.
+/// The execution parameters of one script call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Terms<'a> {
     pub instructions_max: i64,
     /// An encoded [`ScriptCaller`]. Present if the script has `rights`, or can flush because the
     /// cluster has one shard.
     pub caller: Option<&'a [u8]>,
-    /// Memory was full when it was asked: commands that need some are refused, until one has written.
+    /// Memory was full when it was submitted. Commands that may allocate are refused, unless it has already written.
     pub is_full: bool,
-    /// Where it takes long before it has written anything it is ended, to be tried out beside the others: see [`super::speculative_run`].
+    /// If it runs long before its first write, it is stopped and deferred to a background thread; see
+    /// [`super::speculative_run`].
     pub may_be_put_off: bool,
-    /// It works on copies of its keys' values, of which nobody knows until it ends: what it has written is no reason not to put it off, or to kill it. Such
-    /// terms stand in no entry.
+    /// It works on copies of its keys' values, which are invisible until it ends, so it can be deferred or killed even
+    /// after it has written. Such terms never appear in a log entry.
     pub on_copies: bool,
     /// Garbage is collected while it runs.
     pub collects: bool,
-    /// It may turn to keys that nobody has named: it is ended then, as if it had never run, and run again with them. So many were found so far; they stand
-    /// behind those that its caller names. Such terms stand in no entry either.
+    /// Set if it may access undeclared keys, in which case its run is discarded and repeated with those keys. Holds the
+    /// number found so far; they follow the declared keys. Such terms never appear in a log entry either.
     pub found_keys: Option<u32>,
-    /// It was run so often for that.
+    /// How many times it has been run again for that reason.
     pub runs: u32,
-    /// What its caller may do, where that is not everything ([`User::rights`](crate::acl::User::rights)). It is decided by these alone, whatever has
-    /// become of the user: all replicas have to come to the same.
+    /// The caller's permissions, if they are restricted ([`User::rights`](crate::acl::User::rights)). Only these are
+    /// checked, even if the user has changed since, because all replicas must reach the same result.
     pub rights: Option<&'a [u8]>,
-    /// What commands are called where it was asked, if not as in the table ([`CommandNames::text`](crate::CommandNames::text)).
+    /// The renamed commands of the node that received the call, if any
+    /// ([`CommandNames::text`](crate::CommandNames::text)).
     pub names: Option<&'a [u8]>,
 }
 
 impl<'a> Terms<'a> {
-    /// Those of an entry that says nothing of them.
+    /// The default terms, for an entry that has none.
     pub fn of(semantics: u16) -> Self {
         Self {
             instructions_max: match semantics >= LONG_SCRIPTS_SINCE {
@@ -197,7 +200,7 @@ impl<'a> Terms<'a> {
         Some(terms)
     }
 
-    /// Those of a call that works on copies.
+    /// The terms of a call, if it works on copies.
     pub fn on_copies(args: &Args<'a>) -> Option<Self> {
         let names: [&[u8]; 4] = [b"RF.EVAL", b"RF.EVAL_RO", b"RF.FCALL", b"RF.FCALL_RO"];
         if !names.contains(&args.at(0)) {
@@ -206,7 +209,7 @@ impl<'a> Terms<'a> {
         Self::decode(args.at(args.len() - 1)).filter(|terms| terms.on_copies)
     }
 
-    /// The arguments of a call that has terms, with others. What makes no sense stays as it is.
+    /// The arguments of a call with `change` applied to its terms. Malformed terms are left unchanged.
     pub fn changed(args: &Args<'a>, change: impl FnOnce(&mut Self)) -> OwnedArgs {
         let last = args.len() - 1;
         let Some(mut terms) = Self::decode(args.at(last)) else {
@@ -217,7 +220,7 @@ impl<'a> Terms<'a> {
         OwnedArgs::new(args.from(0).take(last).chain([&terms[..]]))
     }
 
-    /// The arguments of a call that has been found to need further keys, with these. None where it would have too many.
+    /// The arguments of a call with newly discovered keys added. `None` if that exceeds the limit on keys or on runs.
     pub fn with_keys(args: &Args<'a>, keys: &[Vec<u8>]) -> Option<OwnedArgs> {
         let last = args.len() - 1;
         let terms = Self::decode(args.at(last))?;
@@ -248,7 +251,7 @@ impl<'a> Terms<'a> {
         Some(whole)
     }
 
-    /// Where the keys stand that were found, if there are any.
+    /// The argument indexes of the discovered keys; empty if there are none.
     pub fn found_places(args: &Args<'a>) -> Range<usize> {
         let terms = args.get(args.len() - 1).and_then(Self::decode);
         let found = terms.and_then(|terms| terms.found_keys).unwrap_or(0) as usize;
@@ -257,10 +260,10 @@ impl<'a> Terms<'a> {
         end.saturating_sub(found)..end.min(args.len())
     }
 
-    /// Takes the terms off a call that has them behind its own arguments.
+    /// Splits the terms off the end of a call's arguments.
     ///
     /// # Errors
-    /// When there are none.
+    /// If the call has no valid terms.
     pub fn take(call: &Call<'a>) -> Result<(Call<'a>, Self), CommandError> {
         let last = call.len() - 1;
         let terms = Self::decode(call.arg(last));

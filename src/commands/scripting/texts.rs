@@ -1,5 +1,5 @@
-//! Texts of scripts that are not copied with their calls. Such a call names the digest alone, and whoever has it run lends the text. A text may have tens of
-//! kilobytes, and a call is copied several times on its way.
+//! Avoids copying a script's text with its call. The call carries only the digest, and the code that runs it lends the
+//! text. A text can be tens of kilobytes, and a call is copied several times before it runs.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ thread_local! {
     static LENT: RefCell<Vec<ScriptText>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Runs calls that name these scripts.
+/// Runs `run` with these scripts available to the calls that name them.
 pub fn with_texts<R>(texts: &[ScriptText], run: impl FnOnce() -> R) -> R {
     if texts.is_empty() {
         return run();
@@ -39,7 +39,7 @@ pub(super) fn lent(named: &[u8]) -> Option<Arc<[u8]>> {
     })
 }
 
-/// What stands in the place of a script, if that is a digest. No script consists of 40 hexadecimal digits.
+/// The argument as a digest, if it is one. No valid script consists of 40 hexadecimal digits.
 pub(super) fn digest(named: &[u8]) -> Option<Sha> {
     let mut sha: Sha = named.try_into().ok()?;
     sha.make_ascii_lowercase();
@@ -47,7 +47,7 @@ pub(super) fn digest(named: &[u8]) -> Option<Sha> {
 }
 
 impl ScriptText {
-    /// A call with the text in the place of the digest.
+    /// The call's arguments with the digest replaced by the text.
     pub fn put_into(&self, args: &Args) -> OwnedArgs {
         let bytes = args.payload_bytes() + self.body.len();
         let mut whole = OwnedArgs::with_capacity(args.len(), bytes);

@@ -1,4 +1,4 @@
-//! One library of functions: what its first line says, and the bytes as which the cluster keeps it.
+//! One function library: its shebang line and its stored encoding.
 
 use crate::CommandError;
 use ringfort_protocol::split_words;
@@ -7,23 +7,23 @@ use super::super::lua::{self, is_name, Function};
 use super::super::own_keys::names_its_keys;
 use super::super::shebang::ScriptFlags;
 
-/// A library with what its code has registered.
+/// A library and the functions that its code registered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Library {
     pub name: String,
     pub code: Vec<u8>,
-    /// The SHA-1 of the code, in digits.
+    /// The SHA-1 of the code, in hexadecimal.
     pub digest: [u8; 40],
     /// In the order in which they were registered. There is at least one.
     pub functions: Vec<Function>,
-    /// They use no keys but those that they are given.
+    /// Whether its functions use only the keys passed to them.
     pub names_its_keys: bool,
 }
 
-/// The name that the first line gives to a library.
+/// The library name from the shebang line.
 ///
 /// # Errors
-/// When it gives none, or what is no name, or names another engine than Lua.
+/// If the name is missing or invalid, or the engine is not Lua.
 pub fn name_of(code: &[u8]) -> Result<String, CommandError> {
     let error = |text: &'static str| Err(CommandError::new(text));
     let Some(line) = code.strip_prefix(b"#!") else {
@@ -34,7 +34,7 @@ pub fn name_of(code: &[u8]) -> Result<String, CommandError> {
     };
     let mut line = line[..end].to_vec();
     let mut spans = Vec::new();
-    // The engine stands right behind the mark.
+    // The engine name directly follows `#!`.
     let has_engine = line.first().is_some_and(|byte| !byte.is_ascii_whitespace());
     if split_words(&mut line, &mut spans).is_err() {
         return error("ERR Invalid library metadata");
@@ -73,10 +73,10 @@ pub fn name_of(code: &[u8]) -> Result<String, CommandError> {
 }
 
 impl Library {
-    /// Runs the code to learn what it has.
+    /// Runs the code to discover the functions that it registers.
     ///
     /// # Errors
-    /// When the code is wrong or registers nothing.
+    /// If the code fails or registers no function.
     pub fn learn(name: String, code: &[u8]) -> Result<Self, CommandError> {
         let functions = lua::with(|lua| {
             let compiled = lua.compile_library(code)?;
@@ -95,8 +95,8 @@ impl Library {
         })
     }
 
-    /// The number of functions; for each its flags, its name and its description, if it has one; then the code. Numbers are little-endian,
-    /// lengths stand before what they measure.
+    /// Encodes the library: the number of functions; the flags, name and optional description of each; then the code.
+    /// Numbers are little-endian, and strings are length-prefixed.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = (self.functions.len() as u16).to_le_bytes().to_vec();
         for function in &self.functions {

@@ -1,4 +1,5 @@
-//! FUNCTION: what it tells of the libraries. What changes them is left to the node, because the whole cluster has to agree.
+//! The FUNCTION subcommands. Queries are answered here. Changes are deferred to the node, because the whole cluster
+//! must agree on them.
 
 use crate::framework::host::Pending;
 use crate::framework::registry::subcommand_syntax;
@@ -11,10 +12,10 @@ use super::super::busy::{self, Busy};
 use super::library::Library;
 use super::{too_long, CODE_BYTES_MAX};
 
-/// The node has the cluster change its libraries as [`super::Functions::change`] says, and writes the reply.
+/// Defers the call to the node, which applies [`super::Functions::change`] cluster-wide and writes the reply.
 pub fn change(session: &mut Session, _: &dyn Host, call: &Call, _: &mut Reply) -> CommandResult {
     let bytes = call.args.payload_bytes();
-    // It has to travel, so what is hopeless is refused here.
+    // Reject oversized code here, before it is sent to other nodes.
     if bytes > CODE_BYTES_MAX + 1024 {
         return Err(too_long(bytes));
     }

@@ -79,7 +79,8 @@ const SUBCOMMAND: Command = Command {
     ..Command::BASE
 };
 
-/// What changes the libraries. All that its connection has asked before comes first: others see at once what it does.
+/// Defaults for subcommands that change libraries. They wait for their connection's earlier commands, because other
+/// clients see the change immediately.
 const CHANGE: Command = Command {
     flags: Flags::NOSCRIPT.and(Flags::WRITE).and(Flags::AFTER_OTHERS),
     run: Run::Session(manage::change),

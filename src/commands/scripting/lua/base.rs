@@ -1,5 +1,5 @@
-//! Functions of Lua's base library that a script gets in a form of ours: because Lua's own would let replicas differ, reach out of
-//! the script, or trust code that it must not.
+//! Replacements for functions of Lua's base library. The originals would let replicas diverge, escape the sandbox, or
+//! load untrusted bytecode.
 
 use std::ffi::c_int;
 
@@ -11,7 +11,7 @@ use super::running::{running, text_buffer, with_running};
 use super::sealed;
 use super::stack::{ffi, functions, LuaResult, LuaType, Raise, Stack, REGISTRY};
 
-/// Puts them into the table on top of the stack.
+/// Registers the functions in the table on top of the stack.
 pub fn put(stack: Stack) {
     functions!(stack,
         "collectgarbage" => collectgarbage,
@@ -32,7 +32,7 @@ pub fn put(stack: Stack) {
 
 // ---- errors ----------------------------------------------------------------------------------------------
 
-/// An error reply that is caught is its text.
+/// A caught error reply is converted to its text.
 fn pcall(stack: Stack) -> LuaResult {
     stack.check_any(1);
     if stack.try_call(stack.len() - 1, 0) {
@@ -59,7 +59,7 @@ fn xpcall(stack: Stack) -> LuaResult {
     }
     stack.check_any(2);
     stack.set_len(2);
-    // The script's handler is kept by ours.
+    // Our handler keeps the script's handler as an upvalue.
     stack.push_function(entry, 1);
     stack.insert(1);
     let is_done = stack.try_call(0, 1);
@@ -71,7 +71,8 @@ fn xpcall(stack: Stack) -> LuaResult {
     Ok(stack.len())
 }
 
-/// Calls a script's handler of errors. Where the script has to end Lua counts no instructions any more, so the handler would be free.
+/// Calls a script's error handler, unless the script must stop. Lua no longer counts instructions at that point, so the
+/// handler could run without limit.
 fn handle(stack: Stack) -> LuaResult {
     stack.set_len(1);
     if excess().is_none() {
@@ -82,7 +83,7 @@ fn handle(stack: Stack) -> LuaResult {
     Ok(1)
 }
 
-/// A script that has to end cannot catch that.
+/// Raises the error again if the script must stop: it cannot catch that.
 fn pass_on_end() -> Result<(), Raise> {
     match excess() {
         Some(_) => Err(Raise::Top),
@@ -102,15 +103,15 @@ fn loadstring(stack: Stack) -> LuaResult {
     compile(stack, code, name)
 }
 
-/// Pushes the function that `code` makes, or nil and what is wrong with it. Its name is the value at `name`.
+/// Pushes the compiled function, or nil and the error. The chunk name is the value at index `name`.
 fn compile(stack: Stack, code: &[u8], name: c_int) -> LuaResult {
-    /// With this byte compiled code begins, which can do whatever its maker likes. Behind a space it is no more than a wrong letter.
+    /// The first byte of Lua bytecode, which could escape the sandbox. After a space it is just a syntax error.
     const COMPILED: &[u8] = b"\x1b";
     let code = match code.starts_with(COMPILED) {
         true => b" \x1b",
         false => code,
     };
-    // SAFETY: strings of Lua end with a zero.
+    // SAFETY: Lua strings are NUL-terminated.
     let status = unsafe {
         let name = ffi::lua_tostring(stack.state(), name);
         ffi::luaL_loadbuffer(stack.state(), code.as_ptr().cast(), code.len(), name)
@@ -123,7 +124,7 @@ fn compile(stack: Stack, code: &[u8], name: c_int) -> LuaResult {
     Ok(2)
 }
 
-/// Loads what a function gives piece by piece.
+/// Loads a chunk from the pieces that a reader function returns.
 fn load(stack: Stack) -> LuaResult {
     if stack.kind(1) != LuaType::Function {
         let text = format!("function expected, got {}", stack.kind_name(1));
@@ -153,8 +154,8 @@ fn load(stack: Stack) -> LuaResult {
 
 // ---- tables ----------------------------------------------------------------------------------------------
 
-/// The next field. Lua orders tables, functions and the like by their addresses, which differ between replicas; and where one of
-/// them is a key, the others may change their places for it.
+/// The next field of a table. Lua hashes tables, functions and similar keys by address, which differs between replicas,
+/// and one such key can also change the order of the others.
 fn next(stack: Stack) -> LuaResult {
     stack.check_table(1);
     stack.set_len(2);
@@ -170,9 +171,9 @@ fn next(stack: Stack) -> LuaResult {
     }
 }
 
-/// Raises where the order of the fields of argument 1 would not be the same everywhere.
+/// Raises an error if the iteration order of argument 1 could differ between replicas.
 fn check_order(stack: Stack) -> Result<(), Raise> {
-    /// Fields that are looked at for one instruction.
+    /// The number of fields checked per instruction charged.
     const FIELDS: usize = 4;
     let mut seen = 0;
     stack.push_nil();
@@ -209,7 +210,7 @@ fn pairs(stack: Stack) -> LuaResult {
     Ok(3)
 }
 
-/// Puts a copy in place of the table on top of the stack.
+/// Replaces the table on top of the stack with a copy.
 fn copy_table(stack: Stack) {
     stack.new_table(0, 0);
     stack.push_nil();
@@ -302,13 +303,13 @@ fn unpack(stack: Stack) -> LuaResult {
 
 // ---- all else --------------------------------------------------------------------------------------------
 
-/// How much memory is in use depends on what this replica has done before: scripts hear that it is none.
+/// Always reports 0 bytes in use, because the real figure depends on this replica's history.
 fn collectgarbage(stack: Stack) -> LuaResult {
     stack.push_number(0.0);
     Ok(1)
 }
 
-/// Tables and the like get numbers in the order in which a script asks for them, instead of their addresses.
+/// Shows tables and similar values with sequential numbers, in order of first use, instead of their addresses.
 fn tostring(stack: Stack) -> LuaResult {
     const NAMED: &str = "named";
     stack.check_any(1);
@@ -324,7 +325,7 @@ fn tostring(stack: Stack) -> LuaResult {
         LuaType::String => stack.push_copy(1),
         LuaType::Number => {
             stack.push_copy(1);
-            // What is read as text becomes text.
+            // Reading a number as a string converts it in place.
             stack.bytes(-1);
         }
         LuaType::Boolean => stack.push_bytes(if stack.truth(1) { b"true" } else { b"false" }),
@@ -359,7 +360,7 @@ fn tostring(stack: Stack) -> LuaResult {
     Ok(1)
 }
 
-/// Pushes a text that was made here.
+/// Pushes an owned string by way of the script's buffer, so that it cannot leak if Lua raises.
 fn give_text(stack: Stack, text: String) -> LuaResult {
     // SAFETY: no Lua code runs, and nothing else accesses the script, while it is in use.
     let buffer = unsafe { text_buffer() };
@@ -373,7 +374,7 @@ fn give_text(stack: Stack, text: String) -> LuaResult {
 /// `os.clock`: seconds. A read-only script measures real time. One that may write must see the same values on every replica, so its clock advances
 /// with the instructions that it has run.
 pub fn clock(stack: Stack) -> LuaResult {
-    /// About what an instruction takes.
+    /// The approximate duration of one instruction.
     const INSTRUCTION_SECONDS: f64 = 1e-8;
     // SAFETY: no Lua code runs, and nothing else accesses the script, while it is in use.
     let running = unsafe { running() };
@@ -389,13 +390,13 @@ pub fn clock(stack: Stack) -> LuaResult {
     Ok(1)
 }
 
-/// Puts what draws by chance into the table on top of the stack.
+/// Registers the random number functions in the table on top of the stack.
 pub fn put_chance(stack: Stack) {
     functions!(stack, "random" => random, "randomseed" => randomseed);
 }
 
 fn random(stack: Stack) -> LuaResult {
-    /// What a mantissa holds.
+    /// The number of values that the mantissa can represent.
     const STEPS: f64 = (1u64 << 53) as f64;
     let drawn = (with_running(|script| script.rng.next_u64()) >> 11) as f64 / STEPS;
     let (low, high) = match stack.len() {

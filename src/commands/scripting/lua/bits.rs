@@ -1,4 +1,4 @@
-//! The library `bit`: operations on integers of 32 bits, signed as their results are.
+//! The `bit` library: operations on 32-bit integers, with signed results.
 
 use std::ffi::c_int;
 
@@ -23,9 +23,9 @@ pub fn push(stack: Stack) {
     );
 }
 
-/// Any number as 32 bits: rounded to the nearest integer, ties to the even one, and cut.
+/// Converts a number to 32 bits: rounds to the nearest integer, ties to even, and truncates.
 fn bits(stack: Stack, at: c_int) -> u32 {
-    /// Added to a number of up to 51 bits it leaves the integer in the lowest bits of the mantissa.
+    /// Adding this to a number of up to 51 bits leaves the integer in the low bits of the mantissa.
     const ALIGNING: f64 = 6_755_399_441_055_744.0;
     (stack.check_number(at) + ALIGNING).to_bits() as u32
 }
@@ -91,7 +91,8 @@ fn bswap(stack: Stack) -> LuaResult {
     give(stack, bits(stack, 1).swap_bytes())
 }
 
-/// Hexadecimal digits: so many of the lowest as the second argument says, in upper case where that is negative.
+/// Formats the low hexadecimal digits. The second argument gives their number, and selects upper case if it is
+/// negative.
 fn tohex(stack: Stack) -> LuaResult {
     let value = bits(stack, 1);
     let wanted = match stack.kind(2) {

@@ -1,7 +1,8 @@
-//! What a script finds when it begins: Lua's own libraries without what reaches out of the script, and those of Redis.
+//! A script's global environment: Lua's standard libraries without the parts that escape the sandbox, and Redis'
+//! libraries.
 //!
-//! Replicas run the same scripts and must come to the same data. So nothing here shows an address, a clock, or what an earlier
-//! script has done.
+//! Replicas run the same scripts and must end up with the same data, so nothing here exposes an address, a clock or the
+//! effects of an earlier script.
 
 use std::ffi::{c_int, c_void};
 
@@ -9,7 +10,7 @@ use super::limits::spend_on_coroutine;
 use super::stack::{ffi, functions, LuaResult, Raise, Stack};
 use super::{base, bits, json, library, msgpack, redis, sealed, strings, structs};
 
-/// What is taken from Lua as it is.
+/// The globals that are taken from Lua unchanged.
 const KEPT: &[&str] = &[
     "_VERSION",
     "assert",
@@ -25,7 +26,7 @@ const KEPT: &[&str] = &[
 /// Pushes the table of a library.
 type Push = fn(Stack);
 
-/// Makes a new state ready. Leaves the table of globals, in which KEYS and ARGV are to be set, on the stack.
+/// Initializes a new state. Leaves the globals table, in which KEYS and ARGV will be set, on the stack.
 pub fn prepare(stack: Stack) {
     let open: [ffi::lua_CFunction; 4] = [
         ffi::luaopen_base,
@@ -73,14 +74,14 @@ pub fn prepare(stack: Stack) {
     close_globals(stack);
 }
 
-/// Pushes a global that Lua's own libraries have made.
+/// Pushes a global that Lua's standard libraries define.
 fn push_own(stack: Stack, name: &str) {
     stack.push_copy(ffi::LUA_GLOBALSINDEX);
     stack.get_field(-1, name);
     stack.replace(-2);
 }
 
-/// Has all scripts see the table on top of the stack, sealed.
+/// Installs a sealed view of the table on top of the stack as the globals of all scripts.
 fn close_globals(stack: Stack) {
     miss_all(stack);
     stack.push_copy(-1);
@@ -90,7 +91,7 @@ fn close_globals(stack: Stack) {
     stack.replace(ffi::LUA_GLOBALSINDEX);
 }
 
-/// Makes whatever is not in the table on top of the stack an error, not nil: to ask for it is mostly a slip.
+/// Makes reading a missing key of the table on top of the stack an error instead of nil, since it is usually a mistake.
 pub fn miss_all(stack: Stack) {
     stack.new_table(0, 1);
     functions!(stack, "__index" => missing);
@@ -104,17 +105,17 @@ fn missing(stack: Stack) -> LuaResult {
     )))
 }
 
-/// Time stands still while a script runs.
+/// Pushes the `os` table, which has only `clock`.
 fn push_os(stack: Stack) {
     stack.new_table(0, 1);
     functions!(stack, "clock" => base::clock);
 }
 
-/// Lua's patterns are our own, and what works on long strings pays for them.
+/// Installs our pattern functions, and charges instructions for work on long strings.
 fn put_strings(stack: Stack) {
     strings::put(stack);
     for name in ["format", "lower", "reverse", "upper"] {
-        // Whatever is guarded pays for its arguments.
+        // Every guarded function is charged for its arguments.
         guard(stack, name, |_| Ok(()));
     }
     guard(stack, "rep", pay_for_repetition);
@@ -127,14 +128,14 @@ fn put_strings(stack: Stack) {
     stack.pop(2);
 }
 
-/// It makes as many bytes as its second argument says, and goes round as often.
+/// Charges for `string.rep`, whose output and iterations grow with its second argument.
 fn pay_for_repetition(stack: Stack) -> Result<(), Raise> {
     let times = stack.number(2).unwrap_or(1.0).max(0.0);
     let bytes = stack.bytes(1).map_or(0, <[u8]>::len);
     super::limits::spend((times * bytes.max(1) as f64 / 16.0) as i64)
 }
 
-/// What lies behind the place has to move.
+/// Charges for shifting the elements after the insert position.
 fn pay_for_moving(stack: Stack) -> Result<(), Raise> {
     sealed::check_open(stack, 1)?;
     let len = stack.raw_len(1) as f64 + 1.0;
@@ -149,7 +150,7 @@ fn pay_for_removing(stack: Stack) -> Result<(), Raise> {
     super::limits::spend(((len - place).max(0.0) / 4.0) as i64)
 }
 
-/// Lua's own comparisons would not be counted, and there may be very many.
+/// Supplies a counting comparator. Lua's built-in comparisons are not counted, and there may be very many.
 fn count_comparisons(stack: Stack) -> Result<(), Raise> {
     unsafe extern "C-unwind" fn entry(state: *mut ffi::lua_State) -> c_int {
         // SAFETY: Lua calls it.
@@ -164,7 +165,7 @@ fn count_comparisons(stack: Stack) -> Result<(), Raise> {
 
 fn is_less(stack: Stack) -> LuaResult {
     super::limits::spend(1)?;
-    // SAFETY: `table.sort` gives two values.
+    // SAFETY: `table.sort` passes two values.
     let is_less = unsafe { ffi::lua_lessthan(stack.state(), 1, 2) } != 0;
     stack.push_bool(is_less);
     Ok(1)
@@ -187,21 +188,21 @@ fn put_coroutines(stack: Stack) {
     }
 }
 
-/// What is asked before a function of Lua's own runs.
+/// A check that runs before a standard Lua function.
 type Guard = fn(Stack) -> Result<(), Raise>;
 
-/// Has `guard` asked before the function `name` of the table on top of the stack.
+/// Wraps the function `name` of the table on top of the stack, so that `guard` runs before it.
 fn guard(stack: Stack, name: &str, guard: Guard) {
     unsafe extern "C-unwind" fn entry(state: *mut ffi::lua_State) -> c_int {
         // SAFETY: Lua calls it.
         unsafe { super::stack::enter(state, run_guarded) }
     }
     stack.get_field(-1, name);
-    // SAFETY: the value is a function of C: these libraries have no others.
+    // SAFETY: the value is a C function: these libraries have no other kind.
     let function = unsafe { ffi::lua_tocfunction(stack.state(), -1) };
     stack.pop(1);
     let function = function.expect("a function of Lua's own libraries");
-    // SAFETY: addresses of functions, which are kept as numbers and called by `run_guarded` alone.
+    // SAFETY: the function pointers are stored as light userdata, and only `run_guarded` calls them.
     unsafe {
         ffi::lua_pushlightuserdata(stack.state(), function as *mut c_void);
         ffi::lua_pushlightuserdata(stack.state(), guard as *mut c_void);
@@ -211,8 +212,8 @@ fn guard(stack: Stack, name: &str, guard: Guard) {
 }
 
 fn run_guarded(stack: Stack) -> LuaResult {
-    // SAFETY: `guard` has put them there. The function runs in the place of this one, so that
-    // errors name it as the script does.
+    // SAFETY: `guard` stored these upvalues. The function runs in this call's frame, so that errors use the script's
+    // name for it.
     unsafe {
         let kept = |number| ffi::lua_touserdata(stack.state(), Stack::kept(number));
         let function = std::mem::transmute::<*mut c_void, ffi::lua_CFunction>(kept(1));

@@ -1,5 +1,6 @@
-//! The library `cjson`: values of Lua as JSON, and back. `decode` reads, `encode` writes; here are the settings of both.
-//! Our own, since strings of Lua are any bytes, and scripts expect the numbers and errors of Redis' library.
+//! The `cjson` library, which converts between Lua values and JSON. This file holds the settings of `decode` and
+//! `encode`. It is a custom implementation because Lua strings are arbitrary bytes, and scripts expect the number
+//! formats and errors of Redis' library.
 
 mod decode;
 mod encode;
@@ -9,29 +10,29 @@ use std::ffi::c_int;
 use super::running::with_running;
 use super::stack::{functions, LuaResult, LuaType, Raise, Stack};
 
-/// How deep values may be nested, whatever a script chooses: each level takes some of the thread's own stack.
+/// The hard limit on nesting, whatever a script configures: each level uses native stack space.
 const DEPTH_MAX: u32 = 1_000;
 
-/// What a script may choose. It holds for that script alone, so that none depends on those before it.
+/// The cjson settings. They apply to one script run, so that no script depends on earlier ones.
 #[derive(Clone, Copy, Debug)]
 pub struct JsonOptions {
-    /// A table with large holes becomes an object instead of an error.
+    /// Encode an excessively sparse array as an object instead of failing.
     sparse_convert: bool,
-    /// How many times as long as it has elements a table may be; 0: any.
+    /// The maximum ratio of an array's length to its number of elements; 0 means no limit.
     sparse_ratio: u32,
-    /// Up to this length holes do not matter.
+    /// Arrays up to this length never count as sparse.
     sparse_safe: u32,
     encode_depth_max: u32,
     decode_depth_max: u32,
-    /// Digits of a number.
+    /// The significant digits of a number.
     precision: u32,
     encode_invalid: Invalid,
     decode_invalid: bool,
-    /// Has no effect: memory is always used again.
+    /// Has no effect: the buffer is always reused.
     keep_buffer: bool,
 }
 
-/// What becomes of numbers that JSON does not know.
+/// How to encode numbers that JSON cannot represent (NaN and infinity).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Invalid {
     Refused,
@@ -78,14 +79,14 @@ pub fn push(stack: Stack) {
     }
 }
 
-/// A library of its own. The settings are those of the script.
+/// Returns a new module table. It shares the script's settings.
 fn new(stack: Stack) -> LuaResult {
     push(stack);
     Ok(1)
 }
 
-/// The functions of settings take at most so many arguments; what is left out stays.
-/// Returns a copy, to be passed to [`store`].
+/// Checks that a settings function has at most `arguments` arguments; omitted ones keep their values. Returns a copy of
+/// the settings, to be passed to [`store`].
 fn settings_of(stack: Stack, arguments: c_int) -> Result<JsonOptions, Raise> {
     if stack.len() > arguments {
         return Err(Raise::Argument(

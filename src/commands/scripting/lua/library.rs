@@ -1,7 +1,8 @@
-//! Libraries of functions: code that registers them when it runs, and does nothing else.
+//! Function libraries: code that does nothing but register functions when it runs.
 //!
-//! It runs when a library is loaded, to learn what there is, and again before each call of a function, so that none finds what an earlier
-//! call has left in the library's own variables: no other replica would have that. It sees hardly anything, so it comes to the same each time.
+//! The code runs when the library is loaded, to discover its functions. It runs again before each function call, so
+//! that no call sees state that an earlier one left in the library's variables, which other replicas would not have.
+//! Its environment is nearly empty, so it gives the same result each time.
 
 use std::ffi::c_int;
 
@@ -10,13 +11,13 @@ use super::running::{running, with_running};
 use super::stack::{ffi, functions, LuaResult, LuaType, Raise, Stack, REGISTRY};
 use super::{redis, sealed, ScriptFlags};
 
-/// Functions of one library.
+/// The maximum number of functions in a library.
 const FUNCTIONS_MAX: usize = 4096;
 
-/// Where the registry keeps what the code of a library sees in place of the globals.
+/// The registry key of the globals that a library's code sees.
 const GLOBALS: &str = "library";
 
-/// Where it keeps the function that was asked for.
+/// The registry key of the requested function.
 const CALLEE: &str = "callee";
 
 /// A function as its library describes it.
@@ -27,15 +28,15 @@ pub struct Function {
     pub flags: ScriptFlags,
 }
 
-/// What is wanted of the code of a library that runs now.
+/// The purpose for which a library's code is running.
 pub enum Loading<'a> {
-    /// To know all its functions.
+    /// To collect all its functions.
     All(Vec<Function>),
-    /// The function of this name.
+    /// To find the function with this name.
     One(&'a str),
 }
 
-/// Makes a new state ready.
+/// Initializes a new state.
 pub fn prepare(stack: Stack) {
     stack.new_table(0, 1);
     stack.new_table(0, 8);
@@ -48,8 +49,8 @@ pub fn prepare(stack: Stack) {
     stack.set_field(REGISTRY, GLOBALS);
 }
 
-/// Runs the code of a library. Gives the status of `pcall`, whose handler is at 1; an error is on top of the stack. `globals` is where the state
-/// keeps those of scripts.
+/// Runs a library's code. Returns the status of `pcall`, whose handler is at index 1; an error is left on top of the
+/// stack. `globals` is the registry reference of the script globals.
 pub fn register(stack: Stack, code: c_int, globals: c_int) -> c_int {
     stack.push_nil();
     stack.set_field(REGISTRY, CALLEE);
@@ -62,13 +63,13 @@ pub fn register(stack: Stack, code: c_int, globals: c_int) -> c_int {
     status
 }
 
-/// The code of a library has ended, in whatever way.
+/// Restores the script globals after a library's code has ended, normally or not.
 pub fn leave(stack: Stack, globals: c_int) {
     stack.raw_get_index(REGISTRY, globals as usize);
     show_globals(stack);
 }
 
-/// Has all code see the table on top of the stack as its globals, and takes it.
+/// Pops the table on top of the stack and makes it the globals of all code.
 fn show_globals(stack: Stack) {
     stack.push_copy(ffi::LUA_GLOBALSINDEX);
     stack.get_metatable(-1);
@@ -77,7 +78,7 @@ fn show_globals(stack: Stack) {
     stack.pop(3);
 }
 
-/// Pushes the function that was asked for; false where its library has registered none of that name.
+/// Pushes the requested function. Returns false if the library registered none with that name.
 pub fn push_callee(stack: Stack) -> bool {
     stack.get_field(REGISTRY, CALLEE) == LuaType::Function
 }
@@ -88,7 +89,7 @@ pub fn is_name(name: &[u8]) -> bool {
     !name.is_empty() && name.iter().all(is_known)
 }
 
-/// What both hear that cannot.
+/// The error for an invalid library or function name.
 pub const NAME: &str = "ERR Library names can only contain letters, numbers, or underscores(_) and must be at least one character long";
 
 // ---- what the code calls ---------------------------------------------------------------------------------
@@ -185,7 +186,7 @@ fn read_named(stack: Stack) -> Result<Named, Raise> {
     while stack.next(1) {
         let key = match stack.kind(3) {
             LuaType::String => stack.bytes(3).unwrap_or_default(),
-            // No argument is called so, and reading it as a string would change it under the table's feet.
+            // No argument has a numeric name, and converting the key to a string would break the iteration.
             LuaType::Number => b"",
             _ => {
                 return Err(Raise::reply(
@@ -209,7 +210,7 @@ fn read_named(stack: Stack) -> Result<Named, Raise> {
     Ok(named)
 }
 
-/// Takes in the argument `key`, whose value is on top of the stack.
+/// Reads the argument `key`, whose value is on top of the stack.
 fn read_argument<'a>(stack: Stack<'a>, key: &[u8], named: &mut Named<'a>) -> Result<(), Raise> {
     let is = |name: &str| key.eq_ignore_ascii_case(name.as_bytes());
     let wrong = if is("function_name") {
@@ -237,7 +238,7 @@ fn read_argument<'a>(stack: Stack<'a>, key: &[u8], named: &mut Named<'a>) -> Res
     wrong.map_or(Ok(()), |text| Err(Raise::reply(text)))
 }
 
-/// The flags that the table on top of the stack names; none where one is unknown.
+/// The flags listed in the table on top of the stack; `None` if one is unknown.
 fn read_flags(stack: Stack) -> Option<ScriptFlags> {
     let mut flags = ScriptFlags::default();
     for index in 1.. {
@@ -251,7 +252,7 @@ fn read_flags(stack: Stack) -> Option<ScriptFlags> {
     Some(flags)
 }
 
-/// What a library says is heard once, when it is loaded.
+/// A library's log messages are written only once, when it is loaded.
 fn log(stack: Stack) -> LuaResult {
     match with_running(|script| matches!(script.loading, Some(Loading::One(_)))) {
         true => Ok(0),

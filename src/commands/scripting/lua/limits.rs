@@ -1,10 +1,12 @@
-//! What a script may use: instructions and memory, so that none runs for ever or takes the node's memory.
+//! Instruction and memory limits, so that no script runs forever or exhausts the node's memory.
 //!
-//! All replicas run a script, and it must end alike on each of them. Instructions are counted, which is exact; libraries pay for the bytes
-//! that they work on. Memory is looked at after every [`INSTRUCTIONS_A_LOOK`] of them; between two looks the allocator refuses what is far beyond.
-//! What the collector takes when scripts can see (weak tables, the order of `pairs`), so within one it runs after so many instructions, and all of
-//! its round at once: the same everywhere. Until then garbage counts as memory. What counts is what the script itself has asked for; earlier scripts
-//! may have left more or less behind. But a string that one of them has left is not made anew: the limit of memory is exact but for such strings.
+//! Every replica runs a script, and it must end the same way on each. Instruction counts are exact, and library
+//! functions are charged for the bytes they process. Memory is checked every [`INSTRUCTIONS_A_LOOK`] instructions;
+//! between checks, the allocator refuses requests far beyond the limit. Scripts can observe garbage collection (weak
+//! tables, the order of `pairs`), so within a script it runs deterministically, as a full cycle after a fixed number of
+//! instructions. Until then, garbage counts as used memory. Only the script's own allocations count, because earlier
+//! scripts may have left different amounts behind. The one inexactness in the memory limit is that a string left by an
+//! earlier script is not allocated again.
 
 use std::alloc::{alloc, dealloc, realloc, Layout};
 use std::ffi::{c_int, c_void, CStr};
@@ -12,50 +14,50 @@ use std::ffi::{c_int, c_void, CStr};
 use super::running::{with_budget, with_running, RunningScript};
 use super::stack::{ffi, LuaType, Raise, Stack};
 
-/// A script that may be put off is when it has run so many and written nothing: some five to ten milliseconds.
+/// A deferrable script is deferred after this many instructions without a write: about 5 to 10 ms.
 const INSTRUCTIONS_FIRST: i64 = 1_000_000;
 
-/// So many lie between two rounds of the collector.
+/// The number of instructions between two garbage collection cycles.
 const INSTRUCTIONS_A_ROUND: i64 = 10_000_000;
 
-/// What a call of a command counts, in instructions.
+/// The cost of a command call, in instructions.
 pub const CALL_INSTRUCTIONS: i64 = 100;
 
-/// How often a script is looked at.
+/// The number of instructions between two checks of a script.
 const INSTRUCTIONS_A_LOOK: c_int = 1_000;
 
-/// Bytes that a script may take, garbage of the last [`INSTRUCTIONS_A_ROUND`] instructions included.
+/// A script's memory limit in bytes, including the garbage of the last [`INSTRUCTIONS_A_ROUND`] instructions.
 pub const BYTES_MAX: usize = 512 << 20;
 
-/// Bytes that it may have taken when the allocator refuses more.
+/// The hard limit in bytes at which the allocator fails.
 const BYTES_REFUSED: usize = 2 * BYTES_MAX;
 
-/// Why a script was ended.
+/// Why a script was stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Excess {
     Instructions,
     Memory,
-    /// It is to be tried out first.
+    /// It is deferred, to run speculatively first.
     PutOff,
-    /// It was tried out, and would write now, or works on what cannot be lent.
+    /// Its speculative run is about to write, or needs data that cannot be lent.
     Tried,
-    /// It was tried out, and its data are elsewhere now.
+    /// Its speculative run has lost access to the data.
     Lost,
-    /// It turns to keys that it does not have: [`RunningScript::wanted`].
+    /// It accesses keys that it does not have: [`RunningScript::wanted`].
     Wants,
     /// By SCRIPT KILL or FUNCTION KILL.
     Killed,
 }
 
-/// What a script has left of its instructions.
+/// A script's instruction budget.
 pub struct Budget {
-    /// Of those that it was given so far.
+    /// The remainder of the instructions granted so far.
     pub left: i64,
     given: i64,
-    /// What it gets when it writes for the first time.
+    /// The instructions granted at its first write.
     later: i64,
     max: i64,
-    /// When the collector is due, in instructions run.
+    /// The instruction count at which the next garbage collection runs.
     collect_at: i64,
 }
 
@@ -74,7 +76,7 @@ impl Budget {
         }
     }
 
-    /// The script writes: from now on it runs to its end.
+    /// Called at the script's first write. Grants the full budget, since it can no longer be deferred.
     pub fn is_bound(&mut self) {
         let later = std::mem::take(&mut self.later);
         self.left += later;
@@ -86,7 +88,7 @@ impl Budget {
         self.given - self.left
     }
 
-    /// Whether it runs longer than scripts mostly do.
+    /// Whether it has run longer than scripts usually do.
     pub fn is_long(&self) -> bool {
         self.run() > INSTRUCTIONS_FIRST
     }
@@ -125,17 +127,17 @@ pub fn text_of(excess: Excess, running: &RunningScript) -> String {
 /// Counts the memory of one state.
 pub struct ScriptMemory {
     used: usize,
-    /// No more than this is given.
+    /// Allocations beyond this limit fail.
     limit: usize,
-    /// More was asked for than the running script may have.
+    /// An allocation of the running script was refused.
     refused: bool,
     /// `used` when the running script began.
     at_start: usize,
-    /// Counts the scripts: each block has the number of the one that has asked for it.
+    /// The sequence number of the current script. Each block is tagged with that of the script that allocated it.
     script: u64,
-    /// Bytes of the blocks of the running script.
+    /// The bytes allocated by the running script.
     own: usize,
-    /// Whether these are what is limited. It was not so once.
+    /// Whether the limit applies to `own`. Under older semantics it applies to the growth of `used`.
     limits_own: bool,
 }
 
@@ -152,7 +154,7 @@ impl ScriptMemory {
         }
     }
 
-    /// A script begins.
+    /// Starts the accounting for a script.
     pub fn begin(&mut self, limits_own: bool) {
         self.refused = false;
         self.at_start = self.used;
@@ -165,7 +167,7 @@ impl ScriptMemory {
         };
     }
 
-    /// It has ended. Gives the bytes that it has left behind.
+    /// Ends the accounting for a script. Returns the bytes that it left allocated.
     pub fn end(&mut self) -> usize {
         self.limit = usize::MAX;
         self.used.saturating_sub(self.at_start)
@@ -187,7 +189,7 @@ impl ScriptMemory {
         }
     }
 
-    /// A block of the script with this number has another size now.
+    /// Records that a block owned by `script` has changed its size.
     fn note(&mut self, script: u64, old: usize, new: usize) {
         self.used = self.used + new - old;
         if script == self.script {
@@ -196,14 +198,15 @@ impl ScriptMemory {
     }
 }
 
-/// In front of each block stands the number of the script that has asked for it. What Lua keeps needs no more than its alignment.
+/// The header of each block: the number of the script that allocated it. Its alignment is sufficient for all Lua data.
 type Owner = u64;
 const OWNER_BYTES: usize = size_of::<Owner>();
 
 /// Lua's allocator.
 ///
 /// # Safety
-/// `memory` is the [`ScriptMemory`] that the state was made with; the rest is as Lua's manual says of `lua_Alloc`.
+/// `memory` must be the [`ScriptMemory`] that the state was created with. The other arguments must follow the contract
+/// of `lua_Alloc` in Lua's manual.
 pub unsafe extern "C" fn allocate(
     memory: *mut c_void,
     block: *mut c_void,
@@ -251,9 +254,9 @@ pub unsafe extern "C" fn allocate(
     }
 }
 
-/// Begins to count a script's instructions.
+/// Starts counting a script's instructions.
 pub fn count_instructions(stack: Stack) {
-    // SAFETY: the state is open, and `look` is made for it.
+    // SAFETY: the state is open, and `look` is a valid hook.
     unsafe {
         ffi::lua_sethook(
             stack.state(),
@@ -264,7 +267,7 @@ pub fn count_instructions(stack: Stack) {
     }
 }
 
-/// Called by Lua between two instructions.
+/// The count hook, which Lua calls between two instructions.
 unsafe extern "C-unwind" fn look(state: *mut ffi::lua_State, at: *mut ffi::lua_Debug) {
     // SAFETY: Lua calls it, and a script is running.
     unsafe {
@@ -285,7 +288,7 @@ unsafe extern "C-unwind" fn look(state: *mut ffi::lua_State, at: *mut ffi::lua_D
     }
 }
 
-/// Collects all garbage, if it is time.
+/// Runs a full garbage collection if one is due.
 fn collect_in_time(stack: Stack) {
     let is_due = with_running(|script| {
         let budget = &mut script.budget;
@@ -305,7 +308,7 @@ fn collect_in_time(stack: Stack) {
     }
 }
 
-/// Takes instructions from what the script has left. Tells whether it has to end.
+/// Deducts instructions from the script's budget. Returns the reason if the script must stop.
 pub fn charge(instructions: i64) -> Option<Excess> {
     with_budget(|budget, excess| {
         budget.left -= instructions;
@@ -316,12 +319,12 @@ pub fn charge(instructions: i64) -> Option<Excess> {
     })
 }
 
-/// What it costs to work on so many bytes, in instructions.
+/// The cost of processing this many bytes, in instructions.
 pub fn cost(bytes: usize) -> i64 {
     1 + (bytes / 8) as i64
 }
 
-/// What it costs to write the value on top of the stack: a string may be long, and stand in many places.
+/// The cost of serializing the value on top of the stack. A string may be long and referenced many times.
 pub fn cost_of_top(stack: Stack) -> i64 {
     match stack.kind(-1) {
         LuaType::String => cost(stack.raw_len(-1)),
@@ -329,9 +332,9 @@ pub fn cost_of_top(stack: Stack) -> i64 {
     }
 }
 
-/// Pays for the strings among the arguments of a library function: one may stand there many times, and be long.
+/// Charges for a library function's string arguments. The same long string may be passed many times.
 pub fn spend_on_arguments(stack: Stack) -> Result<(), Raise> {
-    /// Below that a call pays by itself.
+    /// Below this size, the cost of the call itself covers them.
     const BYTES_MIN: usize = 4 << 10;
     let strings = (1..=stack.len()).filter(|at| stack.kind(*at) == LuaType::String);
     let bytes = strings.fold(0usize, |bytes, at| bytes.saturating_add(stack.raw_len(at)));
@@ -349,12 +352,12 @@ pub fn spend(instructions: i64) -> Result<(), Raise> {
     }
 }
 
-/// A coroutine counts its first instructions anew: they are paid for when it is made.
+/// A new coroutine restarts the hook's counter, so its first instructions are charged when it is created.
 pub fn spend_on_coroutine() -> Result<(), Raise> {
     spend(INSTRUCTIONS_A_LOOK.into())
 }
 
-/// Why the script has to end, if it has to. Whoever catches its errors asks.
+/// Why the script must stop, if it must. Every function that catches errors checks this.
 pub fn excess() -> Option<Excess> {
     with_running(|script| {
         // SAFETY: as in `is_greedy`.
@@ -365,7 +368,7 @@ pub fn excess() -> Option<Excess> {
     })
 }
 
-/// Whether the script has taken too much.
+/// Whether the script has exceeded its memory limit.
 fn is_greedy() -> bool {
     let memory = with_running(|script| script.memory);
     // SAFETY: it lives as long as the Lua state. Only the allocator writes to it, and none is
@@ -374,9 +377,10 @@ fn is_greedy() -> bool {
     memory.refused || memory.is_too_much()
 }
 
-/// Carries the collector on a step between two scripts, where the last one has `left` so many bytes. True at the end of its round.
+/// Runs one incremental garbage collection step between scripts, sized by the bytes that the last one `left`. Returns
+/// true if the cycle has finished.
 pub fn collect_step(stack: Stack, left: usize) -> bool {
-    /// What a step does at least.
+    /// The minimum size of a step.
     const KILOBYTES_MIN: usize = 32;
     let kilobytes = (left >> 9) + KILOBYTES_MIN;
     // SAFETY: the state is open.

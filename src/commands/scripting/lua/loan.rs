@@ -1,5 +1,5 @@
-//! The data of a shard in the hands of a script that runs beside its worker, on a thread of its own: lent for a moment at a time, while the worker
-//! waits. Between two moments the data may change: what the script comes to is checked by whoever has lent them.
+//! Lends a shard's data to a script on a background thread, in short time slices during which the worker waits. The
+//! data may change between slices, so the lender validates the script's result.
 
 use std::cell::Cell;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use ringfort_store::{Databases, Limits};
 
-/// How long the worker waits at a time, but for the command that the script is at.
+/// The length of a time slice. The script's current command may overrun it.
 const LENT_FOR: Duration = Duration::from_millis(1);
-/// How often a script that waits for the data looks whether it is to end.
+/// How often a script that waits for the data checks whether it has been killed.
 const LOOK: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Copy)]
@@ -22,18 +22,18 @@ struct Lent {
 unsafe impl Send for Lent where Databases: Sync {}
 
 enum State {
-    /// With the worker.
+    /// The worker has the data.
     Back,
     Lent(Lent),
-    /// There will be no more.
+    /// The data will not be lent again.
     Over,
 }
 
-/// What worker and script share.
+/// The state that the worker and the script share.
 pub struct Loan {
     state: Mutex<State>,
     changed: Condvar,
-    /// By which version of the data the script has gone, and whether there was another.
+    /// The first data version that the script saw, and whether it has seen a different one since.
     version: Mutex<(Option<u64>, bool)>,
 }
 
@@ -64,7 +64,7 @@ impl Loan {
         !is_changed && first.is_none_or(|first| first == version)
     }
 
-    /// Lends the data, and waits until they are back. `version` changes with them.
+    /// Lends the data and blocks until it is returned. `version` must change whenever the data does.
     pub fn lend(&self, databases: &Databases, version: u64) {
         {
             let seen = self.version.lock();
@@ -86,20 +86,20 @@ impl Loan {
         }
     }
 
-    /// The data will not be lent any more.
+    /// Ends the loan for good.
     pub fn end(&self) {
         self.set(State::Over);
     }
 }
 
-/// The script's side.
+/// The script's side of a loan.
 pub struct Borrower {
     loan: Arc<Loan>,
-    /// Has the worker lend the data soon.
+    /// Asks the worker to lend the data soon.
     ask: Box<dyn Fn()>,
     held: Cell<Option<Lent>>,
     is_over: Cell<bool>,
-    /// What the script finds when it is over.
+    /// The empty data that the script sees after the loan has ended.
     nothing: Databases,
 }
 
@@ -115,7 +115,8 @@ impl Borrower {
         }
     }
 
-    /// The data, until [`Borrower::rest`] is called. `is_killed`: whether nobody wants to know any more.
+    /// Borrows the data until [`Borrower::rest`] is called, waiting for it if necessary. Gives up if `is_killed`
+    /// returns true.
     pub fn databases(&self, is_killed: impl Fn() -> bool) -> &Databases {
         if let Some(lent) = self.held.get() {
             // SAFETY: `Loan::lend` borrows the data until `rest` or `drop` ends the loan, and the
@@ -145,12 +146,12 @@ impl Borrower {
         }
     }
 
-    /// Whether there is no more data, and what the script has seen since is nothing.
+    /// Whether the loan has ended, so that the script has since seen empty data.
     pub fn is_over(&self) -> bool {
         self.is_over.get()
     }
 
-    /// Between two commands, and while the script reckons: gives the data back when it is time.
+    /// Returns the data if the time slice is over. Called between commands and while the script computes.
     ///
     /// # Safety
     /// No reference that [`Borrower::databases`] has returned may be used afterwards.

@@ -1,4 +1,4 @@
-//! The library `cmsgpack`: values of Lua in the format MessagePack, and back.
+//! The `cmsgpack` library, which converts between Lua values and MessagePack.
 
 use std::ffi::c_int;
 use std::io;
@@ -48,13 +48,13 @@ fn pack(stack: Stack) -> LuaResult {
         pack_value(stack, out, 0).expect("memory takes all");
         stack.pop(1);
     }
-    // Where it was too much the script ends here.
+    // Stop the script here if packing exhausted its budget.
     spend(0)?;
     stack.push_bytes(out);
     Ok(1)
 }
 
-/// Appends the value on top of the stack, which stays.
+/// Appends the value on top of the stack, without popping it.
 fn pack_value(stack: Stack, out: &mut Vec<u8>, depth: u32) -> io::Result<()> {
     if charge(cost_of_top(stack)).is_some() {
         return Ok(());
@@ -73,7 +73,7 @@ fn pack_value(stack: Stack, out: &mut Vec<u8>, depth: u32) -> io::Result<()> {
     }
 }
 
-/// In as few bytes as will hold it.
+/// Packs a number in the smallest encoding that represents it exactly.
 fn pack_number(value: f64, out: &mut Vec<u8>) -> io::Result<()> {
     let is_integer = value.floor() == value
         && (-9_223_372_036_854_775_808.0..9_223_372_036_854_775_808.0).contains(&value);
@@ -102,7 +102,7 @@ fn pack_table(stack: Stack, out: &mut Vec<u8>, depth: u32) -> io::Result<()> {
     encode::write_map_len(out, len as u32)?;
     stack.push_nil();
     while stack.next(-2) {
-        // A copy of the key: packing must not change what the next step goes by.
+        // Pack a copy of the key: the iteration needs the original unchanged.
         stack.push_copy(-2);
         pack_value(stack, out, depth + 1)?;
         stack.pop(1);
@@ -149,7 +149,8 @@ fn unpack_limit(stack: Stack) -> LuaResult {
     unpack_some(stack, limit, offset)
 }
 
-/// Unpacks `limit` values from `offset` on, behind the offset of the next one (-1: there is none); all where both are 0.
+/// Unpacks `limit` values from `offset` on, preceded by the offset of the next value (-1 if there is none). If both are
+/// 0, returns all values and no offset.
 fn unpack_some(stack: Stack, limit: i64, offset: i64) -> LuaResult {
     let text = stack.check_bytes(1);
     let len = text.len();
@@ -189,7 +190,7 @@ fn unpack_some(stack: Stack, limit: i64, offset: i64) -> LuaResult {
     Ok(count + 1)
 }
 
-/// All that can go wrong with a value whose kind is known.
+/// The only possible error once a value's type is known.
 fn missing<E>(_: E) -> Raise {
     Raise::placed("Missing bytes in input.")
 }
@@ -252,7 +253,7 @@ impl Reader<'_> {
     }
 
     fn descend(&mut self) -> Result<(), Raise> {
-        /// Nested deeper than anybody means it.
+        /// Deeper than any legitimate input.
         const DEPTH_MAX: u32 = 200;
         self.depth += 1;
         if self.depth > DEPTH_MAX || !self.stack.has_room(4) {

@@ -1,6 +1,6 @@
-//! Commands that each node answers by what it knows for itself: where it keeps its keys, what memory they take, how they came to be and
-//! were used. All replicas run
-//! a script that may write, and must go on alike. So such a script hears what is the same everywhere, or an error.
+//! Commands whose replies depend on node-local state: key order, memory usage, encodings and access statistics. A
+//! script that may write runs on all replicas and must behave identically, so it gets a deterministic reply or an error
+//! instead.
 
 use crate::generic::{keys_in_order, shared_encoding, shared_refcount};
 use crate::server::contents_usage;
@@ -10,7 +10,8 @@ use ringfort_store::Databases;
 
 use super::limits::cost;
 
-/// Answers a command for a script that may write; none where all replicas answer it alike. Gives what the work costs, in instructions.
+/// Answers such a command for a script that may write, and returns the cost in instructions. `None` if the command is
+/// already deterministic.
 pub fn run(
     databases: &Databases,
     command: &Registered,

@@ -1,10 +1,10 @@
-//! Matches Lua's patterns. Our own, since that of the C library takes exponential time and any depth of stack for patterns that
-//! are made for it; this one counts its steps as instructions.
+//! Lua pattern matching. The C implementation takes exponential time and unbounded stack on crafted patterns; this one
+//! counts its steps as instructions.
 
 /// As in Lua.
 const CAPTURES_MAX: usize = 32;
 
-/// Patterns within patterns: each item that may repeat opens a level. No pattern that anybody means has so many.
+/// The recursion limit. Each repeatable item adds a level, and no legitimate pattern has this many.
 const DEPTH_MAX: u32 = 200;
 
 /// Why a pattern cannot be matched.
@@ -15,11 +15,11 @@ pub const EXHAUSTED: PatternFault = "the script was ended";
 
 type Matched = Result<Option<usize>, PatternFault>;
 
-/// What a pair of brackets has matched.
+/// The extent of a capture.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Extent {
     Unfinished,
-    /// `()` gives the place itself.
+    /// `()` captures the position itself.
     Position,
     Len(usize),
 }
@@ -37,12 +37,12 @@ pub struct Matcher<'s> {
     captures: [PatternCapture; CAPTURES_MAX],
     level: usize,
     depth: u32,
-    /// Steps that are left.
+    /// The remaining step budget.
     pub steps: i64,
 }
 
 impl<'s> Matcher<'s> {
-    /// `pattern` is without the `^` that binds it to the beginning.
+    /// `pattern` must not include the `^` anchor.
     pub fn new(text: &'s [u8], pattern: &'s [u8], steps: i64) -> Self {
         // Patterns are C strings in this version of Lua.
         let end = memchr::memchr(0, pattern).unwrap_or(pattern.len());
@@ -59,7 +59,7 @@ impl<'s> Matcher<'s> {
         }
     }
 
-    /// Matches at one place; gives the end of what was matched.
+    /// Matches at `start` and returns the end of the match.
     pub fn match_at(&mut self, start: usize) -> Matched {
         self.level = 0;
         self.depth = 0;
@@ -82,7 +82,7 @@ impl<'s> Matcher<'s> {
         }
     }
 
-    /// Matches the pattern from `item` on; a level deeper than the caller.
+    /// Matches the pattern from `item` on, one recursion level deeper.
     fn deeper(&mut self, at: usize, item: usize) -> Matched {
         if self.depth >= DEPTH_MAX {
             return Err("pattern too complex");
@@ -139,7 +139,7 @@ impl<'s> Matcher<'s> {
         }
     }
 
-    /// As many as there are, then ever fewer.
+    /// Greedy repetition: matches as many as possible, then backtracks.
     fn longest(&mut self, least: usize, from: usize, item: usize, end: usize) -> Matched {
         let mut at = from;
         while self.is_single(at, item, end) {
@@ -157,7 +157,7 @@ impl<'s> Matcher<'s> {
         }
     }
 
-    /// None, then ever more.
+    /// Lazy repetition: matches as few as possible.
     fn shortest(&mut self, mut at: usize, item: usize, end: usize) -> Matched {
         loop {
             if let Some(end) = self.deeper(at, end + 1)? {
@@ -219,7 +219,7 @@ impl<'s> Matcher<'s> {
         Ok(None)
     }
 
-    /// `%f[set]`: the place where a set begins. Gives the item behind it.
+    /// `%f[set]`: matches at a transition into the set. Returns the position of the next pattern item.
     fn frontier(&mut self, at: usize, item: usize) -> Matched {
         if self.at(item) != Some(b'[') {
             return Err("missing '[' after '%f' in pattern");
@@ -231,7 +231,7 @@ impl<'s> Matcher<'s> {
         Ok(begins.then_some(end))
     }
 
-    /// `%1`: what was captured, once more.
+    /// `%1`: a back-reference to a capture.
     fn repeated(&mut self, at: usize, digit: u8) -> Matched {
         let number = usize::from(digit).checked_sub(usize::from(b'1'));
         let capture = number.and_then(|number| self.captures().get(number));
@@ -245,7 +245,7 @@ impl<'s> Matcher<'s> {
         Ok(self.text[at..].starts_with(captured).then_some(at + len))
     }
 
-    /// The place behind the class that begins here.
+    /// The position after the character class that starts at `item`.
     fn class_end(&self, item: usize) -> Result<usize, PatternFault> {
         match self.at(item) {
             Some(b'%') if item + 1 < self.pattern.len() => return Ok(item + 2),
@@ -257,7 +257,7 @@ impl<'s> Matcher<'s> {
         if self.at(at) == Some(b'^') {
             at += 1;
         }
-        // The first sign belongs to the set even if it is its end.
+        // The first character belongs to the set even if it is `]`.
         loop {
             let Some(sign) = self.at(at) else {
                 return Err("malformed pattern (missing ']')");
@@ -272,7 +272,7 @@ impl<'s> Matcher<'s> {
         }
     }
 
-    /// Whether the class from `item` to `end` holds the byte at `at`.
+    /// Whether the class from `item` to `end` matches the byte at `at`.
     fn is_single(&self, at: usize, item: usize, end: usize) -> bool {
         let Some(&byte) = self.text.get(at) else {
             return false;
@@ -285,7 +285,7 @@ impl<'s> Matcher<'s> {
         }
     }
 
-    /// Whether the set between the brackets at `open` and `close` holds a byte.
+    /// Whether the set between the brackets at `open` and `close` contains a byte.
     fn is_in_set(&self, byte: u8, open: usize, close: usize) -> bool {
         let set = &self.pattern[open + 1..close];
         let (set, is_wanted) = match set {
@@ -308,7 +308,7 @@ impl<'s> Matcher<'s> {
     }
 }
 
-/// `%a` and its like; in upper case the opposite.
+/// Matches a class such as `%a`. An upper-case letter means the complement.
 fn is_in_class(byte: u8, class: u8) -> bool {
     let is_in = match class.to_ascii_lowercase() {
         b'a' => byte.is_ascii_alphabetic(),

@@ -1,4 +1,4 @@
-//! The table `redis`: how a script calls commands, and what it says to the server.
+//! The `redis` table: the API through which a script calls commands and talks to the server.
 
 use sha1::{Digest, Sha1};
 
@@ -55,11 +55,12 @@ fn put_numbers(stack: Stack, numbers: &[(&str, u32)]) {
     }
 }
 
-/// Where the registry keeps the tables with constants: that of scripts, and that of the code of libraries.
+/// The registry keys of the `redis` tables for scripts and for library code.
 const SCRIPTS_TABLE: &str = "redis";
 pub const LIBRARIES_TABLE: &str = "redis of libraries";
 
-/// Puts what libraries see too, while they are loaded, into the table on top of the stack. `name`: what the registry calls that.
+/// Adds the constants that libraries also see while loading to the table on top of the stack, and stores the table in
+/// the registry under `name`.
 pub fn put_constants(stack: Stack, name: &str) {
     let numbers = [
         ("LOG_DEBUG", 0),
@@ -72,7 +73,7 @@ pub fn put_constants(stack: Stack, name: &str) {
     stack.set_field(REGISTRY, name);
 }
 
-/// The version of Redis that scripts are told: they may go by it, and have to come to the same on every replica.
+/// The Redis version reported to scripts. They may branch on it, so it must be the same on every replica.
 pub fn version(semantics: u16) -> &'static str {
     match semantics {
         ..3 => "7.2.5",
@@ -81,7 +82,7 @@ pub fn version(semantics: u16) -> &'static str {
     }
 }
 
-/// Has scripts and libraries see this version from now on.
+/// Sets the version that scripts and libraries see.
 pub fn put_version(stack: Stack, version: &str) {
     for table in [SCRIPTS_TABLE, LIBRARIES_TABLE] {
         stack.get_field(REGISTRY, table);
@@ -105,7 +106,7 @@ fn version_number(version: &str) -> u32 {
 fn call(stack: Stack) -> LuaResult {
     run_command(stack)?;
     match stack.kind(-1) == LuaType::Table && stack.get_field(-1, "err") != LuaType::Nil {
-        // What `run_command` left is an error reply: the field and the table are on the stack.
+        // `run_command` left an error reply. The table and its `err` field are on the stack.
         true => {
             stack.pop(1);
             Err(Raise::Top)
@@ -122,7 +123,7 @@ fn pcall(stack: Stack) -> LuaResult {
     Ok(1)
 }
 
-/// Runs the command that the arguments make, and leaves its reply as the only value.
+/// Runs the command given by the arguments, and leaves its reply as the only value on the stack.
 fn run_command(stack: Stack) -> Result<(), Raise> {
     spend(CALL_INSTRUCTIONS)?;
     // SAFETY: a command runs no Lua code and charges the budget through this reference, whose last
@@ -178,7 +179,7 @@ fn take_arguments(stack: Stack, running: &mut RunningScript) -> Result<(), Comma
     }
 }
 
-/// Has the command called by the name that it has in the table.
+/// Translates a renamed command to its name in the command table.
 fn take_name(names: &CommandNames, buffers: &mut Buffers) -> Result<(), CommandError> {
     let args = Args::new(&buffers.arguments, &buffers.spans);
     if !names.changes(args.at(0)) {
@@ -194,7 +195,7 @@ fn take_name(names: &CommandNames, buffers: &mut Buffers) -> Result<(), CommandE
 }
 
 fn push_number(value: f64, out: &mut Vec<u8>) {
-    /// Up to here every integer has a number of its own.
+    /// Every integer up to this value is exactly representable.
     const EXACT_MAX: f64 = 9_007_199_254_740_992.0;
     if value.trunc() == value && value.abs() < EXACT_MAX {
         out.extend_from_slice(itoa::Buffer::new().format(value as i64).as_bytes());
@@ -203,7 +204,7 @@ fn push_number(value: f64, out: &mut Vec<u8>) {
     }
 }
 
-/// Runs the command whose arguments were taken; its reply comes to the buffer.
+/// Runs the command in the argument buffer, and writes its reply to the reply buffer.
 fn run_taken(running: &mut RunningScript) -> Result<(), CommandError> {
     let arguments = std::mem::take(&mut running.buffers.arguments);
     let spans = std::mem::take(&mut running.buffers.spans);
@@ -236,13 +237,13 @@ fn run_taken(running: &mut RunningScript) -> Result<(), CommandError> {
 
 const UNKNOWN: &str = "ERR Unknown Redis command called from script";
 
-/// `guess`: what it may well be, since loops call one command over and over.
+/// Resolves a command. `guess` is tried first, since loops tend to repeat one command.
 fn find(
     args: &Args,
     semantics: u16,
     guess: Option<&'static Registered>,
 ) -> Result<&'static Registered, CommandError> {
-    // Replicas on old nodes do not know what is newer than the entry.
+    // Replicas on older nodes may not know commands newer than the entry's semantics version.
     let is_known = |found: &&Registered| {
         !found.command.flags.has(Flags::INTERNAL) && found.command.semantics <= semantics
     };
@@ -303,7 +304,7 @@ fn may_run(
     if running.is_read_only && writes {
         return Err(read_only());
     }
-    // What has begun to write is not stopped half-way: a job that was taken from one list would be in no other.
+    // Do not stop a script that has begun to write: a job popped from one list would never reach the other.
     let is_bound = !running.has_written || call.semantics < RUNS_TO_ITS_END_SINCE;
     if running.is_out_of_memory && is_bound && flags.has(Flags::DENYOOM) {
         return Err(CommandError::new(
@@ -314,7 +315,7 @@ fn may_run(
         check_keys(running, command, call)?;
     }
     if writes && matches!(running.data, Data::Lent(_)) {
-        // So far it goes on trial.
+        // A speculative run ends at the first write.
         running.excess = Some(Excess::Tried);
         return Err(not_allowed());
     }
@@ -324,7 +325,7 @@ fn may_run(
     Ok(())
 }
 
-/// The script may do what its caller may.
+/// A script has the permissions of its caller.
 fn check_rights(
     user: &User,
     caller: Option<&[u8]>,
@@ -345,7 +346,7 @@ fn check_rights(
     patterns_refusal(user, command, &call.args, call.database).map_or(Ok(()), Err)
 }
 
-/// Since these semantics a script that has written gets the memory that it needs.
+/// The first semantics version in which a script that has written is no longer refused for lack of memory.
 const RUNS_TO_ITS_END_SINCE: u16 = 3;
 
 fn run_allowed(
@@ -401,7 +402,8 @@ pub fn not_allowed() -> CommandError {
     CommandError::new("ERR This Redis command is not allowed from script")
 }
 
-/// A script sees the keys that live where it runs. It hears of any other: to answer as if that one were empty would be a lie.
+/// A script can access only the keys stored where it runs. Any other key must be fetched or reported as an error,
+/// because treating it as empty would give a wrong result.
 fn check_keys(
     running: &mut RunningScript,
     command: &Registered,
@@ -415,7 +417,7 @@ fn check_keys(
     }
     let is_scattered = match command.command.spread {
         Spread::Everywhere(_) => !databases.holds_all_keys(),
-        // They walk over shards from outside.
+        // The node drives these across shards.
         Spread::Cursor | Spread::Draw => true,
         Spread::Together | Spread::ByKey(_) | Spread::EachStream => false,
     };
@@ -442,7 +444,7 @@ fn check_keys(
         }
     });
     if let Some(more_keys) = command.command.more_keys {
-        // Where the call is wrong its handler says so.
+        // If the call is invalid, its handler reports the error.
         let more = more_keys(databases.keyspace(call.database), call).unwrap_or_default();
         let more = more.keys.into_iter();
         missing.extend(more.filter(|key| !databases.may_hold(key)));
@@ -459,7 +461,7 @@ fn check_keys(
     }
 }
 
-/// Whether a command looks at entries of a stream that are elsewhere.
+/// Whether a command needs the entries of a stream that was copied without them.
 fn needs_entries(databases: &Databases, command: &Registered, call: &Call) -> bool {
     let keyspace = databases.keyspace(call.database);
     let mut is_any_bare = false;
@@ -478,7 +480,7 @@ fn needs_entries(databases: &Databases, command: &Registered, call: &Call) -> bo
 
 // ---- replies ---------------------------------------------------------------------------------------------
 
-/// The one argument of a function that makes a reply, if it is a string.
+/// The single argument of `error_reply` or `status_reply`, if it is a string.
 fn text_of<'a>(stack: Stack<'a>) -> Option<&'a [u8]> {
     let is_text = stack.len() == 1 && stack.kind(1) == LuaType::String;
     is_text.then(|| stack.bytes(1).unwrap_or_default())
@@ -493,7 +495,7 @@ fn error_reply(stack: Stack) -> LuaResult {
     // SAFETY: no Lua code runs, and nothing else accesses the script, while it is in use.
     let buffer = unsafe { text_buffer() };
     buffer.clear();
-    // A text of one word has no code.
+    // A single word has no error code, so add one.
     if !text.contains(&b' ') {
         buffer.extend_from_slice(b"ERR ");
     }
@@ -583,7 +585,7 @@ fn setresp(stack: Stack) -> LuaResult {
     Ok(0)
 }
 
-/// Replicas run the script itself, so there is nothing to choose; scripts that ask hear that it is as they wish.
+/// Always returns true, for compatibility. Replicas run the script itself, so there is no mode to select.
 fn replicate_commands(stack: Stack) -> LuaResult {
     stack.push_bool(true);
     Ok(1)

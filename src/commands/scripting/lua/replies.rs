@@ -1,4 +1,4 @@
-//! Replies of commands as values of Lua, and values of Lua as replies.
+//! Converts command replies to Lua values, and Lua values to replies.
 
 use ringfort_protocol::replies::{Frame, ReplyReader};
 use ringfort_protocol::{Proto, Reply};
@@ -14,7 +14,7 @@ pub fn push(stack: Stack, bytes: &[u8]) {
 }
 
 fn push_next(stack: Stack, reader: &mut ReplyReader) {
-    /// What one level needs.
+    /// The stack slots that one nesting level needs.
     const VALUES_A_LEVEL: i32 = 6;
     let frame = reader.frame().unwrap_or(Frame::Unknown);
     // Replies are a few levels deep at most.
@@ -63,7 +63,7 @@ fn push_fields(stack: Stack, reader: &mut ReplyReader, len: usize, with_values: 
     }
 }
 
-/// `txt:...` as the table that scripts know.
+/// Converts a verbatim string (`txt:...`) to the table that scripts expect.
 fn push_verbatim(stack: Stack, text: &[u8]) {
     let (format, text) = text.split_at(text.len().min(4));
     stack.new_table(0, 2);
@@ -84,12 +84,12 @@ fn in_table(stack: Stack, name: &str, push: impl FnOnce(Stack)) {
 /// How deep a reply may be nested.
 const DEPTH_MAX: u32 = 200;
 
-/// Writes the value on top of the stack, and takes it. `script`: the protocol that the script has chosen.
+/// Pops the value on top of the stack and writes it as a reply. `script` is the protocol that the script has selected.
 pub fn write(stack: Stack, reply: &mut Reply, script: Proto) {
     write_at(stack, reply, Level { script, depth: 0 });
 }
 
-/// How a value within others is written.
+/// The context for writing a nested value.
 #[derive(Clone, Copy)]
 struct Level {
     script: Proto,
@@ -97,13 +97,14 @@ struct Level {
 }
 
 fn write_at(stack: Stack, reply: &mut Reply, level: Level) {
-    /// What one level needs.
+    /// The stack slots that one nesting level needs.
     const VALUES_A_LEVEL: i32 = 4;
     if level.depth > DEPTH_MAX || !stack.has_room(VALUES_A_LEVEL) {
         reply.error("ERR reached lua stack limit");
         return stack.pop(1);
     }
-    // Values that share parts are written out in full. The script is ended where that is too much, and with it its reply.
+    // Shared values are written in full each time. If that exhausts the budget, the script is stopped and its reply
+    // discarded.
     if charge(cost_of_top(stack)).is_some() {
         return stack.pop(1);
     }
@@ -121,7 +122,7 @@ fn write_at(stack: Stack, reply: &mut Reply, level: Level) {
     stack.pop(1);
 }
 
-/// As a processor of today converts it: what does not fit is the smallest integer.
+/// Truncates as x86-64 does: a value out of range becomes the smallest integer.
 fn truncated(value: f64) -> i64 {
     let fits = (-9_223_372_036_854_775_808.0..9_223_372_036_854_775_808.0).contains(&value);
     if fits {
@@ -131,7 +132,7 @@ fn truncated(value: f64) -> i64 {
     }
 }
 
-/// A table is what its one field says, or else an array.
+/// A table with a special field (`err`, `ok`, `map` ...) becomes that reply type; any other table becomes an array.
 fn write_table(stack: Stack, reply: &mut Reply, level: Level) {
     let field = |name, kind| {
         let is_there = stack.get_field(-1, name) == kind;
@@ -169,7 +170,7 @@ fn write_table(stack: Stack, reply: &mut Reply, level: Level) {
     write_array(stack, reply, level);
 }
 
-/// Elements up to the first that is nil.
+/// Writes the elements up to the first nil.
 fn write_array(stack: Stack, reply: &mut Reply, level: Level) {
     let mut len = 0;
     loop {
@@ -188,7 +189,7 @@ fn write_array(stack: Stack, reply: &mut Reply, level: Level) {
     }
 }
 
-/// The fields of the table on top, which is taken: keys and values, or keys alone.
+/// Pops the table on top and writes its fields: keys and values, or only keys.
 fn write_fields(stack: Stack, reply: &mut Reply, level: Level, with_values: bool) {
     let mut len = 0;
     stack.push_nil();
@@ -202,7 +203,7 @@ fn write_fields(stack: Stack, reply: &mut Reply, level: Level, with_values: bool
     }
     stack.push_nil();
     while stack.next(-2) {
-        // The key stays as it is for the next step, whatever writing makes of it.
+        // Write a copy of the key: the iteration needs the original unchanged.
         stack.push_copy(-2);
         write_at(stack, reply, level);
         match with_values {
@@ -219,7 +220,7 @@ fn write_verbatim(stack: Stack, reply: &mut Reply) {
     match (format_kind, text_kind) {
         (LuaType::String, LuaType::String) => {
             let format = String::from_utf8_lossy(stack.bytes(-2).unwrap_or_default());
-            // Exactly three letters go over the wire.
+            // The protocol requires a format of exactly three characters.
             let format: String = format.chars().chain("   ".chars()).take(3).collect();
             reply.verbatim(&format, stack.bytes(-1).unwrap_or_default());
         }
@@ -228,7 +229,7 @@ fn write_verbatim(stack: Stack, reply: &mut Reply) {
     stack.pop(3);
 }
 
-/// A status or an error: one line, whatever the text holds.
+/// Writes a status or error reply, replacing line breaks with spaces.
 pub fn write_line(reply: &mut Reply, kind: u8, text: &[u8]) {
     reply.raw(&[kind]);
     for part in text.split_inclusive(|byte| matches!(byte, b'\r' | b'\n')) {

@@ -1,4 +1,4 @@
-//! The script that this thread runs: what its calls work on, and what it has left to use.
+//! The state of the script that this thread is running: the data it works on and its remaining budget.
 
 use std::cell::{Cell, RefCell};
 use std::ptr::null_mut;
@@ -23,7 +23,7 @@ use super::redis::not_allowed;
 pub enum Data<'a> {
     Write(&'a mut Databases),
     Read(&'a Databases),
-    /// Those of a shard, for a script that is tried out beside it: it may read.
+    /// A shard's databases, lent read-only to a speculative run.
     Lent(&'a Borrower),
 }
 
@@ -48,17 +48,18 @@ thread_local! {
     static SAID: RefCell<Vec<Said>> = const { RefCell::new(Vec::new()) };
 }
 
-/// What the scripts of this thread have published since the last call. Every replica has it; one brings it to the subscribers.
+/// Takes the messages that this thread's scripts have published since the last call. Every replica has them, but only
+/// one delivers them.
 pub fn take_published() -> Vec<Said> {
     SAID.take()
 }
 
-/// Keeps what a script that has ended has published.
+/// Stores the messages of a finished script.
 pub fn keep_published(mut said: Vec<Said>) {
     SAID.with_borrow_mut(|all| all.append(&mut said));
 }
 
-/// Memory that scripts use one after the other.
+/// Buffers that are reused across scripts.
 #[derive(Default)]
 pub struct Buffers {
     /// The arguments of a call of a command.
@@ -66,12 +67,12 @@ pub struct Buffers {
     pub spans: Vec<Span>,
     /// Its reply.
     pub reply: Vec<u8>,
-    /// Text that a library makes.
+    /// Text that a library function builds.
     pub text: Vec<u8>,
 }
 
 impl Buffers {
-    /// What one script has needed is not kept for ever.
+    /// Releases excess capacity, so that one script's peak usage is not retained.
     pub fn shrink(&mut self) {
         const KEPT_BYTES_MAX: usize = 64 << 10;
         self.arguments.clear();
@@ -88,30 +89,30 @@ impl Buffers {
 pub struct RunningScript<'a> {
     pub data: Data<'a>,
     pub call: &'a Call<'a>,
-    /// What SELECT chose within the script.
+    /// The database selected within the script.
     pub database: u16,
-    /// What `redis.setresp` chose.
+    /// The protocol selected by `redis.setresp`.
     pub proto: Proto,
-    /// It may write nothing.
+    /// Whether writes are forbidden.
     pub is_read_only: bool,
-    /// Memory was full when it was asked.
+    /// Whether memory was full when it was submitted.
     pub is_out_of_memory: bool,
     /// It has called a command that may have changed data.
     pub has_written: bool,
-    /// Its caller, where that may not do everything.
+    /// The calling user, if its permissions are restricted.
     pub user: Option<Rc<User>>,
     /// When a read-only script first called `os.clock`.
     pub clock_origin: Option<quanta::Instant>,
-    /// What it calls commands, where that is not as in the table.
+    /// The renamed commands, if any.
     pub names: Option<Rc<CommandNames>>,
     pub budget: Budget,
-    /// What it writes is known to nobody until it ends.
+    /// Whether it works on copies, so that its writes are invisible until it ends.
     on_copies: bool,
-    /// How many of its keys its caller has not named; none where it must not use any other.
+    /// The number of its keys that the caller did not declare; `None` if it may use only declared keys.
     pub found_keys: Option<u32>,
-    /// Further ones that it turns to.
+    /// The additional keys that it has tried to access.
     pub wanted: Vec<Vec<u8>>,
-    /// It looks at a stream whose entries are elsewhere.
+    /// Whether it needs the entries of a stream that was copied without them.
     pub needs_entries: bool,
     /// The last command that it has called.
     pub called: Option<&'static Registered>,
@@ -119,14 +120,14 @@ pub struct RunningScript<'a> {
     pub collects: bool,
     /// See [`Terms::caller`].
     pub caller: Option<Box<[u8]>>,
-    /// It takes long, and others know of it.
+    /// Its registration as a busy script, once it has run for long.
     busy: Option<Entered>,
-    /// Where somebody has ended it.
+    /// The source location at which it was killed.
     pub ended_at: String,
     pub excess: Option<Excess>,
-    /// The code of a library runs.
+    /// Set while a library's code is running.
     pub loading: Option<Loading<'a>>,
-    /// Of `math.random`.
+    /// The generator for `math.random`.
     pub rng: Rng,
     /// Seeds of the commands that it calls.
     pub seeds: Rng,
@@ -177,9 +178,9 @@ impl<'a> RunningScript<'a> {
 }
 
 impl RunningScript<'_> {
-    /// To be called between two instructions, now and then. Tells whether anybody wants the script to end.
+    /// Called periodically between instructions. Returns the reason if the script was killed or has lost its data.
     pub fn look_around(&mut self) -> Option<Excess> {
-        // First of all: one that is killed while it waits for its data gets none, and is not to be asked anew for that.
+        // Check this first: a script killed while waiting for its data gets none, and must not be retried for that.
         if busy::is_killed_here() {
             return Some(Excess::Killed);
         }
@@ -191,7 +192,7 @@ impl RunningScript<'_> {
             }
         }
         if self.budget.is_long() && self.busy.is_none() && !busy::is_on_trial() {
-            // What stands in the log runs to its end, everywhere.
+            // A script in the log must run to completion on every replica.
             let is_bound = matches!(self.data, Data::Write(_));
             self.busy = Some(Entered::here(&self.call.args, is_bound));
         }
@@ -199,11 +200,11 @@ impl RunningScript<'_> {
         is_killed.then_some(Excess::Killed)
     }
 
-    /// It turns to keys that it does not have. It goes on as if they were not there: nothing that it does will have taken place, but so one run finds most of the
-    /// keys that the next one needs.
+    /// Records that the script accesses keys that it does not have. It continues as if they did not exist. The run will
+    /// be discarded, but this way it discovers most of the keys that the next run needs.
     ///
     /// # Errors
-    /// There are more than it may have.
+    /// If it exceeds the limit on undeclared keys.
     pub fn want(&mut self, keys: Vec<Vec<u8>>) -> Result<(), CommandError> {
         self.wanted.extend(keys);
         if self.wanted.len() <= FOUND_KEYS_MAX as usize {
@@ -213,12 +214,12 @@ impl RunningScript<'_> {
         Err(not_allowed())
     }
 
-    /// Nobody knows what it writes until it ends.
+    /// Whether its writes are invisible until it ends.
     pub fn works_on_copies(&self) -> bool {
         self.on_copies || self.found_keys.is_some()
     }
 
-    /// It calls a command that may change data.
+    /// Records that it calls a command that may change data.
     pub fn writes(&mut self) {
         if !std::mem::replace(&mut self.has_written, true) && !self.on_copies {
             self.budget.is_bound();

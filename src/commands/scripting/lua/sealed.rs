@@ -1,22 +1,22 @@
-//! Tables that scripts can read and not change: the globals and the libraries. What one script leaves behind would be there for
-//! the next one on this replica alone.
+//! Read-only tables, for the globals and the libraries. Otherwise a script could leave state for the next one, and only
+//! on this replica.
 //!
-//! A sealed table is empty, and its metatable turns to the real one, which no script ever gets hold of.
+//! A sealed table is an empty proxy. Its metatable forwards reads to the real table, which scripts can never obtain.
 
 use super::stack::{functions, LuaResult, LuaType, Raise, Stack, REGISTRY};
 
 const READ_ONLY: &str = "Attempt to modify a readonly table";
 
-/// Where the registry keeps the real table of each sealed one.
+/// The registry key of the map from sealed tables to real ones.
 const REAL: &str = "sealed";
 
-/// Makes the registry ready.
+/// Initializes the registry entry.
 pub fn prepare(stack: Stack) {
     stack.new_table(0, 32);
     stack.set_field(REGISTRY, REAL);
 }
 
-/// Puts a sealed table in place of the real one on top of the stack.
+/// Replaces the table on top of the stack with a sealed proxy.
 pub fn seal(stack: Stack) {
     stack.new_table(0, 0); // real, sealed
     stack.get_field(REGISTRY, REAL);
@@ -28,7 +28,7 @@ pub fn seal(stack: Stack) {
     stack.push_copy(-3);
     stack.set_field(-2, "__index"); // real, sealed, metatable
     functions!(stack, "__newindex" => refuse);
-    // `getmetatable` gives a sealed table too.
+    // Make `getmetatable` return a sealed table too.
     stack.push_copy(-2);
     stack.set_field(-2, "__metatable");
     stack.set_metatable(-2);
@@ -39,7 +39,7 @@ fn refuse(_: Stack) -> LuaResult {
     Err(Raise::placed(READ_ONLY))
 }
 
-/// Puts the real table in place of the sealed one on top of the stack; false where it is no such table.
+/// Replaces the sealed table on top of the stack with the real one. Returns false if the value is not sealed.
 pub fn unseal(stack: Stack) -> bool {
     if stack.kind(-1) != LuaType::Table || !stack.get_metatable(-1) {
         return false;
@@ -58,7 +58,7 @@ pub fn unseal(stack: Stack) -> bool {
     is_sealed
 }
 
-/// Raises where the argument at `at` must not be changed.
+/// Raises an error if the argument at `at` is read-only.
 pub fn check_open(stack: Stack, at: i32) -> Result<(), Raise> {
     if !stack.get_metatable(at) {
         return Ok(());

@@ -1,4 +1,4 @@
-//! The few commands that work on no key and that scripts may call all the same: PING, ECHO, TIME and SELECT, as of the script, and PUBLISH.
+//! The few keyless commands that scripts may call: PING, ECHO, PUBLISH, and script-local versions of TIME and SELECT.
 
 use crate::generic::OUT_OF_RANGE;
 use crate::{Call, CommandError, Registered, Topic};
@@ -40,8 +40,8 @@ pub fn run(
     Ok(())
 }
 
-/// The message goes out when the script has ended, from the one node that answers its client. How many will get it no replica can
-/// know, and all must go on alike: the reply is 0.
+/// The message is sent after the script ends, by the node that answers the client. No replica can know the number of
+/// receivers, and all must behave identically, so the reply is 0.
 fn publish(
     running: &mut RunningScript,
     topic: Topic,
@@ -69,8 +69,8 @@ fn publish(
     Ok(())
 }
 
-/// Time stands still while a script runs, and is the same on all replicas. An entry knows milliseconds; chance makes the rest, because scripts use
-/// the time to tell one call from another.
+/// Time is frozen while a script runs, and is the same on all replicas. An entry's timestamp has only milliseconds. The
+/// microseconds come from the seed, because scripts use the time to tell calls apart.
 fn write_time(running: &RunningScript, reply: &mut Reply) {
     let call = running.call;
     let wall_ms = running.data.databases().wall_at(call.now).0;

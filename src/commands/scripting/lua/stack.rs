@@ -1,12 +1,12 @@
-//! The stack of a Lua state, as the libraries see it: values go on and come off, and errors are raised in one place.
+//! A wrapper around the Lua stack for library functions. Errors are raised in one place.
 //!
-//! Lua leaves a function that raises by a long jump, past all Rust code between; memory that runs out raises too. So that
-//! nothing leaks, a library function holds nothing that must be dropped while it pushes values or raises: text of any length
-//! lies in the buffers of [`super::RunningScript`]. Errors of our own are returned as [`Raise`], and raised by [`enter`] when all is
-//! dropped.
+//! Lua raises errors, including out-of-memory errors, with a long jump past any Rust frames in between. To avoid leaks,
+//! a library function holds nothing that needs dropping while it pushes values or raises; variable-length text is
+//! stored in the buffers of [`super::RunningScript`]. Our own errors are returned as [`Raise`], and [`enter`] raises
+//! them once everything is dropped.
 //!
-//! The collector runs between instructions alone (`super::limits`), never within a library function. Bytes that one has
-//! read from the stack stay valid until it returns.
+//! The garbage collector runs only between instructions (`super::limits`), never inside a library function, so bytes
+//! read from the stack stay valid until the function returns.
 
 use std::borrow::Cow;
 use std::ffi::{c_int, CStr};
@@ -16,19 +16,19 @@ pub use mlua_sys as ffi;
 
 use ffi::lua_State;
 
-/// What a library function leaves: the number of its results, which are on top of the stack.
+/// The result of a library function: the number of return values on top of the stack.
 pub type LuaResult = Result<c_int, Raise>;
 
 /// An error that a library function raises.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Raise {
-    /// A text, with the place in the script before it.
+    /// A message, prefixed with the source location.
     Placed(Cow<'static, str>),
-    /// A text alone.
+    /// A message without a location.
     Plain(Cow<'static, str>),
-    /// An argument that does not do: its number, counted from 1, and why.
+    /// An invalid argument: its 1-based number and the reason.
     Argument(c_int, Cow<'static, str>),
-    /// As the `redis` library raises: a table with the text in `err`.
+    /// An error in the style of the `redis` library: a table with the message in `err`.
     Reply(Cow<'static, str>),
     /// The value on top of the stack.
     Top,
@@ -44,10 +44,10 @@ impl Raise {
     }
 }
 
-/// What kind a value is, in the order of Lua's own numbers.
+/// The type of a value, in the order of Lua's type codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LuaType {
-    /// No value: behind the last argument.
+    /// No value: an index past the last argument.
     None,
     Nil,
     Boolean,
@@ -67,13 +67,13 @@ pub struct Stack<'a> {
     call: PhantomData<&'a ()>,
 }
 
-/// The registry, as an index: what no script can see.
+/// The pseudo-index of the registry, which scripts cannot access.
 pub const REGISTRY: c_int = ffi::LUA_REGISTRYINDEX;
 
 /// Runs a library function for Lua.
 ///
 /// # Safety
-/// `state` is that of the call that Lua makes.
+/// `state` must be the state that Lua passed to the current call.
 pub unsafe fn enter(state: *mut lua_State, function: fn(Stack) -> LuaResult) -> c_int {
     // SAFETY: as the caller promises.
     let stack = unsafe { Stack::new(state) };
@@ -82,7 +82,7 @@ pub unsafe fn enter(state: *mut lua_State, function: fn(Stack) -> LuaResult) -> 
         Ok(results) => return results,
         Err(raise) => stack.push_error(raise),
     };
-    // SAFETY: the error lies on top of the stack, and nothing here needs dropping.
+    // SAFETY: the error is on top of the stack, and nothing here needs dropping.
     unsafe {
         match argument {
             None => ffi::lua_error(state),
@@ -110,7 +110,7 @@ pub(super) use functions;
 // value has the type that a raw operation expects, and `has_room` precedes deep pushes.
 impl<'a> Stack<'a> {
     /// # Safety
-    /// `state` is open, and used by nobody else while this lives.
+    /// `state` must be open, and no other code may use it while the result is alive.
     pub unsafe fn new(state: *mut lua_State) -> Self {
         Self {
             state,
@@ -122,7 +122,7 @@ impl<'a> Stack<'a> {
         self.state
     }
 
-    /// The number of values: at the beginning of a library function that of its arguments.
+    /// The number of values on the stack. On entry to a library function, this is its number of arguments.
     pub fn len(self) -> c_int {
         // SAFETY: the state is open.
         unsafe { ffi::lua_gettop(self.state) }
@@ -137,7 +137,7 @@ impl<'a> Stack<'a> {
         self.set_len(-count - 1);
     }
 
-    /// Makes room for `count` values more; false where there is none.
+    /// Reserves space for `count` more values; returns false if that fails.
     pub fn has_room(self, count: c_int) -> bool {
         // SAFETY: the state is open.
         unsafe { ffi::lua_checkstack(self.state, count) != 0 }
@@ -169,16 +169,16 @@ impl<'a> Stack<'a> {
 
     // ---- reading -------------------------------------------------------------------------------------
 
-    /// The bytes of a string, or of a number as text (which the value becomes).
+    /// The bytes of a string. A number is converted to a string in place.
     pub fn bytes(self, at: c_int) -> Option<&'a [u8]> {
         let mut len = 0;
         // SAFETY: the state is open, and an index above the top reads as no value.
         let start = unsafe { ffi::lua_tolstring(self.state, at, &mut len) };
-        // SAFETY: Lua gives so many bytes, which stay where they are; see the top of this file.
+        // SAFETY: Lua returns `len` bytes, which stay valid; see the top of this file.
         (!start.is_null()).then(|| unsafe { std::slice::from_raw_parts(start.cast(), len) })
     }
 
-    /// As Lua converts it: a number, or a string that reads as one.
+    /// The value as a number, including a string that Lua can convert to one.
     pub fn number(self, at: c_int) -> Option<f64> {
         // SAFETY: the state is open, and an index above the top reads as no value.
         let is_number = unsafe { ffi::lua_isnumber(self.state, at) } != 0;
@@ -192,7 +192,7 @@ impl<'a> Stack<'a> {
         unsafe { ffi::lua_toboolean(self.state, at) != 0 }
     }
 
-    /// The address of a table, function, thread or userdata: to compare, never to be shown.
+    /// The address of a table, function, thread or userdata. Only for comparisons: never expose it to scripts.
     pub fn address(self, at: c_int) -> *const std::ffi::c_void {
         // SAFETY: the state is open, and an index above the top reads as no value.
         unsafe { ffi::lua_topointer(self.state, at) }
@@ -204,7 +204,8 @@ impl<'a> Stack<'a> {
         unsafe { ffi::lua_objlen(self.state, at) }
     }
 
-    /// Argument `number` as a string, raising as Lua's own libraries do. To be called while nothing is held.
+    /// Argument `number` as a string, raising like Lua's standard libraries. The caller must hold nothing that needs
+    /// dropping.
     pub fn check_bytes(self, number: c_int) -> &'a [u8] {
         let mut len = 0;
         // SAFETY: as in `bytes`.
@@ -220,7 +221,7 @@ impl<'a> Stack<'a> {
         unsafe { ffi::luaL_checknumber(self.state, number) }
     }
 
-    /// Argument `number` as an integer, `default` where it is missing; as [`Stack::check_bytes`].
+    /// Argument `number` as an integer, or `default` if it is missing. Raises like [`Stack::check_bytes`].
     pub fn integer_or(self, number: c_int, default: i64) -> i64 {
         match self.kind(number) {
             LuaType::None | LuaType::Nil => default,
@@ -234,7 +235,7 @@ impl<'a> Stack<'a> {
         unsafe { ffi::luaL_checktype(self.state, number, ffi::LUA_TTABLE) }
     }
 
-    /// Raises where argument `number` is missing.
+    /// Raises if argument `number` is missing.
     pub fn check_any(self, number: c_int) {
         // SAFETY: the state is open, and the caller holds nothing that an error would leak.
         unsafe { ffi::luaL_checkany(self.state, number) }
@@ -262,7 +263,7 @@ impl<'a> Stack<'a> {
         unsafe { ffi::lua_pushlstring_(self.state, bytes.as_ptr().cast(), bytes.len()) }
     }
 
-    /// What stands for null in JSON: a pointer to nothing.
+    /// Pushes JSON's null, which is represented as a null pointer.
     pub fn push_null(self) {
         // SAFETY: the state is open, and the stack has room for one value.
         unsafe { ffi::lua_pushlightuserdata(self.state, std::ptr::null_mut()) }
@@ -274,28 +275,28 @@ impl<'a> Stack<'a> {
         unsafe { ffi::lua_pushvalue(self.state, at) }
     }
 
-    /// A function, with the `kept` values on top of the stack.
+    /// Pushes a closure, popping the top `kept` values as its upvalues.
     pub fn push_function(self, function: ffi::lua_CFunction, kept: c_int) {
         // SAFETY: the state is open, and the caller has pushed `kept` values.
         unsafe { ffi::lua_pushcclosure(self.state, function, kept) }
     }
 
-    /// An empty table with room for so many elements and fields.
+    /// Pushes an empty table with capacity for this many elements and fields.
     pub fn new_table(self, elements: usize, fields: usize) {
-        /// What a length that somebody claims may reserve.
+        /// Caps the preallocation, since the lengths may come from untrusted input.
         const ROOM_MAX: usize = 1 << 16;
         let room = |count: usize| count.min(ROOM_MAX) as c_int;
         // SAFETY: the state is open, and the stack has room for one value.
         unsafe { ffi::lua_createtable(self.state, room(elements), room(fields)) }
     }
 
-    /// Moves the value on top below those from `at` on.
+    /// Moves the top value to index `at`, shifting the values above it up.
     pub fn insert(self, at: c_int) {
         // SAFETY: the state is open, and `at` is a valid index of a non-empty stack.
         unsafe { ffi::lua_insert(self.state, at) }
     }
 
-    /// Moves the value on top to the place `at`, in place of what is there.
+    /// Pops the top value and stores it at index `at`.
     pub fn replace(self, at: c_int) {
         // SAFETY: the state is open, and `at` is a valid index of a non-empty stack.
         unsafe { ffi::lua_replace(self.state, at) }
@@ -303,19 +304,19 @@ impl<'a> Stack<'a> {
 
     // ---- tables --------------------------------------------------------------------------------------
 
-    /// Sets an element of the table at `at` to the value on top, which it takes.
+    /// Pops a value and stores it as an element of the table at `at`.
     pub fn raw_set_index(self, at: c_int, index: usize) {
         // SAFETY: the state is open, `at` is a table, and the value is on top.
         unsafe { ffi::lua_rawseti_(self.state, at, index as c_int) }
     }
 
-    /// Sets a field of the table at `at`: takes the value on top and the key below it.
+    /// Pops a value and the key below it, and sets that field of the table at `at`.
     pub fn raw_set(self, at: c_int) {
         // SAFETY: the state is open, `at` is a table, and the key and the value are on top.
         unsafe { ffi::lua_rawset(self.state, at) }
     }
 
-    /// Sets a field of the table at `at` to the value on top, which it takes.
+    /// Pops a value and stores it as a field of the table at `at`.
     pub fn set_field(self, at: c_int, name: &str) {
         let at = self.absolute(at);
         self.push_bytes(name.as_bytes());
@@ -329,19 +330,19 @@ impl<'a> Stack<'a> {
         unsafe { ffi::lua_rawgeti_(self.state, at, index as c_int) }
     }
 
-    /// Puts the value of the key on top in its place.
+    /// Replaces the key on top with its value in the table at `at`.
     pub fn raw_get(self, at: c_int) {
         // SAFETY: the state is open, `at` is a table, and the key is on top.
         unsafe { ffi::lua_rawget_(self.state, at) }
     }
 
-    /// As [`Stack::raw_get`], with metamethods: to be called while nothing is held.
+    /// Like [`Stack::raw_get`], with metamethods. The caller must hold nothing that needs dropping.
     pub fn get(self, at: c_int) {
         // SAFETY: the state is open, `at` is valid, and the key is on top.
         unsafe { ffi::lua_gettable_(self.state, at) }
     }
 
-    /// Pushes a field of the table at `at`, and tells what it is.
+    /// Pushes a field of the table at `at`, and returns its type.
     pub fn get_field(self, at: c_int, name: &str) -> LuaType {
         let at = self.absolute(at);
         self.push_bytes(name.as_bytes());
@@ -349,13 +350,13 @@ impl<'a> Stack<'a> {
         self.kind(-1)
     }
 
-    /// Puts the next key and its value in place of the key on top; at the end takes the key and is false.
+    /// Replaces the key on top with the next key and its value. At the end, pops the key and returns false.
     pub fn next(self, at: c_int) -> bool {
         // SAFETY: the state is open, `at` is a table, the key is on top, and one more value fits.
         unsafe { ffi::lua_next(self.state, at) != 0 }
     }
 
-    /// Gives the value at `at` the table on top as its metatable, which it takes.
+    /// Pops a table and makes it the metatable of the value at `at`.
     pub fn set_metatable(self, at: c_int) {
         // SAFETY: the state is open, `at` is valid, and a table or nil is on top.
         unsafe { ffi::lua_setmetatable(self.state, at) };
@@ -367,20 +368,22 @@ impl<'a> Stack<'a> {
         unsafe { ffi::lua_getmetatable(self.state, at) != 0 }
     }
 
-    /// Calls the function below its `arguments`, which all go. Raises what it raises: to be called while nothing is held.
+    /// Calls the function below the top `arguments` values, popping it and them. Errors propagate, so the caller must
+    /// hold nothing that needs dropping.
     pub fn call(self, arguments: c_int, results: c_int) {
         // SAFETY: the state is open, and the caller has pushed the function and its arguments.
         unsafe { ffi::lua_call(self.state, arguments, results) }
     }
 
-    /// As [`Stack::call`] with all results; an error takes their place, and it is false. There is room for a value more.
+    /// Like [`Stack::call`], but protected and with all results. On failure, leaves the error instead and returns
+    /// false. Reserves space for one more value.
     pub fn try_call(self, arguments: c_int, handler: c_int) -> bool {
         // SAFETY: the state is open, and the caller has pushed the function and its arguments.
         let status = unsafe { ffi::lua_pcall(self.state, arguments, ffi::LUA_MULTRET, handler) };
         self.has_room(1) && status == ffi::LUA_OK
     }
 
-    /// An index that stays right while the stack grows.
+    /// Converts an index to an absolute one, which stays valid as the stack grows.
     pub fn absolute(self, at: c_int) -> c_int {
         match at {
             REGISTRY..0 if at > REGISTRY => self.len() + at + 1,
@@ -388,14 +391,14 @@ impl<'a> Stack<'a> {
         }
     }
 
-    /// The index of a value that a function was made with.
+    /// The pseudo-index of an upvalue.
     pub const fn kept(number: c_int) -> c_int {
         ffi::lua_upvalueindex(number)
     }
 
-    /// Leaves an error on top of the stack; gives the number of the argument whose fault it is, if it is one's.
+    /// Pushes an error. Returns the number of the offending argument, if there is one.
     fn push_error(self, raise: Raise) -> Option<c_int> {
-        /// What an error takes at most.
+        /// The maximum number of stack slots needed to build an error.
         const VALUES: c_int = 8;
         if raise != Raise::Top && !self.has_room(VALUES) {
             self.set_len(0);
@@ -419,7 +422,7 @@ impl<'a> Stack<'a> {
         None
     }
 
-    /// An error reply as a table, as `redis.pcall` gives it.
+    /// Pushes an error reply as a table, as `redis.pcall` returns it.
     pub fn push_error_reply(self, text: &[u8]) {
         self.new_table(0, 2);
         self.push_bytes(text);

@@ -1,5 +1,5 @@
-//! What runs under Lua's protection: a script, a function, and the code of a library that is to be known. An error that they raise becomes the
-//! reply.
+//! The entry points that run in Lua's protected mode: a script, a function, and a library's code for discovering its
+//! functions. An error that they raise becomes the reply.
 
 use std::ffi::{c_int, CStr};
 
@@ -10,16 +10,16 @@ use super::running::{running, text_buffer, with_running};
 use super::stack::{ffi, LuaType, Stack, REGISTRY};
 use super::{library, replies};
 
-/// What a protected step works on.
+/// The input of a protected call of a script or function.
 pub struct ProtectedCall<'a, 'r> {
     pub function: c_int,
     pub globals: c_int,
     pub reply: &'a mut Reply<'r>,
-    /// As errors call the script: its digest, or the name of the function.
+    /// The name used in errors: the script's digest, or the function's name.
     pub name: &'a [u8],
 }
 
-/// A protected step that learns what a library has.
+/// The state of a protected call that discovers a library's functions.
 pub struct Lesson {
     pub function: c_int,
     pub globals: c_int,
@@ -54,8 +54,8 @@ pub unsafe extern "C-unwind" fn run(state: *mut ffi::lua_State) -> c_int {
     0
 }
 
-/// Has the library register its functions, and calls the one that was asked for. Gives the status; the result or the error is on top of
-/// the stack.
+/// Lets the library register its functions, and calls the requested one. Returns the status; the result or the error is
+/// on top of the stack.
 fn call_function(stack: Stack, step: &ProtectedCall) -> c_int {
     set_globals(stack, step.globals, false);
     let status = library::register(stack, step.function, step.globals);
@@ -104,7 +104,7 @@ fn push_arguments(stack: Stack) {
     // SAFETY: no Lua code runs, and nothing else accesses the script, while it is in use.
     let script = unsafe { running() };
     let (args, found) = (script.call.args, script.found_keys);
-    // The number was checked.
+    // The key count has already been validated.
     let keys = ringfort_store::canonical_int(args.at(2)).unwrap_or(0) as usize;
     let named = keys.saturating_sub(found.unwrap_or(0) as usize);
     for (from, to) in [(3, 3 + named), (3 + keys, args.len())] {
@@ -116,7 +116,7 @@ fn push_arguments(stack: Stack) {
     }
 }
 
-/// Sets KEYS and ARGV. Functions have none: they are given them.
+/// Sets KEYS and ARGV. They are nil for functions, which receive them as parameters.
 fn set_globals(stack: Stack, globals: c_int, is_script: bool) {
     stack.raw_get_index(REGISTRY, globals as usize);
     match is_script {
@@ -128,12 +128,12 @@ fn set_globals(stack: Stack, globals: c_int, is_script: bool) {
     stack.pop(1);
 }
 
-/// Makes a table of any error, with the place where it was raised. Called by Lua while the functions are still there.
+/// The error handler: converts any error to a table with its source location. Lua calls it before it unwinds the stack.
 unsafe extern "C-unwind" fn explain(state: *mut ffi::lua_State) -> c_int {
     // SAFETY: Lua calls it with the error.
     let stack = unsafe { Stack::new(state) };
     if stack.kind(1) == LuaType::Table {
-        // A new one: what was raised may be a table that later scripts see too.
+        // Use a new table: the raised one may be visible to later scripts.
         stack.new_table(0, 3);
         stack.get_field(1, "err");
         stack.set_field(-2, "err");
@@ -148,10 +148,10 @@ unsafe extern "C-unwind" fn explain(state: *mut ffi::lua_State) -> c_int {
         unsafe { ffi::lua_concat(state, 2) };
         stack.set_field(-2, "err");
     }
-    // SAFETY: Lua fills it in where it says that there is such a level.
+    // SAFETY: Lua fills in the record whenever it reports that the level exists.
     unsafe {
         let mut place: ffi::lua_Debug = std::mem::zeroed();
-        // The first level is what has raised; the place is that of the script.
+        // Level 1 is the function that raised. Report the first location that is in the script.
         for level in 1..=2 {
             let is_there = ffi::lua_getstack(state, level, &mut place) != 0
                 && ffi::lua_getinfo(state, c"Sl".as_ptr(), &mut place) != 0;

@@ -1,4 +1,4 @@
-//! What `string` does with patterns: find, match, gmatch, gsub. The rest of that table is Lua's own.
+//! The pattern functions of `string`: find, match, gmatch and gsub. The rest of that table is Lua's own.
 
 use std::ffi::c_int;
 use std::mem::MaybeUninit;
@@ -19,7 +19,7 @@ pub fn put(stack: Stack) {
     );
 }
 
-/// Matches at `at`; the steps that it takes are instructions of the script.
+/// Matches at `at`, charging each step to the script's instruction budget.
 fn match_at(matcher: &mut Matcher, at: usize) -> Result<Option<usize>, Raise> {
     matcher.steps = with_budget(|budget, _| budget.left);
     let matched = matcher.match_at(at);
@@ -52,7 +52,7 @@ fn search(
     Ok(None)
 }
 
-/// A pattern without the sign that binds it to the beginning, and whether it had it.
+/// The pattern without its `^` anchor, and whether it had one.
 fn unbound(pattern: &[u8]) -> (&[u8], bool) {
     match pattern {
         [b'^', rest @ ..] => (rest, true),
@@ -60,7 +60,7 @@ fn unbound(pattern: &[u8]) -> (&[u8], bool) {
     }
 }
 
-/// Where to begin: argument 3, from the end where it is negative.
+/// The start offset, from argument 3. A negative value counts from the end.
 fn beginning(stack: Stack, len: usize) -> usize {
     let at = match stack.integer_or(3, 1) {
         at if at < 0 => at + len as i64 + 1,
@@ -109,7 +109,7 @@ fn match_once(stack: Stack) -> LuaResult {
     }
 }
 
-/// Pushes all captures; where there are none, `whole`.
+/// Pushes all captures, or `whole` if there are none.
 fn push_captures(
     stack: Stack,
     text: &[u8],
@@ -139,7 +139,7 @@ fn push_capture(stack: Stack, text: &[u8], capture: PatternCapture) -> Result<()
     Ok(())
 }
 
-/// An iterator that keeps the text, the pattern, and where to go on.
+/// Returns an iterator whose upvalues are the text, the pattern and the next position.
 fn gmatch(stack: Stack) -> LuaResult {
     unsafe extern "C-unwind" fn entry(state: *mut ffi::lua_State) -> c_int {
         // SAFETY: Lua calls it.
@@ -161,19 +161,19 @@ fn next_match(stack: Stack) -> LuaResult {
     let Some((start, end)) = search(&mut matcher, from, text.len(), false)? else {
         return Ok(0);
     };
-    // Behind an empty match it goes on with the next byte.
+    // After an empty match, continue at the next byte.
     let next = end + usize::from(end == start);
     stack.push_number(next as f64);
     stack.replace(Stack::kept(3));
     push_captures(stack, text, &matcher, Some((start, end)))
 }
 
-/// Text that grows on Lua's own stack: replacements are functions that may raise, past everything that Rust holds.
+/// A string buffer on the Lua stack. A replacement function may raise, which would leak a buffer owned by Rust.
 struct Growing(MaybeUninit<ffi::luaL_Buffer>);
 
 impl Growing {
     fn begin(&mut self, stack: Stack) {
-        // SAFETY: it is made ready here, and stays where it is.
+        // SAFETY: the buffer is initialized here and is not moved afterwards.
         unsafe { ffi::luaL_buffinit(stack.state(), self.0.as_mut_ptr()) }
     }
 
@@ -182,7 +182,7 @@ impl Growing {
         unsafe { ffi::luaL_addlstring(self.0.as_mut_ptr(), bytes.as_ptr().cast(), bytes.len()) }
     }
 
-    /// Takes the value on top of the stack.
+    /// Pops the value on top of the stack and appends it.
     fn add_value(&mut self) {
         // SAFETY: `begin` was called.
         unsafe { ffi::luaL_addvalue(self.0.as_mut_ptr()) }
@@ -234,7 +234,7 @@ fn gsub(stack: Stack) -> LuaResult {
     Ok(2)
 }
 
-/// Adds what argument 3 puts in place of a match.
+/// Appends the replacement for a match, as given by argument 3.
 fn replace(
     stack: Stack,
     text: &[u8],
@@ -259,7 +259,7 @@ fn replace(
         _ => return fill_in(stack, text, matcher, found, out),
     }
     if !stack.truth(-1) {
-        // It stays as it was.
+        // Keep the original text.
         stack.pop(1);
         stack.push_bytes(&text[found.0..found.1]);
     } else if !matches!(stack.kind(-1), LuaType::String | LuaType::Number) {
@@ -271,7 +271,7 @@ fn replace(
     Ok(())
 }
 
-/// Adds the text of argument 3, with captures in place of `%1`.
+/// Appends the string in argument 3, substituting captures for `%1` and so on.
 fn fill_in(
     stack: Stack,
     text: &[u8],

@@ -1,5 +1,5 @@
-//! The library `struct`: numbers and strings packed as C lays them out. Our own, since a script brings the layout along
-//! when it runs.
+//! The `struct` library: packs numbers and strings in C layouts. It is a custom implementation because scripts supply
+//! the layout at run time.
 
 use std::ffi::c_int;
 
@@ -19,18 +19,18 @@ pub fn push(stack: Stack) {
 /// Longest integer, in bytes.
 const INTEGER_BYTES_MAX: usize = 32;
 
-/// What C aligns at most to.
+/// The maximum alignment in C.
 const ALIGNMENT_MAX: usize = 8;
 
 /// One item of a format.
 struct Item {
     option: u8,
     size: usize,
-    /// Bytes to leave out before it.
+    /// The padding bytes before it.
     padding: usize,
 }
 
-/// Goes through a format.
+/// A parser for a format string.
 struct Format<'s> {
     rest: &'s [u8],
     is_little: bool,
@@ -46,7 +46,7 @@ impl<'s> Format<'s> {
         }
     }
 
-    /// The next item, which will stand behind so many bytes. What only changes how others are read is none.
+    /// The next item, which follows `total` bytes of data. Options that only affect later items are not returned.
     fn next(&mut self, total: usize) -> Result<Option<Item>, Raise> {
         while let Some((&option, rest)) = self.rest.split_first() {
             self.rest = rest;
@@ -105,7 +105,7 @@ impl<'s> Format<'s> {
         Ok(())
     }
 
-    /// The digits here, or `default` where there are none.
+    /// Parses the digits at the current position, or returns `default` if there are none.
     fn number(&mut self, default: usize) -> Result<usize, Raise> {
         let digits = self.rest.iter().take_while(|byte| byte.is_ascii_digit());
         let (digits, rest) = self.rest.split_at(digits.count());
@@ -145,7 +145,7 @@ fn pack(stack: Stack) -> LuaResult {
         }
         argument += 1;
         if stack.kind(argument) == LuaType::None {
-            // The library whose behaviour this is finds a nil behind the last argument.
+            // The original library sees a nil after the last argument.
             stack.push_nil();
         }
         match item.option {
@@ -227,7 +227,7 @@ fn unpack(stack: Stack) -> LuaResult {
             b'f' | b'd' => stack.push_number(get_float(bytes, format.is_little)),
             b'c' if item.size > 0 => stack.push_bytes(bytes),
             b'c' => {
-                // The number before it is its length, and no result of its own.
+                // The preceding number is the length, and is not returned as a result.
                 let Some(len) = stack.number(-1).filter(|_| count > 0) else {
                     return Err(Raise::placed("format 'c0' needs a previous size"));
                 };

@@ -30,7 +30,7 @@ pub fn decode(stack: Stack) -> LuaResult {
     }
 }
 
-/// What a text is made of.
+/// A JSON token.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Token {
     ObjectBegin,
@@ -183,11 +183,11 @@ impl Decoder<'_> {
             b']' => Token::ArrayEnd,
             b':' => Token::Colon,
             b',' => Token::Comma,
-            // Texts are C strings to the library whose behaviour this is.
+            // Like the original cjson, treat the input as a C string.
             0 => return (Token::End, begin),
             b'"' => {
                 let token = self.string();
-                // A bad string is told of where it is bad.
+                // Report a bad string at the position of the error.
                 let at = match token {
                     Token::Bad(_) => self.at,
                     _ => begin,
@@ -236,7 +236,7 @@ impl Decoder<'_> {
         }
     }
 
-    /// Brings the bytes of a string to the buffer.
+    /// Decodes a string into the text buffer.
     fn string(&mut self) -> Token {
         // SAFETY: no Lua code runs, and nothing else accesses the script, while it is in use.
         let buffer = unsafe { text_buffer() };
@@ -262,7 +262,7 @@ impl Decoder<'_> {
         Token::String
     }
 
-    /// Appends what the escape here means, and gives its length.
+    /// Appends the decoded escape sequence at the current position, and returns its length in the input.
     fn escape(&self, out: &mut Vec<u8>) -> Result<usize, &'static str> {
         let text = &self.text[self.at..];
         let plain = match text.get(1) {
@@ -284,7 +284,7 @@ impl Decoder<'_> {
     }
 }
 
-/// The letter of a `\u` with its four digits, or of two of them that belong together, and their length.
+/// Decodes a `\u` escape or a surrogate pair of them. Returns the character and the length in the input.
 fn unicode(text: &[u8]) -> Option<(char, usize)> {
     let unit = |at: usize| {
         let digits = text.get(at + 2..at + 6)?;
@@ -304,7 +304,7 @@ fn unicode(text: &[u8]) -> Option<(char, usize)> {
         .map(|letter| (letter, 12))
 }
 
-/// Whether what begins here is a number in other notations than that of JSON.
+/// Whether `text` starts with a number in a notation that JSON does not allow.
 fn is_invalid_number(text: &[u8]) -> bool {
     let text = match text {
         [b'+', ..] => return true,

@@ -31,7 +31,7 @@ struct Encoder<'s, 'o> {
 }
 
 impl Encoder<'_, '_> {
-    /// Appends the value on top of the stack, which stays.
+    /// Appends the value on top of the stack, without popping it.
     fn value(&mut self, depth: u32) -> Result<(), Raise> {
         let stack = self.stack;
         spend(cost_of_top(stack))?;
@@ -157,7 +157,7 @@ impl Encoder<'_, '_> {
                     self.out.extend_from_slice(b"null");
                     return Ok(());
                 }
-                // A NaN has no sign that means anything.
+                // The sign of a NaN is meaningless.
                 Invalid::Written if value.is_nan() => {
                     self.out.extend_from_slice(b"nan");
                     return Ok(());
