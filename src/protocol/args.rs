@@ -1,6 +1,6 @@
-//! The arguments of one command, borrowed from the bytes they arrived in. Knows no commands.
+//! The arguments of one command, borrowed from the buffer they arrived in. Knows nothing of specific commands.
 
-/// Where one argument lies in its buffer: start and end offset in bytes.
+/// The start and end offsets of one argument in its buffer, in bytes.
 pub type Span = (u32, u32);
 
 /// A command's argument vector: `args[0]` is the command's name as the client wrote it.
@@ -14,13 +14,13 @@ pub struct Args<'a> {
 }
 
 impl<'a> Args<'a> {
-    /// Every span must lie inside `buf`; the parser and the entry decoder guarantee it.
+    /// Every span must be within `buf`; the parser and the entry decoder guarantee it.
     #[inline]
     pub fn new(buf: &'a [u8], spans: &'a [Span]) -> Self {
         Self { buf, spans }
     }
 
-    /// The bytes in which the arguments lie, and where.
+    /// The underlying buffer and the arguments' spans in it.
     #[inline]
     pub fn parts(&self) -> (&'a [u8], &'a [Span]) {
         (self.buf, self.spans)
@@ -67,7 +67,7 @@ impl<'a> Args<'a> {
         }
     }
 
-    /// `count` arguments from `first` on, as a command of their own; none where they are not all there.
+    /// `count` arguments starting at `first`, as a separate command; `None` if the range is out of bounds.
     pub fn part(&self, first: usize, count: usize) -> Option<Args<'a>> {
         let end = first.checked_add(count)?;
         Some(Args {
@@ -76,7 +76,7 @@ impl<'a> Args<'a> {
         })
     }
 
-    /// Bytes of all arguments together.
+    /// The total size of all arguments in bytes.
     #[inline]
     pub fn payload_bytes(&self) -> usize {
         self.spans.iter().map(|&(s, e)| (e - s) as usize).sum()
@@ -98,9 +98,9 @@ impl std::ops::Index<usize> for Args<'_> {
     }
 }
 
-/// Arguments of more bytes grow by so many at a time.
+/// A buffer larger than this grows in steps of this size instead of doubling.
 const LONG_BYTES: usize = 1 << 20;
-/// The room that empty arguments get for their first one.
+/// The capacity reserved when the first argument is added.
 const FIRST_BYTES: usize = 128;
 const FIRST_ARGS: usize = 12;
 
@@ -126,7 +126,7 @@ impl OwnedArgs {
         owned
     }
 
-    /// None yet, with room for so many of so many bytes together: what grows is copied again and again.
+    /// An empty vector with capacity for `count` arguments of `bytes` in total, which avoids repeated reallocation.
     pub fn with_capacity(count: usize, bytes: usize) -> Self {
         Self {
             buf: Vec::with_capacity(bytes),
@@ -134,7 +134,7 @@ impl OwnedArgs {
         }
     }
 
-    /// A copy of a command's arguments, in memory of their size.
+    /// Copies a command's arguments into an allocation of exactly their size.
     pub fn copy_of(args: &Args) -> Self {
         let mut end = 0;
         let moved = args.spans.iter().map(|&(from, to)| {
@@ -148,7 +148,7 @@ impl OwnedArgs {
         Self { buf, spans }
     }
 
-    /// Without any yet, in a buffer that has so much room before the first one.
+    /// An empty vector whose buffer has `bytes` of headroom before the first argument.
     pub fn with_room(bytes: usize) -> Self {
         Self {
             buf: vec![0; bytes],
@@ -156,40 +156,40 @@ impl OwnedArgs {
         }
     }
 
-    /// Forgets the arguments and keeps the memory.
+    /// Removes all arguments and keeps the allocations.
     pub fn clear(&mut self) {
         self.buf.clear();
         self.spans.clear();
     }
 
-    /// `spans` must lie in `buf`.
+    /// All `spans` must be within `buf`.
     pub fn from_parts(buf: Vec<u8>, spans: Vec<Span>) -> Self {
         Self { buf, spans }
     }
 
-    /// The bytes in which the arguments lie, and where.
+    /// The underlying buffer and the arguments' spans in it.
     pub fn into_parts(self) -> (Vec<u8>, Vec<Span>) {
         (self.buf, self.spans)
     }
 
-    /// Puts more arguments behind those that are there.
+    /// Appends arguments.
     pub fn extend<A: AsRef<[u8]>>(&mut self, args: impl IntoIterator<Item = A>) {
         for arg in args {
             let arg = arg.as_ref();
             if self.buf.len() > LONG_BYTES && self.buf.capacity() - self.buf.len() < arg.len() {
-                // A long one does not double for the few words that are put to it.
+                // Do not double a large buffer just to append a few words.
                 self.buf.reserve_exact(arg.len() + LONG_BYTES);
             }
             self.extend_with(|buf| buf.extend_from_slice(arg));
         }
     }
 
-    /// Puts the argument at `place` behind the others once more. Both lie in the same bytes.
+    /// Appends the argument at `place` again. Both spans refer to the same bytes.
     pub fn repeat(&mut self, place: usize) {
         self.spans.push(self.spans[place]);
     }
 
-    /// Puts one more argument behind those that are there: what `write` appends.
+    /// Appends one argument, whose bytes `write` appends to the buffer.
     pub fn extend_with(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
         if self.buf.capacity() == 0 {
             // Growing from nothing would reallocate five times for a typical command.
@@ -201,7 +201,7 @@ impl OwnedArgs {
         self.spans.push((start, self.buf.len() as u32));
     }
 
-    /// Puts arguments in front of those that are there, which stay where they are in memory.
+    /// Prepends arguments, without moving the bytes of the existing ones.
     pub fn extend_front<A: AsRef<[u8]>>(&mut self, args: impl IntoIterator<Item = A>) {
         let behind = self.spans.len();
         self.extend(args);

@@ -1,9 +1,9 @@
-//! Floating point text that C's `strtod` family accepts, as a number of any binary format.
+//! Parses the floating-point syntax of C's `strtod` family into any binary format.
 
 use rustc_apfloat::{Float, Round, Status};
 
-/// The nearest number. Takes the whole of `text` or nothing; NaN is nothing, and so is what overflows or vanishes to zero.
-/// Time grows with the square of a decimal's length.
+/// Parses all of `text` and rounds to nearest. Returns `None` for invalid text, NaN, overflow, or underflow to zero.
+/// Takes time quadratic in the length of a decimal.
 pub fn parse<F: Float>(text: &[u8]) -> Option<F> {
     let (negative, unsigned) = match text {
         [b'-', rest @ ..] => (true, rest),
@@ -23,7 +23,7 @@ pub fn parse<F: Float>(text: &[u8]) -> Option<F> {
     let text = std::str::from_utf8(text).ok()?;
     let read = |text: &str| F::from_str_r(text, Round::NearestTiesToEven).ok();
     let read = match is_hex && exponent.is_empty() {
-        // Here the crate wants one.
+        // The crate requires an exponent in hexadecimal numbers.
         true => read(&format!("{text}p0")),
         false => read(text),
     }?;
@@ -31,7 +31,7 @@ pub fn parse<F: Float>(text: &[u8]) -> Option<F> {
     (!vanished && !read.status.contains(Status::OVERFLOW)).then_some(read.value)
 }
 
-/// What stands behind the digits, of which there must be some before or behind the point.
+/// Skips the digits and an optional point, and returns the rest. Requires at least one digit before or after the point.
 fn skip_digits(text: &[u8], is_digit: fn(&u8) -> bool) -> Option<&[u8]> {
     let len = |text: &[u8]| text.iter().take_while(|byte| is_digit(byte)).count();
     let whole = len(text);
@@ -44,7 +44,7 @@ fn skip_digits(text: &[u8], is_digit: fn(&u8) -> bool) -> Option<&[u8]> {
     }
 }
 
-/// `e+12`, or nothing; `marker` is in lower case.
+/// Whether `text` is empty or an exponent such as `e+12`. `marker` must be lower case.
 fn is_exponent(text: &[u8], marker: u8) -> bool {
     let digits = match text {
         [] => return true,

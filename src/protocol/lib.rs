@@ -1,4 +1,5 @@
-//! RESP2 and RESP3: bytes to commands and replies to bytes; and requests of memcached's clients. Knows no commands.
+//! Parses commands and encodes replies in RESP2 and RESP3, and parses memcached requests. Knows nothing of specific
+//! commands.
 
 #![forbid(unsafe_code)]
 

@@ -1,5 +1,5 @@
-//! The 80-bit `long double` in which Redis computes INCRBYFLOAT and HINCRBYFLOAT: the same text as Redis gives on x86-64,
-//! and the same on every replica whatever its processor.
+//! The 80-bit `long double` that Redis uses for INCRBYFLOAT and HINCRBYFLOAT. Produces the same text as Redis on
+//! x86-64, and the same on every replica regardless of its CPU.
 
 use rustc_apfloat::ieee::{Double, X87DoubleExtended};
 use rustc_apfloat::{Float, FloatConvert, Status};
@@ -50,8 +50,8 @@ impl LongDouble {
         sum.is_finite().then_some(Self(sum))
     }
 
-    /// Plain decimal notation with up to 17 digits behind the point and no trailing zeros. The crate's own `Display`
-    /// counts significant digits and rounds halves up.
+    /// Plain decimal notation with up to 17 decimal places and no trailing zeros. The crate's own `Display` is
+    /// unsuitable: it counts significant digits and rounds halves up.
     pub fn to_text(self) -> String {
         const SCALE: u128 = 100_000_000_000_000_000;
         let sign = if self.0.is_negative() { "-" } else { "" };
@@ -138,7 +138,7 @@ impl From<f64> for LongDouble {
 
 /// A double in the form that INCRBYFLOAT stores: its shortest decimal, taken as a long double.
 ///
-/// To add as Redis adds, use [`LongDouble`]: a sum of doubles is not always the same.
+/// Use [`LongDouble`] to add as Redis does: adding doubles can give a different result.
 pub fn format_incr_float(value: f64) -> String {
     match LongDouble::parse(format!("{value:e}").as_bytes()) {
         Some(number) => number.to_text(),
@@ -146,7 +146,7 @@ pub fn format_incr_float(value: f64) -> String {
     }
 }
 
-/// The number in a text as [`LongDouble::to_text`] writes most, in a part of the time; `None` for others.
+/// A fast path for the plain decimals that [`LongDouble::to_text`] usually produces; `None` for any other text.
 fn parse_plain(text: &[u8]) -> Option<X87DoubleExtended> {
     /// As many digits as a `u128` always holds.
     const BYTES_MAX: usize = 38;
@@ -169,7 +169,8 @@ fn parse_plain(text: &[u8]) -> Option<X87DoubleExtended> {
     }
     let shift = number.leading_zeros();
     let (number, divisor) = (number << shift, 10u128.pow(fraction.len() as u32));
-    // 71 bits or more, of which 64 stay. The last one tells of a remainder, so that it is no half by mistake.
+    // The quotient has at least 71 bits, of which 64 are kept. Its lowest bit is a sticky bit for the remainder, so
+    // that rounding does not mistake it for a tie.
     let quotient = (number / divisor) | u128::from(number % divisor != 0);
     let value = X87DoubleExtended::from_u128(quotient).value;
     let value = value.scalbn(-(shift as i32));
@@ -180,14 +181,14 @@ fn parse_plain(text: &[u8]) -> Option<X87DoubleExtended> {
 /// `mantissa * factor^exponent` in decimal digits.
 fn whole_digits(mantissa: u64, factor: u64, mut exponent: u32) -> String {
     const BASE: u64 = 1_000_000_000;
-    // Nine digits each, the lowest first.
+    // Limbs of nine digits each, least significant first.
     let mut parts = vec![
         mantissa % BASE,
         mantissa / BASE % BASE,
         mantissa / BASE / BASE,
     ];
     while exponent > 0 {
-        // What is carried on stays below the base.
+        // Limit the step so that the carry stays below the base.
         let step = exponent.min(BASE.ilog(factor));
         exponent -= step;
         let multiplier = factor.pow(step);

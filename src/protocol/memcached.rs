@@ -17,18 +17,18 @@ use words::{number, Arguments, Words};
 pub const MEMCACHED_VERSION: &str = "1.6.18";
 /// The longest key, as in memcached.
 pub const ITEM_KEY_BYTES_MAX: usize = 250;
-/// The longest line, of those that name no list of keys.
+/// The maximum length of a line, unless it lists keys.
 const LINE_BYTES_MAX: usize = 2048;
-/// The longest line of keys.
+/// The maximum length of a line that lists keys.
 const KEYS_LINE_BYTES_MAX: usize = 1 << 20;
 
-/// What a client asks.
+/// A client's request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ItemRequest<'a> {
     Get {
         keys: ItemKeys<'a>,
         with_version: bool,
-        /// To be changed with the look.
+        /// The new expiration to set while reading (get-and-touch).
         exptime: Option<i64>,
     },
     /// A binary get. It returns the CAS token, and its key may contain any byte.
@@ -68,7 +68,7 @@ pub enum ItemRequest<'a> {
     },
     Quit,
     Meta(MetaRequest<'a>),
-    /// Nothing is done, and this is answered.
+    /// Executes nothing and replies with this text.
     Say {
         text: &'static str,
         is_quiet: bool,
@@ -77,7 +77,7 @@ pub enum ItemRequest<'a> {
     Respond {
         status: BinaryStatus,
         text: &'static str,
-        /// The connection is closed after the response.
+        /// Whether to close the connection after the response.
         closes: bool,
     },
     /// A store of a value that is too large.
@@ -86,7 +86,7 @@ pub enum ItemRequest<'a> {
         stale_key: Option<&'a [u8]>,
         is_quiet: bool,
     },
-    /// The last answer: where the next request would begin nobody knows.
+    /// Replies with this error and closes the connection, because the start of the next request cannot be found.
     Hopeless(&'static str),
 }
 
@@ -117,7 +117,7 @@ impl StatsGroup {
     }
 }
 
-/// A string on its way to its key.
+/// A request to store a value under a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StoreRequest<'a> {
     pub mode: StoreMode,
@@ -125,7 +125,7 @@ pub struct StoreRequest<'a> {
     pub value: &'a [u8],
     pub flags: u32,
     pub exptime: i64,
-    /// That the item must have.
+    /// The CAS token that the item must have.
     pub version: Option<u64>,
     pub is_quiet: bool,
 }
@@ -152,7 +152,7 @@ pub enum ParsedItem<'a> {
         request: ItemRequest<'a>,
         consumed: usize,
     },
-    /// Bytes of a string that nobody wants.
+    /// Discarded bytes of a rejected value.
     Skipped {
         consumed: usize,
     },
@@ -162,9 +162,9 @@ pub enum ParsedItem<'a> {
 /// Reads the requests of one connection.
 #[derive(Default)]
 pub struct ItemParser {
-    /// The longest string that is taken.
+    /// The maximum size of a value.
     pub value_bytes_max: usize,
-    /// So many bytes that follow belong to a string that was refused.
+    /// The number of upcoming bytes to discard, because they belong to a rejected value.
     unwanted: usize,
     /// As in memcached, the first byte of a connection selects the protocol.
     is_binary: Option<bool>,
@@ -179,12 +179,12 @@ const NO_DELAY: &str = "CLIENT_ERROR flush_all takes no delay here";
 const LONG_LINE: &str = "CLIENT_ERROR line too long";
 const NO_COMMAND: &str = "ERROR";
 
-/// A string that follows its line.
+/// The data block that follows a command line.
 enum Data<'a> {
-    /// With all that the request takes.
+    /// The value, and the total size of the request.
     Whole(&'a [u8], usize),
     Missing,
-    /// It does not end where it should.
+    /// The block does not end with CRLF at the declared length.
     Bad(usize),
 }
 
@@ -334,7 +334,7 @@ fn of_line(request: ItemRequest<'_>, consumed: usize) -> ParsedItem<'_> {
     ParsedItem::Request { request, consumed }
 }
 
-/// A line that has not come to its end.
+/// Handles a line whose terminator has not arrived.
 fn unfinished(input: &[u8]) -> ParsedItem<'_> {
     let names_keys = [&b"get "[..], b"gets ", b"gat ", b"gats "];
     let bytes_max = match names_keys.iter().any(|name| input.starts_with(name)) {
@@ -356,7 +356,7 @@ fn data_bytes(word: &[u8]) -> Option<usize> {
     number(word).filter(|bytes| *bytes <= i32::MAX as usize - 2)
 }
 
-/// The string of `bytes` bytes behind a line that ends at `end`.
+/// The data block of `bytes` bytes after a line that ends at `end`.
 #[inline]
 fn data(input: &[u8], end: usize, bytes: usize) -> Data<'_> {
     match input.get(end..end + bytes + 2) {

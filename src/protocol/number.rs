@@ -1,12 +1,12 @@
-//! Numbers as text, with exactly the strictness and the forms of Redis 7.2. Knows no commands.
+//! Parses and formats numbers with exactly the strictness and the formats of Redis 7.2. Knows nothing of commands.
 
 use rustc_apfloat::ieee::Double;
 use rustc_apfloat::Float;
 
 use super::float_text;
 
-/// A decimal 64-bit integer as Redis takes it: digits with an optional `-`, nothing before, between or
-/// behind them, no leading zeros, no `+`, no `-0`.
+/// Parses a decimal 64-bit integer as Redis does: digits with an optional `-` and no other characters. Rejects leading
+/// zeros, `+` and `-0`.
 #[inline]
 pub fn parse_i64(text: &[u8]) -> Option<i64> {
     let (negative, digits) = match text {
@@ -34,9 +34,8 @@ pub fn parse_i64(text: &[u8]) -> Option<i64> {
     }
 }
 
-/// A double as C's `strtod` reads it when it must use the whole text: decimal, hexadecimal (`0x1.8p3`),
-/// `inf` and `infinity` with or without sign. No blanks, no NaN; refused too when the value overflows or
-/// vanishes to zero.
+/// Parses a double as C's `strtod` does when it must consume the whole text: decimal, hexadecimal (`0x1.8p3`), or `inf`
+/// and `infinity` with an optional sign. Rejects whitespace, NaN, overflow and underflow to zero.
 pub fn parse_f64(text: &[u8]) -> Option<f64> {
     const EXACT_INTEGER_MAX: i64 = 1 << 53;
     if let Some(integer) = parse_i64(text) {
@@ -44,7 +43,7 @@ pub fn parse_f64(text: &[u8]) -> Option<f64> {
             return Some(integer as f64);
         }
     }
-    // Decimals of any length take the standard library little time.
+    // The standard library parses decimals of any length quickly.
     let is_decimal = |byte: &u8| byte.is_ascii_digit() || b"+-.eE".contains(byte);
     if !text.iter().all(is_decimal) {
         let value: Double = float_text::parse(text)?;
@@ -56,8 +55,8 @@ pub fn parse_f64(text: &[u8]) -> Option<f64> {
     (value.is_finite() && !vanished).then_some(value)
 }
 
-/// A double as Redis 8.2 reads it where it is not strict: decimal, or `inf` and `infinity` with or without sign. Nothing at all is 0, and what does not fit
-/// a double becomes infinite or 0.
+/// Parses a double as Redis 8.2's non-strict paths do: decimal, or `inf` and `infinity` with an optional sign. Empty
+/// text is 0, overflow gives infinity, and underflow gives 0.
 pub fn parse_f64_loosely(text: &[u8]) -> Option<f64> {
     if text.is_empty() {
         return Some(0.0);
@@ -119,8 +118,8 @@ fn lay_out(text: &mut String, digits: &str, point: i32) {
     }
 }
 
-/// The shortest digits (no zeros at either end) and the point's place such that `0.digits * 10^point` reads
-/// back as `value`, which must be positive and finite.
+/// The shortest digits (no zeros at either end) and the position of the point such that `0.digits * 10^point`
+/// round-trips to `value`, which must be positive and finite.
 fn shortest_digits(value: f64) -> (String, i32) {
     let mut buffer = ryu::Buffer::new();
     let text = buffer.format_finite(value);

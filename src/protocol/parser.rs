@@ -1,8 +1,8 @@
-//! Bytes from a client to argument vectors: multibulk and inline requests, bounded and resumable.
-//! Copies no argument and knows no command.
+//! A bounded, resumable parser that turns multibulk and inline requests into argument vectors. Copies no arguments and
+//! knows nothing of specific commands.
 //!
-//! Format: <https://redis.io/docs/latest/develop/reference/protocol-spec/>. As lenient as Redis 7.2 where
-//! Redis is lenient: the byte after a CR and the two bytes after a bulk's data are skipped unread.
+//! Format: <https://redis.io/docs/latest/develop/reference/protocol-spec/>. It is as lenient as Redis 7.2: the byte
+//! after a CR and the two bytes after a bulk string's data are skipped without being checked.
 
 mod alike;
 mod error;
@@ -14,26 +14,26 @@ pub use inline::split as split_words;
 use super::Span;
 use alike::Alike;
 
-/// Longest inline request and longest line with a count or a length, in bytes, as in Redis.
+/// The maximum size of an inline request, or of a line with a count or a length, as in Redis.
 pub const LINE_BYTES_MAX: usize = 64 * 1024;
-/// What a client that has not authenticated may send: so many arguments of so many bytes.
+/// The limits on argument count and argument size for an unauthenticated client.
 const UNAUTHENTICATED_ARGS_MAX: i64 = 10;
 const UNAUTHENTICATED_BULK_BYTES_MAX: i64 = 16_384;
-/// The first byte of a client that speaks TLS. No command begins with it.
+/// The first byte of a TLS handshake. No command begins with it.
 const TLS_HANDSHAKE: u8 = 0x16;
 /// Offsets are `u32`: a request must end below 4 GiB.
 const FRAME_BYTES_MAX: usize = u32::MAX as usize;
-/// Spans kept for the next request that comes in pieces; a longer list is given back to the allocator.
+/// The span capacity kept for the next fragmented request. Any more is freed.
 const SPANS_KEPT_MAX: usize = 64;
 
-/// Bounds of a request.
+/// Limits on a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ParserLimits {
-    /// Arguments of one request.
+    /// The maximum number of arguments in one request.
     pub multibulk_args_max: i64,
-    /// Bytes of one argument (`proto-max-bulk-len`).
+    /// The maximum size of one argument (`proto-max-bulk-len`).
     pub bulk_bytes_max: i64,
-    /// False while the client still owes a password: Redis then takes small requests only.
+    /// False until the client has authenticated. Until then, Redis accepts only small requests.
     ///
     /// The check is made while parsing, so until this is true requests have to be parsed and run one by one.
     pub authenticated: bool,
@@ -54,19 +54,19 @@ impl Default for ParserLimits {
 pub enum Parsed {
     /// A whole request of `consumed` bytes; its arguments were appended to the spans.
     Command { consumed: usize },
-    /// A request without arguments (an empty line, `*0`, `*-1`): skip it, nobody gets an answer.
+    /// A request without arguments (an empty line, `*0`, `*-1`). Skip it without replying.
     Empty { consumed: usize },
-    /// The request goes on beyond the buffer, by at least `need` bytes.
+    /// The request is incomplete, and needs at least `need` more bytes.
     Incomplete { need: usize },
-    /// Answer with the error, then close the connection: there is no way back into step.
+    /// Reply with the error, then close the connection, because the parser cannot resynchronize.
     Error(ProtocolError),
 }
 
 /// Parses the requests of one connection.
 ///
-/// The caller keeps unconsumed bytes at the front of its buffer. Between an [`Parsed::Incomplete`] and the
-/// next call they must stay as they are and may only grow at the end: the parser goes on where it stopped
-/// and never reads a byte twice to find a request's end, however small the pieces it arrives in.
+/// The caller keeps unconsumed bytes at the front of its buffer. Between a [`Parsed::Incomplete`] and the next call, it
+/// may only append to them. The parser resumes where it stopped, and never rescans a byte to find the end of a request,
+/// however fragmented the input is.
 #[derive(Debug, Default)]
 pub struct RequestParser {
     pub limits: ParserLimits,
@@ -74,21 +74,21 @@ pub struct RequestParser {
     alike: Alike,
 }
 
-/// How far a request that has not arrived in full was read. All offsets count from the request's start.
+/// The progress through an incomplete request. All offsets are relative to the start of the request.
 #[derive(Debug, Default)]
 struct Pending {
     /// Arguments still to come; 0 while the request's first line is incomplete.
     args_left: usize,
     /// Length of the argument at `at`, once its `$` line was read.
     bulk_bytes: Option<usize>,
-    /// The first byte that was not understood yet.
+    /// The first byte that has not been parsed yet.
     at: usize,
-    /// Up to here no line end was found.
+    /// No line terminator was found before this offset.
     scanned: usize,
     spans: Vec<Span>,
 }
 
-/// Why a step could not go on.
+/// Why parsing stopped.
 enum Stop {
     Need(usize),
     Error(ProtocolError),
@@ -125,7 +125,7 @@ impl RequestParser {
         }
     }
 
-    /// True while part of a request was read and the rest is awaited.
+    /// True while a request has been read only in part.
     pub fn is_inside_request(&self) -> bool {
         self.pending.at > 0 || self.pending.scanned > 0
     }
@@ -164,7 +164,7 @@ impl RequestParser {
         }
     }
 
-    /// Goes on with a request whose beginning was read by an earlier call.
+    /// Resumes a request that an earlier call started to parse.
     #[cold]
     fn resume(&mut self, buf: &[u8], spans: &mut Vec<Span>) -> Parsed {
         let mut cursor = Cursor {
@@ -176,7 +176,7 @@ impl RequestParser {
         match cursor.run(&self.limits, buf, &mut self.pending.spans) {
             Ok(()) => {
                 match spans.is_empty() {
-                    // There may be a million.
+                    // Swap instead of copying, because there may be a million spans.
                     true => std::mem::swap(spans, &mut self.pending.spans),
                     false => spans.append(&mut self.pending.spans),
                 }
@@ -222,7 +222,7 @@ impl RequestParser {
         };
     }
 
-    /// The number of arguments and the offset behind its line.
+    /// Parses the number of arguments, and returns it with the offset after its line.
     #[inline]
     fn count_line(&mut self, buf: &[u8]) -> Result<(i64, usize), Stop> {
         let (count, next) = match short_line(buf, 0, b'*') {
@@ -270,7 +270,7 @@ impl RequestParser {
     }
 }
 
-/// The reading position inside a multibulk request, behind its first line.
+/// The read position inside a multibulk request, after its first line.
 struct Cursor {
     args_left: usize,
     bulk_bytes: Option<usize>,
@@ -305,7 +305,7 @@ impl Cursor {
         Ok(())
     }
 
-    /// Reads arguments for as long as they are short, allowed and there as a whole.
+    /// The fast path: reads arguments as long as they are short, within the limit and complete.
     #[inline(always)]
     fn run_short(&mut self, limits: &ParserLimits, buf: &[u8], out: &mut Vec<Span>) {
         let (mut at, mut left) = (self.at, self.args_left);
@@ -324,7 +324,7 @@ impl Cursor {
         (self.at, self.scanned, self.args_left) = (at, at, left);
     }
 
-    /// Reads the `$` line at `at`, moves behind it and returns the length it announces.
+    /// Reads the `$` line at `at`, advances past it and returns the length that it declares.
     fn bulk_line(&mut self, limits: &ParserLimits, buf: &[u8]) -> Result<usize, Stop> {
         let too_big = ProtocolError::TooBigBulkCount;
         let (end, next) = line_end(buf, self.at, &mut self.scanned, too_big)?;
@@ -358,8 +358,9 @@ impl Cursor {
     }
 }
 
-/// The commonest lines at once, as one word: `mark`, one to three digits without a leading zero, and a line end. Returns the number and
-/// the offset behind the line; `None` leaves the line to the slow path. The largest number is below every limit but the caller's own.
+/// A fast path that loads the most common lines as one word: `mark`, one to three digits without a leading zero, and a
+/// line terminator. Returns the number and the offset after the line; `None` defers to the slow path. The largest
+/// possible number, 999, is below every limit except those that the caller checks.
 #[inline(always)]
 fn short_line(buf: &[u8], at: usize, mark: u8) -> Option<(usize, usize)> {
     let word = u64::from_le_bytes(buf.get(at..at + 8)?.try_into().ok()?);
@@ -373,7 +374,7 @@ fn short_line(buf: &[u8], at: usize, mark: u8) -> Option<(usize, usize)> {
         return Some((first, at + 4));
     }
     let second = digit(2);
-    // A zero is a number only when it stands alone.
+    // A leading zero is invalid.
     if first == 0 || second > 9 {
         return None;
     }
@@ -384,7 +385,7 @@ fn short_line(buf: &[u8], at: usize, mark: u8) -> Option<(usize, usize)> {
     (third <= 9 && byte(4) == b'\r').then_some((first * 100 + second * 10 + third, at + 6))
 }
 
-/// Where the line at `start` ends and where the next begins. `scanned` remembers how far was searched.
+/// The end of the line at `start`, and the start of the next line. `scanned` records how far the search got.
 #[cold]
 fn line_end(
     buf: &[u8],
@@ -395,7 +396,7 @@ fn line_end(
     let from = (*scanned).max(start).min(buf.len());
     let window_end = buf.len().min(start + LINE_BYTES_MAX + 1);
     match memchr::memchr(b'\r', &buf[from.min(window_end)..window_end]) {
-        // The byte behind the CR belongs to the line too.
+        // The byte after the CR belongs to the line too.
         Some(found) if from + found + 1 < buf.len() => Ok((from + found, from + found + 2)),
         Some(found) => {
             *scanned = from + found;

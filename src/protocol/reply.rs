@@ -1,4 +1,4 @@
-//! Writes replies in RESP2 or RESP3 straight into an output buffer. Knows no commands.
+//! Writes replies in RESP2 or RESP3 directly into an output buffer. Knows nothing of commands.
 //!
 //! Format: <https://redis.io/docs/latest/develop/reference/protocol-spec/>.
 
@@ -20,18 +20,18 @@ pub struct Reply<'a> {
     out: &'a mut Vec<u8>,
     proto: Proto,
     elements_max: usize,
-    /// What would end behind this is left out.
+    /// A long bulk string that would end past this offset is omitted.
     end_max: usize,
     is_cut: bool,
 }
 
-/// A shorter string is never too long.
+/// `expect_bytes` always accepts a string up to this size.
 const LONG_BYTES: usize = 1 << 20;
-/// It takes as long to write an element as to copy so many bytes.
+/// Writing one element takes as long as copying this many bytes.
 const BYTES_LIKE_AN_ELEMENT: usize = 64;
-/// Who looks elements up here and there, or draws them, waits for memory each time: as long as it takes to write so many that lie in a row.
+/// A random lookup or random pick misses the cache, which takes as long as writing this many contiguous elements.
 const ELEMENTS_LIKE_A_LOOK_UP: usize = 8;
-/// Strings of fewer bytes are as good as elements.
+/// A string up to this size counts as an ordinary element, and is never omitted.
 const SHORT_BYTES: usize = 512;
 
 /// See [`Reply::expect`].
@@ -50,7 +50,7 @@ impl<'a> Reply<'a> {
         }
     }
 
-    /// Takes no reply of more elements, where those are expected, and none of so many bytes that it takes as long to copy them.
+    /// Limits the reply to `elements_max` expected elements, and to the number of bytes that take equally long to copy.
     #[inline]
     pub fn up_to(self, elements_max: usize) -> Self {
         let bytes_max = elements_max.saturating_mul(BYTES_LIKE_AN_ELEMENT);
@@ -71,16 +71,17 @@ impl<'a> Reply<'a> {
         }
     }
 
-    /// Whether something was left out because it was too much: what is written is worth nothing then.
+    /// Whether anything was omitted for exceeding the limit. If so, the output is invalid and must be discarded.
     #[inline]
     pub fn is_cut(&self) -> bool {
         self.is_cut
     }
 
-    /// To be called before many elements are written, or gone over: they may be wanted elsewhere.
+    /// Call it before writing or iterating over many elements. A reply that is too large may have to be produced
+    /// elsewhere.
     ///
     /// # Errors
-    /// When they are: nothing is to be written then.
+    /// If the count exceeds the limit. The caller must then write nothing.
     #[inline]
     pub fn expect(&self, elements: usize) -> Result<(), TooLong> {
         match elements <= self.elements_max {
@@ -89,19 +90,19 @@ impl<'a> Reply<'a> {
         }
     }
 
-    /// As [`Reply::expect`], before so many elements are looked up one by one, or drawn.
+    /// Like [`Reply::expect`], before this many individual lookups or random picks.
     ///
     /// # Errors
-    /// As there.
+    /// If their cost exceeds the limit.
     #[inline]
     pub fn expect_look_ups(&self, look_ups: usize) -> Result<(), TooLong> {
         self.expect(look_ups.saturating_mul(ELEMENTS_LIKE_A_LOOK_UP))
     }
 
-    /// As [`Reply::expect`], before a string of so many bytes.
+    /// Like [`Reply::expect`], before writing a string of this size.
     ///
     /// # Errors
-    /// As there.
+    /// If its cost exceeds the limit.
     #[inline]
     pub fn expect_bytes(&self, bytes: usize) -> Result<(), TooLong> {
         match bytes <= LONG_BYTES {
@@ -145,7 +146,7 @@ impl<'a> Reply<'a> {
 
     #[inline]
     pub fn ok(&mut self) {
-        // Eight bytes are one write, whatever of them is read next; five would be two.
+        // Eight bytes take one store, whereas five would take two.
         self.out.extend_from_slice(b"+OK\r\n\0\0\0");
         self.out.truncate(self.out.len() - 3);
     }
@@ -165,8 +166,8 @@ impl<'a> Reply<'a> {
         }
     }
 
-    /// An error; `text` starts with its code (`ERR ...`). CR and LF are cut off its ends and become spaces
-    /// within, as in Redis.
+    /// An error; `text` starts with its code (`ERR ...`). As in Redis, CR and LF are trimmed from its ends and replaced
+    /// by spaces elsewhere.
     pub fn error(&mut self, text: &str) {
         let text = text.trim_matches(['\r', '\n']);
         self.out.push(b'-');
@@ -202,7 +203,7 @@ impl<'a> Reply<'a> {
             return;
         }
         self.number_line(b'$', bytes as i64);
-        // Reserve the line end too, or a long string would be moved for it.
+        // Reserve the CRLF too, or appending it could reallocate a long string.
         self.out.reserve(bytes + 2);
         write(self.out);
         self.out.extend_from_slice(b"\r\n");
@@ -215,7 +216,7 @@ impl<'a> Reply<'a> {
         self.bulk(digits.format(value).as_bytes());
     }
 
-    /// The bytes, or a null where there are none.
+    /// A bulk string, or a null for `None`.
     #[inline]
     pub fn bulk_or_null(&mut self, bytes: Option<&[u8]>) {
         match bytes {
@@ -311,7 +312,7 @@ impl<'a> Reply<'a> {
         }
     }
 
-    /// Bytes that are a complete reply already.
+    /// Appends an already encoded reply.
     pub fn raw(&mut self, bytes: &[u8]) {
         self.out.extend_from_slice(bytes);
     }

@@ -24,7 +24,7 @@ const NO_CREATE: u32 = u32::MAX;
 /// The only SASL mechanism (RFC 4616).
 const PLAIN: &str = "PLAIN";
 
-/// The fields of a request that its response repeats.
+/// The fields of a request that its response echoes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BinaryHeader {
     opcode: u8,

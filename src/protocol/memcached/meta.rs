@@ -1,4 +1,4 @@
-//! Requests of the meta commands: two letters, a key, and flags of one letter each, some with something behind it.
+//! Requests of the meta commands: a two-letter name, a key, and one-letter flags, some of which take a token.
 
 use base64::prelude::{Engine, BASE64_STANDARD};
 
@@ -10,7 +10,7 @@ const DUPLICATE: &str = "CLIENT_ERROR duplicate flag";
 const LONG_OPAQUE: &str = "CLIENT_ERROR opaque token too long";
 const BAD_TOKEN: &str = "CLIENT_ERROR bad token in command line format";
 const BAD_KEY: &str = "CLIENT_ERROR error decoding key";
-/// What a client may send to have it back.
+/// The maximum size of the opaque token, which the response echoes.
 const OPAQUE_BYTES_MAX: usize = 32;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,7 +23,7 @@ pub enum MetaKind {
 }
 
 impl MetaKind {
-    /// Except for `ms`, which has data behind its line.
+    /// Does not cover `ms`, whose line is followed by a data block.
     pub(super) fn named(name: &[u8]) -> Option<Self> {
         Some(match name {
             b"mg" => Self::Get,
@@ -34,8 +34,8 @@ impl MetaKind {
         })
     }
 
-    /// The flags that it takes, and those of them that have a number behind them. P and L are hints
-    /// for proxies, which servers ignore.
+    /// The flags that it accepts, and those among them that take a number. P and L are hints for proxies, which servers
+    /// ignore.
     fn letters(self) -> (&'static [u8], &'static [u8]) {
         match self {
             Self::Get => (b"bcfhklqstuvLNOPRT", b"NRT"),
@@ -50,18 +50,18 @@ impl MetaKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MetaRequest<'a> {
     pub kind: MetaKind,
-    /// As it was sent: see [`MetaRequest::key`].
+    /// The key as sent, possibly in Base64; see [`MetaRequest::key`].
     pub word: &'a [u8],
     pub flags: MetaFlags<'a>,
     pub value: &'a [u8],
 }
 
-/// Flags that were looked through.
+/// Validated flags.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MetaFlags<'a>(&'a [u8]);
 
 impl<'a> MetaFlags<'a> {
-    /// Those in a line that was read before.
+    /// Wraps the flags of a line that was validated earlier.
     pub fn again(line: &'a [u8]) -> Self {
         Self(line)
     }
@@ -70,12 +70,12 @@ impl<'a> MetaFlags<'a> {
         self.0
     }
 
-    /// Each with what stands behind its letter.
+    /// Each flag's letter and token.
     pub fn iter(&self) -> impl Iterator<Item = (u8, &'a [u8])> {
         Words(self.0).map(|word| (word[0], &word[1..]))
     }
 
-    /// What stands behind a letter, if that is there.
+    /// The token of a flag, if the flag is present.
     pub fn get(&self, letter: u8) -> Option<&'a [u8]> {
         self.iter()
             .find(|(found, _)| *found == letter)
@@ -116,7 +116,7 @@ impl<'a> MetaFlags<'a> {
 
 impl<'a> MetaRequest<'a> {
     /// # Errors
-    /// With what is answered.
+    /// The error line to reply with.
     pub(super) fn new(
         kind: MetaKind,
         word: &'a [u8],
@@ -139,12 +139,12 @@ impl<'a> MetaRequest<'a> {
         Ok(request)
     }
 
-    /// The key itself, which may have been sent as Base64.
+    /// The decoded key, which may have been sent as Base64.
     pub fn key(&self) -> Vec<u8> {
         Self::key_in(self.word, &self.flags)
     }
 
-    /// The same, of a word and flags that were read before.
+    /// Decodes the key from a word and flags that were parsed earlier.
     pub fn key_in(word: &[u8], flags: &MetaFlags) -> Vec<u8> {
         match flags.has(b'b') {
             true => BASE64_STANDARD.decode(word).unwrap_or_default(),
@@ -152,15 +152,15 @@ impl<'a> MetaRequest<'a> {
         }
     }
 
-    /// The number behind a letter.
+    /// The numeric token of a flag, unparsed.
     pub fn number(&self, letter: u8) -> Option<&'a [u8]> {
         self.flags.get(letter)
     }
 
-    /// The capital letter that says what `ms` or `ma` does; by default S or I.
+    /// The upper-case letter that selects the mode of `ms` or `ma`; by default S and I respectively.
     ///
     /// # Errors
-    /// Where there is no such mode.
+    /// If the mode is invalid.
     pub fn mode(&self) -> Result<u8, &'static str> {
         let mode = self.flags.get(b'M');
         match (self.kind, mode) {

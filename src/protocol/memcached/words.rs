@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use super::{ItemRequest, BAD_LINE, ITEM_KEY_BYTES_MAX, NO_COMMAND};
 
-/// What stands between spaces; the field is the rest of the line.
+/// Iterates over space-separated words. The field is the rest of the line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Words<'a>(pub &'a [u8]);
 
@@ -16,7 +16,7 @@ impl<'a> Iterator for Words<'a> {
     fn next(&mut self) -> Option<&'a [u8]> {
         let start = self.0.iter().position(|byte| *byte != b' ')?;
         let rest = &self.0[start..];
-        // Words are short: to look for their end byte by byte is quickest.
+        // Words are short, so a byte-by-byte search is fastest.
         let end = rest.iter().position(|byte| *byte == b' ');
         let (word, rest) = rest.split_at(end.unwrap_or(rest.len()));
         self.0 = rest;
@@ -63,7 +63,7 @@ pub struct ItemKeys<'a> {
 
 impl<'a> ItemKeys<'a> {
     /// # Errors
-    /// What is answered where there is none, or one is too long.
+    /// The error line to reply with, if there is no key or a key is too long.
     #[inline]
     pub fn read(line: &'a [u8]) -> Result<Self, &'static str> {
         let mut count = 0;
@@ -79,7 +79,7 @@ impl<'a> ItemKeys<'a> {
         }
     }
 
-    /// Those in a line that was read before.
+    /// The keys of a line that was validated earlier.
     pub fn again(line: &'a [u8]) -> impl Iterator<Item = &'a [u8]> {
         Words(line)
     }
@@ -89,7 +89,7 @@ impl<'a> ItemKeys<'a> {
         Words(self.line)
     }
 
-    /// As the client has written them.
+    /// The keys as the client sent them.
     #[inline]
     pub fn line(&self) -> &'a [u8] {
         self.line

@@ -1,25 +1,25 @@
-//! Recognizes a request that is built like one before it: in a pipeline most are. To compare what stands between the arguments is
-//! cheaper than to read the numbers in it.
+//! A fast path for a request with the same layout as an earlier one, which is the common case in a pipeline. Comparing
+//! the framing bytes between the arguments is cheaper than parsing the numbers in them.
 
 use super::{ParserLimits, Span};
 
-/// Requests of more arguments are always read.
+/// Requests with more arguments are always parsed in full.
 const ARGS_MAX: usize = 4;
-/// The longest argument whose length stands in one word with all that belongs to it.
+/// The longest argument whose length line, with the preceding CRLF, fits in one 8-byte word.
 const BULK_BYTES_MAX: usize = 999;
-/// `*3`, a line end, `$3`, a line end: what stands before the first argument.
+/// The size of the framing before the first argument: `*3`, CRLF, `$3`, CRLF.
 const HEAD_BYTES: u32 = 8;
 
-/// How a request of an earlier call was built.
+/// The layout of an earlier request.
 #[derive(Debug)]
 pub(super) struct Alike {
-    /// Its length; no buffer is as long as that of none.
+    /// Its length, or `usize::MAX` if there is none, which no buffer can match.
     bytes: usize,
     args: usize,
     spans: [Span; ARGS_MAX],
-    /// The eight bytes before each argument, the first one lowest, and which bits of them do not belong to an argument.
+    /// The eight bytes before each argument (little-endian), and a mask of the bits among them that are framing.
     words: [(u64, u64); ARGS_MAX],
-    /// Length of the last request that was read in full: a second one of this length is worth remembering.
+    /// The length of the last request that was parsed in full. A second one of this length is worth remembering.
     bytes_before: usize,
 }
 
@@ -43,7 +43,7 @@ fn word_before(buf: &[u8], at: u32) -> u64 {
 }
 
 impl Alike {
-    /// Appends the arguments' spans and gives the length of the request, if it is built like the one remembered.
+    /// If the request has the remembered layout, appends its spans and returns its length.
     #[inline(always)]
     pub fn read(&self, limits: &ParserLimits, buf: &[u8], spans: &mut Vec<Span>) -> Option<usize> {
         let is_allowed = limits.bulk_bytes_max >= BULK_BYTES_MAX as i64
@@ -58,14 +58,14 @@ impl Alike {
         if differs != 0 {
             return None;
         }
-        // All of them and then less: a move of one length.
+        // Copy all spans and then truncate, so that the copy has a fixed size.
         let all = spans.len() + self.args;
         spans.extend_from_slice(&self.spans);
         spans.truncate(all);
         Some(self.bytes)
     }
 
-    /// A request of so many bytes was read in one piece; its arguments lie at `spans`.
+    /// Records that a request of `bytes` bytes, with its arguments at `spans`, was parsed in one call.
     #[inline]
     pub fn note(&mut self, buf: &[u8], bytes: usize, spans: &[Span]) {
         if std::mem::replace(&mut self.bytes_before, bytes) == bytes {
@@ -93,7 +93,7 @@ impl Alike {
         (self.bytes, self.args) = (bytes, spans.len());
     }
 
-    /// Remembers no request any more: the next call goes on within one.
+    /// Forgets the layout, for example because the next call resumes in the middle of a request.
     pub fn forget(&mut self) {
         self.bytes = usize::MAX;
     }

@@ -1,26 +1,27 @@
-//! What can be wrong with a client's bytes, in Redis' words.
+//! Protocol errors in a client's request, with Redis' messages.
 
 use std::fmt;
 
-/// A request that breaks the protocol. The connection ends after the answer.
+/// A request that violates the protocol. The connection is closed after the reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProtocolError {
     InvalidMultibulkLength,
     UnauthenticatedMultibulkLength,
     TooBigMultibulkCount,
-    /// The byte that stood where a `$` belongs.
+    /// The byte that was found instead of `$`.
     ExpectedBulk(u8),
     InvalidBulkLength,
     UnauthenticatedBulkLength,
     TooBigBulkCount,
     TooBigInlineRequest,
     UnbalancedQuotes,
-    /// The client speaks TLS: without a line's end, of which it may send none, it would wait for ever.
+    /// The client started a TLS handshake. It may never send a line terminator, so without this error it would wait
+    /// forever.
     Tls,
 }
 
 impl ProtocolError {
-    /// Appends the whole error reply. Not through `Display`: an unexpected byte goes back as it came.
+    /// Appends the whole error reply. Does not use `Display`, because an unexpected byte is echoed unescaped.
     pub fn write_reply(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(b"-ERR Protocol error: ");
         match *self {

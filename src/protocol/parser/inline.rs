@@ -6,11 +6,11 @@ use super::Span;
 #[derive(Debug, PartialEq, Eq)]
 pub struct UnbalancedQuotes;
 
-/// Appends the words of `line` to `spans`. Escapes are resolved in place: a word never gets longer. A line without escapes, and with quotes
-/// around whole words alone, stays as it is.
+/// Appends the words of `line` to `spans`. Escapes are resolved in place, since a word never gets longer. A line is
+/// left unchanged if it has no escapes and only whole words are quoted.
 ///
-/// `"..."` knows `\xHH`, `\n`, `\r`, `\t`, `\b`, `\a` and `\` before any other byte; `'...'` knows `\'` only.
-/// A quote may open within a word but must be followed by a blank when it closes.
+/// `"..."` supports `\xHH`, `\n`, `\r`, `\t`, `\b`, `\a` and `\` before any other byte; `'...'` supports only `\'`. A
+/// quote may open within a word, but a closing quote must be followed by whitespace or the end of the line.
 pub fn split(line: &mut [u8], spans: &mut Vec<Span>) -> Result<(), UnbalancedQuotes> {
     let mut read = 0;
     loop {
@@ -23,7 +23,7 @@ pub fn split(line: &mut [u8], spans: &mut Vec<Span>) -> Result<(), UnbalancedQuo
         let mut start = read;
         let mut write = read;
         while let Some(&byte) = line.get(read) {
-            // What is quoted as a whole stays between its quotes: a request that is held back is parsed again.
+            // Leave a fully quoted word in place between its quotes, because a deferred request is parsed again.
             if write == start && matches!(byte, b'"' | b'\'') {
                 (start, write) = (read + 1, read + 1);
             }
@@ -48,7 +48,7 @@ pub fn split(line: &mut [u8], spans: &mut Vec<Span>) -> Result<(), UnbalancedQuo
     }
 }
 
-/// Reads from behind a `"` to behind the closing one; returns that offset.
+/// Unescapes from just after an opening `"`, and returns the offset after the closing one.
 fn unquote_double(
     line: &mut [u8],
     mut read: usize,
@@ -76,7 +76,7 @@ fn unquote_double(
     }
 }
 
-/// Reads from behind a `'` to behind the closing one; returns that offset.
+/// Unescapes from just after an opening `'`, and returns the offset after the closing one.
 fn unquote_single(
     line: &mut [u8],
     mut read: usize,
