@@ -6,13 +6,13 @@ use std::ops::Range;
 
 use crate::source::{ByteSource, SourceError};
 
-/// As many arguments as a server takes.
+/// The maximum number of arguments that a server accepts.
 const ARGUMENTS_MAX: u64 = 1 << 20;
 const ARGUMENT_BYTES_MAX: u64 = 1 << 30;
-/// Of a number with its sign and the end of its line, or of a remark.
+/// The maximum length of a count or length line (with its type byte and CRLF), or of an annotation.
 const LINE_BYTES_MAX: usize = 4096;
 
-/// Why a file of commands cannot be read on, and where the command begins that is not whole.
+/// Why a file of commands cannot be read further, and the offset at which the bad command starts.
 #[derive(Debug, thiserror::Error)]
 #[error("damaged at byte {offset}: {problem}")]
 pub struct CommandFileError {
@@ -35,7 +35,7 @@ pub enum CommandProblem {
     NoCommand,
 }
 
-/// Reads commands one after the other.
+/// Reads commands sequentially.
 pub struct CommandReader<R> {
     source: ByteSource<R>,
     bytes: Vec<u8>,
@@ -51,20 +51,20 @@ impl<R: Read> CommandReader<R> {
         }
     }
 
-    /// How many bytes were taken of the stream.
+    /// The number of bytes consumed from the stream.
     pub fn taken(&self) -> u64 {
         self.source.taken()
     }
 
-    /// Where they come from.
+    /// The underlying source.
     pub(crate) fn source(&mut self) -> &mut ByteSource<R> {
         &mut self.source
     }
 
-    /// Goes to the next command; false at the end.
+    /// Advances to the next command. Returns false at the end.
     ///
     /// # Errors
-    /// When something else stands there, or half of a command.
+    /// If the next bytes are not a command, or the command is truncated.
     pub fn advance(&mut self) -> Result<bool, CommandFileError> {
         self.bytes.clear();
         self.arguments.clear();
@@ -73,7 +73,7 @@ impl<R: Read> CommandReader<R> {
             let failed = |problem| CommandFileError { offset, problem };
             match self.source.peek().map_err(|error| failed(error.into()))? {
                 [] => return Ok(false),
-                // A remark, such as the time of what follows.
+                // An annotation, such as a timestamp.
                 [b'#', ..] => self.line().map_err(failed)?,
                 // Blank lines, as an editor appends them.
                 [b'\r' | b'\n' | b' ', ..] => self.source.consume(1),
@@ -86,17 +86,17 @@ impl<R: Read> CommandReader<R> {
         }
     }
 
-    /// The command as it stands there.
+    /// The raw bytes of the current command.
     pub fn bytes(&self) -> &[u8] {
         &self.bytes
     }
 
-    /// Its words, the name first.
+    /// The arguments of the current command, starting with its name.
     pub fn arguments(&self) -> impl ExactSizeIterator<Item = &[u8]> + Clone {
         self.arguments.iter().map(|at| &self.bytes[at.clone()])
     }
 
-    /// Whether it has this name, in whatever letters.
+    /// Whether the current command has this name, ignoring case.
     pub fn is_named(&self, name: &str) -> bool {
         let first = self.arguments().next();
         first.is_some_and(|first| first.eq_ignore_ascii_case(name.as_bytes()))
@@ -123,7 +123,7 @@ impl<R: Read> CommandReader<R> {
         Ok(())
     }
 
-    /// A line with this sign and a number.
+    /// Reads a line that consists of the type byte `sign` and a number.
     fn number(&mut self, sign: u8) -> Result<u64, CommandProblem> {
         let start = self.bytes.len();
         self.line()?;
@@ -135,7 +135,7 @@ impl<R: Read> CommandReader<R> {
             .ok_or(CommandProblem::NoCommand)
     }
 
-    /// Appends all up to the end of the line.
+    /// Appends the bytes up to and including the end of the line.
     fn line(&mut self) -> Result<(), CommandProblem> {
         let start = self.bytes.len();
         loop {

@@ -1,7 +1,6 @@
-//! Defers TTLs while an append-only file is replayed. A key that has already expired may be needed
-//! by a later command: a renewed session has its old deadline in the file before its new one. Redis
-//! expires no keys while it loads its own file. Here such deadlines are moved a thousand years
-//! ahead and restored after the last command.
+//! Defers TTLs while an append-only file is replayed. A later command may need a key that has already expired: for a
+//! renewed session, the file has the old expiry time before the new one. Redis expires no keys while it loads its own
+//! file. Here such expiry times are shifted a thousand years ahead, and restored after the last command.
 
 use std::io::Read;
 
@@ -10,12 +9,12 @@ use crate::link::{put_command, Answer, LinkError, SentAs, ServerLink};
 
 /// A thousand years.
 pub const SHIFT_MS: i64 = 31_556_952_000_000;
-/// A deadline that is so near may pass while the commands are carried out.
+/// An expiry time this close may pass while the commands are replayed.
 const NEAR_MS: i64 = 24 * 3600 * 1000;
-/// Keys that are looked at in one go.
+/// The number of keys per SCAN call.
 const SCANNED: &[u8] = b"1000";
 
-/// The deadline that a key has where it came from.
+/// Undoes the shift, giving the key's expiry time on the source.
 pub fn own_deadline(deadline_ms: i64) -> i64 {
     match deadline_ms > SHIFT_MS {
         true => deadline_ms - SHIFT_MS,
@@ -23,7 +22,7 @@ pub fn own_deadline(deadline_ms: i64) -> i64 {
     }
 }
 
-/// Which deadlines are put off.
+/// Selects the expiry times to defer.
 pub struct DeadlineShift {
     before_ms: i64,
 }
@@ -35,7 +34,7 @@ impl DeadlineShift {
         }
     }
 
-    /// Of a server that goes on: it alone says when a key ends.
+    /// Defers all expiry times. Used for a live source, which alone decides when a key expires.
     pub fn of_all() -> Self {
         Self {
             before_ms: i64::MAX - SHIFT_MS,
@@ -53,7 +52,7 @@ impl DeadlineShift {
         }
     }
 
-    /// The command with another deadline, where it names one that is put off.
+    /// The command with its expiry time shifted, if it has one that must be deferred.
     pub fn command<R: Read>(&self, command: &CommandReader<R>) -> Option<Vec<u8>> {
         let words_max = SET_WORDS_MAX.saturating_add(options_from(command).unwrap_or(0));
         let words: Vec<&[u8]> = command.arguments().take(words_max).collect();
@@ -68,7 +67,7 @@ impl DeadlineShift {
                 }
                 (at, unit_ms, shifted)
             }
-            // From when it is carried out; 0 and less end the key.
+            // A TTL relative to the time of execution. Zero or less deletes the key.
             None => {
                 let (at, unit_ms) = duration_at(command, &words)?;
                 let duration_ms = number(at)?.checked_mul(unit_ms)?;
@@ -87,10 +86,10 @@ impl DeadlineShift {
     }
 }
 
-/// SET with all its options has fewer.
+/// SET has fewer arguments than this, even with all its options.
 const SET_WORDS_MAX: usize = 16;
 
-/// Where a command names a moment as a deadline of its key, and of how many milliseconds that is a number.
+/// The index of the argument that holds an absolute expiry time, and its unit in milliseconds.
 fn deadline_at<R: Read>(command: &CommandReader<R>, words: &[&[u8]]) -> Option<(usize, i64)> {
     if command.is_named("PEXPIREAT") {
         return Some((2, 1));
@@ -99,7 +98,7 @@ fn deadline_at<R: Read>(command: &CommandReader<R>, words: &[&[u8]]) -> Option<(
         return Some((2, 1000));
     }
     if command.is_named("RESTORE") {
-        // 0 is no moment: the key has no deadline.
+        // 0 means that the key has no expiry.
         let has_deadline = words.get(2).is_some_and(|at| **at != *b"0");
         let at = option(words, "ABSTTL", 4).filter(|_| has_deadline);
         return at.map(|_| (2, 1));
@@ -109,7 +108,7 @@ fn deadline_at<R: Read>(command: &CommandReader<R>, words: &[&[u8]]) -> Option<(
     ms.or_else(|| option(words, "EXAT", from).map(|at| (at + 1, 1000)))
 }
 
-/// As [`deadline_at`], for how long the key has from now on: so say servers before 7.0.
+/// Like [`deadline_at`], for a relative TTL, which servers before 7.0 propagate.
 fn duration_at<R: Read>(command: &CommandReader<R>, words: &[&[u8]]) -> Option<(usize, i64)> {
     for (name, unit_ms) in [
         ("PEXPIRE", 1),
@@ -127,7 +126,7 @@ fn duration_at<R: Read>(command: &CommandReader<R>, words: &[&[u8]]) -> Option<(
     ms.or_else(|| option(words, "EX", from).map(|at| (at + 1, 1000)))
 }
 
-/// Where the options begin of a command that may have a deadline among them.
+/// The index of the first option, for commands whose options may include an expiry.
 fn options_from<R: Read>(command: &CommandReader<R>) -> Option<usize> {
     if command.is_named("MSETEX") {
         let pairs = std::str::from_utf8(command.arguments().nth(1)?).ok()?;
@@ -145,8 +144,8 @@ fn option(words: &[&[u8]], name: &str, from: usize) -> Option<usize> {
     at.map(|at| from + at)
 }
 
-/// Gives all keys whose deadline was put off the one that they had. Those that are due go. False where the cluster could not do so for some of them just
-/// then: once more does no harm.
+/// Restores the original expiry time of every deferred key, which deletes those that have expired. Returns false if the
+/// cluster failed for some keys; it is safe to retry.
 pub fn put_back(link: &mut ServerLink) -> Result<bool, LinkError> {
     let mut all = true;
     for database in databases(link)? {
@@ -159,7 +158,7 @@ pub fn put_back(link: &mut ServerLink) -> Result<bool, LinkError> {
     Ok(all)
 }
 
-/// The numbers of the databases that hold keys. Each is asked: what INFO tells of a cluster may be a second old.
+/// The numbers of the non-empty databases. Queries each one, because a cluster's INFO may be a second out of date.
 pub fn databases(link: &mut ServerLink) -> Result<Vec<String>, LinkError> {
     let mut found = Vec::new();
     for number in 0..=u16::MAX {
@@ -175,10 +174,10 @@ pub fn databases(link: &mut ServerLink) -> Result<Vec<String>, LinkError> {
     Ok(found)
 }
 
-/// What is done with the texts of a page.
+/// A callback for the strings of one page of a scan.
 type TakePage<'a> = dyn FnMut(&mut ServerLink, &[Vec<u8>]) -> Result<(), LinkError> + 'a;
 
-/// Goes through all that SCAN or one of its kin tells. `before` and `behind`: the words around the cursor.
+/// Runs SCAN or a related command to completion. `before` and `behind` are the arguments before and after the cursor.
 pub fn pages(
     link: &mut ServerLink,
     before: &[&[u8]],
@@ -189,7 +188,7 @@ pub fn pages(
     loop {
         let words = [before, &[&cursor], behind].concat();
         let mut page = link.ask_for_list(&words)?.into_iter();
-        // The list, its cursor, the list of keys, the keys.
+        // The flattened reply is: the outer array, the cursor, the array of keys, then the keys.
         let Some(Answer::Text(next)) = page.nth(1) else {
             return Err(LinkError::Protocol);
         };

@@ -2,7 +2,7 @@
 
 use crate::link::{Answer, LinkError, ServerLink};
 
-/// Follows `evicted_keys` of the node at the other end of one connection.
+/// Tracks `evicted_keys` of the node at the other end of one connection.
 #[derive(Default)]
 pub struct EvictionWatch {
     last: Option<u64>,

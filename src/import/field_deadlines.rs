@@ -10,10 +10,10 @@ use crate::commands::CommandReader;
 use crate::deadlines::{databases, own_deadline, pages, SHIFT_MS};
 use crate::link::{put_command, Answer, LinkError, SentAs, ServerLink};
 
-/// Fields that are looked at in one go.
+/// The number of fields per HSCAN call.
 const SCANNED: &[u8] = b"500";
 
-/// Type byte and body of a hash with later deadlines; None where it has none.
+/// The type byte and body of a hash with its field expiry times deferred; `None` if it has none.
 pub fn put_off_value(bytes: &[u8]) -> Option<Vec<u8>> {
     let (kind::HASH_TIMED | kind::HASH_LISTPACK_TIMED) = *bytes.first()? else {
         return None;
@@ -37,7 +37,7 @@ fn bytes_of(hash: &Hash) -> Vec<u8> {
     bytes
 }
 
-/// The command with a later deadline, where it gives one to fields.
+/// The command with its expiry time deferred, if it sets one on hash fields.
 pub fn put_off_command<R: Read>(command: &CommandReader<R>) -> Option<Vec<u8>> {
     let name = command.arguments().next()?;
     if !name.first()?.eq_ignore_ascii_case(&b'h') {
@@ -59,7 +59,7 @@ pub fn put_off_command<R: Read>(command: &CommandReader<R>) -> Option<Vec<u8>> {
         return None;
     };
     let there: i64 = std::str::from_utf8(words.get(at)?).ok()?.parse().ok()?;
-    // 0 and less end the field.
+    // Zero or less deletes the field.
     let later = (there > 0).then(|| there.checked_add(SHIFT_MS / unit_ms))??;
     let later = later.to_string();
     words[at] = later.as_bytes();
@@ -68,7 +68,7 @@ pub fn put_off_command<R: Read>(command: &CommandReader<R>) -> Option<Vec<u8>> {
     Some(out)
 }
 
-/// Where the words stand that are neither fields nor values, whatever these are called.
+/// The indexes of the arguments outside the FIELDS block, so that no field or value is mistaken for an option.
 fn options_beside_fields(words: &[&[u8]], has_values: bool) -> Option<impl Iterator<Item = usize>> {
     let fields = words
         .iter()
@@ -82,7 +82,7 @@ fn options_beside_fields(words: &[&[u8]], has_values: bool) -> Option<impl Itera
     Some((2..fields).chain(end..words.len()))
 }
 
-/// Gives all fields whose deadline was put off the one that they had. False where the cluster could not do so for some of them just then.
+/// Restores the original expiry time of every deferred field. Returns false if the cluster failed for some fields.
 pub fn put_back(link: &mut ServerLink) -> Result<bool, LinkError> {
     let mut failed = 0;
     for database in databases(link)? {
@@ -107,7 +107,7 @@ pub fn put_back(link: &mut ServerLink) -> Result<bool, LinkError> {
     Ok(failed == 0)
 }
 
-/// Gives the number of those that failed.
+/// Restores the field expiry times of one hash, and returns the number of failures.
 fn put_back_fields(link: &mut ServerLink, key: &[u8]) -> Result<u64, LinkError> {
     let mut failed = 0;
     let rest: &[&[u8]] = &[b"COUNT", SCANNED, b"NOVALUES"];
@@ -120,7 +120,7 @@ fn put_back_fields(link: &mut ServerLink, key: &[u8]) -> Result<u64, LinkError> 
         words.extend(fields.iter().map(Vec::as_slice));
         let deadlines = link.ask_for_list(&words)?;
         failed += u64::from(matches!(deadlines.first(), Some(Answer::Error(_))));
-        // The list itself comes first.
+        // The first item is the array header.
         for (field, deadline) in fields.iter().zip(deadlines.iter().skip(1)) {
             let Answer::Number(ms @ SHIFT_MS..) = deadline else {
                 continue;

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use ringfort_settings::{read_text, RedisDataFormat, RedisDataSettings};
 
-/// What the names of a server's files are unless it is told otherwise.
+/// The default names of a server's files.
 const DUMP: &str = "dump.rdb";
 const APPEND_ONLY_DIRECTORY: &str = "appendonlydir";
 const APPEND_ONLY_FILE: &str = "appendonly.aof";
@@ -29,11 +29,12 @@ pub enum FilesError {
     EmptyManifest(PathBuf),
 }
 
-/// The files at a path, in the order in which they are to be read: of the file itself, of a manifest, of an append-only directory, or of a server's own directory, where the
-/// append-only files go before the dump, as they do for a server that has both.
+/// The files at a path, in the order to read them. The path may be a data file, a manifest, an append-only directory,
+/// or a server's data directory. In the last case append-only files take precedence over the dump, as in a server that
+/// has both.
 ///
 /// # Errors
-/// When there is none, or the manifest cannot be read.
+/// If there are no files, or the manifest cannot be read.
 pub fn data_files(path: &Path) -> Result<Vec<PathBuf>, FilesError> {
     let failed = |error| FilesError::Io {
         path: path.to_path_buf(),
@@ -103,7 +104,8 @@ fn manifest_in(directory: &Path) -> Result<Option<PathBuf>, FilesError> {
     }
 }
 
-/// Lines like `file appendonly.aof.2.incr.aof seq 2 type i`: one base, then what was written since. Files of type h are history.
+/// Parses lines like `file appendonly.aof.2.incr.aof seq 2 type i`: one base file, then the incremental files. History
+/// files (type h) are ignored.
 fn read_manifest(path: &Path) -> Result<Vec<PathBuf>, FilesError> {
     let text = read_text(path).map_err(|error| FilesError::Io {
         path: path.to_path_buf(),
@@ -137,7 +139,7 @@ fn read_manifest(path: &Path) -> Result<Vec<PathBuf>, FilesError> {
     Ok(base.into_iter().chain(later).collect())
 }
 
-/// The name, the number and the type of a file.
+/// The name, sequence number and type of a file.
 fn manifest_line(line: &str) -> Option<(String, u64, char)> {
     let words = words(line)?;
     let value = |name: &str| {
@@ -145,7 +147,7 @@ fn manifest_line(line: &str) -> Option<(String, u64, char)> {
         pairs.find(|pair| pair[0] == name).map(|pair| &pair[1])
     };
     let name = value("file")?;
-    // It lies beside the manifest.
+    // The file must be in the same directory as the manifest.
     if name.is_empty() || name.contains('/') {
         return None;
     }
@@ -153,7 +155,7 @@ fn manifest_line(line: &str) -> Option<(String, u64, char)> {
     Some((name.clone(), value("seq")?.parse().ok()?, kind))
 }
 
-/// The words of a line; one in quotes may hold blanks.
+/// Splits a line into words. A quoted word may contain spaces.
 fn words(line: &str) -> Option<Vec<String>> {
     let mut words = Vec::new();
     let mut rest = line.trim_start();

@@ -54,72 +54,72 @@ const BEAT_EVERY: Duration = Duration::from_secs(1);
 const MASTERS_EVERY: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// Entries for missing data that are kept from earlier runs of an import.
+/// The maximum number of data-loss entries kept from earlier runs of an import.
 const LOSSES_MAX: usize = 20;
 
 const RESHARDED: &str = "slots of the old cluster were moved to another master, and keys may have been lost in the migration. Empty this cluster with FLUSHALL, and start again";
 
-/// An answer takes no longer.
+/// The timeout for a reply.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
-/// Between two looks at whether anything has to be said, where nothing comes.
+/// The read timeout on an idle stream, after which the reader checks whether it has anything to send.
 const READ_WITHIN: Duration = Duration::from_millis(50);
 
-/// Connects to a server of the old side, by its host and port, and logs in. Reads give up after so long.
+/// Connects to a source server by host and port, and authenticates. The duration is the read timeout.
 pub type ConnectAt =
     Arc<dyn Fn(&str, u16, Duration) -> Result<Box<dyn Duplex>, String> + Send + Sync>;
 
-/// Whom to follow into which cluster.
+/// The source, target and options of a live import.
 pub struct FollowOrder {
     pub host: String,
     pub port: u16,
     pub connect_old: ConnectAt,
     pub connect_cluster: ConnectTo,
-    /// The cluster may hold keys already, which are overwritten.
+    /// Whether the cluster may already hold keys, which are then overwritten.
     pub replaces: bool,
-    /// Keys of both sides are compared all the time.
+    /// Whether to compare keys of the source and the cluster continuously.
     pub verifies: bool,
     /// The ACL users of the old server are created in the cluster at the cut-over.
     pub copies_users: bool,
-    /// The node that does it, where it was told to by REPLICAOF.
+    /// The node that runs the import, if it was started by REPLICAOF.
     pub node: Option<String>,
-    /// Where to keep what waits; none: where the system has such files.
+    /// The directory for spool files; `None` for the system's temporary directory.
     pub spool_dir: Option<PathBuf>,
-    /// Set by whoever wants it to stop; it can be gone on with then.
+    /// Set by the caller to stop the import. It can be resumed later.
     pub is_stopped: Arc<AtomicBool>,
 }
 
-/// How far it is.
+/// The progress of a live import.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FollowFigures {
     pub servers: usize,
-    /// Of these, those that have not begun to send anything, and whose dump is still being loaded.
+    /// How many of the servers have not started to send, and how many have a dump that is still loading.
     pub silent: usize,
     pub loading: usize,
     pub keys: u64,
     pub commands: u64,
     pub behind_bytes: u64,
-    /// How long the oldest thing that was not carried out yet is here.
+    /// The age of the oldest data that was received but not yet applied.
     pub behind: Duration,
     pub trouble: Option<String>,
-    /// Servers to which there is no connection.
+    /// The number of disconnected servers.
     pub gone: usize,
-    /// Bytes of all histories that were carried out.
+    /// The sum of the applied offsets of all replication streams, in bytes.
     pub applied: u64,
-    /// Since one of them has said anything; none before that.
+    /// The longest time since any one server last sent data; `None` until one has.
     pub silence: Option<Duration>,
-    /// Of the dumps: what has come, and all.
+    /// The bytes of the dumps received so far, and their total size.
     pub dump_bytes: (u64, u64),
     pub samples: SampleTally,
     /// Data that did not reach the cluster.
     pub losses: Vec<String>,
-    /// It is coming to its end.
+    /// Whether a cut-over is in progress.
     pub is_ending: bool,
 }
 
-/// Follows until it is ended by [`cut_over`]. Gives that, and what was done.
+/// Replicates until [`cut_over`] ends the import. Returns how it ended and what was imported.
 ///
 /// # Errors
-/// When it is stopped, or cannot go on. Most often it can be gone on with by the same order.
+/// If the import is stopped or cannot continue. It can usually be resumed with the same `order`.
 pub fn follow(
     order: &FollowOrder,
     progress: &mut dyn FnMut(&FollowFigures),
@@ -173,14 +173,14 @@ struct Following<'a> {
     order: &'a FollowOrder,
     addresses: Arc<Mutex<Vec<OldMaster>>>,
     link: Option<ServerLink>,
-    /// The cluster's, as of the last heartbeat.
+    /// The cluster's shard map, as of the last heartbeat.
     map: Arc<Mutex<ShardMap>>,
     note: ImportNote,
     servers: Vec<Followed>,
     samples: Arc<Mutex<SampleTally>>,
-    /// Of the servers that have been stopped, and the evictions.
+    /// The totals of the servers whose threads have stopped, and the evictions.
     tally: ImportTally,
-    /// For the node at the other end of `link`.
+    /// Watches the node at the other end of `link`.
     evictions: EvictionWatch,
     /// Recorded by earlier runs of this import.
     earlier_losses: Vec<String>,
@@ -197,7 +197,7 @@ impl Following<'_> {
         map.unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Learns of splits. After a failover the node may know fewer than the last one.
+    /// Picks up new shard splits. After a failover, the node may know of fewer than the previous one did.
     fn refresh_map(&mut self) {
         let splits = self.map().splits().len();
         let found = self.ask(shard_map::read_info).ok().flatten();
@@ -206,7 +206,7 @@ impl Following<'_> {
         }
     }
 
-    /// Asks the cluster, on a new connection where the last one broke.
+    /// Sends a request to the cluster, reconnecting first if the last connection broke.
     fn ask<T>(
         &mut self,
         ask: impl FnOnce(&mut ServerLink) -> Result<T, LinkError>,
@@ -223,7 +223,7 @@ impl Following<'_> {
         answer.map_err(|error| error.to_string())
     }
 
-    /// As [`ask`](Self::ask), until there is an answer.
+    /// Like [`ask`](Self::ask), but retries until it gets a reply.
     fn insist<T>(
         &mut self,
         mut ask: impl FnMut(&mut ServerLink) -> Result<T, LinkError>,
@@ -239,7 +239,8 @@ impl Following<'_> {
         }
     }
 
-    /// Finds out whether an earlier import is to be gone on with, and says in the cluster that this one runs. True where it begins anew.
+    /// Checks for an earlier import to resume, and records in the cluster that this one is running. Returns true if it
+    /// starts from scratch.
     fn begin_note(&mut self) -> Result<bool, FollowError> {
         let source = format!("{}:{}", self.order.host, self.order.port);
         let found = self.ask(|link| {
@@ -325,7 +326,7 @@ impl Following<'_> {
                     state: state.clone(),
                     tally: self.samples.clone(),
                 };
-                // It ends by itself when the others do.
+                // The sampler exits on its own when the other threads are stopped.
                 std::thread::spawn(move || sampler.run());
             }
             let connect = self.order.connect_old.clone();
@@ -357,19 +358,19 @@ impl Following<'_> {
         Ok(())
     }
 
-    /// Stops the threads. What they had done stands in the cluster.
+    /// Stops the threads. Their progress is stored in the cluster.
     fn stop(&mut self) {
         for server in &self.servers {
             server.state.is_stopped.store(true, Relaxed);
         }
         for server in self.servers.drain(..) {
-            // A thread that has panicked has said so.
+            // A thread that panicked has already reported it.
             let _ = (server.reader.join(), server.applier.join());
             self.tally.add(&server.state.tally());
         }
     }
 
-    /// Until a cut-over has caught up.
+    /// Supervises the import until a cut-over has caught up.
     fn watch(&mut self, progress: &mut dyn FnMut(&FollowFigures)) -> Result<Ending, FollowError> {
         let mut pending = None;
         let ended = self.watch_with(&mut pending, progress);
@@ -462,7 +463,7 @@ impl Following<'_> {
         }
     }
 
-    /// Leaves the losses and the reason for the exit in the cluster, for a later run and for a cut-over that is waiting.
+    /// Records the losses and the reason for the exit in the cluster, for a later run and for a waiting cut-over.
     fn record_exit(&mut self, error: FollowError) -> FollowError {
         if matches!(error, FollowError::Overtaken) {
             return error;
@@ -470,7 +471,7 @@ impl Following<'_> {
         self.note.state = error.to_string();
         if let (Ok(Some(_)), FollowError::Refused(why)) = (self.beat(), &error) {
             let why = format!("the import has stopped: {why}");
-            // Without it, the cut-over times out.
+            // If this fails, the cut-over times out instead.
             let _ = self.ask(|link| ImportNote::refuse(link, &why));
         }
         error
@@ -521,12 +522,13 @@ impl Following<'_> {
         match found {
             Ok(Some(note)) if note.writer != self.note.writer => Err(FollowError::Overtaken),
             Ok(Some(note)) => Ok(note.request.filter(|_| note.refused.is_none())),
-            // The threads say what is wrong with the cluster.
+            // The replication threads report problems with the cluster.
             Ok(None) | Err(_) => Ok(None),
         }
     }
 
-    /// After a failover another server has a master's slots. When slots move, a key could arrive from one master before it leaves the other.
+    /// Refreshes the list of masters, because a failover gives a master's slots to another server. Fails if slots were
+    /// moved, because a key could then arrive from one master before it is deleted by the other.
     fn look_at_masters(&mut self) -> Result<(), FollowError> {
         let before = self.masters();
         let mut in_cluster = before.iter().filter(|master| master.is_in_cluster());
@@ -557,7 +559,7 @@ impl Following<'_> {
         Ok(())
     }
 
-    /// Removes what was imported, so that it can begin anew.
+    /// Removes the imported data, so that the import can start from scratch.
     fn clear(&mut self, why: &str) -> Result<(), FollowError> {
         let own = format!("{}:{}", self.order.host, self.order.port);
         if !self.note.was_empty || self.note.source != own {
@@ -587,7 +589,7 @@ impl Following<'_> {
     }
 }
 
-/// Until all keys and fields have the deadlines that the old server gave them.
+/// Retries until all keys and fields have their original expiry times again.
 fn put_back_deadlines(connect: &ConnectTo) {
     let put_back =
         || -> Result<bool, String> {

@@ -5,21 +5,22 @@ use ringfort_cluster::slot_of;
 
 use crate::link::{put_number, put_word};
 
-/// Groups of neighbouring slots. So many shards has a cluster unless it is told otherwise.
+/// The number of groups of adjacent slots. It equals a cluster's default number of shards.
 const GROUPS: usize = 64;
 const SLOTS_EACH: usize = 16_384 / GROUPS;
-/// Of one command: enough to spare nearly all that a command costs, and short enough for others to have their turn.
+/// The limits of one command: large enough to amortize nearly all per-command overhead, and small enough not to stall
+/// other clients.
 const KEYS_MAX: u32 = 500;
 const BYTES_MAX: usize = 64 << 10;
 
-/// Keys and values as they stand in a command.
+/// Keys and values, encoded as command arguments.
 #[derive(Default)]
 struct KeyGroup {
     words: Vec<u8>,
     keys: u32,
 }
 
-/// Strings that wait for others of the same slots.
+/// Strings that wait to be batched with others of the same slot range.
 pub struct KeyGroups {
     groups: Vec<KeyGroup>,
 }
@@ -34,12 +35,12 @@ impl Default for KeyGroups {
     }
 }
 
-/// The number of a group that is to go out.
+/// The index of a group that is ready to be sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FullGroup(usize);
 
 impl KeyGroups {
-    /// Adds a string. Where its group is full, that is to be [written](Self::write) now.
+    /// Adds a string. If that fills its group, returns the group, which the caller must now [write](Self::write).
     pub fn add(&mut self, key: &[u8], string: &[u8]) -> Option<FullGroup> {
         let at = usize::from(slot_of(key).0) / SLOTS_EACH;
         let group = &mut self.groups[at];
@@ -49,7 +50,7 @@ impl KeyGroups {
         (group.keys >= KEYS_MAX || group.words.len() >= BYTES_MAX).then_some(FullGroup(at))
     }
 
-    /// A group that holds anything.
+    /// Any non-empty group.
     pub fn any(&self) -> Option<FullGroup> {
         self.groups
             .iter()
@@ -62,7 +63,8 @@ impl KeyGroups {
         self.groups[at].keys
     }
 
-    /// Appends the command for a group, which is empty then. `replaces`: else it sets all of its keys or, where one is there already, none.
+    /// Appends the command for a group, and empties the group. Without `replaces`, the command sets none of its keys if
+    /// any of them exists.
     pub fn write(&mut self, FullGroup(at): FullGroup, replaces: bool, out: &mut Vec<u8>) {
         let group = &mut self.groups[at];
         put_number(out, b'*', 1 + 2 * group.keys as usize);

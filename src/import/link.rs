@@ -12,15 +12,15 @@ use crate::source::{ByteSource, SourceError};
 pub trait Duplex: Read + Write + Send {}
 impl<T: Read + Write + Send> Duplex for T {}
 
-/// Commands go out when there are so many bytes of them, or so many.
+/// A batch is sent when it reaches this many bytes or this many commands.
 const BATCH_BYTES: usize = 64 << 10;
 const BATCH_COMMANDS: usize = 1024;
-/// Whose answers may be awaited. A node reads on while twice as many wait.
+/// The maximum number of commands awaiting a reply. A node keeps reading with twice as many outstanding.
 const UNANSWERED_MAX: usize = 8192;
-/// Of the beginning of an answer that is kept.
+/// Only this many bytes of a reply's first line are kept.
 const ANSWER_BYTES_MAX: usize = 512;
 
-/// Why a server cannot be spoken to any more.
+/// Why a connection can no longer be used.
 #[derive(Debug, thiserror::Error)]
 pub enum LinkError {
     #[error("the connection was closed")]
@@ -40,7 +40,7 @@ impl From<SourceError> for LinkError {
     }
 }
 
-/// What a server has answered.
+/// A server's reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
     Done,
@@ -48,7 +48,7 @@ pub enum Answer {
     Number(i64),
     Text(Vec<u8>),
     Error(String),
-    /// Of several, without their parts: those are asked for by [`ServerLink::ask_for_list`].
+    /// An array, without its elements. Use [`ServerLink::ask_for_list`] to get those.
     Several,
 }
 
@@ -57,16 +57,16 @@ pub enum Answer {
 pub enum SentAs {
     /// A key, with its value or the first part of that.
     Key,
-    /// So many strings with their keys.
+    /// This many string keys with their values.
     Keys(u32),
-    /// More of the last key.
+    /// A further part of the previous key's value.
     Part,
-    /// A command of a file.
+    /// A command from a file.
     Command,
 }
 
 impl SentAs {
-    /// How many keys it is about.
+    /// How many keys it covers.
     pub fn count(self) -> u64 {
         match self {
             Self::Keys(count) => count.into(),
@@ -78,19 +78,19 @@ impl SentAs {
 #[derive(Default)]
 struct Batch {
     bytes: Vec<u8>,
-    /// Where each command lies that awaits its answer.
+    /// The kind and byte range of each command that awaits a reply.
     commands: Vec<(SentAs, Range<usize>)>,
 }
 
-/// What came back for one command.
+/// A command and its reply.
 pub struct AnsweredCommand<'a> {
     pub answer: Answer,
-    /// What was sent, whole.
+    /// The complete command as it was sent.
     pub bytes: &'a [u8],
     pub sent_as: SentAs,
 }
 
-/// A connection on which many commands are under way.
+/// A pipelined connection.
 pub struct ServerLink {
     source: ByteSource<Box<dyn Duplex>>,
     next: Batch,
@@ -110,15 +110,16 @@ impl ServerLink {
         }
     }
 
-    /// The connection, when nothing is under way.
+    /// Returns the connection. No commands may be in flight.
     pub fn into_stream(self) -> Box<dyn Duplex> {
         self.source.into_rest().1
     }
 
-    /// Adds a command that `write` puts down. Where enough have come together they go out, and `take` gets answers to earlier ones.
+    /// Queues the command that `write` encodes. When the batch is full it is sent, and `take` may be called with the
+    /// replies to earlier commands.
     ///
     /// # Errors
-    /// When the connection is gone.
+    /// If the connection is lost.
     pub fn send(
         &mut self,
         sent_as: SentAs,
@@ -141,10 +142,10 @@ impl ServerLink {
         Ok(())
     }
 
-    /// Sends what is there, and waits for all answers.
+    /// Sends the queued commands and waits for all replies.
     ///
     /// # Errors
-    /// When the connection is gone.
+    /// If the connection is lost.
     pub fn settle(&mut self, take: &mut dyn FnMut(AnsweredCommand<'_>)) -> Result<(), LinkError> {
         self.flush()?;
         while !self.sent.is_empty() {
@@ -185,19 +186,19 @@ impl ServerLink {
         Ok(())
     }
 
-    /// Asks one thing, when nothing else is under way.
+    /// Sends one command and returns its reply. No other commands may be in flight.
     ///
     /// # Errors
-    /// When the connection is gone.
+    /// If the connection is lost.
     pub fn ask(&mut self, words: &[&[u8]]) -> Result<Answer, LinkError> {
         self.write(words)?;
         self.answer()
     }
 
-    /// As [`ask`](Self::ask), for a list of texts and perhaps lists of these.
+    /// Like [`ask`](Self::ask), but returns a possibly nested array flattened, including the array headers.
     ///
     /// # Errors
-    /// When the connection is gone.
+    /// If the connection is lost.
     pub fn ask_for_list(&mut self, words: &[&[u8]]) -> Result<Vec<Answer>, LinkError> {
         self.write(words)?;
         let mut list = Vec::new();
@@ -216,7 +217,7 @@ impl ServerLink {
         self.post(&bytes)
     }
 
-    /// Sends commands whose answers are then to be taken one by one.
+    /// Sends commands. The caller then reads their replies one by one.
     pub(crate) fn post(&mut self, commands: &[u8]) -> Result<(), LinkError> {
         debug_assert!(self.unanswered == 0 && self.next.commands.is_empty());
         self.source.stream().write_all(commands)?;
@@ -224,7 +225,7 @@ impl ServerLink {
         Ok(())
     }
 
-    /// The next answer. Of several in one the first error counts.
+    /// Reads the next reply. For an array that contains errors, returns the first error.
     pub(crate) fn answer(&mut self) -> Result<Answer, LinkError> {
         let (mut answer, mut left) = self.simple()?;
         while left > 0 {
@@ -237,7 +238,7 @@ impl ServerLink {
         Ok(answer)
     }
 
-    /// An answer without its parts, and how many of these follow.
+    /// Reads one reply without its elements, and returns how many elements follow.
     pub(crate) fn simple(&mut self) -> Result<(Answer, u64), LinkError> {
         if self.source.peek()?.starts_with(b"+OK\r\n") {
             self.source.consume(5);
@@ -290,12 +291,12 @@ impl AnsweredCommand<'_> {
     }
 }
 
-/// The second word of a command: its key, where it has one.
+/// The second word of a command, which is its key if it has one.
 pub(crate) fn key_of(command: &[u8]) -> &[u8] {
     word_of(command, 3)
 }
 
-/// The text behind the line that tells its length.
+/// The bulk string whose length is on line number `line` of a command.
 fn word_of(command: &[u8], line: usize) -> &[u8] {
     let mut lines = command.splitn(line + 2, |byte| *byte == b'\n');
     let len = lines
@@ -320,7 +321,7 @@ pub fn put_word(out: &mut Vec<u8>, word: &[u8]) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// Appends a sign, a number and the end of the line.
+/// Appends a type byte, a number and CRLF.
 #[inline]
 pub fn put_number(out: &mut Vec<u8>, sign: u8, mut number: usize) {
     let mut line = [0; 24];

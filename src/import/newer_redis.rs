@@ -7,16 +7,16 @@ use ringfort_commands::internal::REPLAY;
 
 use crate::commands::CommandReader;
 
-/// What becomes of a command.
+/// How a command is translated.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Wording<'a> {
     Same,
     Other(Vec<&'a [u8]>),
-    /// It changes nothing here.
+    /// The command is dropped, because it changes nothing here.
     Nothing,
 }
 
-/// A command as ringfort knows it.
+/// Translates a command into the form that ringfort needs.
 pub fn in_our_words<R: Read>(command: &CommandReader<R>) -> Wording<'_> {
     let words = command.arguments();
     match () {
@@ -27,7 +27,7 @@ pub fn in_our_words<R: Read>(command: &CommandReader<R>) -> Wording<'_> {
     }
 }
 
-/// Inserts [`REPLAY`] at an index, or else at the end.
+/// Inserts [`REPLAY`] at index `at`, or at the end if that is out of range.
 fn replayed<'a>(words: impl Iterator<Item = &'a [u8]>, at: usize) -> Wording<'a> {
     let mut words: Vec<_> = words.collect();
     words.insert(at.min(words.len()), REPLAY.as_bytes());

@@ -6,21 +6,22 @@ use ringfort_store::{Limits, Value};
 
 use crate::link::put_command;
 
-/// Words of one command.
+/// The maximum number of words in one command.
 const WORDS_MAX: usize = 1000;
-/// And bytes of its elements.
+/// The maximum size of one command's elements.
 const BYTES_MAX: usize = 1 << 20;
 
-/// A key whose value is not whole yet.
+/// A key whose value has not been sent completely.
 pub struct OpenKey {
     pub key: Vec<u8>,
-    /// It is given when the value is whole.
+    /// Applied once the value is complete.
     pub deadline_ms: Option<i64>,
-    /// The first part was.
+    /// Whether the target accepted the first part.
     pub is_taken: bool,
 }
 
-/// Whether the commands for a part are to be carried out in their order: elements of a list, and deadlines behind their fields.
+/// Whether the commands for a part must be executed in order. That is so for list elements, and for expiry times, which
+/// must follow their fields.
 pub fn is_ordered(part: &[u8]) -> bool {
     const ORDERED: [u8; 4] = [
         kind::LIST,
@@ -34,7 +35,7 @@ pub fn is_ordered(part: &[u8]) -> bool {
 /// Groups of words that belong together, such as a field and its value.
 type Elements = Vec<Vec<Vec<u8>>>;
 
-/// The commands that add the elements of a part to a key; None where the part is damaged.
+/// The commands that add the elements of a part to a key; `None` if the part is corrupt.
 pub fn commands(key: &[u8], part: &[u8]) -> Option<Vec<Vec<u8>>> {
     let value = decode_value(part, Decoding::Natural(&Limits::default())).ok()?;
     let mut deadlines = Vec::new();

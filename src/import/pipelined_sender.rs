@@ -13,28 +13,28 @@ use crate::send::ImportError;
 use crate::source::ByteSource;
 use crate::tally::ImportTally;
 
-/// Commands that wait to be sent again, before others are sent.
+/// When more commands than this await a retry, they are retried before any new ones are sent.
 const AGAIN_MAX: usize = 10_000;
-/// Commands that a cluster could not take just then are sent again for so long, if none of them succeeds.
+/// How long to retry commands after transient errors, if none of them succeeds.
 const PATIENCE: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Commands on their way.
+/// Sends commands in a pipeline.
 pub struct PipelinedSender {
     link: ServerLink,
-    /// Keys that are there are overwritten.
+    /// Whether existing keys are overwritten.
     replaces: bool,
     groups: KeyGroups,
     notes: Notes,
 }
 
-/// What is known of the commands that were answered.
+/// The outcomes of the commands that have been answered.
 #[derive(Default)]
 struct Notes {
     tally: ImportTally,
-    /// To be sent again.
+    /// Commands to retry.
     again: Vec<(SentAs, Vec<u8>)>,
-    /// Groups of which a key was there already: their keys are to be sent one by one.
+    /// Groups that failed because one of their keys existed. Their keys must be sent one by one.
     divided: Vec<Vec<u8>>,
 }
 
@@ -56,7 +56,7 @@ impl PipelinedSender {
         &self.notes.tally
     }
 
-    /// The connection, when nothing is under way.
+    /// The connection. Use it only while no commands are in flight.
     pub fn link(&mut self) -> &mut ServerLink {
         &mut self.link
     }
@@ -65,7 +65,7 @@ impl PipelinedSender {
         self.link
     }
 
-    /// Sends a command, some time before the next [`settle`](Self::settle).
+    /// Queues a command. It is sent at the latest by the next [`settle`](Self::settle).
     pub fn send(
         &mut self,
         sent_as: SentAs,
@@ -75,7 +75,7 @@ impl PipelinedSender {
         self.ease()
     }
 
-    /// Not too much may wait to be sent again.
+    /// Applies backpressure when too many commands await a retry.
     fn ease(&mut self) -> Result<(), ImportError> {
         match self.notes.again.len() > AGAIN_MAX {
             true => self.settle(),
@@ -83,7 +83,7 @@ impl PipelinedSender {
         }
     }
 
-    /// Sends a string without a deadline, together with others.
+    /// Sends a string without an expiry, batched with others.
     pub fn set(&mut self, key: &[u8], string: &[u8]) -> Result<(), ImportError> {
         match self.groups.add(key, string) {
             Some(full) => self.send_group(full),
@@ -130,7 +130,7 @@ impl PipelinedSender {
         Ok(())
     }
 
-    /// Waits for all answers, and sends again what could not be taken just then.
+    /// Waits for all replies, and retries the commands that failed with a transient error.
     pub fn settle(&mut self) -> Result<(), ImportError> {
         while let Some(group) = self.groups.any() {
             self.send_group(group)?;
@@ -165,9 +165,10 @@ impl PipelinedSender {
     }
 }
 
-/// Errors of commands that were not carried out, and may be the next time: somebody else has to lead first, or to take a breath.
+/// Transient errors: the command was not executed and may succeed later, once there is a leader or the server is no
+/// longer busy.
 const PASSING: [&str; 5] = ["TRYAGAIN", "CLUSTERDOWN", "BUSY ", "LOADING", "MASTERDOWN"];
-/// The command may have been carried out.
+/// The error for a command that may or may not have been executed.
 const UNKNOWN: &str = "UNKNOWN";
 
 impl Notes {
@@ -190,19 +191,19 @@ impl Notes {
     }
 }
 
-/// Whether the same command may succeed the next time, and does no harm then.
+/// Whether a retry of the command is safe and may succeed.
 fn may_repeat(error: &str, answered: &AnsweredCommand<'_>) -> bool {
     let was_none = PASSING.iter().any(|begin| error.starts_with(begin));
     match answered.sent_as {
         SentAs::Key | SentAs::Keys(_) => was_none || error.starts_with(UNKNOWN),
-        // Once more would be once too often for elements of a list.
+        // RPUSH is not idempotent, so a retry could duplicate list elements.
         SentAs::Part => was_none || error.starts_with(UNKNOWN) && answered.name() != b"RPUSH",
-        // Those behind it were carried out already.
+        // Later commands have already been executed, so a retry would reorder them.
         SentAs::Command => false,
     }
 }
 
-/// Appends a SET, which takes a server less time than RESTORE.
+/// Appends a SET, which is cheaper for the server than RESTORE.
 pub fn put_set(
     out: &mut Vec<u8>,
     key: &[u8],
@@ -224,7 +225,7 @@ pub fn put_set(
     }
 }
 
-/// Appends what sets a string with the flags that stood beside it.
+/// Appends a command that sets a string together with its memcached client flags.
 pub fn put_item(
     out: &mut Vec<u8>,
     key: &RdbKey<'_>,

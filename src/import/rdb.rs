@@ -14,11 +14,11 @@ use crate::source::{ByteSource, SourceError};
 use crate::tally::shown;
 use shape::{OpenValue, ValueBytes, ValueRead};
 
-/// What stands before the keys and between them, instead of the type of a value.
+/// Opcodes that appear before and between the keys, in place of a value's type byte.
 mod mark {
-    /// Valkey alone: slots that were just being moved in.
+    /// Valkey only: slots that were being imported.
     pub const SLOTS_COMING: u8 = 243;
-    /// The same number in Redis since 8.6: what modules have noted of the next key.
+    /// The same opcode in Redis since 8.6: module metadata for the next key.
     pub const KEY_NOTES: u8 = 243;
     pub const SLOT_SIZES: u8 = 244;
     pub const LIBRARY: u8 = 245;
@@ -33,9 +33,9 @@ mod mark {
     pub const END: u8 = 255;
 }
 
-/// Since this version a checksum stands at the end.
+/// Since this version, the file ends with a checksum.
 const WITH_CHECKSUM: u32 = 5;
-/// Of the bytes of a value that are taken at once, where it can be divided.
+/// The approximate size of one part of a value that can be split.
 pub(crate) const PART_BYTES: usize = 16 << 20;
 
 /// Why a file cannot be read, and where.
@@ -70,19 +70,20 @@ pub enum RdbProblem {
     Checksum { there: u64, counted: u64 },
 }
 
-/// One thing of a dump.
+/// One item of a dump.
 #[derive(Debug, PartialEq, Eq)]
 pub enum RdbItem<'a> {
     Key(RdbKey<'a>),
-    /// The next part of the last key's value, as a value of the same type: its elements belong behind those that came before.
+    /// The next part of the previous key's value, encoded as a value of the same type. Its elements follow the earlier
+    /// ones.
     More(RdbValue<'a>),
-    /// The code of a library of functions.
+    /// The code of a function library.
     Library(&'a [u8]),
-    /// What the server noted of itself: a name and its value.
+    /// An auxiliary field of the server: a name and its value.
     Field(&'a [u8], &'a [u8]),
-    /// What a module keeps beside its keys; it is passed over.
+    /// A module's auxiliary data, which is skipped.
     ModuleData(&'a str),
-    /// Slots that were being moved in when the file was written: their keys are not all there.
+    /// Slots that were being imported when the file was written. Some of their keys may be missing.
     SlotsComing(u64, u64),
 }
 
@@ -95,20 +96,20 @@ pub struct RdbKey<'a> {
     pub deadline_ms: Option<i64>,
     pub idle_seconds: Option<u64>,
     pub frequency: Option<u8>,
-    /// What memcached's protocol keeps with a string. No file of Redis has it.
+    /// The memcached client flags of a string. Redis files never have them.
     pub item_flags: u64,
     pub value: RdbValue<'a>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum RdbValue<'a> {
-    /// Type byte and body, as in the payload of DUMP. `goes_on`: [`RdbItem::More`] follows.
+    /// The type byte and body, as in a DUMP payload. With `goes_on`, [`RdbItem::More`] follows.
     Whole { bytes: &'a [u8], goes_on: bool },
     /// Too long for any request.
     TooLong,
-    /// A value without elements, which earlier versions have left behind by mistake. No key may hold it.
+    /// A value without elements, which earlier versions wrote by mistake. No key may hold it.
     Empty,
-    /// Of a module, by its name, that nobody here knows.
+    /// A value of an unsupported module, with the module's name.
     OfModule(&'a str),
 }
 
@@ -133,16 +134,16 @@ pub struct RdbReader<R> {
 }
 
 impl<R: Read> RdbReader<R> {
-    /// Reads what stands before everything else.
+    /// Reads the file header.
     ///
     /// # Errors
-    /// When it is no dump.
+    /// If the input is not a dump.
     pub fn begin(from: R) -> Result<Self, RdbError> {
         Self::begin_with(ByteSource::new(from))
     }
 
     /// # Errors
-    /// When it is no dump.
+    /// If the input is not a dump.
     pub fn begin_with(mut source: ByteSource<R>) -> Result<Self, RdbError> {
         let offset = source.taken();
         source.begin_checksum();
@@ -173,25 +174,25 @@ impl<R: Read> RdbReader<R> {
         self.version
     }
 
-    /// Whether a checksum stood at the end, and was right.
+    /// Whether the file ended with a valid checksum.
     pub fn has_checksum(&self) -> bool {
         self.has_checksum
     }
 
-    /// How many bytes were taken of the stream.
+    /// The number of bytes consumed from the stream.
     pub fn taken(&self) -> u64 {
         self.source.taken()
     }
 
-    /// The stream behind the dump.
+    /// The rest of the stream after the dump.
     pub fn into_source(self) -> ByteSource<R> {
         self.source
     }
 
-    /// Goes to the next thing; false at the end.
+    /// Advances to the next item. Returns false at the end.
     ///
     /// # Errors
-    /// When the file is damaged, ends too early or holds what nobody knows. There is nothing to be had behind that.
+    /// If the file is corrupt, is truncated or has unknown contents. Nothing more can be read after that.
     pub fn advance(&mut self) -> Result<bool, RdbError> {
         if self.is_at_end {
             return Ok(false);
@@ -213,7 +214,7 @@ impl<R: Read> RdbReader<R> {
         }
     }
 
-    /// Where [`advance`](Self::advance) has gone to.
+    /// The item that [`advance`](Self::advance) has moved to.
     pub fn item(&self) -> RdbItem<'_> {
         match &self.found {
             Found::Key(value) => RdbItem::Key(RdbKey {
@@ -341,7 +342,7 @@ impl<R: Read> RdbReader<R> {
         shape::length(&mut self.source, &mut self.scratch)
     }
 
-    /// A string into `key`: most are plain.
+    /// Reads a string into `key`.
     fn name(&mut self) -> Result<(), RdbProblem> {
         self.key.clear();
         read_string(&mut self.source, &mut self.scratch, &mut self.key)
@@ -354,7 +355,7 @@ impl<R: Read> RdbReader<R> {
         Ok(Found::ModuleData(ModuleId(id).name()))
     }
 
-    /// Each of them has a name of four bytes.
+    /// Skips a key's module metadata. Each entry starts with a four-byte name.
     fn pass_over_notes(&mut self) -> Result<(), RdbProblem> {
         for _ in 0..self.length()? {
             self.source.skip(4)?;
@@ -381,7 +382,7 @@ impl<R: Read> RdbReader<R> {
             return Ok(());
         }
         let there = u64::from_le_bytes(self.source.array()?);
-        // A server that is told to write none leaves zeros.
+        // A server with checksums disabled writes zeros.
         self.has_checksum = there != 0;
         match there == counted || there == 0 {
             true => Ok(()),
@@ -390,7 +391,7 @@ impl<R: Read> RdbReader<R> {
     }
 }
 
-/// What was found; the bytes lie in the reader.
+/// The kind of the current item. Its bytes are stored in the reader.
 enum Found {
     Key(ValueFound),
     More(ValueFound),
@@ -406,7 +407,7 @@ enum ValueFound {
     OfModule(String),
 }
 
-/// The version, and whether it is one of Valkey.
+/// Reads the header, and returns the version and whether it is a Valkey file.
 fn begin<R: Read>(source: &mut ByteSource<R>) -> Result<(u32, bool), RdbProblem> {
     let head: [u8; 9] = source.array().map_err(|error| match error {
         SourceError::Ended => RdbProblem::NoRdb,
@@ -425,7 +426,7 @@ fn begin<R: Read>(source: &mut ByteSource<R>) -> Result<(u32, bool), RdbProblem>
     }
 }
 
-/// Appends a string as it is meant: numbers as text, and unpacked.
+/// Appends a decoded string: integers as text, and compressed strings decompressed.
 fn read_string<R: Read>(
     source: &mut ByteSource<R>,
     scratch: &mut ValueBytes,

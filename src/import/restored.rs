@@ -7,10 +7,10 @@ use ringfort_store::{KeyMarks, Timestamp, ValueRef};
 use crate::rdb::{RdbError, RdbItem, RdbKey, RdbReader, RdbValue, PART_BYTES};
 use crate::{Import, ImportError};
 
-/// Sends restored keys to an import, and functions before them.
+/// Sends restored function libraries, and then keys, to an import.
 pub struct RestoredKeys<'i> {
     import: &'i mut Import,
-    /// The last value, as it is sent.
+    /// The encoding of the last value.
     value: Vec<u8>,
 }
 
@@ -22,18 +22,18 @@ impl<'i> RestoredKeys<'i> {
         }
     }
 
-    /// Sends the code of a library of functions.
+    /// Sends the code of a function library.
     ///
     /// # Errors
-    /// When the connection is gone.
+    /// If the connection is lost.
     pub fn library(&mut self, code: &[u8]) -> Result<(), ImportError> {
         self.import.take_item(RdbItem::Library(code))
     }
 
-    /// Sends a key; its deadline is by the wall clock. It goes fastest where those of a database follow one another.
+    /// Sends a key, whose expiry is a wall-clock time. It is fastest if the keys of a database are sent consecutively.
     ///
     /// # Errors
-    /// When the connection is gone.
+    /// If the connection is lost.
     pub fn key(
         &mut self,
         database: u16,
@@ -70,7 +70,7 @@ impl<'i> RestoredKeys<'i> {
         }))
     }
 
-    /// A long value is divided as that of a file is.
+    /// Splits a large value the same way as one from a file.
     fn in_parts(&mut self, dump: &[u8]) -> Result<(), ImportError> {
         let refused = |error: RdbError| ImportError::Refused(error.to_string());
         let mut reader = RdbReader::begin(dump).map_err(refused)?;
@@ -80,10 +80,10 @@ impl<'i> RestoredKeys<'i> {
         Ok(())
     }
 
-    /// Waits until all is there.
+    /// Waits until everything has been acknowledged.
     ///
     /// # Errors
-    /// When the connection is gone, or the cluster takes nothing any more.
+    /// If the connection is lost, or the cluster stops accepting commands.
     pub fn end(self) -> Result<(), ImportError> {
         self.import.settle()
     }

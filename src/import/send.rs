@@ -22,23 +22,23 @@ use crate::rdb::{RdbItem, RdbKey, RdbValue};
 use crate::tally::ImportTally;
 use crate::walk::{selected, sweeping, FileError, FileItem, FilesReader, FilesView};
 
-/// Progress is told when so many things were sent.
+/// Progress is reported each time this many items have been sent.
 const TOLD_EVERY: u64 = 4096;
-/// An argument of a request is no longer.
+/// The maximum size of an argument in a request.
 const ARGUMENT_BYTES_MAX: usize = 512 << 20;
 
-/// What is to be done with the keys.
+/// Which keys to import, and how.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ImportOptions {
-    /// Keys that are there already are overwritten.
+    /// Whether existing keys are overwritten.
     pub replaces: bool,
-    /// Only this one is taken.
+    /// Import only this database.
     pub database: Option<u64>,
-    /// Only keys that begin with this are taken.
+    /// Import only keys with this prefix.
     pub prefix: Vec<u8>,
 }
 
-/// Why an import has come to no end.
+/// Why an import failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ImportError {
     #[error(transparent)]
@@ -49,29 +49,29 @@ pub enum ImportError {
     Refused(String),
 }
 
-/// An import under way.
+/// An import in progress.
 pub struct Import {
     courier: PipelinedSender,
     options: ImportOptions,
     database: Option<u64>,
-    /// It does not take the keys of this one.
+    /// The selected database and the error, if the cluster refused to select it.
     refused_database: Option<(u64, String)>,
     open: Option<OpenKey>,
-    /// Commands follow, which may need keys that are due.
+    /// Set if commands follow, which may need keys that have expired.
     shift: Option<DeadlineShift>,
     was_empty: bool,
     has_commands: bool,
-    /// Whether it is known what the files hold.
+    /// Whether the files were scanned in advance.
     is_checked: bool,
-    /// Whether the cluster keeps flags beside strings, once somebody has asked.
+    /// Whether the cluster supports memcached client flags; `None` until first needed.
     keeps_flags: Option<bool>,
 }
 
 impl Import {
-    /// `view`: what [`check`](crate::check) has found, if anybody has looked.
+    /// `view` is the result of [`check`](crate::check), if it was run.
     ///
     /// # Errors
-    /// When the connection is gone, or what the files hold may not go to where there is data already.
+    /// If the connection is lost, or the files' contents may not be imported into a non-empty cluster.
     pub fn begin(
         stream: Box<dyn Duplex>,
         options: ImportOptions,
@@ -98,7 +98,8 @@ impl Import {
         Ok(import)
     }
 
-    /// For the dump with which a server begins to be followed. It overwrites what is there, and no key ends before that server says so.
+    /// An import for the initial dump of a live import. It overwrites existing keys, and no key expires until the
+    /// source deletes it.
     pub(crate) fn of_followed(stream: Box<dyn Duplex>) -> Self {
         Self {
             courier: PipelinedSender::new(ServerLink::new(stream), true),
@@ -117,10 +118,10 @@ impl Import {
         }
     }
 
-    /// Sends everything. `progress` is told of what was done, and how many bytes of the files were read.
+    /// Sends everything. `progress` receives the tally and the number of bytes read from the files.
     ///
     /// # Errors
-    /// When a file is damaged, or the connection is lost: what was sent until then stays.
+    /// If a file is corrupt or the connection is lost. What was sent before that remains in the cluster.
     pub fn run(
         &mut self,
         files: Vec<PathBuf>,
@@ -142,10 +143,10 @@ impl Import {
         self.courier.settle()?;
         if self.has_commands {
             if done.is_err() {
-                // It may have ended in the middle of a transaction.
+                // The input may have ended in the middle of a transaction.
                 self.courier.link().ask(&[b"DISCARD"])?;
             }
-            // Also where a file is damaged: no key may keep a deadline that was put off.
+            // Do this even if a file is corrupt: no key may keep a deferred expiry time.
             self.restore_ttls()?;
         }
         match evictions.poll(self.courier.link())? {
@@ -187,7 +188,8 @@ impl Import {
             match reader.item() {
                 Some(FileItem::Dump(item)) => self.take_item(item)?,
                 Some(FileItem::Command(command)) => {
-                    // Each file begins with the first database, whatever the last one ended with, and when the keys before it are there.
+                    // Each file starts in database 0, whatever the previous one selected, and only after all earlier
+                    // keys have been stored.
                     if commands_of.replace(reader.files_left()) != Some(reader.files_left()) {
                         self.courier.settle()?;
                         self.select(0)?;
@@ -204,7 +206,7 @@ impl Import {
         Ok(())
     }
 
-    /// The connection, when everything was sent.
+    /// Returns the connection, once everything has been sent.
     pub fn into_link(self) -> ServerLink {
         self.courier.into_link()
     }
@@ -213,7 +215,8 @@ impl Import {
         self.courier.seen()
     }
 
-    /// Commands change keys whatever these hold, so there must be none, unless they may be overwritten.
+    /// Prepares for replaying commands. They modify keys regardless of their contents, so the cluster must be empty
+    /// unless overwriting is allowed.
     fn expect_commands(&mut self) -> Result<(), ImportError> {
         if self.has_commands {
             return Ok(());
@@ -247,7 +250,7 @@ impl Import {
             RdbItem::Key(key) => self.take_key(&key),
             RdbItem::More(value) => self.take_more(&value),
             RdbItem::Library(code) => self.take_library(code),
-            // A dump in front of commands says so.
+            // This field marks a dump that is followed by commands.
             RdbItem::Field(b"aof-preamble" | b"aof-base", b"1") if !self.is_checked => {
                 self.expect_commands()
             }
@@ -328,13 +331,13 @@ impl Import {
         self.begin_parts(key, bytes, deadline_ms)
     }
 
-    /// Releases before memcached's port do not.
+    /// Whether the cluster supports client flags. Releases without the memcached port do not.
     fn keeps_flags(&mut self) -> Result<bool, ImportError> {
         if let Some(keeps) = self.keeps_flags {
             return Ok(keeps);
         }
         self.courier.settle()?;
-        // Without its arguments it does nothing where it is known.
+        // Without arguments, the command does nothing on a server that knows it.
         let answer = self.courier.link().ask(&[b"RF.KEEP"])?;
         let keeps = !matches!(answer, Answer::Error(error) if error.starts_with("ERR unknown"));
         if !keeps {
@@ -345,13 +348,13 @@ impl Import {
         Ok(keeps)
     }
 
-    /// A hash of a server that is followed, where it has fields with deadlines.
+    /// In a live import, defers the field expiry times of a hash that has any.
     fn put_off_fields(&self, value: &[u8]) -> Option<Vec<u8>> {
         let is_followed = self.shift.as_ref().is_some_and(DeadlineShift::is_of_all);
         is_followed.then(|| put_off_value(value)).flatten()
     }
 
-    /// A value that comes in parts: each is sent when the one before is there.
+    /// Starts a value that is sent in parts. Each part is sent only after the previous one has been stored.
     fn begin_parts(
         &mut self,
         key: &RdbKey<'_>,
@@ -361,7 +364,7 @@ impl Import {
         self.courier.settle()?;
         let before = self.courier.seen().keys;
         let replaces = self.options.replaces;
-        // The deadline comes last: it might pass in between.
+        // Set the expiry last, or the key might expire between two parts.
         self.courier
             .send(SentAs::Key, |out| restore(out, key, bytes, None, replaces))?;
         self.courier.settle()?;
@@ -395,7 +398,7 @@ impl Import {
         for command in commands {
             self.courier
                 .send(SentAs::Part, |out| out.extend_from_slice(&command))?;
-            // One that has to be sent again would come behind the others.
+            // Wait for each command, because a retried one would be applied after later ones.
             if parts::is_ordered(bytes) {
                 self.courier.settle()?;
             }
@@ -478,7 +481,7 @@ impl Import {
         Ok(())
     }
 
-    /// What follows goes to this database.
+    /// Selects the database for the following commands.
     fn select(&mut self, database: u64) -> Result<(), ImportError> {
         if self.database == Some(database) {
             return Ok(());
@@ -496,7 +499,7 @@ impl Import {
         Ok(())
     }
 
-    /// Waits for all answers.
+    /// Waits for all replies.
     pub(crate) fn settle(&mut self) -> Result<(), ImportError> {
         self.courier.settle()
     }
@@ -517,7 +520,7 @@ fn restore(
     put_number(out, b'*', words);
     out.extend_from_slice(b"$7\r\nRESTORE\r\n");
     put_word(out, key.key);
-    // 0 is none.
+    // 0 means no expiry.
     put_word(
         out,
         deadline_ms.map_or(0, |ms| ms.max(1)).to_string().as_bytes(),

@@ -5,10 +5,10 @@ use std::io::{self, Read};
 
 use ringfort_store::rdb::RunningCrc64;
 
-/// Asked of the file or socket at once.
+/// The size of one read from the file or socket.
 const BUFFER_BYTES: usize = 256 << 10;
 
-/// What keeps a stream from being read on.
+/// Why a stream cannot be read further.
 #[derive(Debug, thiserror::Error)]
 pub enum SourceError {
     #[error("unexpected end of data")]
@@ -17,17 +17,17 @@ pub enum SourceError {
     Io(#[from] io::Error),
 }
 
-/// A stream with a buffer in front.
+/// A buffered stream.
 pub struct ByteSource<R> {
     from: R,
     buffer: Vec<u8>,
-    /// What was taken of the buffer, and what it holds.
+    /// The read position in the buffer, and the end of its valid data.
     at: usize,
     end: usize,
-    /// Where the buffer begins in the stream.
+    /// The stream offset of the start of the buffer.
     begins: u64,
     checksum: Option<RunningCrc64>,
-    /// The checksum has the buffer up to here.
+    /// The buffer offset up to which the checksum has been updated.
     summed: usize,
 }
 
@@ -44,18 +44,18 @@ impl<R: Read> ByteSource<R> {
         }
     }
 
-    /// How many bytes were taken.
+    /// The number of bytes consumed.
     pub fn taken(&self) -> u64 {
         self.begins + self.at as u64
     }
 
-    /// Counts what comes from now on into a checksum.
+    /// Starts a checksum over the bytes consumed from now on.
     pub fn begin_checksum(&mut self) {
         self.checksum = Some(RunningCrc64::default());
         self.summed = self.at;
     }
 
-    /// Of what was taken since it began; 0 where none did.
+    /// Ends the checksum and returns it; 0 if none was started.
     pub fn end_checksum(&mut self) -> u64 {
         self.sum_up();
         self.checksum.take().map_or(0, RunningCrc64::finish)
@@ -68,7 +68,7 @@ impl<R: Read> ByteSource<R> {
         self.summed = self.at;
     }
 
-    /// What is there without waiting for more; empty at the end of the stream alone.
+    /// The buffered bytes, refilling the buffer if it is empty. Empty only at the end of the stream.
     pub fn peek(&mut self) -> Result<&[u8], SourceError> {
         if self.at == self.end {
             self.refill()?;
@@ -76,17 +76,17 @@ impl<R: Read> ByteSource<R> {
         Ok(&self.buffer[self.at..self.end])
     }
 
-    /// Whether some bytes can be taken without reading.
+    /// Whether any bytes are buffered.
     pub fn has_some(&self) -> bool {
         self.at < self.end
     }
 
-    /// Takes so many of the bytes that [`peek`](Self::peek) has shown.
+    /// Consumes `count` of the bytes that [`peek`](Self::peek) returned.
     pub fn consume(&mut self, count: usize) {
         self.at = (self.at + count).min(self.end);
     }
 
-    /// Makes room and reads once; true where something came.
+    /// Compacts the buffer and reads once. Returns false at the end of the stream.
     fn refill(&mut self) -> Result<bool, SourceError> {
         self.sum_up();
         self.buffer.copy_within(self.at..self.end, 0);
@@ -106,7 +106,7 @@ impl<R: Read> ByteSource<R> {
         }
     }
 
-    /// Takes a few bytes.
+    /// Reads exactly `N` bytes.
     #[inline]
     pub fn array<const N: usize>(&mut self) -> Result<[u8; N], SourceError> {
         while self.end - self.at < N {
@@ -125,7 +125,7 @@ impl<R: Read> ByteSource<R> {
         self.array::<1>().map(|[byte]| byte)
     }
 
-    /// Appends the next bytes. Memory grows with what is there, whatever was announced.
+    /// Appends the next `len` bytes. Memory grows with the data actually read, not with the declared length.
     #[inline]
     pub fn copy(&mut self, mut len: u64, out: &mut Vec<u8>) -> Result<(), SourceError> {
         loop {
@@ -159,12 +159,12 @@ impl<R: Read> ByteSource<R> {
         }
     }
 
-    /// Where the bytes come from, to write there what is answered by them.
+    /// The underlying stream, for example to write requests to it.
     pub fn stream(&mut self) -> &mut R {
         &mut self.from
     }
 
-    /// The stream, and what was read of it but not taken.
+    /// The buffered bytes that have not been consumed, and the stream.
     pub fn into_rest(self) -> (Vec<u8>, R) {
         let mut rest = self.buffer;
         rest.truncate(self.end);

@@ -2,45 +2,45 @@
 
 use std::collections::BTreeMap;
 
-/// Keys that are named for each reason.
+/// The maximum number of example keys per reason.
 const EXAMPLES_MAX: usize = 3;
-/// Reasons that are told apart.
+/// The maximum number of distinct reasons.
 const REASONS_MAX: usize = 50;
-/// Of a key that is shown.
+/// The maximum number of characters shown of a key.
 const KEY_CHARS_MAX: usize = 60;
 
 /// Keys or commands that were refused for one reason.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RefusedKeys {
     pub count: u64,
-    /// Some of them.
+    /// Some of the refused keys.
     pub examples: Vec<String>,
 }
 
-/// What has become of the keys, libraries and commands of an import.
+/// The outcomes of an import's keys, libraries and commands.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ImportTally {
     pub keys: u64,
     pub libraries: u64,
     pub commands: u64,
-    /// They were there already, and were left alone.
+    /// Keys that already existed and were left unchanged.
     pub existing: u64,
     pub existing_libraries: u64,
-    /// Past their deadline.
+    /// Keys that had already expired.
     pub expired: u64,
-    /// They held nothing, and no key may do that.
+    /// Keys with an empty value, which no key may hold.
     pub empty: u64,
-    /// Not asked for.
+    /// Keys and commands that the options filtered out.
     pub left_out: u64,
     pub refused: BTreeMap<String, RefusedKeys>,
     /// Keys that the cluster evicted during the import, as far as the connected node counts them.
     pub evicted: u64,
-    /// What else is to be known.
+    /// Additional information for the operator.
     pub remarks: Vec<String>,
 }
 
 impl ImportTally {
-    /// Everything that was dealt with.
+    /// The total number of items processed.
     pub fn seen(&self) -> u64 {
         let refused: u64 = self.refused.values().map(|of| of.count).sum();
         self.keys
@@ -79,7 +79,7 @@ impl ImportTally {
         (!parts.is_empty()).then(|| format!("keys or commands: {}", parts.join(", ")))
     }
 
-    /// Of another server that was imported at the same time.
+    /// Adds the tally of another server that was imported at the same time.
     pub(crate) fn add(&mut self, other: &Self) {
         self.keys += other.keys;
         self.libraries += other.libraries;
@@ -101,7 +101,7 @@ impl ImportTally {
         }
     }
 
-    /// `key` is one of so many.
+    /// Records `count` refusals, with `key` as an example.
     pub(crate) fn refuse(&mut self, reason: &str, key: &[u8], count: u64) {
         let reason = match self.refused.contains_key(reason) || self.refused.len() < REASONS_MAX {
             true => reason,
@@ -124,7 +124,7 @@ impl ImportTally {
     }
 }
 
-/// A key as people can read it.
+/// Formats a key for display, escaped and truncated.
 pub(crate) fn shown(key: &[u8]) -> String {
     let text = String::from_utf8_lossy(key);
     let mut shown: String = text

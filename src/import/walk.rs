@@ -7,7 +7,7 @@ use crate::commands::{CommandFileError, CommandReader};
 use crate::rdb::{RdbError, RdbItem, RdbReader};
 use crate::source::{ByteSource, SourceError};
 
-/// Why a file cannot be taken over: with its name, and the place in it.
+/// Why a file cannot be imported, with its path and the position in it.
 #[derive(Debug, thiserror::Error)]
 #[error("{}: {reason}", path.display())]
 pub struct FileError {
@@ -16,7 +16,7 @@ pub struct FileError {
 }
 
 impl FileError {
-    /// It ends in the middle of a command, as after a power cut.
+    /// Whether the file ends in the middle of a command, as after a power cut.
     pub fn is_cut_off(&self) -> bool {
         matches!(&self.reason, FileProblem::Commands(error) if error.is_cut_off())
     }
@@ -36,7 +36,7 @@ pub enum FileProblem {
     Empty,
 }
 
-/// Where a reader of files stands.
+/// The current item of a file reader.
 pub enum FileItem<'a> {
     Dump(RdbItem<'a>),
     Command(&'a CommandReader<File>),
@@ -47,7 +47,7 @@ enum Open {
     Commands(Box<CommandReader<File>>),
 }
 
-/// One file: a dump, commands, or commands behind a dump.
+/// One file: a dump, commands, or a dump followed by commands.
 struct DataFile {
     open: Option<Open>,
 }
@@ -57,7 +57,7 @@ impl DataFile {
         let mut source = ByteSource::new(File::open(path)?);
         let begin = source.peek()?;
         let open = match begin.first() {
-            // An append-only file to which nothing was written yet.
+            // An append-only file that has not been written to yet.
             None if path.extension().is_some_and(|end| end == "aof") => {
                 return Ok(Self { open: None })
             }
@@ -103,19 +103,19 @@ impl DataFile {
     }
 }
 
-/// All files of a server, as if they were one.
+/// Reads all of a server's files as if they were one.
 pub struct FilesReader {
     files: std::vec::IntoIter<PathBuf>,
     path: PathBuf,
     file: Option<DataFile>,
-    /// Of the files that are done.
+    /// The bytes consumed from the files that are finished.
     taken: u64,
-    /// Of the last file no more is read than this: behind it stands half of something.
+    /// The offset at which to stop reading the last file, because an incomplete command or transaction follows.
     last_ends: Option<u64>,
 }
 
 impl FilesReader {
-    /// `last_ends`: what [`FilesView`] says.
+    /// `last_ends` comes from [`FilesView`].
     pub fn new(files: Vec<PathBuf>, last_ends: Option<u64>) -> Self {
         Self {
             files: files.into_iter(),
@@ -126,20 +126,20 @@ impl FilesReader {
         }
     }
 
-    /// How many files are still to be read behind this one.
+    /// How many files remain after the current one.
     pub fn files_left(&self) -> usize {
         self.files.len()
     }
 
-    /// How many bytes were taken of all files.
+    /// The number of bytes consumed from all files.
     pub fn taken(&self) -> u64 {
         self.taken + self.file.as_ref().map_or(0, DataFile::taken)
     }
 
-    /// Goes to the next key or command; false at the end.
+    /// Advances to the next key or command. Returns false at the end.
     ///
     /// # Errors
-    /// When a file is damaged or foreign, or cannot be read.
+    /// If a file is corrupt, has an unknown format or cannot be read.
     pub fn advance(&mut self) -> Result<bool, FileError> {
         loop {
             let is_last = self.files.len() == 0;
@@ -167,27 +167,28 @@ impl FilesReader {
         }
     }
 
-    /// Where [`advance`](Self::advance) has gone to.
+    /// The item that [`advance`](Self::advance) has moved to.
     pub fn item(&self) -> Option<FileItem<'_>> {
         self.file.as_ref()?.item()
     }
 }
 
-/// What the files hold.
+/// A summary of the files' contents.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FilesView {
     pub keys: u64,
     pub commands: u64,
-    /// One more than the highest number of a database that is used.
+    /// The highest database number in use, plus one.
     pub databases: u64,
-    /// A command among them that empties or changes whole databases.
+    /// The first command that flushes or swaps whole databases, if any.
     pub sweeping: Option<&'static str>,
     pub bytes: u64,
-    /// Where the last file ends in the middle of a command or a transaction, as after a power cut: what stands before is sound.
+    /// If the last file ends in the middle of a command or transaction, as after a power cut: the offset up to which it
+    /// is valid.
     pub last_ends: Option<u64>,
 }
 
-/// The database that a command chooses for those behind it.
+/// The database that a SELECT command selects.
 pub fn selected<R: std::io::Read>(command: &CommandReader<R>) -> Option<u64> {
     let number = command
         .arguments()
@@ -196,16 +197,17 @@ pub fn selected<R: std::io::Read>(command: &CommandReader<R>) -> Option<u64> {
     std::str::from_utf8(number).ok()?.parse().ok()
 }
 
-/// The name of a command that changes keys which nobody names.
+/// The command's name, if it changes keys without naming them.
 pub fn sweeping<R: std::io::Read>(command: &CommandReader<R>) -> Option<&'static str> {
     const SWEEPING: [&str; 3] = ["FLUSHALL", "FLUSHDB", "SWAPDB"];
     SWEEPING.into_iter().find(|name| command.is_named(name))
 }
 
-/// Reads all files from beginning to end. `progress` is told how many bytes were read.
+/// Reads and validates all files. `progress` receives the number of bytes read.
 ///
 /// # Errors
-/// When one of them is damaged, foreign or cannot be read. Only the last file may be cut off, and only where it holds commands.
+/// If a file is corrupt, has an unknown format or cannot be read. Only the last file may be truncated, and only within
+/// its commands.
 pub fn check(files: &[PathBuf], progress: &mut dyn FnMut(u64)) -> Result<FilesView, FileError> {
     const TOLD_EVERY: u64 = 1 << 16;
     let mut view = FilesView::default();
@@ -254,7 +256,7 @@ pub fn check(files: &[PathBuf], progress: &mut dyn FnMut(u64)) -> Result<FilesVi
             progress(reader.taken());
         }
     }
-    // The file may end whole behind the first half of a transaction.
+    // The file may end on a command boundary in the middle of a transaction.
     if in_transaction && view.last_ends.is_none() {
         view.last_ends = Some(sound_until);
     }

@@ -28,31 +28,31 @@ use crate::send::Import;
 use crate::source::ByteSource;
 use crate::walk::selected;
 
-/// What is taken at once. Each shard has its part of that in a transaction.
+/// The limits of one batch. Each shard applies its part of the batch in one transaction.
 const BATCH_COMMANDS: usize = 16_000;
 const BATCH_BYTES: usize = 4 << 20;
-/// What came since is looked at again after a restart.
+/// How often the position for all shards is checkpointed. A restart re-examines everything after the checkpoint.
 const WHOLE_NOTED_EVERY: Duration = Duration::from_millis(250);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
-/// What has to happen with a command.
+/// How a command is handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Way {
-    /// With others in a transaction.
+    /// Batched with others in a transaction.
     Together,
     Nothing,
     Select,
     Multi,
     Exec,
-    /// The server asks how far this is.
+    /// The source requests an acknowledgement of the offset.
     AnswerWanted,
-    /// It reaches nobody for certain, here as there.
+    /// A Pub/Sub message. Delivery is best effort, as on the source.
     Message,
-    /// By itself: it works on more than the keys that it names.
+    /// Applied on its own, because it touches more than the keys that it names.
     Alone,
-    /// So does this one, on all keys of a database or all databases.
+    /// Applied on its own, because it affects all keys of one or all databases.
     Flush,
-    /// And this one, where twice would be wrong.
+    /// Applied on its own, and must not be applied twice.
     SwapDatabases,
 }
 
@@ -81,42 +81,42 @@ fn way_of(name: &[u8], word: Option<&[u8]>) -> Way {
     }
 }
 
-/// The side of a followed server that works on the cluster.
+/// Applies one source server's stream to the cluster.
 pub struct Applier {
     pub cluster: ClusterSide,
-    /// For the single shards; none before there is anything for them.
+    /// Connections for the per-shard transactions, created on first use.
     pub lanes: Vec<ClusterSide>,
     pub connect: ConnectTo,
     pub state: Arc<StreamState>,
     pub begins: Receiver<Result<StreamBegin, FollowError>>,
-    /// The cluster's latest, which `cluster` may not have adopted yet.
+    /// The cluster's latest shard map, which `cluster` may not have adopted yet.
     pub map: Arc<Mutex<ShardMap>>,
-    /// Nothing of this server is in the cluster, so its dump can be loaded.
+    /// Whether the cluster has no data from this server yet, so that its dump can be loaded.
     pub is_new: bool,
-    /// The server has only some of the keys.
+    /// Whether the server has only some of the keys.
     pub is_one_of_several: bool,
     pub shift: DeadlineShift,
 }
 
-/// What waits to be carried out.
+/// Commands that are waiting to be applied.
 struct Waiting {
     commands: WaitingCommands,
     messages: CommandBatch,
     reached: StreamPosition,
-    /// In the spool.
+    /// The spool offset that corresponds to `reached`.
     reached_in_spool: u64,
-    /// Within a transaction of the server's.
+    /// Set while inside a MULTI/EXEC block of the source.
     begun: Option<Begun>,
     is_answer_wanted: bool,
     noted: Instant,
 }
 
-/// A transaction that is not whole yet.
+/// An incomplete transaction.
 struct Begun {
-    /// What was there before it.
+    /// The number of waiting commands, and the position, before the transaction.
     count: usize,
     reached: StreamPosition,
-    /// Of its first command.
+    /// The shard of its first command.
     shard: Option<usize>,
 }
 
@@ -127,7 +127,7 @@ impl Waiting {
 }
 
 impl Applier {
-    /// Returns when it is stopped, or cannot go on.
+    /// Runs until it is stopped or cannot continue.
     pub fn run(mut self) -> FollowError {
         loop {
             if self.state.is_stopped.load(Relaxed) {
@@ -145,7 +145,7 @@ impl Applier {
         }
     }
 
-    /// Everything from one beginning to the next.
+    /// Applies one stream, from its start until the next resynchronization.
     fn take(&mut self, begin: &StreamBegin) -> Result<(), FollowError> {
         self.state.set_spool(&begin.spool);
         let mut source = ByteSource::new(SpoolReader::new(begin.spool.clone()));
@@ -175,7 +175,8 @@ impl Applier {
         self.follow(source, position, &begin.spool)
     }
 
-    /// Gives the stream behind the dump; None where it came to no end, because the connection broke: another one comes then.
+    /// Loads the dump and returns the stream that follows it. Returns `None` if the connection broke before the dump
+    /// was complete; another dump follows then.
     fn load(
         &mut self,
         source: ByteSource<SpoolReader>,
@@ -216,7 +217,7 @@ impl Applier {
         Ok(Some(reader.into_source()))
     }
 
-    /// There is something to be imported.
+    /// Called when the dump turns out to have data to import.
     fn begin_import(&mut self) -> Result<Import, FollowError> {
         if !self.is_new {
             return Err(FollowError::Anew(
@@ -283,11 +284,11 @@ impl Applier {
         let name = words.next().unwrap_or_default();
         let way = way_of(name, words.next());
         match way {
-            // The key arrives by this stream and is deleted by another one, in either order.
+            // A migrating key is added by this stream and deleted by another one, in either order.
             Way::Together if self.is_one_of_several && command.is_named("RESTORE-ASKING") => {
                 return Err(FollowError::Refused(RESHARDED.into()))
             }
-            // Redis 8.4 moves whole slots, and then deletes them from their old master by this.
+            // Redis 8.4 migrates whole slots, and then deletes them from their old master with this command.
             Way::Together if self.is_one_of_several && command.is_named("TRIMSLOTS") => {
                 return Err(FollowError::Refused(RESHARDED.into()))
             }
@@ -333,11 +334,11 @@ impl Applier {
                 )))
             }
             Way::Alone | Way::Flush | Way::SwapDatabases => {
-                // What stands before it comes first, even where both are parts of one transaction.
+                // Apply the preceding commands first, even if they are part of the same transaction.
                 waiting.begun = None;
                 self.carry_out(waiting)?;
                 self.take_alone(waiting.reached.database, command, way)?;
-                // It may have removed the position, or moved it.
+                // The command may have deleted the position keys, or moved them to another database.
                 waiting.reached.offset = offset;
                 self.cluster.place(&waiting.reached, way != Way::Alone)?;
                 if way != Way::Alone {
@@ -350,7 +351,7 @@ impl Applier {
         Ok(())
     }
 
-    /// `bytes`: those of the command. Not all are needed.
+    /// `bytes` produces the encoded command. It is lazy, because some commands are skipped.
     fn take_together<'a>(
         &self,
         waiting: &mut Waiting,
@@ -360,7 +361,7 @@ impl Applier {
     ) {
         let with = waiting.begun.as_mut();
         let with = with.map(|begun| *begun.shard.get_or_insert(shards[0]));
-        // Before a restart the shard may have come further than others.
+        // Skip what this shard has already applied: before a restart, it may have been ahead of the others.
         if !self.cluster.has(shards[0], offset) {
             let database = waiting.reached.database;
             waiting.commands.push(&bytes(), database, shards, with);
@@ -382,14 +383,14 @@ impl Applier {
                 .is_some_and(|word| word.eq_ignore_ascii_case(b"load"));
         let mut alone = CommandBatch::default();
         match words.last().filter(|_| is_load) {
-            // It may have come already.
+            // Use REPLACE, because the library may have been loaded already.
             Some(code) => alone.push_words(&[b"FUNCTION", b"LOAD", b"REPLACE", code]),
             None => alone.push(command.bytes()),
         }
         self.cluster
             .carry_out_alone(&alone.bytes, database, may_repeat)?;
         if let (Way::SwapDatabases, [_, one, other]) = (way, &words[..]) {
-            // The keys of the import have gone with the others.
+            // SWAPDB has moved the import's own keys along with the others.
             let moved_to = match (*one == b"0", *other == b"0") {
                 (true, false) => other,
                 (false, true) => one,
@@ -400,18 +401,18 @@ impl Applier {
         Ok(())
     }
 
-    /// Up to the last thing that came whole.
+    /// Applies the waiting commands, except those of an incomplete transaction.
     fn carry_out_whole(&mut self, waiting: &mut Waiting) -> Result<(), FollowError> {
         if let Some(begun) = waiting.begun.take() {
             waiting.commands.truncate(begun.count);
             waiting.reached = begun.reached;
         }
         self.carry_out(waiting)?;
-        // The next start has less to look at.
+        // Checkpoint, so that the next start has less to re-examine.
         self.cluster.note_whole(&waiting.reached)
     }
 
-    /// As many at a time as there are lanes.
+    /// Applies the groups concurrently, one per lane at a time.
     fn carry_out_groups(
         &mut self,
         groups: &[ShardGroup],
@@ -450,7 +451,7 @@ impl Applier {
     fn carry_out(&mut self, waiting: &mut Waiting) -> Result<(), FollowError> {
         let offset = waiting.reached.offset;
         if offset != self.state.applied.load(Relaxed) {
-            // After a failover the history has another name, and the server soon forgets the old one.
+            // After a failover the stream has a new replication id, and the server soon forgets the old one.
             waiting.reached.id = self.state.id();
             self.carry_out_groups(&waiting.commands.groups(), &waiting.reached)?;
             self.state.tally().commands += waiting.commands.len() as u64;
@@ -471,7 +472,7 @@ impl Applier {
         Ok(())
     }
 
-    /// Changes to the latest shard map. Nothing must be waiting.
+    /// Switches to the latest shard map. No commands may be waiting.
     fn follow_splits(&mut self, waiting: &mut Waiting) -> Result<(), FollowError> {
         let map = self
             .map

@@ -4,12 +4,12 @@ use std::ops::Range;
 
 use crate::link::put_command;
 
-/// Commands as they are sent, one behind the other.
+/// Concatenated commands in wire format.
 #[derive(Clone, Default)]
 pub struct CommandBatch {
     pub bytes: Vec<u8>,
     commands: Vec<Range<usize>>,
-    /// Some of them choose another database for those behind.
+    /// Whether the batch contains a SELECT.
     pub selects: bool,
 }
 
@@ -20,7 +20,7 @@ impl CommandBatch {
         self.commands.push(start..self.bytes.len());
     }
 
-    /// What follows is for this database.
+    /// Appends a SELECT, so that later commands apply to this database.
     pub fn select(&mut self, database: u64) {
         self.selects = true;
         self.push_words(&[b"SELECT", database.to_string().as_bytes()]);
@@ -46,7 +46,7 @@ impl CommandBatch {
         self.bytes.shrink_to(4 << 20);
     }
 
-    /// Keeps the first commands.
+    /// Keeps the first `count` commands.
     pub fn truncate(&mut self, count: usize) {
         self.commands.truncate(count);
         self.bytes
@@ -58,7 +58,7 @@ impl CommandBatch {
         at.map_or(&[], |at| &self.bytes[at])
     }
 
-    /// All but these, which are given with their errors.
+    /// A copy without the commands in `left_out`, which lists their indexes and errors.
     pub fn without(&self, left_out: &[(usize, String)]) -> Self {
         let mut rest = Self {
             selects: self.selects,

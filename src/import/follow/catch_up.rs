@@ -25,7 +25,7 @@ pub struct SourceState {
     /// Servers before Redis 4.0 report none.
     replication_id: Option<String>,
     pub offset: u64,
-    /// The number of changes since the last save, and which save that was.
+    /// The number of changes since the last save, and two fields that identify that save.
     changes: Option<[String; 3]>,
     /// The master's address, if the server is a replica.
     replica_of: Option<String>,
@@ -201,7 +201,8 @@ impl SourceCutOver {
         Some(ends.saturating_duration_since(Instant::now()))
     }
 
-    /// Whether [`missed_bytes`](Self::missed_bytes) can be asked. A ringfort node has an offset only while its replica is connected.
+    /// Whether [`missed_bytes`](Self::missed_bytes) can be used. A ringfort node has an offset only while its replica
+    /// is connected.
     pub fn keeps_offsets(&self) -> bool {
         !self.targets.iter().any(|target| target.is_ringfort)
     }

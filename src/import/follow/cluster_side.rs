@@ -20,7 +20,7 @@ use crate::link::{key_of, put_command, Answer, LinkError, ServerLink};
 
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Commands that were not carried out, and will be when the cluster can: it has room again, or a leader.
+/// Transient errors: the command was not executed, and can succeed once the cluster has free memory or a leader again.
 const PASSING: [&str; 8] = [
     "TRYAGAIN",
     "CLUSTERDOWN",
@@ -32,69 +32,69 @@ const PASSING: [&str; 8] = [
     "EXECABORT Transaction discarded because of: OOM",
 ];
 
-/// The command may have been carried out.
+/// The error for a command that may or may not have been executed.
 const UNKNOWN: &str = "UNKNOWN";
 
 fn is_passing(error: &str) -> bool {
     PASSING.iter().any(|begin| error.starts_with(begin))
 }
 
-/// A transaction that was sent, and whose answers are to be taken by [`ClusterSide::finish`].
+/// A transaction that was sent, and whose replies [`ClusterSide::finish`] has yet to read.
 pub struct BegunTransaction {
-    /// It was not.
+    /// The outcome, if sending failed.
     failed: Option<Transacted>,
     commands: usize,
     position: StreamPosition,
     next: usize,
 }
 
-/// What came of a transaction.
+/// The outcome of a transaction.
 enum Transacted {
-    /// It was carried out; errors of single commands.
+    /// It was executed. Holds the errors of individual commands.
     Done(Vec<(usize, String)>),
-    /// The position was changed before it.
+    /// It was aborted, because the position had changed.
     Overtaken,
-    /// Nothing was carried out, and these commands will never be.
+    /// Nothing was executed, and these commands can never succeed.
     Unfit(Vec<(usize, String)>),
-    /// Nothing was carried out yet.
+    /// Nothing was executed, because of a transient error.
     NotNow(String),
-    /// It was carried out, or will be, or not.
+    /// It may have been executed, or may still be.
     Unknown(String),
 }
 
-/// Of connections for one server that is followed.
+/// The maximum number of lanes (connections to the cluster) per source server.
 const LANES_MAX: usize = 64;
 
-/// A key with the position up to which a shard has everything, or all shards.
+/// A key that stores the position up to which one shard, or every shard, has applied the stream.
 #[derive(Clone)]
 struct PositionKey {
     name: Vec<u8>,
-    /// As it stands in the cluster; None where the key is not there.
+    /// Its last known value in the cluster; `None` if the key does not exist.
     position: Option<StreamPosition>,
 }
 
-/// The connection to the cluster, and what stands there.
+/// A connection to the cluster, and the positions stored there.
 pub struct ClusterSide {
     connect: ConnectTo,
     link: Option<ServerLink>,
     state: Arc<StreamState>,
-    /// Which of several servers is followed.
+    /// The index of the source server.
     number: usize,
     map: ShardMap,
-    /// Of each shard, and behind them that of all.
+    /// One key per shard, followed by the key for all shards.
     keys: Vec<PositionKey>,
     writer: u64,
     turn: u64,
-    /// From one turn to the next.
+    /// The increment from one `turn` to the next.
     turns: u64,
-    /// That the cluster is known to have.
+    /// The highest database that the cluster is known to have.
     highest_database: u64,
-    /// The next transaction happens only if this key stays as it was found.
+    /// The watched key and the value read from it. The next transaction executes only if it is unchanged.
     guarded: Option<(usize, Option<StreamPosition>)>,
 }
 
 impl ClusterSide {
-    /// `number`: which of several servers is followed; `writer`: another one for each process that does so.
+    /// `number` is the index of the source server. `writer` is unique to each import process.
     pub fn new(
         connect: ConnectTo,
         state: Arc<StreamState>,
@@ -121,7 +121,8 @@ impl ClusterSide {
         }
     }
 
-    /// Others that know the same, each with a connection of its own: so transactions of different shards need not wait for each other.
+    /// Creates copies of this state, each with its own connection, so that transactions on different shards need not
+    /// wait for each other.
     pub fn lanes(&self) -> Vec<Self> {
         let count = (self.keys.len() - 1).min(LANES_MAX);
         let lane = |number: usize| Self {
@@ -132,7 +133,7 @@ impl ClusterSide {
             map: self.map.clone(),
             keys: self.keys.clone(),
             writer: self.writer,
-            // No two of them write the same one.
+            // Offset the turns, so that no two lanes write the same one.
             turn: self.turn + number as u64 + 1,
             turns: self.turns,
             highest_database: self.highest_database,
@@ -141,19 +142,19 @@ impl ClusterSide {
         (0..count).map(lane).collect()
     }
 
-    /// By which commands are to be grouped.
+    /// The shard map by which to group commands.
     pub fn map(&self) -> &ShardMap {
         &self.map
     }
 
-    /// Whether the import can change to `map`, when everything up to `offset` is carried out.
+    /// Whether the import can switch to `map`, once everything up to `offset` has been applied.
     pub fn can_adopt(&self, map: &ShardMap, offset: u64) -> bool {
-        // After a restart, some shards may be further than that.
+        // After a restart, some shards may be ahead of `offset`.
         map.shards() > self.map.shards()
             && !(0..self.whole()).any(|shard| self.has(shard, offset + 1))
     }
 
-    /// Changes to a map with more shards. The lanes end.
+    /// Switches to a map with more shards. The lanes must not be used afterwards.
     ///
     /// # Errors
     /// The import was stopped, or another client has changed its position.
@@ -186,12 +187,12 @@ impl ClusterSide {
         (self.map, self.guarded) = (map, None);
     }
 
-    /// Another one has written this for a shard.
+    /// Records the position that another lane has written for a shard.
     pub fn hear(&mut self, shard: usize, position: &StreamPosition) {
         self.keys[shard].position = Some(position.clone());
     }
 
-    /// The key for all shards.
+    /// The index of the key for all shards.
     fn whole(&self) -> usize {
         self.keys.len() - 1
     }
@@ -201,13 +202,13 @@ impl ClusterSide {
         whole.map_or(0, |position| position.database)
     }
 
-    /// Whether this shard has what stands at this offset.
+    /// Whether this shard has already applied the command that ends at `offset`.
     pub fn has(&self, shard: usize, offset: u64) -> bool {
         let position = self.keys[shard].position.as_ref();
         position.is_some_and(|position| offset <= position.offset)
     }
 
-    /// A connection for what needs no transaction.
+    /// The connection, opened on demand.
     fn link(&mut self) -> Result<&mut ServerLink, String> {
         match &mut self.link {
             Some(link) => Ok(link),
@@ -218,7 +219,7 @@ impl ClusterSide {
         }
     }
 
-    /// Asks until there is an answer that is none of passing trouble.
+    /// Sends a command, and retries until the reply is not a transient error.
     fn insist(&mut self, words: &[&[u8]]) -> Result<Answer, FollowError> {
         loop {
             self.go_on()?;
@@ -239,12 +240,14 @@ impl ClusterSide {
         }
     }
 
-    /// Goes on from where the last import was, if there was one. If that still runs it finds out, and ends.
+    /// Takes over the position of the previous import, if there was one. If that import is still running, it notices
+    /// and exits.
     ///
     /// # Errors
-    /// When it is stopped.
+    /// If the import is stopped.
     pub fn take_over(&mut self) -> Result<Option<StreamPosition>, FollowError> {
-        // The one for all comes first: what its writer still does for single shards is found there afterwards.
+        // Take the key for all shards first. Whatever the previous writer still applies to individual shards is then
+        // found in their keys.
         let latest = self.map.clone();
         loop {
             let Some(found) = self.look(self.whole())? else {
@@ -270,7 +273,7 @@ impl ClusterSide {
         Ok(self.keys[self.whole()].position.clone())
     }
 
-    /// Writes what was just found there again, as its new writer. Whether that has succeeded.
+    /// Rewrites the position that was just read, with this process as its writer. Returns whether that succeeded.
     fn take_key(&mut self, at: usize, found: Option<StreamPosition>) -> bool {
         self.keys[at].position.clone_from(&found);
         let found = found.unwrap_or_default();
@@ -279,10 +282,10 @@ impl ClusterSide {
         self.write_position(at, &own)
     }
 
-    /// Writes the position for all shards whatever stands there. `is_new`: nothing is left of what the single shards had.
+    /// Overwrites the position for all shards unconditionally. With `is_new`, also deletes the per-shard positions.
     ///
     /// # Errors
-    /// When it is stopped.
+    /// If the import is stopped.
     pub fn place(&mut self, at: &StreamPosition, is_new: bool) -> Result<(), FollowError> {
         if is_new {
             let names: Vec<Vec<u8>> = self.keys.iter().map(|key| key.name.clone()).collect();
@@ -301,11 +304,11 @@ impl ClusterSide {
             )));
         }
         self.keys[whole].position = Some(next);
-        // Now it is known that nothing else is on its way.
+        // Fence off any write that may still be in flight.
         self.guard(whole, None, false).map(|_| ())
     }
 
-    /// Notes how far all shards are.
+    /// Checkpoints the position that all shards have reached.
     ///
     /// # Errors
     /// The import was stopped, or another client has changed its position.
@@ -316,10 +319,11 @@ impl ClusterSide {
         self.finish(&nothing, &keys, reached, begun).map(|_| ())
     }
 
-    /// Sends a batch on keys of these shards, and a note that they were followed up to there. `next`: the first shard that comes afterwards.
+    /// Sends a transaction that applies a batch to these shards and advances their positions to `reached`. `next` is
+    /// the first shard of the following transaction.
     ///
     /// # Errors
-    /// When it is stopped.
+    /// If the import is stopped.
     pub fn begin(
         &mut self,
         batch: &CommandBatch,
@@ -349,7 +353,7 @@ impl ClusterSide {
         })
     }
 
-    /// Sees to it that what was begun is carried out, however long that takes, and gives what the shards have noted.
+    /// Completes a transaction, retrying for as long as it takes. Returns the position that the shards have stored.
     ///
     /// # Errors
     /// The import was stopped, or another client has changed its position.
@@ -409,10 +413,11 @@ impl ClusterSide {
         }
     }
 
-    /// Has a command carried out that cannot be part of a transaction over keys. It may come twice, unless `may_repeat` forbids it.
+    /// Executes a command that cannot be batched with commands on keys. It may be executed twice, unless `may_repeat`
+    /// is false.
     ///
     /// # Errors
-    /// When it is stopped, or is not known to have happened although it may not happen twice.
+    /// If the import is stopped, or the outcome is unknown and the command must not be repeated.
     pub fn carry_out_alone(
         &mut self,
         command: &[u8],
@@ -421,7 +426,7 @@ impl ClusterSide {
     ) -> Result<(), FollowError> {
         let whole = self.whole();
         let mut batch = CommandBatch::default();
-        // Read first, so that the position is compared before anything happens.
+        // Read the key first, so that the position is checked before anything is changed.
         let key = self.keys[whole].name.clone();
         batch.push_words(&[b"EXISTS", &key]);
         batch.select(database);
@@ -462,10 +467,10 @@ impl ClusterSide {
         }
     }
 
-    /// Removes what the import has written for itself from a database into which it got by SWAPDB.
+    /// Deletes the import's own keys from the database that SWAPDB has moved them to.
     ///
     /// # Errors
-    /// When it is stopped.
+    /// If the import is stopped.
     pub fn remove_own_from(&mut self, database: &[u8]) -> Result<(), FollowError> {
         let names: Vec<Vec<u8>> = self.keys.iter().map(|key| key.name.clone()).collect();
         let mut words: Vec<&[u8]> = vec![b"DEL", NOTE_KEY.as_bytes()];
@@ -476,7 +481,7 @@ impl ClusterSide {
         Ok(())
     }
 
-    /// Sends commands of which it does not matter whether they arrive.
+    /// Sends commands on a best-effort basis.
     pub fn mention(&mut self, commands: &CommandBatch) {
         let sent = self.link().map_err(LinkTrouble::Connect).and_then(|link| {
             link.post(&commands.bytes)?;
@@ -490,10 +495,10 @@ impl ClusterSide {
         }
     }
 
-    /// Sees to it that a command for a database does not go to another one because the cluster has fewer.
+    /// Checks that the cluster has this database, so that its commands do not end up in another one.
     ///
     /// # Errors
-    /// When it lacks this one.
+    /// If the cluster lacks the database.
     pub fn try_database(&mut self, database: u64) -> Result<(), FollowError> {
         if database <= self.highest_database {
             return Ok(());
@@ -506,7 +511,7 @@ impl ClusterSide {
             )));
         }
         self.highest_database = database;
-        // A connection that broke in between begins there anyway.
+        // A new connection starts in database 0, so a reconnect in between does no harm.
         self.insist(&[b"SELECT", b"0"]).map(|_| ())
     }
 
@@ -539,8 +544,8 @@ impl ClusterSide {
         }
     }
 
-    /// Learns whether `asked` was carried out, and sees to it that it never will be if it was not yet: the position is written anew, and a transaction that
-    /// still is on its way finds another one than it expects.
+    /// Returns whether the transaction that writes `asked` was executed. If it was not, fences it off by rewriting the
+    /// position, so that it fails its WATCH if it is still in flight.
     fn guard(
         &mut self,
         at: usize,
@@ -574,7 +579,7 @@ impl ClusterSide {
         }
     }
 
-    /// The position that stands there, and has the next transaction depend on it.
+    /// Reads a position and watches its key, so that the next transaction depends on it.
     fn look(&mut self, at: usize) -> Result<Option<StreamPosition>, FollowError> {
         let mut question = Vec::new();
         self.put_look(&mut question, at);
@@ -610,7 +615,7 @@ impl ClusterSide {
         put_command(out, &[b"GET", &self.keys[at].name]);
     }
 
-    /// Whether it stands there now, for certain.
+    /// Writes a position. Returns true only if it was definitely stored.
     fn write_position(&mut self, at: usize, position: &StreamPosition) -> bool {
         let mut batch = CommandBatch::default();
         let text = position.to_string();
@@ -640,7 +645,7 @@ impl ClusterSide {
         }
     }
 
-    /// `at`: the key on which it depends, `next`: that of the next one.
+    /// Sends a transaction. `at` is the key that it depends on, and `next` is the key to watch for the following one.
     fn send(&mut self, at: usize, batch: &CommandBatch, next: usize) -> Result<(), Transacted> {
         let found = self.guarded.take();
         let is_known =
@@ -703,7 +708,7 @@ impl ClusterSide {
     }
 }
 
-/// What came for [`ClusterSide::put_look`]: the position, or an error of the cluster.
+/// Reads the replies to [`ClusterSide::put_look`]: the position, or an error from the cluster.
 fn read_look(link: &mut ServerLink) -> Result<Result<Option<StreamPosition>, String>, LinkError> {
     let watched = link.answer()?;
     Ok(match (watched, link.answer()?) {

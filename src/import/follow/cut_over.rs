@@ -12,7 +12,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// How the import is to end.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CutOverRequest {
-    /// How long the old server holds back writes; zero: not at all.
+    /// How long to pause writes on the old server; zero for no pause.
     pub pause: Duration,
     /// End even if keys or commands are known to be missing.
     pub accepts_loss: bool,
@@ -31,7 +31,7 @@ pub struct FollowEnd {
     pub errors: Vec<String>,
     /// Missing data that the request accepted.
     pub accepted: Vec<String>,
-    /// What else the operator should know.
+    /// Additional information for the operator.
     pub notes: Vec<String>,
 }
 
@@ -131,7 +131,7 @@ pub fn cut_over(
                 progress(&note.state, note.pause_left);
                 last = Some(note);
             }
-            // The node may be gone for a moment.
+            // The node may be temporarily unreachable.
             Err(_) => {
                 link = None;
                 if heard.elapsed() > SILENCE_MAX {
@@ -151,7 +151,7 @@ pub fn cut_over(
     }
 }
 
-/// Reads the note, and writes the request unless it is there or has been answered.
+/// Reads the status key, and writes the request unless it is already there or has been answered.
 fn look(
     link: &mut ServerLink,
     request: CutOverRequest,

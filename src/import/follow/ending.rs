@@ -78,7 +78,7 @@ impl Following<'_> {
         let _ = self.ask(|link| ImportNote::refuse(link, &why));
     }
 
-    /// What the cluster lacks although it has caught up.
+    /// Describes the data that the cluster lacks although it has caught up.
     fn missing(&mut self) -> Vec<String> {
         self.count_evictions();
         let mut missing = self.losses();

@@ -16,18 +16,18 @@ struct WaitingCommand {
     shard: usize,
 }
 
-/// All that came since the last time.
+/// The commands received since the last batch was applied.
 pub struct WaitingCommands {
     map: ShardMap,
     bytes: Vec<u8>,
     commands: Vec<WaitingCommand>,
-    /// For each shard another one of the same group, or itself.
+    /// A union-find forest: for each shard, another shard of the same group, or itself.
     joined: Vec<usize>,
-    /// Those that have commands.
+    /// Which shards have commands.
     touched: Vec<bool>,
 }
 
-/// What belongs into one transaction.
+/// The shards and commands of one transaction.
 pub struct ShardGroup {
     pub shards: Vec<usize>,
     pub batch: CommandBatch,
@@ -64,14 +64,14 @@ impl WaitingCommands {
         }
     }
 
-    /// Keeps the first commands.
+    /// Keeps the first `count` commands.
     pub fn truncate(&mut self, count: usize) {
         self.commands.truncate(count);
         let end = self.commands.last().map_or(0, |last| last.at.end);
         self.bytes.truncate(end);
     }
 
-    /// The shards of a command's keys; the first one where it has none.
+    /// The shards of a command's keys; shard 0 if it has no keys.
     pub fn shards_of<'a>(&self, words: impl Iterator<Item = &'a [u8]>) -> Vec<usize> {
         let args = OwnedArgs::new(words);
         let args = args.as_args();
@@ -96,7 +96,7 @@ impl WaitingCommands {
         shards
     }
 
-    /// `with`: a shard with which it belongs together for another reason.
+    /// Adds a command. `with` is another shard that must be in the same group, for example because of a MULTI block.
     pub fn push(&mut self, command: &[u8], database: u64, shards: &[usize], with: Option<usize>) {
         let start = self.bytes.len();
         self.bytes.extend_from_slice(command);
@@ -127,7 +127,7 @@ impl WaitingCommands {
         shard
     }
 
-    /// Within a group the commands stand in their order.
+    /// Splits the commands into groups, preserving their order within each group.
     pub fn groups(&self) -> Vec<ShardGroup> {
         let mut numbers = vec![None; self.joined.len()];
         let mut groups: Vec<ShardGroup> = Vec::new();

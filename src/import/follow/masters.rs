@@ -8,7 +8,7 @@ use crate::link::{Answer, Duplex, ServerLink};
 
 const SLOTS: u32 = 16_384;
 
-/// One of those servers.
+/// A source server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct OldMaster {
     pub host: String,

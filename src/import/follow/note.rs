@@ -7,23 +7,23 @@ use ringfort_cluster::ShardMap;
 use super::cut_over::CutOverRequest;
 use crate::link::{Answer, LinkError, ServerLink};
 
-/// A hash, in the first database.
+/// A hash in database 0.
 pub const NOTE_KEY: &str = "ringfort:import";
-/// An import that has written nothing there for so long does not run.
+/// An import that has not written its heartbeat for this long is considered dead.
 pub const SILENCE_MAX: Duration = Duration::from_secs(15);
-/// For whoever asks what came of it.
+/// How long the key is kept after the import ends, so that a client can read the outcome.
 const KEPT_SECONDS: &str = "3600";
 
-/// The names of its fields.
+/// The names of the hash's fields.
 mod field {
     pub const SOURCE: &str = "source";
-    /// `yes` where the cluster held nothing when the import began.
+    /// `yes` if the cluster was empty when the import began.
     pub const WAS_EMPTY: &str = "was-empty";
     pub const WRITER: &str = "writer";
-    /// Another number each second.
+    /// The heartbeat counter, incremented every second.
     pub const BEAT: &str = "beat";
     pub const STATE: &str = "state";
-    /// Milliseconds for which the old server is to take no writes.
+    /// How long to pause writes on the old server, in milliseconds.
     pub const CUT_OVER: &str = "cut-over";
     /// `yes` if that request accepts missing data.
     pub const ACCEPTS_LOSS: &str = "accepts-loss";
@@ -34,15 +34,15 @@ mod field {
     pub const SLOTS: &str = "slots";
     pub const REFUSED: &str = "refused";
     pub const ENDED: &str = "ended";
-    /// The node that follows by itself, and `yes` where it has not begun.
+    /// The node that runs the import (REPLICAOF). The next field is `yes` until it has started.
     pub const NODE: &str = "node";
     pub const WAITS: &str = "waits";
     pub const SERVERS: &str = "servers";
     pub const BEHIND: &str = "behind";
 }
 
-/// The keys that have the positions in the history of one server: each shard's lies in that shard, and the last one counts for all of them.
-/// After a split they are the same keys, and one more.
+/// The keys that store the positions in one server's replication stream: one per shard, stored in that shard, and last
+/// one for all shards. A split keeps the existing keys and adds one.
 pub fn position_keys(number: usize, map: ShardMap) -> Vec<String> {
     let mut names = vec![None; usize::from(map.shards())];
     let mut missing = names.len();
@@ -61,35 +61,35 @@ pub fn position_keys(number: usize, map: ShardMap) -> Vec<String> {
     names.into_iter().flatten().chain([whole]).collect()
 }
 
-/// What stands there.
+/// The contents of the status key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ImportNote {
-    /// Where the old server is, without a password.
+    /// The address of the old server, without a password.
     pub source: String,
     pub was_empty: bool,
-    /// The process that follows it now.
+    /// The process that currently runs the import.
     pub writer: u64,
     pub beat: u64,
-    /// For people.
+    /// A human-readable status.
     pub state: String,
     /// A cut-over that a client has requested.
     pub request: Option<CutOverRequest>,
     pub pause_left: Option<Duration>,
-    /// Why that cannot be done.
+    /// Why the cut-over was refused.
     pub refused: Option<String>,
-    /// It has come to its end: what is to be known of that.
+    /// The summary, once the import has ended.
     pub ended: Option<String>,
-    /// The details of that. Earlier versions write none.
+    /// The details of how it ended. Earlier versions write none.
     pub report: Option<String>,
     /// Data that did not reach the cluster. It is kept here so that a restart of the import does not forget it.
     pub losses: Vec<String>,
     /// The slot layout of the old cluster when the import began; empty for a single server, and from earlier versions.
     pub slots: String,
-    /// The node that follows the server by itself, also after a restart (REPLICAOF).
+    /// The node that runs the import and resumes it after a restart (REPLICAOF).
     pub node: Option<String>,
-    /// Nothing has been taken from the server yet.
+    /// Whether nothing has been received from the server yet.
     pub waits: bool,
-    /// How many are followed.
+    /// The number of source servers.
     pub servers: usize,
     pub behind_bytes: u64,
 }
@@ -139,7 +139,7 @@ impl ImportNote {
         }))
     }
 
-    /// All that the import itself says: it may have been removed with everything else.
+    /// Writes all fields that the import owns, because a flush may have deleted the key.
     pub fn write(&self, link: &mut ServerLink) -> Result<(), LinkError> {
         let word = |is_so| if is_so { "yes" } else { "no" };
         let (servers, behind) = (self.servers.to_string(), self.behind_bytes.to_string());
@@ -211,7 +211,7 @@ impl ImportNote {
         )
     }
 
-    /// The reason comes first: a client that sees neither it nor its request repeats the request.
+    /// Writes the reason first, because a client that sees neither a reason nor its request repeats the request.
     pub fn refuse(link: &mut ServerLink, why: &str) -> Result<(), LinkError> {
         done(
             link,
@@ -223,7 +223,7 @@ impl ImportNote {
         )
     }
 
-    /// Leaves word for whoever has asked for the end; the positions go.
+    /// Deletes the position keys, and stores the outcome for the client that requested the cut-over.
     pub fn end(
         link: &mut ServerLink,
         servers: usize,

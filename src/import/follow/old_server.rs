@@ -13,27 +13,27 @@ use super::spool::StreamSpool;
 use super::state::{ConnectTo, FollowError, StreamState};
 use crate::link::{put_command, Duplex};
 
-/// A server says something every ten seconds, unless it is told otherwise.
+/// The timeout for a silent connection. By default, a server pings every ten seconds.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 const ACKNOWLEDGED_EVERY: Duration = Duration::from_secs(1);
-/// Before the next try.
+/// The delay before reconnecting.
 const PAUSE: Duration = Duration::from_millis(250);
 const LINE_BYTES_MAX: usize = 4096;
 const BUFFER_BYTES: usize = 256 << 10;
 
-/// Where something begins that has to be carried out from its first byte on.
+/// The start of a stream, which must be applied from its first byte.
 pub struct StreamBegin {
     pub id: String,
-    /// Of the byte before the first command.
+    /// The offset of the byte before the first command.
     pub offset: u64,
-    /// A dump comes first.
+    /// Whether the stream starts with a dump.
     pub has_dump: bool,
     pub spool: Arc<StreamSpool>,
 }
 
-/// What has ended a conversation.
+/// Why a replication connection ended.
 enum Trouble {
-    /// It is tried again.
+    /// A transient error, which is retried.
     Passing(String),
     Lasting(String),
 }
@@ -44,21 +44,21 @@ impl From<io::Error> for Trouble {
     }
 }
 
-/// The conversation with one server.
+/// The replication connection to one server.
 pub struct OldServer {
     pub connect: ConnectTo,
     pub state: Arc<StreamState>,
-    /// Is told of each beginning, or why there is none.
+    /// Receives the start of each stream, or the error that prevents one.
     pub begins: Sender<Result<StreamBegin, FollowError>>,
-    /// The id of the history that is known, and up to where.
+    /// The replication id and offset to resume from.
     pub place: Option<(String, u64)>,
     pub spool: Option<Arc<StreamSpool>>,
-    /// Where that is kept; none: where the system has such files.
+    /// The directory for spool files; `None` for the system's temporary directory.
     pub spool_dir: Option<PathBuf>,
 }
 
 impl OldServer {
-    /// Returns when it is stopped, or when there is no use in going on.
+    /// Runs until it is stopped or hits a permanent error.
     pub fn run(mut self) {
         while !self.state.is_stopped.load(Relaxed) {
             match self.talk() {
@@ -84,9 +84,10 @@ impl OldServer {
 
     fn talk(&mut self) -> Result<(), Trouble> {
         let mut stream = (self.connect)().map_err(Trouble::Passing)?;
-        // It names no port: a Sentinel would take this for a replica that it may promote. Without `eof` the length of the dump is told before it.
+        // Announce no port, or Sentinel would take this for a replica that it may promote. Without the `eof`
+        // capability, the server sends the dump's length first.
         self.say(&mut *stream, &[b"REPLCONF", b"capa", b"psync2"])?;
-        // Servers that do not know the word follow all the same.
+        // Ignore the reply: servers that do not know this option replicate anyway.
         self.line(&mut *stream)?;
         match &self.place {
             Some((id, offset)) => {
@@ -109,7 +110,7 @@ impl OldServer {
             }
             (Some("+CONTINUE"), id, None) => {
                 let (known, offset) = self.place.clone().unwrap_or_default();
-                // After a failover the history goes on under another name.
+                // After a failover, the stream continues under a new replication id.
                 let id = id.map_or(known, str::to_string);
                 match &self.spool {
                     Some(_) => self.state.set_id(&id),
@@ -140,7 +141,7 @@ impl OldServer {
         }));
     }
 
-    /// While the server writes its dump it sends empty lines.
+    /// Reads the length of the dump. The server sends empty lines while it is producing the dump.
     fn dump_length(&self, stream: &mut dyn Duplex) -> Result<u64, Trouble> {
         let line = self.line(stream)?;
         match line.strip_prefix('$').and_then(|len| len.parse().ok()) {
@@ -150,7 +151,7 @@ impl OldServer {
         }
     }
 
-    /// Takes all that comes, until the connection breaks.
+    /// Spools everything that arrives, until the connection breaks.
     fn take(&mut self, stream: &mut dyn Duplex, mut dump_bytes: u64) -> Result<(), Trouble> {
         let spool = self.spool.clone().unwrap_or_default();
         let mut buffer = vec![0; BUFFER_BYTES];
@@ -161,7 +162,7 @@ impl OldServer {
                 Ok(count) => {
                     heard = Instant::now();
                     self.state.note_heard();
-                    // Before the commands are told to be there they can be read.
+                    // Spool first, so that commands are readable before they are reported as received.
                     let written = spool.write(&buffer[..count]);
                     let dir = self.spool_dir.as_deref();
                     written.map_err(|error| Trouble::Lasting(no_room(dir, &error)))?;
@@ -186,7 +187,7 @@ impl OldServer {
             self.place = Some((self.state.id(), received));
             let is_asked = self.state.wants_answer.swap(false, Relaxed);
             if is_asked || acknowledged.is_none_or(|at| at.elapsed() > ACKNOWLEDGED_EVERY) {
-                // What WAIT counts there has to be here.
+                // Acknowledge only what is applied, so that a write that WAIT counts on the source is in the cluster.
                 let applied = self.state.applied.load(Relaxed).to_string();
                 self.say(stream, &[b"REPLCONF", b"ACK", applied.as_bytes()])?;
                 acknowledged = Some(Instant::now());
@@ -202,7 +203,7 @@ impl OldServer {
         Ok(stream.flush()?)
     }
 
-    /// The next line that is not empty. Byte by byte: what follows it is no line.
+    /// Reads the next non-empty line. Reads byte by byte, so as not to consume the data after it.
     fn line(&self, stream: &mut dyn Duplex) -> Result<String, Trouble> {
         let mut line = Vec::new();
         let mut heard = Instant::now();
@@ -226,7 +227,7 @@ impl OldServer {
     }
 }
 
-/// Nothing has come for a moment.
+/// Whether a read merely timed out or was interrupted.
 fn is_pause(error: &io::Error) -> bool {
     use ErrorKind::{Interrupted, TimedOut, WouldBlock};
     matches!(error.kind(), WouldBlock | TimedOut | Interrupted)

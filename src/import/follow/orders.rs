@@ -13,11 +13,11 @@ use crate::link::{Answer, Duplex, LinkError, ServerLink};
 
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
-/// What somebody hears who waits for the end meanwhile.
+/// The message for a client that is waiting for a cut-over when one is forced.
 const ENDED_BY_FORCE: &str =
     "the cut-over was forced without the old server; the data received until then is in the cluster";
 
-/// The node that follows a server by itself, and that server.
+/// A node that runs an import (REPLICAOF), and its source server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeOrder {
     pub node: String,
@@ -42,7 +42,8 @@ impl NodeOrder {
     }
 }
 
-/// The note of an import that has begun, and whether the cluster holds nothing. What earlier ones have left there goes.
+/// Returns the status of an import that has started, and whether the cluster is empty. Deletes the status key of an
+/// import that has ended or never started.
 pub(super) fn look_at_cluster(
     link: &mut ServerLink,
 ) -> Result<(Option<ImportNote>, bool), LinkError> {
@@ -56,7 +57,7 @@ pub(super) fn look_at_cluster(
     Ok((note, is_empty?))
 }
 
-/// Each database is asked: what INFO tells of a cluster may be a second old.
+/// Queries each database, because a cluster's INFO may be a second out of date.
 fn holds_nothing(link: &mut ServerLink) -> Result<bool, LinkError> {
     for number in 0..=u16::MAX {
         if let Answer::Error(_) = link.ask(&[b"SELECT", number.to_string().as_bytes()])? {
@@ -71,22 +72,23 @@ fn holds_nothing(link: &mut ServerLink) -> Result<bool, LinkError> {
     Ok(true)
 }
 
-/// What an import that follows a server does in a cluster.
+/// The state of a cluster's live import.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FollowedInto {
-    /// There is none.
+    /// There is no import.
     Nothing,
-    /// It has taken nothing yet.
+    /// It has not received anything yet.
     Waits(Option<NodeOrder>),
-    /// It has begun, and may run now or not. The order is that of a node, where one does it by itself.
+    /// It has started, and may or may not be running now. Holds the node's order if a node runs it.
     Runs(Option<NodeOrder>),
 }
 
 /// # Errors
-/// When the cluster does not answer.
+/// If the cluster does not answer.
 pub fn followed_into(connect: &ConnectTo) -> Result<FollowedInto, FollowError> {
     let mut link = ServerLink::new(begin(connect)?);
-    // Every node asks that when it starts. Nobody is to find a miss among its figures that he has not caused.
+    // Every node calls this at startup. Use MEMORY USAGE, so that the statistics show no keyspace miss that no client
+    // caused.
     let size = link.ask(&[b"MEMORY", b"USAGE", NOTE_KEY.as_bytes()]);
     if matches!(size.map_err(unreachable)?, Answer::Null) {
         return Ok(FollowedInto::Nothing);
@@ -103,10 +105,11 @@ pub fn followed_into(connect: &ConnectTo) -> Result<FollowedInto, FollowError> {
     })
 }
 
-/// Writes down that a node is to follow a server, so that it does so also after a restart. It may begin then.
+/// Records that a node is to replicate a server, so that it resumes after a restart. The node may start once this
+/// returns.
 ///
 /// # Errors
-/// [`FollowError::Refused`] where the cluster holds keys that did not come from an import which can be gone on with.
+/// [`FollowError::Refused`] if the cluster holds keys that did not come from a resumable import.
 pub fn order_node(connect: &ConnectTo, order: &NodeOrder) -> Result<(), FollowError> {
     let mut link = ServerLink::new(begin(connect)?);
     let source = format!("{}:{}", order.host, order.port);
@@ -129,10 +132,10 @@ pub fn order_node(connect: &ConnectTo, order: &NodeOrder) -> Result<(), FollowEr
     }
 }
 
-/// Takes an order back that nothing has come of.
+/// Cancels an order whose import never started.
 ///
 /// # Errors
-/// When the cluster does not answer.
+/// If the cluster does not answer.
 pub fn forget_order(connect: &ConnectTo) -> Result<(), FollowError> {
     let mut link = ServerLink::new(begin(connect)?);
     ImportNote::remove(&mut link).map_err(unreachable)
@@ -151,11 +154,11 @@ fn read(link: &mut ServerLink) -> Result<Option<ImportNote>, String> {
     Ok(note.filter(|note| note.ended.is_none()))
 }
 
-/// Ends an import whose old server is gone for good: with all that has come from it. A running import notices, and stops. Returns the data that is known
-/// to be missing.
+/// Ends an import whose old server is permanently gone, keeping the data received so far. A running import notices and
+/// stops. Returns the data that is known to be missing.
 ///
 /// # Errors
-/// When there is nothing to be ended, or not even the dump was there as a whole.
+/// If there is no import to end, or the dump was not fully received.
 pub fn end_without_source(
     connect: &ConnectTo,
     progress: &mut dyn FnMut(&str),
@@ -172,7 +175,7 @@ pub fn end_without_source(
         if !matches!(found, Ok(Answer::Number(1))) {
             return Err("the connection was lost before the dump of the old server was fully received, so the imported data is incomplete. Remove it with FLUSHALL".into());
         }
-        // From here on nobody else can write for this server.
+        // Taking over fences off every other writer for this server.
         let mut side = ClusterSide::new(connect.clone(), state, map.clone(), (number, writer));
         side.take_over()
             .map_err(|error: FollowError| error.to_string())?;
@@ -192,7 +195,7 @@ pub fn end_without_source(
     Ok(own.losses.into_iter().chain(unapplied).collect())
 }
 
-/// What has come and was not carried out yet is worth a moment, as long as somebody works on it.
+/// Waits for the received data to be applied, as long as the import's heartbeat continues.
 fn wait_until_applied(
     link: &mut ServerLink,
     progress: &mut dyn FnMut(&str),

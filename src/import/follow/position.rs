@@ -3,19 +3,20 @@
 
 use std::fmt;
 
-/// A place in what a server sends to its replicas.
+/// A position in a server's replication stream.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StreamPosition {
-    /// The server's name for its history.
+    /// The server's replication id.
     pub id: String,
-    /// The last byte that was carried out.
+    /// The offset of the last applied byte.
     pub offset: u64,
-    /// Commands behind it are for this one.
+    /// The database that the following commands apply to.
     pub database: u64,
-    /// Who has written it, and for the how manieth time: so a transaction that got lost on its way changes nothing any more when it arrives.
+    /// The writing process and its sequence number. They fence off a delayed transaction, which then changes nothing
+    /// when it arrives.
     pub writer: u64,
     pub turn: u64,
-    /// How many splits the shard map had by which the positions of single shards are kept.
+    /// The number of splits in the shard map that the per-shard positions refer to.
     pub splits: usize,
 }
 

@@ -14,7 +14,7 @@ pub fn read(link: &mut ServerLink) -> Result<Result<ShardMap, FollowError>, Link
     if let Some(map) = read_info(link)? {
         return Ok(Ok(map));
     }
-    // The node is of a version without splits, or the user may not run INFO.
+    // The node's version does not support splits, or the user may not run INFO.
     let answer = link.ask_for_list(&[b"CONFIG", b"GET", b"shards"])?;
     let number = match &answer[..] {
         [_, _, Answer::Text(number)] => std::str::from_utf8(number).ok(),

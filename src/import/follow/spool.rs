@@ -8,11 +8,11 @@ use std::path::PathBuf;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Of one file. It is removed when it was read.
+/// The size of one spool file. A file is removed once it has been read.
 const FILE_BYTES: u64 = 64 << 20;
-/// How exactly it is known when something came.
+/// The resolution of arrival times.
 const ARRIVALS_EVERY: Duration = Duration::from_millis(5);
-/// Beyond so many they are noted less often.
+/// Beyond this many arrival times, they are recorded less often.
 const ARRIVALS_MAX: usize = 100_000;
 
 struct Piece {
@@ -26,14 +26,15 @@ struct Contents {
     pieces: VecDeque<Piece>,
     written: u64,
     is_closed: bool,
-    /// Up to which byte what had come when.
+    /// Pairs of an end offset and the time at which the bytes up to it arrived.
     arrivals: VecDeque<(u64, Instant)>,
 }
 
-/// Bytes between one thread that writes and one that reads. The files have no names, so they are gone when the process is.
+/// A byte queue between one writer thread and one reader thread. Its files are unlinked, so they disappear when the
+/// process exits.
 #[derive(Default)]
 pub struct StreamSpool {
-    /// Where its files are; none: where the system has such files.
+    /// The directory for its files; `None` for the system's temporary directory.
     dir: Option<PathBuf>,
     contents: Mutex<Contents>,
     more: Condvar,
@@ -52,7 +53,7 @@ impl StreamSpool {
     }
 
     /// # Errors
-    /// When the disk takes no more.
+    /// If the write fails, for example because the disk is full.
     pub fn write(&self, bytes: &[u8]) -> io::Result<()> {
         let (file, at) = {
             let mut contents = self.lock();
@@ -84,7 +85,7 @@ impl StreamSpool {
         Ok(())
     }
 
-    /// Nothing more is read or written.
+    /// Ends the stream. The reader gets no more data.
     pub fn close(&self) {
         self.lock().is_closed = true;
         self.more.notify_all();
@@ -94,7 +95,7 @@ impl StreamSpool {
         self.lock().is_closed
     }
 
-    /// How long what stands behind this byte has been waiting; nothing where there is nothing behind it.
+    /// How long the data after offset `at` has been waiting; zero if there is none.
     pub fn waiting_since(&self, at: u64) -> Duration {
         let mut contents = self.lock();
         while contents.arrivals.front().is_some_and(|(end, _)| *end <= at) {
@@ -113,14 +114,14 @@ impl Contents {
             false => ARRIVALS_EVERY * 1000,
         };
         match self.arrivals.back_mut() {
-            // The time stays that of the first byte.
+            // Keep the arrival time of the first byte.
             Some((end, came)) if now.duration_since(*came) < every => *end = written,
             _ => self.arrivals.push_back((written, now)),
         }
     }
 }
 
-/// The side that reads. It waits for more, and comes to an end only when the spool is closed.
+/// The reading side. It blocks for more data, and reports the end only when the spool is closed.
 pub struct SpoolReader {
     spool: Arc<StreamSpool>,
     at: u64,
@@ -131,7 +132,7 @@ impl SpoolReader {
         Self { spool, at: 0 }
     }
 
-    /// Whether there is anything to be read at once.
+    /// Whether data can be read without blocking.
     pub fn has_more(&self) -> bool {
         self.spool.lock().written > self.at
     }

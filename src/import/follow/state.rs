@@ -10,23 +10,23 @@ use crate::link::Duplex;
 use crate::send::ImportError;
 use crate::tally::ImportTally;
 
-/// Makes a connection that is logged in. Its reads return after a moment where nothing comes.
+/// Opens an authenticated connection with a read timeout.
 pub type ConnectTo = Arc<dyn Fn() -> Result<Box<dyn Duplex>, String> + Send + Sync>;
 
-/// Why a server is not followed any more.
+/// Why a live import ended.
 #[derive(Debug, thiserror::Error)]
 pub enum FollowError {
-    /// Somebody wanted it.
+    /// The import was asked to stop.
     #[error("stopped")]
     Stopped,
     #[error("{0}")]
     Refused(String),
-    /// Nothing has begun, because one of both sides does not answer as it should.
+    /// The import did not start, because the source or the cluster does not respond properly.
     #[error("{0}")]
     Unreachable(String),
     #[error("another import has taken over following the old server; stopping this one")]
     Overtaken,
-    /// Only beginning anew helps: with the whole dump, in an empty cluster.
+    /// The import must start from scratch, with a full dump into an empty cluster.
     #[error("{0}")]
     Anew(String),
 }
@@ -40,25 +40,25 @@ impl From<ImportError> for FollowError {
     }
 }
 
-/// Of one server.
+/// The replication state of one source server.
 #[derive(Default)]
 pub struct StreamState {
     pub is_stopped: AtomicBool,
-    /// The last byte of its history that has come, and that was carried out.
+    /// The offsets of the last byte received and of the last byte applied.
     pub received: AtomicU64,
     pub applied: AtomicU64,
-    /// It wants to know how far this is.
+    /// Whether the server has requested an acknowledgement.
     pub wants_answer: AtomicBool,
-    /// The server has taken it for a replica.
+    /// Whether the server has accepted this connection as a replica.
     pub has_begun: AtomicBool,
     pub is_loading: AtomicBool,
     /// Streams that the server has started and the applier has not reached yet. `applied` belongs to an earlier one meanwhile.
     pub streams_pending: AtomicU64,
-    /// Of the dump: what has come, and all of it.
+    /// The bytes of the dump received so far, and its total size.
     pub dump_received: AtomicU64,
     pub dump_bytes: AtomicU64,
     heard: Mutex<Option<Instant>>,
-    /// Bytes of the spool that were dealt with.
+    /// The number of spool bytes processed.
     spool_done: AtomicU64,
     spool: Mutex<Option<Arc<StreamSpool>>>,
     id: Mutex<String>,
@@ -84,12 +84,12 @@ impl StreamState {
         *lock(&self.source_trouble) = trouble;
     }
 
-    /// The server has said something.
+    /// Records that data arrived from the server.
     pub fn note_heard(&self) {
         *lock(&self.heard) = Some(Instant::now());
     }
 
-    /// How long it has been silent; none where it has said nothing yet.
+    /// The time since the server last sent data; `None` if it has sent nothing yet.
     pub fn silence(&self) -> Option<Duration> {
         lock(&self.heard).map(|at| at.elapsed())
     }
@@ -107,13 +107,13 @@ impl StreamState {
         self.spool_done.store(0, Relaxed);
     }
 
-    /// Up to this offset everything was carried out; it lies there in the spool.
+    /// Records that everything up to `offset` has been applied. `in_spool` is the corresponding spool offset.
     pub fn set_applied(&self, offset: u64, in_spool: u64) {
         self.spool_done.store(in_spool, Relaxed);
         self.applied.store(offset, SeqCst);
     }
 
-    /// The dump is there, and what comes now is carried out.
+    /// Whether the dump has been loaded and the current stream is being applied.
     pub fn is_following(&self) -> bool {
         self.streams_pending.load(SeqCst) == 0
             && self.has_begun.load(Relaxed)
@@ -129,14 +129,14 @@ impl StreamState {
         self.is_following() && self.applied_offset() >= offset
     }
 
-    /// How long the oldest thing that was not carried out yet is here.
+    /// The age of the oldest data that was received but not yet applied.
     pub fn behind(&self) -> Duration {
         let spool = lock(&self.spool).clone();
         let done = self.spool_done.load(Relaxed);
         spool.map_or(Duration::ZERO, |spool| spool.waiting_since(done))
     }
 
-    /// What keeps it from going on just now.
+    /// The problem that currently blocks progress, if any.
     pub fn trouble(&self) -> Option<String> {
         let source = lock(&self.source_trouble).clone();
         let source = source.map(|text| format!("the old server: {text}"));

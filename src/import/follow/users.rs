@@ -1,9 +1,10 @@
-//! The ACL users of the old server, which replication does not carry: copies them to the cluster, or names those that stay behind.
+//! Handles the old server's ACL users, which replication does not carry: copies them to the cluster, or lists those
+//! that are not copied.
 
 use crate::link::{Answer, ServerLink};
 use crate::tally::shown;
 
-/// Users that one message names.
+/// The maximum number of users listed in one message.
 const NAMED_MAX: usize = 10;
 
 /// A line of ACL LIST.

@@ -16,19 +16,19 @@ use super::{ConnectAt, ANSWER_WITHIN};
 use crate::deadlines::own_deadline;
 use crate::link::{Answer, LinkError, ServerLink};
 
-/// Between two keys.
+/// The delay between two keys.
 const PAUSE: Duration = Duration::from_millis(10);
 const PAUSE_AFTER_TROUBLE: Duration = Duration::from_secs(1);
-/// A key that is never the same twice is left alone then.
+/// A key that keeps changing is skipped after this many tries.
 const TRIES_MAX: usize = 20;
 const EXAMPLES_MAX: usize = 5;
 
-/// What came of the comparison so far.
+/// The results of the comparison so far.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SampleTally {
     pub equal: u64,
     pub different: u64,
-    /// Some of those that differ.
+    /// Some of the keys that differ.
     pub examples: Vec<String>,
 }
 
@@ -41,12 +41,12 @@ pub struct Sampler {
     pub tally: Arc<Mutex<SampleTally>>,
 }
 
-/// What a key holds, in an order that does not depend on how it is kept.
+/// A key's contents, in an order that does not depend on its encoding.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Sample {
     kind: &'static str,
     parts: Vec<Vec<u8>>,
-    /// None where the server cannot tell.
+    /// `None` if the server cannot report it.
     deadline_ms: Option<i64>,
 }
 
@@ -59,7 +59,7 @@ impl Sampler {
         }
     }
 
-    /// Until a connection breaks.
+    /// Compares random keys until a connection breaks or replication stops.
     fn compare_many(&self) -> Result<(), String> {
         let master = (self.master)();
         let old = master.connect(&self.connect_old, ANSWER_WITHIN)?;
@@ -85,7 +85,7 @@ impl Sampler {
         }
     }
 
-    /// None where the key changes all the time.
+    /// Returns whether the key is equal on both sides; `None` if it keeps changing.
     fn compare(
         &self,
         old: &mut ServerLink,
@@ -94,7 +94,7 @@ impl Sampler {
     ) -> Result<Option<bool>, String> {
         let mut before = look(old, key)?;
         for _ in 0..TRIES_MAX {
-            // All that has made it so is to be here, too.
+            // Wait until the cluster has applied every write that produced this value.
             let offset = SourceState::read(old)?.offset;
             self.wait_for(offset)?;
             let here = look(new, key)?;
@@ -157,14 +157,14 @@ fn databases(link: &mut ServerLink) -> Result<Vec<String>, String> {
     }
 }
 
-/// None where there is no such key, or nobody here can read its value.
+/// `None` if the key does not exist or its value cannot be decoded.
 fn look(link: &mut ServerLink, key: &[u8]) -> Result<Option<Sample>, String> {
     let Some(payload) = text(link.ask(&[b"DUMP", key]))? else {
         return Ok(None);
     };
     let deadline_ms = match link.ask(&[b"PEXPIRETIME", key]) {
         Ok(Answer::Number(ms)) => Some(own_deadline(ms)),
-        // Before 7.0.
+        // Redis before 7.0 has no PEXPIRETIME.
         Ok(_) => None,
         Err(error) => return Err(error.to_string()),
     };
@@ -239,7 +239,7 @@ fn parts(value: &Value) -> Vec<Vec<u8>> {
         ValueRef::Bloom(_) | ValueRef::Json(_) => {
             return vec![ringfort_store::rdb::dump(value.as_value_ref(), false)]
         }
-        // Where an element has its links is each server's own.
+        // The graph's links differ between servers, so they are not compared.
         ValueRef::VectorSet(set) => {
             let elements = (0..set.len()).map(|at| {
                 let attributes = set.attributes(at).unwrap_or_default();

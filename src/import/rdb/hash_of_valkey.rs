@@ -9,15 +9,15 @@ use super::shape::{length, text, ValueBytes};
 use super::RdbProblem;
 use crate::source::ByteSource;
 
-/// Its type byte in the files of Valkey. Redis has another value there.
+/// The type byte in Valkey's files. Redis uses it for a different type.
 pub const KIND: u8 = 22;
 
-/// Appends the whole hash; true where it has no fields.
+/// Appends the whole hash. Returns true if it has no fields.
 pub fn read<R: Read>(from: &mut ByteSource<R>, out: &mut ValueBytes) -> Result<bool, RdbProblem> {
     let mut scratch = ValueBytes::default();
     let count = length(from, &mut scratch)?;
     out.push(kind::HASH_TIMED);
-    // The earliest deadline, from which all are counted: with 1 they stand there as they are.
+    // The base to which all expiry times are relative. With a base of 1, they are stored unchanged.
     out.extend(&1u64.to_le_bytes());
     out.put_count(out.len()..out.len(), count);
     for _ in 0..count {
@@ -25,7 +25,7 @@ pub fn read<R: Read>(from: &mut ByteSource<R>, out: &mut ValueBytes) -> Result<b
         text(from, &mut scratch)?;
         text(from, &mut scratch)?;
         let deadline_ms = i64::from_le_bytes(from.array()?);
-        // None is 0, and the first moment of all would be taken for that.
+        // 0 means no expiry, so an expiry time of 0 becomes 1.
         let deadline_ms = if deadline_ms < 0 {
             0
         } else {

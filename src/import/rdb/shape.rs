@@ -15,10 +15,10 @@ const LENGTH_64_BITS: u8 = 0x81;
 const ENCODED: u8 = 0xC0;
 const ENCODED_LZF: u8 = 0xC3;
 
-/// What is longer goes into no request: the longest string, with what stands before it.
+/// A longer value fits in no request. This is the maximum string size plus its header.
 const VALUE_BYTES_MAX: usize = (512 << 20) + 16;
 
-/// A value as it stands in the file, type byte first. Of one that is too long nothing is kept.
+/// A value as stored in the file, type byte first. A value that is too long is discarded.
 #[derive(Debug, Default)]
 pub struct ValueBytes {
     bytes: Vec<u8>,
@@ -26,12 +26,12 @@ pub struct ValueBytes {
 }
 
 impl ValueBytes {
-    /// None where it is too long.
+    /// `None` if the value is too long.
     pub fn get(&self) -> Option<&[u8]> {
         (!self.is_too_long).then_some(&self.bytes)
     }
 
-    /// Begins anew. What one long value took is given back.
+    /// Resets the buffer, and frees the excess capacity that a large value left.
     pub fn clear(&mut self) {
         const KEPT_BYTES: usize = 1 << 20;
         self.bytes.clear();
@@ -43,7 +43,7 @@ impl ValueBytes {
         self.bytes.len()
     }
 
-    /// It is too long.
+    /// Marks the value as too long and discards it.
     pub(super) fn give_up(&mut self) {
         self.bytes.clear();
         self.is_too_long = true;
@@ -77,7 +77,7 @@ impl ValueBytes {
         }
     }
 
-    /// Writes a number of elements, perhaps where another one stands.
+    /// Writes an element count in place of the bytes in `at`, which may be empty.
     pub(super) fn put_count(&mut self, at: std::ops::Range<usize>, count: u64) {
         if !self.is_too_long {
             let mut bytes = Vec::new();
@@ -87,19 +87,20 @@ impl ValueBytes {
     }
 }
 
-/// The parts of one element of a value that has many.
+/// The components of one element of a collection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Piece {
     Text,
     Length,
-    /// Of the number that many bytes.
+    /// This many raw bytes.
     Bytes(u64),
-    /// A score as text: its length is one byte, and some of these are no lengths.
+    /// A score as text, with a one-byte length of which some values are special markers.
     TextScore,
     ArrayValue,
 }
 
-/// The value's elements, if it is a number of these and then what they are, behind so many bytes of something else.
+/// For a type stored as a count followed by elements: the size of the header before the count, and the components of
+/// each element.
 fn elements(kind: u8) -> Option<(usize, &'static [Piece])> {
     use Piece::{ArrayValue, Bytes, Length, Text, TextScore};
     Some(match kind {
@@ -118,7 +119,7 @@ fn elements(kind: u8) -> Option<(usize, &'static [Piece])> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OpenValue {
     kind: u8,
-    /// What stands between the type byte and the number of elements, and how many bytes that has.
+    /// The header between the type byte and the element count, and its size.
     head: ([u8; 8], usize),
     pieces: &'static [Piece],
     left: u64,
@@ -128,14 +129,14 @@ pub struct OpenValue {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ValueRead {
     Whole,
-    /// An empty one, which earlier versions have left behind by mistake.
+    /// An empty value, which earlier versions wrote by mistake.
     Empty,
-    /// There is more to come.
+    /// More parts follow.
     Begun(OpenValue),
 }
 
-/// Appends the value behind a type byte, and that byte. Of a value with many elements it takes no more than about `part_bytes` bytes at once. None where
-/// nobody here knows the type.
+/// Appends the type byte and the value that follows it. For a collection, reads only about `part_bytes` at a time.
+/// `None` if the type is unknown.
 pub fn read_value<R: Read>(
     from: &mut ByteSource<R>,
     kind: u8,
@@ -192,7 +193,7 @@ pub fn read_value<R: Read>(
     Ok(Some(ValueRead::Whole))
 }
 
-/// Appends the next part of a value, as a value of its own.
+/// Appends the next part of a value, encoded as a complete value.
 pub fn read_on<R: Read>(
     from: &mut ByteSource<R>,
     open: OpenValue,
@@ -206,13 +207,13 @@ pub fn read_on<R: Read>(
     out.put_count(count_at..count_at, open.left);
     let count = count_at..out.len();
     if open.kind == kind::ARRAY {
-        // The first part has the cursor.
+        // Only the first part has the cursor.
         out.push(0);
     }
     read_elements(from, open, count, part_bytes, out)
 }
 
-/// `count`: where the number of elements stands, which is made right when not all of them fit.
+/// `count` is the position of the element count in `out`, which is patched if not all elements fit.
 fn read_elements<R: Read>(
     from: &mut ByteSource<R>,
     mut open: OpenValue,
@@ -243,14 +244,14 @@ fn read_elements<R: Read>(
 fn text_score<R: Read>(from: &mut ByteSource<R>, out: &mut ValueBytes) -> Result<(), RdbProblem> {
     let len = from.byte()?;
     out.push(len);
-    // The greatest ones stand for no number and for infinity.
+    // Lengths from 253 up mean NaN or an infinity.
     if len < 253 {
         out.copy(from, len.into())?;
     }
     Ok(())
 }
 
-/// Reads a length and appends it as it stands.
+/// Reads a length and appends it verbatim.
 pub fn length<R: Read>(from: &mut ByteSource<R>, out: &mut ValueBytes) -> Result<u64, RdbProblem> {
     let first = from.byte()?;
     out.push(first);
@@ -283,7 +284,7 @@ fn length_after<R: Read>(
     }
 }
 
-/// Appends a string as it stands, number, compressed or plain.
+/// Appends a string verbatim, whether it is integer-encoded, compressed or plain.
 pub fn text<R: Read>(from: &mut ByteSource<R>, out: &mut ValueBytes) -> Result<(), RdbProblem> {
     let first = from.byte()?;
     out.push(first);
@@ -300,7 +301,7 @@ pub fn text<R: Read>(from: &mut ByteSource<R>, out: &mut ValueBytes) -> Result<(
     Ok(out.copy(from, len)?)
 }
 
-/// Appends a string as the value that it would be.
+/// Appends a string as a complete value, with its type byte.
 pub fn string_value<R: Read>(
     from: &mut ByteSource<R>,
     out: &mut ValueBytes,
@@ -331,7 +332,7 @@ fn lengths<R: Read>(
     Ok(())
 }
 
-/// Entries by nodes, what is known of them all, then the groups with what is pending and whose that is.
+/// Copies a stream: its nodes, its metadata, and its groups with their pending entries and consumers.
 fn stream<R: Read>(
     from: &mut ByteSource<R>,
     kind: u8,
@@ -369,7 +370,8 @@ fn stream<R: Read>(
     }
 }
 
-/// How long and how many ids of producers are kept, these ids with those of their entries, and two counters.
+/// Copies the idempotency state: the window's duration and size, each producer's ids with their entry ids, and two
+/// counters.
 fn producers<R: Read>(from: &mut ByteSource<R>, out: &mut ValueBytes) -> Result<(), RdbProblem> {
     lengths(from, 2, out)?;
     several(from, out, |from, out| {
@@ -401,7 +403,7 @@ fn array_value<R: Read>(from: &mut ByteSource<R>, out: &mut ValueBytes) -> Resul
     Ok(())
 }
 
-/// What a module has written: parts that say what they are, up to an end mark.
+/// Copies a module's data: tagged fields, up to an end marker.
 pub fn module_parts<R: Read>(
     from: &mut ByteSource<R>,
     out: &mut ValueBytes,
