@@ -146,7 +146,7 @@ impl<'a> Reply<'a> {
 
     #[inline]
     pub fn ok(&mut self) {
-        // Eight bytes take one store, whereas five would take two.
+        // Eight bytes take one store, however many of them are read next; five would take two.
         self.out.extend_from_slice(b"+OK\r\n\0\0\0");
         self.out.truncate(self.out.len() - 3);
     }

@@ -15,7 +15,7 @@ pub(super) const CHANGES_MAX: usize = 256;
 #[derive(Clone)]
 pub(super) struct Overlay<V> {
     pub len: usize,
-    /// The positions below `len` that differ from the shared members, or lie past their end.
+    /// The positions below `len` that differ from the shared members, or are past their end.
     pub replaced: BTreeMap<u32, KeyedMember<V>>,
     /// The positions in `replaced`, by the hash of their member.
     index: HashTable<HashedIndex>,

@@ -1,4 +1,4 @@
-//! The encoding that Redis and Valkey use for the values of modules. Knows no value types.
+//! The encoding that Redis and Valkey use for the values of modules. Knows nothing of value types.
 //!
 //! ```text
 //! type byte 7 | id: nine letters of six bits, then ten bits of version | fields | 0

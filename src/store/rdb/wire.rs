@@ -1,4 +1,4 @@
-//! The primitives of the RDB format: lengths, strings, scores. Knows no value types.
+//! The primitives of the RDB format: lengths, strings, scores. Knows nothing of value types.
 
 use std::borrow::Cow;
 
