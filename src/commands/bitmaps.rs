@@ -1,5 +1,5 @@
-//! Bitmaps: strings seen as bits, the highest bit of the first byte being bit 0. Every command of the family; the
-//! handlers are beside.
+//! Declarations of the bitmap commands, which treat strings as bit arrays. Bit 0 is the most significant bit of the
+//! first byte. The handlers are in the submodules.
 
 mod bits;
 mod combine;
@@ -211,7 +211,7 @@ pub static COMMANDS: &[Command] = &[
     },
 ];
 
-/// The bytes of a string, an integer's digits among them; `None` for an absent key.
+/// The bytes of a string, with an integer rendered as digits; `None` if the key does not exist.
 fn bytes<'a>(
     keyspace: &'a Keyspace,
     call: &Call,
@@ -222,7 +222,7 @@ fn bytes<'a>(
         .map(StrRef::to_bytes))
 }
 
-/// The offset of a bit, within what a string may hold. BITFIELD's form `#n` counts integers of `width` bits.
+/// Parses a bit offset, bounded by the maximum string length. BITFIELD's `#n` form counts integers of `width` bits.
 fn bit_offset(keyspace: &Keyspace, text: &[u8], width: Option<u32>) -> Result<u64, CommandError> {
     let parse = ringfort_store::canonical_int;
     let offset = match (text, width) {

@@ -94,7 +94,7 @@ pub fn compressed(command: &Registered, args: &Args, bytes_min: usize) -> Option
             out.extend_from_slice(arg);
         });
     }
-    // Queues count the bytes of the arguments, so no spare capacity may stay behind.
+    // Queues account only for the argument bytes, so leave no spare capacity.
     saves.then(|| OwnedArgs::copy_of(&encoded.as_args()))
 }
 
@@ -157,7 +157,7 @@ fn decode(value: &[u8]) -> Result<StrRef<'_>, CommandError> {
 }
 
 impl<'a> Call<'a> {
-    /// Argument `index` as the string to store. The handlers of [`FORMS`] read their values so.
+    /// Argument `index` as the string to store. The handlers of [`FORMS`] read their values with this.
     ///
     /// # Errors
     /// If it is a damaged compressed value.

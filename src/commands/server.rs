@@ -1,4 +1,4 @@
-//! The server: its state, settings, memory, delays and life.
+//! The server commands: state, configuration, memory, latency and lifecycle.
 
 mod about;
 mod acl;

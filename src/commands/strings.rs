@@ -1,4 +1,4 @@
-//! Strings: every command of the family. The handlers are beside, by what they do.
+//! Declarations of the string commands. The handlers are in the submodules.
 
 mod compare;
 mod compare_table;
@@ -24,10 +24,10 @@ use crate::framework::spec::{
 use crate::internal::echoes::DEADLINE;
 use crate::internal::echoes::STRING_PART;
 
-/// Nodes that know older rules alone have no comparisons.
+/// The first semantics version with the comparison options.
 const SINCE_SEMANTICS: u16 = 3;
 
-/// What would make a string longer than `proto-max-bulk-len`.
+/// The error for a string that would exceed `proto-max-bulk-len`.
 const TOO_LONG: CommandError =
     CommandError::Fixed(&"ERR string exceeds maximum allowed size (proto-max-bulk-len)");
 

@@ -1,5 +1,4 @@
-//! Runs commands on one in-memory shard, for the families' unit tests: no log, no sockets, a clock that
-//! stands still until told otherwise.
+//! Runs commands on one in-memory shard for the families' unit tests: no log, no sockets, and a manual clock.
 
 use ringfort_protocol::{Args, OwnedArgs, Proto, Reply};
 use ringfort_store::{Databases, Limits, Timestamp};
@@ -42,7 +41,7 @@ impl TestShard {
         }
     }
 
-    /// Lets `ms` milliseconds pass.
+    /// Advances the clock by `ms` milliseconds.
     pub fn advance(&mut self, ms: u64) {
         self.now.0 += ms;
     }

@@ -1,4 +1,4 @@
-//! A made-up node and a connection to it, for the unit tests of session and admin commands.
+//! A fake node and a connection to it, for the unit tests of session and admin commands.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -26,10 +26,10 @@ use super::{
 use crate::framework::gate;
 use crate::framework::host::{ClientReport, Pause, Pending};
 
-/// By which client, to what.
+/// A client id, and the topic and name that it subscribes to.
 type Subscription = (u64, Topic, Arc<[u8]>);
 
-/// Remembers what it was asked for.
+/// A fake node that records the calls it receives.
 pub struct FakeHost {
     settings: Settings,
     pub semantics: u16,
@@ -41,11 +41,11 @@ pub struct FakeHost {
     pub acl_log: Mutex<AclLog>,
     pub scripts: Scripts,
     pub functions: Functions,
-    /// Those that were changed; the others are as the settings say.
+    /// The users that were changed. The others come from the settings.
     pub users: BTreeMap<String, Vec<u8>>,
     pub hears_cluster: bool,
     pub clients: RefCell<Vec<ClientReport>>,
-    /// Each order that was given, in words.
+    /// A description of each call received.
     pub orders: RefCell<Vec<String>>,
     pub snapshot_running: Cell<bool>,
     pub followed: Option<FollowedServer>,
@@ -113,7 +113,7 @@ impl Host for FakeHost {
         self.order(format!("{} denied", what.map_or("auth", DeniedWhat::name)));
     }
 
-    /// However long it takes.
+    /// Always decides immediately, even for slow password hashes.
     fn decide_login(
         &self,
         _: &str,
@@ -239,7 +239,7 @@ impl Host for FakeHost {
         self.cluster.borrow().clone()
     }
 
-    /// As long as the key is: this node knows no better.
+    /// Uses the key's length as its slot.
     fn slot_of(&self, key: &[u8]) -> u16 {
         key.len() as u16
     }
@@ -289,7 +289,7 @@ impl Host for FakeHost {
         self.subscribers(reach, topic, channel.as_bytes())
     }
 
-    /// As if every other node had ten subscribers more.
+    /// Pretends that the other nodes have ten more subscribers.
     fn subscribers(&self, reach: ClientReach, topic: Topic, name: &[u8]) -> u64 {
         let all = self.subscriptions.borrow();
         let here = all
@@ -320,7 +320,7 @@ impl Host for FakeHost {
     }
 }
 
-/// A connection to a made-up node.
+/// A connection to a fake node.
 pub struct FakeConnection {
     pub host: FakeHost,
     pub session: Session,
@@ -337,7 +337,7 @@ impl FakeConnection {
         Self::with_flags(&[])
     }
 
-    /// To a node that was started with these settings.
+    /// Connects to a node that was started with these settings.
     pub fn with_flags(flags: &[(&str, &str)]) -> Self {
         let host = FakeHost::new(flags);
         let session = Session::new(7, "127.0.0.1:5000".into(), "127.0.0.1:6379".into(), true);
@@ -350,7 +350,7 @@ impl FakeConnection {
         Self { host, session }
     }
 
-    /// As one that came in by the cluster port.
+    /// Makes it a connection on the cluster port.
     pub fn on_cluster_port(mut self) -> Self {
         self.session.is_cluster = true;
         self
@@ -361,7 +361,7 @@ impl FakeConnection {
         self
     }
 
-    /// Runs a command given as words separated by spaces; the reply comes raw, CRLF as a space.
+    /// Runs a command given as words separated by spaces, and returns the raw reply with CRLF shown as a space.
     pub fn run(&mut self, line: &str) -> String {
         self.run_args(line.split(' '))
     }
@@ -414,7 +414,7 @@ impl FakeConnection {
         }
     }
 
-    /// As a node does behind ACL SETUSER.
+    /// Completes a pending ACL SETUSER, as a node would.
     fn change_users(&mut self, reply: &mut Reply) -> CommandResult {
         let is_change = |pending: &mut Pending| matches!(pending, Pending::Users(_));
         if let Some(Pending::Users(args)) = self.session.pending.take_if(is_change) {
@@ -436,7 +436,7 @@ impl FakeConnection {
         Ok(())
     }
 
-    /// The orders that the node was given so far.
+    /// The calls that the node has received so far.
     pub fn orders(&self) -> Vec<String> {
         self.host.orders.borrow().clone()
     }

@@ -16,7 +16,7 @@ pub fn getbit(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandRes
     Ok(())
 }
 
-/// The bit at `offset`; beyond the end all are clear.
+/// The bit at `offset`. Bits past the end are 0.
 fn bit(string: StrRef<'_>, offset: u64) -> bool {
     let at = (offset / 8) as usize;
     if at >= string.len() {

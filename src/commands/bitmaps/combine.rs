@@ -1,4 +1,4 @@
-//! BITOP: strings combined bit by bit. A shorter one counts as followed by zeros.
+//! BITOP: bitwise operations on strings. Shorter strings are padded with zeros.
 
 use ringfort_protocol::Reply;
 use ringfort_store::{Deadline, Keyspace, StrRef};
@@ -12,17 +12,17 @@ enum Operation {
     Or,
     Xor,
     Not,
-    /// What the first has and none of the others.
+    /// Bits set in the first source and in none of the others.
     Diff,
-    /// What any of the others has and the first has not.
+    /// Bits set in any of the other sources, but not in the first.
     Diff1,
-    /// What the first has, and any of the others.
+    /// Bits set in the first source and in at least one of the others.
     AndOr,
-    /// What exactly one has.
+    /// Bits set in exactly one source.
     One,
 }
 
-/// Nodes that know older rules alone do not have the last four.
+/// The first semantics version with DIFF, DIFF1, ANDOR and ONE.
 const SINCE_SEMANTICS: u16 = 3;
 
 pub fn bitop(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
@@ -94,7 +94,7 @@ fn combine_all(result: &mut [u8], others: &[StrRef<'_>], operation: Operation) {
     for other in others {
         let other = &other.to_bytes();
         match operation {
-            // What more than one has lies beside.
+            // `beside` collects the bits that are set in more than one source.
             Operation::One => {
                 let bytes = result.iter_mut().zip(&mut beside).zip(&**other);
                 bytes.for_each(|((any, more), byte)| {

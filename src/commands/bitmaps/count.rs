@@ -1,4 +1,4 @@
-//! Commands that look at a range of bits: how many are set, and which is the first.
+//! BITCOUNT and BITPOS, which examine a range of bits.
 
 use ringfort_protocol::Reply;
 use ringfort_store::Keyspace;
@@ -6,14 +6,14 @@ use ringfort_store::Keyspace;
 use super::super::{Call, CommandError, CommandResult};
 use super::bytes;
 
-/// The bits of a range, as offsets of the first and of the one behind the last. Never empty.
+/// A half-open range of bit offsets. Never empty.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Range {
     start: u64,
     end: u64,
 }
 
-/// What a client asks for: places from the end when negative.
+/// A range as the client gave it. Negative indexes count from the end.
 struct Asked {
     start: i64,
     end: Option<i64>,
@@ -37,10 +37,10 @@ impl Asked {
             2 => Ok(Asked::ALL),
             4 | 5 => {
                 let (start, end) = (call.int(2)?, call.int(3)?);
-                // Both told from the end, the wrong way round.
+                // Both indexes are negative and in reverse order.
                 let is_turned = start < 0 && end < 0 && start > end;
                 if is_turned && !call.is_like_redis_8() {
-                    // The unit was not looked at.
+                    // The older semantics do not validate the unit in this case.
                     return Ok(Asked::NOTHING);
                 }
                 let asked = Asked::read(call, 2)?;
@@ -57,7 +57,7 @@ impl Asked {
         }
     }
 
-    /// What is wrong with it is said before the key is looked at; the last release said it only where there is such a key.
+    /// Reports an invalid range before the key is looked up. The older semantics report it only if the key exists.
     fn or_later(
         call: &Call,
         asked: Result<Asked, CommandError>,
@@ -91,7 +91,7 @@ impl Asked {
         })
     }
 
-    /// The bits that lie within a string; `None` when there are none.
+    /// Clamps the range to a string; `None` if the result is empty.
     fn within(&self, bytes: &[u8]) -> Option<Range> {
         let unit = if self.in_bits { 1 } else { 8 };
         let total = bytes.len() as i64 * 8 / unit;
@@ -106,12 +106,13 @@ impl Asked {
 }
 
 impl Range {
-    /// About how many it has.
+    /// The approximate length in bytes.
     fn bytes(self) -> usize {
         ((self.end - self.start) / 8) as usize
     }
 
-    /// Calls `visit` with every byte that the range touches: its place, and the mask of its bits in the range.
+    /// Calls `visit` for the first and last byte of the range, with the byte's index and the mask of its bits in the
+    /// range.
     fn edges(self, mut visit: impl FnMut(usize, u8)) {
         let (first, last) = ((self.start / 8) as usize, ((self.end - 1) / 8) as usize);
         let head = 0xFF >> (self.start % 8);
@@ -123,7 +124,7 @@ impl Range {
         visit(last, tail);
     }
 
-    /// The bytes that lie between the first and the last one.
+    /// The bytes strictly between the first and the last one.
     fn middle(self, bytes: &[u8]) -> &[u8] {
         let (first, last) = ((self.start / 8) as usize, ((self.end - 1) / 8) as usize);
         bytes.get(first + 1..last).unwrap_or_default()
@@ -165,7 +166,7 @@ pub fn bitpos(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandRes
         _ => return Err(CommandError::new("ERR The bit argument must be 1 or 0.")),
     };
     let asked = Asked::or_later(call, Asked::by_bitpos(call))?;
-    // An absent key is an endless row of clear bits, whatever the range.
+    // A missing key is an infinite string of zero bits, whatever the range.
     let Some(bytes) = bytes(keyspace, call, 1)? else {
         reply.int(if bit { -1 } else { 0 });
         return Ok(());
@@ -174,7 +175,7 @@ pub fn bitpos(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandRes
     let range = asked.within(&bytes);
     reply.expect_bytes(range.map_or(0, Range::bytes))?;
     let found = range.and_then(|range| {
-        // Without an end the string counts as followed by clear bits.
+        // Without an explicit end, the string is treated as padded with zero bits.
         let behind = (!bit && asked.end.is_none()).then_some(range.end);
         first(&bytes, range, bit).or(behind)
     });
@@ -184,7 +185,7 @@ pub fn bitpos(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandRes
 
 /// The first bit in the range that is `wanted`.
 fn first(bytes: &[u8], range: Range, wanted: bool) -> Option<u64> {
-    // Looking for a clear bit is looking for a set one with everything turned over.
+    // To find a clear bit, invert the bytes and find a set one.
     let turned = if wanted { 0 } else { 0xFF };
     let (mut head, mut tail) = (None, None);
     range.edges(|place, mask| {
@@ -206,7 +207,7 @@ fn first(bytes: &[u8], range: Range, wanted: bool) -> Option<u64> {
     head.or_else(in_middle).or(tail)
 }
 
-/// How many bytes at the start are `byte`.
+/// The number of leading bytes that equal `byte`.
 fn skip(bytes: &[u8], byte: u8) -> usize {
     let same = u64::from_ne_bytes([byte; 8]);
     let words = bytes

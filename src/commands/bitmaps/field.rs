@@ -27,7 +27,7 @@ struct Operation {
 }
 
 impl Operation {
-    /// The first bit behind what it touches.
+    /// The offset of the first bit after its field.
     fn end(&self) -> u64 {
         self.offset + u64::from(self.encoding.bits)
     }
@@ -36,7 +36,8 @@ impl Operation {
         !matches!(self.action, Action::Get)
     }
 
-    /// Does it on bytes that reach far enough, and answers. False where nothing was written.
+    /// Runs the operation on `bytes`, which must be long enough, and writes its reply. Returns whether it wrote the
+    /// field.
     fn run(&self, bytes: &mut [u8], reply: &mut Reply) -> bool {
         let encoding = self.encoding;
         let old = encoding.read(bytes, self.offset);
@@ -146,7 +147,7 @@ fn overflow_at(call: &Call, at: usize) -> Result<Overflow, CommandError> {
         .ok_or(CommandError::new("ERR Invalid OVERFLOW type specified"))
 }
 
-/// The operation at `at`, whose arguments are there.
+/// Parses the operation at `at`. The caller has checked that its arguments exist.
 fn operation(
     keyspace: &Keyspace,
     call: &Call,

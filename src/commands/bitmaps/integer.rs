@@ -1,6 +1,6 @@
-//! The integers of BITFIELD: any width up to 64 bits at any bit, with three ways to treat what does not fit.
+//! The integers of BITFIELD: any width up to 64 bits at any bit offset, with three overflow modes.
 
-/// How an integer lies in the bits: `i1` to `i64`, `u1` to `u63`.
+/// An integer's signedness and width: `i1` to `i64`, `u1` to `u63`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Encoding {
     pub signed: bool,
@@ -31,7 +31,7 @@ impl Encoding {
             })
     }
 
-    /// The least and the greatest number.
+    /// The minimum and maximum values.
     fn bounds(self) -> (i128, i128) {
         match self.signed {
             true => (-(1 << (self.bits - 1)), (1 << (self.bits - 1)) - 1),
@@ -39,12 +39,12 @@ impl Encoding {
         }
     }
 
-    /// The integer whose highest bit is at `offset`; bits beyond the end are clear.
+    /// Reads the integer whose most significant bit is at `offset`. Bits past the end are 0.
     pub fn read(self, bytes: &[u8], offset: u64) -> i64 {
         let first = (offset / 8) as usize;
         let mut window = [0u8; 16];
         if let Some(tail) = bytes.get(first..) {
-            // 64 bits at an odd place touch nine bytes.
+            // An unaligned 64-bit field spans nine bytes.
             let length = tail.len().min(9);
             window[..length].copy_from_slice(&tail[..length]);
         }
@@ -56,7 +56,7 @@ impl Encoding {
         }
     }
 
-    /// Writes the lowest bits of `value`, its highest one at `offset`. The bytes must reach that far.
+    /// Writes the low bits of `value`, with the most significant one at `offset`. `bytes` must be long enough.
     pub fn write(self, bytes: &mut [u8], offset: u64, value: i64) {
         for bit in 0..u64::from(self.bits) {
             let on = value >> (u64::from(self.bits) - 1 - bit) & 1 != 0;
@@ -70,7 +70,7 @@ impl Encoding {
         }
     }
 
-    /// A number as this encoding holds it; `None` when it does not fit and `overflow` is to fail.
+    /// Fits a number into this encoding. `None` if it overflows and the mode is FAIL.
     pub fn fit(self, number: i128, overflow: Overflow) -> Option<i64> {
         let (least, greatest) = self.bounds();
         if (least..=greatest).contains(&number) {
@@ -91,9 +91,9 @@ impl Encoding {
         }
     }
 
-    /// A client's number for SET as this encoding holds it; see [`Encoding::fit`]. Two things are as Redis does
-    /// them: an unsigned integer takes a negative number for the 64 bits that it is made of; and since Redis
-    /// reckons the room above a signed number in 64 bits, the lowest numbers overflow upwards.
+    /// Fits the argument of SET into this encoding; see [`Encoding::fit`]. Two quirks match Redis. An unsigned field
+    /// reinterprets a negative argument as a u64. And because Redis computes the headroom above a signed value in 64
+    /// bits, the lowest values overflow upwards.
     pub fn fit_argument(self, value: i64, overflow: Overflow) -> Option<i64> {
         let (_, greatest) = self.bounds();
         let upwards =

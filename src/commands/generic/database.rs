@@ -23,7 +23,7 @@ pub fn flushall(databases: &mut Databases, call: &Call, reply: &mut Reply) -> Co
     Ok(())
 }
 
-/// SYNC and ASYNC mean the same here: the command is done when it answers.
+/// SYNC and ASYNC are equivalent here: the flush is complete when the command replies.
 fn check_mode(call: &Call) -> CommandResult {
     match call.len() {
         1 => Ok(()),

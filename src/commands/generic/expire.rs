@@ -1,11 +1,11 @@
-//! Deadlines: EXPIRE and its kin, TTL and its kin, PERSIST.
+//! Key expiry: the EXPIRE and TTL command families, and PERSIST.
 
 use crate::events::GENERIC;
 use crate::{Call, CommandError, CommandResult};
 use ringfort_protocol::Reply;
 use ringfort_store::{Keyspace, Timestamp};
 
-/// What a number given to or answered by a command counts.
+/// The unit of an expiry time in a command's argument or reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DeadlineUnit {
     pub ms_per_unit: i64,
@@ -30,7 +30,7 @@ pub const UNIX_MS: DeadlineUnit = DeadlineUnit {
     relative: false,
 };
 
-/// The words by which SET, GETEX and their kin tell a deadline.
+/// The expiry options of SET, GETEX and similar commands.
 const WORDS: [(&str, DeadlineUnit); 4] = [
     ("EX", SECONDS_FROM_NOW),
     ("PX", MS_FROM_NOW),
@@ -130,14 +130,14 @@ fn show_deadline(
 }
 
 impl DeadlineUnit {
-    /// That of the word at `index`, if it is one of them.
+    /// The unit of argument `index`, if it is an expiry option.
     pub fn at(call: &Call, index: usize) -> Option<Self> {
         let mut words = WORDS.iter();
         let (_, unit) = words.find(|(word, _)| call.is_word(index, word))?;
         Some(*unit)
     }
 
-    /// The deadline in the shard's time, in ms and perhaps long past; `None` where it overflows.
+    /// The expiry time in milliseconds of the shard's clock, possibly in the past. `None` on overflow.
     fn deadline(self, given: i64, keyspace: &Keyspace, now: Timestamp) -> Option<i64> {
         let ms = given.checked_mul(self.ms_per_unit)?;
         match self.relative {
@@ -152,7 +152,7 @@ impl DeadlineUnit {
             false => keyspace.wall_ms(deadline),
         };
         let unit = self.ms_per_unit as u64;
-        // To the nearest second. The last deadline that there can be has no room for that in an i64.
+        // Round to the nearest unit. Use u64, because the maximum expiry time would overflow an i64 here.
         ((ms + unit / 2) / unit) as i64
     }
 }
@@ -171,7 +171,7 @@ impl Condition {
         let mut condition = Self::default();
         for index in 3..call.len() {
             if !condition.read_word(call, index) {
-                // Redis prints it as a C string: nothing behind a NUL.
+                // Redis prints it as a C string, so stop at the first NUL.
                 let option = call
                     .arg(index)
                     .split(|&byte| byte == 0)
@@ -197,7 +197,7 @@ impl Condition {
         Ok(condition)
     }
 
-    /// Adds what the argument at `index` asks for; false where that is no condition.
+    /// Adds the condition in argument `index`; returns false if it is not a condition.
     pub fn read_word(&mut self, call: &Call, index: usize) -> bool {
         let flag = match () {
             _ if call.is_word(index, "NX") => &mut self.only_without,
@@ -220,7 +220,7 @@ impl Condition {
         all.into_iter().filter(|is_there| *is_there).count() > 1
     }
 
-    /// No deadline counts as one that never comes.
+    /// Whether the new expiry time may be set. No expiry counts as an infinite TTL.
     pub fn allows(&self, current: Option<i64>, wanted: i64) -> bool {
         match current {
             None => !self.only_with && !self.only_later,

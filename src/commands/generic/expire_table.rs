@@ -1,4 +1,4 @@
-//! Declarations of the commands on deadlines.
+//! Declarations of the expiry commands.
 
 use crate::events::{if_any, GENERIC};
 use crate::framework::spec::{
@@ -8,7 +8,7 @@ use crate::internal::echoes::DEADLINE;
 
 use super::expire;
 
-/// What EXPIRE, HEXPIRE and their kin ask of the deadline that is there.
+/// The condition on the existing expiry in EXPIRE, HEXPIRE and their variants.
 pub const CONDITION: Arg = Arg::one_of(
     "condition",
     &[
@@ -27,7 +27,7 @@ const MILLISECONDS: Arg = Arg::int("milliseconds").after("PX");
 const AT_SECONDS: Arg = Arg::unix_time("unix-time-seconds").after("EXAT");
 const AT_MILLISECONDS: Arg = Arg::unix_time("unix-time-milliseconds").after("PXAT");
 
-/// The deadline that GETEX and HGETEX set, or that none is left.
+/// The expiry option of GETEX and HGETEX: a new expiry, or PERSIST.
 pub const EXPIRY_OR_PERSIST: Arg = Arg::one_of(
     "expiration",
     &[
@@ -40,7 +40,7 @@ pub const EXPIRY_OR_PERSIST: Arg = Arg::one_of(
 )
 .optional();
 
-/// The deadline that MSETEX and HSETEX set, or that the old one stays.
+/// The expiry option of MSETEX and HSETEX: a new expiry, or KEEPTTL.
 pub const EXPIRY_OR_KEEPTTL: Arg = Arg::one_of(
     "expiration",
     &[

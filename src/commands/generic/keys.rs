@@ -5,7 +5,7 @@ use crate::{Call, CommandResult};
 use ringfort_protocol::Reply;
 use ringfort_store::Keyspace;
 
-/// DEL and UNLINK: memory is freed as the key goes, for both.
+/// DEL and UNLINK, which remove keys in the same way.
 pub fn del(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
     let removed = call
         .args

@@ -1,4 +1,4 @@
-//! Declarations of the commands on single keys, and of those that walk over them.
+//! Declarations of the commands on single keys, and of those that iterate over keys.
 
 use crate::framework::spec::{
     Acl, Arg, Arity, Command, CommandFamily, Flags, KeyFlags, KeySpec, Merge, Run, Spread,
@@ -63,7 +63,7 @@ pub static COMMANDS: &[Command] = &[
         acl: Acl::KEYSPACE,
         flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::CLUSTER_LIMITED),
         run: Run::Databases(rename::copy),
-        // `DB n` would be two more.
+        // `DB n` would add two arguments.
         stays_in_database: Some(|args| args.len() <= 4),
         ..Command::BASE
     },

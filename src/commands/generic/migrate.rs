@@ -1,4 +1,4 @@
-//! MIGRATE: what is to go where. The connection that asks carries it out (`Pending::Migrate`).
+//! MIGRATE: parses the request. The calling connection performs the transfer (`Pending::Migrate`).
 
 use std::ops::Range;
 
@@ -67,7 +67,7 @@ pub static COMMANDS: &[Command] = &[Command {
     flags: Flags::WRITE
         .and(Flags::MOVABLE_KEYS)
         .and(Flags::AFTER_OTHERS),
-    // Only then every node says to which cluster it belongs, and none can be taken for another server.
+    // From this version on, every node reports its cluster id, so none can be mistaken for an external server.
     semantics: 3,
     run: Run::Session(migrate),
     history: &[
@@ -80,22 +80,22 @@ pub static COMMANDS: &[Command] = &[Command {
     ..Command::BASE
 }];
 
-/// Keys on their way to another server.
+/// A request to move keys to another server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MigrateOrder {
     pub host: String,
     pub port: String,
-    /// The database in which the keys are.
+    /// The source database.
     pub from: u16,
     pub keys: Vec<Vec<u8>>,
-    /// In which they are to be there.
+    /// The database on the target server.
     pub database: i64,
-    /// For each answer of the other server.
+    /// The timeout for each reply of the target server.
     pub timeout_ms: u64,
-    /// They stay here, too.
+    /// COPY: keep the local keys.
     pub is_copy: bool,
     pub replaces: bool,
-    /// What AUTH is given: a password, or a user and a password.
+    /// The arguments for AUTH: a password, or a user and a password.
     pub login: Vec<Vec<u8>>,
 }
 
@@ -145,7 +145,8 @@ impl MigrateOrder {
     }
 }
 
-/// Where each option stands that comes before KEYS, and where what it tells of a login, which may lie behind the last argument.
+/// For each option before KEYS, its index and the range of its credentials. The range may extend past the last
+/// argument.
 pub(crate) fn options_of<'a>(
     args: &'a Args<'a>,
 ) -> impl Iterator<Item = (usize, Range<usize>)> + 'a {
@@ -165,7 +166,7 @@ pub(crate) fn options_of<'a>(
     })
 }
 
-/// Where the keys are: behind KEYS, if that is there.
+/// The indexes of the keys: those after KEYS if it is present, otherwise the single key argument.
 fn keys_of(args: &Args) -> Range<usize> {
     let behind = options_of(args)
         .last()

@@ -1,4 +1,4 @@
-//! OBJECT: looks at how a key is kept. The look counts as a hit or miss and does not mark the key as used.
+//! OBJECT: inspects how a key is stored. The lookup counts as a hit or miss, but does not mark the key as used.
 
 use crate::{Call, CommandError, CommandResult};
 use ringfort_protocol::Reply;
@@ -54,7 +54,7 @@ pub fn refcount(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandR
     Ok(())
 }
 
-/// Nothing is shared here; the small integers that Redis shares are told as it tells them.
+/// No values are shared here, but small integers are reported as shared, as in Redis.
 fn write_refcount(found: Option<ValueRef>, reply: &mut Reply) {
     const SHARED: i64 = i32::MAX as i64;
     const SHARED_INTEGERS: std::ops::Range<i64> = 0..10_000;
@@ -67,7 +67,8 @@ fn write_refcount(found: Option<ValueRef>, reply: &mut Reply) {
     }
 }
 
-/// OBJECT ENCODING, as every replica answers it: whether a string was edited in place is forgotten where a snapshot was read.
+/// OBJECT ENCODING with the same result on every replica. It ignores whether a string was edited in place, because
+/// loading a snapshot loses that.
 pub fn shared_encoding(keyspace: &Keyspace, call: &Call, reply: &mut Reply) {
     let encoding = match keyspace.peek(call.arg(2), call.now) {
         Some(ValueRef::Str(string)) => Some(string.natural().encoding(false)),
@@ -76,7 +77,7 @@ pub fn shared_encoding(keyspace: &Keyspace, call: &Call, reply: &mut Reply) {
     reply.bulk_or_null(encoding.map(str::as_bytes));
 }
 
-/// OBJECT REFCOUNT, likewise.
+/// OBJECT REFCOUNT with the same result on every replica.
 pub fn shared_refcount(keyspace: &Keyspace, call: &Call, reply: &mut Reply) {
     let found = keyspace.peek(call.arg(2), call.now);
     let found = found.map(|value| match value {

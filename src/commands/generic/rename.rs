@@ -1,4 +1,4 @@
-//! RENAME, RENAMENX, COPY and MOVE: a value goes to another name or another database, its deadline with it.
+//! RENAME, RENAMENX, COPY and MOVE: move or copy a value, with its expiry, to another key or database.
 
 use super::database_number;
 use crate::events::GENERIC;
@@ -23,7 +23,7 @@ pub fn renamenx(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> Comm
     if !keyspace.contains(from, call.now) {
         return Err(CommandError::NoSuchKey);
     }
-    // This covers a key that is to keep its name, too.
+    // This also covers renaming a key to itself.
     let is_taken = keyspace.contains(to, call.now);
     if !is_taken {
         move_value(keyspace, from, to, call.now);
@@ -48,7 +48,7 @@ fn move_value(keyspace: &mut Keyspace, from: &[u8], to: &[u8], now: Timestamp) {
     keyspace.notify(GENERIC, "rename_to", to);
 }
 
-/// A key that takes the place of another counts as new.
+/// Stores a value. Overwriting an existing key emits a `new` event too.
 fn put(keyspace: &mut Keyspace, key: &[u8], held: DetachedValue, now: Timestamp) {
     let is_taken = keyspace.is_heard() && keyspace.contains(key, now);
     keyspace.set_held(key, held, now);
@@ -77,7 +77,7 @@ pub fn copy(databases: &mut Databases, call: &Call, reply: &mut Reply) -> Comman
         return Err(CommandError::new(SAME_OBJECT));
     }
     let source = databases.keyspace(call.database);
-    source.get(from, call.now); // Counts, and marks the source as used.
+    source.get(from, call.now); // Counts the lookup, and marks the source as used.
     let found = source.held(from, call.now);
     let target = databases.keyspace_mut(target);
     match found {

@@ -32,7 +32,7 @@ pub fn restore(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> Comma
     };
     expect_encoded(reply, call.arg(3).len())?;
     let mut value = restore_value(call.arg(3), keyspace.limits(), is_old(call))
-        // Older nodes cannot read the type, and answer this.
+        // Older nodes cannot read this type, so fail as they do.
         .and_then(
             |value| match value.as_value_ref().semantics() <= call.semantics {
                 true => Ok(value),
@@ -65,12 +65,12 @@ pub fn restore(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> Comma
     Ok(())
 }
 
-/// Whether nodes are there that know no streams: they have to write and to refuse the same.
+/// Whether the cluster has nodes without stream support. All replicas must write and reject the same payloads.
 fn is_old(call: &Call) -> bool {
     call.semantics < SINCE_SEMANTICS
 }
 
-/// What may stand behind the payload.
+/// The options after the payload.
 #[derive(Default)]
 struct RestoreOptions {
     replace: bool,

@@ -1,4 +1,4 @@
-//! SORT and SORT_RO: what becomes of the sorted elements.
+//! SORT and SORT_RO: the handlers, which return or store the sorted elements.
 
 mod options;
 mod pattern;
@@ -60,7 +60,7 @@ fn show(rows: &[Option<Vec<u8>>], reply: &mut Reply) {
     }
 }
 
-/// The argument of the last STORE, other options' values passed over.
+/// The index of the last STORE's argument, skipping the values of other options.
 fn stored_key_at(args: &Args) -> Option<usize> {
     let mut found = None;
     let mut index = 2;

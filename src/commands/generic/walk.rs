@@ -1,4 +1,4 @@
-//! SCAN, KEYS and RANDOMKEY, on one shard; a node walks over its shards.
+//! SCAN, KEYS and RANDOMKEY on one shard. The node combines the shards.
 
 use crate::scan::{parse_cursor, ScanOptions};
 use crate::{Call, CommandResult};
@@ -6,8 +6,8 @@ use ringfort_protocol::Reply;
 use ringfort_settings::glob;
 use ringfort_store::Keyspace;
 
-/// One step over this shard. The cursor is the hash to go on from, in the order of [`Keyspace::scan`]; 0
-/// begins and 0 ends. Clients see another one, which names the shard too.
+/// One scan step on this shard. The cursor is the hash to resume from, in the order of [`Keyspace::scan`]; it is 0 at
+/// the start and at the end. Clients see a different cursor, which also encodes the shard.
 pub fn scan(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
     let from = parse_cursor(call.arg(1))?;
     let options = ScanOptions::parse(call, 2, true)?;
@@ -43,7 +43,7 @@ pub fn keys(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResul
     Ok(())
 }
 
-/// As KEYS, in the order of the keys: where each replica keeps them is its own affair.
+/// Like KEYS, but sorted, because the storage order differs between replicas.
 pub fn keys_in_order(keyspace: &Keyspace, call: &Call, reply: &mut Reply) {
     let mut keys: Vec<Box<[u8]>> = Vec::new();
     for_each_match(keyspace, call, |key| keys.push(key.into()));
@@ -63,7 +63,7 @@ fn for_each_match(keyspace: &Keyspace, call: &Call, mut visit: impl FnMut(&[u8])
 
 pub fn randomkey(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
     let mut key = Vec::new();
-    // However long its name is: where long answers are made there is no key.
+    // Bypass the reply size limit, however long the name is: an offloaded read would have no key to work on.
     Reply::new(&mut key, call.proto).bulk_or_null(keyspace.random_key(&mut call.rng(), call.now));
     reply.raw(&key);
     Ok(())

@@ -1,4 +1,4 @@
-//! What the server says of itself in a few words: its time, its version.
+//! TIME and LOLWUT: the server's time and version.
 
 use ringfort_protocol::Reply;
 

@@ -1,5 +1,5 @@
-//! What operators of Redis do by hand and nobody does here: failovers, which the cluster sees to by itself, and modules, of which there are
-//! none. Tools that ask for it hear what to do instead.
+//! Manual Redis operations that do not apply here: failover, which is automatic, and modules, which cannot be loaded.
+//! The errors say what to do instead.
 
 use ringfort_protocol::Reply;
 

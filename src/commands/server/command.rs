@@ -1,4 +1,4 @@
-//! COMMAND: the table, told to clients.
+//! COMMAND: describes the command table to clients.
 
 mod docs;
 mod entry;
@@ -13,7 +13,7 @@ use ringfort_settings::glob;
 use super::super::{registry, Call, CommandError, CommandNames, CommandResult, Host, Registered};
 use crate::framework::spec::Flags;
 
-/// The commands that clients may see, by name or all.
+/// The commands that the call names, or all visible commands if it names none.
 fn wanted(host: &dyn Host, call: &Call) -> Vec<Option<&'static Registered>> {
     let names = CommandNames::here(host);
     match call.len() {
@@ -22,14 +22,14 @@ fn wanted(host: &dyn Host, call: &Call) -> Vec<Option<&'static Registered>> {
     }
 }
 
-/// All commands that can be called, but our own internal ones.
+/// All callable commands, except internal ones.
 fn visible(names: &CommandNames) -> impl Iterator<Item = &'static Registered> + '_ {
     registry().commands.iter().copied().filter(|registered| {
         !registered.command.flags.has(Flags::INTERNAL) && names.has(registered)
     })
 }
 
-/// The same, each with its subcommands behind it.
+/// The same, with each command followed by its subcommands.
 fn visible_with_subcommands(
     names: &CommandNames,
 ) -> impl Iterator<Item = &'static Registered> + '_ {
@@ -99,7 +99,7 @@ fn list(host: &dyn Host, call: &Call, reply: &mut Reply) -> CommandResult {
     Ok(())
 }
 
-/// Names of the commands and subcommands that a filter lets through.
+/// The names of the commands and subcommands that match a filter.
 fn filtered(names: &CommandNames, call: &Call) -> Result<Vec<&'static str>, CommandError> {
     let text = call.arg(4).to_ascii_lowercase();
     let lets_through: Box<dyn Fn(&Registered) -> bool> = match () {

@@ -64,7 +64,7 @@ pub fn set(
     Ok(())
 }
 
-/// The password of the user `default` that a CONFIG SET brings.
+/// The new password for the `default` user in a CONFIG SET, if any.
 pub fn new_password(args: &Args) -> Option<String> {
     with_pairs(args, |pairs| {
         let is_it = |(name, _): &&(&str, &str)| name.eq_ignore_ascii_case("requirepass");
@@ -72,10 +72,10 @@ pub fn new_password(args: &Args) -> Option<String> {
     })
 }
 
-/// Changes the settings of this node as a CONFIG SET says, except for those that the cluster has `stored`.
+/// Applies a CONFIG SET to this node, except for the settings that the cluster has `stored`.
 ///
 /// # Errors
-/// The error reply; nothing is changed then.
+/// The error reply. No setting is changed in that case.
 pub fn set_here(settings: &Settings, args: &Args, stored: &[Named]) -> Result<(), CommandError> {
     let is_stored =
         |name: &str| find(name).is_some_and(|row| stored.iter().any(|it| it.0 == row.name));

@@ -1,4 +1,4 @@
-//! DEBUG: what test suites use. Off unless `enable-debug-command` allows it.
+//! DEBUG: subcommands for test suites. Disabled unless `enable-debug-command` allows it.
 
 mod digest;
 mod object;
@@ -16,10 +16,10 @@ use ringfort_settings::parse_bytes;
 use super::super::{Call, CommandError, CommandResult, Host, Session};
 use crate::framework::host::Pending;
 
-/// Longer sleeps than a day are a mistake in the unit.
+/// A sleep of more than a day must be a mistake in the unit.
 const SLEEP_SECONDS_MAX: f64 = 86_400.0;
 
-/// As in Redis, what is no number counts as 0.
+/// As in Redis, an invalid number counts as 0.
 fn sleep(host: &dyn Host, call: &Call, reply: &mut Reply) -> CommandResult {
     let seconds = std::str::from_utf8(call.arg(2))
         .ok()
@@ -49,7 +49,7 @@ fn change_repl_id(host: &dyn Host, _: &Call, reply: &mut Reply) -> CommandResult
     Ok(())
 }
 
-/// Reading back what was never written cannot be had: NOSAVE reloads from log and snapshot, which hold all.
+/// NOSAVE cannot discard unsaved changes as it does in Redis: the log and the snapshot together hold all data.
 fn reload(session: &mut Session, _: &dyn Host, call: &Call, _: &mut Reply) -> CommandResult {
     let known = |at: usize| {
         ["MERGE", "NOFLUSH", "NOSAVE"]

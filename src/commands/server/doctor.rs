@@ -1,12 +1,12 @@
-//! Plain words about memory and delays, and delays as a drawing.
+//! The text reports of MEMORY DOCTOR, LATENCY DOCTOR and LATENCY GRAPH.
 
 use super::super::latency::{LatencyEvent, LatencyLog, Sample};
 use super::super::report::{InfoReport, ServingState};
 
-/// Below this there is too little data to judge by.
+/// Below this memory usage, there is too little data to analyze.
 const MEMORY_BYTES_MIN: u64 = 5 << 20;
 
-/// What is unusual about the use of memory.
+/// The MEMORY DOCTOR report.
 pub fn memory(report: &InfoReport, maxmemory_bytes: u64) -> String {
     let memory = &report.memory;
     if memory.used < MEMORY_BYTES_MIN {
@@ -38,7 +38,7 @@ pub fn memory(report: &InfoReport, maxmemory_bytes: u64) -> String {
     told(findings, "No memory problems were found.")
 }
 
-/// What is unusual about delays.
+/// The LATENCY DOCTOR report.
 pub fn latency(log: &LatencyLog, threshold_ms: u64) -> String {
     if threshold_ms == 0 {
         return "Latency monitoring is disabled. Enable it with CONFIG SET latency-monitor-threshold <milliseconds>.\n"
@@ -78,7 +78,7 @@ fn mean_ms(event: &LatencyEvent) -> u64 {
     sum.checked_div(event.samples().len() as u64).unwrap_or(0)
 }
 
-/// Lines that a column of the drawing has.
+/// The height of the graph, in lines.
 const ROWS: u64 = 4;
 
 /// The samples of an event as columns, with their age below.
@@ -112,7 +112,7 @@ pub fn graph(name: &str, event: &LatencyEvent, now_seconds: u64) -> String {
     text
 }
 
-/// Of `3 * ROWS` steps, how many a sample fills; at least one.
+/// A sample's column height, from 1 to `3 * ROWS`.
 fn height(duration_ms: u64, low: u64, high: u64) -> u64 {
     let steps = 3 * ROWS - 1;
     let above = duration_ms.saturating_sub(low).saturating_mul(steps);

@@ -1,4 +1,4 @@
-//! INFO: which sections were asked for, and their text. What stands in a section is in the files beside.
+//! INFO: selects the requested sections and assembles the text. The submodules write the sections.
 
 mod memory;
 mod sections;
@@ -15,7 +15,7 @@ struct Source<'a> {
     report: InfoReport,
     live: &'a Live,
     host: &'a dyn Host,
-    /// Of the connection that asks.
+    /// The session of the calling connection.
     session: &'a Session,
 }
 
@@ -26,7 +26,7 @@ enum Shown {
     Default,
     /// With `all`.
     All,
-    /// With `everything`, and by default, but not with `all`: Redis keeps modules apart.
+    /// With `everything` and by default, but not with `all`: Redis treats modules separately.
     Modules,
 }
 
@@ -85,7 +85,7 @@ pub(super) struct Lines(String);
 impl Lines {
     pub fn put(&mut self, name: &str, value: impl std::fmt::Display) {
         use std::fmt::Write;
-        // Writing into a string does not fail.
+        // Writing to a string cannot fail.
         let _ = write!(self.0, "{name}:{value}\r\n");
     }
 
@@ -93,7 +93,7 @@ impl Lines {
         self.put(name, u8::from(is_set));
     }
 
-    /// Fields that are 0 because this server has nothing of the kind.
+    /// Writes fields that are always 0, because this server has no equivalent.
     fn zeros(&mut self, names: &[&str]) {
         names.iter().for_each(|name| self.put(name, 0));
     }

@@ -1,4 +1,4 @@
-//! LATENCY: events that took long, and how long commands take.
+//! LATENCY: latency events and per-command histograms.
 
 use std::sync::{MutexGuard, PoisonError};
 

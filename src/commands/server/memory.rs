@@ -1,4 +1,4 @@
-//! MEMORY: where the memory goes.
+//! MEMORY: memory usage reports.
 
 use ringfort_protocol::Reply;
 use ringfort_store::Keyspace;
@@ -7,7 +7,7 @@ use super::super::report::InfoReport;
 use super::super::{Call, CommandError, CommandResult, Host};
 use super::doctor;
 
-/// Values are accounted for exactly, as with SAMPLES 0 in Redis: no number of samples changes the answer.
+/// The size is exact, as with SAMPLES 0 in Redis, so the SAMPLES option has no effect.
 pub fn usage(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
     check_samples(call)?;
     match keyspace.key_bytes(call.arg(2), call.now) {
@@ -17,8 +17,8 @@ pub fn usage(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResu
     Ok(())
 }
 
-/// As MEMORY USAGE, by the key's contents alone, which all replicas share: how much room each has kept around them is its own affair. Gives
-/// the bytes.
+/// Like MEMORY USAGE, but counts only the key's contents, because spare capacity differs between replicas. Returns the
+/// size in bytes.
 pub fn contents_usage(
     keyspace: &Keyspace,
     call: &Call,
@@ -42,7 +42,7 @@ fn check_samples(call: &Call) -> CommandResult {
     Ok(())
 }
 
-/// A figure of MEMORY STATS.
+/// A value in MEMORY STATS.
 enum Figure {
     Int(u64),
     Signed(i64),
@@ -58,7 +58,7 @@ pub fn stats(host: &dyn Host, _: &Call, reply: &mut Reply) -> CommandResult {
     for database in &report.databases {
         reply.bulk(format!("db.{}", database.number).as_bytes());
         reply.map(2);
-        // The table is part of the data set here, and deadlines stand in the entries.
+        // The table counts as part of the dataset here, and expiry times are stored in its entries.
         for name in ["main", "expires"] {
             write(
                 &(&format!("overhead.hashtable.{name}"), Figure::Int(0)),
@@ -87,7 +87,7 @@ fn write((name, figure): &(&str, Figure), reply: &mut Reply) {
 
 type Figures = Vec<(&'static str, Figure)>;
 
-/// The figures before and behind those of the databases.
+/// The values listed before and after the per-database ones.
 fn figures(report: &InfoReport) -> (Figures, Figures) {
     use Figure::{Double, Int, Signed};
     let memory = &report.memory;
@@ -163,7 +163,7 @@ fn figures(report: &InfoReport) -> (Figures, Figures) {
     (before, after)
 }
 
-/// `part` of `whole`, in percent; 0 of nothing.
+/// `part` as a percentage of `whole`; 0 if `whole` is 0.
 pub fn percentage(part: u64, whole: u64) -> f64 {
     match whole {
         0 => 0.0,
@@ -171,7 +171,7 @@ pub fn percentage(part: u64, whole: u64) -> f64 {
     }
 }
 
-/// `a` by `b`; 0 if there is no `b`.
+/// `a / b`; 0 if `b` is 0.
 pub fn ratio(a: u64, b: u64) -> f64 {
     match b {
         0 => 0.0,

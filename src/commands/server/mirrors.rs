@@ -1,5 +1,5 @@
-//! What replicas of Redis ask of their master: REPLCONF, PSYNC and SYNC. Whoever asks becomes a mirror: a Redis, or a tool, that follows the cluster from
-//! outside. What it is sent is the node's business.
+//! The master's side of Redis replication: REPLCONF, PSYNC and SYNC. The caller becomes an external replica (a
+//! "mirror"): a Redis server or a tool that replicates from the cluster. The node produces the stream.
 
 use ringfort_protocol::Reply;
 
@@ -47,12 +47,12 @@ pub static COMMANDS: &[Command] = &[
     },
 ];
 
-/// What ROLE says of a node that follows nobody.
+/// Writes the ROLE reply of a node that is not a replica.
 pub fn put_master_role(host: &dyn Host, reply: &mut Reply) {
     let mirrors = host.mirrors();
     reply.array(3);
     reply.bulk(b"master");
-    // Each has a stream of its own. Of several the last is shown.
+    // Each external replica has its own stream. Show the most recent one.
     reply.int(mirrors.last().map_or(0, |mirror| mirror.offset as i64));
     let online = mirrors.iter().filter(|mirror| mirror.is_online);
     reply.array(online.clone().count());
@@ -64,34 +64,35 @@ pub fn put_master_role(host: &dyn Host, reply: &mut Reply) {
     }
 }
 
-/// What a connection has said of itself by REPLCONF.
+/// The options that a connection has sent with REPLCONF.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MirrorTraits {
-    /// Where it is reached; 0 where it has not said.
+    /// Its listening port; 0 if it has not reported one.
     pub port: u16,
-    /// Empty: where it comes from.
+    /// Its announced address. If empty, the connection's source address is used.
     pub host: String,
-    /// It is a replica since Redis 4.0, and one of Redis 8.
+    /// Whether its capabilities show a replica of Redis 4.0 or later, and of Redis 8.
     is_replica: bool,
     is_of_redis_8: bool,
-    /// It takes the data, and then goes.
+    /// RDB-ONLY: it takes the snapshot and disconnects.
     pub takes_data_alone: bool,
-    /// It wants functions, but no keys.
+    /// Omit the keys from the snapshot.
     pub leaves_keys: bool,
-    /// It wants neither.
+    /// Omit the functions too.
     pub leaves_functions: bool,
-    /// It has said PSYNC or SYNC, and is sent what it asked for.
+    /// It has sent PSYNC or SYNC, and is receiving the stream.
     pub follows: bool,
 }
 
 impl MirrorTraits {
-    /// Whether it cannot read what Redis 7.0 does not know: vector sets, and deadlines of fields. Replicas do not tell their version, but since version 8
-    /// that they can load by a second connection. Tools read what they are given.
+    /// Whether it cannot read features newer than Redis 7.0: vector sets and hash field expiry. Replicas do not report
+    /// their version, but from version 8 on they announce that they can load the snapshot over a second connection.
+    /// Tools are assumed to read everything.
     pub fn is_old(&self) -> bool {
         self.is_replica && self.port > 0 && !self.is_of_redis_8
     }
 
-    /// Whether it knows that a stream may go on under another id.
+    /// Whether it supports continuing a stream under a new replication id (PSYNC2).
     pub fn knows_ids(&self) -> bool {
         self.is_replica
     }
@@ -101,7 +102,8 @@ impl MirrorTraits {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MirrorOrder {
     pub of: MirrorTraits,
-    /// Of PSYNC: the id of the stream that it knows, and the number of the byte that it wants next, from 1 on. They may mean nothing here.
+    /// For PSYNC: the replication id that it knows, and the 1-based offset of the next byte that it wants. They may not
+    /// match any stream here.
     pub place: Option<(Vec<u8>, i64)>,
 }
 
@@ -112,7 +114,7 @@ fn introduce(session: &mut Session, _: &dyn Host, call: &Call, reply: &mut Reply
     let mut of = session.mirror.take().unwrap_or_default();
     let mut read = || {
         for at in (1..call.len()).step_by(2) {
-            // Of a connection that follows they are heard elsewhere. Neither is ever answered.
+            // On a replicating connection these are handled elsewhere. Neither gets a reply.
             if call.is_word(at, "ACK") || call.is_word(at, "GETACK") {
                 return Ok(false);
             }
@@ -144,11 +146,11 @@ impl MirrorTraits {
             }
             self.host = text();
         } else if call.is_word(at, "CAPA") {
-            // What else it may be capable of nobody needs.
+            // Other capabilities are ignored.
             self.is_replica |= call.is_word(at + 1, "PSYNC2");
             self.is_of_redis_8 |= call.is_word(at + 1, "RDB-CHANNEL-REPL");
         } else if call.is_word(at, "VERSION") {
-            // Valkey says it, and reads no more than Redis 7.2 of what there is here.
+            // Valkey sends this. Of the data types here, it reads only those that Redis 7.2 does.
         } else if call.is_word(at, "RDB-ONLY") {
             self.takes_data_alone = call.int(at + 1)? == 1;
         } else if call.is_word(at, "RDB-FILTER-ONLY") {
@@ -173,7 +175,7 @@ impl MirrorTraits {
     }
 }
 
-/// The longest name of a host, and its end.
+/// The maximum length of a host name, including its terminating NUL.
 const HOST_BYTES_MAX: usize = 256;
 
 fn follow(session: &mut Session, host: &dyn Host, call: &Call, _: &mut Reply) -> CommandResult {

@@ -1,11 +1,11 @@
-//! Snapshots on demand, and the end of the process.
+//! On-demand snapshots, and shutdown.
 
 use ringfort_protocol::Reply;
 
 use super::super::{Call, CommandError, CommandResult, Host, Session};
 use crate::framework::host::{Pending, Shutdown};
 
-/// The node answers, also that a snapshot is being written already.
+/// The node writes the reply, including the error if a snapshot is already in progress.
 pub fn save(session: &mut Session, _: &dyn Host, _: &Call, _: &mut Reply) -> CommandResult {
     session.pending = Some(Pending::Save);
     Ok(())

@@ -1,5 +1,5 @@
-//! REPLICAOF: has the cluster follow a running Redis until its clients have moved. Reads what is asked and leaves it to the node. Also what INFO and ROLE tell
-//! of that, in Redis' terms.
+//! REPLICAOF: makes the cluster replicate from a running Redis until its clients have migrated. The handler parses the
+//! request and defers it to the node. This file also reports the link in INFO and ROLE, in Redis' terms.
 
 use ringfort_protocol::{OwnedArgs, Reply};
 
@@ -7,30 +7,30 @@ use super::super::{Call, CommandError, CommandResult, Host, Pending, Session};
 use super::info::Lines;
 use super::mirrors::put_master_role;
 
-/// The server that is followed.
+/// The server that the cluster replicates from.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FollowedServer {
     pub host: String,
     pub port: u16,
     pub link: FollowedLink,
-    /// How much of its history was carried out; none before that is known.
+    /// The replication offset applied so far; `None` until it is known.
     pub offset: Option<u64>,
-    /// Since it has said anything.
+    /// The time since it last sent anything.
     pub heard_seconds: Option<u64>,
-    /// Of its dump: bytes that have come, and all.
+    /// The bytes of its RDB snapshot received so far, and the total.
     pub dump_bytes: (u64, u64),
-    /// What keeps it from going on.
+    /// The problem that blocks replication, if any.
     pub trouble: Option<String>,
-    /// Nobody works on it: the server does not answer, or only an operator can help.
+    /// Replication makes no progress: the server does not respond, or an operator must intervene.
     pub is_stuck: bool,
 }
 
-/// How it is with the connection, by the words of ROLE.
+/// The state of the replication link, as ROLE names it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum FollowedLink {
     #[default]
     Connect,
-    /// Its dump comes, or is being loaded.
+    /// The RDB snapshot is being received or loaded.
     Sync,
     Connected,
 }
@@ -45,8 +45,7 @@ impl FollowedLink {
     }
 }
 
-/// The master that this node reports to a client. Clients of the cluster port are told of a cluster
-/// whose nodes are masters.
+/// The master that this node reports to a client. On the cluster port, every node appears as a master.
 pub fn followed(session: &Session, host: &dyn Host) -> Option<FollowedServer> {
     if session.is_cluster {
         return None;

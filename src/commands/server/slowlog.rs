@@ -1,4 +1,4 @@
-//! SLOWLOG: the commands that took long.
+//! The SLOWLOG subcommands.
 
 use std::sync::{MutexGuard, PoisonError};
 
@@ -8,7 +8,7 @@ use super::super::slowlog::SlowLog;
 use super::super::{Call, CommandError, CommandResult, Host};
 use crate::framework::registry::subcommand_syntax;
 
-/// Entries that GET shows unless it is told how many.
+/// The number of entries that GET returns if no count is given.
 const SHOWN_DEFAULT: i64 = 10;
 
 fn slowlog(host: &dyn Host) -> MutexGuard<'_, SlowLog> {

@@ -1,4 +1,4 @@
-//! Declarations of the commands about the server, and of those that CONFIG, LATENCY, MEMORY and SLOWLOG hold.
+//! Declarations of the server commands, and of the subcommands of CONFIG, LATENCY, MEMORY and SLOWLOG.
 
 use super::super::help::HELP;
 use super::super::monitor;
@@ -16,13 +16,13 @@ const SERVER: Command = Command {
     ..Command::BASE
 };
 
-/// A command that holds those about one matter.
+/// Defaults for a container of subcommands.
 const CONTAINER: Command = Command {
     family: CommandFamily::Server,
     ..Command::CONTAINER
 };
 
-/// Tips for clients of several nodes: each has an answer of its own ...
+/// Command tips for cluster clients: each shard or node has its own reply.
 const ALL_SHARDS_DIFFER: &[&str] = &[
     "nondeterministic_output",
     "request_policy:all_shards",
@@ -33,7 +33,7 @@ const ALL_NODES_DIFFER: &[&str] = &[
     "request_policy:all_nodes",
     "response_policy:special",
 ];
-/// ... or each has to be told.
+/// Command tips for a command that must be sent to every node.
 const ALL_NODES: &[&str] = &["request_policy:all_nodes", "response_policy:all_succeeded"];
 
 const SNAPSHOT_FLAGS: Flags = Flags::ADMIN
@@ -160,7 +160,7 @@ pub static COMMANDS: &[Command] = &[
             .and(Flags::NOSCRIPT)
             .and(Flags::LOADING)
             .and(Flags::STALE),
-        // Old nodes cannot tell what their clients call.
+        // Older nodes cannot report their clients' commands.
         semantics: 3,
         run: Run::Session(monitor::monitor),
         ..SERVER

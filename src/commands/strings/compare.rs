@@ -1,4 +1,4 @@
-//! Strings that are changed or removed only if they are what the client takes them for: DELEX, DELIFEQ, and the conditions that they share with SET.
+//! Compare-and-set and compare-and-delete on strings: DELEX, DELIFEQ, and the conditions that they share with SET.
 
 use crate::events::GENERIC;
 use crate::{Call, CommandError, CommandResult};
@@ -13,7 +13,7 @@ enum By {
     Digest,
 }
 
-/// What a string must be, or must not be.
+/// A condition on a string's current value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Comparison {
     by: By,
@@ -30,7 +30,7 @@ const COMPARISONS: [(&str, By, bool); 4] = [
 ];
 
 impl Comparison {
-    /// The comparison that the words at `at` and behind it ask for, if they do.
+    /// Parses the comparison option at argument `at`, if there is one.
     pub fn at(call: &Call, at: usize) -> Option<Self> {
         let mut known = COMPARISONS.iter();
         let (_, by, wants_equal) = *known.find(|(word, ..)| call.is_word(at, word))?;
@@ -41,7 +41,7 @@ impl Comparison {
         })
     }
 
-    /// Whether what `key` holds is as wanted. A key that is not there equals nothing.
+    /// Whether the value of `key` satisfies the condition. A missing key is unequal to every value.
     pub fn holds(
         &self,
         keyspace: &Keyspace,

@@ -1,4 +1,4 @@
-//! Commands that take a string for a number.
+//! Commands that treat a string as a number.
 
 use ringfort_protocol::{LongDouble, Reply};
 use ringfort_store::{canonical_int, Deadline, Keyspace, StrRef};

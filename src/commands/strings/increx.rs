@@ -64,7 +64,7 @@ struct Options {
     saturate: bool,
     expiry: Option<(DeadlineUnit, usize)>,
     persist: bool,
-    /// ENX: an existing TTL stays.
+    /// ENX: keep an existing TTL.
     keeps_ttl: bool,
 }
 
@@ -78,7 +78,7 @@ impl Options {
         Ok(options)
     }
 
-    /// Takes the option at `at`, and returns its number of words.
+    /// Parses the option at `at`, and returns its number of arguments.
     fn take(&mut self, call: &Call, at: usize) -> Result<usize, CommandError> {
         let is = |word| call.is_word(at, word);
         let may_expire = self.expiry.is_none() && !self.persist;
@@ -198,7 +198,7 @@ fn named<N: Number>(name: &str, text: &[u8]) -> Result<N, CommandError> {
     N::parse(text).ok_or_else(|| CommandError::new(format!("ERR {name} is not {}", N::KIND)))
 }
 
-/// The type in which one call counts.
+/// The numeric type that a call operates on.
 trait Number: Copy + PartialOrd {
     const KIND: &'static str;
     const EVENT: &'static str;

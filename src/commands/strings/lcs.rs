@@ -1,4 +1,4 @@
-//! LCS: the longest common subsequence of two strings, by the textbook's table of prefix lengths.
+//! LCS: the longest common subsequence of two strings, by the standard dynamic programming table.
 
 use std::borrow::Cow;
 
@@ -7,9 +7,9 @@ use ringfort_store::Keyspace;
 
 use super::super::{Call, CommandError, CommandResult};
 
-/// Of one place in the table.
+/// The size of one table cell.
 const CELL_BYTES: u64 = 4;
-/// To fill so many takes as long as to write an element of a reply.
+/// Filling this many cells takes about as long as writing one reply element.
 const CELLS_LIKE_AN_ELEMENT: usize = 8;
 
 #[derive(Default)]
@@ -143,7 +143,7 @@ impl<'a> Table<'a> {
         self.lengths[i * (self.b.len() + 1) + j]
     }
 
-    /// Walks from the ends of both strings to a start and calls `shared` for every place that they share.
+    /// Backtracks from the ends of both strings, and calls `shared` for each pair of positions in the subsequence.
     fn walk(&self, mut shared: impl FnMut(usize, usize)) {
         let (mut i, mut j) = (self.a.len(), self.b.len());
         while i > 0 && j > 0 {

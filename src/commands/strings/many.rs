@@ -13,7 +13,7 @@ pub fn mget(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResul
     keyspace.expect_each(call.args.from(1), |key| {
         let string: Option<StrRef> = match keyspace.get(key, call.now) {
             Some(ValueRef::Str(string)) => Some(string),
-            // Another type reads as absent.
+            // A key of another type is treated as missing.
             _ => None,
         };
         write(string, reply);
@@ -41,7 +41,7 @@ pub fn msetnx(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> Comman
     Ok(())
 }
 
-/// `MSETEX numkeys key value [key value ...]`, and behind it options of SET, which hold for all keys together.
+/// `MSETEX numkeys key value [key value ...]`, followed by SET options that apply to all keys together.
 pub fn msetex(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
     let keys = call.int_at_least(1, 1, "ERR invalid numkeys value")?;
     let end = usize::try_from(keys).ok();
@@ -75,7 +75,7 @@ fn check_pairs(call: &Call, command: &str) -> CommandResult {
     }
 }
 
-/// A damaged value must be found before the first key is set.
+/// Validates all values first, so that a damaged one fails the command before any key is set.
 fn check_values(call: &Call, mut keys: impl Iterator<Item = usize>) -> CommandResult {
     keys.try_for_each(|at| call.value(at + 1).map(drop))
 }

@@ -7,7 +7,7 @@ use super::super::{Call, CommandError};
 use super::compare::Comparison;
 use super::SINCE_SEMANTICS as SINCE;
 
-/// Which of these commands reads the options; some words mean something to one of them only.
+/// The command whose options are parsed. Some options are valid for only one of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum For {
     Set,
@@ -15,7 +15,7 @@ pub enum For {
     GetEx,
 }
 
-/// What stood behind the key (and the value).
+/// The options after the key and value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Options {
     pub only_new: bool,
@@ -29,7 +29,7 @@ pub struct Options {
 }
 
 impl Options {
-    /// Reads the arguments from `first` on. Words may repeat; those that exclude each other are a syntax error.
+    /// Parses the arguments from `first` on. Options may repeat; conflicting ones are a syntax error.
     pub fn read(call: &Call, first: usize, reader: For) -> Result<Options, CommandError> {
         let mut options = Options::default();
         let mut at = first;
@@ -39,7 +39,7 @@ impl Options {
         Ok(options)
     }
 
-    /// The deadline of what is set by `command`.
+    /// The expiry for the value being set. `command` is the name used in errors.
     pub fn deadline(
         &self,
         keyspace: &Keyspace,
@@ -57,7 +57,7 @@ impl Options {
         self.only_new || self.only_existing || self.comparison.is_some()
     }
 
-    /// Takes up the option at `at` and tells how many arguments it has.
+    /// Parses the option at `at`, and returns its number of arguments.
     fn take(&mut self, call: &Call, at: usize, reader: For) -> Result<usize, CommandError> {
         let is = |word| call.is_word(at, word);
         let (set, one) = (reader != For::GetEx, reader == For::Set);
@@ -88,7 +88,7 @@ impl Options {
     }
 }
 
-/// The moment of the shard's time that argument `index` tells, in `unit`; `command` names the command in the error.
+/// Parses argument `index` in `unit` as an expiry time on the shard's clock. `command` is the name used in errors.
 pub fn moment(
     keyspace: &Keyspace,
     call: &Call,

@@ -30,14 +30,13 @@ pub fn getrange(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandR
     Ok(())
 }
 
-/// The bytes from `start` to `end`, both included, both counted from the end when negative.
+/// The byte range from `start` to `end` inclusive. Negative indexes count from the end.
 fn part(length: usize, start: i64, end: i64) -> Range<usize> {
     if start < 0 && end < 0 && start > end {
         return 0..0;
     }
     let length = length as i64;
-    // What lies before the first byte counts as the first byte, also for `end`: Redis answers
-    // GETRANGE k 0 -100 with one byte.
+    // Clamp indexes before the start to the first byte, even `end`: Redis returns one byte for GETRANGE k 0 -100.
     let place = |at: i64| if at < 0 { (length + at).max(0) } else { at };
     let (start, end) = (place(start), place(end).min(length - 1));
     if start > end {

@@ -17,7 +17,7 @@ pub fn get(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult
     Ok(())
 }
 
-/// A string, or a null where there is none.
+/// Writes a string, or null if there is none.
 #[inline]
 pub fn write(value: Option<StrRef>, reply: &mut Reply) {
     match value {
@@ -33,7 +33,7 @@ pub fn write(value: Option<StrRef>, reply: &mut Reply) {
 
 pub fn set(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
     let (key, value) = (call.arg(1), call.value(2)?);
-    // Nearly every SET there is.
+    // Fast path: almost every SET has no options.
     if call.len() == 3 {
         keyspace.store_str(key, value, Deadline::None, call.now);
         keyspace.notify(STRING, "set", key);
@@ -64,7 +64,7 @@ pub fn set(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandRe
     Ok(())
 }
 
-/// SET with NX of a key that is there: many ask again and again for a lock that another one has.
+/// No-op detection for SET NX on an existing key, which is common when clients poll for a lock.
 pub fn leave_for_set(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> bool {
     let Ok(options) = Options::read(call, 3, For::Set) else {
         return false;
@@ -95,7 +95,7 @@ pub fn setnx(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> Command
     Ok(())
 }
 
-/// SETNX of a key that is there.
+/// No-op detection for SETNX on an existing key.
 pub fn leave_for_setnx(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> bool {
     let is_left = keyspace.contains(call.arg(1), call.now);
     if is_left {

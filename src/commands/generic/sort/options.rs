@@ -9,7 +9,7 @@ pub struct SortOptions<'a> {
     pub by: Option<SortBy<'a>>,
     pub gets: Vec<Pattern<'a>>,
     pub descending: bool,
-    /// By bytes, not by number.
+    /// Compare as byte strings instead of numbers.
     pub alpha: bool,
     /// Offset and count.
     pub limit: Option<(i64, i64)>,
@@ -18,7 +18,7 @@ pub struct SortOptions<'a> {
 
 /// What the elements are sorted by.
 pub enum SortBy<'a> {
-    /// A pattern that is the same for all: nothing is sorted.
+    /// A constant pattern, which disables sorting.
     Nothing,
     Key(Pattern<'a>),
 }
@@ -60,19 +60,20 @@ impl<'a> SortOptions<'a> {
         Ok(options)
     }
 
-    /// The part of `len` elements that LIMIT leaves.
+    /// The range of `len` elements that LIMIT selects.
     pub fn range(&self, len: usize) -> std::ops::Range<usize> {
         let Some((offset, count)) = self.limit else {
             return 0..len;
         };
         let start = usize::try_from(offset.max(0)).map_or(len, |offset| offset.min(len));
-        // A negative count takes all.
+        // A negative count means all elements.
         let count = usize::try_from(count).unwrap_or(len);
         start..start.saturating_add(count).min(len)
     }
 }
 
-/// The error for a user who may not read every key, where a call has options that lead to any. What is wrong with the call its handler says.
+/// The error for a user who may not read all keys, if the call has options that can reach arbitrary keys. Syntax errors
+/// are left to the handler.
 pub fn refusal(args: &Args) -> Option<&'static str> {
     let is_word = |at: usize, word: &str| args.at(at).eq_ignore_ascii_case(word.as_bytes());
     let mut at = 2;

@@ -6,10 +6,10 @@ use super::run::{chosen, elements};
 use crate::{Call, CommandError, Further};
 use ringfort_store::{Keyspace, Timestamp, ValueRef};
 
-/// A pattern taken apart.
+/// A parsed pattern.
 pub enum Pattern<'a> {
     Element,
-    /// Without a star: refers to nothing.
+    /// A pattern without `*`, which refers to no key.
     Constant,
     Key {
         before: &'a [u8],
@@ -27,7 +27,7 @@ impl<'a> Pattern<'a> {
             return Pattern::Constant;
         };
         let (before, rest) = (&text[..star], &text[star + 1..]);
-        // An arrow with nothing behind it belongs to the key.
+        // A trailing `->` is part of the key.
         let arrow = memchr::memmem::find(rest, b"->").filter(|arrow| arrow + 2 < rest.len());
         Pattern::Key {
             before,
@@ -49,7 +49,7 @@ impl<'a> Pattern<'a> {
         }
     }
 
-    /// What the pattern refers to for an element.
+    /// The value that the pattern refers to for an element.
     pub fn look_up(&self, keyspace: &Keyspace, element: &[u8], now: Timestamp) -> Option<Vec<u8>> {
         let field = match self {
             Pattern::Element => return Some(element.to_vec()),
@@ -68,8 +68,8 @@ impl<'a> Pattern<'a> {
     }
 }
 
-/// The keys that BY and GET refer to, which only the elements tell. Where keys lie in several shards, these
-/// have to be brought to the sorted key before the command runs. None where the command fails anyway.
+/// The keys that BY and GET refer to, which depend on the elements. If they are on other shards, they must be fetched
+/// before the command runs. Fails if the command would fail anyway.
 pub fn pattern_keys(keyspace: &Keyspace, call: &Call) -> Result<Further, CommandError> {
     let options = SortOptions::parse(call, true)?;
     let mut patterns: Vec<&Pattern> = options.gets.iter().collect();
@@ -82,9 +82,9 @@ pub fn pattern_keys(keyspace: &Keyspace, call: &Call) -> Result<Further, Command
     }
     let value = keyspace.peek(call.arg(1), call.now);
     let elements = match (&options.by, &value) {
-        // All have to be weighed.
+        // Every element needs its weight.
         (Some(SortBy::Key(_)), _) => elements(value)?,
-        // Each copy of a set has an order of its own.
+        // Each copy of a set may iterate in a different order.
         (Some(SortBy::Nothing), Some(ValueRef::Set(_))) => elements(value)?,
         _ => chosen(value, keyspace, call, &options)?,
     };

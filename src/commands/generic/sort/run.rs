@@ -1,4 +1,4 @@
-//! Sorts.
+//! The sorting itself.
 
 use std::cmp::Ordering;
 
@@ -8,16 +8,16 @@ use crate::{Call, CommandError};
 use ringfort_protocol::{parse_f64, parse_f64_loosely, Reply};
 use ringfort_store::{Keyspace, ValueRef};
 
-/// What decides an element's place.
+/// An element's sort key.
 enum Weight {
     Number(f64),
-    /// `None`: the key that BY names is not there.
+    /// `None` if the key that BY names does not exist.
     Text(Option<Vec<u8>>),
     /// The element itself, as text.
     Element,
 }
 
-/// The rows of the answer: the elements, or what GET refers to for each. Nothing is written into `reply`.
+/// The rows of the reply: the elements, or the GET values for each. Writes nothing to `reply`.
 pub fn sorted(
     keyspace: &Keyspace,
     call: &Call,
@@ -25,7 +25,7 @@ pub fn sorted(
     reply: &Reply,
 ) -> Result<Vec<Option<Vec<u8>>>, CommandError> {
     let value = keyspace.get(call.arg(1), call.now);
-    // To put an element into its place takes as long as to look it up.
+    // Sorting an element costs about as much as looking it up.
     reply.expect_look_ups(value.map_or(0, |value| value.elements()))?;
     let chosen = chosen(value, keyspace, call, options)?;
     Ok(match options.gets.is_empty() {
@@ -34,7 +34,7 @@ pub fn sorted(
     })
 }
 
-/// The elements that the answer is made of, in its order.
+/// The selected elements, in reply order.
 pub fn chosen(
     value: Option<ValueRef<'_>>,
     keyspace: &Keyspace,
@@ -49,7 +49,7 @@ pub fn chosen(
                 elements.reverse();
             }
         }
-        // The order of a set is no property of its members: what is stored must not depend on it.
+        // A set's iteration order is not determined by its members, so the stored result must not depend on it.
         Some(SortBy::Nothing) if options.store.is_some() => {
             elements = ordered(elements, options.descending, |_| Ok(Weight::Element))?;
         }
@@ -81,7 +81,7 @@ fn rows(
         .collect()
 }
 
-/// The elements of a list, set or sorted set in their own order; none where there is no key.
+/// The elements of a list, set or sorted set in their natural order; empty if the key does not exist.
 pub fn elements(value: Option<ValueRef<'_>>) -> Result<Vec<Vec<u8>>, CommandError> {
     Ok(match value {
         None => Vec::new(),
@@ -110,7 +110,7 @@ fn weight(
     }
 }
 
-/// The number that a text is, up to a NUL in it.
+/// Parses `text` as a number, up to the first NUL.
 fn number(text: &[u8], call: &Call) -> Result<f64, CommandError> {
     let text = &text[..memchr::memchr(0, text).unwrap_or(text.len())];
     let number = match () {
@@ -123,7 +123,7 @@ fn number(text: &[u8], call: &Call) -> Result<f64, CommandError> {
     ))
 }
 
-/// As C's `strtod` reads it, and with it Redis 7: behind blanks. Nothing is 0.
+/// Parses like C's `strtod`, as Redis 7 does: leading whitespace is skipped, and an empty string is 0.
 fn like_strtod(text: &[u8]) -> Option<f64> {
     let is_blank = |byte: &u8| matches!(byte, b' ' | b'\t' | b'\n' | b'\r' | 0x0b | 0x0c);
     let start = text.iter().position(|byte| !is_blank(byte)).unwrap_or(0);
@@ -151,7 +151,7 @@ fn ordered(
 
 fn compare(a: &(Weight, Vec<u8>), b: &(Weight, Vec<u8>)) -> Ordering {
     match (&a.0, &b.0) {
-        // Elements of the same weight in the order of their bytes, so that the answer is always the same.
+        // Break ties by comparing the elements' bytes, so that the result is deterministic.
         (Weight::Number(x), Weight::Number(y)) => {
             let by_number = x.partial_cmp(y).unwrap_or(Ordering::Equal);
             by_number.then_with(|| a.1.cmp(&b.1))

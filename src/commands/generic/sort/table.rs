@@ -1,4 +1,4 @@
-//! Declarations of SORT and SORT_RO, and of what a node runs in the place of SORT.
+//! Declarations of SORT, SORT_RO and the internal read-only replacement for SORT.
 
 use crate::framework::spec::{
     Acl, Arg, Arity, Begin, Command, Find, Flags, KeyFlags, KeySpec, Run,

@@ -9,7 +9,7 @@ use super::super::super::acl_log::AclLogEntry;
 use super::super::super::{Call, CommandError, CommandResult, Host};
 use crate::framework::registry::subcommand_syntax;
 
-/// Entries shown unless a count says otherwise.
+/// The number of entries shown if no count is given.
 const COUNT_DEFAULT: usize = 10;
 
 pub fn log(host: &dyn Host, call: &Call, reply: &mut Reply) -> CommandResult {

@@ -1,4 +1,4 @@
-//! ACL GENPASS: chance from the system, in hexadecimal digits.
+//! ACL GENPASS: random bytes from the operating system, in hexadecimal.
 
 use ringfort_protocol::Reply;
 

@@ -22,7 +22,7 @@ const FOR_ALL: Command = Command {
     ..FOR_ADMINS
 };
 
-/// Others see at once what it does, so all that its connection has asked before comes first.
+/// A change waits for its connection's earlier commands, because other clients see it immediately.
 const CHANGES: Flags = FOR_ADMINS.flags.and(Flags::AFTER_OTHERS);
 
 pub const ACL: Command = Command {
@@ -138,7 +138,7 @@ pub const ACL: Command = Command {
             ],
             run: Run::Session(users::change),
             flags: CHANGES,
-            // Nodes that do not know users would let them do everything.
+            // Nodes without user support would give these users full permissions.
             semantics: 3,
             history: &[
                 ("6.2.0", "Accepts `channels`."),

@@ -1,4 +1,5 @@
-//! ACL: what it tells of the users. What changes them is left to the node, because the whole cluster has to agree.
+//! The ACL subcommands on users. Queries are answered here. Changes are deferred to the node, because the whole cluster
+//! must agree on them.
 
 use ringfort_protocol::{Args, OwnedArgs, Reply};
 
@@ -83,13 +84,13 @@ fn write_rights((commands, keys, channels, databases): ShownRights, reply: &mut 
     }
 }
 
-/// SETUSER and DELUSER. Passwords take long, so all of it is left to the node.
+/// SETUSER and DELUSER. Hashing passwords is slow, so the whole command is deferred to the node.
 pub fn change(session: &mut Session, _: &dyn Host, call: &Call, _: &mut Reply) -> CommandResult {
     session.pending = Some(Pending::Users(OwnedArgs::copy_of(&call.args)));
     Ok(())
 }
 
-/// SAVE and LOAD: the file is the node's business.
+/// SAVE and LOAD. The node accesses the file.
 pub fn with_file(
     session: &mut Session,
     host: &dyn Host,
@@ -103,7 +104,7 @@ pub fn with_file(
     Ok(())
 }
 
-/// Whether a user may make a call, without making it.
+/// Checks whether a user may make a call, without running it.
 pub fn dryrun(host: &dyn Host, call: &Call, reply: &mut Reply) -> CommandResult {
     let users = host.users();
     let Some(user) = users.find(call.arg(2)) else {

@@ -38,7 +38,7 @@ fn words(names: impl ExactSizeIterator<Item = &'static str>, prefix: &str, reply
     names.for_each(|name| reply.simple(&format!("{prefix}{name}")));
 }
 
-/// First key, last key and step: what clients knew before there were key specifications.
+/// First key, last key and step: the legacy form from before key specifications.
 fn key_range(specs: &[KeySpec]) -> (i64, i64, i64) {
     let mut range: Option<(i64, i64, i64)> = None;
     for spec in specs {
@@ -52,7 +52,7 @@ fn key_range(specs: &[KeySpec]) -> (i64, i64, i64) {
         };
         range = match range {
             None => Some((begin, last, step as i64)),
-            // Neighbours become one range.
+            // Merge adjacent ranges.
             Some((first, before, _)) if before + 1 == begin => Some((first, last, step as i64)),
             other => other,
         };
@@ -101,7 +101,7 @@ fn begin_search(begin: Begin, reply: &mut Reply) {
     }
 }
 
-/// Where keys begin unknown to clients, they end unknown too.
+/// If the start of the keys is reported as unknown, so is their extent.
 fn shown_find(spec: &KeySpec) -> Find {
     match spec.begin {
         Begin::Found(_) => Find::Unknown,
@@ -131,7 +131,7 @@ fn find_keys(find: Find, reply: &mut Reply) {
     }
 }
 
-/// `type` and the head of `spec`, whose fields follow.
+/// Writes `type` and the map header of `spec`. The caller writes the fields.
 fn typed(name: &str, fields: usize, reply: &mut Reply) {
     reply.map(2);
     reply.bulk(b"type");

@@ -29,7 +29,7 @@ pub fn getkeysandflags(host: &dyn Host, call: &Call, reply: &mut Reply) -> Comma
     Ok(())
 }
 
-/// The command that was asked about, and its keys.
+/// The queried command and its keys.
 fn keys<'a>(
     host: &dyn Host,
     call: &Call<'a>,
@@ -37,7 +37,7 @@ fn keys<'a>(
     let inner = call.args.tail().tail();
     let found = find(host, &inner).ok_or(CommandError::new("ERR Invalid command specified"))?;
     let command = found.command;
-    // Shard channels have slots, and are no keys.
+    // Shard channels have slots, but are not keys.
     let mut specs = command.keys.iter();
     if specs.all(|spec| spec.flags.has(KeyFlags::NOT_KEY)) {
         return Err(CommandError::new("ERR The command has no key arguments"));

@@ -46,7 +46,7 @@ pub const COMMAND: Command = Command {
             name: "GETKEYS",
             complexity: "O(N), N: arguments",
             summary: "Finds the keys among the arguments of a command.",
-            // Redis 8.2 takes one word less, of which no key can come. Programs see this number.
+            // Redis 8.2 accepts one argument fewer, but such a call cannot contain a key. Clients see this arity.
             arity: Arity::AtLeast(4),
             run: Run::Admin(keys::getkeys),
             ..SUBCOMMAND

@@ -1,6 +1,6 @@
-//! DEBUG DIGEST: a sum over keys and values that does not depend on where they are or in which order they
-//! came. Not Redis' sum: two servers of ours agree, a Redis and ours do not. Whether replicas are the same is another question, where the
-//! order of a set's members counts, because later commands go by it: `store/digest.rs`.
+//! DEBUG DIGEST: a checksum of keys and values that is independent of their location and insertion order. It is
+//! comparable between ringfort servers, but not with Redis. Replicas are compared with a different digest
+//! (`store/digest.rs`), which includes the order of a set's members because later commands depend on it.
 
 use std::hash::Hasher;
 
@@ -13,7 +13,7 @@ use ringfort_store::{Databases, Keyspace, StrRef, StreamId, ValueRef};
 use super::super::super::element::expect_values;
 use super::super::super::{Call, CommandResult};
 
-/// Hexadecimal digits of a digest, as many as Redis'.
+/// The number of hexadecimal digits in a digest, as in Redis.
 const DIGITS: usize = 40;
 
 pub fn digest(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandResult {
@@ -69,14 +69,14 @@ fn value_digest(value: ValueRef<'_>) -> u128 {
             }
             hash.finish()
         }
-        // Without an order: what is added up may come as it likes.
+        // Summing the members' hashes makes the digest independent of their order.
         ValueRef::Set(set) => unordered(b's', set.iter(), |hash, member| hash.element(member)),
         ValueRef::Hash(fields) => unordered(b'h', fields.iter(), |hash, (field, value)| {
             hash.element(field);
             hash.element(value);
         }),
         ValueRef::Stream(stream) => {
-            // Entries and groups, as Redis does not count either how they lie.
+            // Hash the entries and groups but, like Redis, not their storage layout.
             let mut hash = Hash::new(b'x');
             for entry in stream.entries_from(StreamId::MIN) {
                 hash.bytes(&entry.id.to_bytes());
@@ -102,7 +102,7 @@ fn value_digest(value: ValueRef<'_>) -> u128 {
             hash.bytes(&ringfort_store::rdb::dump(value, false));
             hash.finish()
         }
-        // Without the graph, which chance has made.
+        // Exclude the graph, which is built randomly.
         ValueRef::VectorSet(set) => unordered(b'v', 0..set.len(), |hash, index| {
             hash.bytes(set.element(index));
             hash.bytes(&set.raw_vector(index).bytes);
@@ -132,7 +132,7 @@ fn unordered<T>(kind: u8, parts: impl Iterator<Item = T>, put: impl Fn(&mut Hash
     hash.finish()
 }
 
-/// Hashes parts so that their borders count.
+/// Hashes parts with length prefixes, so that their boundaries affect the result.
 struct Hash(SipHasher13);
 
 impl Hash {

@@ -6,7 +6,7 @@ use ringfort_store::{rdb, Keyspace, ValueRef};
 use super::super::super::element::expect_values;
 use super::super::super::{Call, CommandError, CommandResult};
 
-/// Bytes of a DUMP payload beside the value: type in front, version and checksum behind.
+/// The framing bytes of a DUMP payload: the type before the value, and the version and checksum after it.
 const DUMP_FRAME_BYTES: usize = 1 + 2 + 8;
 
 pub fn object(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
@@ -24,7 +24,7 @@ pub fn object(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandRes
         return Err(CommandError::NoSuchKey);
     };
     let mut text = format!("Value at:0x0 refcount:1 encoding:{encoding}");
-    // FAST leaves out what costs time with large values.
+    // FAST omits the field that is expensive for large values.
     if call.len() == 3 {
         expect_values(reply, std::iter::once(value))?;
         let bytes = rdb::dump(value, false)

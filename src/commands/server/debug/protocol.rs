@@ -7,11 +7,11 @@ use super::super::super::{Call, CommandError, CommandResult, Host};
 const WRONG_TYPE: &str = "ERR Wrong protocol type name. Please use one of the following: \
     string|integer|double|bignum|null|array|set|map|attrib|push|verbatim|true|false";
 
-/// What Redis answers; clients compare it digit by digit.
+/// The value that Redis returns. Clients compare it exactly.
 #[allow(clippy::approx_constant)]
 const NO_PI: f64 = 3.141;
 
-/// A complete attribute of RESP3, which stands before the reply proper.
+/// A complete RESP3 attribute, which precedes the actual reply.
 const ATTRIBUTE: &[u8] = b"|1\r\n$14\r\nkey-popularity\r\n*2\r\n$7\r\nkey:123\r\n:90\r\n";
 
 /// A complete push message.

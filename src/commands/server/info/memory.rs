@@ -44,7 +44,7 @@ pub fn memory(source: &Source, lines: &mut Lines) {
     );
 }
 
-/// What does not count against `maxmemory`. Redis' fields keep their order.
+/// Memory that does not count against `maxmemory`. Redis' fields keep their order.
 fn overhead(source: &Source, lines: &mut Lines) {
     let memory = &source.report.memory;
     let parts = &memory.parts;
@@ -64,7 +64,7 @@ fn overhead(source: &Source, lines: &mut Lines) {
     }
 }
 
-/// One state of Lua runs both scripts and functions.
+/// One Lua state runs both scripts and functions.
 fn scripts(memory: &MemoryReport, lines: &mut Lines) {
     lines.put("used_memory_vm_eval", memory.lua_bytes);
     both(lines, "used_memory_lua", memory.lua_bytes);
@@ -93,7 +93,7 @@ fn fragmentation(source: &Source, lines: &mut Lines) {
     lines.put("mem_fragmentation_bytes", memory.fragmentation_bytes());
 }
 
-/// A number of bytes, and the same for people.
+/// Writes a byte count and its human-readable form.
 fn both(lines: &mut Lines, name: &str, bytes: u64) {
     lines.put(name, bytes);
     lines.put(&format!("{name}_human"), human(bytes));

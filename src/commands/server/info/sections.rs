@@ -161,7 +161,7 @@ pub fn replication(source: &Source, lines: &mut Lines) {
         );
     }
     lines.put("master_failover_state", "no-failover");
-    // Each has a stream of its own. Of several the last is shown.
+    // Each external replica has its own stream. Show the most recent one.
     let last = mirrors.last();
     let own_id = &source.report.identity.replication_id;
     lines.put("master_replid", last.map_or(own_id, |mirror| &mirror.id));
@@ -185,7 +185,7 @@ pub fn cpu(source: &Source, lines: &mut Lines) {
     seconds("used_cpu_user", cpu.user);
     seconds("used_cpu_sys_children", cpu.system_children);
     seconds("used_cpu_user_children", cpu.user_children);
-    // There is no main thread: the workers are all alike.
+    // There is no main thread: all workers are equal.
     seconds("used_cpu_sys_main_thread", cpu.system);
     seconds("used_cpu_user_main_thread", cpu.user);
 }
@@ -210,7 +210,7 @@ pub fn shardmap(source: &Source, lines: &mut Lines) {
     lines.put("split_slots", slots.join(","));
 }
 
-/// What Redis has no field for.
+/// Fields that Redis does not have.
 pub fn ringfort(source: &Source, lines: &mut Lines) {
     let (report, log) = (&source.report, &source.report.log);
     let startup = source.host.settings().startup();

@@ -1,4 +1,4 @@
-//! INFO stats, commandstats, errorstats, latencystats and keyspace: what was done, and what there is.
+//! INFO stats, commandstats, errorstats, latencystats and keyspace: activity counters and dataset sizes.
 
 use crate::report::CommandUse;
 
@@ -114,7 +114,7 @@ pub fn threads(source: &Source, lines: &mut Lines) {
     }
 }
 
-/// What Redis counts and this server does not do.
+/// Redis counters for things that this server does not do.
 const NOT_HERE: &[&str] = &[
     "latest_fork_usec",
     "total_forks",
@@ -123,7 +123,7 @@ const NOT_HERE: &[&str] = &[
     "unexpected_error_replies",
 ];
 
-/// Those that clients call.
+/// The statistics of client commands, without internal ones.
 fn commands<'a>(source: &'a Source) -> impl Iterator<Item = &'a CommandUse> {
     let all = source.report.commands.iter();
     all.filter(|used| !used.is_internal())
