@@ -1,5 +1,5 @@
-//! Users and what they may do: rules in the words of ACL SETUSER, and the question whether a user may run a command with its arguments. Plain
-//! values; where they are kept, and who speaks as whom, is the node's business.
+//! Users and their permissions: rules in the syntax of ACL SETUSER, and the check whether a user may make a call. Plain
+//! values only: the node stores the users and tracks which one each connection uses.
 
 mod acting;
 mod channels;

@@ -1,5 +1,5 @@
-//! CLUSTER, READONLY, READWRITE and ASKING: what cluster-aware clients ask. The cluster's shape comes from the node as
-//! a [`RedisClusterView`]; these commands never change it.
+//! CLUSTER, READONLY, READWRITE and ASKING: the commands of cluster-aware clients. The node supplies the topology as a
+//! [`RedisClusterView`]; these commands never change it.
 
 pub mod port;
 mod refused;
@@ -19,7 +19,7 @@ use ringfort_protocol::Reply;
 use super::{Call, CommandError, CommandResult, Host, Pending, Session};
 use view::SLOTS;
 
-/// Redis' words, then where to go.
+/// Redis' error, followed by a hint on which port to use.
 fn disabled(host: &dyn Host) -> CommandError {
     let port = host.settings().startup().cluster.cluster_port;
     CommandError::new(match port {
@@ -30,7 +30,7 @@ fn disabled(host: &dyn Host) -> CommandError {
     })
 }
 
-/// Cluster-aware clients come in by the cluster port alone.
+/// These commands are available only on the cluster port.
 fn check_port(session: &Session, host: &dyn Host) -> CommandResult {
     match session.is_cluster {
         true => Ok(()),
@@ -39,7 +39,7 @@ fn check_port(session: &Session, host: &dyn Host) -> CommandResult {
 }
 
 fn asking(session: &mut Session, host: &dyn Host, _: &Call, reply: &mut Reply) -> CommandResult {
-    // Slots never stand between two nodes: there is no -ASK to be asked for.
+    // Clients never see a slot in migration, so there are no -ASK redirects.
     check_port(session, host)?;
     reply.ok();
     Ok(())
@@ -60,7 +60,7 @@ fn readwrite(session: &mut Session, host: &dyn Host, _: &Call, reply: &mut Reply
     Ok(())
 }
 
-/// On both ports: it also tells plain clients which keys share a shard.
+/// Available on both ports, so that plain clients can also find out which keys share a shard.
 fn keyslot(host: &dyn Host, call: &Call, reply: &mut Reply) -> CommandResult {
     reply.int(i64::from(host.slot_of(call.arg(2))));
     Ok(())
@@ -100,14 +100,14 @@ fn myid(session: &mut Session, host: &dyn Host, _: &Call, reply: &mut Reply) -> 
     Ok(())
 }
 
-/// All workers have links of their own, one for each kind of traffic.
+/// Each worker has its own links, one for each kind of traffic.
 fn links(session: &mut Session, host: &dyn Host, _: &Call, _: &mut Reply) -> CommandResult {
     check_port(session, host)?;
     session.pending = Some(Pending::Links(session.proto));
     Ok(())
 }
 
-/// Which copies there are is no client's business: every node is shown as a master without replicas.
+/// Replicas are hidden from clients: every node appears as a master without replicas.
 fn replicas(
     session: &mut Session,
     host: &dyn Host,
@@ -120,7 +120,7 @@ fn replicas(
     Ok(())
 }
 
-/// Nobody reports failures of others: each shard's leader is found by election.
+/// There are no failure reports: each shard elects its own leader.
 fn failure_reports(
     session: &mut Session,
     host: &dyn Host,
@@ -170,7 +170,7 @@ fn get_keys(session: &mut Session, host: &dyn Host, call: &Call, _: &mut Reply) 
     Ok(())
 }
 
-/// The slot of this number, if there is one.
+/// The number as a slot, if it is in range.
 fn slot(number: i64) -> Option<u16> {
     u16::try_from(number).ok().filter(|&slot| slot < SLOTS)
 }

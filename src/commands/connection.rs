@@ -1,4 +1,4 @@
-//! The connection itself: protocol version, login, database. Here are the commands of a few lines.
+//! Connection commands: protocol version, login and database selection. The short handlers are in this file.
 
 mod client;
 mod client_filter;
@@ -25,7 +25,7 @@ use super::{Call, CommandError, CommandResult, Host, Session, Subscribed};
 
 fn ping(session: &mut Session, _: &dyn Host, call: &Call, reply: &mut Reply) -> CommandResult {
     match call.len() {
-        // Where messages have no type of their own, this reply must look like one.
+        // RESP2 has no push type, so a subscriber's reply must look like a message.
         1 | 2 if session.subscribed.is_to_channels() && !reply.is_resp3() => {
             reply.array(2);
             reply.bulk(b"pong");

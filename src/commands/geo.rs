@@ -1,4 +1,5 @@
-//! Places on the earth, as members of sorted sets: every command of the family. The handlers are beside, by what they do.
+//! Declarations of the geospatial commands, which store locations as members of sorted sets. The handlers are in the
+//! submodules.
 
 mod area;
 mod places;
@@ -19,7 +20,7 @@ const BASE: Command = Command {
     ..Command::BASE
 };
 
-/// A key behind a word.
+/// The specification of a key that follows a keyword.
 const fn behind(word: &'static str, from: i32) -> KeySpec {
     KeySpec {
         begin: Begin::Keyword { word, from },

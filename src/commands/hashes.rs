@@ -1,4 +1,4 @@
-//! Hashes: every command of the family. The handlers are beside, by what they do.
+//! Declarations of the hash commands. The handlers are in the submodules.
 
 mod counted;
 mod deadlines;

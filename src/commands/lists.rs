@@ -1,4 +1,4 @@
-//! Lists: every command of the family. The handlers are beside, by what they do.
+//! Declarations of the list commands. The handlers are in the submodules.
 
 mod blocking;
 mod pop;
@@ -21,7 +21,7 @@ use crate::internal::echoes::SAME;
 use crate::internal::split::PerShardPlan;
 use ringfort_store::list::Side;
 
-/// What is said of a list to which elements came, and of one from which they went.
+/// The keyspace event for a push at this end.
 fn pushed(side: Side) -> &'static str {
     match side {
         Side::Head => "lpush",
@@ -465,8 +465,8 @@ fn side(call: &Call, index: usize) -> Result<Side, CommandError> {
     }
 }
 
-/// First index and length of the part of `len` elements that `start` and `stop` name, both inclusive and
-/// negative from the end.
+/// The first index and the length of the range `start` to `stop` in a list of `len` elements. Both are inclusive, and
+/// negative values count from the end.
 fn span(start: i64, stop: i64, len: usize) -> (usize, usize) {
     let len = len as i64;
     let from_end = |index: i64| if index < 0 { index + len } else { index };

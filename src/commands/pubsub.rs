@@ -1,5 +1,5 @@
-//! Publish and subscribe: every command of the family. The handlers are beside. Who listens to what is the node's business
-//! ([`super::Host`]); here are the replies.
+//! Declarations of the pub/sub commands. The handlers, in the submodules, write the replies; the node tracks the
+//! subscriptions ([`super::Host`]).
 
 mod ask;
 mod publish;
@@ -11,7 +11,7 @@ use super::acl::ChannelUse;
 use super::help::HELP;
 use crate::framework::spec::{Arg, Arity, Command, CommandFamily, Flags, KeyFlags, KeySpec, Run};
 
-/// What all commands share that change the subscriptions of their connection.
+/// The flags of all commands that change their connection's subscriptions.
 const OF_CONNECTION: Flags = Flags::PUBSUB
     .and(Flags::NOSCRIPT)
     .and(Flags::LOADING)
@@ -24,7 +24,7 @@ const PUBLISHES: Flags = Flags::PUBSUB
     .and(Flags::FAST)
     .and(Flags::AFTER_OTHERS);
 
-/// Shard channels have slots like keys, and are none.
+/// Shard channels have slots like keys, but are not keys.
 const SHARD_CHANNELS: &[KeySpec] = &[KeySpec::range(1, -1, 1, KeyFlags::NOT_KEY)];
 
 pub static COMMANDS: &[Command] = &[

@@ -1,4 +1,4 @@
-//! Sets: every command of the family. The handlers are beside, by what they do.
+//! Declarations of the set commands. The handlers are in the submodules.
 
 mod combine;
 mod members;

@@ -1,4 +1,4 @@
-//! Sorted sets. The commands are declared in the tables beside, and run by the other files.
+//! Sorted sets. The table submodules declare the commands, and the others contain the handlers.
 
 mod add;
 mod algebra;

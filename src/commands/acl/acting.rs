@@ -1,19 +1,20 @@
-//! The users as whom scripts run. An entry holds their rights as text, and many entries hold the same.
+//! A cache of the users that scripts run as. A log entry holds the permissions as text, and many entries hold the same
+//! text.
 
 use std::cell::RefCell;
 use std::rc::Rc;
 
 use super::User;
 
-/// So many are kept by each thread.
+/// The cache size per thread.
 const KEPT_MAX: usize = 16;
 
 thread_local! {
-    /// Those that were asked for last come last.
+    /// Most recently used last.
     static KEPT: RefCell<Vec<Rc<User>>> = const { RefCell::new(Vec::new()) };
 }
 
-/// The user of these [rights](User::rights).
+/// The user with these serialized [permissions](User::rights).
 pub fn acting(rights: &[u8]) -> Rc<User> {
     KEPT.with_borrow_mut(|kept| {
         let known = kept.iter().rposition(|user| user.rights() == Some(rights));

@@ -1,6 +1,6 @@
 //! Which arguments of a command are channels.
 
-/// Arguments that are channels to which a user needs a right. To end a subscription everybody may.
+/// The arguments that need channel permissions. Unsubscribing needs none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChannelUse {
     None,
@@ -8,6 +8,6 @@ pub enum ChannelUse {
     First,
     /// All of them.
     Each,
-    /// All, and they are patterns.
+    /// All of them, as patterns.
     EachPattern,
 }

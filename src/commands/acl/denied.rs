@@ -1,4 +1,4 @@
-//! Why a user may not run a command, and how that is said.
+//! ACL denials and their error messages.
 
 use std::borrow::Cow;
 
@@ -7,7 +7,7 @@ use ringfort_protocol::Args;
 use super::super::{CommandError, Registered};
 use super::User;
 
-/// What is missing. Of what several selectors miss the last one here is told.
+/// The missing permission. If several selectors deny a call, the variant declared last is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DeniedWhat {
     Database,
@@ -17,7 +17,7 @@ pub enum DeniedWhat {
 }
 
 impl DeniedWhat {
-    /// As ACL LOG calls it.
+    /// The name used in ACL LOG.
     pub fn name(self) -> &'static str {
         match self {
             Self::Database => "database",
@@ -28,11 +28,11 @@ impl DeniedWhat {
     }
 }
 
-/// What a call lacks a right to.
+/// The reason why a call was denied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Denied {
     pub what: DeniedWhat,
-    /// Which argument it is; 0 for the command itself.
+    /// The index of the denied argument; 0 for the command itself.
     pub at: usize,
 }
 
@@ -42,12 +42,12 @@ impl Denied {
         at: 0,
     };
 
-    /// The error reply. It does not name keys, which may be secrets of others.
+    /// The error reply. It does not name keys, which may be confidential.
     pub fn error(self, user: &User, command: &Registered) -> CommandError {
         CommandError::new(format!("NOPERM {}", self.reason(user, command)))
     }
 
-    /// Without its code.
+    /// The error text without its code.
     pub fn reason(self, user: &User, command: &Registered) -> String {
         match self.what {
             DeniedWhat::Database => "No permissions to access database".into(),
@@ -61,7 +61,7 @@ impl Denied {
         }
     }
 
-    /// For those who ask about others (ACL DRYRUN).
+    /// The detailed text for ACL DRYRUN, which names the denied argument.
     pub fn explained(self, user: &User, command: &Registered, args: &Args) -> String {
         let kind = self.what.name();
         if self.what == DeniedWhat::Command {
@@ -80,7 +80,7 @@ impl Denied {
         )
     }
 
-    /// What EXEC answers for a command that was queued while it was allowed.
+    /// The error of EXEC for a command that was allowed when it was queued.
     pub fn since_queued(self) -> CommandError {
         let reason = match self.what {
             DeniedWhat::Command => "no permission to execute the command or subcommand",

@@ -1,19 +1,20 @@
-//! Users as a text of lines, as ACL LIST shows them: what ACL SAVE writes, and ACL LOAD reads.
+//! The ACL file that ACL SAVE writes and ACL LOAD reads: one line per user, in the format of ACL LIST.
 
 use super::merge::merged;
 use super::password::Hashing;
 use super::{RuleError, User, Users};
 
-/// The lines of all users. They hold hashes, no passwords.
+/// Formats one line per user. The lines contain hashes, never passwords.
 pub fn written<'a>(users: impl Iterator<Item = &'a User>) -> Vec<u8> {
     let line = |user: &User| [b"user ", user.name(), b" ", &user.rules(), b"\n"].concat();
     users.flat_map(line).collect()
 }
 
-/// Reads lines that may hold passwords too, and takes long then. Blank ones and those that begin with `#` say nothing.
+/// Parses an ACL file. It may contain plaintext passwords, which are slow to hash. Blank lines and lines that start
+/// with `#` are ignored.
 ///
 /// # Errors
-/// The number of a line, and what is wrong with it. The line is not repeated: it may hold a password.
+/// The line number and the reason. The line itself is not quoted, because it may contain a password.
 pub fn read(text: &[u8], hashing: &Hashing) -> Result<Vec<User>, String> {
     let mut users: Vec<User> = Vec::new();
     for (number, line) in (1..).zip(text.split(|byte| *byte == b'\n')) {
@@ -44,7 +45,7 @@ pub fn read(text: &[u8], hashing: &Hashing) -> Result<Vec<User>, String> {
 }
 
 impl Users {
-    /// The lines of all of them.
+    /// All users in the format of the ACL file.
     pub fn written(&self) -> Vec<u8> {
         written(self.all().map(|user| &**user))
     }

@@ -1,22 +1,22 @@
-//! What a user may do by HTTP. No command belongs to these rights, so each is a category of its own, without commands.
+//! A user's HTTP permissions. They correspond to no commands, so each is an ACL category of its own that contains none.
 
 use crate::framework::spec::Acl;
 
-/// A right to a part of what the HTTP port serves.
+/// Permission to use one part of the HTTP API.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HttpRight {
-    /// To see how the cluster is.
+    /// View the cluster's state.
     Status,
-    /// To change it: drain and remove nodes, move leaders.
+    /// Operate the cluster: drain and remove nodes, move leaders.
     Operate,
-    /// To read the keys that its patterns allow.
+    /// Read the keys that the user's patterns allow.
     Browse,
 }
 
 impl HttpRight {
     pub const ALL: [HttpRight; 3] = [HttpRight::Status, HttpRight::Operate, HttpRight::Browse];
 
-    /// As rules name it, behind `+@` or `-@`.
+    /// Its name in rules, after `+@` or `-@`.
     pub fn name(self) -> &'static str {
         match self {
             Self::Status => "status",
@@ -25,7 +25,7 @@ impl HttpRight {
         }
     }
 
-    /// The categories that hold it, as they hold the commands that do the like: INFO, SHUTDOWN, GET.
+    /// The categories that include it, by analogy with the corresponding command: INFO, SHUTDOWN or GET.
     pub fn categories(self) -> Acl {
         match self {
             Self::Status => Acl::STATUS.and(Acl::DANGEROUS),
@@ -34,7 +34,7 @@ impl HttpRight {
         }
     }
 
-    /// Its bit in a set of them.
+    /// Its bit in a set of HTTP permissions.
     pub(super) fn bit(self) -> u8 {
         1 << self as u8
     }

@@ -1,5 +1,5 @@
-//! The rights of a user while its commands of one key come one upon the other: mostly the next is allowed by the same rule as the one before, which one
-//! comparison shows. Decides nothing that [`User::check`] would decide otherwise.
+//! A fast ACL check for a series of single-key commands. The next command is usually allowed by the same rule as the
+//! previous one, which takes one comparison to verify. The result is always the same as that of [`User::check`].
 
 use ringfort_protocol::Args;
 use ringfort_store::word;
@@ -9,14 +9,14 @@ use super::pattern::{KeyRule, PatternStart};
 use super::selector::Selector;
 use super::User;
 
-/// Of one user in one database.
+/// The cached permissions of one user in one database.
 pub struct KeyRights<'a> {
     user: &'a User,
     database: u16,
-    /// A bit for each command that is allowed with the keys of `rule`; none where more than that has to be looked at.
+    /// One bit per command that is allowed with the keys of `rule`. Empty if the full check is needed.
     commands: &'a [u64],
     selector: &'a Selector,
-    /// By which a key was allowed last: its start, and all of it where that does not say enough.
+    /// The rule that last allowed a key: its prefix, and the full rule in case the prefix is not conclusive.
     start: PatternStart,
     rule: Option<&'a KeyRule>,
 }
@@ -51,7 +51,7 @@ impl<'a> KeyRights<'a> {
         has_command && (has_key() || self.finds(key, start, access)) || self.looks(command, args)
     }
 
-    /// Looks for the rule that allows a key.
+    /// Finds and caches the rule that allows a key.
     fn finds(&mut self, key: &[u8], start: u64, access: u8) -> bool {
         let found = self.selector.rule_for(key, start, access);
         if let Some((start, rule)) = found {

@@ -1,11 +1,11 @@
-//! A selector may come as one argument or as several: `(+get ~k*)` or `(+get` `~k*)`.
+//! Joins selectors that span several arguments: `(+get` `~k*)` becomes `(+get ~k*)`.
 
 use super::super::CommandError;
 
-/// Rules with every selector in one piece.
+/// The rules, with each selector joined into one.
 ///
 /// # Errors
-/// A selector has no end.
+/// If a selector has no closing parenthesis.
 pub(super) fn merged<'a>(
     rules: impl Iterator<Item = &'a [u8]>,
 ) -> Result<Vec<Vec<u8>>, CommandError> {

@@ -1,5 +1,5 @@
-//! Passwords as they are kept: as hashes, which tell nobody the password. New ones get a slow hash (argon2id), so that whoever steals a list of users cannot try
-//! many passwords. Those of Redis (SHA-256) are taken as they come.
+//! Password hashing. New passwords get a slow hash (argon2id), so that a stolen user list is hard to brute-force.
+//! Redis' SHA-256 hashes are accepted as they are.
 
 use argon2::password_hash::{PasswordHash as Phc, PasswordHasher, Salt, SaltString};
 use argon2::{Algorithm, Argon2, Params, Version};
@@ -10,20 +10,20 @@ use super::rule_error::RuleError;
 
 /// Length of a SHA-256 in hexadecimal digits.
 const FAST_DIGITS: usize = 64;
-/// What a slow hash costs: the least that OWASP recommends (19 MiB, two passes).
+/// The cost of a slow hash: OWASP's recommended minimum (19 MiB, two passes).
 const MEMORY_KIB: u32 = 19 * 1024;
 const PASSES: u32 = 2;
-/// What one that was made elsewhere may cost at most: each login pays it.
+/// The maximum cost of an imported hash, since every login pays it.
 const MEMORY_KIB_MAX: u32 = 64 * 1024;
 const PASSES_MAX: u32 = 8;
 const LANES_MAX: u32 = 4;
 const SALT_BYTES: usize = 16;
 
-/// How passwords become hashes.
+/// The parameters for hashing new passwords.
 #[derive(Clone)]
 pub struct Hashing {
     pub kind: PasswordHash,
-    /// What nobody can guess; another one for each command.
+    /// A secret random seed for salts, new for each command.
     pub seed: [u8; 32],
 }
 
@@ -32,17 +32,17 @@ pub fn sha256_hex(text: &[u8]) -> String {
     format!("{:x}", Sha256::digest(text))
 }
 
-/// Whether it takes long to try a password on a hash.
+/// Whether verifying a password against this hash is slow.
 pub fn is_slow(hash: &str) -> bool {
     hash.starts_with('$')
 }
 
-/// Whether a text is a hash that may be kept for a user.
+/// Whether `text` is an acceptable password hash.
 pub fn is_hash(text: &str) -> bool {
     checked(text.as_bytes()).is_ok()
 }
 
-/// A hash as somebody has given it, if it is one.
+/// Validates a hash supplied by a client.
 pub(super) fn checked(hash: &[u8]) -> Result<String, RuleError> {
     if hash.starts_with(b"$") {
         let text = std::str::from_utf8(hash).ok();
@@ -56,7 +56,7 @@ pub(super) fn checked(hash: &[u8]) -> Result<String, RuleError> {
     }
 }
 
-/// Whether it is a slow hash that says all that has to be known, in the usual order, and does not cost too much.
+/// Whether this is a complete argon2id hash in canonical form, within the cost limits.
 fn is_affordable(text: &str) -> bool {
     let Some((like, params)) = Phc::new(text).ok().and_then(|hash| {
         let (salt, output) = (hash.salt?, hash.hash?);
@@ -78,13 +78,13 @@ fn is_affordable(text: &str) -> bool {
 }
 
 impl Hashing {
-    /// The same hash for the same password wherever it is made with this seed. Takes long.
+    /// Hashes a password. The same seed gives the same hash on every node. Slow.
     pub fn digest(&self, password: &str) -> String {
         self.hash(super::DEFAULT_USER, password.as_bytes(), &[])
     }
 
-    /// The hash of a new password of a user. Passwords of one user have one salt, so that one that is given twice is one, and that a login costs the same
-    /// however many there are.
+    /// Hashes a user's new password. A user's passwords share one salt, so that duplicates are detected and the cost of
+    /// a login does not depend on their number.
     pub(super) fn hash(&self, user: &[u8], password: &[u8], known: &[String]) -> String {
         if self.kind == PasswordHash::Sha256 {
             return sha256_hex(password);
@@ -109,17 +109,17 @@ fn slow_hash(password: &[u8], params: Params, salt: &str) -> Option<String> {
     Some(hash.to_string())
 }
 
-/// All but the hash itself: costs and salt.
+/// The part before the hash value: the cost parameters and the salt.
 fn way_of(hash: &str) -> &str {
     hash.rsplit_once('$').map_or("", |(way, _)| way)
 }
 
-/// Which of the slow hashes among `known` is that of a password. Takes long.
+/// The slow hash in `known` that matches a password. Slow.
 pub fn find_slow<'a>(known: &'a [String], password: &[u8]) -> Option<&'a String> {
     find_slow_unlike(known, password, "")
 }
 
-/// But for those that are made as `like` is.
+/// The same, skipping hashes with the same parameters and salt as `like`.
 fn find_slow_unlike<'a>(known: &'a [String], password: &[u8], like: &str) -> Option<&'a String> {
     let mut tried: Vec<String> = Vec::new();
     let mut ways = vec![way_of(like)];
@@ -137,14 +137,14 @@ fn find_slow_unlike<'a>(known: &'a [String], password: &[u8], like: &str) -> Opt
     known.iter().find(|hash| tried.contains(hash))
 }
 
-/// Which hash among `known` is that of a password, and not `but`. May take long.
+/// A hash in `known`, other than `but`, that matches a password. May be slow.
 pub(super) fn find_other(known: &[String], password: &[u8], but: &str) -> Option<String> {
     let fast = find_fast(known, password).filter(|hash| **hash != but);
     let found = fast.or_else(|| find_slow_unlike(known, password, but));
     found.cloned()
 }
 
-/// Which of the fast hashes among `known` is that of a password. Takes the same time for each that is wrong.
+/// The fast hash in `known` that matches a password. The comparison takes constant time.
 pub fn find_fast<'a>(known: &'a [String], password: &[u8]) -> Option<&'a String> {
     let hash = sha256_hex(password);
     let is_same = |known: &&String| {
@@ -163,7 +163,7 @@ pub fn find_fast<'a>(known: &'a [String], password: &[u8]) -> Option<&'a String>
 pub(crate) mod tests {
     use super::*;
 
-    /// Of a certain seed.
+    /// Hashing parameters with a fixed seed.
     pub fn hashing(kind: PasswordHash) -> Hashing {
         Hashing {
             kind,

@@ -1,4 +1,4 @@
-//! Patterns of keys, ready to be compared. Nearly all that people write are a prefix and a star, which one comparison of words decides.
+//! Compiled key patterns. Almost all patterns in practice are a prefix and a star, which one word comparison decides.
 
 use ringfort_settings::glob;
 use ringfort_store::word;
@@ -7,18 +7,19 @@ use ringfort_store::word;
 pub(super) const READS: u8 = 1;
 pub(super) const WRITES: u8 = 2;
 
-/// The first bytes of a pattern, and what it allows: all that is looked at for most keys that it does not fit. Many lie in one line of the cache.
+/// A pattern's first bytes and its access mode, which are enough to reject most keys that do not match. Several fit in
+/// one cache line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct PatternStart {
     start: u64,
     mask: u64,
-    /// Of a prefix that `start` holds whole; `u32::MAX`: there is more to compare.
+    /// The prefix length, if `start` holds the whole prefix; `u32::MAX` if there is more to compare.
     len: u32,
     access: u8,
 }
 
 impl PatternStart {
-    /// Fits every key, or none.
+    /// Patterns that match every key, and no key.
     pub const ALL: Self = Self {
         start: 0,
         mask: 0,
@@ -30,20 +31,20 @@ impl PatternStart {
         ..Self::ALL
     };
 
-    /// Whether a key may fit, whose first bytes are `start`, with all that is in `access`.
+    /// Whether a key whose first bytes are `start` may match, with all the permissions in `access`.
     #[inline]
     pub fn may_fit(&self, start: u64, access: u8) -> bool {
         (start ^ self.start) & self.mask == 0 && self.access & access == access
     }
 
-    /// Whether a key that may fit does so for certain.
+    /// Whether a key that passed `may_fit` definitely matches.
     #[inline]
     pub fn fits(&self, key: &[u8]) -> bool {
         key.len() >= self.len as usize
     }
 }
 
-/// A pattern with what it allows.
+/// A key pattern and the access that it allows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct KeyRule {
     pub text: Vec<u8>,
@@ -54,7 +55,7 @@ pub(super) struct KeyRule {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Shape {
-    /// So many bytes, and anything behind them. The first eight lie in `start`, as far as `mask` reaches.
+    /// A prefix of `len` bytes. `start` holds up to eight of them, and `mask` selects the valid ones.
     Prefix {
         len: usize,
         start: u64,
@@ -106,7 +107,7 @@ impl KeyRule {
         }
     }
 
-    /// Whether a key fits, whose first bytes are `start`.
+    /// Whether a key matches. `start` holds its first bytes.
     pub fn allows(&self, key: &[u8], start: u64) -> bool {
         match self.shape {
             Shape::Prefix {

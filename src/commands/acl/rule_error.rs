@@ -1,12 +1,12 @@
-//! What is wrong with a rule, in Redis' words.
+//! Errors in ACL rules, with Redis' messages.
 
 /// Why a rule is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RuleError {
     Syntax,
-    /// It names a command or a category that there is not.
+    /// It names an unknown command or category.
     Unknown,
-    /// A first argument is meant for commands without subcommands.
+    /// First-argument rules are only valid for top-level commands.
     FirstArgOfSubcommand,
     KeysBehindAll,
     ChannelsBehindAll,

@@ -1,5 +1,5 @@
-//! One set of rights: which commands, with which keys, channels and databases. The rules are kept as they were given, for those who ask, and compiled
-//! to one bit for each command.
+//! A selector: one set of permissions on commands, keys, channels and databases. The rules are kept as given, for
+//! display, and are compiled to one bit per command.
 
 use ringfort_protocol::Args;
 use ringfort_settings::glob;
@@ -14,7 +14,7 @@ use super::rule_error::RuleError;
 use crate::framework::registry::{flags_in_call, for_each_key};
 use crate::framework::spec::{Acl, Flags, KeyFlags};
 
-/// A call that somebody wants to make.
+/// A call to be checked.
 #[derive(Clone, Copy)]
 pub(super) struct WantedCall<'a> {
     pub command: &'static Registered,
@@ -22,7 +22,8 @@ pub(super) struct WantedCall<'a> {
     pub database: u16,
 }
 
-/// Whether rules come from a client, or were taken before: then those of commands that this program does not know are kept, and give no right.
+/// Whether rules come from a client or from storage. Stored rules for commands that this version does not know are
+/// kept, but grant nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RuleOrigin {
     Given,
@@ -36,24 +37,24 @@ pub(super) struct Selector {
     has_all_commands: bool,
     /// A bit for each [`HttpRight`].
     http_rights: u8,
-    /// The rules begin with `+@all`: commands that are yet to come are allowed.
+    /// Whether the rules start with `+@all`, which also allows commands added in later versions.
     begins_with_all: bool,
-    /// What follows that beginning.
+    /// The command rules after the initial `+@all` or `-@all`.
     rules: Vec<String>,
     /// Commands that are allowed with this first argument.
     first_args: Vec<(usize, Vec<u8>)>,
     has_all_keys: bool,
     keys: Vec<KeyRule>,
-    /// Of each of `keys`.
+    /// The prefix of each rule in `keys`.
     key_starts: Vec<PatternStart>,
     has_all_channels: bool,
     channels: Vec<Vec<u8>>,
-    /// None: all of them.
+    /// `None` allows all databases.
     databases: Option<Vec<u16>>,
 }
 
 impl Selector {
-    /// Changes the rights by one rule.
+    /// Applies one rule.
     pub fn apply(&mut self, rule: &[u8], origin: RuleOrigin) -> Result<(), RuleError> {
         match rule.to_ascii_lowercase().as_slice() {
             b"" => {}
@@ -137,7 +138,7 @@ impl Selector {
         Ok(())
     }
 
-    /// `rule`: `+get`, `-@read` and the like, in small letters.
+    /// `rule` is a lowercase command rule, such as `+get` or `-@read`.
     fn apply_to_commands(&mut self, rule: &[u8], origin: RuleOrigin) -> Result<(), RuleError> {
         let (allow, name) = (rule[0] == b'+', &rule[1..]);
         let done = match name.strip_prefix(b"@") {
@@ -209,7 +210,7 @@ impl Selector {
             None if command.subcommands.is_empty() => {
                 self.first_args.push((command.id, argument.to_vec()));
             }
-            // To Redis these have no subcommands, and any first argument will do.
+            // In Redis these commands have no subcommands, so any first argument is accepted.
             None if command.command.flags.has(Flags::OPAQUE) => {}
             None => return Err(RuleError::Unknown),
         }
@@ -298,14 +299,14 @@ impl Selector {
         denied.map_or(Ok(()), Err)
     }
 
-    /// `access`: what is done to the key, as [`READS`] and [`WRITES`].
+    /// `access` is how the key is accessed, as a combination of [`READS`] and [`WRITES`].
     #[inline]
     fn allows_key(&self, key: &[u8], access: u8) -> bool {
         let start = word(&key[..key.len().min(8)]);
         self.rule_for(key, start, access).is_some()
     }
 
-    /// The rule that allows a key, and its start. `start`: that of the key.
+    /// The rule that allows a key, and its prefix. `start` holds the key's first bytes.
     #[inline]
     pub fn rule_for(&self, key: &[u8], start: u64, access: u8) -> Option<(PatternStart, &KeyRule)> {
         let mut starts = self.key_starts.iter().zip(&self.keys);
@@ -315,7 +316,7 @@ impl Selector {
         found.map(|(start, rule)| (*start, rule))
     }
 
-    /// For [`super::KeyRights`]: the commands that are allowed in a database with the keys of a rule, and a rule to begin with.
+    /// The initial state for [`super::KeyRights`]: the commands allowed in a database, and the prefix to try first.
     pub fn first_rule(&self, database: u16) -> (&[u64], PatternStart) {
         let databases = self.databases.as_ref();
         let has_database = databases.is_none_or(|allowed| allowed.contains(&database));
@@ -326,7 +327,7 @@ impl Selector {
         }
     }
 
-    /// Whether it allows all that a backup reads: every key of every database, users and settings.
+    /// Whether it allows everything that a backup reads: every key of every database, the users and the settings.
     pub fn allows_backup(&self) -> bool {
         let rights = [HttpRight::Operate, HttpRight::Browse];
         self.databases.is_none()
@@ -334,7 +335,7 @@ impl Selector {
             && rights.into_iter().all(|right| self.allows_by_http(right))
     }
 
-    /// Whether any key may be read.
+    /// Whether every key may be read.
     pub fn reads_all_keys(&self) -> bool {
         let is_all = |rule: &KeyRule| rule.reads && rule.text == b"*";
         self.has_all_keys || self.keys.iter().any(is_all)
@@ -357,7 +358,7 @@ impl Selector {
         }
     }
 
-    /// A pattern is allowed where it is one of the rules itself.
+    /// A pattern is allowed only if it literally equals one of the rules.
     pub fn allows_channel(&self, name: &[u8], is_pattern: bool) -> bool {
         let fits = |rule: &Vec<u8>| match is_pattern {
             true => rule == name,
@@ -366,7 +367,7 @@ impl Selector {
         self.has_all_channels || self.channels.iter().any(fits)
     }
 
-    /// Commands on data need a right to the selected database, and to those that they name.
+    /// Data commands need permission for the selected database, and for any database that they name.
     #[cold]
     fn check_databases(&self, call: WantedCall) -> Result<(), Denied> {
         let Some(allowed) = &self.databases else {
@@ -379,12 +380,12 @@ impl Selector {
             })
         };
         if call.command.full_name == "flushall" {
-            return denied(0); // It needs all of them.
+            return denied(0); // FLUSHALL needs all databases.
         }
         for at in databases_named(call) {
             let number = call.args.get(at).and_then(canonical_int);
             let number = number.and_then(|number| u16::try_from(number).ok());
-            // What is no number its handler refuses.
+            // The handler rejects invalid numbers.
             if number.is_some_and(|number| !allowed.contains(&number)) {
                 return denied(at);
             }
@@ -395,7 +396,7 @@ impl Selector {
         }
     }
 
-    /// As ACL GETUSER shows them, each in a text of its own: commands, keys, channels, and databases where some are missing.
+    /// The rules as ACL GETUSER shows them: commands, keys, channels, and databases if they are restricted.
     pub fn shown(&self) -> (String, Vec<u8>, Vec<u8>, Option<String>) {
         let mut commands = String::from(if self.begins_with_all {
             "+@all"
@@ -424,7 +425,7 @@ impl Selector {
         (commands, keys, channels, databases)
     }
 
-    /// As rules that make it from a new one.
+    /// The rules that recreate this selector from a new one.
     pub fn written(&self) -> Vec<u8> {
         let (commands, keys, channels, databases) = self.shown();
         let channels = match self.has_all_channels {
@@ -436,7 +437,7 @@ impl Selector {
     }
 }
 
-/// What a command does to a key, in the terms of rules.
+/// The permissions needed for a key with these flags.
 pub fn access_of(flags: KeyFlags) -> u8 {
     (u8::from(flags.has(KeyFlags::ACCESS)) * READS) | (u8::from(flags.changes()) * WRITES)
 }
@@ -448,7 +449,7 @@ fn denied_key(at: usize) -> Denied {
     }
 }
 
-/// With blanks between them; what is empty leaves none, unless it is a rule.
+/// Joins the non-empty parts with spaces.
 fn joined(parts: impl Iterator<Item = Vec<u8>>) -> Vec<u8> {
     let parts: Vec<Vec<u8>> = parts.filter(|part| !part.is_empty()).collect();
     parts.join(&b' ')
@@ -468,7 +469,7 @@ fn databases(numbers: &[u8]) -> Option<Vec<u16>> {
     Some(numbers)
 }
 
-/// Where a call names databases.
+/// The indexes of the arguments that name databases.
 fn databases_named(call: WantedCall) -> Vec<usize> {
     match call.command.full_name.as_str() {
         "select" => vec![1],
@@ -486,7 +487,7 @@ fn databases_named(call: WantedCall) -> Vec<usize> {
     }
 }
 
-/// The command of a name like `get` or `config|get`; none of ours alone.
+/// Looks up a command by a name like `get` or `config|get`. Internal commands are excluded.
 fn lookup(name: &[u8]) -> Option<&'static Registered> {
     let mut names = name.splitn(2, |byte| *byte == b'|');
     let found = registry().find(names.next()?)?;

@@ -1,4 +1,4 @@
-//! One user: how it logs in, and what it may do by any of its selectors.
+//! A user: its credentials and its selectors. A call is allowed if any selector allows it.
 
 use ringfort_protocol::Args;
 
@@ -10,7 +10,7 @@ use super::password::{self, sha256_hex, Hashing};
 use super::rule_error::RuleError;
 use super::selector::{RuleOrigin, Selector, WantedCall};
 
-/// `requirepass` of a node: the password of `default` until the cluster keeps that user.
+/// A node's `requirepass`, which is the password of `default` until the cluster stores that user.
 #[derive(Clone, PartialEq, Eq)]
 struct NodePassword(String);
 
@@ -20,27 +20,27 @@ impl std::fmt::Debug for NodePassword {
     }
 }
 
-/// A user with its rights.
+/// A user and its permissions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct User {
     name: Vec<u8>,
     is_on: bool,
-    /// Any password will do.
+    /// `nopass`: any password is accepted.
     is_open: bool,
-    /// Kept for those who ask: what RESTORE is given is always checked.
+    /// Stored only for display: RESTORE payloads are always validated.
     skips_sanitizing: bool,
-    /// Hashes, in the order in which they came.
+    /// Password hashes, in the order in which they were added.
     passwords: Vec<String>,
-    /// What the first of them stands for, where only this node knows it.
+    /// The plaintext of the first hash, if only this node knows that password.
     of_node: Option<NodePassword>,
-    /// The user's own one, and those in parentheses.
+    /// The root selector, followed by those given in parentheses.
     selectors: Vec<Selector>,
-    /// Its name and rights for scripts, which run on other nodes too; none where it may do everything.
+    /// Its name and permissions, serialized for scripts, which also run on other nodes. `None` if it is unrestricted.
     rights: Option<Box<[u8]>>,
 }
 
 impl User {
-    /// One that can do nothing.
+    /// A user without any permissions.
     pub fn new(name: &[u8]) -> Self {
         let mut user = Self {
             name: name.to_vec(),
@@ -56,7 +56,7 @@ impl User {
         user
     }
 
-    /// The user of all who have not said who they are, as long as nobody has changed it. `password`: that of the node, or none.
+    /// The unmodified `default` user, which new connections use. `password` is the node's, or empty for none.
     pub fn default_with(password: &str) -> Self {
         let mut user = Self::default_without_password();
         match password {
@@ -69,7 +69,7 @@ impl User {
         user
     }
 
-    /// The same with a password that all nodes have, of which this one need not know more than the hash.
+    /// The same with a cluster-wide password, of which this node needs only the hash.
     pub fn default_with_hash(hash: &str) -> Self {
         let mut user = Self::default_without_password();
         user.add_hash(hash.into());
@@ -86,11 +86,11 @@ impl User {
         user
     }
 
-    /// Changes the user by rules. `merged`: with selectors in one piece. Gives the same rules with hashes in the place of passwords, for those who are to
-    /// change the user alike. Takes long where there are passwords.
+    /// Applies rules whose selectors are already `merged`. Returns the same rules with passwords replaced by hashes, so
+    /// that other nodes can make the same change. Slow if there are passwords.
     ///
     /// # Errors
-    /// The first rule that is none, with its number. Some may have been applied.
+    /// The index and error of the first invalid rule. Earlier rules may have been applied.
     pub fn change(
         &mut self,
         merged: &[Vec<u8>],
@@ -116,7 +116,7 @@ impl User {
         Ok(told)
     }
 
-    /// The cluster keeps this user from now on, and with it the password that was the node's.
+    /// Prepares the user for storage in the cluster, including the password that was local to this node.
     pub(super) fn leave_node(&mut self, hashing: &Hashing) {
         if let Some(NodePassword(password)) = self.of_node.take() {
             if self.passwords.contains(&sha256_hex(password.as_bytes())) {
@@ -125,7 +125,7 @@ impl User {
         }
     }
 
-    /// Reads what [`User::rules`] has written, or the rights of [`User::rights`]. What is damaged gives no right.
+    /// Parses the output of [`User::rules`], or the permissions in [`User::rights`]. Damaged rules grant nothing.
     pub fn from_rules(name: &[u8], rules: &[u8]) -> Self {
         let mut user = Self::new(name);
         let merged = super::merge::merged(rules.split(|byte| *byte == b' '));
@@ -169,14 +169,14 @@ impl User {
         Ok(())
     }
 
-    /// Gives the rules that do the same without the password.
+    /// Adds a password, and returns equivalent rules that contain only hashes.
     fn add_password(&mut self, password: &[u8], hashing: &Hashing) -> Vec<Vec<u8>> {
         let hash = hashing.hash(&self.name, password, &self.passwords);
         let mut told = vec![format!("#{hash}").into_bytes()];
-        // The same password, kept in another way.
+        // Replace a different hash of the same password.
         if let Some(old) = password::find_other(&self.passwords, password, &hash) {
             self.passwords.retain(|known| *known != old);
-            // Others know their own one.
+            // A node-local hash is not known to the other nodes, which have their own.
             if self.of_node.is_none() {
                 told.push(format!("!{old}").into_bytes());
             }
@@ -192,7 +192,7 @@ impl User {
         }
     }
 
-    /// Gives its hash.
+    /// Removes a password and returns its hash.
     fn remove_password(&mut self, password: &[u8]) -> Result<String, RuleError> {
         let hash = password::find_other(&self.passwords, password, "");
         let hash = hash.ok_or(RuleError::NoSuchPassword)?;
@@ -222,40 +222,40 @@ impl User {
         &self.name
     }
 
-    /// For whatever a person reads.
+    /// The name as text, for messages and logs.
     pub fn name_text(&self) -> String {
         String::from_utf8_lossy(&self.name).into_owned()
     }
 
-    /// Whether its connections need not be asked what they do.
+    /// Whether it is unrestricted, so that its commands need no ACL checks.
     pub fn may_all(&self) -> bool {
         self.rights.is_none()
     }
 
-    /// What scripts take along; none where it may do everything.
+    /// The serialized permissions that scripts carry; `None` if it is unrestricted.
     pub fn rights(&self) -> Option<&[u8]> {
         self.rights.as_deref()
     }
 
-    /// Reads what [`User::rights`] has given.
+    /// Parses the output of [`User::rights`].
     pub fn from_rights(rights: &[u8]) -> Self {
-        // A name has no end of a line, and no rule has one either.
+        // Neither a name nor a rule can contain a newline.
         let end = rights.iter().position(|byte| *byte == b'\n');
         let (name, rules) = rights.split_at(end.unwrap_or(0));
         Self::from_rules(name, rules.get(1..).unwrap_or_default())
     }
 
-    /// Whether everybody is let in without a password.
+    /// Whether it is enabled and needs no password.
     pub fn is_open(&self) -> bool {
         self.is_on && self.is_open
     }
 
-    /// Whether it has no password at all, be it on or off.
+    /// Whether it has `nopass`, regardless of whether it is enabled.
     pub fn has_no_password(&self) -> bool {
         self.is_open
     }
 
-    /// Whether anybody may log in as this user at all.
+    /// Whether it is enabled for logins.
     pub fn is_on(&self) -> bool {
         self.is_on
     }
@@ -263,7 +263,7 @@ impl User {
     /// Whether it may make a call in this database.
     ///
     /// # Errors
-    /// What it has no right to.
+    /// The missing permission.
     #[inline]
     pub fn check(
         &self,
@@ -289,19 +289,19 @@ impl User {
         Err(worst)
     }
 
-    /// The same for many calls of one key, one upon the other.
+    /// A faster checker for a series of single-key calls.
     #[inline]
     pub fn key_rights(&self, database: u16) -> KeyRights<'_> {
         KeyRights::new(self, &self.selectors[0], database)
     }
 
-    /// Whether it may do by HTTP what this right is for.
+    /// Whether it has this HTTP permission.
     pub fn may_by_http(&self, right: HttpRight) -> bool {
         let mut selectors = self.selectors.iter();
         selectors.any(|selector| selector.allows_by_http(right))
     }
 
-    /// Whether it may make backups, which hold everything.
+    /// Whether it may make backups, which contain all data.
     pub fn may_back_up(&self) -> bool {
         self.selectors.iter().any(Selector::allows_backup)
     }
@@ -318,7 +318,7 @@ impl User {
         self.selectors.iter().any(may)
     }
 
-    /// Whether it may run a command and read whatever key that leads to (SORT with BY or GET).
+    /// Whether it may run a command and read any key that the command may reach (SORT with BY or GET).
     pub fn reads_all_keys(&self, command: &'static Registered, args: &Args, database: u16) -> bool {
         let call = WantedCall {
             command,
@@ -351,14 +351,14 @@ impl User {
         &self.passwords
     }
 
-    /// The rights of each selector as ACL GETUSER shows them: commands, keys, channels, databases.
+    /// The permissions of each selector as ACL GETUSER shows them: commands, keys, channels, databases.
     pub fn selectors(
         &self,
     ) -> impl ExactSizeIterator<Item = (String, Vec<u8>, Vec<u8>, Option<String>)> + '_ {
         self.selectors.iter().map(Selector::shown)
     }
 
-    /// All that is behind `user NAME ` in ACL LIST.
+    /// The rules that follow `user NAME ` in ACL LIST.
     pub fn rules(&self) -> Vec<u8> {
         let mut rules = self.flags().join(" ").into_bytes();
         for password in &self.passwords {
@@ -381,7 +381,7 @@ impl User {
     }
 }
 
-/// A selector without rights.
+/// A selector without permissions.
 fn nothing() -> Selector {
     let mut selector = Selector::default();
     selector

@@ -1,4 +1,5 @@
-//! All users of the cluster, and what ACL SETUSER, DELUSER and their like make of them. They are kept by name, each as its rules.
+//! The cluster's users, and how ACL SETUSER, DELUSER and LOAD change them. Each user is stored as its rules, under its
+//! name.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,15 +12,15 @@ use super::merge::merged;
 use super::password::{is_slow, Hashing};
 use super::user::{refused, User};
 
-/// The user of all who have not said who they are.
+/// The user of connections that have not logged in.
 pub const DEFAULT_USER: &[u8] = b"default";
 
-/// The users that there are; `default` is always among them.
+/// All users, always including `default`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Users {
     by_name: BTreeMap<Vec<u8>, Arc<User>>,
     keeps_default: bool,
-    /// `default` has the password of this node, which it knew before it knew the cluster.
+    /// Whether `default` has this node's own password, which the node knew before it contacted the cluster.
     has_own_password: bool,
 }
 
@@ -29,24 +30,24 @@ impl Default for Users {
     }
 }
 
-/// What a command has made of the users.
+/// The change that a command makes to the users.
 #[derive(Debug, PartialEq, Eq)]
 pub struct UsersChange {
-    /// What is to be kept under which name; none where the user is gone.
+    /// The rules to store, by user name. `None` deletes the user.
     pub items: Vec<(String, Option<Vec<u8>>)>,
-    /// For the client.
+    /// The reply for the client.
     pub reply: Vec<u8>,
 }
 
 impl Users {
-    /// Reads what was kept. `password` is that of `default`, where nobody has changed that user.
+    /// Parses the stored users. `password` is that of `default`, unless that user is stored too.
     pub fn new<'a>(kept: impl Iterator<Item = (&'a str, &'a [u8])>, password: &str) -> Self {
         let mut users = Self::with_default(kept, || User::default_with(password));
         users.has_own_password = !users.keeps_default;
         users
     }
 
-    /// The same where all nodes have one password for `default`, known by its hash.
+    /// The same, for a cluster-wide password of `default` that is known by its hash.
     pub fn with_hash<'a>(kept: impl Iterator<Item = (&'a str, &'a [u8])>, hash: &str) -> Self {
         Self::with_default(kept, || User::default_with_hash(hash))
     }
@@ -71,7 +72,7 @@ impl Users {
         }
     }
 
-    /// Whether the cluster says what `default` may do, and each node's `requirepass` does not count any more.
+    /// Whether the cluster stores the `default` user, in which case the nodes' `requirepass` is ignored.
     pub fn keeps_default(&self) -> bool {
         self.keeps_default
     }
@@ -80,7 +81,7 @@ impl Users {
         self.by_name.get(name)
     }
 
-    /// The first of these names that is the name of a user who may log in.
+    /// The first enabled user among these names.
     pub fn named_first(&self, names: &[Vec<u8>]) -> Option<&Arc<User>> {
         let mut users = names.iter().filter_map(|name| self.find(name));
         users.find(|user| user.is_on())
@@ -90,15 +91,15 @@ impl Users {
         &self.by_name[DEFAULT_USER]
     }
 
-    /// In the order of their names.
+    /// All users, sorted by name.
     pub fn all(&self) -> impl ExactSizeIterator<Item = &Arc<User>> {
         self.by_name.values()
     }
 
-    /// What a client's ACL SETUSER or DELUSER comes to. Takes long where there are passwords.
+    /// Computes the change that a client's ACL SETUSER, DELUSER or LOAD makes. Slow if there are passwords.
     ///
     /// # Errors
-    /// The error reply. Nothing is to be changed then.
+    /// The error reply. Nothing changes in that case.
     pub fn change(&self, args: &Args, hashing: &Hashing) -> Result<UsersChange, CommandError> {
         let subcommand = args.get(1).unwrap_or_default().to_ascii_lowercase();
         match subcommand.as_slice() {
@@ -116,10 +117,11 @@ impl Users {
         }
     }
 
-    /// The words of an ACL SETUSER or DELUSER with hashes in the place of passwords: what goes to other nodes. Takes long where there are passwords.
+    /// The arguments of an ACL SETUSER or DELUSER with passwords replaced by hashes, for sending to other nodes. Slow
+    /// if there are passwords.
     ///
     /// # Errors
-    /// As [`Users::change`]: what is wrong is told in the words of whoever asked.
+    /// As for [`Users::change`]. Errors quote the client's original rules.
     pub fn without_passwords(
         &self,
         args: &Args,
@@ -135,7 +137,7 @@ impl Users {
         Ok(words.chain(rules).collect())
     }
 
-    /// The user as it is to be, and the rules without passwords.
+    /// The updated user, and the rules with passwords replaced by hashes.
     fn set_user<'a>(
         &self,
         name: &[u8],
@@ -160,20 +162,21 @@ impl Users {
         Ok((user, told))
     }
 
-    /// The hashes on which a login has to be tried, slow ones among them. For a user that there is not they are those of another one: to be told that takes as
-    /// long as to be told that the password is wrong.
+    /// The hashes to verify a login against, including slow ones. For an unknown user these are another user's, so that
+    /// rejecting an unknown name takes as long as rejecting a wrong password.
     pub fn hashes_to_try(&self, name: &[u8]) -> &[String] {
         let has_slow = |user: &&Arc<User>| user.passwords().iter().any(|hash| is_slow(hash));
         let user = self.find(name).or_else(|| self.all().find(has_slow));
         user.map_or(&[], |user| user.passwords())
     }
 
-    /// Whether anybody has a password of this hash.
+    /// Whether any user has this password hash.
     pub fn knows_hash(&self, hash: &String) -> bool {
         self.all().any(|user| user.passwords().contains(hash))
     }
 
-    /// The users of a text take the place of all that there are. Where it does not name `default`, that one is as at the beginning.
+    /// Replaces all users with those in an ACL file. If the file omits `default`, that user is reset to its initial
+    /// state.
     fn replace(&self, text: &[u8], hashing: &Hashing) -> Result<UsersChange, CommandError> {
         let read =
             file::read(text, hashing).map_err(|error| CommandError::new(format!("ERR {error}")))?;
@@ -188,12 +191,12 @@ impl Users {
         })
     }
 
-    /// Whether the cluster may have taken a user's rights away without this node knowing.
+    /// Whether the cluster may have revoked a user's permissions without this node knowing.
     pub fn may_be_revoked(&self, name: &[u8]) -> bool {
         name != DEFAULT_USER || self.keeps_default
     }
 
-    /// Whether a node has known all of this user since it was started, before it heard anything of its cluster.
+    /// Whether this node has known the complete user since startup, before it contacted the cluster.
     pub fn is_known_alone(&self, name: &[u8]) -> bool {
         name == DEFAULT_USER && self.has_own_password
     }
@@ -219,7 +222,8 @@ impl Users {
     }
 }
 
-/// The name under which a user is kept. Names are bytes of any kind, and those of what is kept are text: each byte becomes the letter of its number.
+/// The storage key of a user. Names are arbitrary bytes and storage keys are text, so each byte becomes the character
+/// with that code point.
 fn kept_name(name: &[u8]) -> String {
     name.iter().copied().map(char::from).collect()
 }

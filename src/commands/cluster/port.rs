@@ -1,5 +1,5 @@
-//! What the cluster port refuses although the keys of the command are in place: Redis Cluster has one database, unless `cluster-databases` says
-//! otherwise, and a command reads the keys that it names and no others. Where a key belongs is the node's business.
+//! Restrictions on the cluster port, other than key routing, which the node checks. Redis Cluster has one database,
+//! unless `cluster-databases` says otherwise, and a command may read only the keys that it names.
 
 use ringfort_protocol::Args;
 use ringfort_store::canonical_int;
@@ -7,11 +7,11 @@ use ringfort_store::canonical_int;
 use super::super::generic::OUT_OF_RANGE;
 use crate::framework::registry::Registered;
 
-/// Why a command that is marked with [`super::super::Flags::CLUSTER_LIMITED`] may not run on the cluster port; `None` if it may.
-/// `databases` counts those that the port has, and all.
+/// The error for a command marked [`super::super::Flags::CLUSTER_LIMITED`] on the cluster port, or `None` if it may
+/// run. `databases` holds the number of databases on this port, and the total number.
 pub fn refusal(command: &Registered, args: &Args, databases: [u32; 2]) -> Option<&'static str> {
     let [here, all] = databases;
-    // Any other number is the command's own error.
+    // The handler reports any other invalid number.
     let is_beyond = |number: Option<i64>| {
         number.is_some_and(|number| (i64::from(here)..i64::from(all)).contains(&number))
     };
@@ -28,14 +28,14 @@ pub fn refusal(command: &Registered, args: &Args, databases: [u32; 2]) -> Option
     }
 }
 
-/// The database to which COPY goes, if it names one.
+/// The destination database of COPY, if it names one.
 fn copied_to(args: &Args) -> Option<i64> {
     (3..args.len().saturating_sub(1))
         .find(|&at| args.at(at).eq_ignore_ascii_case(b"DB"))
         .and_then(|at| canonical_int(args.at(at + 1)))
 }
 
-/// The first option that makes keys of elements. A mistake before it is the command's own error.
+/// The error for the first option that derives keys from elements. A syntax error before it is left to the handler.
 fn sort_refusal(args: &Args) -> Option<&'static str> {
     let mut at = 2;
     while at < args.len() {

@@ -1,4 +1,5 @@
-//! CLUSTER's orders to change slots or members by hand: refused, with ringfort's way to the same end.
+//! The CLUSTER subcommands that change slots or membership manually. They are refused, with a hint on how to do the
+//! same in ringfort.
 
 use ringfort_protocol::Reply;
 
@@ -12,7 +13,7 @@ fn refuse(session: &Session, host: &dyn Host, call: &Call, way: &str) -> Command
     )))
 }
 
-/// ADDSLOTS, DELSLOTS and their like.
+/// ADDSLOTS, DELSLOTS and similar subcommands.
 pub fn slots(session: &mut Session, host: &dyn Host, call: &Call, _: &mut Reply) -> CommandResult {
     let way =
         "ringfort assigns slots automatically; to add a node, start it with --join HOST:PEERPORT";

@@ -1,4 +1,5 @@
-//! The view in the words of Redis Cluster: SLOTS, SHARDS, NODES and INFO. The same from every node, but for `myself`.
+//! Formats the cluster view as Redis Cluster's SLOTS, SHARDS, NODES and INFO replies. They are the same on every node,
+//! except for `myself`.
 
 use std::fmt::Write;
 
@@ -18,12 +19,13 @@ pub fn slots(view: &RedisClusterView, is_tls: bool, reply: &mut Reply) {
         reply.bulk(leader.host.as_bytes());
         reply.int(i64::from(leader.port_for(is_tls)));
         reply.bulk(leader.id.as_bytes());
-        // What else is known of the address: nothing.
+        // No additional address metadata.
         reply.map(0);
     }
 }
 
-/// CLUSTER SHARDS: each node with what it leads. What Redis calls a shard, a master with its replicas, is a node here.
+/// CLUSTER SHARDS: each node with the slots it leads. What Redis calls a shard, a master with its replicas, is a node
+/// here.
 pub fn shards(view: &RedisClusterView, is_tls: bool, reply: &mut Reply) {
     reply.array(view.nodes().len());
     for node in view.nodes() {
@@ -58,7 +60,7 @@ fn shard_node(node: &ViewNode, is_tls: bool, reply: &mut Reply) {
     reply.bulk(if node.is_up { b"online" } else { b"fail" });
 }
 
-/// CLUSTER NODES: a line a node.
+/// CLUSTER NODES: one line per node.
 pub fn nodes(view: &RedisClusterView, is_tls: bool) -> String {
     let mut text = String::new();
     for node in view.nodes() {
@@ -71,7 +73,7 @@ pub fn nodes(view: &RedisClusterView, is_tls: bool) -> String {
             true => ("master", "connected"),
             false => ("master,fail", "disconnected"),
         };
-        // Writing into a string does not fail, here and below.
+        // Writing to a string cannot fail, here and below.
         let _ = write!(
             text,
             "{} {}:{}@{} {myself}{flags} - 0 0 {} {link}",

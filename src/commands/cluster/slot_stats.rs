@@ -1,11 +1,12 @@
-//! CLUSTER SLOT-STATS: how many keys each slot has. The node counts them (`Pending::SlotStats`); here is what was asked, and the answer.
+//! CLUSTER SLOT-STATS: the number of keys per slot. This file parses the request and formats the reply; the node counts
+//! the keys (`Pending::SlotStats`).
 
 use ringfort_protocol::{Proto, Reply};
 
 use super::view::SLOTS;
 use super::{check_port, slot, Call, CommandError, CommandResult, Host, Pending, Session};
 
-/// Which slots are to be shown, and how.
+/// The slots to report, and their order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SlotStatsQuestion {
     pub database: u16,
@@ -15,7 +16,7 @@ pub struct SlotStatsQuestion {
     proto: Proto,
 }
 
-/// By their number of keys; those with as many by their own number.
+/// Orders by key count, then by slot number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct SlotOrder {
     is_ascending: bool,
@@ -100,11 +101,11 @@ fn order(call: &Call) -> Result<SlotOrder, CommandError> {
 }
 
 impl SlotStatsQuestion {
-    /// The answer, given the slots of this node with the number of their keys.
+    /// The reply, given this node's slots and their key counts.
     pub fn answer(&self, mut slots: Vec<(u16, u32)>) -> Vec<u8> {
         slots.sort_unstable();
         if let Some(order) = self.order {
-            // The sort is stable: equal ones stay in the order of their numbers.
+            // The sort is stable, so ties stay in slot order.
             match order.is_ascending {
                 true => slots.sort_by_key(|(_, keys)| *keys),
                 false => slots.sort_by_key(|(_, keys)| std::cmp::Reverse(*keys)),

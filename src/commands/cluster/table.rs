@@ -12,7 +12,7 @@ const RANGE: &[Arg] =
 const OF_NODES: &str = "O(N), N: nodes";
 const VARYING: &[&str] = &["nondeterministic_output"];
 
-/// A subcommand that shows something.
+/// Defaults for a query subcommand.
 const SHOWS: Command = Command {
     since: "3.0.0",
     family: CommandFamily::Cluster,
@@ -21,7 +21,7 @@ const SHOWS: Command = Command {
     ..Command::BASE
 };
 
-/// One that shows something to operators alone.
+/// Defaults for an admin-only query.
 const SHOWS_OPERATORS: Command = Command {
     arity: Arity::Exact(3),
     args: &[NODE],
@@ -30,7 +30,7 @@ const SHOWS_OPERATORS: Command = Command {
     ..SHOWS
 };
 
-/// One that would change the cluster.
+/// Defaults for a subcommand that would change the cluster.
 const CHANGES: Command = Command {
     flags: Flags::ADMIN.and(Flags::STALE).and(Flags::NO_ASYNC_LOADING),
     ..SHOWS

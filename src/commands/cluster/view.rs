@@ -1,14 +1,14 @@
-//! What cluster-aware clients are told of the cluster: which node leads which slots, and where it is. Plain data: who
-//! gathers it is the node's business. Leaders alone, every slot at most once
-//! (docs/design.md, "Two ports, two kinds of clients").
+//! The cluster as cluster-aware clients see it: which node leads which slots, and its address. Plain data, which the
+//! node collects. It lists only leaders, and each slot at most once (docs/design.md, "Two ports, two kinds of
+//! clients").
 
 /// How many slots there are, as in Redis Cluster.
 pub const SLOTS: u16 = 16_384;
 
-/// Stands for no node in the table of owners.
+/// Marks a slot without an owner.
 const NOBODY: u16 = u16::MAX;
 
-/// Slots in a row, first and last included.
+/// An inclusive range of slots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SlotRange {
     pub first: u16,
@@ -24,19 +24,21 @@ pub struct ViewNode {
     pub host: String,
     /// For cluster-aware clients.
     pub port: u16,
-    /// The same, by TLS; 0: none that is known.
+    /// The same with TLS; 0 if none is known.
     pub tls_port: u16,
     /// For plain clients.
     pub plain_port: u16,
     /// For other nodes.
     pub peer_port: u16,
-    /// What it leads, or is last known to have led. In a [`RedisClusterView`] ascending, and neighbours merged.
+    /// The slots that it leads, or is last known to have led. In a [`RedisClusterView`] they are sorted, and adjacent
+    /// ranges are merged.
     pub ranges: Vec<SlotRange>,
     pub is_up: bool,
 }
 
 impl ViewNode {
-    /// Where a cluster-aware client finds it that speaks TLS, or does not. Where there is no port for TLS it hears that from the other one.
+    /// The port for a cluster-aware client, with or without TLS. Falls back to the non-TLS port if there is no TLS
+    /// port.
     pub fn port_for(&self, is_tls: bool) -> u16 {
         match is_tls && self.tls_port > 0 {
             true => self.tls_port,
@@ -45,27 +47,27 @@ impl ViewNode {
     }
 }
 
-/// The cluster at one moment, as one node knows it.
+/// One node's snapshot of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RedisClusterView {
-    /// Of the topology. Leaders change without it.
+    /// The topology's epoch. Leader changes do not increment it.
     pub epoch: u64,
-    /// The id of the node that shows the view, whether or not it is among the nodes.
+    /// The id of the local node, which may be absent from `nodes`.
     pub own_id: String,
-    /// By id, so that every node shows them in the same order.
+    /// Sorted by id, so that every node shows them in the same order.
     nodes: Vec<ViewNode>,
-    /// By slot: the leader's place in `nodes`.
+    /// For each slot, the index of its leader in `nodes`.
     owners: Box<[u16]>,
-    /// The place of the node that shows the view.
+    /// The index of the local node.
     own_place: u16,
 }
 
-/// What CLUSTER INFO counts.
+/// The counters of CLUSTER INFO.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ClusterFigures {
     /// Slots that a node leads, or was the last to lead.
     pub slots_assigned: u64,
-    /// Those of nodes that are up.
+    /// Assigned slots whose node is up.
     pub slots_ok: u64,
     pub nodes: u64,
     pub nodes_down: u64,
@@ -86,16 +88,17 @@ impl ClusterFigures {
 }
 
 impl Default for RedisClusterView {
-    /// Nothing known yet.
+    /// An empty view.
     fn default() -> Self {
         Self::new(0, String::new(), Vec::new())
     }
 }
 
 impl RedisClusterView {
-    /// Orders what is given. A slot that several nodes claim goes to the first of them by id; ranges beyond the last slot are cut.
+    /// Builds a normalized view. A slot that several nodes claim goes to the one with the lowest id; ranges are clipped
+    /// to the last slot.
     pub fn new(epoch: u64, own_id: String, mut nodes: Vec<ViewNode>) -> Self {
-        // One place stands for nobody.
+        // One index is reserved for `NOBODY`.
         nodes.truncate(usize::from(NOBODY));
         nodes.sort_by(|a, b| a.id.cmp(&b.id));
         nodes.dedup_by(|a, b| a.id == b.id);
@@ -136,12 +139,12 @@ impl RedisClusterView {
         self.nodes.iter().find(|node| node.id.as_bytes() == id)
     }
 
-    /// The node that shows the view, if it belongs to the cluster.
+    /// The local node, if it belongs to the cluster.
     pub fn own(&self) -> Option<&ViewNode> {
         self.nodes.get(usize::from(self.own_place))
     }
 
-    /// Whether the node that shows the view leads this slot.
+    /// Whether the local node leads this slot.
     #[inline]
     pub fn leads(&self, slot: u16) -> bool {
         self.owners[usize::from(slot)] == self.own_place && self.own_place != NOBODY
@@ -152,13 +155,13 @@ impl RedisClusterView {
         self.nodes.get(usize::from(self.owners[usize::from(slot)]))
     }
 
-    /// Ranges with their leaders, by slot: no two neighbours have the same leader.
+    /// The ranges and their leaders, in slot order. Adjacent slots with the same leader form one range.
     pub fn ranges(&self) -> impl Iterator<Item = (SlotRange, &ViewNode)> {
         let runs = self.runs().into_iter();
         runs.map(|(range, place)| (range, &self.nodes[usize::from(place)]))
     }
 
-    /// Slots that have a leader of which `counts` holds.
+    /// The number of slots whose leader satisfies `counts`.
     pub fn slots(&self, counts: impl Fn(&ViewNode) -> bool) -> usize {
         let ranges = self.ranges().filter(|(_, node)| counts(node));
         ranges
@@ -166,7 +169,7 @@ impl RedisClusterView {
             .sum()
     }
 
-    /// What there is to count.
+    /// The counters for CLUSTER INFO.
     pub fn figures(&self) -> ClusterFigures {
         let count =
             |counts: fn(&&ViewNode) -> bool| self.nodes.iter().filter(counts).count() as u64;
@@ -180,7 +183,7 @@ impl RedisClusterView {
         }
     }
 
-    /// Slots in a row that have the same leader.
+    /// The runs of consecutive slots with the same leader.
     fn runs(&self) -> Vec<(SlotRange, u16)> {
         let mut runs: Vec<(SlotRange, u16)> = Vec::new();
         for (slot, &place) in (0..).zip(self.owners.iter()) {

@@ -1,4 +1,4 @@
-//! CLIENT: what a connection may say of itself and do to others.
+//! The CLIENT subcommands, which act on the calling connection or on others.
 
 use ringfort_protocol::Reply;
 
@@ -11,7 +11,7 @@ use ringfort_store::Timestamp;
 
 pub(super) const NO_SUCH_CLIENT: &str = "ERR No such client";
 
-/// A name that a connection may bear: visible ASCII without blanks.
+/// Validates a connection name: printable ASCII without spaces.
 pub fn checked_name(name: &[u8]) -> Result<&[u8], CommandError> {
     if is_visible(name) {
         Ok(name)
@@ -102,7 +102,7 @@ pub(super) fn info(
     Ok(())
 }
 
-/// The connection's own line, with its line feed; `command` is the one that runs.
+/// The calling connection's CLIENT LIST line, including the newline. `command` is the running command.
 pub fn own_info(session: &Session, host: &dyn Host, command: &'static str) -> String {
     own_line(
         host.client(session.id).unwrap_or_default(),

@@ -1,16 +1,16 @@
-//! Which connections CLIENT LIST and CLIENT KILL mean.
+//! The connection filters of CLIENT LIST and CLIENT KILL.
 
 use super::super::acl::Users;
 use super::super::{Call, CommandError};
 use crate::framework::host::ClientReport;
 
-/// The kind of a connection, in the words of CLIENT.
+/// A connection type, as CLIENT names it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
     Normal,
     Pubsub,
     Replica,
-    /// This server follows no other as a client: nothing matches.
+    /// `master`: matches nothing, because no client connection is a link to a master.
     Nobody,
 }
 
@@ -112,7 +112,7 @@ impl Filter {
         Ok(())
     }
 
-    /// Whether the connection that asks is left alone.
+    /// Whether the calling connection is excluded (SKIPME).
     pub fn skips_self(&self) -> bool {
         self.spare_self
     }

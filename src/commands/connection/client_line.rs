@@ -53,7 +53,7 @@ pub fn info_of(client: &ClientReport) -> String {
     line(client).trim_end().into()
 }
 
-/// The line of the connection that asks: its own state counts, which the node may not know yet.
+/// The line of the calling connection. It uses the session's state, which may be newer than the node's report.
 pub fn own_line(known: ClientReport, session: &Session, command: &'static str) -> String {
     line(&ClientReport {
         id: session.id,
@@ -81,7 +81,7 @@ pub fn own_line(known: ClientReport, session: &Session, command: &'static str) -
     })
 }
 
-/// Redis' letters, in its order.
+/// The flag letters, in Redis' order.
 fn flags(client: &ClientReport) -> String {
     let tracking = client.tracking.as_ref();
     let is_broadcast = tracking.is_some_and(|tracking| tracking.mode == Mode::Broadcast);
@@ -113,7 +113,7 @@ fn flags(client: &ClientReport) -> String {
     }
 }
 
-/// Names hold visible ASCII alone.
+/// Names contain only printable ASCII.
 fn text(bytes: &[u8]) -> std::borrow::Cow<'_, str> {
     String::from_utf8_lossy(bytes)
 }

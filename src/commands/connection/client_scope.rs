@@ -9,7 +9,7 @@ use super::client::{self, NO_SUCH_CLIENT};
 
 type Handler = fn(&mut Session, &dyn Host, &Call, &mut Reply) -> CommandResult;
 
-/// The full names of the commands that one node may ask of another.
+/// The full names of the commands that one node may forward to another.
 pub const CLUSTER_CLIENT_COMMANDS: [&str; 5] = [
     "client|kill",
     "client|list",

@@ -1,4 +1,4 @@
-//! AUTH and HELLO: as whom a connection speaks, and which version of the protocol.
+//! AUTH and HELLO: select a connection's user and protocol version.
 
 use ringfort_protocol::{Args, OwnedArgs, Proto, Reply};
 use ringfort_store::canonical_int;
@@ -13,16 +13,16 @@ use crate::framework::gate;
 /// Why a login is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LoginRefusal {
-    /// Whatever is wrong with it.
+    /// Invalid credentials, for any reason.
     Wrong,
-    /// Nobody has looked whether it is right.
+    /// Too many logins are pending, so the credentials were not checked.
     TooMany,
-    /// The user may have been removed.
+    /// The node has lost contact with the cluster, so the user may have been removed.
     OutOfTouch,
 }
 
 impl LoginRefusal {
-    /// For the client.
+    /// The error reply.
     pub fn text(self) -> &'static str {
         match self {
             Self::Wrong => "WRONGPASS invalid username-password pair or user is disabled.",
@@ -62,7 +62,7 @@ pub fn auth(
     Ok(())
 }
 
-/// Speaks as a user from now on. False where it takes time to find out whether it may: the command is run again then.
+/// Logs the session in. Returns false if verification was deferred, in which case the command runs again later.
 fn log_in(
     session: &mut Session,
     host: &dyn Host,
@@ -99,7 +99,7 @@ fn log_in(
     }
 }
 
-/// The name and the password that a command brings, if it is one to log in with.
+/// The user name and password in a call, if it is a login command.
 pub fn login_in<'a>(args: &Args<'a>) -> Option<(&'a [u8], &'a [u8])> {
     let is = |at: usize, word: &[u8]| args.at(at).eq_ignore_ascii_case(word);
     match args.len() {
@@ -110,7 +110,7 @@ pub fn login_in<'a>(args: &Args<'a>) -> Option<(&'a [u8], &'a [u8])> {
     }
 }
 
-/// What HELLO was asked for.
+/// The options of HELLO.
 #[derive(Default)]
 struct Hello<'a> {
     proto: Option<Proto>,

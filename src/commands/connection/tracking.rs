@@ -1,40 +1,41 @@
-//! CLIENT TRACKING and its kin: what a connection says of its cache. Who is told what, and when, is the node's business (`node/tracking`).
+//! CLIENT TRACKING and related subcommands: a connection's client-side caching options. The node sends the invalidation
+//! messages (`node/tracking`).
 
 use ringfort_protocol::Reply;
 
 use super::super::{Call, CommandError, CommandResult, Host, Session};
 use super::client::on_off;
 
-/// How a connection caches what it reads.
+/// A connection's client-side caching options.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tracking {
     pub mode: Mode,
-    /// It does not want to hear of what it changes itself.
+    /// NOLOOP: do not send invalidations for its own writes.
     pub noloop: bool,
-    /// The client that hears of changes in its place.
+    /// The client that receives its invalidation messages.
     pub redirect: Option<u64>,
-    /// With [`Mode::Broadcast`]: beginnings of keys, in order; the empty one stands for all.
+    /// For [`Mode::Broadcast`]: the sorted key prefixes. The empty prefix matches all keys.
     pub prefixes: Vec<Vec<u8>>,
     /// CLIENT CACHING: the next command is an exception to the mode.
     pub is_marked: bool,
 }
 
-/// Of which keys a client wants to hear.
+/// The keys for which a client receives invalidations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Mode {
-    /// Of those that it has read.
+    /// The keys that it has read.
     #[default]
     Read,
-    /// As `Read`, but only what it has read behind CLIENT CACHING YES.
+    /// Like `Read`, but only for reads after CLIENT CACHING YES.
     OptIn,
-    /// As `Read`, but for what it has read behind CLIENT CACHING NO.
+    /// Like `Read`, except for reads after CLIENT CACHING NO.
     OptOut,
-    /// Of all that begin as it says, whether it has read them or not.
+    /// All keys that match its prefixes, whether or not it has read them.
     Broadcast,
 }
 
 impl Tracking {
-    /// Whether the keys that the next command reads are to be remembered.
+    /// Whether the keys that the next command reads are tracked.
     pub fn remembers(&self) -> bool {
         match self.mode {
             Mode::Read => true,
@@ -44,7 +45,7 @@ impl Tracking {
         }
     }
 
-    /// The words of CLIENT TRACKINGINFO.
+    /// The flags of CLIENT TRACKINGINFO.
     fn flags(&self, is_broken: bool) -> Vec<&'static [u8]> {
         let is = |mode| self.mode == mode;
         let words: [(bool, &[u8]); 8] = [
@@ -66,7 +67,7 @@ fn error(text: &str) -> CommandError {
     CommandError::new(format!("ERR {text}"))
 }
 
-/// The options of CLIENT TRACKING, as they stand there.
+/// The options of CLIENT TRACKING, as given.
 #[derive(Default)]
 struct Options {
     redirect: Option<u64>,
@@ -111,7 +112,7 @@ impl Options {
         Ok(options)
     }
 
-    /// What they make of what the connection has said before.
+    /// Applies the options to the connection's previous tracking state.
     fn after(self, before: Option<&Tracking>) -> Result<Tracking, CommandError> {
         if !self.broadcast && !self.prefixes.is_empty() {
             let text = "PREFIX option requires BCAST mode to be enabled";
@@ -154,7 +155,7 @@ impl Options {
     }
 }
 
-/// The prefixes of a client and those that it adds: no two may stand for the same key.
+/// Merges a client's existing and new prefixes, which must not overlap.
 fn joined(known: &[Vec<u8>], mut new: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>, CommandError> {
     let overlap = |a: &[u8], b: &[u8]| a.starts_with(b) || b.starts_with(a);
     let complain = |new: &[u8], what: &str, other: &[u8]| {
@@ -191,7 +192,7 @@ pub(super) fn tracking(
             let tracking = options.after(session.tracking.as_deref())?;
             session.tracking = Some(Box::new(tracking));
             host.track(session);
-            // What it reads next must be remembered wherever it is read.
+            // Its next read must be tracked on whichever node or worker serves it.
             session.waits_for_reply = true;
         }
         false => end_tracking(session, host),
@@ -200,7 +201,7 @@ pub(super) fn tracking(
     Ok(())
 }
 
-/// The connection caches nothing any more.
+/// Turns tracking off.
 pub(super) fn end_tracking(session: &mut Session, host: &dyn Host) {
     if session.tracking.take().is_some() {
         host.track(session);
@@ -270,7 +271,7 @@ pub(super) fn get_redir(
     Ok(())
 }
 
-/// 0: to nobody else; -1: the client does not track.
+/// The redirect target's id; 0 if there is no redirect, and -1 if tracking is off.
 pub(super) fn redirection(tracking: Option<&Tracking>) -> i64 {
     tracking.map_or(-1, |tracking| tracking.redirect.unwrap_or(0) as i64)
 }

@@ -1,4 +1,4 @@
-//! Where a search looks: a circle or a box around a place, and the cells that cover it.
+//! A search area: a circle or a box around a point, and the geohash cells that cover it.
 
 use super::position::{degrees_of_m, north_m, radians, GeoCell, GeoPosition, Reach, STEPS_MAX};
 
@@ -17,7 +17,7 @@ pub(super) struct Area {
     /// In units of `unit_m`.
     shape: GeoShape,
     unit_m: f64,
-    /// Of a circle.
+    /// The radius, if the shape is a circle.
     reach: Reach,
 }
 
@@ -35,7 +35,7 @@ impl Area {
         }
     }
 
-    /// Metres from the middle, where a place lies within.
+    /// A point's distance from the centre in metres, or `None` if it is outside the area.
     pub fn distance_m(&self, place: GeoPosition) -> Option<f64> {
         match self.shape {
             GeoShape::Circle { .. } => self.middle.distance_within(place, self.reach),
@@ -66,7 +66,7 @@ impl Area {
         }
     }
 
-    /// Its western, southern, eastern and northern ends.
+    /// The bounding box: west, south, east and north.
     fn ends(&self) -> [f64; 4] {
         let (width, height) = self.halves_m();
         let GeoPosition {
@@ -74,7 +74,7 @@ impl Area {
             latitude,
         } = self.middle;
         let north = degrees_of_m(height);
-        // Towards the pole the same way is more degrees.
+        // Use the edge nearer to the pole, where the same distance spans more degrees of longitude.
         let far = match latitude < 0.0 {
             true => latitude - north,
             false => latitude + north,
@@ -88,7 +88,7 @@ impl Area {
         ]
     }
 
-    /// How often the earth is halved for cells that are as large as the area.
+    /// The geohash precision, in bisection steps, at which a cell is about as large as the area.
     fn steps(&self) -> u32 {
         let mut reach = match self.shape {
             GeoShape::Circle { radius } => radius,
@@ -110,12 +110,12 @@ impl Area {
         steps.clamp(1, STEPS_MAX as i32) as u32
     }
 
-    /// The cells in which its places lie, in the order in which they are looked at.
+    /// The cells that cover the area, in search order.
     pub fn cells(&self) -> Vec<GeoCell> {
         let [west, south, east, north] = self.ends();
         let mut steps = self.steps();
         let mut own = GeoCell::of(self.middle, steps);
-        // An area that begins near the end of its cell may reach beyond the next one.
+        // An area centred near the edge of its cell may extend beyond the neighbouring cell.
         let is_short = own.beside(0, 1).latitudes().max < north
             || own.beside(0, -1).latitudes().min > south
             || own.beside(1, 0).longitudes().max < east

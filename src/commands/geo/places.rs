@@ -1,4 +1,4 @@
-//! GEOADD, GEODIST, GEOHASH and GEOPOS: single members, and how places are written.
+//! GEOADD, GEODIST, GEOHASH and GEOPOS, and the parsing and formatting of positions.
 
 use ringfort_protocol::{parse_f64, OwnedArgs, Reply};
 use ringfort_store::{Keyspace, ZSet};
@@ -18,7 +18,7 @@ pub(super) fn position(call: &Call, at: usize) -> Result<GeoPosition, CommandErr
     })
 }
 
-/// How many metres a unit has.
+/// The length of a unit in metres.
 pub(super) fn unit_m(name: &[u8]) -> Result<f64, CommandError> {
     match name.to_ascii_lowercase().as_slice() {
         b"m" => Ok(1.0),
@@ -41,7 +41,7 @@ pub(super) fn write_position(reply: &mut Reply, place: GeoPosition) {
     reply.double(place.latitude);
 }
 
-/// Runs as the ZADD that it amounts to.
+/// Runs as the equivalent ZADD.
 pub(super) fn geoadd(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
     let is_option = |at: &usize| {
         ["NX", "XX", "CH"]

@@ -1,7 +1,8 @@
-//! Places on the earth as the scores of a sorted set: 26 bits each of longitude and latitude, one behind the other in turn. All sums are those of Redis, in its
-//! order, so that scores and shown positions are the same to the last digit.
+//! Positions as sorted set scores: 26 bits each of longitude and latitude, interleaved. The arithmetic follows Redis
+//! operation by operation, so that scores and reported positions match to the last digit.
 //!
-//! Sines come from a library of Rust's own: that of the system may differ from node to node in the last digit, and replicas must not.
+//! Trigonometry uses the pure-Rust `libm`. The system's library may differ between nodes in the last digit, which would
+//! make replicas diverge.
 
 use std::f64::consts::PI;
 
@@ -9,7 +10,7 @@ pub(super) const STEPS_MAX: u32 = 26;
 
 const EARTH_RADIUS_M: f64 = 6_372_797.560856;
 
-/// Least and greatest, in degrees.
+/// A minimum and a maximum, in degrees.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Bounds {
     pub min: f64,
@@ -20,12 +21,12 @@ pub(super) const LONGITUDES: Bounds = Bounds {
     min: -180.0,
     max: 180.0,
 };
-/// Those of maps that show the earth as a square.
+/// The latitude range of the Web Mercator projection.
 pub(super) const LATITUDES: Bounds = Bounds {
     min: -85.05112878,
     max: 85.05112878,
 };
-/// Those of geohashes as others write them.
+/// The latitude range of standard geohash strings.
 const LATITUDES_OF_TEXT: Bounds = Bounds {
     min: -90.0,
     max: 90.0,
@@ -42,7 +43,7 @@ impl Bounds {
         (self.min..=self.max).contains(&value)
     }
 
-    /// In which part a value lies, of so many halvings.
+    /// The index of the interval that contains `value` after `steps` bisections.
     fn part(self, value: f64, steps: u32) -> u32 {
         let share = (value - self.min) / (self.max - self.min);
         (share * (1u64 << steps) as f64) as u32
@@ -61,7 +62,7 @@ impl Bounds {
     }
 }
 
-/// The bits of a number, each followed by a free one.
+/// Spreads a number's bits over the even bit positions.
 fn spread(part: u32) -> u64 {
     let mut bits = u64::from(part);
     for (shift, mask) in [
@@ -91,10 +92,10 @@ fn gather(mut bits: u64) -> u32 {
     bits as u32
 }
 
-/// A part of the earth.
+/// A geohash cell.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct GeoCell {
-    /// Its column and its row, of 2 to the power of `steps` each.
+    /// Its column and row, each below 2 to the power of `steps`.
     pub x: u32,
     pub y: u32,
     pub steps: u32,
@@ -117,13 +118,13 @@ impl GeoCell {
         spread(self.y) | spread(self.x) << 1
     }
 
-    /// The scores of the places in it: from the first on, and before the second.
+    /// The half-open range of the scores in this cell.
     pub fn scores(self) -> (u64, u64) {
         let shift = 2 * (STEPS_MAX - self.steps);
         (self.bits() << shift, (self.bits() + 1) << shift)
     }
 
-    /// The one so many columns and rows away, around the earth.
+    /// The cell at this column and row offset, wrapping around.
     pub fn beside(self, columns: i32, rows: i32) -> Self {
         let mask = (1u64 << self.steps) as u32 - 1;
         Self {
@@ -143,7 +144,7 @@ impl GeoCell {
 }
 
 impl GeoPosition {
-    /// None where there is no such place on the map.
+    /// `None` if the coordinates are out of range.
     pub fn checked(longitude: f64, latitude: f64) -> Option<Self> {
         let is_there = LONGITUDES.holds(longitude) && LATITUDES.holds(latitude);
         is_there.then_some(Self {
@@ -156,7 +157,7 @@ impl GeoPosition {
         GeoCell::of(self, STEPS_MAX).bits()
     }
 
-    /// The middle of the cell that a score names.
+    /// The centre of the cell that a score encodes.
     pub fn of_score(score: f64) -> Self {
         let bits = score as u64;
         let cell = GeoCell {
@@ -170,7 +171,7 @@ impl GeoPosition {
         }
     }
 
-    /// Eleven letters, as geohashes are written elsewhere. There are bits for ten of them.
+    /// The standard 11-character geohash. The 52 bits fill only ten characters.
     pub fn text(self) -> [u8; 11] {
         const LETTERS: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
         let bits = GeoCell::within(self, LATITUDES_OF_TEXT, STEPS_MAX).bits();
@@ -180,7 +181,7 @@ impl GeoPosition {
         })
     }
 
-    /// Metres to another place, over the surface of a sphere.
+    /// The great-circle distance to another position, in metres.
     pub fn distance_m(self, other: GeoPosition) -> f64 {
         self.arc_m(other, self.half_chord(other))
     }
@@ -192,7 +193,8 @@ impl GeoPosition {
         }
     }
 
-    /// As [`GeoPosition::distance_m`], where that is no more than `most`. What lies well beyond is told from less.
+    /// Like [`GeoPosition::distance_m`], but `None` beyond `most`. Cheaper checks reject positions that are clearly too
+    /// far.
     pub fn distance_within(self, other: GeoPosition, most: Reach) -> Option<f64> {
         if north_m(self.latitude, other.latitude) > most.metres * WELL_BEYOND {
             return None;
@@ -205,7 +207,7 @@ impl GeoPosition {
         (distance <= most.metres).then_some(distance)
     }
 
-    /// Half the straight way through a sphere of radius 1; none where the longitude is the same.
+    /// Half the chord between the two points on a unit sphere; `None` if they have the same longitude.
     fn half_chord(self, other: GeoPosition) -> Option<f64> {
         let (from, to) = (radians(self.longitude), radians(other.longitude));
         let east = libm::sin((to - from) / 2.0);
@@ -219,10 +221,10 @@ impl GeoPosition {
     }
 }
 
-/// More than the last digits of a sum can make of it.
+/// A safety factor that exceeds any rounding error.
 const WELL_BEYOND: f64 = 1.000_001;
 
-/// How far away a place may be.
+/// A maximum distance.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Reach {
     metres: f64,
@@ -245,7 +247,7 @@ pub(super) fn radians(degrees: f64) -> f64 {
     degrees * (PI / 180.0)
 }
 
-/// The degrees that so many metres are, seen from the middle of the earth.
+/// The central angle, in degrees, of an arc of this many metres.
 pub(super) fn degrees_of_m(metres: f64) -> f64 {
     metres / EARTH_RADIUS_M / (PI / 180.0)
 }

@@ -1,4 +1,4 @@
-//! GEOSEARCH and its kin: the members of a sorted set that lie within an area.
+//! GEOSEARCH and its variants: find the members of a sorted set within an area.
 
 use std::ops::Range;
 
@@ -11,7 +11,7 @@ use super::position::GeoPosition;
 use crate::events::{GENERIC, SORTED_SET};
 use crate::{Call, CommandError, CommandResult};
 
-/// Which command asks: they differ in where their arguments stand.
+/// The command variant, which determines the positions of the arguments.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Form {
     Radius,
@@ -32,7 +32,7 @@ enum Order {
     Farthest,
 }
 
-/// What a call asks for. Where the source is missing there may be no place.
+/// A parsed search. The centre may be unset if the source key does not exist.
 struct Query<'a> {
     middle: Option<GeoPosition>,
     shape: Option<(GeoShape, f64)>,
@@ -45,7 +45,7 @@ struct Query<'a> {
     distances: bool,
     scores: bool,
     positions: bool,
-    /// Where the result goes, and whether distances become its scores.
+    /// The destination key, and whether to store distances as the scores.
     target: Option<(&'a [u8], bool)>,
 }
 
@@ -103,7 +103,7 @@ impl<'a> Query<'a> {
         Ok(query)
     }
 
-    /// Takes the option at an argument; gives how many that are.
+    /// Parses the option at `at`, and returns its number of arguments.
     fn option(
         &mut self,
         call: &Call<'a>,
@@ -191,7 +191,7 @@ impl<'a> Query<'a> {
         Err(CommandError::new(format!("ERR {wrong}")))
     }
 
-    /// The area, and the ranks of the members that may lie within it.
+    /// The area, and the ranks of the members that may be inside it.
     fn candidates(&self, source: &ZSet) -> Option<(Area, Vec<Range<usize>>)> {
         let (middle, (shape, unit_m)) = (self.middle?, self.shape?);
         let area = Area::new(middle, shape, unit_m);
@@ -206,10 +206,10 @@ impl<'a> Query<'a> {
         Some((area, ranks))
     }
 
-    /// The members that are wanted, in their order.
+    /// The matching members, in reply order.
     ///
     /// # Errors
-    /// When that takes long, and is done elsewhere.
+    /// If the search is large and must be offloaded.
     fn run(&self, source: Option<&ZSet>, reply: &mut Reply) -> Result<Vec<Found>, CommandError> {
         let candidates = source.and_then(|source| Some((source, self.candidates(source)?)));
         let Some((source, (area, cells))) = candidates else {
@@ -235,7 +235,7 @@ impl<'a> Query<'a> {
             });
             found.extend(within.take(enough - found.len()));
         }
-        // The nearest ones are meant where only their number is said.
+        // COUNT without ANY or an explicit order selects the nearest members.
         let usual = self.count.filter(|_| !self.any).map(|_| Order::Nearest);
         match self.order.or(usual) {
             Some(Order::Nearest) => found.sort_by(|a, b| a.distance_m.total_cmp(&b.distance_m)),
@@ -268,7 +268,7 @@ impl<'a> Query<'a> {
         }
     }
 
-    /// Has another key hold what was found; nothing is left of it where that is nothing.
+    /// Stores the result at the destination key. An empty result removes the key.
     fn store(
         &self,
         keyspace: &mut Keyspace,

@@ -1,13 +1,14 @@
-//! `FIELDS numfields field [field ...]` of newer commands, which stands behind their options or among them.
+//! Parses the `FIELDS numfields field [field ...]` clause of newer commands, which follows or is mixed with their
+//! options.
 
 use ringfort_protocol::Args;
 
 use crate::{Call, CommandError};
 
-/// What most commands say of a number of fields that is none.
+/// The usual error for an invalid number of fields.
 pub(super) const NOT_POSITIVE: &str = "ERR Number of fields must be a positive integer";
 
-/// The fields, if FIELDS stands at `at` and nothing behind them. They are as many as `numfields` says.
+/// Parses a FIELDS clause at `at` that must end the command and have exactly `numfields` fields.
 pub(super) fn fields_at<'a>(call: &Call<'a>, at: usize) -> Result<Args<'a>, CommandError> {
     if at + 1 >= call.len() || !call.is_word(at, "FIELDS") {
         return Err(CommandError::new(
@@ -24,19 +25,20 @@ pub(super) fn fields_at<'a>(call: &Call<'a>, at: usize) -> Result<Args<'a>, Comm
         ))
 }
 
-/// How a command names fields among its options, and what it says where that is wrong.
+/// The syntax and error messages of a command whose FIELDS clause may appear among its options.
 pub(super) struct AmongOptions {
-    /// Where the options begin.
+    /// The index of the first option.
     pub from: usize,
-    /// Of each field: two where its value stands behind it.
+    /// The number of arguments per field: two if a value follows it.
     pub words: usize,
     pub not_positive: &'static str,
-    /// The fewest words behind FIELDS, and what is said where there are fewer.
+    /// The minimum number of arguments after FIELDS, and the error if there are fewer.
     pub shortest: (usize, &'static str),
 }
 
 impl AmongOptions {
-    /// The words of the fields. `option` takes the option at an argument, and says how many words that has: none where it is no option.
+    /// Returns the arguments of the fields. `option` parses the option at an index and returns its number of arguments,
+    /// or `None` if it is not an option.
     pub fn read<'a>(
         &self,
         call: &Call<'a>,

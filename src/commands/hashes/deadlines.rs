@@ -1,4 +1,4 @@
-//! Deadlines of fields: HEXPIRE and its kin, HTTL and its kin, HPERSIST, HGETEX and HSETEX.
+//! Hash field expiry: the HEXPIRE and HTTL command families, HPERSIST, HGETEX and HSETEX.
 
 use super::counted::{fields_at, AmongOptions};
 use super::read::write_value;
@@ -44,20 +44,21 @@ pub(super) fn hpexpiretime(keyspace: &Keyspace, call: &Call, reply: &mut Reply) 
     show_deadlines(keyspace, call, UNIX_MS, reply)
 }
 
-/// What became of a field, as the number that tells it.
+/// The result for one field, with its reply code.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Outcome {
     /// There is no such field.
     Missing = -2,
-    /// The field has no deadline.
+    /// The field has no expiry.
     HasNone = -1,
     Refused = 0,
     Done = 1,
-    /// The field is gone: its deadline had come when it was set.
+    /// The field was deleted, because its new expiry time had already passed.
     Removed = 2,
 }
 
-/// Has `change` see each field, with its hash where it is there. Tells of all together: `done` where anything was done, and that fields were removed.
+/// Calls `change` for each field, passing the hash if the field exists. Then emits one `done` event if any field was
+/// changed, and one `hdel` if any was removed.
 fn change_fields(
     keyspace: &mut Keyspace,
     call: &Call,
@@ -85,7 +86,7 @@ fn change_fields(
     Ok(())
 }
 
-/// Sets the deadline of a field that is there, or removes the field.
+/// Sets the expiry of an existing field, or removes the field if that time has passed.
 fn expire_field(
     hash: &mut Hash,
     field: &[u8],
@@ -100,7 +101,7 @@ fn expire_field(
     Outcome::Done
 }
 
-/// The fields of HEXPIRE and its kin.
+/// The FIELDS clause of HEXPIRE and its variants.
 const EXPIRED: AmongOptions = AmongOptions {
     from: 3,
     words: 1,
@@ -118,7 +119,7 @@ fn set_deadlines(
     name: &str,
     reply: &mut Reply,
 ) -> CommandResult {
-    // Redis looks at the key's type before it reads the other arguments.
+    // Redis checks the key's type before it parses the other arguments.
     keyspace.peek_as::<Hash>(call.arg(1), call.now)?;
     let (limits, now) = (*keyspace.limits(), keyspace.wall_now(call.now));
     let deadline = moment(call, 2, unit, name, now)?;
@@ -145,7 +146,7 @@ fn set_deadlines(
     })
 }
 
-/// The moment of the wall clock that the argument at `index` tells.
+/// Parses argument `index` as a wall-clock expiry time.
 fn moment(
     call: &Call,
     index: usize,
@@ -212,13 +213,13 @@ fn persist(hash: &mut Hash, field: &[u8]) -> Outcome {
     Outcome::Done
 }
 
-/// When fields are due, as HGETEX and HSETEX are told: EX, PX, EXAT or PXAT with a time, or a word in their place.
+/// The expiry option of HGETEX and HSETEX: EX, PX, EXAT or PXAT with a time, or else the keyword `word`.
 struct Expiry {
     command: &'static str,
     word: &'static str,
     now: Timestamp,
     deadline: Option<Timestamp>,
-    /// The word stands there.
+    /// Whether `word` was given.
     is_word: bool,
 }
 
@@ -233,7 +234,7 @@ impl Expiry {
         }
     }
 
-    /// Takes the option at an argument; gives how many words it has.
+    /// Parses the option at `at`, and returns its number of arguments.
     fn read(&mut self, call: &Call, at: usize) -> Result<Option<usize>, CommandError> {
         let unit = DeadlineUnit::at(call, at);
         if unit.is_none() && !call.is_word(at, self.word) {
@@ -294,7 +295,7 @@ pub(super) fn hsetex(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) ->
     let (key, limits) = (call.arg(1), *keyspace.limits());
     let now = keyspace.wall_now(call.now);
     let mut expiry = Expiry::new("hsetex", "KEEPTTL", now);
-    // FXX: all fields must be there. FNX: none may be.
+    // FXX: all fields must exist. FNX: none may exist.
     let mut wanted_there = None;
     let pairs = SET.read(call, |at| {
         if !call.is_word(at, "FNX") && !call.is_word(at, "FXX") {
@@ -321,7 +322,7 @@ pub(super) fn hsetex(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) ->
     let mut hash = keyspace.edit_or_default::<Hash>(key, call.now)?;
     for at in (0..pairs.len()).step_by(2) {
         let (field, value) = (pairs.at(at), pairs.at(at + 1));
-        // Where there is another one, the old deadline need not be taken away.
+        // The old expiry need not be cleared if it is kept or about to be replaced.
         match expiry.is_word || expiry.deadline.is_some() {
             true => hash.change(field, value, &limits),
             false => hash.set(field, value, &limits),

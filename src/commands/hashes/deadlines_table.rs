@@ -1,4 +1,4 @@
-//! Declarations of the commands on deadlines of fields.
+//! Declarations of the hash field expiry commands.
 
 use super::deadlines;
 use crate::framework::spec::{
@@ -8,7 +8,7 @@ use crate::generic::expire_table::{CONDITION, EXPIRY_OR_KEEPTTL, EXPIRY_OR_PERSI
 use crate::internal::echoes::parts::HASH_COUNTED;
 use crate::internal::echoes::parts::HASH_COUNTED_PAIRS;
 
-/// Nodes that know older rules alone have no such deadlines.
+/// The first semantics version with hash field expiry.
 const SINCE_SEMANTICS: u16 = 3;
 
 const DEADLINE: Command = Command {

@@ -1,4 +1,4 @@
-//! HRANDFIELD: one field, some different ones, or draws with repetition.
+//! HRANDFIELD: one field, several distinct ones, or picks with repeats.
 
 use crate::element::write_element;
 use crate::random::{distinct_indexes, expect_picks, write_repeated_picks};
@@ -43,7 +43,7 @@ pub(super) fn hrandfield(keyspace: &Keyspace, call: &Call, reply: &mut Reply) ->
     pick_some(&pairs, count, with_values, bytes_max, call, reply)
 }
 
-/// Up to `count` different pairs, or `-count` picks with repeats.
+/// Writes up to `count` distinct pairs, or `-count` picks with repeats.
 fn pick_some(
     pairs: &Pairs<'_>,
     count: i64,
@@ -65,7 +65,7 @@ fn pick_some(
     let len = pairs.len();
     writer.header(reply, different.min(len));
     if different >= len {
-        // The whole hash comes in its own order, as in Redis.
+        // As in Redis, the whole hash is returned in its own order.
         (0..len).for_each(|index| writer.pair(reply, pairs.at(index)));
         return Ok(());
     }
@@ -98,7 +98,7 @@ impl PairWriter {
     }
 }
 
-/// Pairs of a hash that are not due by index, each found at once: a listpack is walked once, not once a pick.
+/// Constant-time access by index to a hash's unexpired pairs. A listpack is walked once, not once per pick.
 enum Pairs<'a> {
     Listed(Vec<Pair<'a>>),
     Table(&'a Hash),

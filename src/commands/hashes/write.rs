@@ -21,7 +21,7 @@ pub(super) fn hmset(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> 
     Ok(())
 }
 
-/// To be called before a command changes these fields: those that are due are gone.
+/// Removes those of `fields` that have expired. Call this before a command changes them.
 pub(super) fn remove_due<'c>(
     keyspace: &mut Keyspace,
     call: &Call,
@@ -50,7 +50,7 @@ pub(super) fn remove_due<'c>(
     Ok(())
 }
 
-/// Sets the fields and values behind the key; gives how many fields are new.
+/// Sets the field-value pairs after the key, and returns the number of new fields.
 fn set_pairs(
     keyspace: &mut Keyspace,
     call: &Call,
@@ -84,7 +84,7 @@ pub(super) fn hsetnx(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) ->
     Ok(())
 }
 
-/// HSETNX of a field that is there.
+/// No-op detection for HSETNX on an existing field.
 pub(super) fn leave_for_hsetnx(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> bool {
     let now = keyspace.wall_now(call.now);
     let hash = keyspace.peek_as::<Hash>(call.arg(1), call.now);
@@ -107,7 +107,7 @@ pub(super) fn hdel(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> C
 }
 
 pub(super) fn hgetdel(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
-    // Redis looks at the key's type before it reads the other arguments.
+    // Redis checks the key's type before it parses the other arguments.
     keyspace.peek_as::<Hash>(call.arg(1), call.now)?;
     let fields = fields_at(call, 2)?;
     expect_elements(keyspace, call, reply, fields.len())?;
@@ -154,7 +154,7 @@ pub(super) fn hincrbyfloat(
 ) -> CommandResult {
     let zero = LongDouble::parse(b"0").ok_or(CommandError::NotAFloat)?;
     let increment = LongDouble::parse(call.arg(3)).ok_or(CommandError::NotAFloat)?;
-    // A sum with an infinity is none.
+    // The addition fails if the increment is infinite.
     if increment.checked_add(zero).is_none() {
         return Err(CommandError::new("ERR value is NaN or Infinity"));
     }

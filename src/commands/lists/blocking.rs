@@ -1,4 +1,4 @@
-//! List commands that wait until there is something to take. What the waiting means is in [`crate::blocking`].
+//! The blocking list commands. See [`crate::blocking`] for how blocking works.
 
 use super::write::move_element;
 use super::{pop, popped, side};
@@ -19,7 +19,7 @@ pub(super) fn brpop(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> 
     pop_first(keyspace, call, reply, Side::Tail)
 }
 
-/// Pops from the first list that is there.
+/// Pops from the first list that exists.
 fn pop_first(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply, side: Side) -> CommandResult {
     let timeout_at = call.len() - 1;
     timeout_ms(call, timeout_at)?;

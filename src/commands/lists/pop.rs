@@ -1,4 +1,4 @@
-//! List commands that take elements away and answer them.
+//! List commands that remove and return elements.
 
 use super::{popped, side};
 use crate::element::write_element;
@@ -50,7 +50,7 @@ fn pop(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply, side: Side) -> C
     Ok(())
 }
 
-/// Answers up to `count` elements from an end, in the order in which they go, and removes them.
+/// Pops up to `count` elements from one end, and writes them in pop order.
 fn pop_many(list: &mut List, side: Side, count: usize, limits: &Limits, reply: &mut Reply) {
     let count = count.min(list.len());
     reply.array(count);
@@ -72,7 +72,7 @@ pub(super) fn lmpop(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> 
     pop_first(keyspace, call, reply, &wanted)
 }
 
-/// Pops from the first list that is there.
+/// Pops from the first list that exists.
 pub(super) fn pop_first(
     keyspace: &mut Keyspace,
     call: &Call,

@@ -14,7 +14,7 @@ pub(super) fn llen(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> Comma
 }
 
 pub(super) fn lindex(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
-    // Redis looks at the index only where there is a list.
+    // Redis validates the index only if the list exists.
     let Some(list) = keyspace.get_as::<List>(call.arg(1), call.now)? else {
         reply.null();
         return Ok(());
@@ -45,9 +45,9 @@ pub(super) fn lrange(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> Com
 struct Search {
     /// 1 is the first match from the head, -1 the first from the tail.
     rank: i64,
-    /// Matches to answer, 0 for all; without it one match, not in an array.
+    /// The number of matches to return, 0 for all. Without it, the reply is a single match and not an array.
     count: Option<usize>,
-    /// Elements to look at, 0 for all.
+    /// The maximum number of elements to scan, 0 for all.
     len_max: usize,
 }
 

@@ -7,7 +7,7 @@ use ringfort_protocol::Reply;
 use ringfort_store::list::{List, Side};
 use ringfort_store::Keyspace;
 
-/// Elements that are passed over in the time that it takes to add one.
+/// Scanning this many elements takes about as long as adding one.
 const PASSED_LIKE_ONE: usize = 32;
 
 pub(super) fn lpush(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
@@ -83,7 +83,7 @@ pub(super) fn lset(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> C
 
 pub(super) fn lrem(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
     let count = match call.is_like_redis_8() {
-        // The one number that has no opposite is refused.
+        // Reject `i64::MIN`, which cannot be negated.
         true => call.int_within(2, -i64::MAX, i64::MAX)?,
         false => call.int(2)?,
     };

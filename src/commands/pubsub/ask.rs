@@ -1,4 +1,4 @@
-//! PUBSUB: who is subscribed to what.
+//! PUBSUB: queries about subscriptions.
 
 use ringfort_protocol::Reply;
 

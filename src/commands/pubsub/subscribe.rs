@@ -1,4 +1,4 @@
-//! The commands that begin and end subscriptions. Each name gets a reply of its own, in the form of a message.
+//! The subscribe and unsubscribe commands. Each name gets its own reply, as a push message.
 
 use ringfort_protocol::Reply;
 
@@ -77,7 +77,7 @@ fn begin(
     Ok(())
 }
 
-/// Without names all subscriptions of the kind end; where there are none one reply says so.
+/// Without names, ends all subscriptions of this kind. If there are none, a single reply says so.
 fn end(
     session: &mut Session,
     host: &dyn Host,

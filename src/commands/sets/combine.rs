@@ -1,4 +1,4 @@
-//! Intersections, unions and differences of sets, answered or stored.
+//! Intersections, unions and differences of sets, either returned or stored.
 
 use crate::element::write_element;
 use crate::{Call, CommandError, CommandResult};
@@ -91,7 +91,7 @@ pub(super) fn sdiffstore(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply
     store(keyspace, call, reply, result)
 }
 
-/// The sets at the keys that these arguments name. Every key's type is checked, also behind an absent one.
+/// The sets at these key arguments. Every key's type is checked, even after a missing key.
 fn sets_at<'a>(
     keyspace: &'a Keyspace,
     call: &Call,
@@ -101,7 +101,7 @@ fn sets_at<'a>(
     keys.map(set_at).collect()
 }
 
-/// So many may have to be gone over.
+/// An upper bound on the number of members to visit.
 fn members_in(sets: &[Option<&Set>]) -> usize {
     sets.iter().flatten().map(|set| set.len()).sum()
 }
@@ -111,7 +111,7 @@ fn intersection<'a>(sets: &[Option<&'a Set>], wanted: usize) -> Vec<Element<'a>>
     let Some(mut sets) = sets.iter().copied().collect::<Option<Vec<&Set>>>() else {
         return Vec::new();
     };
-    // The smallest set has the fewest members to look for elsewhere.
+    // Iterate over the smallest set, to minimize lookups in the others.
     sets.sort_by_key(|set| set.len());
     let Some((smallest, others)) = sets.split_first() else {
         return Vec::new();
@@ -129,7 +129,7 @@ fn difference<'a>(sets: &[Option<&'a Set>]) -> Vec<Element<'a>> {
         return Vec::new();
     };
     let mut others: Vec<&Set> = others.iter().copied().flatten().collect();
-    // Large sets first: they are the likeliest to have a member, which ends its search.
+    // Check large sets first: they are the most likely to contain a member, which ends its search.
     others.sort_by_key(|set| std::cmp::Reverse(set.len()));
     first
         .iter()
@@ -137,7 +137,7 @@ fn difference<'a>(sets: &[Option<&'a Set>]) -> Vec<Element<'a>> {
         .collect()
 }
 
-/// A set that grew by these members, in the encoding that they ask for.
+/// Builds a set by adding these members, so that it gets the encoding that they require.
 pub(super) fn collected<'a>(
     limits: &Limits,
     members: impl IntoIterator<Item = Element<'a>>,
@@ -149,7 +149,7 @@ pub(super) fn collected<'a>(
     set
 }
 
-/// Stores `result` at the destination, whatever was there; an empty one removes the key.
+/// Overwrites the destination with `result`. An empty result removes the key.
 fn store(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply, result: Set) -> CommandResult {
     reply.int(result.len() as i64);
     keyspace.set(call.arg(1), Value::Set(result), Deadline::None, call.now);

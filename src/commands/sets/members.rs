@@ -16,7 +16,7 @@ pub(super) fn sadd(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> C
     Ok(())
 }
 
-/// Adds the members behind the key; gives how many are new.
+/// Adds the members after the key, and returns the number of new ones.
 fn add_members(keyspace: &mut Keyspace, call: &Call) -> Result<usize, ringfort_store::WrongType> {
     let key = call.arg(1);
     let limits = *keyspace.limits();

@@ -1,4 +1,4 @@
-//! SPOP and SRANDMEMBER: one member, some different ones, or picks with repeats.
+//! SPOP and SRANDMEMBER: one member, several distinct ones, or picks with repeats.
 
 use crate::element::write_element;
 use crate::long_work::expect_elements;
@@ -10,7 +10,8 @@ use ringfort_store::{Keyspace, Set, SetView};
 
 use super::combine::collected;
 
-/// Where SPOP leaves at most one member for so many popped, the rest becomes a set of its own, as in Redis: in the encoding that it asks for.
+/// If SPOP leaves at most one member per this many popped, the remainder is rebuilt as a new set, as in Redis. That may
+/// change its encoding.
 const POPPED_FOR_ONE_LEFT: usize = 5;
 
 pub(super) fn spop(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
@@ -81,7 +82,7 @@ fn pick_some(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResu
     };
     let bytes_max = keyspace.limits().bulk_len_max;
     expect_picks(reply, count, set.len(), bytes_max)?;
-    // A listpack is walked once, not once a pick.
+    // Walk a listpack once, not once per pick.
     let listed: Option<Vec<Element<'_>>> = match set.view() {
         SetView::Listpack(listpack) => Some(listpack.iter().collect()),
         _ => None,

@@ -1,4 +1,4 @@
-//! ZADD and ZINCRBY: members and scores come in.
+//! ZADD and ZINCRBY: add members and update scores.
 
 use crate::events::SORTED_SET;
 use crate::{Call, CommandError, CommandResult};
@@ -6,17 +6,17 @@ use ringfort_protocol::{parse_f64, Reply};
 use ringfort_store::{Deadline, Keyspace, Limits, Updated, Value, ZSet};
 use smallvec::SmallVec;
 
-/// What stands between ZADD's key and its first score.
+/// The options between ZADD's key and its first score.
 #[derive(Clone, Copy, Default)]
 struct Options {
     /// Only new members.
     nx: bool,
-    /// Only members that are there.
+    /// Only existing members.
     xx: bool,
-    /// Only to a greater score, or to a lower.
+    /// Only update to a greater score (GT), or to a lower one (LT).
     gt: bool,
     lt: bool,
-    /// Answer how many scores changed too.
+    /// CH: count changed scores in the reply too.
     changed: bool,
     /// The score is an increment.
     increment: bool,
@@ -65,7 +65,7 @@ pub(crate) fn zadd(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> C
 }
 
 pub(super) fn zincrby(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
-    // Redis reads ZINCRBY by ZADD's grammar: an option's name in the place of the score leaves nothing to add.
+    // Redis parses ZINCRBY with ZADD's grammar, so an option name in place of the score is a syntax error.
     if ["NX", "XX", "GT", "LT", "CH", "INCR"]
         .iter()
         .any(|word| call.is_word(2, word))
@@ -110,7 +110,7 @@ fn add<'a>(
 }
 
 impl Options {
-    /// Reads the options, and gives where the first score stands.
+    /// Parses the options, and returns them with the index of the first score.
     fn parse(call: &Call) -> (Options, usize) {
         let mut options = Options::default();
         let mut at = 2;
@@ -171,7 +171,7 @@ impl Options {
         Ok(outcome)
     }
 
-    /// The score that a member gets, or none where an option excludes it.
+    /// A member's new score, or `None` if an option excludes it.
     fn wanted(&self, given: f64, current: Option<f64>) -> Result<Option<f64>, CommandError> {
         let Some(current) = current else {
             return Ok((!self.xx).then_some(given));

@@ -5,14 +5,14 @@ use ringfort_store::listpack::Element;
 use ringfort_store::{Set, ZSet};
 use std::cmp::Ordering;
 
-/// Members with their scores, none twice, in the order in which they were found.
+/// Distinct members and their scores, in the order in which they were found.
 pub type Scored = Vec<(Box<[u8]>, f64)>;
 
 /// One input of an operation.
 #[derive(Clone, Copy)]
 pub struct WeightedInput<'a> {
     members: Members<'a>,
-    /// Every score of this input counts so many times.
+    /// The factor applied to every score of this input.
     pub weight: f64,
 }
 
@@ -31,7 +31,7 @@ pub enum SetOperation {
     Difference,
 }
 
-/// How the weighted scores that a member has in several inputs become one.
+/// How a member's weighted scores from several inputs are combined.
 #[derive(Clone, Copy)]
 pub enum Aggregate {
     Sum,
@@ -58,7 +58,7 @@ impl SetOperation {
         }
     }
 
-    /// How many members an intersection has; counts to `wanted`.
+    /// The size of an intersection, counting no further than `wanted`.
     pub fn count(self, inputs: Vec<WeightedInput>, wanted: usize) -> usize {
         debug_assert!(self == SetOperation::Intersection);
         let mut count = 0;
@@ -77,7 +77,7 @@ pub fn in_order(mut result: Scored) -> Scored {
     result
 }
 
-/// Adds up input after input, the smallest first: the order decides how sums are rounded.
+/// Aggregates the inputs from smallest to largest. The order affects how sums are rounded.
 fn union(mut inputs: Vec<WeightedInput>, aggregate: Aggregate) -> Scored {
     inputs.sort_by_key(WeightedInput::len);
     let mut union: IndexMap<Box<[u8]>, f64> = IndexMap::new();
@@ -94,7 +94,7 @@ fn union(mut inputs: Vec<WeightedInput>, aggregate: Aggregate) -> Scored {
     union.into_iter().collect()
 }
 
-/// Shows what all inputs have, with its score, as long as `show` says to go on.
+/// Calls `show` for each member of the intersection with its score, until it returns false.
 fn intersect(
     mut inputs: Vec<WeightedInput>,
     aggregate: Aggregate,
@@ -116,7 +116,7 @@ fn intersect(
     });
 }
 
-/// What the first input has and no other.
+/// The members of the first input that are in no other.
 fn difference(inputs: &[WeightedInput]) -> Scored {
     let mut result = Scored::new();
     let Some((first, others)) = inputs.split_first() else {
@@ -167,7 +167,7 @@ impl<'a> WeightedInput<'a> {
         }
     }
 
-    /// Calls `each` with members and scores as long as it says to go on.
+    /// Calls `each` for every member and score, until it returns false.
     fn for_each(&self, mut each: impl FnMut(Element<'a>, f64) -> bool) {
         match self.members {
             Members::Absent => {}
@@ -191,9 +191,9 @@ impl Aggregate {
 
     fn both(self, a: f64, b: f64) -> f64 {
         match self {
-            // Infinity and its opposite add up to 0, as in Redis.
+            // As in Redis, positive and negative infinity add up to 0.
             Aggregate::Sum | Aggregate::Count => or_zero(a + b),
-            // Comparisons that a NaN makes false keep what was there.
+            // A comparison with NaN is false, which keeps the current value.
             Aggregate::Min if b < a => b,
             Aggregate::Max if b > a => b,
             Aggregate::Min | Aggregate::Max => a,
@@ -201,7 +201,7 @@ impl Aggregate {
     }
 }
 
-/// 0 times infinity has no value: it counts as 0, as in Redis.
+/// Maps NaN, such as 0 times infinity, to 0, as Redis does.
 fn or_zero(score: f64) -> f64 {
     if score.is_nan() {
         0.0

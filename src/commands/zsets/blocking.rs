@@ -1,4 +1,4 @@
-//! Sorted set commands that wait until there is something to take. What the waiting means is in [`crate::blocking`].
+//! The blocking sorted set commands. See [`crate::blocking`] for how blocking works.
 
 use super::remove::{self, take, ScoreEnd};
 use crate::blocking::timeout_ms;
@@ -16,7 +16,7 @@ pub(super) fn bzpopmax(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) 
     pop_first(keyspace, call, reply, ScoreEnd::Max)
 }
 
-/// Pops from the first sorted set that is there.
+/// Pops from the first sorted set that exists.
 fn pop_first(
     keyspace: &mut Keyspace,
     call: &Call,

@@ -1,12 +1,12 @@
-//! Reads the ends of ranges: ranks, scores and members.
+//! Parses range bounds: ranks, scores and members.
 
 use crate::{Call, CommandError};
 use ringfort_protocol::{parse_f64, parse_f64_loosely};
 use ringfort_store::{LexBound, LexRange, ScoreBound, ScoreRange};
 use std::ops::Range;
 
-/// `start` and `stop` as ranks of a sorted set of `len` members: negative ones count from the end, both
-/// are within.
+/// `start` and `stop` as a range of ranks in a sorted set of `len` members. Both are inclusive, and negative values
+/// count from the end.
 pub fn ranks(start: i64, stop: i64, len: usize) -> Range<usize> {
     let from_end = |index: i64| {
         if index < 0 {
@@ -21,7 +21,7 @@ pub fn ranks(start: i64, stop: i64, len: usize) -> Range<usize> {
     start.min(end)..end
 }
 
-/// The arguments at `min` and `max`, each a float, exclusive behind a `(`.
+/// Parses arguments `min` and `max` as score bounds. A leading `(` makes a bound exclusive.
 pub fn score_range(call: &Call, min: usize, max: usize) -> Result<ScoreRange, CommandError> {
     let read = match call.is_like_redis_8() && !call.has_semantics_8() {
         true => parse_f64_loosely,
@@ -40,12 +40,12 @@ fn score_bound(text: &[u8], read: fn(&[u8]) -> Option<f64>) -> Option<ScoreBound
     }
 }
 
-/// A float as `strtod` reads it, and with it Redis 7 and 8.8: blanks may lead, and it may be hexadecimal.
+/// Parses a float like `strtod`, as Redis 7 and 8.8 do: leading whitespace and hexadecimal are allowed.
 fn like_strtod(text: &[u8]) -> Option<f64> {
     if text.is_empty() {
         return Some(0.0);
     }
-    // Blanks alone are no number: nothing was read, and they are left over.
+    // Whitespace alone is invalid: `strtod` would leave it unparsed.
     let text = text.trim_ascii_start();
     if text.is_empty() {
         return None;
@@ -56,7 +56,7 @@ fn like_strtod(text: &[u8]) -> Option<f64> {
         .filter(|value| !value.is_nan())
 }
 
-/// `min` and `max`, each `-`, `+`, or a member behind `[` or `(`.
+/// Parses `min` and `max`. Each is `-`, `+`, or a member prefixed with `[` or `(`.
 pub fn lex_range<'a>(min: &'a [u8], max: &'a [u8]) -> Result<LexRange<'a>, CommandError> {
     let bounds = lex_bound(min).zip(lex_bound(max));
     let (min, max) =

@@ -1,5 +1,5 @@
-//! Unions, intersections and differences of sorted sets and sets, answered, counted or stored: the commands.
-//! What they compute is in [`super::algebra`].
+//! The commands that return, count or store unions, intersections and differences of sorted sets and sets. The
+//! algorithms are in [`super::algebra`].
 
 use super::algebra::{Aggregate, Scored, SetOperation, WeightedInput};
 use super::PairWriter;
@@ -69,7 +69,7 @@ fn answer(
     Ok(())
 }
 
-/// Stores the result at the destination, whatever was there; an empty one removes the key.
+/// Overwrites the destination with the result. An empty result removes the key.
 fn store(
     keyspace: &mut Keyspace,
     call: &Call,
@@ -89,7 +89,7 @@ fn store(
     Ok(())
 }
 
-/// What a command does with its result: it decides which options there are, and where the keys stand.
+/// What a command does with its result. This determines its options and the position of its keys.
 #[derive(Clone, Copy, PartialEq)]
 enum Form {
     Answer,
@@ -102,7 +102,7 @@ struct Query<'a> {
     inputs: Vec<WeightedInput<'a>>,
     aggregate: Aggregate,
     with_scores: bool,
-    /// 0: none.
+    /// 0 means no limit.
     limit: usize,
 }
 

@@ -1,4 +1,4 @@
-//! Declarations of the commands on single members of a sorted set, and of those that take members.
+//! Declarations of the commands on single members of a sorted set, and of those that remove members.
 
 use super::{add, blocking, random, read, remove};
 use crate::blocking::BlockingWait;

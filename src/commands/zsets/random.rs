@@ -1,4 +1,4 @@
-//! ZRANDMEMBER: one member, some different ones, or picks with repeats.
+//! ZRANDMEMBER: one member, several distinct ones, or picks with repeats.
 
 use super::PairWriter;
 use crate::element::write_element;
@@ -38,7 +38,7 @@ fn pick_some(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResu
     let bytes_max = keyspace.limits().bulk_len_max;
     expect_picks(reply, count, zset.len(), bytes_max)?;
     let writer = PairWriter { with_scores };
-    // A listpack is walked once, not once a pick.
+    // Walk a listpack once, not once per pick.
     let listed: Option<Vec<(Element<'_>, f64)>> = zset.is_compact().then(|| zset.iter().collect());
     let at = |index: usize| match &listed {
         Some(pairs) => pairs[index],

@@ -7,7 +7,7 @@ use ringfort_protocol::Reply;
 use ringfort_store::{Deadline, Keyspace, LexRange, ScoreRange, Value, ZSet};
 use std::ops::Range;
 
-/// What a range is taken over.
+/// The kind of a range's bounds.
 #[derive(Clone, Copy, PartialEq)]
 enum By {
     Rank,
@@ -15,10 +15,10 @@ enum By {
     Lex,
 }
 
-/// What a command's name fixes, and its options may not change.
+/// The settings that a command's name implies, which its options cannot change.
 #[derive(Clone, Copy)]
 struct Form {
-    /// Where the first end of the range stands.
+    /// The argument index of the first bound.
     first: usize,
     by: Option<By>,
     reverse: Option<bool>,
@@ -36,11 +36,12 @@ impl Form {
     }
 }
 
-/// A range as it was asked for.
+/// A parsed range query.
 struct Query<'a> {
     ends: Ends<'a>,
     reverse: bool,
-    /// Members to pass over, and members to take then; negative ones: an empty range, and no limit.
+    /// LIMIT: the members to skip, and then to take. A negative offset selects nothing; a negative count means no
+    /// limit.
     offset: i64,
     count: i64,
     with_scores: bool,
@@ -172,7 +173,7 @@ impl<'a> Query<'a> {
         Ok(Query {
             ends: Ends::parse(call, form.first, by, reverse)?,
             reverse,
-            // A limit of -1 was let through above: between ranks it means nothing.
+            // A LIMIT with count -1 was accepted above. For a rank range it is ignored.
             offset: if by == By::Rank { 0 } else { offset },
             count,
             with_scores,
@@ -208,7 +209,7 @@ impl<'a> Query<'a> {
 }
 
 impl<'a> Ends<'a> {
-    /// Reads both ends; a reversed range over scores or members names its greater end first.
+    /// Parses both bounds. A reversed score or lex range gives its upper bound first.
     fn parse(call: &Call<'a>, first: usize, by: By, reverse: bool) -> Result<Self, CommandError> {
         let (min, max) = match reverse && by != By::Rank {
             true => (first + 1, first),

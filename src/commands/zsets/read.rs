@@ -1,4 +1,4 @@
-//! Sorted set commands that look at members one by one, or count.
+//! Sorted set commands that look up or count members.
 
 use super::bounds::{lex_range, score_range};
 use crate::scan::{scan, Scanned};
@@ -113,7 +113,7 @@ impl Scanned for ZSet {
         self.scan(cursor, count, show)
     }
 
-    /// Redis prints what its hash table holds in another way than what a listpack holds.
+    /// Redis formats scores differently for the hash table and listpack encodings.
     fn write_with(&self, score: f64, reply: &mut Reply) {
         let format = match self.is_compact() {
             true => format_double,

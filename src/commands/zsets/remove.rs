@@ -1,4 +1,4 @@
-//! Sorted set commands that take members out: by name, by range, from an end.
+//! Sorted set commands that remove members: by name, by range, or from one end.
 
 use super::bounds::{lex_range, ranks, score_range};
 use super::PairWriter;
@@ -62,7 +62,7 @@ fn remove_range(
         return Ok(());
     };
     let ranks = ranks(zset);
-    // A sorted set that goes as a whole is freed elsewhere.
+    // Removing all members needs no size check: the whole set is freed in the background.
     if ranks.len() < zset.len() {
         reply.expect(ranks.len())?;
     }
@@ -111,7 +111,7 @@ fn pop(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply, end: ScoreEnd) -
     Ok(())
 }
 
-/// Takes `count` members from one end and writes each with its score.
+/// Pops `count` members from one end and writes each with its score.
 pub(super) fn take(zset: &mut ZSet, count: usize, end: ScoreEnd, reply: &mut Reply, nested: bool) {
     let len = zset.len();
     let mut write = |member: ringfort_store::listpack::Element<'_>, score| {
@@ -139,7 +139,7 @@ pub(super) fn zmpop(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> 
 }
 
 impl ScoreEnd {
-    /// What is said of a sorted set from which members went.
+    /// The keyspace event for a pop at this end.
     pub fn popped(self) -> &'static str {
         match self {
             ScoreEnd::Min => "zpopmin",
@@ -148,7 +148,7 @@ impl ScoreEnd {
     }
 }
 
-/// The word at argument `at`.
+/// Parses MIN or MAX at argument `at`.
 pub(super) fn end(call: &Call, at: usize) -> Result<ScoreEnd, CommandError> {
     match () {
         () if call.is_word(at, "MIN") => Ok(ScoreEnd::Min),
@@ -157,7 +157,7 @@ pub(super) fn end(call: &Call, at: usize) -> Result<ScoreEnd, CommandError> {
     }
 }
 
-/// Pops from the first sorted set that is there.
+/// Pops from the first sorted set that exists.
 pub(super) fn pop_first(
     keyspace: &mut Keyspace,
     call: &Call,
