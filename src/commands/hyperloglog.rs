@@ -1,5 +1,6 @@
-//! HyperLogLogs: strings that estimate how many different elements they have seen. Every command of the family; the
-//! handlers are beside. The bytes are those of Redis, so values can go from one server to the other.
+//! Declarations of the HyperLogLog commands; the handlers are in the submodules. A HyperLogLog is a string that
+//! estimates the number of distinct elements added to it. The format is Redis', so values can be moved between the two
+//! servers.
 
 mod blocks;
 mod debug;
@@ -16,13 +17,13 @@ use crate::framework::spec::{
     Acl, Arg, Arity, Command, CommandFamily, Flags, KeyFlags, KeySpec, Run,
 };
 
-/// What holds no HyperLogLog, although it is a string.
+/// The error for a string that is not a HyperLogLog.
 const NOT_ONE: CommandError =
     CommandError::Fixed(&"WRONGTYPE Key is not a valid HyperLogLog string value.");
-/// What begins like one and makes no sense.
+/// The error for a HyperLogLog with a valid header but invalid contents.
 const CORRUPTED: CommandError = CommandError::Fixed(&"INVALIDOBJ Corrupted HLL object detected");
 
-/// The semantics under which entries may hold these commands.
+/// The first semantics version whose log entries may contain these commands.
 const SINCE_SEMANTICS: u16 = 3;
 
 const DEBUG_FLAGS: Flags = Flags::WRITE.and(Flags::DENYOOM).and(Flags::ADMIN);

@@ -1,5 +1,6 @@
-//! What the port for memcached's clients asks of shards, beside commands that it shares with Redis' clients. Nobody else can call it, but for RF.KEEP, by
-//! which a backup comes back. `asked` makes calls of what these clients ask, and `answered` and `binary` responses of the replies.
+//! The internal commands that the memcached port runs on shards, in addition to the Redis commands that it reuses.
+//! Clients cannot call them, except RF.KEEP, which restores backups. `asked` translates memcached requests into calls;
+//! `answered` and `binary` translate the replies into responses.
 
 mod answered;
 mod asked;
@@ -20,11 +21,11 @@ pub use asked::{ask, Asked};
 pub use counters::ItemCounters;
 pub use stats::ItemNode;
 
-/// Nodes of the last release cannot keep what belongs to an item.
+/// The first semantics version that can store an item's metadata.
 const SEMANTICS: u16 = 3;
-/// Of the commands for the binary touch and for the `u` flag of `mg`.
+/// The first version with the commands for the binary touch and for the `u` flag of `mg`.
 const LATER_SEMANTICS: u16 = 8;
-/// Of RF.EXTEND. Until all nodes know it, RF.JOIN is used.
+/// The first version with RF.EXTEND. Until all nodes support it, RF.JOIN is used.
 const EXTEND_SEMANTICS: u16 = 9;
 
 const BASE: Command = Command {

@@ -1,4 +1,5 @@
-//! Streams: logs of entries that groups of consumers read. The commands are declared in the two tables beside, the handlers by what they do.
+//! Streams: append-only logs that consumer groups read. The two table submodules declare the commands, and the others
+//! contain the handlers.
 
 mod add;
 mod echoes;
@@ -27,7 +28,7 @@ pub use waiting::{
     COMMANDS as WAITING,
 };
 
-/// The semantics under which entries of the log may hold these commands.
+/// The first semantics version whose log entries may contain these commands.
 pub(super) use add::{runs_on_bare, with_id};
 
 pub(super) const SINCE_SEMANTICS: u16 = 3;

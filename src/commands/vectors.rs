@@ -1,4 +1,4 @@
-//! Vector sets: elements that are found by how near their vectors are to another one. The handlers are beside, by what they do.
+//! Vector sets: elements that are searched by the similarity of their vectors. The handlers are in the submodules.
 
 mod add;
 mod filter;

@@ -133,7 +133,7 @@ impl<'a> Search<'a> {
         Ok(())
     }
 
-    /// The predicates, and the most steps that they take together for one byte of a value.
+    /// The compiled predicates, and their combined worst-case steps per byte of a value.
     fn compile(&self, reply: &Reply) -> Result<(Vec<Predicate<'a>>, usize), CommandError> {
         let (mut predicates, mut steps) = (Vec::new(), 0);
         for &(kind, pattern) in &self.patterns {

@@ -37,7 +37,7 @@ pub struct Expression {
     hir: Hir,
     /// The number of atoms once repetitions are expanded.
     pub size: usize,
-    /// Of nested repetitions.
+    /// The nesting depth of repetitions.
     depth: usize,
 }
 

@@ -91,8 +91,8 @@ pub fn insert(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> Comman
     add_items(keyspace, call, blueprint, first_item, reply)
 }
 
-/// The [`Echo`](crate::internal::echoes::Echo) of BF.RESERVE and BF.INSERT. A filter that does not
-/// scale is announced with the rate for which it was sized, so that a Redis creates the same one.
+/// The [`Echo`](crate::internal::echoes::Echo) of BF.RESERVE and BF.INSERT. A filter that does not scale is propagated
+/// with the rate for which it was sized, so that Redis creates an identical one.
 pub fn echo_creation(keyspace: &mut Keyspace, call: &Call, reply: &[u8]) -> bool {
     let filter = keyspace
         .peek_as::<Bloom>(call.arg(1), call.now)
@@ -140,7 +140,7 @@ fn add_items(
     Ok(())
 }
 
-/// Announces the cost of adding `items`, and then creates the filter if it is missing.
+/// Checks whether adding `items` must be offloaded, and then creates the filter if it is missing.
 fn prepare(
     keyspace: &mut Keyspace,
     call: &Call,

@@ -1,4 +1,4 @@
-//! Lookups and figures: BF.EXISTS, BF.MEXISTS, BF.CARD, BF.INFO and BF.DEBUG.
+//! Lookups and statistics: BF.EXISTS, BF.MEXISTS, BF.CARD, BF.INFO and BF.DEBUG.
 
 use ringfort_protocol::Reply;
 use ringfort_store::{Bloom, BloomLayer, Keyspace};
@@ -22,7 +22,7 @@ pub fn mexists(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandRe
     Ok(())
 }
 
-/// As documented for Redis, a key of another type contains nothing, and is no error.
+/// As documented for Redis, a key of another type contains nothing, and is not an error.
 fn look_up(keyspace: &Keyspace, call: &Call, reply: &mut Reply) {
     let filter = keyspace.get_as::<Bloom>(call.arg(1), call.now);
     let filter = filter.ok().flatten();

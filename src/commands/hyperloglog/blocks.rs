@@ -1,12 +1,14 @@
-//! Sparse registers, sixteen bytes at a time: which runs begin in them, and how many registers these have. To go through runs one by one takes longer than all else
-//! that PFADD does.
+//! Scans sparse registers sixteen bytes at a time, to find where runs start and how many registers they cover. A
+//! run-by-run scan would take longer than everything else that PFADD does.
 //!
-//! Whether a byte begins a run or ends the long one before it depends on all bytes in front. It is found as JSON's parsers find characters behind backslashes: of
-//! several bytes in a row that look like the beginning of a long run, every other one is.
+//! Whether a byte starts a run or is the second byte of a long run depends on all the bytes before it. It is determined
+//! the way SIMD JSON parsers find escaped characters: in a sequence of bytes that all look like the start of a long
+//! run, every other one is.
 
 pub const BLOCK_BYTES: usize = 16;
 
-/// For each byte of a block and the place behind it: registers that the bytes in front stand for. More than 65,535 count as so many.
+/// Prefix sums: for each byte of a block and for its end, the registers that the preceding bytes cover. Saturates at
+/// 65,535.
 type Before = [u16; BLOCK_BYTES + 1];
 
 #[cfg(not(target_arch = "x86_64"))]
@@ -20,22 +22,22 @@ mod together {
 
     use super::{Before, BLOCK_BYTES};
 
-    /// What there is in a block.
+    /// The decoded runs of a block.
     #[derive(Clone, Copy)]
     pub struct RunBlock {
         /// Where runs begin, as a bit mask.
         pub starts: u32,
-        /// That its bytes stand for.
+        /// The number of registers that its bytes cover.
         pub registers: usize,
-        /// Its last byte begins a long run, whose other byte is the next block's first one.
+        /// Whether its last byte starts a long run that continues in the next block.
         pub is_cut: bool,
-        /// Registers of each byte: those that count once, and those that count 256 times.
+        /// The low and high byte of each input byte's register count.
         low: __m128i,
         high: __m128i,
     }
 
-    /// Of the bytes that look like the beginning of a long run, by a mask: which bytes are the second one of such a run. `is_cut`: the first byte is.
-    /// Gives also whether the last run is cut.
+    /// Given a mask of the bytes that look like the start of a long run, returns a mask of the second bytes of such
+    /// runs, and whether the last run continues in the next block. `is_cut` means that the first byte is a second byte.
     #[inline(always)]
     fn second_bytes(long: u32, is_cut: bool) -> (u32, bool) {
         const EVEN: u32 = 0x5555;
@@ -43,14 +45,15 @@ mod together {
         let long = long & !first;
         let behind = long << 1 | first;
         let begin_odd = long & !EVEN & !behind;
-        // The sum carries through each row that begins at an odd place: there the other half are second bytes.
+        // The addition carries through each sequence that starts at an odd position, where the parity of the second
+        // bytes is flipped.
         let odd_rows = begin_odd + long;
         let second = (EVEN ^ odd_rows << 1) & behind & 0xFFFF;
         (second, odd_rows >> BLOCK_BYTES != 0)
     }
 
     impl RunBlock {
-        /// `is_cut`: the block before is.
+        /// `is_cut` is that of the previous block.
         #[inline(always)]
         pub fn of(bytes: &[u8; BLOCK_BYTES], is_cut: bool) -> Self {
             // SAFETY: SSE2 is part of x86_64, and the load reads the sixteen bytes.
@@ -60,14 +63,14 @@ mod together {
                 let is_long = _mm_cmpeq_epi8(_mm_and_si128(runs, all(0xC0)), all(0x40));
                 let long = _mm_movemask_epi8(is_long) as u32;
                 let (second, is_cut) = second_bytes(long, is_cut);
-                // Back to a mask of bytes: each gets the half of the bits that its own is in.
+                // Expand the bit mask to a byte mask: each byte gets the half of the mask that holds its bit.
                 let bits = _mm_cvtsi32_si128(second as i32);
                 let bits = _mm_unpacklo_epi8(bits, bits);
                 let bits = _mm_shufflelo_epi16::<0b01_01_00_00>(bits);
                 let bits = _mm_unpacklo_epi32(bits, bits);
                 let own = _mm_set1_epi64x(0x8040_2010_0804_0201_u64 as i64);
                 let is_second = _mm_cmpeq_epi8(_mm_and_si128(bits, own), own);
-                // What of each byte says how many registers there are, beyond the first one of each run.
+                // Extract each byte's length bits, which count a run's registers after the first.
                 let is_value = _mm_cmplt_epi8(runs, _mm_setzero_si128());
                 let of_value = _mm_and_si128(is_value, all(0x03));
                 let of_zeros = _mm_andnot_si128(is_value, all(0x3F));
@@ -90,7 +93,7 @@ mod together {
             }
         }
 
-        /// The byte that stands for a register, by its number in the block, and what is in front of each byte.
+        /// The byte that covers a register, given its number within the block, and the prefix sums.
         #[inline(always)]
         pub fn find(&self, register: usize) -> (usize, Before) {
             let mut before = [0; BLOCK_BYTES + 1];
@@ -120,7 +123,7 @@ mod together {
     }
 }
 
-/// The same in plain words.
+/// The scalar implementation.
 #[cfg(any(test, not(target_arch = "x86_64")))]
 mod one_by_one {
     use super::{Before, BLOCK_BYTES};
@@ -175,7 +178,7 @@ mod tests {
     #[test]
     fn a_block_says_what_its_runs_say_one_by_one() {
         let mut draw = ringfort_store::Rng::new(1);
-        // Every row of bytes that look like long runs, with others between.
+        // Every pattern of bytes that look like long runs, with other bytes in between.
         for (long, is_cut) in (0..=u16::MAX).flat_map(|long| [(long, false), (long, true)]) {
             let mut bytes = [0; 16];
             for (place, byte) in bytes.iter_mut().enumerate() {

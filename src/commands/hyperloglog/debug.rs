@@ -1,4 +1,4 @@
-//! PFDEBUG, which looks into a HyperLogLog, and PFSELFTEST.
+//! PFDEBUG, which inspects a HyperLogLog, and PFSELFTEST.
 
 use ringfort_protocol::Reply;
 use ringfort_store::Keyspace;
@@ -56,7 +56,7 @@ pub fn pfdebug(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> Comma
     Ok(())
 }
 
-/// Elements that PFSELFTEST adds: some milliseconds.
+/// The number of elements that PFSELFTEST adds, which takes a few milliseconds.
 const TESTED_ELEMENTS: u32 = 20_000;
 
 pub fn pfselftest(_: &dyn Host, _: &Call, reply: &mut Reply) -> CommandResult {
@@ -67,7 +67,7 @@ pub fn pfselftest(_: &dyn Host, _: &Call, reply: &mut Reply) -> CommandResult {
     Ok(())
 }
 
-/// Whether both encodings hold the same registers, and estimates are as near as they should be.
+/// Checks that both encodings hold the same registers, and that estimates are within the expected error.
 fn test_registers() -> Result<(), String> {
     let failed = |_: CommandError| "the registers make no sense".to_string();
     let (mut runs, mut dense) = (registers::empty(), registers::empty());
@@ -75,7 +75,7 @@ fn test_registers() -> Result<(), String> {
     for number in 1..=TESTED_ELEMENTS {
         let (register, value) = registers::place_of(&number.to_le_bytes());
         for bytes in [&mut runs, &mut dense] {
-            // Of few elements the runs take less than this; then they become dense.
+            // The sparse encoding fits in this for the first elements, and then becomes dense.
             let runs_max = 4096;
             registers::raise(
                 &mut bytes.into(),
@@ -94,7 +94,7 @@ fn test_registers() -> Result<(), String> {
             let mut counts = RegisterCounts::new();
             a.iter().for_each(|value| counts.add(*value, 1));
             let error = counts.estimate().abs_diff(number.into());
-            // Six times the standard error of 0.81 %; few elements may meet in a register.
+            // Six times the standard error of 0.81 %, plus slack for collisions among few elements.
             if error as f64 > f64::from(number) * 0.05 + 2.0 {
                 return Err(format!(
                     "{number} elements are taken for {error} more or less"

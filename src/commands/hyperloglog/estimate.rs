@@ -1,12 +1,12 @@
-//! How many different elements made the registers what they are: the improved raw estimator of Otmar Ertl, "New
-//! cardinality estimation algorithms for HyperLogLog sketches", <https://arxiv.org/abs/1702.01284>.
+//! Estimates the cardinality from the registers, with the improved raw estimator of Otmar Ertl, "New cardinality
+//! estimation algorithms for HyperLogLog sketches", <https://arxiv.org/abs/1702.01284>.
 
 use super::registers::REGISTERS;
 
-/// The highest value that an element can give a register is one more.
+/// The hash bits left after the register index. The highest register value is one more than this.
 const HASH_BITS: usize = 50;
 
-/// How many registers have which value, of 6 bits.
+/// A histogram of the 6-bit register values.
 pub struct RegisterCounts([u32; 64]);
 
 impl RegisterCounts {
@@ -19,7 +19,7 @@ impl RegisterCounts {
         self.0[usize::from(value)] += count as u32;
     }
 
-    /// The estimate. Every replica comes to the same: all steps are exact by IEEE 754.
+    /// The estimate. It is the same on every replica, because IEEE 754 defines each operation's result exactly.
     pub fn estimate(&self) -> u64 {
         let all = REGISTERS as f64;
         let share = |value: usize| f64::from(self.0[value]) / all;
@@ -32,7 +32,7 @@ impl RegisterCounts {
     }
 }
 
-/// What registers add that have seen nothing.
+/// The correction term for registers that are still zero.
 fn sigma(share: f64) -> f64 {
     if share == 1.0 {
         return f64::INFINITY;
@@ -47,7 +47,7 @@ fn sigma(share: f64) -> f64 {
     sum
 }
 
-/// What registers take away that are full.
+/// The correction term for saturated registers.
 fn tau(share: f64) -> f64 {
     if share == 0.0 || share == 1.0 {
         return 0.0;
@@ -61,7 +61,7 @@ fn tau(share: f64) -> f64 {
     sum / 3.0
 }
 
-/// Takes steps until one changes nothing.
+/// Applies `step` until the sum stops changing.
 fn until_still(sum: &mut f64, mut step: impl FnMut(f64) -> f64) {
     loop {
         let next = step(*sum);

@@ -4,8 +4,8 @@
 //! "HYLL" | encoding: 0 dense, 1 sparse | 3 bytes, unused | 8 bytes, little-endian: the last estimate | registers
 //! ```
 //!
-//! The highest bit of the last estimate says that the registers have changed since. Dense registers have 6 bits each and
-//! lie one behind the other, the lowest bit first. [`super::sparse`] draws the sparse ones.
+//! The highest bit of the cached estimate is set if the registers have changed since. Dense registers are 6 bits each,
+//! packed least significant bit first. [`super::sparse`] describes the sparse encoding.
 
 use ringfort_store::{murmur64a, EditedStr};
 
@@ -30,22 +30,22 @@ const MAGIC: &[u8] = b"HYLL";
 const ENCODING_AT: usize = 4;
 const DENSE: u8 = 0;
 const SPARSE: u8 = 1;
-/// Where the last estimate begins, and the byte whose highest bit says that it is out of date.
+/// The offset of the cached estimate, and of the byte whose highest bit marks it as stale.
 const ESTIMATE_AT: usize = 8;
 const OUTDATED_AT: usize = 15;
 const OUTDATED: u8 = 0x80;
 
-/// Every register, one a byte.
+/// All registers, one per byte.
 pub type Registers = [u8; REGISTERS];
 
-/// One that has seen nothing.
+/// An empty HyperLogLog.
 pub fn empty() -> Vec<u8> {
     let mut bytes = Vec::new();
     begin(&mut bytes);
     bytes
 }
 
-/// Writes one that has seen nothing into an empty buffer.
+/// Writes an empty HyperLogLog into an empty buffer.
 pub fn begin(bytes: &mut Vec<u8>) {
     bytes.extend_from_slice(MAGIC);
     bytes.resize(HEADER_BYTES, 0);
@@ -56,7 +56,7 @@ pub fn begin(bytes: &mut Vec<u8>) {
 }
 
 /// # Errors
-/// Where the string holds no HyperLogLog, or more than one can.
+/// If the string is not a HyperLogLog, or is longer than any valid one.
 pub fn check(bytes: &[u8]) -> Result<(), CommandError> {
     if bytes.len() < HEADER_BYTES || !bytes.starts_with(MAGIC) {
         return Err(NOT_ONE);
@@ -73,31 +73,31 @@ pub fn is_dense(bytes: &[u8]) -> bool {
     bytes[ENCODING_AT] == DENSE
 }
 
-/// The last estimate, if the registers are still the same.
+/// The cached estimate, unless it is stale.
 pub fn known_estimate(bytes: &[u8]) -> Option<u64> {
     let estimate = bytes[ESTIMATE_AT..HEADER_BYTES].try_into();
     let is_outdated = bytes[OUTDATED_AT] & OUTDATED != 0;
     (!is_outdated).then(|| u64::from_le_bytes(estimate.expect("eight bytes")))
 }
 
-/// The registers have changed.
+/// Marks the cached estimate as stale.
 pub fn outdate_estimate(bytes: &mut [u8]) {
     bytes[OUTDATED_AT] |= OUTDATED;
 }
 
-/// The register of an element, and the value that it has at least when it has seen the element.
+/// An element's register, and the minimum value of that register once the element is added.
 pub fn place_of(element: &[u8]) -> (usize, u8) {
     let hash = murmur64a(element, HASH_SEED);
-    // One more than the zeros before the first 1; the bit above all others ends the count.
+    // The number of zeros before the first 1, plus one. The sentinel bit bounds the count.
     let rest = (hash >> INDEX_BITS) | 1 << (u64::BITS - INDEX_BITS);
     let value = rest.trailing_zeros() as u8 + 1;
     (hash as usize % REGISTERS, value)
 }
 
-/// Calls `visit` with value after value, and how many registers in a row have it.
+/// Calls `visit` with each value, and the number of consecutive registers that have it.
 ///
 /// # Errors
-/// Where the bytes hold more registers, or fewer.
+/// If the bytes hold the wrong number of registers.
 pub fn for_each(bytes: &[u8], mut visit: impl FnMut(u8, usize)) -> Result<(), CommandError> {
     if !is_dense(bytes) {
         return sparse::for_each(bytes, visit);
@@ -127,11 +127,11 @@ pub fn merge(registers: &mut Registers, bytes: &[u8]) -> Result<(), CommandError
     })
 }
 
-/// Raises one register to a value; false where it has that already. A sparse encoding becomes a dense one where it would take more than
-/// `sparse_bytes_max`. `from`: see [`sparse::raise`].
+/// Raises one register to `value`; returns false if it is already that high. Converts a sparse encoding to dense if it
+/// would exceed `sparse_bytes_max`. For `from`, see [`sparse::raise`].
 ///
 /// # Errors
-/// Where the bytes make no sense.
+/// If the encoding is corrupt.
 pub fn raise(
     bytes: &mut EditedStr,
     register: usize,
@@ -170,7 +170,7 @@ fn raise_dense(bytes: &mut [u8], register: usize, value: u8) -> bool {
 }
 
 /// # Errors
-/// Where the bytes make no sense; they are as they were then.
+/// If the encoding is corrupt, in which case the bytes are unchanged.
 pub fn make_dense(bytes: &mut Vec<u8>) -> Result<(), CommandError> {
     if is_dense(bytes) {
         return Ok(());

@@ -1,4 +1,4 @@
-//! The sparse encoding: most registers have seen nothing, so runs of equal registers are told by their length.
+//! The sparse encoding: most registers are zero, so they are run-length encoded.
 //!
 //! | bits | registers |
 //! |---|---|
@@ -18,10 +18,10 @@ const VALUES_MAX: usize = 4;
 const SHORT_ZEROS_MAX: usize = 64;
 const LONG_ZEROS: u8 = 0x40;
 const VALUES: u8 = 0x80;
-/// Where a run of values has one less than their count.
+/// The bits of a value run that hold its length minus one.
 const COUNT: u8 = 0x03;
 
-/// What a run is cut into: at most zeros, a value, and zeros.
+/// The encoded pieces of a split run: at most zeros, a value, and zeros.
 #[derive(Default)]
 pub struct CutRun {
     bytes: [u8; 8],
@@ -39,17 +39,17 @@ impl CutRun {
     }
 }
 
-/// Registers in a row that have the same value.
+/// A run of consecutive registers with the same value.
 #[derive(Clone, Copy)]
 pub(super) struct RunOf {
     value: u8,
     pub count: usize,
-    /// That it takes.
+    /// Its encoded length.
     pub bytes: usize,
 }
 
-/// Where a run begins, and with which register. Whoever raises registers in their order passes the same one again, so that not all runs are looked at
-/// for each.
+/// The byte offset and first register of a run. A caller that raises registers in ascending order reuses it, to avoid
+/// scanning all runs each time.
 #[derive(Clone, Copy)]
 pub struct RunPlace {
     at: usize,
@@ -68,11 +68,11 @@ impl RunPlace {
 /// The run that holds a register.
 struct FoundRun {
     here: RunPlace,
-    /// Where the run before it begins; where there is none, this one.
+    /// The offset of the previous run, or of this one if there is none.
     before: usize,
 }
 
-/// The last bytes, where they are fewer than a block, and zeros behind them. None where there are no more.
+/// The final partial block, padded with zeros. `None` if no bytes are left.
 #[inline(never)]
 fn last_block(runs: &[u8], at: usize) -> Option<[u8; BLOCK_BYTES]> {
     // The header is as long as a block.
@@ -82,12 +82,13 @@ fn last_block(runs: &[u8], at: usize) -> Option<[u8; BLOCK_BYTES]> {
     Some(rest.to_le_bytes())
 }
 
-/// Registers that the first byte of a long run stands for.
+/// The number of registers that the first byte of a long run accounts for.
 fn of_first_byte(runs: &[u8], at: usize) -> usize {
     (usize::from(runs[at] & !LONG_ZEROS) << 8) + 1
 }
 
-/// Gives also from where a higher register can be looked for: several runs in front, as they may be joined. None where the runs end before the register.
+/// Finds the run that holds a register, and a position from which to search for higher ones. That position is several
+/// runs earlier, because those runs may be merged. `None` if the runs end before the register.
 #[inline(always)]
 fn find(runs: &[u8], register: usize, from: RunPlace) -> Option<(FoundRun, RunPlace)> {
     let (mut at, mut seen) = (from.at, from.register);
@@ -98,7 +99,7 @@ fn find(runs: &[u8], register: usize, from: RunPlace) -> Option<(FoundRun, RunPl
             None => last_block(runs, at)?,
         };
         let block = RunBlock::of(&bytes, is_cut);
-        // Of the block before, and of this one.
+        // The run starts of the previous block and of this one.
         starts = starts >> BLOCK_BYTES | block.starts << BLOCK_BYTES;
         if seen + block.registers > register {
             let found = find_in((runs, starts), (at, seen), &block, register)?;
@@ -113,7 +114,8 @@ fn find(runs: &[u8], register: usize, from: RunPlace) -> Option<(FoundRun, RunPl
     }
 }
 
-/// The run in which a block begins, with register `seen`. `starts` are those of this block.
+/// The run that contains the first byte of a block, which starts at register `seen`. `starts` marks the run starts of
+/// that block.
 #[inline(always)]
 fn begin_of((runs, starts): (&[u8], u32), at: usize, seen: usize) -> RunPlace {
     match starts & 1 {
@@ -125,7 +127,8 @@ fn begin_of((runs, starts): (&[u8], u32), at: usize, seen: usize) -> RunPlace {
     }
 }
 
-/// The run that holds a register of this block, which begins at byte `at` with register `seen`. `starts` are those of the block before, and its own.
+/// The run that holds a register of the block that starts at byte `at` and register `seen`. `starts` marks the run
+/// starts of the previous block and of this one.
 #[inline(always)]
 fn find_in(
     (runs, starts): (&[u8], u32),
@@ -151,17 +154,17 @@ fn find_in(
     })
 }
 
-/// What became of a register that was to be raised.
+/// The result of raising a register.
 pub enum RaisedRegister {
     Yes,
-    /// It has the value, or a higher one.
+    /// It already has this value or a higher one.
     No,
-    /// The encoding has no room for the change, which was not made.
+    /// The sparse encoding cannot hold the change, so it was not made.
     Full,
 }
 
 impl RunOf {
-    /// The one that begins at a byte.
+    /// Decodes the run that starts at byte `at`.
     #[inline]
     pub fn at(bytes: &[u8], at: usize) -> Option<Self> {
         let first = *bytes.get(at)?;
@@ -172,7 +175,7 @@ impl RunOf {
                 bytes: 1,
             });
         }
-        // Values and zeros take turns, while no processor can guess how long the next zeros are: so there is no branch for that.
+        // Values and zeros alternate, but the length of a zero run is unpredictable, so decode it without a branch.
         let more = usize::from(first >> 6);
         let next = match bytes.get(at + 1) {
             Some(next) => usize::from(*next),
@@ -188,7 +191,7 @@ impl RunOf {
     }
 }
 
-/// `count` is 1 at least.
+/// `count` must be at least 1.
 #[inline]
 pub fn push_zeros(out: &mut CutRun, count: usize) {
     let [high, low] = (count as u16 - 1).to_be_bytes();
@@ -220,7 +223,7 @@ pub fn for_each(bytes: &[u8], mut visit: impl FnMut(u8, usize)) -> Result<(), Co
     }
 }
 
-/// The runs in words: `z:` and `Z:` with how many registers have seen nothing, `v:` with a value and how many have it.
+/// The runs as text: `z:` or `Z:` with a number of zero registers, and `v:` with a value and a count.
 ///
 /// # Errors
 /// As [`for_each`].
@@ -238,11 +241,11 @@ pub fn describe(bytes: &[u8]) -> Result<String, CommandError> {
     Ok(words.join(" "))
 }
 
-/// Raises one register to a value. Where that takes more than `bytes_max` there is no room. `from` is [`RunPlace::first()`], or what the call for a lower
-/// register has left.
+/// Raises one register to `value`, unless the result would exceed `bytes_max`. `from` is [`RunPlace::first()`], or the
+/// position left by the call for a lower register.
 ///
 /// # Errors
-/// Where the runs end before the register.
+/// If the runs end before the register.
 pub fn raise(
     bytes: &mut EditedStr,
     register: usize,
@@ -261,7 +264,7 @@ pub fn raise(
     if run.value >= value {
         return Ok(RaisedRegister::No);
     }
-    // The run is cut in up to three: what lies before the register, the register, and what lies behind it.
+    // Split the run into up to three: the registers before this one, the register itself, and those after it.
     let (count_before, count_behind) = (register - first, first + run.count - 1 - register);
     let mut cut = CutRun::default();
     let push_rest = |cut: &mut CutRun, count| match (count, run.value) {
@@ -278,7 +281,7 @@ pub fn raise(
     }
     bytes.replace_some((at, run.bytes), cut);
     if run.value == 0 && count_before > 0 && count_behind > 0 {
-        // Mostly the register has zeros on both sides: neither it nor they can be joined with anything.
+        // Usually the register has zeros on both sides, so none of the three new runs can be merged.
         let looked_at = 3 + u32::from(found.before != at);
         join(bytes, at + cut.len(), LOOKS - looked_at);
     } else {
@@ -287,17 +290,18 @@ pub fn raise(
     Ok(RaisedRegister::Yes)
 }
 
-/// How many runs are looked at to join them. The number is part of the format: by more of them the bytes would differ from those that Redis makes.
+/// The number of runs examined for merging. It is effectively part of the format: with more, the bytes would differ
+/// from those that Redis produces.
 const LOOKS: u32 = 5;
 
-/// Joins neighbours of the same value, from one run on.
+/// Merges adjacent runs of the same value, starting at `at`.
 fn join(bytes: &mut EditedStr, mut at: usize, mut looks: u32) {
     while let Some(joined) = next_joined(bytes, &mut at, &mut looks) {
         bytes.replace_some((at, 2), &[joined]);
     }
 }
 
-/// Goes on to the next two that can be joined, and gives the one that they become.
+/// Advances to the next two runs that can be merged, and returns the merged run.
 fn next_joined(runs: &[u8], at: &mut usize, looks: &mut u32) -> Option<u8> {
     while *looks > 0 {
         *looks -= 1;

@@ -1,4 +1,4 @@
-//! The handlers: HyperLogLogs as the strings of keys.
+//! The handlers, which store HyperLogLogs as string values.
 
 use ringfort_protocol::Reply;
 use ringfort_store::{EditedStr, Keyspace, StrRef};
@@ -40,7 +40,8 @@ pub fn pfcount(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandRe
     Ok(())
 }
 
-/// Redis keeps the estimate in the value until that changes. A read changes nothing here, so only an estimate that came with the value is used.
+/// Redis caches the estimate in the value until the registers change. Reads never modify data here, so only a cached
+/// estimate that came with the value is used.
 fn count_one(keyspace: &Keyspace, call: &Call) -> Result<u64, CommandError> {
     let Some(string) = keyspace.get_str(call.arg(1), call.now)? else {
         return Ok(0);
@@ -76,7 +77,7 @@ pub fn pfmerge(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> Comma
     Ok(())
 }
 
-/// The registers that have seen what those of any key have, and whether one of them is dense.
+/// The union of all keys' registers, and whether any of the keys is dense.
 fn seen_by_all(
     keyspace: &Keyspace,
     call: &Call,
@@ -98,20 +99,20 @@ fn seen_by_all(
     Ok((merged, is_dense))
 }
 
-/// What passes is short: nobody waits for a copy of it.
+/// A valid HyperLogLog is small, so copying it does not stall other clients.
 fn check(string: StrRef) -> CommandResult {
     string.with_bytes(registers::check)
 }
 
-/// Changes a HyperLogLog, which is made where there is none; `raise` raises so many registers at most, and says whether anything was changed. After an
-/// error it is as it was.
+/// Changes a HyperLogLog, creating it if needed. `raise` raises at most `registers_max` registers and returns whether
+/// anything changed. After an error the value is unchanged.
 fn change(
     bytes: &mut EditedStr,
     registers_max: usize,
     raise: impl FnOnce(&mut EditedStr) -> Result<bool, CommandError>,
 ) -> Result<bool, CommandError> {
     let is_new = bytes.is_empty();
-    // Nothing can be wrong with dense registers, nor with any before the first one is raised.
+    // No backup is needed if the registers are dense, which cannot fail, or if only one is raised.
     let is_kept = registers_max > 1 && !is_new && !registers::is_dense(bytes);
     let before = is_kept.then(|| bytes.to_vec());
     if is_new {

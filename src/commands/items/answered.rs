@@ -14,17 +14,17 @@ use super::counters::{ItemCounters, Operation};
 use super::read::{Whole, ITEM_HEAD_BYTES};
 use super::stats::{self, ItemNode};
 
-/// What the reply to a call means.
+/// How to translate the reply to a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ItemAnswer {
-    /// Whatever it is, the text that was noted is answered.
+    /// Ignore the reply and send the stored text.
     Text,
     /// Likewise in the binary protocol, with this status.
     Status(BinaryStatus),
     Item,
     Items,
     Gets,
-    /// One of several keys.
+    /// One key of a multi-key get-and-touch.
     Gat {
         with_version: bool,
         is_last: bool,
@@ -58,16 +58,17 @@ struct Expected {
 #[derive(Default)]
 pub struct ItemAnswers {
     expected: VecDeque<Expected>,
-    /// What was noted of them, one behind the other; the first `gone` bytes are answered.
+    /// The stored texts of the expected replies, concatenated. The first `gone` bytes are already consumed.
     texts: Vec<u8>,
     gone: usize,
-    /// Keys that clients have been asked to renew by a look, which changes nothing: it is still to be noted that somebody was.
+    /// Keys for which a read has granted the client the recache lease. Reads change nothing, so the lease has yet to be
+    /// recorded.
     won: Vec<Vec<u8>>,
-    /// A key of those that are asked for together could not be read: nothing more is said of them.
+    /// A key of a multi-key request has failed, so the rest of its response is suppressed.
     has_failed: bool,
 }
 
-/// So many answered bytes are taken out together.
+/// Consumed text is drained once it exceeds this many bytes.
 const GONE_BYTES_MAX: usize = 64 << 10;
 
 /// The first frame in `bytes`, and the bytes after it.
@@ -103,7 +104,7 @@ impl ItemAnswers {
         !self.won.is_empty()
     }
 
-    /// Appends calls that note for the items which the client is to renew that it was asked.
+    /// Appends the calls that record the recache leases granted to the client.
     pub fn note_won(&mut self, calls: &mut Vec<u8>) {
         for key in std::mem::take(&mut self.won) {
             Calls {
@@ -116,12 +117,13 @@ impl ItemAnswers {
         }
     }
 
-    /// Bytes that are kept for replies that have not come.
+    /// The bytes held for outstanding replies.
     pub fn held_bytes(&self) -> usize {
         self.texts.len() + self.expected.len() * std::mem::size_of::<Expected>()
     }
 
-    /// Appends the text for `replies`, which are whole. False where they make no sense: then nothing that follows does.
+    /// Appends the responses for `replies`, which must be complete. Returns false if they are unexpected, after which
+    /// no later reply can be matched either.
     pub fn translate(&mut self, mut replies: &[u8], node: &ItemNode, out: &mut Vec<u8>) -> bool {
         let counters = &node.counters[node.worker];
         while !replies.is_empty() {
@@ -191,7 +193,7 @@ impl ItemAnswers {
     }
 }
 
-/// `item`: flags and string.
+/// `item` is the flags followed by the string.
 #[inline]
 fn write_item(key: &[u8], item: &[u8], out: &mut Vec<u8>) {
     let Some((flags, string)) = item.split_first_chunk::<ITEM_HEAD_BYTES>() else {
@@ -215,7 +217,7 @@ fn write_value(key: &[u8], (flags, version): (u32, Option<u64>), string: &[u8], 
     out.extend_from_slice(b"\r\n");
 }
 
-/// Of several keys. Gives what is behind them.
+/// Writes the response to a multi-key get, and returns the remaining replies.
 fn write_items<'a>(
     with_version: bool,
     (keys, count): (&[u8], usize),
@@ -255,7 +257,7 @@ fn line(out: &mut Vec<u8>, text: &[u8]) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// Gives whether what follows of the same request has nothing more to say.
+/// Returns whether the remaining replies of the same request must be suppressed.
 fn write_other(
     (answer, text): (ItemAnswer, &[u8]),
     reply: Frame,
@@ -306,7 +308,7 @@ fn write_other(
     false
 }
 
-/// memcached's words where it has some, else our own.
+/// Uses memcached's message where it has one, and ringfort's otherwise.
 fn write_error(error: &[u8], out: &mut Vec<u8>) {
     if error.starts_with(b"CLIENT_ERROR ") {
         return line(out, error);
@@ -321,7 +323,8 @@ fn write_error(error: &[u8], out: &mut Vec<u8>) {
     line(out, error.strip_prefix(b"ERR ").unwrap_or(error));
 }
 
-/// `request`: the key as it was sent, and the flags. Gives the key where this look has the client renew the item.
+/// `request` is the key as it was sent, followed by the flags. Returns the key if this read grants the client the
+/// recache lease.
 fn write_meta(kind: MetaKind, request: &[u8], reply: &Frame, out: &mut Vec<u8>) -> Option<Vec<u8>> {
     let space = request.iter().position(|byte| *byte == b' ');
     let (key, flags) = request.split_at(space.unwrap_or(request.len()));
@@ -374,7 +377,7 @@ fn write_meta(kind: MetaKind, request: &[u8], reply: &Frame, out: &mut Vec<u8>) 
     is_asked.then(|| MetaRequest::key_in(key, &flags))
 }
 
-/// What the client wants to know, in the order in which it has asked.
+/// Writes the return flags that the client requested, in the requested order.
 fn write_flags(
     flags: &MetaFlags,
     key: &[u8],
@@ -407,7 +410,7 @@ fn write_flags(
     }
 }
 
-/// Whether the item is stale, and who is to refresh it.
+/// Writes whether the item is stale, and who holds the recache lease.
 fn write_lease(item: &Whole, out: &mut Vec<u8>) {
     let wins = item.wins() || item.is_stale() && !item.is_won();
     let state = [(item.is_won(), " Z"), (item.is_stale(), " X"), (wins, " W")];

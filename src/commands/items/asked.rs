@@ -1,5 +1,5 @@
-//! Makes calls of the requests of memcached's clients, as bytes that any client could have sent, and notes for each what its reply will mean. Knows no
-//! sockets.
+//! Translates memcached requests into RESP calls, as any client could have sent them, and records how to translate each
+//! reply. Knows no sockets.
 
 use ringfort_protocol::memcached::{
     BinaryCommand, BinaryHeader, BinaryStatus, ItemKeys, ItemParser, ItemRequest, MetaKind,
@@ -10,21 +10,21 @@ use super::answered::{ItemAnswer, ItemAnswers, Origin};
 use super::counters::Operation;
 use super::EXTEND_SEMANTICS;
 
-/// More calls are not made at once, unless one request alone needs more.
+/// The maximum bytes of calls per batch, unless a single request needs more.
 const CALLS_BYTES_MAX: usize = 256 << 10;
-/// Longer times are moments, which only commands of our own understand.
+/// Larger expiry values are Unix timestamps, which only our internal commands accept.
 const SPAN_SECONDS_MAX: i64 = 30 * 86_400;
 
-/// How far the input was read.
+/// How much of the input was consumed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Asked {
     pub consumed: usize,
-    /// There may be whole requests behind that.
+    /// Whether complete requests may remain after it.
     pub is_more: bool,
 }
 
-/// Reads requests from `input` and appends their calls to `calls`. A client that has not logged in yet may do nothing else, and has its requests read one
-/// by one. `semantics` is the version that all nodes support.
+/// Reads requests from `input` and appends their calls to `calls`. A client that has not logged in may only log in, and
+/// its requests are read one at a time. `semantics` is the version that all nodes support.
 pub fn ask(
     parser: &mut ItemParser,
     input: &[u8],
@@ -223,13 +223,13 @@ impl Calls<'_> {
         }
     }
 
-    /// Notes that somebody was asked to renew an item.
+    /// Records that a client was granted an item's recache lease.
     pub fn win(&mut self, key: &[u8]) {
         self.call(&[b"RF.GAT", key, b"-", b"-", b"-", b"-"]);
         self.expect(ItemAnswer::Text, b"", true);
     }
 
-    /// An answer that needs no data waits for its turn like all others.
+    /// Sends a fixed response. It goes through a PING to stay in order with the other responses.
     fn say(&mut self, text: &str, is_quiet: bool) {
         self.call(&[b"PING"]);
         self.expect(ItemAnswer::Text, text.as_bytes(), is_quiet);
@@ -352,7 +352,7 @@ impl Calls<'_> {
         let flag = |letter: u8| request.number(letter).unwrap_or(b"-");
         let version: &[u8] = if request.flags.has(b'c') { b"c" } else { b"-" };
         let mode = request.mode().unwrap_or_default();
-        // No item has the CAS token 0. Some commands take it for no token.
+        // No item has the CAS token 0. Some commands treat it as no token.
         let token = request
             .number(b'C')
             .filter(|digits| digits.iter().any(|it| *it != b'0'));
@@ -433,7 +433,7 @@ impl Calls<'_> {
     }
 }
 
-/// What becomes of the request of a client that has not logged in.
+/// Filters the request of a client that has not logged in.
 fn before_login(binary: Option<BinaryHeader>, request: ItemRequest<'_>) -> ItemRequest<'_> {
     use BinaryCommand::{SaslAuth, SaslMechanisms, Version};
     let say = |text| ItemRequest::Say {

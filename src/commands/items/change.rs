@@ -1,4 +1,4 @@
-//! Changes of items. Where an argument may be missing it is `-`.
+//! Commands that change items. An omitted optional argument is `-`.
 
 use ringfort_protocol::Reply;
 use ringfort_store::{Deadline, Item, Keyspace, StrRef, Timestamp, ITEM_STALE, ITEM_WON};
@@ -8,14 +8,14 @@ use super::super::long_work::expect_change;
 use super::super::{Call, CommandError, CommandResult};
 use super::read::{cas_of, write_metadata, write_whole};
 
-/// Longer times are moments: seconds since 1970.
+/// Larger expiry values are Unix timestamps in seconds.
 const SPAN_SECONDS_MAX: i64 = 30 * 86_400;
 
-/// The client's mistake, in memcached's words.
+/// memcached's error for a non-numeric value.
 const NOT_A_NUMBER: &str = "CLIENT_ERROR cannot increment or decrement non-numeric value";
 const BAD_NUMBER: CommandError = CommandError::Fixed(&NOT_A_NUMBER);
 
-/// When an item goes.
+/// When an item expires.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Expiry {
     Never,
@@ -24,7 +24,7 @@ enum Expiry {
 }
 
 impl Expiry {
-    /// What a client calls `exptime`.
+    /// Converts a memcached `exptime`.
     fn of(keyspace: &Keyspace, call: &Call, seconds: i64) -> Self {
         let at = match seconds {
             0 => return Self::Never,
@@ -52,7 +52,7 @@ impl Expiry {
     }
 }
 
-/// An unsigned number, if there is one.
+/// Parses an optional unsigned number.
 fn number(call: &Call, at: usize) -> Result<Option<u64>, CommandError> {
     match call.arg(at) {
         b"-" => Ok(None),
@@ -60,7 +60,7 @@ fn number(call: &Call, at: usize) -> Result<Option<u64>, CommandError> {
     }
 }
 
-/// As memcached reads a number: spaces may stand behind it.
+/// Parses a number as memcached does, allowing trailing spaces.
 fn unsigned(text: &[u8]) -> Option<u64> {
     let text = std::str::from_utf8(text.trim_ascii_end()).ok()?;
     let is_number = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
@@ -87,7 +87,7 @@ fn remove(keyspace: &mut Keyspace, call: &Call) {
     }
 }
 
-/// The end of a change: with the version that the item has now, where the client wants to know.
+/// Writes the STORED reply, with the item's new CAS token if the client `wants` it.
 fn say_stored(keyspace: &Keyspace, call: &Call, wants: bool, reply: &mut Reply) -> CommandResult {
     let item = match wants {
         true => keyspace.peek_item(call.arg(1), call.now)?,
@@ -98,7 +98,8 @@ fn say_stored(keyspace: &Keyspace, call: &Call, wants: bool, reply: &mut Reply) 
     Ok(())
 }
 
-/// RF.KEEP key value flags deadline replaces. The deadline is in milliseconds since 1970, or 0; the answers are those of SET.
+/// RF.KEEP key value flags deadline replaces. The deadline is a Unix time in milliseconds, or 0. The replies are those
+/// of SET.
 pub fn keep(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
     let known = u64::from(u32::MAX) | ITEM_STALE | ITEM_WON;
     let item_flags = number(call, 3)?.unwrap_or(0) & known;
@@ -118,7 +119,8 @@ pub fn keep(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandR
     Ok(())
 }
 
-/// RF.STORE key value mode flags exptime version wants. Mode: `set`, `add`, `replace`, or `stale` for a set that stores what is out of date, too.
+/// RF.STORE key value mode flags exptime version wants. The mode is `set`, `add`, `replace`, or `stale`: a set that
+/// also stores a value with an outdated CAS token, marked as stale.
 pub fn store(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
     let (key, mode) = (call.arg(1), call.arg(3));
     let mut item_flags = number(call, 4)?.unwrap_or(0) & u64::from(u32::MAX);
@@ -187,7 +189,8 @@ pub fn extend(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> Comman
     say_stored(keyspace, call, call.arg(7) == b"c", reply)
 }
 
-/// RF.JOIN key value mode flags exptime version wants. Mode: `append` or `prepend`. Without `exptime` there has to be an item.
+/// RF.JOIN key value mode flags exptime version wants. The mode is `append` or `prepend`. Without `exptime`, the item
+/// must exist.
 pub fn join(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
     let (key, value) = (call.arg(1), call.arg(2));
     let expiry = Expiry::read_if_any(keyspace, call, 5)?;
@@ -286,7 +289,7 @@ fn count(
     let gone = expiry.map(|expiry| change_expiry(keyspace, call, expiry));
     match gone {
         Some(true) => {
-            // It was there a moment ago, and the client is told what it was.
+            // The new expiry has removed the item, but the client still gets its final value.
             let string = StrRef::Bytes(new.as_bytes());
             let item = Item {
                 string,
@@ -300,7 +303,7 @@ fn count(
     }
 }
 
-/// `is_new`: the call has created the counter. The reply tells that in the bit for a won lease.
+/// `is_new` means that the call has created the counter. The reply signals that in the bit for a won lease.
 fn say_whole(keyspace: &Keyspace, call: &Call, is_new: bool, reply: &mut Reply) -> CommandResult {
     match keyspace.peek_item(call.arg(1), call.now)? {
         Some(item) => write_whole(call, &item, (true, is_new), reply)?,
@@ -309,7 +312,7 @@ fn say_whole(keyspace: &Keyspace, call: &Call, is_new: bool, reply: &mut Reply) 
     Ok(())
 }
 
-/// Whether the key is gone by that.
+/// Sets an item's expiry. Returns whether that removed the key.
 fn change_expiry(keyspace: &mut Keyspace, call: &Call, expiry: Expiry) -> bool {
     let key = call.arg(1);
     let deadline = match expiry {
@@ -378,7 +381,8 @@ pub fn peek_and_touch(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -
     result
 }
 
-/// RF.GAT key exptime exptime-of-new renew-below wants. `renew-below`: the client wants to renew what has fewer seconds left.
+/// RF.GAT key exptime exptime-of-new renew-below wants. With `renew-below`, the client asks for the recache lease if
+/// fewer seconds than that remain.
 pub fn get_and_touch(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
     let key = call.arg(1);
     let expiry = Expiry::read_if_any(keyspace, call, 2)?;
@@ -415,7 +419,7 @@ pub fn get_and_touch(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) ->
         .is_some_and(|(left, below)| left < below);
     let marks = item.marks.item_flags;
     let wins = marks & ITEM_WON == 0 && (is_old || marks & ITEM_STALE != 0);
-    // The version says nothing of who renews the item, so it is that of the state before.
+    // The CAS token does not depend on the recache lease, so report the one from before the change.
     let mut shown = item;
     if let Some(Expiry::At(at)) = expiry {
         shown.marks.deadline = Some(at);
@@ -432,7 +436,8 @@ pub fn get_and_touch(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) ->
     Ok(())
 }
 
-/// RF.ERASE key version mode exptime. Mode: `stale` for an item that stays until somebody has renewed it.
+/// RF.ERASE key version mode exptime. With the mode `stale`, the item is marked as stale and kept until a client
+/// refreshes it.
 pub fn erase(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
     let key = call.arg(1);
     let version = number(call, 2)?;

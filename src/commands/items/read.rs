@@ -1,36 +1,36 @@
-//! Items as they are read, and the bytes in which they come to the connection: numbers first, the lowest byte of each first, then the string.
+//! Item reads, and the encoding in which items reach the connection: little-endian numbers, followed by the string.
 
 use ringfort_protocol::Reply;
 use ringfort_store::{Item, Keyspace, StrRef, ITEM_STALE, ITEM_WON};
 
 use super::super::{Call, CommandResult};
 
-/// Before the string that RF.ITEM gives: its flags.
+/// The header of an RF.ITEM reply: the item's flags.
 pub const ITEM_HEAD_BYTES: usize = 4;
 
-/// Before the string that others give.
+/// The header of the other item replies.
 const WHOLE_HEAD_BYTES: usize = 32;
 
-/// Not kept: whoever gets this with an item is the one to renew it.
+/// Set only in replies: the client that receives it holds the recache lease.
 const WINS: u64 = 1 << 34;
 /// Not stored with the flags either: [`Item::was_fetched`].
 const FETCHED: u64 = 1 << 35;
 
-/// All that clients may know of an item.
+/// An item with all the metadata that clients can request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Whole<'a> {
     pub string: &'a [u8],
     /// As in [`KeyMarks`](ringfort_store::KeyMarks), with [`WINS`] and [`FETCHED`].
     marks: u64,
-    /// 0 where it was not asked for.
+    /// 0 if it was not requested.
     pub version: u64,
-    /// None: it stays for good.
+    /// `None` if it never expires.
     pub seconds_left: Option<u64>,
     pub idle_seconds: u64,
 }
 
 impl<'a> Whole<'a> {
-    /// What [`write_whole`] has written.
+    /// Parses the output of [`write_whole`].
     pub fn read(bytes: &'a [u8]) -> Option<Self> {
         let (head, string) = bytes.split_at_checked(WHOLE_HEAD_BYTES)?;
         let number = |at: usize| head[at * 8..][..8].try_into().map(u64::from_le_bytes).ok();
@@ -51,7 +51,7 @@ impl<'a> Whole<'a> {
         self.marks & ITEM_STALE != 0
     }
 
-    /// Whether somebody else was asked to renew it.
+    /// Whether another client holds the recache lease.
     pub fn is_won(&self) -> bool {
         self.marks & ITEM_WON != 0
     }
@@ -132,7 +132,7 @@ pub fn cas_of(item: &Item, call: &Call) -> u64 {
     }
 }
 
-/// `wins`: the client is asked to renew the item.
+/// `wins` grants the client the recache lease.
 pub fn write_whole(
     call: &Call,
     item: &Item,

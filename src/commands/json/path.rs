@@ -8,8 +8,8 @@ use ringfort_store::json::{escape, Json};
 use crate::CommandError;
 
 const PATH_BYTES_MAX: usize = 64 << 10;
-/// For the segments of a path, those in its filters included, and for nested expressions. Both
-/// bound the recursion of a selection.
+/// The maximum number of segments in a path, including those in its filters, and the maximum nesting of expressions.
+/// Both bound the recursion of a selection.
 const SEGMENTS_MAX: usize = 256;
 const NESTING_MAX: usize = 32;
 
@@ -138,7 +138,7 @@ impl<'a> Parser<'a> {
         taken
     }
 
-    /// `may_be_bare`: the first name needs no dot.
+    /// With `may_be_bare`, the first name needs no dot.
     fn segments(&mut self, may_be_bare: bool, nesting: usize) -> Option<Vec<Segment<'a>>> {
         let mut segments = Vec::new();
         while self.segments <= SEGMENTS_MAX {
@@ -198,7 +198,7 @@ impl<'a> Parser<'a> {
         Some(Segment::Slice(start, end, step))
     }
 
-    /// The inner `None` if there is no integer, the outer one if it is invalid.
+    /// Returns `Some(None)` if there is no integer, and `None` if it is invalid.
     fn integer(&mut self) -> Option<Option<i64>> {
         match self.take(|it| it == b'-' || it.is_ascii_digit()) {
             [] => Some(None),

@@ -420,7 +420,7 @@ pub fn put_number(number: Option<Number>, reply: &mut Reply) {
     }
 }
 
-/// Answers the length of the text: unlike the memory, it is the same on all replicas.
+/// Returns the length of the text, which, unlike the memory usage, is the same on all replicas.
 pub fn debug_memory(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
     match lookup(keyspace, call, 2, reply)? {
         (None, path) if path.is_legacy => reply.int(0),

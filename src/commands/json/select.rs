@@ -12,7 +12,7 @@ use super::path::{Filter, Segment, Term};
 use crate::{Call, CommandError, CommandResult};
 
 const MATCHES_MAX: usize = 1 << 20;
-/// A command may take the base, and more steps for each byte of the document, up to the maximum.
+/// A command's step budget: the base, plus an allowance per byte of the document, up to the maximum.
 const STEPS_BASE: usize = 1 << 20;
 const STEPS_PER_BYTE: usize = 16;
 const STEPS_MAX: usize = 1 << 27;
@@ -100,7 +100,8 @@ impl<'d, 'r> Selector<'d, 'r> {
         Ok(found)
     }
 
-    /// Applies the first of `segments` to `value`. Its results go on with the others, or with `then` if there are none.
+    /// Applies the first of `segments` to `value`. Its results continue with the remaining segments, or with `then` if
+    /// none remain.
     fn visit(
         &mut self,
         value: JsonRef<'d>,

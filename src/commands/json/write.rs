@@ -25,7 +25,7 @@ const NOT_AT_ROOT: CommandError =
 /// Changes that respect the limits, in the order in which they are applied.
 pub struct Plan {
     pub changes: SmallVec<[(Location, Change); 1]>,
-    /// At least the size of the document afterwards.
+    /// An upper bound on the document's size after the changes.
     bytes: usize,
 }
 
@@ -358,7 +358,7 @@ pub fn del(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandRe
     );
     keep_outermost(&mut found);
     let top_level = found.iter().filter(|it| it.location.depth() == 1).count();
-    // As in Redis, the key goes with the last member of its root.
+    // As in Redis, deleting the root's last member removes the key.
     let is_emptied = path.segments.is_empty() || top_level > 0 && top_level == document.len();
     for old in found.into_iter().rev() {
         plan.push(old.location, Change::Remove, 0)?;

@@ -1,4 +1,4 @@
-//! XADD and XTRIM: entries come at the end, and go at the beginning.
+//! XADD and XTRIM: append entries, and remove the oldest ones.
 
 use ringfort_protocol::{OwnedArgs, Reply};
 use ringfort_store::{Keyspace, Stream, StreamBound, StreamId, StreamLog, StreamPair};
@@ -12,18 +12,18 @@ use crate::internal::REPLAY;
 use crate::long_work::expect_elements;
 use crate::{Call, CommandError, CommandResult};
 
-/// What stands between the key of XADD and the new id, or behind the key of XTRIM.
+/// The options between XADD's key and its new id, or after XTRIM's key.
 pub(super) struct EntryOptions<'a> {
     no_mkstream: bool,
     bound: Option<StreamBound>,
-    /// Only whole nodes go, unless each entry is looked at anyway.
+    /// `~`: trim only whole nodes, unless each entry has to be examined anyway.
     is_approximate: bool,
     limit: Option<u64>,
     references: References,
     pub idempotence: Option<Idempotence<'a>>,
     /// See [`REPLAY`].
     is_replay: bool,
-    /// Where the new id stands.
+    /// The argument index of the new id.
     pub id_at: usize,
     id: NewId,
 }
@@ -83,7 +83,7 @@ impl<'a> EntryOptions<'a> {
         Ok(options)
     }
 
-    /// `MAXLEN|MINID [=|~] threshold`; gives what comes behind it.
+    /// Parses `MAXLEN|MINID [=|~] threshold`, and returns the index after it.
     fn parse_bound(&mut self, call: &Call, at: usize) -> Result<usize, CommandError> {
         if self.bound.is_some() {
             return Err(CommandError::new(
@@ -127,22 +127,22 @@ impl<'a> EntryOptions<'a> {
         Err(CommandError::new(wrong))
     }
 
-    /// Whether entries are to go.
+    /// Whether it has a trimming option.
     pub fn trims(&self) -> bool {
         self.bound.is_some()
     }
 
-    /// Whether those that go are the oldest ones, and nothing else changes with them.
+    /// Whether trimming removes only the oldest entries and changes nothing else.
     pub fn removes_oldest(&self) -> bool {
         self.bound.is_none() || self.references == References::Keep
     }
 
-    /// Cuts a stream; gives how many entries went.
+    /// Trims a stream and returns the number of removed entries.
     fn trim(&self, stream: &mut StreamLog, node_entries_max: u64) -> usize {
         let Some(bound) = self.bound else {
             return 0;
         };
-        // What is approximate takes no long time unless that is asked for.
+        // Bound the work of approximate trimming, unless LIMIT overrides it.
         let usual = match node_entries_max.saturating_mul(100) {
             0 => 10_000,
             entries => entries.min(1_000_000),
@@ -231,7 +231,8 @@ fn count_duplicate(keyspace: &mut Keyspace, call: &Call) -> CommandResult {
     Ok(())
 }
 
-/// Whether an XADD or XTRIM can run on a bare stream: it needs no idempotent ids, and removes nothing but the oldest nodes, by their number of entries.
+/// Whether an XADD or XTRIM can run on a stream that was copied without its entries: it needs no idempotent ids, and
+/// removes only whole oldest nodes, by entry count.
 pub fn runs_on_bare(call: &Call, adds: bool) -> bool {
     let options = EntryOptions::parse(call, adds).ok();
     let options = options.filter(|options| options.idempotence.is_none());
@@ -242,7 +243,8 @@ pub fn runs_on_bare(call: &Call, adds: bool) -> bool {
     })
 }
 
-/// The arguments of an XADD with the id that it has given. `None` for an idempotent one, which depends on the time in any case.
+/// The arguments of an XADD with the id that it assigned. `None` for an idempotent XADD, which depends on the time
+/// anyway.
 pub fn with_id(call: &Call, id: StreamId) -> Option<OwnedArgs> {
     let options = EntryOptions::parse(call, true).ok()?;
     let at = options.idempotence.is_none().then_some(options.id_at)?;

@@ -1,4 +1,5 @@
-//! Echoes of writes to streams: entries with the ids that they got, lengths instead of limits, and what is pending as it stands now, with its times.
+//! Propagation of stream writes to external replicas, with explicit entry ids, exact lengths instead of trim limits,
+//! and the resulting state and times of pending entries.
 
 use ringfort_store::{ConsumerGroup, IdempotencyWindow, Keyspace, Stream, StreamId};
 
@@ -20,7 +21,7 @@ pub(super) const RELEASED: Echo = Echo::Done(released);
 pub(super) const CLAIMED: Echo = Echo::Done(claimed);
 pub(super) const CLAIMED_BY_ITSELF: Echo = Echo::Done(claimed_by_itself);
 
-/// XADD: the entry by its id, and what was trimmed.
+/// XADD: the entry with its assigned id, then any trimming.
 fn added(keyspace: &mut Keyspace, call: &Call, reply: &[u8]) -> bool {
     let options = EntryOptions::parse(call, true).ok();
     let options = options.filter(EntryOptions::removes_oldest);
@@ -39,7 +40,7 @@ fn added(keyspace: &mut Keyspace, call: &Call, reply: &[u8]) -> bool {
     let words = [&b"XADD"[..], key, id].into_iter();
     echo_all(keyspace, words.chain(call.args.from(first)));
     if let Some((idempotence, (_, added, window))) = options.idempotence.zip(producers) {
-        // The window may come from settings that the reader does not have.
+        // The window may come from settings that the replica does not have.
         if added == 1 {
             tell_window(keyspace, key, window);
         }
@@ -49,7 +50,7 @@ fn added(keyspace: &mut Keyspace, call: &Call, reply: &[u8]) -> bool {
     !options.trims() || tell_length(keyspace, call)
 }
 
-/// XCFGSET, with the value that it has left unchanged.
+/// XCFGSET: sends both values, including one that the call left unchanged.
 fn configured(keyspace: &mut Keyspace, call: &Call, _: &[u8]) -> bool {
     let Ok(Some(stream)) = keyspace.peek_as::<Stream>(call.arg(1), call.now) else {
         return false;
@@ -95,7 +96,7 @@ fn trimmed(keyspace: &mut Keyspace, call: &Call, _: &[u8]) -> bool {
     options.is_ok_and(|options| options.removes_oldest()) && tell_length(keyspace, call)
 }
 
-/// The oldest entries go first, so the length says which ones are left.
+/// Propagates a trim as an exact length, which suffices because the oldest entries are removed first.
 fn tell_length(keyspace: &mut Keyspace, call: &Call) -> bool {
     let Ok(Some(stream)) = keyspace.peek_as::<Stream>(call.arg(1), call.now) else {
         return false;
@@ -106,7 +107,7 @@ fn tell_length(keyspace: &mut Keyspace, call: &Call) -> bool {
     true
 }
 
-/// XDELEX and XACKDEL: which of the named entries are gone, and where they are pending no more.
+/// XDELEX and XACKDEL: which of the named entries were deleted, and in which groups they are no longer pending.
 fn deleted(keyspace: &mut Keyspace, call: &Call, _: &[u8]) -> bool {
     let key = call.arg(1);
     let Some(at) = (2..call.len()).find(|at| call.is_word(*at, "IDS")) else {
@@ -138,14 +139,15 @@ fn tell_ids(keyspace: &mut Keyspace, words: &[&[u8]], ids: &[String]) {
     }
 }
 
-/// The ids in a reply. Fields and values may look like some: of those is told how they are.
+/// The ids in a reply. Fields and values that look like ids are included; that is harmless, since only their actual
+/// state is propagated.
 fn ids_in(reply: &[u8]) -> Vec<StreamId> {
     let texts = texts(reply).into_iter();
     let ids = texts.filter(|text| text.len() < 42 && text.contains(&b'-'));
     ids.filter_map(|text| ids::id(text, 0).ok()).collect()
 }
 
-/// XREADGROUP: how far the group has read, and what was delivered.
+/// XREADGROUP: the group's read position, and the entries that were delivered.
 fn read_for_group(keyspace: &mut Keyspace, call: &Call, reply: &[u8]) -> bool {
     let Ok(request) = StreamsRequest::parse(call, true) else {
         return false;
@@ -163,7 +165,7 @@ fn read_for_group(keyspace: &mut Keyspace, call: &Call, reply: &[u8]) -> bool {
             return false;
         };
         let reader = group.consumer(consumer);
-        // Others were told of with what they got.
+        // Any other consumer is created by the propagation of its deliveries.
         if request.no_ack || reader.is_some_and(|reader| reader.active_ms.is_none()) {
             let words = [b"XGROUP", &b"CREATECONSUMER"[..], key, name, consumer];
             echo(keyspace, words);
@@ -175,21 +177,22 @@ fn read_for_group(keyspace: &mut Keyspace, call: &Call, reply: &[u8]) -> bool {
     true
 }
 
-/// XCLAIM: the ids stand in the call.
+/// XCLAIM: the ids are in the arguments.
 fn claimed(keyspace: &mut Keyspace, call: &Call, _: &[u8]) -> bool {
     let ids = call.args.from(5).map_while(|text| ids::id(text, 0).ok());
     let ids: Vec<StreamId> = ids.collect();
     tell_pending(keyspace, call, (call.arg(1), call.arg(2)), &ids, true)
 }
 
-/// XAUTOCLAIM: they stand in the reply, behind the one where to go on.
+/// XAUTOCLAIM: the ids are in the reply, after the cursor.
 fn claimed_by_itself(keyspace: &mut Keyspace, call: &Call, reply: &[u8]) -> bool {
     let ids = ids_in(reply);
     let behind = ids.get(1..).unwrap_or_default();
     tell_pending(keyspace, call, (call.arg(1), call.arg(2)), behind, true)
 }
 
-/// Tells how far a group has read, and of these ids where they are pending and since when. `may_free`: some may be pending no more.
+/// Propagates a group's read position, and the consumer and delivery time of those `ids` that are pending. With
+/// `may_free`, acknowledges those that are not.
 fn tell_pending(
     keyspace: &mut Keyspace,
     call: &Call,
@@ -225,7 +228,7 @@ fn tell_pending(
     true
 }
 
-/// What ids have in common that were delivered together.
+/// The state shared by ids that were delivered together.
 #[derive(PartialEq, Eq)]
 struct Delivery {
     consumer: Vec<u8>,
@@ -233,7 +236,8 @@ struct Delivery {
     count: String,
 }
 
-/// Those that are pending, and those that are not. Of an entry that was deleted nothing has changed while it is pending, and to claim it would end that.
+/// Splits ids into those that are pending and those that are not. A deleted entry that is still pending is skipped: its
+/// state has not changed, and claiming it would drop it from the pending list.
 fn standing(
     stream: &Stream,
     group: &ConsumerGroup,

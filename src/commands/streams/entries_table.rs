@@ -12,7 +12,7 @@ use crate::framework::spec::{
 };
 use crate::internal::echoes::SAME;
 
-/// What becomes of entries that groups still refer to.
+/// How to delete entries that consumer groups still reference.
 const REFERENCES: Arg = Arg::one_of(
     "condition",
     &[
@@ -57,7 +57,7 @@ const TRIM: Arg = Arg::block(
 pub(super) const IDS: Arg =
     Arg::block("ids", &[Arg::int("numids"), Arg::string("id").multiple()]).after("IDS");
 
-/// Keys in the first half behind STREAMS, ids in the second.
+/// After STREAMS, the first half of the arguments are keys and the second half are ids.
 pub(super) const fn streams(from: i32, flags: KeyFlags) -> KeySpec {
     KeySpec {
         begin: Begin::Keyword {

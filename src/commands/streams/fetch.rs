@@ -1,5 +1,5 @@
-//! XREAD and XREADGROUP: what is new in several streams. Where nothing is they answer null, and the node asks them again when something may be
-//! ([`super::waiting`]).
+//! XREAD and XREADGROUP: read new entries from several streams. If there are none they reply null, and the node retries
+//! them when there may be some ([`super::waiting`]).
 
 use ringfort_protocol::Reply;
 use ringfort_store::{
@@ -13,7 +13,7 @@ use crate::blocking::timeout_in_ms;
 use crate::events::STREAM;
 use crate::{Call, CommandError, CommandResult};
 
-/// A call of one of the two, all but its ids looked at.
+/// A parsed XREAD or XREADGROUP. The ids are not validated yet.
 pub(super) struct StreamsRequest<'a> {
     call: Call<'a>,
     /// The group, and the consumer that reads for it.
@@ -22,7 +22,7 @@ pub(super) struct StreamsRequest<'a> {
     pub no_ack: bool,
     /// CLAIM: pending entries that have been idle for this long come before new ones.
     pub claim_idle_ms: Option<u64>,
-    /// Where the first key stands, and how many there are; as many ids are behind them.
+    /// The index of the first key, and the number of keys. The same number of ids follows them.
     first: usize,
     streams: usize,
 }
@@ -124,12 +124,12 @@ fn unbalanced(call: &Call, for_group: bool) -> CommandError {
     ))
 }
 
-/// The entries behind which XREAD reads a stream.
+/// The id after which XREAD reads a stream.
 fn read_behind(text: &[u8], stream: Option<&Stream>) -> Result<StreamId, CommandError> {
     let last = stream.map_or(StreamId::MIN, |stream| stream.last_id);
     match text {
         b"$" => Ok(last),
-        // The last entry that is there is new to it.
+        // Start just before the last existing entry, so that it is returned.
         b"+" => Ok(stream
             .and_then(|stream| stream.last_entry_id())
             .and_then(StreamId::previous)
@@ -158,7 +158,7 @@ pub(super) fn claimable<'a>(
     idle.filter_map(|(id, pending)| Some((stream.entry(id)?, pending)))
 }
 
-/// How the reply begins that tells of so many streams.
+/// Writes the header of a reply with this many streams.
 fn begin(streams: usize, reply: &mut Reply) {
     match reply.is_resp3() {
         true => reply.map(streams),
@@ -200,12 +200,12 @@ pub(super) fn xread(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> Comm
     Ok(())
 }
 
-/// What XREADGROUP asks of a stream.
+/// The entries that XREADGROUP requests from a stream.
 #[derive(Clone, Copy)]
 enum Wanted {
-    /// `>`: what nobody of the group has got.
+    /// `>`: entries not yet delivered to any consumer of the group.
     New,
-    /// What is pending at the consumer behind an id.
+    /// The consumer's pending entries after this id.
     Pending(StreamId),
 }
 
@@ -277,7 +277,7 @@ pub(super) fn xreadgroup(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply
         match asked {
             Wanted::New if request.claim_idle_ms.is_none() && !has_behind(stream, last) => {}
             Wanted::New => {
-                // Most entries that are read one by one fit.
+                // Large enough for most single-entry reads.
                 let mut body = Vec::with_capacity(256);
                 let entries = &mut Reply::new(&mut body, reply.proto());
                 let claimed = reader.claim(stream, entries);
@@ -310,7 +310,7 @@ pub(super) fn xreadgroup(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply
     Ok(())
 }
 
-/// A consumer that reads for its group, which is there.
+/// A consumer that reads from an existing group.
 struct GroupReader<'a> {
     request: &'a StreamsRequest<'a>,
     group: &'a [u8],
@@ -383,7 +383,7 @@ impl GroupReader<'_> {
         ids.len()
     }
 
-    /// Shows what was delivered to the consumer before. What is deleted by now has no fields.
+    /// Writes the entries that were delivered to the consumer earlier. Those deleted since then have no fields.
     fn read_again(&self, stream: &mut StreamLog, behind: StreamId, reply: &mut Reply) {
         let Some(group) = stream.group(self.group) else {
             return;

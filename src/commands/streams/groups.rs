@@ -1,4 +1,4 @@
-//! XGROUP: consumer groups and their consumers come and go.
+//! XGROUP: creates and deletes consumer groups and their consumers.
 
 use ringfort_protocol::Reply;
 use ringfort_store::{ConsumerGroup, Keyspace, Stream, StreamId};
@@ -15,7 +15,7 @@ fn text(bytes: &[u8]) -> std::borrow::Cow<'_, str> {
     String::from_utf8_lossy(bytes)
 }
 
-/// Neither the key nor the group in it is there; they stand at these arguments.
+/// The error for a missing key or group. `key` and `group` are argument indexes.
 pub(super) fn no_group(call: &Call, key: usize, group: usize) -> CommandError {
     CommandError::new(format!(
         "NOGROUP No such key '{}' or consumer group '{}'",
@@ -24,7 +24,7 @@ pub(super) fn no_group(call: &Call, key: usize, group: usize) -> CommandError {
     ))
 }
 
-/// The key is there, and the group that a subcommand needs is not.
+/// The error for a subcommand whose key exists but whose group does not.
 pub(super) fn no_group_in_key(call: &Call) -> CommandError {
     CommandError::new(format!(
         "NOGROUP No such consumer group '{}' for key name '{}'",
@@ -33,7 +33,7 @@ pub(super) fn no_group_in_key(call: &Call) -> CommandError {
     ))
 }
 
-/// `[MKSTREAM] [ENTRIESREAD entries-read]` behind the id.
+/// Parses `[MKSTREAM] [ENTRIESREAD entries-read]` after the id.
 fn options(call: &Call, creates: bool) -> Result<(bool, Option<u64>), CommandError> {
     let (mut makes, mut entries_read, mut at) = (false, None, 5);
     while at < call.len() {
@@ -58,7 +58,7 @@ fn options(call: &Call, creates: bool) -> Result<(bool, Option<u64>), CommandErr
     Ok((makes, entries_read))
 }
 
-/// From where a group reads: an id, or `$` for the last one that there is.
+/// A group's read position: an id, or `$` for the stream's last id.
 fn from(call: &Call, last: StreamId) -> Result<StreamId, CommandError> {
     match call.arg(4) {
         b"$" => Ok(last),
@@ -89,7 +89,7 @@ pub(super) fn create(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) ->
     Ok(())
 }
 
-/// Changes a group that has to be there.
+/// Changes a group, which must exist.
 fn change<R>(
     keyspace: &mut Keyspace,
     call: &Call,

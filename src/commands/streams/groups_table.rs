@@ -26,7 +26,7 @@ const HELP_HERE: Command = Command {
     ..HELP
 };
 
-/// A subcommand, whose key stands behind it.
+/// Defaults for a subcommand whose first argument is the key.
 const SUBCOMMAND: Command = Command {
     keys: &[KeySpec::one(2, KeyFlags::RO_ACCESS)],
     flags: Flags::READONLY,

@@ -17,7 +17,7 @@ pub(super) struct Idempotence<'a> {
 }
 
 impl<'a> Idempotence<'a> {
-    /// The option at an argument, if it is one.
+    /// Parses the option at argument `at`, if there is one.
     pub fn at(call: &Call<'a>, at: usize) -> Option<Self> {
         let id = match () {
             () if !call.has_semantics_8() => return None,

@@ -1,4 +1,4 @@
-//! How ids of stream entries are written in commands.
+//! Parses and writes stream entry ids.
 
 use ringfort_protocol::Reply;
 use ringfort_store::StreamId;
@@ -8,7 +8,7 @@ use crate::CommandError;
 const INVALID: CommandError =
     CommandError::Fixed(&"ERR Invalid stream ID specified as stream command argument");
 
-/// `ms-seq`, or `ms` alone: then `seq` is this.
+/// Parses `ms-seq`, or `ms` alone, in which case the sequence number is `seq`.
 pub(super) fn id(text: &[u8], seq: u64) -> Result<StreamId, CommandError> {
     let mut parts = text.splitn(2, |byte| *byte == b'-');
     let ms = parts.next().and_then(number).ok_or(INVALID)?;
@@ -28,7 +28,7 @@ fn number(text: &[u8]) -> Option<u64> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NewId {
     Auto,
-    /// `ms-*`: the next one of that time.
+    /// `ms-*`: the next sequence number for that time.
     AutoSeq(u64),
     Given(StreamId),
 }
@@ -44,7 +44,7 @@ impl NewId {
         }
     }
 
-    /// What it is in a stream whose last id is this; none where there is no greater one.
+    /// The actual id in a stream whose last id is `last`; `None` if it would not be greater.
     pub fn behind(self, last: StreamId, now_ms: u64) -> Option<StreamId> {
         let wanted = match self {
             NewId::Auto if now_ms > last.ms => Some(StreamId::new(now_ms, 0)),
@@ -60,7 +60,7 @@ impl NewId {
     }
 }
 
-/// The first or the last id of a range: `-`, `+`, an id, or `(id` where that one is left out.
+/// Parses a range bound: `-`, `+`, an id, or `(id` for an exclusive bound.
 pub(super) fn start(text: &[u8]) -> Result<StreamId, CommandError> {
     match text.strip_prefix(b"(").filter(|rest| !rest.is_empty()) {
         Some(text) => id(text, 0)?

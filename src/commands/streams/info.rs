@@ -1,4 +1,4 @@
-//! XINFO: what a stream consists of, its groups, and their consumers.
+//! XINFO: information about a stream, its groups and their consumers.
 
 use ringfort_protocol::Reply;
 use ringfort_store::{
@@ -10,7 +10,7 @@ use super::ids::write_id;
 use super::read::{write_entries, write_entry};
 use crate::{Call, CommandError, CommandResult};
 
-/// So many entries are shown of each list where nothing else is asked for.
+/// The number of entries shown per list if COUNT is not given.
 const SHOWN: usize = 10;
 
 fn stream_at<'a>(keyspace: &'a Keyspace, call: &Call) -> Result<&'a Stream, CommandError> {
@@ -49,7 +49,7 @@ fn write_counts(
     reply.map(more + if call.has_semantics_8() { 13 } else { 7 });
     field(reply, "length", stream.len() as i64);
     field(reply, "radix-tree-keys", stream.node_count() as i64);
-    // Redis' tree has a root beside its leaves.
+    // Redis' radix tree has a root node in addition to its leaves.
     field(reply, "radix-tree-nodes", stream.node_count() as i64 + 1);
     id_field(reply, "last-generated-id", stream.last_id);
     id_field(reply, "max-deleted-entry-id", stream.max_deleted_id);
@@ -169,7 +169,7 @@ fn write_consumer(
     }
 }
 
-/// How far a group has read, and how much is left for it.
+/// Writes a group's read position and its lag.
 fn write_progress(stream: &StreamLog, group: &ConsumerGroup, reply: &mut Reply) {
     id_field(reply, "last-delivered-id", group.last_id);
     number_or_null(
@@ -180,7 +180,7 @@ fn write_progress(stream: &StreamLog, group: &ConsumerGroup, reply: &mut Reply) 
     number_or_null(reply, "lag", lag(stream, group));
 }
 
-/// How many entries are left for a group; none where deleted ones leave that open.
+/// The number of entries that a group has yet to read; `None` if deletions make that unknown.
 fn lag(stream: &StreamLog, group: &ConsumerGroup) -> Option<i64> {
     let first = stream.first_id();
     if stream.is_empty() {

@@ -1,4 +1,5 @@
-//! What was delivered and not acknowledged: XPENDING shows it, XCLAIM and XAUTOCLAIM give it to another consumer.
+//! Pending entries, which were delivered but not acknowledged. XPENDING lists them; XCLAIM and XAUTOCLAIM transfer them
+//! to another consumer.
 
 use ringfort_protocol::Reply;
 use ringfort_store::{ConsumerGroup, Keyspace, PendingEntry, Stream, StreamId, StreamLog};
@@ -10,10 +11,10 @@ use super::read::write_entry;
 use crate::events::STREAM;
 use crate::{Call, CommandError, CommandResult};
 
-/// XAUTOCLAIM looks at so many entries for each that it is to claim.
+/// XAUTOCLAIM scans at most this many entries for each one that it is asked to claim.
 const LOOKS_EACH: usize = 10;
 
-/// The count of an entry that XNACK has marked as FATAL.
+/// The delivery count of an entry that XNACK has marked as FATAL.
 pub(super) const DELIVERIES_MAX: u64 = i64::MAX as u64;
 
 /// A released entry passes every test for a minimum idle time.
@@ -51,7 +52,7 @@ pub(super) fn xpending(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> C
     Ok(())
 }
 
-/// How much is pending, the first and the last of it, and how much at whom.
+/// The number of pending entries, the first and last pending id, and the count per consumer.
 fn summary(group: &ConsumerGroup, reply: &mut Reply) {
     reply.array(4);
     reply.int(group.pending() as i64);
@@ -125,7 +126,7 @@ impl<'a> PendingRange<'a> {
     }
 }
 
-/// Writes what was claimed.
+/// Writes a claimed entry, or only its id.
 fn write_claimed(stream: &StreamLog, id: StreamId, just_id: bool, reply: &mut Reply) {
     match stream.entry(id).filter(|_| !just_id) {
         Some(entry) => write_entry(&entry, reply),
@@ -133,7 +134,7 @@ fn write_claimed(stream: &StreamLog, id: StreamId, just_id: bool, reply: &mut Re
     }
 }
 
-/// The consumer that claims or reads, made where it is missing. True when it was.
+/// Updates a consumer's seen time, creating the consumer if needed. Returns true if it was created.
 pub(super) fn see_consumer(group: &mut ConsumerGroup, name: &[u8], now_ms: u64) -> bool {
     let is_new = group.add_consumer(name, now_ms);
     if let Some(consumer) = group.consumer_mut(name) {
@@ -142,14 +143,14 @@ pub(super) fn see_consumer(group: &mut ConsumerGroup, name: &[u8], now_ms: u64) 
     is_new
 }
 
-/// Notes that a consumer has got something.
+/// Records that a consumer has received an entry.
 pub(super) fn note_active(group: &mut ConsumerGroup, name: &[u8], now_ms: u64) {
     if let Some(consumer) = group.consumer_mut(name) {
         consumer.active_ms = Some(now_ms);
     }
 }
 
-/// XCLAIM's options, behind the ids.
+/// XCLAIM's options, which follow the ids.
 #[derive(Default)]
 struct ClaimOptions {
     delivered_ms: Option<i64>,
@@ -198,7 +199,7 @@ impl ClaimOptions {
         Ok(options)
     }
 
-    /// When the claimed entries count as delivered: what makes no sense means now.
+    /// The delivery time for the claimed entries. A negative or future time means now.
     fn delivered_ms(&self, now_ms: u64) -> u64 {
         let given = self.delivered_ms.and_then(|ms| u64::try_from(ms).ok());
         given.filter(|ms| *ms <= now_ms).unwrap_or(now_ms)
@@ -266,7 +267,7 @@ pub(super) fn xclaim(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) ->
     Ok(())
 }
 
-/// `[COUNT count] [JUSTID]` behind the start.
+/// Parses `[COUNT count] [JUSTID]` after the start id.
 fn autoclaim_options(call: &Call) -> Result<(usize, bool), CommandError> {
     let (mut count, mut just_id, mut at) = (100, false, 6);
     while at < call.len() {

@@ -1,4 +1,4 @@
-//! Streams read by whoever knows the ids: XLEN, XRANGE and XREVRANGE.
+//! Stream reads without a consumer group: XLEN, XRANGE and XREVRANGE.
 
 use ringfort_protocol::{Reply, TooLong};
 use ringfort_store::{Keyspace, Stream, StreamEntry, StreamId, StreamLog};
@@ -7,7 +7,7 @@ use super::ids::{self, write_id};
 use crate::element::write_element;
 use crate::{Call, CommandError, CommandResult};
 
-/// More entries are not counted before it is decided where they are read.
+/// The maximum number of entries counted to decide whether a read is offloaded.
 const COUNTED_MAX: usize = 100_000;
 
 pub(super) fn xlen(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
@@ -71,7 +71,7 @@ fn range(
     Ok(())
 }
 
-/// To be called before the entries of a range are gone over.
+/// Call this before traversing the entries of a range.
 pub(super) fn expect_range(
     stream: &StreamLog,
     (start, end): (StreamId, StreamId),
@@ -90,7 +90,7 @@ pub(super) fn write_entries<'a>(
     entries: impl Iterator<Item = StreamEntry<'a>>,
     reply: &mut Reply,
 ) -> usize {
-    // Most entries that are read one by one have room there.
+    // Large enough for most single-entry reads.
     let (mut out, mut count) = (Vec::with_capacity(256), 0);
     let mut inner = Reply::new(&mut out, reply.proto());
     for entry in entries {

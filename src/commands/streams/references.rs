@@ -1,4 +1,4 @@
-//! What becomes of entries that groups still refer to, when they are deleted (KEEPREF, DELREF, ACKED).
+//! The policies for deleting entries that consumer groups still reference (KEEPREF, DELREF, ACKED).
 
 use ringfort_store::{StreamBound, StreamId, StreamLog};
 
@@ -6,16 +6,16 @@ use crate::Call;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum References {
-    /// The entry goes, and stays pending.
+    /// Delete the entry, but leave it in the pending lists.
     Keep,
-    /// It is pending no more.
+    /// Also remove it from the pending lists.
     Delete,
-    /// It stays until every group has read and acknowledged it.
+    /// Delete it only if every group has read and acknowledged it.
     Acked,
 }
 
 impl References {
-    /// The option at an argument, if it is one.
+    /// Parses the option at argument `at`, if there is one.
     pub fn parse(call: &Call, at: usize) -> Option<Self> {
         match () {
             () if call.is_word(at, "KEEPREF") => Some(References::Keep),
@@ -25,12 +25,12 @@ impl References {
         }
     }
 
-    /// Whether an entry may go.
+    /// Whether an entry may be deleted.
     pub fn allows(self, stream: &StreamLog, id: StreamId) -> bool {
         self != References::Acked || !is_wanted(stream, id)
     }
 
-    /// To be called when an entry goes.
+    /// Applies the policy to the pending lists. Call this when an entry is deleted.
     pub fn release(self, stream: &mut StreamLog, id: StreamId) {
         if self == References::Delete {
             stream.groups_mut().for_each(|group| {
@@ -39,7 +39,8 @@ impl References {
         }
     }
 
-    /// As [`StreamLog::trim`], entry by entry. `at_most`, unless it is 0, bounds the work: no node is begun that might lead beyond it.
+    /// Like [`StreamLog::trim`], but entry by entry. A non-zero `at_most` bounds the work: trimming stops before a node
+    /// that might exceed it.
     pub fn trim(self, stream: &mut StreamLog, bound: StreamBound, at_most: usize) -> usize {
         let mut trimmed = 0;
         let mut from = Some(StreamId::MIN);
@@ -67,7 +68,7 @@ impl References {
     }
 }
 
-/// Whether a group has not read an entry yet, or not acknowledged it.
+/// Whether any group has yet to read or acknowledge an entry.
 fn is_wanted(stream: &StreamLog, id: StreamId) -> bool {
     let mut groups = stream.groups();
     groups.any(|(_, group)| group.last_id < id || group.is_pending(id))

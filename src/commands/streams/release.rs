@@ -10,7 +10,7 @@ use super::pending::DELIVERIES_MAX;
 use super::remove::ids_at;
 use crate::{Call, CommandError, CommandResult};
 
-/// What becomes of an entry's delivery count.
+/// How an entry's delivery count changes.
 #[derive(Clone, Copy)]
 enum Deliveries {
     /// SILENT.

@@ -1,4 +1,4 @@
-//! Entries that go by their ids, and ids that are set: XDEL, XDELEX, XACKDEL, XSETID.
+//! Commands that delete entries by id or set a stream's last id: XDEL, XDELEX, XACKDEL, XSETID.
 
 use std::ops::Range;
 
@@ -12,12 +12,12 @@ use super::references::References;
 use crate::events::STREAM;
 use crate::{Call, CommandError, CommandResult};
 
-/// Ids from an argument on, all of them.
+/// Parses all arguments from `first` on as ids.
 pub(super) fn ids_from(call: &Call, first: usize) -> Result<SmallVec<[StreamId; 8]>, CommandError> {
     ids_at(call, first..call.len())
 }
 
-/// Deletes an entry for itself.
+/// Deletes a single entry, and updates the highest deleted id.
 fn delete(stream: &mut StreamLog, id: StreamId) -> bool {
     let is_gone = stream.delete(id);
     if is_gone {
@@ -79,7 +79,7 @@ pub(super) fn ids_at(
     places.map(|at| ids::id(call.arg(at), 0)).collect()
 }
 
-/// What XDELEX and XACKDEL say of each id.
+/// The per-id reply codes of XDELEX and XACKDEL.
 const MISSING: i64 = -1;
 const DELETED: i64 = 1;
 const STILL_WANTED: i64 = 2;
@@ -96,14 +96,14 @@ pub(super) fn xackdel(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -
             return MISSING;
         }
         match delete_referring(stream, id, references) {
-            // What was deleted before is gone all the same.
+            // An entry that was already deleted counts as deleted.
             MISSING => DELETED,
             said => said,
         }
     })
 }
 
-/// Says what `delete` does with each of the ids. `group` is that of XACKDEL.
+/// Applies `delete` to each id and writes its result. `group` is set for XACKDEL.
 fn delete_each(
     keyspace: &mut Keyspace,
     call: &Call,

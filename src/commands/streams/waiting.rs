@@ -1,4 +1,4 @@
-//! XREAD and XREADGROUP that wait, or whose streams lie in several shards: what a node has to know of such a call.
+//! What the node needs to know about an XREAD or XREADGROUP that blocks, or whose streams are on several shards.
 
 use ringfort_protocol::{parse_i64, Args, OwnedArgs, Reply};
 use ringfort_store::{Keyspace, Stream, StreamId, Timestamp};
@@ -11,7 +11,7 @@ use crate::blocking::{BlockingType, BlockingWait, TimeoutAt};
 use crate::framework::spec::{Arity, Command, Flags, KeyFlags, KeySpec, Merge, Run, Spread};
 use crate::{Call, CommandResult};
 
-/// Waits at its streams, where it says so.
+/// Blocks on its streams if BLOCK is given.
 pub(super) const WAITS: BlockingWait = BlockingWait {
     kind: BlockingType::Stream,
     keys: KeyFlags::ACCESS,
@@ -43,12 +43,12 @@ pub static COMMANDS: &[Command] = &[
     },
 ];
 
-/// The words of a call, by what they are for.
+/// The arguments of a call, grouped by purpose.
 struct Words<'a> {
-    /// Name, count and group, without BLOCK.
+    /// The command name and its options, except BLOCK.
     head: Vec<&'a [u8]>,
     group: Option<&'a [u8]>,
-    /// Where BLOCK has its milliseconds.
+    /// The argument index of BLOCK's timeout.
     block_at: Option<usize>,
     claim_idle_ms: Option<u64>,
     keys: Vec<&'a [u8]>,
@@ -98,15 +98,15 @@ impl<'a> Words<'a> {
     }
 }
 
-/// Where BLOCK has its milliseconds, if the call may wait.
+/// The argument index of BLOCK's timeout, if the call may block.
 pub fn block_at(args: &Args) -> Option<usize> {
-    // Most calls have no such word anywhere.
+    // Fast path: most calls do not contain the word at all.
     let mut words = args.from(1);
     let is_there = words.any(|word| word.eq_ignore_ascii_case(b"BLOCK"));
     is_there.then(|| Words::of(args).block_at).flatten()
 }
 
-/// A call for each stream, which does not wait.
+/// Splits a call into one non-blocking call per stream.
 pub fn apart(args: &Args) -> Vec<OwnedArgs> {
     let words = Words::of(args);
     let parts = words.streams().map(|(key, id)| {
@@ -116,7 +116,7 @@ pub fn apart(args: &Args) -> Vec<OwnedArgs> {
     parts.collect()
 }
 
-/// The command that tells when one of these keys of a call has something new.
+/// The internal command that blocks until one of these keys has new entries for the call.
 pub fn announcement(args: &Args, keys: &[Box<[u8]>]) -> OwnedArgs {
     let words = Words::of(args);
     let wanted = || {
@@ -132,7 +132,8 @@ pub fn announcement(args: &Args, keys: &[Box<[u8]>]) -> OwnedArgs {
     OwnedArgs::new(head.chain([&b"STREAMS"[..]]).chain(streams))
 }
 
-/// Asks for the last ids of all streams, where `$` stands for one of them: what comes while the call waits is new to it.
+/// A query for the last ids of all streams, if the call uses `$`. Entries that arrive while the call is blocked must
+/// count as new.
 pub fn last_ids_question(args: &Args) -> Option<OwnedArgs> {
     let words = Words::of(args);
     let name = std::iter::once(&b"RF.LASTIDS"[..]);
@@ -141,7 +142,7 @@ pub fn last_ids_question(args: &Args) -> Option<OwnedArgs> {
     (words.group.is_none() && words.ids.contains(&&b"$"[..])).then(question)
 }
 
-/// The call with these ids in the places of `$`.
+/// The call with each `$` replaced by the corresponding id in `last`.
 pub fn with_last_ids<'a>(args: &Args<'a>, last: &[&'a [u8]]) -> OwnedArgs {
     let first = args.len() - last.len();
     let words = args.from(0).enumerate().map(|(at, word)| match word {
@@ -155,7 +156,7 @@ pub fn with_last_ids<'a>(args: &Args<'a>, last: &[&'a [u8]]) -> OwnedArgs {
 #[derive(Clone, Debug)]
 pub struct AwaitedStreams {
     group: Option<Box<[u8]>>,
-    /// Keys, and the ids behind which they are read. A group knows that itself.
+    /// Each key, and the id after which it is read. A group tracks that position itself.
     streams: Vec<(Box<[u8]>, StreamId)>,
     /// XREADGROUP with an id other than `>` reads pending entries, and is answered even if there are none.
     reads_history: bool,
@@ -182,7 +183,7 @@ impl AwaitedStreams {
         self.claim_idle_ms
     }
 
-    /// The group for which it reads: an entry is for one of its readers.
+    /// The group that it reads for, if any. Each entry goes to only one of a group's consumers.
     pub fn group(&self) -> Option<&[u8]> {
         self.group.as_deref()
     }
@@ -193,7 +194,7 @@ impl AwaitedStreams {
         ids.map(|(_, id)| *id).min().unwrap_or_default()
     }
 
-    /// Whether it would be answered by what stands at one of its keys, be it by an error.
+    /// Whether the current value of one of its keys would produce a reply, even an error.
     pub fn has_news(&self, keyspace: &Keyspace, key: &[u8], now: Timestamp) -> bool {
         if self.reads_history {
             return true;
@@ -202,7 +203,7 @@ impl AwaitedStreams {
         if let Some(group) = &self.group {
             let found = stream.and_then(|stream| Some((stream, stream.group(group)?)));
             return found.is_none_or(|(stream, group)| {
-                // Without the index only a run can tell, and that builds it.
+                // Without the index, only running the command can tell, and that builds the index.
                 let can_claim = |idle_ms| {
                     let mut idle = claimable(stream, group, idle_ms, keyspace.wall_ms(now));
                     !group.is_indexed_by_time() || idle.next().is_some()
@@ -214,17 +215,18 @@ impl AwaitedStreams {
         stream.is_some_and(|stream| behind.any(|(_, id)| has_behind(stream, *id)))
     }
 
-    /// The same of all its keys in a keyspace.
+    /// Whether that is true for any of its keys in a keyspace.
     pub fn has_any_news(&self, keyspace: &Keyspace, call: &Call) -> bool {
         let mut keys = self.streams.iter();
         keys.any(|(key, _)| self.has_news(keyspace, key, call.now))
     }
 }
 
-/// Checks a call before it waits or is split by shard. `is_split`: one shard must not deliver entries while another refuses its id.
+/// Validates a call before it blocks or is split by shard. With `is_split` the ids are checked too, so that one shard
+/// cannot deliver entries while another rejects its id.
 ///
 /// # Errors
-/// Those that can be seen without the data.
+/// Any error that can be detected without the data.
 pub fn check(call: &Call, is_split: bool) -> CommandResult {
     let for_group = call.arg(0).len() > "XREAD".len();
     let request = StreamsRequest::parse(call, for_group)?;

@@ -1,4 +1,4 @@
-//! What changes vector sets: VADD, VREM, VSETATTR.
+//! The commands that change vector sets: VADD, VREM, VSETATTR.
 
 use ringfort_protocol::Reply;
 use ringfort_store::{Keyspace, Quantisation, VectorForm, VectorSet};
@@ -7,11 +7,11 @@ use super::given::{mismatch, GivenVector};
 use crate::framework::registry::wrong_arity_of;
 use crate::{Call, CommandError, CommandResult};
 
-/// How many of its neighbours a new element may be linked to, where nobody says.
+/// The default EF: the number of candidate neighbours considered for a new element's links.
 const CONSIDERED: i64 = 200;
 const CONSIDERED_MAX: i64 = 1_000_000;
 
-/// What stands behind the element.
+/// The options after the element.
 struct Options<'a> {
     quantisation: Quantisation,
     considered: i64,
@@ -47,7 +47,7 @@ impl<'a> Options<'a> {
                 at += 1;
                 options.attributes = Some(call.arg(at));
             } else if !is("CAS") {
-                // With CAS Redis looks for neighbours beside its other work: that changes no result.
+                // CAS is ignored: it only makes Redis search for neighbours in the background.
                 return Err(CommandError::new("ERR invalid option after element"));
             }
             at += 1;
@@ -62,7 +62,7 @@ impl<'a> Options<'a> {
     }
 }
 
-/// `REDUCE dim` in front of the vector: the dimension, and where the vector begins.
+/// Parses `REDUCE dim` before the vector. Returns the dimension and the vector's argument index.
 fn reduced(call: &Call) -> (Option<i64>, usize) {
     match call.is_word(2, "REDUCE") {
         true => (Some(call.int(3).unwrap_or(0)), 4),
@@ -107,7 +107,7 @@ pub(super) fn vadd(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> C
     Ok(())
 }
 
-/// Whether a set takes a vector that is given so.
+/// Checks that the vector and its options are compatible with an existing set.
 fn check(given: &GivenVector, form: &VectorForm, set: &VectorForm) -> CommandResult {
     if form.quantisation != set.quantisation {
         return Err(CommandError::new(
@@ -142,7 +142,7 @@ pub(super) fn vrem(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> C
         set.remove(index);
     }
     drop(set);
-    // Redis says nothing of a set that has gone with its last element.
+    // Redis emits no event when a set is removed with its last element.
     keyspace.forget_events(before);
     reply.boolean(index.is_some());
     Ok(())

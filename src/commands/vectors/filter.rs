@@ -1,4 +1,5 @@
-//! Expressions about attributes: VSIM's FILTER. Written as in Redis 8, with its ways: `.year >= 1980 and .genre in ["action", "comedy"]`.
+//! VSIM's FILTER expressions over attributes, with Redis 8's syntax and quirks: `.year >= 1980 and .genre in ["action",
+//! "comedy"]`.
 
 mod json;
 mod operand;
@@ -15,19 +16,19 @@ use crate::CommandError;
 /// A longer expression is refused.
 const EXPRESSION_BYTES_MAX: usize = 1 << 20;
 
-/// An expression in the order in which it is computed: values first, then what is done with them.
+/// A filter expression in postfix order.
 pub struct AttributeFilter<'a> {
     program: Vec<FilterToken<'a>>,
 }
 
 impl<'a> AttributeFilter<'a> {
     /// # Errors
-    /// Where the expression is wrong, with the part from the mistake on.
+    /// If the expression is invalid. The error quotes it from the point of the mistake.
     pub fn parse(expression: &'a [u8]) -> Result<Self, CommandError> {
         if expression.len() > EXPRESSION_BYTES_MAX {
             return Err(CommandError::new("ERR FILTER expression is too long"));
         }
-        // C text ends there.
+        // Like Redis, treat the expression as a C string.
         let end = expression.iter().position(|byte| *byte == 0);
         let expression = &expression[..end.unwrap_or(expression.len())];
         let program = tokens(expression).and_then(|tokens| ordered(tokens).ok_or(0));
@@ -40,12 +41,12 @@ impl<'a> AttributeFilter<'a> {
         })
     }
 
-    /// How many steps it takes.
+    /// The number of steps in one evaluation.
     pub fn steps(&self) -> usize {
         self.program.len()
     }
 
-    /// Whether attributes pass. They do not where the expression names a field that they do not have.
+    /// Whether attributes match. They do not if they lack a field that the expression names.
     pub fn passes(&self, attributes: &[u8]) -> bool {
         self.value(attributes).is_some_and(|value| value.is_true())
     }
@@ -71,7 +72,7 @@ impl<'a> AttributeFilter<'a> {
 fn computed<'a>(operator: Operator, a: &Operand<'_>, b: &Operand<'_>) -> Operand<'a> {
     let (left, right) = (a.number(), b.number());
     Operand::Number(match operator {
-        // The same on every node, for scripts that write what they have found.
+        // Use `libm` for the same result on every node, since scripts may store what they find.
         Operator::Power => libm::pow(left, right),
         Operator::Multiply => left * right,
         Operator::Divide => left / right,
@@ -91,7 +92,8 @@ fn computed<'a>(operator: Operator, a: &Operand<'_>, b: &Operand<'_>) -> Operand
     })
 }
 
-/// Puts each operator behind its values (Dijkstra's shunting yard). None where one lacks a value, or more than one is left.
+/// Converts the tokens to postfix order (Dijkstra's shunting yard). `None` if an operator lacks an operand, or more
+/// than one value remains.
 fn ordered(tokens: Vec<FilterToken<'_>>) -> Option<Vec<FilterToken<'_>>> {
     let mut program = Program {
         tokens: Vec::with_capacity(tokens.len()),
@@ -119,7 +121,7 @@ fn ordered(tokens: Vec<FilterToken<'_>>) -> Option<Vec<FilterToken<'_>>> {
         while let Some(before) = waiting.last().copied() {
             let goes_first = match operator {
                 Operator::Open => false,
-                // The right one of two powers comes first.
+                // Exponentiation is right-associative.
                 Operator::Power => before.binds() > operator.binds(),
                 _ => before.binds() >= operator.binds(),
             };
@@ -139,7 +141,7 @@ fn ordered(tokens: Vec<FilterToken<'_>>) -> Option<Vec<FilterToken<'_>>> {
 
 struct Program<'a> {
     tokens: Vec<FilterToken<'a>>,
-    /// How many there are at the end of it.
+    /// The depth of the value stack after the program so far.
     values: usize,
 }
 

@@ -7,7 +7,7 @@ use crate::{Call, CommandError};
 
 const WRONG: &str = "ERR invalid vector specification";
 
-/// A vector as a client gives it, and what stands behind it.
+/// A vector from a call's arguments, and the index of the argument after it.
 pub struct GivenVector {
     pub vector: Vec<f32>,
     pub next: usize,
@@ -15,7 +15,7 @@ pub struct GivenVector {
 
 impl GivenVector {
     /// # Errors
-    /// Where it is none, or a component is no finite number.
+    /// If the vector is malformed, or a component is not a finite number.
     pub fn parse(call: &Call, at: usize) -> Result<Self, CommandError> {
         Self::find(call, at).ok_or(CommandError::Fixed(&WRONG))
     }
@@ -45,7 +45,7 @@ impl GivenVector {
     }
 
     /// # Errors
-    /// Where a set of this form takes vectors of other dimensions.
+    /// If the vector's dimension does not match that of the set.
     pub fn check(&self, form: &VectorForm) -> Result<(), CommandError> {
         let got = self.vector.len();
         match form.reduced_from {

@@ -1,4 +1,4 @@
-//! What is asked of sets and of single elements.
+//! Queries on vector sets and on single elements.
 
 use ringfort_protocol::{parse_i64, Reply};
 use ringfort_store::{Keyspace, VectorSet};
@@ -7,7 +7,7 @@ use crate::framework::registry::wrong_arity_of;
 use crate::random::{distinct_indexes, expect_picks, write_repeated_picks};
 use crate::{Call, CommandError, CommandResult};
 
-/// The set at the first key, and the number of an element in it.
+/// The set at the first key, and the index of the named element in it.
 fn find<'a>(
     keyspace: &'a Keyspace,
     call: &Call,
@@ -104,7 +104,7 @@ pub(super) fn vinfo(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> Comm
         ("size", set.len()),
         ("max-level", set.top_level()),
         ("attributes-count", set.with_attributes()),
-        // Redis numbers the sets of a process. Ours lie on several nodes.
+        // Redis numbers the sets within a process. Ours are spread over several nodes.
         ("vset-uid", 0),
         ("hnsw-max-node-uid", set.added() as usize),
     ];

@@ -8,20 +8,20 @@ use super::given::{mismatch, GivenVector};
 use crate::{Call, CommandError, CommandResult};
 
 const COUNT: usize = 10;
-/// So many are looked for at least, where nobody says how many: to look for few is to miss some.
+/// The default search breadth (EF). A narrower search would miss neighbours.
 const KEPT_MIN: usize = 100;
-/// So many elements are followed for each that is wanted, where those are filtered.
+/// The default number of candidates visited per requested result, if there is a filter.
 const EFFORT_FOR_EACH: usize = 100;
-/// Vectors of so many components are compared in the time that it takes to write an element.
+/// Comparing this many vector components takes about as long as writing one reply element.
 const COMPONENTS_LIKE_AN_ELEMENT: usize = 256;
-/// So many steps of a filter as well.
+/// So does this number of filter steps.
 const STEPS_LIKE_AN_ELEMENT: usize = 2;
 
 struct Options<'a> {
     count: usize,
-    /// Half the greatest distance.
+    /// Half the maximum distance of a result.
     epsilon: f32,
-    /// So many are looked for.
+    /// EF: the number of candidates kept during the search.
     kept: usize,
     filter: Option<AttributeFilter<'a>>,
     effort: usize,
@@ -73,7 +73,7 @@ impl<'a> Options<'a> {
             } else {
                 width = 0;
             }
-            // Other threads make long answers here whether that is asked for or not.
+            // NOTHREAD is ignored: large searches are always offloaded here.
             if width == 0 && is("NOTHREAD") {
                 width = 1;
             }
@@ -89,7 +89,7 @@ impl<'a> Options<'a> {
         Ok(options)
     }
 
-    /// How long it takes, in elements that are written.
+    /// The estimated cost, in units of one written reply element.
     fn work(&self, set: &VectorSet) -> usize {
         let followed = match self.filter {
             Some(_) => self.effort.max(self.kept),
@@ -102,7 +102,7 @@ impl<'a> Options<'a> {
     }
 }
 
-/// The vector that others are to be near to, and what stands behind it.
+/// The query vector, and the index of the argument after it.
 fn wanted(call: &Call, set: &VectorSet) -> Result<GivenVector, CommandError> {
     if call.is_word(2, "ELE") {
         let index = set.find(call.arg(3));
@@ -113,7 +113,7 @@ fn wanted(call: &Call, set: &VectorSet) -> Result<GivenVector, CommandError> {
     let given = GivenVector::parse(call, 2)?;
     let form = set.form();
     match given.vector.len() {
-        // One that is reduced already is taken as well.
+        // A vector that already has the reduced dimension is accepted too.
         len if len == form.dimension => {}
         len if form.reduced_from.is_none() => return Err(mismatch(len, &form)),
         _ => given.check(&form)?,

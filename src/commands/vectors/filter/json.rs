@@ -1,13 +1,14 @@
-//! Finds a field of an object in JSON, without reading the others. What is no JSON has no fields.
+//! Finds one field of a JSON object without parsing the others. Invalid JSON has no fields.
 
 use std::borrow::Cow;
 
 use super::operand::{read_number, Operand};
 
-/// Lists within lists that are read. Nobody compares with what is deeper.
+/// The maximum nesting of lists. No practical filter compares anything deeper.
 const DEPTH_MAX: usize = 16;
 
-/// The value of a field: text, a number, true or false as 1 and 0, null, or a list of these. None for an object, and where there is no such field.
+/// The value of a field: a string, a number, a boolean as 1 or 0, null, or a list of these. `None` if it is an object
+/// or is missing.
 pub fn field<'a>(json: &'a [u8], name: &[u8]) -> Option<Operand<'a>> {
     let mut reader = JsonReader { rest: json };
     reader.expect(b'{')?;
@@ -27,9 +28,9 @@ struct JsonReader<'a> {
 }
 
 impl<'a> JsonReader<'a> {
-    /// The next byte that is no space.
+    /// Skips whitespace and returns the next byte.
     fn peek(&mut self) -> Option<u8> {
-        // C counts the vertical tab as well.
+        // C's `isspace` includes the vertical tab.
         let is_space = |byte: &u8| byte.is_ascii_whitespace() || *byte == 0x0B;
         let start = self.rest.iter().position(|byte| !is_space(byte))?;
         self.rest = &self.rest[start..];
@@ -46,7 +47,7 @@ impl<'a> JsonReader<'a> {
         Some(taken)
     }
 
-    /// What stands between two quotes, as it stands there.
+    /// The raw contents of a quoted string, without unescaping.
     fn text(&mut self) -> Option<&'a [u8]> {
         self.expect(b'"')?;
         let mut at = 0;
@@ -69,7 +70,7 @@ impl<'a> JsonReader<'a> {
         (!number.is_empty()).then_some(number)
     }
 
-    /// Passes over a value.
+    /// Skips a value.
     fn skip(&mut self) -> Option<()> {
         match self.peek()? {
             b'"' => self.text().map(drop),
@@ -142,7 +143,7 @@ impl<'a> JsonReader<'a> {
     }
 }
 
-/// Text without its backslashes. Characters by their numbers (`\u0041`) are not known.
+/// Unescapes a string. Unicode escapes (`\u0041`) are not supported.
 fn plain(text: &[u8]) -> Cow<'_, [u8]> {
     if !text.contains(&b'\\') {
         return Cow::Borrowed(text);

@@ -1,4 +1,4 @@
-//! The values that expressions work on, and how they become numbers and truths, as Redis has it.
+//! The operands of filter expressions, and their conversion to numbers and booleans as in Redis.
 
 use std::borrow::Cow;
 use std::rc::Rc;
@@ -6,7 +6,7 @@ use std::rc::Rc;
 use memchr::memmem;
 use ringfort_protocol::parse_f64;
 
-/// Longer text is no number.
+/// A longer string is not treated as a number.
 const NUMBER_BYTES_MAX: usize = 255;
 
 #[derive(Clone, Debug, PartialEq)]
@@ -44,12 +44,12 @@ impl Operand<'_> {
             (Operand::Text(a), Operand::Text(b)) => a == b,
             (Operand::Null, Operand::Null) => true,
             (Operand::Null, _) | (_, Operand::Null) => false,
-            // Of two types: as numbers.
+            // Other combinations of types are compared as numbers.
             _ => self.number() == other.number(),
         }
     }
 
-    /// Whether it is in a list, or a text in another one.
+    /// Whether it is an element of a list, or a substring of a string.
     pub fn is_in(&self, other: &Operand<'_>) -> bool {
         match (self, other) {
             (_, Operand::List(list)) => list.iter().any(|element| self.equals(element)),
@@ -59,14 +59,14 @@ impl Operand<'_> {
     }
 }
 
-/// A number as C reads it: nothing is 0, and space before it does not matter.
+/// Parses a number as C does: an empty string is 0, and leading whitespace is ignored.
 pub fn read_number(text: &[u8]) -> Option<f64> {
     if text.len() > NUMBER_BYTES_MAX {
         return None;
     }
     match std::str::from_utf8(text).ok()?.trim_ascii_start() {
         "" => text.is_empty().then_some(0.0),
-        // The other one reads hexadecimal numbers.
+        // The fallback parses hexadecimal numbers.
         text => text.parse().ok().or_else(|| parse_f64(text.as_bytes())),
     }
 }

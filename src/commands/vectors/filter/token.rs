@@ -1,4 +1,4 @@
-//! Splits an expression into its parts.
+//! The lexer for filter expressions.
 
 use std::borrow::Cow;
 
@@ -34,7 +34,7 @@ pub enum Operator {
     Or,
 }
 
-/// How each is written, and how tightly it binds.
+/// Each operator's spelling and precedence.
 const OPERATORS: &[(&[u8], Operator, u8)] = &[
     (b"(", Operator::Open, 7),
     (b")", Operator::Close, 7),
@@ -67,7 +67,7 @@ impl Operator {
         found.map_or(0, |(_, _, binds)| *binds)
     }
 
-    /// How many values it takes.
+    /// Its number of operands.
     pub fn takes(self) -> usize {
         match self {
             Operator::Open | Operator::Close => 0,
@@ -77,7 +77,7 @@ impl Operator {
     }
 }
 
-/// The parts of an expression, or the place behind what is none.
+/// The tokens of an expression, or the offset at which lexing failed.
 pub fn tokens(expression: &[u8]) -> Result<Vec<FilterToken<'_>>, usize> {
     let mut lexer = Lexer {
         text: expression,
@@ -89,7 +89,7 @@ pub fn tokens(expression: &[u8]) -> Result<Vec<FilterToken<'_>>, usize> {
         if lexer.next() == 0 {
             return Ok(tokens);
         }
-        // Behind a value a minus takes something away from it.
+        // After a value, a minus is a subtraction and not a sign.
         let is_sign = match tokens.last() {
             None => true,
             Some(FilterToken::Operator(operator)) => *operator != Operator::Close,
@@ -105,7 +105,7 @@ struct Lexer<'a> {
 }
 
 impl<'a> Lexer<'a> {
-    /// 0 at the end.
+    /// The next byte, or 0 at the end.
     fn next(&self) -> u8 {
         self.text.get(self.at).copied().unwrap_or(0)
     }
@@ -148,7 +148,7 @@ impl<'a> Lexer<'a> {
         read_number(&self.text[start..self.at]).map(Operand::Number)
     }
 
-    /// Backslashes keep quotes from ending it, and stay.
+    /// Reads a string. A backslash escapes a quote, but is kept in the value.
     fn string(&mut self) -> Option<Operand<'a>> {
         let quote = self.next();
         self.at += 1;
@@ -169,7 +169,7 @@ impl<'a> Lexer<'a> {
         Some(Operand::Text(Cow::Borrowed(text)))
     }
 
-    /// Of numbers and strings.
+    /// Reads a list of numbers and strings.
     fn list(&mut self) -> Option<Operand<'a>> {
         self.at += 1;
         let mut elements = Vec::new();
@@ -194,7 +194,7 @@ impl<'a> Lexer<'a> {
         Some(Operand::List(elements.into()))
     }
 
-    /// Or the word null. What stands together is taken as the longest operator with which it begins.
+    /// Reads the longest operator that matches here, or the keyword `null`.
     fn operator(&mut self) -> Option<FilterToken<'a>> {
         let is_part = |byte: u8| byte.is_ascii_alphabetic() || SIGNS.contains(&byte);
         let rest = &self.text[self.at..];
