@@ -181,7 +181,7 @@ pub fn timeout_ms(call: &Call, at: usize) -> Result<Option<u64>, CommandError> {
 /// The milliseconds at argument `at`, as [`timeout_ms`].
 ///
 /// # Errors
-/// Likewise.
+/// If the timeout is not an integer, is negative, or would overflow the timestamp.
 pub fn timeout_in_ms(call: &Call, at: usize) -> Result<Option<u64>, CommandError> {
     let ms = call
         .int(at)

@@ -21,7 +21,7 @@ pub const EXPIRED: u32 = event_kind(b'x');
 pub const EVICTED: u32 = event_kind(b'e');
 pub const NEW: u32 = event_kind(b'n');
 pub const MISSED: u32 = event_kind(b'm');
-/// Where they are published: by key, and by event.
+/// The channels on which events are published: keyspace (by key) and keyevent (by event).
 pub const BY_KEY: u32 = event_kind(b'K');
 pub const BY_EVENT: u32 = event_kind(b'E');
 
@@ -68,7 +68,7 @@ type Write = fn(&mut Keyspace, &Call, &mut Reply) -> CommandResult;
 /// Runs a write on its database. Without event listeners, this adds only one comparison to the cost of the handler.
 ///
 /// # Errors
-/// That of the handler.
+/// The handler's error.
 #[inline(always)]
 pub fn run_write(
     (command, run): (&Command, Write),

@@ -28,9 +28,9 @@ pub use waiting::{
     COMMANDS as WAITING,
 };
 
-/// The first semantics version whose log entries may contain these commands.
 pub(super) use add::{runs_on_bare, with_id};
 
+/// The first semantics version whose log entries may contain these commands.
 pub(super) const SINCE_SEMANTICS: u16 = 3;
 
 /// What all of them have in common.

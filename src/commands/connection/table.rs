@@ -11,7 +11,7 @@ const CONNECTION: Command = Command {
     ..Command::BASE
 };
 
-/// What a connection may always call, also before it has logged in.
+/// The flags of the commands that are always allowed, even before login.
 const ALWAYS: Flags = Flags::NOSCRIPT
     .and(Flags::LOADING)
     .and(Flags::STALE)

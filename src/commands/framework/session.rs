@@ -269,7 +269,8 @@ impl Session {
         }
     }
 
-    /// With NOLOOP the counter in its id, else 0. A counter beyond 32 bits gives 0 too: the client is then notified of its own changes.
+    /// With NOLOOP, the counter part of its id; otherwise 0. A counter beyond 32 bits also yields 0, and the client is
+    /// then notified of its own changes.
     pub fn author(&self) -> u32 {
         match &self.tracking {
             Some(tracking) if tracking.noloop => {

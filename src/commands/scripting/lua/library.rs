@@ -182,7 +182,7 @@ fn read_named(stack: Stack) -> Result<Named, Raise> {
     }
     let mut named = Named::default();
     stack.push_nil(); // 2: the callback
-    stack.push_nil(); // 3: the name of an argument; its value comes to 4
+    stack.push_nil(); // 3: the name of an argument; its value is pushed at 4
     while stack.next(1) {
         let key = match stack.kind(3) {
             LuaType::String => stack.bytes(3).unwrap_or_default(),
