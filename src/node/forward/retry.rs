@@ -668,10 +668,15 @@ impl Forwarding {
             }
             return None;
         }
+        if self.has_missed_a_write(shard, request) {
+            return None;
+        }
         let sent = self.take_sent(request)?;
         if reply == SKIPPED {
             // The next sequence number may be behind the fence too.
-            self.doubt(shard, view).needs_fence = true;
+            let doubt = self.doubt(shard, view);
+            doubt.needs_fence = true;
+            doubt.first_skipped.get_or_insert(sent.held.number);
             self.hold_again(sent.held);
             return None;
         }

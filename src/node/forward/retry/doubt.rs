@@ -33,6 +33,8 @@ pub(super) struct Doubt {
     retry_at: u64,
     /// It must be settled even if no write is in flight: one was given up, or has met the fence.
     pub needs_fence: bool,
+    /// The submission number of the first write that has met the fence.
+    pub first_skipped: Option<u64>,
 }
 
 impl Doubt {
@@ -54,6 +56,7 @@ impl Forwarding {
             wanted: Vec::new(),
             retry_at: 0,
             needs_fence: false,
+            first_skipped: None,
         })
     }
 
@@ -81,6 +84,17 @@ impl Forwarding {
         for shard in sent.map(|sent| sent.held.shard()).collect::<Vec<_>>() {
             self.doubt(shard, view);
         }
+    }
+
+    /// Whether a request is a read that has run without an earlier write, which was skipped. Its
+    /// reply is then treated as lost, so that it is repeated after that write.
+    #[inline]
+    pub(super) fn has_missed_a_write(&self, shard: u16, request: u64) -> bool {
+        let skipped = self.doubts.get(&shard).and_then(|it| it.first_skipped);
+        skipped.is_some_and(|skipped| {
+            (self.sent.get(&request))
+                .is_some_and(|it| !it.held.is_write() && it.held.number > skipped)
+        })
     }
 
     /// Takes the next step for a shard that may be in doubt. Returns whether it still is.

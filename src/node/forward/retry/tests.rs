@@ -108,6 +108,24 @@ fn a_write_without_a_record_is_sent_again_unless_its_shard_has_restarted_since()
     }
 }
 
+/// Regression: on a node whose clock was behind, a GET missed the INCR before it in its pipeline.
+#[test]
+fn a_read_that_ran_after_a_skipped_write_is_repeated_after_it() {
+    let (mut forwarding, view) = (sender(), View::default());
+    let [before, write, after] = ["GET other", "INCR key", "GET key"].map(|line| {
+        submit(&mut forwarding, line, &view);
+        next_request(&mut forwarding, &view).unwrap().unwrap()
+    });
+    assert!(forwarding.on_reply(write, SKIPPED, &view).is_none());
+    assert!(forwarding.on_reply(before, b"$-1\r\n", &view).is_some());
+    assert!(forwarding.on_reply(after, b"$-1\r\n", &view).is_none());
+    let settle = next_request(&mut forwarding, &view).unwrap().unwrap();
+    forwarding.on_reply(settle, b"=\0\0\0\0\0\0\0\0", &view);
+    let queue = forwarding.take_queue(0, &view).unwrap();
+    let names = queue.iter().map(|it| it.command.command.command.name);
+    assert_eq!(names.collect::<Vec<_>>(), ["INCR", "GET"]);
+}
+
 /// Regression: the client got no reply, and its connection stayed open.
 #[test]
 fn a_blocked_command_that_its_leader_has_cancelled_is_sent_again() {
