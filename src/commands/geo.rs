@@ -20,10 +20,10 @@ const BASE: Command = Command {
     ..Command::BASE
 };
 
-/// The specification of a key that follows a keyword.
-const fn behind(word: &'static str, from: i32) -> KeySpec {
+/// The specification of the key of STORE or STOREDIST. `other` is the other of the two.
+const fn destination(word: &'static str, other: &'static str, from: i32) -> KeySpec {
     KeySpec {
-        begin: Begin::Keyword { word, from },
+        begin: Begin::LastOption { word, other, from },
         find: Find::Range {
             last: 0,
             step: 1,
@@ -165,7 +165,11 @@ pub static COMMANDS: &[Command] = &[
         name: "GEORADIUS",
         summary: "Finds the members within a radius of a position, optionally storing them.",
         arity: Arity::AtLeast(6),
-        keys: &[SOURCE, behind("STORE", 6), behind("STOREDIST", 6)],
+        keys: &[
+            SOURCE,
+            destination("STORE", "STOREDIST", 6),
+            destination("STOREDIST", "STORE", 6),
+        ],
         args: &[
             Arg::key("key"),
             Arg::double("longitude"),
@@ -189,7 +193,11 @@ pub static COMMANDS: &[Command] = &[
         name: "GEORADIUSBYMEMBER",
         summary: "Finds the members within a radius of another member, optionally storing them.",
         arity: Arity::AtLeast(5),
-        keys: &[SOURCE, behind("STORE", 5), behind("STOREDIST", 5)],
+        keys: &[
+            SOURCE,
+            destination("STORE", "STOREDIST", 5),
+            destination("STOREDIST", "STORE", 5),
+        ],
         args: &[
             Arg::key("key"),
             Arg::string("member"),
@@ -302,3 +310,33 @@ pub static COMMANDS: &[Command] = &[
         ..BASE
     },
 ];
+
+#[cfg(test)]
+mod tests {
+    use ringfort_protocol::OwnedArgs;
+
+    use crate::{for_each_key, registry};
+
+    /// Regression: with a repeated option, the key that was written was neither routed nor checked against the ACL.
+    #[test]
+    fn the_destination_that_is_written_is_among_the_keys() {
+        for (options, expected) in [
+            ("STORE a", "places a"),
+            ("STORE a STORE b", "places b"),
+            ("STOREDIST a COUNT 1 STOREDIST b STORE c", "places c b"),
+            ("STORE STORE ASC", "places STORE"),
+            ("STOREDIST STORE STORE b", "places b STORE"),
+        ] {
+            for head in [
+                "GEORADIUS places 0 0 1 km",
+                "GEORADIUSBYMEMBER places STORE 1 km",
+            ] {
+                let args = OwnedArgs::new(head.split(' ').chain(options.split(' ')));
+                let (args, mut keys) = (args.as_args(), Vec::new());
+                let command = registry().resolve(&args).unwrap().command;
+                for_each_key(command, &args, |at, _| keys.push(args.at(at)));
+                assert_eq!(keys.join(&b' '), expected.as_bytes(), "{head} {options}");
+            }
+        }
+    }
+}

@@ -477,10 +477,10 @@ fn databases_named(call: WantedCall) -> Vec<usize> {
         "move" => vec![2],
         "copy" => {
             let is_word = |at: &usize| call.args.at(*at).eq_ignore_ascii_case(b"DB");
+            // The option may be repeated.
             (3..call.args.len())
-                .find(is_word)
+                .filter(is_word)
                 .map(|at| at + 1)
-                .into_iter()
                 .collect()
         }
         _ => Vec::new(),

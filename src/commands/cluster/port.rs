@@ -28,10 +28,10 @@ pub fn refusal(command: &Registered, args: &Args, databases: [u32; 2]) -> Option
     }
 }
 
-/// The destination database of COPY, if it names one.
+/// The destination database of COPY, if it names one. If it names several, the last one counts.
 fn copied_to(args: &Args) -> Option<i64> {
     (3..args.len().saturating_sub(1))
-        .find(|&at| args.at(at).eq_ignore_ascii_case(b"DB"))
+        .rfind(|&at| args.at(at).eq_ignore_ascii_case(b"DB"))
         .and_then(|at| canonical_int(args.at(at + 1)))
 }
 
@@ -80,6 +80,7 @@ mod tests {
         let other = Some("ERR Copying to another database is not allowed in cluster mode");
         assert_eq!(refused("COPY a b db 1 REPLACE"), other);
         assert_eq!(refused("COPY a b REPLACE DB 15"), other);
+        assert_eq!(refused("COPY a b DB 0 DB 1"), other);
         for fine in [
             "COPY a b",
             "COPY a b DB 0",

@@ -578,6 +578,15 @@ fn begin_of(begin: Begin, args: &Args) -> Option<usize> {
         Begin::Index(index) => (index < args.len()).then_some(index),
         Begin::Unknown => None,
         Begin::Found(find) => find(args).filter(|&index| index < args.len()),
+        Begin::LastOption { word, other, from } => {
+            let (mut index, mut found) = (from as usize, None);
+            while index + 1 < args.len() {
+                let is = |word: &str| args.at(index).eq_ignore_ascii_case(word.as_bytes());
+                found = is(word).then_some(index + 1).or(found);
+                index += 1 + usize::from(is(word) || is(other));
+            }
+            found
+        }
         Begin::Keyword { word, from } => {
             let is_word = |&index: &usize| args.at(index).eq_ignore_ascii_case(word.as_bytes());
             let found = match from {

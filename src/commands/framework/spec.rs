@@ -512,6 +512,13 @@ pub enum Begin {
     Index(usize),
     /// After this keyword, searching from argument `from` (if negative, backwards from the end).
     Keyword { word: &'static str, from: i32 },
+    /// After the last occurrence of an option that may be repeated. The value of the option `other` is not a keyword.
+    /// Reported to clients as a `Keyword`.
+    LastOption {
+        word: &'static str,
+        other: &'static str,
+        from: i32,
+    },
     /// Cannot be determined from argument positions (SORT's BY and GET).
     Unknown,
     /// Found by parsing the command (SORT's STORE). Reported to clients as unknown.

@@ -146,6 +146,7 @@ fn a_user_may_do_what_its_rules_allow() {
         ("d", "SELECT 3", Some(DeniedWhat::Database)),
         ("d", "MOVE k 3", Some(DeniedWhat::Database)),
         ("d", "COPY a b DB 2", None),
+        ("d", "COPY a b DB 2 DB 0", Some(DeniedWhat::Database)),
         ("d", "COPY a b DB 0", Some(DeniedWhat::Database)),
         ("d", "FLUSHALL", Some(DeniedWhat::Database)),
         ("d", "PING", None),

@@ -91,7 +91,7 @@ fn begin_search(begin: Begin, reply: &mut Reply) {
             typed("index", 1, reply);
             number("index", index as i64, reply);
         }
-        Begin::Keyword { word, from } => {
+        Begin::Keyword { word, from } | Begin::LastOption { word, from, .. } => {
             typed("keyword", 2, reply);
             reply.bulk(b"keyword");
             reply.bulk(word.as_bytes());
