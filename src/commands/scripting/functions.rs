@@ -135,7 +135,7 @@ impl Functions {
         let items = self.items_to(&after);
         let mut functions = after.libraries.values().flat_map(|it| &it.functions);
         let semantics = match functions.any(|it| it.flags.has(ScriptFlags::ALLOW_KEY_LOCKING)) {
-            true => 4,
+            true => 6,
             false => 0,
         };
         Ok(LibraryChange {
