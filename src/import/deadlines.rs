@@ -46,7 +46,9 @@ impl DeadlineShift {
     }
 
     pub fn apply(&self, deadline_ms: i64) -> i64 {
-        match deadline_ms < self.before_ms {
+        // A time that looks shifted must be shifted too, or restoring would move it a thousand years back.
+        let looks_shifted = deadline_ms > SHIFT_MS && deadline_ms < i64::MAX - SHIFT_MS;
+        match deadline_ms < self.before_ms || looks_shifted {
             true => deadline_ms.max(1) + SHIFT_MS,
             false => deadline_ms,
         }
@@ -258,6 +260,24 @@ mod tests {
         reader.advance().unwrap();
         let words: Vec<_> = reader.arguments().map(String::from_utf8_lossy).collect();
         Some(words.join(" "))
+    }
+
+    /// Regression: a key that expires in the year 3000 was deleted at the end of the import.
+    #[test]
+    fn every_expiry_time_is_restored_unchanged() {
+        let year_3000 = 32_503_680_000_000;
+        for shift in [DeadlineShift::new(1_000_000_000), DeadlineShift::of_all()] {
+            for ms in [
+                5,
+                9_000_000_000,
+                SHIFT_MS,
+                SHIFT_MS + 1,
+                year_3000,
+                8 * SHIFT_MS,
+            ] {
+                assert_eq!(own_deadline(shift.apply(ms)), ms);
+            }
+        }
     }
 
     #[test]
