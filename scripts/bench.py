@@ -19,13 +19,11 @@ import threading
 import tempfile
 import time
 
-import filled
 import groups
-import guarded
-import peers
-import plain_port
 import server as servers
-from multi_load import MultiLoad
+from harness import tools
+from harness.bench_rows import filled, guarded, peers, plain_port
+from harness.bench_rows.multi_load import MultiLoad
 from resp import Client, ProtocolError, ReplyError, encode
 from subscribers import Subscribers
 
@@ -205,7 +203,7 @@ def run_tls(options, table, rows):
 def run_unix(options, table):
     """GET over a Unix socket, against Redis 8.8."""
     pair = distinct([servers.redis(options.dir), ours(options)])
-    pair[0].binary = peers.redis_8() or sys.exit("bench: the row unix needs Redis 8")
+    pair[0].binary = tools.redis_8() or sys.exit("bench: the row unix needs Redis 8")
     # The path of a socket is limited to about 100 bytes.
     with tempfile.TemporaryDirectory() as sockets:
         for server in pair:

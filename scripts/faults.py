@@ -9,7 +9,6 @@ import statistics
 import sys
 import time
 
-import fault_filler
 import fault_kinds
 import fault_load
 import fault_purses
@@ -19,6 +18,7 @@ import server as servers
 import stalls
 from fault_kinds import KINDS
 from fault_nodes import Cluster
+from harness.workloads import fault_filler
 
 WORDS_AT_END_MAX = 12
 FORMING_SECONDS_MAX = 90.0

@@ -9,7 +9,8 @@ ETCD_VERSION=3.4.16
 # use_program VARIABLE PACKAGE PROGRAM VERSION: exports VARIABLE. Unless the caller has set it, the program comes from conda-forge into target/peers.
 use_program() {
     local path="${!1:-}"
-    [ -n "$path" ] || path="$(python3 -c 'import peers, sys; print(peers.from_conda_forge(*sys.argv[1:]) or "")' "$2" "$3" "$4" "$1")"
+    [ -n "$path" ] ||
+        path="$(PYTHONPATH="$ROOT/scripts" python3 -c 'import sys; from harness import tools; print(tools.from_conda_forge(*sys.argv[1:]) or "")' "$2" "$3" "$4" "$1")"
     path="$(command -v "$path")" || die "needs $3: install micromamba, or name the program in $1"
     export "$1=$path"
 }

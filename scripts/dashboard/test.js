@@ -1,4 +1,4 @@
-// Uses the dashboard of real nodes in a real browser: see scripts/dashboard.sh.
+// Uses the dashboard of real nodes in a real browser: see scripts/run dashboard.
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";

@@ -31,7 +31,7 @@ need_redis() {
 # Sets and exports REDIS8_SERVER, a Redis 8.8: where the caller names none it comes from conda-forge, by micromamba, and is kept in target/peers.
 use_redis_8() {
     need_python
-    REDIS8_SERVER="$(python3 -c 'import peers; print(peers.redis_8() or "")')"
+    REDIS8_SERVER="$(PYTHONPATH="$ROOT/scripts" python3 -c 'from harness import tools; print(tools.redis_8() or "")')"
     [ -n "$REDIS8_SERVER" ] || die "Redis 8.8 cannot be had here: install micromamba, or name the program in REDIS8_SERVER"
     command -v "$REDIS8_SERVER" >/dev/null 2>&1 || die "REDIS8_SERVER=$REDIS8_SERVER is not a program"
     export REDIS8_SERVER

@@ -16,7 +16,7 @@ import fault_load
 import fault_network
 import operator_api
 import server as servers
-import shard_split
+from harness import shard_split
 from resp import ProtocolError, ReplyError
 
 REBUILD_SECONDS_MAX = 60.0

@@ -1,4 +1,4 @@
-"""RQ's jobs per second with a queue of constant length; see scripts/queues.py."""
+"""RQ's jobs per second with a queue of constant length; see scripts/harness/benchmarks/queues.py."""
 
 import multiprocessing
 import os

@@ -1,4 +1,4 @@
-# Sidekiq's jobs per second with a queue of constant length; see scripts/queues.py. Loaded by `sidekiq --require`.
+# Sidekiq's jobs per second with a queue of constant length; see scripts/harness/benchmarks/queues.py. Loaded by `sidekiq --require`.
 
 require "sidekiq"
 require "sidekiq/api"

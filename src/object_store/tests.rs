@@ -1,5 +1,5 @@
 //! Object stores against mocks on loopback. A store sees only the variables that a test gives it, and the transport refuses any
-//! other host. Real servers, which also verify signatures, are the business of `scripts/backup.sh`.
+//! other host. Real servers, which also verify signatures, are the business of `scripts/run backup`.
 
 pub(crate) mod credentials;
 

@@ -1,4 +1,4 @@
-//! The load of `scripts/memcached.sh --bench`, which speaks memcached's protocol: connections that each ask one thing at a time.
+//! The load of `scripts/run memcached_cpu`, which speaks memcached's protocol: connections that each ask one thing at a time.
 //!
 //! `memcached-load HOST:PORT fill|set|get|binary-set|binary-get OPERATIONS KEYS-AT-ONCE` prints how many operations a second there were.
 

@@ -1,4 +1,4 @@
-// BullMQ's jobs per second with a queue of constant length; see scripts/queues.py. The keys have no hash tag.
+// BullMQ's jobs per second with a queue of constant length; see scripts/harness/benchmarks/queues.py. The keys have no hash tag.
 
 import { setTimeout as sleep } from "node:timers/promises";
 import { Queue, Worker } from "bullmq";

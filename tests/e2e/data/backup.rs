@@ -1,5 +1,5 @@
 //! Backups as people make and use them: `ringfort backup`, `restore` and `undo` against real nodes. Clusters under load are the business of
-//! `scripts/backup.sh`.
+//! `scripts/run backup`.
 
 mod damage;
 

@@ -1,4 +1,4 @@
-//! `ringfort import redis://...` against a server of few words, which says what a Redis says to its replicas. `scripts/follow.sh` has real ones.
+//! `ringfort import redis://...` against a server of few words, which says what a Redis says to its replicas. `scripts/run follow` has real ones.
 
 use std::process::{Child, Command, Output, Stdio};
 use std::thread::sleep;

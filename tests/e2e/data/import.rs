@@ -1,4 +1,4 @@
-//! Files of a Redis server, taken over by `ringfort import` and by a node that starts beside them. The files are made by hand; `scripts/import.sh` has real
+//! Files of a Redis server, taken over by `ringfort import` and by a node that starts beside them. The files are made by hand; `scripts/run import` has real
 //! servers write them.
 
 use std::path::{Path, PathBuf};

@@ -1,0 +1,1 @@
+"""Commands that print figures. A missed target fails them only with --check."""

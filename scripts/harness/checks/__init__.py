@@ -1,0 +1,1 @@
+"""Commands that fail when a result is wrong."""

@@ -1,0 +1,244 @@
+"""`ringfort import redis://...` replicates from real servers under load and through failures.
+
+Connections break and both sides restart. After --cut-over all data must be equal: Redis 7 into one node, a Redis Cluster of three masters
+into one node, and Redis 8.8 into three nodes.
+
+Needs redis-server 7.0 or newer. Redis 8.8 comes from conda-forge through micromamba, unless REDIS8_SERVER names it.
+"""
+
+import argparse
+import contextlib
+import random
+import signal
+import threading
+import time
+from collections.abc import Callable, Sequence
+
+import groups
+from resp import Client, ProtocolError, ReplyError, encode
+
+import server as servers
+from harness import tools
+from harness.errors import Failed
+from harness.flags import positive
+from harness.proxy import Proxy
+from harness.workloads import import_data
+from harness.workloads.live_import import Import
+from harness.workloads.random_writes import SHORT_MS, Words, change, change_field, produce
+
+WAIT_SECONDS = 60.0
+MEASURED_SECONDS = 22
+
+
+class Load:
+    """Clients that write all the time."""
+
+    def __init__(self, port: int, newer: Sequence[Callable[[random.Random], list[Words]]], clients: int = 3) -> None:
+        """`newer`: writes that not every server knows."""
+        self.port = port
+        self.newer = newer
+        self.is_stopped = False
+        self.commands = 0
+        self.threads = [threading.Thread(target=self._write, args=(seed,)) for seed in range(clients)]
+        for thread in self.threads:
+            thread.start()
+
+    def _write(self, seed: int) -> None:
+        draw = random.Random(seed)
+        while not self.is_stopped:
+            # The server may be away for a moment.
+            with contextlib.suppress(OSError, ProtocolError), Client(self.port) as client:
+                while not self.is_stopped:
+                    words = [word for _ in range(30) for word in change(draw)]
+                    for write in self.newer:
+                        words += write(draw)
+                    for reply in client.pipeline(words):
+                        if isinstance(reply, ReplyError) and "LOADING" not in str(reply):
+                            raise Failed(f"the old server says {reply}")
+                    self.commands += len(words)
+                    if seed == 0 and draw.random() < 0.002:
+                        client.pipeline([["SELECT", "4"], ["SET", "a", "b"], ["FLUSHDB"], ["SET", "c", "d"]])
+                        client.call("SELECT", "0")
+                    time.sleep(0.002)
+            time.sleep(0.05)
+
+    def stop(self) -> int:
+        self.is_stopped = True
+        for thread in self.threads:
+            thread.join()
+        return self.commands
+
+
+def compare(what: str, old_port: int, new_port: int) -> int:
+    with Client(old_port) as old, Client(new_port) as new:
+        wanted, got = import_data.contents(old), import_data.contents(new)
+    different = [key for key in {*wanted, *got} if wanted.get(key) != got.get(key)]
+    for database, key in sorted(different)[:5]:
+        print(f"  {database}:{key!r}\n    wanted {wanted.get((database, key))!r:.300}\n    got    {got.get((database, key))!r:.300}")
+    if different:
+        raise Failed(f"{what}: {len(different)} of {len(wanted)} keys differ")
+    return len(wanted)
+
+
+def restart_old(old: servers.Server) -> None:
+    """As for an upgrade: it writes its dump, and knows its history afterwards."""
+    with old.client() as client, contextlib.suppress(ProtocolError, OSError):
+        client.call("SHUTDOWN", "SAVE")
+    assert old.process is not None
+    old.process.wait(WAIT_SECONDS)
+    old.start()
+
+
+def follow(directory: str, name: str, program: str, nodes: list[servers.Server]) -> None:
+    old = servers.redis(directory)
+    old.name, old.binary = name, program
+    old.start()
+    load = proxy = command = None
+    try:
+        with old.client() as client:
+            import_data.fill(client)
+            fields, producers = ["HPERSIST", "none", "FIELDS", "1", "f"], ["XADD", "none", "NOMKSTREAM", "IDMP", "ann", "1", "*", "f", "v"]
+            newer = [write for words, write in ((fields, change_field), (producers, produce)) if not import_data.unknown(client, words)]
+        load, proxy = Load(old.port, newer), Proxy(old.port)
+        command = Import(proxy.port, [node.port for node in nodes], old.directory)
+        command.wait_for("Replicating from")
+        for _ in range(3):
+            time.sleep(0.7)
+            proxy.cut()
+        time.sleep(0.5)
+        # Both ends of the import, in turn: the command, the old server, and a node.
+        command.process.send_signal(signal.SIGKILL)
+        command.process.wait()
+        command.start()
+        command.wait_for("Replicating from", 2)
+        restart_old(old)
+        time.sleep(1)
+        nodes[0].kill()
+        time.sleep(1)
+        nodes[0].start()
+        time.sleep(1)
+        written = load.stop()
+        said = command.cut_over("--pause", "3")
+        # Keys of a moment are gone everywhere then.
+        time.sleep(SHORT_MS / 1000 + 0.2)
+        keys = compare(name, old.port, nodes[-1].port)
+        dumps = old.log_since(0).count("Full resync requested")
+        if dumps != 1:
+            raise Failed(f"{name} had to send {dumps} dumps:\n{command.said()}")
+        print(f"follow: {name}, {len(nodes)} nodes: {keys} keys are equal after {written} writes. {said.splitlines()[0]}", flush=True)
+    finally:
+        if load:
+            load.stop()
+        if command:
+            command.kill()
+        if proxy:
+            proxy.close()
+        old.kill()
+
+
+def follow_cluster(directory: str, target: servers.Server) -> None:
+    """A Redis Cluster of three masters, by way of one of them."""
+    # Redis would take the port 10,000 above its own, which the system may have given to an outgoing connection.
+    ports = [str(servers.free_port()) for _ in range(3)]
+    clustered = ["--cluster-enabled", "yes", "--cluster-node-timeout", "2000", "--cluster-port"]
+    masters = [servers.redis(directory, extra=[*clustered, port]) for port in ports]
+    command = None
+    try:
+        for master in masters:
+            master.start()
+        for number, master in enumerate(masters):
+            with master.client() as client:
+                client.call("CLUSTER", "ADDSLOTSRANGE", str(number * 5500), str(min(number * 5500 + 5499, 16383)))
+                client.call("CLUSTER", "SET-CONFIG-EPOCH", str(number + 1))
+                client.call("CLUSTER", "MEET", "127.0.0.1", str(masters[0].port), ports[0])
+        deadline = time.monotonic() + WAIT_SECONDS
+        while not all(b"cluster_state:ok" in ask(master, "CLUSTER", "INFO") and ask(master, "CLUSTER", "NODES").count(b"connected") == 3
+                      for master in masters):
+            if time.monotonic() > deadline:
+                raise Failed("the Redis Cluster does not come together")
+            time.sleep(0.1)
+        written = 0
+        for first in (0, 1000, 2000):
+            # Each master takes the keys that are its own.
+            words = [["RPUSH", f"k{number}", "x"] for number in range(first, first + 1500)]
+            for master in masters:
+                with master.client() as client:
+                    written += sum(not isinstance(reply, ReplyError) for reply in client.pipeline(words))
+            if not command:
+                command = Import(masters[1].port, [target.port], directory)
+                command.wait_for("Replicating from")
+        if command:
+            command.cut_over()
+        wanted: dict[tuple[int, bytes], object] = {}
+        for master in masters:
+            with master.client() as client:
+                wanted |= import_data.contents(client, 1)
+        with target.client() as client:
+            got = import_data.contents(client)
+        if wanted != got or written != 4500:
+            raise Failed(f"a Redis Cluster had {len(wanted)} keys after {written} writes, and here are {len(got)}")
+        print(f"follow: a Redis Cluster of three masters: {len(got)} keys are equal", flush=True)
+    finally:
+        if command:
+            command.kill()
+        for master in masters:
+            master.kill()
+
+
+def ask(server: servers.Server, *words: str) -> bytes:
+    with server.client() as client:
+        return bytes(client.call(*words))
+
+
+def measure(directory: str, rate: int) -> None:
+    """How far behind an import is while a server takes so many writes a second."""
+    old, new = servers.redis(directory), servers.ringfort(directory)
+    old.start()
+    new.start()
+    command = Import(old.port, [new.port], old.directory)
+    try:
+        command.wait_for("Replicating from")
+        blocks = [b"".join(encode(["SET", f"key:{random.randrange(1_000_000):012}", "xxx"]) for _ in range(rate // 100)) for _ in range(50)]
+        began, sent = time.monotonic(), 0
+        with old.client() as client:
+            while (elapsed := time.monotonic() - began) < MEASURED_SECONDS:
+                while sent < int(elapsed * 100):
+                    client.send_raw(blocks[sent % len(blocks)])
+                    sent += 1
+                    for _ in range(rate // 100):
+                        client.read()
+                time.sleep(0.001)
+        print(f"follow: redis-server took {sent * (rate // 100) / elapsed:,.0f} writes a second")
+        command.cut_over()
+        print("".join(f"follow:   {line}\n" for line in command.said().splitlines() if "behind" in line), end="")
+    finally:
+        command.kill()
+        old.kill()
+        new.kill()
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("--rate", type=positive(int), metavar="WRITES", help="also measure the lag at this many writes per second")
+
+
+def run(options: argparse.Namespace, directory: str) -> None:
+    redis_7, redis_8 = tools.need_redis_server(), tools.need_redis_8()
+    alone, together = servers.ringfort(directory), groups.plain(groups.ringfort_cluster(directory, 3))
+    try:
+        alone.start()
+        follow(directory, "redis", redis_7, [alone])
+        with alone.client() as client:
+            client.call("FLUSHALL")
+            client.call("FUNCTION", "FLUSH")
+        follow_cluster(directory, alone)
+        alone.kill()
+        together.start()
+        follow(directory, "redis 8", redis_8, together.members)
+        together.kill()
+        if options.rate:
+            measure(directory, options.rate)
+    finally:
+        alone.kill()
+        for node in together.members:
+            node.kill()
+    print("follow: every cluster held what its server had")

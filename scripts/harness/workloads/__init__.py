@@ -1,0 +1,1 @@
+"""The requests, data and scenarios that commands run."""
