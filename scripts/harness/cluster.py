@@ -1,81 +1,104 @@
-"""Starts and stops the servers of a command."""
+"""Starts, asks and stops the servers of a command. `server` and `groups` of scripts/lib own the processes."""
 
 import contextlib
 import os
-import socket
 import subprocess
-import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, Self, TypeVar
 
 import groups
+from resp import Client
 
 import server as servers
 from harness import tools
+from harness.errors import Failed
+from harness.waiting import wait_for_port
+from server import Server
 
-# Idle nodes exchange heartbeats, so their CPU time never stands still.
-IDLE_CPU_SHARE = 0.25
+Deployment = TypeVar("Deployment", bound=Server | groups.Group)
+
+
+class Cluster(groups.Group):
+    """One or more servers that start and stop together. Clients use the plain port of the first.
+
+    `start` returns when all answer and `settle` has returned. `kill` also deletes their data, but not their logs.
+    """
+
+    def __init__(self, members: Sequence[Server], settle: Callable[[], None] = lambda: None, password: str | None = None, name: str = "") -> None:
+        super().__init__(name or members[0].name, list(members), members[0].port, lambda _: settle())
+        self.password = password
+
+    @classmethod
+    def ringfort(cls, directory: str, nodes: int = 3, flags: Sequence[str] = (), *, durability: str = "everysec", password: str | None = None,
+                 relay: Callable[[int], int] | None = None) -> Self:
+        """Nodes with one thread each. `relay` maps a node's peer port to the port at which the others reach it."""
+        flags = [*flags, *(["--requirepass", password] if password else [])]
+        if nodes == 1:
+            return cls([servers.ringfort(directory, durability, extra=flags)], password=password)
+        group = groups.ringfort_cluster(directory, nodes, flags, durability, relay)
+        return cls(group.members, group.settle, password, group.name)
+
+    @classmethod
+    def redis_8(cls, directory: str) -> Self:
+        return cls([redis_server(directory, "redis 8", tools.need_redis_8())])
+
+    def add_port(self, flag: str) -> list[int]:
+        """Gives each member a further port, such as `--memcached-port`, before it starts. Returns the ports."""
+        ports = [servers.free_port() for _ in self.members]
+        for member, port in zip(self.members, ports, strict=True):
+            member.arguments += [flag, str(port)]
+        return ports
+
+    def call(self, member: Server, *words: str | int, port: int | None = None, timeout: float = 30.0) -> Any:
+        """Sends one command on a new connection, by default to the member's plain port. An error reply is raised."""
+        with Client(port or member.port, host=member.host, timeout=timeout) as client:
+            if self.password:
+                client.call("AUTH", self.password)
+            return client.call(*words)
 
 
 @contextlib.contextmanager
-def running(group: groups.Group) -> Iterator[groups.Group]:
+def running(deployment: Deployment) -> Iterator[Deployment]:
     try:
-        yield group.start()
+        deployment.start()
+        yield deployment
     finally:
-        group.kill()
+        deployment.kill()
 
 
-def ringfort_group(directory: str, nodes: int, extra: tuple[str, ...] = (), threads: int = 0) -> groups.Group:
-    """One node with default threads, or a cluster that is used through the plain port of its first node."""
-    if nodes == 1:
-        return _alone(servers.ringfort(directory, threads=threads, extra=extra))
-    cluster: groups.Group = groups.plain(groups.ringfort_cluster(directory, nodes, extra))
-    return cluster
+def redis_server(directory: str, name: str, program: str, flags: Sequence[str] = ()) -> Server:
+    """A Redis or Valkey that is not started yet."""
+    server: Server = servers.redis(directory, extra=flags)
+    server.name, server.binary = name, program
+    return server
 
 
-def redis_group(directory: str) -> groups.Group:
-    """One Redis 8.8, or the program that REDIS8_SERVER names."""
-    server = servers.redis(directory)
-    server.binary = tools.need_redis_8()
-    return _alone(server)
+class Memcached(Server):
+    """A real memcached. It does not answer PING, so it is ready when it accepts a connection."""
 
+    def __init__(self, directory: str, program: str = "memcached", flags: Sequence[str] = ()) -> None:
+        port = servers.free_port()
+        own = os.path.join(directory, f"memcached-{port}")
+        os.makedirs(own)
+        user = ["-u", "nobody"] if os.geteuid() == 0 else []
+        super().__init__("memcached", program, ["-l", self.host, "-p", str(port), "-U", "0", *user, *flags], own, port)
 
-def _alone(server: servers.Server) -> groups.Group:
-    return groups.Group(server.name, [server], server.port, lambda _: None)
-
-
-def wait_until_idle(group: groups.Group, window_seconds: float = 0.2, seconds_max: float = 15.0) -> None:
-    """Returns once the servers have used almost no CPU for one window: followers have caught up, and no snapshot is being written."""
-    deadline = time.monotonic() + seconds_max
-    while time.monotonic() < deadline:
-        before = group.cpu_seconds()
-        time.sleep(window_seconds)
-        if group.cpu_seconds() - before < IDLE_CPU_SHARE * window_seconds:
-            return
-
-
-@contextlib.contextmanager
-def memcached() -> Iterator[tuple[int, subprocess.Popen[bytes]]]:
-    """The real one, with its default settings."""
-    port = servers.free_port()
-    command = ["memcached", "-l", servers.Server.host, "-p", str(port), "-U", "0"]
-    if os.geteuid() == 0:
-        command += ["-u", "nobody"]
-    process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-    try:
-        await_port(port)
-        yield port, process
-    finally:
-        process.terminate()
-        process.wait()
-
-
-def await_port(port: int) -> None:
-    deadline = time.monotonic() + 30
-    while True:
+    def wait_ready(self, seconds: float = servers.START_SECONDS_MAX) -> None:
         try:
-            socket.create_connection((servers.Server.host, port), timeout=5).close()
-            return
-        except OSError:
-            if time.monotonic() > deadline:
-                raise
-            time.sleep(0.05)
+            wait_for_port(self.port, seconds)
+        except Failed as error:
+            raise Failed(f"memcached did not start:\n{self.log_tail()}") from error
+
+
+def run_ringfort(*words: str, seconds: float | None = None) -> subprocess.CompletedProcess[str]:
+    """Runs a command of ringfort's command line, which must succeed."""
+    done = subprocess.run([servers.ringfort_binary(), *words], capture_output=True, text=True, env=servers.clean_environment(), timeout=seconds, check=False)
+    if done.returncode:
+        raise Failed(f"ringfort {' '.join(words)}: exit code {done.returncode}\n{done.stdout}{done.stderr}")
+    return done
+
+
+def peak_resident_bytes(process_id: int) -> int:
+    """Zero for a process that has ended and is not reaped yet."""
+    with open(f"/proc/{process_id}/status", encoding="ascii") as status:
+        return next((int(line.split()[1]) * 1024 for line in status if line.startswith("VmHWM:")), 0)

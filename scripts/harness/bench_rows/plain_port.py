@@ -20,7 +20,7 @@ from resp import encode
 
 import server as servers
 from harness import tools
-from harness.cluster import running
+from harness.cluster import Cluster, running
 from harness.errors import Failed
 
 CLIENTS = 50
@@ -80,7 +80,7 @@ def run(directory: str, names: Sequence[str], rounds: int, seconds: float, add_r
                 # The mix expects these values, and a row of SETs replaces them.
                 _fill(redis)
                 # A new cluster, so that no row inherits the leaders or the leases of another.
-                with running(groups.plain(groups.ringfort_cluster(directory, NODES))) as cluster:
+                with running(Cluster.ringfort(directory, NODES)) as cluster:
                     _fill(cluster)
                     groups.wait_until_spread(cluster)
                     _measure(ROWS[name], redis, cluster, rounds, seconds, add_row)

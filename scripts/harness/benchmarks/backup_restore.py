@@ -6,10 +6,10 @@ The target is twice as long. Needs cargo, unless ELASTIC_LOAD names the load.
 import argparse
 import os
 import statistics
-import subprocess
 import time
 
 import server as servers
+from harness.cluster import run_ringfort
 from harness.flags import positive
 from harness.fresh_memory import use_memory
 from harness.workloads.filled_node import filled_node
@@ -25,9 +25,7 @@ RESTARTS_MAX = 2.0
 def timed(*words: str) -> float:
     """Runs one of our commands, which has to do well, and gives the seconds that it took."""
     began = time.monotonic()
-    done = subprocess.run([servers.ringfort_binary(), *words], capture_output=True, text=True, env=servers.clean_environment(), check=False)
-    if done.returncode:
-        raise servers.StartError(f"ringfort {' '.join(words)} ended with {done.returncode}: {done.stderr[-500:]}")
+    run_ringfort(*words)
     return time.monotonic() - began
 
 

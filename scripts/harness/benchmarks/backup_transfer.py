@@ -13,6 +13,7 @@ import urllib.parse
 from typing import ClassVar
 
 import server as servers
+from harness.cluster import peak_resident_bytes, running
 from harness.errors import Failed
 from harness.flags import positive
 
@@ -56,23 +57,17 @@ class BucketServer(http.server.ThreadingHTTPServer):
     request_queue_size = 256
 
 
-def peak_memory_kib(pid: int) -> int:
-    """Zero once the process has ended."""
-    with open(f"/proc/{pid}/status", encoding="ascii") as status:
-        return next((int(line.split()[1]) for line in status if line.startswith("VmHWM:")), 0)
-
-
 def measure(name: str, words: list[str], environment: dict[str, str], mib: int) -> float:
     """Runs a command, prints its row of the table, and returns MiB/s."""
-    began, peak_kib = time.monotonic(), 0
+    began, peak_bytes = time.monotonic(), 0
     with subprocess.Popen([servers.ringfort_binary(), *words], env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as command:
         while command.poll() is None:
-            peak_kib = max(peak_kib, peak_memory_kib(command.pid))
+            peak_bytes = max(peak_bytes, peak_resident_bytes(command.pid))
             time.sleep(0.02)
         seconds = time.monotonic() - began
         if command.returncode:
             raise Failed(f"{name} ended with exit code {command.returncode}: {command.communicate()[0]}")
-    print(f"| {name} | {seconds:.1f} s | {mib / seconds:.0f} MiB/s | {peak_kib >> 10} MiB |", flush=True)
+    print(f"| {name} | {seconds:.1f} s | {mib / seconds:.0f} MiB/s | {peak_bytes >> 20} MiB |", flush=True)
     return mib / seconds
 
 
@@ -90,23 +85,19 @@ def run(options: argparse.Namespace, directory: str) -> int:
         "TMPDIR": directory, "AWS_ENDPOINT_URL": f"http://127.0.0.1:{bucket.server_port}", "AWS_ACCESS_KEY_ID": "mock", "AWS_SECRET_ACCESS_KEY": "mock"}
     node, place = servers.ringfort(directory, extra=["--shards", options.shards]), "s3://bucket/backups"
     keys = (options.mib << 20) // VALUE_BYTES
-    try:
-        node.start()
-        with node.client() as client:
-            for first in range(0, keys, 64):
-                client.pipeline([("SET", f"key:{number}", os.urandom(VALUE_BYTES)) for number in range(first, first + 64)])
-            print(f"{options.mib} MiB in {options.shards} shards, {options.delay_ms:g} ms per request\n")
-            print("| command | time | throughput | peak memory |\n|---|---|---|---|")
-            rates = [
-                measure("backup", ["backup", place, "--http", f"127.0.0.1:{node.http_port}"], environment, options.mib),
-                measure("backup verify", ["backup", "verify", place], environment, options.mib),
-                measure("restore --as-rdb", ["restore", place, "--as-rdb", os.path.join(directory, "dump.rdb")], environment, options.mib),
-            ]
-            client.call("FLUSHALL")
-            rates.append(measure("restore", ["restore", place, "--port", str(node.port)], environment, options.mib))
-            if client.call("DBSIZE") != keys:
-                raise Failed(f"{client.call('DBSIZE')} of {keys} keys were restored")
-    finally:
-        node.kill()
+    with running(node), node.client() as client:
+        for first in range(0, keys, 64):
+            client.pipeline([("SET", f"key:{number}", os.urandom(VALUE_BYTES)) for number in range(first, first + 64)])
+        print(f"{options.mib} MiB in {options.shards} shards, {options.delay_ms:g} ms per request\n")
+        print("| command | time | throughput | peak memory |\n|---|---|---|---|")
+        rates = [
+            measure("backup", ["backup", place, "--http", f"127.0.0.1:{node.http_port}"], environment, options.mib),
+            measure("backup verify", ["backup", "verify", place], environment, options.mib),
+            measure("restore --as-rdb", ["restore", place, "--as-rdb", os.path.join(directory, "dump.rdb")], environment, options.mib),
+        ]
+        client.call("FLUSHALL")
+        rates.append(measure("restore", ["restore", place, "--port", str(node.port)], environment, options.mib))
+        if client.call("DBSIZE") != keys:
+            raise Failed(f"{client.call('DBSIZE')} of {keys} keys were restored")
     print(f"\nslowest: {min(rates):.0f} MiB/s (target {TARGET_MIB_PER_SECOND})")
     return int(min(rates) < TARGET_MIB_PER_SECOND)

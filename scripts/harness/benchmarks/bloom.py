@@ -8,7 +8,7 @@ import math
 
 from resp import Client
 
-from harness.cluster import ringfort_group, running
+from harness.cluster import Cluster, running
 from harness.errors import Failed
 from harness.report import print_head, print_row, verdict
 
@@ -36,7 +36,7 @@ def count(client: Client, command: str, prefix: str, items: int) -> int:
 def run(options: argparse.Namespace, directory: str) -> int:
     probes = SHORT_PROBES if options.short else PROBES
     missed = 0
-    with running(ringfort_group(directory, 3)) as group, Client(group.members[0].port) as client:
+    with running(Cluster.ringfort(directory, 3)) as group, group.client() as client:
         print_head("requested rate", "filter", "false positives", "bits per item", "against the optimum", "")
         for rate, capacity, more, is_sized in ROWS:
             client.call("DEL", "filter")

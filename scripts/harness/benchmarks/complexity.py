@@ -22,11 +22,13 @@ from dataclasses import dataclass
 import groups
 from resp import ReplyError, encode
 
-from harness.cluster import redis_group, ringfort_group, running, wait_until_idle
+import server as servers
+from harness.cluster import Cluster, running
 from harness.errors import Failed, UsageError
 from harness.flags import positive
 from harness.key_placement import Keys
 from harness.report import print_head, print_row, verdict
+from harness.waiting import wait_until_idle
 from harness.workloads.complexity_rows import MOVE, RENAME_ACROSS_SHARDS, VALUES, WHOLE_DATABASE, WHOLE_STRING, Command, Value, member
 
 SMALL = 10
@@ -231,7 +233,7 @@ def add_redis_ratios(directory: str, cells: list[Cell], results: list[Result], o
     above = [result for result in results if result.misses(options.ratio_max)]
     if not above:
         return
-    with running(redis_group(directory)) as group:
+    with running(Cluster.redis_8(directory)) as group:
         for redis in Bench(group, options, deadline, errors).run([cell for cell in cells if any(result.cell == cell for result in above)]):
             for result in above:
                 if result.cell == redis.cell:
@@ -261,7 +263,9 @@ def measure(directory: str, cells: list[Cell], options: argparse.Namespace) -> i
     errors: list[str] = []
     try:
         for nodes in options.nodes:
-            with running(ringfort_group(directory, nodes, SETTINGS)) as group:
+            # A single node has the default number of threads.
+            group = Cluster([servers.ringfort(directory, threads=0, extra=SETTINGS)]) if nodes == 1 else Cluster.ringfort(directory, nodes, SETTINGS)
+            with running(group):
                 # The rows choose their keys by the node that leads them.
                 groups.configure(group, "leaders-follow-writes", "no")
                 for result in Bench(group, options, deadline, errors).run(cells):

@@ -12,6 +12,7 @@ from pathlib import Path
 from resp import ReplyError
 
 import server as servers
+from harness.cluster import running
 from harness.errors import Failed
 from harness.flags import positive
 from harness.report import print_head, print_row, verdict
@@ -103,11 +104,6 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace, directory: str) -> int:
     flags = ("--maxmemory", f"{options.maxmemory_mb}mb", "--value-compression")
-    nodes = [servers.ringfort(directory, "none", extra=(*flags, setting)) for setting in ("no", "yes")]
-    try:
-        for node in nodes:
-            node.start()
-        return compare(nodes, options)
-    finally:
-        for node in nodes:
-            node.kill()
+    plain, compressed = (servers.ringfort(directory, "none", extra=(*flags, setting)) for setting in ("no", "yes"))
+    with running(plain), running(compressed):
+        return compare([plain, compressed], options)

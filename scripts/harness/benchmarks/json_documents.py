@@ -9,6 +9,7 @@ import random
 from collections.abc import Callable
 
 import server as servers
+from harness.cluster import running
 from harness.flags import positive
 
 SHORT_DEFAULTS = {"requests": 10_000}
@@ -39,28 +40,23 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace, directory: str) -> int:
     requests, draw = options.requests, random.Random(options.seed)
-    server = servers.ringfort(directory)
     missed = 0
-    try:
-        server.start()
-        with server.client() as client:
-            for shape, (member_bytes, build, path) in SHAPES.items():
-                for command, value in (("JSON.GET", []), ("JSON.SET", ["1234567"])):
-                    costs = []
-                    for count in (1000 // member_bytes, 10**6 // member_bytes):
-                        client.call("JSON.SET", "doc", "$", text_of(build(count)))
-                        before = server.cpu_seconds()
-                        for _ in range(requests // BATCH):
-                            client.pipeline([[command, "doc", path.format(draw.randrange(count)), *value] for _ in range(BATCH)])
-                        costs.append(max(server.cpu_seconds() - before, 1e-9) / requests * 1e6)
-                    print(f"{command}, {shape}: {costs[0]:.2f} us in 1 KB, {costs[1]:.2f} us in 1 MB: {costs[1] / costs[0]:.2f} x")
-                    missed += costs[1] > FIELD_RATIO_MAX * costs[0]
-                for size in (500, 2000, 20_000, 10**6):
-                    text = text_of(build(size // member_bytes))
-                    client.call("JSON.SET", "doc", "$", text)
-                    ratio = client.call("MEMORY", "USAGE", "doc") / len(text)
-                    print(f"MEMORY USAGE, {shape} of {len(text)} bytes: {ratio:.2f} x")
-                    missed += ratio > MEMORY_RATIO_MAX
-    finally:
-        server.kill()
+    with running(servers.ringfort(directory)) as server, server.client() as client:
+        for shape, (member_bytes, build, path) in SHAPES.items():
+            for command, value in (("JSON.GET", []), ("JSON.SET", ["1234567"])):
+                costs = []
+                for count in (1000 // member_bytes, 10**6 // member_bytes):
+                    client.call("JSON.SET", "doc", "$", text_of(build(count)))
+                    before = server.cpu_seconds()
+                    for _ in range(requests // BATCH):
+                        client.pipeline([[command, "doc", path.format(draw.randrange(count)), *value] for _ in range(BATCH)])
+                    costs.append(max(server.cpu_seconds() - before, 1e-9) / requests * 1e6)
+                print(f"{command}, {shape}: {costs[0]:.2f} us in 1 KB, {costs[1]:.2f} us in 1 MB: {costs[1] / costs[0]:.2f} x")
+                missed += costs[1] > FIELD_RATIO_MAX * costs[0]
+            for size in (500, 2000, 20_000, 10**6):
+                text = text_of(build(size // member_bytes))
+                client.call("JSON.SET", "doc", "$", text)
+                ratio = client.call("MEMORY", "USAGE", "doc") / len(text)
+                print(f"MEMORY USAGE, {shape} of {len(text)} bytes: {ratio:.2f} x")
+                missed += ratio > MEMORY_RATIO_MAX
     return missed

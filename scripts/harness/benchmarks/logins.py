@@ -7,10 +7,10 @@ import argparse
 import statistics
 import time
 
-import groups
 from resp import Client, ReplyError
 
 import server as servers
+from harness.cluster import Cluster, running
 from harness.errors import Failed
 from harness.flags import positive
 
@@ -43,10 +43,8 @@ def may_read(client: Client) -> bool:
 
 def spread(directory: str) -> list[float]:
     """Milliseconds from a client's ACL SETUSER until it is answered, and holds on every node."""
-    group = groups.ringfort_cluster(directory)
     took = []
-    try:
-        group.start()
+    with running(Cluster.ringfort(directory)) as group:
         with group.members[0].client() as client:
             client.call("ACL", "SETUSER", "reader", "on", ">password", "~*", "+@connection", "+get")
         readers = [member.client() for member in group.members]
@@ -60,8 +58,6 @@ def spread(directory: str) -> list[float]:
                 took.append((time.perf_counter() - before) * 1e3)
             if held != [bool(number % 2)] * len(readers):
                 raise Failed(f"a change was answered that did not hold everywhere: {held}")
-    finally:
-        group.kill()
     return sorted(took)
 
 
@@ -71,9 +67,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace, directory: str) -> None:
-    node = servers.ringfort(directory)
-    try:
-        node.start()
+    with running(servers.ringfort(directory)) as node:
         logins = [("AUTH", f"user:{number}", f"password {number}") for number in range(options.users)]
         with node.client() as client:
             for _, user, password in logins:
@@ -82,10 +76,7 @@ def run(options: argparse.Namespace, directory: str) -> None:
         later = cost(node, logins[0], options.logins)
         ping = cost(node, ("PING",), options.logins)
         resident = node.rss_bytes() / 2**20
-        node.kill()
-        changes = spread(directory)
-    finally:
-        node.kill()
+    changes = spread(directory)
     print(f"first login: {first * 1e3:.1f} ms of CPU")
     print(f"later logins: {later * 1e6:.2f} µs; PING: {ping * 1e6:.2f} µs")
     print(f"{resident:.0f} MiB resident")

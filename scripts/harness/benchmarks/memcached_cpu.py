@@ -6,14 +6,14 @@ The servers are measured in turns, while the other one is idle. Needs memcached,
 import argparse
 import statistics
 import subprocess
-import time
 
 import server as servers
 from harness import tools
-from harness.cluster import await_port, memcached
+from harness.cluster import Memcached, running
 from harness.errors import Failed
 from harness.flags import positive
 from harness.report import print_head, print_row
+from harness.waiting import wait_for_port
 
 SHORT_DEFAULTS = {"rounds": 1, "operations": 20_000}
 LOAD_SECONDS_MAX = 60
@@ -24,11 +24,6 @@ ROWS = {"set": ("set", 1), "get": ("get", 1), "get of 10 keys": ("get", 10), "bi
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--rounds", type=positive(int), default=5, help="runs per server and row (default %(default)s)")
     parser.add_argument("--operations", type=positive(int), default=200_000, help="in each run (default %(default)s)")
-
-
-def cpu_seconds(process_id: int) -> float:
-    """As in `Server.cpu_seconds`."""
-    return time.clock_gettime((~process_id << 3) | 2)
 
 
 def run(options: argparse.Namespace, directory: str) -> None:
@@ -45,23 +40,19 @@ def run(options: argparse.Namespace, directory: str) -> None:
 
     port = servers.free_port()
     node = servers.ringfort(directory, threads=0, extra=["--memcached-port", str(port)])
-    try:
-        node.start()
-        await_port(port)
-        with memcached() as (other_port, other):
-            sides = [(other_port, other.pid), (port, node.process.pid)]
-            for side_port, _ in sides:
-                load(side_port, "fill", 1)
-            print_head("what", "memcached, µs", "ringfort, µs", "ratio", "operations/s")
-            for what, (operation, keys) in ROWS.items():
-                taken: list[list[float]] = [[], []]
-                rates: list[list[int]] = [[], []]
-                for _ in range(options.rounds):
-                    for side, (side_port, process_id) in enumerate(sides):
-                        before = cpu_seconds(process_id)
-                        rates[side].append(load(side_port, operation, keys))
-                        taken[side].append((cpu_seconds(process_id) - before) / options.operations * 1e6)
-                theirs, ours = (statistics.median(samples) for samples in taken)
-                print_row(what, f"{theirs:.2f}", f"{ours:.2f}", f"{ours / theirs:.2f}", ", ".join(f"{statistics.median(side):.0f}" for side in rates))
-    finally:
-        node.kill()
+    with running(node), running(Memcached(directory)) as real:
+        wait_for_port(port)
+        sides = [(real.port, real), (port, node)]
+        for side_port, _ in sides:
+            load(side_port, "fill", 1)
+        print_head("what", "memcached, µs", "ringfort, µs", "ratio", "operations/s")
+        for what, (operation, keys) in ROWS.items():
+            taken: list[list[float]] = [[], []]
+            rates: list[list[int]] = [[], []]
+            for _ in range(options.rounds):
+                for side, (side_port, server) in enumerate(sides):
+                    before = server.cpu_seconds()
+                    rates[side].append(load(side_port, operation, keys))
+                    taken[side].append((server.cpu_seconds() - before) / options.operations * 1e6)
+            theirs, ours = (statistics.median(samples) for samples in taken)
+            print_row(what, f"{theirs:.2f}", f"{ours:.2f}", f"{ours / theirs:.2f}", ", ".join(f"{statistics.median(side):.0f}" for side in rates))

@@ -23,10 +23,11 @@ import groups
 
 import server as servers
 from harness import tools
-from harness.cluster import redis_group, ringfort_group, running, wait_until_idle
+from harness.cluster import Cluster, running
 from harness.errors import Failed, UsageError
 from harness.flags import positive
 from harness.report import print_head, print_row, verdict
+from harness.waiting import wait_until_idle
 
 SHORT_DEFAULTS = {"backlog": 1000, "rounds": 1}
 PROGRAMS = tools.SCRIPTS / "programs"
@@ -91,7 +92,7 @@ def measure_library(directory: str, library: str, options: argparse.Namespace) -
     """Prints one row, and returns the number of missed targets."""
     with contextlib.ExitStack() as stack:
         queues = [Queue(stack.enter_context(running(group)), backlog)
-                  for backlog in (0, options.backlog) for group in (redis_group(directory), ringfort_group(directory, 3))]
+                  for backlog in (0, options.backlog) for group in (Cluster.redis_8(directory), Cluster.ringfort(directory, 3))]
         for queue in queues:
             if queue.backlog:
                 run_program(library, queue, 0)

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 import groups
 from resp import Client, encode
 
-from harness.cluster import running
+from harness.cluster import Cluster, running
 from harness.delay_relay import DelayRelay
 from harness.errors import Failed
 from harness.flags import positive
@@ -267,7 +267,7 @@ def print_hot_key(probe: Probe, options: argparse.Namespace) -> int:
 
 def measure(directory: str, options: argparse.Namespace) -> int:
     relay = DelayRelay()
-    group = groups.plain(groups.ringfort_cluster(directory, NODES, relay=relay.route))
+    group = Cluster.ringfort(directory, NODES, relay=relay.route)
     relayed_port = relay.route(group.port)
     print(f"round_trips: seed {options.seed}")
     with relay, running(group):

@@ -13,7 +13,7 @@ import time
 import groups
 
 from harness import tools
-from harness.cluster import ringfort_group, running
+from harness.cluster import Cluster, running
 from harness.errors import Failed
 from harness.flags import positive
 from harness.report import print_head, print_row, verdict
@@ -74,7 +74,7 @@ def measure(shards: int, seconds: float, directory: str) -> int:
     for count in (BASE_SHARDS, shards):
         # Leaders that follow the writes would move in the middle of a run.
         flags = ("--shards", str(count), "--leaders-follow-writes", "no")
-        with running(ringfort_group(directory, 3, flags)) as group:
+        with running(Cluster.ringfort(directory, 3, flags)) as group:
             figures.append((*idle_cost(group, seconds), set_cost(group)))
     (base_cpu, base_bytes, base_set), (cpu, sent, per_set) = figures
     rows = [

@@ -14,6 +14,7 @@ from typing import Any
 
 import server as servers
 from harness import secured
+from harness.cluster import running
 from harness.flags import positive
 
 SHORT_DEFAULTS = {"seconds": 1}
@@ -115,10 +116,6 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace, directory: str) -> int:
     certs, port = secured.make_certificates(directory), servers.free_port()
-    node = servers.ringfort(directory, threads=0, extra=secured.server_flags(certs, port))
-    try:
-        node.start()
+    with running(servers.ringfort(directory, threads=0, extra=secured.server_flags(certs, port))) as node:
         memory(node, certs, port)
         return hold_up(node, certs, port, options)
-    finally:
-        node.kill()

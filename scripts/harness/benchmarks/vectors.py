@@ -17,7 +17,9 @@ from resp import Client
 
 import server as servers
 from harness import tools
+from harness.cluster import redis_server, running
 from harness.flags import positive
+from harness.waiting import wait_until
 from server import Server
 
 SHORT_DEFAULTS = {"elements": 2000}
@@ -83,8 +85,7 @@ def restart_seconds(server: Server, elements: int) -> float:
     start = time.monotonic()
     server.start()
     with Client(server.port) as client:
-        while client.pipeline([["VCARD", "v"]])[0] != elements:
-            time.sleep(0.01)
+        wait_until("the vectors are loaded", lambda: client.pipeline([["VCARD", "v"]])[0] == elements, 600, pause_seconds=0.01)
     return time.monotonic() - start
 
 
@@ -94,19 +95,13 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace, directory: str) -> int:
-    redis, ringfort = servers.redis(directory), servers.ringfort(directory)
-    redis.name, redis.binary = "redis 8", tools.need_redis_8()
+    redis, ringfort = redis_server(directory, "redis 8", tools.need_redis_8()), servers.ringfort(directory)
     both: list[dict[str, float]] = []
-    try:
-        for server in (redis, ringfort):
-            server.start()
+    for server in (redis, ringfort):
+        with running(server):
             both.append(measure(server, options.elements, options.dimensions, options.seed))
             print(f"{server.name}: " + ", ".join(f"{name} {value:.3f}" for name, value in both[-1].items()), flush=True)
             if server is ringfort:
                 print(f"ringfort: restart s {restart_seconds(server, options.elements):.2f}")
-            server.stop()
-    finally:
-        for server in (redis, ringfort):
-            server.kill()
     theirs, ours = both
     return (ours["recall"] < RECALL_MIN) + (ours["VSIM us"] > theirs["VSIM us"])

@@ -16,10 +16,11 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 import fault_network
-from resp import Client, ProtocolError, ReplyError
 
 import server as servers
+from harness.cluster import Cluster
 from harness.errors import Failed, UsageError
+from harness.waiting import UNAVAILABLE, wait_until
 
 NODES = 3
 PASSWORD = "only-for-this-run"
@@ -28,7 +29,12 @@ SECONDS_MAX = 90.0
 
 
 class Hosts(fault_network.Network):
-    """Three hosts on one line. `lines`: the addresses of each, without the length of their prefix."""
+    """Three hosts on one network, and the nodes that run on them."""
+
+    def __init__(self, directory: str) -> None:
+        super().__init__(NODES)
+        self.directory = directory
+        self.nodes_started: list[servers.Server] = []
 
     def ip(self, number: int, *words: str) -> None:
         fault_network.run("ip", "-n", self.namespaces[number], *words)
@@ -51,6 +57,43 @@ class Hosts(fault_network.Network):
             self.ip(number, "link", "set", "public", "up")
             self.ip(number, "route", "add", "default", "via", "203.0.113.1")
 
+    def start(self, everywhere: str, peer_bind: Callable[[str], str] | None = None, extra: Sequence[str] = ()) -> Cluster:
+        """Runs the README's command on every host, without waiting. `peer_bind` maps a host's address to the value of that flag."""
+        join = ",".join(at(host, 16379) for host in self.hosts)
+        members = []
+        for number, host in enumerate(self.hosts):
+            directory = os.path.join(self.directory, str(number))
+            os.makedirs(directory, exist_ok=True)
+            words = [
+                *self.inside(number), servers.ringfort_binary(), "serve", "--bind", everywhere, "--requirepass", PASSWORD,
+                "--peer-bind", peer_bind(host) if peer_bind else everywhere,
+                "--cluster-secret", "secret", "--join", join, "--bootstrap-expect", "3", "--shards", "8", "--threads", "1",
+                "--dir", os.path.join(directory, "data"), *extra,
+            ]
+            member = servers.Server(f"host {number}", words[0], words[1:], directory, 6379)
+            member.host = host
+            member.spawn()
+            members.append(member)
+            self.nodes_started.append(member)
+        return Cluster(members, password=PASSWORD)
+
+    def kill_nodes(self) -> None:
+        """Their data stays."""
+        for node in self.nodes_started:
+            node.kill()
+
+    def ask(self, number: int, *words: str) -> subprocess.CompletedProcess[str]:
+        """What the command line says on a host."""
+        environment = servers.clean_environment(RINGFORT_PASSWORD=PASSWORD)
+        return subprocess.run([*self.inside(number), servers.ringfort_binary(), *words], capture_output=True, text=True, timeout=30, env=environment)
+
+    def knows_all_hosts(self, number: int) -> bool:
+        """Raises ValueError with the hosts that the node lists instead."""
+        announced = sorted(node["host"] for node in json.loads(self.ask(number, "node", "list", "-o", "json").stdout))
+        if announced != sorted(self.hosts):
+            raise ValueError(announced)
+        return True
+
 
 def no_check(net: str) -> list[str]:
     # Otherwise an IPv6 address cannot be used for a second.
@@ -61,141 +104,76 @@ def at(host: str, port: int) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
-class Cluster:
-    def __init__(self, hosts: Hosts, directory: str) -> None:
-        self.hosts, self.directory = hosts, directory
-        self.processes: list[subprocess.Popen[bytes]] = []
-
-    def start(self, everywhere: str, peer_bind: Callable[[str], str] | None = None, extra: Sequence[str] = ()) -> None:
-        """The README's command, on every host. `peer_bind`: by its address."""
-        join = ",".join(at(host, 16379) for host in self.hosts.hosts)
-        for number, host in enumerate(self.hosts.hosts):
-            words = [
-                servers.ringfort_binary(), "serve", "--bind", everywhere, "--requirepass", PASSWORD,
-                "--peer-bind", peer_bind(host) if peer_bind else everywhere,
-                "--cluster-secret", "secret", "--join", join, "--bootstrap-expect", "3", "--shards", "8", "--threads", "1",
-                "--dir", os.path.join(self.directory, str(number)), *extra,
-            ]
-            with open(self.log(number), "ab") as log:
-                self.processes.append(subprocess.Popen(
-                    [*self.hosts.inside(number), *words], stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=servers.clean_environment()))
-
-    def log(self, number: int) -> str:
-        return os.path.join(self.directory, f"{number}.log")
-
-    def end(self) -> None:
-        for process in self.processes:
-            process.kill()
-            process.wait()
-        self.processes = []
-
-    def call(self, number: int, *words: str | int) -> object:
-        with Client(6379, host=self.hosts.hosts[number], timeout=5.0) as client:
-            client.call("AUTH", PASSWORD)
-            return client.call(*words)
-
-    def replies(self, number: int, expected: bytes, *words: str | int) -> bool:
-        return self.call(number, *words) == expected
-
-    def until(self, what: str, holds: Callable[[], object]) -> None:
-        deadline = time.monotonic() + SECONDS_MAX
-        while True:
-            try:
-                found = holds()
-                if found is True:
-                    return
-            except (OSError, ProtocolError, ReplyError, ValueError, subprocess.SubprocessError) as error:
-                found = error
-            if time.monotonic() > deadline:
-                raise Failed(f"waited in vain until {what}: {found}\n{self.last_words()}")
-            time.sleep(0.2)
-
-    def last_words(self) -> str:
-        tails = []
-        for number in range(len(self.hosts.hosts)):
-            with open(self.log(number), errors="replace") as log:
-                tails.append(f"--- host {number}\n" + "".join(log.readlines()[-15:]))
-        return "\n".join(tails)
-
-    def ask(self, number: int, *words: str) -> subprocess.CompletedProcess[str]:
-        """What the command line says on a host."""
-        inside = [*self.hosts.inside(number), servers.ringfort_binary(), *words]
-        environment = servers.clean_environment(RINGFORT_PASSWORD=PASSWORD)
-        return subprocess.run(inside, capture_output=True, text=True, timeout=30, env=environment)
-
-    def knows_all_hosts(self, number: int) -> bool | list[str]:
-        """True, or the hosts that this node lists instead."""
-        announced = sorted(node["host"] for node in json.loads(self.ask(number, "node", "list", "-o", "json").stdout))
-        return announced == sorted(self.hosts.hosts) or announced
-
-    def serves(self) -> None:
-        """Every node is known where it is, has all copies, and answers for all."""
-        for number in range(NODES):
-            self.until("every node is announced where it is reached", partial(self.knows_all_hosts, number))
-        self.until("all copies are there", lambda: self.ask(0, "status", "--check").returncode == 0)
-        for number in range(NODES):
-            self.until("it takes writes", partial(self.replies, number, b"OK", "SET", f"key:{number}", number))
-            for other in range(NODES):
-                self.until("all see them", partial(self.replies, other, b"%d" % number, "GET", f"key:{number}"))
+def expect(cluster: Cluster, what: str, holds: Callable[[], bool]) -> None:
+    wait_until(what, holds, SECONDS_MAX, pause_seconds=0.2, retry_on=(*UNAVAILABLE, ValueError, subprocess.SubprocessError), details=cluster.log_tail)
 
 
-def without_default_route(cluster: Cluster) -> None:
-    cluster.start("0.0.0.0")
-    cluster.serves()
+def expect_reply(cluster: Cluster, what: str, number: int, reply: bytes, *words: str | int) -> None:
+    expect(cluster, what, lambda: bool(cluster.call(cluster.members[number], *words, timeout=5.0) == reply))
 
 
-def ipv6_alone(cluster: Cluster) -> None:
-    cluster.hosts.give("fd00:7::", 64)
-    cluster.start("::")
-    cluster.serves()
+def check_serving(hosts: Hosts, cluster: Cluster) -> None:
+    """Every node is known where it is, has all copies, and answers for all."""
+    for number in range(NODES):
+        expect(cluster, "every node is announced where it is reached", partial(hosts.knows_all_hosts, number))
+    expect(cluster, "all copies are there", lambda: hosts.ask(0, "status", "--check").returncode == 0)
+    for number in range(NODES):
+        expect_reply(cluster, "it takes writes", number, b"OK", "SET", f"key:{number}", number)
+        for other in range(NODES):
+            expect_reply(cluster, "all see them", other, b"%d" % number, "GET", f"key:{number}")
 
 
-def default_route_elsewhere(cluster: Cluster) -> None:
-    cluster.hosts.lead_elsewhere()
-    cluster.start("0.0.0.0")
-    cluster.serves()
+def without_default_route(hosts: Hosts) -> None:
+    check_serving(hosts, hosts.start("0.0.0.0"))
 
 
-def private_peer_bind(cluster: Cluster) -> None:
-    cluster.hosts.lead_elsewhere()
-    cluster.start("0.0.0.0", peer_bind=lambda host: host)
-    cluster.serves()
+def ipv6_alone(hosts: Hosts) -> None:
+    hosts.give("fd00:7::", 64)
+    check_serving(hosts, hosts.start("::"))
 
 
-def all_move(cluster: Cluster) -> None:
-    cluster.start("0.0.0.0")
-    cluster.serves()
+def default_route_elsewhere(hosts: Hosts) -> None:
+    hosts.lead_elsewhere()
+    check_serving(hosts, hosts.start("0.0.0.0"))
+
+
+def private_peer_bind(hosts: Hosts) -> None:
+    hosts.lead_elsewhere()
+    check_serving(hosts, hosts.start("0.0.0.0", peer_bind=lambda host: host))
+
+
+def all_move(hosts: Hosts) -> None:
+    check_serving(hosts, hosts.start("0.0.0.0"))
     for net in ("10.199.7.", "10.199.8."):
-        cluster.end()
-        cluster.hosts.give(net, 24)
-        cluster.start("0.0.0.0")
+        hosts.kill_nodes()
+        hosts.give(net, 24)
+        cluster = hosts.start("0.0.0.0")
         for number in range(NODES):
-            cluster.until("what was written is there", partial(cluster.replies, number, b"1", "GET", "key:1"))
-        cluster.serves()
+            expect_reply(cluster, "what was written is there", number, b"1", "GET", "key:1")
+        check_serving(hosts, cluster)
 
 
-def loopback_is_refused(cluster: Cluster) -> None:
-    cluster.start("0.0.0.0", extra=["--announce-host", "127.0.0.1"])
+def loopback_is_refused(hosts: Hosts) -> None:
+    cluster = hosts.start("0.0.0.0", extra=["--announce-host", "127.0.0.1"])
     said = "--announce-host is a loopback address"
     # The last one may find nobody any more.
-    cluster.until("those that have met have ended", lambda: sum(process.poll() not in (None, 0) for process in cluster.processes) > 1)
-    if cluster.last_words().count(said) < 2:
-        raise Failed(f"nobody says what to set\n{cluster.last_words()}")
+    expect(cluster, "those that have met have ended", lambda: sum(node.process.poll() not in (None, 0) for node in cluster.members) > 1)
+    if cluster.log_tail().count(said) < 2:
+        raise Failed(f"nobody says what to set\n{cluster.log_tail()}")
 
 
 CASES = {case.__name__: case for case in (without_default_route, ipv6_alone, default_route_elsewhere, private_peer_bind, all_move, loopback_is_refused)}
 
 
-def run_case(case: Callable[[Cluster], None], directory: str) -> None:
-    hosts = Hosts(NODES)
-    cluster = Cluster(hosts, directory)
+def run_case(case: Callable[[Hosts], None], directory: str) -> None:
+    hosts = Hosts(directory)
     started = time.monotonic()
     try:
         hosts.give(hosts.net + ".", 24)
-        case(cluster)
+        case(hosts)
         print(f"addresses: {case.__name__}: ok in {time.monotonic() - started:.0f} s", flush=True)
     finally:
-        cluster.end()
+        hosts.kill_nodes()
         hosts.remove()
 
 

@@ -9,30 +9,33 @@ azurite with npm, and google installs gcp-storage-emulator with pip.
 
 import argparse
 import base64
+import contextlib
 import hmac
 import json
 import os
 import random
 import socket
 import subprocess
-import threading
 import time
 import urllib.request
 from collections.abc import Callable
-from typing import Any, NamedTuple, Self
+from functools import partial
+from typing import Any, NamedTuple
 
-import groups
-from resp import Client, ProtocolError, ReplyError
+from resp import Client
 
 import server as servers
 from harness import tools
-from harness.cluster import ringfort_group, running
+from harness.cluster import Cluster, run_ringfort, running
 from harness.errors import Failed
 from harness.flags import positive
+from harness.load import Load, Steps
+from harness.waiting import UNAVAILABLE, wait_for_port, wait_until
 
 SHORT_DEFAULTS = {"seconds": 1}
 ACCOUNTS = 300
 START = 1000
+MOVERS = 4
 TOTAL = ACCOUNTS * START
 # Stores and signatures encode each of these characters in their own way.
 PREFIX = "my shop/grün+100%=a&b"
@@ -40,11 +43,7 @@ LIBRARY = "#!lua name=counting\nredis.register_function('count', function(keys, 
 
 
 def ringfort(*words: str) -> str:
-    done = subprocess.run(
-        [servers.ringfort_binary(), *words], check=False, capture_output=True, text=True, env=servers.clean_environment(), timeout=120)
-    if done.returncode != 0:
-        raise Failed(f"ringfort {' '.join(words)}: exit code {done.returncode}\n{done.stdout}{done.stderr}")
-    return done.stdout
+    return run_ringfort(*words, seconds=120).stdout
 
 
 def fill(client: Client) -> None:
@@ -61,41 +60,22 @@ def fill(client: Client) -> None:
 KEYS = ["text", "soon", "list", "numbers", "words", "sorted", "hash", "stream", "some", "timed"]
 
 
-class Movers:
-    """Clients that move money between any two accounts, by turns in a transaction, by a script and by MSET."""
-
-    def __init__(self, port: int) -> None:
-        self.port, self.moved, self.stop = port, 0, threading.Event()
-        self.threads = [threading.Thread(target=self.move, args=(number,)) for number in range(4)]
-
-    def __enter__(self) -> Self:
-        for thread in self.threads:
-            thread.start()
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.stop.set()
-        for thread in self.threads:
-            thread.join()
-
-    def move(self, number: int) -> None:
-        draw = random.Random(number)
-        script = "redis.call('DECRBY', KEYS[1], ARGV[1]); redis.call('INCRBY', KEYS[2], ARGV[1])"
-        client = Client(self.port)
-        while not self.stop.is_set():
-            first, second = (f"account:{account}" for account in draw.sample(range(ACCOUNTS), 2))
-            try:
+def move_money(port: int, number: int, draw: random.Random) -> Steps:
+    """Moves money between any two accounts, in a transaction or a script, and counts each move in the data too."""
+    script = "redis.call('DECRBY', KEYS[1], ARGV[1]); redis.call('INCRBY', KEYS[2], ARGV[1])"
+    while True:
+        with contextlib.suppress(*UNAVAILABLE), Client(port) as client:
+            while True:
+                first, second = (f"account:{account}" for account in draw.sample(range(ACCOUNTS), 2))
                 if draw.random() < 0.5:
                     client.call("EVAL", script, 2, first, second, draw.randrange(1, 50))
                 else:
                     client.pipeline([("MULTI",), ("DECR", first), ("INCR", second), ("EXEC",)])
                 client.call("FCALL", "count", 1, f"moved:{number}", 1)
-                self.moved += 1
-            except (OSError, ProtocolError, ReplyError):
-                # Its node was killed, or a leader was: another try.
-                client.close()
-                time.sleep(0.1)
-                client = Client(self.port)
+                yield 1
+        # A leader was killed.
+        time.sleep(0.1)
+        yield 0
 
 
 def values(client: Client) -> list[Any]:
@@ -115,8 +95,8 @@ def check(vault: str, directory: str, wanted: list[Any], what: str, *more: str) 
     ringfort("restore", vault, "--as-rdb", os.path.join(place, "dump.rdb"), *more)
     port = servers.free_port()
     redis = servers.Server("redis", tools.need_redis_8(), ["--port", str(port), "--save", "", "--dir", place], place, port)
-    redis.start()
     try:
+        redis.start()
         with redis.client() as client:
             balances = [int(balance) for balance in client.pipeline([("GET", f"account:{number}") for number in range(ACCOUNTS)])]
             if sum(balances) != TOTAL:
@@ -126,50 +106,50 @@ def check(vault: str, directory: str, wanted: list[Any], what: str, *more: str) 
                 differing = [(ours, theirs) for ours, theirs in zip(wanted, found, strict=True) if ours != theirs]
                 raise Failed(f"{what}: other values: {differing}")
             client.call("FCALL", "count", 1, "moved:0", 1)
-            return sum(int(count or 0) for count in client.pipeline([("GET", f"moved:{number}") for number in range(4)])) - 1
+            return sum(int(count or 0) for count in client.pipeline([("GET", f"moved:{number}") for number in range(MOVERS)])) - 1
     finally:
         redis.kill()
 
 
-def one_moment(group: groups.Group, directory: str, seconds: float) -> None:
+def one_moment(group: Cluster, directory: str, seconds: float, seed: int) -> None:
     vault, http = os.path.join(directory, "backups"), f"127.0.0.1:{group.members[0].http_port}"
     with group.client() as client:
         fill(client)
         wanted = values(client)
-    with Movers(group.port) as movers:
+    with Load(partial(move_money, group.port), MOVERS, seed) as movers:
         for attempt in range(2):
             time.sleep(seconds)
-            before = movers.moved
+            before = movers.count
             began = time.monotonic()
             print(f"  {ringfort('backup', vault, '--http', http).strip()} in {time.monotonic() - began:.1f} s")
-            after = movers.moved
+            after = movers.count
             counted = check(vault, directory, wanted, f"backup {attempt + 1}")
-            if not before <= counted <= after + len(movers.threads):
+            if not before <= counted <= after + MOVERS:
                 raise Failed(f"{counted} moves are in the backup, which was made between {before} and {after}")
 
 
-def any_moment(group: groups.Group, directory: str, seconds: float) -> None:
+def any_moment(group: Cluster, directory: str, seconds: float, seed: int) -> None:
     """The log is followed. A node is killed, where there are others, and in the end somebody removes everything."""
     vault = os.path.join(directory, "followed")
     http = ",".join(f"127.0.0.1:{member.http_port}" for member in group.members)
     with group.client() as client:
         wanted = values(client)
-        client.pipeline([("DEL", f"moved:{number}") for number in range(4)])
+        client.pipeline([("DEL", f"moved:{number}") for number in range(MOVERS)])
     follower = subprocess.Popen(
         [servers.ringfort_binary(), "backup", vault, "--follow", "--http", http], stdout=subprocess.PIPE, text=True, env=servers.clean_environment())
     try:
         assert follower.stdout is not None
         print(f"  {follower.stdout.readline().strip()}")
         moments = []
-        with Movers(group.port) as movers:
+        with Load(partial(move_money, group.port), MOVERS, seed) as movers:
             for step in range(3):
                 time.sleep(seconds)
-                moments.append((time.time(), movers.moved))
+                moments.append((time.time(), movers.count))
                 if step == 0 and len(group.members) > 1:
                     group.members[-1].kill()
                     time.sleep(3)
         time.sleep(1.5)
-        moments.append((time.time(), movers.moved))
+        moments.append((time.time(), movers.count))
         time.sleep(1.5)
         with group.client() as client:
             client.call("FLUSHALL")
@@ -179,7 +159,7 @@ def any_moment(group: groups.Group, directory: str, seconds: float) -> None:
             raise Failed(f"the follower ended with {follower.returncode}")
         for moment, moved in moments:
             counted = check(vault, directory, wanted, f"the moment {moment}", "--at", str(int(moment * 1000)))
-            if abs(counted - moved) > max(2 * len(movers.threads), moved // 10):
+            if abs(counted - moved) > max(2 * MOVERS, moved // 10):
                 raise Failed(f"{counted} moves by then, and {moved} were counted")
         print(f"  {len(moments)} moments between backups, the last one before a FLUSHALL: all there")
     finally:
@@ -214,14 +194,12 @@ def with_flags(directory: str) -> None:
 def started(words: list[str], port: int) -> subprocess.Popen[bytes]:
     """A server that listens on a port."""
     store = subprocess.Popen(words, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-    for _ in range(200):
-        try:
-            socket.create_connection(("127.0.0.1", port), timeout=5).close()
-            return store
-        except OSError:
-            time.sleep(0.1)
-    store.kill()
-    raise Failed(f"{words[0]} does not listen")
+    try:
+        wait_for_port(port)
+    except BaseException:
+        store.kill()
+        raise
+    return store
 
 
 class ObjectStore(NamedTuple):
@@ -304,15 +282,17 @@ def prune(place: str, http: str) -> None:
     def oldest() -> int:
         return int(json.loads(ringfort("backup", "list", place, "-o", "json"))["backups"][0]["moment_ms"])
 
-    first, deadline = oldest(), time.monotonic() + 60
+    def has_pruned() -> bool:
+        if follower.poll() is not None:
+            raise Failed(f"the follower ended with {follower.returncode} before it removed old backups")
+        return oldest() != first
+
+    first = oldest()
     time.sleep(1)  # The earlier backups must be older than --keep.
     words = [servers.ringfort_binary(), "backup", place, "--follow", "--every", "1h", "--keep", "1s", "--http", http]
     with subprocess.Popen(words, stdout=subprocess.DEVNULL, env=servers.clean_environment()) as follower:
         try:
-            while oldest() == first:
-                if follower.poll() is not None or time.monotonic() > deadline:
-                    raise Failed("old backups were not removed")
-                time.sleep(0.2)
+            wait_until("old backups are removed", has_pruned, 60, pause_seconds=0.2)
         finally:
             follower.terminate()
     if follower.returncode != 0:
@@ -364,6 +344,6 @@ def run(options: argparse.Namespace, directory: str) -> None:
         print(f"{nodes} node{'s' if nodes > 1 else ''}")
         place = os.path.join(directory, str(nodes))
         os.makedirs(place)
-        with running(ringfort_group(place, nodes, ("--shards", "8"), threads=1)) as group:
-            one_moment(group, place, options.seconds)
-            any_moment(group, place, options.seconds)
+        with running(Cluster.ringfort(place, nodes, ("--shards", "8"))) as group:
+            one_moment(group, place, options.seconds, options.seed)
+            any_moment(group, place, options.seconds, options.seed)

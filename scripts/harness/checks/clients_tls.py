@@ -6,37 +6,25 @@ The clients are redis-cli, redis-py, ioredis, redis-rs and valkey-glide, each al
 import argparse
 import os
 import subprocess
-import time
+from functools import partial
 
-import groups
-
-import server as servers
 from harness import secured, tools
+from harness.cluster import Cluster, running
 from harness.errors import Failed
+from harness.waiting import wait_until
 
 SECONDS_MAX = 180
 # Until every node has told the cluster its port for TLS, and the others know.
 KNOWN_SECONDS_MAX = 30.0
 
 
-def with_tls(group: groups.Group, certs: str) -> list[tuple[int, int]]:
-    """Gives each node its ports for TLS: for plain clients, and for cluster-aware ones."""
-    ports = [(servers.free_port(), servers.free_port()) for _ in group.members]
-    for member, (plain, cluster) in zip(group.members, ports, strict=True):
-        member.arguments += [*secured.server_flags(certs, plain), "--tls-cluster-port", str(cluster)]
-    return ports
-
-
-def wait_until_known(certs: str, ports: list[tuple[int, int]]) -> None:
-    """Clients are sent to the ports for TLS as soon as all nodes know them."""
-    wanted = {str(cluster) for _, cluster in ports}
-    deadline = time.monotonic() + KNOWN_SECONDS_MAX
-    for _, port in ports:
+def knows_tls_ports(certs: str, cluster_ports: list[int]) -> bool:
+    """Clients are sent to the TLS ports only once every node knows them all."""
+    for port in cluster_ports:
         command = [os.environ.get("REDIS_CLI", "redis-cli"), "-p", str(port), *secured.client_flags(certs), "CLUSTER", "SLOTS"]
-        while not wanted <= set(subprocess.run(command, capture_output=True, text=True, check=False).stdout.split()):
-            if time.monotonic() > deadline:
-                raise servers.StartError("the nodes do not know each other's ports for TLS")
-            time.sleep(0.2)
+        if not set(map(str, cluster_ports)) <= set(subprocess.run(command, capture_output=True, text=True, check=False).stdout.split()):
+            return False
+    return True
 
 
 def install_clients() -> dict[str, str]:
@@ -60,13 +48,12 @@ def install_clients() -> dict[str, str]:
 def run(_options: argparse.Namespace, directory: str) -> None:
     clients = install_clients()
     certs = secured.make_certificates(directory)
-    group = groups.ringfort_cluster(directory)
-    ports = with_tls(group, certs)
+    group = Cluster.ringfort(directory, flags=secured.file_flags(certs, "server"))
+    ports, cluster_ports = group.add_port("--tls-port"), group.add_port("--tls-cluster-port")
     failed = []
-    try:
-        group.start()
-        wait_until_known(certs, ports)
-        environment = {**os.environ, "PORT": str(ports[0][0]), "CLUSTER_PORT": str(ports[0][1]), "CERTS": certs}
+    with running(group):
+        wait_until("the nodes know each other's TLS ports", partial(knows_tls_ports, certs, cluster_ports), KNOWN_SECONDS_MAX, pause_seconds=0.2)
+        environment = {**os.environ, "PORT": str(ports[0]), "CLUSTER_PORT": str(cluster_ports[0]), "CERTS": certs}
         for name, command in clients.items():
             done = subprocess.run(command, shell=True, env=environment, stdin=subprocess.DEVNULL,
                                   capture_output=True, text=True, timeout=SECONDS_MAX, check=False)
@@ -74,7 +61,5 @@ def run(_options: argparse.Namespace, directory: str) -> None:
             if done.returncode != 0:
                 failed.append(name)
                 print(done.stdout + done.stderr, flush=True)
-    finally:
-        group.kill()
     if failed:
         raise Failed(", ".join(failed))

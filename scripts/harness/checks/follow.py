@@ -10,74 +10,52 @@ import argparse
 import contextlib
 import random
 import signal
-import threading
 import time
 from collections.abc import Callable, Sequence
+from functools import partial
 
-import groups
 from resp import Client, ProtocolError, ReplyError, encode
 
 import server as servers
 from harness import tools
+from harness.cluster import Cluster, redis_server, running
 from harness.errors import Failed
 from harness.flags import positive
+from harness.load import Load, Steps
 from harness.proxy import Proxy
+from harness.waiting import wait_until
 from harness.workloads import import_data
 from harness.workloads.live_import import Import
 from harness.workloads.random_writes import SHORT_MS, Words, change, change_field, produce
 
 WAIT_SECONDS = 60.0
+WRITERS = 3
 MEASURED_SECONDS = 22
 
 
-class Load:
-    """Clients that write all the time."""
-
-    def __init__(self, port: int, newer: Sequence[Callable[[random.Random], list[Words]]], clients: int = 3) -> None:
-        """`newer`: writes that not every server knows."""
-        self.port = port
-        self.newer = newer
-        self.is_stopped = False
-        self.commands = 0
-        self.threads = [threading.Thread(target=self._write, args=(seed,)) for seed in range(clients)]
-        for thread in self.threads:
-            thread.start()
-
-    def _write(self, seed: int) -> None:
-        draw = random.Random(seed)
-        while not self.is_stopped:
-            # The server may be away for a moment.
-            with contextlib.suppress(OSError, ProtocolError), Client(self.port) as client:
-                while not self.is_stopped:
-                    words = [word for _ in range(30) for word in change(draw)]
-                    for write in self.newer:
-                        words += write(draw)
-                    for reply in client.pipeline(words):
-                        if isinstance(reply, ReplyError) and "LOADING" not in str(reply):
-                            raise Failed(f"the old server says {reply}")
-                    self.commands += len(words)
-                    if seed == 0 and draw.random() < 0.002:
-                        client.pipeline([["SELECT", "4"], ["SET", "a", "b"], ["FLUSHDB"], ["SET", "c", "d"]])
-                        client.call("SELECT", "0")
-                    time.sleep(0.002)
-            time.sleep(0.05)
-
-    def stop(self) -> int:
-        self.is_stopped = True
-        for thread in self.threads:
-            thread.join()
-        return self.commands
+def write(port: int, newer: Sequence[Callable[[random.Random], list[Words]]], number: int, draw: random.Random) -> Steps:
+    """`newer` are writes that not every server knows."""
+    while True:
+        # The server may be away for a moment.
+        with contextlib.suppress(OSError, ProtocolError), Client(port) as client:
+            while True:
+                words = [word for _ in range(30) for word in change(draw)] + [word for kind in newer for word in kind(draw)]
+                errors = [str(reply) for reply in client.pipeline(words) if isinstance(reply, ReplyError)]
+                # A transaction that begins while the server loads its dump fails with further errors.
+                if errors and not any("LOADING" in error for error in errors):
+                    raise Failed(f"the old server says {errors[0]}")
+                if number == 0 and draw.random() < 0.002:
+                    client.pipeline([["SELECT", "4"], ["SET", "a", "b"], ["FLUSHDB"], ["SET", "c", "d"]])
+                    client.call("SELECT", "0")
+                yield len(words)
+                time.sleep(0.002)
+        time.sleep(0.05)
+        yield 0
 
 
 def compare(what: str, old_port: int, new_port: int) -> int:
     with Client(old_port) as old, Client(new_port) as new:
-        wanted, got = import_data.contents(old), import_data.contents(new)
-    different = [key for key in {*wanted, *got} if wanted.get(key) != got.get(key)]
-    for database, key in sorted(different)[:5]:
-        print(f"  {database}:{key!r}\n    wanted {wanted.get((database, key))!r:.300}\n    got    {got.get((database, key))!r:.300}")
-    if different:
-        raise Failed(f"{what}: {len(different)} of {len(wanted)} keys differ")
-    return len(wanted)
+        return import_data.require_equal(what, import_data.contents(old), import_data.contents(new))
 
 
 def restart_old(old: servers.Server) -> None:
@@ -89,18 +67,16 @@ def restart_old(old: servers.Server) -> None:
     old.start()
 
 
-def follow(directory: str, name: str, program: str, nodes: list[servers.Server]) -> None:
-    old = servers.redis(directory)
-    old.name, old.binary = name, program
-    old.start()
-    load = proxy = command = None
-    try:
+def follow(directory: str, name: str, program: str, nodes: list[servers.Server], seed: int) -> None:
+    with running(redis_server(directory, name, program)) as old, contextlib.ExitStack() as stack:
         with old.client() as client:
             import_data.fill(client)
             fields, producers = ["HPERSIST", "none", "FIELDS", "1", "f"], ["XADD", "none", "NOMKSTREAM", "IDMP", "ann", "1", "*", "f", "v"]
-            newer = [write for words, write in ((fields, change_field), (producers, produce)) if not import_data.unknown(client, words)]
-        load, proxy = Load(old.port, newer), Proxy(old.port)
+            newer = [kind for words, kind in ((fields, change_field), (producers, produce)) if not import_data.unknown(client, words)]
+        load = stack.enter_context(Load(partial(write, old.port, newer), WRITERS, seed))
+        proxy = stack.enter_context(contextlib.closing(Proxy(old.port)))
         command = Import(proxy.port, [node.port for node in nodes], old.directory)
+        stack.callback(command.kill)
         command.wait_for("Replicating from")
         for _ in range(3):
             time.sleep(0.7)
@@ -126,14 +102,6 @@ def follow(directory: str, name: str, program: str, nodes: list[servers.Server])
         if dumps != 1:
             raise Failed(f"{name} had to send {dumps} dumps:\n{command.said()}")
         print(f"follow: {name}, {len(nodes)} nodes: {keys} keys are equal after {written} writes. {said.splitlines()[0]}", flush=True)
-    finally:
-        if load:
-            load.stop()
-        if command:
-            command.kill()
-        if proxy:
-            proxy.close()
-        old.kill()
 
 
 def follow_cluster(directory: str, target: servers.Server) -> None:
@@ -151,12 +119,7 @@ def follow_cluster(directory: str, target: servers.Server) -> None:
                 client.call("CLUSTER", "ADDSLOTSRANGE", str(number * 5500), str(min(number * 5500 + 5499, 16383)))
                 client.call("CLUSTER", "SET-CONFIG-EPOCH", str(number + 1))
                 client.call("CLUSTER", "MEET", "127.0.0.1", str(masters[0].port), ports[0])
-        deadline = time.monotonic() + WAIT_SECONDS
-        while not all(b"cluster_state:ok" in ask(master, "CLUSTER", "INFO") and ask(master, "CLUSTER", "NODES").count(b"connected") == 3
-                      for master in masters):
-            if time.monotonic() > deadline:
-                raise Failed("the Redis Cluster does not come together")
-            time.sleep(0.1)
+        wait_until("the Redis Cluster has formed", lambda: all(map(has_joined, masters)), WAIT_SECONDS)
         written = 0
         for first in (0, 1000, 2000):
             # Each master takes the keys that are its own.
@@ -169,7 +132,7 @@ def follow_cluster(directory: str, target: servers.Server) -> None:
                 command.wait_for("Replicating from")
         if command:
             command.cut_over()
-        wanted: dict[tuple[int, bytes], object] = {}
+        wanted: import_data.Contents = {}
         for master in masters:
             with master.client() as client:
                 wanted |= import_data.contents(client, 1)
@@ -185,9 +148,9 @@ def follow_cluster(directory: str, target: servers.Server) -> None:
             master.kill()
 
 
-def ask(server: servers.Server, *words: str) -> bytes:
-    with server.client() as client:
-        return bytes(client.call(*words))
+def has_joined(master: servers.Server) -> bool:
+    with master.client() as client:
+        return b"cluster_state:ok" in client.call("CLUSTER", "INFO") and bool(client.call("CLUSTER", "NODES").count(b"connected") == 3)
 
 
 def measure(directory: str, rate: int) -> None:
@@ -223,22 +186,14 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace, directory: str) -> None:
     redis_7, redis_8 = tools.need_redis_server(), tools.need_redis_8()
-    alone, together = servers.ringfort(directory), groups.plain(groups.ringfort_cluster(directory, 3))
-    try:
-        alone.start()
-        follow(directory, "redis", redis_7, [alone])
+    with running(servers.ringfort(directory)) as alone:
+        follow(directory, "redis", redis_7, [alone], options.seed)
         with alone.client() as client:
             client.call("FLUSHALL")
             client.call("FUNCTION", "FLUSH")
         follow_cluster(directory, alone)
-        alone.kill()
-        together.start()
-        follow(directory, "redis 8", redis_8, together.members)
-        together.kill()
-        if options.rate:
-            measure(directory, options.rate)
-    finally:
-        alone.kill()
-        for node in together.members:
-            node.kill()
+    with running(Cluster.ringfort(directory)) as cluster:
+        follow(directory, "redis 8", redis_8, cluster.members, options.seed)
+    if options.rate:
+        measure(directory, options.rate)
     print("follow: every cluster held what its server had")

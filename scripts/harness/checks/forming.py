@@ -15,14 +15,13 @@ import tempfile
 import time
 import urllib.request
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from functools import partial
 from typing import Any
 
-import groups
-from resp import ProtocolError, ReplyError
-
+from harness.cluster import Cluster
 from harness.flags import positive
+from harness.waiting import UNAVAILABLE, wait_until
 from server import Server
 
 SHORT_DEFAULTS = {"rounds": 1, "shards": 64}
@@ -31,14 +30,8 @@ KEYS = [f"key:{number}" for number in range(100)]
 FEW_SHARDS = ["--shards", "16"]
 
 
-def until(what: str, holds: Callable[[], object], pause: float = 0.1) -> None:
-    deadline = time.monotonic() + WAIT_SECONDS_MAX
-    while time.monotonic() < deadline:
-        with suppress(OSError, ProtocolError, ReplyError):
-            if holds():
-                return
-        time.sleep(pause)
-    raise TimeoutError(f"timed out waiting until {what}")
+# Nodes are unavailable at any moment of these scenarios.
+until = partial(wait_until, seconds=WAIT_SECONDS_MAX, retry_on=UNAVAILABLE)
 
 
 def get(node: Server, path: str) -> bytes:
@@ -67,7 +60,7 @@ def wait_ready(nodes: Sequence[Server]) -> None:
 @contextmanager
 def founders(directory: str, count: int, flags: Sequence[str], durability: str = "everysec") -> Iterator[list[Server]]:
     """Nodes that are not started yet."""
-    group = groups.ringfort_cluster(tempfile.mkdtemp(dir=directory), count, flags, durability)
+    group = Cluster.ringfort(tempfile.mkdtemp(dir=directory), count, flags, durability=durability)
     try:
         yield group.members
     except Exception:
@@ -84,7 +77,7 @@ def measure(directory: str, shards: int) -> None:
             node.spawn()
         wait_ready(nodes)
         ready = time.monotonic() - began
-        until("all shards are replicated", partial(is_replicated, nodes), pause=0.25)
+        until("all shards are replicated", partial(is_replicated, nodes), pause_seconds=0.25)
         replicated = time.monotonic() - began
         leads = [node["leads"] for node in overview(nodes[0])["nodes"]]
         print(f"{shards} shards: ready after {ready:.1f} s, replicated after {replicated:.1f} s, leaders per node {leads}")
@@ -114,7 +107,7 @@ def start_until_founded(nodes: Sequence[Server], count: int) -> None:
     for node in nodes:
         node.spawn()
     states = [os.path.join(node.directory, "cluster-state") for node in nodes]
-    until("the cluster is founded", lambda: sum(os.path.getsize(state) > 500 for state in states) >= count, pause=0.001)
+    until("the cluster is founded", lambda: sum(os.path.getsize(state) > 500 for state in states) >= count, pause_seconds=0.001)
 
 
 def crashes(directory: str, draw: random.Random, durability: str) -> None:

@@ -6,54 +6,47 @@ name them. If one of these two is not available, it is left out with a message.
 
 import argparse
 import os
-import subprocess
+import re
 import time
 
-import groups
 from resp import Client
 
 import server as servers
 from harness import tools
+from harness.cluster import Cluster, redis_server, run_ringfort, running
 from harness.errors import Failed
 from harness.flags import positive
+from harness.waiting import wait_until
 from harness.workloads import import_data
 
+REWRITE_SECONDS_MAX = 300.0
 # How servers are started, so that they write each type in each of its layouts.
 PLAIN = ["--hash-max-listpack-entries", "0", "--zset-max-listpack-entries", "0", "--set-max-intset-entries", "0", "--rdbcompression", "no",
          "--rdbchecksum", "no", "--maxmemory-policy", "allkeys-lfu"]
 VARIANTS: list[tuple[str, list[str]]] = [("", []), (", plain layouts", PLAIN)]
 
 
-def run_import(path: str, port: int, *words: str) -> str:
-    """Imports files with the program, and gives what it says."""
-    command = [servers.ringfort_binary(), "import", path, "--port", str(port), *words]
-    done = subprocess.run(command, capture_output=True, text=True, env=servers.clean_environment(), check=False)
-    if done.returncode:
-        raise Failed(f"{' '.join(command)} ended with {done.returncode}:\n{done.stdout}{done.stderr}")
+def run_import(path: str, port: int) -> str:
+    """Returns what the command printed."""
+    done = run_ringfort("import", path, "--port", str(port))
     return done.stdout + done.stderr
 
 
-def compare(what: str, wanted: dict[tuple[int, bytes], object], port: int) -> None:
+def compare(what: str, wanted: import_data.Contents, port: int) -> None:
     with Client(port) as client:
-        got = import_data.contents(client)
-    different = [key for key in {*wanted, *got} if wanted.get(key) != got.get(key)]
-    for database, key in sorted(different)[:5]:
-        print(f"  {database}:{key!r}\n    wanted {wanted.get((database, key))!r:.300}\n    got    {got.get((database, key))!r:.300}")
-    if different:
-        raise Failed(f"{what}: {len(different)} of {len(wanted)} keys differ")
+        import_data.require_equal(what, wanted, import_data.contents(client))
 
 
-def write_files(server: servers.Server, directory: str) -> list[tuple[str, dict[tuple[int, bytes], object]]]:
+def write_files(server: servers.Server) -> list[tuple[str, import_data.Contents]]:
     """Has a server write a dump and an append-only file, the latter with its end torn off. Gives their paths and what they hold."""
-    server.start()
     with server.client() as client:
         import_data.fill(client)
         time.sleep(0.01)
         client.call("SAVE")
         in_dump = import_data.contents(client)
         client.call("CONFIG", "SET", "appendonly", "yes")
-        while b"aof_rewrite_in_progress:1" in client.call("INFO", "persistence") or b"aof_rewrite_scheduled:1" in client.call("INFO", "persistence"):
-            time.sleep(0.02)
+        wait_until("the AOF is written", lambda: not re.search(rb"aof_rewrite_(in_progress|scheduled):1", client.call("INFO", "persistence")),
+                   REWRITE_SECONDS_MAX, pause_seconds=0.02)
         import_data.change(client)
         time.sleep(0.4)
         in_log = import_data.contents(client)
@@ -67,23 +60,16 @@ def write_files(server: servers.Server, directory: str) -> list[tuple[str, dict[
 
 def compare_all(directory: str) -> int:
     programs = [("redis", tools.need_redis_server()), ("redis 8", tools.redis_8()), ("valkey 9.1", tools.valkey())]
-    alone, together = servers.ringfort(directory), groups.plain(groups.ringfort_cluster(directory, 3))
-    targets = [("one node", alone), ("three nodes", together)]
     compared = 0
-    try:
-        for _, target in targets:
-            target.start()
+    with running(servers.ringfort(directory)) as alone, running(Cluster.ringfort(directory)) as cluster:
+        targets = [("one node", alone), ("three nodes", cluster)]
         for name, program in programs:
             if not program:
                 print(f"import: {name} cannot be had here, and is left out")
                 continue
             for variant, flags in VARIANTS:
-                source = servers.redis(directory, extra=flags)
-                source.name, source.binary = name, program
-                try:
-                    files = write_files(source, directory)
-                finally:
-                    source.kill()
+                with running(redis_server(directory, name, program, flags)) as source:
+                    files = write_files(source)
                 for path, wanted in files:
                     for where, target in targets:
                         with Client(target.port) as client:
@@ -96,26 +82,19 @@ def compare_all(directory: str) -> int:
                             raise Failed(f"{what}: nobody told of the torn end:\n{said}")
                         compared += 1
                     print(f"import: {os.path.basename(path)} of {name}{variant}: {len(wanted)} keys are equal", flush=True)
-    finally:
-        for _, target in targets:
-            target.kill()
     return compared
 
 
 def measure(directory: str, keys: int) -> None:
     """How long redis-server takes to load a dump, and how long it takes to import it."""
     source = servers.redis(directory, extra=["--enable-debug-command", "local"])
-    source.start()
-    with source.client(600) as client:
+    with running(source), source.client(600) as client:
         client.call("DEBUG", "POPULATE", str(keys), "key", "10")
         client.call("SAVE")
         before, cpu = time.monotonic(), source.cpu_seconds()
         client.call("DEBUG", "RELOAD", "NOSAVE")
         print(f"import: redis-server loads {keys:,} keys in {time.monotonic() - before:.1f} s, {source.cpu_seconds() - cpu:.1f} s of CPU", flush=True)
-    source.kill()
-    target = servers.ringfort(directory)
-    target.start()
-    try:
+    with running(servers.ringfort(directory)) as target:
         before, cpu = time.monotonic(), target.cpu_seconds()
         own = os.times()
         run_import(os.path.join(source.directory, "dump.rdb"), target.port)
@@ -123,8 +102,6 @@ def measure(directory: str, keys: int) -> None:
         by_program = spent.children_user + spent.children_system - own.children_user - own.children_system
         print(f"import: ringfort imports them in {time.monotonic() - before:.1f} s, {target.cpu_seconds() - cpu:.1f} s of CPU of the node "
               f"and {by_program:.1f} s of the command")
-    finally:
-        target.kill()
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:

@@ -8,7 +8,7 @@ import subprocess
 from pathlib import Path
 
 from harness import tools
-from harness.cluster import ringfort_group, running
+from harness.cluster import Cluster, running
 from harness.errors import Failed
 
 CLIENT_SECONDS_MAX = 120
@@ -20,7 +20,7 @@ def run(_options: argparse.Namespace, directory: str) -> None:
         "node-redis": ["node", tools.npm_install(tools.SCRIPTS / "clients/node-redis", "clients/node-redis") / "json.mjs"],
     }
     failed = []
-    with running(ringfort_group(directory, 3)) as group:
+    with running(Cluster.ringfort(directory, 3)) as group:
         for member, (name, words) in zip(group.members, clients.items(), strict=False):
             code = subprocess.run([*words, str(member.port)], timeout=CLIENT_SECONDS_MAX, check=False).returncode
             print(f"{name}: {'FAILED' if code else 'ok'}")

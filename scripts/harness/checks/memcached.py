@@ -13,12 +13,11 @@ import re
 import subprocess
 import sys
 
-import groups
-
 import server as servers
 from harness import tools
-from harness.cluster import await_port, memcached
+from harness.cluster import Cluster, Memcached, running
 from harness.errors import Failed
+from harness.waiting import wait_for_port
 
 
 def install_clients() -> None:
@@ -31,10 +30,10 @@ def install_clients() -> None:
     sys.path[:0] = map(str, programs.parent.glob("lib/python*/site-packages"))
 
 
-def compare_facts() -> None:
+def compare_facts(directory: str) -> None:
     """What tests/e2e/memcached says of memcached is so."""
-    with memcached() as (port, _):
-        environment = dict(os.environ, RINGFORT_MEMCACHED_ADDR=f"127.0.0.1:{port}")
+    with running(Memcached(directory)) as real:
+        environment = dict(os.environ, RINGFORT_MEMCACHED_ADDR=f"{real.host}:{real.port}")
         test = ["cargo", "test", "--quiet", "--workspace", "--test", "e2e", "every_file", "--", "--nocapture"]
         done = subprocess.run(test, env=environment, cwd=tools.ROOT, capture_output=True, text=True, check=False)
     checked = re.search(r"\d+ steps on .* checked", done.stdout)
@@ -47,29 +46,21 @@ def run(options: argparse.Namespace, directory: str) -> None:
     install_clients()
     from harness.workloads.memcached_clients import kill_leaders, try_clients, try_load, try_sasl
 
-    compare_facts()
+    compare_facts(directory)
+    load_seconds, kills = (2, 1) if options.short else (10, 6)
     port = servers.free_port()
-    node = servers.ringfort(directory, threads=2, extra=["--memcached-port", str(port)])
-    try:
-        node.start()
-        await_port(port)
-        try_clients("one node", port, options.seed)
-        try_load("one node", port, 2 if options.short else 10, directory)
+    with running(servers.ringfort(directory, threads=2, extra=["--memcached-port", str(port)])) as node:
+        wait_for_port(port)
+        try_clients("one node", port, directory, options.seed + 1)
+        try_load("one node", port, load_seconds, directory)
         try_sasl(node.port, port)
-    finally:
-        node.kill()
-    group = groups.ringfort_cluster(directory)
-    ports = [servers.free_port() for _ in group.members]
-    for member, member_port in zip(group.members, ports, strict=True):
-        member.arguments += ["--memcached-port", str(member_port)]
-    try:
-        group.start()
-        for member_port in ports:
-            await_port(member_port)
-        try_clients("three nodes", ports[1], options.seed)
-        try_load("three nodes", ports[2], 2 if options.short else 10, directory)
-        kill_leaders(group, ports, 1 if options.short else 6)
-        try_sasl(group.members[1].port, ports[1])
-    finally:
-        group.kill()
+    cluster = Cluster.ringfort(directory)
+    ports = cluster.add_port("--memcached-port")
+    with running(cluster):
+        for port in ports:
+            wait_for_port(port)
+        try_clients("three nodes", ports[1], directory, options.seed + 1)
+        try_load("three nodes", ports[2], load_seconds, directory)
+        kill_leaders(cluster, ports, kills, options.seed)
+        try_sasl(cluster.members[1].port, ports[1])
     print("memcached: all well")

@@ -8,17 +8,19 @@ Redis 8.8 comes from conda-forge through micromamba, unless REDIS8_SERVER names 
 import argparse
 import random
 import re
-import time
+from functools import partial
 
 from resp import Client, ReplyError
 
-from harness.cluster import redis_group, ringfort_group
+from harness.cluster import Cluster, running
 from harness.errors import Failed
 from harness.flags import default_to_new_seed, positive
+from harness.waiting import wait_until
 from harness.workloads.newer_commands import ACCEPT_MORE_REPEATS, FAMILIES, Words, with_more_options
 
 SHORT_DEFAULTS = {"commands": 2000}
 DIFFERENCES_MAX = 10
+READY_SECONDS_MAX = 300.0
 # What XINFO tells of time, or of Redis' own tree.
 TIMES = re.compile(r"b'(radix-tree-nodes|seen-time|active-time|idle|inactive)'(, |: )-?\d+")
 # Redis 8 shows degrees with fewer digits than Redis 7, and each library of mathematics has its own last digit.
@@ -102,19 +104,12 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace, directory: str) -> None:
-    oracle, ours = redis_group(directory), ringfort_group(directory, options.nodes, threads=1)
-    try:
-        oracle.start()
-        ours.start()
-        while not is_ready(ours.port):
-            time.sleep(0.05)
+    with running(Cluster.redis_8(directory)) as oracle, running(Cluster.ringfort(directory, options.nodes)) as ours:
+        wait_until("ringfort serves", partial(is_ready, ours.port), READY_SECONDS_MAX, pause_seconds=0.05)
         with Client(oracle.port) as redis, Client(ours.port) as ringfort:
             pair = Pair(redis, ringfort)
             pair.compare(["SET", "string{s}", "x"])
             send_commands(pair, options.commands, options.seed)
-    finally:
-        oracle.kill()
-        ours.kill()
     if pair.differences:
         raise Failed(f"{pair.differences} differences")
     print(f"newer: {options.commands:,} commands of seed {options.seed}: no difference")

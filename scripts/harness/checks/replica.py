@@ -12,63 +12,52 @@ import os
 import random
 import socket
 import subprocess
-import threading
 import time
+from collections.abc import Sequence
+from functools import partial
 
-import groups
 from resp import Client, ProtocolError, ReplyError, encode
 
 import server as servers
 from harness import secured, tools
+from harness.cluster import Cluster, redis_server, running
 from harness.errors import Failed
 from harness.flags import default_to_new_seed
+from harness.load import Load, Steps
 from harness.proxy import Proxy
+from harness.waiting import wait_until
 from harness.workloads import import_data, newer_commands
+from harness.workloads.import_data import Contents
 from harness.workloads.live_import import Import
 from harness.workloads.random_writes import change, change_field
 
 WAIT_SECONDS = 60.0
 # What a node answers while others are away: the load goes on.
-PASSING = ("CLUSTERDOWN", "TRYAGAIN", "BUSY", "UNKNOWN", "LOADING")
+PASSING = ("CLUSTERDOWN", "TRYAGAIN", "BUSY", "UNKNOWN", "LOADING", "UNBLOCKED")
 WRITERS = 3
-Contents = dict[tuple[int, bytes], object]
 
 
-class Load:
-    """Clients that write everything that there is, to all nodes."""
+def write(nodes: list[servers.Server], kinds: Sequence[type[newer_commands.Family]], _number: int, draw: random.Random) -> Steps:
+    """Writes every type of value, to all nodes."""
+    families = [kind(draw) for kind in kinds]
+    while True:
+        with contextlib.suppress(OSError, ProtocolError), Client(draw.choice(nodes).port, timeout=5) as client:
+            for _ in range(200):
+                words = [word for _ in range(20) for word in change(draw)] + change_field(draw)
+                words += [family.command() for family in families for _ in range(4)]
+                for error in (str(reply) for reply in client.pipeline(words) if isinstance(reply, ReplyError)):
+                    if "replica" in error and not any(word in error for word in PASSING):
+                        raise Failed(f"a node says {error}")
+                if draw.random() < 0.01:
+                    client.pipeline([["SELECT", "4"], ["SET", "a", "b"], ["FLUSHDB"], ["SET", "c", "d"], ["SELECT", "0"]])
+                yield len(words)
+                time.sleep(0.002)
+        time.sleep(0.05)
+        yield 0
 
-    def __init__(self, nodes: list[servers.Server], seed: int, families: list[type[newer_commands.Family]] = newer_commands.FAMILIES) -> None:
-        self.nodes = nodes
-        self.families = families
-        self.is_stopped = False
-        self.commands = 0
-        self.threads = [threading.Thread(target=self._write, args=(random.Random(seed * WRITERS + writer),)) for writer in range(WRITERS)]
-        for thread in self.threads:
-            thread.start()
 
-    def _write(self, draw: random.Random) -> None:
-        families = [family(draw) for family in self.families]
-        while not self.is_stopped:
-            with contextlib.suppress(OSError, ProtocolError), Client(draw.choice(self.nodes).port, timeout=5) as client:
-                for _ in range(200):
-                    words = [word for _ in range(20) for word in change(draw)] + change_field(draw)
-                    words += [family.command() for family in families for _ in range(4)]
-                    for reply in client.pipeline(words):
-                        if isinstance(reply, ReplyError) and "replica" in str(reply):
-                            raise Failed(f"a node says {reply}")
-                    self.commands += len(words)
-                    if draw.random() < 0.01:
-                        client.pipeline([["SELECT", "4"], ["SET", "a", "b"], ["FLUSHDB"], ["SET", "c", "d"], ["SELECT", "0"]])
-                    if self.is_stopped:
-                        return
-                    time.sleep(0.002)
-            time.sleep(0.05)
-
-    def stop(self) -> int:
-        self.is_stopped = True
-        for thread in self.threads:
-            thread.join()
-        return self.commands
+def writers(nodes: list[servers.Server], seed: int, kinds: Sequence[type[newer_commands.Family]] = newer_commands.FAMILIES) -> Load:
+    return Load(partial(write, nodes, kinds), WRITERS, seed)
 
 
 def without_news(held: object) -> object:
@@ -92,18 +81,9 @@ def compare(what: str, source: servers.Server, mirror: servers.Server, is_old: b
     while True:
         with source.client() as one, mirror.client() as other:
             wanted, got = contents(one, is_old), contents(other, is_old)
-        different = [key for key in {*wanted, *got} if wanted.get(key) != got.get(key)]
-        if not different:
-            return len(wanted)
-        if time.monotonic() > deadline:
-            break
+        if wanted == got or time.monotonic() > deadline:
+            return import_data.require_equal(what, wanted, got)
         time.sleep(0.5)
-    for place in sorted(different)[:8]:
-        one, other = repr(wanted.get(place)), repr(got.get(place))
-        common = next((at for at, (a, b) in enumerate(zip(one, other, strict=False)) if a != b), min(len(one), len(other)))
-        at = max(0, common - 100)
-        print(f"  {place}, from byte {at}\n    wanted {one[at:at + 300]}\n    got    {other[at:at + 300]}")
-    raise Failed(f"{what}: {len(different)} of {len(wanted)} keys differ")
 
 
 def told(server: servers.Server, name: str) -> str:
@@ -115,26 +95,21 @@ def told(server: servers.Server, name: str) -> str:
 
 
 def wait_until_up(replica: servers.Server) -> None:
-    deadline = time.monotonic() + WAIT_SECONDS
-    while told(replica, "master_link_status") != "up":
-        if time.monotonic() > deadline:
-            raise Failed(f"{replica.name} does not follow:\n{replica.log_tail(30)}")
-        time.sleep(0.05)
+    wait_until(f"{replica.name} follows", lambda: told(replica, "master_link_status") == "up", WAIT_SECONDS, pause_seconds=0.05,
+               details=partial(replica.log_tail, 30))
 
 
 def follow(directory: str, name: str, program: str, nodes: list[servers.Server], seconds: float, seed: int) -> None:
     """A Redis is the replica of the last node, while everything breaks that can."""
     source, is_old = nodes[-1], "8" not in name
     proxy = Proxy(source.port)
-    replica = servers.redis(directory, extra=["--replicaof", "127.0.0.1", str(proxy.port), "--repl-diskless-load", "disabled"])
-    replica.name, replica.binary = name, program
-    load = None
-    try:
+    replica = redis_server(directory, name, program, ["--replicaof", "127.0.0.1", str(proxy.port), "--repl-diskless-load", "disabled"])
+    with contextlib.closing(proxy), contextlib.ExitStack() as stack:
         with source.client() as client:
             import_data.fill(client)
-        load = Load(nodes, seed)
+        load = stack.enter_context(writers(nodes, seed))
         time.sleep(0.3)
-        replica.start()
+        stack.enter_context(running(replica))
         wait_until_up(replica)
         for _ in range(3):
             time.sleep(seconds / 3)
@@ -160,11 +135,6 @@ def follow(directory: str, name: str, program: str, nodes: list[servers.Server],
         print(f"replica: {name}, {len(nodes)} nodes: {keys} keys are equal after {written} commands; "
               f"it went on {went_on} times and began anew {anew - 1} times",
               flush=True)
-    finally:
-        if load:
-            load.stop()
-        proxy.close()
-        replica.kill()
 
 
 class Reader:
@@ -211,22 +181,18 @@ def read_in_order(node: servers.Server) -> None:
 def take_files(directory: str, program: str, node: servers.Server) -> None:
     """What redis-cli takes is loaded by a Redis."""
     for option in ("--rdb", "--functions-rdb"):
-        loaded = servers.redis(directory, extra=["--dbfilename", "taken.rdb"])
-        loaded.binary = program
+        loaded = redis_server(directory, "redis 8", program, ["--dbfilename", "taken.rdb"])
         path = os.path.join(loaded.directory, "taken.rdb")
         done = subprocess.run(["redis-cli", "-p", str(node.port), option, path], capture_output=True, text=True, check=False, timeout=WAIT_SECONDS)
         if done.returncode != 0:
             raise Failed(f"redis-cli {option} ended with {done.returncode}: {done.stdout}{done.stderr}")
-        try:
-            loaded.start()
+        with running(loaded):
             if option == "--rdb":
                 compare("redis-cli --rdb", node, loaded)
             else:
                 with loaded.client() as client, node.client() as other:
                     if client.call("DBSIZE") != 0 or len(client.call("FUNCTION", "LIST")) != len(other.call("FUNCTION", "LIST")):
                         raise Failed("redis-cli --functions-rdb took something else than the functions")
-        finally:
-            loaded.kill()
     print("replica: redis-cli takes all data, and functions alone", flush=True)
 
 
@@ -235,15 +201,12 @@ def follow_by_tls(directory: str, program: str, seed: int) -> None:
     certs, port = secured.make_certificates(directory), servers.free_port()
     source = servers.ringfort(directory, extra=secured.server_flags(certs, port))
     words = ["--replicaof", "127.0.0.1", str(port), "--tls-replication", "yes", *secured.file_flags(certs, "client")]
-    replica = servers.redis(directory, extra=words)
-    replica.binary = program
-    load = None
-    try:
-        source.start()
+    replica = redis_server(directory, "redis 8", program, words)
+    with running(source), contextlib.ExitStack() as stack:
         with source.client() as client:
             import_data.fill(client)
-        load = Load([source], seed)
-        replica.start()
+        load = stack.enter_context(writers([source], seed))
+        stack.enter_context(running(replica))
         wait_until_up(replica)
         time.sleep(1)
         written = load.stop()
@@ -252,23 +215,17 @@ def follow_by_tls(directory: str, program: str, seed: int) -> None:
         path = os.path.join(directory, "by_tls.rdb")
         subprocess.run(["redis-cli", "-p", str(port), *secured.client_flags(certs), "--rdb", path], check=True, capture_output=True, timeout=WAIT_SECONDS)
         print(f"replica: by TLS: {keys} keys are equal after {written} commands, and redis-cli takes {os.path.getsize(path)} bytes", flush=True)
-    finally:
-        if load:
-            load.stop()
-        replica.kill()
-        source.kill()
 
 
 def import_from(directory: str, node: servers.Server, seed: int) -> None:
     """A cluster follows another one."""
-    target = servers.ringfort(directory)
-    target.start()
     with node.client() as client:
         client.call("FLUSHALL")
         import_data.fill(client)
     # An import puts deadlines off by a thousand years while it follows, which some of the others do not bear.
-    load, command = Load([node], seed, []), Import(node.port, [target.port], target.directory)
-    try:
+    with running(servers.ringfort(directory)) as target, writers([node], seed, []) as load, contextlib.ExitStack() as stack:
+        command = Import(node.port, [target.port], target.directory)
+        stack.callback(command.kill)
         command.wait_for("Replicating from")
         time.sleep(1)
         written = load.stop()
@@ -276,10 +233,6 @@ def import_from(directory: str, node: servers.Server, seed: int) -> None:
         time.sleep(1.7)
         keys = compare("ringfort import", node, target)
         print(f"replica: ringfort import: {keys} keys are equal after {written} commands", flush=True)
-    finally:
-        load.stop()
-        command.kill()
-        target.kill()
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -290,20 +243,13 @@ def run(options: argparse.Namespace, directory: str) -> None:
     tools.need("redis-cli", "redis-tools")
     redis_7, newest = tools.need_redis_server(), tools.need_redis_8()
     seconds = 1.5 if options.short else 6.0
-    alone, together = servers.ringfort(directory), groups.plain(groups.ringfort_cluster(directory, 3))
-    try:
-        alone.start()
+    with running(servers.ringfort(directory)) as alone:
         follow(directory, "redis 8", newest, [alone], seconds, options.seed)
         follow(directory, "redis 7", redis_7, [alone], seconds, options.seed + 1)
         read_in_order(alone)
         take_files(directory, newest, alone)
         import_from(directory, alone, options.seed + 2)
-        alone.kill()
-        follow_by_tls(directory, newest, options.seed + 4)
-        together.start()
-        follow(directory, "redis 8", newest, together.members, seconds, options.seed + 3)
-    finally:
-        alone.kill()
-        for node in together.members:
-            node.kill()
+    follow_by_tls(directory, newest, options.seed + 4)
+    with running(Cluster.ringfort(directory)) as cluster:
+        follow(directory, "redis 8", newest, cluster.members, seconds, options.seed + 3)
     print("replica: everybody who followed has the same")

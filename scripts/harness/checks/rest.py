@@ -16,6 +16,7 @@ from pathlib import Path
 
 import server as servers
 from harness import tools
+from harness.cluster import running
 from harness.errors import Failed
 from harness.tools import ROOT
 
@@ -81,9 +82,7 @@ def examples() -> list[tuple[str, str]]:
 
 def run_examples(directory: str) -> None:
     """As they stand there, against a node without a password."""
-    node = servers.ringfort(directory, threads=1)
-    try:
-        node.start()
+    with running(servers.ringfort(directory, threads=1)) as node:
         commands = examples()
         for command, answer in commands:
             line = command.replace("127.0.0.1:8379", f"127.0.0.1:{node.http_port}")
@@ -93,8 +92,6 @@ def run_examples(directory: str) -> None:
             if heard != answer.strip():
                 raise Failed(f"docs/rest.md: {command}\nanswers {heard!r}\nand not {answer.strip()!r}")
         print(f"rest: docs/rest.md: {len(commands)} examples answer what they say", flush=True)
-    finally:
-        node.kill()
 
 
 def cpu_of(node: servers.Server, path: str) -> float:
@@ -112,17 +109,13 @@ def cpu_of(node: servers.Server, path: str) -> float:
 
 
 def measure(directory: str) -> None:
-    node = servers.ringfort(directory, threads=1)
-    try:
-        node.start()
+    with running(servers.ringfort(directory, threads=1)) as node:
         with node.client() as client:
             client.call("SET", "greeting", "x" * 100)
         fixed = cpu_of(node, "/healthz")
         value = cpu_of(node, "/v1/keys/greeting/value")
         cpu_of(node, "/get/greeting")
         print(f"rest: a value comes {fixed / value:.2f} times as often as a fixed answer", flush=True)
-    finally:
-        node.kill()
 
 
 def run(options: argparse.Namespace, directory: str) -> None:
@@ -131,15 +124,11 @@ def run(options: argparse.Namespace, directory: str) -> None:
         tools.need("wrk", "wrk")
     project = tools.npm_install(tools.SCRIPTS / "clients/upstash", "clients/upstash")
     programs = tools.pip_install("clients/rest", "upstash-redis==1.8.0", "schemathesis==4.32.5")
-    node = servers.ringfort(directory, threads=2, extra=["--requirepass", PASSWORD])
-    try:
-        node.start()
+    with running(servers.ringfort(directory, threads=2, extra=["--requirepass", PASSWORD])) as node:
         play_clients(node, project, programs)
         look_for_contradictions(node, programs, 20 if options.short else 200, options.seed)
         node.stop()
         run_examples(directory)
         if not options.short:
             measure(directory)
-    finally:
-        node.kill()
     print("rest: all well")

@@ -7,25 +7,24 @@ Needs Python's venv, Node.js with npm, Ruby with redis-rb, and the package regis
 """
 
 import argparse
-import contextlib
 import shutil
 import signal
 import subprocess
 import time
-from collections.abc import Callable
 from functools import partial
 from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
 import groups
-import resp
 
 import server as servers
 from harness import tools
+from harness.cluster import Cluster
 from harness.errors import Failed
 from harness.flags import positive
 from harness.report import print_head
+from harness.waiting import UNAVAILABLE, wait_until
 
 # Each reads SENTINEL_PORTS, PASSWORD and TIMEOUT_SECONDS, and prints a line per command: the time, then `ok` or the error.
 PROGRAMS = tools.SCRIPTS / "clients/sentinel"
@@ -37,13 +36,8 @@ WRITERS = ("redis-py", "ioredis", "redis-rb")
 # Clients are observed for at least this long after an event.
 OBSERVE_SECONDS = 2.0
 
-
-def wait_until(what: str, holds: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + WAIT_SECONDS_MAX
-    while not holds():
-        if time.monotonic() > deadline:
-            raise Failed(f"timed out waiting until {what}")
-        time.sleep(0.1)
+# Each node's Sentinel port.
+Sentinels = dict[servers.Server, int]
 
 
 class Client:
@@ -72,36 +66,27 @@ class Client:
         return gap, [outcome for at, outcome in results if at > moment and outcome != "ok"]
 
 
-class Cluster:
-    """Three nodes with Sentinel ports."""
+def ask(cluster: Cluster, sentinels: Sentinels, question: str) -> list[Any]:
+    """Each node's answer about the master."""
+    return [cluster.call(node, "SENTINEL", question, "mymaster", port=port) for node, port in sentinels.items()]
 
-    def __init__(self, directory: Path) -> None:
-        self.group = groups.ringfort_cluster(str(directory), extra=["--shards", str(SHARDS), "--requirepass", PASSWORD])
-        self.ports: list[int] = [servers.free_port() for _ in self.group.members]
-        for node, port in zip(self.group.members, self.ports, strict=True):
-            node.arguments += ["--sentinel-port", str(port)]
 
-    def ask(self, port: int, *words: str) -> Any:
-        with contextlib.suppress(OSError, resp.ProtocolError, resp.ReplyError), resp.Client(port) as client:
-            client.call("AUTH", PASSWORD)
-            return client.call("SENTINEL", *words, "mymaster")
-        return None
+def is_whole(cluster: Cluster) -> bool:
+    return all(groups.total(groups.metrics(node), "ringfort_worker_shards_voting") == SHARDS for node in cluster.members)
 
-    def is_whole(self) -> bool:
-        return all(groups.total(groups.metrics(node), "ringfort_worker_shards_voting") == SHARDS for node in self.group.members)
 
-    def master(self) -> Any:
-        """The master, once all nodes name it and list two healthy replicas."""
-        named: set[int] = set()
+def find_master(cluster: Cluster, sentinels: Sentinels) -> Any:
+    """The master, once all nodes name it and list two healthy replicas."""
+    named: set[int] = set()
 
-        def agree() -> bool:
-            named.clear()
-            named.update(int((self.ask(port, "get-master-addr-by-name") or [0, 0])[1]) for port in self.ports)
-            flags = [replica[replica.index(b"flags") + 1] for port in self.ports for replica in self.ask(port, "replicas") or []]
-            return len(named) == 1 and 0 not in named and flags == [b"slave"] * 6
+    def agree() -> bool:
+        named.clear()
+        named.update(int((address or [0, 0])[1]) for address in ask(cluster, sentinels, "get-master-addr-by-name"))
+        flags = [replica[replica.index(b"flags") + 1] for replicas in ask(cluster, sentinels, "replicas") for replica in replicas or []]
+        return len(named) == 1 and 0 not in named and flags == [b"slave"] * 6
 
-        wait_until("the nodes agree on a master", agree)
-        return next(node for node in self.group.members if node.port in named)
+    wait_until("the nodes agree on a master", agree, WAIT_SECONDS_MAX, retry_on=UNAVAILABLE)
+    return next(node for node in cluster.members if node.port in named)
 
 
 def install_clients() -> dict[str, list[str]]:
@@ -119,12 +104,12 @@ def install_clients() -> dict[str, list[str]]:
 
 def await_clients(clients: list[Client], moment: float) -> None:
     for client in clients:
-        wait_until(f"{client.name} works", partial(client.works_after, moment))
+        wait_until(f"{client.name} works", partial(client.works_after, moment), WAIT_SECONDS_MAX)
 
 
-def run_event(event: str, cluster: Cluster, clients: list[Client], is_short: bool) -> tuple[list[str], int]:
+def run_event(event: str, cluster: Cluster, sentinels: Sentinels, clients: list[Client], is_short: bool) -> tuple[list[str], int]:
     """Takes the master away, prints a row, and brings the node back. Returns what was wrong, and the number of missed targets."""
-    master = cluster.master()
+    master = find_master(cluster, sentinels)
     await_clients(clients, time.time())
     began = time.time()
     if event == "stop":
@@ -152,8 +137,8 @@ def run_event(event: str, cluster: Cluster, clients: list[Client], is_short: boo
     print(f"| {event} | {' | '.join(cells)} |", flush=True)
     if event != "pause":
         master.start()
-    wait_until("every node votes in every shard", cluster.is_whole)
-    if not is_short and cluster.master() is master:
+    wait_until("every node votes in every shard", partial(is_whole, cluster), WAIT_SECONDS_MAX)
+    if not is_short and find_master(cluster, sentinels) is master:
         complaints.append(f"the master moved back after a {event}")
     return complaints, missed
 
@@ -164,25 +149,26 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace, directory: str) -> int | None:
     commands = install_clients()
-    cluster = Cluster(Path(directory))
+    cluster = Cluster.ringfort(directory, flags=["--shards", str(SHARDS)], password=PASSWORD)
+    sentinels = dict(zip(cluster.members, cluster.add_port("--sentinel-port"), strict=True))
     timeout_seconds = 20.0 if options.short else 0.5
-    environment = servers.clean_environment(SENTINEL_PORTS=",".join(map(str, cluster.ports)), PASSWORD=PASSWORD, TIMEOUT_SECONDS=str(timeout_seconds))
+    environment = servers.clean_environment(SENTINEL_PORTS=",".join(map(str, sentinels.values())), PASSWORD=PASSWORD, TIMEOUT_SECONDS=str(timeout_seconds))
     environment.pop("PYTHONPATH", None)
     clients: list[Client] = []
     try:
-        cluster.group.start()
-        cluster.master()
+        cluster.start()
+        find_master(cluster, sentinels)
         for name, command in commands.items():
             clients.append(Client(name, command, environment, Path(directory)))
         print("The longest gap, and the commands that failed in spite of one retry:")
         print_head("event", *commands)
         events = ["stop", "kill"] if options.short else ["stop", "kill", "pause"] * options.rounds
-        outcomes = [run_event(event, cluster, clients, options.short) for event in events]
+        outcomes = [run_event(event, cluster, sentinels, clients, options.short) for event in events]
     finally:
         for client in clients:
             client.process.kill()
             client.process.wait()
-        cluster.group.kill()
+        cluster.kill()
     if complaints := [complaint for complaints, _ in outcomes for complaint in complaints]:
         raise Failed("; ".join(complaints))
     print("sentinel: all clients followed the master")

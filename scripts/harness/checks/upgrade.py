@@ -8,11 +8,11 @@ import os
 import time
 from typing import NamedTuple
 
-import groups
 import operator_api
 from resp import Client, ProtocolError, ReplyError
 
 import server as servers
+from harness.cluster import Cluster, running
 from harness.errors import Failed
 
 UPGRADED_SECONDS_MAX = 30.0
@@ -53,7 +53,7 @@ def ask(port: int, *words: str | int) -> object:
         return f"-{error}"
 
 
-def run_scripts(group: groups.Group) -> int:
+def run_scripts(group: Cluster) -> int:
     """How many nodes have run the script."""
     return sum(isinstance(ask(member.port, *SCRIPT), int) for member in group.members)
 
@@ -65,7 +65,7 @@ def is_known(port: int, probe: Probe) -> bool:
     return reply != [None]
 
 
-def refused_by_all(group: groups.Group, probes: list[Probe], stage: str) -> list[str]:
+def refused_by_all(group: Cluster, probes: list[Probe], stage: str) -> list[str]:
     """What was not refused, and keys that are there all the same."""
     wrong = []
     for member in group.members:
@@ -80,7 +80,7 @@ def refused_by_all(group: groups.Group, probes: list[Probe], stage: str) -> list
     return wrong
 
 
-def accepted(group: groups.Group, probes: list[Probe], stage: str) -> list[str]:
+def accepted(group: Cluster, probes: list[Probe], stage: str) -> list[str]:
     """What does not work although all nodes know it. They need a moment to agree on that."""
     wrong = []
     for number, (words, expected, _) in enumerate(probes):
@@ -93,7 +93,7 @@ def accepted(group: groups.Group, probes: list[Probe], stage: str) -> list[str]:
     return wrong
 
 
-def copies_differ(group: groups.Group) -> list[str]:
+def copies_differ(group: Cluster) -> list[str]:
     code, out, err = operator_api.command(group.members, ["verify"], 60)
     return [] if code == 0 else [f"verify ended with {code}:\n{out}{err}"]
 
@@ -104,11 +104,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace, directory: str) -> None:
     old, new = os.path.abspath(options.older), servers.ringfort_binary()
-    group = groups.ringfort_cluster(directory)
+    group = Cluster.ringfort(directory)
     for member in group.members:
         member.binary = old
-    try:
-        group.start()
+    with running(group):
         assert ask(group.members[0].port, "HSET", "hash", "field", "value") == 1
         known = [probe for probe in PROBES if is_known(group.members[0].port, probe)]
         unknown = [probe for probe in PROBES if probe not in known]
@@ -134,8 +133,6 @@ def run(options: argparse.Namespace, directory: str) -> None:
         counted = ask(group.members[0].port, "GET", "made:up")
         if counted != b"%d" % scripts:
             wrong.append(f"{scripts} scripts were acknowledged, and {counted!r} counted")
-    finally:
-        group.kill()
     for line in wrong:
         print(line)
     commands = f"{len(unknown)} new and {len(known)} known commands"

@@ -7,9 +7,9 @@ from dataclasses import dataclass
 
 from resp import Client, ReplyError
 
+from harness.cluster import peak_resident_bytes
 from harness.errors import Failed
 from harness.workloads.cache_servers import Launcher, Setup, kill_last_node
-from server import Server
 
 VALUE_BYTES = 1000
 BATCH_BYTES = 256 << 10
@@ -147,10 +147,4 @@ def resident_after_a_shift(launcher: Launcher, setup: Setup, shift: Shift, settl
     with launcher.run(setup) as group, group.client(timeout=120) as client:
         shift.load(Writer(client, setup), shift.old_size, shift.new_size)
         time.sleep(settle_seconds)
-        return Resident(max(member.rss_bytes() for member in group.members), max(map(_peak_bytes, group.members)))
-
-
-def _peak_bytes(member: Server) -> int:
-    assert member.process is not None
-    with open(f"/proc/{member.process.pid}/status") as status:
-        return next(int(line.split()[1]) * 1024 for line in status if line.startswith("VmHWM:"))
+        return Resident(max(member.rss_bytes() for member in group.members), max(peak_resident_bytes(member.process.pid) for member in group.members))

@@ -3,10 +3,8 @@
 import contextlib
 import os
 import shutil
-import socket
 import sys
 import threading
-import time
 from collections.abc import Iterator
 from dataclasses import dataclass
 
@@ -16,7 +14,9 @@ from resp import ReplyError
 
 import server as servers
 from harness import tools
+from harness.cluster import Cluster, Memcached, redis_server
 from harness.errors import Failed
+from harness.waiting import wait_until
 from server import Server
 
 MIB = 1 << 20
@@ -38,18 +38,6 @@ class Setup:
     def expiry(self) -> list[str]:
         """Arguments of SET that make a key evictable. The TTL outlasts every run."""
         return ["EX", "86400"] if self.policy.startswith("volatile-") else []
-
-
-class Memcached(Server):
-    """Does not answer PING, so it is ready when it accepts a connection."""
-
-    def wait_ready(self, seconds: float = servers.START_SECONDS_MAX) -> None:
-        deadline = time.monotonic() + seconds
-        while self.running() and time.monotonic() < deadline:
-            with contextlib.suppress(OSError), socket.create_connection((self.host, self.port), timeout=5):
-                return
-            time.sleep(0.02)
-        raise servers.StartError(f"memcached did not start:\n{self.log_tail()}")
 
 
 def find_peer(kind: str) -> str | None:
@@ -114,29 +102,25 @@ class Launcher:
         elif setup.kind == MEMCACHED:
             member = self._memcached(setup.memory)
         else:
-            member = servers.redis(self.directory, extra=flags)
-            member.name, member.binary = setup.kind, self.programs[setup.kind]
-        return groups.Group(setup.kind, [member], member.port, lambda _: None)
+            member = redis_server(self.directory, setup.kind, self.programs[setup.kind], flags)
+        return Cluster([member], name=setup.kind)
 
     def _memcached(self, memory: int) -> Server:
-        port = servers.free_port()
-        directory = os.path.join(self.directory, f"memcached-{port}")
-        os.makedirs(directory)
-        arguments = ["-l", Server.host, "-p", str(port), "-U", "0", "-m", str(memory // MIB)]
         # Values grow with the limit. The default maximum item size is 1 MiB.
-        arguments += ["-I", f"{min(max(memory // MIB // 64, 1), 1024)}m"]
-        if os.geteuid() == 0:
-            arguments += ["-u", "nobody"]
-        return Memcached(MEMCACHED, self.programs[MEMCACHED], arguments, directory, port)
+        flags = ["-m", str(memory // MIB), "-I", f"{min(max(memory // MIB // 64, 1), 1024)}m"]
+        return Memcached(self.directory, self.programs[MEMCACHED], flags)
 
 
 def kill_last_node(group: groups.Group) -> None:
     """Kills the last node, and waits until every shard accepts writes again."""
     group.members[-1].kill()
     deletes = [("DEL", key) for key in fault_nodes.probe_keys()]
-    deadline = time.monotonic() + FAILOVER_SECONDS_MAX
     with group.client() as client:
-        while errors := [reply for reply in client.pipeline(deletes) if isinstance(reply, ReplyError)]:
-            if time.monotonic() > deadline:
-                raise Failed(f"no failover within {FAILOVER_SECONDS_MAX:.0f} s: {errors[0]}")
-            time.sleep(0.1)
+
+        def accepts_writes() -> bool:
+            for reply in client.pipeline(deletes):
+                if isinstance(reply, ReplyError):
+                    raise reply
+            return True
+
+        wait_until("every shard has failed over", accepts_writes, FAILOVER_SECONDS_MAX, retry_on=(ReplyError,))

@@ -6,7 +6,11 @@ from collections.abc import Sequence
 
 from resp import Client, ReplyError
 
+from harness.errors import Failed
+
 Words = list[str | bytes]
+# Type, value and deadline, by database and key.
+Contents = dict[tuple[int, bytes], object]
 
 # Far ahead, so that it does not pass while the script runs.
 LATER_MS = "4102444800000"
@@ -146,9 +150,9 @@ def whole(client: Client, key: bytes, kind: bytes) -> object:
     raise ValueError(f"{key!r} is a {kind!r}")
 
 
-def contents(client: Client, databases: int = 16) -> dict[tuple[int, bytes], object]:
+def contents(client: Client, databases: int = 16) -> Contents:
     """Everything that a server holds."""
-    found: dict[tuple[int, bytes], object] = {}
+    found: Contents = {}
     for database in range(databases):
         ask(client, ["SELECT", str(database)])
         keys = ask(client, ["KEYS", "*"])
@@ -160,3 +164,16 @@ def contents(client: Client, databases: int = 16) -> dict[tuple[int, bytes], obj
     libraries = ask(client, ["FUNCTION", "LIST"])
     found[-1, b"libraries"] = [library[1] for library in libraries] if isinstance(libraries, list) else libraries
     return found
+
+
+def require_equal(what: str, wanted: Contents, got: Contents) -> int:
+    """Returns the number of keys. If some differ, prints the first few around their first difference, and raises `Failed`."""
+    different = [place for place in {*wanted, *got} if wanted.get(place) != got.get(place)]
+    for place in sorted(different)[:8]:
+        one, other = repr(wanted.get(place)), repr(got.get(place))
+        common = next((at for at, (a, b) in enumerate(zip(one, other, strict=False)) if a != b), min(len(one), len(other)))
+        at = max(0, common - 100)
+        print(f"  {place}, from byte {at}\n    wanted {one[at:at + 300]}\n    got    {other[at:at + 300]}")
+    if different:
+        raise Failed(f"{what}: {len(different)} of {len(wanted)} keys differ")
+    return len(wanted)

@@ -2,10 +2,10 @@
 
 import os
 import subprocess
-import time
 
 import server as servers
 from harness.errors import Failed
+from harness.waiting import wait_until
 
 WAIT_SECONDS = 60.0
 
@@ -29,11 +29,15 @@ class Import:
             return log.read()
 
     def wait_for(self, text: str, times: int = 1) -> None:
-        deadline = time.monotonic() + WAIT_SECONDS
-        while self.said().count(text) < times:
-            if self.process.poll() is not None or time.monotonic() > deadline:
-                raise Failed(f"the import did not say '{text}', but:\n{self.said()}")
-            time.sleep(0.05)
+        def has_said() -> bool:
+            has_ended = self.process.poll() is not None
+            if self.said().count(text) >= times:
+                return True
+            if has_ended:
+                raise Failed(f"the import ended without saying '{text}':\n{self.said()}")
+            return False
+
+        wait_until(f"the import says '{text}'", has_said, WAIT_SECONDS, pause_seconds=0.05, details=self.said)
 
     def cut_over(self, *more: str) -> str:
         words = [self.words[0], "import", "--cut-over", "--host", self.hosts, *more]

@@ -1,11 +1,11 @@
 """Uses a memcached port with real clients and load tools. The Python clients must be on the path before this is imported."""
 
+import itertools
 import os
 import random
 import re
 import socket
 import subprocess
-import threading
 import time
 from typing import Any
 
@@ -16,8 +16,10 @@ from pymemcache.client.base import Client
 from pymemcache.exceptions import MemcacheError
 
 from harness import tools
-from harness.cluster import await_port, memcached
+from harness.cluster import Cluster, Memcached, running
 from harness.errors import Failed
+from harness.load import Load, Steps
+from harness.waiting import wait_for_port, wait_until
 from harness.workloads import memcached_binary
 
 HOST = "127.0.0.1"
@@ -54,10 +56,8 @@ def try_pymemcache(port: int) -> None:
     client.set("quiet", "q", noreply=True)
     assert client.get("quiet") == "q"
     # A node counts its own copies of the data, which follow a write a moment later.
-    deadline = time.monotonic() + ANSWER_SECONDS
-    while int((stats := client.stats())[b"curr_items"]) < 4:
-        assert time.monotonic() < deadline, stats
-        time.sleep(0.01)
+    wait_until("stats counts the items", lambda: int(client.stats()[b"curr_items"]) >= 4, ANSWER_SECONDS, pause_seconds=0.01,
+               details=lambda: str(client.stats()))
     assert client.version().startswith(b"1.6")
     client.close()
 
@@ -94,14 +94,14 @@ def try_python_memcached(port: int) -> None:
 CLIENTS = {"pymemcache": try_pymemcache, "pylibmc": try_pylibmc, "python-memcached": try_python_memcached}
 
 
-def try_clients(where: str, port: int, seed: int) -> None:
+def try_clients(where: str, port: int, directory: str, seed: int) -> None:
     for name, try_client in CLIENTS.items():
         try_client(port)
         say(f"{name} works on {where}")
     try_ruby_and_php(where, port)
-    with memcached() as (other_port, _):
-        responses = memcached_binary.compare(port, other_port, seed=seed, batches=20)
-        assert check_exporter_fields(port) == check_exporter_fields(other_port)
+    with running(Memcached(directory)) as real:
+        responses = memcached_binary.compare(port, real.port, seed=seed, batches=20)
+        assert check_exporter_fields(port) == check_exporter_fields(real.port)
     say(f"{responses} binary responses and the counters in stats are memcached's on {where}")
 
 
@@ -170,70 +170,54 @@ def try_load(where: str, port: int, seconds: int, directory: str) -> None:
     say(f"memcaslap on {where}: {figures['cmd_get']} gets and {figures['cmd_set']} sets, all verified values right")
 
 
-class Writer(threading.Thread):
-    """Writes numbers through all nodes in turn, and keeps what was acknowledged."""
+class Writes:
+    """Numbers that clients write through all nodes, and what was acknowledged last for each key."""
 
-    def __init__(self, number: int, ports: list[int]) -> None:
-        super().__init__(daemon=True)
-        self.number = number
+    def __init__(self, ports: list[int]) -> None:
         self.ports = ports
-        self.is_over = threading.Event()
         self.acknowledged: dict[str, str] = {}
         self.retries = 0
 
-    def run(self) -> None:
-        draw = random.Random(self.number)
+    def client(self, number: int, draw: random.Random) -> Steps:
         client: Client | None = None
-        count = 0
-        while not self.is_over.is_set():
-            count += 1
-            key, value = f"w{self.number}-{draw.randrange(2000)}", str(count)
+        for count in itertools.count(1):
+            key, value = f"w{number}-{draw.randrange(2000)}", str(count)
             deadline = time.monotonic() + WRITE_SECONDS_MAX
-            while time.monotonic() < deadline:
+            while self.acknowledged.get(key) != value:
+                if time.monotonic() > deadline:
+                    raise Failed(f"{key} could not be written for {WRITE_SECONDS_MAX} s")
+                if client is None:
+                    client = Client((HOST, draw.choice(self.ports)), timeout=ANSWER_SECONDS, connect_timeout=1, no_delay=True)
                 try:
-                    if client is None:
-                        port = draw.choice(self.ports)
-                        client = Client((HOST, port), timeout=ANSWER_SECONDS, connect_timeout=1, no_delay=True)
-                    # Its outcome may be unknown until it was acknowledged: a repetition sets the same.
+                    # The outcome may be unknown until it is acknowledged, so a retry sets the same value.
                     if client.set(key, value, flags=count % 1000, noreply=False):
                         self.acknowledged[key] = value
-                        break
                 except (OSError, MemcacheError):
                     self.retries += 1
-                    if client is not None:
-                        client.close()
+                    client.close()
                     client = None
                     time.sleep(0.05)
-            else:
-                raise Failed(f"{key} could not be written for {WRITE_SECONDS_MAX} s")
+            yield 1
 
 
-def kill_leaders(group: Any, ports: list[int], kills: int) -> None:
-    writers = [Writer(number, ports) for number in range(WRITERS)]
-    for writer in writers:
-        writer.start()
-    for number in range(kills):
-        time.sleep(2)
-        # Each leads a third of the shards.
-        member = group.members[number % len(group.members)]
-        member.kill()
-        time.sleep(3)
-        member.start()
-        group.settle()
-    for writer in writers:
-        writer.is_over.set()
-    for writer in writers:
-        writer.join(WRITE_SECONDS_MAX + ANSWER_SECONDS)
-    written = 0
+def kill_leaders(cluster: Cluster, ports: list[int], kills: int, seed: int) -> None:
+    writes = Writes(ports)
+    with Load(writes.client, WRITERS, seed):
+        for number in range(kills):
+            time.sleep(2)
+            # Each leads a third of the shards.
+            member = cluster.members[number % len(cluster.members)]
+            member.kill()
+            time.sleep(3)
+            member.start()
+            cluster.settle()
     for port in ports:
-        await_port(port)
+        wait_for_port(port)
         client = Client((HOST, port), timeout=ANSWER_SECONDS)
-        for writer in writers:
-            written += len(writer.acknowledged) if port == ports[0] else 0
-            for key, value in writer.acknowledged.items():
-                found = client.raw_command(f"get {key}", b"END\r\n").split(b"\r\n")
-                head = f"VALUE {key} {int(value) % 1000} {len(value)}".encode()
-                if found[:2] != [head, value.encode()]:
-                    raise Failed(f"{key} should be {value} at port {port}, and is {found}")
-    retries = sum(writer.retries for writer in writers)
-    say(f"{kills} of three nodes killed: {written} keys hold what was acknowledged last, with their flags, at every node ({retries} attempts were made again)")
+        for key, value in writes.acknowledged.items():
+            found = client.raw_command(f"get {key}", b"END\r\n").split(b"\r\n")
+            head = f"VALUE {key} {int(value) % 1000} {len(value)}".encode()
+            if found[:2] != [head, value.encode()]:
+                raise Failed(f"{key} should be {value} at port {port}, and is {found}")
+    say(f"{kills} of three nodes killed: {len(writes.acknowledged)} keys hold what was acknowledged last, with their flags, at every node "
+        f"({writes.retries} retries)")
