@@ -1,5 +1,5 @@
 //! Feature gates name only semantics versions that a cluster can have. A gate in between would be
-//! a combination of features that nobody runs or tests.
+//! a combination of features that no cluster runs and no test covers.
 
 use ringfort::commands::registry;
 use ringfort_cluster::entry::{RELEASED_SEMANTICS, SEMANTICS_TRANSITIONAL, SEMANTICS_VERSION};

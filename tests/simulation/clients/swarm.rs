@@ -140,7 +140,7 @@ impl Swarm {
                 self.call(client, family, valid.unwrap_or(&drawn[0]), rng)
             });
             let mut calls: Vec<Sample> = calls.collect();
-            // Nobody would wake a client that blocks.
+            // No other client would wake this one if it blocked.
             if calls.iter().any(Sample::may_block) {
                 route = Route::Multi;
             }
