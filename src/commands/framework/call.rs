@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn corrections_of_version_4_wait_until_all_nodes_have_them() {
+    fn corrections_of_version_6_wait_until_all_nodes_have_them() {
         let invalid_id = "-ERR Invalid stream ID specified as stream command argument";
         for (line, before, now) in [
             ("XGROUP SETID s g +", invalid_id, "+OK"),
@@ -160,7 +160,7 @@ mod tests {
                 "*0",
             ),
         ] {
-            for (semantics, reply) in [(3, before), (4, now)] {
+            for (semantics, reply) in [(3, before), (6, now)] {
                 let mut shard = TestShard::new();
                 shard.semantics = semantics;
                 shard.run("XGROUP CREATE s g 0 MKSTREAM");

@@ -172,7 +172,7 @@ mod tests {
     fn a_flag_that_older_nodes_do_not_know_is_refused_until_they_are_gone() {
         let code = "#!lua name=lib\nredis.register_function{function_name='f', flags={'allow-key-locking'}, callback=function() end}";
         let load = OwnedArgs::new(["FUNCTION", "LOAD", code]);
-        for (semantics, refused) in [(3, true), (4, false)] {
+        for (semantics, refused) in [(3, true), (8, false)] {
             let mut topology = Topology {
                 semantics,
                 ..Topology::default()

@@ -287,7 +287,7 @@ mod tests {
         };
         let refusal = ask_under(1);
         assert!(refusal.starts_with("-ERR 'pfadd' has to wait"), "{refusal}");
-        assert_eq!(ask_under(2), ":1 ");
+        assert_eq!(ask_under(3), ":1 ");
         alone.stop();
     }
 

@@ -416,6 +416,6 @@ fn the_clock_of_a_script_that_may_write_is_the_same_on_every_replica() {
         run_under(semantics, &mut shard, Terms::of(semantics), script)
     };
     assert_eq!(elapsed(3), ":0\r\n");
-    assert_ne!(elapsed(4), ":0\r\n");
-    assert_eq!(elapsed(4), elapsed(4));
+    assert_ne!(elapsed(8), ":0\r\n");
+    assert_eq!(elapsed(8), elapsed(8));
 }
