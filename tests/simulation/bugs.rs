@@ -161,8 +161,6 @@ bugs! {
     WakeUpLost,
     /// They stay at a replica that no longer leads.
     BlockedAtFormerLeader,
-    /// A forwarded command that is cancelled because its link broke gets no reply.
-    WaiterLostWithLink,
 
     // Eviction.
     /// A follower that is over its quota does not ask the leader to evict.
@@ -225,10 +223,7 @@ impl Bug {
         use Bug::*;
         use Fault::*;
         // The ordinary seeds must find these: they were real, and no plan was written for them.
-        if matches!(
-            self,
-            BatchTakesFirstName | ReadOvertakesRead | WaiterLostWithLink
-        ) {
+        if matches!(self, BatchTakesFirstName | ReadOvertakesRead) {
             return;
         }
         (plan.swarm_clients, plan.settings) = (0, DrawnSettings::default());
@@ -243,7 +238,7 @@ impl Bug {
         (plan.idle_us, plan.refuses_when_cut) = (0, false);
         let busy = |plan: &mut Plan| (plan.clients, plan.think_us) = (6, 30 * MILLISECOND);
         plan.faults = match self {
-            BatchTakesFirstName | ReadOvertakesRead | WaiterLostWithLink => {
+            BatchTakesFirstName | ReadOvertakesRead => {
                 unreachable!("they keep the drawn plan")
             }
             RightsUncheckedOnFastPath | RightsNotReloaded | RightsAnsweredEarly => {

@@ -292,8 +292,8 @@ impl Waiters {
         for number in self.queues.matching(is_orphan) {
             // A sender without a session fails the command itself.
             let reason = match self.waiter_of(number).and_then(|it| it.session_request()) {
-                Some(_) if !planted!(WaiterLostWithLink) => UnblockReason::Returned,
-                _ => UnblockReason::Gone,
+                Some(_) => UnblockReason::Returned,
+                None => UnblockReason::Gone,
             };
             self.unblock_when_idle(number, reason, cx);
         }

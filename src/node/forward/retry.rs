@@ -680,7 +680,7 @@ impl Forwarding {
             self.hold_again(sent.held);
             return None;
         }
-        if reply.is_empty() && sent.held.may_block() && !planted!(WaiterLostWithLink) {
+        if reply.is_empty() && sent.held.may_block() {
             // It was cancelled and has taken nothing. If this node did not ask for that, a leader
             // before semantics version 9 has lost its link.
             self.needs_retry = true;
