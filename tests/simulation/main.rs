@@ -26,7 +26,7 @@ use campaign::{campaign, run};
 use plan::{Fault, Plan};
 
 /// Seeds of an ordinary test run.
-const SEEDS: u64 = 24;
+const SEEDS: u64 = 44;
 const SINGLE_FAILURE_SEEDS: u64 = 4;
 /// A campaign stops after this many failures: more would say little more.
 const FAILURES_MAX: usize = 20;
