@@ -184,7 +184,13 @@ pub struct Plan {
 impl Plan {
     pub fn new(seed: u64, bug: Option<Bug>) -> Self {
         let mut rng = SimRng::new(seed ^ 0x5EED);
+        // A narrowed plan replaces its faults. Its other draws must not shift with the kinds that
+        // were added later, because some bugs show in few seeds.
+        let is_narrowed =
+            bug.is_some_and(|it| !matches!(it, Bug::BatchTakesFirstName | Bug::ReadOvertakesRead));
+        let is_later = |it: &Fault| matches!(it, Fault::PauseOfAll | Fault::LinkReset);
         let drawn = Fault::DRAWN.iter().copied();
+        let drawn = drawn.filter(|it| !(is_narrowed && is_later(it)));
         let mut faults: Vec<Fault> = drawn.filter(|_| rng.one_in(3)).collect();
         faults.push(Fault::DRAWN[rng.index(Fault::DRAWN.len())]);
         // Many attempts at a fault are not possible. Each kind is frequent in one of any 23
