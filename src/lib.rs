@@ -6,6 +6,7 @@
 pub use ringfort_backup as backup;
 pub use ringfort_cli as cli;
 pub use ringfort_commands as commands;
+pub use ringfort_daemon as daemon;
 pub use ringfort_durability as durability;
 pub use ringfort_http as http;
 pub use ringfort_import as import;

@@ -54,6 +54,22 @@ const EDGES: &[(&str, &[&str])] = &[
         "cli",
         &["http", "backup", "import", "object-store", "settings"],
     ),
+    (
+        "daemon",
+        &[
+            "backup",
+            "cli",
+            "cluster",
+            "commands",
+            "durability",
+            "http",
+            "import",
+            "node",
+            "object-store",
+            "server",
+            "settings",
+        ],
+    ),
 ];
 
 /// Reads the world, which a sans-IO crate does not.

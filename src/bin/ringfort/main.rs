@@ -4,15 +4,6 @@
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
 mod allocator;
-mod continuous_backup;
-mod durability_change;
-mod first_load;
-mod founder;
-mod ports;
-mod preflight;
-mod replicaof;
-mod service_manager;
-mod start;
 
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -22,9 +13,9 @@ use ringfort::cli::check::Checkup;
 use ringfort::cli::print::complain;
 use ringfort::cli::{self, CliAction, CliError};
 use ringfort::commands::CommandNames;
-use ringfort::node::os::process;
+use ringfort::daemon::{self, preflight, AnyError, StopSignals};
+use ringfort::node::os::{background, process};
 use ringfort::settings::{find, Id, Settings};
-use start::StopSignals;
 use tokio::signal::unix::{signal, SignalKind};
 
 const EXIT_FAILURE: u8 = 1;
@@ -50,16 +41,28 @@ fn main() -> ExitCode {
         }
     };
     process::hide_arguments(|name| find(name).is_some_and(|row| row.kind.is_secret()));
-    match start::serve(&Arc::new(*settings)) {
+    match serve(*settings) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             tracing::error!("{error}");
-            match start::is_rejection(&error) {
+            match daemon::is_rejection(&error) {
                 true => fail(error, EXIT_REJECTED),
                 false => fail(error, EXIT_FAILURE),
             }
         }
     }
+}
+
+/// Sets up the process, and runs a node in it.
+fn serve(settings: Settings) -> Result<(), AnyError> {
+    process::end_with_any_panic();
+    process::ignore_signals();
+    process::adopt_processes();
+    allocator::introduce();
+    let (startup, level) = (settings.startup(), settings.live().log_level);
+    let logs = cli::logging::start(startup.log_format, level, &startup.log_file)?;
+    background::start_freeing_thread();
+    daemon::serve(&Arc::new(settings), logs, None)
 }
 
 fn fail(error: impl std::fmt::Display, code: u8) -> ExitCode {
@@ -154,5 +157,3 @@ fn run_demo(demo: &cli::demo::Demo) -> ExitCode {
         Err(error) => fail(error, EXIT_FAILURE),
     }
 }
-
-type AnyError = Box<dyn std::error::Error>;

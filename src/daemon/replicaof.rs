@@ -11,18 +11,18 @@ use std::sync::Arc;
 use std::thread::{self, sleep, JoinHandle};
 use std::time::Duration;
 
-use ringfort::cli::import::ImportTarget;
-use ringfort::commands::{FollowedLink, FollowedServer};
-use ringfort::import::{
+use ringfort_cli::import::ImportTarget;
+use ringfort_commands::{FollowedLink, FollowedServer};
+use ringfort_import::{
     cut_over, follow, followed_into, forget_order, order_node, ConnectAt, ConnectTo,
     CutOverRequest, FollowError, FollowFigures, FollowOrder, FollowedInto, NodeOrder,
 };
-use ringfort::node::changefeed::replicaof::ReplicaofRequest;
-use ringfort::node::tls::client::towards_servers;
-use ringfort::node::Shared;
-use ringfort::server::own_client;
-use ringfort::server::ArrivalSender;
-use ringfort::settings::HostPort;
+use ringfort_node::changefeed::replicaof::ReplicaofRequest;
+use ringfort_node::tls::client::towards_servers;
+use ringfort_node::Shared;
+use ringfort_server::own_client;
+use ringfort_server::ArrivalSender;
+use ringfort_settings::HostPort;
 use tokio::runtime::Handle;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -274,7 +274,7 @@ impl Replicaof {
         let named = self.shared.settings.startup().replicaof.as_ref();
         if named.is_some_and(|named| (&named.host, named.port) == (&server.host, server.port)) {
             let text = format!("{} {}", server.host, server.port);
-            let file = ringfort::durability::private::create_file(&self.ended_file());
+            let file = ringfort_durability::private::create_file(&self.ended_file());
             let written =
                 file.and_then(|mut file| std::io::Write::write_all(&mut file, text.as_bytes()));
             if let Err(error) = written {

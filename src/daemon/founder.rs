@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use ringfort::node::recovery::Directory;
-use ringfort::node::Shared;
-use ringfort::server::sync_with_leader;
-use ringfort::settings::Startup;
 use ringfort_cluster::bootstrap::{has_voters_for, INITIAL_EPOCH};
 use ringfort_cluster::topology::Topology;
+use ringfort_node::recovery::Directory;
+use ringfort_node::Shared;
+use ringfort_server::sync_with_leader;
+use ringfort_settings::Startup;
 use tokio::time::{sleep, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

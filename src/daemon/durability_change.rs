@@ -3,12 +3,12 @@
 
 use std::time::Duration;
 
-use ringfort::node::recovery::named_few;
-use ringfort::server::lifecycle::bootstrap::Announcing;
-use ringfort::settings::{Durability, Startup};
 use ringfort_cluster::heal::restart::groups_that_depend_on;
 use ringfort_cluster::topology::Topology;
 use ringfort_cluster::NodeId;
+use ringfort_node::recovery::named_few;
+use ringfort_server::lifecycle::bootstrap::Announcing;
+use ringfort_settings::{Durability, Startup};
 use tokio::task::LocalSet;
 use tokio::time::{sleep, timeout};
 

@@ -4,9 +4,9 @@ use std::fs::OpenOptions;
 use std::io;
 use std::path::Path;
 
-use ringfort::node::recovery::{check_writable_directory, inspect_directory};
-use ringfort::server::check_users;
-use ringfort::settings::{Settings, Startup};
+use ringfort_node::recovery::{check_writable_directory, inspect_directory};
+use ringfort_server::check_users;
+use ringfort_settings::{Settings, Startup};
 
 use crate::first_load::FirstLoad;
 use crate::{ports, start};

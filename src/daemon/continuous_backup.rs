@@ -7,14 +7,14 @@ use std::sync::Arc;
 use std::thread::{self, sleep};
 use std::time::Duration;
 
-use ringfort::backup::{
+use ringfort_backup::{
     back_up, moment_text, private, step_back, BackupNews, BackupOptions, ClusterNodes, Follow,
 };
-use ringfort::node::changefeed::backups::BackupLogState;
-use ringfort::node::{wall_clock, Shared, META_NUMBER};
-use ringfort::object_store;
-use ringfort::server::send_feed_request;
-use ringfort::settings::BackupLogSettings;
+use ringfort_node::changefeed::backups::BackupLogState;
+use ringfort_node::{wall_clock, Shared, META_NUMBER};
+use ringfort_object_store as object_store;
+use ringfort_server::send_feed_request;
+use ringfort_settings::BackupLogSettings;
 
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(200);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);

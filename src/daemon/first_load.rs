@@ -6,15 +6,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
-use ringfort::import::{
+use ringfort_import::{
     check, data_files, data_of_server, Answer, FilesView, Import, ImportError, ImportOptions,
     ServerLink,
 };
-use ringfort::node::recovery::{self, Directory};
-use ringfort::node::Shared;
-use ringfort::server::own_client;
-use ringfort::server::ArrivalSender;
-use ringfort::settings::Startup;
+use ringfort_node::recovery::{self, Directory};
+use ringfort_node::Shared;
+use ringfort_server::own_client;
+use ringfort_server::ArrivalSender;
+use ringfort_settings::Startup;
 
 use crate::AnyError;
 
@@ -223,7 +223,7 @@ fn warn_if_skipped(
 /// Replaces the marker atomically.
 fn write_marker(directory: &Path, marker: &str) -> io::Result<()> {
     let new = directory.join(format!("{MARKER}.new"));
-    let mut file = ringfort::durability::private::create_file(&new)?;
+    let mut file = ringfort_durability::private::create_file(&new)?;
     file.write_all(marker.as_bytes())?;
     file.sync_all()?;
     fs::rename(&new, directory.join(MARKER))?;

@@ -4,41 +4,41 @@ use std::cell::Cell;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 
-use ringfort::cli::banner::{banner, memory_notice, ListenAddresses};
-use ringfort::cli::logging::LogControl;
-use ringfort::node::handle::starting_node::StartingNode;
-use ringfort::node::membership::own_address::{announced_host, is_kept, Announced};
-use ringfort::node::metrics::report::{Identity, ServingState};
-use ringfort::node::os::{background, open_files, process};
-use ringfort::node::peer::{accept_loop, LocalNode, PeerTiming};
-use ringfort::node::tls::ClientCertificates;
-use ringfort::node::{described_node, peers_of, recovery, removal, steady_clock};
-use ringfort::node::{LoadedNode, Shared, Shutdown};
-use ringfort::server::lifecycle::bootstrap::{
+use ringfort_cli::banner::{banner, memory_notice, ListenAddresses};
+use ringfort_cli::logging::LogControl;
+use ringfort_cluster::bootstrap::{Setup, Stored};
+use ringfort_cluster::topology::{Node as Described, Topology};
+use ringfort_node::handle::starting_node::StartingNode;
+use ringfort_node::membership::own_address::{announced_host, is_kept, Announced};
+use ringfort_node::metrics::report::{Identity, ServingState};
+use ringfort_node::os::{open_files, process};
+use ringfort_node::peer::{accept_loop, LocalNode, PeerTiming};
+use ringfort_node::tls::ClientCertificates;
+use ringfort_node::{described_node, peers_of, recovery, removal, steady_clock};
+use ringfort_node::{LoadedNode, Shared, Shutdown};
+use ringfort_server::lifecycle::bootstrap::{
     form, setup, Announcing, Formation, FormationError, Formed,
 };
-use ringfort::server::{
+use ringfort_server::{
     announce, await_safe_stop, await_successor, catch_up, drain_clients, hand_over, listen,
     load_initial_users, report_lost_replicas, serve_http, serve_status, sync_with_leader,
     watch_health, Arrival, ArrivalSender, HandshakeThread, Listener, MetaService, PeerSetup, Port,
     SentinelThread, StartupServer, Workers,
 };
-use ringfort::settings::{Settings, Startup};
-use ringfort_cluster::bootstrap::{Setup, Stored};
-use ringfort_cluster::topology::{Node as Described, Topology};
-use tokio::signal::unix::{signal, Signal, SignalKind};
+use ringfort_settings::{Settings, Startup};
 
 use crate::first_load::FirstLoad;
 use crate::founder::Founder;
 use crate::ports::{addresses_of, security, ReservedPorts};
 use crate::service_manager::{self, ExtendedTimeout, STARTED, STOPS};
-use crate::{continuous_backup, durability_change, replicaof, AnyError};
+use crate::{continuous_backup, durability_change, replicaof, AnyError, StopSignals};
 
 /// The cluster rejects this node, and a restart will not change that.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct Rejected(String);
 
+/// Whether [`serve`] has failed because the cluster rejects this node.
 pub fn is_rejection(error: &AnyError) -> bool {
     let refused = error.downcast_ref::<FormationError>();
     error.is::<Rejected>() || matches!(refused, Some(FormationError::Refused(_)))
@@ -51,19 +51,16 @@ struct Membership {
     announcing: Option<Box<Announcing>>,
 }
 
-/// Runs a node until SIGTERM, SIGINT or SHUTDOWN.
-pub fn serve(settings: &Arc<Settings>) -> Result<(), AnyError> {
-    process::end_with_any_panic();
-    process::ignore_signals();
-    process::adopt_processes();
+/// Runs a node until a stop signal or SHUTDOWN. `signals` replaces those of the process.
+pub fn serve(
+    settings: &Arc<Settings>,
+    logs: Option<LogControl>,
+    signals: Option<StopSignals>,
+) -> Result<(), AnyError> {
     let startup = settings.startup().clone();
-    crate::allocator::introduce();
-    let level = settings.live().log_level;
-    let logs = ringfort::cli::logging::start(startup.log_format, level, &startup.log_file)?;
     for remark in settings.remarks() {
         tracing::warn!("{remark}");
     }
-    background::start_freeing_thread();
     fit_clients(settings)?;
     let certificates = match startup.tls.is_wanted() {
         true => Some(ClientCertificates::load(&startup.tls)?),
@@ -92,12 +89,12 @@ pub fn serve(settings: &Arc<Settings>) -> Result<(), AnyError> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    let mut signals = runtime.block_on(async { StopSignals::catch() })?;
+    let mut signals = runtime.block_on(async { signals.map_or_else(StopSignals::catch, Ok) })?;
     let early = StartingNode::new(settings.clone());
     let http = ports.http.take().map(Listener::into_sockets);
     let https = ports.tls.http.take().map(Listener::into_sockets);
     let admin = match http.is_some() || https.is_some() {
-        true => Some(ringfort::http::AdminServer::start_with(
+        true => Some(ringfort_http::AdminServer::start_with(
             http.unwrap_or_default(),
             https.zip(certificates.clone()),
             early.clone(),
@@ -246,7 +243,7 @@ pub fn serve(settings: &Arc<Settings>) -> Result<(), AnyError> {
             http: &http_addresses,
             tls: &tls_addresses,
         };
-        let _ = ringfort::cli::print::print(&banner(settings, places));
+        let _ = ringfort_cli::print::print(&banner(settings, places));
         wait_for_stop(&shared, &mut signals, logs.as_ref()).await;
         // First, so that load balancers stop sending clients here.
         shared.lifecycle.set_state(ServingState::Stopping);
@@ -477,37 +474,6 @@ fn identity(
         listeners,
         cluster_listeners,
     })
-}
-
-/// SIGTERM and SIGINT. A signal is remembered until the next wait, so a process keeps one instance.
-pub struct StopSignals {
-    terminate: Signal,
-    interrupt: Signal,
-}
-
-impl StopSignals {
-    /// Must be called within a runtime.
-    pub fn catch() -> std::io::Result<Self> {
-        Ok(Self {
-            terminate: signal(SignalKind::terminate())?,
-            interrupt: signal(SignalKind::interrupt())?,
-        })
-    }
-
-    /// The result of `work`, or `None` if a signal comes first.
-    async fn unless_caught<T>(&mut self, work: impl std::future::Future<Output = T>) -> Option<T> {
-        tokio::select! {
-            result = work => Some(result),
-            () = self.caught() => None,
-        }
-    }
-
-    pub async fn caught(&mut self) {
-        tokio::select! {
-            _ = self.terminate.recv() => {}
-            _ = self.interrupt.recv() => {}
-        }
-    }
 }
 
 async fn wait_for_stop(shared: &Shared, signals: &mut StopSignals, logs: Option<&LogControl>) {

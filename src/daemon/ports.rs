@@ -5,10 +5,10 @@ use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::path::Path;
 use std::sync::Arc;
 
-use ringfort::node::peer::{PeerSecurity, PeerTls, Secret};
-use ringfort::node::tls::ClientCertificates;
-use ringfort::server::{bind, reserve, Listener, UnixSocket};
-use ringfort::settings::{BindAddress, ClusterSettings, Startup};
+use ringfort_node::peer::{PeerSecurity, PeerTls, Secret};
+use ringfort_node::tls::ClientCertificates;
+use ringfort_server::{bind, reserve, Listener, UnixSocket};
+use ringfort_settings::{BindAddress, ClusterSettings, Startup};
 
 use crate::preflight::{check_creatable, Preflight};
 use crate::AnyError;
