@@ -4,6 +4,7 @@ use ringfort_cluster::Monotonic;
 use ringfort_store::Timestamp;
 
 use crate::os::clock::{monotonic_clock, steady_at};
+use crate::shard::time::SettledWall;
 
 /// The most that a cached reading may lag, well below the millisecond resolution of TTLs.
 const CLOCK_STEP_NS: u64 = 200_000;
@@ -19,6 +20,9 @@ pub struct WorkerClock {
     pub followed_at: Timestamp,
     /// How far the wall clock was ahead of the steady one then.
     pub followed_ahead_ms: i64,
+    pub(crate) settled_wall: SettledWall,
+    /// What that gave the followers then.
+    pub settled_ahead_ms: i64,
     /// The number of cycles so far.
     pub cycles: u32,
 }
@@ -32,6 +36,8 @@ impl WorkerClock {
             read_at: 0,
             followed_at: Timestamp(0),
             followed_ahead_ms: 0,
+            settled_wall: SettledWall::default(),
+            settled_ahead_ms: 0,
             cycles: 0,
         }
     }

@@ -2,9 +2,11 @@
 //! node gives up leadership and does not campaign. The server's control plane measures it.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, Ordering::Relaxed};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use ringfort_cluster::controller::ClockReading;
+
+use crate::os::lock::Lock;
 
 /// Consecutive readings needed to declare skew: one may be taken while another clock is stepped.
 const SKEWED_READINGS: u32 = 2;
@@ -18,6 +20,10 @@ pub struct ClockCheck {
     is_skewed: AtomicBool,
     /// The `wall_ahead_ms` at which the clock was last found correct.
     verified_at: Mutex<Option<i64>>,
+    /// If it was last found skewed: the `wall_ahead_ms` at which it would be correct.
+    correct_at: Mutex<Option<i64>>,
+    /// Consecutive comparisons in which no majority agreed.
+    inconclusive_readings: AtomicU32,
 }
 
 impl ClockCheck {
@@ -34,9 +40,27 @@ impl ClockCheck {
 
     /// Whether the clock has been found correct since it was last stepped.
     pub fn is_right(&self, wall_ahead_ms: i64) -> bool {
-        let verified_at = self.verified_at.lock();
-        !self.is_far()
-            && *verified_at.unwrap_or_else(PoisonError::into_inner) == Some(wall_ahead_ms)
+        !self.is_far() && *self.verified_at.locked() == Some(wall_ahead_ms)
+    }
+
+    /// `wall_ahead_ms`, or less if the clock is known to be ahead of the majority's.
+    pub fn capped(&self, wall_ahead_ms: i64) -> i64 {
+        (self.correct_at.locked()).map_or(wall_ahead_ms, |it| it.min(wall_ahead_ms))
+    }
+
+    /// Whether any comparison has had a result.
+    pub fn has_result(&self) -> bool {
+        self.verified_at.locked().is_some() || self.correct_at.locked().is_some()
+    }
+
+    /// Records that no majority agrees on a time. The controller then gives this node leaderships, so
+    /// it must stop handing them back. One such reading is usual after a change of the meta leader.
+    pub fn found_no_majority(&self) {
+        let readings = self.inconclusive_readings.fetch_add(1, Relaxed);
+        if readings > 0 && self.is_skewed.swap(false, Relaxed) {
+            *self.verified_at.locked() = None;
+            tracing::warn!("no majority of the clocks agrees; this node can lead again, although its clock may be wrong");
+        }
     }
 
     /// Records a comparison with the majority's clock.
@@ -45,6 +69,8 @@ impl ClockCheck {
             return self.compared_with_one(reading.ahead_us, wall_ahead_ms);
         }
         self.ahead_us.store(reading.ahead_us, Relaxed);
+        self.inconclusive_readings.store(0, Relaxed);
+        *self.correct_at.locked() = Some(wall_ahead_ms.saturating_sub(reading.ahead_us / 1000));
         let readings = self.skewed_readings.load(Relaxed).saturating_add(1);
         self.skewed_readings.store(readings, Relaxed);
         if readings >= SKEWED_READINGS && !self.is_skewed.swap(true, Relaxed) {
@@ -59,8 +85,8 @@ impl ClockCheck {
     pub fn compared_with_one(&self, ahead_us: i64, wall_ahead_ms: i64) {
         self.ahead_us.store(ahead_us, Relaxed);
         self.skewed_readings.store(0, Relaxed);
-        let verified_at = self.verified_at.lock();
-        *verified_at.unwrap_or_else(PoisonError::into_inner) = Some(wall_ahead_ms);
+        *self.correct_at.locked() = None;
+        *self.verified_at.locked() = Some(wall_ahead_ms);
         if self.is_skewed.swap(false, Relaxed) {
             tracing::info!("clock skew resolved; this node can lead again");
         }
@@ -97,6 +123,18 @@ mod tests {
         assert!(check.is_far() && check.ahead_us() == 5_000_000);
         check.compared(reading(1_000), 0);
         assert!(!check.is_far() && check.is_right(0));
+    }
+
+    #[test]
+    fn skew_ends_with_the_majority_but_the_clock_stays_unverified() {
+        let check = ClockCheck::default();
+        check.compared(reading(0), 0);
+        (0..2).for_each(|_| check.compared(reading(5_000_000), 0));
+        check.found_no_majority();
+        assert!(check.is_far());
+        check.found_no_majority();
+        assert!(!check.is_far() && !check.is_right(0));
+        assert_eq!([0, -9_000].map(|it| check.capped(it)), [-5_000, -9_000]);
     }
 
     #[test]

@@ -21,7 +21,7 @@ pub mod split;
 pub mod staged;
 pub mod standing;
 mod steps;
-mod time;
+pub(crate) mod time;
 mod unapplied_keys;
 pub mod values;
 pub mod wanted;

@@ -21,6 +21,33 @@ const SLEW_RATIO: i64 = 8;
 /// A follower must be found caught up this often before it takes a stamp for a current one.
 const IN_SYNC_CHECKS_MIN: u8 = 5;
 
+/// Within this time of a step of all wall clocks, the leaders have logged it.
+const STEP_LOGGED_MS: u64 = 10_000;
+
+/// The part of the wall clock's steps that a follower may count as elapsed time.
+///
+/// A follower that has no current stamp estimates its shard's time from the wall clock, and keeps
+/// that estimate if it becomes the leader. After a forward step that the log does not account for,
+/// it would expire keys early. An estimate that is too low is safe, so backward steps count at once.
+#[derive(Debug, Default)]
+pub struct SettledWall {
+    ahead_ms: i64,
+    /// A later offset that the majority agrees with, and since when it does.
+    verified: Option<(i64, Timestamp)>,
+}
+
+impl SettledWall {
+    /// Returns what followers use in place of `wall_ahead_ms`.
+    pub fn update(&mut self, now: Timestamp, wall_ahead_ms: i64, is_verified: bool) -> i64 {
+        let known = self.verified.filter(|it| it.0 == wall_ahead_ms);
+        self.verified = is_verified.then(|| known.unwrap_or((wall_ahead_ms, now)));
+        if (self.verified).is_some_and(|(_, since)| now.0 >= since.0 + STEP_LOGGED_MS) {
+            self.ahead_ms = wall_ahead_ms;
+        }
+        self.ahead_ms.min(wall_ahead_ms)
+    }
+}
+
 /// What a replica knows about the clock of its shard's leader.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct LeaderClock {
@@ -229,6 +256,17 @@ mod tests {
         lone.shard.standing.leads = true;
         let noted = lone.shard.follow_clock(after(9_200), HOUR_MS, 100);
         assert_eq!(noted, Some(HOUR_MS + 2));
+    }
+
+    #[test]
+    fn followers_count_a_forward_step_only_once_it_is_verified_and_logged() {
+        let mut wall = SettledWall::default();
+        assert_eq!(wall.update(START, HOUR_MS, false), 0);
+        assert_eq!(wall.update(after(60_000), HOUR_MS, false), 0);
+        assert_eq!(wall.update(after(61_000), HOUR_MS, true), 0);
+        assert_eq!(wall.update(after(71_000), HOUR_MS, true), HOUR_MS);
+        assert_eq!(wall.update(after(72_000), 2 * HOUR_MS, true), HOUR_MS);
+        assert_eq!(wall.update(after(73_000), -HOUR_MS, false), -HOUR_MS);
     }
 
     #[test]

@@ -157,12 +157,17 @@ impl Worker {
         // Only a verified wall clock is written to the log.
         let is_alone = self.cx.shared.topology.current().nodes.len() <= 1;
         let may_note = is_alone || self.cx.shared.clock_check.is_right(ahead_ms);
-        if std::mem::replace(&mut self.cx.clock.followed_ahead_ms, ahead_ms) != ahead_ms {
+        let clock = &mut self.cx.clock;
+        let settled_ms = clock.settled_wall.update(now, ahead_ms, may_note);
+        let settled_ms = self.cx.shared.clock_check.capped(settled_ms);
+        if (clock.followed_ahead_ms, clock.settled_ahead_ms) != (ahead_ms, settled_ms) {
+            (clock.followed_ahead_ms, clock.settled_ahead_ms) = (ahead_ms, settled_ms);
             self.cx.active.wake_all();
         }
         for at in 0..self.cx.active.places().len() {
             let shard = &mut self.cx.shards[self.cx.active.places()[at]];
-            let Some(noted) = shard.follow_clock(now, ahead_ms, since_ms) else {
+            let wall_ms = if shard.leads() { ahead_ms } else { settled_ms };
+            let Some(noted) = shard.follow_clock(now, wall_ms, since_ms) else {
                 continue;
             };
             let number = shard.id.0;

@@ -15,6 +15,10 @@ use crate::peer::control::{ClockAnswer, ControlRequest, Response};
 use crate::tasks::sleep_period;
 
 const COMPARE_INTERVAL: Duration = Duration::from_secs(1);
+/// A node that starts with a wrong clock must know before it is given leaderships. So it tries this
+/// often, and this many times, until it has a result.
+const FIRST_INTERVAL: Duration = Duration::from_millis(20);
+const FIRST_ATTEMPTS: usize = 100;
 const CLOCK_TIMEOUT: Duration = Duration::from_millis(700);
 /// The first semantics version that supports the clock request.
 const SUPPORTED_SINCE: u32 = 3;
@@ -30,8 +34,14 @@ struct Measurement {
 impl ControlPlane {
     pub(super) async fn clock_loop(self: Rc<Self>) {
         let mut last = None;
-        loop {
-            sleep_period(COMPARE_INTERVAL).await;
+        for attempt in 0.. {
+            let is_urgent = attempt < FIRST_ATTEMPTS && !self.shared.clock_check.has_result();
+            sleep_period(if is_urgent {
+                FIRST_INTERVAL
+            } else {
+                COMPARE_INTERVAL
+            })
+            .await;
             let wall_ahead_ms = look_at_wall_clock();
             if self.topology().nodes.len() <= 1 {
                 self.shared.clock_check.compared_with_one(0, wall_ahead_ms);
@@ -129,8 +139,7 @@ impl ControlPlane {
             None if self.topology().nodes.len() < CLOCKS_MIN => {
                 check.compared_with_one(own.ahead_us, wall_ahead_ms);
             }
-            // Some nodes may not have sent their offsets yet.
-            None => {}
+            None => check.found_no_majority(),
         }
     }
 
