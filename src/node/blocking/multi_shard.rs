@@ -19,6 +19,7 @@ use ringfort_protocol::OwnedArgs;
 use super::wait_queues::BlockedCommand;
 use super::{blocking_keys, is_nothing, is_retryable};
 use crate::forward::unblock::{UnblockReason, WaiterId};
+use crate::membership::topology::REMOVED;
 use crate::reply::io::Forwarded;
 use crate::request::invocation::Invocation;
 use crate::request::target::ReplyTo;
@@ -249,8 +250,10 @@ impl MultiShardWaits {
             return;
         };
         wait.is_running = false;
-        // A blocked command also waits out a leader election.
-        let lacks_leader = wait.uses_probes && reply.starts_with(b"-CLUSTERDOWN ");
+        // A blocked command also waits out a leader election, but a removed node never gets a leader.
+        let lacks_leader = wait.uses_probes
+            && reply.starts_with(b"-CLUSTERDOWN ")
+            && !reply[1..].starts_with(REMOVED.as_bytes());
         if !is_nothing(&reply) && !is_retryable(&reply) && !lacks_leader {
             return self.answer(number, reply);
         }

@@ -32,6 +32,16 @@ fn done(waits: &mut MultiShardWaits) -> String {
 }
 
 #[test]
+fn waits_for_a_leader_unless_the_node_was_removed() {
+    let (mut waits, number) = begun(false);
+    waits.on_reply(number, b"-CLUSTERDOWN no leader\r\n".into());
+    assert_eq!(done(&mut waits), "run, probe 0, probe 1");
+    waits.on_probe_reply(number, 0);
+    waits.on_reply(number, format!("-{REMOVED}").into());
+    assert_eq!(done(&mut waits), format!("run, end 1, -{REMOVED}"));
+}
+
+#[test]
 fn runs_once_at_a_time_and_again_if_data_arrived_meanwhile() {
     let (mut waits, number) = begun(true);
     assert_eq!(done(&mut waits), "enter 0, enter 1, run");
