@@ -87,6 +87,34 @@ impl EarlyCommands {
         }
     }
 
+    /// Answers a command that cannot wait for [`EarlyOutcome::Later`] with the error `why`.
+    ///
+    /// MULTI succeeds, as in Redis. Otherwise the rest of a pipelined transaction would run as single
+    /// commands if the node became ready in the middle of it.
+    pub fn give_up(&self, session: &mut Session, args: Args, why: &str, out: &mut Vec<u8>) {
+        let renamed = self
+            .names
+            .as_ref()
+            .and_then(|names| names.translated(&args));
+        let command = registry().called(&renamed.as_ref().map_or(args, OwnedArgs::as_args), None);
+        let mut reply = Reply::new(out, session.proto);
+        match (command.map(|it| &*it.full_name), session.queue.is_some()) {
+            (Some("multi"), false) => {
+                session.queue = Some(Box::default());
+                reply.ok();
+            }
+            (Some("discard"), true) => {
+                session.queue = None;
+                reply.ok();
+            }
+            (Some("exec"), true) => {
+                session.queue = None;
+                reply.error(why);
+            }
+            _ => _ = refuse(session, reply, why),
+        }
+    }
+
     /// Runs a command if it can be run now.
     pub fn run(&self, session: &mut Session, args: Args, out: &mut Vec<u8>) -> EarlyOutcome {
         let names = self.names.as_ref();
@@ -96,16 +124,18 @@ impl EarlyCommands {
         let mut reply = Reply::new(out, session.proto);
         let command = match registry().resolve(&args) {
             Ok(command) if !command.command.flags.has(Flags::INTERNAL) => command,
-            Ok(_) => return refuse(reply, &registry().unknown(&args)),
-            Err(text) => return refuse(reply, &text),
+            Ok(_) => return refuse(session, reply, &registry().unknown(&args)),
+            Err(text) => return refuse(session, reply, &text),
         };
         if let Some(refusal) = gate::refusal(command.command, session, &self.host) {
-            return refuse(reply, refusal.text());
+            return refuse(session, reply, refusal.text());
         }
         if let Some(refusal) = gate::denial(command, &args, session, &self.host) {
-            return refuse(reply, refusal.text());
+            return refuse(session, reply, refusal.text());
         }
-        if !is_early(command, self.allowed) {
+        let is_queued =
+            session.queue.is_some() && !["quit", "reset"].contains(&&*command.full_name);
+        if is_queued || !is_early(command, self.allowed) {
             return EarlyOutcome::Later;
         }
         let call = Call {
@@ -143,7 +173,8 @@ impl EarlyCommands {
     }
 }
 
-fn refuse(mut reply: Reply, text: &str) -> EarlyOutcome {
+fn refuse(session: &mut Session, mut reply: Reply, text: &str) -> EarlyOutcome {
+    session.spoil_queue();
     reply.error(text);
     EarlyOutcome::Answered
 }

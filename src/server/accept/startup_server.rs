@@ -28,9 +28,7 @@ use ringfort_node::metrics::report::Identity;
 use ringfort_node::os::process;
 use ringfort_node::NodeHandle;
 use ringfort_node::{login_in, steady_clock, Client, ConnectionPermit, Shared};
-use ringfort_protocol::{
-    Args, OwnedArgs, Parsed, ParserLimits, Reply, RequestParser, LINE_BYTES_MAX,
-};
+use ringfort_protocol::{Args, OwnedArgs, Parsed, ParserLimits, RequestParser, LINE_BYTES_MAX};
 use ringfort_settings::Settings;
 
 use super::listener::Listener;
@@ -396,7 +394,7 @@ impl EarlyClient {
                     restore_inline(requests, line);
                     return Next::Waits(until);
                 }
-                None => Reply::new(replies, session.proto).error(&server.refusal()),
+                None => (server.commands).give_up(session, args, &server.refusal(), replies),
             },
         }
         Next::Continue(at + consumed)

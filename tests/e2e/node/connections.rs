@@ -229,7 +229,7 @@ fn a_node_that_waits_for_others_says_so() {
     assert!(ask(&mut client, "GET key").starts_with("-NOAUTH "));
     assert_eq!(ask(&mut client, "AUTH secret"), "+OK");
     assert_eq!(ask(&mut client, "CLIENT SETINFO lib-name test"), "+OK");
-    for command in ["PING", "GET key", "MULTI", "SUBSCRIBE news"] {
+    for command in ["PING", "GET key", "WATCH key", "SUBSCRIBE news"] {
         let reply = ask(&mut client, command);
         assert!(reply.starts_with("-CLUSTERDOWN "), "{command}: {reply}");
     }

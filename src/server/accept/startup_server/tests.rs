@@ -42,6 +42,28 @@ fn load(patience: &str, meanwhile: impl Fn(&mut TestClient), afterwards: impl Fn
 }
 
 #[test]
+fn a_transaction_that_loses_a_command_to_the_start_is_aborted() {
+    let meanwhile = |client: &mut TestClient| {
+        for (command, reply) in [
+            ("MULTI", "+OK"),
+            ("SELECT 1", "-LOADING"),
+            ("EXEC", "-LOADING"),
+            ("MULTI", "+OK"),
+            ("DISCARD", "+OK"),
+            ("MULTI", "+OK"),
+            ("DECR from", "-LOADING"),
+        ] {
+            assert!(client.ask(command).starts_with(reply), "{command}");
+        }
+    };
+    load("0", meanwhile, |client| {
+        assert_eq!(client.ask("INCR to"), "+QUEUED");
+        assert!(client.ask("EXEC").starts_with("-EXECABORT"));
+        assert_eq!(client.ask("EXISTS from to"), ":0");
+    });
+}
+
+#[test]
 fn a_client_hears_that_the_node_loads_and_goes_on_when_it_has() {
     let meanwhile = |client: &mut TestClient| {
         let loading = "-LOADING Redis is loading the dataset in memory";
