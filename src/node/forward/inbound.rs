@@ -35,6 +35,7 @@ pub fn accept(
             request: head.request,
             session: head.session,
             report_from: head.report_from,
+            is_unsharded: cx.reader.map.shards() == 1,
         },
         proto: head.proto,
         untouched: head.untouched,
@@ -113,6 +114,7 @@ pub fn answer_probe(worker: &mut impl ForwardHost, from: PeerWorker, request: u6
             request,
             session: 0,
             report_from: Default::default(),
+            is_unsharded: false,
         },
         ..ReplyTo::NOBODY
     };

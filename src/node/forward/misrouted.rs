@@ -2,6 +2,7 @@
 
 use ringfort_cluster::ShardId;
 use ringfort_commands::internal::two_phase::for_each_changed_key;
+use ringfort_commands::transactions::packed::holds_scripts;
 use ringfort_commands::{for_each_key, registry, Merge, Spread};
 
 use crate::context::Context;
@@ -21,8 +22,21 @@ pub fn is_misrouted(cx: &Context, call: &Invocation, shard: u16, target: &ReplyT
     !map.is_unchanged_since(ShardId(shard), map.founding())
         // The node's own commands are planned and added to a turn in one step.
         && !target.waiter.is_nobody()
-        && concerns_others(cx, call, shard, target)
+        && (is_stranded_script(cx, call, target) || concerns_others(cx, call, shard, target))
         && !planted!(StaleRouteAccepted)
+}
+
+/// Whether a script was prepared for a cluster of one shard, which has split since. Its undeclared
+/// keys may now be elsewhere, and it would fail at the first of them, after its earlier writes.
+pub fn is_stranded_script(cx: &Context, call: &Invocation, target: &ReplyTo) -> bool {
+    let (Waiter::Client { is_unsharded, .. } | Waiter::Remote { is_unsharded, .. }) = target.waiter
+    else {
+        return false;
+    };
+    let command = call.command.command;
+    is_unsharded
+        && cx.reader.map.shards() > 1
+        && (command.is_scripting() || holds_scripts(command, &call.args))
 }
 
 fn concerns_others(cx: &Context, call: &Invocation, shard: u16, target: &ReplyTo) -> bool {

@@ -133,7 +133,12 @@ fn may_wait(number: u64) -> bool {
 fn target(number: u64) -> ReplyTo {
     let (conn, uses, seq) = (0, 0, Seq(number));
     ReplyTo {
-        waiter: Waiter::Client { conn, uses, seq },
+        waiter: Waiter::Client {
+            conn,
+            uses,
+            seq,
+            is_unsharded: false,
+        },
         ..ReplyTo::NOBODY
     }
 }
@@ -146,6 +151,7 @@ fn remote_target(request: u64, round: u32) -> ReplyTo {
             request,
             session: 0,
             report_from: Default::default(),
+            is_unsharded: false,
         },
         ..ReplyTo::NOBODY
     }

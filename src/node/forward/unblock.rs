@@ -68,7 +68,9 @@ impl WaiterId {
     pub fn of(target: &ReplyTo) -> Option<Self> {
         let worker = target.worker;
         Some(match target.waiter {
-            Waiter::Client { conn, uses, seq } => Self::Client {
+            Waiter::Client {
+                conn, uses, seq, ..
+            } => Self::Client {
                 worker,
                 conn,
                 uses,

@@ -20,6 +20,7 @@ use super::gathered::{databases_of, named_keys, GatheredOutcome};
 use super::many_keys::{prefetch, KeyLookup};
 use super::{scratch, MultiKeyHost};
 use crate::context::{Context, Dispatcher};
+use crate::forward::misrouted::{is_stranded_script, SPLIT_APART};
 use crate::offload::OffloadHost;
 use crate::reply::io::{Forwarded, Gathered};
 use crate::request::caller::Caller;
@@ -118,6 +119,9 @@ pub(crate) fn run(host: &mut impl MultiKeyHost, call: &ClientCall) {
 
 /// Like [`run`], for any waiter.
 pub(crate) fn run_for<H: MultiKeyHost>(host: &mut H, invocation: &Invocation, target: ReplyTo) {
+    if is_stranded_script(host.cx(), invocation, &target) {
+        return host.cx_mut().complete_error(target, SPLIT_APART);
+    }
     if has_many_keys(invocation) {
         return host.run_as_transaction(invocation, target);
     }

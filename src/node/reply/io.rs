@@ -46,6 +46,8 @@ pub struct ReplyRouter {
     pub worker: u16,
     /// The version of the worker's shard map.
     pub(crate) map_version: u16,
+    /// The cluster has one shard, and no split is announced.
+    pub(crate) is_unsharded: bool,
     connections: Vec<Connection>,
     /// Unused indexes of `connections`.
     free: Vec<u32>,
@@ -176,6 +178,7 @@ impl ReplyRouter {
         Self {
             worker,
             map_version: 0,
+            is_unsharded: false,
             connections: Vec::new(),
             free: Vec::new(),
             redirected: Vec::new(),
@@ -369,7 +372,13 @@ impl ReplyRouter {
     pub fn target(&mut self, conn: ConnKey, caller: Caller, wanted: bool) -> ReplyTo {
         let seq = self.outbox(conn).reserve(wanted);
         let ConnKey { place: conn, uses } = conn;
-        ReplyTo::new(self.worker, Waiter::Client { conn, uses, seq }, caller)
+        let waiter = Waiter::Client {
+            conn,
+            uses,
+            seq,
+            is_unsharded: self.is_unsharded,
+        };
+        ReplyTo::new(self.worker, waiter, caller)
     }
 
     /// Registers a callback that receives the reply sent to the returned target.
@@ -446,7 +455,10 @@ impl ReplyRouter {
 
     /// Treats the reply for a client as the reply to a retry of the blocked command `number`.
     pub(crate) fn redirect(&mut self, waiter: Waiter, number: u64) {
-        if let Waiter::Client { conn, uses, seq } = waiter {
+        if let Waiter::Client {
+            conn, uses, seq, ..
+        } = waiter
+        {
             let conn = ConnKey { place: conn, uses };
             self.redirected.push((conn, seq, number));
         }
@@ -500,7 +512,12 @@ impl ReplyRouter {
                 self.queues.remote_replies.push((asker, request, reply));
             }
             (_, WaitingReply::Short(reply)) => self.complete_here(waiter, &reply),
-            (Waiter::Client { conn, uses, seq }, reply) if self.redirected.is_empty() => {
+            (
+                Waiter::Client {
+                    conn, uses, seq, ..
+                },
+                reply,
+            ) if self.redirected.is_empty() => {
                 let conn = ConnKey { place: conn, uses };
                 let Some(outbox) = self.outbox_if_open(conn) else {
                     return self.drop_reply(conn);
@@ -516,7 +533,9 @@ impl ReplyRouter {
     fn complete_here(&mut self, waiter: Waiter, reply: &[u8]) {
         match waiter {
             Waiter::Nobody | Waiter::Eviction => {}
-            Waiter::Client { conn, uses, seq } => {
+            Waiter::Client {
+                conn, uses, seq, ..
+            } => {
                 let conn = ConnKey { place: conn, uses };
                 if !self.redirected.is_empty() && self.complete_redirected(conn, seq, reply) {
                     return;

@@ -19,7 +19,13 @@ pub enum Waiter {
     /// No one: the command evicts keys.
     Eviction,
     /// A connection: the fields of its [`ConnKey`], and the position of the reply.
-    Client { conn: u32, uses: u32, seq: Seq },
+    Client {
+        conn: u32,
+        uses: u32,
+        seq: Seq,
+        /// It was planned for a cluster of one shard.
+        is_unsharded: bool,
+    },
     /// The collector of a command that was split across shards, by the map of this version.
     Part {
         collector: u32,
@@ -38,6 +44,8 @@ pub enum Waiter {
         session: u64,
         /// The duration from which that node wants the command reported as slow.
         report_from: ReportFrom,
+        /// It was routed in a cluster of one shard.
+        is_unsharded: bool,
     },
     /// One part of a cross-shard transaction.
     Transaction { number: u32, part: u16 },

@@ -598,6 +598,7 @@ mod tests {
                 request: 0,
                 session: 0,
                 report_from: Default::default(),
+                is_unsharded: false,
             },
             ..ReplyTo::NOBODY
         };
@@ -626,7 +627,12 @@ mod tests {
             let call = Invocation::internal(args.as_args(), 0);
             let (uses, seq) = (0, crate::request::target::Seq(0));
             let target = ReplyTo {
-                waiter: Waiter::Client { conn, uses, seq },
+                waiter: Waiter::Client {
+                    conn,
+                    uses,
+                    seq,
+                    is_unsharded: false,
+                },
                 ..ReplyTo::NOBODY
             };
             locks.admit(&call, NOW, || Forwarded::new(&call, 0, target))

@@ -23,9 +23,9 @@ impl ReplySink for ReplyRouter {
         match target.waiter {
             _ if reply.first() == Some(&PUT_OFF[0]) => defer_script(self, pending, args),
             // By far the most common case.
-            Waiter::Client { conn, uses, seq }
-                if target.worker == self.worker && !self.closes_on_unknown =>
-            {
+            Waiter::Client {
+                conn, uses, seq, ..
+            } if target.worker == self.worker && !self.closes_on_unknown => {
                 let conn = ConnKey { place: conn, uses };
                 self.count(pending.command, args, reply, conn);
                 self.fill(conn, seq, reply);

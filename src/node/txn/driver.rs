@@ -24,6 +24,7 @@ use super::run_locked::execute_locked;
 use super::steps::LargeStep;
 use super::{plan, steps, timing, TxnHost};
 use crate::context::Context;
+use crate::forward::misrouted::{is_stranded_script, SPLIT_APART};
 use crate::multikey::gathered::{named_keys, AssumedRun, GatheredOutcome, Notifications};
 use crate::multikey::scratch::empty_databases;
 use crate::os::pool::ThreadPool;
@@ -143,6 +144,12 @@ pub(super) fn begin(host: &mut impl TxnHost, mut request: TransactionRequest) {
         // The shard that would record its delegated writes has lost their keys in a split.
         let is_delegated = |it: &TransactionRequest| it.sealed_at().is_some();
         return fail_members(request, SKIPPED.to_vec(), is_delegated).carry_out(host);
+    }
+    let is_stranded =
+        |it: &TransactionRequest| is_stranded_script(cx, &it.invocation(), &it.target);
+    if request.callers().iter().any(is_stranded) {
+        let reply = format!("-{SPLIT_APART}\r\n").into_bytes();
+        return fail_members(request, reply, is_stranded).carry_out(host);
     }
     let (coordinator, steps) = plan::start(transactions, cx, &mut request);
     run(host, coordinator, Some(request), steps);

@@ -78,7 +78,10 @@ impl Worker {
         while let Some((at, weight)) = self.timed.picked.pop() {
             let (write, args) = writes.get(at);
             let request = self.note(write.command, &args, write.database(), weight);
-            if let Waiter::Client { conn, uses, seq } = write.target.waiter {
+            if let Waiter::Client {
+                conn, uses, seq, ..
+            } = write.target.waiter
+            {
                 self.timed.wait_for(TimedRequest {
                     request,
                     began_ns,

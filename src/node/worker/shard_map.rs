@@ -11,7 +11,7 @@ use ringfort_store::Databases;
 use super::Worker;
 use crate::blocking;
 use crate::context::Dispatcher;
-use crate::forward::misrouted::{MISROUTED, SPLIT_APART};
+use crate::forward::misrouted::{is_stranded_script, MISROUTED, SPLIT_APART};
 use crate::forward::{self, inbound};
 use crate::membership::shard_numbers::{file_number, META_NUMBER};
 use crate::multikey::snapshot_reads;
@@ -100,6 +100,7 @@ impl Worker {
     /// Tells the shards which slots the map gives them.
     pub(super) fn align_shards(&mut self) {
         let map: ShardMap = self.cx.reader.map.clone();
+        self.cx.io.is_unsharded = self.cx.reader.next_map.shards() == 1;
         for place in 0..self.cx.shards.len() {
             let shard = &mut self.cx.shards[place];
             let was_misaligned = shard.standing.is_misaligned;
@@ -138,6 +139,9 @@ impl Worker {
             // These plan again, by the new map.
             (Waiter::Transaction { .. } | Waiter::Awaited { .. }, ..) => {
                 self.cx.io.complete(target, MISROUTED);
+            }
+            _ if is_stranded_script(&self.cx, call, &target) => {
+                self.cx.complete_error(target, SPLIT_APART)
             }
             (Waiter::Client { .. }, ..) if is_blocking => {
                 self.task(target.worker, move |there| blocking::restart(there, target));

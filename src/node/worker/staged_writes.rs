@@ -112,6 +112,8 @@ impl ThreadTurn {
                 conn: conn.place,
                 uses: conn.uses,
                 seq: Seq(run | (at - from) as u64),
+                // It matters only for scripts.
+                is_unsharded: false,
             };
             let is_ordered =
                 order.is_some_and(|it| it == PipelineOrder::Strict || invocation.command.signals);

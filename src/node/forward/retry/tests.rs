@@ -67,7 +67,12 @@ fn submit(forwarding: &mut Forwarding, line: &str, view: &View) {
     let (args, seq) = (OwnedArgs::new(line.split(' ')), Seq(0));
     let (conn, uses) = (0, 0);
     let target = ReplyTo {
-        waiter: Waiter::Client { conn, uses, seq },
+        waiter: Waiter::Client {
+            conn,
+            uses,
+            seq,
+            is_unsharded: false,
+        },
         ..ReplyTo::NOBODY
     };
     forwarding.send_or_hold(&Invocation::internal(args.as_args(), 0), 0, target, view);

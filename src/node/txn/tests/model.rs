@@ -40,6 +40,7 @@ const ASKER: ReplyTo = ReplyTo {
         request: 0,
         session: 0,
         report_from: crate::metrics::slowlog::ReportFrom::NEVER,
+        is_unsharded: false,
     },
     ..ReplyTo::NOBODY
 };
