@@ -26,7 +26,7 @@ pub struct QueueFull;
 /// A handle to the background threads; clones share it. They end when the last handle is gone and their queues are empty.
 #[derive(Clone)]
 pub struct DiskWorker {
-    /// With `None`, jobs run immediately in the caller. That is for the simulator and for tests, where the order must
+    /// With `None`, jobs run immediately in the caller. That is for tests, where the order must
     /// depend only on the seed.
     queues: Option<Queues>,
     syncers: Arc<Mutex<Vec<WalSyncer>>>,
@@ -118,15 +118,6 @@ impl DiskWorker {
     /// Registers a log for the periodic sync.
     pub fn sync_regularly(&self, syncer: WalSyncer) {
         lock(&self.syncers).push(syncer);
-    }
-
-    /// Syncs the registered logs on the calling thread, because an inline worker has no timer.
-    ///
-    /// # Errors
-    /// The first failed sync.
-    pub fn sync_now(&self) -> Result<(), WalError> {
-        let syncers = lock(&self.syncers).clone();
-        syncers.iter().try_for_each(|log| log.sync().map(drop))
     }
 }
 

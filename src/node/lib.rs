@@ -3,14 +3,11 @@
 
 /// Whether the simulator has switched on the deliberate bug of this name, to show that it finds it
 /// (`tests/simulation/bugs.rs`). The constant `false` without the `testing` feature.
+#[macro_export]
 macro_rules! planted {
-    ($bug:ident) => {{
-        #[cfg(feature = "testing")]
-        let is_planted = $crate::os::simulated::is_planted(stringify!($bug));
-        #[cfg(not(feature = "testing"))]
-        let is_planted = false;
-        is_planted
-    }};
+    ($bug:ident) => {
+        $crate::os::is_planted(stringify!($bug))
+    };
 }
 
 pub mod auth;

@@ -12,7 +12,7 @@ use crate::swarm_settings::DrawnSettings;
 
 macro_rules! bugs {
     ($($(#[$doc:meta])* $name:ident,)*) => {
-        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
         pub enum Bug {
             $($(#[$doc])* $name,)*
         }
@@ -229,13 +229,14 @@ impl Bug {
         (plan.swarm_clients, plan.settings) = (0, DrawnSettings::default());
         plan.has_monotonic_reader = false;
         (plan.has_transactions, plan.has_counter, plan.has_users) = (false, false, false);
-        (plan.consumers, plan.cache_policy, plan.answers_probes) = (0, None, false);
+        (plan.consumers, plan.cache_policy, plan.pauses_only_workers) = (0, None, false);
         (plan.founders, plan.spares, plan.shards) = (VOTERS, 0, 1);
         (plan.calm_at, plan.fault_every) = (10 * SECOND, 700 * MILLISECOND);
         (plan.watchers, plan.pipeliners, plan.two_phase_machines) = (0, 0, 0);
         (plan.has_large_values, plan.is_strict, plan.expiry_readers) = (false, false, 0);
         (plan.downtime_ms_max, plan.splits) = (1000, 0);
         (plan.idle_us, plan.refuses_when_cut) = (0, false);
+        (plan.first_fault_at, plan.clock_skew_us) = (SECOND, 100 * MILLISECOND);
         let busy = |plan: &mut Plan| (plan.clients, plan.think_us) = (6, 30 * MILLISECOND);
         plan.faults = match self {
             BatchTakesFirstName | ReadOvertakesRead => {

@@ -18,13 +18,13 @@ mod watches;
 
 use std::collections::VecDeque;
 
-use ringfort::protocol::OwnedArgs;
 use ringfort_cluster::sim::{Micros, SimRng};
 use ringfort_cluster::{ShardId, ShardMap};
 
-use crate::cluster::CACHE_DATABASE;
-use crate::context::{Context, Event, MachineEvent, ProcessId};
-use crate::oracle::hash;
+use crate::cluster::{CACHE_DATABASE, PLAIN_PORT};
+use crate::context::{Context, Event};
+use crate::kernel::SocketId;
+use crate::network::{Owner, Received};
 use crate::plan::{IDLE_PERIOD_US, MILLISECOND, SECOND};
 use jobs::{JobCall, Jobs};
 use ledger::{Ledger, LedgerCall};
@@ -32,10 +32,10 @@ use monotonic::MonotonicReads;
 use pipelines::PipelineStep;
 use queues::{QueueCall, Queues};
 use registers::{RegisterCalls, Registers};
-use replies::{Outcome, Reply};
+pub use replies::{encode, Outcome, Reply};
 use short_lived::{ShortLived, ShortLivedCall};
 use swarm::SwarmStep;
-pub use swarm::{contents, corpus, Swarm};
+pub use swarm::{contents, Swarm};
 use twins::TwinsCall;
 use watches::WatchCall;
 
@@ -48,73 +48,9 @@ const FOLLOW_UP_US_MAX: Micros = 2 * MILLISECOND;
 
 pub enum ClientEvent {
     /// The client sends its next requests.
-    Next {
-        client: usize,
-    },
-    Replies {
-        socket: usize,
-        bytes: Vec<u8>,
-    },
-    /// `is_refused`: no process has accepted the connection.
-    Reset {
-        socket: usize,
-        is_refused: bool,
-    },
+    Next { client: usize },
     /// Unless the first `requests` requests of the socket are answered by now.
-    GiveUp {
-        socket: usize,
-        requests: usize,
-    },
-}
-
-/// A client's TCP connection, as the network and the server see it.
-pub struct Socket {
-    machine: usize,
-    accepted_by: Option<ProcessId>,
-    /// Sent, and not read by the server yet.
-    pub commands: VecDeque<OwnedArgs>,
-    /// When the last reply arrives: no later one may overtake it.
-    replies_at: Micros,
-    pub is_closed: bool,
-}
-
-impl Context {
-    /// Whether the commands of a socket reach a process. If not, the client gets a reset.
-    pub fn accept(&mut self, number: usize) -> bool {
-        let socket = &mut self.sockets[number];
-        match self.listeners[socket.machine] {
-            _ if socket.is_closed => return false,
-            Some(listener)
-                if *socket.accepted_by.get_or_insert(listener.process) == listener.process =>
-            {
-                return true;
-            }
-            _ => self.reset(number, self.now()),
-        }
-        false
-    }
-
-    pub fn send_replies(&mut self, socket: usize, at: Micros, bytes: Vec<u8>) {
-        self.send_to_client(socket, at, ClientEvent::Replies { socket, bytes });
-    }
-
-    /// The server's side closes a socket.
-    pub fn reset(&mut self, socket: usize, at: Micros) {
-        self.sockets[socket].is_closed = true;
-        let is_refused = self.sockets[socket].accepted_by.is_none();
-        self.send_to_client(socket, at, ClientEvent::Reset { socket, is_refused });
-    }
-
-    fn send_to_client(&mut self, socket: usize, at: Micros, event: ClientEvent) {
-        let arrival = &mut self.sockets[socket].replies_at;
-        *arrival = (at + self.network.delay()).max(*arrival);
-        self.agenda.at(*arrival, Event::Client(event));
-    }
-
-    fn send_to_server(&mut self, socket: usize, event: MachineEvent) {
-        let event = Event::Machine(self.sockets[socket].machine, event);
-        self.agenda.after(self.network.delay(), event);
-    }
+    GiveUp { socket: usize, requests: usize },
 }
 
 /// One command, the commands from MULTI to EXEC, or a pipeline. The last reply is the outcome.
@@ -207,9 +143,9 @@ struct Client {
     is_done: bool,
 }
 
-/// The client's side of a [`Socket`].
-#[derive(Default)]
 struct Connection {
+    id: SocketId,
+    machine: usize,
     client: usize,
     input: Vec<u8>,
     /// Each with the number of replies that it still expects.
@@ -305,20 +241,6 @@ impl Clients {
     pub fn handle(&mut self, event: ClientEvent, context: &mut Context) {
         match event {
             ClientEvent::Next { client } => self.next(client, context),
-            ClientEvent::Replies { socket, bytes } => {
-                context.add_to_trace(hash(&bytes));
-                self.connections[socket].input.extend(bytes);
-                self.take_replies(socket, context);
-            }
-            ClientEvent::Reset { socket, is_refused } => {
-                let outcome = if is_refused {
-                    Outcome::Refused
-                } else {
-                    Outcome::Unknown
-                };
-                self.disconnect(socket, context);
-                self.end_pending(socket, &outcome, context);
-            }
             ClientEvent::GiveUp { socket, requests } => {
                 let connection = &self.connections[socket];
                 if connection.answered >= requests || connection.pending.is_empty() {
@@ -328,9 +250,27 @@ impl Clients {
                 self.disconnect(socket, context);
                 // Otherwise the socket stays open, and must still get its replies.
                 if is_consumer || self.rng.one_in(2) {
-                    context.send_to_server(socket, MachineEvent::Hangup { socket });
+                    context.close(self.connections[socket].id);
                     self.end_pending(socket, &Outcome::Unknown, context);
                 }
+            }
+        }
+    }
+
+    pub fn receive(&mut self, socket: usize, received: Received, context: &mut Context) {
+        match received {
+            Received::Bytes(bytes) => {
+                self.connections[socket].input.extend(bytes);
+                self.take_replies(socket, context);
+            }
+            Received::Closed { is_refused } => {
+                let outcome = if is_refused {
+                    Outcome::Refused
+                } else {
+                    Outcome::Unknown
+                };
+                self.disconnect(socket, context);
+                self.end_pending(socket, &outcome, context);
             }
         }
     }
@@ -392,7 +332,7 @@ impl Clients {
             Some(socket) if waiting > 0 || is_follow_up || !self.rng.one_in(20) => socket,
             _ => {
                 if let Some(socket) = socket {
-                    context.send_to_server(socket, MachineEvent::Hangup { socket });
+                    context.close(self.connections[socket].id);
                 }
                 if role == Role::Cache {
                     requests.push(Request::new(
@@ -481,17 +421,19 @@ impl Clients {
     }
 
     fn connect(&mut self, client: usize, context: &mut Context) -> usize {
-        let socket = context.sockets.len();
-        context.sockets.push(Socket {
-            machine: self.rng.index(context.plan.machines()),
-            accepted_by: None,
-            commands: VecDeque::new(),
-            replies_at: 0,
-            is_closed: false,
-        });
+        let (socket, machine) = (
+            self.connections.len(),
+            self.rng.index(context.plan.machines()),
+        );
         self.connections.push(Connection {
+            id: context.connect(machine, PLAIN_PORT, Some(Owner::Clients(socket))),
+            machine,
             client,
-            ..Connection::default()
+            input: Vec::new(),
+            pending: VecDeque::new(),
+            replies: Vec::new(),
+            answered: 0,
+            counter: 0,
         });
         self.clients[client].socket = Some(socket);
         socket
@@ -513,20 +455,21 @@ impl Clients {
     }
 
     fn send(&mut self, socket: usize, requests: Vec<Request>, context: &mut Context) {
-        let (connection, mut count) = (&mut self.connections[socket], 0);
+        let (connection, mut bytes) = (&mut self.connections[socket], Vec::new());
         for request in requests {
-            let (client, machine) = (connection.client, context.sockets[socket].machine);
+            let (client, machine) = (connection.client, connection.machine);
             context.log(|| {
                 format!("client {client}, socket {socket} to machine {machine}: {request}")
             });
-            let commands = request.commands.iter().map(OwnedArgs::new);
-            context.sockets[socket].commands.extend(commands);
-            count += request.commands.len();
+            request
+                .commands
+                .iter()
+                .for_each(|words| encode(words, &mut bytes));
             connection
                 .pending
                 .push_back((request.commands.len(), request));
         }
-        context.send_to_server(socket, MachineEvent::Commands { socket, count });
+        context.write(connection.id, bytes);
     }
 
     fn take_replies(&mut self, socket: usize, context: &mut Context) {
@@ -536,9 +479,10 @@ impl Clients {
             let Connection {
                 pending, replies, ..
             } = &mut self.connections[socket];
-            // The client has closed the socket.
             let Some((expected, _)) = pending.front_mut() else {
-                break;
+                return context.check(Err(format!(
+                    "socket {socket} gets {reply:?} without a request"
+                )));
             };
             *expected -= 1;
             replies.push(reply.clone());
@@ -585,10 +529,7 @@ impl Clients {
             _ => false,
         };
         context.count(outcome.name(), 1);
-        if context
-            .failed
-            .is_some_and(|it| it != context.sockets[socket].machine)
-        {
+        if context.failed.is_some_and(|it| it != connection.machine) {
             let is_error = |it: &&Reply| it.answered().is_none();
             let checked = replies.iter().find(is_error).map_or(Ok(()), |error| {
                 Err(format!(

@@ -1,18 +1,21 @@
-//! The simulated cluster: node ids, the initial topology, and the settings of its nodes.
+//! The simulated cluster: node ids, addresses, and the settings of its nodes.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 
 use ringfort::durability::DurabilityMode;
 use ringfort::node::os::simulated::SCALE;
-use ringfort::settings::{Builder, Settings};
-use ringfort_cluster::bootstrap::initial_topology;
-use ringfort_cluster::controller::ControllerLimits;
-use ringfort_cluster::placement::PlacementLimits;
-use ringfort_cluster::topology::{ClusterId, Node, NodePorts};
-use ringfort_cluster::{NodeId, Topology};
+use ringfort_cluster::sim::SimRng;
+use ringfort_cluster::NodeId;
 
 use crate::bugs::Bug;
-use crate::plan::{Plan, TICK_US, VOTERS};
+use crate::plan::Plan;
 
-pub const DATA_DIR: &str = "/data";
+/// It must not exist on the real disk, whose free space a node would report.
+pub const DATA_DIR: &str = "/simulated-ringfort";
+pub const CLIENT_HOST: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 1);
+pub const PLAIN_PORT: u16 = 6379;
+const PEER_PORT: u16 = 16379;
 /// The database that is a full cache. All other keys are in database 0.
 pub const CACHE_DATABASE: u16 = 1;
 
@@ -28,24 +31,13 @@ pub fn machine_of(node: NodeId) -> usize {
     (node.0 % GENERATION) as usize
 }
 
-/// A node as it describes itself. All nodes of a machine have the same address.
-pub fn describe(id: NodeId) -> Node {
-    let host = format!("machine{}", machine_of(id));
-    Node::new(id, host, NodePorts::default())
+pub fn host_of(machine: usize) -> Ipv4Addr {
+    Ipv4Addr::new(192, 0, 2, 100 + machine as u8)
 }
 
-pub fn founding_topology(plan: &Plan) -> Topology {
-    let founders = (0..plan.founders).map(|machine| describe(node_id(machine, 0)));
-    let founders: Vec<Node> = founders.collect();
-    let (first, others) = (founders[0].clone(), &founders[1..]);
-    initial_topology(
-        ClusterId(plan.seed as u128 + 1),
-        plan.founding_shards().into(),
-        VOTERS as u8,
-        first,
-        others,
-    )
-    .expect("a valid cluster")
+/// `None` for the clients' host.
+pub fn machine_at(host: Ipv4Addr) -> Option<usize> {
+    (host != CLIENT_HOST).then(|| usize::from(host.octets()[3]) - 100)
 }
 
 /// Machines have different quotas, so the smallest one decides how much the others keep.
@@ -53,8 +45,16 @@ pub fn cache_quota_bytes(machine: usize) -> usize {
     (8 + machine % 3 * 3) << 10
 }
 
-/// `life` counts the starts of the machine's process.
-pub fn settings(plan: &Plan, machine: usize, life: u64, workers: usize) -> Settings {
+pub type Flags = BTreeMap<&'static str, String>;
+
+/// The command line of a machine's next process.
+pub fn flags(plan: &Plan, machine: usize, rng: &mut SimRng) -> Flags {
+    let (host, workers) = (
+        host_of(machine).to_string(),
+        1 + rng.index(plan.workers_max),
+    );
+    let threads_per_worker = 1 + rng.index(plan.threads_per_worker_max);
+    let founders = (0..plan.founders).map(|it| format!("{}:{PEER_PORT}", host_of(it)));
     let durability = match plan.mode {
         DurabilityMode::Always => "always",
         _ => "everysec",
@@ -66,17 +66,24 @@ pub fn settings(plan: &Plan, machine: usize, life: u64, workers: usize) -> Setti
         ("shards", plan.founding_shards().to_string()),
         ("databases", "2".to_string()),
         ("workers", workers.to_string()),
-        ("threads", workers.to_string()),
+        ("threads", (workers * threads_per_worker).to_string()),
+        ("threads-min", threads_per_worker.to_string()),
+        ("bind", host.clone()),
+        ("peer-bind", host),
+        ("join", Vec::from_iter(founders).join(",")),
+        ("cluster-secret", "the secret of the simulation".into()),
+        ("protected-mode", "no".into()),
+        ("io-uring", "no".into()),
+        ("http-port", "0".into()),
+        ("auto-split", "no".into()),
+        ("replace-after", format!("{}s", plan.replace_after_seconds)),
         ("wal-segment-bytes", unscaled(plan.segment_bytes)),
         ("wal-max-bytes", unscaled(plan.log_bytes_max)),
         ("snapshot-slice-us", "50".to_string()),
-        // Commands inside scripts are timed by the real cycle counter.
-        ("slowlog-log-slower-than", "-1".to_string()),
     ];
-    flags.extend(
-        plan.settings
-            .flags(plan.seed ^ life << 32 ^ (machine as u64) << 56),
-    );
+    if machine < plan.founders {
+        flags.push(("bootstrap-expect", plan.founders.to_string()));
+    }
     if let Some(policy) = plan.cache_policy {
         let quota = cache_quota_bytes(machine);
         flags.push(("database-maxmemory", format!("{CACHE_DATABASE}={quota}")));
@@ -91,21 +98,6 @@ pub fn settings(plan: &Plan, machine: usize, life: u64, workers: usize) -> Setti
     if plan.bug == Some(Bug::DamageAccepted) {
         flags.push(("accept-data-loss", "yes".to_string()));
     }
-    let flags = flags.iter().map(|(name, value)| (*name, value.as_str()));
-    Builder::new().flags(flags).expect("valid settings").build()
-}
-
-/// Shorter than in production, so that nodes are replaced within a run.
-pub fn controller_limits(plan: &Plan) -> ControllerLimits {
-    ControllerLimits {
-        placement: PlacementLimits {
-            replace_after_ticks: plan.replace_after_ticks,
-            ..PlacementLimits::default()
-        },
-        tick_us: TICK_US,
-        node_down_after_us: 20 * TICK_US,
-        repeat_after_us: 10 * TICK_US,
-        order_timeout_us: 40 * TICK_US,
-        ..ControllerLimits::default()
-    }
+    flags.extend(plan.settings.flags(rng.next_u64()));
+    flags.into_iter().collect()
 }

@@ -1,21 +1,28 @@
-//! A machine's [`SimDisk`] as one process sees it: writes and syncs take time, the process dies
-//! inside the call in which the disk stops it, and its destructors cannot touch the disk afterwards.
+//! A machine's [`SimDisk`] as one process sees it: writes and syncs block the calling thread, and the
+//! process dies inside the call in which the disk stops it.
 
-use std::io;
+use std::io::{self, ErrorKind};
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::Arc;
 
 use ringfort::durability::{Disk, DiskFile, DiskLock, SharedFile, SimDisk};
-use ringfort::node::os::simulated::ProcessStopped;
 
-use crate::system;
+use crate::kernel::{self, Exit};
 
-/// Clones belong to the same process.
+const SYNC_US: u64 = 150;
+
+#[derive(Default)]
+pub struct DiskHealth {
+    pub write_delay_us: AtomicU64,
+    /// The current process has got an injected error.
+    pub has_failed: AtomicBool,
+}
+
 #[derive(Clone)]
 pub struct ProcessDisk {
-    disk: SimDisk,
-    is_dead: Arc<AtomicBool>,
+    pub disk: SimDisk,
+    pub health: Arc<DiskHealth>,
 }
 
 struct ProcessFile {
@@ -24,24 +31,15 @@ struct ProcessFile {
 }
 
 impl ProcessDisk {
-    pub fn new(disk: &SimDisk) -> Self {
-        Self {
-            disk: disk.clone(),
-            is_dead: Arc::default(),
-        }
-    }
-
-    pub fn end_process(&self) {
-        self.is_dead.store(true, Relaxed);
-    }
-
     fn call<T>(&self, call: impl FnOnce(&SimDisk) -> io::Result<T>) -> io::Result<T> {
-        if self.is_dead.load(Relaxed) || std::thread::panicking() {
-            return Err(io::Error::other("the process has ended"));
+        let (result, is_stopped) = (call(&self.disk), self.disk.is_stopped());
+        let is_injected =
+            |it: &io::Error| matches!(it.kind(), ErrorKind::Other | ErrorKind::StorageFull);
+        if is_stopped || result.as_ref().is_err_and(is_injected) {
+            self.health.has_failed.store(true, Relaxed);
         }
-        let result = call(&self.disk);
-        if self.disk.is_stopped() {
-            std::panic::resume_unwind(Box::new(ProcessStopped));
+        if is_stopped {
+            kernel::exit(Exit::StoppedByDisk);
         }
         result
     }
@@ -92,7 +90,9 @@ impl Disk for ProcessDisk {
 
 impl DiskFile for ProcessFile {
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<usize> {
-        system::wait_for_write();
+        if let delay_us @ 1.. = self.disk.health.write_delay_us.load(Relaxed) {
+            kernel::sleep(delay_us);
+        }
         self.disk.call(|_| self.file.write_at(offset, bytes))
     }
 
@@ -101,7 +101,7 @@ impl DiskFile for ProcessFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        system::wait_for_sync();
+        kernel::sleep(SYNC_US);
         self.disk.call(|_| self.file.sync())
     }
 

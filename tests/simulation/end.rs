@@ -9,7 +9,9 @@ use ringfort_cluster::{Index, NodeId, ReplicaId, ShardId};
 
 use crate::clients::contents;
 use crate::cluster::{cache_quota_bytes, CACHE_DATABASE};
-use crate::plan::{SECOND, VOTERS};
+use crate::context::Event;
+use crate::plan::{MILLISECOND, SECOND, TICK_US, VOTERS};
+use crate::process::Process;
 use crate::simulation::Simulation;
 
 /// After the last fault every request is answered within this time.
@@ -18,9 +20,13 @@ const ANSWERS_WITHIN: u64 = 16 * SECOND;
 const SETTLES_WITHIN: u64 = 40 * SECOND;
 
 impl Simulation {
-    /// Whether the run is over.
-    pub fn has_ended(&mut self) -> bool {
+    /// Ends the run, or checks again later.
+    pub fn end_if_settled(&mut self) {
         let calm_for = self.context.now() - self.context.calm_since.expect("faults have ended");
+        let is_hidden = |it: &Process| it.shared.is_some() && !it.is_inspectable();
+        if calm_for <= SETTLES_WITHIN && self.processes().any(is_hidden) {
+            return self.context.agenda.after(MILLISECOND, Event::End);
+        }
         for (queue, key) in self.clients.awaited_queues() {
             // A push to a list that has elements could hide a lost wake-up.
             let has_key = |shard: &Shard| {
@@ -36,21 +42,23 @@ impl Simulation {
             None => (self.unsettled(), SETTLES_WITHIN),
         };
         match problem {
-            Some(_) if calm_for <= limit => return false,
+            Some(_) if calm_for <= limit => {
+                return self.context.agenda.after(4 * TICK_US, Event::End)
+            }
             Some(problem) => self.context.check(Err(format!("no progress: {problem}"))),
             None => {
-                let oracle = &self.context.oracle;
+                let probe = self.context.probe;
                 self.map_replicas(|shard| {
                     if shard.applied().0 > Index::ZERO {
-                        oracle.borrow_mut().check_complete(shard);
+                        probe.state().oracle.check_complete(shard);
                     }
                 });
-                let violation = oracle.borrow_mut().violation.take();
+                let violation = probe.state().oracle.violation.take();
                 self.context.check(violation.map_or(Ok(()), Err));
                 self.compare_final_data();
             }
         }
-        true
+        self.has_ended = true;
     }
 
     /// Compares the leaders' data with that of the swarm's reference.
@@ -77,8 +85,8 @@ impl Simulation {
         };
         for node in self.nodes.iter().filter(|node| node.life > 0) {
             let machine = node.machine;
-            let Some(process) = &node.process else {
-                return Some(format!("machine {machine} is down"));
+            let Some(process) = node.process.as_ref().filter(|it| it.is_serving()) else {
+                return Some(format!("machine {machine} does not serve"));
             };
             if !topology.nodes.contains_key(&node.id()) {
                 return Some(format!("machine {machine} is not a member"));
@@ -110,7 +118,7 @@ impl Simulation {
             (it.replica.shard() == group).then(|| it.databases.keyspace(CACHE_DATABASE).bytes())
         });
         sizes.into_iter().flatten().max() > Some(cache_quota_bytes(0) / 2)
-            && self.processes().any(|it| it.lacks_room_for(group))
+            && self.processes().any(|it| it.reports_lack_of_room())
     }
 
     /// Without a placement, only the replicas that run have to agree.

@@ -3,16 +3,19 @@
 use std::io::ErrorKind;
 
 use ringfort::durability::{DiskCall, DurabilityMode};
+use ringfort::node::raft;
+use ringfort_cluster::controller::{Order, Task};
 use ringfort_cluster::sim::{Micros, NetworkSettings, Shape};
 
 use crate::bugs::Bug;
-use crate::context::{Event, ProcessId, Timer};
-use crate::driver::Process;
+use crate::cluster::machine_of;
+use crate::context::Event;
 use crate::plan::{Fault, MILLISECOND, SECOND};
+use crate::process::Process;
 use crate::simulation::Simulation;
 
-/// The server's limit for handing leaderships over and taking leave of the other nodes.
-const SHUTDOWN_US_MAX: Micros = 4 * SECOND;
+/// With [`Plan::has_false_alarms`](crate::plan::Plan), a worker gets one about each peer this rarely.
+const TICKS_PER_FALSE_ALARM: u64 = 25;
 
 impl Simulation {
     pub fn inject_fault(&mut self) {
@@ -80,19 +83,13 @@ impl Simulation {
 
     /// Ends a process, and starts another one later. False if there is none.
     pub fn crash_and_restart(&mut self, machine: usize, power_cut: bool) -> bool {
-        let Some(process) = &self.nodes[machine].process else {
+        if self.nodes[machine].process.is_none() {
             return false;
-        };
-        // A process that is ahead of the agenda has lived until then.
-        let at = process.system.now().max(self.context.now()) + self.restart_delay();
+        }
+        let at = self.context.now() + self.restart_delay();
         self.nodes[machine].crash(power_cut, &mut self.context);
         self.context.agenda.at(at, Event::Start { machine });
         true
-    }
-
-    pub fn schedule_start(&mut self, machine: usize) {
-        let delay = self.restart_delay();
-        self.context.agenda.after(delay, Event::Start { machine });
     }
 
     fn restart_delay(&mut self) -> Micros {
@@ -130,32 +127,14 @@ impl Simulation {
     }
 
     fn begin_shutdown(&mut self, machine: usize) -> bool {
-        let Some(listener) = self.context.listeners[machine] else {
-            return false;
-        };
-        let deadline = self.context.now() + SHUTDOWN_US_MAX;
-        let event = Event::Process(listener.process, Timer::Shutdown { deadline });
-        self.context.agenda.after(1, event);
-        true
-    }
-
-    pub fn continue_shutdown(&mut self, id: ProcessId, deadline: Micros) {
-        let Some(is_done) = self.step(id.machine, |process, _| process.hand_over()) else {
-            return;
-        };
-        if !is_done && self.context.now() < deadline {
-            let event = Event::Process(id, Timer::Shutdown { deadline });
-            return self.context.agenda.after(20 * MILLISECOND, event);
-        }
-        self.context
-            .log(|| format!("machine {} stops cleanly", id.machine));
-        self.step(id.machine, Process::stop);
-        self.crash_and_restart(id.machine, false);
+        let process = self.nodes[machine].process.as_mut();
+        process.map(Process::terminate).is_some()
     }
 
     fn flip_bit(&mut self, machine: usize) -> bool {
         let process = self.nodes[machine].process.as_ref();
-        let Some(process) = process.filter(|_| self.may_forget(machine)) else {
+        let Some(process) = process.filter(|it| it.is_inspectable() && self.may_forget(machine))
+        else {
             return false;
         };
         let last_segments = process.last_segments();
@@ -169,31 +148,95 @@ impl Simulation {
 
     fn wipe(&mut self, machine: usize) -> bool {
         let process = self.nodes[machine].process.as_ref();
-        let Some(process) = process.filter(|_| self.may_forget(machine)) else {
+        if !process.is_some_and(Process::is_inspectable) || !self.may_forget(machine) {
             return false;
-        };
-        let mut state = process.shared.cluster_state().state();
-        let resurrected = match self.context.plan.bug {
-            Some(Bug::WipedVoterReturns) => state.founding.is_some().then(|| {
-                state.topology = None;
-                state
-            }),
-            Some(Bug::ReplicaIdReused) => {
-                state.founding = None;
-                Some(state)
-            }
-            _ => None,
-        };
+        }
         self.crash_and_restart(machine, true);
         let node = &mut self.nodes[machine];
-        let generation = node.generation + u64::from(resurrected.is_none());
-        node.replace_disk(generation, &mut self.context);
-        node.resurrected = resurrected;
-        true
+        let Some(bug @ (Bug::WipedVoterReturns | Bug::ReplicaIdReused)) = self.context.plan.bug
+        else {
+            node.replace_disk(node.generation + 1, &mut self.context);
+            return true;
+        };
+        let mut state = node.cluster_state().state();
+        match bug {
+            Bug::WipedVoterReturns => state.topology = None,
+            _ => state.founding = None,
+        }
+        node.replace_disk(node.generation, &mut self.context);
+        node.cluster_state().change(|new| *new = state).is_ok()
+    }
+
+    /// Tells workers that other processes have ended, which may be untrue.
+    pub fn raise_false_alarms(&mut self, machine: usize) {
+        let (node, context) = (&self.nodes[machine], &mut self.context);
+        let Some(shared) = node.shared().filter(|_| !node.is_stalled(context.now())) else {
+            return;
+        };
+        for other in self.nodes.iter().filter(|it| it.machine != machine) {
+            let is_refused =
+                context.plan.refuses_when_cut && !context.connects(machine, other.machine);
+            for worker in 0..shared.workers() {
+                if is_refused
+                    || context.plan.has_false_alarms && context.rng.one_in(TICKS_PER_FALSE_ALARM)
+                {
+                    let id = other.id();
+                    shared.task(worker, move |it| {
+                        raft::liveness::node_is_gone(&mut it.cx, id)
+                    });
+                }
+            }
+        }
+    }
+
+    /// A leader has begun to change its voters. The network parts before all replicas know of it.
+    pub fn cut_during_change(&mut self, machine: usize, order: &Order) {
+        let Task::ChangeVoters { promote, .. } = &order.task else {
+            return;
+        };
+        let Some(topology) = self
+            .newest_topology()
+            .filter(|_| self.context.plan.cuts_changes)
+        else {
+            return;
+        };
+        let place = topology.place_or_parents(order.shard);
+        let promoted = promote.iter().filter_map(|id| place?.node_of(*id));
+        let machines = promoted.fold(1 << machine, |all, node| all | 1 << machine_of(node));
+        let within_us = 1 << self.context.rng.between(9, 14);
+        let delay = self.context.rng.below(within_us);
+        self.context.agenda.after(delay, Event::Split { machines });
+    }
+
+    /// Orders every leader on a machine to hand over to a random voter. False if there is none.
+    fn transfer_leaderships(&mut self, machine: usize) -> bool {
+        let (node, rng) = (&self.nodes[machine], &mut self.context.rng);
+        let mut has_ordered = false;
+        let order_all = |worker: &mut ringfort::node::Worker| {
+            for shard in worker.cx.shards.iter().filter(|it| it.leads()) {
+                let (replica, voters) = (&shard.replica, &shard.membership.voters);
+                let to = voters[rng.index(voters.len())];
+                let order = Order {
+                    to: node.id(),
+                    shard: replica.shard(),
+                    term: replica.term(),
+                    based_on: replica.epoch(),
+                    task: Task::TransferLeader(to),
+                };
+                (worker.cx.shared).task(worker.cx.number, move |it| {
+                    _ = raft::meta::execute_order(it, &order)
+                });
+                has_ordered |= to != replica.id();
+            }
+        };
+        if let Some(process) = &node.process {
+            process.map_workers(order_all);
+        }
+        has_ordered
     }
 
     fn transfer(&mut self, fault: Fault, machine: usize) -> bool {
-        if self.is_busy(machine) || self.step(machine, Process::transfer_leaderships) != Some(true)
+        if self.nodes[machine].is_stalled(self.context.now()) || !self.transfer_leaderships(machine)
         {
             return false;
         }
@@ -261,6 +304,7 @@ impl Simulation {
             late_per_mille: context.rng.below(100),
             late_us_max: 6 * SECOND,
         };
+        context.probe.state().intercepts_raft = true;
         self.relieve_within(8 * SECOND, Fault::BadNetwork, 0);
         true
     }
@@ -270,7 +314,7 @@ impl Simulation {
         let longest = 1 << rng.between(10, 32);
         let by_us = rng.between(1, longest) as i64;
         let by_us = if rng.one_in(2) { by_us } else { -by_us };
-        self.nodes[machine].clock.jump(by_us);
+        self.nodes[machine].step_clock(by_us);
         true
     }
 
@@ -308,7 +352,6 @@ impl Simulation {
             Fault::CrashInDiskCall => disk.stop_at_call(rng.between(1, 40)),
             Fault::FullDisk => {
                 disk.set_capacity(disk.used() + rng.below(8 * 1024));
-                node.is_full = true;
                 self.relieve_within(6 * SECOND, fault, machine);
             }
             _ if node.process.is_none() => return false,
@@ -316,7 +359,7 @@ impl Simulation {
             Fault::FailedWrite => disk.fail(DiskCall::Write, rng.below(6), ErrorKind::Other),
             Fault::ShortWrites => disk.set_short_writes(true),
             _ => {
-                node.write_delay_us = MILLISECOND << rng.between(2, 11);
+                node.set_write_delay(MILLISECOND << rng.between(2, 11));
                 self.relieve_within(6 * SECOND, fault, machine);
             }
         }
@@ -335,12 +378,12 @@ impl Simulation {
         context.log(|| format!("{fault:?} ends"));
         match fault {
             Fault::Partition => context.network.links.set(Shape::Whole, 0),
-            Fault::BadNetwork => context.network.settings = context.plan.network,
-            Fault::FullDisk => {
-                node.disk.set_capacity(u64::MAX);
-                node.is_full = false;
+            Fault::BadNetwork => {
+                context.network.settings = context.plan.network;
+                context.probe.state().intercepts_raft = false;
             }
-            _ => node.write_delay_us = 0,
+            Fault::FullDisk => node.disk.set_capacity(u64::MAX),
+            _ => node.set_write_delay(0),
         }
     }
 
@@ -352,7 +395,7 @@ impl Simulation {
         self.relieve(Fault::BadNetwork, 0);
         for node in &mut self.nodes {
             node.disk.set_capacity(u64::MAX);
-            (node.is_full, node.write_delay_us) = (false, 0);
+            node.set_write_delay(0);
             node.paused_until = node.paused_until.min(now + SECOND);
         }
         self.context.log(|| "all faults have ended".to_string());

@@ -1,4 +1,4 @@
-//! The deterministic simulation of a cluster: real workers on simulated clocks, networks and disks,
+//! The deterministic simulation of a cluster: whole nodes on a simulated operating system,
 //! with injected faults. `README.md` says what it covers and how to run it.
 
 mod bugs;
@@ -6,24 +6,28 @@ mod campaign;
 mod clients;
 mod cluster;
 mod context;
-mod control_plane;
 mod disk;
-mod driver;
 mod end;
 mod faults;
-mod links;
+mod isolation;
+mod kernel;
 mod losses;
+mod network;
 mod node;
+mod operator;
 mod oracle;
 mod plan;
+mod probe;
+mod process;
 mod simulation;
 mod swarm_settings;
-mod system;
 mod users;
 
+use std::sync::Mutex;
+
 use bugs::Bug;
-use campaign::{campaign, run};
-use plan::{Fault, Plan};
+use campaign::{on_all_cores, Kind, Runner, Summary};
+use plan::Fault;
 
 /// Seeds of an ordinary test run.
 const SEEDS: u64 = 44;
@@ -46,7 +50,7 @@ const MUST_HAPPEN: &[&str] = &[
     "ticks of idle lease holders",
     "expiries seen",
     "fast-path writes",
-    "forward frames",
+    "clean stops",
     "sessions settled",
     "reads logged",
     "transactions",
@@ -89,64 +93,49 @@ fn chosen_bug() -> Option<Bug> {
     Some(*bug.unwrap_or_else(|| panic!("there is no deliberate bug {name:?}")))
 }
 
-/// `scripts/sim.sh` chooses other seeds through `RINGFORT_SIM_SEEDS` and `RINGFORT_SIM_FIRST`.
-#[test]
-fn no_seed_loses_an_acknowledged_write_or_shows_a_stale_one() {
-    let seeds = number("RINGFORT_SIM_SEEDS").unwrap_or(SEEDS);
+/// Runs the seeds that `scripts/sim.sh` has chosen, or the first `count`. A single seed is verbose.
+/// Returns the summary if at least `count` have run.
+fn run_seeds(kind: Kind, count: u64, command: &str) -> Option<Summary> {
+    let runner = Runner::new();
+    let seeds = number("RINGFORT_SIM_SEEDS").unwrap_or(count);
     let first = number("RINGFORT_SIM_FIRST").unwrap_or(1);
     if seeds == 1 {
-        return print_story(Plan::new(first, chosen_bug()));
+        let report = runner.run(kind, first, true, 0);
+        println!("seed {first}: trace {:016x}", report.trace);
+        assert_eq!(report.failure, None, "seed {first}");
+        return None;
     }
-    let summary = campaign(first, seeds, None, FAILURES_MAX);
-    summary.print();
+    let summary = runner.campaign(kind, first..first + seeds, FAILURES_MAX);
+    summary.print(command);
     assert!(summary.failures.is_empty(), "see above");
-    if seeds >= SEEDS {
-        for fault in Fault::DRAWN {
-            assert!(
-                summary.faults.contains_key(fault),
-                "{fault:?} never occurred"
-            );
-        }
-        for name in MUST_HAPPEN {
-            assert!(summary.totals.get(name) > Some(&0), "{name}: none");
+    (seeds >= count).then_some(summary)
+}
+
+#[test]
+fn no_seed_loses_an_acknowledged_write_or_shows_a_stale_one() {
+    let kind = chosen_bug().map_or(Kind::Ordinary, Kind::With);
+    if let Some(summary) = run_seeds(kind, SEEDS, "scripts/sim.sh 1") {
+        let faults = Fault::DRAWN.iter().map(|fault| format!("{fault:?}"));
+        for name in faults.chain(MUST_HAPPEN.iter().map(|it| it.to_string())) {
+            assert!(summary.totals.get(&name) > Some(&0), "{name}: none");
         }
     }
 }
 
 #[test]
 fn the_clients_of_other_machines_get_no_error_when_one_fails() {
-    let seeds = number("RINGFORT_SIM_SEEDS").unwrap_or(SINGLE_FAILURE_SEEDS);
-    let first = number("RINGFORT_SIM_FIRST").unwrap_or(1);
-    if seeds == 1 {
-        return print_story(Plan::with_single_failures(first));
-    }
-    let failure = |seed| {
-        let failure = run(Plan::with_single_failures(seed), false).failure?;
-        Some(format!(
-            "{failure}\n    scripts/sim.sh --single-failures 1 {seed}"
-        ))
-    };
-    let failures = (first..first + seeds).filter_map(failure);
-    let failures: Vec<String> = failures.take(FAILURES_MAX).collect();
-    assert!(failures.is_empty(), "{}", failures.join("\n"));
-}
-
-fn print_story(plan: Plan) {
-    let seed = plan.seed;
-    println!("{plan:?}");
-    let report = run(plan, true);
-    report.story.iter().for_each(|line| println!("{line}"));
-    println!("seed {seed}: trace {:016x}", report.trace);
-    if let Some(failure) = report.failure {
-        panic!("seed {seed}: {failure}");
-    }
+    run_seeds(
+        Kind::SingleFailures,
+        SINGLE_FAILURE_SEEDS,
+        "scripts/sim.sh --single-failures 1",
+    );
 }
 
 #[test]
 fn the_same_seed_gives_the_same_trace() {
+    let runner = Runner::new();
     let traces = [3, 14].map(|seed| {
-        // Keeping the story must not change the run.
-        let [one, two] = [false, seed == 3].map(|story| run(Plan::new(seed, None), story));
+        let [one, two] = [0, 1].map(|core| runner.run(Kind::Ordinary, seed, false, core));
         assert_eq!(one.trace, two.trace, "seed {seed}");
         assert_eq!(one.totals, two.totals, "seed {seed}");
         one.trace
@@ -157,34 +146,27 @@ fn the_same_seed_gives_the_same_trace() {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "scripts/sim.sh --bugs runs it, optimized")]
 fn each_deliberate_bug_is_found() {
-    let mut missed = Vec::new();
-    let mut bugs = chosen_bug().map_or(Bug::ALL.to_vec(), |bug| vec![bug]);
-    if number("RINGFORT_SIM_SHORT").is_some() {
-        // These take more seeds than all others together.
-        bugs.retain(|bug| !matches!(bug, Bug::ReadNotLogged | Bug::LostVoteTakenForRefusal));
-    }
-    for bug in bugs {
-        let summary = campaign(
-            1,
-            number("RINGFORT_SIM_SEEDS").unwrap_or(BUG_SEEDS_MAX),
-            Some(bug),
-            1,
-        );
-        match summary.failures.first() {
-            Some((seed, failure)) => {
-                let what = failure.lines().next().unwrap_or_default();
-                println!("found {bug:?} with seed {seed}: {what}");
-                // The bug must be the cause, not the plan that provokes it.
-                let mut plan = Plan::new(*seed, Some(bug));
-                plan.bug = None;
-                assert_eq!(
-                    run(plan, false).failure,
-                    None,
-                    "seed {seed} without {bug:?}"
+    let runner = Runner::new();
+    let bugs = chosen_bug().map_or(Bug::ALL.to_vec(), |bug| vec![bug]);
+    let seeds = number("RINGFORT_SIM_SEEDS").unwrap_or(BUG_SEEDS_MAX);
+    let problems = Mutex::new(Vec::new());
+    on_all_cores(bugs.into_iter(), |bug, core| {
+        let failure = |kind, seed| runner.run(kind, seed, false, core).failure;
+        let found = (1..=seeds).find_map(|seed| Some((seed, failure(Kind::With(bug), seed)?)));
+        let problem = match found {
+            Some((seed, what)) => {
+                println!(
+                    "found {bug:?} with seed {seed}: {}",
+                    what.lines().next().unwrap_or_default()
                 );
+                // The bug must be the cause, not the plan that provokes it.
+                failure(Kind::Without(bug), seed)
+                    .map(|it| format!("seed {seed} fails without {bug:?}: {it}"))
             }
-            None => missed.push(bug),
-        }
-    }
-    assert!(missed.is_empty(), "not found: {missed:?}");
+            None => Some(format!("{bug:?} was not found")),
+        };
+        problems.lock().expect("no panic").extend(problem);
+    });
+    let problems = problems.into_inner().expect("no panic");
+    assert!(problems.is_empty(), "{}", problems.join("\n"));
 }

@@ -1,27 +1,24 @@
 //! One simulated machine: a disk that outlives its processes, a clock, and the current process.
 
-use std::panic::{catch_unwind, resume_unwind, AssertUnwindSafe};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
 
-use ringfort::durability::{
-    node_identity, Disk, DurabilityMode, PersistentNodeState, SharedDisk, SimDisk,
-};
-use ringfort::node::os::simulated::ProcessStopped;
-use ringfort::node::recovery::{found, open_directory_on, Directory};
-use ringfort::settings::Startup;
-use ringfort_cluster::bootstrap::Founding;
+use ringfort::durability::{node_identity, Disk, DurabilityMode, SharedDisk, SimDisk, StateKeeper};
+use ringfort::node::os::simulated::Machine;
+use ringfort::node::Shared;
 use ringfort_cluster::sim::{Clock, Micros};
-use ringfort_cluster::{NodeId, Topology};
+use ringfort_cluster::NodeId;
 
-use crate::cluster::{describe, founding_topology, node_id, settings, DATA_DIR};
-use crate::context::{Context, Listener, ProcessId};
-use crate::disk::ProcessDisk;
-use crate::driver::Process;
-use crate::system::System;
+use crate::cluster::{flags, node_id, DATA_DIR};
+use crate::context::Context;
+use crate::disk::{DiskHealth, ProcessDisk};
+use crate::kernel;
+use crate::process::Process;
 
-/// The wall clocks start within 50 seconds after this.
-const EPOCH_US: u64 = 1_700_000_000_000_000;
+/// The wall clocks start shortly after this.
+pub const EPOCH_US: u64 = 1_700_000_000_000_000;
 
 pub struct SimNode {
     pub machine: usize,
@@ -29,41 +26,16 @@ pub struct SimNode {
     pub clock: Clock,
     /// Counts the disks that it has lost.
     pub generation: u64,
-    /// Counts its attempts to start a process.
+    /// Counts its processes.
     pub life: u64,
     boot: u64,
     pub process: Option<Process>,
-    /// The topology with which the cluster has admitted this node.
-    pub admitted_by: Option<Arc<Topology>>,
-    /// What a deliberate bug puts on the disk that replaces a lost one.
-    pub resurrected: Option<PersistentNodeState>,
     pub paused_until: Micros,
-    pub write_delay_us: Micros,
+    disk_health: Arc<DiskHealth>,
     /// A bit on its disk has flipped, and no process has started since.
     pub is_damaged: bool,
-    /// It has refused to start, and was right to.
+    /// Its node was removed or has refused to start, and it waits for an empty disk.
     pub is_gone: bool,
-    pub is_full: bool,
-    /// It will get a new disk soon.
-    pub is_to_be_rebuilt: bool,
-}
-
-/// Why no process has started.
-pub enum NoStart {
-    /// The disk is full, or has stopped the process.
-    Disk,
-    NotAdmitted,
-    /// With the message to the operator.
-    Refused(String),
-}
-
-/// Runs code of the node. `None` if it has stopped its process.
-pub fn unless_stopped<T>(run: impl FnOnce() -> T) -> Option<T> {
-    match catch_unwind(AssertUnwindSafe(run)) {
-        Ok(value) => Some(value),
-        Err(panic) if panic.is::<ProcessStopped>() => None,
-        Err(panic) => resume_unwind(panic),
-    }
 }
 
 impl SimNode {
@@ -73,19 +45,18 @@ impl SimNode {
         Self {
             machine,
             disk: new_disk(node_id(machine, 0), context),
-            clock: Clock::new(drift, EPOCH_US + context.rng.below(50_000_000)),
+            clock: Clock::new(
+                drift,
+                EPOCH_US + context.rng.below(context.plan.clock_skew_us),
+            ),
             generation: 0,
             life: 0,
             boot: 0,
             process: None,
-            admitted_by: None,
-            resurrected: None,
             paused_until: 0,
-            write_delay_us: 0,
+            disk_health: Arc::default(),
             is_damaged: false,
             is_gone: false,
-            is_full: false,
-            is_to_be_rebuilt: false,
         }
     }
 
@@ -93,59 +64,55 @@ impl SimNode {
         node_id(self.machine, self.generation)
     }
 
-    /// Starts a process on what the disk holds.
-    pub fn start(&mut self, context: &mut Context) -> Result<(), NoStart> {
-        self.life += 1;
-        let (machine, life) = (self.machine, self.life);
-        let id = ProcessId { machine, life };
-        let system = System::new(self.boot, context.rng.next_u64(), self.clock);
-        let is_forced = context.plan.two_phase_machines & 1 << machine != 0;
-        system.machine.forces_two_phase_commit.set(is_forced);
-        system.enter(self.clock, context.now(), 0);
-        let workers = 1 + context.rng.index(context.plan.workers_max);
-        let settings = settings(&context.plan, machine, life, workers);
-        let disk = ProcessDisk::new(&self.disk);
-        let started = unless_stopped(|| {
-            let (directory, topology) = self.open(&disk, settings.startup(), context)?;
-            let loaded = Process::load(id, system, disk, settings, directory, topology);
-            loaded.map_err(refused)
-        });
-        let process = match started {
-            Some(Ok(process)) => process,
-            None => return Err(NoStart::Disk),
-            Some(Err(NoStart::Refused(_))) if self.is_full => return Err(NoStart::Disk),
-            Some(Err(no_start)) => return Err(no_start),
-        };
-        process.check_recovered(context);
-        let node = self.id();
-        context.listeners[machine] = Some(Listener { process: id, node });
-        (self.is_damaged, self.paused_until) = (false, 0);
-        self.process = Some(process);
-        Ok(())
+    /// Of its process, once that has loaded its data.
+    pub fn shared(&self) -> Option<&Arc<Shared>> {
+        self.process.as_ref()?.shared.as_ref()
     }
 
-    /// Stands in for the bootstrap protocol: founders adopt a given topology, others wait for one.
-    fn open(
-        &mut self,
-        disk: &ProcessDisk,
-        startup: &Startup,
-        context: &Context,
-    ) -> Result<(Directory, Arc<Topology>), NoStart> {
-        let directory = open_directory_on(Arc::new(disk.clone()), startup).map_err(refused)?;
-        if let Some(state) = self.resurrected.take() {
-            directory.save_state(&state).map_err(refused)?;
+    /// Starts a process on what the disk holds, unless there is one.
+    pub fn start(&mut self, context: &mut Context) {
+        if self.process.is_some() || self.is_gone {
+            return;
         }
-        let is_founder = self.generation == 0 && self.machine < context.plan.founders;
-        let topology = match directory.topology().map_err(refused)? {
-            Some(topology) => Arc::new(topology),
-            None if is_founder => {
-                let founding = Founding::Adopt(Box::new(founding_topology(&context.plan)));
-                let founded = found(&directory, describe(self.id()), founding, startup);
-                Arc::new(founded.map_err(refused)?)
-            }
-            None => self.admitted_by.clone().ok_or(NoStart::NotAdmitted)?,
-        };
-        Ok((directory, topology))
+        let machine = self.machine;
+        (self.life, self.paused_until, context.is_off[machine]) = (self.life + 1, 0, false);
+        context.log(|| format!("machine {machine} starts as node {}", self.id()));
+        context.count("starts", 1);
+        let (disk, health) = (self.disk.clone(), self.disk_health.clone());
+        health.has_failed.store(false, Relaxed);
+        let disk = Arc::new(ProcessDisk { disk, health });
+        let system = Machine::new(disk, format!("boot {}", self.boot), context.rng.next_u64());
+        let is_forced = context.plan.two_phase_machines & 1 << machine != 0;
+        system.forces_two_phase_commit.set(is_forced);
+        let flags = flags(&context.plan, machine, &mut context.rng);
+        self.process = Some(Process::start(machine, system, self.clock, flags));
+    }
+
+    pub fn step_clock(&mut self, by_us: i64) {
+        self.clock.jump(by_us);
+        if let Some(process) = &self.process {
+            kernel::with(|it| it.set_clock(process.pid, self.clock));
+        }
+    }
+
+    pub fn set_write_delay(&self, delay_us: Micros) {
+        self.disk_health.write_delay_us.store(delay_us, Relaxed);
+    }
+
+    /// Whether it is paused, or has a slow disk.
+    pub fn is_stalled(&self, now: Micros) -> bool {
+        self.paused_until > now || self.disk_health.write_delay_us.load(Relaxed) > 0
+    }
+
+    pub fn disk_has_failed(&self) -> bool {
+        self.disk_health.has_failed.load(Relaxed)
+    }
+
+    /// The file `cluster-state`. No process may be running.
+    pub fn cluster_state(&self) -> Arc<StateKeeper> {
+        let disk: SharedDisk = Arc::new(self.disk.clone());
+        let opened = StateKeeper::open(&disk, Path::new(DATA_DIR), self.id());
+        opened.expect("an intact file").0
     }
 
     /// Ends the process, if there is one. With `power_cut` the machine restarts too.
@@ -153,7 +120,7 @@ impl SimNode {
         if let Some(process) = self.process.take() {
             process.kill(context);
         }
-        context.listeners[self.machine] = None;
+        context.is_off[self.machine] |= power_cut;
         if !power_cut {
             return self.disk.process_crash();
         }
@@ -169,18 +136,17 @@ impl SimNode {
         context.losses.loses(self.machine);
         self.generation = generation;
         self.disk = new_disk(self.id(), context);
-        (self.is_damaged, self.is_gone, self.is_full) = (false, false, false);
-        (self.is_to_be_rebuilt, self.admitted_by) = (false, None);
+        (self.is_damaged, self.is_gone) = (false, false);
     }
 
     /// Flips a bit where recovery cannot mistake it for a torn write: in a snapshot, or in a log
     /// segment before the one that holds the last record.
-    pub fn flip_bit(&mut self, last_segments: &[u64], context: &mut Context) -> bool {
+    pub fn flip_bit(&mut self, last_segments: &BTreeMap<u64, u64>, context: &mut Context) -> bool {
         let is_closed = |name: &str| {
             let mut parts = name.trim_end_matches(".log").split('-').skip(1);
             let mut number = || parts.next()?.parse::<u64>().ok();
             let (worker, sequence) = (number()?, number()?);
-            Some(sequence < *last_segments.get(worker as usize)?)
+            Some(sequence < *last_segments.get(&worker)?)
         };
         let mut files: Vec<(PathBuf, u64)> = Vec::new();
         for dir in ["wal", "snapshots"] {
@@ -210,8 +176,4 @@ fn new_disk(id: NodeId, context: &mut Context) -> SimDisk {
     let shared: SharedDisk = Arc::new(disk.clone());
     node_identity(&shared, Path::new(DATA_DIR), None, || Ok(id.0)).expect("a new disk works");
     disk
-}
-
-fn refused(error: impl std::fmt::Display) -> NoStart {
-    NoStart::Refused(error.to_string())
 }

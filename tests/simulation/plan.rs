@@ -5,6 +5,7 @@ use ringfort::durability::DurabilityMode;
 use ringfort_cluster::sim::{Micros, NetworkSettings, SimRng};
 
 use crate::bugs::Bug;
+use crate::kernel::KernelSettings;
 use crate::swarm_settings::DrawnSettings;
 
 /// Voters of every group.
@@ -111,6 +112,8 @@ pub struct Plan {
     pub spares: usize,
     /// Each process draws its number of workers, up to this.
     pub workers_max: usize,
+    pub threads_per_worker_max: usize,
+    pub kernel: KernelSettings,
     /// The workloads spread their keys over this many equal ranges of slots.
     pub shards: u16,
     /// Shards that are split during the run. The cluster is founded with fewer, and the first splits
@@ -121,6 +124,8 @@ pub struct Plan {
     /// Clients of those keys and of the transactions. Other workloads have their own.
     pub clients: usize,
     pub mode: DurabilityMode,
+    /// An early fault meets the bootstrap.
+    pub first_fault_at: Micros,
     /// The end of the faults.
     pub calm_at: Micros,
     /// The mean time between faults.
@@ -137,8 +142,8 @@ pub struct Plan {
     pub has_false_alarms: bool,
     /// A partition refuses connections, as a firewall may, so the other side takes a process for dead.
     pub refuses_when_cut: bool,
-    /// A paused process still answers liveness probes, as one with a busy worker does.
-    pub answers_probes: bool,
+    /// A pause stops only the workers' main threads, so the process still answers liveness probes.
+    pub pauses_only_workers: bool,
     pub has_transactions: bool,
     /// A bit mask of the machines that coordinate all transactions by two-phase commit.
     pub two_phase_machines: u32,
@@ -174,8 +179,10 @@ pub struct Plan {
     pub idle_us: Micros,
     /// How much faster or slower than true time a clock may run.
     pub drift_ppm: u64,
+    /// How far apart the wall clocks may be at the start.
+    pub clock_skew_us: Micros,
     /// A node that is silent for this long is replaced.
-    pub replace_after_ticks: u64,
+    pub replace_after_seconds: u64,
     pub segment_bytes: u64,
     /// Snapshots are written when a node's log is longer than this.
     pub log_bytes_max: u64,
@@ -184,13 +191,7 @@ pub struct Plan {
 impl Plan {
     pub fn new(seed: u64, bug: Option<Bug>) -> Self {
         let mut rng = SimRng::new(seed ^ 0x5EED);
-        // A narrowed plan replaces its faults. Its other draws must not shift with the kinds that
-        // were added later, because some bugs show in few seeds.
-        let is_narrowed =
-            bug.is_some_and(|it| !matches!(it, Bug::BatchTakesFirstName | Bug::ReadOvertakesRead));
-        let is_later = |it: &Fault| matches!(it, Fault::PauseOfAll | Fault::LinkReset);
         let drawn = Fault::DRAWN.iter().copied();
-        let drawn = drawn.filter(|it| !(is_narrowed && is_later(it)));
         let mut faults: Vec<Fault> = drawn.filter(|_| rng.one_in(3)).collect();
         faults.push(Fault::DRAWN[rng.index(Fault::DRAWN.len())]);
         // Many attempts at a fault are not possible. Each kind is frequent in one of any 23
@@ -217,7 +218,7 @@ impl Plan {
             are_consumers_patient: false,
             cuts_changes: rng.one_in(4),
             has_false_alarms: rng.one_in(2),
-            answers_probes: rng.one_in(2),
+            pauses_only_workers: rng.one_in(2),
             has_transactions: rng.one_in(2),
             has_counter: rng.one_in(3),
             consumers: [0, 0, 0, 1, 2, 3][rng.index(6)],
@@ -229,7 +230,7 @@ impl Plan {
             },
             think_us: rng.between(30, 300) * MILLISECOND,
             drift_ppm: [200, 200, DRIFT_PPM_MAX][rng.index(3)],
-            replace_after_ticks: [60, 100, 100_000][rng.index(3)],
+            replace_after_seconds: [5, 6, 300][rng.index(3)],
             segment_bytes: rng.between(4, 24) * 1024,
             log_bytes_max: rng.between(4, 64) * 1024,
             two_phase_machines: [0, 0, rng.next_u64() as u32, u32::MAX][rng.index(4)],
@@ -242,7 +243,14 @@ impl Plan {
             idle_us: [0, 0, 3 * SECOND][rng.index(3)],
             refuses_when_cut: rng.one_in(6),
             swarm_clients: [0, 1, 2, 3][rng.index(4)],
-            settings: DrawnSettings::new(&mut rng),
+            settings: DrawnSettings::new(&mut rng.fork()),
+            threads_per_worker_max: 1 + rng.index(2),
+            kernel: KernelSettings {
+                reading_us: [2, 5, 15][rng.index(3)],
+                window_bytes: [2 << 10, 64 << 10, 1 << 20][rng.index(3)],
+            },
+            first_fault_at: [rng.below(SECOND / 2), SECOND, SECOND, SECOND][rng.index(4)],
+            clock_skew_us: [MILLISECOND, 100 * MILLISECOND, SECOND, 50 * SECOND][rng.index(4)],
             has_monotonic_reader: false,
         };
         plan.has_monotonic_reader = plan.pipeliners > 0;
@@ -268,13 +276,15 @@ impl Plan {
             has_single_failures: true,
             faults: vec![Fault::Crash, Fault::Pause, Fault::Partition],
             fault_every: 6 * SECOND,
+            // Every replica must have started.
+            first_fault_at: 3 * SECOND,
             calm_at: 16 * SECOND,
             downtime_ms_max: 3000,
             spares: 0,
-            replace_after_ticks: 100_000,
+            replace_after_seconds: 300,
             cuts_changes: false,
             // Such a machine keeps its leaderships for longer than commands wait.
-            answers_probes: false,
+            pauses_only_workers: false,
             cache_policy: None,
             has_users: false,
             think_us: plan.think_us / 2,

@@ -2,15 +2,15 @@
 //! them. Each change grants a user one key and revokes the one before, so a command that passes
 //! shows which version of the user the node has.
 
-use std::cell::Cell;
-use std::rc::Rc;
+use std::collections::BTreeMap;
 
-use ringfort::protocol::OwnedArgs;
 use ringfort_cluster::sim::{Micros, SimRng};
 
-use crate::cluster::machine_of;
-use crate::context::{Context, Event, MachineEvent};
-use crate::control_plane::ChangeRequest;
+use crate::clients::{encode, Outcome, Reply};
+use crate::cluster::{machine_of, PLAIN_PORT};
+use crate::context::{Context, Event};
+use crate::kernel::SocketId;
+use crate::network::{Owner, Received};
 use crate::plan::{MILLISECOND, SECOND, TICK_US};
 use crate::simulation::Simulation;
 
@@ -27,32 +27,39 @@ const OUT_OF_CONTACT_US: Micros = 10 * SECOND;
 pub enum UsersEvent {
     OperatorActs,
     ClientActs(usize),
-    /// Without a reply: the operator has given up.
-    Answered {
-        number: u64,
-        reply: Option<Vec<u8>>,
-    },
+    /// The operator stops waiting for the reply on this socket.
+    GiveUp(SocketId),
 }
 
-pub enum UserCall {
-    Change(ChangeRequest),
+struct Connection {
+    machine: usize,
+    user: usize,
+    input: Vec<u8>,
+    awaited: Option<Awaited>,
+}
+
+/// The request whose reply comes next.
+enum Awaited {
+    Change,
+    /// The AUTH before a command.
+    Login(UserCommand),
     Command(UserCommand),
 }
 
 /// A GET of the key that one change has granted.
-pub struct UserCommand {
-    client: usize,
+#[derive(Clone, Copy)]
+struct UserCommand {
     user: usize,
     change: usize,
     sent: Micros,
+    /// Its connection has logged in for it.
+    follows_login: bool,
 }
 
 /// What a node has made of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Admission {
+enum Admission {
     Passed,
-    /// It has passed on a connection that has logged in for it.
-    LoggedIn,
     Denied,
     LoginRefused,
 }
@@ -72,9 +79,6 @@ struct UserHistory {
 /// When a node was last out of contact.
 #[derive(Clone, Copy, Default)]
 struct Contact {
-    last_tick: Micros,
-    /// The process of that tick.
-    life: u64,
     /// It was down, paused, or cut off from most voters or from the leader of the meta group.
     isolated_at: Micros,
     /// The same, or the meta group had no leader.
@@ -86,11 +90,12 @@ pub struct Users {
     histories: Vec<UserHistory>,
     /// Indexes into `histories`.
     current: [usize; USERS],
-    /// The number of the change that is under way, and its user.
-    pending: Option<(u64, usize)>,
+    is_changing: bool,
     changes: u64,
     /// The machine that each client uses.
     homes: [usize; CLIENTS],
+    sockets: [Option<SocketId>; CLIENTS],
+    connections: BTreeMap<SocketId, Connection>,
     /// By machine.
     contacts: Vec<Contact>,
 }
@@ -98,14 +103,19 @@ pub struct Users {
 impl Users {
     pub fn new(context: &mut Context) -> Self {
         let actors = (0..CLIENTS).map(UsersEvent::ClientActs);
-        for actor in actors.chain([UsersEvent::OperatorActs]) {
+        for actor in actors
+            .chain([UsersEvent::OperatorActs])
+            .filter(|_| context.plan.has_users)
+        {
             context.agenda.at(300 * MILLISECOND, Event::Users(actor));
         }
         let mut users = Self {
             rng: context.rng.fork(),
             histories: Vec::new(),
             current: [0; USERS],
-            pending: None,
+            is_changing: false,
+            sockets: [None; CLIENTS],
+            connections: BTreeMap::new(),
             changes: 0,
             homes: [0; CLIENTS],
             contacts: vec![Contact::default(); context.plan.machines()],
@@ -122,7 +132,7 @@ impl Users {
         });
     }
 
-    fn next_change(&mut self) -> ChangeRequest {
+    fn send_change(&mut self, context: &mut Context) {
         self.changes += 1;
         let (number, user) = (self.changes, self.current[self.rng.index(USERS)]);
         let UserHistory { name, changes } = &mut self.histories[user];
@@ -132,29 +142,28 @@ impl Users {
             key,
             answered: None,
         });
-        self.pending = Some((number, user));
+        self.is_changing = true;
         let line = match key {
             Some(key) => format!("ACL SETUSER {name} on nopass resetkeys ~granted{key} +get"),
             None => format!("ACL DELUSER {name}"),
         };
-        let args = Rc::new(Cell::new(Some(OwnedArgs::new(line.split(' ')))));
-        ChangeRequest { number, args }
+        let machine = self.rng.index(self.contacts.len());
+        let socket = self.connect(machine, user, context);
+        self.send(socket, &[line], Awaited::Change, context);
+        context
+            .agenda
+            .after(GIVE_UP_US, Event::Users(UsersEvent::GiveUp(socket)));
     }
 
-    fn answered(&mut self, number: u64, reply: Option<&[u8]>, context: &mut Context) {
-        let Some((_, user)) = self.pending.take_if(|(pending, _)| *pending == number) else {
+    fn end_change(&mut self, socket: SocketId, outcome: Outcome, context: &mut Context) {
+        let Some(Connection { user, .. }) = self.disconnect(socket, context) else {
             return;
         };
-        context.log(|| {
-            format!(
-                "user change {number}: {:?}",
-                reply.map(String::from_utf8_lossy)
-            )
-        });
+        self.is_changing = false;
         let changes = &mut self.histories[user].changes;
-        match reply {
-            Some(reply) if reply.starts_with(b"-CLUSTERDOWN") => _ = changes.pop(),
-            Some(reply) if !reply.starts_with(b"-") => {
+        match outcome {
+            Outcome::Refused => _ = changes.pop(),
+            Outcome::Answered(Reply::Status(_) | Reply::Int(_)) => {
                 changes.last_mut().expect("it is under way").answered = Some(context.now());
                 context.count("changes of users", 1);
             }
@@ -177,45 +186,84 @@ impl Users {
             self.homes[client] = self.rng.index(self.contacts.len());
         }
         Some(UserCommand {
-            client,
             user,
             change,
             sent,
+            follows_login: false,
         })
     }
 
-    fn send(&mut self, machine: usize, call: UserCall, context: &mut Context) {
-        let event = Event::Machine(machine, MachineEvent::User(call));
-        context.agenda.after(self.rng.between(50, 2_000), event);
+    fn send_command(&mut self, client: usize, mut command: UserCommand, context: &mut Context) {
+        let (machine, user) = (self.homes[client], command.user);
+        let UserHistory { name, changes } = &self.histories[user];
+        let key = changes[command.change].key.expect("it was granted");
+        let lines = [format!("AUTH {name} any"), format!("GET granted{key}")];
+        if let Some(socket) = self.sockets[client] {
+            let is_usable =
+                |it: &Connection| (it.machine, it.user) == (machine, user) && it.awaited.is_none();
+            if self.connections.get(&socket).is_some_and(is_usable) {
+                return self.send(socket, &lines[1..], Awaited::Command(command), context);
+            }
+            self.disconnect(socket, context);
+        }
+        let socket = self.connect(machine, user, context);
+        (self.sockets[client], command.follows_login) = (Some(socket), true);
+        self.send(socket, &lines, Awaited::Login(command), context);
     }
-}
 
-impl Simulation {
-    pub fn handle_users_event(&mut self, event: UsersEvent) {
-        let (users, context) = (self.users.as_mut().expect("they act"), &mut self.context);
+    fn connect(&mut self, machine: usize, user: usize, context: &mut Context) -> SocketId {
+        let socket = context.connect(machine, PLAIN_PORT, Some(Owner::Users));
+        let connection = Connection {
+            machine,
+            user,
+            input: Vec::new(),
+            awaited: None,
+        };
+        self.connections.insert(socket, connection);
+        socket
+    }
+
+    fn disconnect(&mut self, socket: SocketId, context: &mut Context) -> Option<Connection> {
+        context.close(socket);
+        self.connections.remove(&socket)
+    }
+
+    fn send(
+        &mut self,
+        socket: SocketId,
+        lines: &[String],
+        awaited: Awaited,
+        context: &mut Context,
+    ) {
+        let connection = self.connections.get_mut(&socket).expect("it is open");
+        context.log(|| format!("{socket:?} to machine {}: {lines:?}", connection.machine));
+        connection.awaited = Some(awaited);
+        let mut bytes = Vec::new();
+        for line in lines {
+            encode(&Vec::from_iter(line.split(' ')), &mut bytes);
+        }
+        context.write(socket, bytes);
+    }
+
+    pub fn handle(&mut self, event: UsersEvent, context: &mut Context) {
         let now = context.now();
         let think_ms = match event {
-            UsersEvent::Answered { number, reply } => {
-                return users.answered(number, reply.as_deref(), context);
+            UsersEvent::GiveUp(socket) => {
+                return self.end_change(socket, Outcome::Unknown, context)
             }
             // The cluster is to settle.
             _ if context.calm_since.is_some_and(|since| now > since + SECOND) => return,
             UsersEvent::OperatorActs => {
-                if users.pending.is_none() {
-                    let request = users.next_change();
-                    let (number, reply) = (request.number, None);
-                    let give_up = Event::Users(UsersEvent::Answered { number, reply });
-                    context.agenda.after(GIVE_UP_US, give_up);
-                    let machine = users.rng.index(self.nodes.len());
-                    users.send(machine, UserCall::Change(request), context);
+                if !self.is_changing {
+                    self.send_change(context);
                 }
-                users.rng.between(15, 400)
+                self.rng.between(15, 400)
             }
             UsersEvent::ClientActs(client) => {
-                if let Some(command) = users.next_command(client, now) {
-                    users.send(users.homes[client], UserCall::Command(command), context);
+                if let Some(command) = self.next_command(client, now) {
+                    self.send_command(client, command, context);
                 }
-                users.rng.between(3, 120)
+                self.rng.between(3, 120)
             }
         };
         context
@@ -223,69 +271,81 @@ impl Simulation {
             .after(think_ms * MILLISECOND, Event::Users(event));
     }
 
-    pub fn receive_user_call(&mut self, machine: usize, call: UserCall) {
-        match call {
-            UserCall::Change(request) => {
-                let number = request.number;
-                if self.nodes[machine].process.is_none() {
-                    let reply = Some(b"-CLUSTERDOWN connection refused".to_vec());
-                    return self.handle_users_event(UsersEvent::Answered { number, reply });
+    pub fn receive(&mut self, socket: SocketId, received: Received, context: &mut Context) {
+        let connection = self.connections.get_mut(&socket).expect("it is open");
+        match (received, &connection.awaited) {
+            (Received::Bytes(bytes), _) => connection.input.extend(bytes),
+            (Received::Closed { is_refused }, Some(Awaited::Change)) => {
+                let outcome = if is_refused {
+                    Outcome::Refused
+                } else {
+                    Outcome::Unknown
+                };
+                self.end_change(socket, outcome, context);
+            }
+            (Received::Closed { .. }, _) => _ = self.disconnect(socket, context),
+        }
+        while let Some(connection) = self.connections.get_mut(&socket) {
+            let Some(reply) = Reply::take_from(&mut connection.input) else {
+                return;
+            };
+            context.log(|| format!("{socket:?} -> {reply:?}"));
+            let (machine, awaited) = (connection.machine, connection.awaited.take());
+            let (command, admission) = match (awaited.expect("a request for each reply"), reply) {
+                (Awaited::Change, reply) => return self.end_change(socket, reply.into(), context),
+                (Awaited::Login(command), Reply::Status(_)) => {
+                    connection.awaited = Some(Awaited::Command(command));
+                    continue;
                 }
-                self.step(machine, |process, context| {
-                    process.request_user_change(request, context)
-                });
-            }
-            UserCall::Command(command) => {
-                let checked = self.run_user_command(machine, &command);
-                self.context.check(checked);
-            }
+                (Awaited::Login(command), _) => {
+                    self.disconnect(socket, context);
+                    (command, Admission::LoginRefused)
+                }
+                (Awaited::Command(command), Reply::Error(text)) if text.starts_with("NOPERM") => {
+                    (command, Admission::Denied)
+                }
+                (Awaited::Command(_), Reply::Error(text)) if text.starts_with("LOADING") => {
+                    continue
+                }
+                (Awaited::Command(command), _) => (command, Admission::Passed),
+            };
+            let has_passed = admission == Admission::Passed;
+            context.count(if has_passed { "allowed" } else { "denied" }, 1);
+            context.check(self.check(machine, command, admission));
         }
     }
 
-    fn run_user_command(&mut self, machine: usize, command: &UserCommand) -> Result<(), String> {
-        let &UserCommand {
-            client,
+    fn check(
+        &self,
+        machine: usize,
+        command: UserCommand,
+        admission: Admission,
+    ) -> Result<(), String> {
+        let UserCommand {
             user,
             change,
             sent,
+            follows_login,
         } = command;
-        let history = &self.users.as_ref().expect("they act").histories[user];
-        let name = history.name.clone();
-        let key = format!(
-            "granted{}",
-            history.changes[change].key.expect("it was granted")
-        );
-        let later = &history.changes[change + 1..];
+        let (UserHistory { name, changes }, contact) =
+            (&self.histories[user], self.contacts[machine]);
+        let later = &changes[change + 1..];
         let answered_before = |it: &Change| it.answered.filter(|at| *at < sent);
         let revoked_at = later.iter().find_map(answered_before);
-        let holds = later.is_empty() && answered_before(&history.changes[change]).is_some();
-        let admission = self.step(machine, |process, context| {
-            process
-                .worker(client)
-                .get_as_user(client, &name, &key, context)
-        });
-        let Some(admission) = admission else {
-            return Ok(());
-        };
-        let has_passed = matches!(admission, Admission::Passed | Admission::LoggedIn);
-        self.context.add_to_trace(admission as u64);
-        self.context
-            .count(if has_passed { "allowed" } else { "denied" }, 1);
-
-        let (now, contact) = (self.context.now(), self.contact(machine));
-        let is_ticking = !self.has_stood_still(machine);
-        let is_served = is_ticking && now >= contact.leaderless_at + IN_CONTACT_US;
-        let what = format!("GET {key} of {name} on machine {machine}");
+        let holds = later.is_empty() && answered_before(&changes[change]).is_some();
+        let has_passed = admission == Admission::Passed;
+        let is_served = sent >= contact.leaderless_at + IN_CONTACT_US;
+        let key = changes[change].key.expect("it was granted");
+        let what = format!("GET granted{key} of {name} on machine {machine}");
         if let Some(revoked_at) = revoked_at.filter(|_| has_passed) {
             let since_ms = (sent - revoked_at) / MILLISECOND;
-            if is_served || is_ticking && revoked_at >= contact.isolated_at + IN_CONTACT_US {
+            if is_served || revoked_at >= contact.isolated_at + IN_CONTACT_US {
                 return Err(format!(
                     "{what} passed {since_ms} ms after its right was revoked"
                 ));
             }
             // Whatever the node can hear, and however its clock drifts.
-            let limit_us = OUT_OF_CONTACT_US * 11 / 10 + IN_CONTACT_US;
-            if admission == Admission::LoggedIn && now > revoked_at + limit_us {
+            if follows_login && sent > revoked_at + OUT_OF_CONTACT_US * 11 / 10 + IN_CONTACT_US {
                 return Err(format!(
                     "{what} logged in {since_ms} ms after it was revoked"
                 ));
@@ -298,21 +358,15 @@ impl Simulation {
             false => Ok(()),
         }
     }
+}
 
-    fn contact(&self, machine: usize) -> Contact {
-        self.users.as_ref().expect("they act").contacts[machine]
-    }
-
-    /// Whether a machine has missed ticks, or runs another process by now.
-    fn has_stood_still(&self, machine: usize) -> bool {
-        let contact = self.contact(machine);
-        self.context.now() > contact.last_tick + 4 * TICK_US
-            || self.nodes[machine].life != contact.life
-    }
-
-    /// To be called with every tick of a machine.
+impl Simulation {
+    /// Records whether a machine is in contact with the cluster. To be called every tick.
     pub fn tick_users(&mut self, machine: usize) {
-        let Some(topology) = self.users.as_ref().and_then(|_| self.newest_topology()) else {
+        let Some(topology) = self
+            .newest_topology()
+            .filter(|_| self.context.plan.has_users)
+        else {
             return;
         };
         let voters = topology.meta.members.voters.iter();
@@ -323,31 +377,23 @@ impl Simulation {
         };
         let leader = self
             .processes()
-            .filter(|it| it.meta_term().is_some())
-            .map(|process| process.id.machine)
-            .find(|&it| !self.is_busy(it) && reaches_most(it));
+            .filter(|it| it.meta_leader.is_some())
+            .map(|process| process.machine)
+            .find(|&it| self.reaches(it, it) && reaches_most(it));
         let context = &self.context;
         let is_isolated = !reaches_most(machine)
             || !topology.nodes.contains_key(&self.nodes[machine].id())
             || context.network.settings.delay_us != context.plan.network.delay_us
             || leader.is_some_and(|leader| !self.reaches(machine, leader))
-            || self.nodes[machine]
-                .process
-                .as_ref()
-                .is_none_or(|it| it.is_shutting_down)
-            || self.has_stood_still(machine);
-        let (now, life) = (context.now(), self.nodes[machine].life);
-        let contact = &mut self.users.as_mut().expect("they act").contacts[machine];
+            || !self.reaches(machine, machine);
+        let now = context.now();
+        let contact = &mut self.users.contacts[machine];
         if is_isolated {
             contact.isolated_at = now;
         }
         if is_isolated || leader.is_none() {
             contact.leaderless_at = now;
         }
-        (contact.last_tick, contact.life) = (now, life);
-        self.step(machine, |process, context| {
-            process.advance_user_changes(context)
-        });
     }
 
     /// Whether a machine can talk to the process of another. A flapping partition counts as lasting.
@@ -355,8 +401,8 @@ impl Simulation {
         let mut links = self.context.network.links.clone();
         links.set(links.shape(), 0);
         let process = self.nodes[to].process.as_ref();
-        process.is_some_and(|it| !it.is_shutting_down)
-            && !self.is_busy(to)
+        process.is_some_and(|it| it.is_serving())
+            && !self.nodes[to].is_stalled(self.context.now())
             && links.carries(0, from, to)
             && links.carries(0, to, from)
     }

@@ -7,7 +7,6 @@
 pub(crate) mod codec;
 pub(crate) mod frames;
 pub(crate) mod inbound;
-pub(crate) mod links;
 pub(crate) mod misrouted;
 mod origins;
 pub(crate) mod peer_outbox;

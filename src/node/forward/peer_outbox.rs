@@ -1,6 +1,8 @@
 //! A worker's outgoing messages to other nodes. They are batched over a turn: one frame for each
 //! node and channel, one write for each link. This module does not interpret them.
 
+use std::rc::Rc;
+
 use bytes::Bytes;
 use fragile::Fragile;
 use ringfort_cluster::replica::wire::{FrameBuilder, WireError};
@@ -8,11 +10,11 @@ use ringfort_cluster::replica::{LeaseMessage, Message, MessageType};
 use ringfort_cluster::{Epoch, NodeId, ShardId};
 
 use super::frames::{FrameKind, Frames};
-use super::links::Links;
 use super::wire::{
     put_eviction, put_notifications, put_reply, put_reply_head, ForwardOutcome, GapMarker,
     Notification, RECORD_BYTES_MAX, RECORD_HEAD_BYTES,
 };
+use crate::peer::WorkerLinks;
 use crate::peer::{Channel, Payload, SendError, FORWARD_BACKLOG_BYTES_MAX, RAFT_BACKLOG_BYTES_MAX};
 use crate::reply::pieces::ReplyPieces;
 
@@ -68,7 +70,7 @@ struct ToNode {
 pub struct PeerOutbox {
     /// Owned by the worker's own thread. What its helper threads queue is sent when that thread
     /// ends a turn.
-    links: Fragile<Links>,
+    links: Fragile<Rc<WorkerLinks>>,
     /// The nodes with links, for the helper threads.
     known: Vec<NodeId>,
     nodes: Vec<ToNode>,
@@ -80,13 +82,13 @@ pub struct PeerOutbox {
 }
 
 impl PeerOutbox {
-    pub fn new(links: impl Into<Links>) -> Self {
+    pub fn new(links: Rc<WorkerLinks>) -> Self {
         Self::keeping(links, WAITING_BYTES_MAX)
     }
 
     /// `waiting_bytes_max` may be queued for a node in addition to its link's buffer.
-    pub fn keeping(links: impl Into<Links>, waiting_bytes_max: usize) -> Self {
-        let links = links.into();
+    pub fn keeping(links: Rc<WorkerLinks>, waiting_bytes_max: usize) -> Self {
+        let links = links;
         Self {
             known: links.nodes(),
             links: Fragile::new(links),
@@ -121,7 +123,7 @@ impl PeerOutbox {
     }
 
     /// None on a thread that is not the worker's own.
-    pub(crate) fn links(&self) -> Option<&Links> {
+    pub(crate) fn links(&self) -> Option<&Rc<WorkerLinks>> {
         self.links.try_get().ok()
     }
 

@@ -62,7 +62,7 @@ pub struct HttpBridge {
     /// Set when the node starts serving.
     opener: OnceLock<ClientOpener>,
     /// The running workers.
-    workers: RwLock<Vec<Arc<SharedWorker>>>,
+    pub(crate) workers: RwLock<Vec<Arc<SharedWorker>>>,
     /// HTTP connections that hold a slot.
     connected: Arc<AtomicUsize>,
 }

@@ -1,10 +1,5 @@
 //! Background threads. They run at a low priority, so that clients come first when CPU is scarce.
 
-use std::thread::JoinHandle;
-use std::time::Duration;
-
-use ringfort_durability::{DiskWorker, SyncFailed};
-
 /// The niceness of background work that others depend on. It gets a quarter of a busy thread's
 /// share, and all of an idle CPU. With 10, a load that takes half a second took twelve.
 const NICENESS: i32 = 5;
@@ -21,6 +16,11 @@ pub const STACK_BYTES: usize = 16 << 20;
 
 /// Lowers the priority of this thread, and of every thread that it starts from now on.
 pub fn step_back(niceness: i32) {
+    // The whole simulation would wait for this thread.
+    #[cfg(feature = "testing")]
+    if super::simulated::is_entered() {
+        return;
+    }
     if let Err(error) = step_back_by(niceness) {
         tracing::debug!("no lower priority: {error}");
     }
@@ -60,10 +60,6 @@ fn set_niceness(niceness: i32) -> std::io::Result<()> {
 /// # Errors
 /// If the thread cannot be started.
 pub fn in_the_background<T: Send>(work: impl FnOnce() -> T + Send) -> std::io::Result<T> {
-    #[cfg(feature = "testing")]
-    if super::simulated::is_entered() {
-        return Ok(work());
-    }
     on_a_thread(|| {
         step_back(NICENESS);
         work()
@@ -83,19 +79,6 @@ pub fn on_a_thread<T: Send>(work: impl FnOnce() -> T + Send) -> std::io::Result<
         let done = thread.join();
         Ok(done.unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
     })
-}
-
-/// Starts the threads for background disk work. The simulator runs that work inline.
-pub(crate) fn start_disk_worker(
-    sync_every: Option<Duration>,
-    sync_failed: SyncFailed,
-) -> std::io::Result<(DiskWorker, Option<JoinHandle<()>>)> {
-    #[cfg(feature = "testing")]
-    if let Some(worker) = super::simulated::with(|machine| machine.disk_worker.clone()) {
-        return Ok((worker, None));
-    }
-    let (worker, thread) = DiskWorker::start(sync_every, sync_failed)?;
-    Ok((worker, Some(thread)))
 }
 
 /// Starts the thread that frees large values. Building a value costs much more than freeing it, so

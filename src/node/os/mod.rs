@@ -12,6 +12,32 @@ pub mod region;
 #[cfg(feature = "testing")]
 pub mod simulated;
 
+/// See [`planted!`].
+#[inline(always)]
+pub fn is_planted(_bug: &str) -> bool {
+    #[cfg(feature = "testing")]
+    if simulated::PLANTED_BUG.get() == Some(&_bug) {
+        return true;
+    }
+    false
+}
+
+/// Tells the simulator how often a path was taken, so that it notices one that it never reaches.
+#[inline(always)]
+pub fn reached(_path: &'static str, _times: usize) {
+    #[cfg(feature = "testing")]
+    simulated::with(|machine| *machine.reached.borrow_mut().entry(_path).or_default() += _times);
+}
+
+/// The file system that holds the data directory.
+pub(crate) fn disk() -> ringfort_durability::SharedDisk {
+    #[cfg(feature = "testing")]
+    if let Some(disk) = simulated::with(|machine| machine.disk.clone()) {
+        return disk;
+    }
+    std::sync::Arc::new(ringfort_durability::RealDisk)
+}
+
 /// A size that the simulator scales down, so that it reaches the limit with little data.
 #[inline(always)]
 pub(crate) fn scaled<T: From<u16> + std::ops::Div<Output = T>>(bytes: T) -> T {

@@ -54,11 +54,6 @@ impl ThreadPool {
 
     /// Runs `job` in the pool, or on the calling thread if the pool rejects it.
     pub fn submit(&self, job: Job) {
-        // Another thread would finish at a time that the seed does not decide.
-        #[cfg(feature = "testing")]
-        if super::simulated::is_entered() {
-            return job();
-        }
         self.try_submit((), job).unwrap_or_else(|job| job());
     }
 }

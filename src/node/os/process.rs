@@ -224,20 +224,11 @@ pub(crate) fn boot_id() -> String {
     ringfort_durability::boot_id()
 }
 
-/// Ends the process immediately.
-pub(crate) fn abort() -> ! {
-    #[cfg(feature = "testing")]
-    if super::simulated::is_entered() {
-        std::panic::resume_unwind(Box::new(super::simulated::ProcessStopped));
-    }
-    std::process::abort()
-}
-
 /// Aborts after a disk failure. Every acknowledged write is in the log, and continuing could
 /// acknowledge one that is not (docs/design.md, "Disks").
 pub fn stop_the_process(error: &dyn std::fmt::Display) -> ! {
     tracing::error!(%error, "fatal error; aborting to avoid acknowledging writes that are not logged");
-    abort()
+    std::process::abort()
 }
 
 #[cfg(test)]

@@ -2,10 +2,11 @@
 //! with the `testing` feature, and has no effect on a thread that has not entered a [`Machine`].
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
-use ringfort_durability::DiskWorker;
+use ringfort_durability::SharedDisk;
 use ringfort_store::Rng;
 
 use super::clock::WallOffsets;
@@ -17,16 +18,16 @@ pub const SCALE: u16 = 256;
 thread_local! {
     static CURRENT: RefCell<Option<Rc<Machine>>> = const { RefCell::new(None) };
     static IS_ENTERED: Cell<bool> = const { Cell::new(false) };
-    static PLANTED_BUG: Cell<Option<&'static str>> = const { Cell::new(None) };
 }
 
-/// The panic payload that replaces the end of the process.
-pub struct ProcessStopped;
+/// Switches on the places marked `planted!(Name)`.
+pub static PLANTED_BUG: OnceLock<&str> = OnceLock::new();
 
 /// What one simulated process sees of its operating system.
 pub struct Machine {
-    /// Runs disk jobs inline. The simulator calls its periodic sync.
-    pub disk_worker: DiskWorker,
+    pub(super) disk: SharedDisk,
+    /// The counts of [`reached`](super::reached).
+    pub reached: RefCell<BTreeMap<&'static str, usize>>,
     /// Its coordinators use two-phase commit, as they do for large transactions and during an
     /// upgrade.
     pub forces_two_phase_commit: Cell<bool>,
@@ -40,10 +41,11 @@ pub struct Machine {
 }
 
 impl Machine {
-    pub fn new(boot_id: String, seed: u64) -> Rc<Self> {
+    pub fn new(disk: SharedDisk, boot_id: String, seed: u64) -> Rc<Self> {
         let (counter, counter_source) = quanta::Clock::mock();
         Rc::new(Self {
-            disk_worker: DiskWorker::inline(),
+            disk,
+            reached: RefCell::default(),
             forces_two_phase_commit: Cell::new(false),
             boot_id,
             monotonic_us: Cell::new(0),
@@ -68,6 +70,13 @@ impl Machine {
         IS_ENTERED.set(true);
     }
 
+    /// Runs a thread of the process. Unlike [`Machine::enter`], it also replaces the cycle counter
+    /// of the command handlers.
+    pub fn run<T>(self: &Rc<Self>, thread: impl FnOnce() -> T) -> T {
+        self.enter();
+        quanta::with_clock(&self.counter, thread)
+    }
+
     pub(super) fn fill_random(&self, bytes: &mut [u8]) {
         let mut rng = self.rng.borrow_mut();
         bytes.fill_with(|| rng.next_u64() as u8);
@@ -84,14 +93,4 @@ pub(crate) fn is_entered() -> bool {
 #[inline]
 pub(super) fn with<T>(read: impl FnOnce(&Machine) -> T) -> Option<T> {
     is_entered().then(|| CURRENT.with_borrow(|machine| machine.as_deref().map(read)))?
-}
-
-/// Switches on, for this thread, the places marked `planted!(Name)`.
-pub fn plant_bug(name: &'static str) {
-    PLANTED_BUG.set(Some(name));
-}
-
-#[inline]
-pub fn is_planted(name: &str) -> bool {
-    PLANTED_BUG.get() == Some(name)
 }

@@ -53,6 +53,8 @@ pub fn offer(
     let is_reached = parts.cx.shards[place].applied().0 >= covers.index;
     if is_reached {
         (parts.snapshots).adopt_file(parts.cx, place, covers, header.bytes);
+        #[cfg(feature = "testing")]
+        crate::testing::observe(|it| it.installed(&parts.cx.shards[place]));
     }
     is_reached
 }

@@ -39,6 +39,10 @@ pub trait RaftTransport {
 /// Handles a frame of Raft messages. Those for shards of other workers are passed on.
 pub fn receive_frame(host: &mut impl RaftHost, from: NodeId, frame: Bytes) {
     let RaftParts { raft, cx, .. } = host.raft_parts();
+    #[cfg(feature = "testing")]
+    if crate::testing::observe(|it| it.intercepts(cx.number, from, &frame)) == Some(true) {
+        return;
+    }
     let now = cx.refresh_monotonic();
     raft.contacts.count(from, frame.len(), now);
     let invalid = |error| tracing::warn!(node = %from, %error, "invalid Raft frame; dropped");

@@ -152,9 +152,13 @@ pub fn execute_order(host: &mut impl RaftHost, order: &Order) -> Result<BegunOrd
         _ => {}
     }
     let now = cx.refresh_monotonic();
-    let begun = controller::carry_out(order, &mut cx.shards[place].replica, now);
     cx.mark_ready(place);
-    begun
+    let replica = &mut cx.shards[place].replica;
+    #[cfg(feature = "testing")]
+    if let Some(begun) = crate::testing::observe(|it| it.carry_out(order, replica)) {
+        return begun;
+    }
+    controller::carry_out(order, replica, now)
 }
 
 impl RaftDriver {

@@ -8,8 +8,7 @@ use ringfort_cluster::meta::{MetaCommand, MetadataKey};
 use ringfort_cluster::topology::{ClusterId, Node, Topology};
 use ringfort_cluster::{NodeId, ReplicaId, ShardId};
 use ringfort_durability::{
-    lock_directory, node_identity, DiskLock, Marker, PersistentNodeState, RealDisk, SharedDisk,
-    StateKeeper,
+    lock_directory, node_identity, DiskLock, Marker, PersistentNodeState, SharedDisk, StateKeeper,
 };
 use ringfort_settings::{Durability, Startup};
 
@@ -39,11 +38,14 @@ pub struct Directory {
 /// # Errors
 /// The directory is in use, or these files are corrupt.
 pub fn open_directory(startup: &Startup) -> Result<Directory, StartError> {
-    open_directory_on(Arc::new(RealDisk), startup)
+    open_directory_on(crate::os::disk(), startup)
 }
 
 /// Like [`open_directory`], on any disk.
-pub fn open_directory_on(disk: SharedDisk, startup: &Startup) -> Result<Directory, StartError> {
+pub(super) fn open_directory_on(
+    disk: SharedDisk,
+    startup: &Startup,
+) -> Result<Directory, StartError> {
     let dir = startup.dir.clone();
     let lock = lock_directory(&disk, &dir).map_err(StartError::from)?;
     let is_diskless = startup.durability == Durability::None;

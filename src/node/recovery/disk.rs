@@ -16,7 +16,7 @@ pub struct NodeStorage {
     pub disk: SharedDisk,
     pub dir: std::path::PathBuf,
     pub worker: DiskWorker,
-    pub thread: Option<std::thread::JoinHandle<()>>,
+    pub thread: std::thread::JoinHandle<()>,
     pub recovered: Recovered,
     pub(super) headroom: Arc<Headroom>,
     pub(super) marker: Marker,
@@ -79,7 +79,7 @@ impl NodeStorage {
     /// Waits for the disk thread to exit. All other handles to it must have been dropped.
     pub fn end(self) {
         drop((self.worker, self.recovered));
-        if self.thread.is_some_and(|thread| thread.join().is_err()) {
+        if self.thread.join().is_err() {
             tracing::error!("the disk thread panicked");
         }
     }

@@ -27,13 +27,13 @@ use ringfort_cluster::topology::Topology;
 use ringfort_cluster::{NodeId, ReplicaId, ShardId};
 use ringfort_durability::wal::{recover_sparing, Headroom, Recovered, WalError};
 use ringfort_durability::{
-    DiskLock, DurabilityMode, LastStop, Marker, RecoverOptions, SharedDisk, StateKeeper,
+    DiskLock, DiskWorker, DurabilityMode, LastStop, Marker, RecoverOptions, SharedDisk, StateKeeper,
 };
 use ringfort_settings::{Durability, Startup};
 use ringfort_store::Limits;
 
 use crate::os::allocator::begin_worker_memory;
-use crate::os::background::{in_the_background, on_a_thread, start_disk_worker};
+use crate::os::background::{in_the_background, on_a_thread};
 use crate::os::process::{boot_id, stop_the_process};
 use crate::shard::Shard;
 use rebuild::Rebuild;
@@ -43,7 +43,7 @@ use snapshots::RecoveredSnapshots;
 
 pub use children::ChildFate;
 pub(crate) use directory::random_seed;
-pub use directory::{found, found_alone, hash_seed, open_directory, open_directory_on, Directory};
+pub use directory::{found, found_alone, hash_seed, open_directory, Directory};
 pub use disk::NodeStorage;
 pub(crate) use disk_space::snapshot_reserve;
 pub use disk_space::SnapshotSize;
@@ -126,7 +126,7 @@ pub fn load(
     };
     let sync_every = (startup.durability == Durability::Everysec).then_some(SYNC_EVERY);
     let failed = Box::new(|error: WalError| stop_the_process(&error));
-    let (worker, thread) = start_disk_worker(sync_every, failed).map_err(StartError::from)?;
+    let (worker, thread) = DiskWorker::start(sync_every, failed).map_err(StartError::from)?;
     let memory = loaded.shards.iter().map(|it| it.databases.bytes() as u64);
     let headroom = Arc::new(Headroom::default());
     headroom.set(snapshot_reserve(memory.zip(loaded.snapshots.clone())));

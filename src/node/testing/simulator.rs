@@ -1,41 +1,53 @@
-//! What the simulator needs of a worker beyond the interface that the server uses.
+//! What the simulator sees of a node beyond its sockets and its disk.
 
-use std::cell::RefCell;
-use std::rc::Rc;
+use std::sync::{Arc, OnceLock};
 
-use ringfort_cluster::LogEntry;
+use bytes::Bytes;
+use ringfort_cluster::controller::{BegunOrder, Order, OrderRefused};
+use ringfort_cluster::{LogEntry, NodeId, Replica};
 
-use crate::forward::links::Links;
-pub use crate::forward::links::SimulatedLinks;
-use crate::forward::peer_outbox::PeerOutbox;
-use crate::os::simulated::is_entered;
 use crate::shard::Shard;
-use crate::Worker;
+use crate::{Shared, SharedWorker, Worker, WorkerGuard};
 
-type Observer = Box<dyn FnMut(&Shard, &LogEntry)>;
+/// Is called on the threads of all workers in this process.
+pub trait Observer: Sync {
+    /// A worker has its recovered data, and has not run yet.
+    fn started(&self, worker: &mut Worker);
 
-thread_local! {
-    static OBSERVER: RefCell<Option<Observer>> = const { RefCell::new(None) };
+    fn before_turn(&self, worker: &mut Worker);
+
+    /// `shard` is the state after the entry.
+    fn applied(&self, shard: &Shard, entry: &LogEntry);
+
+    /// A snapshot from the leader has replaced the shard's data.
+    fn installed(&self, shard: &Shard);
+
+    /// Returns whether the frame is withheld from the worker with this number.
+    fn intercepts(&self, worker: u16, from: NodeId, raft_frame: &Bytes) -> bool;
+
+    /// Takes the place of `controller::carry_out`.
+    fn carry_out(&self, order: &Order, replica: &mut Replica) -> Result<BegunOrder, OrderRefused>;
 }
 
-/// Gives a worker its links to the other nodes.
-pub fn connect(worker: &mut Worker, links: Rc<dyn SimulatedLinks>) {
-    worker.peers = Some(PeerOutbox::new(Links::Simulated(links)));
+/// Only the simulator sets one.
+pub static OBSERVER: OnceLock<&dyn Observer> = OnceLock::new();
+
+#[inline]
+pub(crate) fn observe<T>(call: impl FnOnce(&dyn Observer) -> T) -> Option<T> {
+    OBSERVER.get().map(|observer| call(*observer))
+}
+
+/// The workers that are running. A worker cannot stop cleanly while the result is kept.
+pub fn workers(shared: &Shared) -> Vec<Arc<SharedWorker>> {
+    shared.http.workers.read().expect("no panic").clone()
+}
+
+/// `None` while one of the worker's threads holds the lock.
+pub fn try_lock(worker: &SharedWorker) -> Option<WorkerGuard<'_>> {
+    worker.worker.try_lock()
 }
 
 /// The number of the log segment that a worker is writing.
 pub fn log_segment(worker: &Worker) -> u64 {
     worker.cx.log.wal.as_ref().map_or(0, |wal| wal.sequence())
-}
-
-/// `observer` sees every entry that a worker on this thread applies, with the shard afterwards.
-pub fn observe_applied_entries(observer: impl FnMut(&Shard, &LogEntry) + 'static) {
-    OBSERVER.set(Some(Box::new(observer)));
-}
-
-#[inline]
-pub(crate) fn note_applied(shard: &Shard, entry: &LogEntry) {
-    if is_entered() {
-        OBSERVER.with_borrow_mut(|observer| observer.as_mut().map(|it| it(shard, entry)));
-    }
 }

@@ -194,7 +194,7 @@ impl Worker {
             self.feeds.note_child(shard, entry.index);
             check_for_mark(shard, entry);
             #[cfg(feature = "testing")]
-            crate::testing::note_applied(shard, entry);
+            crate::testing::observe(|it| it.applied(shard, entry));
             if is_membership(entry) {
                 let carried_out = shard.replica.apply_membership(entry);
                 let membership = carried_out.expect("a committed change can be read");

@@ -255,6 +255,8 @@ impl Worker {
         worker.take_up_map();
         worker.cx.active.adopt(worker.cx.shards.len());
         worker.begin_with_clock();
+        #[cfg(feature = "testing")]
+        crate::testing::observe(|it| it.started(&mut worker));
         let mut places = crate::raft::start(&mut worker);
         worker.drive(&mut places);
         worker.advance_splits();

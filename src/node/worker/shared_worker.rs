@@ -44,7 +44,7 @@ impl Viewable for Worker {
 }
 
 pub struct SharedWorker {
-    worker: ViewLock<Worker>,
+    pub(crate) worker: ViewLock<Worker>,
     /// As of the start: what it prepares has to be [relocated](RequestReader::relocate).
     pub(crate) reader: Arc<RequestReader>,
     shared: Arc<Shared>,

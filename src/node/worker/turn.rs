@@ -25,6 +25,8 @@ impl Worker {
     /// writes and messages may be held back for batching. Returns whether any are: another turn is
     /// then due within a millisecond.
     pub fn flush_in_rounds(&mut self) -> bool {
+        #[cfg(feature = "testing")]
+        crate::testing::observe(|it| it.before_turn(self));
         self.end_turn(true);
         if !self.cx.splitting.is_empty() {
             self.advance_splits();

@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use ringfort_node::metrics::stats::WorkerStats;
+use ringfort_node::os::reached;
 use ringfort_node::{
     PipelinePart, PreparedCommand, ReadingThread, ReplyBuffers, Requester, Shared, Worker,
 };
@@ -105,6 +106,8 @@ impl Connection {
                 self.handle.staged_writes.set((turn.number(), writes));
             }
             if count > 0 {
+                reached("fast-path reads", read_count);
+                reached("fast-path writes", count - read_count);
                 self.handle.client.commands.add(count as u64);
                 (reads.stats).count_traffic(self.session.is_cluster, count, count - read_count);
                 *at = self.requests[count - 1].end;

@@ -1,9 +1,10 @@
-//! RESP2 replies as a client reads them, and what they say about a command.
+//! RESP2 as a client writes and reads it, and what a reply says about a command.
 
 pub const UNEXPECTED: &str = "unexpected reply";
 
 /// Errors that promise that the command was not applied (`docs/consistency.md`).
-const REFUSALS: [&str; 6] = [
+const REFUSALS: [&str; 7] = [
+    "LOADING",
     "CLUSTERDOWN",
     "TRYAGAIN",
     "BUSY",
@@ -59,6 +60,14 @@ impl Reply {
         Some(reply)
     }
 
+    /// As [`Reply::take`], for a buffer.
+    pub fn take_from(input: &mut Vec<u8>) -> Option<Self> {
+        let mut rest = &input[..];
+        let reply = Self::take(&mut rest)?;
+        input.drain(..input.len() - rest.len());
+        Some(reply)
+    }
+
     /// The reply, unless it says that the command has failed or may have.
     pub fn answered(&self) -> Option<&Self> {
         matches!(self.clone().into(), Outcome::Answered(_)).then_some(self)
@@ -72,6 +81,14 @@ impl Reply {
             Self::Nil => Some(0),
             _ => None,
         }
+    }
+}
+
+/// Appends a command.
+pub fn encode(words: &[impl AsRef<str>], out: &mut Vec<u8>) {
+    out.extend(format!("*{}\r\n", words.len()).as_bytes());
+    for word in words.iter().map(AsRef::as_ref) {
+        out.extend(format!("${}\r\n{word}\r\n", word.len()).as_bytes());
     }
 }
 

@@ -12,8 +12,7 @@ use super::replies::{Outcome, Reply, UNEXPECTED};
 use super::{words, Call, Request};
 use crate::context::Context;
 use crate::oracle::hash;
-pub use corpus::corpus;
-use corpus::Sample;
+use corpus::{corpus, Sample, Samples};
 pub use reference::contents;
 use reference::{comparable, Reference};
 
@@ -52,7 +51,7 @@ pub struct SwarmStep {
 /// The samples of the commands that were drawn from a family. Some commands are in it repeatedly.
 struct Family {
     family: CommandFamily,
-    commands: Vec<&'static [Sample]>,
+    commands: Vec<&'static Samples>,
 }
 
 #[derive(Default)]
@@ -75,16 +74,28 @@ pub struct Swarm {
 }
 
 impl Family {
+    fn draw_some(rng: &mut SimRng) -> Vec<Self> {
+        use CommandFamily::{Generic, Server};
+        // A family is drawn as often as it has commands. Strings come more often, as in a cache.
+        let all = corpus().values().map(|it| it.command.command.family);
+        let all: Vec<_> = all.filter(|it| ![Generic, Server].contains(it)).collect();
+        let families = (0..rng.between(1, 3)).map(|_| match rng.one_in(4) {
+            true => Family::new(CommandFamily::String, rng),
+            false => Family::new(all[rng.index(all.len())], rng),
+        });
+        families.collect()
+    }
+
     fn new(family: CommandFamily, rng: &mut SimRng) -> Self {
         let of = |family| {
-            let all = corpus().values().map(Vec::as_slice);
-            all.filter(move |it| it[0].command.command.family == family)
+            let all = corpus().values();
+            all.filter(move |it| it.command.command.family == family)
         };
         let mut commands: Vec<_> = of(family).filter(|_| rng.one_in(2)).collect();
         let generic = of(CommandFamily::Generic).chain(of(CommandFamily::Server));
         commands.extend(generic.filter(|_| rng.one_in(10)));
         // Without these, most commands would find no key.
-        let adding: Vec<_> = of(family).filter(|it| it[0].command.takes_memory).collect();
+        let adding: Vec<_> = of(family).filter(|it| it.command.takes_memory).collect();
         for _ in 0..=commands.len() / 2 {
             commands.push(adding[rng.index(adding.len())]);
         }
@@ -94,16 +105,11 @@ impl Family {
 
 impl Swarm {
     pub fn new(clients: usize, rng: &mut SimRng) -> Self {
-        use CommandFamily::{Generic, Server};
-        // A family is drawn as often as it has commands. Strings come more often, as in a cache.
-        let all = corpus().values().map(|it| it[0].command.command.family);
-        let all: Vec<_> = all.filter(|it| ![Generic, Server].contains(it)).collect();
-        let families = (0..rng.between(1, 3)).map(|_| match rng.one_in(4) {
-            true => Family::new(CommandFamily::String, rng),
-            false => Family::new(all[rng.index(all.len())], rng),
-        });
         Self {
-            families: families.collect(),
+            families: match clients {
+                0 => Vec::new(),
+                _ => Family::draw_some(rng),
+            },
             long_bytes: LONG_BYTES[rng.index(LONG_BYTES.len())],
             salt: rng.next_u64(),
             keys: (0..clients).map(|_| Keys::default()).collect(),
@@ -117,7 +123,7 @@ impl Swarm {
         let draw = |swarm: &Self, rng: &mut SimRng| {
             let family = rng.index(swarm.families.len());
             let commands = &swarm.families[family].commands;
-            (family, commands[rng.index(commands.len())])
+            (family, commands[rng.index(commands.len())].get())
         };
         // A bulk load repeats one command.
         let repeated = rng.one_in(4).then(|| draw(self, rng));
@@ -139,17 +145,10 @@ impl Swarm {
                 let valid = drawn.iter().find(|it| !it.is_invalid);
                 self.call(client, family, valid.unwrap_or(&drawn[0]), rng)
             });
-            let mut calls: Vec<Sample> = calls.collect();
+            let calls: Vec<Sample> = calls.collect();
             // No other client would wake this one if it blocked.
             if calls.iter().any(Sample::may_block) {
                 route = Route::Multi;
-            }
-            // `src/server` runs an EXEC with such a SORT, in steps.
-            if route == Route::Multi {
-                calls.retain(|it| !it.has_key_pattern());
-            }
-            if calls.is_empty() {
-                continue;
             }
             commands.extend(encode(route, &calls, rng));
             let reply_at = commands.len() - 1;

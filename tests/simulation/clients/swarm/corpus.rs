@@ -7,7 +7,7 @@ use std::sync::OnceLock;
 
 use ringfort::commands::testing::TestShard;
 use ringfort::commands::{for_each_key, registry, Flags, Registered, Run};
-use ringfort::protocol::{Args, Parsed, RequestParser};
+use ringfort::protocol::{Args, OwnedArgs, Parsed, RequestParser};
 
 /// A call that builds a larger value or reply on an empty database would slow a run down.
 const BYTES_MAX: usize = 16 << 10;
@@ -47,11 +47,14 @@ impl Sample {
         for_each_key(command.command, &args, |at, _| sample.keys.push(at));
         let is_long = |it: &String| it.parse::<i64>().is_ok() && it.len() > RANDOM_COUNT_DIGITS_MAX;
         let is_many = command.command.name.contains("RAND") && sample.words.iter().any(is_long);
-        if sample.keys.is_empty() || sample.has_option("DB") || is_many {
-            return None;
-        }
+        (!sample.keys.is_empty() && !sample.has_option("DB") && !is_many).then_some(sample)
+    }
+
+    /// Runs it on an empty database. `None` if the result is too large.
+    fn tried(&self) -> Option<Self> {
+        let (mut sample, args) = (self.clone(), OwnedArgs::new(&self.words));
         let mut shard = TestShard::new();
-        let (empty, reply) = (shard.databases.bytes(), shard.raw(&args));
+        let (empty, reply) = (shard.databases.bytes(), shard.raw(&args.as_args()));
         let error = reply.strip_prefix(b"-").map(String::from_utf8_lossy);
         let lacks_data = |error: &str| MISSING_DATA.iter().any(|it| error.contains(it));
         sample.is_invalid = error.is_some_and(|it| !lacks_data(&it));
@@ -63,13 +66,22 @@ impl Sample {
         self.command.may_wait && has_timeout
     }
 
-    /// Whether it derives further keys from what it reads, as SORT can.
-    pub fn has_key_pattern(&self) -> bool {
-        self.command.command.more_keys.is_some() && self.words.iter().any(|it| it.contains('*'))
-    }
-
     pub fn has_option(&self, option: &str) -> bool {
         self.words.iter().any(|it| it.eq_ignore_ascii_case(option))
+    }
+}
+
+/// The calls of one command.
+pub struct Samples {
+    pub command: &'static Registered,
+    parsed: Vec<Sample>,
+    /// Made on demand, because a run draws few commands.
+    tried: OnceLock<Vec<Sample>>,
+}
+
+impl Samples {
+    pub fn get(&self) -> &[Sample] {
+        (self.tried).get_or_init(|| self.parsed.iter().filter_map(Sample::tried).collect())
     }
 }
 
@@ -94,8 +106,8 @@ pub fn names(list: &str, command: &Registered) -> bool {
 }
 
 /// The samples of each command, by its name.
-pub fn corpus() -> &'static BTreeMap<&'static str, Vec<Sample>> {
-    static CORPUS: OnceLock<BTreeMap<&str, Vec<Sample>>> = OnceLock::new();
+pub fn corpus() -> &'static BTreeMap<&'static str, Samples> {
+    static CORPUS: OnceLock<BTreeMap<&str, Samples>> = OnceLock::new();
     CORPUS.get_or_init(|| {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/conformance");
         let entries = |dir: &Path| std::fs::read_dir(dir).into_iter().flatten().flatten();
@@ -104,10 +116,15 @@ pub fn corpus() -> &'static BTreeMap<&'static str, Vec<Sample>> {
         let texts: Vec<String> = texts.collect();
         let lines = texts.iter().flat_map(|text| text.lines());
         let calls: BTreeSet<&str> = lines.filter_map(|it| it.strip_prefix("> ")).collect();
-        let mut corpus = BTreeMap::<_, Vec<_>>::new();
+        let mut corpus = BTreeMap::new();
         for sample in calls.into_iter().filter_map(Sample::parse) {
             let name = sample.command.full_name.as_str();
-            corpus.entry(name).or_default().push(sample);
+            let samples = corpus.entry(name).or_insert_with(|| Samples {
+                command: sample.command,
+                parsed: Vec::new(),
+                tried: OnceLock::new(),
+            });
+            samples.parsed.push(sample);
         }
         corpus
     })
@@ -135,7 +152,7 @@ const NOT_DRAWN: &[(&str, &str)] = &[
 fn every_command_is_drawn_or_has_a_reason_not_to_be() {
     use ringfort::commands::CommandFamily::{Cluster, Connection, PubSub, Server};
     let is_missing = |it: &&&Registered| {
-        // `src/server` completes many of these, and it is not simulated.
+        // Their replies describe a node, so the reference cannot predict them.
         let is_about_the_node = [Connection, Server, Cluster, PubSub].contains(&it.command.family);
         let is_public = !it.command.flags.has(Flags::INTERNAL);
         let has_data =
@@ -145,7 +162,9 @@ fn every_command_is_drawn_or_has_a_reason_not_to_be() {
             && has_data
             && !is_about_the_node
             && !is_listed
-            && !corpus().contains_key(&*it.full_name)
+            && corpus()
+                .get(&*it.full_name)
+                .is_none_or(|it| it.get().is_empty())
     };
     let missing = registry().by_id.iter().filter(is_missing);
     let missing: Vec<&str> = missing.map(|it| &*it.full_name).collect();

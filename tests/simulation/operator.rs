@@ -1,0 +1,122 @@
+//! The operator, who adds, removes and replaces nodes, and splits shards.
+
+use ringfort::node::raft::meta;
+use ringfort_cluster::meta::MetaCommand;
+use ringfort_cluster::sim::Micros;
+use ringfort_cluster::topology::Node;
+use ringfort_cluster::{NodeId, ShardMap, Slot, Topology, SLOTS};
+
+use crate::cluster::machine_of;
+use crate::context::Event;
+use crate::plan::{Fault, MILLISECOND, VOTERS};
+use crate::simulation::Simulation;
+
+const OPERATE_EVERY: Micros = 600 * MILLISECOND;
+
+impl Simulation {
+    /// Has the leader of the meta group propose a command. The outcome shows in the topology.
+    fn command(&mut self, command: MetaCommand) {
+        self.context
+            .log(|| format!("the operator asks for {command:?}"));
+        let leader = self
+            .processes()
+            .find_map(|it| it.shared.as_ref().zip(it.meta_leader));
+        if let Some((shared, worker)) = leader {
+            shared.task(worker, move |it| {
+                meta::propose(it, &command, Box::new(|_| {}))
+            });
+        }
+    }
+
+    /// Removes nodes that were drained, and those whose machine is another node by now.
+    pub fn operate(&mut self) {
+        self.context.agenda.after(OPERATE_EVERY, Event::Operate);
+        let Some(topology) = self.newest_topology() else {
+            return;
+        };
+        self.split_a_shard(&topology);
+        for &Node {
+            id: node, draining, ..
+        } in topology.nodes.values()
+        {
+            if draining && topology.groups_that_need(node) == 0 {
+                self.command(MetaCommand::Remove { node });
+            } else if !draining && self.is_replaced(node) && !topology.holds_data(node) {
+                self.command(MetaCommand::Leave { node, force: true });
+            }
+        }
+    }
+
+    fn split_a_shard(&mut self, topology: &Topology) {
+        let (plan, is_calm) = (&self.context.plan, self.context.is_calm());
+        let is_due = topology.splits.len() < plan.splits.into() && topology.splitting.is_none();
+        if !is_due || is_calm || !self.context.rng.one_in(3) {
+            return;
+        }
+        let map = topology.shard_map().expect("it is formed");
+        let ranges = ShardMap::new(plan.shards.into()).expect("a few shards");
+        let mut firsts = ranges
+            .iter()
+            .filter_map(|it| Some(Slot(ranges.bounds(it)?.0)));
+        let inside = firsts.find(|at| map.bounds(map.shard_of(*at)).is_some_and(|it| it.0 < at.0));
+        let at = inside.unwrap_or_else(|| Slot(self.context.rng.below(SLOTS.into()) as u16));
+        let shard = map.shard_of(at);
+        self.context.count_fault(Fault::ShardSplit);
+        self.command(MetaCommand::BeginSplit { shard, at });
+    }
+
+    /// That the topology calls a node suspect is not enough: a late report of the old node makes
+    /// the new one at its address suspect for a while.
+    fn is_replaced(&self, node: NodeId) -> bool {
+        self.nodes[machine_of(node)].id() != node
+    }
+
+    /// Ends a node for good. Its machine comes back as a new one.
+    pub fn retire(&mut self, machine: usize) {
+        self.nodes[machine].crash(false, &mut self.context);
+        self.nodes[machine].is_gone = true;
+        let delay = self.context.rng.between(50, 4000) * MILLISECOND;
+        self.context.agenda.after(delay, Event::Rebuild { machine });
+    }
+
+    pub fn rebuild(&mut self, machine: usize) {
+        let node = &mut self.nodes[machine];
+        node.replace_disk(node.generation + 1, &mut self.context);
+        self.context
+            .log(|| format!("machine {machine} gets an empty disk"));
+        self.nodes[machine].start(&mut self.context);
+    }
+
+    /// Starts a spare machine.
+    pub fn join(&mut self, choice: usize) -> bool {
+        let plan = &self.context.plan;
+        let machine = plan.founders + choice % plan.spares.max(1);
+        let is_unused = self.nodes.get(machine).is_some_and(|node| node.life == 0);
+        if is_unused {
+            self.context.agenda.after(1, Event::Start { machine });
+        }
+        is_unused
+    }
+
+    /// Drains a node, if enough others stay that are neither lost nor about to leave.
+    pub fn leave(&mut self, machine: usize) -> bool {
+        let id = self.nodes[machine].id();
+        let Some(topology) = self.newest_topology() else {
+            return false;
+        };
+        let stays = |node: &&Node| {
+            let is_lost = node.suspect || self.is_replaced(node.id);
+            !is_lost && !self.nodes[machine_of(node.id)].is_gone && !self.leaving.contains(&node.id)
+        };
+        let staying: Vec<NodeId> = topology.staying().filter(stays).map(|it| it.id).collect();
+        if !staying.contains(&id) || staying.len() <= VOTERS {
+            return false;
+        }
+        self.leaving.insert(id);
+        self.command(MetaCommand::Leave {
+            node: id,
+            force: false,
+        });
+        true
+    }
+}
