@@ -2,10 +2,8 @@
 
 mod backup;
 mod backup_log;
-mod bloom;
 mod follow;
 mod import;
-mod json;
 mod migrate;
 mod replicaof;
 mod splits;

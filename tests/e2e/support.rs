@@ -6,6 +6,7 @@ pub mod dialog;
 pub mod http;
 pub mod old_server;
 pub mod ports;
+mod requests;
 
 use std::fs::File;
 use std::io::{BufRead, Write};
@@ -14,6 +15,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use cluster::{exchange, until};
 use connection::{connect_to, TestConnection, LOOK_EVERY};
 use ports::free_port;
 

@@ -161,6 +161,10 @@ bugs! {
     WakeUpLost,
     /// They stay at a replica that no longer leads.
     BlockedAtFormerLeader,
+    /// A forwarded command that is cancelled because its link broke gets no reply.
+    WaiterLostWithLink,
+    /// A leader keeps popping for the waiters of a node that hangs.
+    SilentNodeKeepsWaiters,
 
     // Eviction.
     /// A follower that is over its quota does not ask the leader to evict.
@@ -198,6 +202,46 @@ bugs! {
     /// The parent replaces its snapshot before the child has one.
     ParentSavedFirst,
 
+    // Self-healing.
+    /// A shard that has restarted empty claims that an earlier write was not applied.
+    EmptyShardDeniesWrite,
+
+    // The server: client connections.
+    /// The parser keeps its position in a request that is parsed again from its start.
+    ParserNotReset,
+    /// A command under the worker's lock overtakes the writes that its thread has staged.
+    StagedWriteOvertaken,
+    /// A read without the lock does.
+    StagedWriteNotRead,
+    /// The part of a reply that the socket does not accept is dropped.
+    ShortWriteForgotten,
+    /// BLPOP waits beyond its timeout.
+    BlockingTimeoutIgnored,
+    /// A step of WATCH or EXEC does not wait for the replies to earlier commands.
+    StepTakesEarlierReplies,
+    /// Requests that wait for the start of a node are lost when a worker takes over.
+    HandoffLosesRequests,
+
+    // The server: links and snapshot transfers.
+    /// The worker is not told that its link for forwarded commands is down.
+    BrokenLinkNotReported,
+    /// A snapshot is sent to the worker with its shard's number, which may not hold it.
+    SnapshotToWrongWorker,
+    /// A snapshot's file is removed after it was installed.
+    ReceivedSnapshotRemoved,
+    /// The replica is not told that a transfer has failed.
+    FailedTransferNotReported,
+
+    // The server: control plane, Sentinel and shutdown.
+    /// The meta leader takes its own pause for the silence of the other nodes.
+    PauseTakenForSilence,
+    /// A node keeps refusing to lead after the controller has stopped taking its clock for wrong.
+    SkewOutlivesMajority,
+    /// A cluster without a Sentinel master does not choose one.
+    SentinelMasterNotChosen,
+    /// A restarted node reports that it has caught up, and the next one stops, before it is refilled.
+    RestartIgnoresRefill,
+
     // Made by the simulator.
     /// A node that has lost its disk comes back as the founder that it once was.
     WipedVoterReturns,
@@ -218,14 +262,28 @@ bugs! {
 }
 
 impl Bug {
+    /// These were real, and no plan is written for them.
+    pub fn is_found_by_ordinary_plans(self) -> bool {
+        use Bug::*;
+        matches!(
+            self,
+            BatchTakesFirstName
+                | ReadOvertakesRead
+                | WaiterLostWithLink
+                | SilentNodeKeepsWaiters
+                | EmptyShardDeniesWrite
+                | SnapshotToWrongWorker
+                | PauseTakenForSilence
+                | SkewOutlivesMajority
+                | RestartIgnoresRefill
+        )
+    }
+
     /// Narrows a plan to the workload and the faults under which the bug shows within a few seeds.
     pub fn provoke(self, plan: &mut Plan) {
         use Bug::*;
         use Fault::*;
-        // The ordinary seeds must find these: they were real, and no plan was written for them.
-        if matches!(self, BatchTakesFirstName | ReadOvertakesRead) {
-            return;
-        }
+        (plan.memcached_clients, plan.has_sentinel_and_http) = (0, false);
         (plan.swarm_clients, plan.settings) = (0, DrawnSettings::default());
         plan.has_monotonic_reader = false;
         (plan.has_transactions, plan.has_counter, plan.has_users) = (false, false, false);
@@ -239,8 +297,43 @@ impl Bug {
         (plan.first_fault_at, plan.clock_skew_us) = (SECOND, 100 * MILLISECOND);
         let busy = |plan: &mut Plan| (plan.clients, plan.think_us) = (6, 30 * MILLISECOND);
         plan.faults = match self {
-            BatchTakesFirstName | ReadOvertakesRead => {
-                unreachable!("they keep the drawn plan")
+            ParserNotReset | ShortWriteForgotten | StepTakesEarlierReplies => {
+                (
+                    plan.has_transactions,
+                    plan.shards,
+                    plan.watchers,
+                    plan.swarm_clients,
+                ) = (true, 2, 2, 3);
+                (plan.kernel.window_bytes, plan.calm_at) = (512, 4 * SECOND);
+                vec![Transfer]
+            }
+            StagedWriteOvertaken | StagedWriteNotRead => {
+                busy(plan);
+                (
+                    plan.has_counter,
+                    plan.threads_per_worker_max,
+                    plan.workers_max,
+                ) = (true, 2, 1);
+                plan.calm_at = 4 * SECOND;
+                vec![Transfer]
+            }
+            HandoffLosesRequests => vec![Crash],
+            BrokenLinkNotReported => {
+                busy(plan);
+                plan.consumers = 3;
+                vec![LinkReset]
+            }
+            ReceivedSnapshotRemoved | FailedTransferNotReported => {
+                busy(plan);
+                (plan.segment_bytes, plan.log_bytes_max) = (4096, 4096);
+                match self {
+                    ReceivedSnapshotRemoved => vec![Crash, Wipe],
+                    _ => vec![Crash, FailedWrite, FullDisk],
+                }
+            }
+            SentinelMasterNotChosen => {
+                plan.has_sentinel_and_http = true;
+                vec![Wipe]
             }
             RightsUncheckedOnFastPath | RightsNotReloaded | RightsAnsweredEarly => {
                 plan.has_users = true;
@@ -404,7 +497,7 @@ impl Bug {
                 (plan.two_phase_machines, plan.calm_at) = (u32::MAX, 6 * SECOND);
                 vec![Crash, LeaderCutOff, BadNetwork, Transfer]
             }
-            WakeUpLost | BlockedAtFormerLeader => {
+            WakeUpLost | BlockingTimeoutIgnored | BlockedAtFormerLeader => {
                 (plan.consumers, plan.clients, plan.calm_at) = (3, 0, 4 * SECOND);
                 vec![Transfer]
             }
@@ -460,6 +553,7 @@ impl Bug {
                 plan.network.delay_us = (MILLISECOND, 8 * MILLISECOND);
                 vec![Join, Leave, Join]
             }
+            _ => panic!("{self:?} needs a plan"),
         };
     }
 }

@@ -50,7 +50,7 @@ impl Runner {
 
     /// A verbose run prints all events to standard error.
     pub fn run(&self, kind: Kind, seed: u64, is_verbose: bool, core: usize) -> RunReport {
-        match self.0.run(json!((kind, seed, is_verbose)), core) {
+        match self.0.run(json!((kind, seed, is_verbose)), Some(core)) {
             Ok(report) => from_value(report).expect("a report"),
             Err(failure) => RunReport {
                 failure: Some(failure),

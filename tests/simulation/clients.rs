@@ -5,6 +5,7 @@ mod commands;
 mod expiry;
 mod jobs;
 mod ledger;
+mod memcached;
 mod monotonic;
 mod pipelines;
 mod queues;
@@ -21,7 +22,7 @@ use std::collections::VecDeque;
 use ringfort_cluster::sim::{Micros, SimRng};
 use ringfort_cluster::{ShardId, ShardMap};
 
-use crate::cluster::{CACHE_DATABASE, PLAIN_PORT};
+use crate::cluster::{CACHE_DATABASE, MEMCACHED_PORT, PLAIN_PORT};
 use crate::context::{Context, Event};
 use crate::kernel::SocketId;
 use crate::network::{Owner, Received};
@@ -113,6 +114,8 @@ enum Role {
     Reader,
     /// Increments and reads one key without waiting for replies.
     Counter,
+    /// Uses the string keys through the memcached port.
+    Memcached,
     Producer,
     Consumer,
     Cache,
@@ -145,6 +148,7 @@ struct Client {
 
 struct Connection {
     id: SocketId,
+    is_memcached: bool,
     machine: usize,
     client: usize,
     input: Vec<u8>,
@@ -199,6 +203,7 @@ impl Clients {
             .cycle()
             .take(plan.clients);
         let roles = roles
+            .chain(std::iter::repeat_n(Role::Memcached, plan.memcached_clients))
             .chain(plan.has_counter.then_some(Role::Counter))
             .chain((plan.consumers > 0).then_some(Role::Producer))
             .chain(std::iter::repeat_n(Role::Consumer, plan.consumers))
@@ -212,7 +217,9 @@ impl Clients {
             .chain(plan.cache_policy.map(|_| Role::Cache))
             .chain(plan.has_monotonic_reader.then_some(Role::MonotonicReader))
             .chain((0..plan.swarm_clients).map(Role::Swarm));
-        roles.for_each(|role| clients.add(role, context));
+        roles
+            .filter(|_| !plan.is_scripted)
+            .for_each(|role| clients.add(role, context));
         clients
     }
 
@@ -287,7 +294,9 @@ impl Clients {
             _ => context.plan.think_us,
         };
         let next = Event::Client(ClientEvent::Next { client });
-        let pause_us = self.rng.below(think_us) + 1;
+        // Clients that kept giving up during a long pause would fill the histories with unknown outcomes.
+        let frozen_us = context.frozen_until.saturating_sub(context.now());
+        let pause_us = frozen_us + self.rng.below(think_us) + 1;
         let left_us = IDLE_PERIOD_US - (context.now() + pause_us) % IDLE_PERIOD_US;
         let rests = left_us <= context.plan.idle_us
             && context.now() + left_us < context.plan.calm_at
@@ -345,7 +354,7 @@ impl Clients {
         };
         let count = match role {
             _ if is_follow_up => 0,
-            Role::Mixed | Role::Reader | Role::Counter | Role::Producer => {
+            Role::Mixed | Role::Reader | Role::Counter | Role::Producer | Role::Memcached => {
                 [1, 1, 2, 3][self.rng.index(4)]
             }
             Role::Cache => 6,
@@ -387,7 +396,8 @@ impl Clients {
                 .registers
                 .get(number, rng.index(self.registers.count()), now),
             (Role::Mixed, _) if rng.one_in(4) => unchecked::on_any_type(rng),
-            (Role::Mixed, _) => self.registers.next(number, now, rng),
+            (Role::Mixed, _) => self.registers.next(number, false, now, rng),
+            (Role::Memcached, _) => self.registers.next(number, true, now, rng),
             (Role::Counter, _) => {
                 let is_increment = !rng.one_in(3);
                 let line = if is_increment {
@@ -425,8 +435,15 @@ impl Clients {
             self.connections.len(),
             self.rng.index(context.plan.machines()),
         );
+        let is_memcached = self.clients[client].role == Role::Memcached;
+        let port = if is_memcached {
+            MEMCACHED_PORT
+        } else {
+            PLAIN_PORT
+        };
         self.connections.push(Connection {
-            id: context.connect(machine, PLAIN_PORT, Some(Owner::Clients(socket))),
+            id: context.connect(machine, port, Some(Owner::Clients(socket))),
+            is_memcached,
             machine,
             client,
             input: Vec::new(),
@@ -461,10 +478,12 @@ impl Clients {
             context.log(|| {
                 format!("client {client}, socket {socket} to machine {machine}: {request}")
             });
-            request
-                .commands
-                .iter()
-                .for_each(|words| encode(words, &mut bytes));
+            for words in &request.commands {
+                match connection.is_memcached {
+                    true => memcached::encode(words, &mut self.rng, &mut bytes),
+                    false => encode(words, &mut bytes),
+                }
+            }
             connection
                 .pending
                 .push_back((request.commands.len(), request));
@@ -475,7 +494,7 @@ impl Clients {
     fn take_replies(&mut self, socket: usize, context: &mut Context) {
         let input = std::mem::take(&mut self.connections[socket].input);
         let (mut rest, was_waiting) = (&input[..], !self.connections[socket].pending.is_empty());
-        while let Some(reply) = Reply::take(&mut rest) {
+        while let Some(reply) = self.connections[socket].take_reply(&mut rest) {
             let Connection {
                 pending, replies, ..
             } = &mut self.connections[socket];
@@ -529,6 +548,9 @@ impl Clients {
             _ => false,
         };
         context.count(outcome.name(), 1);
+        if connection.is_memcached {
+            context.count("memcached replies", replies.len() as u64);
+        }
         if context.failed.is_some_and(|it| it != connection.machine) {
             let is_error = |it: &&Reply| it.answered().is_none();
             let checked = replies.iter().find(is_error).map_or(Ok(()), |error| {
@@ -575,16 +597,22 @@ impl Clients {
         );
     }
 
-    /// The queues on which consumers wait, with their keys.
+    /// The queues on which consumers wait without a timeout, with their keys.
     pub fn awaited_queues(&self) -> Vec<(usize, String)> {
         let pending = self.connections.iter().flat_map(|it| &it.pending);
         let awaited = pending.filter_map(|(_, request)| match &request.call {
-            Call::Queue(QueueCall::Pop(queues)) => queues.last().copied(),
+            Call::Queue(QueueCall::Pop(queues)) if request.commands[0].ends_with(&["0".into()]) => {
+                queues.last().copied()
+            }
             _ => None,
         });
         awaited
             .map(|it| (it, self.queues.key(it).to_string()))
             .collect()
+    }
+
+    pub fn allow_reset(&mut self, now: Micros) {
+        self.registers.allow_reset(now);
     }
 
     pub fn push_once(&mut self, queue: usize, context: &mut Context) {
@@ -611,6 +639,14 @@ impl Clients {
 }
 
 impl Connection {
+    fn take_reply(&self, input: &mut &[u8]) -> Option<Reply> {
+        let command = self.pending.front().map_or("", |it| &it.1.commands[0][0]);
+        match self.is_memcached {
+            true => memcached::take_reply(command, input),
+            false => Reply::take(input),
+        }
+    }
+
     /// The commands of one connection on one shard take effect in the order in which they were sent.
     fn record_counter(
         &mut self,

@@ -15,6 +15,9 @@ use crate::plan::Plan;
 pub const DATA_DIR: &str = "/simulated-ringfort";
 pub const CLIENT_HOST: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 1);
 pub const PLAIN_PORT: u16 = 6379;
+pub const HTTP_PORT: u16 = 8379;
+pub const MEMCACHED_PORT: u16 = 11211;
+pub const SENTINEL_PORT: u16 = 26379;
 const PEER_PORT: u16 = 16379;
 /// The database that is a full cache. All other keys are in database 0.
 pub const CACHE_DATABASE: u16 = 1;
@@ -47,42 +50,55 @@ pub fn cache_quota_bytes(machine: usize) -> usize {
 
 pub type Flags = BTreeMap<&'static str, String>;
 
+/// What a node needs to run on its machine and to find the founders.
+pub fn network_flags(founders: usize, machine: usize) -> Flags {
+    let host = host_of(machine).to_string();
+    let join = (0..founders).map(|it| format!("{}:{PEER_PORT}", host_of(it)));
+    let mut flags = Flags::from([
+        ("dir", DATA_DIR.to_string()),
+        ("peer-port", PEER_PORT.to_string()),
+        ("bind", host.clone()),
+        ("http-bind", host.clone()),
+        ("peer-bind", host),
+        ("join", Vec::from_iter(join).join(",")),
+        ("cluster-secret", "the secret of the simulation".into()),
+        ("protected-mode", "no".into()),
+        ("io-uring", "no".into()),
+    ]);
+    flags.extend((machine < founders).then(|| ("bootstrap-expect", founders.to_string())));
+    flags
+}
+
 /// The command line of a machine's next process.
 pub fn flags(plan: &Plan, machine: usize, rng: &mut SimRng) -> Flags {
-    let (host, workers) = (
-        host_of(machine).to_string(),
-        1 + rng.index(plan.workers_max),
-    );
+    let workers = 1 + rng.index(plan.workers_max);
     let threads_per_worker = 1 + rng.index(plan.threads_per_worker_max);
-    let founders = (0..plan.founders).map(|it| format!("{}:{PEER_PORT}", host_of(it)));
     let durability = match plan.mode {
         DurabilityMode::Always => "always",
-        _ => "everysec",
+        DurabilityMode::Everysec => "everysec",
+        DurabilityMode::None => "none",
     };
     let unscaled = |bytes: u64| (bytes * u64::from(SCALE)).to_string();
     let mut flags = vec![
-        ("dir", DATA_DIR.to_string()),
         ("durability", durability.to_string()),
         ("shards", plan.founding_shards().to_string()),
         ("databases", "2".to_string()),
         ("workers", workers.to_string()),
         ("threads", (workers * threads_per_worker).to_string()),
         ("threads-min", threads_per_worker.to_string()),
-        ("bind", host.clone()),
-        ("peer-bind", host),
-        ("join", Vec::from_iter(founders).join(",")),
-        ("cluster-secret", "the secret of the simulation".into()),
-        ("protected-mode", "no".into()),
-        ("io-uring", "no".into()),
-        ("http-port", "0".into()),
+        ("memcached-port", MEMCACHED_PORT.to_string()),
         ("auto-split", "no".into()),
         ("replace-after", format!("{}s", plan.replace_after_seconds)),
         ("wal-segment-bytes", unscaled(plan.segment_bytes)),
         ("wal-max-bytes", unscaled(plan.log_bytes_max)),
         ("snapshot-slice-us", "50".to_string()),
     ];
-    if machine < plan.founders {
-        flags.push(("bootstrap-expect", plan.founders.to_string()));
+    flags.push(match plan.has_sentinel_and_http {
+        true => ("sentinel-port", SENTINEL_PORT.to_string()),
+        false => ("http-port", "0".into()),
+    });
+    if plan.is_cache() {
+        flags.push(("profile", "cache".into()));
     }
     if let Some(policy) = plan.cache_policy {
         let quota = cache_quota_bytes(machine);
@@ -99,5 +115,8 @@ pub fn flags(plan: &Plan, machine: usize, rng: &mut SimRng) -> Flags {
         flags.push(("accept-data-loss", "yes".to_string()));
     }
     flags.extend(plan.settings.flags(rng.next_u64()));
-    flags.into_iter().collect()
+    network_flags(plan.founders, machine)
+        .into_iter()
+        .chain(flags)
+        .collect()
 }

@@ -72,6 +72,8 @@ pub struct Context {
     pub is_off: Vec<bool>,
     /// With [`Plan::has_single_failures`], the machine that has failed last.
     pub failed: Option<usize>,
+    /// The end of a long pause of all nodes. No other fault begins before it.
+    pub frozen_until: Micros,
     /// When the faults have ended.
     pub calm_since: Option<Micros>,
     /// The first check that has failed.
@@ -91,11 +93,12 @@ impl Context {
             agenda: Agenda::default(),
             network,
             rng,
-            probe: Probe::install(plan.bug, is_verbose),
+            probe: Probe::install(&plan, is_verbose),
             losses: Losses::default(),
             traffic: Traffic::default(),
             is_off: vec![false; plan.machines()],
             failed: None,
+            frozen_until: 0,
             calm_since: None,
             violation: None,
             faults: BTreeMap::new(),

@@ -1,10 +1,11 @@
 //! A machine's [`SimDisk`] as one process sees it: writes and syncs block the calling thread, and the
 //! process dies inside the call in which the disk stops it.
 
+use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use ringfort::durability::{Disk, DiskFile, DiskLock, SharedFile, SimDisk};
 
@@ -12,8 +13,11 @@ use crate::kernel::{self, Exit};
 
 const SYNC_US: u64 = 150;
 
+/// What outlives a process, in addition to the files.
 #[derive(Default)]
-pub struct DiskHealth {
+pub struct DiskState {
+    /// A [`SimDisk`] knows only files.
+    folders: Mutex<BTreeSet<PathBuf>>,
     pub write_delay_us: AtomicU64,
     /// The current process has got an injected error.
     pub has_failed: AtomicBool,
@@ -22,7 +26,7 @@ pub struct DiskHealth {
 #[derive(Clone)]
 pub struct ProcessDisk {
     pub disk: SimDisk,
-    pub health: Arc<DiskHealth>,
+    pub state: Arc<DiskState>,
 }
 
 struct ProcessFile {
@@ -36,12 +40,19 @@ impl ProcessDisk {
         let is_injected =
             |it: &io::Error| matches!(it.kind(), ErrorKind::Other | ErrorKind::StorageFull);
         if is_stopped || result.as_ref().is_err_and(is_injected) {
-            self.health.has_failed.store(true, Relaxed);
+            self.state.has_failed.store(true, Relaxed);
         }
         if is_stopped {
             kernel::exit(Exit::StoppedByDisk);
         }
         result
+    }
+
+    fn folders(&self) -> MutexGuard<'_, BTreeSet<PathBuf>> {
+        self.state
+            .folders
+            .try_lock()
+            .expect("no thread blocks with it")
     }
 
     fn wrap(&self, file: SharedFile) -> SharedFile {
@@ -60,11 +71,21 @@ impl Disk for ProcessDisk {
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
+        if !self.folders().contains(dir) {
+            return Err(ErrorKind::NotFound.into());
+        }
         self.call(|disk| disk.list(dir))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.call(|disk| disk.rename(from, to))
+        if !self.folders().contains(from) {
+            return self.call(|disk| disk.rename(from, to));
+        }
+        for name in self.list(from)? {
+            self.rename(&from.join(&name), &to.join(&name))?;
+        }
+        self.folders().remove(from);
+        self.create_dir(to)
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
@@ -76,6 +97,7 @@ impl Disk for ProcessDisk {
     }
 
     fn create_dir(&self, dir: &Path) -> io::Result<()> {
+        self.folders().insert(dir.into());
         self.call(|disk| disk.create_dir(dir))
     }
 
@@ -90,7 +112,7 @@ impl Disk for ProcessDisk {
 
 impl DiskFile for ProcessFile {
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<usize> {
-        if let delay_us @ 1.. = self.disk.health.write_delay_us.load(Relaxed) {
+        if let delay_us @ 1.. = self.disk.state.write_delay_us.load(Relaxed) {
             kernel::sleep(delay_us);
         }
         self.disk.call(|_| self.file.write_at(offset, bytes))

@@ -1,14 +1,18 @@
 //! The end of a run: every request is answered, and every group has settled with equal replicas
 //! where the placement wants them.
 
+use std::collections::BTreeSet;
+
 use ringfort::node::shard::Shard;
 use ringfort::store::Timestamp;
 use ringfort_cluster::controller::GroupReport;
 use ringfort_cluster::topology::{GroupPlacement, Members, ReplicaIdState, META_GROUP};
 use ringfort_cluster::{Index, NodeId, ReplicaId, ShardId};
 
-use crate::clients::contents;
-use crate::cluster::{cache_quota_bytes, CACHE_DATABASE};
+use crate::clients::{contents, Reply};
+use crate::cluster::{
+    cache_quota_bytes, host_of, CACHE_DATABASE, HTTP_PORT, PLAIN_PORT, SENTINEL_PORT,
+};
 use crate::context::Event;
 use crate::plan::{MILLISECOND, SECOND, TICK_US, VOTERS};
 use crate::process::Process;
@@ -18,6 +22,9 @@ use crate::simulation::Simulation;
 const ANSWERS_WITHIN: u64 = 16 * SECOND;
 /// And the cluster has settled within this time.
 const SETTLES_WITHIN: u64 = 40 * SECOND;
+
+/// More elections in one second are not the balancing of leaders.
+const ELECTIONS_PER_SECOND_MAX: u64 = 6;
 
 impl Simulation {
     /// Ends the run, or checks again later.
@@ -61,6 +68,43 @@ impl Simulation {
         self.has_ended = true;
     }
 
+    /// In a settled cluster every node is ready, and all sentinels name the same master, which serves.
+    pub fn check_other_ports(&mut self) -> Result<(), String> {
+        if !self.context.plan.has_sentinel_and_http {
+            return Ok(());
+        }
+        let deadline = self.context.now() + ANSWERS_WITHIN;
+        loop {
+            match self.ask_other_ports() {
+                Err(_) if self.context.now() < deadline => self.run_for(4 * TICK_US),
+                outcome => return outcome,
+            }
+        }
+    }
+
+    fn ask_other_ports(&mut self) -> Result<(), String> {
+        let mut masters = BTreeSet::new();
+        for machine in Vec::from_iter(self.processes().map(|it| it.machine)) {
+            match self.http(machine, HTTP_PORT, "GET /readyz?caught-up", "") {
+                Some((200, _)) => {}
+                other => return Err(format!("machine {machine} is not ready: {other:?}")),
+            }
+            let question = ["SENTINEL", "get-master-addr-by-name", "mymaster"];
+            masters.insert(self.call(machine, SENTINEL_PORT, &question));
+            self.context.count("sentinels asked", 1);
+        }
+        let is_named = |it: &Process| {
+            let address = [host_of(it.machine).to_string(), PLAIN_PORT.to_string()];
+            masters
+                .iter()
+                .eq([&Some(Reply::Array(address.map(Reply::Text).into()))])
+        };
+        match self.processes().any(|it| it.is_serving() && is_named(it)) {
+            true => Ok(()),
+            false => Err(format!("the sentinels name {masters:?}")),
+        }
+    }
+
     /// Compares the leaders' data with that of the swarm's reference.
     fn compare_final_data(&mut self) {
         let compared = self.clients.swarm.reference.compare(|key| {
@@ -98,6 +142,10 @@ impl Simulation {
                     "machine {machine} caches {cached} bytes, above its quota"
                 ));
             }
+        }
+        let last_second = &self.elections[self.elections.len() - (SECOND / TICK_US) as usize..];
+        if last_second.last() > Some(&(last_second[0] + ELECTIONS_PER_SECOND_MAX)) {
+            return Some("leaders keep changing".into());
         }
         if let Some(split) = topology.splitting {
             return Some(format!("{split:?} has not ended"));

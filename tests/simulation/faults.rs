@@ -51,7 +51,20 @@ impl Simulation {
     /// False if the fault is not possible now.
     fn inject(&mut self, fault: Fault, machine: usize) -> bool {
         match fault {
+            Fault::Crash | Fault::GracefulRestart
+                if self.context.plan.is_cache() && !self.may_forget(machine) =>
+            {
+                false
+            }
+            Fault::Crash if self.context.plan.loses_quorums && self.context.rng.one_in(2) => {
+                let others = (0..self.nodes.len()).filter(|it| *it != machine);
+                others
+                    .filter(|it| self.crash_and_restart(*it, false))
+                    .count()
+                    > 0
+            }
             Fault::Crash => self.crash_and_restart(machine, false),
+            Fault::RollingRestart => self.begin_rolling_restart(),
             Fault::PowerCut => self.power_cut(machine),
             Fault::GracefulRestart => self.begin_shutdown(machine),
             Fault::FlippedBit => self.flip_bit(machine),
@@ -86,6 +99,11 @@ impl Simulation {
         if self.nodes[machine].process.is_none() {
             return false;
         }
+        if self.context.plan.loses_quorums
+            && (self.shards_reset() > 0 || !self.context.losses.may_lose(machine))
+        {
+            self.allow_reset();
+        }
         let at = self.context.now() + self.restart_delay();
         self.nodes[machine].crash(power_cut, &mut self.context);
         self.context.agenda.at(at, Event::Start { machine });
@@ -93,16 +111,22 @@ impl Simulation {
     }
 
     fn restart_delay(&mut self) -> Micros {
-        let longest_ms = match self.context.is_calm() || self.context.rng.one_in(3) {
-            true => 100,
-            false => self.context.plan.downtime_ms_max,
-        };
+        let longest_ms =
+            match self.context.is_calm() || self.rolling.is_some() || self.context.rng.one_in(3) {
+                true => 100,
+                false => self.context.plan.downtime_ms_max,
+            };
         self.context.rng.between(5, longest_ms) * MILLISECOND
     }
 
     /// Whether a node may forget what it has acknowledged: the others must be enough to go on.
-    fn may_forget(&self, machine: usize) -> bool {
-        self.context.losses.may_lose(machine) || self.context.has_bug(Bug::SuspectIgnored)
+    pub fn may_forget(&self, machine: usize) -> bool {
+        let context = &self.context;
+        // A cache node that is stopping is about to lose its data.
+        let is_stopping = self.rolling.is_some() || self.processes().any(|it| it.is_shutting_down);
+        context.losses.may_lose(machine) && !(context.plan.is_cache() && is_stopping)
+            || context.plan.loses_quorums
+            || context.has_bug(Bug::SuspectIgnored)
     }
 
     /// Whether a process that its disk has stopped takes its machine with it.
@@ -148,7 +172,10 @@ impl Simulation {
 
     fn wipe(&mut self, machine: usize) -> bool {
         let process = self.nodes[machine].process.as_ref();
-        if !process.is_some_and(Process::is_inspectable) || !self.may_forget(machine) {
+        // The loss of the initiator during the bootstrap needs an operator (docs/replication.md).
+        let has_formed = self.elections.last() > Some(&0);
+        if !has_formed || !process.is_some_and(Process::is_inspectable) || !self.may_forget(machine)
+        {
             return false;
         }
         self.crash_and_restart(machine, true);
@@ -336,7 +363,13 @@ impl Simulation {
 
     fn pause_all(&mut self) -> bool {
         let (now, rng) = (self.context.now(), &mut self.context.rng);
-        let until = now + rng.between(50, 7000) * MILLISECOND;
+        let mut until = now + rng.between(50, 7000) * MILLISECOND;
+        if rng.one_in(4) {
+            // Longer than every timeout, after which the other faults go on.
+            until += 12 * SECOND;
+            self.context.frozen_until = until;
+            self.context.plan.calm_at += until - now;
+        }
         for node in &mut self.nodes {
             node.paused_until = node.paused_until.max(until + rng.below(100 * MILLISECOND));
         }
@@ -391,6 +424,7 @@ impl Simulation {
     pub fn calm(&mut self) {
         let now = self.context.now();
         self.context.calm_since = Some(now);
+        self.rolling = None;
         self.relieve(Fault::Partition, 0);
         self.relieve(Fault::BadNetwork, 0);
         for node in &mut self.nodes {

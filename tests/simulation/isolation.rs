@@ -35,8 +35,8 @@ impl Isolated {
     }
 
     /// The error is the message of a panic, or how else the process has ended. Concurrent runs should
-    /// differ in `core`.
-    pub fn run(&self, input: Value, core: usize) -> Result<Value, String> {
+    /// differ in `core`; without one, the operating system chooses.
+    pub fn run(&self, input: Value, core: Option<usize>) -> Result<Value, String> {
         let output = Command::new("/proc/self/exe")
             .args([&self.test, "--exact", "--nocapture", "--include-ignored"])
             .env(INPUT, json!([input, core]).to_string())
@@ -50,7 +50,10 @@ impl Isolated {
     }
 }
 
-fn run_here((input, core): (Value, usize), run: impl FnOnce(Value) -> Value + Send + 'static) -> ! {
+fn run_here(
+    (input, core): (Value, Option<usize>),
+    run: impl FnOnce(Value) -> Value + Send + 'static,
+) -> ! {
     for (resource, limit) in [(Resource::Cpu, CPU_SECONDS_MAX), (Resource::Core, 0)] {
         let (current, maximum) = (Some(limit), Some(2 * limit));
         // It fails only if the limit is lower already.
@@ -87,13 +90,14 @@ fn finish(result: Result<Value, String>) -> ! {
 
 /// Only one thread runs at a time, and a handover is several times faster within a core and without
 /// preemption. The threads that this one starts inherit both.
-fn stay_on_one_core(number: usize) {
+fn stay_on_one_core(number: Option<usize>) {
     // SAFETY: zero bytes are valid for both structs, and the calls get their true sizes.
     unsafe {
         let mut set: libc::cpu_set_t = std::mem::zeroed();
         libc::sched_getaffinity(0, size_of_val(&set), &mut set);
         let allowed = (0..libc::CPU_SETSIZE as usize).filter(|it| libc::CPU_ISSET(*it, &set));
-        if let Some(core) = allowed.cycle().nth(number) {
+        let current = usize::try_from(libc::sched_getcpu()).ok();
+        if let Some(core) = number.map_or(current, |it| allowed.cycle().nth(it)) {
             libc::CPU_ZERO(&mut set);
             libc::CPU_SET(core, &mut set);
             libc::sched_setaffinity(0, size_of_val(&set), &set);

@@ -19,6 +19,9 @@ mod oracle;
 mod plan;
 mod probe;
 mod process;
+mod requests;
+mod resets;
+mod scenarios;
 mod simulation;
 mod swarm_settings;
 mod users;
@@ -78,6 +81,9 @@ const MUST_HAPPEN: &[&str] = &[
     "changes of users",
     "denied",
     "evictions",
+    "memcached replies",
+    "shards reset",
+    "sentinels asked",
 ];
 
 fn number(name: &str) -> Option<u64> {

@@ -11,10 +11,10 @@ use ringfort::node::Shared;
 use ringfort_cluster::sim::{Clock, Micros};
 use ringfort_cluster::NodeId;
 
-use crate::cluster::{flags, node_id, DATA_DIR};
+use crate::cluster::{flags, node_id, Flags, DATA_DIR};
 use crate::context::Context;
-use crate::disk::{DiskHealth, ProcessDisk};
-use crate::kernel;
+use crate::disk::{DiskState, ProcessDisk};
+use crate::kernel::{self, Exit};
 use crate::process::Process;
 
 /// The wall clocks start shortly after this.
@@ -30,8 +30,10 @@ pub struct SimNode {
     pub life: u64,
     boot: u64,
     pub process: Option<Process>,
+    /// How its last process has ended, in a scenario.
+    pub exit: Option<Exit>,
     pub paused_until: Micros,
-    disk_health: Arc<DiskHealth>,
+    disk_state: Arc<DiskState>,
     /// A bit on its disk has flipped, and no process has started since.
     pub is_damaged: bool,
     /// Its node was removed or has refused to start, and it waits for an empty disk.
@@ -53,8 +55,9 @@ impl SimNode {
             life: 0,
             boot: 0,
             process: None,
+            exit: None,
             paused_until: 0,
-            disk_health: Arc::default(),
+            disk_state: Arc::default(),
             is_damaged: false,
             is_gone: false,
         }
@@ -71,21 +74,34 @@ impl SimNode {
 
     /// Starts a process on what the disk holds, unless there is one.
     pub fn start(&mut self, context: &mut Context) {
-        if self.process.is_some() || self.is_gone {
-            return;
+        if self.process.is_none() && !self.is_gone {
+            self.start_with(
+                flags(&context.plan, self.machine, &mut context.rng),
+                context,
+            );
         }
+    }
+
+    pub fn start_with(&mut self, flags: Flags, context: &mut Context) {
+        assert!(self.process.is_none(), "the node is running");
         let machine = self.machine;
         (self.life, self.paused_until, context.is_off[machine]) = (self.life + 1, 0, false);
         context.log(|| format!("machine {machine} starts as node {}", self.id()));
         context.count("starts", 1);
-        let (disk, health) = (self.disk.clone(), self.disk_health.clone());
-        health.has_failed.store(false, Relaxed);
-        let disk = Arc::new(ProcessDisk { disk, health });
+        let (disk, state) = (self.disk.clone(), self.disk_state.clone());
+        state.has_failed.store(false, Relaxed);
+        let disk = Arc::new(ProcessDisk { disk, state });
         let system = Machine::new(disk, format!("boot {}", self.boot), context.rng.next_u64());
         let is_forced = context.plan.two_phase_machines & 1 << machine != 0;
         system.forces_two_phase_commit.set(is_forced);
-        let flags = flags(&context.plan, machine, &mut context.rng);
+        context.probe.state().logs.remove(&machine);
         self.process = Some(Process::start(machine, system, self.clock, flags));
+    }
+
+    /// What `/readyz?caught-up` reports.
+    pub fn has_caught_up(&self) -> bool {
+        self.process.as_ref().is_some_and(Process::is_serving)
+            && self.shared().is_some_and(|it| !it.health.is_catching_up())
     }
 
     pub fn step_clock(&mut self, by_us: i64) {
@@ -96,16 +112,16 @@ impl SimNode {
     }
 
     pub fn set_write_delay(&self, delay_us: Micros) {
-        self.disk_health.write_delay_us.store(delay_us, Relaxed);
+        self.disk_state.write_delay_us.store(delay_us, Relaxed);
     }
 
     /// Whether it is paused, or has a slow disk.
     pub fn is_stalled(&self, now: Micros) -> bool {
-        self.paused_until > now || self.disk_health.write_delay_us.load(Relaxed) > 0
+        self.paused_until > now || self.disk_state.write_delay_us.load(Relaxed) > 0
     }
 
     pub fn disk_has_failed(&self) -> bool {
-        self.disk_health.has_failed.load(Relaxed)
+        self.disk_state.has_failed.load(Relaxed)
     }
 
     /// The file `cluster-state`. No process may be running.
@@ -121,6 +137,9 @@ impl SimNode {
             process.kill(context);
         }
         context.is_off[self.machine] |= power_cut;
+        if context.plan.is_cache() {
+            context.losses.loses(self.machine);
+        }
         if !power_cut {
             return self.disk.process_crash();
         }
@@ -134,7 +153,7 @@ impl SimNode {
     /// Gives the machine an empty disk, as the node of this generation.
     pub fn replace_disk(&mut self, generation: u64, context: &mut Context) {
         context.losses.loses(self.machine);
-        self.generation = generation;
+        (self.generation, self.disk_state) = (generation, Arc::default());
         self.disk = new_disk(self.id(), context);
         (self.is_damaged, self.is_gone) = (false, false);
     }

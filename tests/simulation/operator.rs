@@ -8,7 +8,9 @@ use ringfort_cluster::{NodeId, ShardMap, Slot, Topology, SLOTS};
 
 use crate::cluster::machine_of;
 use crate::context::Event;
+use crate::node::SimNode;
 use crate::plan::{Fault, MILLISECOND, VOTERS};
+use crate::process::Process;
 use crate::simulation::Simulation;
 
 const OPERATE_EVERY: Micros = 600 * MILLISECOND;
@@ -35,6 +37,18 @@ impl Simulation {
             return;
         };
         self.split_a_shard(&topology);
+        for machine in 0..self.nodes.len() {
+            let node = &self.nodes[machine];
+            // A replica id that was assigned and never used stays with a removed node until the
+            // membership of its group changes.
+            let is_empty = |it: &Process| it.is_inspectable() && it.map_replicas(|_| ()).is_empty();
+            let may_go = |it| is_empty(it) || self.context.losses.may_lose(machine);
+            if topology.removed.contains_key(&node.id())
+                && node.process.as_ref().is_some_and(may_go)
+            {
+                self.retire(machine);
+            }
+        }
         for &Node {
             id: node, draining, ..
         } in topology.nodes.values()
@@ -85,6 +99,33 @@ impl Simulation {
         self.context
             .log(|| format!("machine {machine} gets an empty disk"));
         self.nodes[machine].start(&mut self.context);
+    }
+
+    /// Only its first step is known to be safe. For the others, the operator trusts the nodes.
+    pub fn begin_rolling_restart(&mut self) -> bool {
+        let is_ready =
+            |it: &SimNode| it.life == 0 || it.has_caught_up() && self.may_forget(it.machine);
+        let may_begin = self.rolling.is_none() && self.nodes.iter().all(is_ready);
+        if may_begin {
+            self.restart_next(0);
+        }
+        may_begin
+    }
+
+    /// To be called every tick.
+    pub fn continue_rolling_restart(&mut self) {
+        if let Some((machine, life)) = self.rolling {
+            if self.nodes[machine].life > life && self.nodes[machine].has_caught_up() {
+                self.restart_next(machine + 1);
+            }
+        }
+    }
+
+    fn restart_next(&mut self, first: usize) {
+        self.rolling = self.nodes[first..].iter_mut().find_map(|node| {
+            node.process.as_mut()?.terminate();
+            Some((node.machine, node.life))
+        });
     }
 
     /// Starts a spare machine.

@@ -31,6 +31,8 @@ pub struct Oracle {
     stamps: BTreeMap<ShardId, (Index, u64)>,
     /// Keep what is needed to say in which key replicas differ.
     pub keeps_keys: bool,
+    /// Nothing is checked. A shard that restarts empty, for example, uses its terms and indexes again.
+    pub is_suspended: bool,
     pub violation: Option<String>,
     pub entries: u64,
     pub digests: u64,
@@ -69,6 +71,9 @@ impl Oracle {
 
     /// A replica has applied an entry; `shard` is its state afterwards.
     pub fn applied(&mut self, shard: &Shard, entry: &LogEntry) {
+        if self.is_suspended {
+            return;
+        }
         let key = (shard.id, entry.index);
         let applied = Applied {
             term: entry.term,
@@ -151,7 +156,9 @@ impl Oracle {
     }
 
     fn fail(&mut self, violation: String) {
-        self.violation.get_or_insert(violation);
+        if !self.is_suspended {
+            self.violation.get_or_insert(violation);
+        }
     }
 }
 

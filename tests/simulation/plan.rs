@@ -38,6 +38,8 @@ pub enum Fault {
     PowerCut,
     /// The process hands its leaderships over, stops cleanly and starts again.
     GracefulRestart,
+    /// All nodes restart gracefully, each once the previous one reports that it has caught up.
+    RollingRestart,
     /// A bit of the log or of a snapshot flips while the process is down.
     FlippedBit,
     FullDisk,
@@ -80,6 +82,7 @@ impl Fault {
         Self::CrashInDiskCall,
         Self::PowerCut,
         Self::GracefulRestart,
+        Self::RollingRestart,
         Self::FlippedBit,
         Self::FullDisk,
         Self::FailedSync,
@@ -105,6 +108,8 @@ impl Fault {
 #[derive(Clone, Debug)]
 pub struct Plan {
     pub seed: u64,
+    /// A scenario starts the nodes, and is the only client and the only source of faults.
+    pub is_scripted: bool,
     pub bug: Option<Bug>,
     /// Machines that found the cluster.
     pub founders: usize,
@@ -123,7 +128,13 @@ pub struct Plan {
     pub keys: usize,
     /// Clients of those keys and of the transactions. Other workloads have their own.
     pub clients: usize,
+    /// Clients of the same string keys on the memcached port.
+    pub memcached_clients: usize,
+    pub has_sentinel_and_http: bool,
+    /// `None` is `profile cache`.
     pub mode: DurabilityMode,
+    /// The nodes of a cache may stop although their groups then lose their data.
+    pub loses_quorums: bool,
     /// An early fault meets the bootstrap.
     pub first_fault_at: Micros,
     /// The end of the faults.
@@ -194,12 +205,13 @@ impl Plan {
         let drawn = Fault::DRAWN.iter().copied();
         let mut faults: Vec<Fault> = drawn.filter(|_| rng.one_in(3)).collect();
         faults.push(Fault::DRAWN[rng.index(Fault::DRAWN.len())]);
-        // Many attempts at a fault are not possible. Each kind is frequent in one of any 23
+        // Many attempts at a fault are not possible. Each kind is frequent in one of any 24
         // consecutive seeds, so that a short run does not depend on luck to see them all.
         faults.extend([Fault::DRAWN[seed as usize % Fault::DRAWN.len()]; 4]);
         let mut plan = Self {
             seed,
             bug,
+            is_scripted: false,
             founders: VOTERS + [0, 0, 1, 1, 2][rng.index(5)],
             spares: rng.index(2),
             workers_max: 1 + rng.index(2),
@@ -252,6 +264,9 @@ impl Plan {
             first_fault_at: [rng.below(SECOND / 2), SECOND, SECOND, SECOND][rng.index(4)],
             clock_skew_us: [MILLISECOND, 100 * MILLISECOND, SECOND, 50 * SECOND][rng.index(4)],
             has_monotonic_reader: false,
+            memcached_clients: [0, 0, 1, 2][rng.index(4)],
+            has_sentinel_and_http: rng.one_in(4),
+            loses_quorums: false,
         };
         plan.has_monotonic_reader = plan.pipeliners > 0;
         if plan.has_transactions || plan.pipeliners + plan.swarm_clients > 0 || plan.splits > 0 {
@@ -262,10 +277,47 @@ impl Plan {
             (plan.fault_every, plan.has_false_alarms) = (plan.fault_every + SECOND / 2, false);
             plan.shards += 2;
         }
-        if let Some(bug) = bug {
-            bug.provoke(&mut plan);
+        match bug.filter(|it| !it.is_found_by_ordinary_plans()) {
+            Some(bug) => bug.provoke(&mut plan),
+            None if rng.one_in(3) => plan.make_cache(rng.one_in(3)),
+            None => {}
         }
         plan
+    }
+
+    fn make_cache(&mut self, loses_quorums: bool) {
+        use Fault::*;
+        (self.mode, self.loses_quorums) = (DurabilityMode::None, loses_quorums);
+        // These would end a process at any time, or need files that a cache does not have.
+        self.faults.retain(|it| {
+            !matches!(
+                it,
+                CrashInDiskCall | FailedSync | FailedWrite | FullDisk | FlippedBit
+            )
+        });
+        self.faults.extend([Crash, RollingRestart, PauseOfAll]);
+        if loses_quorums {
+            // A cluster in which most nodes have lost their directories needs an operator.
+            self.faults.retain(|it| *it != Wipe);
+            self.faults.extend([Crash, Crash, Pause]);
+            // Only the string keys and the users are checked across a reset.
+            (
+                self.has_transactions,
+                self.has_counter,
+                self.has_monotonic_reader,
+            ) = (false, false, false);
+            (
+                self.consumers,
+                self.pipeliners,
+                self.swarm_clients,
+                self.expiry_readers,
+            ) = (0, 0, 0, 0);
+            (self.clients, self.think_us) = (self.clients + 4, self.think_us / 3);
+        }
+    }
+
+    pub fn is_cache(&self) -> bool {
+        self.mode == DurabilityMode::None
     }
 
     /// The same workloads, while one machine after another is killed, paused or cut off. Each is back
@@ -274,6 +326,7 @@ impl Plan {
         let plan = Self::new(seed, None);
         Self {
             has_single_failures: true,
+            loses_quorums: false,
             faults: vec![Fault::Crash, Fault::Pause, Fault::Partition],
             fault_every: 6 * SECOND,
             // Every replica must have started.
@@ -291,6 +344,29 @@ impl Plan {
             // A failover takes longer than the shortest wait.
             settings: plan.settings.clone().without(&["unavailable-wait-ms"]),
             ..plan
+        }
+    }
+
+    pub fn scripted(seed: u64) -> Self {
+        Self {
+            is_scripted: true,
+            founders: VOTERS,
+            spares: 0,
+            kernel: KernelSettings {
+                reading_us: 2,
+                window_bytes: 1 << 20,
+            },
+            network: NetworkSettings::default(),
+            mode: DurabilityMode::Everysec,
+            drift_ppm: 0,
+            clock_skew_us: MILLISECOND,
+            two_phase_machines: 0,
+            cuts_changes: false,
+            has_false_alarms: false,
+            pauses_only_workers: false,
+            has_users: false,
+            swarm_clients: 0,
+            ..Self::new(seed, None)
         }
     }
 

@@ -1,6 +1,7 @@
 //! The code that the simulator runs on the threads of the nodes: it shows the oracle every applied
 //! entry, and leaves [`Note`]s for the simulator's own thread.
 
+use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -20,6 +21,7 @@ use crate::cluster::machine_at;
 use crate::context::print_line;
 use crate::kernel;
 use crate::oracle::Oracle;
+use crate::plan::Plan;
 
 pub struct Probe {
     bug: Option<Bug>,
@@ -35,6 +37,8 @@ pub struct ProbeState {
     /// reorders its frames.
     pub intercepts_raft: bool,
     is_reinjecting: bool,
+    /// By machine, in a scenario.
+    pub logs: BTreeMap<usize, String>,
 }
 
 pub enum Note {
@@ -51,15 +55,22 @@ pub struct RaftFrame {
 }
 
 impl Probe {
-    pub fn install(bug: Option<Bug>, is_verbose: bool) -> &'static Self {
-        let state = Mutex::default();
+    pub fn install(plan: &Plan, is_verbose: bool) -> &'static Self {
+        let (bug, state) = (plan.bug, Mutex::default());
         let probe: &'static Self = Box::leak(Box::new(Self { bug, state }));
         probe.state().oracle.keeps_keys = is_verbose;
+        // A digest after each entry would take too long with the data of a scenario.
+        probe.state().oracle.is_suspended = plan.is_scripted;
+        let kept_in = plan.is_scripted.then_some(probe);
         OBSERVER.get_or_init(|| probe);
         if let Some(bug) = bug {
             PLANTED_BUG.get_or_init(|| bug.name());
         }
-        tracing::subscriber::set_global_default(NodeLog { is_verbose }).expect("the first one");
+        tracing::subscriber::set_global_default(NodeLog {
+            is_verbose,
+            kept_in,
+        })
+        .expect("the first one");
         probe
     }
 
@@ -128,6 +139,7 @@ impl Observer for Probe {
 
 /// Prints the nodes' log lines among the simulator's.
 struct NodeLog {
+    kept_in: Option<&'static Probe>,
     is_verbose: bool,
 }
 
@@ -139,7 +151,10 @@ impl Subscriber for NodeLog {
 
     fn event(&self, event: &tracing::Event<'_>) {
         let machine = || kernel::with(|it| it.address()).and_then(machine_at);
-        if let Some(machine) = self.is_verbose.then(machine).flatten() {
+        if let Some(machine) = (self.is_verbose || self.kept_in.is_some())
+            .then(machine)
+            .flatten()
+        {
             let mut line = format!("machine {machine} {}", event.metadata().level());
             event.record(&mut |field: &Field, value: &dyn std::fmt::Debug| {
                 _ = match field.name() {
@@ -147,7 +162,12 @@ impl Subscriber for NodeLog {
                     name => write!(line, " {name}={value:?}"),
                 };
             });
-            print_line(&line);
+            if self.is_verbose {
+                print_line(&line);
+            }
+            if let Some(probe) = self.kept_in {
+                _ = writeln!(probe.state().logs.entry(machine).or_default(), "{line}");
+            }
         }
     }
 

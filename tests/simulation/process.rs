@@ -7,13 +7,14 @@ use std::sync::Arc;
 use ringfort::daemon::{self, StopSignals};
 use ringfort::node::metrics::report::ServingState;
 use ringfort::node::os::simulated::Machine;
+use ringfort::node::peer::PeerWorker;
 use ringfort::node::raft::meta;
 use ringfort::node::shard::Shard;
 use ringfort::node::{monotonic_clock, testing, Shared, Worker};
 use ringfort::settings::Builder;
 use ringfort_cluster::sim::Clock;
 use ringfort_cluster::topology::META_GROUP;
-use ringfort_cluster::{Epoch, ReplicaId, Term, Topology};
+use ringfort_cluster::{Epoch, NodeId, ReplicaId, Term, Topology};
 use tokio::sync::mpsc::{unbounded_channel, UnboundedSender};
 
 use crate::cluster::{host_of, Flags};
@@ -124,6 +125,13 @@ impl Process {
             all.extend(held.map(&mut read));
         });
         all
+    }
+
+    /// Whether a blocked command from the first worker of another node waits here.
+    pub fn has_waiter_of(&self, node: NodeId) -> bool {
+        let peer = PeerWorker { node, worker: 0 };
+        self.map_workers(|it| testing::has_waiter_of(it, peer))
+            .contains(&true)
     }
 
     /// By worker: the number of the log segment that is being written.

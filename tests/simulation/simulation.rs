@@ -16,7 +16,11 @@ use crate::node::SimNode;
 use crate::plan::{Plan, MILLISECOND, SECOND, TICK_US};
 use crate::probe::Note;
 use crate::process::Process;
+use crate::resets::Resets;
 use crate::users::Users;
+
+/// Three times as long as a leader may serve the waiters of a silent node.
+const ORPHANED_TICKS_MAX: u64 = 24;
 
 pub struct Simulation {
     pub context: Context,
@@ -26,6 +30,13 @@ pub struct Simulation {
     pub users: Users,
     /// Nodes that were told to leave.
     pub leaving: BTreeSet<NodeId>,
+    /// The machine that a rolling restart has reached, and the number of the process that it has stopped.
+    pub rolling: Option<(usize, u64)>,
+    pub resets: Resets,
+    /// The total number of elections at each tick.
+    pub elections: Vec<u64>,
+    /// For how many ticks the first machine has had a waiter of the second, which is paused.
+    orphaned_waiters: BTreeMap<(usize, usize), u64>,
     pub has_ended: bool,
 }
 
@@ -44,16 +55,16 @@ impl Simulation {
         context.log(|| format!("{:?}", context.plan));
         let machines = 0..context.plan.machines();
         let nodes = machines.map(|it| SimNode::new(it, &mut context)).collect();
-        for machine in 0..context.plan.founders {
-            let delay = context.rng.below(20 * MILLISECOND);
-            context.agenda.at(delay, Event::Start { machine });
-        }
         context.agenda.at(0, Event::Tick);
         Box::leak(Box::new(Self {
             nodes,
             clients: Clients::new(&mut context),
             users: Users::new(&mut context),
             leaving: BTreeSet::new(),
+            rolling: None,
+            resets: Resets::default(),
+            elections: Vec::new(),
+            orphaned_waiters: BTreeMap::new(),
             has_ended: false,
             context,
         }))
@@ -61,7 +72,12 @@ impl Simulation {
 
     /// Runs the plan with its faults.
     pub fn run(&mut self) -> RunReport {
-        let Context { agenda, plan, .. } = &mut self.context;
+        let Context {
+            agenda, plan, rng, ..
+        } = &mut self.context;
+        for machine in 0..plan.founders {
+            agenda.at(rng.below(20 * MILLISECOND), Event::Start { machine });
+        }
         agenda.at(SECOND, Event::Operate);
         agenda.at(plan.first_fault_at, Event::Fault);
         agenda.at(plan.calm_at, Event::Calm);
@@ -71,6 +87,15 @@ impl Simulation {
             events += 1;
         }
         self.context.count("events", events);
+        self.context.count("shards reset", self.shards_reset());
+        if self.is_ended_by_reset() {
+            self.context.count("runs ended by a reset", 1);
+            self.context.violation = None;
+        } else if self.context.violation.is_none() {
+            let checked = self.clients.check(&mut self.context);
+            let checked = checked.and_then(|()| self.check_other_ports());
+            self.context.check(checked);
+        }
         self.report()
     }
 
@@ -115,6 +140,12 @@ impl Simulation {
             Event::Start { machine } => self.nodes[machine].start(&mut self.context),
             Event::Rebuild { machine } => self.rebuild(machine),
             Event::Operate => self.operate(),
+            Event::Calm if self.context.now() < self.context.plan.calm_at => {
+                self.context.agenda.at(self.context.plan.calm_at, event)
+            }
+            Event::Fault if self.context.now() < self.context.frozen_until => {
+                self.context.agenda.at(self.context.frozen_until, event)
+            }
             Event::Calm => self.calm(),
             Event::FinalReads => self.clients.begin_final_reads(&mut self.context),
             Event::End => self.end_if_settled(),
@@ -137,7 +168,7 @@ impl Simulation {
         let until = match node.paused_until > context.now() && !is_exempt {
             // The pause may be cut short.
             true => {
-                node.paused_until.min(context.now() + SECOND) + context.rng.below(2 * MILLISECOND)
+                node.paused_until.min(context.now() + TICK_US) + context.rng.below(2 * MILLISECOND)
             }
             false => kernel::with(|it| it.busy_until(wakeup.pid)),
         };
@@ -191,12 +222,38 @@ impl Simulation {
     fn tick(&mut self) {
         self.context.agenda.after(TICK_US, Event::Tick);
         self.context.answer_keepalives();
+        self.elections
+            .push(self.context.probe.state().oracle.elections);
+        self.check_resets();
+        self.continue_rolling_restart();
         for machine in 0..self.nodes.len() {
             if let Some(process) = &self.nodes[machine].process {
                 process.check_leases(&mut self.context);
             }
             self.raise_false_alarms(machine);
+            self.check_waiters(machine);
             self.tick_users(machine);
+        }
+    }
+
+    /// What a leader pops for the client of a paused node is probably lost.
+    fn check_waiters(&mut self, machine: usize) {
+        let (node, now) = (&self.nodes[machine], self.context.now());
+        let process = node.process.as_ref().filter(|_| !node.is_stalled(now));
+        for other in &self.nodes {
+            let is_orphaned =
+                other.paused_until > now && process.is_some_and(|it| it.has_waiter_of(other.id()));
+            let ticks = self
+                .orphaned_waiters
+                .entry((machine, other.machine))
+                .or_default();
+            *ticks = if is_orphaned { *ticks + 1 } else { 0 };
+            if *ticks > ORPHANED_TICKS_MAX {
+                self.context.check(Err(format!(
+                    "machine {machine} keeps a waiter of the paused machine {}",
+                    other.machine
+                )));
+            }
         }
     }
 
@@ -207,6 +264,10 @@ impl Simulation {
         let node = &mut self.nodes[machine];
         let was_asked = node.process.as_ref().is_some_and(|it| it.is_shutting_down);
         match exit {
+            _ if self.context.plan.is_scripted => {
+                node.crash(false, &mut self.context);
+                node.exit = Some(exit);
+            }
             Exit::Stopped if was_asked => {
                 self.context.count("clean stops", 1);
                 self.crash_and_restart(machine, false);
@@ -221,9 +282,13 @@ impl Simulation {
                 self.crash_and_restart(machine, power_cut);
             }
             exit => {
+                let exit = match exit {
+                    Exit::Failed(why) | Exit::Rejected(why) => why,
+                    exit => format!("{exit:?}"),
+                };
                 node.crash(false, &mut self.context);
                 self.context
-                    .check(Err(format!("machine {machine} has ended: {exit:?}")));
+                    .check(Err(format!("machine {machine} has ended: {exit}")));
             }
         }
     }
@@ -245,10 +310,6 @@ impl Simulation {
 
     fn report(&mut self) -> RunReport {
         let context = &mut self.context;
-        if context.violation.is_none() {
-            let checked = self.clients.check(context);
-            context.check(checked);
-        }
         for process in self.nodes.iter_mut().filter_map(|node| node.process.take()) {
             process.kill(context);
         }

@@ -10,6 +10,16 @@ const DRAWN: &[(&str, &[&str])] = &[
     ("local-reads", &["yes", "no"]),
     ("close-on-unknown", &["yes", "no"]),
     ("unavailable-wait-ms", &["200", "2000", "5000"]),
+    ("leaders-follow-writes", &["yes", "no"]),
+    ("snapshot-send-bytes-per-sec", &["1mb", "256mb"]),
+    ("move-bytes-per-sec", &["0", "16kb", "64mb"]),
+    ("slowlog-log-slower-than", &["-1", "0", "10000"]),
+    ("slowlog-max-len", &["0", "128"]),
+    ("latency-monitor-threshold", &["0", "1"]),
+    ("maxmemory", &["0", "1gb"]),
+    ("maxmemory-clients", &["0", "64mb"]),
+    ("busy-reply-threshold", &["0", "5000"]),
+    ("sentinel-auth", &["yes", "no"]),
     ("hz", &["1", "10", "100"]),
     ("maxmemory-samples", &["1", "5", "64"]),
     ("lfu-log-factor", &["0", "10"]),
@@ -36,46 +46,49 @@ const NOT_DRAWN: &[(&str, &str)] = &[
         "`Plan` draws it, because workloads, faults or checks depend on it",
         "dir shards databases durability workers threads wal-segment-bytes wal-max-bytes \
          snapshot-slice-us database-maxmemory database-maxmemory-policy pipeline-order \
-         accept-data-loss",
+         accept-data-loss threads-min profile replace-after reset-lost-shards-after maxmemory-policy \
+         join bootstrap-expect sentinel-port http-port",
     ),
     (
-        "it concerns sockets, TLS or threads, which the simulator replaces",
-        "port bind unixsocket unixsocketperm memcached-port sentinel-port http-port http-bind \
-         tls-port tls-memcached-port tls-sentinel-port tls-http-port tcp-backlog tcp-keepalive \
-         coalesce-us io-uring threads-min cluster-port tls-cluster-port peer-port peer-bind \
-         announce-host announce-port announce-cluster-port announce-tls-cluster-port \
-         announce-tls-port announce-sentinel-port announce-tls-sentinel-port announce-peer-port \
-         cluster-secret cluster-secret-file peer-tls-cert-file peer-tls-key-file \
-         peer-tls-key-file-pass peer-tls-key-file-pass-file peer-tls-ca-file protected-mode \
-         proxy-protocol-from tls-cert-file tls-key-file tls-key-file-pass tls-key-file-pass-file \
-         tls-ca-cert-file tls-client-cert-file tls-client-key-file tls-client-key-file-pass \
+        "it names an address or a secret, of which each node has one",
+        "port bind memcached-port http-bind cluster-port peer-port peer-bind announce-host \
+         announce-port announce-cluster-port announce-sentinel-port announce-peer-port cluster-secret \
+         protected-mode proxy-protocol-from sentinel-master-name",
+    ),
+    (
+        "the simulated kernel lacks what it needs",
+        "unixsocket unixsocketperm tcp-backlog tcp-keepalive coalesce-us io-uring",
+    ),
+    (
+        "it concerns TLS, whose certificates are files outside the data directory",
+        "tls-port tls-memcached-port tls-sentinel-port tls-http-port tls-cluster-port \
+         announce-tls-cluster-port announce-tls-port announce-tls-sentinel-port peer-tls-cert-file \
+         peer-tls-key-file peer-tls-key-file-pass peer-tls-key-file-pass-file peer-tls-ca-file \
+         tls-cert-file tls-key-file tls-key-file-pass tls-key-file-pass-file tls-ca-cert-file \
+         tls-client-cert-file tls-client-key-file tls-client-key-file-pass \
          tls-client-key-file-pass-file tls-auth-clients tls-auth-clients-user tls-replication \
          tls-cluster tls-protocols tls-ciphersuites",
     ),
     (
-        "it is read by the connections or snapshot transfers of `src/server`, which are not simulated",
+        "it refuses or disconnects clients at a limit, which the workloads do not expect",
         "maxclients timeout proto-max-bulk-len client-query-buffer-limit client-output-buffer-limit \
-         maxmemory-clients busy-reply-threshold snapshot-send-bytes-per-sec move-bytes-per-sec \
-         metrics-auth",
+         metrics-auth admin-scope",
     ),
     (
-        "it is read by the control plane of `src/server`, which is not simulated",
-        "join bootstrap-expect replicas zone weight leaders-follow-writes leader-zone auto-split \
-         shard-max-bytes hot-shard-ops replace-after reset-lost-shards-after profile \
-         sentinel-master-name sentinel-auth admin-scope",
+        "it changes the placement, which the final checks do not expect",
+        "replicas zone weight leader-zone auto-split shard-max-bytes hot-shard-ops",
     ),
     (
-        "it depends on the real allocator or cycle counter, so a seed would not repeat",
-        "maxmemory maxmemory-policy activedefrag active-defrag-ignore-bytes \
-         active-defrag-threshold-lower active-defrag-threshold-upper active-defrag-cycle-min \
-         active-defrag-cycle-max active-defrag-max-scan-fields slowlog-log-slower-than \
-         slowlog-max-len latency-monitor-threshold",
+        "it needs the allocator of the real program",
+        "activedefrag active-defrag-ignore-bytes active-defrag-threshold-lower \
+         active-defrag-threshold-upper active-defrag-cycle-min active-defrag-cycle-max \
+         active-defrag-max-scan-fields",
     ),
     (
         "it needs another server, or files outside the data directory",
         "replicaof masteruser masterauth serve-replicas repl-backlog-size backup-log \
          backup-log-every backup-log-keep redis-data-dir redis-data-format dbfilename appenddirname \
-         appendfilename aclfile requirepass-file log-level logfile log-format",
+         appendfilename aclfile requirepass-file cluster-secret-file log-level logfile log-format",
     ),
     (
         "no workload uses what it governs",

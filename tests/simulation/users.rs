@@ -253,6 +253,7 @@ impl Users {
             }
             // The cluster is to settle.
             _ if context.calm_since.is_some_and(|since| now > since + SECOND) => return,
+            _ if now < context.frozen_until => (context.frozen_until - now) / MILLISECOND + 1,
             UsersEvent::OperatorActs => {
                 if !self.is_changing {
                     self.send_change(context);

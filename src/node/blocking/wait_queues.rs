@@ -52,6 +52,11 @@ pub(super) struct BlockedCommand {
 }
 
 impl BlockedCommand {
+    /// Whether the local worker `receiver` got it from this worker of another node.
+    pub fn is_from(&self, receiver: u16, sender: u16) -> bool {
+        matches!(self.id, WaiterId::Remote { worker, origin, .. } if (worker, origin) == (receiver, sender))
+    }
+
     /// A command that blocks on `keys` of `shard`. Leaves `args` empty.
     pub fn new(
         id: WaiterId,

@@ -283,17 +283,20 @@ impl Waiters {
         }
     }
 
+    /// Whether a command that `receiver` got from this origin is waiting.
+    #[cfg(feature = "testing")]
+    pub(crate) fn has_origin(&self, receiver: u16, origin: u16) -> bool {
+        let waits = |it: &BlockedCommand| it.is_from(receiver, origin) && !it.is_running;
+        !self.queues.matching(waits).is_empty()
+    }
+
     /// See [`super::on_origin_lost`].
     pub(super) fn on_origin_lost(&mut self, receiver: u16, lost: u16, cx: &mut Context) {
-        let is_orphan = |command: &BlockedCommand| match command.id {
-            WaiterId::Remote { worker, origin, .. } => (worker, origin) == (receiver, lost),
-            _ => false,
-        };
-        for number in self.queues.matching(is_orphan) {
+        for number in self.queues.matching(|it| it.is_from(receiver, lost)) {
             // A sender without a session fails the command itself.
             let reason = match self.waiter_of(number).and_then(|it| it.session_request()) {
-                Some(_) => UnblockReason::Returned,
-                None => UnblockReason::Gone,
+                Some(_) if !planted!(WaiterLostWithLink) => UnblockReason::Returned,
+                _ => UnblockReason::Gone,
             };
             self.unblock_when_idle(number, reason, cx);
         }

@@ -680,7 +680,7 @@ impl Forwarding {
             self.hold_again(sent.held);
             return None;
         }
-        if reply.is_empty() && sent.held.may_block() {
+        if reply.is_empty() && sent.held.may_block() && !planted!(WaiterLostWithLink) {
             // It was cancelled and has taken nothing. If this node did not ask for that, a leader
             // before semantics version 9 has lost its link.
             self.needs_retry = true;
@@ -809,7 +809,9 @@ impl Forwarding {
             let sent = self.take_sent(request)?;
             // A shard that has restarted empty has no record even of a write that was applied.
             let has_restarted = view.restarted_at(sent.held.shard()) != sent.restarted_at;
-            let record = sent.record.filter(|_| !has_restarted);
+            let record = sent
+                .record
+                .filter(|_| !has_restarted || planted!(EmptyShardDeniesWrite));
             let outcome = record.map_or(WriteOutcome::Unknown, &outcome_of);
             Some((request, sent, outcome))
         };

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use ringfort_cluster::controller::{BegunOrder, Order, OrderRefused};
 use ringfort_cluster::{LogEntry, NodeId, Replica};
 
+use crate::peer::PeerWorker;
 use crate::shard::Shard;
 use crate::{Shared, SharedWorker, Worker, WorkerGuard};
 
@@ -45,6 +46,12 @@ pub fn workers(shared: &Shared) -> Vec<Arc<SharedWorker>> {
 /// `None` while one of the worker's threads holds the lock.
 pub fn try_lock(worker: &SharedWorker) -> Option<WorkerGuard<'_>> {
     worker.worker.try_lock()
+}
+
+/// Whether a worker serves a blocked command that it has received from `peer`.
+pub fn has_waiter_of(worker: &Worker, peer: PeerWorker) -> bool {
+    let origin = worker.forwarding.origins.find(peer);
+    origin.is_some_and(|it| worker.blocking.waiters.has_origin(worker.cx.number, it))
 }
 
 /// The number of the log segment that a worker is writing.

@@ -73,7 +73,10 @@ fn on_record(
         ForwardRecord::Command(command) => {
             let command = inbound::accept(worker, from, command, *version);
             let may_block = command.as_ref().is_some_and(|it| it.command.may_wait);
-            if may_block && worker.cx.semantics() >= SUPPORTS_SINCE {
+            if may_block
+                && worker.cx.semantics() >= SUPPORTS_SINCE
+                && !planted!(SilentNodeKeepsWaiters)
+            {
                 worker.raft.watch.add(as_peer(from));
             }
             match command {

@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 use tokio::time::{sleep, Sleep};
 
 use ringfort_node::reply::outbox::Outbox;
-use ringfort_node::{Pending, UnblockReason};
+use ringfort_node::{planted, Pending, UnblockReason};
 
 use super::Connection;
 use crate::deferred::pending;
@@ -42,6 +42,7 @@ impl Connection {
     pub(super) fn begin_wait(&self) -> Option<Box<Wait>> {
         let worker = self.local.worker.lock();
         let timeout_ms = worker.blocking.timeout_ms(self.handle.conn)?;
+        let timeout_ms = timeout_ms.filter(|_| !planted!(BlockingTimeoutIgnored));
         let timer = timeout_ms.map(|ms| Box::pin(sleep(Duration::from_millis(ms))));
         Some(Box::new(Wait {
             timer,

@@ -12,7 +12,7 @@ use tokio::net::tcp::OwnedWriteHalf;
 use tokio::net::TcpStream;
 
 use ringfort_node::items::ItemAnswers;
-use ringfort_node::{steady_clock, Client, ConnKey, Worker};
+use ringfort_node::{planted, steady_clock, Client, ConnKey, Worker};
 use ringfort_settings::OutputLimit;
 
 use super::coalescer::LastAnswer;
@@ -181,7 +181,7 @@ impl Handle {
     pub fn replies_sent(&self, worker: &mut Worker, replies: Vec<u8>, sent: usize) {
         worker.cx.io.stats.output_bytes.add(sent as u64);
         self.client.sent_bytes.add(sent as u64);
-        if sent == replies.len() {
+        if sent == replies.len() || planted!(ShortWriteForgotten) {
             if self.is_blocked.get() {
                 self.wake();
             }

@@ -36,8 +36,8 @@ use tokio::net::TcpStream;
 use ringfort_node::offload::large_writes;
 use ringfort_node::shard::large_write::{LargeWrite, LongTarget};
 use ringfort_node::{
-    ConnectionPermit, ParsedRequest, PartStop, Pending, PipelinePart, Session, Slice, Worker,
-    PIPELINE_MAX, PIPELINE_PART_MAX,
+    planted, ConnectionPermit, ParsedRequest, PartStop, Pending, PipelinePart, Session, Slice,
+    Worker, PIPELINE_MAX, PIPELINE_PART_MAX,
 };
 use ringfort_protocol::{Args, Parsed, ProtocolError, RequestParser, Span};
 
@@ -482,7 +482,9 @@ impl Connection {
             return (at, ran);
         }
         let mut worker = local.worker.lock();
-        submit_writes(&local, &mut worker);
+        if !planted!(StagedWriteOvertaken) {
+            submit_writes(&local, &mut worker);
+        }
         worker.cx.io.stats.input_bytes.add(new as u64);
         self.handle.client.input_bytes.add(new as u64);
         worker.cx.refresh_clock();
@@ -508,7 +510,7 @@ impl Connection {
                 stopped => {
                     // What follows this command is parsed again later.
                     let behind = parsed.end > at || self.parser.is_inside_request();
-                    if behind {
+                    if behind && !planted!(ParserNotReset) {
                         self.parser = RequestParser::new(self.parser.limits);
                     }
                     break stopped;

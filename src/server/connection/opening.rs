@@ -9,7 +9,7 @@ use tokio::net::TcpStream;
 use ringfort_node::os::region::free;
 use ringfort_node::reply::outbox::Outbox;
 use ringfort_node::NodeHandle;
-use ringfort_node::{Client, ConnKey, ConnectionPermit, Session, Shared, Slice};
+use ringfort_node::{planted, Client, ConnKey, ConnectionPermit, Session, Shared, Slice};
 use ringfort_protocol::{ParserLimits, RequestParser};
 use rustls::ServerConnection;
 
@@ -63,6 +63,11 @@ fn open(local: &Rc<ClientThread>, mut new: NewClient) -> std::io::Result<()> {
             }
             (session, vec![], vec![])
         }
+    };
+    let requests = if planted!(HandoffLosesRequests) {
+        Vec::new()
+    } else {
+        requests
     };
     let stream = TcpStream::from_std(new.stream)?;
     let mut worker = local.worker.lock();

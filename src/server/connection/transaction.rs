@@ -6,7 +6,7 @@ use std::task::Poll;
 
 use ringfort_node::scripting::{scripts, sharing::parse_sha};
 use ringfort_node::txn::multi;
-use ringfort_node::{take_reply, take_states, ConnKey, Pending, Session, Worker};
+use ringfort_node::{planted, take_reply, take_states, ConnKey, Pending, Session, Worker};
 use ringfort_protocol::OwnedArgs;
 
 use super::Connection;
@@ -93,7 +93,9 @@ impl Connection {
         &mut self,
         ask: impl FnOnce(&mut Worker, &mut Session, ConnKey),
     ) -> Vec<u8> {
-        self.all_answered().await;
+        if !planted!(StepTakesEarlierReplies) {
+            self.all_answered().await;
+        }
         let conn = self.handle.conn;
         {
             let mut worker = self.local.worker.lock();

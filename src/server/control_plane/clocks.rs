@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ringfort_cluster::controller::{ClockReading, CLOCKS_MIN};
 use ringfort_cluster::NodeId;
-use ringfort_node::{look_at_wall_clock, wall_clock_us};
+use ringfort_node::{look_at_wall_clock, planted, wall_clock_us};
 
 use super::rpc::encode;
 use super::ControlPlane;
@@ -139,6 +139,7 @@ impl ControlPlane {
             None if self.topology().nodes.len() < CLOCKS_MIN => {
                 check.compared_with_one(own.ahead_us, wall_ahead_ms);
             }
+            None if planted!(SkewOutlivesMajority) => {}
             None => check.found_no_majority(),
         }
     }

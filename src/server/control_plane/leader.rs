@@ -15,6 +15,7 @@ use ringfort_cluster::placement::Reservation;
 use ringfort_cluster::topology::Topology;
 use ringfort_cluster::{Epoch, Monotonic, NodeId, ObservedClock, Term};
 use ringfort_node::monotonic_clock;
+use ringfort_node::planted;
 use ringfort_node::raft;
 use ringfort_node::raft::meta::Proposed;
 use tokio::sync::oneshot;
@@ -113,7 +114,10 @@ impl ControlPlane {
                 wall_ahead_ms: None,
             }
         });
-        let observed = state.clock.read(now);
+        let observed = match planted!(PauseTakenForSilence) {
+            true => now,
+            false => state.clock.read(now),
+        };
         Some(act(state, observed))
     }
 

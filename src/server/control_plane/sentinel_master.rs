@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use ringfort_cluster::NodeId;
 use ringfort_node::membership::sentinel::{Fitness, Member, Roster};
+use ringfort_node::planted;
 use ringfort_node::raft::meta::Proposed;
 use tokio::time::{sleep, timeout, Instant};
 
@@ -41,7 +42,7 @@ impl ControlPlane {
                 continue;
             }
             let master = roster.master().map(|master| master.id);
-            let has_failed = Cell::new(master.is_none());
+            let has_failed = Cell::new(master.is_none() && !planted!(SentinelMasterNotChosen));
             tokio::select! {
                 biased;
                 () = self.master_changes(master) => {}

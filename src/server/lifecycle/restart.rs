@@ -12,7 +12,7 @@ use ringfort_node::api::{
     OperatorAnswer, OperatorQuestion, ReplicaState, ReplicaView, Role, ShardView,
 };
 use ringfort_node::metrics::report::ServingState;
-use ringfort_node::{monotonic_clock, Shared};
+use ringfort_node::{monotonic_clock, planted, Shared};
 use tokio::time::{sleep, timeout};
 
 use crate::tasks::poll_until;
@@ -51,7 +51,7 @@ pub async fn catch_up(shared: &Shared) {
         let shards = view_of_leader(shared).await;
         let (behind, has_leader) = groups_behind(shared, shards.as_deref());
         let is_loading = shared.lifecycle.phase() == ServingState::Loading;
-        if behind == 0 && shards.is_some() && !is_loading {
+        if (behind == 0 && shards.is_some() || planted!(RestartIgnoresRefill)) && !is_loading {
             tracing::info!("caught up after the restart; the next node may stop");
             break;
         }
@@ -87,7 +87,7 @@ pub async fn await_safe_stop(shared: &Shared) {
 
 fn groups_at_risk(shared: &Shared) -> usize {
     // Not the meta leader's opinion, which is never corrected if that leader stops too.
-    let is_up = |node: NodeId| shared.links.has(node);
+    let is_up = |node: NodeId| shared.links.has(node) && !planted!(RestartIgnoresRefill);
     groups_that_delay_a_stop(&shared.topology.current(), shared.node_id(), is_up).len()
 }
 

@@ -16,6 +16,7 @@ use ringfort_node::os::background::{step_back, FAR};
 use ringfort_node::peer::{
     open_stream, DialTarget, LocalNode, SnapshotHandler, StreamError, StreamReceiver, WorkerLinks,
 };
+use ringfort_node::planted;
 use ringfort_node::snapshot::catch_up::{
     check_offer, Header, Outgoing, SnapshotAnswer, SnapshotFiles, WantedSnapshot,
 };
@@ -123,6 +124,9 @@ async fn send(state: Rc<CatchUp>, wanted: WantedSnapshot, permit: SnapshotPermit
         let _ = spawn_blocking(move || files.clear_sent(shard)).await;
     }
     drop(permit);
+    if result.is_err() && planted!(FailedTransferNotReported) {
+        return;
+    }
     send_wanted(&state);
     if result.is_err() {
         sleep(RETRY_PAUSE).await;
@@ -147,7 +151,10 @@ async fn transfer(state: &CatchUp, wanted: &WantedSnapshot) -> Result<u64, Strin
         index_term: file.meta().term,
         ..header
     };
-    let worker = wanted.worker(&local.worker.lock().cx);
+    let worker = match planted!(SnapshotToWrongWorker) {
+        true => wanted.shard,
+        false => wanted.worker(&local.worker.lock().cx),
+    };
     let target = DialTarget {
         address: &address,
         node: wanted.to,
@@ -379,7 +386,7 @@ async fn room_to_load(local: &Local, bytes: u64) -> SnapshotPermit {
 /// Removes the snapshot that is now redundant: the older ones, or the rejected one.
 async fn clear(files: SnapshotFiles, shard: u16, header: &Header, has: bool) -> Result<(), String> {
     let index = header.index;
-    blocking(move || match has {
+    blocking(move || match has && !planted!(ReceivedSnapshotRemoved) {
         true => files.clear_below(shard, index),
         false => files.remove(shard, index),
     })

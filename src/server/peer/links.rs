@@ -17,7 +17,7 @@ use ringfort_node::peer::{
 };
 use ringfort_node::peers_of;
 use ringfort_node::raft::{self, replicas::ReplicaError};
-use ringfort_node::{forward, forward_link};
+use ringfort_node::{forward, forward_link, planted};
 
 use super::catch_up::{self, CatchUp};
 use crate::local::Local;
@@ -150,7 +150,7 @@ impl PeerHandler for Sink {
         tracing::debug!(node = %to, ?channel, "peer link down");
         self.with(|local| {
             local.shared.links.down(&outgoing(local, to, channel));
-            if channel == Channel::Forward {
+            if channel == Channel::Forward && !planted!(BrokenLinkNotReported) {
                 forward_link::on_outgoing_down(&mut local.worker.lock(), to);
             }
             local.want_turn();

@@ -1,44 +1,18 @@
 //! A cluster of three real nodes on this machine, for tests of what only several nodes have.
 
-use std::io::{BufRead, Read, Write};
+use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
 use rustix::process::{kill_process, waitpid, Pid, Signal, WaitOptions};
 
-use crate::support::connection::TestConnection;
 use crate::support::ports::free_port;
+pub use crate::support::requests::{ask, next_reply, page, split_shard};
+use crate::support::requests::{has_all_votes, view};
 use crate::support::NodeProcess;
 
 /// Looks for whatever a cluster must come to, ten a second: so many that a slow machine is no failure.
 const LOOKS_MAX: u32 = 1_200;
-
-/// Sends a command and gives its reply: a line, or the text of a string.
-pub fn ask(connection: &mut TestConnection, words: &[&str]) -> String {
-    let mut request = format!("*{}\r\n", words.len());
-    for word in words {
-        request += &format!("${}\r\n{word}\r\n", word.len());
-    }
-    let sent = connection.0.get_mut().write_all(request.as_bytes());
-    sent.expect("the node listens");
-    next_reply(connection)
-}
-
-/// The next line that a node has sent, or the text of a string.
-pub fn next_reply(connection: &mut TestConnection) -> String {
-    let mut line = String::new();
-    connection.0.read_line(&mut line).expect("a reply");
-    let line = line.trim_end();
-    match line.strip_prefix('$').and_then(|len| len.parse().ok()) {
-        None => line.into(),
-        Some(len) => {
-            let mut text = vec![0; len];
-            connection.0.read_exact(&mut text).expect("a whole reply");
-            connection.0.read_line(&mut String::new()).expect("its end");
-            String::from_utf8(text).expect("text")
-        }
-    }
-}
 
 /// Waits for what a cluster must come to.
 pub fn until(what: &str, mut holds: impl FnMut() -> bool) {
@@ -49,30 +23,6 @@ pub fn until(what: &str, mut holds: impl FnMut() -> bool) {
         std::thread::sleep(Duration::from_millis(100));
     }
     panic!("waited in vain until {what}");
-}
-
-/// The status and the text of a page of an HTTP port.
-pub fn page(port: u16, path: &str) -> Option<(u16, String)> {
-    exchange(port, &format!("GET {path}"), "")
-}
-
-/// Splits a shard through a node's HTTP port, and waits until that node knows that the split is complete. Returns the new shard.
-/// Without `at`, the cluster chooses the slot.
-pub fn split_shard(http_port: u16, shard: u64, mut at: Option<u64>) -> u64 {
-    let (request, mut child) = (format!("POST /v1/shards/{shard}/split"), None);
-    until("the shard is split", || {
-        let body = serde_json::json!({ "at": at }).to_string();
-        let Some((status, text)) = exchange(http_port, &request, &body) else {
-            return false;
-        };
-        let is_early = status == 503 || text.contains("try again") || text.contains("retry");
-        assert!(status == 200 || is_early, "{status} {text}");
-        let split: serde_json::Value = serde_json::from_str(&text).unwrap_or_default();
-        // With the same slot, a repeated request waits for the same split.
-        (at, child) = (at.or(split["at"].as_u64()), split["child"].as_u64());
-        split["done"] == true
-    });
-    child.expect("the number of the new shard")
 }
 
 /// Sends a request, such as `POST /path`, to an HTTP port. Returns the status and the text of the response.
@@ -115,15 +65,6 @@ impl TestCluster {
     pub fn start_with(further: &[(&str, &str)]) -> Self {
         let mut cluster = Self::stopped();
         (0..3).for_each(|at| cluster.start_node_with(at, further));
-        cluster
-    }
-
-    /// As [`TestCluster::start_with`], with a zone for each node.
-    pub fn start_in_zones(zones: [&str; 3], further: &[(&str, &str)]) -> Self {
-        let mut cluster = Self::stopped();
-        for (at, zone) in zones.into_iter().enumerate() {
-            cluster.start_node_with(at, &[further, &[("--zone", zone)]].concat());
-        }
         cluster
     }
 
@@ -183,8 +124,7 @@ impl TestCluster {
 
     /// What an operator sees of the cluster by way of a node.
     pub fn view(&self, at: usize) -> serde_json::Value {
-        let page = page(self.members[at].http_port, "/v1/cluster").unwrap_or_default();
-        serde_json::from_str(&page.1).unwrap_or_default()
+        view(self.members[at].http_port)
     }
 
     /// Every node votes everywhere, and nothing is wrong.
@@ -194,11 +134,7 @@ impl TestCluster {
 
     /// As [`TestCluster::is_whole`], with so many shards.
     pub fn has_all_votes(&self, shards: u64) -> bool {
-        let view = self.view(0);
-        let nodes = view["nodes"].as_array().map_or(&[][..], Vec::as_slice);
-        nodes.len() == 3
-            && nodes.iter().all(|node| node["votes"] == shards)
-            && view["problems"].as_array().is_some_and(Vec::is_empty)
+        has_all_votes(&self.view(0), shards)
     }
 
     /// Runs `ringfort verify`, which must find all replicas equal.

@@ -42,19 +42,32 @@ impl Registers {
         self.request(client, "GET", &[key], RegisterCommand::Get, now)
     }
 
-    pub fn next(&mut self, client: u32, now: Micros, rng: &mut SimRng) -> Request {
+    /// A reset deletes a key at an unknown time. So may a transaction whose outcome is lost with it.
+    pub fn allow_reset(&mut self, now: Micros) {
+        for history in &mut self.histories {
+            (0..2).for_each(|_| _ = history.call(u32::MAX, RegisterCommand::Del, now));
+        }
+    }
+
+    pub fn next(
+        &mut self,
+        client: u32,
+        is_memcached: bool,
+        now: Micros,
+        rng: &mut SimRng,
+    ) -> Request {
         self.values += 1;
         let value: Rc<str> = self.values.to_string().into();
         let first = rng.index(self.count());
         let both = [first, (first + 1) % self.count()];
         let (one, several) = (&both[..1], &both[..self.count().min(2)]);
-        let (name, keys, command) = match rng.below(17) {
+        let (name, keys, command) = match rng.below(if is_memcached { 9 } else { 17 }) {
             0..=3 => ("GET", one, RegisterCommand::Get),
             4..=6 => ("SET", one, RegisterCommand::Set(value)),
             7 => ("DEL", one, RegisterCommand::Del),
-            8 | 9 => ("INCR", one, RegisterCommand::Incr),
-            10 => ("APPEND", one, RegisterCommand::Append(value)),
-            11 => ("SETNX", one, RegisterCommand::SetNx(value)),
+            8 => ("SETNX", one, RegisterCommand::SetNx(value)),
+            9 | 10 => ("INCR", one, RegisterCommand::Incr),
+            11 => ("APPEND", one, RegisterCommand::Append(value)),
             12 => ("GETSET", one, RegisterCommand::GetSet(value)),
             13 => ("GETDEL", one, RegisterCommand::GetDel),
             14 => ("MGET", several, RegisterCommand::Get),

@@ -3,7 +3,8 @@
 pub const UNEXPECTED: &str = "unexpected reply";
 
 /// Errors that promise that the command was not applied (`docs/consistency.md`).
-const REFUSALS: [&str; 7] = [
+const REFUSALS: [&str; 8] = [
+    "UNBLOCKED",
     "LOADING",
     "CLUSTERDOWN",
     "TRYAGAIN",

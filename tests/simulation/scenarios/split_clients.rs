@@ -5,8 +5,9 @@ use std::io::Write;
 
 use ringfort_cluster::slot_of;
 
-use crate::support::cluster::{ask, next_reply, split_shard, until, TestCluster};
-use crate::support::connection::{connect_to, TestConnection};
+use super::support::{
+    ask, connect_to, next_reply, simulated, split_shard, until, TestCluster, TestConnection,
+};
 
 const KEYS: usize = 300;
 
@@ -135,43 +136,45 @@ impl Clients {
 
 #[test]
 fn blocking_watching_tracking_and_scanning_go_on_and_the_data_survives_a_crash() {
-    let flags = [("--shards", "1"), ("--auto-split", "no")];
-    let mut cluster = TestCluster::start_with(&flags);
-    until("the shard has three copies", || cluster.has_all_votes(1));
-    let (http, ports) = (cluster.members[0].http_port, [0, 1, 2]);
-    let ports = ports.map(|node| cluster.members[node].port);
-    let writer = &mut connect_to(ports[0]);
-    let pairs: Vec<String> = (0..KEYS).map(|it| format!("key:{it} {it}")).collect();
-    expect(writer, &format!("MSET {}", pairs.join(" ")), "+OK");
-    let old = "{low}same old {high}same old {high}before old {high}after old {high}tracked old";
-    expect(writer, &format!("MSET {old}"), "+OK");
-    expect(writer, "SET {high}expires x EX 1000", "+OK");
-    let library = "#!lua name=lib\nredis.register_function('get', \
+    simulated(|| {
+        let flags = [("--shards", "1"), ("--auto-split", "no")];
+        let cluster = TestCluster::start_with(&flags);
+        until("the shard has three copies", || cluster.has_all_votes(1));
+        let (http, ports) = (cluster.members[0].http_port, [0, 1, 2]);
+        let ports = ports.map(|node| cluster.members[node].port);
+        let writer = &mut connect_to(ports[0]);
+        let pairs: Vec<String> = (0..KEYS).map(|it| format!("key:{it} {it}")).collect();
+        expect(writer, &format!("MSET {}", pairs.join(" ")), "+OK");
+        let old = "{low}same old {high}same old {high}before old {high}after old {high}tracked old";
+        expect(writer, &format!("MSET {old}"), "+OK");
+        expect(writer, "SET {high}expires x EX 1000", "+OK");
+        let library = "#!lua name=lib\nredis.register_function('get', \
                    function(keys) return redis.call('GET', keys[1]) end)";
-    assert_eq!(ask(writer, &["FUNCTION", "LOAD", library]), "lib");
+        assert_eq!(ask(writer, &["FUNCTION", "LOAD", library]), "lib");
 
-    let mut clients = [0, 1, 2].map(|node| Clients::begin(node, ports[node]));
-    expect(writer, "SET {high}before new", "+OK");
-    expect(writer, "SET {high}created x", "+OK");
-    expect(writer, "DEL {high}created", ":1");
-    for (shard, at) in [(0, 8192), (1, 12_000), (0, 100)] {
-        split_shard(http, shard, Some(at));
-        clients.iter_mut().for_each(|it| _ = it.scan_on());
-    }
-    expect(writer, "MSET {high}after new {high}tracked new", "+OK");
-    clients.into_iter().for_each(|it| it.finish(writer));
+        let mut clients = [0, 1, 2].map(|node| Clients::begin(node, ports[node]));
+        expect(writer, "SET {high}before new", "+OK");
+        expect(writer, "SET {high}created x", "+OK");
+        expect(writer, "DEL {high}created", ":1");
+        for (shard, at) in [(0, 8192), (1, 12_000), (0, 100)] {
+            split_shard(http, shard, Some(at));
+            clients.iter_mut().for_each(|it| _ = it.scan_on());
+        }
+        expect(writer, "MSET {high}after new {high}tracked new", "+OK");
+        clients.into_iter().for_each(|it| it.finish(writer));
 
-    expect(writer, "FCALL get 1 {high}same", "old");
-    expect(writer, "PEXPIRE {high}expires 1 LT", ":1");
-    let count = format!(":{}", KEYS + 8);
-    until("the key expires", || ask(writer, &["DBSIZE"]) == count);
+        expect(writer, "FCALL get 1 {high}same", "old");
+        expect(writer, "PEXPIRE {high}expires 1 LT", ":1");
+        let count = format!(":{}", KEYS + 8);
+        until("the key expires", || ask(writer, &["DBSIZE"]) == count);
 
-    cluster.members.iter_mut().for_each(|it| it.node = None);
-    (0..3).for_each(|node| cluster.start_node_with(node, &flags));
-    until("all shards are back", || cluster.has_all_votes(4));
-    let writer = &mut connect_to(ports[1]);
-    assert_eq!(call(writer, "KEYS key:*").len(), KEYS);
-    expect(writer, "MGET {low}same {high}after", "old new");
-    expect(writer, "FLUSHALL", "+OK");
-    expect(writer, "DBSIZE", ":0");
+        (0..3).for_each(|at| cluster.kill(at));
+        (0..3).for_each(|node| cluster.start_node_with(node, &flags));
+        until("all shards are back", || cluster.has_all_votes(4));
+        let writer = &mut connect_to(ports[1]);
+        assert_eq!(call(writer, "KEYS key:*").len(), KEYS);
+        expect(writer, "MGET {low}same {high}after", "old new");
+        expect(writer, "FLUSHALL", "+OK");
+        expect(writer, "DBSIZE", ":0");
+    });
 }

@@ -1,0 +1,69 @@
+//! Decides when a cache may restart a shard empty: after faults have taken a quorum's data, or have
+//! kept nodes apart for long. Any other reset has lost data without a need.
+
+use ringfort_cluster::sim::{Micros, Shape};
+
+use crate::plan::{SECOND, TICK_US};
+use crate::simulation::Simulation;
+
+/// `reset-lost-shards-after` is 10 s. Reconnecting and an election add to an outage.
+const OUTAGE_US_MIN: Micros = 6 * SECOND;
+
+#[derive(Default)]
+pub struct Resets {
+    /// The total time for which a node was running and could not reach another.
+    outage_us: Micros,
+    are_allowed: bool,
+}
+
+impl Simulation {
+    /// From now on each key may vanish once more, and the logs may begin again.
+    pub fn allow_reset(&mut self) {
+        self.context.log(|| "shards may restart empty".into());
+        self.resets.are_allowed = true;
+        if self.context.plan.loses_quorums {
+            self.context.probe.state().oracle.is_suspended = true;
+            self.clients.allow_reset(self.context.now());
+        }
+    }
+
+    /// To be called every tick.
+    pub fn check_resets(&mut self) {
+        if !self.context.plan.is_cache() {
+            return;
+        }
+        if self.has_outage() {
+            self.resets.outage_us += TICK_US;
+            if self.resets.outage_us.checked_rem(OUTAGE_US_MIN) == Some(0) {
+                self.allow_reset();
+            }
+        }
+        if self.shards_reset() > 0 && !self.resets.are_allowed {
+            (self.context).check(Err(
+                "a shard has restarted empty although it had a quorum".into()
+            ));
+        }
+        self.has_ended |= self.is_ended_by_reset();
+    }
+
+    /// Most workloads cannot be checked across a reset, so a run with them ends at one.
+    pub fn is_ended_by_reset(&self) -> bool {
+        self.resets.are_allowed && !self.context.plan.loses_quorums && self.shards_reset() > 0
+    }
+
+    pub fn shards_reset(&self) -> u64 {
+        self.newest_topology()
+            .map_or(0, |it| it.resets().shards_total)
+    }
+
+    fn has_outage(&self) -> bool {
+        let (now, network) = (self.context.now(), &self.context.network);
+        let mut nodes = self.nodes.iter().filter(|it| it.life > 0);
+        let is_impaired = network.links.shape() != Shape::Whole
+            || network.settings.delay_us != self.context.plan.network.delay_us
+            || nodes
+                .clone()
+                .any(|it| it.shared().is_none() || it.is_stalled(now));
+        is_impaired && nodes.any(|it| it.process.is_some() && it.paused_until <= now)
+    }
+}

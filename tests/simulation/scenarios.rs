@@ -1,0 +1,16 @@
+//! Tests that tell one story each, on three simulated nodes with default settings. They read like
+//! the end-to-end tests, but waiting takes no real time and every run is the same.
+
+mod blocked_clients;
+mod bloom;
+mod capacity;
+mod clocks;
+mod compression;
+mod idle_groups;
+mod json;
+mod leader_placement;
+mod one_shard;
+mod script_cache;
+mod self_healing;
+mod split_clients;
+mod support;

@@ -1,0 +1,96 @@
+//! A wall clock that is an hour fast expires no key, even if its node becomes a leader.
+
+use super::support::{ask, simulated, sleep, until, with, TestCluster};
+use crate::plan::SECOND;
+
+const HOUR_US: i64 = 3_600_000_000;
+/// Enough for each shard to have some.
+const KEYS: usize = 48;
+
+fn cluster_with_expiring_keys() -> TestCluster {
+    let cluster = TestCluster::start();
+    until("the cluster is whole", || cluster.is_whole());
+    let mut client = cluster.connect(0);
+    for key in 0..KEYS {
+        assert_eq!(
+            ask(&mut client, &["SET", &key.to_string(), "v", "EX", "1000"]),
+            "+OK"
+        );
+    }
+    cluster
+}
+
+#[track_caller]
+fn assert_ttls_are_kept(cluster: &TestCluster, at: usize) {
+    let mut client = cluster.connect(at);
+    for key in 0..KEYS {
+        let reply = ask(&mut client, &["TTL", &key.to_string()]);
+        assert!(
+            matches!(reply[1..].parse(), Ok(950..=999)),
+            "key {key}: {reply}"
+        );
+    }
+}
+
+fn step_clock(at: usize, by_us: i64) {
+    with(|it| it.nodes[at].step_clock(by_us));
+}
+
+#[test]
+fn a_follower_takes_over_just_after_its_clock_was_stepped() {
+    simulated(|| {
+        let cluster = cluster_with_expiring_keys();
+        step_clock(1, HOUR_US);
+        sleep(SECOND / 4);
+        cluster.terminate(2);
+        sleep(4 * SECOND);
+        assert_ttls_are_kept(&cluster, 0);
+    });
+}
+
+#[test]
+fn all_clocks_are_stepped_and_a_leader_dies_before_it_logs_that() {
+    simulated(|| {
+        let cluster = cluster_with_expiring_keys();
+        cluster.kill(2);
+        (0..3).for_each(|at| step_clock(at, HOUR_US));
+        sleep(15 * SECOND);
+        assert_ttls_are_kept(&cluster, 0);
+    });
+}
+
+#[test]
+fn a_node_restarts_with_a_fast_clock() {
+    simulated(|| {
+        let cluster = cluster_with_expiring_keys();
+        for at in 0..3 {
+            cluster.terminate(at);
+            cluster.wait_for_exit(at);
+            step_clock(at, HOUR_US);
+            cluster.start_node_with(at, &[]);
+            sleep(4 * SECOND);
+            assert_ttls_are_kept(&cluster, at);
+            step_clock(at, -HOUR_US);
+            until("the cluster is whole", || cluster.is_whole());
+        }
+    });
+}
+
+/// The other two clocks then disagree, so neither can be called wrong.
+#[test]
+fn leaders_stay_put_while_one_clock_is_fast_and_another_node_is_down() {
+    simulated(|| {
+        let cluster = cluster_with_expiring_keys();
+        step_clock(1, HOUR_US);
+        until("the skew is found", || {
+            cluster.log(1).contains("clock skew detected")
+        });
+        cluster.kill(2);
+        sleep(20 * SECOND);
+        let elections = || with(|it| it.context.probe.state().oracle.elections);
+        let before = elections();
+        sleep(3 * SECOND);
+        assert_eq!(elections(), before);
+        assert_ttls_are_kept(&cluster, 1);
+    });
+}

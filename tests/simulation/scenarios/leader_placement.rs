@@ -1,0 +1,77 @@
+//! Three real nodes: leaders follow the writes and the `leader-zone` setting, under load and
+//! without an error for the client.
+
+use std::io::{BufRead, Write};
+
+use super::support::{page, simulated, until, TestCluster};
+
+const SHARDS: u64 = 8;
+/// Per check of `until`: far above the threshold of 200 per second, also on a slow machine.
+const WRITES: usize = 1_000;
+
+fn led_by(cluster: &TestCluster, at: usize) -> Option<u64> {
+    let (view, port) = (cluster.view(0), cluster.members[at].port);
+    let mut nodes = view["nodes"].as_array()?.iter();
+    nodes.find(|node| node["port"] == port)?["leads"].as_u64()
+}
+
+#[test]
+fn leaders_follow_the_writes_unless_they_are_pinned_or_that_is_turned_off() {
+    simulated(|| {
+        let cluster =
+            TestCluster::start_in_zones(["a", "b", "c"], &[("--unavailable-wait-ms", "20000")]);
+        until("the cluster is whole", || cluster.is_whole());
+        let mut client = cluster.connect(1);
+        let pipeline: String = (0..WRITES).map(|key| format!("SET {key} v\r\n")).collect();
+        let mut write = || {
+            client.0.get_mut().write_all(pipeline.as_bytes()).unwrap();
+            for _ in 0..WRITES {
+                let mut reply = String::new();
+                client.0.read_line(&mut reply).unwrap();
+                assert_eq!(reply, "+OK\r\n");
+            }
+        };
+        let set = |name, value| {
+            until("the setting is stored", || {
+                cluster.ask(2, &["CONFIG", "SET", name, value]) == "+OK"
+            });
+        };
+        let is_explained = |words: &str| {
+            let view = cluster.view(2);
+            let reason = view["leader_placement"]["reason"].as_str();
+            reason.is_some_and(|it| it.contains(words)) && view["problems"] == serde_json::json!([])
+        };
+
+        until("the node that receives the writes leads all shards", || {
+            write();
+            led_by(&cluster, 1) == Some(SHARDS) && is_explained("which receives nearly all writes")
+        });
+        let are_positive = |name: &str| {
+            [0, 1, 2].map(|at| {
+                let (_, metrics) = page(cluster.members[at].http_port, "/metrics").unwrap();
+                let value = metrics.lines().find_map(|it| it.strip_prefix(name));
+                value.expect(name).trim().parse::<f64>().unwrap() > 0.0
+            })
+        };
+        let have_writes = are_positive("ringfort_plain_port_writes_total");
+        assert_eq!(have_writes, [false, true, false]);
+        until("a metric says why", || {
+            write();
+            are_positive("ringfort_leaders_on_writer").contains(&true)
+        });
+
+        set("leader-zone", "c");
+        until("zone c leads all shards", || {
+            write();
+            led_by(&cluster, 2) == Some(SHARDS) && is_explained("pinned to zone c")
+        });
+
+        set("leaders-follow-writes", "no");
+        set("leader-zone", "");
+        until("the leaders are spread", || {
+            write();
+            (0..3).all(|at| led_by(&cluster, at) >= Some(2))
+        });
+        assert!(cluster.view(0)["leader_placement"].is_null());
+    });
+}

@@ -1,0 +1,26 @@
+//! A cluster with a single shard, where scripts may use any key without a transaction.
+
+use std::io::Write;
+
+use super::support::{connect_to, next_reply, simulated, until, TestCluster};
+
+/// Regression: a script that waited for an earlier command was overtaken by a read of a key that it had not declared.
+#[test]
+fn a_pipelined_read_sees_what_a_script_has_written_to_an_undeclared_key() {
+    simulated(|| {
+        let cluster = TestCluster::start_with(&[("--shards", "1"), ("--auto-split", "no")]);
+        until("the shard has three replicas", || cluster.has_all_votes(1));
+        for (at, member) in cluster.members.iter().enumerate() {
+            let mut client = connect_to(member.port);
+            for round in 0..20 {
+                let value = format!("{at}-{round}");
+                let script =
+                    format!("EVAL \"return redis.call('SET', 'hidden', ARGV[1])\" 0 {value}");
+                let pipeline = format!("SET other 1\r\n{script}\r\nGET hidden\r\n");
+                client.0.get_mut().write_all(pipeline.as_bytes()).unwrap();
+                let replies = [0; 3].map(|_| next_reply(&mut client));
+                assert_eq!(replies, ["+OK", "+OK", &value]);
+            }
+        }
+    });
+}

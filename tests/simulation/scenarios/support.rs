@@ -1,0 +1,248 @@
+//! The cluster of a scenario, and blocking connections to it. The simulation runs whenever the
+//! scenario reads or sleeps.
+
+#[path = "../../e2e/support/requests.rs"]
+mod requests;
+
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::io::{self, BufReader, Read, Write};
+
+use ringfort_cluster::sim::Micros;
+use serde_json::{json, Value};
+
+use crate::clients::Reply;
+use crate::cluster::network_flags;
+use crate::isolation::Isolated;
+use crate::kernel::{Exit, SocketId};
+use crate::plan::{Plan, MILLISECOND, SECOND};
+use crate::simulation::Simulation;
+pub use requests::{ask, has_all_votes, next_reply, page, split_shard, view};
+
+const WAIT_US_MAX: Micros = 120 * SECOND;
+const POLL_US: Micros = 100 * MILLISECOND;
+
+thread_local! {
+    static SIMULATION: RefCell<Option<&'static mut Simulation>> = const { RefCell::new(None) };
+}
+
+/// Must be the whole body of a test. `RINGFORT_SCENARIO_SEED` varies the timing, and prints all events.
+pub fn simulated(scenario: fn()) {
+    let isolated = Isolated::new(move |seed| {
+        let plan = Plan::scripted(seed.as_u64().unwrap_or(1));
+        SIMULATION.set(Some(Simulation::boot(plan, !seed.is_null())));
+        scenario();
+        Value::Null
+    });
+    let seed = json!(crate::number("RINGFORT_SCENARIO_SEED"));
+    if let Err(failure) = isolated.run(seed, None) {
+        panic!("{failure}");
+    }
+}
+
+pub fn with<T>(act: impl FnOnce(&mut Simulation) -> T) -> T {
+    SIMULATION.with_borrow_mut(|simulation| {
+        let simulation = simulation.as_mut().expect("inside `simulated`");
+        let result = act(simulation);
+        assert_eq!(simulation.context.violation, None);
+        result
+    })
+}
+
+pub fn sleep(duration_us: Micros) {
+    with(|it| it.run_for(duration_us));
+}
+
+#[track_caller]
+pub fn until(what: &str, mut holds: impl FnMut() -> bool) {
+    let deadline = with(|it| it.context.now()) + WAIT_US_MAX;
+    while !holds() {
+        assert!(
+            with(|it| it.context.now()) < deadline,
+            "timed out waiting until {what}"
+        );
+        sleep(POLL_US);
+    }
+}
+
+/// The last digit of a port is the number of its machine.
+fn machine_with(port: u16) -> usize {
+    usize::from(port % 10)
+}
+
+/// Sends a request such as `POST /path`. Returns the status and the body.
+pub fn exchange(port: u16, request: &str, body: &str) -> Option<(u16, String)> {
+    with(|it| it.http(machine_with(port), port, request, body))
+}
+
+pub struct TestConnection(pub BufReader<Stream>);
+
+pub struct Stream {
+    socket: SocketId,
+    input: VecDeque<u8>,
+}
+
+/// Waits until the port is open.
+pub fn connect_to(port: u16) -> TestConnection {
+    let machine = machine_with(port);
+    until("the port is open", || {
+        with(|it| it.call(machine, port, &["QUIT"])).is_some()
+    });
+    let socket = with(|it| it.context.connect(machine, port, None));
+    TestConnection(BufReader::new(Stream {
+        socket,
+        input: VecDeque::new(),
+    }))
+}
+
+impl Read for Stream {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        if self.input.is_empty() {
+            self.input = with(|it| it.wait_for_bytes(self.socket))
+                .unwrap_or_default()
+                .into();
+        }
+        self.input.read(into)
+    }
+}
+
+impl Write for Stream {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        with(|it| it.context.write(self.socket, bytes.into()));
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Drop for Stream {
+    fn drop(&mut self) {
+        with(|it| it.context.close(self.socket));
+    }
+}
+
+pub struct ClusterNode {
+    pub port: u16,
+    pub cluster_port: u16,
+    pub http_port: u16,
+}
+
+pub struct TestCluster {
+    pub members: [ClusterNode; 3],
+}
+
+/// Flags as on a command line. They replace those that the cluster would choose.
+pub type MoreFlags<'a> = &'a [(&'static str, &'a str)];
+
+impl TestCluster {
+    pub fn start() -> Self {
+        Self::start_with(&[])
+    }
+
+    pub fn start_with(flags: MoreFlags) -> Self {
+        let cluster = Self::stopped();
+        (0..3).for_each(|at| cluster.start_node_with(at, flags));
+        cluster
+    }
+
+    pub fn start_in_zones(zones: [&str; 3], flags: MoreFlags) -> Self {
+        let cluster = Self::stopped();
+        for (at, zone) in zones.into_iter().enumerate() {
+            cluster.start_node_with(at, &[flags, &[("--zone", zone)]].concat());
+        }
+        cluster
+    }
+
+    pub fn stopped() -> Self {
+        let members = [0, 1, 2].map(|at| ClusterNode {
+            port: 6380 + at,
+            cluster_port: 7380 + at,
+            http_port: 8380 + at,
+        });
+        Self { members }
+    }
+
+    /// Starts a node on the disk that it had.
+    pub fn start_node_with(&self, at: usize, more: MoreFlags) {
+        let (member, mut flags) = (&self.members[at], network_flags(3, at));
+        let numbers = [
+            ("port", member.port),
+            ("cluster-port", member.cluster_port),
+            ("http-port", member.http_port),
+            ("shards", 8),
+            ("threads", 1),
+        ];
+        flags.extend(numbers.map(|(name, number)| (name, number.to_string())));
+        flags.extend(
+            more.iter()
+                .map(|(name, value)| (&name[2..], value.to_string())),
+        );
+        with(|it| it.nodes[at].start_with(flags, &mut it.context));
+    }
+
+    pub fn kill(&self, at: usize) {
+        with(|it| it.nodes[at].crash(false, &mut it.context));
+    }
+
+    pub fn terminate(&self, at: usize) {
+        with(|it| it.nodes[at].process.as_mut().expect("it runs").terminate());
+    }
+
+    pub fn pause(&self, at: usize) {
+        with(|it| it.nodes[at].paused_until = Micros::MAX);
+    }
+
+    /// What was sent to the node has arrived by then.
+    pub fn resume(&self, at: usize) {
+        sleep(MILLISECOND);
+        with(|it| it.nodes[at].paused_until = 0);
+    }
+
+    pub fn wait_for_exit(&self, at: usize) -> Exit {
+        until("the node exits", || {
+            with(|it| it.nodes[at].process.is_none())
+        });
+        with(|it| it.nodes[at].exit.take()).expect("it was not killed")
+    }
+
+    /// The log of the machine's current process.
+    pub fn log(&self, at: usize) -> String {
+        with(|it| it.context.probe.state().logs.get(&at).cloned()).unwrap_or_default()
+    }
+
+    /// Waits until the node serves.
+    pub fn connect(&self, at: usize) -> TestConnection {
+        let port = self.members[at].port;
+        until("the node serves", || {
+            let reply = with(|it| it.call(at, port, &["PING"]));
+            reply.as_ref().and_then(Reply::answered).is_some()
+        });
+        connect_to(port)
+    }
+
+    pub fn ask(&self, at: usize, words: &[&str]) -> String {
+        ask(&mut self.connect(at), words)
+    }
+
+    pub fn view(&self, at: usize) -> Value {
+        view(self.members[at].http_port)
+    }
+
+    /// Every node votes in all 8 shards, and there is no problem.
+    pub fn is_whole(&self) -> bool {
+        self.has_all_votes(8)
+    }
+
+    pub fn has_all_votes(&self, shards: u64) -> bool {
+        has_all_votes(&self.view(0), shards)
+    }
+
+    /// All replicas must be equal.
+    pub fn verify(&self) {
+        let (_, body) = exchange(self.members[0].http_port, "POST /v1/verify", "{}").unwrap();
+        let result: Value = serde_json::from_str(&body).expect("JSON");
+        assert!(result["differ"] == 0 && result["incomplete"] == 0, "{body}");
+    }
+}
