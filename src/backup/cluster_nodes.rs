@@ -56,7 +56,7 @@ impl ClusterNodes {
 
     fn send(&self, node: NodeId, request: &FeedRequest) -> Result<FeedResponse, String> {
         match node == self.node.node_id() {
-            true => Ok(request.answer(&self.node)),
+            true => Ok(request.answer(&self.node, &self.node.backups)),
             false => (self.transport)(&self.node, node, request),
         }
     }

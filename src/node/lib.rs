@@ -36,6 +36,7 @@ pub mod scripting;
 pub mod shard;
 mod shared;
 pub mod snapshot;
+pub mod state;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 pub mod tls;

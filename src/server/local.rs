@@ -20,8 +20,8 @@ pub struct Local {
 impl Local {
     pub fn new(worker: Arc<SharedWorker>, thread: usize) -> Self {
         let (shared, number) = {
-            let cx = &worker.lock().cx;
-            (cx.shared.clone(), usize::from(cx.number))
+            let worker = worker.lock();
+            (worker.shared.clone(), usize::from(worker.cx.number))
         };
         Self {
             worker,

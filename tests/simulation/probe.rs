@@ -93,7 +93,7 @@ impl Observer for Probe {
         let state = &mut *self.state();
         let held = worker.cx.shards.iter().filter(|it| it.standing.is_held);
         held.for_each(|shard| state.oracle.restored(shard));
-        state.notes.push(Note::Loaded(worker.cx.shared.clone()));
+        state.notes.push(Note::Loaded(worker.shared.clone()));
     }
 
     fn before_turn(&self, worker: &mut Worker) {

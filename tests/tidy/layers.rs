@@ -4,15 +4,15 @@
 use super::source::{SourceFile, SourceTree};
 
 const NODE: &str =
-    "os tls peer metrics clients membership auth health request reply shard context \
+    "os tls peer metrics clients membership auth request reply shard state health context \
     recovery snapshot raft forward memory changefeed notify offload multikey txn scripting \
-    blocking host dispatch worker handle";
+    blocking shared host dispatch worker handle";
 const SERVER: &str =
     "tasks local arrival accept peer lifecycle deferred control_plane connection sentinel \
     event_loop";
 
-/// The node-wide state holds a part of every subsystem, and every subsystem is handed it.
-const EXEMPT: &[&str] = &["shared", "Shared", "api", "testing"];
+/// Another crate under its short name, and the hooks for tests.
+const EXEMPT: &[&str] = &["api", "testing"];
 
 #[test]
 fn folders_use_only_lower_layers() {

@@ -17,15 +17,12 @@ use sha2::Sha256;
 
 use ringfort_commands::acl::password::{find_fast, find_slow, is_slow, Hashing};
 use ringfort_commands::acl::{User, Users};
-use ringfort_commands::login_in;
 pub use ringfort_commands::LoginRefusal;
-use ringfort_protocol::OwnedArgs;
 use ringfort_settings::Settings;
 
 use super::audit;
 use crate::os::clock::steady_clock;
 use crate::os::lock::Lock;
-use crate::Shared;
 use guesses::{GuessLimiter, GuessState, GuessedAccount};
 use hashing::HashingThread;
 use log_limit::{FailureLine, FailureLogLimit};
@@ -288,42 +285,10 @@ impl Logins {
     ) -> Option<T> {
         self.thread.run(ip_of(""), work).await
     }
-}
 
-impl Shared {
-    /// Decides the login of a pending AUTH or HELLO.
-    pub async fn decide_login(
-        &self,
-        args: &OwnedArgs,
-        from: &str,
-    ) -> Option<Result<(), LoginRefusal>> {
-        let (name, password) = login_in(&args.as_args())?;
-        let attempt = LoginAttempt {
-            name: name.to_vec(),
-            password: password.to_vec(),
-            from: from.into(),
-        };
-        let logins = self.users.logins.clone();
-        Some(logins.decide(|| self.users_now(), attempt).await)
-    }
-
-    /// See [`crate::NodeHandle::log_in`].
-    pub(crate) fn log_in_async(&self, attempt: LoginAttempt) -> LoginFuture {
-        // Updates the users that `logins` knows.
-        self.users_now();
-        let logins = self.users.logins.clone();
-        let hears_cluster = self.users.are_fresh(&self.topology);
-        Box::pin(async move {
-            let name = attempt.name.clone();
-            let newest = || logins.verified.locked().users.clone();
-            logins.clone().decide(newest, attempt).await?;
-            let users = newest();
-            match users.find(&name) {
-                Some(user) if !users.may_be_revoked(&name) || hears_cluster => Ok(user.clone()),
-                Some(_) => Err(LoginRefusal::OutOfTouch),
-                None => Err(LoginRefusal::Wrong),
-            }
-        })
+    /// The newest users that it was given.
+    pub(crate) fn users(&self) -> Arc<Users> {
+        self.verified.locked().users.clone()
     }
 }
 

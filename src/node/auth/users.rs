@@ -22,7 +22,6 @@ use super::logins::Logins;
 use crate::membership::topology::TopologyCell;
 use crate::membership::versioned::{Versioned, VersionedReader};
 use crate::os::clock::steady_clock;
-use crate::Shared;
 
 /// A node that has not heard from the meta leader for this long refuses logins of users that may
 /// have been removed meanwhile.
@@ -118,6 +117,9 @@ fn users_of(topology: &Topology, password: &DefaultPassword) -> Users {
     }
 }
 
+/// What the current users are derived from.
+pub type UserSources<'a> = (&'a NodeUsers, &'a TopologyCell, &'a Settings);
+
 /// One thread's cached reference to the users.
 #[derive(Default)]
 pub struct UsersReader(RefCell<VersionedReader<UserSet>>);
@@ -125,18 +127,18 @@ pub struct UsersReader(RefCell<VersionedReader<UserSet>>);
 impl UsersReader {
     /// The version of the current users. Costs two atomic loads while nothing changes.
     #[inline]
-    pub fn version(&self, shared: &Shared) -> u64 {
-        self.read(shared, |set| set.version)
+    pub fn version(&self, sources: UserSources) -> u64 {
+        self.read(sources, |set| set.version)
     }
 
-    pub fn users(&self, shared: &Shared) -> Arc<Users> {
-        self.read(shared, |set| set.users.clone())
+    pub fn users(&self, sources: UserSources) -> Arc<Users> {
+        self.read(sources, |set| set.users.clone())
     }
 
     #[inline]
-    fn read<T>(&self, shared: &Shared, get: impl FnOnce(&UserSet) -> T) -> T {
-        let (topology, settings) = (&shared.topology, &*shared.settings);
-        let load = || shared.users.newest(topology, settings);
+    fn read<T>(&self, sources: UserSources, get: impl FnOnce(&UserSet) -> T) -> T {
+        let (users, topology, settings) = sources;
+        let load = || users.newest(topology, settings);
         get(self
             .0
             .borrow_mut()

@@ -2,8 +2,7 @@
 //! are written on demand. Callers run on threads that may block on the disk.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use bytes::Bytes;
@@ -15,6 +14,7 @@ use crate::membership::shard_numbers::ShardTable;
 use crate::os::clock::steady_clock;
 use crate::os::lock::Lock;
 use crate::snapshot::catch_up::{Outgoing, SnapshotFiles};
+use crate::state::snapshots::SnapshotRequests;
 
 /// How long a snapshot stays open between two parts of a transfer.
 const PINNED_MS: u64 = 60_000;
@@ -24,19 +24,12 @@ pub struct BackupSource {
     feeds: Vec<[Feed; 2]>,
     /// By worker; set when its entry feed first starts.
     files: Vec<OnceLock<SnapshotFiles>>,
-    /// By the number in its files: a reader needs a newer snapshot of the shard than there is.
-    wanted: ShardTable<Wanted>,
-    /// Counts the requests, so that workers need not search `wanted` on every cycle.
-    requests: AtomicU64,
+    /// By the number in its files: a worker has a place for the shard.
+    known: ShardTable<AtomicBool>,
+    requests: Arc<SnapshotRequests>,
     /// Snapshots in transfer and when they were last read, by shard and requested index.
     pinned: Mutex<BTreeMap<(u16, u64), (Outgoing, u64)>>,
     log: Mutex<Option<BackupLogState>>,
-}
-
-#[derive(Default)]
-struct Wanted {
-    is_known: AtomicBool,
-    is_wanted: AtomicBool,
 }
 
 /// The progress of the continuous backup (`backup-log`) that this node runs. Times are Unix
@@ -59,12 +52,12 @@ impl BackupLogState {
 }
 
 impl BackupSource {
-    pub fn new(workers: usize) -> Self {
+    pub fn new(workers: usize, requests: Arc<SnapshotRequests>) -> Self {
         Self {
             feeds: (0..workers).map(|_| Default::default()).collect(),
             files: (0..workers).map(|_| OnceLock::new()).collect(),
-            wanted: ShardTable::default(),
-            requests: AtomicU64::new(0),
+            known: ShardTable::default(),
+            requests,
             pinned: Mutex::default(),
             log: Mutex::default(),
         }
@@ -123,12 +116,13 @@ impl BackupSource {
 
     /// Whether a shard or the meta group has this number in its files.
     pub fn has(&self, shard: u16) -> bool {
-        (self.wanted.get(shard)).is_some_and(|it| it.is_known.load(Relaxed))
+        self.known.get(shard).is_some_and(|it| it.load(Relaxed))
     }
 
     /// A worker has a place for the shard with this number in its files.
     pub(crate) fn add_shard(&self, shard: u16) {
-        self.wanted.entry(shard).is_known.store(true, Relaxed);
+        self.requests.add_shard(shard);
+        self.known.entry(shard).store(true, Relaxed);
     }
 
     /// The shard's newest snapshot, if it covers `at_least`. Otherwise requests a new one.
@@ -138,37 +132,19 @@ impl BackupSource {
                 return Ok(Some(Arc::new(file)));
             }
         }
-        if let Some(wanted) = self.wanted.get(shard) {
-            wanted.is_wanted.store(true, Relaxed);
-            self.requests.fetch_add(1, Release);
-        }
+        self.requests.request(shard);
         Ok(None)
     }
 
     /// Requests snapshots of all shards at once, which is faster than one after the other.
     pub fn want_all(&self) {
-        self.wanted
-            .values()
-            .for_each(|it| it.is_wanted.store(true, Relaxed));
-        self.requests.fetch_add(1, Release);
+        self.requests.request_all();
     }
 
     /// A snapshot was read to its end. Without durability it existed only for that, and is deleted.
     pub fn snapshot_read(&self, shard: u16) {
         let files = self.files.iter().filter_map(OnceLock::get);
         files.for_each(|files| files.clear_sent(files.file_number(shard)));
-    }
-
-    /// A number that grows with every request for a snapshot.
-    pub(crate) fn requests(&self) -> u64 {
-        self.requests.load(Acquire)
-    }
-
-    /// Whether a reader has requested a snapshot of the shard. Clears the request.
-    #[inline]
-    pub(crate) fn take_request(&self, shard: u16) -> bool {
-        let wanted = &self.wanted.entry(shard).is_wanted;
-        wanted.load(Relaxed) && wanted.swap(false, Relaxed)
     }
 
     pub(super) fn pinned(&self, shard: u16, at_least: u64) -> Option<Outgoing> {

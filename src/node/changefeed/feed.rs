@@ -421,11 +421,10 @@ impl WorkerFeeds {
 
     /// Starts feeds that have gained a reader and stops those that have lost theirs; called once
     /// per cycle. Returns true if the entry feed has started: its reader needs the snapshot files.
-    pub(crate) fn poll_readers(&mut self, cx: &mut Context) -> bool {
+    pub(crate) fn poll_readers(&mut self, cx: &mut Context, source: &BackupSource) -> bool {
         let (worker, now) = (cx.number, cx.now().0);
         // 53 bits, so that JSON parsers in any language read it exactly.
         let run = (cx.rng.next_u64() >> 11).max(1);
-        let source = &cx.shared.backups;
         source.expire_pins(now);
         let [entries, effects] =
             [FeedKind::Entries, FeedKind::Effects].map(|it| source.feed(it, worker));
@@ -472,7 +471,7 @@ mod tests {
         let keys = [0, 1].map(|shard| key_in(worker, shard));
         client.send(worker, &["SET", &keys[0], "before"]);
         worker.flush();
-        let shared = worker.cx.shared.clone();
+        let shared = worker.shared.clone();
         let feed = shared.backups.feed(FeedKind::Entries, 0);
         let now = worker.cx.now().0;
         assert_eq!(feed.start(now), None);

@@ -14,7 +14,7 @@ use crate::api::{BackupStart, FeedView, ReachedView};
 use crate::membership::shard_numbers::file_number;
 use crate::metrics::report::{ServingState, RINGFORT_VERSION};
 use crate::os::clock::wall_clock;
-use crate::Shared;
+use crate::state::NodeState;
 
 /// The approximate size limit of a response.
 const RESPONSE_BYTES_MAX: usize = 2 << 20;
@@ -74,13 +74,15 @@ pub enum FeedResponse {
 }
 
 impl FeedRequest {
-    pub fn answer(&self, node: &Shared) -> FeedResponse {
+    pub fn answer(&self, node: &NodeState, source: &BackupSource) -> FeedResponse {
         let busy = |reason: &str| FeedResponse::Busy(reason.into());
         match *self {
-            Self::Begin(kind) => match poll(BUSY_AFTER, POLL_INTERVAL, || try_begin(node, kind)) {
-                Some(start) => FeedResponse::Begins(start.to_json()),
-                None => busy("the node is busy or still loading its data"),
-            },
+            Self::Begin(kind) => {
+                match poll(BUSY_AFTER, POLL_INTERVAL, || try_begin(node, source, kind)) {
+                    Some(start) => FeedResponse::Begins(start.to_json()),
+                    None => busy("the node is busy or still loading its data"),
+                }
+            }
             Self::Read {
                 kind,
                 worker,
@@ -91,7 +93,7 @@ impl FeedRequest {
             } => {
                 let at = FeedPosition { run, from };
                 let limit = Duration::from_millis(wait_ms.min(WAIT_MS_MAX));
-                let read = || node.backups.read(kind, worker, at, RESPONSE_BYTES_MAX);
+                let read = || source.read(kind, worker, at, RESPONSE_BYTES_MAX);
                 let ready = || Some(read()).filter(|it| !it.as_ref().is_ok_and(Vec::is_empty));
                 match poll(limit, POLL_INTERVAL, ready).transpose() {
                     Ok(pieces) => entries_part(pieces.unwrap_or_default().concat(), offset),
@@ -104,7 +106,7 @@ impl FeedRequest {
                 index,
                 offset,
             } => {
-                let part = || snapshot_part(&node.backups, shard, at_least, index, offset);
+                let part = || snapshot_part(source, shard, at_least, index, offset);
                 poll(BUSY_AFTER, POLL_INTERVAL * 10, part)
                     .unwrap_or_else(|| busy("the snapshot is still being written"))
             }
@@ -125,11 +127,15 @@ fn poll<T>(limit: Duration, interval: Duration, attempt: impl Fn() -> Option<T>)
 
 /// Starts this node's feeds and returns their positions. `None` while the node loads its data, and
 /// until every worker has started its feed.
-pub(crate) fn try_begin(node: &Shared, kind: FeedKind) -> Option<BackupStart> {
+pub(crate) fn try_begin(
+    node: &NodeState,
+    source: &BackupSource,
+    kind: FeedKind,
+) -> Option<BackupStart> {
     if node.state() == ServingState::Loading {
         return None;
     }
-    let feeds = node.backups.start(kind)?;
+    let feeds = source.start(kind)?;
     let topology = node.topology.current();
     let founding = topology.founding_shards();
     let feeds = feeds.into_iter().zip(0..).map(|(start, worker)| FeedView {

@@ -3,8 +3,9 @@
 
 use bincode::{Decode, Encode};
 
+use super::backups::BackupSource;
 use super::feed_rpc::{snapshot_part, try_begin, FeedKind, FeedRequest, FeedResponse};
-use crate::Shared;
+use crate::state::NodeState;
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum BackupRequest {
@@ -36,10 +37,12 @@ pub enum BackupResponse {
 
 impl BackupRequest {
     /// May block on the disk, but does not wait for feeds or snapshots: the sender polls.
-    pub fn answer(&self, node: &Shared) -> BackupResponse {
+    pub fn answer(&self, node: &NodeState, source: &BackupSource) -> BackupResponse {
         let kind = FeedKind::Entries;
         let response = match *self {
-            Self::Begin => try_begin(node, kind).map(|it| FeedResponse::Begins(it.to_json())),
+            Self::Begin => {
+                try_begin(node, source, kind).map(|it| FeedResponse::Begins(it.to_json()))
+            }
             Self::Log {
                 worker,
                 run,
@@ -54,13 +57,13 @@ impl BackupRequest {
                     wait_ms: 0,
                     offset,
                 }
-                .answer(node),
+                .answer(node, source),
             ),
             Self::Snapshot {
                 shard,
                 from,
                 offset,
-            } => snapshot_part(&node.backups, shard, from, 0, offset),
+            } => snapshot_part(source, shard, from, 0, offset),
         };
         match response {
             None => BackupResponse::NotYet,
@@ -113,11 +116,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut alone = Alone::start(dir.path(), "everysec");
         let worker = &mut alone.worker;
-        let shared = worker.cx.shared.clone();
+        let shared = worker.shared.clone();
         shared.lifecycle.loaded();
         let send = |request: OldRequest| -> OldResponse {
             let request: BackupRequest = decode(&encode(&request).unwrap()).unwrap();
-            decode(&encode(&request.answer(&shared)).unwrap()).unwrap()
+            decode(&encode(&request.answer(&shared, &shared.backups)).unwrap()).unwrap()
         };
         assert_eq!(send(OldRequest::Begin), OldResponse::NotYet);
         worker.cycle();

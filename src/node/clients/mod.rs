@@ -2,6 +2,7 @@
 //! writes a few relaxed atomics per read from its socket, not per command.
 
 pub(crate) mod buffers;
+pub mod http;
 mod pause;
 pub mod proxy_protocol;
 
@@ -16,10 +17,8 @@ use ringfort_protocol::{Args, Proto};
 use ringfort_settings::Startup;
 use ringfort_store::Timestamp;
 
-use super::Shared;
 use crate::metrics::slowlog::Slow;
 use crate::metrics::stats::Counter;
-use crate::metrics::worker_health::ServerError;
 use crate::os::lock::Lock;
 pub use pause::ClientPause;
 
@@ -314,20 +313,10 @@ pub struct ConnectionPermit {
 }
 
 impl ConnectionPermit {
-    pub fn take(shared: &Shared) -> Option<Self> {
-        let (place, taken) = CountGuard::new(&shared.clients.seats);
+    pub(crate) fn take(clients: &Clients, maxclients: u32) -> Option<Self> {
+        let (place, taken) = CountGuard::new(&clients.seats);
         let _place = Arc::new(place);
-        let has_room = taken < shared.settings.live().maxclients as usize;
-        if !has_room {
-            Self::count_refusal(shared);
-        }
-        has_room.then_some(Self { _place })
-    }
-
-    /// Reports a rejected connection to the health monitor.
-    pub fn count_refusal(shared: &Shared) {
-        let health = &shared.stats.workers()[0].health;
-        health.count(ServerError::MaxClients);
+        (taken < maxclients as usize).then_some(Self { _place })
     }
 }
 

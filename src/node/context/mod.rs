@@ -23,7 +23,7 @@ use crate::reply::io::ReplyRouter;
 use crate::request::reader::RequestReader;
 use crate::request::target::{ConnKey, ReplyTo};
 use crate::shard::Shard;
-use crate::Shared;
+use crate::state::NodeState;
 use active::ActiveShards;
 use clock::WorkerClock;
 pub use dispatcher::{Dispatcher, LocalRead};
@@ -38,7 +38,7 @@ pub struct Context {
     pub number: u16,
     /// Maps requests to shards, and shards to workers. Only `worker::splits` replaces it.
     pub reader: Arc<RequestReader>,
-    pub shared: Arc<Shared>,
+    pub shared: Arc<NodeState>,
     pub live: LiveView,
     pub(crate) view: ViewReader,
     pub(crate) clock: WorkerClock,

@@ -9,7 +9,7 @@ use ringfort_commands::{for_each_key, Flags, Registered};
 use ringfort_protocol::Args;
 
 use crate::membership::view::ViewReader;
-use crate::Shared;
+use crate::state::NodeState;
 
 const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 const NOT_SERVED: &str = "CLUSTERDOWN Hash slot not served";
@@ -26,7 +26,7 @@ impl ViewReader {
     /// The error that a command gets on the cluster port, if any.
     pub(crate) fn misdirected(
         &mut self,
-        shared: &Shared,
+        shared: &NodeState,
         command: &Registered,
         args: &Args,
         is_tls: bool,

@@ -30,7 +30,7 @@ use crate::request::rewrite::rewritten;
 use crate::request::target::ConnKey;
 use crate::request::{ParsedRequest, PipelinePart};
 use crate::shard::{KeyToRead, Shard};
-use crate::Shared;
+use crate::shared::Shared;
 
 /// The most requests that a thread runs before it locks the worker to consult the hot-key sampler.
 const UNSAMPLED_MAX: usize = 1024;
@@ -294,7 +294,7 @@ impl ReadingThread {
     /// Compresses a staged write on this thread, without the worker lock.
     #[inline(always)]
     pub(crate) fn rewritten(&self, write: &Invocation) -> Option<CommandLine<OwnedArgs>> {
-        rewritten(&self.live, &self.shared, &write.line)
+        rewritten(&self.live, &self.shared.topology, &write.line)
     }
 
     /// Flushes batched counts to the statistics. To be called after the last read of a batch.
@@ -329,7 +329,7 @@ impl ReadingThread {
         let is_plain = !session.is_items
             && !session.is_changed
             && !requester.client.is_closing()
-            && session.users_version == self.users.version(shared)
+            && session.users_version == self.users.version(shared.user_sources())
             && !shared.interests.is_monitored()
             && !shared.pause.is_set();
         FastPath::of(session, &mut self.view, &shared.view).filter(|_| is_plain)

@@ -16,7 +16,7 @@ pub use ringfort_commands::scripting::busy::SCRIPT_RUNS;
 use crate::host::NodeHost;
 use crate::metrics::report::ServingState;
 use crate::os::clock::wall_clock;
-use crate::Shared;
+use crate::shared::Shared;
 
 /// Redis' text. Clients retry on it.
 const LOADING: &str = "LOADING Redis is loading the dataset in memory";

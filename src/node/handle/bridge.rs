@@ -2,39 +2,22 @@
 //! and runs on the HTTP thread. Knows no HTTP.
 
 use std::io;
-use std::net::SocketAddr;
-use std::os::unix::net::UnixStream;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::sync::PoisonError;
 
 use crate::context::Dispatcher;
 use crate::shard::KeyToRead;
-use ringfort_commands::acl::User;
 use ringfort_commands::framework::gate;
 use ringfort_commands::{registry, Flags};
 use ringfort_protocol::{Args, ParserLimits, Proto};
 
 pub use ringfort_protocol::OwnedArgs;
 
-use crate::clients::{ConnectionPermit, CountGuard};
+pub use crate::clients::http::{HttpClient, HttpSeat};
+use crate::clients::CountGuard;
 use crate::request::reader::PreparedCommand;
+use crate::shared::Shared;
 use crate::worker::shared_worker::SharedWorker;
 use crate::worker::Worker;
-use crate::Shared;
-
-/// The sender of commands over HTTP.
-#[derive(Clone, Debug)]
-pub struct HttpClient {
-    pub user: Arc<User>,
-    pub database: u16,
-    pub from: SocketAddr,
-}
-
-/// The `maxclients` slot of an HTTP connection. Its connection to a worker shares the slot.
-pub struct HttpSeat {
-    seat: ConnectionPermit,
-    _connected: CountGuard,
-}
 
 /// The most arguments that a worker accepts in one command, including its name.
 pub fn arguments_max() -> usize {
@@ -53,58 +36,13 @@ pub fn only_reads(args: &OwnedArgs) -> bool {
     command.is_some_and(|command| command.command.flags.has(Flags::READONLY))
 }
 
-/// Opens a client's in-process connection, which speaks RESP2.
-pub type ClientOpener =
-    Box<dyn Fn(&HttpClient, ConnectionPermit) -> io::Result<UnixStream> + Send + Sync>;
-
-#[derive(Default)]
-pub struct HttpBridge {
-    /// Set when the node starts serving.
-    opener: OnceLock<ClientOpener>,
-    /// The running workers.
-    pub(crate) workers: RwLock<Vec<Arc<SharedWorker>>>,
-    /// HTTP connections that hold a slot.
-    connected: Arc<AtomicUsize>,
-}
-
-impl HttpBridge {
-    /// Starts accepting HTTP clients.
-    pub fn open(&self, opener: ClientOpener) {
-        let _ = self.opener.set(opener);
-    }
-
-    pub(crate) fn connected(&self) -> usize {
-        self.connected.load(Relaxed)
-    }
-
-    /// See [`crate::NodeHandle::open_client`].
-    pub(crate) fn connect(&self, client: &HttpClient, seat: &HttpSeat) -> io::Result<UnixStream> {
-        match self.opener.get() {
-            Some(open) => open(client, seat.seat.clone()),
-            None => Err(io::Error::other("this node does not serve yet")),
-        }
-    }
-
-    pub fn add(&self, worker: Arc<SharedWorker>) {
-        let workers = self.workers.write();
-        workers.unwrap_or_else(PoisonError::into_inner).push(worker);
-    }
-
-    /// When this returns, no HTTP thread uses the worker.
-    pub fn remove(&self, worker: &Arc<SharedWorker>) {
-        let workers = self.workers.write();
-        let mut workers = workers.unwrap_or_else(PoisonError::into_inner);
-        workers.retain(|known| !Arc::ptr_eq(known, worker));
-    }
-}
-
 impl Shared {
     /// See [`crate::NodeHandle::take_seat`].
     pub(crate) fn take_http_seat(&self) -> io::Result<Option<HttpSeat>> {
         if self.http.opener.get().is_none() {
             return Ok(None);
         }
-        let Some(seat) = ConnectionPermit::take(self) else {
+        let Some(seat) = self.connection_permit() else {
             self.stats.workers()[0].connections_rejected.add(1);
             let reason = "max number of clients reached: try again, or raise maxclients";
             return Err(io::Error::other(reason));
@@ -122,6 +60,7 @@ impl Shared {
         let workers = self.http.workers.read();
         let workers = workers.unwrap_or_else(PoisonError::into_inner);
         let (worker, prepared) = workers.iter().find_map(|worker| {
+            let worker: &SharedWorker = worker.downcast_ref().expect("a worker");
             let prepared = worker.reader.prepare_asked(args, None);
             prepared.is_here.then_some((worker, prepared))
         })?;

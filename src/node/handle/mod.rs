@@ -23,7 +23,7 @@ use crate::handle::bridge::{HttpClient, HttpSeat};
 use crate::handle::read_key::{KeyRead, ReplyFuture, NOT_SERVING};
 use crate::health::ReadyAnswer;
 use crate::metrics::report::{NodeReport, ServingState};
-use crate::Shared;
+use crate::shared::Shared;
 
 /// This node's part of the console's figures, and what it costs to collect them.
 #[derive(Clone, Debug, Default)]
@@ -122,7 +122,7 @@ pub trait NodeHandle: Send + Sync + 'static {
 
 impl NodeHandle for Shared {
     fn state(&self) -> ServingState {
-        Shared::state(self)
+        self.node.state()
     }
 
     fn ready_answer(&self) -> ReadyAnswer {
@@ -205,6 +205,6 @@ impl NodeHandle for Shared {
     }
 
     fn begin_backup(&self) -> Option<BackupStart> {
-        feed_rpc::try_begin(self, FeedKind::Entries)
+        feed_rpc::try_begin(self, &self.backups, FeedKind::Entries)
     }
 }

@@ -9,7 +9,7 @@ use ringfort_protocol::OwnedArgs;
 use tokio::sync::oneshot;
 
 use crate::request::invocation::Invocation;
-use crate::Shared;
+use crate::shared::Shared;
 
 /// A reply in RESP2.
 pub type ReplyFuture = Pin<Box<dyn Future<Output = Vec<u8>> + Send>>;

@@ -19,7 +19,7 @@ use crate::handle::bridge::{HttpClient, HttpSeat};
 use crate::handle::read_key::{KeyRead, ReplyFuture, NOT_SERVING};
 use crate::health::ReadyAnswer;
 use crate::metrics::report::{NodeReport, ServingState};
-use crate::Shared;
+use crate::shared::Shared;
 
 /// The initial reason for not being ready.
 const DISCOVERING: &str = "waiting to find this node's cluster";

@@ -9,10 +9,10 @@ use sha2::{Digest, Sha256};
 
 use crate::api::{ConfigView, NodeName, NodeSetting, SettingView, ValueInUse};
 use crate::auth::cluster_password::{keeps_default, password_hash};
-use crate::Shared;
+use crate::state::NodeState;
 
 /// Every live setting of this node.
-pub fn node_settings(shared: &Shared) -> Vec<NodeSetting> {
+pub fn node_settings(shared: &NodeState) -> Vec<NodeSetting> {
     let topology = shared.topology.current();
     let setting = |(row, text, source): (&Row, String, ValueSource)| {
         let mut setting = NodeSetting {

@@ -6,7 +6,6 @@
 //! [`HealthMonitor`] several times a second, and publishes the problems in [`NodeHealth`].
 
 pub mod config_view;
-pub mod lifecycle;
 mod log;
 mod monitor;
 mod sample;
@@ -17,13 +16,13 @@ use std::sync::Mutex;
 
 use ringfort_cluster::heal::restart::groups_to_refill;
 
-use super::Shared;
 use crate::api::{AdminQueue, HealthReport, NodeProblem, Severity};
 use crate::membership::shard_numbers::META_NUMBER;
 use crate::metrics::report::ServingState;
 pub use crate::metrics::worker_health::ServerError;
 use crate::os::clock::steady_clock;
 use crate::os::lock::Lock;
+use crate::state::NodeState;
 use config_view::node_settings;
 pub(crate) use monitor::low_disk_bytes;
 pub use monitor::{kind, size_text, time_text, HealthMonitor};
@@ -155,11 +154,11 @@ fn is_critical(problem: &NodeProblem) -> bool {
 }
 
 /// This node's report for `status` and for other nodes.
-pub fn health_report(shared: &Shared) -> HealthReport {
+pub fn health_report(shared: &NodeState, health: &NodeHealth) -> HealthReport {
     let topology = shared.topology.current();
     let shards = topology.shards.len() as u16;
     let load = shared.load();
-    let mut problems = shared.health.state.locked().problems.clone();
+    let mut problems = health.state.locked().problems.clone();
     // `status` has these from the cluster's leader, once and not for every node.
     problems.retain(|it| ![kind::NODE_DOWN, kind::NO_LEADER].contains(&it.kind.as_str()));
     // The leader's view may be from before the restart, but this node knows what it has lost.
@@ -167,7 +166,7 @@ pub fn health_report(shared: &Shared) -> HealthReport {
     if let groups @ 1.. = groups_to_refill(&topology, shared.node_id(), &lost).len() {
         problems.push(monitor::of_refill(groups));
     }
-    let is_first_run = shared.health.state.locked().run == Run::First;
+    let is_first_run = health.state.locked().run == Run::First;
     HealthReport {
         problems,
         is_serving: matches!(

@@ -12,7 +12,7 @@ use super::log::ProblemLog;
 use super::sample::HealthSample;
 use crate::api::{NodeProblem, Severity};
 use crate::metrics::worker_health::{ErrorCounts, ServerError};
-use crate::Shared;
+use crate::state::NodeState;
 
 /// The kinds of problem: the values of the label of `ringfort_problem`.
 pub mod kind {
@@ -146,12 +146,12 @@ impl ErrorWindow {
 impl HealthMonitor {
     /// Samples the node, `elapsed` after the last call; publishes its problems and logs the
     /// changes.
-    pub fn run(&mut self, shared: &Shared, elapsed: Duration) {
+    pub fn run(&mut self, shared: &NodeState, health: &super::NodeHealth, elapsed: Duration) {
         let problems = self.assess(&HealthSample::of(shared), elapsed);
         self.log
             .update(&problems, self.now_ms)
             .for_each(|it| it.write());
-        shared.health.publish(problems);
+        health.publish(problems);
     }
 
     pub(super) fn assess(&mut self, sample: &HealthSample, elapsed: Duration) -> Vec<NodeProblem> {

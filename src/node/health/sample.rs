@@ -10,7 +10,7 @@ use ringfort_settings::{Durability, MaxmemoryPolicy};
 use crate::metrics::report::DiskReport;
 use crate::metrics::worker_health::ErrorCounts;
 use crate::os::process;
-use crate::Shared;
+use crate::state::NodeState;
 
 /// A script is reported once it has run this long.
 const SCRIPT_REPORTED: Duration = Duration::from_secs(1);
@@ -44,7 +44,7 @@ pub(super) struct HealthSample {
 }
 
 impl HealthSample {
-    pub fn of(shared: &Shared) -> Self {
+    pub fn of(shared: &NodeState) -> Self {
         let live = shared.settings.live();
         let threads = shared.stats.workers().iter().chain(shared.stats.reading());
         let mut errors = ErrorCounts::default();

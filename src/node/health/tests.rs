@@ -54,7 +54,7 @@ impl Watched {
 #[test]
 fn only_the_servers_own_errors_are_counted() {
     let settings = ringfort_settings::Builder::new().build();
-    let shared = Shared::new(settings.into(), Identity::default());
+    let shared = crate::Shared::new(settings.into(), Identity::default());
     let stats = &shared.stats.workers()[0];
     for text in [
         "WRONGTYPE a",

@@ -24,12 +24,11 @@ use ringfort_store::Timestamp;
 
 use crate::auth::users::UsersReader;
 use crate::forward::unblock::UnblockReason;
-use crate::membership::sentinel::Roster;
 use crate::notify::{pubsub::PubSub, tracking::Caches, Notifier};
 use crate::os::clock::{steady_clock, wall_clock, wall_clock_us};
 use crate::request::target::ConnKey;
 use crate::scripting::functions::FunctionsReader;
-use crate::Shared;
+use crate::shared::Shared;
 
 /// Work that a command leaves for after its handler has returned. A `u16` is the client's worker.
 pub enum Deferred {
@@ -56,6 +55,9 @@ impl NodeHost {
     pub fn new(shared: Arc<Shared>, worker: u16) -> Self {
         Self {
             notifier: Notifier {
+                interests: shared.interests.clone(),
+                trackers: shared.trackers.clone(),
+                event_setting: shared.events.clone(),
                 pubsub: PubSub::new(worker, shared.interests.clone()),
                 caches: Caches::new(worker, shared.trackers.clone(), shared.clients.clone()),
             },
@@ -117,7 +119,7 @@ impl Host for NodeHost {
     }
 
     fn users(&self) -> Arc<Users> {
-        self.users.users(&self.shared)
+        self.users.users(self.shared.user_sources())
     }
 
     fn reset_statistics(&self) {
@@ -292,7 +294,7 @@ impl Host for NodeHost {
     }
 
     fn sentinel_master(&self, is_tls: bool) -> Option<(String, u16)> {
-        let roster = Roster::of(&self.shared);
+        let roster = self.shared.roster();
         let master = roster.master().filter(|_| roster.own().is_some())?;
         (master.id != self.shared.node_id()).then(|| master.address(is_tls))
     }

@@ -11,7 +11,7 @@ impl NodeHost {
     /// Whether the users have changed since the last call.
     #[inline]
     pub(crate) fn poll_users(&mut self) -> bool {
-        let version = self.users.version(&self.shared);
+        let version = self.users.version(self.shared.user_sources());
         std::mem::replace(&mut self.taken_users, version) != version
     }
 

@@ -12,7 +12,6 @@ use ringfort_settings::{Named, SentinelPorts};
 use super::attributes::NodeAttribute;
 use crate::os::clock::steady_clock;
 use crate::os::lock::Lock;
-use crate::Shared;
 
 /// Before this semantics version, nodes do not know of each other's Sentinel ports, and each names
 /// itself.
@@ -58,11 +57,11 @@ pub struct Roster {
 }
 
 impl Roster {
-    pub fn of(shared: &Shared) -> Self {
+    pub(crate) fn new(topology: Arc<Topology>, me: NodeId, own_ports: SentinelPorts) -> Self {
         Self {
-            topology: shared.topology.current(),
-            me: shared.node_id(),
-            own_ports: shared.settings.startup().sentinel.announced,
+            topology,
+            me,
+            own_ports,
         }
     }
 
@@ -148,19 +147,6 @@ pub enum Fitness {
     Leaderless,
     /// It fails `/readyz`, or has no Sentinel port.
     Unfit,
-}
-
-impl Fitness {
-    pub fn of(shared: &Shared) -> Self {
-        let has_port = shared.settings.startup().sentinel.announced.has_sentinel();
-        if !has_port || !shared.health.ready_answer(&shared.state()).is_ready {
-            Self::Unfit
-        } else if shared.serving.is_in_outage() {
-            Self::Leaderless
-        } else {
-            Self::Ready
-        }
-    }
 }
 
 /// The results of this node's probes.

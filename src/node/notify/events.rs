@@ -8,11 +8,12 @@ use ringfort_settings::{Id, ValueSource};
 use ringfort_store::{EventFilter, KeyspaceEvent};
 
 use super::tracking::KeyChanges;
+use super::tracking::Trackers;
 use super::{broadcast, run_actions, NotifyHost};
 use crate::context::Context;
 
 /// Applies `notify-keyspace-events` to the shards. For `echoes`, see [`update_filter`].
-pub fn apply_setting(cx: &mut Context, echoes: bool) {
+pub fn apply_setting(cx: &mut Context, trackers: &Trackers, echoes: bool) {
     let kinds = cx.live.notify_keyspace_events;
     let is_published = kinds & (BY_KEY | BY_EVENT) != 0;
     cx.events = EventFilter {
@@ -21,18 +22,18 @@ pub fn apply_setting(cx: &mut Context, echoes: bool) {
         ..EventFilter::default()
     };
     cx.io.publishes_evictions = cx.events.events;
-    (0..cx.shards.len()).for_each(|place| update_filter(cx, place, echoes));
+    (0..cx.shards.len()).for_each(|place| update_filter(cx, trackers, place, echoes));
 }
 
 /// Sets what a shard records about the entries that it applies next. Only a leader records events
 /// and changes. `echoes` says whether external replicas need the replication stream.
 #[inline]
-pub fn update_filter(cx: &mut Context, place: usize, echoes: bool) {
+pub fn update_filter(cx: &mut Context, trackers: &Trackers, place: usize, echoes: bool) {
     let shard = &mut cx.shards[place];
     // The entries before a split are applied when the leader accepts no more commands.
     let filter = match shard.leads() || shard.standing.splitting.is_some() {
         true => EventFilter {
-            changes: cx.shared.trackers.is_any(),
+            changes: trackers.is_any(),
             ..cx.events
         },
         false => EventFilter::default(),
@@ -44,7 +45,7 @@ pub fn update_filter(cx: &mut Context, place: usize, echoes: bool) {
 /// The previous leader may have failed before it reported its last changes, so all are invalidated.
 pub fn on_leadership_gained(worker: &mut impl NotifyHost, place: usize, echoes: bool) {
     let (notifier, links) = worker.notifier();
-    update_filter(links.cx, place, echoes);
+    update_filter(links.cx, &notifier.trackers, place, echoes);
     notifier.caches.report(KeyChanges::ALL);
     run_actions(worker);
 }
@@ -52,13 +53,13 @@ pub fn on_leadership_gained(worker: &mut impl NotifyHost, place: usize, echoes: 
 /// After a CONFIG SET, sends `notify-keyspace-events` to the other nodes if it differs from
 /// `before`. Returns whether it did; the reply must then wait for them.
 pub fn broadcast_setting(worker: &mut impl NotifyHost, before: u32) -> bool {
-    let (_, links) = worker.notifier();
+    let (notifier, links) = worker.notifier();
     let (shared, kinds) = (&links.cx.shared, links.cx.live.notify_keyspace_events);
     if kinds == before || shared.settings.source(Id::NotifyKeyspaceEvents) != ValueSource::Local {
         return false;
     }
-    shared.events.set(kinds, links.cx.now().0);
-    if let Some(record) = shared.events.record(&shared.settings) {
+    notifier.event_setting.set(kinds, links.cx.now().0);
+    if let Some(record) = notifier.event_setting.record(&shared.settings) {
         broadcast(links, &record);
     }
     true

@@ -10,6 +10,8 @@ pub(crate) mod pubsub;
 pub(crate) mod tracking;
 pub(crate) mod wire;
 
+use std::sync::Arc;
+
 use ringfort_cluster::NodeId;
 use ringfort_commands::Session;
 
@@ -32,6 +34,10 @@ pub trait NotifyHost: Dispatcher {
 pub struct Notifier {
     pub pubsub: PubSub,
     pub caches: Caches,
+    // Shared with the other workers.
+    pub interests: Arc<pubsub::interests::Interests>,
+    pub trackers: Arc<tracking::Trackers>,
+    pub event_setting: Arc<event_setting::LatestEventSetting>,
 }
 
 impl Notifier {
@@ -172,8 +178,13 @@ pub(crate) fn answer(
 
 /// Answers once all reachable nodes have processed the notifications sent so far.
 pub(crate) fn answer_after_barrier(worker: &mut impl NotifyHost, target: ReplyTo, reply: Vec<u8>) {
-    let (Notifier { pubsub, .. }, mut links) = worker.notifier();
-    let mut nodes = links.cx.shared.interests.nodes();
+    let (
+        Notifier {
+            pubsub, interests, ..
+        },
+        mut links,
+    ) = worker.notifier();
+    let mut nodes = interests.nodes();
     nodes.retain(|node| links.to(*node).is_some());
     if nodes.is_empty() {
         return links.cx.io.complete(target, &reply);
@@ -203,7 +214,7 @@ pub(crate) fn resync(worker: &mut impl NotifyHost, node: NodeId) {
         return;
     };
     cx.flush_wanted = true;
-    let setting = cx.shared.events.record(&cx.shared.settings);
+    let setting = notifier.event_setting.record(&cx.shared.settings);
     peers.tell_anew(node, setting.into_iter().chain(notifier.pubsub.interests()));
     if !notifier.caches.is_empty() {
         peers.push_news(node, &NotifyRecord::Tracks(true));
@@ -226,27 +237,36 @@ pub(crate) fn receive(worker: &mut impl NotifyHost, from: PeerWorker, mut bytes:
     let (mut changes, source) = (KeyChanges::default(), from.into());
     let mut is_valid = true;
     while is_valid && !bytes.is_empty() {
-        let (Notifier { pubsub, caches }, mut links) = worker.notifier();
+        let (
+            Notifier {
+                pubsub,
+                caches,
+                interests,
+                trackers,
+                event_setting,
+            },
+            mut links,
+        ) = worker.notifier();
         let shared = &links.cx.shared;
         match wire::take(&mut bytes) {
             // The unreadable rest may contain changes.
             None => (changes, is_valid) = (KeyChanges::ALL, false),
             Some(NotifyRecord::Resync) => {
-                shared.interests.begin(source);
-                shared.trackers.set(source, false);
+                interests.begin(source);
+                trackers.set(source, false);
                 // The changes that it could not send are lost.
                 caches.report_locally(KeyChanges::ALL);
             }
-            Some(NotifyRecord::Tracks(tracks)) => shared.trackers.set(source, tracks),
+            Some(NotifyRecord::Tracks(tracks)) => trackers.set(source, tracks),
             Some(NotifyRecord::Changed { by, key }) => {
                 changes.keys.push((key.into(), ChangedBy::Request(by)));
             }
             Some(NotifyRecord::AllChanged) => changes.all = true,
             Some(NotifyRecord::EventSetting(setting)) => {
-                shared.events.receive(setting, &shared.settings);
+                event_setting.receive(setting, &shared.settings);
             }
             Some(NotifyRecord::Interest(topic, name, count)) => {
-                shared.interests.set(source, topic, &name.into(), count);
+                interests.set(source, topic, &name.into(), count);
             }
             Some(NotifyRecord::Message(topic, channel, message)) => {
                 pubsub.on_remote_message(topic, channel, message);

@@ -12,7 +12,7 @@ use super::{RaftDriver, RaftHost, RaftParts};
 use crate::context::Context;
 use crate::membership::topology::semantics_of;
 use crate::os::open_files;
-use crate::Shared;
+use crate::state::NodeState;
 
 /// The replicas that a topology tells one worker to drop and to start.
 pub struct ReplicaChanges {
@@ -75,7 +75,7 @@ impl ReplicaChanges {
     ///
     /// # Errors
     /// The disk is failing, or a replica must not start.
-    pub fn persist(&self, shared: &Shared) -> Result<(), String> {
+    pub fn persist(&self, shared: &NodeState) -> Result<(), String> {
         let state = shared.cluster_state();
         let ended = state.end_replicas(&self.drop);
         ended.map_err(|error| error.to_string())?;

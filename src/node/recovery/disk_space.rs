@@ -1,18 +1,11 @@
 //! How much disk space the log must leave free for the next round of snapshots.
 
+pub use crate::state::snapshots::SnapshotSize;
+
 /// A snapshot file's overhead: metadata, checksums, and rounding to whole blocks.
 const FILE_BYTES: u64 = 8 << 10;
 /// Extra space for the marker, directories, and writes until the reserve is next updated.
 const SLACK_BYTES: u64 = 512 << 10;
-
-/// The size of a shard's newest snapshot; zero before the first one.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct SnapshotSize {
-    /// Of the file.
-    pub bytes: u64,
-    /// Of the shard in memory when the snapshot was taken.
-    pub memory_bytes: u64,
-}
 
 /// The additional disk space that new snapshots of these shards need, given each shard's current
 /// bytes in memory. No file grows by more than its shard has. Snapshots are written one at a

@@ -7,21 +7,21 @@ use ringfort_protocol::{Args, OwnedArgs};
 use ringfort_settings::Live;
 
 use super::line::CommandLine;
-use crate::Shared;
+use crate::membership::topology::TopologyCell;
 
 /// The command that runs instead of a client's, if there is one and all nodes know it. It has the
 /// same keys.
 #[inline(always)]
 pub(crate) fn rewritten(
     live: &Live,
-    shared: &Shared,
+    topology: &TopologyCell,
     line: &CommandLine<Args>,
 ) -> Option<CommandLine<OwnedArgs>> {
     let (command, args) = (line.command, &line.args);
     if !command.takes_memory {
         return None;
     }
-    let is_known = |since| shared.topology.semantics() >= since;
+    let is_known = |since| topology.semantics() >= since;
     let args = match live.compression_bytes_min {
         _ if command.single_key.is_none() && command.command.more_keys.is_some() => {
             sort_as_read(command, args).filter(|_| is_known(SORT_AS_READ_SINCE))

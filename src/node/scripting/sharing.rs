@@ -6,9 +6,7 @@ use tokio::sync::Semaphore;
 pub use ringfort_commands::scripting::{parse_sha, write_existing, ScriptTask, Sha};
 use ringfort_commands::scripting::{ScriptBatch, ScriptOrigin, Scripts};
 
-use crate::membership::script_generation::SHARED_SCRIPTS_SINCE;
 use crate::peer::CONTROL_BYTES_MAX;
-use crate::Shared;
 
 /// The scripts in one message. A larger script stays on the node that has it.
 const MESSAGE_BYTES_MAX: usize = CONTROL_BYTES_MAX - 1024;
@@ -24,15 +22,6 @@ pub struct ScriptRequests(pub Semaphore);
 impl Default for ScriptRequests {
     fn default() -> Self {
         Self(Semaphore::new(COMMANDS_IN_FLIGHT_MAX))
-    }
-}
-
-impl Shared {
-    /// Whether there are other nodes, and all of them share their scripts.
-    pub fn shares_scripts(&self) -> bool {
-        u32::from(self.topology.semantics()) >= SHARED_SCRIPTS_SINCE
-            && self.home.get().is_some()
-            && self.topology.current().nodes.len() > 1
     }
 }
 

@@ -3,10 +3,8 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
-use ringfort_cluster::controller::NodeLoad;
 use ringfort_commands::report::{
-    ClockReport, ClusterReport, InfoReport, LogReport, MemoryReport, MovesReport, ServingState,
-    TrackingReport,
+    ClockReport, ClusterReport, InfoReport, LogReport, MemoryReport, MovesReport, TrackingReport,
 };
 use ringfort_commands::scripting::lua_bytes;
 use ringfort_store::Timestamp;
@@ -117,18 +115,6 @@ impl Shared {
                 share: self.move_pace.share(),
                 write_p99_us: self.stats.write_p99_us(),
             },
-        }
-    }
-
-    /// The load that is reported to the controller.
-    pub fn load(&self) -> NodeLoad {
-        NodeLoad {
-            memory_bytes: allocator_memory().allocated,
-            ops_per_sec: self.stats.rates().commands_per_second,
-            clients: u32::try_from(self.clients.all().len()).unwrap_or(u32::MAX),
-            p99_us: self.stats.write_p99_us(),
-            uptime_s: steady_clock().0.saturating_sub(self.identity.started.0) / 1000,
-            refuses_writes: matches!(self.state(), ServingState::WritesRefused(_)),
         }
     }
 

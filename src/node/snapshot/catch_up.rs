@@ -7,11 +7,11 @@ mod wire;
 use ringfort_cluster::replica::{SnapshotPlace, SnapshotRequest};
 use ringfort_cluster::{Index, NodeId, Replica, Term};
 
-use super::permits::SnapshotPermit;
 use super::writer::WorkerSnapshots;
 use crate::context::Context;
 use crate::recovery::SnapshotSize;
 use crate::shard::Shard;
+use crate::state::permits::SnapshotPermit;
 
 pub use files::{Outgoing, ReceivedSnapshot, SnapshotFiles};
 pub use wire::{Header, SnapshotAnswer};

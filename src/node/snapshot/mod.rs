@@ -4,7 +4,5 @@ pub mod catch_up;
 mod codec;
 pub mod digests;
 pub mod move_pace;
-pub mod permits;
 pub(crate) mod replica_gc;
-pub mod status;
 pub(crate) mod writer;

@@ -26,7 +26,7 @@ use crate::os::process::system_memory_bytes;
 use crate::os::scaled;
 use crate::recovery::{describe, snapshot_reserve, NodeStorage, SnapshotSize};
 use crate::shard::Shard;
-use crate::Shared;
+use crate::state::NodeState;
 
 /// Bytes copied between two clock readings; also the size of a chunk for the disk thread.
 const COPY_BYTES: usize = 64 << 10;
@@ -190,7 +190,7 @@ impl WorkerSnapshots {
     /// Once per cycle: queues the snapshots that were requested and, if the log is too long, those
     /// of the shards with its oldest entries.
     pub(crate) fn cycle(&mut self, cx: &mut Context) {
-        let requests = cx.shared.backups.requests();
+        let requests = cx.shared.snapshots.requests.count();
         if std::mem::replace(&mut self.requests_seen, requests) != requests {
             (0..cx.shards.len()).for_each(|place| self.queue_if_requested(cx, place));
         }
@@ -219,7 +219,7 @@ impl WorkerSnapshots {
         if !shard.standing.is_held {
             return;
         }
-        let is_for_backup = cx.shared.backups.take_request(shard.file_id.0);
+        let is_for_backup = cx.shared.snapshots.requests.take(shard.file_id.0);
         let is_needed = is_for_backup || shard.recovered_from().is_some();
         if is_needed || self.is_durable && shard.replica.wants_snapshot() {
             self.queue_unless_failing(cx, place);
@@ -405,7 +405,7 @@ impl WorkerSnapshots {
     }
 
     /// Abandons the running snapshot of a shard whose data is about to be replaced.
-    pub(crate) fn cancel(&mut self, place: usize, shared: &Shared) {
+    pub(crate) fn cancel(&mut self, place: usize, shared: &NodeState) {
         if self.running.take_if(|it| it.place == place).is_some() {
             shared.snapshots.running.fetch_sub(1, AcqRel);
         }

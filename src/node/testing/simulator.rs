@@ -40,7 +40,11 @@ pub(crate) fn observe<T>(call: impl FnOnce(&dyn Observer) -> T) -> Option<T> {
 
 /// The workers that are running. A worker cannot stop cleanly while the result is kept.
 pub fn workers(shared: &Shared) -> Vec<Arc<SharedWorker>> {
-    shared.http.workers.read().expect("no panic").clone()
+    let workers = shared.http.workers.read().expect("no panic");
+    let workers = workers
+        .iter()
+        .map(|it| it.clone().downcast().expect("a worker"));
+    workers.collect()
 }
 
 /// `None` while one of the worker's threads holds the lock.

@@ -155,7 +155,7 @@ impl Worker {
         }
         self.apply_written(&mut places);
         self.drive(&mut places);
-        self.feeds.end_turn(&self.cx.shared.backups, self.cx.number);
+        self.feeds.end_turn(&self.shared.backups, self.cx.number);
         self.cx.turn.is_held = held;
         self.cx.shared.inboxes[usize::from(self.cx.number)].send(&mut then);
         self.cx.flush_wanted = true;

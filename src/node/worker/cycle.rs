@@ -69,13 +69,13 @@ impl Worker {
             self.busy_keys.second();
             self.expire_sessions();
             if self.cx.number == 0 {
-                self.cx.shared.measure_writes();
+                self.shared.measure_writes();
             }
         }
         self.advance_survey();
         if self.cx.number == 0 {
             let began = self.cx.io.nanos();
-            self.cx.shared.record_cache_history();
+            self.shared.record_cache_history();
             self.cx.io.count_sampling(began);
         }
         if self.cx.clock.cycles % (orphans::SCAN_MS / CYCLE_MS) as u32 == 0 {
@@ -93,9 +93,9 @@ impl Worker {
         notify::run_actions(self);
         self.blocking.waiters.on_cycle(now);
         self.track_key_load();
-        if self.feeds.poll_readers(&mut self.cx) {
+        if self.feeds.poll_readers(&mut self.cx, &self.shared.backups) {
             let files = self.snapshots.files(&self.cx);
-            self.cx.shared.backups.note_files(self.cx.number, files);
+            self.shared.backups.note_files(self.cx.number, files);
         }
         self.snapshots.cycle(&mut self.cx);
         self.snapshots.remove_spare_segments(&self.cx);
@@ -234,7 +234,11 @@ impl Worker {
             self.evictor.set_access_rules(shard);
         }
         self.take_up_limits();
-        notify::events::apply_setting(&mut self.cx, self.feeds.echoes.is_on());
+        notify::events::apply_setting(
+            &mut self.cx,
+            &self.shared.trackers,
+            self.feeds.echoes.is_on(),
+        );
         self.cx.io.closes_on_unknown = self.cx.live.close_on_unknown;
         self.cx.io.set_slow(
             self.cx.live.slowlog_log_slower_than_us,
@@ -306,7 +310,7 @@ impl Worker {
             .caches
             .publish(&self.cx.io.stats.tracking);
         if self.cx.number == 0 {
-            self.cx.shared.measure_memory();
+            self.shared.measure_memory();
         }
     }
 }

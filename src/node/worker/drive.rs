@@ -173,7 +173,12 @@ impl Worker {
     /// Applies the committed entries in order, and notifies the subsystems that follow them.
     pub(crate) fn apply_all(&mut self, place: usize) {
         let is_membership = |entry: &LogEntry| entry.kind == EntryKind::Membership;
-        notify::events::update_filter(&mut self.cx, place, self.feeds.echoes.is_on());
+        notify::events::update_filter(
+            &mut self.cx,
+            &self.shared.trackers,
+            place,
+            self.feeds.echoes.is_on(),
+        );
         let shard = &mut self.cx.shards[place];
         let mut last = shard.standing.taken_in.take();
         let mut is_delayed = false;

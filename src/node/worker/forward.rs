@@ -182,8 +182,8 @@ pub fn on_incoming_down(worker: &mut Worker, peer: PeerWorker) {
     worker.forwarding.handshake.caller_disconnected(peer);
     worker.raft.watch.remove(as_peer(peer));
     // Its subscribers get no messages until it sends a resync.
-    worker.cx.shared.interests.forget(peer.into());
-    worker.cx.shared.trackers.set(peer.into(), false);
+    worker.shared.interests.forget(peer.into());
+    worker.shared.trackers.set(peer.into(), false);
     worker.task_everywhere(move |there| {
         let can_reply = there.cx.shared.links.can_reply(peer.node, there.cx.number);
         there.forwarding.set_can_reply(peer.node, can_reply);

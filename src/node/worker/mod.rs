@@ -27,6 +27,7 @@ pub(crate) mod shared_worker;
 mod splits;
 pub(crate) mod staged_writes;
 mod sync;
+mod tasks;
 #[cfg(test)]
 pub(crate) mod tests;
 mod turn;
@@ -50,7 +51,6 @@ use super::blocking::Blocking;
 use super::forward::Forwarding;
 use super::host::NodeHost;
 use super::shard::Shard;
-use super::Shared;
 use crate::changefeed::feed::WorkerFeeds;
 use crate::context::clock::WorkerClock;
 use crate::context::log::WorkerLog;
@@ -74,6 +74,7 @@ use crate::peer::WorkerLinks;
 use crate::raft::RaftDriver;
 use crate::reply::io::{Message, ReplyRouter};
 use crate::request::reader::RequestReader;
+use crate::shared::Shared;
 use crate::snapshot::writer::WorkerSnapshots;
 use crate::txn::driver::Transactions;
 use follower_reads::FollowerReads;
@@ -82,6 +83,7 @@ use follower_reads::FollowerReads;
 /// and [`Worker::flush_in_rounds`] ends the turn that they have joined.
 pub struct Worker {
     pub cx: Context,
+    pub shared: Arc<Shared>,
     pub raft: RaftDriver,
     pub snapshots: WorkerSnapshots,
     pub(super) offload: Offload,
@@ -151,7 +153,7 @@ impl Worker {
                 number: parts.number,
                 reader: Arc::new(reader),
                 view: ViewReader::new(&parts.shared.view),
-                shared: parts.shared,
+                shared: parts.shared.node.clone(),
                 live: parts.live,
                 clock: WorkerClock::new(),
                 rng: Rng::new(parts.seed),
@@ -165,6 +167,7 @@ impl Worker {
                 events: EventFilter::default(),
                 scan_runs: (0, 0),
             },
+            shared: parts.shared,
             offload: Offload::default(),
             batched: BatchedCommands::default(),
             snapshots: parts.snapshots,

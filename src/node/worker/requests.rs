@@ -69,7 +69,7 @@ impl Worker {
                 is_last: at + 1 == count,
                 ..Caller::of(session)
             };
-            let (args, prepared, shared) = (part.args(at), &request.prepared, &self.cx.shared);
+            let (args, prepared, shared) = (part.args(at), &request.prepared, &self.shared);
             let is_observed = shared.pause.is_set() || shared.interests.is_monitored();
             if !is_observed && prepared.command.is_some() {
                 let mut checks = session.checks();
@@ -159,7 +159,7 @@ impl Worker {
                 conn,
                 wanted,
             };
-            match rewritten(&self.cx.live, &self.cx.shared, &line) {
+            match rewritten(&self.cx.live, &self.cx.shared.topology, &line) {
                 None => self.run_admitted(session, &call, prepared),
                 Some(form) => self.run_rewritten(session, call, prepared, form),
             }
@@ -224,7 +224,7 @@ impl Worker {
             return false;
         }
         client.commands.add(1);
-        let is_monitored = self.cx.shared.interests.is_monitored();
+        let is_monitored = self.shared.interests.is_monitored();
         let reported = prepared.command.filter(|_| is_monitored);
         report_command(self, session, reported, &args, |worker, session| {
             worker.dispatch(session, conn, args.parts(), prepared, caller);

@@ -91,7 +91,7 @@ impl Worker {
             shard.standing.nodes = nodes_of(placement, &[]);
         }
         self.evictor.set_access_rules(&mut shard);
-        cx.shared.backups.add_shard(file_id.0);
+        self.shared.backups.add_shard(file_id.0);
         // Shards are large, and most workers never get another one.
         cx.shards.reserve_exact(1);
         cx.shards.push(shard);

@@ -15,7 +15,7 @@ use super::Worker;
 use crate::dispatch::shared_reads::ReadView;
 use crate::reply::io::PendingIo;
 use crate::request::reader::RequestReader;
-use crate::Shared;
+use crate::shared::Shared;
 
 /// Attempts to get the lock: about ten microseconds, which is longer than most commands take.
 const LOCK_ATTEMPTS_MAX: usize = 500;
@@ -94,7 +94,7 @@ impl SharedWorker {
         let errands = &mut worker.cx.io.pending_io;
         errands.resize_with(threads, PendingIo::default);
         Self {
-            shared: worker.cx.shared.clone(),
+            shared: worker.shared.clone(),
             number: usize::from(worker.cx.number),
             reader: worker.cx.reader.clone(),
             worker: ViewLock::new(worker, threads),

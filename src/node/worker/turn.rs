@@ -134,7 +134,7 @@ impl Worker {
         if !self.cx.io.queues.key_events.is_empty() {
             notify::events::publish(self);
         }
-        if self.cx.shared.interests.is_monitored() {
+        if self.shared.interests.is_monitored() {
             notify::monitor::report_script_calls(self);
         }
         self.cx.turn.has_pending_invalidations =
@@ -222,7 +222,7 @@ impl Worker {
             dirty.sort_by_key(|place| rank(place).unwrap_or(first.len()));
         }
         self.drive(&mut dirty);
-        self.feeds.end_turn(&self.cx.shared.backups, self.cx.number);
+        self.feeds.end_turn(&self.shared.backups, self.cx.number);
         self.truncate_log_if_urgent();
         debug_assert!(self.cx.turn.dirty.is_empty());
         self.cx.turn.dirty = if waiting.is_empty() { dirty } else { waiting };

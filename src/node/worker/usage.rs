@@ -13,7 +13,7 @@ use crate::health::low_disk_bytes;
 use crate::memory::eviction::BASE_BYTES;
 use crate::raft::children::split_progress;
 use crate::shard::Shard;
-use crate::Shared;
+use crate::shared::Shared;
 
 /// One worker's part of a [`NodeUsage`].
 pub struct WorkerUsage {

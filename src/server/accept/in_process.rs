@@ -42,7 +42,7 @@ pub async fn own_client(shared: &Arc<Shared>, workers: &[ArrivalSender]) -> io::
     let mut session = default_session(shared, address.to_string(), address.to_string());
     (session.authenticated, session.is_limited, session.user) = (true, false, None);
     session.is_own = true;
-    let permit = ConnectionPermit::take(shared);
+    let permit = shared.connection_permit();
     let permit = permit.ok_or_else(|| io::Error::other("maxclients is reached"))?;
     let (client, arrival, worker) = connect(workers, session, address, permit)?;
     let sent = worker.send(arrival).await;

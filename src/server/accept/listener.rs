@@ -273,10 +273,10 @@ pub(crate) fn is_protected_from(peer: IpAddr, shared: &Arc<Shared>) -> bool {
 /// `None` if `maxclients` or the limit of open files is reached.
 pub(crate) fn take_permit(stream: &TcpStream, shared: &Arc<Shared>) -> Option<ConnectionPermit> {
     if !leaves_enough(stream) {
-        ConnectionPermit::count_refusal(shared);
+        shared.count_refused_connection();
         return None;
     }
-    ConnectionPermit::take(shared)
+    shared.connection_permit()
 }
 
 pub(crate) fn set_options(stream: &TcpStream, peer: IpAddr, keepalive_seconds: u32) {

@@ -27,7 +27,7 @@ use ringfort_node::handle::starting_node::StartingNode;
 use ringfort_node::metrics::report::Identity;
 use ringfort_node::os::process;
 use ringfort_node::NodeHandle;
-use ringfort_node::{login_in, steady_clock, Client, ConnectionPermit, Shared};
+use ringfort_node::{login_in, steady_clock, Client, Shared};
 use ringfort_protocol::{Args, OwnedArgs, Parsed, ParserLimits, RequestParser, LINE_BYTES_MAX};
 use ringfort_settings::Settings;
 
@@ -187,7 +187,7 @@ pub(crate) async fn distribute(
     workers: &[ArrivalSender],
 ) {
     for (pending, worker) in clients.into_iter().zip(workers.iter().cycle().skip(1)) {
-        let Some(permit) = ConnectionPermit::take(shared) else {
+        let Some(permit) = shared.connection_permit() else {
             continue; // `maxclients` was lowered meanwhile.
         };
         let mut client = NewClient::new(pending.stream, pending.address, pending.port, permit);

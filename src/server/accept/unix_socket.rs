@@ -14,7 +14,7 @@ use tokio::net::UnixListener;
 use tokio::task::JoinHandle;
 
 use ringfort_node::os::open_files::leaves_enough;
-use ringfort_node::{ConnectionPermit, Shared};
+use ringfort_node::Shared;
 
 use super::listener::{back_off, TOO_MANY};
 use crate::arrival::{default_session, Arrival, ArrivalSender, NewClient};
@@ -82,7 +82,10 @@ impl UnixSocket {
     }
 
     fn admit(&self, mut stream: UnixStream, shared: &Arc<Shared>) -> Option<Arrival> {
-        let Some(permit) = ConnectionPermit::take(shared).filter(|_| leaves_enough(&stream)) else {
+        let Some(permit) = shared
+            .connection_permit()
+            .filter(|_| leaves_enough(&stream))
+        else {
             shared.stats.workers()[0].connections_rejected.add(1);
             // Best effort: the client may be gone.
             let _ = stream.write(TOO_MANY);

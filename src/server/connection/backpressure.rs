@@ -3,8 +3,8 @@
 
 use std::task::{Context, Poll};
 
-use ringfort_node::memory::budgets::MemoryBudgets;
 use ringfort_node::reply::pieces::held_reply_bytes;
+use ringfort_node::state::budgets::MemoryBudgets;
 use tokio::io::ReadBuf;
 
 use super::{reschedule, Connection, PIPELINE_MAX};

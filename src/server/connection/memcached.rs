@@ -153,7 +153,7 @@ impl Handle {
         let mut text = worker.cx.io.buffers.take();
         let replies = std::mem::take(&mut worker.cx.io.outbox(self.conn).out);
         let node = ItemNode {
-            settings: settings(&worker.cx.shared),
+            settings: settings(&worker.shared),
             counters: worker.cx.shared.stats.items(),
             worker: worker.cx.number.into(),
         };

@@ -450,7 +450,7 @@ impl Connection {
         let is_one = bytes > large_writes::COPIED_REQUEST_BYTES_MAX
             && longest.is_some_and(|longest| longest > bytes / 8 * 7);
         let is_paused = self.local.shared.pause.is_set();
-        match is_one && !is_paused && !worker.cx.shared.interests.is_monitored() {
+        match is_one && !is_paused && !worker.shared.interests.is_monitored() {
             true => large_writes::admit(
                 &mut *worker,
                 &mut self.session,

@@ -13,7 +13,6 @@ use ringfort_cluster::meta::MetaCommand;
 use ringfort_cluster::topology::{Node, Topology};
 use ringfort_cluster::NodeId;
 use ringfort_node::auth::audit;
-use ringfort_node::membership::sentinel::Fitness;
 use ringfort_node::raft::meta::Proposed;
 use ringfort_node::Shared;
 use tokio::sync::mpsc;
@@ -115,14 +114,18 @@ impl ControlPlane {
                 Response::Operate(Box::new(self.answer_here(&request).await))
             }
             Request::Backup(request) => {
-                self.handle_blocking(move |node| Response::Backup(request.answer(node)))
-                    .await
+                self.handle_blocking(move |node| {
+                    Response::Backup(request.answer(node, &node.backups))
+                })
+                .await
             }
             Request::Heal(request) => Response::Heal(self.handle_heal(from, request)),
             Request::Clock(reading) => self.handle_clock(from, reading),
             Request::Feed(request) => {
-                self.handle_blocking(move |node| Response::Feed(request.answer(node)))
-                    .await
+                self.handle_blocking(move |node| {
+                    Response::Feed(request.answer(node, &node.backups))
+                })
+                .await
             }
             Request::Scripts(request) => {
                 self.handle_blocking(move |node| Response::Scripts(request.answer(&node.scripts)))
@@ -133,7 +136,7 @@ impl ControlPlane {
                     .update(|worker| worker.reserve_room(reservations));
                 Response::Reserve
             }
-            Request::Fitness => Response::Fitness(Fitness::of(&self.shared)),
+            Request::Fitness => Response::Fitness(self.shared.fitness()),
             Request::Digest(request) => Response::Digest(self.handle_digest(request).await),
         }
     }

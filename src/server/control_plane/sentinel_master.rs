@@ -36,7 +36,7 @@ const FORMER_MASTER_TIMEOUT: Duration = Duration::from_secs(10);
 impl ControlPlane {
     pub(super) async fn sentinel_master_loop(self: Rc<Self>) {
         loop {
-            let roster = Roster::of(&self.shared);
+            let roster = self.shared.roster();
             if roster.members().next().is_none() {
                 self.shared.topology.newer_than(roster.epoch()).await;
                 continue;
@@ -72,7 +72,7 @@ impl ControlPlane {
 
     async fn master_changes(&self, master: Option<NodeId>) {
         loop {
-            let roster = Roster::of(&self.shared);
+            let roster = self.shared.roster();
             if roster.master().map(|it| it.id) != master || roster.members().next().is_none() {
                 return;
             }
@@ -112,7 +112,7 @@ impl ControlPlane {
     /// As the meta leader, replaces a master that has failed or is being drained. Never returns.
     async fn replace_master(&self, has_failed: &Cell<bool>) {
         loop {
-            let (roster, has_failed) = (Roster::of(&self.shared), has_failed.get());
+            let (roster, has_failed) = (self.shared.roster(), has_failed.get());
             let is_draining = roster.master().is_some_and(|master| master.is_draining);
             if !(has_failed || is_draining) || !self.is_leader() {
                 sleep(if has_failed {
@@ -159,7 +159,7 @@ impl ControlPlane {
     /// `None` if the node does not answer.
     async fn fitness_of(&self, node: NodeId) -> Option<Fitness> {
         if node == self.me() {
-            return Some(Fitness::of(&self.shared));
+            return Some(self.shared.fitness());
         }
         match self.call(node, &ControlRequest::Fitness, DOWN_AFTER).await {
             Ok(Response::Fitness(fitness)) => Some(fitness),

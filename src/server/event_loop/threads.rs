@@ -118,7 +118,7 @@ fn run_worker(
     begin_worker_memory(number);
     let main_runtime = runtime();
     let worker = Arc::new(SharedWorker::new(Worker::start(parts), inboxes.len()));
-    let shared = worker.lock().cx.shared.clone();
+    let shared = worker.lock().shared.clone();
     shared.http.add(worker.clone());
     let own_inbox = inboxes.remove(0);
     let spawn = |(thread, inbox)| {

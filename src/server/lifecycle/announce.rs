@@ -11,7 +11,6 @@ use ringfort_node::auth::cluster_password::{
 };
 use ringfort_node::auth::http_login::Users;
 use ringfort_node::membership::attributes::NodeAttribute;
-use ringfort_node::membership::sentinel::Roster;
 use ringfort_node::membership::shared_settings::not_yet;
 use ringfort_node::NodeHandle;
 use ringfort_node::{settings, wall_clock, Shared};
@@ -27,7 +26,7 @@ pub async fn announce(shared: Arc<Shared>) {
         let topology = shared.topology.current();
         if topology.is_formed() && not_yet(&topology).is_none() {
             let mut set = changed_tls_attributes(&shared, &topology);
-            set.extend(Roster::of(&shared).unpublished());
+            set.extend(shared.roster().unpublished());
             set.extend(password.changed_attribute(&shared, &topology).await);
             if !set.is_empty() {
                 publish(&shared, set).await;

@@ -21,7 +21,7 @@ use ringfort_node::snapshot::catch_up::{
     check_offer, Header, Outgoing, SnapshotAnswer, SnapshotFiles, WantedSnapshot,
 };
 use ringfort_node::snapshot::move_pace::MovePace;
-use ringfort_node::snapshot::permits::SnapshotPermit;
+use ringfort_node::state::permits::SnapshotPermit;
 
 use crate::local::Local;
 use crate::tasks::spawn_local;

@@ -7,7 +7,6 @@ use ringfort_node::api::OperatorQuestion;
 use ringfort_node::auth::http_login::may_run;
 use ringfort_node::auth::users::apply_permissions;
 use ringfort_node::dispatch::startup_commands::EarlyOutcome;
-use ringfort_node::membership::sentinel::Roster;
 use ringfort_node::{login_in, registry, Session};
 use ringfort_protocol::{Args, Parsed, ParserLimits, Proto, Reply, RequestParser};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -230,7 +229,7 @@ impl<'a> SentinelClient<'a> {
             let text = "NOPERM SENTINEL FAILOVER needs the login of a user who may run FAILOVER";
             return self.reply().error(text);
         }
-        let reply = match Roster::of(shared).is_shared() {
+        let reply = match shared.roster().is_shared() {
             true => submit(shared, OperatorQuestion::SwitchMaster, "the roles").await,
             false => NO_SUCCESSOR.to_vec(),
         };

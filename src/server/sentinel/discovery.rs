@@ -136,7 +136,7 @@ pub(super) async fn await_master(shared: &Shared) {
 /// Whether a node can serve clients, as far as this one knows without asking it.
 pub(super) fn is_up(shared: &Shared, node: NodeId) -> bool {
     if node == shared.node_id() {
-        return Fitness::of(shared) == Fitness::Ready;
+        return shared.fitness() == Fitness::Ready;
     }
     let view = shared.view.current();
     let known = view.node(node.to_string().as_bytes());
@@ -159,7 +159,7 @@ pub(super) struct Discovery<'a> {
 
 impl<'a> Discovery<'a> {
     pub fn now(shared: &'a Shared, is_tls: bool) -> Self {
-        let roster = Roster::of(shared);
+        let roster = shared.roster();
         let chosen = roster.master();
         // The links of a killed node close before the next probe fails.
         let is_confirmed = |master: &Member| {

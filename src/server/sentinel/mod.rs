@@ -14,7 +14,6 @@ use std::time::Duration;
 
 use ringfort_node::clients::proxy_protocol::client_address;
 use ringfort_node::dispatch::startup_commands::EarlyCommands;
-use ringfort_node::membership::sentinel::Roster;
 use ringfort_node::{settings, Session, Shared};
 use socket2::SockRef;
 use tokio::net::{TcpListener, TcpStream};
@@ -169,9 +168,9 @@ impl Sentinel {
 /// stopping but still serves its clients.
 pub async fn await_successor(shared: &Shared) {
     let me = shared.node_id();
-    let is_master = || Roster::of(shared).master().is_some_and(|it| it.id == me);
+    let is_master = || shared.roster().master().is_some_and(|it| it.id == me);
     let has_candidate = || {
-        let roster = Roster::of(shared);
+        let roster = shared.roster();
         let mut members = roster.members();
         members.any(|it| it.id != me && discovery::is_up(shared, it.id))
     };

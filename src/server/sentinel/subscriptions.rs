@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ringfort_cluster::Epoch;
-use ringfort_node::membership::sentinel::Roster;
 use ringfort_node::Shared;
 use ringfort_protocol::{Args, Reply};
 use ringfort_settings::glob;
@@ -84,7 +83,7 @@ impl Subscriptions {
             return std::future::pending().await;
         }
         shared.topology.newer_than(self.epoch).await;
-        if Roster::of(shared).master().map(|it| it.address(is_tls)) != self.master {
+        if shared.roster().master().map(|it| it.address(is_tls)) != self.master {
             await_master(shared).await;
             sleep(EVENT_DELAY).await;
         }
@@ -96,7 +95,7 @@ impl Subscriptions {
             self.master = None;
             return;
         }
-        let roster = Roster::of(shared);
+        let roster = shared.roster();
         self.epoch = roster.epoch();
         let Some(new) = roster.master().map(|master| master.address(is_tls)) else {
             return;

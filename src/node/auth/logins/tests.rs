@@ -3,6 +3,8 @@
 use ringfort_commands::acl::password::Hashing;
 use ringfort_settings::PasswordHash;
 
+use ringfort_protocol::OwnedArgs;
+
 use super::*;
 use crate::testing::{Alone, FakeClient};
 

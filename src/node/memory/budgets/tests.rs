@@ -5,6 +5,7 @@ use ringfort_cluster::Index;
 
 use super::log_shares::{fair_shares, LogActivity};
 use super::*;
+use crate::state::budgets::OverheadGauges;
 
 const MIB: u64 = 1 << 20;
 

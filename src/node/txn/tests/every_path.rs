@@ -164,7 +164,11 @@ impl Node {
 
     fn delegate(&mut self, call: &Line) {
         let (worker, client) = (&mut self.alone.worker, &self.client);
-        let form = rewritten(&worker.cx.live, &worker.cx.shared, &call.borrowed());
+        let form = rewritten(
+            &worker.cx.live,
+            &worker.cx.shared.topology,
+            &call.borrowed(),
+        );
         let mut args = form.as_ref().unwrap_or(call).args.clone();
         args.extend_front(["RF.DELEGATE"]);
         let call = ClientCall::of(&client.session, client.conn, args.as_args());
@@ -275,7 +279,8 @@ fn compare_with_a_single_node(route: Route) {
         }
         let cx = &nodes[1].alone.worker.cx;
         has_compressed |= (calls.iter()).any(|it| {
-            rewritten(&cx.live, &cx.shared, &it.borrowed()).is_some_and(|it| it.command.is_write)
+            rewritten(&cx.live, &cx.shared.topology, &it.borrowed())
+                .is_some_and(|it| it.command.is_write)
         });
     }
     assert!(

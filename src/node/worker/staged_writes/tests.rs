@@ -20,7 +20,7 @@ impl AsyncWrite {
         let stats = WorkerStats::new([]);
         Self {
             turn: ThreadTurn::new(&worker.cx.reader),
-            thread: ReadingThread::new(worker.cx.shared.clone(), stats, 1),
+            thread: ReadingThread::new(worker.shared.clone(), stats, 1),
         }
     }
 

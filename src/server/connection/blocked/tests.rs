@@ -12,7 +12,7 @@ use crate::connection::{self, ClientThread};
 use crate::event_loop::turn;
 use crate::local::Local;
 use ringfort_node::testing::{Alone, FakeClient};
-use ringfort_node::{ConnectionPermit, PendingIo, SharedWorker};
+use ringfort_node::{PendingIo, SharedWorker};
 
 async fn until(what: &str, is_so: impl Fn() -> bool) {
     let began = Instant::now();
@@ -38,7 +38,7 @@ fn a_client_answered_mid_turn_is_no_longer_blocked() {
         let mut client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let (stream, _) = listener.accept().unwrap();
         stream.set_nonblocking(true).unwrap();
-        let seat = ConnectionPermit::take(&local.shared).unwrap();
+        let seat = local.shared.connection_permit().unwrap();
         let address = stream.peer_addr().unwrap();
         connection::take_over(&local, NewClient::new(stream, address, Port::Plain, seat));
         let seen = local.shared.clients.all().remove(0);

@@ -9,7 +9,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use ringfort_node::testing::Alone;
-use ringfort_node::{ConnectionPermit, SharedWorker};
+use ringfort_node::SharedWorker;
 use tokio::sync::mpsc;
 use tokio::task::LocalSet;
 
@@ -80,7 +80,7 @@ fn a_connection_loses_nothing_when_another_thread_takes_it_over() {
             let client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
             let (stream, _) = listener.accept().unwrap();
             stream.set_nonblocking(true).unwrap();
-            let seat = ConnectionPermit::take(&threads[0].shared).unwrap();
+            let seat = threads[0].shared.connection_permit().unwrap();
             let address = stream.peer_addr().unwrap();
             connection::take_over(
                 &threads[0],

@@ -13,7 +13,6 @@ use ringfort_node::auth::logins::hashing;
 use ringfort_node::auth::users;
 use ringfort_node::membership::attributes::forget_gone;
 use ringfort_node::membership::script_generation::flush_scripts;
-use ringfort_node::membership::sentinel::Roster;
 use ringfort_node::membership::shared_settings::{configure, keep};
 use ringfort_node::scripting::functions;
 use ringfort_protocol::OwnedArgs;
@@ -61,7 +60,7 @@ impl ControlPlane {
     }
 
     pub(super) async fn switch_master(&self) -> OperatorResult {
-        let roster = Roster::of(&self.shared);
+        let roster = self.shared.roster();
         let Some(successor) = self.successor(&roster, false).await else {
             return changed(roster.epoch(), NO_SUCCESSOR.to_vec());
         };

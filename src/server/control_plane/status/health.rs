@@ -43,7 +43,10 @@ pub async fn watch_health(shared: Arc<Shared>) {
 pub(super) fn offer_report(shared: &Arc<Shared>) {
     if let Some(home) = shared.home.get() {
         let node = Arc::downgrade(shared);
-        let report = move || health_report(&*node.upgrade()?).to_json().ok();
+        let report = move || {
+            let node = node.upgrade()?;
+            health_report(&node, &node.health).to_json().ok()
+        };
         let _ = (home.health).set(Box::new(move || report().unwrap_or_default()));
     }
 }
@@ -53,7 +56,7 @@ async fn monitor(shared: &Shared) {
     // A node that shuts down gives up its shards and links on purpose.
     while shared.lifecycle.shutdown_requested().is_none() {
         let elapsed = std::mem::replace(&mut last, Instant::now()).elapsed();
-        monitor.run(shared, elapsed);
+        monitor.run(shared, &shared.health, elapsed);
         sleep_period(SAMPLE_INTERVAL).await;
     }
 }
@@ -94,7 +97,7 @@ pub(super) async fn probe_all(shared: &Shared, mut nodes: Vec<Node>) -> Vec<(Nod
 
 async fn probe(shared: &Shared, node: &Node) -> HealthProbe {
     if node.id == shared.node_id() {
-        return HealthProbe::Report(Box::new(health_report(shared)));
+        return HealthProbe::Report(Box::new(health_report(shared, &shared.health)));
     }
     let view = shared.view.current();
     let known = view.node(node.id.to_string().as_bytes());

@@ -1,8 +1,8 @@
 //! The newest snapshot of each shard, and the number in progress, for all threads of the node.
 
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
-use std::sync::atomic::{AtomicU64, AtomicUsize};
-use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
+use std::sync::{Arc, Mutex};
 
 use ringfort_cluster::Index;
 use ringfort_store::Timestamp;
@@ -10,7 +10,54 @@ use ringfort_store::Timestamp;
 use crate::membership::shard_numbers::ShardTable;
 use crate::metrics::stats::NodeStats;
 use crate::os::lock::Lock;
-use crate::recovery::SnapshotSize;
+
+/// The size of a shard's newest snapshot; zero before the first one.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct SnapshotSize {
+    /// Of the file.
+    pub bytes: u64,
+    /// Of the shard in memory when the snapshot was taken.
+    pub memory_bytes: u64,
+}
+
+/// The shards of which a backup needs a newer snapshot than there is.
+#[derive(Default)]
+pub struct SnapshotRequests {
+    /// By the number in the shard's files.
+    wanted: ShardTable<AtomicBool>,
+    /// So that workers need not search `wanted` on every cycle.
+    count: AtomicU64,
+}
+
+impl SnapshotRequests {
+    pub(crate) fn add_shard(&self, shard: u16) {
+        self.wanted.entry(shard);
+    }
+
+    pub(crate) fn request(&self, shard: u16) {
+        if let Some(wanted) = self.wanted.get(shard) {
+            wanted.store(true, Relaxed);
+            self.count.fetch_add(1, Release);
+        }
+    }
+
+    pub(crate) fn request_all(&self) {
+        self.wanted.values().for_each(|it| it.store(true, Relaxed));
+        self.count.fetch_add(1, Release);
+    }
+
+    /// A number that grows with every request for a snapshot.
+    pub(crate) fn count(&self) -> u64 {
+        self.count.load(Acquire)
+    }
+
+    /// Whether a reader has requested a snapshot of the shard. Clears the request.
+    #[inline]
+    pub(crate) fn take(&self, shard: u16) -> bool {
+        let wanted = self.wanted.entry(shard);
+        wanted.load(Relaxed) && wanted.swap(false, Relaxed)
+    }
+}
 
 #[derive(Default)]
 pub struct SnapshotStatus {
@@ -18,6 +65,7 @@ pub struct SnapshotStatus {
     shards: ShardTable<(AtomicU64, Mutex<SnapshotSize>)>,
     /// Snapshots that are queued or being written.
     pub running: AtomicUsize,
+    pub(crate) requests: Arc<SnapshotRequests>,
     last_ms: AtomicU64,
     /// The node's change count when the last snapshot ended.
     changes_saved: AtomicU64,

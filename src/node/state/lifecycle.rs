@@ -34,7 +34,7 @@ impl Lifecycle {
         Self { state, stop }
     }
 
-    /// The state last set. `Shared::state` adds write errors and missing leaders.
+    /// The state last set. `NodeState::state` adds write errors and missing leaders.
     pub fn phase(&self) -> ServingState {
         self.state.locked().phase.clone()
     }
