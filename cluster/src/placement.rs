@@ -65,7 +65,7 @@ pub struct GroupSeen {
     /// The applied membership, and its epoch (the number of changes that led to it).
     pub members: Members,
     pub changed: Epoch,
-    /// A membership change is in the log but not yet applied.
+    /// A membership change is in the log but not yet applied, or a leadership transfer is in progress.
     pub changing: bool,
     /// The voters and learners that lack at most the newest entries, including the leader.
     pub caught_up: BTreeSet<ReplicaId>,

@@ -42,6 +42,8 @@ pub(super) struct LeaderCounts<'a> {
 #[derive(Clone)]
 struct Leads {
     shards: u64,
+    /// Those of them that it may be handing over just now.
+    changing: u64,
     load: LoadRange,
     weight: u64,
     staying: bool,
@@ -57,6 +59,7 @@ impl<'a> LeaderCounts<'a> {
             .map(|node| {
                 let leads = Leads {
                     shards: 0,
+                    changing: 0,
                     load: LoadRange::default(),
                     weight: u64::from(health.topology.weight_of(node)),
                     staying: !node.draining && health.may_lead(node.id),
@@ -75,6 +78,7 @@ impl<'a> LeaderCounts<'a> {
                 (group.sender().filter(stays)).and_then(|node| nodes.get_mut(&node))
             {
                 leads.shards += 1;
+                leads.changing += u64::from(group.seen.changing);
                 leads.load = leads.load.plus(load_of(group.shard).unwrap_or_default());
             }
         }
@@ -221,7 +225,9 @@ impl<'a> LeaderCounts<'a> {
             one_full.cmp(&(would_lead(other) * one.weight))
         });
         let gives = |from: &Leads| {
-            emptiest.is_some_and(|to| from.shards * to.weight > would_lead(to) * from.weight)
+            // Otherwise a slow transfer is followed by one too many, and so is the transfer that undoes it.
+            let kept = from.shards.saturating_sub(from.changing);
+            emptiest.is_some_and(|to| kept * to.weight > would_lead(to) * from.weight)
         };
         let givers = self.nodes.iter().filter(|(_, leads)| gives(leads));
         givers.map(|(&node, _)| node).collect()

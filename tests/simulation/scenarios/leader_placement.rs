@@ -1,12 +1,13 @@
-//! Three real nodes: leaders follow the writes and the `leader-zone` setting, under load and
+//! Three nodes: leaders follow the writes and the `leader-zone` setting, under load and
 //! without an error for the client.
 
 use std::io::{BufRead, Write};
 
-use super::support::{page, simulated, until, TestCluster};
+use super::support::{page, simulated, sleep, until, with, TestCluster};
+use crate::plan::{MILLISECOND, SECOND};
 
 const SHARDS: u64 = 8;
-/// Per check of `until`: far above the threshold of 200 per second, also on a slow machine.
+/// Per check of `until`: far above the threshold of 200 per second.
 const WRITES: usize = 1_000;
 
 fn led_by(cluster: &TestCluster, at: usize) -> Option<u64> {
@@ -73,5 +74,24 @@ fn leaders_follow_the_writes_unless_they_are_pinned_or_that_is_turned_off() {
             (0..3).all(|at| led_by(&cluster, at) >= Some(2))
         });
         assert!(cluster.view(0)["leader_placement"].is_null());
+    });
+}
+
+#[test]
+fn balancing_ends_although_transfers_are_slow() {
+    simulated(|| {
+        with(|it| it.context.network.settings.delay_us = (MILLISECOND, 30 * MILLISECOND));
+        let cluster = TestCluster::start_with(&[("--shards", "9")]);
+        let elections = || with(|it| it.context.probe.state().oracle.elections);
+        for at in 0..3 {
+            until("the cluster is whole", || cluster.has_all_votes(9));
+            cluster.kill(at);
+            sleep(3 * SECOND);
+            cluster.start_node_with(at, &[("--shards", "9")]);
+            sleep(10 * SECOND);
+            let before = elections();
+            sleep(3 * SECOND);
+            assert_eq!(elections(), before);
+        }
     });
 }

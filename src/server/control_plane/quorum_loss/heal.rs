@@ -17,7 +17,7 @@ use ringfort_cluster::{Epoch, NodeId, ObservedClock, ShardId};
 use ringfort_node::raft;
 use ringfort_node::raft::meta::Proposed;
 use ringfort_node::recovery::named_few;
-use ringfort_node::{monotonic_clock, planted, wall_clock, Dispatcher, Worker};
+use ringfort_node::{monotonic_clock, wall_clock, Dispatcher, Worker};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, Instant};
 
@@ -153,7 +153,7 @@ impl ControlPlane {
     pub(crate) fn reset_lost_shards(self: &Rc<Self>, topology: &Topology) {
         // Otherwise this node may be the one that is cut off, and a later leader could commit what
         // it has proposed.
-        if !self.has_meta_lease() && !planted!(PauseTakenForSilence) {
+        if !self.has_meta_lease() {
             return;
         }
         let grace_seconds = self.shared.settings.live().reset_lost_shards_after_seconds;
