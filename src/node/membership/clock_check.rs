@@ -1,7 +1,8 @@
 //! Tracks the skew of this node's wall clock against the majority's. While it is too large, the
 //! node gives up leadership and does not campaign. The server's control plane measures it.
 
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, Ordering::Relaxed};
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32};
 use std::sync::Mutex;
 
 use ringfort_cluster::controller::ClockReading;
@@ -24,6 +25,7 @@ pub struct ClockCheck {
     correct_at: Mutex<Option<i64>>,
     /// Consecutive comparisons in which no majority agreed.
     inconclusive_readings: AtomicU32,
+    is_pending: AtomicBool,
 }
 
 impl ClockCheck {
@@ -51,6 +53,15 @@ impl ClockCheck {
     /// Whether any comparison has had a result.
     pub fn has_result(&self) -> bool {
         self.verified_at.locked().is_some() || self.correct_at.locked().is_some()
+    }
+
+    /// Whether the first result after the start is expected soon.
+    pub fn is_pending(&self) -> bool {
+        self.is_pending.load(Acquire)
+    }
+
+    pub fn set_pending(&self, is_pending: bool) {
+        self.is_pending.store(is_pending, Release);
     }
 
     /// Records that no majority agrees on a time. The controller then gives this node leaderships, so

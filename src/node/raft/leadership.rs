@@ -11,6 +11,7 @@ use crate::snapshot::digests::propose_mark;
 pub(crate) fn refresh(host: &mut impl RaftHost, place: usize) {
     let RaftParts { raft, cx, .. } = host.raft_parts();
     let (now, patience_ends) = (cx.monotonic(), cx.patience_ends());
+    cx.shards[place].standing.awaits_clock_check = !prepare_clock(cx, place);
     let shard = &mut cx.shards[place];
     let (number, replica) = (shard.id.0, &shard.replica);
     cx.shared
@@ -25,6 +26,7 @@ pub(crate) fn refresh(host: &mut impl RaftHost, place: usize) {
     let leads = term.is_some()
         && (replica.has_applied_own_term() || planted!(ProposesTooEarly))
         && !is_transferring
+        && !shard.standing.awaits_clock_check
         && !shard.standing.is_handing_over()
         && !shard.is_closed_for_split()
         && !raft.healing.fences(shard);
@@ -70,6 +72,24 @@ pub(crate) fn refresh(host: &mut impl RaftHost, place: usize) {
     if host.cx().shards[place].standing.is_handing_over() {
         handover::try_transfer(host, place);
     }
+}
+
+/// A new leader continues from its estimate of the shard's time, so a node that has started with a
+/// fast clock must correct that first. False while the comparison is pending.
+fn prepare_clock(cx: &mut Context, place: usize) -> bool {
+    let shard = &cx.shards[place];
+    if shard.standing.leads || shard.standing.decides_alone || !shard.replica.is_leader() {
+        return true;
+    }
+    let now = cx.now();
+    let (shard, check) = (&mut cx.shards[place], &cx.shared.clock_check);
+    if shard.relies_on_wall_clock(now) {
+        if check.is_pending() {
+            return false;
+        }
+        shard.follow_clock(now, check.capped(cx.clock.settled_ahead_ms), 0);
+    }
+    true
 }
 
 /// Lets the new or suspect replica at `place` take part in its group.

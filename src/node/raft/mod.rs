@@ -229,7 +229,9 @@ pub(crate) fn tick(host: &mut impl RaftHost) -> Monotonic {
         shard.replica.stand_back(is_skewed);
         shard.replica.tick(now);
         // Commands in flight and transfers have timeouts.
-        let has_timeouts = !shard.is_drained() || shard.standing.is_handing_over();
+        let has_timeouts = !shard.is_drained()
+            || shard.standing.is_handing_over()
+            || shard.standing.awaits_clock_check;
         if needs_tick {
             cx.mark_ready(place);
         }

@@ -272,6 +272,7 @@ impl Shard {
                 || !self.replica.is_quiescent()
                 || self.replica.wants_snapshot()
                 || standing.is_leaving
+                || standing.awaits_clock_check
                 || standing.ordered.is_some()
                 || standing.splitting.is_some()
                 || self.delayed_split().is_some()

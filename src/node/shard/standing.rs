@@ -27,6 +27,8 @@ pub struct GroupStanding {
     pub nodes: Vec<(ReplicaId, NodeId)>,
     /// It is in the turn's list of ready replicas.
     pub(crate) is_stirred: bool,
+    /// It was elected, and serves once this node's wall clock has been compared with the others.
+    pub(crate) awaits_clock_check: bool,
     /// The node is shutting down: it accepts no commands and transfers its leadership.
     pub(crate) is_leaving: bool,
     /// Its slots are not those by which its worker routes commands, so it serves nothing.

@@ -134,6 +134,16 @@ impl Shard {
         (!is_slewed).then(|| wall_ahead_ms.saturating_sub(self.ahead_ms))
     }
 
+    /// Whether it has TTLs, and only the wall clock says that much time has passed since its last stamp.
+    pub(crate) fn relies_on_wall_clock(&self, now: Timestamp) -> bool {
+        !matches!(self.leader_clock.offset, Offset::Exactly(_))
+            && self.read_clock(now).0.saturating_sub(self.last_clock.0) > SLEW_MS_MAX as u64
+            && self
+                .databases
+                .iter()
+                .any(|it| it.len_with_deadline() + it.len_with_field_deadline() > 0)
+    }
+
     /// For clusters with nodes that lack RF.WALL: follows a forward step at once, so that absolute
     /// expiry times are kept.
     pub fn follow_clock_forward(&mut self, wall_ahead_ms: i64) {

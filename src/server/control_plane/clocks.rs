@@ -8,17 +8,18 @@ use std::time::Duration;
 use ringfort_cluster::controller::{ClockReading, CLOCKS_MIN};
 use ringfort_cluster::NodeId;
 use ringfort_node::{look_at_wall_clock, planted, wall_clock_us};
+use tokio::time::sleep;
 
 use super::rpc::encode;
 use super::ControlPlane;
 use crate::peer::control::{ClockAnswer, ControlRequest, Response};
-use crate::tasks::sleep_period;
+use crate::tasks::{sleep_period, spawn_local};
 
 const COMPARE_INTERVAL: Duration = Duration::from_secs(1);
-/// A node that starts with a wrong clock must know before it is given leaderships. So it tries this
-/// often, and this many times, until it has a result.
+/// A node that has started needs a result before it serves as the leader of an idle shard. It tries
+/// this often, and trusts its clock after the timeout, by when every node has sent a reading.
 const FIRST_INTERVAL: Duration = Duration::from_millis(20);
-const FIRST_ATTEMPTS: usize = 100;
+const FIRST_TIMEOUT: Duration = Duration::from_millis(1500);
 const CLOCK_TIMEOUT: Duration = Duration::from_millis(700);
 /// The first semantics version that supports the clock request.
 const SUPPORTED_SINCE: u32 = 3;
@@ -33,23 +34,36 @@ struct Measurement {
 
 impl ControlPlane {
     pub(super) async fn clock_loop(self: Rc<Self>) {
-        let mut last = None;
-        for attempt in 0.. {
-            let is_urgent = attempt < FIRST_ATTEMPTS && !self.shared.clock_check.has_result();
-            sleep_period(if is_urgent {
-                FIRST_INTERVAL
-            } else {
-                COMPARE_INTERVAL
-            })
-            .await;
-            let wall_ahead_ms = look_at_wall_clock();
-            if self.topology().nodes.len() <= 1 {
-                self.shared.clock_check.compared_with_one(0, wall_ahead_ms);
-            } else if self.is_leader() {
-                self.compare_as_leader(wall_ahead_ms);
-            } else {
-                self.compare_with_leader(&mut last, wall_ahead_ms).await;
-            }
+        let (check, mut last) = (&self.shared.clock_check, None);
+        let topology = self.topology();
+        check.set_pending(
+            topology.nodes.len() >= CLOCKS_MIN && topology.semantics >= SUPPORTED_SINCE,
+        );
+        drop(topology);
+        let shared = self.shared.clone();
+        spawn_local(async move {
+            sleep(FIRST_TIMEOUT).await;
+            shared.clock_check.set_pending(false);
+        });
+        while check.is_pending() && !check.has_result() {
+            sleep_period(FIRST_INTERVAL).await;
+            self.compare_clock(&mut last).await;
+        }
+        check.set_pending(false);
+        loop {
+            sleep_period(COMPARE_INTERVAL).await;
+            self.compare_clock(&mut last).await;
+        }
+    }
+
+    async fn compare_clock(&self, last: &mut Option<Measurement>) {
+        let wall_ahead_ms = look_at_wall_clock();
+        if self.topology().nodes.len() <= 1 {
+            self.shared.clock_check.compared_with_one(0, wall_ahead_ms);
+        } else if self.is_leader() {
+            self.compare_as_leader(wall_ahead_ms);
+        } else {
+            self.compare_with_leader(last, wall_ahead_ms).await;
         }
     }
 

@@ -85,9 +85,12 @@ fn leaders_stay_put_while_one_clock_is_fast_and_another_node_is_down() {
         until("the skew is found", || {
             cluster.log(1).contains("clock skew detected")
         });
+        let elections = || with(|it| it.context.probe.state().oracle.elections);
+        let before = elections();
         cluster.kill(2);
         sleep(20 * SECOND);
-        let elections = || with(|it| it.context.probe.state().oracle.elections);
+        // Until the node learns that, it hands back each of its shards a few times.
+        assert!(elections() - before < 50, "{}", elections() - before);
         let before = elections();
         sleep(3 * SECOND);
         assert_eq!(elections(), before);
