@@ -4,7 +4,7 @@
 #   scripts/sim.sh SEEDS [FIRST]     runs SEEDS seeds from FIRST (default 1); a single seed logs all events
 #   scripts/sim.sh --single-failures SEEDS [FIRST]
 #                                    one machine fails at a time, and clients of the others must get no error
-#   scripts/sim.sh --bugs [--short]  plants the deliberate bugs; each must be found within 1,000 seeds. The short form omits the two rarest
+#   scripts/sim.sh --bugs            plants the deliberate bugs; each must be found within 1,000 seeds
 #
 # Prints seeds per second, faults by kind, and every failure with the command that repeats it. Needs cargo.
 # SIM_PROFILE names another Cargo profile than `release`.
@@ -18,7 +18,6 @@ run() {
     cargo test --quiet --profile "${SIM_PROFILE:-release}" --test simulation "$1" -- --exact --nocapture
 }
 if [ "$1" = --bugs ]; then
-    [ "${2:-}" != --short ] || export RINGFORT_SIM_SHORT=1
     run each_deliberate_bug_is_found
     exit
 fi

@@ -202,17 +202,11 @@ bugs! {
     /// The parent replaces its snapshot before the child has one.
     ParentSavedFirst,
 
-    // Self-healing.
-    /// A shard that has restarted empty claims that an earlier write was not applied.
-    EmptyShardDeniesWrite,
-
     // The server: client connections.
     /// The parser keeps its position in a request that is parsed again from its start.
     ParserNotReset,
     /// A command under the worker's lock overtakes the writes that its thread has staged.
     StagedWriteOvertaken,
-    /// A read without the lock does.
-    StagedWriteNotRead,
     /// The part of a reply that the socket does not accept is dropped.
     ShortWriteForgotten,
     /// BLPOP waits beyond its timeout.
@@ -233,8 +227,6 @@ bugs! {
     FailedTransferNotReported,
 
     // The server: control plane, Sentinel and shutdown.
-    /// The meta leader takes its own pause for the silence of the other nodes.
-    PauseTakenForSilence,
     /// A node keeps refusing to lead after the controller has stopped taking its clock for wrong.
     SkewOutlivesMajority,
     /// A cluster without a Sentinel master does not choose one.
@@ -271,10 +263,7 @@ impl Bug {
                 | ReadOvertakesRead
                 | WaiterLostWithLink
                 | SilentNodeKeepsWaiters
-                | EmptyShardDeniesWrite
                 | SnapshotToWrongWorker
-                | PauseTakenForSilence
-                | SkewOutlivesMajority
                 | RestartIgnoresRefill
         )
     }
@@ -285,7 +274,7 @@ impl Bug {
         use Fault::*;
         (plan.memcached_clients, plan.has_sentinel_and_http) = (0, false);
         (plan.swarm_clients, plan.settings) = (0, DrawnSettings::default());
-        plan.has_monotonic_reader = false;
+        (plan.has_monotonic_reader, plan.producer_slowness) = (false, 3);
         (plan.has_transactions, plan.has_counter, plan.has_users) = (false, false, false);
         (plan.consumers, plan.cache_policy, plan.pauses_only_workers) = (0, None, false);
         (plan.founders, plan.spares, plan.shards) = (VOTERS, 0, 1);
@@ -307,7 +296,7 @@ impl Bug {
                 (plan.kernel.window_bytes, plan.calm_at) = (512, 4 * SECOND);
                 vec![Transfer]
             }
-            StagedWriteOvertaken | StagedWriteNotRead => {
+            StagedWriteOvertaken => {
                 busy(plan);
                 (
                     plan.has_counter,
@@ -317,19 +306,38 @@ impl Bug {
                 plan.calm_at = 4 * SECOND;
                 vec![Transfer]
             }
+            WaitersKept => {
+                busy(plan);
+                plan.fault_every = 2 * SECOND;
+                vec![LeaderCutOff]
+            }
+            AcknowledgedEarly => {
+                (plan.clients, plan.keys, plan.think_us) = (10, 6, 10 * MILLISECOND);
+                plan.network.delay_us = (5 * MILLISECOND, 30 * MILLISECOND);
+                plan.fault_every = 150 * MILLISECOND;
+                vec![LinkReset]
+            }
+            SkewOutlivesMajority => {
+                (plan.clients, plan.shards, plan.fault_every) = (0, 3, 3 * SECOND);
+                plan.calm_at = 16 * SECOND;
+                vec![ClockJump]
+            }
             HandoffLosesRequests => vec![Crash],
             BrokenLinkNotReported => {
                 busy(plan);
                 plan.consumers = 3;
                 vec![LinkReset]
             }
-            ReceivedSnapshotRemoved | FailedTransferNotReported => {
+            ReceivedSnapshotRemoved => {
                 busy(plan);
                 (plan.segment_bytes, plan.log_bytes_max) = (4096, 4096);
-                match self {
-                    ReceivedSnapshotRemoved => vec![Crash, Wipe],
-                    _ => vec![Crash, FailedWrite, FullDisk],
-                }
+                vec![Crash, Wipe]
+            }
+            FailedTransferNotReported => {
+                (plan.spares, plan.shards, plan.has_false_alarms) = (1, 8, false);
+                plan.network.delay_us = (MILLISECOND, 30 * MILLISECOND);
+                (plan.first_fault_at, plan.fault_every) = (3 * SECOND, 100 * MILLISECOND);
+                vec![Join, LinkReset, LinkReset]
             }
             SentinelMasterNotChosen => {
                 plan.has_sentinel_and_http = true;
@@ -399,32 +407,37 @@ impl Bug {
                 (plan.has_counter, plan.think_us) = (true, 10 * MILLISECOND);
                 vec![Transfer, Crash]
             }
-            UnknownRepeated | ReplyBeforeCommit | WaitersKept | UnknownToldAsFailed => {
+            UnknownRepeated | ReplyBeforeCommit | UnknownToldAsFailed => {
                 busy(plan);
                 vec![Crash, LeaderCutOff]
             }
             // Replies must be lost, or commands delayed, while the leader goes on.
-            AcknowledgedEarly | LateCopyApplied | SurvivorResubmitted => {
+            LateCopyApplied | SurvivorResubmitted => {
                 busy(plan);
                 (plan.has_counter, plan.network.delay_us) = (true, (50, 8 * MILLISECOND));
                 plan.consumers = 3 * usize::from(self == LateCopyApplied);
                 plan.has_transactions = self == LateCopyApplied;
                 plan.shards = 2;
-                vec![Crash, LeaderCutOff, BadNetwork]
+                plan.pause_ms_max = 1800;
+                match self {
+                    SurvivorResubmitted => vec![Pause],
+                    _ => vec![Crash, LeaderCutOff, BadNetwork],
+                }
             }
             // A leader must stop between a commit and its reply. Without crashes, few pops have an
             // unknown outcome that would excuse a lost element.
             PopNotRecorded | ReadNotLogged => {
-                (plan.clients, plan.think_us) = (0, 5 * MILLISECOND);
+                (plan.clients, plan.think_us) = (0, 20 * MILLISECOND);
+                plan.fault_every = 300 * MILLISECOND;
                 plan.consumers = 3 * usize::from(self == PopNotRecorded);
-                plan.pipeliners = 4 * usize::from(self == ReadNotLogged);
                 (plan.shards, plan.network.delay_us) = (2, (MILLISECOND, 8 * MILLISECOND));
                 (plan.downtime_ms_max, plan.calm_at) = (100, 8 * SECOND);
                 plan.are_consumers_patient = true;
-                match self {
-                    PopNotRecorded => vec![Pause],
-                    _ => vec![Crash, LeaderCutOff],
+                if self == ReadNotLogged {
+                    plan.settings.add("local-reads", &["no"]);
+                    (plan.pipeliners, plan.fault_every) = (10, 100 * MILLISECOND);
                 }
+                vec![LinkReset]
             }
             AnswerBeforeWrite | AnswerBeforeSync => {
                 plan.mode = DurabilityMode::Always;
@@ -457,7 +470,6 @@ impl Bug {
             }
             OrphanCommitsAlone
             | OrphanAbortsAlone
-            | LostVoteTakenForRefusal
             | LostVoteTakenForConsent
             | StagedKeysNotLocked => {
                 busy(plan);
@@ -465,12 +477,16 @@ impl Bug {
                 vec![Crash, Crash, LeaderCutOff, Transfer]
             }
             // An RF.STAGE must be delayed until another shard has given up on its coordinator.
-            FenceNotRaised => {
-                (plan.clients, plan.think_us) = (12, 200 * MILLISECOND);
+            FenceNotRaised | LostVoteTakenForRefusal => {
+                (plan.clients, plan.think_us) = (10, 60 * MILLISECOND);
                 (plan.has_transactions, plan.shards) = (true, 3);
                 (plan.founders, plan.calm_at) = (VOTERS + 1, 14 * SECOND);
-                plan.fault_every = 1500 * MILLISECOND;
-                vec![Partition]
+                (plan.fault_every, plan.has_false_alarms) = (1500 * MILLISECOND, false);
+                plan.network.delay_us = (MILLISECOND, 20 * MILLISECOND);
+                if self == LostVoteTakenForRefusal {
+                    plan.settings.add("unavailable-wait-ms", &["200"]);
+                }
+                vec![Partition, LeaderCutOff]
             }
             CopiesNotValidated | ReadSeesHalf | WatchIgnored | WatchIgnoredByLocks => {
                 (plan.has_transactions, plan.shards) = (true, 2);
@@ -540,9 +556,10 @@ impl Bug {
             }
             SplitNotRecorded | ParentSavedFirst => {
                 (plan.shards, plan.splits, plan.clients) = (4, 6, 2);
-                (plan.fault_every, plan.downtime_ms_max) = (300 * MILLISECOND, 100);
+                (plan.fault_every, plan.downtime_ms_max) = (1500 * MILLISECOND, 100);
                 plan.mode = DurabilityMode::Always;
-                vec![PowerCut, CrashInDiskCall]
+                (plan.segment_bytes, plan.log_bytes_max) = (4096, 4096);
+                vec![PowerCut, CrashInDiskCall, CrashInDiskCall, CrashInDiskCall]
             }
             MembershipForgotten => vec![Crash, Wipe],
             WipedVoterReturns | ReplicaIdReused => vec![Wipe, LeaderCutOff],

@@ -290,7 +290,7 @@ impl Clients {
             }
             Role::Counter => context.plan.think_us / 2,
             // Consumers block only if they keep up with it.
-            Role::Producer => context.plan.think_us * 3,
+            Role::Producer => context.plan.think_us * context.plan.producer_slowness,
             _ => context.plan.think_us,
         };
         let next = Event::Client(ClientEvent::Next { client });
@@ -301,7 +301,11 @@ impl Clients {
         let rests = left_us <= context.plan.idle_us
             && context.now() + left_us < context.plan.calm_at
             && self.clients[client].follow_up.is_none();
-        let rest_us = if rests { left_us + pause_us } else { 0 };
+        let rest_us = if rests {
+            left_us + pause_us - frozen_us
+        } else {
+            0
+        };
         context.agenda.after(pause_us + rest_us, next);
     }
 

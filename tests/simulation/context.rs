@@ -17,6 +17,9 @@ use crate::probe::{Probe, RaftFrame};
 use crate::users::UsersEvent;
 
 pub enum Event {
+    Crash {
+        machine: usize,
+    },
     /// A thread of a node may run.
     Wake(Wakeup),
     /// The next segments from this socket are due.

@@ -23,8 +23,8 @@ const ANSWERS_WITHIN: u64 = 16 * SECOND;
 /// And the cluster has settled within this time.
 const SETTLES_WITHIN: u64 = 40 * SECOND;
 
-/// More elections in one second are not the balancing of leaders.
-const ELECTIONS_PER_SECOND_MAX: u64 = 6;
+/// A settled cluster has had no election for this long.
+const STABLE_FOR: u64 = 1500 * MILLISECOND;
 
 impl Simulation {
     /// Ends the run, or checks again later.
@@ -143,8 +143,8 @@ impl Simulation {
                 ));
             }
         }
-        let last_second = &self.elections[self.elections.len() - (SECOND / TICK_US) as usize..];
-        if last_second.last() > Some(&(last_second[0] + ELECTIONS_PER_SECOND_MAX)) {
+        let recent = &self.elections[self.elections.len() - (STABLE_FOR / TICK_US) as usize..];
+        if recent.first() != recent.last() {
             return Some("leaders keep changing".into());
         }
         if let Some(split) = topology.splitting {

@@ -9,13 +9,23 @@ use ringfort_cluster::sim::{Micros, NetworkSettings, Shape};
 
 use crate::bugs::Bug;
 use crate::cluster::machine_of;
-use crate::context::Event;
+use crate::context::{Context, Event};
+use crate::kernel;
 use crate::plan::{Fault, MILLISECOND, SECOND};
 use crate::process::Process;
 use crate::simulation::Simulation;
 
 /// With [`Plan::has_false_alarms`](crate::plan::Plan), a worker gets one about each peer this rarely.
 const TICKS_PER_FALSE_ALARM: u64 = 25;
+
+/// A fault that waits for a node to be in the middle of something, where a random time rarely falls.
+pub struct Ambush {
+    fault: Fault,
+    machine: usize,
+    /// It counts the steps in which any machine commits an entry, not those in which its own sends.
+    after_entry: bool,
+    steps: u64,
+}
 
 impl Simulation {
     pub fn inject_fault(&mut self) {
@@ -28,8 +38,49 @@ impl Simulation {
         }
         let next = context.rng.below(2 * context.plan.fault_every) + 1;
         context.agenda.after(next, Event::Fault);
+        use Fault::{Crash, LeaderCutOff, LinkReset, Partition, Pause, PowerCut};
+        if matches!(
+            fault,
+            Crash | PowerCut | Pause | Partition | LeaderCutOff | LinkReset
+        ) && !context.rng.one_in(4)
+        {
+            let after_entry = context.rng.one_in(2);
+            self.ambush = Some(Ambush {
+                fault,
+                machine,
+                after_entry,
+                steps: context.rng.between(1, 6),
+            });
+        } else if self.inject(fault, machine) {
+            self.context.count_fault(fault);
+        }
+    }
+
+    /// A thread of the machine has taken a step, whose output has not left yet.
+    pub fn check_ambush(&mut self, machine: usize, has_committed: bool) {
+        let is_due = |it: &mut Ambush| {
+            let counts = match it.after_entry {
+                true => has_committed,
+                false => {
+                    it.machine == machine && kernel::with(|kernel| kernel.segments_in_output()) > 0
+                }
+            };
+            it.steps -= u64::from(counts);
+            it.steps == 0
+        };
+        let Some(Ambush { fault, .. }) = self.ambush.take_if(is_due) else {
+            return;
+        };
+        self.context
+            .log(|| format!("fault: {fault:?} strikes machine {machine}"));
+        let written = kernel::with(|it| it.segments_in_output());
         if self.inject(fault, machine) {
             self.context.count_fault(fault);
+        }
+        if self.nodes[machine].process.is_none() {
+            // It has died between two of its writes.
+            let sent = self.context.rng.index(written + 1);
+            kernel::with(|it| it.discard_segments(sent..written));
         }
     }
 
@@ -57,7 +108,8 @@ impl Simulation {
                 false
             }
             Fault::Crash if self.context.plan.loses_quorums && self.context.rng.one_in(2) => {
-                let others = (0..self.nodes.len()).filter(|it| *it != machine);
+                let survivor = self.context.rng.index(self.nodes.len());
+                let others = (0..self.nodes.len()).filter(|it| *it != survivor);
                 others
                     .filter(|it| self.crash_and_restart(*it, false))
                     .count()
@@ -346,7 +398,8 @@ impl Simulation {
     }
 
     fn pause(&mut self, machine: usize) -> bool {
-        let until = self.context.now() + self.context.rng.between(50, 7000) * MILLISECOND;
+        let until = self.context.now()
+            + self.context.rng.between(50, self.context.plan.pause_ms_max) * MILLISECOND;
         let node = &mut self.nodes[machine];
         node.paused_until = node.paused_until.max(until);
         let is_running = node.process.is_some();
@@ -424,7 +477,7 @@ impl Simulation {
     pub fn calm(&mut self) {
         let now = self.context.now();
         self.context.calm_since = Some(now);
-        self.rolling = None;
+        (self.rolling, self.ambush) = (None, None);
         self.relieve(Fault::Partition, 0);
         self.relieve(Fault::BadNetwork, 0);
         for node in &mut self.nodes {
@@ -435,5 +488,12 @@ impl Simulation {
         self.context.log(|| "all faults have ended".to_string());
         self.context.agenda.after(2 * SECOND, Event::FinalReads);
         self.context.agenda.after(2200 * MILLISECOND, Event::End);
+    }
+}
+
+/// To be called after each step of a node that has split a shard and not yet saved the new one.
+pub fn crash_during_split(machine: usize, context: &mut Context) {
+    if context.plan.faults.contains(&Fault::CrashInDiskCall) && context.rng.one_in(60) {
+        context.agenda.after(0, Event::Crash { machine });
     }
 }

@@ -53,6 +53,12 @@ pub enum Output {
     Exited(Pid, Exit),
 }
 
+impl Output {
+    fn is_data(&self) -> bool {
+        matches!(self, Self::Send(_, _, Segment::Data(_)))
+    }
+}
+
 #[derive(Clone, Copy, Debug)]
 pub struct KernelSettings {
     /// The CPU time that each `Instant::now` stands for, so that time-sliced work is interrupted.
@@ -130,6 +136,18 @@ impl Kernel {
         std::mem::take(&mut self.output)
     }
 
+    /// The number of data segments in the output.
+    pub fn segments_in_output(&self) -> usize {
+        self.output.iter().filter(|it| it.is_data()).count()
+    }
+
+    /// Removes these of them.
+    pub fn discard_segments(&mut self, numbers: std::ops::Range<usize>) {
+        let mut counted = 0..;
+        self.output
+            .retain(|it| !it.is_data() || counted.next().is_none_or(|at| !numbers.contains(&at)));
+    }
+
     /// A process without threads: see [`spawn`].
     pub fn new_process(&mut self, address: Ipv4Addr, machine: Rc<Machine>, clock: Clock) -> Pid {
         self.processes.push(Process {
@@ -147,6 +165,8 @@ impl Kernel {
     pub fn kill(&mut self, pid: Pid) {
         self.switch_to(pid);
         self.processes[pid.0].is_alive = false;
+        self.output
+            .retain(|it| !matches!(it, Output::Exited(ended, _) if *ended == pid));
         self.close_files_of(pid);
     }
 

@@ -27,6 +27,7 @@ mod swarm_settings;
 mod users;
 
 use std::sync::Mutex;
+use std::time::Instant;
 
 use bugs::Bug;
 use campaign::{on_all_cores, Kind, Runner, Summary};
@@ -92,11 +93,14 @@ fn number(name: &str) -> Option<u64> {
     Some(number.unwrap_or_else(|_| panic!("{name} must be a number, not {value:?}")))
 }
 
-/// The bug that `RINGFORT_SIM_BUG` names.
-fn chosen_bug() -> Option<Bug> {
-    let name = std::env::var("RINGFORT_SIM_BUG").ok()?;
-    let bug = Bug::ALL.iter().find(|bug| bug.name() == name);
-    Some(*bug.unwrap_or_else(|| panic!("there is no deliberate bug {name:?}")))
+/// The bugs that `RINGFORT_SIM_BUG` names, separated by commas.
+fn chosen_bugs() -> Option<Vec<Bug>> {
+    let find = |name: &str| {
+        let bug = Bug::ALL.iter().find(|bug| bug.name() == name);
+        *bug.unwrap_or_else(|| panic!("there is no deliberate bug {name:?}"))
+    };
+    let names = std::env::var("RINGFORT_SIM_BUG").ok()?;
+    Some(names.split(',').map(find).collect())
 }
 
 /// Runs the seeds that `scripts/sim.sh` has chosen, or the first `count`. A single seed is verbose.
@@ -119,7 +123,7 @@ fn run_seeds(kind: Kind, count: u64, command: &str) -> Option<Summary> {
 
 #[test]
 fn no_seed_loses_an_acknowledged_write_or_shows_a_stale_one() {
-    let kind = chosen_bug().map_or(Kind::Ordinary, Kind::With);
+    let kind = chosen_bugs().map_or(Kind::Ordinary, |bugs| Kind::With(bugs[0]));
     if let Some(summary) = run_seeds(kind, SEEDS, "scripts/sim.sh 1") {
         let faults = Fault::DRAWN.iter().map(|fault| format!("{fault:?}"));
         for name in faults.chain(MUST_HAPPEN.iter().map(|it| it.to_string())) {
@@ -153,16 +157,18 @@ fn the_same_seed_gives_the_same_trace() {
 #[cfg_attr(debug_assertions, ignore = "scripts/sim.sh --bugs runs it, optimized")]
 fn each_deliberate_bug_is_found() {
     let runner = Runner::new();
-    let bugs = chosen_bug().map_or(Bug::ALL.to_vec(), |bug| vec![bug]);
+    let bugs = chosen_bugs().unwrap_or(Bug::ALL.to_vec());
     let seeds = number("RINGFORT_SIM_SEEDS").unwrap_or(BUG_SEEDS_MAX);
     let problems = Mutex::new(Vec::new());
     on_all_cores(bugs.into_iter(), |bug, core| {
+        let began = Instant::now();
         let failure = |kind, seed| runner.run(kind, seed, false, core).failure;
         let found = (1..=seeds).find_map(|seed| Some((seed, failure(Kind::With(bug), seed)?)));
         let problem = match found {
             Some((seed, what)) => {
                 println!(
-                    "found {bug:?} with seed {seed}: {}",
+                    "found {bug:?} with seed {seed} in {:.0?}: {}",
+                    began.elapsed(),
                     what.lines().next().unwrap_or_default()
                 );
                 // The bug must be the cause, not the plan that provokes it.
@@ -171,6 +177,7 @@ fn each_deliberate_bug_is_found() {
             }
             None => Some(format!("{bug:?} was not found")),
         };
+        problem.iter().for_each(|it| println!("FAILED: {it}"));
         problems.lock().expect("no panic").extend(problem);
     });
     let problems = problems.into_inner().expect("no panic");

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hasher};
 
 use ringfort::node::shard::Shard;
+use ringfort::node::testing::is_persisted;
 use ringfort::store::rdb::put_record;
 use ringfort::store::Timestamp;
 use ringfort_cluster::replica::EntryKind;
@@ -21,6 +22,7 @@ struct Applied {
 
 #[derive(Default)]
 pub struct Oracle {
+    persisted_terms: BTreeMap<(ShardId, ReplicaId), Term>,
     leaders: BTreeMap<(ShardId, Term), ReplicaId>,
     applied: BTreeMap<(ShardId, Index), Applied>,
     /// Digests of states that were recovered before any replica had applied that far.
@@ -57,6 +59,28 @@ impl Oracle {
         }
     }
 
+    /// A voter that has nothing left to write has persisted its term.
+    pub fn note_term(&mut self, shard: &Shard) {
+        let replica = &shard.replica;
+        let is_voter = shard.standing.is_held && shard.membership.voters.contains(&replica.id());
+        if is_voter && is_persisted(shard) {
+            self.persisted_terms
+                .insert((shard.id, replica.id()), replica.term());
+        }
+    }
+
+    /// A voter that has forgotten its term could vote twice in it.
+    pub fn restarted(&mut self, shard: &Shard) {
+        self.restored(shard);
+        let (id, replica, term) = (shard.id, shard.replica.id(), shard.replica.term());
+        let persisted = self.persisted_terms.get(&(id, replica));
+        if let Some(persisted) = persisted.filter(|it| **it > term) {
+            self.fail(format!(
+                "shard {id}: replica {replica} restarts in term {term} after term {persisted}"
+            ));
+        }
+    }
+
     /// Invariant 6: a replica that holds a leader's lease in `term` has no successor.
     pub fn holds_lease(&mut self, shard: ShardId, term: Term) {
         let mut later = self
@@ -72,6 +96,7 @@ impl Oracle {
     /// A replica has applied an entry; `shard` is its state afterwards.
     pub fn applied(&mut self, shard: &Shard, entry: &LogEntry) {
         if self.is_suspended {
+            self.entries += u64::from(shard.leads());
             return;
         }
         let key = (shard.id, entry.index);

@@ -143,6 +143,8 @@ pub struct Plan {
     pub fault_every: Micros,
     /// The longest time that a process stays down.
     pub downtime_ms_max: u64,
+    /// The longest pause of one process.
+    pub pause_ms_max: u64,
     /// A few kinds in a run reach deeper than all of them at once.
     pub faults: Vec<Fault>,
     /// One machine fails at a time, so the clients of all others must get no errors.
@@ -178,6 +180,8 @@ pub struct Plan {
     pub has_counter: bool,
     /// Clients that wait in BLPOP.
     pub consumers: usize,
+    /// Their producer pauses this many times as long as other clients.
+    pub producer_slowness: u64,
     /// They never leave while they wait.
     pub are_consumers_patient: bool,
     pub has_users: bool,
@@ -222,7 +226,7 @@ impl Plan {
                 true => DurabilityMode::Everysec,
                 false => DurabilityMode::Always,
             },
-            calm_at: rng.between(5, 14) * SECOND,
+            calm_at: rng.between(6, 15) * SECOND,
             fault_every: rng.between(200, 1500) * MILLISECOND,
             downtime_ms_max: 4000,
             faults,
@@ -261,16 +265,23 @@ impl Plan {
                 reading_us: [2, 5, 15][rng.index(3)],
                 window_bytes: [2 << 10, 64 << 10, 1 << 20][rng.index(3)],
             },
-            first_fault_at: [rng.below(SECOND / 2), SECOND, SECOND, SECOND][rng.index(4)],
+            first_fault_at: [rng.below(SECOND), 2 * SECOND, 2 * SECOND, 2 * SECOND][rng.index(4)],
             clock_skew_us: [MILLISECOND, 100 * MILLISECOND, SECOND, 50 * SECOND][rng.index(4)],
             has_monotonic_reader: false,
             memcached_clients: [0, 0, 1, 2][rng.index(4)],
             has_sentinel_and_http: rng.one_in(4),
             loses_quorums: false,
+            pause_ms_max: [2000, 7000][rng.index(2)],
+            producer_slowness: [3, 40][rng.index(2)],
         };
         plan.has_monotonic_reader = plan.pipeliners > 0;
         if plan.has_transactions || plan.pipeliners + plan.swarm_clients > 0 || plan.splits > 0 {
             plan.shards = plan.shards.max(2);
+        }
+        if plan.consumers > 0 && plan.producer_slowness > 3 {
+            // Commands that stay blocked for long must meet nodes that hang.
+            (plan.consumers, plan.pause_ms_max) = (plan.consumers + 2, 7000);
+            plan.faults.extend([Fault::Pause; 3]);
         }
         if plan.idle_us > 0 {
             // Supports must last, and with more shards than keys some are never used.
@@ -341,8 +352,12 @@ impl Plan {
             cache_policy: None,
             has_users: false,
             think_us: plan.think_us / 2,
-            // A failover takes longer than the shortest wait.
-            settings: plan.settings.clone().without(&["unavailable-wait-ms"]),
+            // A failover takes longer than the shortest wait. A slow snapshot can hold back writes
+            // for the whole of a split (docs/design.md).
+            settings: plan
+                .settings
+                .clone()
+                .without(&["unavailable-wait-ms", "snapshot-send-bytes-per-sec"]),
             ..plan
         }
     }
@@ -350,6 +365,7 @@ impl Plan {
     pub fn scripted(seed: u64) -> Self {
         Self {
             is_scripted: true,
+            faults: Vec::new(),
             founders: VOTERS,
             spares: 0,
             kernel: KernelSettings {

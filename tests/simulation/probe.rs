@@ -92,7 +92,7 @@ impl Observer for Probe {
         kernel::with(|it| it.mark_worker());
         let state = &mut *self.state();
         let held = worker.cx.shards.iter().filter(|it| it.standing.is_held);
-        held.for_each(|shard| state.oracle.restored(shard));
+        held.for_each(|shard| state.oracle.restarted(shard));
         state.notes.push(Note::Loaded(worker.shared.clone()));
     }
 
@@ -101,6 +101,7 @@ impl Observer for Probe {
         plant_flaw(self.bug, &mut worker.raft.supports);
         for shard in &mut worker.cx.shards {
             forget_read_leases(self.bug, &mut shard.replica);
+            self.state().oracle.note_term(shard);
         }
     }
 

@@ -19,6 +19,7 @@ use tokio::sync::mpsc::{unbounded_channel, UnboundedSender};
 
 use crate::cluster::{host_of, Flags};
 use crate::context::Context;
+use crate::faults::crash_during_split;
 use crate::kernel::{self, Exit, Pid};
 
 pub struct Process {
@@ -155,6 +156,9 @@ impl Process {
                     .is_some_and(|it| context.losses.split(it.parent, shard.id, &shard.membership))
                 {
                     context.count("shards split", 1);
+                }
+                if shard.recovered_from().is_some() {
+                    crash_during_split(self.machine, context);
                 }
                 seen.update(shard, self.machine, context);
             }

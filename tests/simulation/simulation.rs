@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::clients::Clients;
 use crate::cluster::machine_of;
 use crate::context::{Context, Event};
+use crate::faults::Ambush;
 use crate::kernel::{self, Exit, Output, Pid, SocketId, Wakeup};
 use crate::network::Owner;
 use crate::node::SimNode;
@@ -19,8 +20,8 @@ use crate::process::Process;
 use crate::resets::Resets;
 use crate::users::Users;
 
-/// Three times as long as a leader may serve the waiters of a silent node.
-const ORPHANED_TICKS_MAX: u64 = 24;
+/// Twice as long as a leader may serve the waiters of a silent node.
+const ORPHANED_TICKS_MAX: u64 = 16;
 
 pub struct Simulation {
     pub context: Context,
@@ -32,6 +33,7 @@ pub struct Simulation {
     pub leaving: BTreeSet<NodeId>,
     /// The machine that a rolling restart has reached, and the number of the process that it has stopped.
     pub rolling: Option<(usize, u64)>,
+    pub ambush: Option<Ambush>,
     pub resets: Resets,
     /// The total number of elections at each tick.
     pub elections: Vec<u64>,
@@ -62,6 +64,7 @@ impl Simulation {
             users: Users::new(&mut context),
             leaving: BTreeSet::new(),
             rolling: None,
+            ambush: None,
             resets: Resets::default(),
             elections: Vec::new(),
             orphaned_waiters: BTreeMap::new(),
@@ -151,6 +154,7 @@ impl Simulation {
             Event::End => self.end_if_settled(),
             _ if is_calm => {}
             Event::Fault => self.inject_fault(),
+            Event::Crash { machine } => _ = self.crash_and_restart(machine, false),
             Event::CutOff { machine } => self.cut_off(machine),
             Event::Split { machines } => self.split(machines),
             Event::Relief { fault, machine } => self.relieve(fault, machine),
@@ -175,11 +179,14 @@ impl Simulation {
         if until > context.now() {
             return context.agenda.at(until, Event::Wake(wakeup));
         }
+        let entries = context.probe.state().oracle.entries;
         kernel::resume(wakeup);
+        let has_committed = context.probe.state().oracle.entries > entries;
         let notes = std::mem::take(&mut context.probe.state().notes);
         notes.into_iter().for_each(|it| self.take_note(machine, it));
         let process = self.nodes[machine].process.as_mut();
         process.expect("it has just run").inspect(&mut self.context);
+        self.check_ambush(machine, has_committed);
     }
 
     fn take_note(&mut self, machine: usize, note: Note) {

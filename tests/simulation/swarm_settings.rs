@@ -115,6 +115,10 @@ impl DrawnSettings {
         Self(DRAWN.iter().filter_map(draw).collect())
     }
 
+    pub fn add(&mut self, name: &'static str, values: &'static [&'static str]) {
+        self.0.push((name, values));
+    }
+
     pub fn without(mut self, names: &[&str]) -> Self {
         self.0.retain(|(name, _)| !names.contains(name));
         self

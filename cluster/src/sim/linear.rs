@@ -13,7 +13,7 @@ use std::hash::Hash;
 /// The sequential specification of the commands on one key.
 pub trait Model {
     type State: Clone + Eq + Hash + Default;
-    type Command;
+    type Command: PartialEq;
     type Reply: PartialEq;
 
     /// Returns the new state and the reply.
@@ -199,6 +199,16 @@ impl<'a, M: Model> Search<'a, M> {
             open.push(number);
         }
         open.retain(|&number| self.parts[number].called <= first_answer);
+        // Equal commands with an unknown outcome are interchangeable once they have been called.
+        let mut unknown = Vec::new();
+        open.retain(|&number| {
+            let Part {
+                command, answer, ..
+            } = self.parts[number];
+            let is_first = answer.is_none() && !unknown.contains(&command);
+            unknown.extend(is_first.then_some(command));
+            answer.is_some() || is_first
+        });
         open.sort_by_key(|&number| {
             let at = self.parts[number].answer.map_or(Micros::MAX, |(at, _)| at);
             std::cmp::Reverse((at, number))

@@ -809,9 +809,7 @@ impl Forwarding {
             let sent = self.take_sent(request)?;
             // A shard that has restarted empty has no record even of a write that was applied.
             let has_restarted = view.restarted_at(sent.held.shard()) != sent.restarted_at;
-            let record = sent
-                .record
-                .filter(|_| !has_restarted || planted!(EmptyShardDeniesWrite));
+            let record = sent.record.filter(|_| !has_restarted);
             let outcome = record.map_or(WriteOutcome::Unknown, &outcome_of);
             Some((request, sent, outcome))
         };

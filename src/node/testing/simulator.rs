@@ -62,3 +62,8 @@ pub fn has_waiter_of(worker: &Worker, peer: PeerWorker) -> bool {
 pub fn log_segment(worker: &Worker) -> u64 {
     worker.cx.log.wal.as_ref().map_or(0, |wal| wal.sequence())
 }
+
+/// Whether a replica has nothing left to write to its log.
+pub fn is_persisted(shard: &Shard) -> bool {
+    !shard.standing.is_stirred && !shard.replica.is_writing()
+}

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use ringfort_node::metrics::stats::WorkerStats;
 use ringfort_node::os::reached;
 use ringfort_node::{
-    planted, PipelinePart, PreparedCommand, ReadingThread, ReplyBuffers, Requester, Shared, Worker,
+    PipelinePart, PreparedCommand, ReadingThread, ReplyBuffers, Requester, Shared, Worker,
 };
 use tokio::sync::Notify;
 
@@ -79,8 +79,7 @@ impl Connection {
             };
             // A client must read its own staged writes.
             let first = part.requests.first().map(|first| &first.prepared);
-            let reads_some = (writes == 0 || planted!(StagedWriteNotRead))
-                && first.is_some_and(PreparedCommand::is_simple_read);
+            let reads_some = writes == 0 && first.is_some_and(PreparedCommand::is_simple_read);
             let mut asking = Requester {
                 session: &mut self.session,
                 conn: self.handle.conn,

@@ -5,7 +5,7 @@ use ringfort_cluster::sim::SimRng;
 
 use super::commands::atomically;
 use super::replies::{Outcome, Reply, UNEXPECTED};
-use super::{Call, Request};
+use super::{words, Call, Request};
 use crate::context::Context;
 
 #[derive(Clone, Copy)]
@@ -17,11 +17,20 @@ pub enum TwinsCall {
 pub fn next(tags: &[String], value: u64, rng: &mut SimRng) -> Request {
     let keys: Vec<String> = tags.iter().map(|tag| format!("twin{{{tag}}}")).collect();
     let (read, write) = (Call::Twins(TwinsCall::Read), Call::Twins(TwinsCall::Write));
-    let pairs: Vec<String> = keys.iter().map(|key| format!("{key} {value}")).collect();
+    // Leading zeros make a value long enough to be compressed.
+    let mset = |rng: &mut SimRng| {
+        let width = [1, 1, 100, 1100][rng.index(4)];
+        let pairs = keys.iter().map(|key| format!("{key} {value:0width$}"));
+        words(&format!("MSET {}", Vec::from_iter(pairs).join(" ")))
+    };
     match rng.below(7) {
         0 | 1 => Request::new(&format!("MGET {}", keys.join(" ")), read),
         2 | 3 => Request::new(&format!("EXISTS {}", keys.join(" ")), read),
-        4 | 5 => Request::new(&format!("MSET {}", pairs.join(" ")), write),
+        // Pipelined ones are batched.
+        4 | 5 => Request {
+            commands: (0..[1, 3][rng.index(2)]).map(|_| mset(rng)).collect(),
+            call: write,
+        },
         _ => Request {
             commands: atomically(&[format!("DEL {}", keys.join(" "))], rng),
             call: write,
@@ -41,7 +50,7 @@ pub fn record(call: TwinsCall, outcome: &Outcome, context: &mut Context) -> Resu
         (TwinsCall::Write, Reply::Status(_)) => return Ok(()),
         (TwinsCall::Write, Reply::Array(deleted)) => deleted.iter().all(is_all_or_none),
         (TwinsCall::Read, Reply::Int(_)) => is_all_or_none(reply),
-        (TwinsCall::Read, Reply::Array(values)) => {
+        (TwinsCall::Read, Reply::Array(values)) if values[0].number().is_some() => {
             values.iter().all(|it| it.number() == values[0].number())
         }
         _ => return Err(UNEXPECTED.into()),

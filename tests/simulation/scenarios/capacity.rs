@@ -1,4 +1,4 @@
-//! Three real nodes near their memory limits: replicas are copied only where there is room.
+//! Three nodes near their memory limits: replicas are copied only where there is room.
 
 use std::io::Write;
 

@@ -1,4 +1,4 @@
-//! Three real nodes that compress strings: clients see no difference, and replicas agree.
+//! Three nodes that compress strings: clients see no difference, and replicas agree.
 
 use super::support::{ask, exchange, next_reply, simulated, until, TestCluster};
 
