@@ -344,6 +344,8 @@ impl Plan {
             first_fault_at: 3 * SECOND,
             calm_at: 16 * SECOND,
             downtime_ms_max: 3000,
+            // A node with a skewed clock does not campaign, which is a second failure.
+            clock_skew_us: plan.clock_skew_us.min(100 * MILLISECOND),
             spares: 0,
             replace_after_seconds: 300,
             cuts_changes: false,

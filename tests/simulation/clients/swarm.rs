@@ -229,7 +229,13 @@ impl Swarm {
         for step in steps {
             let outcome =
                 (replies.get(step.reply_at).cloned()).map_or(Outcome::Unknown, Outcome::from);
+            // SORT with patterns splits a transaction into parts, each of which can be refused.
+            let is_sort = |it: &Sample| it.words[0].to_uppercase().starts_with("SORT");
+            let may_be_split = step.route == Route::Multi && step.calls.iter().any(is_sort);
             let outcomes = match outcome {
+                Outcome::Answered(Reply::Array(all)) if may_be_split => {
+                    all.into_iter().map(Outcome::from).collect()
+                }
                 Outcome::Answered(Reply::Array(all)) if step.route != Route::Plain => {
                     all.into_iter().map(Outcome::Answered).collect()
                 }
