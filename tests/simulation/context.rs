@@ -22,7 +22,7 @@ pub enum Event {
     },
     /// A thread of a node may run.
     Wake(Wakeup),
-    /// The next segments from this socket are due.
+    /// The next segments from this socket arrive at its peer.
     Deliver(SocketId),
     /// An intercepted frame arrives.
     RaftFrame {

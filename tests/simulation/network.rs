@@ -51,7 +51,7 @@ pub enum Received {
 
 #[derive(Default)]
 pub struct Traffic {
-    /// By sender, each segment with the time at which it is due.
+    /// The segments of each sender, with their arrival times.
     in_flight: BTreeMap<SocketId, VecDeque<(Micros, Segment)>>,
     owners: BTreeMap<SocketId, Owner>,
 }
@@ -134,7 +134,7 @@ impl Context {
         queue.push_back((due, segment));
     }
 
-    /// Delivers the segments of a sender that are due.
+    /// Delivers a sender's segments whose arrival time has passed.
     pub fn deliver(&mut self, from: SocketId) {
         let mut queue = self.traffic.in_flight.remove(&from).unwrap_or_default();
         let mut next_at = self.now();

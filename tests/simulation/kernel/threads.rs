@@ -1,5 +1,5 @@
 //! Runs one thread at a time. A node's thread that blocks hands control to the simulator's, which
-//! resumes it when one of its [`Wakeup`]s is due.
+//! resumes it at the time of its earliest [`Wakeup`].
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
