@@ -48,11 +48,6 @@ pub(crate) enum Plan {
     },
     /// Have another worker read its follower of this shard, if it can.
     ReadOnWorker(u16),
-    /// Append the write to the entry that a shard is building.
-    Append {
-        place: usize,
-        hash: u64,
-    },
     /// Answer without a log entry if the write changes nothing: LPOP of a missing key.
     TryNoOp {
         place: usize,
@@ -108,7 +103,7 @@ pub(crate) fn plan(
         Some(shard) if !prepared.is_here => Plan::Shard(shard),
         Some(shard) => {
             let place = usize::from(prepared.shard_place);
-            plan_local(host, call, place, shard, Some(prepared.hash), paths)
+            plan_local(host, call, place, shard, paths)
         }
         None if command.may_wait => Plan::Blocking,
         None => plan_by_keys(host, *call, paths, keys),
@@ -154,7 +149,7 @@ pub(crate) fn plan_on_shard(
         Some(place) if paths == Paths::All && is_read_at_follower(host, call, place) => {
             Plan::Read { place }
         }
-        Some(place) => plan_local(host, call, place, shard, None, paths),
+        Some(place) => plan_local(host, call, place, shard, paths),
         None => Plan::Shard(shard),
     }
 }
@@ -172,14 +167,13 @@ fn is_read_at_follower(host: &impl OffloadHost, call: &ClientCall, place: usize)
     has_keys && may_read && !invocation.caller.untouched && !cx.io.is_waiting(call.conn)
 }
 
-/// Plans a command for a shard of this worker. `hash` is that of its key, if it has exactly one.
+/// Plans a command for a shard of this worker.
 #[inline(always)]
 fn plan_local(
     host: &impl OffloadHost,
     call: &ClientCall,
     place: usize,
     shard: u16,
-    hash: Option<u64>,
     paths: Paths,
 ) -> Plan {
     let invocation = &call.invocation;
@@ -193,22 +187,7 @@ fn plan_local(
     } else if invocation.args.len() >= invocation.command.may_idle_from && may_read() {
         Plan::TryNoOp { place, shard }
     } else {
-        plan_write(host, call, place, shard, hash)
-    }
-}
-
-/// Plans a command for a shard of this worker that cannot be answered at once.
-#[inline(always)]
-pub(crate) fn plan_write(
-    host: &impl OffloadHost,
-    call: &ClientCall,
-    place: usize,
-    shard: u16,
-    hash: Option<u64>,
-) -> Plan {
-    match hash.filter(|_| host.accepts_plain_write(&call.invocation, place, shard)) {
-        Some(hash) => Plan::Append { place, hash },
-        None => Plan::Shard(shard),
+        Plan::Shard(shard)
     }
 }
 

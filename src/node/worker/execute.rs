@@ -8,7 +8,7 @@ use ringfort_store::{BegunLookup, WriteId};
 use super::Worker;
 use crate::context::{Context, Dispatcher, LocalRead};
 use crate::dispatch::local_read::{local_read, may_read_key};
-use crate::dispatch::plan::{plan, plan_by_keys, plan_on_shard, plan_write, Paths, Plan};
+use crate::dispatch::plan::{plan, plan_by_keys, plan_on_shard, Paths, Plan};
 use crate::dispatch::{noop_writes, observe};
 use crate::forward::misrouted::is_misrouted;
 use crate::forward::unblock::WaiterId;
@@ -179,12 +179,11 @@ impl Worker {
             if noop_writes::answer_client(&mut self.cx, call, place, key) {
                 return;
             }
-            plan = plan_write(self, call, place, shard, key.map(|key| key.hash));
+            plan = Plan::Shard(shard);
         }
         match plan {
             Plan::Read { place } => self.read(call, place, key),
             Plan::ReadOnWorker(shard) => self.read_on_worker(call, shard),
-            Plan::Append { place, hash } => self.append(call, place, hash),
             Plan::Shard(shard) => {
                 let target = self.cx.io.target_of(call);
                 match key {
@@ -252,25 +251,6 @@ impl Worker {
                 None => there.run_forwarded(&request),
             }
         });
-    }
-
-    /// [`Worker::join_turn`] for a plain write. The reply target is built in its final place:
-    /// copying a struct that was just assembled from small stores stalls the CPU.
-    #[inline(always)]
-    fn append(&mut self, call: &ClientCall, place: usize, hash: u64) {
-        let (cx, invocation) = (&mut self.cx, &call.invocation);
-        let (shard, database) = (&mut cx.shards[place], invocation.database);
-        cx.io.stats.changes.add(1);
-        let was_idle = shard.is_idle();
-        let added = shard.add_write(database, &invocation.args);
-        let target = cx.io.target_of(call);
-        match added {
-            Ok(added) => {
-                shard.note_write(&added, database, invocation.command, hash, target);
-                self.mark_dirty(place, was_idle, added.bytes);
-            }
-            Err(error) => cx.complete_error(target, error.text()),
-        }
     }
 
     /// [`Dispatcher::send`] for a DEL of keys that are known to exist: it skips the no-op check.

@@ -62,10 +62,9 @@ fn play(seed: u64, paths: Paths) -> (Vec<(String, String)>, Vec<Plan>) {
 
 #[test]
 fn fast_paths_give_the_replies_and_the_data_of_the_general_paths() {
-    let (place, shard, hash) = (0, 0, 0);
+    let (place, shard) = (0, 0);
     let fast_plans = [
         Plan::Read { place },
-        Plan::Append { place, hash },
         Plan::TryNoOp { place, shard },
         Plan::ReadKeys(Merge::Sum),
         Plan::DeleteKeys,
