@@ -73,7 +73,7 @@ pub use worker::cycle::CYCLE_MS;
 pub use worker::forward as forward_link;
 pub use worker::shared_worker::{SharedWorker, WorkerGuard};
 pub use worker::staged_writes::ThreadTurn;
-pub use worker::usage::{node_usage, WorkerUsage};
+pub use worker::usage::{node_usage, reserve_room, WorkerUsage};
 pub use worker::Worker;
 
 pub use ringfort_api as api;

@@ -66,13 +66,13 @@ impl Worker {
             self.publish_worker();
         }
         if self.cx.clock.cycles % SECOND_CYCLES == 0 {
-            self.busy_keys.second();
+            self.sampler.busy_keys.second();
             self.expire_sessions();
             if self.cx.number == 0 {
                 self.shared.measure_writes();
             }
         }
-        self.advance_survey();
+        self.sampler.advance_survey(&self.cx);
         if self.cx.number == 0 {
             let began = self.cx.io.nanos();
             self.shared.record_cache_history();
@@ -92,7 +92,7 @@ impl Worker {
         self.host.notifier.pubsub.confirm_overdue(now);
         notify::run_actions(self);
         self.blocking.waiters.on_cycle(now);
-        self.track_key_load();
+        super::key_load::cycle(self);
         if self.feeds.poll_readers(&mut self.cx, &self.shared.backups) {
             let files = self.snapshots.files(&self.cx);
             self.shared.backups.note_files(self.cx.number, files);

@@ -6,36 +6,34 @@ use super::Worker;
 use crate::context::Dispatcher;
 use crate::metrics::key_load::SampledRead;
 
-impl Worker {
-    /// Called every cycle: counts the replies to sampled reads, and ends a session that is over.
-    pub(super) fn track_key_load(&mut self) {
-        for read in self.key_load.take_reads() {
-            let owner = self.cx.worker_of(self.cx.shard_of(&read.key));
-            self.task(owner, move |there| there.count_reply(&read));
-        }
-        let tracker = &self.cx.shared.hot_keys;
-        if self.cx.number != 0 || !tracker.is_active() {
-            return;
-        }
-        let (now, commands) = (self.host.now(), self.host.command_use());
-        let is_over = tracker.session().as_mut().is_some_and(|session| {
-            session.learn_costs(commands);
-            session.is_over(now)
-        });
-        if is_over {
-            tracker.stop(now, self.host.report().cpu);
-        }
+/// Called every cycle: counts the replies to sampled reads, and ends a session that is over.
+pub(super) fn cycle(worker: &mut Worker) {
+    for read in worker.sampler.key_load.take_reads() {
+        let owner = worker.cx.worker_of(worker.cx.shard_of(&read.key));
+        worker.task(owner, move |there| count_reply(there, &read));
     }
+    let tracker = &worker.cx.shared.hot_keys;
+    if worker.cx.number != 0 || !tracker.is_active() {
+        return;
+    }
+    let (now, commands) = (worker.host.now(), worker.host.command_use());
+    let is_over = tracker.session().as_mut().is_some_and(|session| {
+        session.learn_costs(commands);
+        session.is_over(now)
+    });
+    if is_over {
+        tracker.stop(now, worker.host.report().cpu);
+    }
+}
 
-    /// A node without a replica of the key's shard counts nothing.
-    fn count_reply(&self, read: &SampledRead) {
-        let place = self.cx.place_here(self.cx.shard_of(&read.key));
-        let Some(shard) = place.and_then(|place| self.cx.shards.get(place)) else {
-            return;
-        };
-        let keyspace = shard.databases.keyspace(read.database);
-        if let Ok(Some(value)) = keyspace.peek_str(&read.key, shard.read_clock(self.cx.now())) {
-            self.key_load.note_reply(read, value.len());
-        }
+/// A node without a replica of the key's shard counts nothing.
+fn count_reply(worker: &Worker, read: &SampledRead) {
+    let place = worker.cx.place_here(worker.cx.shard_of(&read.key));
+    let Some(shard) = place.and_then(|place| worker.cx.shards.get(place)) else {
+        return;
+    };
+    let keyspace = shard.databases.keyspace(read.database);
+    if let Ok(Some(value)) = keyspace.peek_str(&read.key, shard.read_clock(worker.cx.now())) {
+        worker.sampler.key_load.note_reply(read, value.len());
     }
 }

@@ -1,7 +1,6 @@
 //! Surveys a worker's keys while the console is open: what is stored, and what is read.
 //! Otherwise it costs neither time nor memory.
 
-use super::Worker;
 use crate::api::{BigKey, KeySurveyView};
 use crate::context::Context;
 use crate::metrics::key_census::{sizes_of, DatabaseSizes, KeyCensus};
@@ -29,32 +28,8 @@ pub(super) struct KeySurvey {
     next_pass_ms: u64,
 }
 
-impl Worker {
-    /// Returns what the survey has found so far, and starts or prolongs it.
-    pub fn survey_keys(&mut self) -> KeySurveyView {
-        let cx = &self.cx;
-        let (began, now_ms) = (cx.io.nanos(), cx.now().0);
-        let survey = self.survey.get_or_insert_with(|| KeySurvey::start(cx));
-        survey.wanted_until_ms = now_ms + WANTED_FOR_MS;
-        let view = survey.view(cx);
-        cx.io.count_sampling(began);
-        view
-    }
-
-    /// Called in every cycle.
-    pub(super) fn advance_survey(&mut self) {
-        let now_ms = self.cx.now().0;
-        self.survey.take_if(|it| it.wanted_until_ms < now_ms);
-        if let Some(survey) = &mut self.survey {
-            let began = self.cx.io.nanos();
-            survey.advance(&self.cx, SLICE_NS);
-            self.cx.io.count_sampling(began);
-        }
-    }
-}
-
 impl KeySurvey {
-    fn start(cx: &Context) -> Self {
+    pub fn start(cx: &Context) -> Self {
         let mut survey = Self {
             wanted_until_ms: 0,
             reads: SampledReads::new(2 * samples_of_worker(cx) as usize, cx.now().0),
@@ -64,6 +39,22 @@ impl KeySurvey {
         };
         survey.advance(cx, FIRST_SLICE_NS);
         survey
+    }
+
+    /// Returns the findings so far, and prolongs the survey.
+    pub fn request(&mut self, cx: &Context) -> KeySurveyView {
+        self.wanted_until_ms = cx.now().0 + WANTED_FOR_MS;
+        self.view(cx)
+    }
+
+    /// Runs one slice. False once the survey is no longer wanted.
+    pub fn cycle(&mut self, cx: &Context) -> bool {
+        let (is_wanted, began) = (cx.now().0 <= self.wanted_until_ms, cx.io.nanos());
+        if is_wanted {
+            self.advance(cx, SLICE_NS);
+            cx.io.count_sampling(began);
+        }
+        is_wanted
     }
 
     /// Records a sampled read. Any local replica is good enough to say whether it is a hit.

@@ -103,10 +103,7 @@ pub struct Worker {
     published: shard_totals::Published,
     pub blocking: Blocking,
     pub(super) transactions: Transactions,
-    pub busy_keys: HotKeySampler,
-    key_load: KeyLoadSampler,
-    timed: sampling::TimedRequests,
-    survey: Option<key_survey::KeySurvey>,
+    pub sampler: sampling::Sampler,
     /// Tests switch the fast paths off, and check which plans have run.
     #[cfg(test)]
     pub(crate) paths: Paths,
@@ -182,10 +179,7 @@ impl Worker {
             log_shares: LogShares::default(),
             published: Default::default(),
             feeds: WorkerFeeds::default(),
-            busy_keys: HotKeySampler::new(parts.seed, hash_seed),
-            key_load,
-            timed: Default::default(),
-            survey: None,
+            sampler: sampling::Sampler::new(HotKeySampler::new(parts.seed, hash_seed), key_load),
             #[cfg(test)]
             paths: Paths::All,
             #[cfg(test)]

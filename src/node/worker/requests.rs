@@ -32,7 +32,7 @@ impl Worker {
             (part.requests.iter_mut()).for_each(|it| reader.relocate(&mut it.prepared));
         }
         let (ran, stop) = self.run_until_stop(session, conn, client, part);
-        self.time_part(conn, part, ran);
+        self.sampler.time_part(&self.cx, conn, part, ran);
         let (mut commands, mut writes) = (0, 0);
         for command in part.requests[..ran]
             .iter()
@@ -56,7 +56,7 @@ impl Worker {
         first_steps(part.requests, usize::MAX, |request, step| {
             self.prefetch(session, &mut request.prepared, step);
         });
-        self.sample_part(session, part);
+        self.sampler.sample_part(&self.cx, session, part);
         self.cx.io.client_database = session.database;
         let count = part.requests.len();
         // The requests before this one are known to pass the session's checks.

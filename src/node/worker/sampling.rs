@@ -4,10 +4,14 @@
 use ringfort_commands::{for_each_key, Registered, Session};
 use ringfort_protocol::Args;
 
-use super::Worker;
+use super::key_survey::KeySurvey;
+use crate::api::KeySurveyView;
 use crate::clients::ConnKey;
+use crate::context::Context;
 use crate::dispatch::shared_reads::ReadingThread;
 use crate::metrics::cache_counters::SampledRequest;
+use crate::metrics::hot_keys::HotKeySampler;
+use crate::metrics::key_load::KeyLoadSampler;
 use crate::request::target::{Seq, Waiter};
 use crate::request::PipelinePart;
 use crate::shard::staged::StagedWrites;
@@ -17,9 +21,17 @@ const KEYS_OF_REQUEST_MAX: usize = 16;
 /// Further requests are not timed while this many wait for their replies.
 const TIMED_MAX: usize = 256;
 
+/// Everything that a worker learns from samples of its requests and keys.
+pub struct Sampler {
+    pub busy_keys: HotKeySampler,
+    pub(super) key_load: KeyLoadSampler,
+    timed: TimedRequests,
+    survey: Option<KeySurvey>,
+}
+
 /// The sampled requests whose replies are outstanding.
 #[derive(Default)]
-pub(super) struct TimedRequests {
+struct TimedRequests {
     /// The indexes of the requests that were just picked from a part or from staged writes.
     picked: Vec<(usize, u32)>,
     /// Those of the current part that are timed, with their start in nanoseconds.
@@ -35,20 +47,51 @@ struct TimedRequest {
     end: Seq,
 }
 
-impl Worker {
-    /// Samples the requests of a part that is about to run. [`Worker::time_part`] must follow.
+impl Sampler {
+    pub(super) fn new(busy_keys: HotKeySampler, key_load: KeyLoadSampler) -> Self {
+        Self {
+            busy_keys,
+            key_load,
+            timed: TimedRequests::default(),
+            survey: None,
+        }
+    }
+
+    /// Returns what the survey of keys has found so far, and starts or prolongs it.
+    pub fn survey_keys(&mut self, cx: &Context) -> KeySurveyView {
+        let began = cx.io.nanos();
+        let view = self
+            .survey
+            .get_or_insert_with(|| KeySurvey::start(cx))
+            .request(cx);
+        cx.io.count_sampling(began);
+        view
+    }
+
+    /// Called in every cycle.
+    pub(super) fn advance_survey(&mut self, cx: &Context) {
+        self.survey.take_if(|it| !it.cycle(cx));
+    }
+
+    /// Samples the requests of a part that is about to run. [`Sampler::time_part`] must follow.
     #[inline]
-    pub(super) fn sample_part(&mut self, session: &Session, part: &PipelinePart) {
+    pub(super) fn sample_part(&mut self, cx: &Context, session: &Session, part: &PipelinePart) {
         if self.pick(part.requests.len()) {
-            self.note_part(session, part);
+            self.note_part(cx, session, part);
         }
     }
 
     /// Starts to wait for the replies to the sampled requests among the first `ran` of a part.
     #[inline]
-    pub(super) fn time_part(&mut self, conn: ConnKey, part: &PipelinePart, ran: usize) {
+    pub(super) fn time_part(
+        &mut self,
+        cx: &Context,
+        conn: ConnKey,
+        part: &PipelinePart,
+        ran: usize,
+    ) {
         if !self.timed.starting.is_empty() {
-            self.await_part(conn, part, ran);
+            self.await_part(cx, conn, part, ran);
         }
     }
 
@@ -56,28 +99,29 @@ impl Worker {
     #[cold]
     pub fn sample_reads(
         &mut self,
+        cx: &Context,
         thread: &mut ReadingThread,
         session: &Session,
         part: &PipelinePart,
         ran: usize,
     ) {
         if !thread.draw_sampling_credit(&mut self.busy_keys, ran) && self.pick(ran) {
-            self.note_part(session, part);
+            self.note_part(cx, session, part);
             for (_, request, _) in self.timed.starting.drain(..) {
-                (self.cx.io.stats.cache).count_latency(request, thread.batch_nanos());
+                (cx.io.stats.cache).count_latency(request, thread.batch_nanos());
             }
         }
     }
 
     /// Samples writes that a thread has staged. Their replies must have been reserved.
-    pub(super) fn sample_writes(&mut self, writes: &StagedWrites) {
+    pub(super) fn sample_writes(&mut self, cx: &Context, writes: &StagedWrites) {
         if !self.pick(writes.len()) {
             return;
         }
-        let began_ns = self.cx.io.nanos();
+        let began_ns = cx.io.nanos();
         while let Some((at, weight)) = self.timed.picked.pop() {
             let (write, args) = writes.get(at);
-            let request = self.note(write.command, &args, write.database(), weight);
+            let request = self.note(cx, write.command, &args, write.database(), weight);
             if let Waiter::Client {
                 conn, uses, seq, ..
             } = write.target.waiter
@@ -90,16 +134,16 @@ impl Worker {
                 });
             }
         }
-        self.cx.io.count_sampling(began_ns);
+        cx.io.count_sampling(began_ns);
     }
 
     /// Counts the timed requests whose replies are ready. Call it before replies are sent.
     #[inline]
-    pub(super) fn end_timed_requests(&mut self) {
+    pub(super) fn end_timed_requests(&mut self, cx: &Context) {
         if self.timed.waiting.is_empty() {
             return;
         }
-        let io = &self.cx.io;
+        let io = &cx.io;
         self.timed.waiting.retain(|timed| {
             let Some(outbox) = io.outbox_of(timed.conn) else {
                 return false;
@@ -120,8 +164,8 @@ impl Worker {
     }
 
     #[cold]
-    fn note_part(&mut self, session: &Session, part: &PipelinePart) {
-        let began_ns = self.cx.io.nanos();
+    fn note_part(&mut self, cx: &Context, session: &Session, part: &PipelinePart) {
+        let began_ns = cx.io.nanos();
         // Unauthenticated clients and the node itself do not count.
         let is_client = session.authenticated && !session.is_own;
         while let Some((at, weight)) = self.timed.picked.pop() {
@@ -129,17 +173,24 @@ impl Worker {
                 continue;
             };
             let (bytes, spans) = part.args(at);
-            let request = self.note(command, &Args::new(bytes, spans), session.database, weight);
+            let request = self.note(
+                cx,
+                command,
+                &Args::new(bytes, spans),
+                session.database,
+                weight,
+            );
             // Inside MULTI, the reply only says that the command is queued.
             if command.runs_on_shards && session.queue.is_none() {
-                self.timed.starting.push((at, request, self.cx.io.nanos()));
+                self.timed.starting.push((at, request, cx.io.nanos()));
             }
         }
-        self.cx.io.count_sampling(began_ns);
+        cx.io.count_sampling(began_ns);
     }
 
     fn note(
         &mut self,
+        cx: &Context,
         command: &'static Registered,
         args: &Args,
         database: u16,
@@ -160,18 +211,18 @@ impl Worker {
             let key = args.at(at);
             (self.busy_keys).note_key(key, database, command.is_write, weight);
             if let Some(survey) = self.survey.as_mut().filter(|_| !request.is_write) {
-                survey.note_read(&self.cx, database, key, weight);
+                survey.note_read(cx, database, key, weight);
             }
         });
         request
     }
 
     #[cold]
-    fn await_part(&mut self, conn: ConnKey, part: &PipelinePart, ran: usize) {
+    fn await_part(&mut self, cx: &Context, conn: ConnKey, part: &PipelinePart, ran: usize) {
         // The time that a client chooses to block is not latency.
         let mut commands = (part.requests[..ran].iter()).filter_map(|it| it.prepared.command);
         let blocks = commands.any(|it| it.may_wait || it.full_name.starts_with("wait"));
-        let outbox = self.cx.io.outbox_of(conn).filter(|_| !blocks);
+        let outbox = cx.io.outbox_of(conn).filter(|_| !blocks);
         let end = outbox.map(|outbox| outbox.next_place());
         while let Some((at, request, began_ns)) = self.timed.starting.pop() {
             if let Some(end) = end.filter(|_| at < ran) {
@@ -183,7 +234,7 @@ impl Worker {
                 });
             }
         }
-        self.end_timed_requests();
+        self.end_timed_requests(cx);
     }
 }
 

@@ -211,7 +211,7 @@ impl ThreadTurn {
                     *seq = Seq(first_seqs[(seq.0 >> 32) as usize] + u64::from(seq.0 as u32));
                 }
             });
-            worker.sample_writes(writes);
+            worker.sampler.sample_writes(&worker.cx, writes);
             let (was_idle, count) = (worker.cx.shards[place].is_idle(), writes.len());
             let joins = may_join && worker.accepts_writes_at_once(place, shard);
             if let Some(Some(bytes)) = joins.then(|| worker.cx.shards[place].join(writes)) {

@@ -31,7 +31,7 @@ impl Worker {
         if !self.cx.splitting.is_empty() {
             self.advance_splits();
         }
-        self.end_timed_requests();
+        self.sampler.end_timed_requests(&self.cx);
         let (turn, peers) = (&self.cx.turn, self.peers.as_ref());
         !turn.dirty.is_empty()
             || turn.has_pending_invalidations

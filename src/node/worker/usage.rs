@@ -9,8 +9,9 @@ use ringfort_commands::report::DiskReport;
 use ringfort_settings::Id;
 
 use super::Worker;
+use crate::context::Context;
 use crate::health::low_disk_bytes;
-use crate::memory::eviction::BASE_BYTES;
+use crate::memory::eviction::{Evictor, BASE_BYTES};
 use crate::raft::children::split_progress;
 use crate::shard::Shard;
 use crate::shared::Shared;
@@ -23,39 +24,35 @@ pub struct WorkerUsage {
     split: Option<SplitProgress>,
 }
 
-impl Worker {
-    pub fn usage(&self) -> WorkerUsage {
+impl WorkerUsage {
+    pub fn of(Worker { cx, evictor, .. }: &Worker) -> Self {
         let is_data = |shard: &&Shard| shard.standing.is_held && shard.meta.is_none();
-        let held = self.cx.shards.iter().filter(is_data);
-        WorkerUsage {
+        let held = cx.shards.iter().filter(is_data);
+        Self {
             bytes: held.clone().map(|it| it.databases.bytes() as u64).sum(),
-            split: split_progress(&self.cx),
-            has_log: self.cx.log.wal.is_some(),
-            shards: held.filter_map(|shard| self.usage_of(shard)).collect(),
+            split: split_progress(cx),
+            has_log: cx.log.wal.is_some(),
+            shards: held
+                .filter_map(|shard| Self::of_shard(cx, evictor, shard))
+                .collect(),
         }
     }
 
-    /// Has the node keep this room free for incoming replicas, instead of what it kept before.
-    pub fn reserve_room(&mut self, reservations: Vec<Reservation>) {
-        let now = self.cx.refresh_clock();
-        self.evictor.reserve(reservations, now);
-    }
-
     /// `None` if there is nothing to report.
-    fn usage_of(&self, shard: &Shard) -> Option<ShardUsage> {
+    fn of_shard(cx: &Context, evictor: &Evictor, shard: &Shard) -> Option<ShardUsage> {
         let nothing = ShardUsage {
             shard: shard.replica.shard(),
             ..ShardUsage::default()
         };
         let mut usage = ShardUsage {
-            load: shard.load.load(self.cx.now()),
+            load: shard.load.load(cx.now()),
             ..nothing.clone()
         };
         let keyspaces = (0..=u16::MAX).zip(shard.databases.in_use());
         for (database, keyspace) in keyspaces.filter(|(_, it)| !it.is_empty()) {
-            let evictable_bytes = self.evictor.evictable_bytes_in(database, keyspace);
+            let evictable_bytes = evictor.evictable_bytes_in(database, keyspace);
             usage.evictable_bytes += evictable_bytes;
-            if self.cx.live.quota_bytes_of(database).is_some() {
+            if cx.live.quota_bytes_of(database).is_some() {
                 usage.databases.push(DatabaseBytes {
                     database,
                     bytes: keyspace.bytes() as u64,
@@ -86,4 +83,10 @@ pub fn node_usage(shared: &Shared, parts: Vec<WorkerUsage>, disk: &DiskReport) -
         split: parts.iter().find_map(|part| part.split),
         shards: parts.into_iter().flat_map(|part| part.shards).collect(),
     }
+}
+
+/// Has the node keep this room free for incoming replicas, instead of what it kept before.
+pub fn reserve_room(worker: &mut Worker, reservations: Vec<Reservation>) {
+    let now = worker.cx.refresh_clock();
+    worker.evictor.reserve(reservations, now);
 }

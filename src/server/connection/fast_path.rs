@@ -94,8 +94,14 @@ impl Connection {
                 });
                 // The other requests are sampled on the path that they take.
                 if !thread.skip_sampling(count) {
-                    let mut worker = local.worker.lock();
-                    worker.sample_reads(&mut thread, asking.session, &part, count);
+                    let worker = &mut *local.worker.lock();
+                    worker.sampler.sample_reads(
+                        &worker.cx,
+                        &mut thread,
+                        asking.session,
+                        &part,
+                        count,
+                    );
                 }
             }
             let read_count = count;

@@ -133,7 +133,7 @@ impl ControlPlane {
             }
             Request::Reserve(reservations) => {
                 self.local
-                    .update(|worker| worker.reserve_room(reservations));
+                    .update(|worker| ringfort_node::reserve_room(worker, reservations));
                 Response::Reserve
             }
             Request::Fitness => Response::Fitness(self.shared.fitness()),

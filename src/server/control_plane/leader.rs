@@ -277,7 +277,7 @@ impl ControlPlane {
         if node == self.me() {
             return self
                 .local
-                .update(|worker| worker.reserve_room(reservations));
+                .update(|worker| ringfort_node::reserve_room(worker, reservations));
         }
         let request = ControlRequest::Reserve(reservations);
         if let Err(error) = self.call(node, &request, ORDER_TIMEOUT).await {

@@ -11,7 +11,7 @@ use ringfort_node::membership::view;
 use ringfort_node::metrics::report::ServingState;
 use ringfort_node::os::process;
 use ringfort_node::raft::meta::ReplicaReports;
-use ringfort_node::{node_usage, removal, Worker};
+use ringfort_node::{node_usage, removal, Worker, WorkerUsage};
 use tokio::time::{sleep, timeout};
 
 use super::traffic::{BusyTimes, TrafficMeter};
@@ -32,7 +32,7 @@ impl ControlPlane {
             let query = |it: &mut Worker| {
                 (
                     ReplicaReports::of(&it.cx),
-                    it.usage(),
+                    WorkerUsage::of(it),
                     it.cx.number,
                     worked(),
                 )

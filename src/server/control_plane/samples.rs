@@ -41,7 +41,7 @@ impl ControlPlane {
 
     /// The same for this node's clients.
     pub(super) async fn sample_own_requests(&self, slots: RangeInclusive<u16>) -> Vec<SampledKey> {
-        let samples = self.query_workers(move |there| there.busy_keys.recent_in(&slots));
+        let samples = self.query_workers(move |there| there.sampler.busy_keys.recent_in(&slots));
         samples.await.concat()
     }
 

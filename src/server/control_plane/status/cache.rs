@@ -37,7 +37,9 @@ impl ControlPlane {
     }
 
     pub(crate) async fn own_key_survey(&self) -> KeySurveyView {
-        let workers = self.query_workers(Worker::survey_keys).await;
+        let workers = self
+            .query_workers(|it: &mut Worker| it.sampler.survey_keys(&it.cx))
+            .await;
         KeySurveyView::together(workers, Vec::new())
     }
 

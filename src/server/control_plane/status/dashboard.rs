@@ -74,7 +74,9 @@ impl ControlPlane {
     }
 
     pub(crate) async fn own_activity(&self) -> NodeActivity {
-        let hot_keys = self.query_workers(|there| there.busy_keys.busiest()).await;
+        let hot_keys = self
+            .query_workers(|there| there.sampler.busy_keys.busiest())
+            .await;
         let slow = self
             .shared
             .slow_logs
