@@ -4,6 +4,7 @@
 mod guesses;
 mod hashing;
 mod log_limit;
+mod shared_checks;
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -26,6 +27,7 @@ use crate::os::lock::Lock;
 use guesses::{GuessLimiter, GuessState, GuessedAccount};
 use hashing::HashingThread;
 use log_limit::{FailureLine, FailureLogLimit};
+use shared_checks::SharedChecks;
 
 #[derive(Clone)]
 pub struct LoginAttempt {
@@ -45,6 +47,7 @@ pub struct Logins {
     failure_log: FailureLogLimit,
     certificate_log: FailureLogLimit,
     thread: HashingThread,
+    running: SharedChecks,
     /// The cluster's users are not known yet, so a failure may be spurious and is not logged.
     is_starting: AtomicBool,
 }
@@ -69,6 +72,7 @@ impl Default for Logins {
             failure_log: FailureLogLimit::default(),
             certificate_log: FailureLogLimit::default(),
             thread: HashingThread::default(),
+            running: SharedChecks::default(),
             is_starting: AtomicBool::new(false),
         }
     }
@@ -115,33 +119,34 @@ impl Logins {
     ) -> Result<(), LoginRefusal> {
         let (name, password, from) = (attempt.name, attempt.password, attempt.from);
         let account = self.guesses.account(ip_of(&from), &name);
-        let is_repeated = || {
-            let digest = self.guess_digest(&newest(), &name, &password);
-            self.guesses.state_of(account, &digest).is_some()
-        };
-        let turn = match self.guesses.is_throttled(account, steady_clock()) && !is_repeated() {
-            true => Some(self.guesses.turn(account).await?),
-            false => None,
-        };
         let mut users = newest();
-        let is_right = loop {
-            let is_right = match self.check(&users, account, &name, &password) {
-                Some(is_right) => is_right,
-                None => {
-                    let (logins, users) = (self.clone(), users.clone());
-                    let (name, password) = (name.clone(), password.clone());
-                    let check = move || logins.check_slowly(&users, account, &name, &password);
-                    let checked = self.thread.run(ip_of(&from), check).await;
-                    checked.ok_or(LoginRefusal::TooMany)?
+        let digest = self.guess_digest(&users, &name, &password);
+        let check = async {
+            let is_repeated = self.guesses.state_of(account, &digest).is_some();
+            let mut _turn = None;
+            if self.guesses.is_throttled(account, steady_clock()) && !is_repeated {
+                _turn = Some(self.guesses.turn(account).await?);
+                users = newest();
+            }
+            loop {
+                let is_right = match self.check(&users, account, &name, &password) {
+                    Some(is_right) => is_right,
+                    None => {
+                        let (logins, users) = (self.clone(), users.clone());
+                        let (name, password) = (name.clone(), password.clone());
+                        let check = move || logins.check_slowly(&users, account, &name, &password);
+                        let checked = self.thread.run(ip_of(&from), check).await;
+                        checked.ok_or(LoginRefusal::TooMany)?
+                    }
+                };
+                // The password may have been removed while it was checked.
+                let before = std::mem::replace(&mut users, newest());
+                if !is_right || Arc::ptr_eq(&before, &users) {
+                    return Ok(is_right);
                 }
-            };
-            // The password may have been removed while it was checked.
-            let before = std::mem::replace(&mut users, newest());
-            if !is_right || Arc::ptr_eq(&before, &users) {
-                break is_right;
             }
         };
-        drop(turn);
+        let is_right = self.running.run((ip_of(&from), digest), check).await?;
         let decided = self.decided(is_right, &name, &from);
         if !is_right {
             let delay = self.guesses.error_delay(account, steady_clock());

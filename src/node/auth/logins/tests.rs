@@ -58,6 +58,32 @@ async fn only_the_first_login_with_a_password_takes_time() {
     assert_eq!(now(&changed, "u", "secret"), None);
 }
 
+/// Regression: each login took a place in the hashing queue, and those beyond 1,024 were refused.
+#[tokio::test]
+async fn a_storm_of_identical_logins_is_admitted_although_the_first_client_leaves() {
+    let (logins, known) = (Arc::new(Logins::default()), users("user u on >secret"));
+    logins.users_changed(&known);
+    let (release, released) = std::sync::mpsc::channel::<()>();
+    let other = logins.clone();
+    tokio::spawn(async move { other.beside(move || released.recv()).await });
+    let log_in = |_| {
+        let known = known.clone();
+        tokio::spawn(
+            logins
+                .clone()
+                .decide(move || known.clone(), attempt("u", "secret")),
+        )
+    };
+    let mut storm: Vec<_> = (0..3000).map(log_in).collect();
+    // Tasks run in order, so all logins wait for the busy thread after this one.
+    tokio::spawn(async {}).await.unwrap();
+    storm.remove(0).abort();
+    drop(release);
+    for login in storm {
+        assert_eq!(login.await.unwrap(), Ok(()));
+    }
+}
+
 #[tokio::test]
 async fn a_password_removed_during_its_check_is_rejected() {
     let logins = Arc::new(Logins::default());
