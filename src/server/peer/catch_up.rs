@@ -165,8 +165,8 @@ async fn transfer(state: &CatchUp, wanted: &WantedSnapshot) -> Result<u64, Strin
     let pace = Pace::new(file.bytes());
     let mut offset = 0;
     while offset < file.bytes() {
-        let from = file.clone();
-        let chunk = blocking(move || from.read(offset, CHUNK_BYTES)).await?;
+        let (from, bytes) = (file.clone(), pace.chunk_bytes(local));
+        let chunk = blocking(move || from.read(offset, bytes)).await?;
         let chunk = chunk.map_err(|error| error.to_string())?;
         match stream.send(&chunk).await {
             Ok(()) => {}
@@ -227,6 +227,18 @@ impl Pace {
         Self {
             began: Instant::now(),
             least: MovePace::least(file_bytes),
+        }
+    }
+
+    /// About what may be sent in a second. The pause after more could exceed the receiver's timeout,
+    /// and would not get shorter when the rate recovers.
+    fn chunk_bytes(&self, local: &Local) -> usize {
+        match local.shared.settings.live().move_bytes_per_sec {
+            0 => CHUNK_BYTES,
+            limit => {
+                let rate = (limit as f64 * local.shared.move_pace.share()) as u64;
+                rate.max(self.least).min(CHUNK_BYTES as u64) as usize
+            }
         }
     }
 
