@@ -328,7 +328,7 @@ impl Controller {
             silent_ticks: self.silent(now, since, topology),
             groups,
             held_leaders: self.held.keys().copied().collect(),
-            followers_only: look.far_clocks.clone(),
+            followers_only: look.followers_only.clone(),
             preference: look.preference.clone(),
             usage: measured.usage,
         };

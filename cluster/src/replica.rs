@@ -342,6 +342,11 @@ impl Replica {
         }
     }
 
+    /// Drops the messages that have not been taken yet, as a lossy network would.
+    pub fn discard_messages(&mut self) {
+        self.raw.raft.msgs.clear();
+    }
+
     /// Reports that a message to a replica was lost, so that the leader does not wait for its response.
     pub fn unreachable(&mut self, replica: ReplicaId) {
         if self.solo.is_some() {

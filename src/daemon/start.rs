@@ -359,7 +359,9 @@ async fn join_cluster(
     let keeper = directory.state.clone();
     let (founder, at) = (directory.clone(), startup.clone());
     let found_by = home.clone();
-    let checks_change = directory.changes_durability() && !durability_change::is_forced(startup);
+    let checks_change = directory.changes_durability()
+        && !durability_change::is_forced(startup)
+        && !ringfort_node::planted!(DurabilityChangeUnchecked);
     if checks_change {
         early.waits("checking that the cluster can do without this node's replicas, because its durability changes");
     }

@@ -235,7 +235,11 @@ impl State {
     }
 
     fn room(&self) -> u64 {
-        self.capacity.saturating_sub(self.used())
+        match self.capacity {
+            // Adding up the files is slow.
+            u64::MAX => u64::MAX / 2,
+            capacity => capacity.saturating_sub(self.used()),
+        }
     }
 }
 

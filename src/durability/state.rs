@@ -11,11 +11,14 @@ use ringfort_cluster::heal::meta::{has_newer, newest};
 use ringfort_cluster::topology::{Topology, META_GROUP};
 use ringfort_cluster::{codec, Epoch, NodeId, ReplicaId, ShardId};
 
-use super::disk::{read_full_at, write_all_at, SharedDisk};
+use super::disk::{is_full, read_full_at, write_all_at, SharedDisk};
 use super::marker::DirectoryError;
 
 const NAME: &str = "cluster-state";
 const TEMP_NAME: &str = "cluster-state.tmp";
+/// Holds disk space for the next write. A diskless node needs no other, so it can restart on a full disk.
+const RESERVE_NAME: &str = "cluster-state.reserve";
+const RESERVE_BYTES_MIN: u64 = 64 << 10;
 const MAGIC: [u8; 8] = *b"RINGFCST";
 /// Raised with every format change that an older version cannot read.
 const FORMAT_VERSION: u32 = 1;
@@ -399,15 +402,40 @@ impl StateKeeper {
         let failed = |error| DirectoryError::io("write", &path, error);
         let bytes = state.encode(self.node);
         let bytes = bytes.map_err(|error| failed(io::Error::other(error)))?;
-        let written = self.disk.create(&temp).and_then(|file| {
+        let write = || {
+            let file = self.disk.create(&temp)?;
             write_all_at(&*file, 0, &bytes)?;
             file.sync()
-        });
+        };
+        let reserve = self.dir.join(RESERVE_NAME);
+        let written = match write() {
+            Err(error) if is_full(&error) && self.disk.remove(&reserve).is_ok() => {
+                // A file system may reuse the space only once the removal is durable.
+                self.disk.sync_dir(&self.dir).and_then(|()| write())
+            }
+            written => written,
+        };
         written
             .and_then(|()| self.disk.rename(&temp, &path))
             // The rename is not durable until the directory is synced.
             .and_then(|()| self.disk.sync_dir(&self.dir))
-            .map_err(failed)
+            .map_err(failed)?;
+        if state.in_memory {
+            if let Err(error) = self.reserve_space(&reserve, bytes.len() as u64) {
+                tracing::debug!(%error, "cannot reserve disk space for the cluster state");
+            }
+        }
+        Ok(())
+    }
+
+    /// Reserves room for a state that has grown, or on a full disk as much as is left.
+    fn reserve_space(&self, path: &Path, state_bytes: u64) -> io::Result<()> {
+        let file = self.disk.open(path).or_else(|_| self.disk.create(path))?;
+        let (held, wanted) = (file.len()?, (4 * state_bytes).max(RESERVE_BYTES_MIN));
+        match held < wanted {
+            true => file.allocate(wanted.min(held.saturating_add(self.disk.free(&self.dir)?))),
+            false => Ok(()),
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, Kept> {

@@ -143,6 +143,8 @@ bugs! {
     // Commands that are rewritten.
     /// A batch joins plain and compressed MSETs under the name of its first member.
     BatchTakesFirstName,
+    /// SORT gets the table entry of its read-only form, and keeps its own name.
+    RewriteKeepsName,
 
     // Order.
     /// A read does not wait for an earlier read of its key that is deferred or may be repeated.
@@ -227,12 +229,26 @@ bugs! {
     FailedTransferNotReported,
 
     // The server: control plane, Sentinel and shutdown.
-    /// A node keeps refusing to lead after the controller has stopped taking its clock for wrong.
-    SkewOutlivesMajority,
+    /// The controller offers leaderships to a node that is impaired, and hands them back.
+    ImpairmentIgnored,
+    /// The meta leader takes its own pause for the silence of the other nodes.
+    PauseCountsAsSilence,
+    /// A node gives up its replicas for a change of durability, although groups need them.
+    DurabilityChangeUnchecked,
     /// A cluster without a Sentinel master does not choose one.
     SentinelMasterNotChosen,
     /// A restarted node reports that it has caught up, and the next one stops, before it is refilled.
     RestartIgnoresRefill,
+
+    // Sick nodes.
+    /// A node with a full disk or a bad link keeps its leaderships.
+    ImpairedNodeKeepsLeading,
+    /// The locks of a node that hangs stay until they expire.
+    SilentNodeKeepsLocks,
+    /// Subscribers that have missed messages stay connected.
+    GapNotReported,
+    /// A shard that has restarted empty claims that earlier writes were not applied.
+    ResetForgotten,
 
     // Made by the simulator.
     /// A node that has lost its disk comes back as the founder that it once was.
@@ -265,6 +281,16 @@ impl Bug {
                 | SilentNodeKeepsWaiters
                 | SnapshotToWrongWorker
                 | RestartIgnoresRefill
+                | PauseCountsAsSilence
+                | GapNotReported
+        )
+    }
+
+    /// These lose no data, but make the clients of healthy nodes wait or fail.
+    pub fn is_found_by_single_failures(self) -> bool {
+        matches!(
+            self,
+            Self::ImpairedNodeKeepsLeading | Self::SilentNodeKeepsLocks | Self::ImpairmentIgnored
         )
     }
 
@@ -296,6 +322,16 @@ impl Bug {
                 (plan.kernel.window_bytes, plan.calm_at) = (512, 4 * SECOND);
                 vec![Transfer]
             }
+            DurabilityChangeUnchecked => {
+                (plan.fault_every, plan.downtime_ms_max) = (100 * MILLISECOND, 100);
+                vec![DurabilityChange]
+            }
+            RewriteKeepsName => {
+                (plan.clients, plan.swarm_clients, plan.shards) = (0, 6, 3);
+                (plan.is_strict, plan.think_us) = (true, 10 * MILLISECOND);
+                plan.calm_at = 3 * SECOND;
+                vec![Transfer]
+            }
             StagedWriteOvertaken => {
                 busy(plan);
                 (
@@ -317,10 +353,14 @@ impl Bug {
                 plan.fault_every = 150 * MILLISECOND;
                 vec![LinkReset]
             }
-            SkewOutlivesMajority => {
-                (plan.clients, plan.shards, plan.fault_every) = (0, 3, 3 * SECOND);
-                plan.calm_at = 16 * SECOND;
-                vec![ClockJump]
+            ResetForgotten => {
+                (plan.clients, plan.think_us, plan.keys) = (12, 20 * MILLISECOND, 4);
+                (plan.mode, plan.loses_quorums) = (DurabilityMode::None, true);
+                (plan.first_fault_at, plan.calm_at) = (2 * SECOND, 3 * SECOND);
+                plan.network.delay_us = (4 * MILLISECOND, 12 * MILLISECOND);
+                plan.settings.add("local-reads", &["no"]);
+                plan.settings.add("unavailable-wait-ms", &["5000"]);
+                vec![Absence]
             }
             HandoffLosesRequests => vec![Crash],
             BrokenLinkNotReported => {

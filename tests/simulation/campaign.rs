@@ -28,10 +28,14 @@ impl Kind {
         match self {
             Self::Ordinary => Plan::new(seed, None),
             Self::SingleFailures => Plan::with_single_failures(seed),
+            Self::With(bug) if bug.is_found_by_single_failures() => Plan {
+                bug: Some(bug),
+                ..Plan::with_single_failures(seed)
+            },
             Self::With(bug) => Plan::new(seed, Some(bug)),
             Self::Without(bug) => Plan {
                 bug: None,
-                ..Plan::new(seed, Some(bug))
+                ..Self::With(bug).plan(seed)
             },
         }
     }

@@ -2,6 +2,7 @@
 //! became of each: answered, certainly refused, or unknown. They never repeat a write.
 
 mod commands;
+mod connection;
 mod expiry;
 mod jobs;
 mod ledger;
@@ -24,9 +25,9 @@ use ringfort_cluster::{ShardId, ShardMap};
 
 use crate::cluster::{CACHE_DATABASE, MEMCACHED_PORT, PLAIN_PORT};
 use crate::context::{Context, Event};
-use crate::kernel::SocketId;
 use crate::network::{Owner, Received};
 use crate::plan::{IDLE_PERIOD_US, MILLISECOND, SECOND};
+use connection::Connection;
 use jobs::{JobCall, Jobs};
 use ledger::{Ledger, LedgerCall};
 use monotonic::MonotonicReads;
@@ -146,21 +147,6 @@ struct Client {
     is_done: bool,
 }
 
-struct Connection {
-    id: SocketId,
-    is_memcached: bool,
-    machine: usize,
-    client: usize,
-    input: Vec<u8>,
-    /// Each with the number of replies that it still expects.
-    pending: VecDeque<(usize, Request)>,
-    /// The replies to the first of them so far.
-    replies: Vec<Reply>,
-    answered: usize,
-    /// The highest value of the counter that an increment has returned on this connection.
-    counter: i64,
-}
-
 pub struct Clients {
     rng: SimRng,
     clients: Vec<Client>,
@@ -254,6 +240,7 @@ impl Clients {
                     return;
                 }
                 let is_consumer = self.clients[connection.client].role == Role::Consumer;
+                self.connections[socket].end_wait(context);
                 self.disconnect(socket, context);
                 // Otherwise the socket stays open, and must still get its replies.
                 if is_consumer || self.rng.one_in(2) {
@@ -271,6 +258,9 @@ impl Clients {
                 self.take_replies(socket, context);
             }
             Received::Closed { is_refused } => {
+                context.check_has_failed(self.connections[socket].machine, || {
+                    "closes a connection".into()
+                });
                 let outcome = if is_refused {
                     Outcome::Refused
                 } else {
@@ -295,7 +285,8 @@ impl Clients {
         };
         let next = Event::Client(ClientEvent::Next { client });
         // Clients that kept giving up during a long pause would fill the histories with unknown outcomes.
-        let frozen_us = context.frozen_until.saturating_sub(context.now());
+        let is_frozen = context.now() >= context.frozen_from;
+        let frozen_us = context.frozen_until.saturating_sub(context.now()) * u64::from(is_frozen);
         let pause_us = frozen_us + self.rng.below(think_us) + 1;
         let left_us = IDLE_PERIOD_US - (context.now() + pause_us) % IDLE_PERIOD_US;
         let rests = left_us <= context.plan.idle_us
@@ -454,6 +445,7 @@ impl Clients {
             pending: VecDeque::new(),
             replies: Vec::new(),
             answered: 0,
+            waits_since: None,
             counter: 0,
         });
         self.clients[client].socket = Some(socket);
@@ -477,6 +469,13 @@ impl Clients {
 
     fn send(&mut self, socket: usize, requests: Vec<Request>, context: &mut Context) {
         let (connection, mut bytes) = (&mut self.connections[socket], Vec::new());
+        let blocks = matches!(
+            self.clients[connection.client].role,
+            Role::Consumer | Role::JobTaker(_)
+        );
+        if connection.pending.is_empty() {
+            connection.waits_since = (!blocks).then(|| context.now());
+        }
         for request in requests {
             let (client, machine) = (connection.client, connection.machine);
             context.log(|| {
@@ -499,6 +498,7 @@ impl Clients {
         let input = std::mem::take(&mut self.connections[socket].input);
         let (mut rest, was_waiting) = (&input[..], !self.connections[socket].pending.is_empty());
         while let Some(reply) = self.connections[socket].take_reply(&mut rest) {
+            self.connections[socket].end_wait(context);
             let Connection {
                 pending, replies, ..
             } = &mut self.connections[socket];
@@ -555,14 +555,10 @@ impl Clients {
         if connection.is_memcached {
             context.count("memcached replies", replies.len() as u64);
         }
-        if context.failed.is_some_and(|it| it != connection.machine) {
-            let is_error = |it: &&Reply| it.answered().is_none();
-            let checked = replies.iter().find(is_error).map_or(Ok(()), |error| {
-                Err(format!(
-                    "a machine with a majority answers {request} with {error:?}"
-                ))
+        if let Some(error) = replies.iter().find(|it| it.answered().is_none()) {
+            context.check_has_failed(connection.machine, || {
+                format!("answers {error:?} to {request}")
             });
-            context.check(checked);
         }
         let mut follow_up = None;
         let recorded = match &request.call {
@@ -639,40 +635,6 @@ impl Clients {
         self.registers.check(context)?;
         self.queues.check()?;
         self.ledger.as_ref().map_or(Ok(()), Ledger::check)
-    }
-}
-
-impl Connection {
-    fn take_reply(&self, input: &mut &[u8]) -> Option<Reply> {
-        let command = self.pending.front().map_or("", |it| &it.1.commands[0][0]);
-        match self.is_memcached {
-            true => memcached::take_reply(command, input),
-            false => Reply::take(input),
-        }
-    }
-
-    /// The commands of one connection on one shard take effect in the order in which they were sent.
-    fn record_counter(
-        &mut self,
-        is_increment: bool,
-        outcome: &Outcome,
-        context: &mut Context,
-    ) -> Result<(), String> {
-        let Outcome::Answered(reply) = outcome else {
-            return Ok(());
-        };
-        let value = reply.number().ok_or(replies::UNEXPECTED)?;
-        if value < self.counter + i64::from(is_increment) {
-            let before = self.counter;
-            return Err(format!(
-                "a command has overtaken the INCR that returned {before}"
-            ));
-        }
-        if is_increment {
-            self.counter = value;
-            context.count("increments in order", 1);
-        }
-        Ok(())
     }
 }
 

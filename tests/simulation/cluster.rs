@@ -70,10 +70,10 @@ pub fn network_flags(founders: usize, machine: usize) -> Flags {
 }
 
 /// The command line of a machine's next process.
-pub fn flags(plan: &Plan, machine: usize, rng: &mut SimRng) -> Flags {
+pub fn flags(plan: &Plan, machine: usize, mode: DurabilityMode, rng: &mut SimRng) -> Flags {
     let workers = 1 + rng.index(plan.workers_max);
     let threads_per_worker = 1 + rng.index(plan.threads_per_worker_max);
-    let durability = match plan.mode {
+    let durability = match mode {
         DurabilityMode::Always => "always",
         DurabilityMode::Everysec => "everysec",
         DurabilityMode::None => "none",
@@ -87,7 +87,16 @@ pub fn flags(plan: &Plan, machine: usize, rng: &mut SimRng) -> Flags {
         ("threads", (workers * threads_per_worker).to_string()),
         ("threads-min", threads_per_worker.to_string()),
         ("memcached-port", MEMCACHED_PORT.to_string()),
-        ("auto-split", "no".into()),
+        (
+            "auto-split",
+            if plan.splits_automatically {
+                "yes"
+            } else {
+                "no"
+            }
+            .into(),
+        ),
+        ("replicas", plan.replicas.to_string()),
         ("replace-after", format!("{}s", plan.replace_after_seconds)),
         ("wal-segment-bytes", unscaled(plan.segment_bytes)),
         ("wal-max-bytes", unscaled(plan.log_bytes_max)),
@@ -107,6 +116,9 @@ pub fn flags(plan: &Plan, machine: usize, rng: &mut SimRng) -> Flags {
             "database-maxmemory-policy",
             format!("{CACHE_DATABASE}={policy}"),
         ));
+    }
+    if plan.has_zones {
+        flags.push(("zone", ["a", "b", "c"][machine % 3].into()));
     }
     if plan.is_strict {
         flags.push(("pipeline-order", "strict".to_string()));

@@ -14,6 +14,7 @@ use crate::losses::Losses;
 use crate::network::Traffic;
 use crate::plan::{Fault, Plan};
 use crate::probe::{Probe, RaftFrame};
+use crate::single_failures::Failed;
 use crate::users::UsersEvent;
 
 pub enum Event {
@@ -33,6 +34,9 @@ pub enum Event {
     Tick,
     Client(ClientEvent),
     Users(UsersEvent),
+    Subscribers {
+        client: usize,
+    },
     Start {
         machine: usize,
     },
@@ -73,10 +77,12 @@ pub struct Context {
     pub traffic: Traffic,
     /// By machine: it has no power, so not even its kernel answers.
     pub is_off: Vec<bool>,
-    /// With [`Plan::has_single_failures`], the machine that has failed last.
-    pub failed: Option<usize>,
+    /// With [`Plan::has_single_failures`], the latest one.
+    pub failed: Option<Failed>,
     /// The end of a long pause of all nodes. No other fault begins before it.
     pub frozen_until: Micros,
+    /// Clients go on until then.
+    pub frozen_from: Micros,
     /// When the faults have ended.
     pub calm_since: Option<Micros>,
     /// The first check that has failed.
@@ -102,6 +108,7 @@ impl Context {
             is_off: vec![false; plan.machines()],
             failed: None,
             frozen_until: 0,
+            frozen_from: 0,
             calm_since: None,
             violation: None,
             faults: BTreeMap::new(),

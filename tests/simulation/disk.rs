@@ -19,6 +19,7 @@ pub struct DiskState {
     /// A [`SimDisk`] knows only files.
     folders: Mutex<BTreeSet<PathBuf>>,
     pub write_delay_us: AtomicU64,
+    pub sync_delay_us: AtomicU64,
     /// The current process has got an injected error.
     pub has_failed: AtomicBool,
 }
@@ -123,7 +124,7 @@ impl DiskFile for ProcessFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        kernel::sleep(SYNC_US);
+        kernel::sleep(SYNC_US + self.disk.state.sync_delay_us.load(Relaxed));
         self.disk.call(|_| self.file.sync())
     }
 

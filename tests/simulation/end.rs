@@ -179,12 +179,19 @@ impl Simulation {
             (shard.replica.shard() == group).then(|| (shard.replica.id(), shard.applied().0))
         });
         let replicas: Vec<(ReplicaId, Index)> = replicas.into_iter().flatten().collect();
+        let replicas_wanted = self.context.plan.replicas;
+        // With an even number, one replica is a learner.
+        let voters = if group == META_GROUP {
+            VOTERS
+        } else {
+            (replicas_wanted - 1) | 1
+        };
         let leaders = self.map_replicas(|shard| {
             let leads = shard.replica.shard() == group && shard.leads();
             leads.then(|| {
                 (
                     shard.replica.term(),
-                    unsettled_at(shard, placement, &replicas),
+                    unsettled_at(shard, placement, &replicas, voters),
                 )
             })
         });
@@ -201,6 +208,7 @@ fn unsettled_at(
     leader: &Shard,
     placement: Option<&GroupPlacement>,
     replicas: &[(ReplicaId, Index)],
+    voters: usize,
 ) -> Option<String> {
     let Some(placement) = placement else {
         let is_behind = |(_, at): &&(_, Index)| *at > Index::ZERO && *at != leader.applied().0;
@@ -216,7 +224,8 @@ fn unsettled_at(
     };
     let is_in_place = members == placement.members
         && !members.is_joint()
-        && members.voters.len() == VOTERS
+        && (members.voters.len() == voters
+            || leader.meta.is_some() && members.voters.len() > voters)
         && nodes_of(&members.voters) == placement.wish.voters
         && nodes_of(&members.learners) == placement.wish.learners;
     let report = GroupReport::of(&leader.replica, 0);

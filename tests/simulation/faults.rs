@@ -11,6 +11,7 @@ use crate::bugs::Bug;
 use crate::cluster::machine_of;
 use crate::context::{Context, Event};
 use crate::kernel;
+use crate::node::SimNode;
 use crate::plan::{Fault, MILLISECOND, SECOND};
 use crate::process::Process;
 use crate::simulation::Simulation;
@@ -33,15 +34,12 @@ impl Simulation {
         let fault = context.plan.faults[context.rng.index(context.plan.faults.len())];
         let machine = context.rng.index(self.nodes.len());
         context.log(|| format!("fault: {fault:?} at machine {machine}"));
-        if context.plan.has_single_failures {
-            return self.fail_one_machine(fault, machine);
-        }
         let next = context.rng.below(2 * context.plan.fault_every) + 1;
         context.agenda.after(next, Event::Fault);
-        use Fault::{Crash, LeaderCutOff, LinkReset, Partition, Pause, PowerCut};
+        use Fault::{Absence, Crash, LeaderCutOff, LinkReset, Partition, Pause, PowerCut};
         if matches!(
             fault,
-            Crash | PowerCut | Pause | Partition | LeaderCutOff | LinkReset
+            Crash | PowerCut | Pause | Partition | LeaderCutOff | LinkReset | Absence
         ) && !context.rng.one_in(4)
         {
             let after_entry = context.rng.one_in(2);
@@ -84,21 +82,6 @@ impl Simulation {
         }
     }
 
-    fn fail_one_machine(&mut self, fault: Fault, machine: usize) {
-        let context = &mut self.context;
-        context.agenda.after(context.plan.fault_every, Event::Fault);
-        context.count_fault(fault);
-        context.failed = Some(machine);
-        let longest = context.plan.downtime_ms_max * MILLISECOND;
-        match fault {
-            Fault::Crash => _ = self.crash_and_restart(machine, false),
-            Fault::Pause => {
-                self.nodes[machine].paused_until = context.now() + context.rng.below(longest);
-            }
-            _ => self.set_partition(Shape::Isolated(machine), 0, longest),
-        }
-    }
-
     /// False if the fault is not possible now.
     fn inject(&mut self, fault: Fault, machine: usize) -> bool {
         match fault {
@@ -117,6 +100,8 @@ impl Simulation {
             }
             Fault::Crash => self.crash_and_restart(machine, false),
             Fault::RollingRestart => self.begin_rolling_restart(),
+            Fault::DurabilityChange => self.change_durability(machine),
+            Fault::Absence => self.begin_absence(machine),
             Fault::PowerCut => self.power_cut(machine),
             Fault::GracefulRestart => self.begin_shutdown(machine),
             Fault::FlippedBit => self.flip_bit(machine),
@@ -414,6 +399,24 @@ impl Simulation {
         is_running
     }
 
+    fn begin_absence(&mut self, machine: usize) -> bool {
+        let (now, context) = (self.context.now(), &mut self.context);
+        if context.frozen_until > 0 || !self.nodes[machine].has_caught_up() {
+            return false;
+        }
+        let until = now + context.rng.between(16, 22) * SECOND;
+        context.network.links.set(Shape::Deaf(machine), 0);
+        (self.nodes[machine].paused_until, context.frozen_until) = (until, until);
+        context.plan.calm_at += until - now;
+        context.frozen_from = now + SECOND;
+        let fault = Fault::Partition;
+        context.agenda.at(until, Event::Relief { fault, machine });
+        for machine in (0..self.nodes.len()).filter(|it| *it != machine) {
+            context.agenda.at(now + SECOND, Event::Crash { machine });
+        }
+        true
+    }
+
     fn pause_all(&mut self) -> bool {
         let (now, rng) = (self.context.now(), &mut self.context.rng);
         let mut until = now + rng.between(50, 7000) * MILLISECOND;
@@ -445,7 +448,8 @@ impl Simulation {
             Fault::FailedWrite => disk.fail(DiskCall::Write, rng.below(6), ErrorKind::Other),
             Fault::ShortWrites => disk.set_short_writes(true),
             _ => {
-                node.set_write_delay(MILLISECOND << rng.between(2, 11));
+                let set = [SimNode::set_write_delay, SimNode::set_sync_delay][rng.index(2)];
+                set(node, MILLISECOND << rng.between(2, 11));
                 self.relieve_within(6 * SECOND, fault, machine);
             }
         }
@@ -469,7 +473,7 @@ impl Simulation {
                 context.probe.state().intercepts_raft = false;
             }
             Fault::FullDisk => node.disk.set_capacity(u64::MAX),
-            _ => node.set_write_delay(0),
+            _ => node.end_disk_delays(),
         }
     }
 
@@ -482,7 +486,7 @@ impl Simulation {
         self.relieve(Fault::BadNetwork, 0);
         for node in &mut self.nodes {
             node.disk.set_capacity(u64::MAX);
-            node.set_write_delay(0);
+            node.end_disk_delays();
             node.paused_until = node.paused_until.min(now + SECOND);
         }
         self.context.log(|| "all faults have ended".to_string());

@@ -23,6 +23,8 @@ mod requests;
 mod resets;
 mod scenarios;
 mod simulation;
+mod single_failures;
+mod subscribers;
 mod swarm_settings;
 mod users;
 
@@ -35,7 +37,7 @@ use plan::Fault;
 
 /// Seeds of an ordinary test run.
 const SEEDS: u64 = 44;
-const SINGLE_FAILURE_SEEDS: u64 = 4;
+const SINGLE_FAILURE_SEEDS: u64 = 8;
 /// A campaign stops after this many failures: more would say little more.
 const FAILURES_MAX: usize = 20;
 /// Every deliberate bug must be found within this many seeds.
@@ -85,6 +87,8 @@ const MUST_HAPPEN: &[&str] = &[
     "memcached replies",
     "shards reset",
     "sentinels asked",
+    "messages in order",
+    "durability changes",
 ];
 
 fn number(name: &str) -> Option<u64> {

@@ -38,6 +38,8 @@ pub enum Owner {
     /// With the number of the connection.
     Clients(usize),
     Users,
+    /// With the number of the client.
+    Subscribers(usize),
 }
 
 /// What has arrived at a client's socket.

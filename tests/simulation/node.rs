@@ -24,6 +24,9 @@ pub struct SimNode {
     pub machine: usize,
     pub disk: SimDisk,
     pub clock: Clock,
+    /// The durability of its next process, and the previous one until the node has accepted a change.
+    pub mode: DurabilityMode,
+    pub mode_before: Option<DurabilityMode>,
     /// Counts the disks that it has lost.
     pub generation: u64,
     /// Counts its processes.
@@ -51,6 +54,8 @@ impl SimNode {
                 drift,
                 EPOCH_US + context.rng.below(context.plan.clock_skew_us),
             ),
+            mode: context.plan.mode,
+            mode_before: None,
             generation: 0,
             life: 0,
             boot: 0,
@@ -76,7 +81,7 @@ impl SimNode {
     pub fn start(&mut self, context: &mut Context) {
         if self.process.is_none() && !self.is_gone {
             self.start_with(
-                flags(&context.plan, self.machine, &mut context.rng),
+                flags(&context.plan, self.machine, self.mode, &mut context.rng),
                 context,
             );
         }
@@ -115,9 +120,20 @@ impl SimNode {
         self.disk_state.write_delay_us.store(delay_us, Relaxed);
     }
 
+    pub fn set_sync_delay(&self, delay_us: Micros) {
+        self.disk_state.sync_delay_us.store(delay_us, Relaxed);
+    }
+
+    pub fn end_disk_delays(&self) {
+        self.set_write_delay(0);
+        self.set_sync_delay(0);
+    }
+
     /// Whether it is paused, or has a slow disk.
     pub fn is_stalled(&self, now: Micros) -> bool {
-        self.paused_until > now || self.disk_state.write_delay_us.load(Relaxed) > 0
+        self.paused_until > now
+            || self.disk_state.write_delay_us.load(Relaxed) > 0
+            || self.disk_state.sync_delay_us.load(Relaxed) > 0
     }
 
     pub fn disk_has_failed(&self) -> bool {
@@ -137,7 +153,7 @@ impl SimNode {
             process.kill(context);
         }
         context.is_off[self.machine] |= power_cut;
-        if context.plan.is_cache() {
+        if self.mode_before.unwrap_or(self.mode) == DurabilityMode::None {
             context.losses.loses(self.machine);
         }
         if !power_cut {

@@ -1,5 +1,6 @@
 //! The operator, who adds, removes and replaces nodes, and splits shards.
 
+use ringfort::durability::DurabilityMode;
 use ringfort::node::raft::meta;
 use ringfort_cluster::meta::MetaCommand;
 use ringfort_cluster::sim::Micros;
@@ -9,7 +10,7 @@ use ringfort_cluster::{NodeId, ShardMap, Slot, Topology, SLOTS};
 use crate::cluster::machine_of;
 use crate::context::Event;
 use crate::node::SimNode;
-use crate::plan::{Fault, MILLISECOND, VOTERS};
+use crate::plan::{Fault, MILLISECOND};
 use crate::process::Process;
 use crate::simulation::Simulation;
 
@@ -128,6 +129,29 @@ impl Simulation {
         });
     }
 
+    /// Restarts a node with or without a disk. The operator does not wait for the previous one to
+    /// catch up: a node that still has its files must refuse a change that is not safe.
+    pub fn change_durability(&mut self, machine: usize) -> bool {
+        let is_serving =
+            |it: &SimNode| it.life == 0 || it.process.as_ref().is_some_and(Process::is_serving);
+        let next = match self.nodes[machine].mode {
+            _ if !self.nodes.iter().all(is_serving) || self.elections.last() == Some(&0) => {
+                return false
+            }
+            DurabilityMode::None if !self.may_forget(machine) => return false,
+            DurabilityMode::None => self.context.plan.mode,
+            _ => DurabilityMode::None,
+        };
+        let is_too_early = !self.may_forget(machine);
+        let has_stopped = self.crash_and_restart(machine, false);
+        if has_stopped {
+            self.context.probe.state().oracle.may_restart_meta |= is_too_early;
+            let node = &mut self.nodes[machine];
+            node.mode_before = Some(std::mem::replace(&mut node.mode, next));
+        }
+        has_stopped
+    }
+
     /// Starts a spare machine.
     pub fn join(&mut self, choice: usize) -> bool {
         let plan = &self.context.plan;
@@ -150,7 +174,7 @@ impl Simulation {
             !is_lost && !self.nodes[machine_of(node.id)].is_gone && !self.leaving.contains(&node.id)
         };
         let staying: Vec<NodeId> = topology.staying().filter(stays).map(|it| it.id).collect();
-        if !staying.contains(&id) || staying.len() <= VOTERS {
+        if !staying.contains(&id) || staying.len() <= self.context.plan.replicas {
             return false;
         }
         self.leaving.insert(id);

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hasher};
 
+use ringfort::node::membership::shard_numbers::META_NUMBER;
 use ringfort::node::shard::Shard;
 use ringfort::node::testing::is_persisted;
 use ringfort::store::rdb::put_record;
@@ -35,6 +36,8 @@ pub struct Oracle {
     pub keeps_keys: bool,
     /// Nothing is checked. A shard that restarts empty, for example, uses its terms and indexes again.
     pub is_suspended: bool,
+    /// Voters without a disk restart the meta group if it loses its quorum, and its log begins again.
+    pub may_restart_meta: bool,
     pub violation: Option<String>,
     pub entries: u64,
     pub digests: u64,
@@ -95,7 +98,7 @@ impl Oracle {
 
     /// A replica has applied an entry; `shard` is its state afterwards.
     pub fn applied(&mut self, shard: &Shard, entry: &LogEntry) {
-        if self.is_suspended {
+        if !self.checks_log_of(shard) {
             self.entries += u64::from(shard.leads());
             return;
         }
@@ -140,7 +143,7 @@ impl Oracle {
     pub fn restored(&mut self, shard: &Shard) {
         let key = (shard.id, shard.applied().0);
         // Before its first entry a replica has nothing, or its group's initial state.
-        if key.1 == Index::ZERO {
+        if key.1 == Index::ZERO || !self.checks_log_of(shard) {
             return;
         }
         let digest = digest(shard);
@@ -157,12 +160,16 @@ impl Oracle {
     pub fn check_complete(&mut self, shard: &Shard) {
         let (id, applied) = (shard.id, shard.applied().0);
         let committed = self.committed.get(&id).copied().unwrap_or_default();
-        if applied < committed {
+        if applied < committed && self.checks_log_of(shard) {
             self.fail(format!(
                 "shard {id}: entry {committed} was committed, but the log ends at {applied}"
             ));
         }
         self.restored(shard);
+    }
+
+    fn checks_log_of(&self, shard: &Shard) -> bool {
+        !(self.is_suspended || self.may_restart_meta && shard.id.0 == META_NUMBER)
     }
 
     fn check_stamp(&mut self, shard: ShardId, entry: &LogEntry) {

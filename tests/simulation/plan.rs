@@ -6,9 +6,10 @@ use ringfort_cluster::sim::{Micros, NetworkSettings, SimRng};
 
 use crate::bugs::Bug;
 use crate::kernel::KernelSettings;
+use crate::single_failures::{FAILURES_PER_RUN, INTERVAL_US};
 use crate::swarm_settings::DrawnSettings;
 
-/// Voters of every group.
+/// Voters of a group, unless [`Plan::replicas`] is higher.
 pub const VOTERS: usize = 3;
 pub const MILLISECOND: Micros = 1000;
 pub const SECOND: Micros = 1000 * MILLISECOND;
@@ -46,7 +47,7 @@ pub enum Fault {
     FailedSync,
     FailedWrite,
     ShortWrites,
-    /// Writes take up to seconds.
+    /// Writes or syncs take up to seconds.
     SlowDisk,
     /// The process stands still, often for longer than an election takes.
     Pause,
@@ -70,6 +71,10 @@ pub enum Fault {
     ChangeCutOff,
     /// A shard is split. It is not drawn: see [`Plan::splits`].
     ShardSplit,
+    /// A node restarts with or without a disk. Only some plans have it, and no other restarts.
+    DurabilityChange,
+    /// A machine is suspended, and all others restart before it resumes. See [`Plan::loses_quorums`].
+    Absence,
     /// A spare machine joins the cluster.
     Join,
     /// A node is drained and removed.
@@ -115,6 +120,10 @@ pub struct Plan {
     pub founders: usize,
     /// Machines that may join it.
     pub spares: usize,
+    pub replicas: usize,
+    /// The machines are in three zones.
+    pub has_zones: bool,
+    pub splits_automatically: bool,
     /// Each process draws its number of workers, up to this.
     pub workers_max: usize,
     pub threads_per_worker_max: usize,
@@ -185,6 +194,7 @@ pub struct Plan {
     /// They never leave while they wait.
     pub are_consumers_patient: bool,
     pub has_users: bool,
+    pub has_subscribers: bool,
     /// The eviction policy, if there is a full cache.
     pub cache_policy: Option<&'static str>,
     pub network: NetworkSettings,
@@ -270,6 +280,10 @@ impl Plan {
             has_monotonic_reader: false,
             memcached_clients: [0, 0, 1, 2][rng.index(4)],
             has_sentinel_and_http: rng.one_in(4),
+            replicas: VOTERS,
+            has_zones: false,
+            splits_automatically: false,
+            has_subscribers: false,
             loses_quorums: false,
             pause_ms_max: [2000, 7000][rng.index(2)],
             producer_slowness: [3, 40][rng.index(2)],
@@ -290,10 +304,29 @@ impl Plan {
         }
         match bug.filter(|it| !it.is_found_by_ordinary_plans()) {
             Some(bug) => bug.provoke(&mut plan),
-            None if rng.one_in(3) => plan.make_cache(rng.one_in(3)),
-            None => {}
+            None => plan.draw_deployment(&mut rng),
         }
         plan
+    }
+
+    /// What the plans for deliberate bugs leave at its default.
+    fn draw_deployment(&mut self, rng: &mut SimRng) {
+        use Fault::{DurabilityChange, LinkReset, Pause, Transfer};
+        if rng.one_in(3) {
+            self.make_cache(rng.one_in(3));
+        } else if rng.one_in(10) {
+            self.faults
+                .retain(|it| matches!(it, LinkReset | Pause | Transfer));
+            self.faults.extend([DurabilityChange; 8]);
+            (self.fault_every, self.downtime_ms_max) = (self.fault_every / 4, 200);
+        }
+        if rng.one_in(4) {
+            self.replicas = self.founders;
+        }
+        (self.has_zones, self.has_subscribers) = (rng.one_in(4), rng.one_in(4));
+        // It gives each node four shards, which makes a run much longer. Their empty tables alone
+        // would exceed the quota of the full cache.
+        self.splits_automatically = rng.one_in(12) && self.cache_policy.is_none();
     }
 
     fn make_cache(&mut self, loses_quorums: bool) {
@@ -310,7 +343,7 @@ impl Plan {
         if loses_quorums {
             // A cluster in which most nodes have lost their directories needs an operator.
             self.faults.retain(|it| *it != Wipe);
-            self.faults.extend([Crash, Crash, Pause]);
+            self.faults.extend([Crash, Crash, Pause, Absence, Absence]);
             // Only the string keys and the users are checked across a reset.
             (
                 self.has_transactions,
@@ -331,26 +364,21 @@ impl Plan {
         self.mode == DurabilityMode::None
     }
 
-    /// The same workloads, while one machine after another is killed, paused or cut off. Each is back
-    /// and has caught up before the next one fails.
+    /// The same workloads under the failures of `single_failures.rs`.
     pub fn with_single_failures(seed: u64) -> Self {
         let plan = Self::new(seed, None);
         Self {
             has_single_failures: true,
             loses_quorums: false,
-            faults: vec![Fault::Crash, Fault::Pause, Fault::Partition],
-            fault_every: 6 * SECOND,
+            faults: Vec::new(),
             // Every replica must have started.
             first_fault_at: 3 * SECOND,
-            calm_at: 16 * SECOND,
-            downtime_ms_max: 3000,
+            calm_at: FAILURES_PER_RUN * INTERVAL_US + SECOND,
             // A node with a skewed clock does not campaign, which is a second failure.
             clock_skew_us: plan.clock_skew_us.min(100 * MILLISECOND),
             spares: 0,
             replace_after_seconds: 300,
             cuts_changes: false,
-            // Such a machine keeps its leaderships for longer than commands wait.
-            pauses_only_workers: false,
             cache_policy: None,
             has_users: false,
             think_us: plan.think_us / 2,
@@ -383,6 +411,7 @@ impl Plan {
             has_false_alarms: false,
             pauses_only_workers: false,
             has_users: false,
+            has_subscribers: false,
             swarm_clients: 0,
             ..Self::new(seed, None)
         }

@@ -12,5 +12,6 @@ mod leader_placement;
 mod one_shard;
 mod script_cache;
 mod self_healing;
+mod sick_nodes;
 mod split_clients;
 mod support;

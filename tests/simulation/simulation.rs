@@ -18,6 +18,7 @@ use crate::plan::{Plan, MILLISECOND, SECOND, TICK_US};
 use crate::probe::Note;
 use crate::process::Process;
 use crate::resets::Resets;
+use crate::subscribers::Subscribers;
 use crate::users::Users;
 
 /// Twice as long as a leader may serve the waiters of a silent node.
@@ -29,6 +30,7 @@ pub struct Simulation {
     pub nodes: Vec<SimNode>,
     pub clients: Clients,
     pub users: Users,
+    subscribers: Subscribers,
     /// Nodes that were told to leave.
     pub leaving: BTreeSet<NodeId>,
     /// The machine that a rolling restart has reached, and the number of the process that it has stopped.
@@ -62,6 +64,7 @@ impl Simulation {
             nodes,
             clients: Clients::new(&mut context),
             users: Users::new(&mut context),
+            subscribers: Subscribers::new(&mut context),
             leaving: BTreeSet::new(),
             rolling: None,
             ambush: None,
@@ -140,6 +143,7 @@ impl Simulation {
             Event::Tick => self.tick(),
             Event::Client(event) => self.clients.handle(event, &mut self.context),
             Event::Users(event) => self.users.handle(event, &mut self.context),
+            Event::Subscribers { client } => self.subscribers.act(client, &mut self.context),
             Event::Start { machine } => self.nodes[machine].start(&mut self.context),
             Event::Rebuild { machine } => self.rebuild(machine),
             Event::Operate => self.operate(),
@@ -153,6 +157,7 @@ impl Simulation {
             Event::FinalReads => self.clients.begin_final_reads(&mut self.context),
             Event::End => self.end_if_settled(),
             _ if is_calm => {}
+            Event::Fault if self.context.plan.has_single_failures => self.fail_one_machine(),
             Event::Fault => self.inject_fault(),
             Event::Crash { machine } => _ = self.crash_and_restart(machine, false),
             Event::CutOff { machine } => self.cut_off(machine),
@@ -195,6 +200,10 @@ impl Simulation {
             Note::Loaded(shared) => {
                 node.process.as_mut().expect("it has just run").shared = Some(shared);
                 node.is_damaged = false;
+                if node.mode_before.take().is_some() {
+                    context.count("durability changes", 1);
+                    context.losses.loses(machine);
+                }
             }
             Note::OrderBegun(order) => self.cut_during_change(machine, &order),
             Note::Intercepted(frame) => {
@@ -221,6 +230,10 @@ impl Simulation {
             };
             match owner {
                 Owner::Clients(number) => self.clients.receive(number, received, &mut self.context),
+                Owner::Subscribers(client) => {
+                    self.subscribers
+                        .receive(client, received, &mut self.context)
+                }
                 Owner::Users => self.users.receive(socket, received, &mut self.context),
             }
         }
@@ -277,6 +290,13 @@ impl Simulation {
             }
             Exit::Stopped if was_asked => {
                 self.context.count("clean stops", 1);
+                self.crash_and_restart(machine, false);
+            }
+            Exit::Failed(why)
+                if node.mode_before.is_some() && why.starts_with("durability: cannot change") =>
+            {
+                node.mode = node.mode_before.take().expect("it was just checked");
+                self.context.count("durability changes refused", 1);
                 self.crash_and_restart(machine, false);
             }
             Exit::Failed(_) if node.is_damaged => {

@@ -11,6 +11,10 @@ const DRAWN: &[(&str, &[&str])] = &[
     ("close-on-unknown", &["yes", "no"]),
     ("unavailable-wait-ms", &["200", "2000", "5000"]),
     ("leaders-follow-writes", &["yes", "no"]),
+    ("leader-zone", &["", "", "", "a"]),
+    ("weight", &["50", "100", "200"]),
+    ("shard-max-bytes", &["1mb", "1gb"]),
+    ("hot-shard-ops", &["10", "2500"]),
     ("snapshot-send-bytes-per-sec", &["1mb", "256mb"]),
     ("move-bytes-per-sec", &["0", "16kb", "64mb"]),
     ("slowlog-log-slower-than", &["-1", "0", "10000"]),
@@ -47,7 +51,7 @@ const NOT_DRAWN: &[(&str, &str)] = &[
         "dir shards databases durability workers threads wal-segment-bytes wal-max-bytes \
          snapshot-slice-us database-maxmemory database-maxmemory-policy pipeline-order \
          accept-data-loss threads-min profile replace-after reset-lost-shards-after maxmemory-policy \
-         join bootstrap-expect sentinel-port http-port",
+         join bootstrap-expect sentinel-port http-port replicas zone auto-split",
     ),
     (
         "it names an address or a secret, of which each node has one",
@@ -73,10 +77,6 @@ const NOT_DRAWN: &[(&str, &str)] = &[
         "it refuses or disconnects clients at a limit, which the workloads do not expect",
         "maxclients timeout proto-max-bulk-len client-query-buffer-limit client-output-buffer-limit \
          metrics-auth admin-scope",
-    ),
-    (
-        "it changes the placement, which the final checks do not expect",
-        "replicas zone weight leader-zone auto-split shard-max-bytes hot-shard-ops",
     ),
     (
         "it needs the allocator of the real program",

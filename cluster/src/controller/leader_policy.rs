@@ -33,6 +33,7 @@ pub struct LeaderReasons {
 #[derive(Debug, Default)]
 pub(super) struct PolicyState {
     policy: LeaderPolicy,
+    impaired: BTreeSet<NodeId>,
     pub tracker: WriterTracker,
     /// As of the last tick.
     pub preference: LeaderPreference,
@@ -43,6 +44,20 @@ impl Controller {
     /// Applies from the next tick on.
     pub fn set_leader_policy(&mut self, policy: LeaderPolicy) {
         self.leaders.policy = policy;
+    }
+
+    /// Sets the nodes that report an impairment, and would hand any leadership back.
+    pub fn set_impaired(&mut self, nodes: BTreeSet<NodeId>) {
+        self.leaders.impaired = nodes;
+    }
+
+    /// The nodes that should not lead.
+    pub(super) fn followers_only(&self, topology: &Topology, now: Monotonic) -> BTreeSet<NodeId> {
+        let all = &self.far_clocks(topology, now) | &self.leaders.impaired;
+        match topology.staying().all(|it| all.contains(&it.id)) {
+            true => self.leaders.impaired.clone(),
+            false => all,
+        }
     }
 
     /// Records the traffic that came with a node's latest report. Call it after [`Controller::heard`].
@@ -63,10 +78,10 @@ impl Controller {
             true => self.leaders.policy.clone(),
             false => LeaderPolicy::default(),
         };
-        let far_clocks = self.far_clocks(topology, now);
+        let unfit = self.followers_only(topology, now);
         let live = self.reports.iter().filter(|(_, it)| self.is_fresh(it, now));
         let traffic = ClusterTraffic::new(live.clone().map(|(id, it)| (*id, it.traffic)).collect());
-        let is_fit = |it: &&Node| !it.draining && !it.suspect && !far_clocks.contains(&it.id);
+        let is_fit = |it: &&Node| !it.draining && !it.suspect && !unfit.contains(&it.id);
         let fit = live
             .filter(|(_, it)| !it.report.load.refuses_writes)
             .filter_map(|(id, _)| topology.nodes.get(id))

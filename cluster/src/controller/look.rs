@@ -20,7 +20,7 @@ pub(super) struct Look {
     alive: BTreeSet<NodeId>,
     given_up: BTreeSet<NodeId>,
     held: BTreeSet<ShardId>,
-    pub far_clocks: BTreeSet<NodeId>,
+    pub followers_only: BTreeSet<NodeId>,
     pub preference: LeaderPreference,
     is_rebalancing: bool,
 }
@@ -51,7 +51,7 @@ impl Controller {
             alive: counted_on(topology, &observed, limits),
             given_up: given_up(topology, &observed, limits),
             held: self.held.keys().copied().collect(),
-            far_clocks: self.far_clocks(topology, now),
+            followers_only: self.followers_only(topology, now),
             preference: self.leaders.preference.clone(),
             is_rebalancing: self.rebalancing.is_some(),
         }

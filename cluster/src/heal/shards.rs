@@ -64,8 +64,14 @@ impl ShardResets {
     /// For a node that has become the leader of the meta group.
     #[must_use]
     pub fn new(now: Monotonic) -> Self {
+        Self::with_clock(ObservedClock::new(now, STEP_US_MAX), now)
+    }
+
+    /// Like [`ShardResets::new`], with a clock that has started at `now`.
+    #[must_use]
+    pub fn with_clock(clock: ObservedClock, now: Monotonic) -> Self {
         Self {
-            clock: ObservedClock::new(now, STEP_US_MAX),
+            clock,
             since: now,
             check_ins: BTreeMap::new(),
             leaderless: BTreeMap::new(),

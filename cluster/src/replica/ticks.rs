@@ -12,8 +12,9 @@ const CANDIDACY_TICKS_MIN: usize = 2;
 /// Exclusive upper bound on the jitter during a fast failover, in which candidates already have a fixed order.
 const LITTLE_TICKS: usize = 3;
 
-/// The additional ticks that a replica waits if it should leave the leadership to others.
-const STAND_BACK_TICKS: usize = 20;
+/// The additional ticks that a replica waits if it should leave the leadership to others: more than any jitter. It
+/// may be the only one that can win, and commands must not wait two seconds then.
+const STAND_BACK_TICKS: usize = 8;
 
 /// In a new group the other voters leave the first election to the voter with the lowest id for this many ticks.
 const FIRST_ELECTION_TICKS: usize = 60;
@@ -80,7 +81,7 @@ impl Jitter {
 
 impl Replica {
     /// Sets whether this replica lets others be elected first. It still campaigns if there is no leader after an extra
-    /// second.
+    /// 400 ms.
     pub fn stand_back(&mut self, stands_back: bool) {
         self.jitter.stands_back = stands_back;
     }

@@ -93,7 +93,12 @@ pub(super) fn render(cluster: &ClusterView, paint: Paint) -> String {
         count(cluster.epoch),
         counted(cluster.nodes.len() as u64, "node", "nodes"),
         counted(cluster.shards.into(), "shard", "shards"),
-        counted(cluster.replicas.into(), "replica", "replicas"),
+        // The setting is only a target while there are fewer nodes.
+        counted(
+            u64::from(cluster.replicas).min(cluster.nodes.len() as u64),
+            "replica",
+            "replicas"
+        ),
         count(ops),
     );
     text.push_str(&shards_line(cluster, paint));

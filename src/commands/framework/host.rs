@@ -170,9 +170,14 @@ pub trait Host {
     /// The number of names with subscribers.
     fn count_topics(&self, reach: ClientReach, topic: Topic) -> u64;
 
-    /// The address of the master that Sentinel reports, if this node has a Sentinel port and is not that master.
-    fn sentinel_master(&self, _is_tls: bool) -> Option<(String, u16)> {
+    /// The master that Sentinel reports, if this node has a Sentinel port and does not act as that master.
+    fn sentinel_master(&self, _is_tls: bool) -> Option<FollowedServer> {
         None
+    }
+
+    /// The replicas that Sentinel lists as up, if this node is its master.
+    fn sentinel_replicas(&self, _is_tls: bool) -> Vec<MirrorReport> {
+        Vec::new()
     }
 
     /// The server that this node replicates from, if any (REPLICAOF).

@@ -4,8 +4,23 @@
 
 use std::collections::HashSet;
 
+use ringfort_protocol::Args;
+
 use super::listing::lists_keys;
 use crate::registry;
+
+/// Longer scripts are not analyzed for each call.
+const CONFINED_BYTES_MAX: usize = 4 << 10;
+/// With these words, a script can reach `redis` or `KEYS` without naming them, or rebind a name in an expression.
+const UNCHECKED_WORDS: [&[u8]; 7] = [
+    b"function",
+    b"getfenv",
+    b"setfenv",
+    b"load",
+    b"loadstring",
+    b"keys",
+    b"debug",
+];
 
 /// A lexical token of a script.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -156,6 +171,17 @@ pub fn names_its_keys(body: &[u8]) -> bool {
     let Some(tokens) = tokens(body) else {
         return false;
     };
+    // Only as a parameter does `keys` hold the declared keys. It is also the usual name for the result of SMEMBERS.
+    let assigns_keys = |it: &[Token]| {
+        matches!(
+            it,
+            [Token::Word(b"keys"), Token::Sign(b'=')]
+                | [Token::Word(b"local"), Token::Word(b"keys")]
+        )
+    };
+    if tokens.windows(2).any(assigns_keys) {
+        return false;
+    }
     let names = names_of_keys(&tokens);
     let is_key = |expression: &&[Token]| {
         is_of_keys(expression) || matches!(expression, [Token::Word(name)] if names.contains(name))
@@ -191,9 +217,84 @@ pub fn names_its_keys(body: &[u8]) -> bool {
     })
 }
 
+/// Whether a call of EVAL or of a variant certainly touches no other keys than it declares. Locks rely on this, so it
+/// accepts fewer scripts than [`names_its_keys`].
+pub fn is_confined_to_its_keys(call: &Args) -> bool {
+    let names = ["EVAL", "EVAL_RO", "RF.EVAL", "RF.EVAL_RO"];
+    names
+        .iter()
+        .any(|it| call.at(0).eq_ignore_ascii_case(it.as_bytes()))
+        && call.get(1).is_some_and(is_confined)
+}
+
+fn is_confined(body: &[u8]) -> bool {
+    use Token::{Sign, Text, Word};
+    // In Lua, a carriage return alone also ends a comment.
+    let is_plain = body.len() <= CONFINED_BYTES_MAX
+        && !body.windows(2).any(|it| it[0] == b'\r' && it[1] != b'\n');
+    let Some(tokens) = (is_plain && names_its_keys(body))
+        .then(|| tokens(body))
+        .flatten()
+    else {
+        return false;
+    };
+    let (names, mut depth) = (names_of_keys(&tokens), 0);
+    (0..tokens.len()).all(|at| {
+        let before = tokens[..at].last();
+        depth += i32::from(tokens[at] == Sign(b'(')) - i32::from(tokens[at] == Sign(b')'));
+        let is_read = depth > 0 || before == Some(&Sign(b'='));
+        match tokens[at..] {
+            // `_G` and `_VERSION`.
+            [Word([b'_', _, ..]), ..] => false,
+            [Word(word), ..] if UNCHECKED_WORDS.contains(&word) => false,
+            [Word(b"KEYS"), Sign(b'['), ..] => is_read,
+            [Word(b"KEYS"), ..] => before == Some(&Sign(b'#')),
+            [Word(b"call" | b"pcall"), Sign(b'('), Text(name), ..] => registry().find(name).is_some_and(|it| {
+                it.full_name == "time" || !it.command.keys.is_empty() && it.command.more_keys.is_none()
+            }),
+            [Word(name), ref rest @ ..] if names.contains(name) && !is_read => matches!(
+                rest,
+                [Sign(b'='), Word(b"KEYS"), Sign(b'['), _, Sign(b']'), Word(next), ..] if !matches!(*next, b"and" | b"or")
+            ),
+            _ => true,
+        }
+    })
+}
+
 #[cfg(test)]
 mod tests {
-    use super::names_its_keys;
+    use super::{is_confined, names_its_keys};
+
+    #[test]
+    fn a_script_is_confined_only_if_nothing_can_change_its_keys() {
+        for confined in [
+            "return redis.call('INCR', KEYS[1])",
+            "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) end",
+            "local key = KEYS[1] local now = redis.call('time') return redis.call('set', key, now[1])",
+            "for i = 1, #KEYS do redis.call('del', KEYS[i]) end",
+        ] {
+            assert!(is_confined(confined.as_bytes()), "{confined}");
+        }
+        for start in [
+            "KEYS[1] = 'x'",
+            "local t = KEYS t[1] = 'x'",
+            "table.insert(KEYS, 1, 'x')",
+            "local KEYS = ARGV",
+            "local keys = ARGV redis.call('get', keys[1])",
+            "local k = KEYS[1] and 'x' redis.call('get', k)",
+            "local k = KEYS[1] local k, j = 'x', 1 redis.call('get', k)",
+            "local k = KEYS[1] pcall(function(k) redis.call('get', k) end, 'x')",
+            "_G['redis'].call('get', 'x')",
+            "loadstring(ARGV[1])()",
+            "redis.call('\\103et', 'x')",
+            "redis.call('flushdb')",
+            "redis.call('sort', KEYS[1], KEYS[2], KEYS[3])",
+            "-- \rredis.call('get', 'x')\n",
+        ] {
+            let script = format!("{start} return redis.call('get', KEYS[1])");
+            assert!(!is_confined(script.as_bytes()), "{script}");
+        }
+    }
 
     #[test]
     fn what_a_text_shows_of_its_keys() {
@@ -222,6 +323,7 @@ mod tests {
             "return redis['call']('GET', 'x')",
             "return redis.call('KEYS', '*')",
             "return redis.call('DBSIZE')",
+            "local keys = redis.call('smembers', KEYS[1]) for _, key in ipairs(keys) do redis.call('del', key) end",
             "return 'redis.call(",
         ] {
             let is_whole = other.ends_with("KEYS[1]");

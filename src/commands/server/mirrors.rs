@@ -5,6 +5,7 @@ use ringfort_protocol::Reply;
 
 use crate::framework::host::Pending;
 use crate::framework::spec::{Arg, Arity, Command, CommandFamily, Flags, Run};
+use crate::report::MirrorReport;
 use crate::{Call, CommandError, CommandResult, Host, Session};
 
 const FOR_MIRRORS: Command = Command {
@@ -48,19 +49,32 @@ pub static COMMANDS: &[Command] = &[
 ];
 
 /// Writes the ROLE reply of a node that is not a replica.
-pub fn put_master_role(host: &dyn Host, reply: &mut Reply) {
+pub fn put_master_role(session: &Session, host: &dyn Host, reply: &mut Reply) {
     let mirrors = host.mirrors();
     reply.array(3);
     reply.bulk(b"master");
     // Each external replica has its own stream. Show the most recent one.
     reply.int(mirrors.last().map_or(0, |mirror| mirror.offset as i64));
-    let online = mirrors.iter().filter(|mirror| mirror.is_online);
+    let listed = listed_replicas(&mirrors, session, host);
+    let online = listed.iter().filter(|mirror| mirror.is_online);
     reply.array(online.clone().count());
     for mirror in online {
         reply.array(3);
         reply.bulk(mirror.host.as_bytes());
         reply.bulk_int(mirror.port.into());
         reply.bulk_int(mirror.acknowledged as i64);
+    }
+}
+
+/// The replicas in ROLE and INFO: the external ones, and then those that Sentinel lists.
+pub fn listed_replicas(
+    external: &[MirrorReport],
+    session: &Session,
+    host: &dyn Host,
+) -> Vec<MirrorReport> {
+    match session.is_cluster {
+        true => external.to_vec(),
+        false => [external, &host.sentinel_replicas(session.is_tls)].concat(),
     }
 }
 

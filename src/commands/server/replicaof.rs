@@ -50,18 +50,9 @@ pub fn followed(session: &Session, host: &dyn Host) -> Option<FollowedServer> {
     if session.is_cluster {
         return None;
     }
-    host.followed().or_else(|| {
-        // Sentinel clients check that a node has the role under which it was listed.
-        let (host, port) = host.sentinel_master(session.is_tls)?;
-        Some(FollowedServer {
-            host,
-            port,
-            link: FollowedLink::Connected,
-            offset: Some(0),
-            heard_seconds: Some(0),
-            ..FollowedServer::default()
-        })
-    })
+    // Sentinel clients check that a node has the role under which it was listed.
+    host.followed()
+        .or_else(|| host.sentinel_master(session.is_tls))
 }
 
 pub fn replicaof(
@@ -94,7 +85,7 @@ pub fn replicaof(
 
 pub fn role(session: &mut Session, host: &dyn Host, _: &Call, reply: &mut Reply) -> CommandResult {
     let Some(server) = followed(session, host) else {
-        put_master_role(host, reply);
+        put_master_role(session, host, reply);
         return Ok(());
     };
     reply.array(5);

@@ -177,6 +177,12 @@ impl Client {
         self.session.locked().is_cluster
     }
 
+    /// Whether it is an ordinary client of the plain port, to which a sentinel may have sent it.
+    pub fn may_use_sentinel(&self) -> bool {
+        let it = self.session.locked();
+        !(it.is_cluster || it.is_items || it.is_own || it.is_by_http || it.mirror.is_some())
+    }
+
     pub fn set_closing(&self) {
         self.closing.store(true, Relaxed);
     }

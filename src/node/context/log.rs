@@ -2,9 +2,19 @@
 
 use std::sync::mpsc::Receiver;
 
+use ringfort_cluster::Monotonic;
 use ringfort_durability::wal::{LongWalRecord, Wal, WalError};
 
+use crate::membership::impairment::{DelayBudget, Impairment, RECOVERY_US};
+use crate::os::clock::monotonic_clock;
 use crate::reply::io::Message;
+use crate::state::NodeState;
+
+/// A write is slow if it takes this much longer than its size explains.
+const SLOW_US_MIN: u64 = 100_000;
+const EXPECTED_BYTES_PER_US: u64 = 20;
+/// The disk is slow once such delays add up to this.
+const DELAYS_US_MAX: u64 = 400_000;
 
 pub struct WorkerLog {
     pub wal: Option<Wal>,
@@ -16,6 +26,9 @@ pub struct WorkerLog {
     pub(crate) async_write: Option<Box<AsyncWrite>>,
     /// Whether there is disk space for entries from leaders.
     pub may_follow: bool,
+    delays: DelayBudget,
+    /// Until then all records are written in the background, so that the worker keeps forwarding.
+    pub(crate) slow_until: Monotonic,
 }
 
 impl WorkerLog {
@@ -26,6 +39,28 @@ impl WorkerLog {
             write_error: None,
             async_write: None,
             may_follow: true,
+            delays: DelayBudget::default(),
+            slow_until: Monotonic::ZERO,
+        }
+    }
+
+    /// Records how long replicas have waited for a record.
+    #[inline]
+    pub(crate) fn note_duration(&mut self, node: &NodeState, bytes: usize, nanos: u64) {
+        let delay_us = (nanos / 1000).saturating_sub(bytes as u64 / EXPECTED_BYTES_PER_US);
+        if delay_us >= SLOW_US_MIN {
+            self.note_delay(node, delay_us);
+        }
+    }
+
+    #[cold]
+    fn note_delay(&mut self, node: &NodeState, delay_us: u64) {
+        let now = monotonic_clock();
+        if self.delays.is_spent_by(delay_us, DELAYS_US_MAX, now) {
+            node.impairments.note(Impairment::SlowDisk, now);
+            if node.yields_for().is_some() {
+                self.slow_until = now.plus_us(RECOVERY_US);
+            }
         }
     }
 
@@ -47,6 +82,7 @@ pub(crate) struct AsyncWrite {
     pub ended: Receiver<Written>,
     /// A reading of `ReplyRouter::ticks`.
     pub begun: u64,
+    pub bytes: usize,
     /// Messages to process once it is written.
     pub then: Vec<Message>,
 }

@@ -21,7 +21,7 @@ use crate::membership::view::ViewReader;
 use crate::os::clock::{monotonic_clock, wall_ahead_ms};
 use crate::reply::io::ReplyRouter;
 use crate::request::reader::RequestReader;
-use crate::request::target::{ConnKey, ReplyTo};
+use crate::request::target::{ConnKey, ReplyTo, Waiter};
 use crate::shard::Shard;
 use crate::state::NodeState;
 use active::ActiveShards;
@@ -233,7 +233,15 @@ impl Context {
     pub fn complete_error(&mut self, target: ReplyTo, text: &str) {
         let mut out = Vec::new();
         Reply::new(&mut out, target.proto).error(text);
-        self.io.stats.error_reply(&out[1..]);
+        let reaches_client = match target.waiter {
+            // A transaction counts its own outcome.
+            Waiter::Transaction { .. } | Waiter::Settlement(_) | Waiter::Eviction => false,
+            Waiter::Blocked(_) | Waiter::Awaited { .. } => !text.starts_with("TRYAGAIN"),
+            waiter => !waiter.is_nobody(),
+        };
+        if reaches_client {
+            self.io.stats.error_reply(&out[1..]);
+        }
         self.io.complete(target, &out);
     }
 

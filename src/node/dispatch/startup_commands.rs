@@ -135,7 +135,8 @@ impl EarlyCommands {
         }
         let is_queued =
             session.queue.is_some() && !["quit", "reset"].contains(&&*command.full_name);
-        if is_queued || !is_early(command, self.allowed) {
+        // A Sentinel port passes on only commands that it supports.
+        if is_queued || !session.is_sentinel && !is_early(command, self.allowed) {
             return EarlyOutcome::Later;
         }
         let call = Call {

@@ -15,6 +15,7 @@
 //! eviction  16 u8 | length u32 | see `memory/eviction/message.rs`
 //! slow      17 u8 | request u64 | length u32 | `TimedCommand`s in bincode
 //! denial    18 u8 | 25 bytes | 2 x ( length u32 | bytes ), see `scripting/denial_wire.rs`
+//! condition 19 u8 | length u32 | a `ConditionReport` in bincode, from semantics version 9 on
 //! ```
 //!
 //! Numbers are little-endian. `eviction` and `denial` and records 7 and 8 exist from semantics
@@ -60,6 +61,7 @@ const RESTART: u8 = 10;
 const EVICTION: u8 = 16;
 const SLOW: u8 = 17;
 pub const DENIAL: u8 = 18;
+const CONDITION: u8 = 19;
 const UNTOUCHED: u8 = 1;
 const ARGS_MAX: usize = 1 << 20;
 
@@ -109,6 +111,7 @@ pub enum ForwardRecord<'a> {
     Notifications(&'a [u8]),
     Eviction(&'a [u8]),
     Denial(&'a [u8]),
+    Condition(&'a [u8]),
 }
 
 #[derive(Debug, PartialEq)]
@@ -274,6 +277,11 @@ pub fn put_eviction(out: &mut Vec<u8>, message: &[u8]) {
     put_sized(out, message);
 }
 
+pub fn put_condition(out: &mut Vec<u8>, report: &[u8]) {
+    out.push(CONDITION);
+    put_sized(out, report);
+}
+
 /// Starts a frame of notifications.
 pub fn put_notifications(out: &mut Vec<u8>) {
     out.push(NOTIFICATIONS);
@@ -335,6 +343,7 @@ fn take_record<'a>(kind: u8, bytes: &mut &'a [u8]) -> Option<ForwardRecord<'a>> 
             commands: take_sized(bytes)?,
         },
         EVICTION => ForwardRecord::Eviction(take_sized(bytes)?),
+        CONDITION => ForwardRecord::Condition(take_sized(bytes)?),
         DENIAL => {
             let start = *bytes;
             take_array::<25>(bytes)?;

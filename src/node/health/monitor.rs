@@ -11,6 +11,7 @@ use time::OffsetDateTime;
 use super::log::ProblemLog;
 use super::sample::HealthSample;
 use crate::api::{NodeProblem, Severity};
+use crate::membership::impairment::Impairment;
 use crate::metrics::worker_health::{ErrorCounts, ServerError};
 use crate::state::NodeState;
 
@@ -27,6 +28,8 @@ pub mod kind {
     pub const NO_LEADER: &str = "no_leader";
     /// Only ever a warning, so it is not a label.
     pub const NOEVICTION: &str = "noeviction_may_restart_empty";
+    /// Also only a warning: other nodes do its work.
+    pub const IMPAIRED: &str = "impaired";
     /// Only in the report for `status`, because clients are not affected. Not a label either.
     pub const REFILLING: &str = "refilling";
 
@@ -166,6 +169,7 @@ impl HealthMonitor {
         problems.extend(self.of_error_replies());
         problems.extend(self.of_cluster(sample));
         problems.extend(of_noeviction(sample));
+        problems.extend(sample.yields_for.map(of_impairment));
         problems
     }
 
@@ -343,6 +347,15 @@ impl HealthMonitor {
         }
         problems
     }
+}
+
+fn of_impairment(impairment: Impairment) -> NodeProblem {
+    let cause = format!(
+        "leaves its leaderships to other nodes because {}",
+        impairment.cause()
+    );
+    let advice = "Its log has the details. It takes them back after 10 s without a symptom.";
+    problem(kind::IMPAIRED, Severity::Warning, cause, advice)
 }
 
 /// Data that must not be evicted is usually stored nowhere else.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use ringfort_commands::scripting::busy::LongScript;
 use ringfort_settings::{Durability, MaxmemoryPolicy};
 
+use crate::membership::impairment::Impairment;
 use crate::metrics::report::DiskReport;
 use crate::metrics::worker_health::ErrorCounts;
 use crate::os::process;
@@ -36,6 +37,8 @@ pub(super) struct HealthSample {
     /// Why the log takes no writes.
     pub write_error: Option<String>,
     pub is_replication_paused: bool,
+    /// Why the node leaves its leaderships to others.
+    pub yields_for: Option<Impairment>,
     pub disk: DiskReport,
     pub maxclients: u32,
     pub shards_without_leader: usize,
@@ -77,6 +80,7 @@ impl HealthSample {
             resets_lost_shards: live.reset_lost_shards_after_seconds > 0 && view.nodes().len() > 1,
             write_error: shared.lifecycle.write_error(),
             is_replication_paused: shared.stats.max(|it| &it.health.replication_paused) > 0,
+            yields_for: shared.yields_for(),
             disk: process::disk(&startup.dir),
             maxclients: live.maxclients,
             shards_without_leader: shared.serving.without_leader(),

@@ -65,7 +65,6 @@ fn only_the_servers_own_errors_are_counted() {
     ] {
         stats.error_reply(text.as_bytes());
     }
-    stats.internal_error(b"TRYAGAIN a step of a transaction");
     assert_eq!(HealthSample::of(&shared).errors, [0; 7]);
     let own = [
         crate::txn::multi::OOM.as_bytes(),

@@ -1,5 +1,6 @@
 //! Implements [`Host`], through which connection and server commands reach the node.
 
+mod sentinel;
 mod users;
 
 use std::cell::RefCell;
@@ -59,6 +60,7 @@ impl NodeHost {
                 trackers: shared.trackers.clone(),
                 event_setting: shared.events.clone(),
                 pubsub: PubSub::new(worker, shared.interests.clone()),
+                gaps: Default::default(),
                 caches: Caches::new(worker, shared.trackers.clone(), shared.clients.clone()),
             },
             shared,
@@ -274,7 +276,10 @@ impl Host for NodeHost {
     }
 
     fn track(&self, session: &Session) {
-        self.notifier.caches.track(session);
+        // A Sentinel connection reads no keys.
+        if !session.is_sentinel {
+            self.notifier.caches.track(session);
+        }
     }
 
     fn publish(&self, reach: ClientReach, topic: Topic, channel: &[u8], message: &[u8]) -> u64 {
@@ -293,10 +298,12 @@ impl Host for NodeHost {
         self.shared.interests.count(reach, topic)
     }
 
-    fn sentinel_master(&self, is_tls: bool) -> Option<(String, u16)> {
-        let roster = self.shared.roster();
-        let master = roster.master().filter(|_| roster.own().is_some())?;
-        (master.id != self.shared.node_id()).then(|| master.address(is_tls))
+    fn sentinel_master(&self, is_tls: bool) -> Option<FollowedServer> {
+        sentinel::master(&self.shared, is_tls)
+    }
+
+    fn sentinel_replicas(&self, is_tls: bool) -> Vec<MirrorReport> {
+        sentinel::replicas(&self.shared, is_tls)
     }
 
     fn followed(&self) -> Option<FollowedServer> {

@@ -64,8 +64,8 @@ impl ClockCheck {
         self.is_pending.store(is_pending, Release);
     }
 
-    /// Records that no majority agrees on a time. The controller then gives this node leaderships, so
-    /// it must stop handing them back. One such reading is usual after a change of the meta leader.
+    /// Records that no majority agrees on a time. The earlier verdict then no longer holds.
+    /// One such reading is usual after a change of the meta leader.
     pub fn found_no_majority(&self) {
         let readings = self.inconclusive_readings.fetch_add(1, Relaxed);
         if readings > 0 && self.is_skewed.swap(false, Relaxed) {

@@ -9,6 +9,8 @@ use super::shard_numbers::ShardTable;
 pub struct Leadership {
     roles: ShardTable<Role>,
     is_distributed: AtomicBool,
+    /// The disk keeps all replicas of this node behind their leaders.
+    is_lagging: AtomicBool,
 }
 
 #[derive(Default)]
@@ -37,6 +39,16 @@ impl Leadership {
         self.roles
             .get(shard)
             .is_some_and(|it| it.is_held.load(Relaxed))
+    }
+
+    /// Whether a transaction should take its values from that replica. It holds its locks while the
+    /// replica catches up.
+    pub fn holds_current(&self, shard: u16) -> bool {
+        self.holds(shard) && (!self.is_lagging.load(Relaxed) || self.leads(shard))
+    }
+
+    pub fn set_lagging(&self, is_lagging: bool) {
+        self.is_lagging.store(is_lagging, Relaxed);
     }
 
     pub fn set_holds(&self, shard: u16, is_held: bool) {

@@ -2,6 +2,7 @@
 
 pub mod attributes;
 pub mod clock_check;
+pub mod impairment;
 pub(crate) mod leadership;
 pub mod own_address;
 pub mod script_generation;

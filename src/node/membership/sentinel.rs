@@ -147,6 +147,8 @@ pub enum Fitness {
     Leaderless,
     /// It fails `/readyz`, or has no Sentinel port.
     Unfit,
+    /// It serves, but another node would do better. Sent only from semantics version 9 on.
+    Impaired,
 }
 
 /// The results of this node's probes.

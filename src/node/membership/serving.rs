@@ -45,9 +45,9 @@ impl Readiness {
         self.last().map_or(0, |last| last.without_leader)
     }
 
-    /// Whether most shards have no reachable leader, however briefly.
-    pub fn is_in_outage(&self) -> bool {
-        self.last().is_some_and(|last| last.outage_since.is_some())
+    /// For how long most shards have had no reachable leader.
+    pub fn outage(&self) -> Option<Duration> {
+        Some((*self.last())?.outage_since?.elapsed())
     }
 
     /// Why the node is not ready: most shards have had no leader for longer than commands wait.

@@ -133,6 +133,9 @@ impl TopologyCell {
     /// The epoch in which a shard last restarted empty; zero if it never has.
     #[inline]
     pub fn restarted_at(&self, shard: u16) -> Epoch {
+        if planted!(ResetForgotten) {
+            return Epoch::ZERO;
+        }
         let epoch = self.restarts.get(shard);
         Epoch(epoch.map_or(0, |it| it.load(Ordering::Acquire)))
     }

@@ -243,7 +243,6 @@ mod tests {
         worker.count_lookups(3, (90, 10));
         worker.error_reply_in(3, b"WRONGTYPE no");
         worker.error_reply(b"ERR Protocol error");
-        worker.internal_error(b"TRYAGAIN not seen by a client");
         let write = SampledRequest {
             database: 3,
             is_write: true,

@@ -131,7 +131,12 @@ impl Slow {
     /// address and name.
     pub fn record(&self, timed: TimedCommand, client: (&str, &[u8])) {
         self.note_latency(&timed);
-        if timed.nanos >= self.logged_from_ns() && !timed.arguments.is_empty() {
+        // No client has sent an internal command.
+        let is_shown = timed
+            .arguments
+            .first()
+            .is_some_and(|name| !name.starts_with(b"RF."));
+        if timed.nanos >= self.logged_from_ns() && is_shown {
             let (at_seconds, us) = (wall_clock().0 / 1000, timed.nanos / 1_000);
             let mut slowlog = self.logs.slowlog.locked();
             slowlog.record(timed.arguments, at_seconds, us, client, self.len_max);

@@ -285,20 +285,14 @@ impl WorkerStats {
     pub fn error_reply(&self, text: &[u8]) {
         self.health.count_reply(text);
         self.client_errors.add(1);
-        self.internal_error(text);
+        let kind = text.split(|b| *b == b' ').next().unwrap_or_default();
+        self.count_errors(&String::from_utf8_lossy(kind), 1);
     }
 
     /// Counts an error reply to a command in this database.
     pub fn error_reply_in(&self, database: u16, text: &[u8]) {
         self.cache.count_error(database);
         self.error_reply(text);
-    }
-
-    /// An internal command has failed. No client sees this reply, so it says nothing about the
-    /// node's health.
-    pub fn internal_error(&self, text: &[u8]) {
-        let kind = text.split(|b| *b == b' ').next().unwrap_or_default();
-        self.count_errors(&String::from_utf8_lossy(kind), 1);
     }
 
     fn count_errors(&self, kind: &str, replies: u64) {

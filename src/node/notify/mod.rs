@@ -5,11 +5,13 @@
 
 pub(crate) mod event_setting;
 pub(crate) mod events;
+pub(crate) mod gaps;
 pub(crate) mod monitor;
 pub(crate) mod pubsub;
 pub(crate) mod tracking;
 pub(crate) mod wire;
 
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
 use ringfort_cluster::NodeId;
@@ -21,6 +23,7 @@ use crate::peer::PeerWorker;
 use crate::reply::io::{ChangedBy, Message, Published};
 use crate::request::caller::Caller;
 use crate::request::target::{ConnKey, ReplyTo};
+use gaps::{Gap, Gaps, Receiver, GAPS_SINCE};
 use pubsub::{PubSub, PubsubAction};
 use tracking::{Caches, KeyChanges, TrackingAction};
 use wire::NotifyRecord;
@@ -34,6 +37,7 @@ pub trait NotifyHost: Dispatcher {
 pub struct Notifier {
     pub pubsub: PubSub,
     pub caches: Caches,
+    pub gaps: Gaps,
     // Shared with the other workers.
     pub interests: Arc<pubsub::interests::Interests>,
     pub trackers: Arc<tracking::Trackers>,
@@ -89,23 +93,8 @@ fn run_pubsub_action(worker: &mut impl NotifyHost, action: PubsubAction) {
             broadcast(links, &NotifyRecord::Interest(topic, &name, subscribers));
         }
         PubsubAction::Barrier(node, id) => send(&mut links, node, &NotifyRecord::Barrier(id)),
-        PubsubAction::ToNode(node, published) => {
-            let record =
-                NotifyRecord::Message(published.topic, published.channel(), published.message());
-            if !links
-                .peers
-                .is_some_and(|peers| peers.push_message(node, &record))
-            {
-                count_dropped(links.cx);
-            }
-        }
-        PubsubAction::ToWorker(to, published) => {
-            let (cx, to) = (links.cx, usize::from(to));
-            match cx.shared.inboxes[to].takes_message(published.cost()) {
-                true => cx.io.outgoing[to].push(Message::Published(published)),
-                false => count_dropped(cx),
-            }
-        }
+        PubsubAction::ToNode(node, published) => pass_on(worker, Receiver::Node(node), published),
+        PubsubAction::ToWorker(to, published) => pass_on(worker, Receiver::Worker(to), published),
         PubsubAction::Deliver(published) => notifier.deliver(links.cx, &published),
         PubsubAction::Confirm((target, reply)) => links.cx.io.complete(target, &reply),
         PubsubAction::PassAck { to, id, node } if to < links.cx.reader.workers => {
@@ -117,6 +106,98 @@ fn run_pubsub_action(worker: &mut impl NotifyHost, action: PubsubAction) {
         PubsubAction::PassAck { .. } => {} // The ID is invalid.
         PubsubAction::InvalidateAll => notifier.caches.invalidate_all(&links.cx.io),
     }
+}
+
+/// Sends a message to another node or worker, or drops it if that is too far behind.
+fn pass_on(worker: &mut impl NotifyHost, to: Receiver, published: Arc<Published>) {
+    let may_send = report_gap(worker, to);
+    let (notifier, LinkContext { cx, peers }) = worker.notifier();
+    let (topic, channel) = (published.topic, published.channel());
+    match to {
+        Receiver::Node(node) if may_send => {
+            let record = NotifyRecord::Message(topic, channel, published.message());
+            if peers.is_some_and(|peers| peers.push_message(node, &record)) {
+                return;
+            }
+        }
+        Receiver::Worker(to)
+            if may_send && cx.shared.inboxes[usize::from(to)].takes_message(published.cost()) =>
+        {
+            return cx.io.outgoing[usize::from(to)].push(Message::Published(published));
+        }
+        _ => {}
+    }
+    notifier.gaps.note_dropped(to, topic, channel);
+    count_dropped(cx);
+}
+
+/// Reports the gaps of all receivers that have caught up. To be called in every cycle.
+pub(crate) fn report_gaps(worker: &mut impl NotifyHost) {
+    for to in Vec::from_iter(worker.notifier().0.gaps.0.keys().copied()) {
+        report_gap(worker, to);
+    }
+}
+
+/// Tells a receiver what it has missed. False if there is such a gap, and it cannot be told yet.
+#[inline]
+fn report_gap(worker: &mut impl NotifyHost, to: Receiver) -> bool {
+    let (notifier, mut links) = worker.notifier();
+    let Entry::Occupied(gap) = notifier.gaps.0.entry(to) else {
+        return true;
+    };
+    let node = match to {
+        Receiver::Node(node) => node,
+        Receiver::Worker(to) if links.cx.shared.inboxes[usize::from(to)].takes_message(0) => {
+            let gap = gap.remove();
+            worker.task(to, move |there| disconnect_subscribers(there, &gap));
+            return true;
+        }
+        Receiver::Worker(_) => return false,
+    };
+    let topology = &links.cx.shared.topology;
+    if topology.semantics() < GAPS_SINCE
+        || !topology.current().nodes.contains_key(&node)
+        || planted!(GapNotReported)
+    {
+        gap.remove();
+        return true;
+    }
+    // Until its subscriptions are known again, it would miss further messages.
+    let is_back = notifier
+        .interests
+        .knows_all_of(node, links.cx.shared.links.workers_of(node));
+    if !is_back || !links.to(node).is_some_and(|it| it.has_room(node)) {
+        return false;
+    }
+    match gap.remove() {
+        Gap::All if !notifier.pubsub.has_published.get() => {}
+        Gap::All => send(&mut links, node, &NotifyRecord::MissedAll),
+        Gap::Channels(channels) => {
+            for (topic, channel) in channels {
+                send(&mut links, node, &NotifyRecord::Missed(topic, &channel));
+            }
+        }
+    }
+    true
+}
+
+/// Closes the connections of this worker that have missed messages, so that they resubscribe.
+pub(crate) fn disconnect_subscribers(worker: &mut impl NotifyHost, gap: &Gap) {
+    let (notifier, links) = worker.notifier();
+    let affected = notifier.pubsub.affected_by(gap);
+    if !affected.is_empty() {
+        let clients = affected.len();
+        tracing::warn!(
+            clients,
+            "subscribers may have missed messages; disconnecting them"
+        );
+    }
+    for (client, conn) in affected {
+        // It must get no later message before it is closed.
+        notifier.pubsub.unsubscribe_all(client);
+        links.cx.io.hang_up(conn);
+    }
+    run_actions(worker);
 }
 
 fn send(links: &mut LinkContext, node: NodeId, record: &NotifyRecord) {
@@ -228,6 +309,7 @@ pub(crate) fn resync(worker: &mut impl NotifyHost, node: NodeId) {
 pub(crate) fn on_node_lost(worker: &mut impl NotifyHost, node: NodeId) {
     let (notifier, links) = worker.notifier();
     notifier.pubsub.on_node_lost(node);
+    notifier.gaps.0.insert(Receiver::Node(node), Gap::All);
     notifier.caches.invalidate_all(&links.cx.io);
     run_actions(worker);
 }
@@ -244,6 +326,7 @@ pub(crate) fn receive(worker: &mut impl NotifyHost, from: PeerWorker, mut bytes:
                 interests,
                 trackers,
                 event_setting,
+                ..
             },
             mut links,
         ) = worker.notifier();
@@ -271,6 +354,13 @@ pub(crate) fn receive(worker: &mut impl NotifyHost, from: PeerWorker, mut bytes:
             Some(NotifyRecord::Message(topic, channel, message)) => {
                 pubsub.on_remote_message(topic, channel, message);
             }
+            Some(NotifyRecord::Missed(topic, channel)) => {
+                let gap = Gap::Channels(vec![(topic, channel.into())]);
+                worker.task_everywhere(move |there| disconnect_subscribers(there, &gap));
+            }
+            Some(NotifyRecord::MissedAll) => {
+                worker.task_everywhere(|there| disconnect_subscribers(there, &Gap::All));
+            }
             Some(NotifyRecord::Barrier(id)) => {
                 send(&mut links, from.node, &NotifyRecord::BarrierAck(id));
             }
@@ -279,6 +369,7 @@ pub(crate) fn receive(worker: &mut impl NotifyHost, from: PeerWorker, mut bytes:
         run_actions(worker);
     }
     worker.notifier().0.caches.report_locally(changes);
+    report_gap(worker, Receiver::Node(from.node));
     run_actions(worker);
     is_valid
 }

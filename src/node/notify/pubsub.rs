@@ -5,7 +5,8 @@
 //! Each worker announces its subscriptions in order over its own links, and resends all of them
 //! after a reconnect. SUBSCRIBE is answered once the reachable nodes have acknowledged a barrier,
 //! so every later message arrives, whichever node publishes it. A publisher's messages take one
-//! path and keep their order. Delivery is at most once: a broken link loses those in flight.
+//! path and keep their order. Delivery is at most once: subscribers that may have missed a message
+//! are disconnected (`gaps.rs`).
 //!
 //! [`PubSub`] does no I/O; it emits [`PubsubAction`]s.
 
@@ -23,6 +24,7 @@ use ringfort_cluster::{Monotonic, NodeId};
 use ringfort_commands::{ClientReach, Session, Topic};
 use ringfort_protocol::Proto;
 
+use super::gaps::Gap;
 use super::wire::NotifyRecord;
 use crate::forward::wire::{id_of_worker, worker_of_id};
 use crate::reply::io::Published;
@@ -103,6 +105,8 @@ pub struct PubSub {
     subscribers: RefCell<Subscribers>,
     /// The current command has subscribed, so its reply must wait for a barrier.
     pub(super) has_new_subscriber: Cell<bool>,
+    /// Otherwise no subscriber can have missed a message of this worker.
+    pub(super) has_published: Cell<bool>,
     barriers_sent: u64,
     confirmations: Confirmations,
     actions: RefCell<VecDeque<PubsubAction>>,
@@ -115,6 +119,7 @@ impl PubSub {
             interests,
             subscribers: RefCell::default(),
             has_new_subscriber: Cell::new(false),
+            has_published: Cell::new(false),
             barriers_sent: 0,
             confirmations: Confirmations::default(),
             actions: RefCell::default(),
@@ -245,6 +250,7 @@ impl PubSub {
 
     /// See [`ringfort_commands::Host::publish`].
     pub fn publish(&self, reach: ClientReach, topic: Topic, channel: &[u8], message: &[u8]) -> u64 {
+        self.has_published.set(true);
         let to = self.interests.destinations(topic, channel);
         if !to.is_empty() {
             let published = Arc::new(Published::new(topic, channel, message));
@@ -273,6 +279,11 @@ impl PubSub {
                 false => PubsubAction::ToWorker(worker, published.clone()),
             });
         }
+    }
+
+    /// The clients that subscribe to a channel of the gap.
+    pub(super) fn affected_by(&self, gap: &Gap) -> Vec<(u64, ConnKey)> {
+        self.subscribers.borrow().affected_by(gap)
     }
 
     /// See [`Subscribers::deliver`].

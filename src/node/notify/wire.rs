@@ -10,6 +10,8 @@
 //! changed      7 u8 | by u64 | length u32 | key      by: the receiver's request ID, or 0
 //! all changed  8 u8                        any key may have changed
 //! events       9 u8 | since u64 | kinds u32          notify-keyspace-events
+//! missed      10 u8 | topic u8 | length u32 | channel    messages were dropped
+//! missed all  11 u8                        any message may be lost
 //! ```
 //!
 //! Numbers are little-endian. Topics: 0 channel, 1 pattern, 2 shard channel, 3 MONITOR (no name).
@@ -29,6 +31,8 @@ const TRACKS: u8 = 6;
 const CHANGED: u8 = 7;
 const ALL_CHANGED: u8 = GapMarker::AllChanged as u8;
 const EVENT_SETTING: u8 = 9;
+const MISSED: u8 = 10;
+const MISSED_ALL: u8 = 11;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NotifyRecord<'a> {
@@ -46,12 +50,16 @@ pub enum NotifyRecord<'a> {
     },
     AllChanged,
     EventSetting(EventSetting),
+    Missed(Topic, &'a [u8]),
+    MissedAll,
 }
 
 impl Notification for NotifyRecord<'_> {
     fn payload_bytes(&self) -> usize {
         match self {
-            Self::Interest(_, text, _) | Self::Changed { key: text, .. } => text.len(),
+            Self::Interest(_, text, _)
+            | Self::Missed(_, text)
+            | Self::Changed { key: text, .. } => text.len(),
             Self::Message(_, channel, message) => channel.len() + message.len(),
             _ => 0,
         }
@@ -85,6 +93,11 @@ impl Notification for NotifyRecord<'_> {
                 put_number(CHANGED, by);
                 put_sized(out, key);
             }
+            Self::Missed(topic, channel) => {
+                out.extend([MISSED, topic as u8]);
+                put_sized(out, channel);
+            }
+            Self::MissedAll => out.push(MISSED_ALL),
             Self::AllChanged => out.push(ALL_CHANGED),
             Self::EventSetting(EventSetting { since, kinds }) => {
                 put_number(EVENT_SETTING, since);
@@ -113,6 +126,8 @@ pub fn take<'a>(bytes: &mut &'a [u8]) -> Option<NotifyRecord<'a>> {
             by: u64::from_le_bytes(take_array(bytes)?),
             key: take_sized(bytes)?,
         },
+        MISSED => NotifyRecord::Missed(take_topic(bytes)?, take_sized(bytes)?),
+        MISSED_ALL => NotifyRecord::MissedAll,
         ALL_CHANGED => NotifyRecord::AllChanged,
         EVENT_SETTING => NotifyRecord::EventSetting(EventSetting {
             since: u64::from_le_bytes(take_array(bytes)?),

@@ -1,5 +1,5 @@
 //! Leadership transfers: of all groups before a shutdown (so that none waits for an election
-//! timeout) or while the node's clock is skewed, and of one group on the controller's order.
+//! timeout) or while the node is impaired, and of one group on the controller's order.
 //!
 //! A group first drains its in-flight entries, so that every waiting client gets a reply. New
 //! commands wait for the next leader. The server decides when a shutdown starts and times out.
@@ -16,6 +16,9 @@ use crate::shard::standing::{GroupStanding, Ordered};
 /// How long an ordered transfer waits for the group to drain before it is abandoned. Together with
 /// the transfer's own timeout, this is less than the time that commands wait for a leader.
 const DRAIN_US_MAX: u64 = 500_000;
+
+/// A leader on a slow disk abdicates if a write keeps it waiting for this long.
+const STUCK_WRITE_NS: u64 = 100_000_000;
 
 impl Ordered {
     /// Whether the transfer has completed, failed or timed out. `term` is the term in which this
@@ -37,7 +40,7 @@ impl Ordered {
 impl GroupStanding {
     /// Whether the replica refuses commands because it is giving up leadership.
     pub(super) fn is_handing_over(&self) -> bool {
-        self.is_leaving || self.ordered.is_some()
+        self.is_leaving || self.has_abdicated || self.ordered.is_some()
     }
 }
 
@@ -46,8 +49,8 @@ impl GroupStanding {
 pub(super) struct Handover {
     /// A tick has marked the groups that are to be transferred.
     has_started: bool,
-    /// The cause is clock skew, not a shutdown: the handover ends when the clock is corrected.
-    is_for_clock_skew: bool,
+    /// Otherwise the cause is an impairment, with which the handover ends.
+    is_for_shutdown: bool,
     /// The number of groups transferred to each node.
     transferred: BTreeMap<NodeId, usize>,
 }
@@ -55,7 +58,7 @@ pub(super) struct Handover {
 impl RaftDriver {
     /// From the next tick on, transfers every leadership for which another voter has caught up.
     pub fn start_handover(&mut self) {
-        self.handover.get_or_insert_default().is_for_clock_skew = false;
+        self.handover.get_or_insert_default().is_for_shutdown = true;
     }
 
     /// The number of groups transferred so far.
@@ -81,34 +84,94 @@ pub fn groups_remaining(host: &mut impl RaftHost) -> usize {
 /// Starts, continues or ends the handover of all groups. Runs before the replicas tick.
 pub(crate) fn tick(host: &mut impl RaftHost) {
     let RaftParts { raft, cx, .. } = host.raft_parts();
-    let (is_skewed, places) = (cx.shared.clock_check.is_far(), 0..cx.shards.len());
-    if is_skewed && raft.handover.is_none() {
-        raft.handover.get_or_insert_default().is_for_clock_skew = true;
+    let (yields, places) = (raft.conditions.yields_for.is_some(), 0..cx.shards.len());
+    if yields {
+        raft.handover.get_or_insert_default();
     }
     let Some(handover) = &mut raft.handover else {
         return;
     };
-    if handover.is_for_clock_skew && !is_skewed {
+    if !handover.is_for_shutdown && !yields {
         raft.handover = None;
         return places.for_each(|place| set_leaving(host, place, false));
     }
-    handover.has_started = true;
-    // Propose the current turn before the replicas start to refuse commands.
-    host.flush();
+    handover.has_started = handover.is_for_shutdown;
+    // Propose the current turn before the replicas start to refuse commands. An impaired node leaves
+    // those commands to the next leader, because its disk may be the cause.
+    if handover.is_for_shutdown {
+        host.flush();
+    }
+    let cx = host.cx();
+    let is_log_stuck = cx.monotonic() < cx.log.slow_until
+        && (cx.log.async_write.as_ref()).is_some_and(|it| {
+            cx.io.ticks.delta_as_nanos(it.begun, cx.io.ticks.raw()) > STUCK_WRITE_NS
+        });
     for place in places {
         let parts = host.raft_parts();
         let shard = &parts.cx.shards[place];
         if !is_replicated(shard) {
             continue;
         }
+        let (was_leaving, is_writing) = (shard.standing.is_leaving, shard.replica.is_writing());
         let is_leaving = match shard.leader_node() {
-            None => shard.standing.is_leaving,
+            None => was_leaving,
             Some(leader) if leader != parts.cx.shared.node_id() => false,
-            Some(_) if shard.replica.transferring_to().is_some() => true,
+            Some(_)
+                if shard.standing.has_abdicated || shard.replica.transferring_to().is_some() =>
+            {
+                true
+            }
+            Some(_) if is_writing && is_log_stuck && has_quorum_of_others(&parts, place) => {
+                abdicate(parts, place);
+                true
+            }
+            // During a write it can neither log its clock nor see how far its followers are.
+            Some(_) if is_writing => was_leaving,
             Some(_) => successor(&parts, place).is_some(),
         };
-        set_leaving(host, place, is_leaving);
+        if is_leaving || was_leaving {
+            set_leaving(host, place, is_leaving);
+        }
     }
+}
+
+/// A transfer waits for several writes. A leader whose disk is too slow for that falls silent for the
+/// rest of its term instead, and its followers replace it as if it had crashed.
+fn abdicate(parts: RaftParts, place: usize) {
+    parts.cx.shards[place].standing.has_abdicated = true;
+    parts.raft.supports.end_all();
+}
+
+/// Whether the healthy voters on other nodes can elect a leader by themselves.
+fn has_quorum_of_others(parts: &RaftParts, place: usize) -> bool {
+    let (shard, transport) = (&parts.cx.shards[place], parts.transport.as_deref());
+    let nodes = shard
+        .membership
+        .voters
+        .iter()
+        .filter_map(|id| shard.node_of(*id));
+    let healthy = nodes.filter(|&node| {
+        transport.is_some_and(|it| it.is_connected(node))
+            && parts.raft.conditions.is_better_off(node)
+            && !parts.raft.conditions.unsteady.contains(&node)
+    });
+    shard.membership.outgoing.is_empty() && healthy.count() > shard.membership.voters.len() / 2
+}
+
+/// The log has no room for the turn of the shard at `place`. Returns whether another replica takes
+/// over, in which case the turn's commands are held for it.
+#[cold]
+pub(crate) fn leave_full_log(host: &mut impl RaftHost, place: usize) -> bool {
+    let parts = host.raft_parts();
+    parts.raft.conditions.refresh(parts.cx);
+    let can_leave = parts.raft.conditions.yields_for.is_some()
+        && parts.cx.shards[place].standing.leads
+        && successor(&parts, place).is_some();
+    if can_leave {
+        parts.raft.handover.get_or_insert_default();
+        set_leaving(host, place, true);
+    }
+    can_leave
 }
 
 fn set_leaving(host: &mut impl RaftHost, place: usize, is_leaving: bool) {
@@ -123,7 +186,12 @@ pub(super) fn accept_order(
     order: &Order,
     to: ReplicaId,
 ) -> Result<(), OrderRefused> {
-    let RaftParts { cx, shutdowns, .. } = host.raft_parts();
+    let RaftParts {
+        raft,
+        cx,
+        shutdowns,
+        ..
+    } = host.raft_parts();
     let shard = &cx.shards[place];
     controller::check(order, &shard.replica)?;
     // The controller may not know of the shutdown yet. It sees a node that leads nothing, and would
@@ -131,7 +199,7 @@ pub(super) fn accept_order(
     if shard.node_of(to).is_some_and(|it| shutdowns.has_left(it)) {
         return Err(TransferError::NotFollowing(to).into());
     }
-    if shard.standing.is_handing_over() {
+    if shard.standing.is_handing_over() || raft.handover.is_some() {
         return Err(TransferError::Busy.into());
     }
     // Propose the current turn before the replica starts to refuse commands.
@@ -150,7 +218,10 @@ pub(super) fn accept_order(
 pub(super) fn try_transfer(host: &mut impl RaftHost, place: usize) {
     let parts = host.raft_parts();
     let shard = &parts.cx.shards[place];
-    if !shard.is_drained() || shard.replica.transferring_to().is_some() {
+    if !shard.is_drained()
+        || shard.standing.has_abdicated
+        || shard.replica.transferring_to().is_some()
+    {
         return;
     }
     let successor = successor(&parts, place);
@@ -185,13 +256,16 @@ pub(super) fn try_transfer(host: &mut impl RaftHost, place: usize) {
     }
 }
 
-/// The next leader: of the reachable voters that have caught up, one whose node has been given
-/// the fewest groups.
+/// The next leader: of the reachable voters that have caught up, a healthy one whose node has been
+/// given the fewest groups. Only a node that shuts down settles for one that is no better off.
 fn successor(parts: &RaftParts, place: usize) -> Option<(ReplicaId, NodeId)> {
     let (shard, transport) = (&parts.cx.shards[place], parts.transport.as_ref()?);
     let mut eligible = shard.standing.nodes.clone();
+    let conditions = &parts.raft.conditions;
+    let is_stopping = (parts.raft.handover.as_ref()).is_some_and(|it| it.is_for_shutdown);
     eligible.retain(|&(id, node)| {
         transport.is_connected(node)
+            && (is_stopping || conditions.is_better_off(node))
             && !parts.shutdowns.has_left(node)
             && shard.replica.could_take_over(id)
     });
@@ -207,7 +281,12 @@ fn successor(parts: &RaftParts, place: usize) -> Option<(ReplicaId, NodeId)> {
     // Workers count separately, so ties rotate by shard: not all start with the same node.
     let rank = |at: &usize| {
         let rotation = (at + usize::from(shard.id.0)) % eligible.len();
-        (transferred(eligible[*at].1).unwrap_or(0), rotation)
+        let node = eligible[*at].1;
+        (
+            !conditions.is_well(node),
+            transferred(node).unwrap_or(0),
+            rotation,
+        )
     };
     (0..eligible.len()).min_by_key(rank).map(|at| eligible[at])
 }

@@ -22,6 +22,7 @@ pub(crate) fn refresh(host: &mut impl RaftHost, place: usize) {
     let ordered = &mut shard.standing.ordered;
     ordered.take_if(|ordered| ordered.is_over(term, is_transferring, now));
     (shard.standing.splitting).take_if(|it| Some(it.term) != term);
+    shard.standing.has_abdicated &= term.is_some() && term == shard.standing.term;
     let is_misaligned = term.is_some() && shard.standing.is_misaligned;
     let leads = term.is_some()
         && (replica.has_applied_own_term() || planted!(ProposesTooEarly))

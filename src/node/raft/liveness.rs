@@ -6,13 +6,19 @@
 use ringfort_cluster::replica::BUSY_US_MAX;
 use ringfort_cluster::{Monotonic, NodeId};
 
-use super::{is_replicated, RaftParts};
+use super::{is_replicated, RaftDriver, RaftParts};
 use crate::context::Context;
+use crate::shard::Shard;
 
 /// More than two heartbeat intervals, and less than half an election timeout.
 const SILENT_US: u64 = 220_000;
 /// The same while the pings between idle workers are all the traffic.
 const IDLE_SILENT_US: u64 = 350_000;
+/// A probe excuses a node's leaders and locks only during this much silence. Its worker is stalled
+/// then, and clients of other nodes must not wait for it.
+const EXCUSED_SILENCE_US_MAX: u64 = 650_000;
+/// How long a successful probe counts.
+const PROBE_US: u64 = 500_000;
 /// A link is loaded if this many bytes are queued on it, or arrive within [`LOAD_WINDOW_US`]. The
 /// heartbeats of one group then queue behind the entries of others.
 const LOADED_BYTES: usize = 1 << 20;
@@ -30,6 +36,7 @@ struct Contact {
     window_bytes: usize,
     /// When `window_bytes` last exceeded [`LOADED_BYTES`].
     loaded_at: Option<Monotonic>,
+    excused_until: Monotonic,
 }
 
 impl NodeContacts {
@@ -43,6 +50,7 @@ impl NodeContacts {
                 window_start: now,
                 window_bytes: 0,
                 loaded_at: None,
+                excused_until: now,
             }),
         }
     }
@@ -80,19 +88,36 @@ impl NodeContacts {
     }
 }
 
-/// Heartbeats are late on a loaded link, which must not count as a failure.
-pub(super) fn excuse_loaded_nodes(parts: RaftParts) {
+/// The live nodes whose messages queue behind much data.
+pub(super) fn loaded_nodes(parts: &RaftParts) -> Vec<NodeId> {
     let transport = parts.transport.as_deref();
     let has_backlog = |node| transport.is_some_and(|it| it.queued_bytes(node) > LOADED_BYTES);
-    for node in (parts.raft.contacts).loaded(parts.cx.monotonic(), has_backlog) {
-        node_is_busy(parts.cx, node);
+    (parts.raft.contacts).loaded(parts.cx.monotonic(), has_backlog)
+}
+
+/// Heartbeats are late on a loaded link, which must not count as a failure.
+pub(super) fn excuse_loaded_nodes(parts: RaftParts) {
+    for node in loaded_nodes(&parts) {
+        node_is_busy(parts.raft, parts.cx, node);
     }
 }
 
-/// A silent node's process is alive.
-pub fn node_is_busy(cx: &mut Context, node: NodeId) {
+/// Whether a node's silence is still put down to load.
+pub(crate) fn is_excused(raft: &RaftDriver, node: NodeId, now: Monotonic) -> bool {
+    (raft.contacts.0.iter()).any(|it| it.node == node && now < it.excused_until)
+}
+
+/// A silent node's process is alive. Local leaders wait for it longer than followers do, because
+/// stepping down would help no client.
+pub fn node_is_busy(raft: &mut RaftDriver, cx: &mut Context, node: NodeId) {
     let now = cx.refresh_monotonic();
-    for shard in cx.shards.iter_mut().filter(|shard| is_replicated(shard)) {
+    let contact = raft.contacts.0.iter_mut().find(|it| it.node == node);
+    let contact = contact.filter(|it| now.since_us(it.heard_at) < EXCUSED_SILENCE_US_MAX);
+    let is_excused = contact
+        .map(|it| it.excused_until = now.plus_us(PROBE_US))
+        .is_some();
+    let waits = |it: &&mut Shard| is_replicated(it) && (is_excused || it.replica.is_leader());
+    for shard in cx.shards.iter_mut().filter(waits) {
         for &(replica, _) in shard.standing.nodes.iter().filter(|(_, at)| *at == node) {
             shard.replica.note_busy(replica, now);
         }

@@ -32,6 +32,9 @@ pub trait RaftTransport {
     /// Queues a ping or a pong, if `node` is connected.
     fn send_beat(&mut self, node: NodeId, beat: &Beat);
 
+    /// Queues an encoded `ConditionReport`, unless `node` is disconnected or far behind.
+    fn send_condition(&mut self, node: NodeId, report: &[u8]);
+
     /// `node` is waiting for responses: they must not be delayed.
     fn expedite(&mut self, node: NodeId);
 }
@@ -191,13 +194,14 @@ pub(super) fn send_outputs(mut parts: RaftParts, place: usize) {
     let (me, now) = (parts.cx.shared.node_id(), parts.cx.now());
     let shard = &mut parts.cx.shards[place];
     // A fenced replica sends no heartbeats or votes, so the others elect a leader that can serve.
-    let is_fenced = parts.raft.healing.fences(shard);
+    let is_silent = parts.raft.healing.fences(shard) || shard.standing.has_abdicated;
     for mut message in parts.cx.turn.outputs.messages.drain(..) {
         LeaseMessage::stamp(&mut message, now.0, || shard.read_clock(now).0);
         let to = ReplicaId(message.to);
         let is_sent = match (shard.node_of(to), &mut parts.transport) {
-            (Some(node), Some(transport)) if !is_fenced => {
-                let is_up = |node| transport.is_connected(node);
+            (Some(node), Some(transport)) if !is_silent => {
+                let is_up =
+                    |node| transport.is_connected(node) && parts.raft.conditions.is_well(node);
                 let is_awaited = is_awaited(shard, &message, me, node, is_up);
                 transport.send(node, &shard.replica, &message, is_awaited)
             }

@@ -72,6 +72,11 @@ pub fn leader_term(cx: &Context) -> Option<Term> {
     Some(shard.replica.term())
 }
 
+/// The newest term that the local replica knows.
+pub fn term(cx: &Context) -> Option<Term> {
+    Some(local_shard(cx)?.replica.term())
+}
+
 /// The node that leads the meta group, as far as the local replica knows.
 pub fn leader(cx: &Context) -> Option<NodeId> {
     leader_of(cx, local_shard(cx)?)

@@ -5,11 +5,13 @@
 //! at once. The consensus algorithm and all placement decisions are in `ringfort_cluster`.
 
 pub(crate) mod children;
+pub(crate) mod conditions;
 mod deferred_acks;
 pub mod handover;
 pub mod healing;
 pub mod install;
 pub mod leadership;
+mod link_check;
 pub mod liveness;
 pub mod messages;
 pub mod meta;
@@ -28,6 +30,7 @@ use ringfort_cluster::{Epoch, Monotonic, NodeId};
 
 use crate::context::log::WorkerLog;
 use crate::context::{Context, Dispatcher};
+use crate::membership::impairment::Impairment;
 use crate::membership::shutdown::ShutdownHandshake;
 use crate::reply::io::Forwarded;
 use crate::request::invocation::Invocation;
@@ -51,8 +54,9 @@ pub struct RaftDriver {
     pub is_removed: bool,
     pub healing: healing::Healing,
     contacts: liveness::NodeContacts,
+    conditions: conditions::Conditions,
     pub supports: Supports,
-    /// The workers whose commands may be blocked on this node.
+    /// The workers that may have blocked commands or locks on this node.
     pub(crate) watch: watch::PeerWatch,
     /// Set while the worker gives up all its leaderships.
     handover: Option<handover::Handover>,
@@ -134,6 +138,7 @@ impl RaftDriver {
             is_removed: false,
             healing: healing::Healing::new(topology),
             contacts: Default::default(),
+            conditions: Default::default(),
             supports: Supports::new(worker, seed),
             watch: Default::default(),
             handover: None,
@@ -216,7 +221,6 @@ pub(crate) fn tick(host: &mut impl RaftHost) -> Monotonic {
     liveness::excuse_loaded_nodes(host.raft_parts());
     support::tick(host.raft_parts(), now);
     read_leases::tick(host.raft_parts(), now);
-    let is_skewed = host.cx().shared.clock_check.is_far();
     for at in 0..host.cx().active.places().len() {
         let RaftParts { raft, cx, .. } = host.raft_parts();
         let place = cx.active.places()[at];
@@ -226,7 +230,13 @@ pub(crate) fn tick(host: &mut impl RaftHost) -> Monotonic {
         raft.fortify(cx, place);
         let shard = &mut cx.shards[place];
         let needs_tick = !shard.replica.is_quiescent();
-        shard.replica.stand_back(is_skewed);
+        shard
+            .replica
+            .stand_back(raft.conditions.yields_for.is_some());
+        if !cx.log.may_follow && !shard.replica.is_leader() {
+            // It is not driven, so its responses would pile up for as long as the disk is full.
+            shard.replica.discard_messages();
+        }
         shard.replica.tick(now);
         // Commands in flight and transfers have timeouts.
         let has_timeouts = !shard.is_drained()
@@ -297,6 +307,11 @@ pub(crate) fn check_follower_space(raft: &mut RaftDriver, cx: &mut Context) {
         raft.supports.end_all();
     }
     is_paused.set(u64::from(!may_follow));
+    if !may_follow {
+        cx.shared
+            .impairments
+            .note(Impairment::DiskFull, cx.monotonic());
+    }
     match (
         std::mem::replace(&mut cx.log.may_follow, may_follow),
         may_follow,

@@ -9,6 +9,7 @@ use ringfort_cluster::{Index, Monotonic};
 use ringfort_commands::internal::sessions::{read_within, READ};
 use ringfort_commands::internal::staged::{for_each_key_of_record, StageHead};
 use ringfort_commands::internal::two_phase::{self, for_each_changed_key, PreparedStep};
+use ringfort_commands::scripting::is_confined_to_its_keys;
 use ringfort_commands::transactions::packed::holds_scripts;
 use ringfort_commands::{for_each_key, Flags, Registered};
 use ringfort_protocol::Args;
@@ -115,7 +116,7 @@ fn claim_of(invocation: &Invocation) -> Claim {
         return claim_of(&invocation.with_args(args));
     }
     // A script may use undeclared keys of its shard.
-    if command.is_scripting() || holds_scripts(command, args) {
+    if command.is_scripting() && !is_confined_to_its_keys(args) || holds_scripts(command, args) {
         return None;
     }
     let mut keys = Vec::new();
@@ -481,12 +482,12 @@ impl Locks {
         });
     }
 
-    /// Drops the unbound locks and the waiting RF.LOCKs of a remote worker that has disconnected.
-    pub(crate) fn owner_gone(&mut self, owner: Asker) {
+    /// Drops the unbound locks of a remote worker that is gone, and returns its waiting steps.
+    pub(crate) fn owner_gone(&mut self, owner: Asker) -> Vec<Forwarded> {
         self.release_if(|_, hold| !hold.is_bound && hold.owner == Some(owner));
         self.dismiss(|it| {
             locker(&it.command).is_some() && asker_of(&it.command.target) == Some(owner)
-        });
+        })
     }
 
     /// This replica stops serving: returns all waiting commands. Within the same term, bound locks
@@ -553,6 +554,24 @@ mod tests {
         locks.try_lock(&invocation, id, &target, NOW)
             || locks.admit(&invocation, NOW, || Forwarded::new(&invocation, 0, target))
                 == Admission::GoesOn
+    }
+
+    /// Regression: a script waited for a lock on another key, and all later commands waited for it.
+    #[test]
+    fn a_script_waits_only_for_the_keys_that_it_can_touch() {
+        for (argument, key, admission) in [
+            ("KEYS[1]", "other", Admission::GoesOn),
+            ("KEYS[1]", "key", Admission::Waits),
+            ("ARGV[1]", "other", Admission::Waits),
+        ] {
+            let mut locks = Locks::default();
+            assert!(lock(&mut locks, TransactionId([1; 16])));
+            let script = format!("return redis.call('INCR', {argument})");
+            let args = OwnedArgs::new(["EVAL", &script, "1", key]);
+            let call = Invocation::internal(args.as_args(), 0);
+            let copy = || Forwarded::new(&call, 0, ReplyTo::NOBODY);
+            assert_eq!(locks.admit(&call, NOW, copy), admission, "{script} {key}");
+        }
     }
 
     #[test]

@@ -29,8 +29,10 @@ pub struct GroupStanding {
     pub(crate) is_stirred: bool,
     /// It was elected, and serves once this node's wall clock has been compared with the others.
     pub(crate) awaits_clock_check: bool,
-    /// The node is shutting down: it accepts no commands and transfers its leadership.
+    /// The node is shutting down or impaired: it accepts no commands and transfers its leadership.
     pub(crate) is_leaving: bool,
+    /// It leads, and sends nothing for the rest of its term, so that it is replaced.
+    pub(crate) has_abdicated: bool,
     /// Its slots are not those by which its worker routes commands, so it serves nothing.
     pub(crate) is_misaligned: bool,
     /// This node has a replica of the shard.

@@ -9,11 +9,14 @@ use std::sync::{Arc, Mutex};
 use ringfort_commands::report::Identity;
 use ringfort_settings::Settings;
 
+use ringfort_cluster::NodeId;
+
 use crate::changefeed::backups::BackupSource;
 use crate::changefeed::psync::ExternalReplicas;
 use crate::changefeed::replicaof::ReplicaofBridge;
 use crate::clients::http::HttpBridge;
 use crate::health::NodeHealth;
+use crate::membership::impairment::Impairment;
 use crate::membership::sentinel::Fitness;
 use crate::membership::versioned::Versioned;
 use crate::memory::eviction::NodeEviction;
@@ -86,10 +89,28 @@ impl Shared {
         let has_port = self.settings.startup().sentinel.announced.has_sentinel();
         if !has_port || !self.health.ready_answer(&self.state()).is_ready {
             Fitness::Unfit
-        } else if self.serving.is_in_outage() {
+        } else if self.serving.outage().is_some() {
             Fitness::Leaderless
+        } else if self.yields_for().is_some_and(Impairment::affects_clients) {
+            Fitness::Impaired
         } else {
             Fitness::Ready
         }
+    }
+
+    /// Whether Sentinel clients should use a node, as far as this one knows without asking it.
+    pub fn is_up_for_sentinel(&self, node: NodeId) -> bool {
+        if node == self.node_id() {
+            return self.fitness() == Fitness::Ready;
+        }
+        let view = self.view.current();
+        let known = view.node(node.to_string().as_bytes());
+        known.is_some_and(|known| known.is_up)
+            && self.reaches(node)
+            && self.sentinel_master.former() != Some(node)
+            && !self
+                .avoided_nodes()
+                .remove(&node)
+                .is_some_and(Impairment::affects_clients)
     }
 }

@@ -254,7 +254,12 @@ pub(crate) fn propose_stamped(
     let entry = build(clock.0);
     if let Some(wal) = &mut cx.log.wal {
         let bytes = record_bytes(2, 1, entry.len());
-        let reserved = wal.reserve(bytes, Purpose::Grows);
+        // A leader must log its clock even if a full disk is why it leaves.
+        let purpose = match cx.shards[place].standing.is_leaving {
+            true => Purpose::Frees,
+            false => Purpose::Grows,
+        };
+        let reserved = wal.reserve(bytes, purpose);
         reserved.map_err(|error| error.to_string())?;
         cx.io.stats.log_appended_bytes.add(bytes as u64);
     }

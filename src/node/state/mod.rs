@@ -5,6 +5,7 @@
 pub mod budgets;
 pub mod lifecycle;
 mod logins;
+mod peers;
 pub mod permits;
 pub mod snapshots;
 
@@ -25,6 +26,7 @@ use crate::api::AdminQueue;
 use crate::auth::users::{NodeUsers, UserSources};
 use crate::clients::{ClientPause, Clients, ConnectionPermit};
 use crate::membership::clock_check::ClockCheck;
+use crate::membership::impairment::Impairments;
 use crate::membership::leadership::Leadership;
 use crate::membership::script_generation::SHARED_SCRIPTS_SINCE;
 use crate::membership::sentinel::{MasterCheck, Roster};
@@ -76,6 +78,7 @@ pub struct NodeState {
     pub serving: Readiness,
     pub sentinel_master: MasterCheck,
     pub clock_check: ClockCheck,
+    pub impairments: Impairments,
     /// Unset without a peer port.
     pub home: OnceLock<Arc<LocalNode>>,
     /// Unset if the peer port does not use TLS.
@@ -124,6 +127,7 @@ impl NodeState {
             serving: Readiness::default(),
             sentinel_master: MasterCheck::default(),
             clock_check: ClockCheck::default(),
+            impairments: Impairments::default(),
             home: OnceLock::new(),
             peer_certificate: OnceLock::new(),
             links: LinksTable::default(),

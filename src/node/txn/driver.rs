@@ -34,8 +34,12 @@ use crate::request::identity::{IN_DOUBT, SKIPPED};
 use crate::request::line::CommandLine;
 use crate::request::target::{ReplyTo, Waiter};
 
-/// Retries, within the time that a command may wait for a leader, before the client gets TRYAGAIN.
+/// Attempts that may fail for another reason than a conflict before the client gets TRYAGAIN: in
+/// all, and once the time that a command waits for a leader is over.
 const ATTEMPTS_MAX: u32 = 64;
+const LATE_ATTEMPTS_MAX: u32 = 8;
+/// A retry waits for the shard of its conflict, so only a bug leads to more conflicts than shards.
+const CONFLICTS_MAX: u32 = ringfort_cluster::SLOTS as u32;
 /// The cost of freeing one key, in bytes of a large value.
 const FREE_KEY_COST_BYTES: usize = 100;
 
@@ -384,19 +388,27 @@ fn after_abort(
             return fail(request, &reply);
         }
         CoordinatorAction::OneByOne => request = request.one_by_one(),
-        _ if contention.note(cx, &mut request, coordinator) && request.attempt < ATTEMPTS_MAX => {
+        // A conflict means that another write has made progress. The retry queues for its locks.
+        _ if contention.note(cx, &mut request, coordinator)
+            && request.conflicts < CONFLICTS_MAX =>
+        {
+            request.conflicts += 1;
             // Extra keys must be locked in shard order too, together with the others.
             request.keys.extend(coordinator.extra_keys());
             request.keys.sort_unstable();
+            request.keys.dedup();
         }
         _ if request.attempt >= ATTEMPTS_MAX
-            || now >= request.retry_until && request.needs_locks =>
+            || now >= request.retry_until && request.attempt >= LATE_ATTEMPTS_MAX =>
         {
             return fail(request, TOO_OFTEN);
         }
-        _ => request.lacks_replica |= coordinator.lacks_replica(),
+        _ => {
+            request.lacks_replica |= coordinator.lacks_replica();
+            request.attempt += 1;
+        }
     }
-    (request.attempt, request.needs_locks) = (request.attempt + 1, true);
+    request.needs_locks = true;
     Verdict {
         failed: None,
         retried: Some(request),

@@ -11,14 +11,16 @@ use super::{steps, TxnHost};
 use crate::shard::Shard;
 
 /// The interval between two scans for orphans.
-pub const SCAN_MS: u64 = 500;
+pub const SCAN_MS: u64 = 100;
+/// The interval at which locks expire and waiting RF.FORGET steps are sent.
+pub const CLEAN_UP_MS: u64 = 500;
 /// A prepare or stage record is an orphan after this many scans. Keys wait for it, so it is retried often.
-const PREPARED_SCANS_MIN: u32 = 2;
-const PREPARED_RETRY_SCANS: u32 = 2;
+const PREPARED_SCANS_MIN: u32 = 6;
+const PREPARED_RETRY_SCANS: u32 = 10;
 /// A commit record is an orphan only after this many: for as long as its coordinator may send
 /// RF.OUTCOME or RF.RESOLVE, a missing record must mean that there was no commit.
-const COMMITTED_SCANS_MIN: u32 = 14;
-const COMMITTED_RETRY_SCANS: u32 = 8;
+const COMMITTED_SCANS_MIN: u32 = 70;
+const COMMITTED_RETRY_SCANS: u32 = 40;
 /// For this long after sending RF.COMMIT or RF.STAGE, a coordinator can rely on that.
 pub(super) const OUTCOME_KNOWN_US: u64 = 4_000_000;
 const _: () = assert!((COMMITTED_SCANS_MIN as u64 - 1) * SCAN_MS * 1000 > OUTCOME_KNOWN_US * 3 / 2);
@@ -54,18 +56,23 @@ impl Transactions {
     }
 }
 
-/// Drops old commit records, expires stale locks, and takes over orphans. To be called every [`SCAN_MS`].
-pub(crate) fn recover(host: &mut impl TxnHost) {
+/// Drops old commit records and expires stale locks. To be called every [`CLEAN_UP_MS`].
+pub(crate) fn clean_up(host: &mut impl TxnHost) {
     while let Some((&shard, _)) = host.transactions().forgets.first_key_value() {
         driver::send_forgets(host, shard);
     }
-    let (transactions, cx) = host.transactions_and_cx();
+    let cx = host.cx_mut();
     for at in 0..cx.active.places().len() {
         let place = cx.active.places()[at];
         if cx.shards[place].leads() {
             steps::expire_locks(cx, place);
         }
     }
+}
+
+/// Takes over orphans. To be called every [`SCAN_MS`].
+pub(crate) fn recover(host: &mut impl TxnHost) {
+    let (transactions, cx) = host.transactions_and_cx();
     for (shard, id, record) in transactions.find_orphans(cx.active_shards().filter(|it| it.leads()))
     {
         let (coordinator, steps) = match record {

@@ -60,7 +60,8 @@ pub(super) fn start(
                 request.keys = named_keys(&request.invocation());
             }
             let participants = participants(transactions, cx, request, &request.keys);
-            let has_replicas = (participants.iter()).all(|it| cx.shared.leadership.holds(it.shard));
+            let has_replicas =
+                (participants.iter()).all(|it| cx.shared.leadership.holds_current(it.shard));
             let protocol = match cluster.has_versions {
                 true if has_replicas && request.may_run_unlocked() => Protocol::Optimistic,
                 true => Protocol::Parallel,
@@ -95,7 +96,7 @@ fn by_commands(
     let split = split_exec(&call, |key| cx.shard_of(key))?;
     let is_small =
         |(_, items): &(u16, OwnedArgs)| items.as_args().payload_bytes() <= STAGE_BYTES_MAX;
-    let is_local = |(shard, _): &(u16, OwnedArgs)| cx.shared.leadership.holds(*shard);
+    let is_local = |(shard, _): &(u16, OwnedArgs)| cx.shared.leadership.holds_current(*shard);
     // Reads of locked keys need no log entries, and local replicas supply their large values.
     let reads_locally = !call.command.is_write && split.parts.iter().all(is_local);
     if !split.parts.iter().all(is_small) || reads_locally && split.parts.len() > 1 {
@@ -161,7 +162,7 @@ pub(super) fn participants(
     keys: &[Vec<u8>],
 ) -> Vec<Participant> {
     let bare = request.needs_no_entries(&transactions.predictor);
-    let has_replica = |shard| !request.lacks_replica && cx.shared.leadership.holds(shard);
+    let has_replica = |shard| !request.lacks_replica && cx.shared.leadership.holds_current(shard);
     let mut participants = locks(Cluster::of(cx), request, keys, bare, has_replica);
     for participant in &mut participants {
         participant.fence = transactions.contention.fence(participant.shard);

@@ -62,6 +62,8 @@ pub struct TransactionRequest {
     /// Empty for a blind write, and for a request that is too large for a batch.
     pub(super) claims: Vec<Claim>,
     pub(super) attempt: u32,
+    /// Attempts that have met a conflict. They are not counted in `attempt`.
+    pub(super) conflicts: u32,
     pub(super) retry_until: Monotonic,
     /// The shards at which earlier attempts have met conflicts.
     pub(super) contended: BTreeSet<u16>,
@@ -127,6 +129,7 @@ impl TransactionRequest {
             keys: Vec::new(),
             claims: Vec::new(),
             attempt: 0,
+            conflicts: 0,
             retry_until,
             contended: BTreeSet::new(),
             run_ns: 0,
@@ -185,6 +188,11 @@ impl TransactionRequest {
 
     fn pack(&self, packing: &mut Packing) {
         let args = self.args.as_args();
+        if planted!(RewriteKeepsName) {
+            if let Some(sent) = ringfort_commands::sort_as_sent(&args) {
+                return packing.command(self.database, self.command, sent.as_args().from(0));
+            }
+        }
         if self.runs_scripts {
             packing.may_find_keys();
         }

@@ -3,6 +3,7 @@
 
 use ringfort_commands::internal::staged::FORGOTTEN;
 use ringfort_commands::internal::two_phase;
+use ringfort_commands::{Flags, Registered};
 
 use super::driver::Transactions;
 use super::TxnHost;
@@ -39,9 +40,17 @@ pub(crate) fn admit(cx: &mut Context, call: &Invocation, shard: u16, target: Rep
         None => cx.shards[place].admit(call, target, now),
     };
     if let Admission::Refused(text) = admission {
-        cx.complete_error(target, text);
+        refuse(cx, call.command, target, text);
     }
     admission == Admission::GoesOn
+}
+
+/// No client sees the refusal of a step, so it is not counted as an error reply.
+fn refuse(cx: &mut Context, command: &Registered, target: ReplyTo, text: &str) {
+    match command.command.flags.has(Flags::PROTOCOL) {
+        true => cx.io.complete(target, format!("-{text}\r\n").as_bytes()),
+        false => cx.complete_error(target, text),
+    }
 }
 
 /// The error for a step of a transaction that began before its shard restarted empty. The shard may
@@ -159,7 +168,7 @@ pub(super) fn expire_locks(cx: &mut Context, place: usize) {
     for command in cx.shards[place].expire_locks(now) {
         let is_blocked = matches!(command.target.waiter, Waiter::Blocked(_));
         let text = if is_blocked { NOT_HERE } else { UNDECIDED };
-        cx.complete_error(command.target, text);
+        refuse(cx, command.command, command.target, text);
         cx.flush_wanted = true;
     }
 }
@@ -186,11 +195,13 @@ pub(crate) fn on_leader_change(
 }
 
 impl Transactions {
-    /// Releases the locks of the coordinators on a remote worker that has disconnected.
+    /// Releases the locks of the coordinators on a remote worker that is disconnected or silent.
+    /// If it is alive after all, its transactions start over.
     pub(crate) fn release_locks_of(&self, cx: &mut Context, owner: Asker) {
         for &place in &self.locked {
-            if let Some(locks) = &mut cx.shards[place].locks {
-                locks.owner_gone(owner);
+            let locks = cx.shards[place].locks.as_mut();
+            for step in locks.map_or_else(Vec::new, |it| it.owner_gone(owner)) {
+                refuse(cx, step.command, step.target, LOST);
             }
         }
         cx.flush_wanted = true;

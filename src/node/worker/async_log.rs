@@ -18,10 +18,13 @@ const ASYNC_BYTES_MIN: usize = 1 << 20;
 const WAITING_BYTES_MAX: usize = 64 << 20;
 
 impl Worker {
-    /// Writes the record in the background if it is large and not awaited. Then takes `active`.
+    /// Writes the record in the background if it is large or the disk is slow, unless it is awaited.
+    /// Then takes `active`.
     #[inline]
     pub(super) fn write_async(&mut self, active: &mut Vec<usize>) -> bool {
-        let is_long = |wal: &Wal| wal.record_len() > ASYNC_BYTES_MIN;
+        let is_slow = self.cx.monotonic() < self.cx.log.slow_until;
+        let is_long =
+            |wal: &Wal| wal.record_len() > ASYNC_BYTES_MIN || is_slow && !wal.is_record_empty();
         self.cx.log.wal.as_ref().is_some_and(is_long)
             && !self.cx.turn.is_log_awaited
             && self.begin_async_write(active)
@@ -35,6 +38,7 @@ impl Worker {
         else {
             return false;
         };
+        let bytes = wal.record_len();
         let mut record = match wal.hand_out() {
             Ok(record) => record,
             Err(error) => stop_the_process(&error),
@@ -55,6 +59,7 @@ impl Worker {
             behind: Vec::new(),
             ended,
             begun: self.cx.io.ticks.raw(),
+            bytes,
             then: Vec::new(),
         }));
         true
@@ -140,7 +145,10 @@ impl Worker {
         }
         let syncs = u64::from(self.cx.log.sync_always);
         self.cx.io.stats.log_syncs.add(syncs);
-        self.cx.note_event("aof-write", write.begun);
+        let (_, nanos) = self.cx.note_event("aof-write", write.begun);
+        self.cx
+            .log
+            .note_duration(&self.cx.shared, write.bytes, nanos);
         let AsyncWrite {
             mut places,
             mut behind,

@@ -22,6 +22,7 @@ use crate::txn::orphans;
 
 /// The interval between cycles, as with Redis' default `hz` of 10.
 pub const CYCLE_MS: u64 = 100;
+const _: () = assert!(CYCLE_MS == orphans::SCAN_MS);
 /// Statistics are published at this interval in cycles, and on request.
 const STATS_CYCLES: u32 = 5;
 /// With `maxmemory`, they are published on every cycle while one shard in this many is active.
@@ -78,9 +79,10 @@ impl Worker {
             self.shared.record_cache_history();
             self.cx.io.count_sampling(began);
         }
-        if self.cx.clock.cycles % (orphans::SCAN_MS / CYCLE_MS) as u32 == 0 {
-            orphans::recover(self);
+        if self.cx.clock.cycles % (orphans::CLEAN_UP_MS / CYCLE_MS) as u32 == 0 {
+            orphans::clean_up(self);
         }
+        orphans::recover(self);
         enforce::cycle(
             &mut self.cx,
             &mut self.log_shares,
@@ -90,6 +92,7 @@ impl Worker {
         );
         let now = self.cx.monotonic();
         self.host.notifier.pubsub.confirm_overdue(now);
+        notify::report_gaps(self);
         notify::run_actions(self);
         self.blocking.waiters.on_cycle(now);
         super::key_load::cycle(self);

@@ -126,15 +126,17 @@ impl Worker {
         };
         // Room was reserved, so a failure is the disk's. Raft already has the entries: continuing
         // could acknowledge a write that is not on disk.
-        let begun = cx.io.ticks.raw();
+        let (begun, bytes) = (cx.io.ticks.raw(), wal.record_len());
         wal.write().unwrap_or_else(|error| stop_the_process(&error));
-        let begun = note_disk_time(cx, "aof-write", begun);
+        let mut ended = note_disk_time(cx, "aof-write", begun);
         let must_sync = cx.log.sync_always && !planted!(AnswerBeforeSync);
         if let Some(wal) = cx.log.wal.as_mut().filter(|_| must_sync) {
             wal.sync().unwrap_or_else(|error| stop_the_process(&error));
             cx.io.stats.log_syncs.add(1);
-            note_disk_time(cx, "aof-fsync-always", begun);
+            ended = note_disk_time(cx, "aof-fsync-always", ended);
         }
+        cx.log
+            .note_duration(&cx.shared, bytes, cx.io.ticks.delta_as_nanos(begun, ended));
     }
 
     pub(super) fn apply_committed(&mut self, place: usize) {

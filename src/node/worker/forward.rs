@@ -3,7 +3,7 @@
 
 use ringfort_cluster::replica::support::Peer;
 use ringfort_cluster::{codec, NodeId, ShardId};
-use ringfort_commands::Spread;
+use ringfort_commands::{Flags, Spread};
 
 use super::Worker;
 use crate::context::Dispatcher;
@@ -13,7 +13,8 @@ use crate::forward::{self, inbound, shutdown, ForwardHost, Forwarding, LinkConte
 use crate::memory::eviction;
 use crate::multikey::scan;
 use crate::peer::PeerWorker;
-use crate::raft::SUPPORTS_SINCE;
+use crate::raft::conditions::{self, ConditionReport};
+use crate::raft::{liveness, RaftHost, SUPPORTS_SINCE};
 use crate::reply::io::Forwarded;
 use crate::request::invocation::Invocation;
 use crate::request::target::ReplyTo;
@@ -72,8 +73,10 @@ fn on_record(
         }
         ForwardRecord::Command(command) => {
             let command = inbound::accept(worker, from, command, *version);
-            let may_block = command.as_ref().is_some_and(|it| it.command.may_wait);
-            if may_block
+            let may_stay = |it: &Forwarded| {
+                it.command.may_wait || it.command.command.flags.has(Flags::PROTOCOL)
+            };
+            if command.as_ref().is_some_and(may_stay)
                 && worker.cx.semantics() >= SUPPORTS_SINCE
                 && !planted!(SilentNodeKeepsWaiters)
             {
@@ -104,6 +107,12 @@ fn on_record(
         ForwardRecord::GoAway => worker.task_everywhere(move |it| shutdown::on_go_away(it, node)),
         ForwardRecord::Release => worker.forwarding.handshake.released(from),
         ForwardRecord::Denial(it) => denials::record(&worker.cx, &denial_wire::decode_denial(it)?),
+        ForwardRecord::Condition(bytes) => {
+            let report = ConditionReport::decode(bytes)?;
+            worker.task(0, move |first| {
+                conditions::receive(first.raft_parts(), node, &report)
+            });
+        }
         ForwardRecord::Eviction(message) => {
             if !eviction::driver::receive(worker, node, message) {
                 tracing::warn!(%node, "invalid eviction message from peer; ignoring it");
@@ -146,6 +155,7 @@ fn on_unblock(worker: &mut Worker, from: PeerWorker, unblock: Unblock) {
 pub fn on_outgoing_up(worker: &mut Worker, node: NodeId) {
     shutdown::announce_to(worker, node);
     notify::resync(worker, node);
+    notify::report_gaps(worker);
 }
 
 /// The link to a node is down, and everything queued on it is lost.
@@ -200,18 +210,30 @@ pub fn on_incoming_down(worker: &mut Worker, peer: PeerWorker) {
     }
 }
 
-/// Stops serving the blocked commands of workers that no longer answer: whatever they took would
-/// probably never reach a client. To be called on every Raft tick.
-pub(super) fn return_waiters_of_silent_peers(worker: &mut Worker) {
-    let receiver = worker.cx.number;
+/// Returns the blocked commands and releases the locks of workers that no longer answer. Their read
+/// leases end with the same pings. To be called on every Raft tick.
+pub(super) fn give_up_on_silent_peers(worker: &mut Worker) {
+    let (receiver, now) = (worker.cx.number, worker.cx.monotonic());
     for peer in worker.raft.watch.take_silent(&mut worker.raft.supports) {
+        // Like its leaderships, a busy node keeps its locks a little longer: a large transaction
+        // would otherwise be aborted by its own load, on every attempt.
+        let keeps_locks = liveness::is_excused(&worker.raft, peer.node, now);
+        if keeps_locks {
+            worker.raft.watch.add(peer);
+        }
         let peer = PeerWorker {
             node: peer.node,
             worker: peer.worker,
         };
-        if let Some(origin) = worker.forwarding.origins.find(peer) {
-            worker.task_everywhere(move |there| blocking::on_origin_lost(there, receiver, origin));
-        }
+        let Some(origin) = worker.forwarding.origins.find(peer) else {
+            continue;
+        };
+        worker.task_everywhere(move |there| {
+            blocking::on_origin_lost(there, receiver, origin);
+            if !keeps_locks && !planted!(SilentNodeKeepsLocks) {
+                (there.transactions).release_locks_of(&mut there.cx, (receiver, origin));
+            }
+        });
     }
 }
 

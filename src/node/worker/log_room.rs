@@ -6,6 +6,7 @@ use ringfort_durability::wal::{record_bytes, Purpose, WalError};
 
 use super::Worker;
 use crate::health::ServerError;
+use crate::membership::impairment::Impairment;
 
 /// How long a turn waits for snapshots to free log space before its writes are refused.
 const ROOM_WAIT_MAX: Duration = Duration::from_secs(1);
@@ -35,6 +36,13 @@ impl Worker {
         };
         match wal.reserve(bytes, purpose) {
             Err(error) if error.is_full() && self.cx.log.write_error.is_none() => {
+                let shared = &self.cx.shared;
+                shared
+                    .impairments
+                    .note(Impairment::DiskFull, self.cx.monotonic());
+                if shared.yields_for().is_some() {
+                    return Err(error);
+                }
                 self.wait_for_room(bytes, error)?;
             }
             reserved => reserved?,

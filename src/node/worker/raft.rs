@@ -7,6 +7,7 @@ use ringfort_cluster::{NodeId, Replica, ReplicaId, ShardId};
 
 use super::Worker;
 use crate::forward::peer_outbox::PeerOutbox;
+use crate::forward::wire::{put_condition, RECORD_HEAD_BYTES};
 use crate::forward::ForwardHost;
 use crate::peer::Channel;
 use crate::raft::messages::RaftTransport;
@@ -111,6 +112,13 @@ impl RaftTransport for PeerOutbox {
     fn send_beat(&mut self, node: NodeId, beat: &Beat) {
         if self.is_connected(node) {
             let _ = self.raft_to(node).push_beat(beat);
+        }
+    }
+
+    fn send_condition(&mut self, node: NodeId, report: &[u8]) {
+        if self.can_forward(node) && self.has_room(node) {
+            let bytes = RECORD_HEAD_BYTES + report.len();
+            self.push_forward(node, bytes, |frame| put_condition(frame, report));
         }
     }
 

@@ -203,7 +203,11 @@ impl Worker {
             self.cx.turn.bytes = 0;
         }
         if let Err(error) = self.reserve(&dirty) {
-            self.refuse(&dirty, &error);
+            dirty
+                .retain(|&place| !(error.is_full() && raft::handover::leave_full_log(self, place)));
+            if !dirty.is_empty() {
+                self.refuse(&dirty, &error);
+            }
             dirty.clear();
         }
         let cx = &mut self.cx;

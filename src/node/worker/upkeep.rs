@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use super::Worker;
 use crate::offload::large_applies;
-use crate::raft;
+use crate::raft::{self, RaftHost};
 use crate::snapshot::writer::reload;
 
 impl Worker {
@@ -15,10 +15,11 @@ impl Worker {
         self.take_up_map();
         self.prepare_split();
         self.cx.active.adopt(self.cx.shards.len());
+        raft::conditions::tick(self.raft_parts());
         raft::handover::tick(self);
         crate::forward::tick(self);
         let now = raft::tick(self);
-        super::forward::return_waiters_of_silent_peers(self);
+        super::forward::give_up_on_silent_peers(self);
         self.follower_reads.tick(&mut self.cx, now);
         crate::forward::retry_held(self);
         self.cx.flush_wanted = true;

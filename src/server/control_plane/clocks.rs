@@ -6,8 +6,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ringfort_cluster::controller::{ClockReading, CLOCKS_MIN};
-use ringfort_cluster::NodeId;
-use ringfort_node::{look_at_wall_clock, planted, wall_clock_us};
+use ringfort_cluster::{NodeId, Term};
+use ringfort_node::raft::meta;
+use ringfort_node::{look_at_wall_clock, wall_clock_us};
 use tokio::time::sleep;
 
 use super::rpc::encode;
@@ -27,6 +28,8 @@ const SUPPORTED_SINCE: u32 = 3;
 /// This node's offset from a meta leader's clock.
 struct Measurement {
     leader: NodeId,
+    /// In a later term, the same node may have restarted with another clock.
+    term: Option<Term>,
     reading: ClockReading,
     /// The wall clock's offset from the steady clock at the time.
     wall_ahead_ms: i64,
@@ -98,16 +101,19 @@ impl ControlPlane {
         let Some(leader) = leader.map(|leader| leader.id) else {
             return;
         };
+        let term = meta::term(&self.local.worker.lock().cx);
         // The leader needs this node's offset to find a majority, so send a first one at once.
         for _ in 0..2 {
-            let is_valid =
-                |it: &Measurement| it.leader == leader && it.wall_ahead_ms == wall_ahead_ms;
+            let is_valid = |it: &Measurement| {
+                (it.leader, it.term, it.wall_ahead_ms) == (leader, term, wall_ahead_ms)
+            };
             let previous = last.take().filter(is_valid).map(|it| it.reading);
             let Some((reading, majority)) = self.measure_offset(leader, previous).await else {
                 return;
             };
             *last = Some(Measurement {
                 leader,
+                term,
                 reading,
                 wall_ahead_ms,
             });
@@ -153,7 +159,6 @@ impl ControlPlane {
             None if self.topology().nodes.len() < CLOCKS_MIN => {
                 check.compared_with_one(own.ahead_us, wall_ahead_ms);
             }
-            None if planted!(SkewOutlivesMajority) => {}
             None => check.found_no_majority(),
         }
     }

@@ -7,16 +7,16 @@ use std::time::Duration;
 
 use ringfort_cluster::controller::{
     Controller, ControllerAction, ControllerLimits, LeaderPolicy, NodeReport, NodeUsage, Order,
-    ReportLists, Task, Traffic, WriterState,
+    ReportLists, Traffic, WriterState,
 };
 use ringfort_cluster::heal::ShardResets;
 use ringfort_cluster::meta::MetaCommand;
 use ringfort_cluster::placement::Reservation;
 use ringfort_cluster::topology::Topology;
-use ringfort_cluster::{Epoch, Monotonic, NodeId, ObservedClock, ReplicaId, ShardId, Term};
-use ringfort_node::monotonic_clock;
+use ringfort_cluster::{Epoch, Monotonic, NodeId, ObservedClock, Term};
 use ringfort_node::raft;
 use ringfort_node::raft::meta::Proposed;
+use ringfort_node::{monotonic_clock, planted};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout, timeout_at, Instant};
 
@@ -35,9 +35,6 @@ const CONTROL_INTERVAL_MIN: Duration = Duration::from_millis(20);
 const OBSERVED_STEP_US_MAX: u64 = 2 * CONTROL_INTERVAL_MAX.as_micros() as u64;
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
 const ORDER_TIMEOUT: Duration = Duration::from_secs(3);
-/// A node may hand a leadership back for a reason that the controller does not know yet, such as its
-/// clock. It is offered the same one at most this often, so that the group can serve in between.
-const TRANSFER_INTERVAL_MIN: Duration = Duration::from_secs(1);
 const PUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The state that this node keeps for one term as the meta leader.
@@ -60,8 +57,6 @@ pub(super) struct Leadership {
     pub lists: BTreeMap<NodeId, ReportLists>,
     /// The nodes with a topology push in flight.
     pushing: BTreeSet<NodeId>,
-    /// The target and the time of each group's last leadership transfer.
-    transfers: BTreeMap<ShardId, (ReplicaId, Instant)>,
     /// The wall clock's offset from the steady clock at the last clock comparison.
     pub wall_ahead_ms: Option<i64>,
 }
@@ -70,13 +65,6 @@ impl Leadership {
     /// Whether the term is so recent that some live nodes may not have reported yet.
     pub fn is_new(&self, now: Monotonic, limits: &ControllerLimits) -> bool {
         now.since_us(self.since) < limits.node_down_after_us
-    }
-
-    /// How long an order must wait because it repeats a recent leadership transfer.
-    fn delay_of(&self, order: &Order) -> Option<Duration> {
-        let &(to, at) = self.transfers.get(&order.shard)?;
-        let left = TRANSFER_INTERVAL_MIN.checked_sub(at.elapsed());
-        left.filter(|_| order.task == Task::TransferLeader(to))
     }
 }
 
@@ -109,20 +97,25 @@ impl ControlPlane {
         let (term, now) = (term?, monotonic_clock());
         let state = leadership.get_or_insert_with(|| {
             tracing::info!(%term, "this node is now the leader of the meta group");
+            let step_us_max = if planted!(PauseCountsAsSilence) {
+                u64::MAX
+            } else {
+                OBSERVED_STEP_US_MAX
+            };
+            let clock = ObservedClock::new(now, step_us_max);
             Leadership {
                 term,
-                clock: ObservedClock::new(now, OBSERVED_STEP_US_MAX),
+                clock,
                 since: now,
                 reported_at: BTreeMap::new(),
                 controller: Controller::new(self.limits()),
-                resets: ShardResets::new(now),
+                resets: ShardResets::with_clock(clock, now),
                 auto_split: AutoSplit::default(),
                 leased_nodes: 0,
                 sent: BTreeMap::new(),
                 acked: BTreeMap::new(),
                 lists: BTreeMap::new(),
                 pushing: BTreeSet::new(),
-                transfers: BTreeMap::new(),
                 wall_ahead_ms: None,
             }
         });
@@ -178,6 +171,11 @@ impl ControlPlane {
         let decided = self.as_leader(|state, now| {
             state.controller.set_limits(limits);
             state.controller.set_leader_policy(self.leader_policy());
+            if !planted!(ImpairmentIgnored) {
+                state
+                    .controller
+                    .set_impaired(self.shared.avoided_nodes().into_keys().collect());
+            }
             let before = state.controller.leader_reasons().clone();
             let had_room = state.controller.shortage().shards.is_empty();
             let actions = state.controller.tick(now, &topology);
@@ -259,15 +257,10 @@ impl ControlPlane {
     }
 
     async fn issue(self: Rc<Self>, order: Order) {
-        if let Some(delay) = self.as_leader(|state, _| state.delay_of(&order)).flatten() {
-            sleep(delay).await;
-        }
         let (node, group) = (order.to, order.shard.name());
         tracing::debug!(%node, %group, task = ?order.task, "sending an order");
-        if let Err(error) = self.execute(order.clone()).await {
+        if let Err(error) = self.execute(order).await {
             tracing::debug!(%node, %group, error, "order failed");
-        } else if let Task::TransferLeader(to) = order.task {
-            self.as_leader(|state, _| state.transfers.insert(order.shard, (to, Instant::now())));
         }
         self.control_now.notify_one();
     }

@@ -8,6 +8,7 @@ mod admin;
 mod auto_split;
 mod clocks;
 mod discovery;
+mod dismissal;
 mod handlers;
 mod leader;
 mod observe;
@@ -39,7 +40,7 @@ use tokio::time::{timeout, timeout_at, Instant};
 use crate::lifecycle::bootstrap::Announcing;
 use crate::local::Local;
 use crate::tasks::spawn_local;
-pub(crate) use sentinel_master::{DOWN_AFTER, NO_SUCCESSOR};
+pub(crate) use sentinel_master::{DOWN_AFTER, NO_SUCCESSOR, SUCCESSOR_LINGER};
 pub use status::health::watch_health;
 pub use status::serve_status;
 
@@ -141,6 +142,8 @@ struct ControlPlane {
     to_leader: KeptConnection,
     /// The nodes that the meta leader considers down.
     down: RefCell<BTreeSet<NodeId>>,
+    /// When a meta leader last accepted this node's report.
+    reported_at: Cell<Instant>,
     /// The meta leader according to other nodes.
     leader_hint: Cell<Option<NodeId>>,
     leadership: RefCell<Option<leader::Leadership>>,
@@ -172,6 +175,7 @@ impl ControlPlane {
             leaders_version: Cell::new(ringfort_node::wall_clock_us()),
             to_leader: KeptConnection::default(),
             down: RefCell::default(),
+            reported_at: Cell::new(Instant::now()),
             leader_hint: Cell::default(),
             leadership: RefCell::default(),
             queried_groups: RefCell::default(),
@@ -194,6 +198,7 @@ impl ControlPlane {
         spawn_local(plane.clone().discovery_loop());
         spawn_local(plane.clone().activity_loop());
         spawn_local(plane.clone().sentinel_master_loop());
+        spawn_local(plane.clone().dismissal_loop());
         spawn_local(crate::peer::scripts::copy_from_peers(plane.shared.clone()));
 
         if let Some(requests) = plane.shared.desk.open() {

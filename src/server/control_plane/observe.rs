@@ -51,6 +51,7 @@ impl ControlPlane {
             }
             self.learn_leaders(account.leaders.iter().copied());
             *self.account.borrow_mut() = account;
+            self.judge_nodes_without_leader();
             self.publish_view();
             self.update_readiness();
             is_removed = is_removed || self.check_removed();
@@ -62,6 +63,16 @@ impl ControlPlane {
             self.control_now.notify_one();
             sleep(COALESCE_WINDOW).await;
             let _ = timeout(OBSERVE_INTERVAL, self.shared.topology.woken()).await;
+        }
+    }
+
+    /// The meta leader says which nodes are down. Without one, it is those that this node cannot reach.
+    fn judge_nodes_without_leader(&self) {
+        let down_after = Duration::from_micros(self.limits().node_down_after_us);
+        if self.reported_at.get().elapsed() > down_after && !self.is_leader() {
+            let topology = self.topology();
+            let nodes = topology.nodes.keys().copied();
+            *self.down.borrow_mut() = nodes.filter(|it| !self.shared.reaches(*it)).collect();
         }
     }
 
@@ -107,7 +118,9 @@ impl ControlPlane {
             return;
         }
         let (account, leaders) = (self.account.borrow(), self.leaders.borrow());
-        let hosted: BTreeSet<ShardId> = account.groups.iter().map(|group| group.shard).collect();
+        // A replica that no leader has contacted yet, for example for lack of room, knows nothing.
+        let started = account.groups.iter().filter(|group| group.term > Term(0));
+        let hosted: BTreeSet<ShardId> = started.map(|group| group.shard).collect();
         let led = account.leaders.iter();
         let led: BTreeMap<ShardId, _> = led.map(|(shard, _, node)| (*shard, *node)).collect();
         let is_fenced = self.local.worker.lock().raft.healing.is_fenced();
@@ -116,7 +129,10 @@ impl ControlPlane {
                 true => led.get(shard).copied(),
                 false => leaders.leader(&topology, *shard),
             };
-            leader.is_some_and(|node| (node == self.me() && !is_fenced) || self.has_raft_link(node))
+            leader.is_some_and(|node| {
+                (node == self.me() && !is_fenced)
+                    || self.has_raft_link(node) && !self.shared.impairments.is_silent(node)
+            })
         };
         let shards = topology.shards.len();
         let served = (0..).take(shards).map(ShardId).filter(is_served).count();

@@ -71,7 +71,7 @@ impl ControlPlane {
         let traffic = (semantics >= LEADER_POLICY_SINCE).then(|| self.traffic.get());
         let usage = (semantics >= USAGE_SINCE).then(|| self.usage.borrow().clone());
         if self.is_leader() {
-            self.shared.users.confirm();
+            self.note_accepted();
             return self.accept_report(report, traffic, usage);
         }
         let request = ControlRequest::Report(Box::new(report), traffic, usage.map(Box::new));
@@ -85,7 +85,7 @@ impl ControlPlane {
                 Ok(Response::Report(answer)) => {
                     self.apply_report_answer(&answer);
                     if answer.taken {
-                        return self.shared.users.confirm();
+                        return self.note_accepted();
                     }
                     // Follow the redirect.
                     candidates.extend(answer.leader.filter(|(node, _)| *node != self.me()));
@@ -101,6 +101,11 @@ impl ControlPlane {
                 }
             }
         }
+    }
+
+    fn note_accepted(&self) {
+        self.shared.users.confirm();
+        self.reported_at.set(tokio::time::Instant::now());
     }
 
     /// Sends a report, without what the node has from the previous one.

@@ -19,6 +19,9 @@ use crate::peer::control::{ControlRequest, Response};
 
 /// A master that does not answer a probe within this time is replaced.
 pub(crate) const DOWN_AFTER: Duration = Duration::from_secs(1);
+/// How long a replaced master keeps its clients, so that the other nodes and the subscribers of
+/// `+switch-master` learn of the change first.
+pub(crate) const SUCCESSOR_LINGER: Duration = Duration::from_millis(500);
 pub(crate) const NO_SUCCESSOR: &[u8] = b"-NOGOODSLAVE No suitable replica to promote\r\n";
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(200);
@@ -96,9 +99,14 @@ impl ControlPlane {
             if fitness.is_none() && began.elapsed() > DOWN_AFTER + STALL {
                 continue;
             }
-            has_failed.set(matches!(fitness, None | Some(Fitness::Unfit)));
+            has_failed.set(matches!(
+                fitness,
+                None | Some(Fitness::Unfit | Fitness::Impaired)
+            ));
             match fitness {
-                Some(Fitness::Ready) => check.confirm(master, interval + PROBE_GRACE),
+                Some(Fitness::Ready | Fitness::Impaired) => {
+                    check.confirm(master, interval + PROBE_GRACE)
+                }
                 // A stopping node still serves, and is replaced before the confirmation expires.
                 Some(Fitness::Unfit) => {}
                 Some(Fitness::Leaderless) | None => check.revoke(),
@@ -147,13 +155,16 @@ impl ControlPlane {
             let is_down = self.down.borrow().contains(&it.id);
             (it.is_draining, it.id != self.me(), is_down)
         });
+        let mut impaired = None;
         for candidate in candidates {
-            let fitness = self.fitness_of(candidate.id).await;
-            if matches!(fitness, Some(Fitness::Ready | Fitness::Leaderless)) {
-                return Some(candidate.id);
+            match self.fitness_of(candidate.id).await {
+                Some(Fitness::Ready | Fitness::Leaderless) => return Some(candidate.id),
+                Some(Fitness::Impaired) => _ = impaired.get_or_insert(candidate.id),
+                Some(Fitness::Unfit) | None => {}
             }
         }
-        None
+        // An impaired node is still better than a master that does not serve.
+        impaired.filter(|_| !master.is_some_and(|it| self.shared.sentinel_master.is_confirmed(it)))
     }
 
     /// `None` if the node does not answer.

@@ -255,7 +255,8 @@ async fn probe_silent(
 ) {
     let address = peers.links.address(node).unwrap_or_default();
     if is_there(&peers.home, node, address).await {
-        raft::liveness::node_is_busy(&mut peers.local.worker.lock().cx, node);
+        let worker = &mut *peers.local.worker.lock();
+        raft::liveness::node_is_busy(&mut worker.raft, &mut worker.cx, node);
     }
     tokio::time::sleep(POLL_INTERVAL).await;
     probing.borrow_mut().remove(&node);

@@ -12,7 +12,7 @@ use ringfort_protocol::{Args, Parsed, ParserLimits, Proto, Reply, RequestParser}
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
-use super::discovery::{self, Discovery, Subcommand};
+use super::discovery::{self, Discovery, Query, Subcommand};
 use super::subscriptions::Subscriptions;
 use super::Sentinel;
 use crate::control_plane::NO_SUCCESSOR;
@@ -28,7 +28,18 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Commands that run as on the plain port.
 const COMMON: [&str; 3] = ["auth", "hello", "quit"];
-const CLIENT_SUBCOMMANDS: [&str; 4] = ["getname", "id", "setinfo", "setname"];
+const CLIENT_SUBCOMMANDS: [&str; 10] = [
+    "caching",
+    "getname",
+    "getredir",
+    "id",
+    "no-evict",
+    "no-touch",
+    "setinfo",
+    "setname",
+    "tracking",
+    "trackinginfo",
+];
 const SUBSCRIBING: [&str; 4] = ["subscribe", "psubscribe", "unsubscribe", "punsubscribe"];
 const OTHERS: [&str; 5] = ["client", "info", "ping", "role", "sentinel"];
 
@@ -56,7 +67,7 @@ impl<'a> SentinelClient<'a> {
             sentinel,
             session,
             is_guest,
-            subscriptions: Subscriptions::default(),
+            subscriptions: Subscriptions::new(sentinel.changes.subscribe()),
             out: Vec::new(),
         }
     }
@@ -75,6 +86,10 @@ impl<'a> SentinelClient<'a> {
             }
             // The user may have been deleted.
             if !self.is_guest && !apply_permissions(&mut self.session, &shared.users_now()) {
+                break;
+            }
+            // It would miss the next switch, and all other nodes only seem to be down.
+            if !self.subscriptions.is_empty() && shared.is_cut_off() {
                 break;
             }
             let mut reply = Reply::new(&mut self.out, self.session.proto);
@@ -144,6 +159,8 @@ impl<'a> SentinelClient<'a> {
         }
         let (shared, is_tls) = (&self.sentinel.shared, self.session.is_tls);
         match &*name {
+            // Lettuce and Redisson try their next sentinel only if the handshake fails.
+            "hello" | "ping" if shared.is_cut_off() => self.session.close_after_reply = true,
             "sentinel" => self.run_sentinel(args).await,
             "ping" if self.is_subscriber() => {
                 let mut reply = self.reply();
@@ -191,14 +208,20 @@ impl<'a> SentinelClient<'a> {
                 "ERR Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context"
             )),
             ("client", _) if !CLIENT_SUBCOMMANDS.iter().any(is_allowed) => {
-                Some("ERR a Sentinel port supports only CLIENT GETNAME, ID, SETINFO and SETNAME".into())
+                let supported = CLIENT_SUBCOMMANDS.join(", ").to_ascii_uppercase();
+                Some(format!("ERR a Sentinel port supports only CLIENT {supported}"))
             }
             _ => None,
         }
     }
 
     async fn run_common(&mut self, args: Args<'_>) {
-        let (Sentinel { shared, commands }, mark) = (self.sentinel, self.out.len());
+        let (
+            Sentinel {
+                shared, commands, ..
+            },
+            mark,
+        ) = (self.sentinel, self.out.len());
         while let EarlyOutcome::LogsIn(login) = commands.run(&mut self.session, args, &mut self.out)
         {
             self.session.login = shared.decide_login(&login, &self.session.address).await;
@@ -218,6 +241,11 @@ impl<'a> SentinelClient<'a> {
         };
         if query.names_master() {
             discovery::await_master(shared).await;
+        }
+        // The address may be outdated, and unlike the other replies it cannot say so.
+        if matches!(query, Query::Address) && shared.is_cut_off() {
+            self.session.close_after_reply = true;
+            return;
         }
         Discovery::now(shared, is_tls).answer(query, &mut self.reply());
     }

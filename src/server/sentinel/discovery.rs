@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use ringfort_cluster::NodeId;
 use ringfort_node::api::shown;
-use ringfort_node::membership::sentinel::{Fitness, Member, Roster};
+use ringfort_node::membership::sentinel::{Member, Roster};
 use ringfort_node::metrics::report::{REDIS_VERSION, RINGFORT_VERSION};
 use ringfort_node::Shared;
 use ringfort_protocol::{Args, Reply};
@@ -127,22 +126,11 @@ impl Query {
     }
 }
 
-/// Waits, up to a timeout, until there is a master that this node can vouch for.
+/// Waits, up to a timeout, until there is a master that this node can vouch for, or it is cut off.
 pub(super) async fn await_master(shared: &Shared) {
-    let is_ready = || Discovery::now(shared, false).ready_master().map(drop);
-    poll_until(MASTER_WAIT, MASTER_POLL, is_ready).await;
-}
-
-/// Whether a node can serve clients, as far as this one knows without asking it.
-pub(super) fn is_up(shared: &Shared, node: NodeId) -> bool {
-    if node == shared.node_id() {
-        return shared.fitness() == Fitness::Ready;
-    }
-    let view = shared.view.current();
-    let known = view.node(node.to_string().as_bytes());
-    known.is_some_and(|known| known.is_up)
-        && shared.links.has(node)
-        && shared.sentinel_master.former() != Some(node)
+    let is_over =
+        || (Discovery::now(shared, false).is_master_ready || shared.is_cut_off()).then_some(());
+    poll_until(MASTER_WAIT, MASTER_POLL, is_over).await;
 }
 
 type Fields = Vec<(&'static str, String)>;
@@ -153,7 +141,7 @@ pub(super) struct Discovery<'a> {
     roster: Roster,
     /// Before the first choice this node stands in, and is shown as down.
     master: Option<Member>,
-    is_master_ready: bool,
+    pub is_master_ready: bool,
     is_tls: bool,
 }
 
@@ -163,8 +151,7 @@ impl<'a> Discovery<'a> {
         let chosen = roster.master();
         // The links of a killed node close before the next probe fails.
         let is_confirmed = |master: &Member| {
-            let is_linked = master.id == shared.node_id() || shared.links.has(master.id);
-            is_linked && shared.sentinel_master.is_confirmed(master.id)
+            shared.reaches(master.id) && shared.sentinel_master.is_confirmed(master.id)
         };
         Self {
             shared,
@@ -177,13 +164,13 @@ impl<'a> Discovery<'a> {
 
     pub fn answer(&self, query: Query, reply: &mut Reply) {
         match query {
-            Query::Address => match self.ready_master().map(|it| it.address(self.is_tls)) {
+            Query::Address => match self.master.as_ref().map(|it| it.address(self.is_tls)) {
                 Some((host, port)) => {
                     reply.array(2);
                     reply.bulk(host.as_bytes());
                     reply.bulk_int(port.into());
                 }
-                // The client tries its next sentinel.
+                // This node was removed from its cluster.
                 None => reply.null_array(),
             },
             Query::UnknownAddress => reply.null_array(),
@@ -240,7 +227,8 @@ impl<'a> Discovery<'a> {
         if is_wanted("sentinel") {
             sections.push(self.sentinel_section());
         }
-        reply.verbatim("txt", sections.join("\r\n").as_bytes());
+        // Unlike a data node, a Redis sentinel sends no verbatim string in RESP3.
+        reply.bulk(sections.join("\r\n").as_bytes());
     }
 
     fn sentinel_section(&self) -> String {
@@ -263,7 +251,9 @@ impl<'a> Discovery<'a> {
     }
 
     fn write_quorum(&self, reply: &mut Reply) {
-        let others = self.sentinels().filter(|it| is_up(self.shared, it.id));
+        let others = self
+            .sentinels()
+            .filter(|it| self.shared.is_up_for_sentinel(it.id));
         let usable = others.count() + 1;
         match self.is_master_ready {
             true => reply.simple(&format!(
@@ -277,10 +267,6 @@ impl<'a> Discovery<'a> {
 
     fn name(&self) -> &str {
         &self.shared.settings.startup().sentinel.master_name
-    }
-
-    fn ready_master(&self) -> Option<&Member> {
-        self.master.as_ref().filter(|_| self.is_master_ready)
     }
 
     fn replicas(&self) -> impl Iterator<Item = Member> + '_ {
@@ -316,11 +302,11 @@ impl<'a> Discovery<'a> {
     }
 
     fn replica_fields(&self, replica: &Member) -> Fields {
-        let ((host, port), is_up) = (replica.address(self.is_tls), is_up(self.shared, replica.id));
-        let name = match host.contains(':') {
-            true => format!("[{host}]:{port}"),
-            false => format!("{host}:{port}"),
-        };
+        let ((host, port), is_up) = (
+            replica.address(self.is_tls),
+            self.shared.is_up_for_sentinel(replica.id),
+        );
+        let name = replica_name(&host, port);
         let mut fields = instance(name, replica, port, "slave", is_up);
         let master = self.master.as_ref().map(|it| it.address(self.is_tls));
         let (master_host, master_port) = master.unwrap_or(("?".into(), 0));
@@ -344,7 +330,7 @@ impl<'a> Discovery<'a> {
 
     fn sentinel_fields(&self, other: &Member) -> Fields {
         let port = other.sentinel_port(self.is_tls).unwrap_or_default();
-        let is_up = is_up(self.shared, other.id);
+        let is_up = self.shared.is_up_for_sentinel(other.id);
         let mut fields = instance(other.id.to_string(), other, port, "sentinel", is_up);
         fields.extend([
             ("last-hello-message", "0".into()),
@@ -352,6 +338,13 @@ impl<'a> Discovery<'a> {
             ("voted-leader-epoch", "0".into()),
         ]);
         fields
+    }
+}
+
+pub(super) fn replica_name(host: &str, port: u16) -> String {
+    match host.contains(':') {
+        true => format!("[{host}]:{port}"),
+        false => format!("{host}:{port}"),
     }
 }
 

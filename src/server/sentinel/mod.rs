@@ -3,6 +3,7 @@
 
 mod client;
 mod discovery;
+mod events;
 mod subscriptions;
 
 use std::io;
@@ -17,7 +18,7 @@ use ringfort_node::dispatch::startup_commands::EarlyCommands;
 use ringfort_node::{settings, Session, Shared};
 use socket2::SockRef;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use tokio::task::LocalSet;
 use tokio::time::sleep;
 
@@ -28,14 +29,16 @@ use crate::accept::listener::{
 use crate::accept::tls_handshake::secure;
 use crate::arrival::{default_session, Port};
 use crate::connection::log_in_by_certificate;
-use crate::tasks::{poll_until, runtime, spawn_local};
+use crate::control_plane::SUCCESSOR_LINGER;
+use crate::tasks::{poll_until, runtime, sleep_period, spawn_local};
 use client::SentinelClient;
 
+/// How often the state of the nodes is checked for events.
+const WATCH_INTERVAL: Duration = Duration::from_millis(100);
+const WAKE_ALL_ROUNDS: u64 = 50;
 /// How long a stopping master waits to be replaced.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(2);
 const SUCCESSOR_POLL: Duration = Duration::from_millis(10);
-/// How long it serves after that, so that the other nodes and the subscribers learn of the change.
-const SUCCESSOR_LINGER: Duration = subscriptions::EVENT_DELAY.saturating_mul(2);
 
 /// The thread that serves the Sentinel ports. Dropping this stops it and closes its connections.
 pub struct SentinelThread {
@@ -48,6 +51,8 @@ struct Sentinel {
     shared: Arc<Shared>,
     /// Runs the commands that Sentinel has in common with the plain port.
     commands: EarlyCommands,
+    /// Wakes the subscribers.
+    changes: watch::Sender<()>,
 }
 
 impl SentinelThread {
@@ -77,7 +82,12 @@ impl SentinelThread {
         let thread = thread.spawn(move || {
             LocalSet::new().block_on(&runtime, async {
                 let commands = EarlyCommands::for_sentinel(shared.clone());
-                let sentinel = Rc::new(Sentinel { shared, commands });
+                let sentinel = Rc::new(Sentinel {
+                    shared,
+                    commands,
+                    changes: watch::Sender::new(()),
+                });
+                spawn_local(sentinel.clone().watch_nodes());
                 for (socket, is_tls) in sockets {
                     spawn_local(sentinel.clone().accept(socket, is_tls));
                 }
@@ -102,6 +112,25 @@ impl Drop for SentinelThread {
 }
 
 impl Sentinel {
+    async fn watch_nodes(self: Rc<Self>) {
+        let mut last = None;
+        for round in 0u64.. {
+            sleep_period(WATCH_INTERVAL).await;
+            if self.changes.is_closed() {
+                continue;
+            }
+            let now = Some((
+                events::Picture::of(&self.shared, false),
+                self.shared.is_cut_off(),
+            ));
+            // A subscriber may have seen a state that was too brief to be noticed here.
+            if now != last || round % WAKE_ALL_ROUNDS == 0 {
+                self.changes.send_replace(());
+            }
+            last = now;
+        }
+    }
+
     async fn accept(self: Rc<Self>, listener: TcpListener, is_tls: bool) {
         loop {
             let (stream, peer) = match listener.accept().await {
@@ -172,7 +201,7 @@ pub async fn await_successor(shared: &Shared) {
     let has_candidate = || {
         let roster = shared.roster();
         let mut members = roster.members();
-        members.any(|it| it.id != me && discovery::is_up(shared, it.id))
+        members.any(|it| it.id != me && shared.is_up_for_sentinel(it.id))
     };
     if !is_master() {
         return;

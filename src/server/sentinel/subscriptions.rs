@@ -1,5 +1,5 @@
-//! A Sentinel connection's subscriptions. The only event is `+switch-master`. Each connection
-//! derives it from the topology, so nothing is queued for a slow subscriber.
+//! A Sentinel connection's subscriptions. Each connection derives its events from the state of the
+//! cluster, so nothing is queued for a slow subscriber.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -8,28 +8,40 @@ use ringfort_cluster::Epoch;
 use ringfort_node::Shared;
 use ringfort_protocol::{Args, Reply};
 use ringfort_settings::glob;
+use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::discovery::await_master;
+use super::events::Picture;
 
-const SWITCH_MASTER: &[u8] = b"+switch-master";
 /// Clients that were waiting for the new master get this long to connect to it before the event.
 /// ioredis closes for good if the event arrives while it is asking a sentinel.
-pub(super) const EVENT_DELAY: Duration = Duration::from_millis(250);
+const EVENT_DELAY: Duration = Duration::from_millis(250);
 /// The channels and patterns of one connection, and the length of each.
 const SUBSCRIPTIONS_MAX: usize = 256;
 const NAME_BYTES_MAX: usize = 256;
 
-#[derive(Default)]
 pub(super) struct Subscriptions {
     channels: BTreeSet<Vec<u8>>,
     patterns: BTreeSet<Vec<u8>>,
-    /// The last topology that was looked at, and the last master that it or an earlier one named.
+    /// The last topology that was looked at, and what the client has been told.
     epoch: Epoch,
-    master: Option<(String, u16)>,
+    told: Option<Picture>,
+    changes: watch::Receiver<()>,
 }
 
 impl Subscriptions {
+    /// `changes` is notified when a node goes up or down.
+    pub fn new(changes: watch::Receiver<()>) -> Self {
+        Self {
+            channels: BTreeSet::new(),
+            patterns: BTreeSet::new(),
+            epoch: Epoch::ZERO,
+            told: None,
+            changes,
+        }
+    }
+
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -78,44 +90,45 @@ impl Subscriptions {
     }
 
     /// Completes when [`Subscriptions::publish`] may have something to write.
-    pub async fn news(&self, shared: &Shared, is_tls: bool) {
+    pub async fn news(&mut self, shared: &Shared, is_tls: bool) {
         if self.is_empty() {
             return std::future::pending().await;
         }
-        shared.topology.newer_than(self.epoch).await;
-        if shared.roster().master().map(|it| it.address(is_tls)) != self.master {
+        tokio::select! {
+            biased;
+            _ = shared.topology.newer_than(self.epoch) => {}
+            _ = self.changes.changed() => {}
+        }
+        let both = Picture::of(shared, is_tls).zip(self.told.as_ref());
+        if both.is_some_and(|(now, told)| now.master != told.master) {
             await_master(shared).await;
             sleep(EVENT_DELAY).await;
         }
     }
 
-    /// Writes `+switch-master` if the master has changed since the last call.
+    /// Writes the events since the last call.
     pub fn publish(&mut self, shared: &Shared, is_tls: bool, reply: &mut Reply) {
         if self.is_empty() {
-            self.master = None;
+            self.told = None;
             return;
         }
-        let roster = shared.roster();
-        self.epoch = roster.epoch();
-        let Some(new) = roster.master().map(|master| master.address(is_tls)) else {
+        self.epoch = shared.topology.epoch();
+        let Some(now) = Picture::of(shared, is_tls) else {
             return;
         };
-        let Some(old) = self.master.replace(new.clone()).filter(|old| *old != new) else {
-            return;
-        };
-        let name = &shared.settings.startup().sentinel.master_name;
-        let message = format!("{name} {} {} {} {}", old.0, old.1, new.0, new.1);
         let mut push = |words: &[&[u8]]| {
             reply.push(words.len());
             words.iter().for_each(|word| reply.bulk(word));
         };
-        if self.channels.contains(SWITCH_MASTER) {
-            push(&[b"message", SWITCH_MASTER, message.as_bytes()]);
-        }
-        for pattern in &self.patterns {
-            if glob::matches(pattern, SWITCH_MASTER) {
-                push(&[b"pmessage", pattern, SWITCH_MASTER, message.as_bytes()]);
+        for (channel, message) in self.told.iter().flat_map(|told| now.events_since(told)) {
+            let (channel, message) = (channel.as_bytes(), message.as_bytes());
+            if self.channels.contains(channel) {
+                push(&[b"message", channel, message]);
+            }
+            for pattern in self.patterns.iter().filter(|it| glob::matches(it, channel)) {
+                push(&[b"pmessage", pattern, channel, message]);
             }
         }
+        self.told = Some(now);
     }
 }

@@ -75,16 +75,15 @@ fn messages_for_a_worker_that_is_behind_are_bounded() {
     let dropped = stats.sum(|worker| &worker.messages_dropped);
     assert!((1..COUNT / 2).contains(&dropped), "{dropped}");
     drop(held_up);
-    let mut next = || {
-        (0..3).for_each(|_| drop(there[0].reply()));
-        there[0].reply()
-    };
-    for number in 0..COUNT - dropped {
-        assert!(next().starts_with(&format!("{number}:")));
-    }
+    until("the subscriber is disconnected", || {
+        !here[0].ask("CLIENT LIST").contains("cmd=subscribe")
+    });
     // There is room again.
+    there[1].send(&["SUBSCRIBE news"]);
+    (0..4).for_each(|_| drop(there[1].reply()));
     assert_eq!(here[0].ask("PUBLISH news last"), ":1");
-    assert_eq!(next(), "last");
+    (0..3).for_each(|_| drop(there[1].reply()));
+    assert_eq!(there[1].reply(), "last");
 }
 
 /// Regression: a killed connection waited forever for the reply to a step of its EXEC.

@@ -67,6 +67,9 @@ fn a_sentinel_port_needs_a_login_and_replies_as_redis_does() {
         (ADDRESS, "*-1"),
         ("ROLE", "*2 sentinel *1 shop"),
         ("CLIENT SETINFO lib-name test", "+OK"),
+        ("CLIENT TRACKING ON OPTIN", "+OK"),
+        ("CLIENT TRACKING MAYBE", "-ERR syntax"),
+        ("CLIENT NO-EVICT ON", "+OK"),
         ("CLIENT KILL ID 1", "-ERR a Sentinel port supports only"),
         ("GET a", "-ERR unknown command 'GET'"),
         ("SHUTDOWN", "-ERR unknown command"),
@@ -146,10 +149,11 @@ impl Sentinels {
             master = by_address.get(&address).copied();
             let agrees = |at: &usize, master: usize| {
                 let role = match *at == master {
-                    true => "*3 master :0 *0".into(),
+                    true => format!("*3 master :0 *{}", nodes.len() - 1),
                     false => format!("*5 slave 127.0.0.1 :{} connected :0", port(master)),
                 };
-                self.ask(*at, ADDRESS) == address && ask(&mut connect_to(port(*at)), "ROLE") == role
+                self.ask(*at, ADDRESS) == address
+                    && ask(&mut connect_to(port(*at)), "ROLE").starts_with(&role)
             };
             master.is_some_and(|master| nodes.iter().all(|at| agrees(at, master)))
         });
@@ -214,7 +218,7 @@ fn the_nodes_name_one_live_master_through_a_stop_a_kill_and_a_loss_of_the_majori
     });
 
     all.cluster.members[3 - killed - last].node = None;
-    until("a node without a majority names none", || {
-        all.ask(last, ADDRESS) == "*-1"
+    until("a node without a majority closes the connection", || {
+        all.ask(last, ADDRESS).is_empty()
     });
 }

@@ -93,7 +93,9 @@ impl Family {
         };
         let mut commands: Vec<_> = of(family).filter(|_| rng.one_in(2)).collect();
         let generic = of(CommandFamily::Generic).chain(of(CommandFamily::Server));
-        commands.extend(generic.filter(|_| rng.one_in(10)));
+        // A command that finds further keys while it runs takes more paths than the others.
+        let rarity = |it: &Samples| it.command.command.more_keys.map_or(10, |_| 2);
+        commands.extend(generic.filter(|it| rng.one_in(rarity(it))));
         // Without these, most commands would find no key.
         let adding: Vec<_> = of(family).filter(|it| it.command.takes_memory).collect();
         for _ in 0..=commands.len() / 2 {
@@ -125,10 +127,11 @@ impl Swarm {
             let commands = &swarm.families[family].commands;
             (family, commands[rng.index(commands.len())].get())
         };
-        // A bulk load repeats one command.
+        // A bulk load repeats one command, after a first step that it may have to wait for.
         let repeated = rng.one_in(4).then(|| draw(self, rng));
         let length = rng.between(1, STEPS_MAX) as usize;
         while steps.len() < length {
+            let repeated = repeated.filter(|_| !steps.is_empty());
             let mut route = match rng.below(6) {
                 0 if repeated.is_none() => Route::Multi,
                 1 if repeated.is_none() => Route::Script,

@@ -89,8 +89,8 @@ fn leaders_stay_put_while_one_clock_is_fast_and_another_node_is_down() {
         let before = elections();
         cluster.kill(2);
         sleep(20 * SECOND);
-        // Until the node learns that, it hands back each of its shards a few times.
-        assert!(elections() - before < 50, "{}", elections() - before);
+        // Each group elects a leader, which may hand over once.
+        assert!(elections() - before <= 18, "{}", elections() - before);
         let before = elections();
         sleep(3 * SECOND);
         assert_eq!(elections(), before);

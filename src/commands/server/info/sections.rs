@@ -146,8 +146,9 @@ pub fn replication(source: &Source, lines: &mut Lines) {
         Some(server) => replicaof::put_lines(&server, lines),
         None => lines.put("role", "master"),
     }
-    lines.put("connected_slaves", mirrors.len());
-    for (number, mirror) in mirrors.iter().enumerate() {
+    let listed = crate::server::mirrors::listed_replicas(mirrors, source.session, source.host);
+    lines.put("connected_slaves", listed.len());
+    for (number, mirror) in listed.iter().enumerate() {
         let state = match mirror.is_online {
             true => "online",
             false => "wait_bgsave",

@@ -178,6 +178,13 @@ impl Interests {
         Destinations::of(self.read().synced.iter().map(|source| (*source, 0))).nodes
     }
 
+    /// Whether all `workers` of a node have sent a resync.
+    pub fn knows_all_of(&self, node: NodeId, workers: u16) -> bool {
+        let table = self.read();
+        let synced = table.synced.iter().filter(|it| it.node == Some(node));
+        synced.count() >= workers.max(1).into()
+    }
+
     /// Where a message for a channel has to go. Patterns do not match shard channels.
     pub fn destinations(&self, topic: Topic, channel: &[u8]) -> Destinations {
         let names = &self.read().names;

@@ -8,6 +8,7 @@ use ringfort_commands::Topic;
 use ringfort_protocol::{Proto, Reply};
 use ringfort_settings::glob::matches;
 
+use crate::notify::gaps::Gap;
 use crate::reply::io::Published;
 use crate::request::target::ConnKey;
 
@@ -115,6 +116,27 @@ impl Subscribers {
             let names = self.by_name[topic as usize].iter();
             names.map(move |(name, places)| (topic, name, places.len() as u32))
         })
+    }
+
+    /// The clients that subscribe to a channel of the gap. MONITOR does not count.
+    pub fn affected_by(&self, gap: &Gap) -> Vec<(u64, ConnKey)> {
+        let affected = self.places.iter().filter_map(|(&client, &place)| {
+            let subscriber = self.subscribers[place as usize].as_ref()?;
+            let names = |topic: Topic| &subscriber.names[topic as usize];
+            let hears = |(topic, channel): &(Topic, Vec<u8>)| {
+                names(*topic).contains(&channel[..])
+                    || *topic == Topic::Channel
+                        && names(Topic::Pattern).iter().any(|it| matches(it, channel))
+            };
+            let is_affected = match gap {
+                Gap::All => Topic::ALL
+                    .iter()
+                    .any(|it| *it != Topic::Commands && !names(*it).is_empty()),
+                Gap::Channels(all) => all.iter().any(|it| it.0 != Topic::Commands && hears(it)),
+            };
+            is_affected.then_some((client, subscriber.conn))
+        });
+        affected.collect()
     }
 
     /// Calls `send` with the encoded message once for each matching subscription, as in Redis.

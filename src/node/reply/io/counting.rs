@@ -221,9 +221,9 @@ impl ReplyRouter {
             self.stats.failed(command.id);
             let command = command.command;
             let is_for_client = command.stands_for.is_some() || command.keys_within.is_some();
-            if command.flags.has(Flags::INTERNAL) && !is_for_client {
-                self.stats.internal_error(error);
-            } else if !command.is_scripting() || !tally::was_told(error) {
+            let is_internal = command.flags.has(Flags::INTERNAL) && !is_for_client;
+            let is_counted = command.is_scripting() && tally::was_told(error);
+            if !is_internal && !is_counted {
                 self.stats.error_reply_in(database, error);
             }
         }

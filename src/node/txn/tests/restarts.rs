@@ -52,7 +52,7 @@ fn value_after_recovery(is_two_phase: bool, began_at: u64, restarted_at: u64) ->
     (topology.settings).insert("ringfort.restart-epochs".into(), epochs);
     assert!(worker.cx.shared.topology.offer(Arc::new(topology)));
     worker.cx.active.wake_all();
-    for _ in 0..2 {
+    for _ in 0..1000 / orphans::SCAN_MS {
         orphans::recover(worker);
         run_turns(worker, 10);
     }

@@ -153,7 +153,7 @@ impl ControlPlane {
     pub(crate) fn reset_lost_shards(self: &Rc<Self>, topology: &Topology) {
         // Otherwise this node may be the one that is cut off, and a later leader could commit what
         // it has proposed.
-        if !self.has_meta_lease() {
+        if !self.has_meta_lease() && !ringfort_node::planted!(PauseCountsAsSilence) {
             return;
         }
         let grace_seconds = self.shared.settings.live().reset_lost_shards_after_seconds;

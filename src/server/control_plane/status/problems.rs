@@ -152,6 +152,9 @@ impl Problems {
 
     fn check_shards(&mut self, all: &Overview, degraded: &DegradedShards) {
         let topology = all.topology;
+        let voters = &topology.meta.members.voters;
+        let is_up = |id: &&_| topology.meta.node_of(**id).is_some_and(|it| all.is_up(it));
+        let can_reset = voters.iter().filter(is_up).count() > voters.len() / 2;
         let is_abandoned = |id: &ShardId| topology.place(*id).is_some_and(|it| it.is_abandoned());
         let (abandoned, leaderless): (Vec<_>, Vec<_>) =
             degraded.leaderless.iter().copied().partition(is_abandoned);
@@ -164,6 +167,7 @@ impl Problems {
         if !leaderless.is_empty() {
             let shards = named_few(&leaderless, NAMED_MAX);
             let advice = match topology.leases_since() {
+                Some(_) if !can_reset => "Start the nodes that are down: no shard can restart while most voters of the meta group are. If they are permanently lost, run `ringfort recover`.",
                 Some(_) => "Start the nodes that hold them, or wait: they restart empty after reset-lost-shards-after.",
                 None => "Start the nodes that hold them: `ringfort shards` lists these nodes.",
             };

@@ -1,0 +1,189 @@
+//! Notices a worker's stalls, and exchanges impairments and link checks with other nodes. Only a
+//! node's first worker sends and receives these reports, and only while something is wrong.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ringfort_cluster::{codec, Monotonic, NodeId};
+
+use super::link_check::{LinkCheck, LinkScore, LINKS_MAX};
+use super::{liveness, RaftParts};
+use crate::context::Context;
+use crate::membership::impairment::{DelayBudget, Impairment, IMPAIRMENTS_SINCE};
+
+/// A longer gap between two ticks is a stall.
+const STALL_US_MIN: u64 = 250_000;
+/// One stall counts at most this much, so it takes three to reach the limit.
+const STALL_US_MAX: u64 = 700_000;
+const STALLS_US_MAX: u64 = 1_500_000;
+/// An impaired node repeats its report at this interval.
+const REPEAT_US: u64 = 250_000;
+
+/// A message between the first workers of two nodes.
+#[derive(Clone, Debug, PartialEq, Eq, bincode::Encode, bincode::Decode)]
+pub struct ConditionReport {
+    kind: ReportKind,
+    impairment: Option<Impairment>,
+    links: Vec<LinkScore>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bincode::Encode, bincode::Decode)]
+enum ReportKind {
+    Notice,
+    Ping,
+    Pong,
+}
+
+impl ConditionReport {
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        codec::decode(bytes)
+            .ok()
+            .filter(|it: &Self| it.links.len() <= LINKS_MAX)
+    }
+}
+
+/// One worker's part.
+#[derive(Default)]
+pub(super) struct Conditions {
+    ticked_at: Option<Monotonic>,
+    stalls: DelayBudget,
+    links: LinkCheck,
+    /// The last report to all nodes, and its time.
+    reported: (Option<Impairment>, Monotonic),
+    /// As of the last tick: why this node leaves its work to others.
+    pub yields_for: Option<Impairment>,
+    /// As of the last tick: the other nodes that should not lead, and those that answer late.
+    avoided: BTreeMap<NodeId, Impairment>,
+    pub unsteady: BTreeSet<NodeId>,
+}
+
+impl Conditions {
+    /// Whether a peer can be expected to answer promptly.
+    #[inline]
+    pub fn is_well(&self, node: NodeId) -> bool {
+        !self.avoided.contains_key(&node) && !self.unsteady.contains(&node)
+    }
+
+    /// Whether a peer would make a better leader than this node.
+    pub fn is_better_off(&self, node: NodeId) -> bool {
+        let own = self.yields_for.map_or(0, Impairment::grade);
+        self.avoided.get(&node).is_none_or(|it| it.grade() < own)
+    }
+
+    /// Reads the node's current knowledge.
+    pub fn refresh(&mut self, cx: &Context) {
+        let mut avoided = cx.shared.avoided_nodes();
+        let before = std::mem::replace(&mut self.yields_for, avoided.remove(&cx.shared.node_id()));
+        self.avoided = avoided;
+        self.unsteady = cx.shared.impairments.troubled_links();
+        let lags = matches!(
+            self.yields_for,
+            Some(Impairment::DiskFull | Impairment::SlowDisk)
+        );
+        cx.shared.leadership.set_lagging(lags);
+        match self.yields_for {
+            now if now.is_some() == before.is_some() || cx.number > 0 => {}
+            Some(it) => tracing::warn!(
+                cause = it.cause(),
+                "this node is impaired; handing over its leaderships and read leases"
+            ),
+            None => tracing::info!("this node accepts leaderships again"),
+        }
+    }
+}
+
+/// Runs first in every Raft tick.
+pub(crate) fn tick(mut parts: RaftParts) {
+    let (now, state) = (parts.cx.refresh_monotonic(), &mut parts.raft.conditions);
+    let shared = &parts.cx.shared;
+    let gap_us = state
+        .ticked_at
+        .replace(now)
+        .map_or(0, |at| now.since_us(at));
+    if gap_us > STALL_US_MIN
+        && (state.stalls).is_spent_by(gap_us.min(STALL_US_MAX), STALLS_US_MAX, now)
+    {
+        shared.impairments.note(Impairment::Stalls, now);
+    }
+    if shared.clock_check.is_far() {
+        shared.impairments.note(Impairment::ClockSkew, now);
+    }
+    if parts.cx.number == 0 && shared.topology.semantics() >= IMPAIRMENTS_SINCE {
+        check_links(&mut parts, now);
+        report_impairment(&mut parts, now);
+    }
+    parts.raft.conditions.refresh(parts.cx);
+}
+
+fn check_links(parts: &mut RaftParts, now: Monotonic) {
+    for node in parts.raft.silent_nodes(now) {
+        parts.raft.conditions.links.suspect(node);
+    }
+    if parts.raft.conditions.links.is_idle() {
+        return;
+    }
+    let (peers, loaded) = (peers_of(parts.cx), liveness::loaded_nodes(parts));
+    let (links, known) = (
+        &mut parts.raft.conditions.links,
+        &parts.cx.shared.impairments,
+    );
+    loaded.into_iter().for_each(|node| links.on_answer(node));
+    if let Some(node) = links.tick(&peers) {
+        if known.own(now).is_none() {
+            tracing::warn!(%node, "peer link is lossy or cut; other nodes reach that peer");
+        }
+        known.note(Impairment::BadLink, now);
+    }
+    if known.set_links(links.troubles()) {
+        // The node's readiness depends on them.
+        parts.cx.shared.topology.wake();
+    }
+    let nodes = links.to_ping(&peers);
+    send(parts, ReportKind::Ping, &nodes);
+}
+
+fn report_impairment(parts: &mut RaftParts, now: Monotonic) {
+    let (impairment, reported) = (
+        parts.cx.shared.impairment(),
+        &mut parts.raft.conditions.reported,
+    );
+    if impairment != reported.0 || impairment.is_some() && now.since_us(reported.1) >= REPEAT_US {
+        *reported = (impairment, now);
+        let peers = peers_of(parts.cx);
+        send(parts, ReportKind::Notice, &peers);
+    }
+}
+
+/// Handles a report on the first worker.
+pub(crate) fn receive(mut parts: RaftParts, from: NodeId, report: &ConditionReport) {
+    let (shared, links) = (&parts.cx.shared, &mut parts.raft.conditions.links);
+    shared
+        .impairments
+        .heard(from, report.impairment, parts.cx.monotonic());
+    links.on_scores(shared.node_id(), from, &report.links);
+    match report.kind {
+        ReportKind::Notice => {}
+        ReportKind::Ping => send(&mut parts, ReportKind::Pong, &[from]),
+        ReportKind::Pong => links.on_answer(from),
+    }
+}
+
+fn send(parts: &mut RaftParts, kind: ReportKind, nodes: &[NodeId]) {
+    let report = ConditionReport {
+        kind,
+        impairment: parts.cx.shared.impairment(),
+        links: parts.raft.conditions.links.scores(),
+    };
+    if let (Some(transport), Ok(bytes)) = (&mut parts.transport, codec::encode(&report)) {
+        nodes
+            .iter()
+            .for_each(|node| transport.send_condition(*node, &bytes));
+        parts.cx.flush_wanted = true;
+    }
+}
+
+/// The other nodes, starting after this one, so that nodes choose different witnesses.
+fn peers_of(cx: &Context) -> Vec<NodeId> {
+    let (topology, me) = (cx.shared.topology.current(), cx.shared.node_id());
+    let nodes = topology.nodes.range(me..).chain(topology.nodes.range(..me));
+    nodes.map(|it| *it.0).filter(|it| *it != me).collect()
+}

@@ -1,0 +1,215 @@
+//! Tells a bad link from a bad peer. A node pings a peer that has fallen silent, and asks two other
+//! nodes, the witnesses, to do the same. If they get prompt answers and it does not, the link is at
+//! fault. Healthy links carry no pings. Counts ticks, so that a pause of this node blames no peer.
+
+use std::collections::BTreeMap;
+
+use ringfort_cluster::NodeId;
+
+use crate::membership::impairment::LinkTrouble;
+
+/// A ping is sent on every tick. Each further tick without a pong adds one to the link's score.
+const GAP_TICKS_MAX: u32 = 2;
+/// The scores of a good link and of a bad one.
+const GOOD_SCORE_MAX: u8 = 1;
+const BAD_SCORE_MIN: u8 = 7;
+const SCORE_MAX: u8 = 12;
+/// A score drops by one in this many ticks, and to zero after this many without a gap.
+const DECAY_TICKS: u32 = 20;
+const STEADY_TICKS: u32 = 40;
+/// By then a dead peer's score is no longer that of a good link.
+const CONCLUSIVE_TICKS: u32 = 5;
+const SILENT_TICKS: u32 = 10;
+/// How long a link is checked after a suspicion, and after it was last found bad.
+const CHECK_TICKS: u32 = 10;
+const RECHECK_TICKS: u32 = 200;
+/// How long a witness's statement is valid.
+const STATEMENT_TICKS: u32 = 10;
+const WITNESSES: usize = 2;
+/// Further links are not checked: so many do not fail on their own.
+pub(super) const LINKS_MAX: usize = 32;
+
+/// A node's finding about one of its links.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bincode::Encode, bincode::Decode)]
+pub struct LinkScore {
+    peer: NodeId,
+    score: u8,
+    is_conclusive: bool,
+}
+
+/// The links that are being checked.
+#[derive(Default)]
+pub(super) struct LinkCheck(BTreeMap<NodeId, Link>);
+
+#[derive(Default)]
+struct Link {
+    age_ticks: u32,
+    /// The age at which the check ends, unless there is a score.
+    until: u32,
+    gap_ticks: u32,
+    /// The age at which the score last rose.
+    scored_at: u32,
+    score: u8,
+    /// By witness: its score for the same peer, and the age of this check when that arrived.
+    statements: BTreeMap<NodeId, (u8, u32)>,
+}
+
+impl LinkCheck {
+    pub fn is_idle(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Starts or prolongs the check of a link.
+    pub fn suspect(&mut self, peer: NodeId) {
+        if self.0.len() < LINKS_MAX || self.0.contains_key(&peer) {
+            let link = self.0.entry(peer).or_default();
+            link.until = link.until.max(link.age_ticks + CHECK_TICKS);
+        }
+    }
+
+    /// The peer has answered, or its answers are known to queue behind other data.
+    pub fn on_answer(&mut self, peer: NodeId) {
+        if let Some(link) = self.0.get_mut(&peer) {
+            link.gap_ticks = 0;
+        }
+    }
+
+    /// Takes the findings of another node, and checks the peers that it has trouble with.
+    pub fn on_scores(&mut self, me: NodeId, from: NodeId, scores: &[LinkScore]) {
+        for it in scores {
+            if it.score > 0 {
+                self.suspect(if it.peer == me { from } else { it.peer });
+            }
+            if let Some(link) = self.0.get_mut(&it.peer).filter(|_| it.is_conclusive) {
+                link.statements.insert(from, (it.score, link.age_ticks));
+            }
+        }
+    }
+
+    /// Returns a peer whose link is bad although witnesses reach it. `peers` are all other nodes.
+    pub fn tick(&mut self, peers: &[NodeId]) -> Option<NodeId> {
+        let mut bad = None;
+        self.0.retain(|peer, link| {
+            if link.tick() {
+                bad = Some(*peer);
+            }
+            peers.contains(peer) && (link.score > 0 || link.age_ticks < link.until)
+        });
+        bad
+    }
+
+    /// The nodes to ping now: those that are checked, and the first of `peers` as witnesses.
+    pub fn to_ping(&self, peers: &[NodeId]) -> Vec<NodeId> {
+        let needs_witnesses = self.0.values().any(|it| it.score > 0);
+        let others = peers
+            .iter()
+            .filter(|it| needs_witnesses && !self.0.contains_key(it));
+        self.0
+            .keys()
+            .chain(others.take(WITNESSES))
+            .copied()
+            .collect()
+    }
+
+    pub fn scores(&self) -> Vec<LinkScore> {
+        let score = |(&peer, link): (&NodeId, &Link)| LinkScore {
+            peer,
+            score: link.score,
+            is_conclusive: link.age_ticks >= CONCLUSIVE_TICKS,
+        };
+        self.0.iter().map(score).collect()
+    }
+
+    pub fn troubles(&self) -> BTreeMap<NodeId, LinkTrouble> {
+        let trouble = |(&peer, link): (&NodeId, &Link)| match link.gap_ticks >= SILENT_TICKS {
+            true => Some((peer, LinkTrouble::Silent)),
+            false => (link.score >= BAD_SCORE_MIN).then_some((peer, LinkTrouble::Unsteady)),
+        };
+        self.0.iter().filter_map(trouble).collect()
+    }
+}
+
+impl Link {
+    /// Whether the link itself is delaying answers now.
+    fn tick(&mut self) -> bool {
+        (self.age_ticks, self.gap_ticks) = (self.age_ticks + 1, self.gap_ticks + 1);
+        let now = self.age_ticks;
+        self.statements
+            .retain(|_, (_, at)| now - *at <= STATEMENT_TICKS);
+        if self.gap_ticks <= GAP_TICKS_MAX {
+            self.score = self.score.saturating_sub(u8::from(now % DECAY_TICKS == 0));
+            if now - self.scored_at > STEADY_TICKS {
+                self.score = 0;
+            }
+            return false;
+        }
+        (self.score, self.scored_at) = ((self.score + 1).min(SCORE_MAX), now);
+        // Once its traffic has moved away, a lossy link stalls less often.
+        let was_bad = self.until > now + CHECK_TICKS;
+        let good = self.statements.values().filter(|it| it.0 <= GOOD_SCORE_MAX);
+        let is_bad = good.count() * 2 > self.statements.len()
+            && (self.score >= BAD_SCORE_MIN || was_bad && self.score > GOOD_SCORE_MAX);
+        if is_bad {
+            self.until = now + RECHECK_TICKS;
+        }
+        is_bad
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Node 0 suspects node 1. Returns which of three nodes blame a link, and whether all checks end.
+    fn blamed(passes: impl Fn(u32, usize, usize) -> bool) -> ([bool; 3], bool) {
+        let id = |node: usize| NodeId(node as u128);
+        let (mut checks, mut blames) = (<[LinkCheck; 3]>::default(), [false; 3]);
+        checks[0].suspect(id(1));
+        for tick in 0..600 {
+            for from in 0..3 {
+                let peers = [1, 2].map(|it| id((from + it) % 3));
+                blames[from] |= checks[from].tick(&peers).is_some();
+                for to in checks[from].to_ping(&peers) {
+                    let to = to.0 as usize;
+                    let mut deliver = |from: usize, to: usize| {
+                        let (scores, arrives) = (checks[from].scores(), passes(tick, from, to));
+                        if arrives {
+                            checks[to].on_scores(id(to), id(from), &scores);
+                        }
+                        arrives
+                    };
+                    if deliver(from, to) && deliver(to, from) {
+                        checks[from].on_answer(id(to));
+                    }
+                }
+            }
+        }
+        (blames, checks.iter().all(LinkCheck::is_idle))
+    }
+
+    #[test]
+    fn a_dead_peer_is_not_taken_for_a_bad_link() {
+        assert_eq!(blamed(|_, _, _| true), ([false; 3], true));
+        assert_eq!(
+            blamed(|tick, from, to| tick > 100 || from != 1 && to != 1),
+            ([false; 3], true)
+        );
+    }
+
+    #[test]
+    fn both_ends_of_a_lossy_or_one_way_link_notice_it() {
+        let is_on = |tick| tick % 10 > 5 || tick > 100;
+        let both = ([true, true, false], true);
+        assert_eq!(blamed(|tick, from, to| from + to != 1 || is_on(tick)), both);
+        assert_eq!(
+            blamed(|tick, from, to| (from, to) != (1, 0) || tick > 100),
+            both
+        );
+    }
+
+    #[test]
+    fn a_node_with_only_lossy_links_is_blamed_alone() {
+        let found = blamed(|tick, from, to| from != 1 && to != 1 || tick % 10 > 5);
+        assert_eq!(found.0, [false, true, false]);
+    }
+}

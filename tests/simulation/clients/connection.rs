@@ -1,0 +1,71 @@
+//! A client's connection, and the checks that concern it alone.
+
+use std::collections::VecDeque;
+
+use ringfort_cluster::sim::Micros;
+
+use super::{memcached, replies, Outcome, Reply, Request};
+use crate::context::Context;
+use crate::kernel::SocketId;
+
+pub(super) struct Connection {
+    pub id: SocketId,
+    pub is_memcached: bool,
+    pub machine: usize,
+    pub client: usize,
+    pub input: Vec<u8>,
+    /// Each with the number of replies that it still expects.
+    pub pending: VecDeque<(usize, Request)>,
+    /// The replies to the first of them so far.
+    pub replies: Vec<Reply>,
+    pub answered: usize,
+    /// Since when it waits for its next reply, unless its commands block.
+    pub waits_since: Option<Micros>,
+    /// The highest value of the counter that an increment has returned on this connection.
+    pub counter: i64,
+}
+
+impl Connection {
+    /// A reply has arrived, or the client gives up.
+    pub fn end_wait(&mut self, context: &mut Context) {
+        if let (Some(since), Some((_, request))) = (&mut self.waits_since, self.pending.front()) {
+            context.check_wait(
+                self.machine,
+                std::mem::replace(since, context.now()),
+                request,
+            );
+        }
+    }
+
+    pub fn take_reply(&self, input: &mut &[u8]) -> Option<Reply> {
+        let command = self.pending.front().map_or("", |it| &it.1.commands[0][0]);
+        match self.is_memcached {
+            true => memcached::take_reply(command, input),
+            false => Reply::take(input),
+        }
+    }
+
+    /// The commands of one connection on one shard take effect in the order in which they were sent.
+    pub fn record_counter(
+        &mut self,
+        is_increment: bool,
+        outcome: &Outcome,
+        context: &mut Context,
+    ) -> Result<(), String> {
+        let Outcome::Answered(reply) = outcome else {
+            return Ok(());
+        };
+        let value = reply.number().ok_or(replies::UNEXPECTED)?;
+        if value < self.counter + i64::from(is_increment) {
+            let before = self.counter;
+            return Err(format!(
+                "a command has overtaken the INCR that returned {before}"
+            ));
+        }
+        if is_increment {
+            self.counter = value;
+            context.count("increments in order", 1);
+        }
+        Ok(())
+    }
+}

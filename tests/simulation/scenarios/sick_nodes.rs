@@ -1,0 +1,232 @@
+//! What the clients and the operator of a sick node see. `single_failures.rs` covers the other nodes.
+
+use std::io::Write;
+
+use ringfort_cluster::sim::Shape;
+
+use super::support::{
+    ask, connect_to, next_reply, page, simulated, sleep, until, with, TestCluster, TestConnection,
+};
+use crate::plan::SECOND;
+
+const ADDRESS: [&str; 3] = ["SENTINEL", "get-master-addr-by-name", "mymaster"];
+
+fn whole(cluster: TestCluster) -> TestCluster {
+    until("the cluster is whole", || cluster.is_whole());
+    cluster
+}
+
+fn leads(cluster: &TestCluster, at: usize) -> u64 {
+    let view = cluster.view((at + 1) % 3);
+    let mut nodes = view["nodes"].as_array().into_iter().flatten();
+    let node = nodes.find(|it| it["port"] == cluster.members[at].port);
+    node.and_then(|it| it["leads"].as_u64()).expect("a member")
+}
+
+fn fill_disk(at: usize) {
+    with(|it| it.nodes[at].disk.set_capacity(it.nodes[at].disk.used()));
+}
+
+fn write_for_a_second(client: &mut TestConnection) {
+    for number in 0..20 {
+        assert_eq!(ask(client, &["SET", &format!("key{number}"), "1"]), "+OK");
+        let script = "redis.call('set', KEYS[2], ARGV[1]) return redis.call('incr', KEYS[1])";
+        let (key, large) = (format!("key{number}"), "x".repeat(3000));
+        assert_eq!(
+            ask(client, &["EVAL", script, "2", &key, "other", &large]),
+            ":2"
+        );
+        assert_eq!(ask(client, &["GET", &key]), "2");
+        sleep(SECOND / 20);
+    }
+}
+
+#[test]
+fn a_node_with_a_bad_disk_forwards_and_leads_again_once_it_has_been_well_for_a_while() {
+    simulated(|| {
+        let cluster = whole(TestCluster::start_with(&[
+            ("--durability", "always"),
+            ("--wal-segment-bytes", "16mb"),
+        ]));
+        let slow_down = |at: usize| with(|it| it.nodes[at].set_sync_delay(SECOND / 2));
+        let faults: [(fn(usize), _); 2] = [
+            (fill_disk, "its disk is full"),
+            (slow_down, "its log are slow"),
+        ];
+        let mut client = cluster.connect(0);
+        for (fault, cause) in faults {
+            fault(0);
+            (0..4).for_each(|_| write_for_a_second(&mut client));
+            assert_eq!(leads(&cluster, 0), 0, "{cause}");
+            let warnings = cluster.view(1)["warnings"].to_string();
+            assert!(warnings.contains(cause), "{warnings}");
+            let began = with(|it| it.context.now());
+            write_for_a_second(&mut client);
+            assert!(with(|it| it.context.now()) - began < 2 * SECOND, "{cause}");
+            with(|it| {
+                it.nodes[0].disk.set_capacity(u64::MAX);
+                it.nodes[0].end_disk_delays();
+            });
+            sleep(8 * SECOND);
+            assert_eq!(leads(&cluster, 0), 0, "{cause}");
+            until("it leads again", || leads(&cluster, 0) > 1);
+        }
+        cluster.verify();
+    });
+}
+
+#[test]
+fn a_worker_that_keeps_stalling_gives_up_its_leaderships() {
+    simulated(|| {
+        let cluster = whole(TestCluster::start());
+        for _ in 0..8 {
+            // Too short for an election.
+            cluster.pause(0);
+            sleep(SECOND * 3 / 10);
+            cluster.resume(0);
+            sleep(SECOND / 5);
+        }
+        sleep(2 * SECOND);
+        assert_eq!(leads(&cluster, 0), 0);
+    });
+}
+
+#[test]
+fn a_cache_node_restarts_on_a_full_disk_and_the_last_one_reports_the_others_as_down() {
+    simulated(|| {
+        let flags = [("--profile", "cache")];
+        let cluster = whole(TestCluster::start_with(&flags));
+        for _ in 0..2 {
+            cluster.kill(1);
+            fill_disk(1);
+            cluster.start_node_with(1, &flags);
+            write_for_a_second(&mut cluster.connect(1));
+            until("it has been refilled", || cluster.is_whole());
+        }
+        (1..3).for_each(|at| cluster.kill(at));
+        sleep(6 * SECOND);
+        let (_, metrics) = page(cluster.members[0].http_port, "/metrics").expect("it runs");
+        assert!(metrics.contains("\nringfort_nodes_down 2"));
+        let advice = cluster.view(0)["advice"].to_string();
+        assert!(
+            advice.contains("no shard can restart") && !advice.contains("or wait"),
+            "{advice}"
+        );
+    });
+}
+
+#[test]
+fn only_the_subscribers_of_dropped_messages_are_disconnected() {
+    simulated(|| {
+        let cluster = whole(TestCluster::start());
+        let [mut flooded, mut other] = ["flood", "other"].map(|channel| {
+            let mut client = cluster.connect(0);
+            ask(&mut client, &["SUBSCRIBE", channel]);
+            assert_eq!([(); 3].map(|()| next_reply(&mut client))[2], ":1");
+            client
+        });
+        let mut publisher = cluster.connect(1);
+        // The subscriber's own buffer must not be what disconnects it.
+        let limit = [
+            "CONFIG",
+            "SET",
+            "client-output-buffer-limit",
+            "pubsub 0 0 0",
+        ];
+        assert_eq!(cluster.ask(0, &limit), "+OK");
+        cluster.pause(0);
+        for _ in 0..40 {
+            assert_eq!(
+                ask(&mut publisher, &["PUBLISH", "flood", &"x".repeat(1 << 20)]),
+                ":1"
+            );
+        }
+        cluster.resume(0);
+        assert!(std::io::copy(&mut flooded.0, &mut std::io::sink()).expect("it ends") < 40 << 20);
+        assert_eq!(ask(&mut publisher, &["PUBLISH", "other", "hello"]), ":1");
+        assert_eq!([(); 4].map(|()| next_reply(&mut other))[3], "hello");
+    });
+}
+
+#[test]
+fn a_master_that_is_replaced_or_cut_off_sends_its_clients_to_the_sentinels() {
+    simulated(|| {
+        let (cluster, sentinel) = (TestCluster::stopped(), |at: usize| {
+            connect_to(26380 + at as u16)
+        });
+        (0..3).for_each(|at| {
+            cluster.start_node_with(at, &[("--sentinel-port", &format!("2638{at}"))])
+        });
+        let cluster = whole(cluster);
+        let master_by = |at| {
+            let mut client = sentinel(at);
+            assert_eq!(ask(&mut client, &ADDRESS), "*2");
+            let [_, port] = [(); 2].map(|()| next_reply(&mut client));
+            port.parse::<usize>().expect("a port") % 10
+        };
+        sleep(3 * SECOND);
+        let first = master_by(0);
+        let mut client = cluster.connect(first);
+        assert_eq!(client.figure("replication", "connected_slaves"), 2);
+        assert_eq!(
+            ask(&mut sentinel(0), &["SENTINEL", "FAILOVER", "mymaster"]),
+            "+OK"
+        );
+        assert_eq!(next_reply(&mut client), "");
+
+        let second = master_by(0);
+        let (mut client, mut subscriber) = (cluster.connect(second), sentinel(first));
+        ask(&mut subscriber, &["SUBSCRIBE", "-sdown"]);
+        with(|it| it.context.network.links.set(Shape::Isolated(second), 0));
+        let began = with(|it| it.context.now());
+        assert_eq!(next_reply(&mut client), "");
+        assert!(with(|it| it.context.now()) - began < 2 * SECOND);
+        assert!(cluster
+            .ask(second, &["INFO", "replication"])
+            .contains("master_link_status:down"));
+        assert_eq!(ask(&mut sentinel(second), &ADDRESS), "");
+        assert_eq!(ask(&mut sentinel(second), &["PING"]), "");
+        until("another node is the master", || master_by(first) != second);
+
+        sleep(SECOND);
+        with(|it| it.context.network.links.set(Shape::Whole, 0));
+        let is_back = format!("slave 192.0.2.10{second}:638{second} ");
+        until("its return is published", || {
+            next_reply(&mut subscriber).starts_with(&is_back)
+        });
+    });
+}
+
+#[test]
+fn conflicts_between_transactions_show_neither_as_errors_nor_in_the_slow_log() {
+    simulated(|| {
+        let cluster = whole(TestCluster::start_with(&[
+            ("--slowlog-log-slower-than", "0"),
+            ("--slowlog-max-len", "9999"),
+        ]));
+        let mut clients = [0, 1, 2].map(|at| cluster.connect(at));
+        for _ in 0..20 {
+            for client in &mut clients {
+                client
+                    .0
+                    .get_mut()
+                    .write_all(b"MSET a 1 b 1 c 1\r\nSET d 1\r\n")
+                    .unwrap();
+            }
+            for client in &mut clients {
+                assert_eq!([(); 2].map(|()| next_reply(client)), ["+OK"; 2]);
+            }
+        }
+        for (at, client) in clients.iter_mut().enumerate() {
+            assert_eq!(client.figure("stats", "total_error_replies"), 0);
+            let log = format!(
+                "{:?}",
+                with(|it| it.call(at, cluster.members[at].port, &["SLOWLOG", "GET", "-1"]))
+            );
+            assert!(
+                log.contains("\"SET\"") && !log.contains("RF."),
+                "{log:.2000}"
+            );
+        }
+    });
+}

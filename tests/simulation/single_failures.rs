@@ -1,0 +1,122 @@
+//! One machine or link fails at a time. The clients of all other machines must get no error, keep
+//! their connections, and wait at most two seconds.
+
+use ringfort_cluster::sim::{Micros, Shape};
+
+use crate::context::{Context, Event};
+use crate::plan::{Fault, MILLISECOND, SECOND};
+use crate::simulation::Simulation;
+
+const WAIT_US_MAX: Micros = 2 * SECOND;
+/// A failure lasts up to this long, and mostly longer than clients may wait.
+const FAILURE_US_MAX: Micros = 3500 * MILLISECOND;
+/// The machine has caught up before the next one fails.
+pub const INTERVAL_US: Micros = 7 * SECOND;
+pub const FAILURES_PER_RUN: u64 = 2;
+
+#[derive(Clone, Copy, Debug)]
+enum Failure {
+    Kill,
+    /// Of the process, or of its workers ([`Plan::pauses_only_workers`](crate::plan::Plan)).
+    Hang,
+    Cut,
+    OneWayCut,
+    FullDisk,
+    SlowSync,
+    /// TCP turns heavy loss into repeated stalls.
+    LossyLink,
+    CutLink,
+}
+
+const FAILURES: [Failure; 8] = [
+    Failure::Kill,
+    Failure::Hang,
+    Failure::Cut,
+    Failure::OneWayCut,
+    Failure::FullDisk,
+    Failure::SlowSync,
+    Failure::LossyLink,
+    Failure::CutLink,
+];
+
+/// The latest failure.
+#[derive(Clone, Copy, Debug)]
+pub struct Failed {
+    failure: Failure,
+    /// The two ends of a link, or the same machine twice.
+    machines: [usize; 2],
+    at: Micros,
+}
+
+impl Simulation {
+    pub fn fail_one_machine(&mut self) {
+        let (context, count) = (&mut self.context, self.nodes.len());
+        context.agenda.after(INTERVAL_US, Event::Fault);
+        // Consecutive seeds begin with different failures, so that a short run has them all.
+        let failure = match context.failed {
+            None => FAILURES[context.plan.seed as usize % FAILURES.len()],
+            Some(_) => FAILURES[context.rng.index(FAILURES.len())],
+        };
+        let (at, machine) = (context.now(), context.rng.index(count));
+        let other = match failure {
+            Failure::LossyLink | Failure::CutLink => {
+                (machine + 1 + context.rng.index(count - 1)) % count
+            }
+            _ => machine,
+        };
+        let until = at + context.rng.below(3 * FAILURE_US_MAX).min(FAILURE_US_MAX);
+        context.failed = Some(Failed {
+            failure,
+            machines: [machine, other],
+            at,
+        });
+        context.log(|| format!("fault: {:?}", context.failed));
+        let (node, links) = (&mut self.nodes[machine], &mut context.network.links);
+        match failure {
+            Failure::Kill => {
+                node.crash(false, context);
+                context.agenda.at(until, Event::Start { machine });
+            }
+            Failure::Hang => node.paused_until = until,
+            Failure::Cut => links.set(Shape::Isolated(machine), 0),
+            Failure::OneWayCut => {
+                links.set([Shape::Deaf, Shape::Mute][context.rng.index(2)](machine), 0)
+            }
+            Failure::FullDisk => node.disk.set_capacity(node.disk.used()),
+            Failure::SlowSync => node.set_sync_delay(SECOND / 2),
+            Failure::LossyLink => links.set(
+                Shape::Pair(machine, other),
+                context.rng.between(200, 600) * MILLISECOND,
+            ),
+            Failure::CutLink => links.set(Shape::Pair(machine, other), 0),
+        }
+        for fault in [Fault::Partition, Fault::FullDisk, Fault::SlowDisk] {
+            context.agenda.at(until, Event::Relief { fault, machine });
+        }
+    }
+}
+
+impl Context {
+    /// Fails the run if `machine` is not the one that has failed.
+    pub fn check_has_failed(&mut self, machine: usize, symptom: impl FnOnce() -> String) {
+        if let Some(it) = self.failed.filter(|it| !it.machines.contains(&machine)) {
+            let Failed {
+                failure, machines, ..
+            } = it;
+            self.check(Err(format!(
+                "after {failure:?} of {machines:?}, machine {machine} {}",
+                symptom()
+            )));
+        }
+    }
+
+    /// A client of `machine` has had no reply to `request` since then.
+    pub fn check_wait(&mut self, machine: usize, since: Micros, request: &impl std::fmt::Display) {
+        let waited_us = self.failed.map_or(0, |it| self.now() - since.max(it.at));
+        if waited_us > WAIT_US_MAX {
+            self.check_has_failed(machine, || {
+                format!("takes {} ms for {request}", waited_us / MILLISECOND)
+            });
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! Pub/Sub. Each publisher's connection numbers its messages. A subscriber must get them in order
+//! and without a gap, for as long as it stays connected.
+//!
+//! Each subscription has its own channel. On a shared one, it could get a message that was sent for
+//! an earlier subscriber, before the publisher's node has learned of the new one.
+
+use std::collections::BTreeMap;
+
+use crate::clients::{encode, Reply};
+use crate::cluster::PLAIN_PORT;
+use crate::context::{Context, Event};
+use crate::kernel::SocketId;
+use crate::network::{Owner, Received};
+use crate::plan::SECOND;
+
+/// The first command of each client. The others publish.
+const SUBSCRIPTIONS: [&str; 2] = ["SUBSCRIBE", "PSUBSCRIBE"];
+const CLIENTS: usize = 4;
+
+#[derive(Default)]
+pub struct Subscribers {
+    connections: [Option<Connection>; CLIENTS],
+    opened: u64,
+}
+
+struct Connection {
+    socket: SocketId,
+    number: u64,
+    input: Vec<u8>,
+    sent: u64,
+    /// The last message from each publisher's connection.
+    received: BTreeMap<String, u64>,
+}
+
+impl Subscribers {
+    pub fn new(context: &mut Context) -> Self {
+        for client in (0..CLIENTS).filter(|_| context.plan.has_subscribers) {
+            context.agenda.at(SECOND / 2, Event::Subscribers { client });
+        }
+        Self::default()
+    }
+
+    /// The client connects if necessary, and subscribes or publishes.
+    pub fn act(&mut self, client: usize, context: &mut Context) {
+        let subscribed = self.connections[..SUBSCRIPTIONS.len()].iter().flatten();
+        let channels = Vec::from_iter(subscribed.map(|it| it.number.to_string()));
+        let connection = self.connections[client].get_or_insert_with(|| {
+            let machine = context.rng.index(context.plan.machines());
+            self.opened += 1;
+            Connection {
+                socket: context.connect(machine, PLAIN_PORT, Some(Owner::Subscribers(client))),
+                number: self.opened,
+                input: Vec::new(),
+                sent: 0,
+                received: BTreeMap::new(),
+            }
+        });
+        let (message, mut bytes) = (
+            format!("{} {}", connection.number, connection.sent),
+            Vec::new(),
+        );
+        match SUBSCRIPTIONS.get(client) {
+            Some(name) if connection.sent == 0 => {
+                encode(&[*name, &connection.number.to_string()], &mut bytes)
+            }
+            Some(_) => {}
+            None => channels
+                .iter()
+                .for_each(|it| encode(&["PUBLISH", it, &message], &mut bytes)),
+        }
+        connection.sent += 1;
+        if !bytes.is_empty() {
+            context.write(connection.socket, bytes);
+        }
+        let pause_us = context.rng.below(context.plan.think_us) + 1;
+        context
+            .agenda
+            .after(pause_us, Event::Subscribers { client });
+    }
+
+    pub fn receive(&mut self, client: usize, received: Received, context: &mut Context) {
+        let (Received::Bytes(bytes), Some(mut connection)) =
+            (received, self.connections[client].take())
+        else {
+            return;
+        };
+        connection.input.extend(bytes);
+        while let Some(reply) = Reply::take_from(&mut connection.input) {
+            match reply {
+                Reply::Error(_) => return context.close(connection.socket),
+                Reply::Array(parts) => {
+                    if let Some(Reply::Text(message)) = parts.last() {
+                        context.count("messages in order", 1);
+                        context.check(connection.record(message));
+                    }
+                }
+                _ => {}
+            }
+        }
+        self.connections[client] = Some(connection);
+    }
+}
+
+impl Connection {
+    fn record(&mut self, message: &str) -> Result<(), String> {
+        let parsed = message
+            .split_once(' ')
+            .and_then(|it| Some((it.0, it.1.parse().ok()?)));
+        let (publisher, number) = parsed.ok_or(format!("nobody has published {message:?}"))?;
+        match self.received.insert(publisher.into(), number) {
+            Some(last) if last + 1 != number => Err(format!(
+                "a subscriber gets message {number} of publisher {publisher} after message {last}"
+            )),
+            _ => Ok(()),
+        }
+    }
+}
