@@ -278,7 +278,6 @@ impl Bug {
             BatchTakesFirstName
                 | ReadOvertakesRead
                 | WaiterLostWithLink
-                | SilentNodeKeepsWaiters
                 | SnapshotToWrongWorker
                 | RestartIgnoresRefill
                 | PauseCountsAsSilence
@@ -331,6 +330,12 @@ impl Bug {
                 (plan.is_strict, plan.think_us) = (true, 10 * MILLISECOND);
                 plan.calm_at = 3 * SECOND;
                 vec![Transfer]
+            }
+            SilentNodeKeepsWaiters => {
+                (plan.clients, plan.consumers, plan.are_consumers_patient) = (0, 6, true);
+                (plan.producer_slowness, plan.pause_ms_max) = (40, 7000);
+                plan.fault_every = 3 * SECOND;
+                vec![Pause]
             }
             StagedWriteOvertaken => {
                 busy(plan);

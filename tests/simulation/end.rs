@@ -84,8 +84,13 @@ impl Simulation {
 
     fn ask_other_ports(&mut self) -> Result<(), String> {
         let mut masters = BTreeSet::new();
+        // A restarted node without room for its replicas cannot catch up.
+        let probe = match self.lacks_room() {
+            true => "GET /readyz",
+            false => "GET /readyz?caught-up",
+        };
         for machine in Vec::from_iter(self.processes().map(|it| it.machine)) {
-            match self.http(machine, HTTP_PORT, "GET /readyz?caught-up", "") {
+            match self.http(machine, HTTP_PORT, probe, "") {
                 Some((200, _)) => {}
                 other => return Err(format!("machine {machine} is not ready: {other:?}")),
             }
@@ -151,12 +156,17 @@ impl Simulation {
             return Some(format!("{split:?} has not ended"));
         }
         // The node that is to be replaced then remains a member, and so a learner of the meta group.
-        let lacks_room = topology.places().any(|it| self.is_too_large(it.0));
+        let lacks_room = self.lacks_room();
         let is_exempt = |group| lacks_room && (group == META_GROUP || self.is_too_large(group));
         let mut places = topology.places();
         places.find_map(|(group, place)| {
             self.unsettled_group(group, Some(place).filter(|_| !is_exempt(group)))
         })
+    }
+
+    fn lacks_room(&self) -> bool {
+        let topology = self.newest_topology();
+        topology.is_some_and(|all| all.places().any(|it| self.is_too_large(it.0)))
     }
 
     /// A shard's cache can outgrow the smallest quota while that machine is away. It then stays

@@ -21,6 +21,7 @@ impl Simulation {
     pub fn allow_reset(&mut self) {
         self.context.log(|| "shards may restart empty".into());
         self.resets.are_allowed = true;
+        self.context.probe.state().oracle.may_restart_meta = true;
         if self.context.plan.loses_quorums {
             self.context.probe.state().oracle.is_suspended = true;
             self.clients.allow_reset(self.context.now());
