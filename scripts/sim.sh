@@ -7,7 +7,6 @@
 #   scripts/sim.sh --bugs            plants the deliberate bugs; each must be found within 1,000 seeds
 #
 # Prints seeds per second, faults by kind, and every failure with the command that repeats it. Needs cargo.
-# SIM_PROFILE names another Cargo profile than `release`.
 set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/lib/common.sh"
 need cargo "See https://rustup.rs"
@@ -15,7 +14,7 @@ need cargo "See https://rustup.rs"
 [ $# -ge 1 ] || die "usage: scripts/sim.sh [--single-failures] SEEDS [FIRST] | --bugs"
 cd "$ROOT"
 run() {
-    cargo test --quiet --profile "${SIM_PROFILE:-release}" --test simulation "$1" -- --exact --nocapture
+    cargo test --quiet --release --test simulation "$1" -- --exact --nocapture
 }
 if [ "$1" = --bugs ]; then
     run each_deliberate_bug_is_found

@@ -102,3 +102,9 @@ def peak_resident_bytes(process_id: int) -> int:
     """Zero for a process that has ended and is not reaped yet."""
     with open(f"/proc/{process_id}/status", encoding="ascii") as status:
         return next((int(line.split()[1]) * 1024 for line in status if line.startswith("VmHWM:")), 0)
+
+
+def process_of(node: Server) -> subprocess.Popen[bytes]:
+    process: subprocess.Popen[bytes] | None = node.process
+    assert process is not None
+    return process

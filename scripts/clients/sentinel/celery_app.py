@@ -11,7 +11,7 @@ from celery import Celery
 RESULT_SECONDS_MAX = 10.0
 
 password = os.environ["PASSWORD"]
-url = ";".join(f"sentinel://:{password}@127.0.0.1:{port}" for port in os.environ["SENTINEL_PORTS"].split(","))
+url = ";".join(f"sentinel://:{password}@{address}" for address in os.environ["SENTINELS"].split(","))
 # Longer than the second for which the worker blocks in BRPOP.
 timeout = max(2.0, float(os.environ["TIMEOUT_SECONDS"]))
 options = {"master_name": "mymaster", "socket_timeout": timeout, "sentinel_kwargs": {"password": password, "socket_timeout": timeout}}

@@ -1,10 +1,10 @@
-# redis-rb through Sentinel, with one retry: writes to the master, or reads from a replica.
+# redis-rb through Sentinel, with its default of one retry: writes to the master, or reads from a replica.
 require "redis"
 
 $stdout.sync = true
 role = ARGV[0].to_sym
-password = ENV.fetch("PASSWORD")
-sentinels = ENV.fetch("SENTINEL_PORTS").split(",").map { |port| { host: "127.0.0.1", port: port.to_i, password: password } }
+password = ENV["PASSWORD"]
+sentinels = ENV.fetch("SENTINELS").split(",").map { |it| it.split(":") }.map { |host, port| { host: host, port: port.to_i, password: password } }
 client = Redis.new(url: "redis://mymaster", sentinels: sentinels, role: role, password: password,
                    timeout: ENV.fetch("TIMEOUT_SECONDS").to_f, reconnect_attempts: 1)
 loop do

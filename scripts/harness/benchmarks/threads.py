@@ -14,13 +14,13 @@ import signal
 import socket
 import statistics
 import struct
-import subprocess
 import termios
 import time
 
 from resp import encode
 
 import server as servers
+from harness.cluster import process_of
 from harness.errors import Failed
 from harness.flags import positive
 
@@ -67,12 +67,6 @@ def fill(client: socket.socket, requests: list[bytes]) -> tuple[int, bytes]:
 def unread_bytes(client: socket.socket) -> int:
     """What has come and was not read."""
     return int(struct.unpack("i", fcntl.ioctl(client, termios.FIONREAD, bytes(4)))[0])
-
-
-def process_of(node: servers.Server) -> subprocess.Popen[bytes]:
-    process: subprocess.Popen[bytes] | None = node.process
-    assert process is not None
-    return process
 
 
 def serving_threads(nodes: list[servers.Server]) -> list[str]:

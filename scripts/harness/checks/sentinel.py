@@ -26,7 +26,7 @@ from harness.flags import positive
 from harness.report import print_head
 from harness.waiting import UNAVAILABLE, wait_until
 
-# Each reads SENTINEL_PORTS, PASSWORD and TIMEOUT_SECONDS, and prints a line per command: the time, then `ok` or the error.
+# Each reads SENTINELS, PASSWORD, TIMEOUT_SECONDS and DEFAULT_OPTIONS, and prints a line per command: the time, then `ok` or the error.
 PROGRAMS = tools.SCRIPTS / "clients/sentinel"
 PASSWORD = "secret"
 SHARDS = 12
@@ -152,7 +152,8 @@ def run(options: argparse.Namespace, directory: str) -> int | None:
     cluster = Cluster.ringfort(directory, flags=["--shards", str(SHARDS)], password=PASSWORD)
     sentinels = dict(zip(cluster.members, cluster.add_port("--sentinel-port"), strict=True))
     timeout_seconds = 20.0 if options.short else 0.5
-    environment = servers.clean_environment(SENTINEL_PORTS=",".join(map(str, sentinels.values())), PASSWORD=PASSWORD, TIMEOUT_SECONDS=str(timeout_seconds))
+    addresses = ",".join(f"{node.host}:{port}" for node, port in sentinels.items())
+    environment = servers.clean_environment(SENTINELS=addresses, PASSWORD=PASSWORD, TIMEOUT_SECONDS=str(timeout_seconds))
     environment.pop("PYTHONPATH", None)
     clients: list[Client] = []
     try:
