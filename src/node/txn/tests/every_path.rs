@@ -233,8 +233,9 @@ impl Node {
     }
 }
 
-/// The elements of large sets and hashes have no defined order.
+/// The elements of large sets and hashes have no defined order. DEBUG OBJECT ends with clock readings.
 fn comparable<'a>(call: &Line, reply: &'a str) -> Vec<&'a str> {
+    let reply = reply.split_once(" lru:").map_or(reply, |it| it.0);
     let mut lines: Vec<&str> = reply.split("\\r\\n").collect();
     let spec = call.command.command;
     if matches!(spec.family, CommandFamily::Set | CommandFamily::Hash) {
