@@ -255,6 +255,14 @@ fn call_of<'a>(step: Args<'a>, call: &Call) -> Call<'a> {
     }
 }
 
+/// The time of a transaction's RF.STAGE, while it is staged. `call` is any step.
+pub fn staged_at(databases: &Databases, id: TransactionId, call: &Call) -> Option<Timestamp> {
+    match databases.txn_record(id)? {
+        TxnRecord::Staged { step, .. } => Some(call_of(PreparedStep::new(&step).args(), call).now),
+        _ => None,
+    }
+}
+
 /// Applies the commands of a staged transaction that has committed.
 pub(super) fn commit(databases: &mut Databases, call: &Call, step: &[u8]) {
     let step = PreparedStep::new(step);

@@ -296,6 +296,7 @@ impl Shard {
                 let is_step = command.flags.has(Flags::PROTOCOL);
                 if is_step {
                     reply = reply.expecting_up_to(elements_max);
+                    self.late_replies.before_step(&mut self.databases, call);
                 }
                 let result = run(&mut self.databases, call, &mut reply);
                 let is_awaited = is_step && pending.is_awaited() && reply.since(0) == STAGED;
@@ -303,6 +304,11 @@ impl Shard {
                     reply = reply.expecting_up_to(usize::MAX);
                     reply.rewind(0);
                     staged::write_replies(&mut self.databases, call, &mut reply);
+                } else if is_step && reply.since(0) == staged::COMMITTED {
+                    if let Some(replies) = self.late_replies.wanted_by(call) {
+                        reply.rewind(0);
+                        reply.raw(replies);
+                    }
                 }
                 result
             }

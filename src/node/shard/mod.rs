@@ -9,6 +9,7 @@ pub mod echoes;
 pub(crate) mod image;
 mod large_apply;
 pub mod large_write;
+mod late_replies;
 mod leased_reads;
 mod load;
 pub mod locks;
@@ -159,6 +160,7 @@ pub struct Shard {
     /// This many of the turn's first commands are known to create no key.
     non_creating: usize,
     commits: commits::RecentCommits,
+    late_replies: late_replies::LateReplies,
     split: split::SplitState,
 }
 
@@ -189,6 +191,7 @@ impl Shard {
             open_run: None,
             paused: None,
             pauses: 0,
+            late_replies: Default::default(),
             last_clock,
             ahead_ms: 0,
             leader_clock: time::LeaderClock::default(),

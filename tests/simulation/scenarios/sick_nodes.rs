@@ -230,3 +230,38 @@ fn conflicts_between_transactions_show_neither_as_errors_nor_in_the_slow_log() {
         }
     });
 }
+
+#[test]
+fn a_coordinator_that_misses_the_votes_still_gets_the_replies() {
+    simulated(|| {
+        let cluster = whole(TestCluster::start());
+        until("leaders are spread", || {
+            (0..3).all(|at| leads(&cluster, at) > 1)
+        });
+        let mut clients = Vec::from_iter((0..40).map(|_| cluster.connect(0)));
+        for (number, client) in clients.iter_mut().enumerate() {
+            // These tags are in different shards.
+            let [one, other] = [0, 1].map(|next| ["{a}", "{b}", "{c}", "{d}"][(number + next) % 4]);
+            ask(client, &["MULTI"]);
+            ask(client, &["INCR", &format!("{one}{number}")]);
+            ask(client, &["DECR", &format!("{other}{number}")]);
+        }
+        for client in &mut clients {
+            client
+                .0
+                .get_mut()
+                .write_all(b"EXEC\r\n")
+                .expect("it is open");
+        }
+        // The other nodes vote, finish the transactions as orphans, and one of them then dies.
+        with(|it| it.context.network.links.set(Shape::Deaf(0), 0));
+        sleep(2 * SECOND);
+        cluster.kill(1);
+        with(|it| it.context.network.links.set(Shape::Whole, 0));
+        for client in &mut clients {
+            for expected in ["*2", ":1", ":-1"] {
+                assert_eq!(next_reply(client), expected);
+            }
+        }
+    });
+}
