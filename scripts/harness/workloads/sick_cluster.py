@@ -21,6 +21,11 @@ DISK_SIZE = "600m"
 LOSS_PERCENT = 20
 
 
+def link_peer(node: int) -> int:
+    """The other end of a node's lossy link."""
+    return min(other for other in NODES if other != node)
+
+
 class SickCluster:
     def __init__(self, directory: Path, network: fault_network.Network) -> None:
         self.directory, self.network = directory, network
@@ -58,7 +63,7 @@ class SickCluster:
         elif fault == "slow-sync":
             (self.directory / f"slow{node}").touch()
         else:
-            for sender, receiver in ((node, others[0]), (others[0], node)):
+            for sender, receiver in ((node, link_peer(node)), (link_peer(node), node)):
                 rule = f"add rule ip loss input ip saddr {self.hosts[sender]} numgen random mod 100 < {LOSS_PERCENT} drop"
                 rules = f"add table ip loss; add chain ip loss input {{ type filter hook input priority 0; }}; {rule}"
                 fault_network.run(*self.network.inside(receiver), tools.need("nft", "nftables"), rules)
