@@ -17,6 +17,11 @@ const RESULT: &str = "\nresult of the run: ";
 /// A run that needs more CPU time is in an endless loop.
 const CPU_SECONDS_MAX: u64 = if cfg!(debug_assertions) { 900 } else { 120 };
 
+/// One heap that never shrinks, and long free lists: a run is short and has one real thread.
+const MALLOC_TUNABLES: &str = "glibc.malloc.arena_max=1:glibc.malloc.tcache_count=4096:\
+    glibc.malloc.top_pad=16777216:glibc.malloc.trim_threshold=1073741824:\
+    glibc.malloc.mmap_threshold=33554432";
+
 /// Starts the runs of one test.
 pub struct Isolated {
     test: String,
@@ -40,6 +45,7 @@ impl Isolated {
         let output = Command::new("/proc/self/exe")
             .args([&self.test, "--exact", "--nocapture", "--include-ignored"])
             .env(INPUT, json!([input, core]).to_string())
+            .env("GLIBC_TUNABLES", MALLOC_TUNABLES)
             .stderr(Stdio::inherit())
             .output()
             .expect("the test binary starts");

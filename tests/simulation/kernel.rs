@@ -1,11 +1,12 @@
 //! The operating system of the simulated nodes: threads, clocks, sockets and epoll. Knows nothing of
 //! networks or faults; the simulator acts on its [`Output`].
 //!
-//! A node runs its production code, tokio included, on real threads. `calls.rs` replaces the libc
+//! A node runs its production code, with tokio and its threads. `calls.rs` replaces the libc
 //! functions through which that code waits or communicates. Only one thread runs at a time, until it
 //! blocks, and the simulator chooses the next one. A seed therefore decides the whole run.
 
 mod calls;
+mod fibers;
 mod files;
 mod sockets;
 mod threads;
@@ -93,9 +94,7 @@ struct Process {
 
 struct Global(RefCell<Kernel>);
 
-// SAFETY: `with` admits only the simulator's thread and those of the nodes. One of them runs at a
-// time, and each handover is a release and an acquire (`threads::Baton`). That also covers the `Rc`
-// of a `Machine`: its threads never exit, so none drops its clone outside its turn.
+// SAFETY: `with` admits only the simulator and the nodes' threads, which all run on one real thread.
 unsafe impl Sync for Global {}
 // SAFETY: as above.
 unsafe impl Send for Global {}

@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicPtr, AtomicU32, Ordering::Relaxed};
 use libc::{clockid_t, epoll_event, iovec, pthread_t, sockaddr_in, socklen_t, timespec};
 
 use super::files::{self, File};
-use super::threads::{self, is_node_thread, NewThread};
+use super::threads::{self, is_node_thread};
 use super::{with, Errno, Exit, SocketId};
 
 /// The only file of the real machine that a node finds. Its data is on the simulated disk.
@@ -90,12 +90,11 @@ replace! {
     // Threads.
 
     fn pthread_create(handle: *mut pthread_t, attributes: *const c_void, main: ThreadMain, argument: *mut c_void) -> c_int {
-        let thread = with(|kernel| kernel.new_thread());
-        let id = thread.0;
-        let start = Box::into_raw(Box::new(ThreadStart { thread, main, argument }));
-        let error = real::pthread_create(handle, attributes, run_thread, start.cast());
-        assert_eq!(error, 0, "cannot start a real thread");
-        with(|kernel| kernel.start_thread(id, *handle));
+        let mut stack_bytes = ringfort::node::STACK_BYTES;
+        if !attributes.is_null() {
+            libc::pthread_attr_getstacksize(attributes.cast(), &mut stack_bytes);
+        }
+        *handle = threads::create(stack_bytes, move || _ = main(argument));
         Some(0)
     }
 
@@ -299,15 +298,13 @@ pub(super) fn release_descriptor(descriptor: c_int) {
     unsafe { real::close(descriptor) };
 }
 
-struct ThreadStart {
-    thread: NewThread,
-    main: ThreadMain,
-    argument: *mut c_void,
-}
-
-unsafe extern "C" fn run_thread(start: *mut c_void) -> *mut c_void {
-    let start = start.cast::<ThreadStart>().read();
-    start.thread.run(|| _ = (start.main)(start.argument))
+/// `main` must not return, and `argument` must stay valid for it.
+pub(super) fn start_real_thread(main: ThreadMain, argument: *mut c_void) -> pthread_t {
+    let mut handle = 0;
+    // SAFETY: null stands for the default attributes.
+    let error = unsafe { real::pthread_create(&mut handle, std::ptr::null(), main, argument) };
+    assert_eq!(error, 0, "cannot start a real thread");
+    handle
 }
 
 unsafe fn futex(

@@ -3,12 +3,10 @@
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::atomic::AtomicU32;
-use std::sync::atomic::Ordering::{Acquire, Release};
 
 use ringfort_cluster::sim::Micros;
 
-use super::calls::real_futex;
+use super::fibers::{self, Fiber};
 use super::{with, Exit, Kernel, Output, Pid};
 
 /// The delay between the wake-up of a thread and its start. What arrives meanwhile shares its turn.
@@ -32,24 +30,6 @@ thread_local! {
     static ROLE: Cell<Role> = const { Cell::new(Role::Outside) };
 }
 
-static SIMULATOR: Baton = Baton(AtomicU32::new(0));
-
-/// The permission for one thread to run.
-struct Baton(AtomicU32);
-
-impl Baton {
-    fn give(&self) {
-        self.0.store(1, Release);
-        real_futex(&self.0, libc::FUTEX_WAKE, 1);
-    }
-
-    fn take(&self) {
-        while self.0.swap(0, Acquire) == 0 {
-            real_futex(&self.0, libc::FUTEX_WAIT, 0);
-        }
-    }
-}
-
 /// Ends one wait of a thread. It is void once another one has.
 #[derive(Clone, Copy)]
 pub struct Wakeup {
@@ -68,8 +48,9 @@ pub(super) struct Threads {
 
 struct Thread {
     pid: Pid,
-    baton: &'static Baton,
-    handle: Option<libc::pthread_t>,
+    /// `None` while it runs.
+    fiber: Option<&'static mut Fiber>,
+    handle: libc::pthread_t,
     /// The number of its current wait.
     wait: u64,
     is_worker: bool,
@@ -77,25 +58,36 @@ struct Thread {
     joiner: Option<ThreadId>,
 }
 
-/// A thread that the kernel knows, and that has not run yet.
-pub(super) struct NewThread(pub ThreadId, &'static Baton);
-
-impl NewThread {
-    /// The body of the real thread. That never exits: the destructors of its thread-locals would
-    /// run concurrently with the next thread.
-    pub fn run(self, body: impl FnOnce()) -> ! {
-        self.1.take();
-        ROLE.set(Role::Node(self.0));
-        with(|kernel| kernel.processes[kernel.pid().0].machine.clone()).run(body);
-        with(|kernel| {
-            let thread = &mut kernel.threads.all[self.0 .0];
-            thread.has_returned = true;
-            if let Some(joiner) = thread.joiner {
-                kernel.wake(joiner);
-            }
+/// Starts a thread in the current process, and returns its handle.
+pub(super) fn create(stack_bytes: usize, body: impl FnOnce() + 'static) -> libc::pthread_t {
+    let id = ThreadId(with(|kernel| kernel.threads.all.len()));
+    let (fiber, handle) = Fiber::new(stack_bytes, move || run(id, body));
+    with(|kernel| {
+        kernel.threads.all.push(Thread {
+            pid: kernel.pid(),
+            fiber: Some(Box::leak(Box::new(fiber))),
+            handle,
+            wait: 0,
+            is_worker: false,
+            has_returned: false,
+            joiner: None,
         });
-        block_forever()
-    }
+        kernel.wake(id);
+    });
+    handle
+}
+
+fn run(id: ThreadId, body: impl FnOnce()) -> ! {
+    ROLE.set(Role::Node(id));
+    with(|kernel| kernel.processes[kernel.pid().0].machine.clone()).run(body);
+    with(|kernel| {
+        let thread = &mut kernel.threads.all[id.0];
+        thread.has_returned = true;
+        if let Some(joiner) = thread.joiner {
+            kernel.wake(joiner);
+        }
+    });
+    block_forever()
 }
 
 pub(super) fn become_simulator() {
@@ -131,27 +123,23 @@ pub fn spawn(pid: Pid, main: impl FnOnce() -> Exit + Send + 'static) {
 
 /// Runs a thread until it blocks again. The wake-up must be [due](Kernel::is_due).
 pub fn resume(wakeup: Wakeup) {
-    let baton = with(|kernel| {
+    let fiber = with(|kernel| {
         kernel.switch_to(wakeup.pid);
         let thread = &mut kernel.threads.all[wakeup.thread.0];
         thread.wait += 1;
-        thread.baton
+        thread.fiber.take().expect("it is not running")
     });
-    baton.give();
-    SIMULATOR.take();
+    fiber.resume();
+    with(|kernel| kernel.threads.all[wakeup.thread.0].fiber = Some(fiber));
 }
 
 /// Waits for [`Kernel::wake`], or at most for this long by the clock of the process.
 pub(super) fn block(timeout_us: Option<u64>) {
     let thread = current();
-    let baton = with(|kernel| {
-        if let Some(timeout_us) = timeout_us {
-            kernel.wake_at(kernel.after(timeout_us), thread);
-        }
-        kernel.threads.all[thread.0].baton
-    });
-    SIMULATOR.give();
-    baton.take();
+    if let Some(timeout_us) = timeout_us {
+        with(|kernel| kernel.wake_at(kernel.after(timeout_us), thread));
+    }
+    fibers::suspend();
 }
 
 fn block_forever() -> ! {
@@ -173,7 +161,7 @@ pub fn exit(exit: Exit) -> ! {
 pub(super) fn join(handle: libc::pthread_t) {
     let has_returned = with(|kernel| {
         let mut threads = kernel.threads.all.iter_mut();
-        let thread = threads.find(|it| it.handle == Some(handle));
+        let thread = threads.find(|it| it.handle == handle);
         let thread = thread.expect("a simulated thread");
         thread.joiner = Some(current());
         thread.has_returned
@@ -205,26 +193,6 @@ impl Kernel {
     /// Marks the running thread as a worker's, which can hang while the others go on.
     pub fn mark_worker(&mut self) {
         self.threads.all[current().0].is_worker = true;
-    }
-
-    pub(super) fn new_thread(&mut self) -> NewThread {
-        let id = ThreadId(self.threads.all.len());
-        let baton = Box::leak(Box::new(Baton(AtomicU32::new(0))));
-        self.threads.all.push(Thread {
-            pid: self.pid(),
-            baton,
-            handle: None,
-            wait: 0,
-            is_worker: false,
-            has_returned: false,
-            joiner: None,
-        });
-        NewThread(id, baton)
-    }
-
-    pub(super) fn start_thread(&mut self, thread: ThreadId, handle: libc::pthread_t) {
-        self.threads.all[thread.0].handle = Some(handle);
-        self.wake(thread);
     }
 
     /// Returns how many threads were woken.
