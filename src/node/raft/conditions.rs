@@ -8,7 +8,7 @@ use ringfort_cluster::{codec, Monotonic, NodeId};
 use super::link_check::{LinkCheck, LinkScore, LINKS_MAX};
 use super::{liveness, RaftParts};
 use crate::context::Context;
-use crate::membership::impairment::{DelayBudget, Impairment, IMPAIRMENTS_SINCE};
+use crate::membership::impairment::{DelayBudget, Impairment, Impairments, IMPAIRMENTS_SINCE};
 
 /// A longer gap between two ticks is a stall.
 const STALL_US_MIN: u64 = 250_000;
@@ -31,6 +31,8 @@ enum ReportKind {
     Notice,
     Ping,
     Pong,
+    /// The sender reaches this node and the receiver well, and this node finds their link bad.
+    BadLinkTo(NodeId),
 }
 
 impl ConditionReport {
@@ -128,10 +130,7 @@ fn check_links(parts: &mut RaftParts, now: Monotonic) {
     );
     loaded.into_iter().for_each(|node| links.on_answer(node));
     if let Some(node) = links.tick(&peers) {
-        if known.own(now).is_none() {
-            tracing::warn!(%node, "peer link is lossy or cut; other nodes reach that peer");
-        }
-        known.note(Impairment::BadLink, now);
+        note_bad_link(known, node, now);
     }
     if known.set_links(links.troubles()) {
         // The node's readiness depends on them.
@@ -139,6 +138,13 @@ fn check_links(parts: &mut RaftParts, now: Monotonic) {
     }
     let nodes = links.to_ping(&peers);
     send(parts, ReportKind::Ping, &nodes);
+}
+
+fn note_bad_link(known: &Impairments, node: NodeId, now: Monotonic) {
+    if known.own(now).is_none() {
+        tracing::warn!(%node, "peer link is lossy or cut; other nodes reach that peer");
+    }
+    known.note(Impairment::BadLink, now);
 }
 
 fn report_impairment(parts: &mut RaftParts, now: Monotonic) {
@@ -162,12 +168,23 @@ pub(crate) fn receive(mut parts: RaftParts, from: NodeId, report: &ConditionRepo
     links.on_scores(shared.node_id(), from, &report.links);
     match report.kind {
         ReportKind::Notice => {}
-        ReportKind::Ping => send(&mut parts, ReportKind::Pong, &[from]),
+        ReportKind::Ping => {
+            let ends = links.witnessed(from, &report.links);
+            send(&mut parts, ReportKind::Pong, &[from]);
+            send(&mut parts, ReportKind::BadLinkTo(from), &ends);
+        }
+        ReportKind::BadLinkTo(node) => {
+            links.suspect(node);
+            note_bad_link(&shared.impairments, node, parts.cx.monotonic());
+        }
         ReportKind::Pong => links.on_answer(from),
     }
 }
 
 fn send(parts: &mut RaftParts, kind: ReportKind, nodes: &[NodeId]) {
+    if nodes.is_empty() {
+        return;
+    }
     let report = ConditionReport {
         kind,
         impairment: parts.cx.shared.impairment(),

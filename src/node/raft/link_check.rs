@@ -1,6 +1,7 @@
 //! Tells a bad link from a bad peer. A node pings a peer that has fallen silent, and asks two other
 //! nodes, the witnesses, to do the same. If they get prompt answers and it does not, the link is at
-//! fault. Healthy links carry no pings. Counts ticks, so that a pause of this node blames no peer.
+//! fault, and they notify its other end. Healthy links carry no pings. Counts ticks, so that a pause
+//! of this node blames no peer.
 
 use std::collections::BTreeMap;
 
@@ -74,16 +75,26 @@ impl LinkCheck {
         }
     }
 
-    /// Takes the findings of another node, and checks the peers that it has trouble with.
+    /// Takes the findings of another node, and checks both ends of the links that it has trouble with.
     pub fn on_scores(&mut self, me: NodeId, from: NodeId, scores: &[LinkScore]) {
         for it in scores {
-            if it.score > 0 {
-                self.suspect(if it.peer == me { from } else { it.peer });
+            let ends = [from, it.peer].into_iter();
+            for end in ends.filter(|end| it.score > 0 && *end != me) {
+                self.suspect(end);
             }
             if let Some(link) = self.0.get_mut(&it.peer).filter(|_| it.is_conclusive) {
                 link.statements.insert(from, (it.score, link.age_ticks));
             }
         }
+    }
+
+    /// The other ends of the links that `from` finds bad, if this node reaches both ends well. Such an
+    /// end may take seconds to notice by itself: it sends less, and reports to it cross the bad link.
+    pub fn witnessed(&self, from: NodeId, scores: &[LinkScore]) -> Vec<NodeId> {
+        let is_good = |node| self.0.get(&node).is_some_and(Link::is_good);
+        let bad = scores.iter().filter(|it| it.score >= BAD_SCORE_MIN);
+        let ends = bad.map(|it| it.peer);
+        ends.filter(|end| is_good(from) && is_good(*end)).collect()
     }
 
     /// Returns a peer whose link is bad although witnesses reach it. `peers` are all other nodes.
@@ -130,6 +141,13 @@ impl LinkCheck {
 }
 
 impl Link {
+    /// A peer that has just resumed, or restarted, must not look good while others still score it bad.
+    fn is_good(&self) -> bool {
+        self.age_ticks >= CONCLUSIVE_TICKS
+            && self.gap_ticks <= GAP_TICKS_MAX
+            && (self.scored_at == 0 || self.age_ticks - self.scored_at > RECHECK_TICKS)
+    }
+
     /// Whether the link itself is delaying answers now.
     fn tick(&mut self) -> bool {
         (self.age_ticks, self.gap_ticks) = (self.age_ticks + 1, self.gap_ticks + 1);
@@ -160,12 +178,17 @@ impl Link {
 mod tests {
     use super::*;
 
-    /// Node 0 suspects node 1. Returns which of three nodes blame a link, and whether all checks end.
+    /// Node 0 suspects node 1. Returns which of three nodes blame a link or are notified by a witness,
+    /// and whether all checks end.
     fn blamed(passes: impl Fn(u32, usize, usize) -> bool) -> ([bool; 3], bool) {
+        blamed_within(600, passes)
+    }
+
+    fn blamed_within(ticks: u32, passes: impl Fn(u32, usize, usize) -> bool) -> ([bool; 3], bool) {
         let id = |node: usize| NodeId(node as u128);
         let (mut checks, mut blames) = (<[LinkCheck; 3]>::default(), [false; 3]);
         checks[0].suspect(id(1));
-        for tick in 0..600 {
+        for tick in 0..ticks {
             for from in 0..3 {
                 let peers = [1, 2].map(|it| id((from + it) % 3));
                 blames[from] |= checks[from].tick(&peers).is_some();
@@ -175,6 +198,9 @@ mod tests {
                         let (scores, arrives) = (checks[from].scores(), passes(tick, from, to));
                         if arrives {
                             checks[to].on_scores(id(to), id(from), &scores);
+                            for end in checks[to].witnessed(id(from), &scores) {
+                                blames[end.0 as usize] |= passes(tick, to, end.0 as usize);
+                            }
                         }
                         arrives
                     };
@@ -205,6 +231,12 @@ mod tests {
             blamed(|tick, from, to| (from, to) != (1, 0) || tick > 100),
             both
         );
+    }
+
+    #[test]
+    fn a_witness_notifies_the_end_that_has_no_suspicion() {
+        let found = blamed_within(12, |_, from, to| from + to != 1);
+        assert_eq!(found.0, [true, true, false]);
     }
 
     #[test]
