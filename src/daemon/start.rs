@@ -170,9 +170,11 @@ pub fn serve(
         if let Some(timeout) = restart {
             let shared = shared.clone();
             tokio::spawn(async move {
-                catch_up(&shared).await;
-                service_manager::notify(STARTED);
-                drop(timeout);
+                let started = || {
+                    service_manager::notify(STARTED);
+                    drop(timeout);
+                };
+                catch_up(&shared, started).await;
             });
         }
         if let Some(founder) = founder {

@@ -12,7 +12,7 @@ use ringfort_node::api::{
     OperatorAnswer, OperatorQuestion, ReplicaState, ReplicaView, Role, ShardView,
 };
 use ringfort_node::metrics::report::ServingState;
-use ringfort_node::{monotonic_clock, planted, Shared};
+use ringfort_node::{monotonic_clock, planted, NodeHandle, Shared};
 use tokio::time::{sleep, timeout};
 
 use crate::tasks::poll_until;
@@ -44,9 +44,10 @@ pub async fn report_lost_replicas(shared: &Shared) {
 }
 
 /// Waits until the voters of this restarted node are replaced or in sync, or cannot become so. Then
-/// marks the node as caught up.
-pub async fn catch_up(shared: &Shared) {
-    let mut wait = Wait::new(monotonic_clock());
+/// marks the node as caught up. `started` is called by then, and earlier if groups stay leaderless.
+pub async fn catch_up(shared: &Shared, started: impl FnOnce()) {
+    let mut started = Some(started);
+    let [mut start_wait, mut wait] = [(); 2].map(|()| Wait::new(monotonic_clock()));
     loop {
         let shards = view_of_leader(shared).await;
         let (behind, has_leader) = groups_behind(shared, shards.as_deref());
@@ -55,16 +56,25 @@ pub async fn catch_up(shared: &Shared) {
             tracing::info!("caught up after the restart; the next node may stop");
             break;
         }
-        if wait.is_futile(monotonic_clock(), behind, has_leader) {
+        let now = monotonic_clock();
+        if let Some(started) = started.take_if(|_| start_wait.is_futile(now, behind, has_leader)) {
             tracing::warn!(
                 groups = behind,
                 "cannot catch up after the restart; check `ringfort status` before another node stops"
             );
+            started();
+        }
+        // A node that is not ready gains nothing by giving up. It would look caught up as soon as its
+        // stall or partition ends, while it is still empty.
+        if wait.is_futile(now, behind, has_leader || !shared.ready_answer().is_ready) {
             break;
         }
         sleep(POLL_INTERVAL).await;
     }
     shared.health.end_catch_up();
+    if let Some(started) = started {
+        started();
+    }
 }
 
 /// Waits while a stop of this node would take the quorum from groups that are replacing a lost

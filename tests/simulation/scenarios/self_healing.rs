@@ -3,8 +3,11 @@
 
 use std::io::{BufRead, Write};
 
-use super::support::{ask, page, simulated, until, MoreFlags, TestCluster, TestConnection};
+use super::support::{
+    ask, page, simulated, sleep, until, with, MoreFlags, TestCluster, TestConnection,
+};
 use crate::kernel::Exit;
+use crate::plan::SECOND;
 
 const DISKLESS: &[(&str, &str)] = &[("--durability", "none")];
 const LIBRARY: &str = "#!lua name=lib\nredis.register_function('one', function() return 1 end)";
@@ -154,6 +157,29 @@ fn a_rolling_restart_without_a_disk_keeps_all_keys_whichever_check_it_waits_for(
         terminate(&cluster, 1);
         assert_eq!(read(&cluster, 2), ["old"; KEYS]);
         assert_eq!(cluster.view(2)["shard_resets_total"], 0);
+    });
+}
+
+/// The node gave up while it reached no leader, and reported that it had caught up while it was empty.
+#[test]
+fn a_restarted_node_has_not_caught_up_after_a_long_outage_of_the_others() {
+    simulated(|| {
+        let cluster = TestCluster::start_with(DISKLESS);
+        until("the cluster is whole", || cluster.is_whole());
+        write(&cluster, 0, 0..KEYS, "old");
+        restart(&cluster, &[0], DISKLESS);
+        (1..3).for_each(|at| cluster.pause(at));
+        until("its start has ended", || {
+            cluster.log(0).contains("cannot catch up")
+        });
+        sleep(5 * SECOND);
+        assert!(!with(|it| it.nodes[0].has_caught_up()));
+        (1..3).for_each(|at| cluster.resume(at));
+        until("it has caught up", || {
+            is_ready(&cluster, 0, "/readyz?caught-up")
+        });
+        restart(&cluster, &[1], DISKLESS);
+        assert_eq!(read(&cluster, 2), ["old"; KEYS]);
     });
 }
 
