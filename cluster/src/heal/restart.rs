@@ -20,6 +20,23 @@ impl GroupPlacement {
         ids.filter_map(|id| Some((*id, self.replicas.get(id)?)))
     }
 
+    /// The voters, and the learners that are to be promoted. The recorded membership can be behind the group's own, so those may
+    /// vote already.
+    fn possible_voters(&self) -> impl Iterator<Item = (ReplicaId, &PlacedReplica)> {
+        let learners = self.members.learners.iter();
+        let learners = learners.filter_map(|id| Some((*id, self.replicas.get(id)?)));
+        let promotable = learners.filter(|(_, it)| self.wish.voters.contains(&it.node));
+        self.voters().chain(promotable)
+    }
+
+    /// Whether a promotion that is not recorded yet would leave the group without a quorum if `node` lost its replica.
+    fn may_depend_on(&self, node: NodeId) -> bool {
+        let missing = (self.possible_voters()).filter(|(_, it)| it.lost || it.node == node);
+        let missing: BTreeSet<NodeId> = missing.map(|(_, it)| it.node).collect();
+        let is_promoting = self.possible_voters().count() > self.voters().count();
+        is_promoting && missing.len() > self.members.voters.len().saturating_sub(1) / 2
+    }
+
     /// Whether the voters on these nodes that are not lost are a quorum.
     fn has_quorum_on(&self, counts: impl Fn(NodeId) -> bool) -> bool {
         is_majority(&self.members, |id| {
@@ -38,7 +55,7 @@ pub fn groups_to_refill(
 ) -> BTreeSet<ShardId> {
     let lost: BTreeSet<_> = lost.iter().collect();
     let groups = topology.places().filter(|(group, place)| {
-        let mut own = place.voters().filter(|(_, replica)| replica.node == node);
+        let mut own = (place.possible_voters()).filter(|(_, replica)| replica.node == node);
         own.any(|(id, replica)| replica.lost || lost.contains(&(*group, id)))
     });
     groups.map(|(group, _)| group).collect()
@@ -63,11 +80,13 @@ pub fn groups_that_delay_a_stop(
     groups.map(|(group, _)| group).collect()
 }
 
-/// The groups in which `node` votes, and which have no quorum without it.
+/// The groups in which `node` may vote, and which may have no quorum without it.
 #[must_use]
 pub fn groups_that_depend_on(topology: &Topology, node: NodeId) -> Vec<ShardId> {
     let groups = topology.places().filter(|(_, place)| {
-        place.voters().any(|(_, it)| it.node == node) && !place.has_quorum_on(|on| on != node)
+        let votes = place.voters().any(|(_, it)| it.node == node);
+        let may_vote = place.possible_voters().any(|(_, it)| it.node == node);
+        votes && !place.has_quorum_on(|on| on != node) || may_vote && place.may_depend_on(node)
     });
     groups.map(|(group, _)| group).collect()
 }

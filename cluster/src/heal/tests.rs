@@ -475,6 +475,21 @@ fn a_group_depends_on_its_only_voter_or_on_each_of_a_bare_majority() {
     assert!(!depends(&[1], &[2], &[1]) && !depends(&[1, 2, 3], &[], &[2]));
 }
 
+/// Replica 4 had replaced 3 as a voter before that was recorded. Its node and then another one changed their durability, and the
+/// shard restarted empty.
+#[test]
+fn a_learner_that_is_to_be_promoted_may_vote_already() {
+    let mut moving = place(&[1, 2, 3], &[4]);
+    moving.wish = DesiredPlacement::new(&ids(&[1, 2, 4]), &ids(&[]));
+    let mut leader = Leader::new(moving, DISKLESS);
+    let depends = |topology: &Topology| restart::groups_that_depend_on(topology, NodeId(2));
+    assert_eq!(depends(&leader.topology), []);
+    leader.lose(&[4]);
+    assert_eq!(depends(&leader.topology), [SHARD]);
+    let to_refill = restart::groups_to_refill(&leader.topology, NodeId(4), &[]);
+    assert_eq!(Vec::from_iter(to_refill), [SHARD]);
+}
+
 // ---- the lease ---------------------------------------------------------------------------------------
 
 fn with_leases() -> Topology {
