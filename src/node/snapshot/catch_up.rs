@@ -37,6 +37,11 @@ impl WantedSnapshot {
         (replica.is_leader() && replica.term() == self.request.term).then_some(replica)
     }
 
+    /// Whether the follower has left the group, so that no new snapshot would list it.
+    pub fn is_obsolete(&self, cx: &Context) -> bool {
+        (self.leader(cx)).is_some_and(|it| !it.membership().contains(self.request.to))
+    }
+
     /// Selects the follower's worker, modulo the number of workers on its node.
     pub fn worker(&self, cx: &Context) -> u16 {
         cx.reader.worker_key(self.shard)

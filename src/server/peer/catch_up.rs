@@ -207,6 +207,9 @@ async fn find(local: &Local, wanted: &WantedSnapshot) -> Result<Outgoing, String
             if wanted.header(&worker.cx).is_none() {
                 return Err("this node no longer leads the shard".into());
             }
+            if wanted.is_obsolete(&worker.cx) {
+                return Err("the replica was removed from the group".into());
+            }
             let place = worker.cx.place(shard);
             worker.snapshots.queue_unless_failing(&worker.cx, place);
         }

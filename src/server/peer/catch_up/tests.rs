@@ -214,6 +214,8 @@ async fn apart() -> (Fixture, Fixture) {
     let follower = start(FOLLOWER, "everysec", other, &[]);
     leader.write(0..KEYS);
     leader.add_learner();
+    let is_member = || !leader.wanted(1).is_obsolete(&leader.local.worker.lock().cx);
+    until("the learner", is_member).await;
     (leader, follower)
 }
 
@@ -303,6 +305,19 @@ fn a_replica_that_has_nothing_gets_a_snapshot_and_follows_the_log_from_there() {
             }
         });
     }
+}
+
+/// The sender wrote one snapshot after another for ten minutes, and two such transfers blocked all
+/// others of the worker.
+#[test]
+fn a_transfer_ends_if_its_replica_is_no_longer_in_the_group() {
+    on_a_worker(async {
+        let [listener, _] = listeners();
+        let leader = start(LEADER, "everysec", listener, &[]);
+        leader.write(0..10);
+        let error = find(&leader.local, &leader.wanted(1)).await.err();
+        assert!(error.is_some_and(|it| it.contains("was removed")));
+    });
 }
 
 #[test]
