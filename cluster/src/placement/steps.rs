@@ -316,12 +316,17 @@ impl ObservedGroup<'_> {
         }
         let staying = self.seen.members.voters.iter().copied();
         let ready = staying.filter(|id| wished_voters.contains(id) && self.is_ready(*id));
+        let must_not = |id| (self.place.node_of(id)).is_some_and(|it| !self.health.may_lead(it));
         let to = ready.min_by_key(|&id| {
             let node = self.place.node_of(id);
-            let must_not = node.is_some_and(|node| !self.health.may_lead(node));
             let rank = node.map(|node| self.health.preference.rank(node));
-            (must_not, rank, node.map(|node| led.fullness(node)), id)
+            (must_not(id), rank, node.map(|node| led.fullness(node)), id)
         })?;
+        // It would hand the leadership back, and each transfer restarts the copies to the learners.
+        let ready = wished_voters.iter().filter(|id| self.is_ready(**id));
+        if must_not(to) && !must_not(from) && ready.count() < self.place.wish.voters.len() {
+            return None;
+        }
         led.moved(self.shard, None, self.place.node_of(to));
         Some(PlacementStep::TransferLeader {
             shard: self.shard,

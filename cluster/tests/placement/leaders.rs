@@ -127,6 +127,31 @@ fn a_node_that_is_to_lead_nothing_is_given_nothing() {
     assert_eq!(given_to(&observed), BTreeSet::from([NodeId(3)]));
 }
 
+/// It handed the leadership back at once. The controller offered it again, and the move never began.
+#[test]
+fn a_move_does_not_begin_with_a_transfer_to_a_node_that_is_to_lead_nothing() {
+    let (mut world, shard) = (grown_to(4, 1), ShardId(0));
+    let from = leader(&world, shard).unwrap();
+    let others = (1..=4).map(NodeId).filter(|it| *it != from);
+    world.topology.shards[0].wish.voters = others.collect();
+    let is_transfer = |it: &PlacementStep| matches!(it, PlacementStep::TransferLeader { shard: of, .. } if *of == shard);
+    let mut observed = world.observe().clone();
+    let steps = plan(&world.topology, &observed, &world.limits);
+    assert!(steps.iter().any(is_transfer), "{steps:?}");
+    observed.followers_only = world.topology.shards[0]
+        .wish
+        .voters
+        .iter()
+        .copied()
+        .collect();
+    let steps = plan(&world.topology, &observed, &world.limits);
+    let is_copy = |it: &PlacementStep| matches!(it, PlacementStep::AddLearner { .. });
+    assert!(
+        !steps.iter().any(is_transfer) && steps.iter().any(is_copy),
+        "{steps:?}"
+    );
+}
+
 #[test]
 fn two_nodes_share_the_votes_by_an_operators_word_alone() {
     let mut world = grown_to(2, 16);
