@@ -58,6 +58,8 @@ pub struct RedisClusterView {
     nodes: Vec<ViewNode>,
     /// For each slot, the index of its leader in `nodes`.
     owners: Box<[u16]>,
+    /// The same as ranges, without the slots that have no leader.
+    runs: Vec<(SlotRange, u16)>,
     /// The index of the local node.
     own_place: u16,
 }
@@ -103,30 +105,29 @@ impl RedisClusterView {
         nodes.sort_by(|a, b| a.id.cmp(&b.id));
         nodes.dedup_by(|a, b| a.id == b.id);
         let mut owners = vec![NOBODY; usize::from(SLOTS)].into_boxed_slice();
-        for (place, node) in (0..).zip(&nodes) {
+        for (place, node) in nodes.iter().enumerate().rev() {
             for range in &node.ranges {
-                let last = range.last.min(SLOTS - 1);
-                let free = (range.first..=last).filter(|&slot| owners[usize::from(slot)] == NOBODY);
-                let free: Vec<u16> = free.collect();
-                free.into_iter()
-                    .for_each(|slot| owners[usize::from(slot)] = place);
+                let slots = usize::from(range.first)..=usize::from(range.last.min(SLOTS - 1));
+                if let Some(slots) = owners.get_mut(slots) {
+                    slots.fill(place as u16);
+                }
             }
+        }
+        let runs = runs_of(&owners);
+        nodes.iter_mut().for_each(|node| node.ranges.clear());
+        for &(range, place) in &runs {
+            nodes[usize::from(place)].ranges.push(range);
         }
         let own_place = (0..).zip(&nodes).find(|(_, node)| node.id == own_id);
         let own_place = own_place.map_or(NOBODY, |(place, _)| place);
-        let mut view = Self {
+        Self {
             epoch,
             own_id,
             nodes,
             owners,
+            runs,
             own_place,
-        };
-        let ranges = view.runs();
-        view.nodes.iter_mut().for_each(|node| node.ranges.clear());
-        for (range, place) in ranges {
-            view.nodes[usize::from(place)].ranges.push(range);
         }
-        view
     }
 
     /// All nodes, by id.
@@ -157,8 +158,8 @@ impl RedisClusterView {
 
     /// The ranges and their leaders, in slot order. Adjacent slots with the same leader form one range.
     pub fn ranges(&self) -> impl Iterator<Item = (SlotRange, &ViewNode)> {
-        let runs = self.runs().into_iter();
-        runs.map(|(range, place)| (range, &self.nodes[usize::from(place)]))
+        let runs = self.runs.iter();
+        runs.map(|&(range, place)| (range, &self.nodes[usize::from(place)]))
     }
 
     /// The number of slots whose leader satisfies `counts`.
@@ -182,25 +183,17 @@ impl RedisClusterView {
             epoch: self.epoch,
         }
     }
+}
 
-    /// The runs of consecutive slots with the same leader.
-    fn runs(&self) -> Vec<(SlotRange, u16)> {
-        let mut runs: Vec<(SlotRange, u16)> = Vec::new();
-        for (slot, &place) in (0..).zip(self.owners.iter()) {
-            match runs.last_mut() {
-                Some((range, owner)) if *owner == place => range.last = slot,
-                _ => runs.push((
-                    SlotRange {
-                        first: slot,
-                        last: slot,
-                    },
-                    place,
-                )),
-            }
-        }
-        runs.retain(|(_, place)| *place != NOBODY);
-        runs
+/// The runs of consecutive slots with the same leader.
+fn runs_of(owners: &[u16]) -> Vec<(SlotRange, u16)> {
+    let (mut runs, mut first) = (Vec::new(), 0);
+    for run in owners.chunk_by(|one, next| one == next) {
+        let last = first + (run.len() - 1) as u16;
+        runs.extend((run[0] != NOBODY).then_some((SlotRange { first, last }, run[0])));
+        first = last + 1;
     }
+    runs
 }
 
 #[cfg(test)]
