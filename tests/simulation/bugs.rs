@@ -249,6 +249,8 @@ bugs! {
     GapNotReported,
     /// A shard that has restarted empty claims that earlier writes were not applied.
     ResetForgotten,
+    /// A reset does not show in the metrics.
+    ResetNotReported,
 
     // Made by the simulator.
     /// A node that has lost its disk comes back as the founder that it once was.
@@ -282,6 +284,11 @@ impl Bug {
                 | RestartIgnoresRefill
                 | PauseCountsAsSilence
                 | GapNotReported
+                | RewriteKeepsName
+                | SilentNodeKeepsWaiters
+                | DurabilityChangeUnchecked
+                | ResetForgotten
+                | ResetNotReported
         )
     }
 
@@ -321,22 +328,6 @@ impl Bug {
                 (plan.kernel.window_bytes, plan.calm_at) = (512, 4 * SECOND);
                 vec![Transfer]
             }
-            DurabilityChangeUnchecked => {
-                (plan.fault_every, plan.downtime_ms_max) = (100 * MILLISECOND, 100);
-                vec![DurabilityChange]
-            }
-            RewriteKeepsName => {
-                (plan.clients, plan.swarm_clients, plan.shards) = (0, 6, 3);
-                (plan.is_strict, plan.think_us) = (true, 10 * MILLISECOND);
-                plan.calm_at = 3 * SECOND;
-                vec![Transfer]
-            }
-            SilentNodeKeepsWaiters => {
-                (plan.clients, plan.consumers, plan.are_consumers_patient) = (0, 6, true);
-                (plan.producer_slowness, plan.pause_ms_max) = (40, 7000);
-                plan.fault_every = 3 * SECOND;
-                vec![Pause]
-            }
             StagedWriteOvertaken => {
                 busy(plan);
                 (
@@ -357,15 +348,6 @@ impl Bug {
                 plan.network.delay_us = (5 * MILLISECOND, 30 * MILLISECOND);
                 plan.fault_every = 150 * MILLISECOND;
                 vec![LinkReset]
-            }
-            ResetForgotten => {
-                (plan.clients, plan.think_us, plan.keys) = (12, 20 * MILLISECOND, 4);
-                (plan.mode, plan.loses_quorums) = (DurabilityMode::None, true);
-                (plan.first_fault_at, plan.calm_at) = (2 * SECOND, 3 * SECOND);
-                plan.network.delay_us = (4 * MILLISECOND, 12 * MILLISECOND);
-                plan.settings.add("local-reads", &["no"]);
-                plan.settings.add("unavailable-wait-ms", &["5000"]);
-                vec![Absence]
             }
             HandoffLosesRequests => vec![Crash],
             BrokenLinkNotReported => {

@@ -139,6 +139,16 @@ enum Role {
     FinalQueue(usize),
 }
 
+impl Role {
+    /// Whether it begins after the workloads have ended.
+    fn is_final(self) -> bool {
+        matches!(
+            self,
+            Self::FinalPush(_) | Self::FinalKey(_) | Self::FinalLedger(_) | Self::FinalQueue(_)
+        )
+    }
+}
+
 struct Client {
     role: Role,
     socket: Option<usize>,
@@ -307,11 +317,7 @@ impl Clients {
             is_done,
             ..
         } = self.clients[client];
-        let is_final = matches!(
-            role,
-            Role::FinalPush(_) | Role::FinalKey(_) | Role::FinalLedger(_) | Role::FinalQueue(_)
-        );
-        if is_done || self.is_finishing && !is_final {
+        if is_done || self.is_finishing && !role.is_final() {
             self.clients[client].is_done = true;
             return;
         }
@@ -626,7 +632,9 @@ impl Clients {
             let (_, request) = connection.pending.front()?;
             Some(format!("{request} on socket {socket} has no reply"))
         });
-        let busy = self.clients.iter().find(|client| !client.is_done);
+        // The others send nothing more, however long they rest.
+        let mut last = self.clients.iter().filter(|it| it.role.is_final());
+        let busy = last.find(|client| !client.is_done);
         pending.or_else(|| busy.map(|client| format!("{:?} does not succeed", client.role)))
     }
 

@@ -7,7 +7,7 @@ use ringfort::node::shard::Shard;
 use ringfort::store::Timestamp;
 use ringfort_cluster::controller::GroupReport;
 use ringfort_cluster::topology::{GroupPlacement, Members, ReplicaIdState, META_GROUP};
-use ringfort_cluster::{Index, NodeId, ReplicaId, ShardId};
+use ringfort_cluster::{Epoch, Index, NodeId, ReplicaId, ShardId};
 
 use crate::clients::{contents, Reply};
 use crate::cluster::{
@@ -46,7 +46,7 @@ impl Simulation {
         }
         let (problem, limit) = match self.clients.unanswered() {
             Some(problem) => (Some(problem), ANSWERS_WITHIN),
-            None => (self.unsettled(), SETTLES_WITHIN),
+            None => (self.unsettled(), SETTLES_WITHIN + self.throttled_us()),
         };
         match problem {
             Some(_) if calm_for <= limit => {
@@ -66,6 +66,16 @@ impl Simulation {
             }
         }
         self.has_ended = true;
+    }
+
+    /// How long `move-bytes-per-sec` has made the snapshots of a node take. The bound keeps transfers
+    /// that are repeated for ever from excusing themselves.
+    fn throttled_us(&self) -> u64 {
+        let nodes = self.processes().filter_map(|it| it.shared.as_ref());
+        let times = nodes.filter_map(|it| {
+            (it.move_pace.sent_bytes() * SECOND).checked_div(it.settings.live().move_bytes_per_sec)
+        });
+        times.max().unwrap_or(0).min(SETTLES_WITHIN)
     }
 
     /// In a settled cluster every node is ready, and all sentinels name the same master, which serves.
@@ -89,7 +99,12 @@ impl Simulation {
             true => "GET /readyz",
             false => "GET /readyz?caught-up",
         };
+        let restarts = self.newest_topology().map(|it| it.restart_epochs());
+        let has_reset = restarts.iter().flatten().any(|it| *it > Epoch::ZERO);
         for machine in Vec::from_iter(self.processes().map(|it| it.machine)) {
+            if has_reset {
+                self.check_reset_is_reported(machine)?;
+            }
             match self.http(machine, HTTP_PORT, probe, "") {
                 Some((200, _)) => {}
                 other => return Err(format!("machine {machine} is not ready: {other:?}")),
@@ -107,6 +122,19 @@ impl Simulation {
         match self.processes().any(|it| it.is_serving() && is_named(it)) {
             true => Ok(()),
             false => Err(format!("the sentinels name {masters:?}")),
+        }
+    }
+
+    fn check_reset_is_reported(&mut self, machine: usize) -> Result<(), String> {
+        let page = self.http(machine, HTTP_PORT, "GET /metrics", "");
+        let value = page.as_ref().and_then(|(_, page)| {
+            let mut lines = page.lines();
+            let value = lines.find_map(|it| it.strip_prefix("ringfort_last_reset_shards "));
+            value?.parse::<f64>().ok()
+        });
+        match value > Some(0.0) {
+            true => Ok(()),
+            false => Err(format!("machine {machine} reports no reset: {value:?}")),
         }
     }
 

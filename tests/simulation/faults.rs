@@ -19,12 +19,17 @@ use crate::simulation::Simulation;
 /// With [`Plan::has_false_alarms`](crate::plan::Plan), a worker gets one about each peer this rarely.
 const TICKS_PER_FALSE_ALARM: u64 = 25;
 
+/// Most sends are heartbeats, so half of the ambushes wait for one with a write.
+const AMBUSH_WORDS: [&str; 2] = ["", "SET"];
+
 /// A fault that waits for a node to be in the middle of something, where a random time rarely falls.
 pub struct Ambush {
     fault: Fault,
     machine: usize,
     /// It counts the steps in which any machine commits an entry, not those in which its own sends.
     after_entry: bool,
+    /// Otherwise, what its own machine must send.
+    word: &'static str,
     steps: u64,
 }
 
@@ -47,6 +52,7 @@ impl Simulation {
                 fault,
                 machine,
                 after_entry,
+                word: AMBUSH_WORDS[context.rng.index(AMBUSH_WORDS.len())],
                 steps: context.rng.between(1, 6),
             });
         } else if self.inject(fault, machine) {
@@ -59,9 +65,7 @@ impl Simulation {
         let is_due = |it: &mut Ambush| {
             let counts = match it.after_entry {
                 true => has_committed,
-                false => {
-                    it.machine == machine && kernel::with(|kernel| kernel.segments_in_output()) > 0
-                }
+                false => it.machine == machine && kernel::with(|kernel| kernel.is_sending(it.word)),
             };
             it.steps -= u64::from(counts);
             it.steps == 0

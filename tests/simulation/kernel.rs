@@ -140,6 +140,16 @@ impl Kernel {
         self.output.iter().filter(|it| it.is_data()).count()
     }
 
+    /// Whether one of them contains the word.
+    pub fn is_sending(&self, word: &str) -> bool {
+        self.output.iter().any(|it| match it {
+            Output::Send(_, _, Segment::Data(bytes)) => {
+                memchr::memmem::find(bytes, word.as_bytes()).is_some()
+            }
+            _ => false,
+        })
+    }
+
     /// Removes these of them.
     pub fn discard_segments(&mut self, numbers: std::ops::Range<usize>) {
         let mut counted = 0..;

@@ -312,6 +312,10 @@ impl Plan {
     /// What the plans for deliberate bugs leave at its default.
     fn draw_deployment(&mut self, rng: &mut SimRng) {
         use Fault::{DurabilityChange, LinkReset, Pause, Transfer};
+        let mut later = SimRng::new(self.seed ^ 0xF0C5);
+        if later.one_in(6) {
+            self.concentrate(&mut later);
+        }
         if rng.one_in(3) {
             self.make_cache(rng.one_in(3));
         } else if rng.one_in(10) {
@@ -324,9 +328,29 @@ impl Plan {
             self.replicas = self.founders;
         }
         (self.has_zones, self.has_subscribers) = (rng.one_in(4), rng.one_in(4));
+        self.has_sentinel_and_http |= self.loses_quorums && later.one_in(2);
         // It gives each node four shards, which makes a run much longer. Their empty tables alone
         // would exceed the quota of the full cache.
         self.splits_automatically = rng.one_in(12) && self.cache_policy.is_none();
+    }
+
+    /// One workload with many fast clients reaches states that a mix of slow ones does not.
+    fn concentrate(&mut self, rng: &mut SimRng) {
+        (self.has_transactions, self.has_counter, self.has_users) = (false, false, false);
+        (self.clients, self.memcached_clients, self.expiry_readers) = (0, 0, 0);
+        (self.swarm_clients, self.consumers, self.pipeliners) = (0, 0, 0);
+        match rng.below(4) {
+            0 => (self.consumers, self.are_consumers_patient) = (6, true),
+            1 => self.pipeliners = 4,
+            _ => self.swarm_clients = 6,
+        }
+        if self.consumers > 0 {
+            self.faults.extend([Fault::Pause; 3]);
+        } else {
+            (self.think_us, self.calm_at) = (self.think_us / 4, self.calm_at / 2);
+        }
+        self.has_monotonic_reader = self.pipeliners > 0;
+        (self.shards, self.cache_policy) = (self.shards.max(2), None);
     }
 
     fn make_cache(&mut self, loses_quorums: bool) {

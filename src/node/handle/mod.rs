@@ -144,7 +144,10 @@ impl NodeHandle for Shared {
             cache: self.cache_view(None, None),
             counts: counts.collect(),
             sampling_ns: self.stats.sum(|worker| &worker.sampling_ns),
-            resets: self.topology.current().resets(),
+            resets: match planted!(ResetNotReported) {
+                true => ResetHistory::default(),
+                false => self.topology.current().resets(),
+            },
         }
     }
 
