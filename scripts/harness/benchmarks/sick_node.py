@@ -4,8 +4,7 @@ The fault hits the Sentinel master. Clients of all nodes send GET, SET, MULTI, s
 Targets: no error, no wait above 2 s, and from 5 s after the fault 0.8 of the throughput after a kill. With --sentinel-clients, redis-py, ioredis and
 redis-rb also write through Sentinel, with a socket timeout and otherwise default options. Each must write again within that timeout plus 3 s.
 
-Needs root, iproute2, nftables and a C compiler. --short reports the times without a target, and fails on an error reply. Like the simulator,
-it counts both ends of a lossy link as sick.
+Needs root, iproute2, nftables and a C compiler. --short reports the times without a target, and fails on an error reply.
 """
 
 import argparse
@@ -27,7 +26,7 @@ from harness.errors import Failed
 from harness.flags import positive
 from harness.report import print_head, print_row, verdict
 from harness.waiting import UNAVAILABLE
-from harness.workloads.sick_cluster import FAULTS, PORT, SENTINEL_PORT, SickCluster, link_peer, sick_cluster
+from harness.workloads.sick_cluster import FAULTS, PORT, SENTINEL_PORT, SickCluster, sick_cluster
 
 SHORT_DEFAULTS = {"rounds": 1, "seconds": 6.0, "faults": "full-disk,slow-sync,packet-loss"}
 KINDS = ("GET", "SET", "MULTI", "script", "BRPOP")
@@ -99,13 +98,12 @@ def measure(fault: str, options: argparse.Namespace, commands: dict[str, list[st
         stack.callback(stop.set)
         stack.callback(stop_sick.set)
         writers, measured = start_writers(cluster, sick, commands, stack), []
-        exempt = {sick, link_peer(sick)} if options.short and fault == "packet-loss" else {sick}
         for node, host in enumerate(cluster.hosts):
             for kind in KINDS:
-                until, into = (stop_sick, Outcome()) if node in exempt else (stop, outcome)
+                until, into = (stop_sick, Outcome()) if node == sick else (stop, outcome)
                 thread = threading.Thread(target=work, args=(host, kind, options, until, into), daemon=True)
                 thread.start()
-                measured += [thread] * (node not in exempt)
+                measured += [thread] * (node != sick)
         time.sleep(WARM_UP_SECONDS)
         cluster.inject(fault, sick)
         began = time.time()
