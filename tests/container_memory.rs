@@ -21,22 +21,23 @@ fn measured<T>(make: impl FnOnce() -> T) -> (i64, T) {
 }
 
 #[track_caller]
-fn assert_close(truth: i64, told: usize) {
-    let apart = (truth - told as i64).abs() as f64 / truth as f64;
-    assert!(apart < 0.05, "{told} bytes told, {truth} taken");
+fn assert_close(truth: i64, reported: usize) {
+    let apart = (truth - reported as i64).abs() as f64 / truth as f64;
+    assert!(apart < 0.05, "{reported} bytes told, {truth} taken");
 }
 
 /// A copy shares what is large with its original, and takes memory of its own as it changes. It tells what it would take alone: so nothing is
 /// missing from the sum when the original goes.
 #[track_caller]
-fn assert_copied((taken, told): (i64, usize), original: usize) {
+fn assert_copied((taken, reported): (i64, usize), original: usize) {
     let is_within = |bytes: f64, bound: usize| bytes <= bound as f64 * 1.05;
-    let text = format!("{taken} bytes taken, {told} told by the copy, {original} by the original");
+    let text =
+        format!("{taken} bytes taken, {reported} told by the copy, {original} by the original");
     assert!(
-        is_within(taken as f64, told) && is_within(told as f64, original),
+        is_within(taken as f64, reported) && is_within(reported as f64, original),
         "{text}"
     );
-    assert!(told * 4 >= original, "{text}");
+    assert!(reported * 4 >= original, "{text}");
 }
 
 #[test]
@@ -112,10 +113,10 @@ fn vector_sets_know_their_memory() {
         });
         assert_close(truth + change, set.heap_bytes());
         let (taken, copy) = measured(|| set.clone());
-        let told = copy.heap_bytes();
+        let reported = copy.heap_bytes();
         assert!(
-            taken as f64 <= told as f64 * 1.05,
-            "{taken} taken, {told} told"
+            taken as f64 <= reported as f64 * 1.05,
+            "{taken} taken, {reported} told"
         );
     }
 }

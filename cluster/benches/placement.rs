@@ -13,7 +13,7 @@
 //! | `% moved`, `125/N` | bytes copied, of all there are; what one node that joins N may have moved |
 //! | `most held`, `most led` | by one node, and how many times the mean of all that are up that is |
 //! | `fullest` | the most bytes on one node, against that mean |
-//! | `wishes`, `plan` | computing one: the mean and the longest |
+//! | `plan_desired`, `plan` | computing one: the mean and the longest |
 
 #[path = "../tests/placement/model.rs"]
 mod model;
@@ -132,10 +132,10 @@ fn form(asked: &Asked, world: &mut PlacementWorld) -> (f64, u128) {
     let mut most = (0.0, 0);
     for id in 2..=asked.nodes {
         join(world, id);
-        let before = world.tally.wished_bytes;
+        let before = world.tally.desired_bytes;
         world.round();
         // The first nodes get copies that were not there before.
-        let moved = (world.tally.wished_bytes - before) as f64 * id as f64 / asked.bytes();
+        let moved = (world.tally.desired_bytes - before) as f64 * id as f64 / asked.bytes();
         if id > u128::from(REPLICAS) && moved > most.0 {
             most = (moved, id);
         }
@@ -203,7 +203,7 @@ fn measured(
 fn check(world: &PlacementWorld) {
     let gone = |id: &NodeId| world.down.contains(id) || !world.topology.nodes.contains_key(id);
     for (number, place) in world.topology.shards.iter().enumerate() {
-        let nodes: BTreeSet<NodeId> = place.wish.nodes().collect();
+        let nodes: BTreeSet<NodeId> = place.desired.nodes().collect();
         let zones: BTreeSet<&str> = (nodes.iter())
             .map(|id| world.topology.nodes[id].zone.as_str())
             .collect();
@@ -256,9 +256,9 @@ fn line(asked: &Asked, world: &PlacementWorld, title: &str) -> String {
 world.fullest(),
         worst(|load| load.0),
         worst(|load| load.1),
-        times(&tally.wishes),
+        times(&tally.placements),
         times(&tally.plans),
-        (tally.wishes.all + tally.plans.all).as_secs_f64(),
+        (tally.placements.all + tally.plans.all).as_secs_f64(),
     )
 }
 

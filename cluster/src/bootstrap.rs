@@ -1,5 +1,5 @@
 //! Bootstrap: how nodes form one cluster, and never two. A state machine without I/O that ends with a
-//! [`FormingVerdict`]. Once a node belongs to a cluster, it answers through [`member`].
+//! [`BootstrapVerdict`]. Once a node belongs to a cluster, it answers through [`member`].
 //!
 //! # Protocol
 //!
@@ -22,10 +22,10 @@
 //!
 //! # The driver's contract
 //!
-//! After every call, first persist [`FormingOutputs::store`], with a sync regardless of the durability mode. Only then
+//! After every call, first persist [`BootstrapOutputs::store`], with a sync regardless of the durability mode. Only then
 //! send `answer` and `requests`, and act on `verdict`. Do not pass in responses to requests from before a restart.
-//! After [`FormingVerdict::Form`], store the [`Founding`] topology together with the node's replicas, sync, and call
-//! [`formed`](Forming::formed). Until then the node must neither answer as a member nor start a replica.
+//! After [`BootstrapVerdict::Form`], store the [`Founding`] topology together with the node's replicas, sync, and call
+//! [`formed`](Bootstrap::formed). Until then the node must neither answer as a member nor start a replica.
 
 mod error;
 mod find;
@@ -35,10 +35,10 @@ mod message;
 mod peers;
 mod pledge;
 
-pub use error::FormingError;
+pub use error::BootstrapError;
 pub use founding::{has_voters_for, initial_replicas, initial_topology, Founding, INITIAL_EPOCH};
 pub use message::{
-    shortened, About, BootstrapVote, FormingMessage, JoinAnswer, MessageError, ADDRESS_BYTES_MAX,
+    shortened, About, BootstrapMessage, BootstrapVote, JoinAnswer, MessageError, ADDRESS_BYTES_MAX,
     OTHERS_MAX, REASON_BYTES_MAX,
 };
 pub use peers::{HEARD_MAX, JOIN_MAX};
@@ -79,7 +79,7 @@ pub struct Setup {
 
 /// The outcome for the node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum FormingVerdict {
+pub enum BootstrapVerdict {
     /// It is a founder of a new cluster.
     Form(Founding),
     /// It already belongs to a cluster and can proceed immediately. It announces itself in the background.
@@ -87,20 +87,20 @@ pub enum FormingVerdict {
     /// It has joined or rejoined the cluster, which has this topology.
     Joined { topology: Vec<u8> },
     /// It cannot proceed.
-    Refused(FormingError),
+    Refused(BootstrapError),
 }
 
 /// What the driver has to do, in this order.
 #[derive(Debug, Default)]
-pub struct FormingOutputs {
+pub struct BootstrapOutputs {
     /// Make this durable before anything else.
     pub store: Option<Stored>,
     /// The response to the request that was passed in.
-    pub answer: Option<FormingMessage>,
-    /// Send these, and pass the responses to [`Forming::answer`].
-    pub requests: Vec<(String, FormingMessage)>,
+    pub answer: Option<BootstrapMessage>,
+    /// Send these, and pass the responses to [`Bootstrap::answer`].
+    pub requests: Vec<(String, BootstrapMessage)>,
     /// Each verdict is returned once.
-    pub verdict: Option<FormingVerdict>,
+    pub verdict: Option<BootstrapVerdict>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -108,7 +108,7 @@ enum Phase {
     /// No cluster yet.
     Looking,
     /// The driver has been told to form a cluster.
-    Forming,
+    Bootstrapping,
     /// The node is a member, and is announcing its current address.
     Announcing,
     Settled,
@@ -117,13 +117,13 @@ enum Phase {
 
 /// The bootstrap state machine of one node.
 #[derive(Debug)]
-pub struct Forming {
+pub struct Bootstrap {
     setup: Setup,
     stored: Stored,
     /// Whether `stored` has changed since it was last returned to the driver.
     unstored: bool,
     phase: Phase,
-    verdict: Option<FormingVerdict>,
+    verdict: Option<BootstrapVerdict>,
     peers: KnownPeers,
     finder: Finder,
     /// The recently seen nodes that are pledged to this node's attempt, with their latest descriptions.
@@ -132,7 +132,7 @@ pub struct Forming {
     next_hello: Monotonic,
 }
 
-impl Forming {
+impl Bootstrap {
     /// Starts from the node's persisted state.
     #[must_use]
     pub fn new(setup: Setup, stored: Stored) -> Self {
@@ -140,7 +140,7 @@ impl Forming {
         if stored.cluster_id.is_some() {
             addresses.extend(setup.peers.iter().cloned());
         }
-        let mut forming = Self {
+        let mut bootstrap = Self {
             peers: KnownPeers::new(&addresses),
             setup,
             stored,
@@ -152,8 +152,8 @@ impl Forming {
             started: None,
             next_hello: Monotonic::ZERO,
         };
-        forming.begin();
-        forming
+        bootstrap.begin();
+        bootstrap
     }
 
     fn begin(&mut self) {
@@ -161,16 +161,16 @@ impl Forming {
         let join = self.setup.join.len();
         let pledged_to = self.stored.pledge.map(|pledge| pledge.to);
         if join > JOIN_MAX {
-            self.fail(FormingError::TooManyAddresses(join));
+            self.fail(BootstrapError::TooManyAddresses(join));
         } else if self.stored.cluster_id.is_some() {
-            self.verdict = Some(FormingVerdict::Member);
+            self.verdict = Some(BootstrapVerdict::Member);
             self.phase = match self.peers.listed_count() {
                 0 => Phase::Settled,
                 _ => Phase::Announcing,
             };
         } else if join == 0 {
             match pledged_to.filter(|&to| to != me) {
-                Some(other) => self.fail(FormingError::Pledged(other)),
+                Some(other) => self.fail(BootstrapError::Pledged(other)),
                 None => self.found(Founding::Create(Vec::new())),
             }
         } else if self.setup.bootstrap_expect.is_none() {
@@ -201,8 +201,8 @@ impl Forming {
     }
 
     /// Advances time. Call it about every 100 ms.
-    pub fn tick(&mut self, now: Monotonic) -> FormingOutputs {
-        let mut out = FormingOutputs::default();
+    pub fn tick(&mut self, now: Monotonic) -> BootstrapOutputs {
+        let mut out = BootstrapOutputs::default();
         let started = *self.started.get_or_insert(now);
         if matches!(self.phase, Phase::Looking | Phase::Announcing) {
             if let Some(address) = &self.stored.initiator_at {
@@ -212,7 +212,7 @@ impl Forming {
             // A node that has gone silent must not become a voter.
             self.pledged.retain(|id, _| self.peers.has_heard(*id));
             self.finder.forget(now);
-            self.look_at_clusters(now, started);
+            self.check_clusters(now, started);
             self.maybe_initiate(now, started);
             self.maybe_form();
             self.ask(now, &mut out);
@@ -221,25 +221,25 @@ impl Forming {
     }
 
     /// Handles a request from another node.
-    pub fn request(&mut self, request: &FormingMessage, now: Monotonic) -> FormingOutputs {
-        let mut out = FormingOutputs::default();
+    pub fn request(&mut self, request: &BootstrapMessage, now: Monotonic) -> BootstrapOutputs {
+        let mut out = BootstrapOutputs::default();
         match request {
-            FormingMessage::Hello { about } => {
+            BootstrapMessage::Hello { about } => {
                 self.hear(about, now);
-                out.answer = Some(FormingMessage::HelloAnswer {
+                out.answer = Some(BootstrapMessage::HelloAnswer {
                     about: self.about(),
                     others: self.peers.others(),
                     leader: None,
                 });
             }
-            FormingMessage::Join { .. } => {
+            BootstrapMessage::Join { .. } => {
                 let answer = match self.stored.cluster_id {
                     Some(_) => JoinAnswer::TryAgain,
                     None => JoinAnswer::NoCluster,
                 };
-                out.answer = Some(FormingMessage::JoinAnswer(answer));
+                out.answer = Some(BootstrapMessage::JoinAnswer(answer));
             }
-            FormingMessage::HelloAnswer { .. } | FormingMessage::JoinAnswer(_) => {}
+            BootstrapMessage::HelloAnswer { .. } | BootstrapMessage::JoinAnswer(_) => {}
         }
         self.finish(out)
     }
@@ -248,33 +248,33 @@ impl Forming {
     pub fn answer(
         &mut self,
         address: &str,
-        answer: &FormingMessage,
+        answer: &BootstrapMessage,
         now: Monotonic,
-    ) -> FormingOutputs {
-        let mut out = FormingOutputs::default();
+    ) -> BootstrapOutputs {
+        let mut out = BootstrapOutputs::default();
         match answer {
-            FormingMessage::HelloAnswer {
+            BootstrapMessage::HelloAnswer {
                 about,
                 others,
                 leader,
             } => self.hello_answered(address, about, others, leader.clone(), now),
-            FormingMessage::JoinAnswer(answer) => {
+            BootstrapMessage::JoinAnswer(answer) => {
                 self.join_answered(address, answer, &mut out);
             }
-            FormingMessage::Hello { .. } | FormingMessage::Join { .. } => {}
+            BootstrapMessage::Hello { .. } | BootstrapMessage::Join { .. } => {}
         }
         self.finish(out)
     }
 
     /// Reports that the cluster which this node was told to form is now durable.
-    pub fn formed(&mut self, cluster_id: ClusterId) -> FormingOutputs {
+    pub fn formed(&mut self, cluster_id: ClusterId) -> BootstrapOutputs {
         assert!(
-            self.phase == Phase::Forming,
+            self.phase == Phase::Bootstrapping,
             "nobody told node {} to form a cluster",
             self.me()
         );
         self.belong(cluster_id);
-        self.finish(FormingOutputs::default())
+        self.finish(BootstrapOutputs::default())
     }
 
     /// A message for the operator, if bootstrap is taking long.
@@ -311,8 +311,8 @@ impl Forming {
     }
 }
 
-impl Forming {
-    fn finish(&mut self, mut out: FormingOutputs) -> FormingOutputs {
+impl Bootstrap {
+    fn finish(&mut self, mut out: BootstrapOutputs) -> BootstrapOutputs {
         if std::mem::take(&mut self.unstored) {
             out.store = Some(self.stored.clone());
         }
@@ -328,15 +328,15 @@ impl Forming {
         self.stored = next;
     }
 
-    fn fail(&mut self, error: FormingError) {
+    fn fail(&mut self, error: BootstrapError) {
         self.phase = Phase::Failed;
-        self.verdict = Some(FormingVerdict::Refused(error));
+        self.verdict = Some(BootstrapVerdict::Refused(error));
     }
 
     /// Tells the driver to form the cluster. The stored state does not change until it has done so.
     fn found(&mut self, founding: Founding) {
-        self.phase = Phase::Forming;
-        self.verdict = Some(FormingVerdict::Form(founding));
+        self.phase = Phase::Bootstrapping;
+        self.verdict = Some(BootstrapVerdict::Form(founding));
     }
 
     fn belong(&mut self, cluster_id: ClusterId) {
@@ -383,7 +383,7 @@ impl Forming {
             return;
         }
         if about.node.id == self.me() && about.incarnation != self.setup.incarnation {
-            return self.fail(FormingError::Twin(about.node.id));
+            return self.fail(BootstrapError::Twin(about.node.id));
         }
         self.peers.answered(address, about.node.id);
         match about.cluster_id {
@@ -397,14 +397,14 @@ impl Forming {
         self.maybe_form();
     }
 
-    fn join_answered(&mut self, address: &str, answer: &JoinAnswer, out: &mut FormingOutputs) {
+    fn join_answered(&mut self, address: &str, answer: &JoinAnswer, out: &mut BootstrapOutputs) {
         if !matches!(self.phase, Phase::Looking | Phase::Announcing) {
             return;
         }
         match answer {
             JoinAnswer::Welcome { topology } => self.welcomed(topology),
             JoinAnswer::Redirect { address } if self.finder.may_follow() => {
-                let join = FormingMessage::Join {
+                let join = BootstrapMessage::Join {
                     about: self.about(),
                 };
                 out.requests.push((address.clone(), join));
@@ -415,7 +415,7 @@ impl Forming {
                     .cluster_id
                     .is_none_or(|ours| ours == *cluster_id)
                 {
-                    self.fail(FormingError::Refused(reason.clone()));
+                    self.fail(BootstrapError::Refused(reason.clone()));
                 }
             }
             JoinAnswer::NoCluster => self.finder.gone(address),
@@ -439,20 +439,20 @@ impl Forming {
         } else {
             self.belong(id);
             let topology = bytes.to_vec();
-            self.verdict = Some(FormingVerdict::Joined { topology });
+            self.verdict = Some(BootstrapVerdict::Joined { topology });
         }
     }
 
     /// Fails if `--join` leads to two clusters, or only to one that is not this node's.
-    fn look_at_clusters(&mut self, now: Monotonic, started: Monotonic) {
+    fn check_clusters(&mut self, now: Monotonic, started: Monotonic) {
         let found: Vec<ClusterId> = self.finder.clusters().into_iter().collect();
         match (self.stored.cluster_id, &found[..]) {
-            (None, [one, another, ..]) => self.fail(FormingError::TwoClusters(*one, *another)),
+            (None, [one, another, ..]) => self.fail(BootstrapError::TwoClusters(*one, *another)),
             (Some(ours), [theirs, ..])
                 if !found.contains(&ours) && now.since_us(started) >= STRANGERS_US =>
             {
                 let theirs = *theirs;
-                self.fail(FormingError::OwnData { ours, theirs });
+                self.fail(BootstrapError::OwnData { ours, theirs });
             }
             _ => {}
         }
@@ -497,7 +497,7 @@ impl Forming {
         }
     }
 
-    fn ask(&mut self, now: Monotonic, out: &mut FormingOutputs) {
+    fn ask(&mut self, now: Monotonic, out: &mut BootstrapOutputs) {
         if !matches!(self.phase, Phase::Looking | Phase::Announcing) {
             return;
         }
@@ -506,12 +506,13 @@ impl Forming {
             self.next_hello = now.plus_us(HELLO_EVERY_US);
             let hello = |address: &String| {
                 let about = about.clone();
-                (address.clone(), FormingMessage::Hello { about })
+                (address.clone(), BootstrapMessage::Hello { about })
             };
             out.requests.extend(self.peers.addresses().map(hello));
         }
         if let Some(address) = self.finder.next(self.stored.cluster_id, now) {
-            out.requests.push((address, FormingMessage::Join { about }));
+            out.requests
+                .push((address, BootstrapMessage::Join { about }));
         }
     }
 }

@@ -13,8 +13,8 @@ mod assignments;
 mod capacity;
 mod clocks;
 mod delta;
+mod inputs;
 mod leader_policy;
-mod look;
 mod measure;
 mod members;
 mod order;
@@ -36,8 +36,8 @@ pub use order::{carry_out, check, BegunOrder, Order, OrderRefused, Task};
 pub use report::{GroupReport, LedGroup, NodeLoad, NodeReport, GROUPS_OF_REPORT_MAX};
 pub use skew::{middle_slot, Skew, SlotShare};
 pub use split_policy::{
-    splits_for_nodes, ClusterFigures, Finding, Measure, NodeFigures, Remedy, ShardFigures,
-    SplitPolicy, SplitRules, SplitStep,
+    splits_for_nodes, ClusterStats, Finding, Measure, NodeStats, Remedy, ShardStats, SplitPolicy,
+    SplitRules, SplitStep,
 };
 pub use splits::SplitProgress;
 pub use usage::{DatabaseBytes, DiskUsage, NodeUsage, ShardLoad, ShardUsage, USAGE_SINCE};
@@ -47,8 +47,8 @@ use crate::bootstrap::member::is_described_by;
 use crate::codec::{self, CodecError};
 use crate::meta::{MetaCommand, Recovery};
 use crate::placement::{
-    given_up, plan_with_reservations, wishes_and_shortage, GroupSeen, Observed, PlacementLimits,
-    PlacementStep,
+    given_up, plan_desired_with_shortage, plan_with_reservations, GroupSeen, Observed,
+    PlacementLimits, PlacementStep,
 };
 use crate::topology::{Members, ReplicaIdState, Topology, NODES_MAX};
 use crate::types::{Monotonic, ReplicaId, ShardId, Term};
@@ -56,7 +56,7 @@ use crate::NodeId;
 use crate::SLOTS;
 use bincode::{Decode, Encode};
 use capacity::Measured;
-use look::{Decided, Look};
+use inputs::{Decided, DecisionInputs};
 use std::collections::{BTreeMap, BTreeSet};
 use under_way::UnderWay;
 use vacancies::Vacancies;
@@ -163,7 +163,7 @@ pub struct Controller {
     since: Option<Monotonic>,
     reports: BTreeMap<NodeId, Heard>,
     /// Counts the changes in the reports that can affect a decision.
-    news_count: u64,
+    change_count: u64,
     /// The last decision.
     decided: Option<Decided>,
     under_way: UnderWay,
@@ -197,7 +197,7 @@ impl Controller {
             limits,
             since: None,
             reports: BTreeMap::new(),
-            news_count: 0,
+            change_count: 0,
             decided: None,
             under_way: UnderWay::default(),
             vacancies: Vacancies::default(),
@@ -230,7 +230,7 @@ impl Controller {
         if self.reports.len() < NODES_MAX || self.reports.contains_key(&id) {
             let known = self.reports.get(&id);
             let says_the_same = known.is_some_and(|known| known.report.decides_as(&report));
-            self.news_count += u64::from(!says_the_same);
+            self.change_count += u64::from(!says_the_same);
             let (traffic, at) = (Traffic::default(), now);
             let usage = self.reports.remove(&id).and_then(|known| known.usage);
             self.reports.insert(
@@ -282,22 +282,26 @@ impl Controller {
             return Vec::new();
         }
         self.reports.retain(|id, _| topology.nodes.contains_key(id));
-        let patience_us = self.limits.hold_leader_us;
-        self.held.retain(|_, at| now.since_us(*at) < patience_us);
-        let patience_us = self.limits.rebalance_us_max;
+        let timeout_us = self.limits.hold_leader_us;
+        self.held.retain(|_, at| now.since_us(*at) < timeout_us);
+        let timeout_us = self.limits.rebalance_us_max;
         self.rebalancing
-            .take_if(|begun| now.since_us(*begun) >= patience_us);
+            .take_if(|begun| now.since_us(*begun) >= timeout_us);
         self.update_leader_preference(now, topology);
-        let look = self.look(now, since, topology);
+        let inputs = self.inputs(now, since, topology);
         // Usually nothing has changed. The last decision then still holds, and only its actions that had no effect are
         // repeated.
-        let last = self.decided.take().filter(|decided| decided.look == look);
+        let last = self
+            .decided
+            .take()
+            .filter(|decided| decided.inputs == inputs);
         let is_due = last.is_none() || self.is_measurement_due(now, topology);
         let measured = is_due.then(|| self.measure_for_decision(now, topology));
         let decided = match last {
             Some(decided) if measured.as_ref().is_none_or(|it| *it == decided.measured) => decided,
             _ => {
-                let decided = self.decide(now, since, look, measured.unwrap_or_default(), topology);
+                let decided =
+                    self.decide(now, since, inputs, measured.unwrap_or_default(), topology);
                 self.vacancies.note(&decided.seen, now);
                 decided
             }
@@ -318,7 +322,7 @@ impl Controller {
         &mut self,
         now: Monotonic,
         since: Monotonic,
-        look: Look,
+        inputs: DecisionInputs,
         measured: Measured,
         topology: &Topology,
     ) -> Decided {
@@ -328,24 +332,26 @@ impl Controller {
             silent_ticks: self.silent(now, since, topology),
             groups,
             held_leaders: self.held.keys().copied().collect(),
-            followers_only: look.followers_only.clone(),
-            preference: look.preference.clone(),
+            followers_only: inputs.followers_only.clone(),
+            preference: inputs.preference.clone(),
             usage: measured.usage,
         };
         let mut limits = self.limits.placement;
         // A new controller places nothing before it knows the limits of the nodes that are up.
         let awaits_limits = observed.silent_ticks.len() < topology.nodes.len()
             && self.reports.values().any(|heard| heard.usage.is_some());
-        let (wished, shortage) = match awaits_limits {
+        let (desired, shortage) = match awaits_limits {
             true => Default::default(),
-            false => wishes_and_shortage(topology, &observed, &limits, self.rebalancing.is_some()),
+            false => {
+                plan_desired_with_shortage(topology, &observed, &limits, self.rebalancing.is_some())
+            }
         };
         self.capacity.shortage = shortage;
         if self.rebalancing.is_some() {
             limits.leader_slack_percent = 0;
         }
         let mut steps = Vec::new();
-        if wished.is_empty() {
+        if desired.is_empty() {
             (steps, self.capacity.reservations) =
                 plan_with_reservations(topology, &observed, &limits);
         }
@@ -353,13 +359,14 @@ impl Controller {
         let all_heard = topology
             .places()
             .all(|(shard, _)| observed.groups.contains_key(&shard));
-        let is_even = wished.is_empty() && steps.is_empty() && all_heard && !awaits_limits;
+        let is_even = desired.is_empty() && steps.is_empty() && all_heard && !awaits_limits;
         let seen = Seen {
             terms,
             groups: observed.groups,
         };
-        let news = self.news(now, topology, &seen, &doubted);
-        let mut actions: Vec<ControllerAction> = news.map(ControllerAction::Propose).collect();
+        let observed_changes = self.observed_changes(now, topology, &seen, &doubted);
+        let mut actions: Vec<ControllerAction> =
+            observed_changes.map(ControllerAction::Propose).collect();
         actions.extend(strangers(topology, &seen).map(ControllerAction::Propose));
         actions.extend(newer_semantics(topology).map(ControllerAction::Propose));
         actions.extend(
@@ -369,11 +376,11 @@ impl Controller {
                 .cloned()
                 .map(ControllerAction::Propose),
         );
-        actions.extend(wished.into_iter().map(ControllerAction::Propose));
+        actions.extend(desired.into_iter().map(ControllerAction::Propose));
         let steps = steps.into_iter();
         actions.extend(steps.filter_map(|step| act(step, topology, &seen)));
         Decided {
-            look,
+            inputs,
             measured: Measured {
                 usage: observed.usage,
                 weights: measured.weights,
@@ -470,7 +477,7 @@ impl Controller {
     }
 
     /// The commands that record in the topology what the reports have newly shown.
-    fn news(
+    fn observed_changes(
         &self,
         now: Monotonic,
         topology: &Topology,
@@ -528,7 +535,7 @@ fn strangers(topology: &Topology, seen: &Seen) -> Option<MetaCommand> {
             continue;
         };
         let members = group.members.all().into_iter();
-        let forgotten = members.filter(|id| place.fate(*id) == ReplicaIdState::Removed);
+        let forgotten = members.filter(|id| place.replica_state(*id) == ReplicaIdState::Removed);
         strangers.extend(forgotten.map(|id| (shard, id)));
     }
     (!strangers.is_empty()).then(|| {

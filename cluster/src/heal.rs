@@ -16,7 +16,7 @@ mod wire;
 
 pub use lease::{NodeLease, LEASE_OVER_US, LEASE_US};
 pub use shards::{ResetPolicy, ShardResets};
-pub use wire::{CheckIn, HealAnswer, HealQuestion, MetaStatus};
+pub use wire::{CheckIn, HealAnswer, HealRequest, MetaStatus};
 
 use crate::replica::{HardState, Membership, Restored};
 use crate::topology::{GroupPlacement, Members, PlacedReplica};

@@ -32,7 +32,7 @@ const SCHEMA: u16 = 1;
 pub const COMMAND_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// The maximum number of desired placements in one command. More are split over several commands.
-pub const WISHES_MAX: usize = 1024;
+pub const DESIRED_PLACEMENTS_MAX: usize = 1024;
 
 /// Selects one of the cluster's metadata maps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
@@ -69,7 +69,7 @@ pub enum MetaCommand {
     Remove { node: NodeId },
     /// Sets a metadata item, or removes it if `value` is `None`.
     SetItem {
-        shelf: MetadataKey,
+        map: MetadataKey,
         name: String,
         value: Option<Vec<u8>>,
     },
@@ -78,8 +78,8 @@ pub enum MetaCommand {
     /// Raises the semantics version of new entries. Refused until every node supports it.
     RaiseSemantics { semantics: u32 },
     /// Sets the desired placement of groups.
-    SetWishes {
-        wishes: Vec<(ShardId, DesiredPlacement)>,
+    SetDesiredPlacements {
+        placements: Vec<(ShardId, DesiredPlacement)>,
     },
     /// Allocates a group's next replica id to a node in its desired placement, before the replica is added to the
     /// group. `replica` must be the next id, so that a repeated proposal allocates only one.
@@ -101,7 +101,7 @@ pub enum MetaCommand {
     /// Sets and removes several metadata items atomically. Refused if the topology has changed since the epoch
     /// `based_on`, because the new values were derived from the old ones.
     SetItems {
-        shelf: MetadataKey,
+        map: MetadataKey,
         based_on: Epoch,
         items: Vec<(String, Option<Vec<u8>>)>,
     },

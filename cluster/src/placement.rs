@@ -1,7 +1,7 @@
 //! Plans where replicas should be, and the next steps to get there. Pure: from the topology and the observed state it
 //! computes desired placements, which are stored in the topology, and steps, which the meta leader executes.
 //!
-//! The control loop proposes the output of [`wishes`]. When that is empty, it executes the output of [`plan`], observes
+//! The control loop proposes the output of [`plan_desired`]. When that is empty, it executes the output of [`plan`], observes
 //! the result and repeats. Steps are safe to repeat or delay:
 //!
 //! - every membership change names the epoch that it is based on (`based_on`), and the group's leader must refuse it if
@@ -10,6 +10,7 @@
 //!
 //! [`MetaCommand::Allot`]: crate::meta::MetaCommand::Allot
 
+mod desired;
 mod forecast;
 mod leader_load;
 mod leaders;
@@ -20,8 +21,8 @@ mod room;
 mod shares;
 mod steps;
 mod usage;
-mod wishes;
 
+pub use desired::{plan_desired, plan_desired_with_shortage, rebalance};
 pub use forecast::{
     forecast, Forecast, ForecastRefused, Holds, MemoryForecast, Move, PlannedChange,
     FORECAST_NODES_MAX,
@@ -31,8 +32,7 @@ pub use presplit::assume_split;
 pub use propose::{propose, Candidate};
 pub use room::{Reservation, Reservations, Shortage, FILL_PERCENT_MAX};
 pub use steps::{plan, plan_with_reservations};
-pub use usage::{Capacity, Footprint, Limit, LoadRange, Resource, ShardFigures, Usage};
-pub use wishes::{rebalance, wishes, wishes_and_shortage};
+pub use usage::{Capacity, Footprint, Limit, LoadRange, Resource, ShardStats, Usage};
 
 use crate::topology::{Members, Topology};
 use crate::types::{Epoch, ReplicaId, ShardId};
@@ -215,14 +215,14 @@ impl<'a> Health<'a> {
                 continue;
             };
             // Do not wait for a node whose address another node has taken.
-            let patience = match node.suspect {
+            let timeout = match node.suspect {
                 true => limits.alive_ticks_max + 1,
                 false => limits.replace_after_ticks,
             };
             if !node.suspect && silent <= limits.alive_ticks_max {
                 alive.push(id);
             }
-            if silent >= patience {
+            if silent >= timeout {
                 given_up.push(id);
             }
         }

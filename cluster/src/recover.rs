@@ -19,7 +19,7 @@
 
 mod wire;
 
-pub use wire::{Choose, RecoverAnswer, RecoverQuestion, Yield};
+pub use wire::{Choose, RecoverAnswer, RecoverRequest, Yield};
 
 use crate::replica::{Force, NUMBER_MAX};
 use crate::suspects::{
@@ -44,7 +44,7 @@ pub enum RecoveryPlan {
     /// This replica becomes the only voter.
     Force(Box<Chosen>),
     /// No survivor has any of its data, so it must restart empty.
-    Anew,
+    RestartEmpty,
 }
 
 /// The replica that is chosen as the only voter.
@@ -52,7 +52,7 @@ pub enum RecoveryPlan {
 pub struct Chosen {
     pub node: NodeId,
     /// Its reported state.
-    pub told: ReplicaStatus,
+    pub status: ReplicaStatus,
     /// The other replicas yield under this term. The forced change starts the next one.
     pub term: Term,
     pub force: Force,
@@ -101,8 +101,8 @@ pub fn decide(
     survivors: &BTreeSet<NodeId>,
     heard: &ReplicaStatuses,
 ) -> Result<RecoveryPlan, Obstacle> {
-    let told = believed(place, heard);
-    let told: Believed = told
+    let status = believed(place, heard);
+    let status: Believed = status
         .into_iter()
         .filter(|(_, (node, _))| survivors.contains(node))
         .collect();
@@ -111,61 +111,63 @@ pub fn decide(
         .map(|held| held.node)
         .filter(|node| survivors.contains(node) && !heard.contains_key(node))
         .collect();
-    let members = newest_members(place, &told).ok_or(Obstacle::Unclear)?;
+    let members = newest_members(place, &status).ok_or(Obstacle::Unclear)?;
     // A replica that waits for its first snapshot does not know the membership, and cannot help.
     let is_sound = |id: &ReplicaId| {
-        let told = told.get(id).map(|(_, told)| *told);
-        told.is_some_and(|told| !told.suspect && knows_members(told))
+        let status = status.get(id).map(|(_, status)| *status);
+        status.is_some_and(|status| !status.suspect && knows_members(status))
     };
     // If all members are present, the suspects elect the most up-to-date one on their own.
     let all = members.all();
-    let are_there = all.iter().all(|id| told.contains_key(id));
-    let know = told.values().any(|(_, told)| knows_members(told));
+    let are_there = all.iter().all(|id| status.contains_key(id));
+    let know = status.values().any(|(_, status)| knows_members(status));
     if is_majority(&members, is_sound) || (are_there && know) {
         return Ok(RecoveryPlan::GoesOn);
     }
     if !silent.is_empty() {
         return Err(Obstacle::Silent(silent));
     }
-    if let Some((id, _)) = told.iter().find(|(_, (_, told))| told.has_leader) {
+    if let Some((id, _)) = status.iter().find(|(_, (_, status))| status.has_leader) {
         return Err(Obstacle::Led(*id));
     }
-    choose(place, &members, &told)
+    choose(place, &members, &status)
 }
 
-fn knows_members(told: &ReplicaStatus) -> bool {
-    !told.members.voters.is_empty()
+fn knows_members(status: &ReplicaStatus) -> bool {
+    !status.members.voters.is_empty()
 }
 
 /// Whether a replica is the only member of a group that restarts empty, and has not started yet.
-fn is_to_begin(place: &GroupPlacement, told: &ReplicaStatus) -> bool {
-    place.members == Members::new(&[told.replica], &[])
+fn is_to_begin(place: &GroupPlacement, status: &ReplicaStatus) -> bool {
+    place.members == Members::new(&[status.replica], &[])
 }
 
 fn choose(
     place: &GroupPlacement,
     members: &Members,
-    told: &Believed,
+    status: &Believed,
 ) -> Result<RecoveryPlan, Obstacle> {
     let has_vote = |id: &ReplicaId| members.voters.contains(id) || members.outgoing.contains(id);
-    let rank = |(id, (node, told)): &(&ReplicaId, &(NodeId, &ReplicaStatus))| {
-        (told.last, has_vote(id), Reverse(*node))
+    let rank = |(id, (node, status)): &(&ReplicaId, &(NodeId, &ReplicaStatus))| {
+        (status.last, has_vote(id), Reverse(*node))
     };
-    let counts = |told: &ReplicaStatus| knows_members(told) || is_to_begin(place, told);
-    let candidates = told.iter().filter(|(_, (_, told))| counts(told));
+    let counts = |status: &ReplicaStatus| knows_members(status) || is_to_begin(place, status);
+    let candidates = status.iter().filter(|(_, (_, status))| counts(status));
     let Some((&chosen, &(node, best))) = candidates.max_by_key(rank) else {
-        return Ok(RecoveryPlan::Anew);
+        return Ok(RecoveryPlan::RestartEmpty);
     };
     let all = members.all();
-    let others = told
+    let others = status
         .iter()
         .filter(|(id, _)| **id != chosen && all.contains(id));
     let others: BTreeMap<NodeId, ReplicaStatus> = others
-        .map(|(_, (node, told))| (*node, (*told).clone()))
+        .map(|(_, (node, status))| (*node, (*status).clone()))
         .collect();
-    let reached = told.values().map(|(_, told)| told.term.max(told.last.0));
+    let reached = status
+        .values()
+        .map(|(_, status)| status.term.max(status.last.0));
     let reached = reached.max().unwrap_or_default().0;
-    let changed = told.values().map(|(_, told)| told.changed);
+    let changed = status.values().map(|(_, status)| status.changed);
     let changed = changed.chain([place.changed]).max().unwrap_or_default();
     let term = reached.saturating_add(TERMS_FORGOTTEN_MAX);
     let epoch = changed.0.saturating_add(CHANGES_UNHEARD_MAX);
@@ -174,12 +176,12 @@ fn choose(
     }
     let force = Force {
         term: Term(term + 1),
-        learners: others.values().map(|told| told.replica).collect(),
+        learners: others.values().map(|status| status.replica).collect(),
         epoch: Epoch(epoch),
     };
     Ok(RecoveryPlan::Force(Box::new(Chosen {
         node,
-        told: best.clone(),
+        status: best.clone(),
         term: Term(term),
         force,
         others,

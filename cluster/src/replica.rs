@@ -28,6 +28,7 @@
 //! A group with one voter differs only in that it needs no acknowledgements, so its entries are committed once they are
 //! persisted. A group's only replica uses a fast path (`solo.rs`) with the same observable behavior.
 
+mod accessors;
 mod admit;
 mod busy;
 mod change;
@@ -42,7 +43,6 @@ mod lease;
 mod log_store;
 mod membership;
 mod outputs;
-mod questions;
 mod read_lease;
 mod retention;
 mod snapshot;
@@ -139,7 +139,7 @@ pub struct Replica {
     now: Monotonic,
     last_tick: Option<Monotonic>,
     jitter: Jitter,
-    haste: FastFailover,
+    fast_failover: FastFailover,
     /// Until this time, a silent leader is considered busy rather than dead.
     leader_busy_until: Monotonic,
     lease: Lease,
@@ -152,7 +152,7 @@ pub struct Replica {
     lease_messages: Vec<Message>,
     heard: LastContact,
     was_restarted: bool,
-    confined: Option<VoteRestriction>,
+    vote_restriction: Option<VoteRestriction>,
     forcing: Option<Forcing>,
     transfer: Option<LeadershipTransfer>,
     sending: Vec<Sending>,
@@ -226,7 +226,7 @@ impl Replica {
             now: Monotonic::ZERO,
             last_tick: None,
             jitter: Jitter::new(config.election_jitter_ticks, config.seed),
-            haste: FastFailover::default(),
+            fast_failover: FastFailover::default(),
             leader_busy_until: Monotonic::ZERO,
             lease: Lease::default(),
             promise: Promise::default(),
@@ -237,7 +237,7 @@ impl Replica {
             lease_messages: Vec::new(),
             heard: LastContact::default(),
             was_restarted,
-            confined: None,
+            vote_restriction: None,
             forcing: None,
             transfer: None,
             sending: Vec::new(),

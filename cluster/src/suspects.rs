@@ -6,7 +6,7 @@
 //! suspect is replaced. Otherwise every node with a suspect collects the [`ReplicaStatus`] of all replicas and calls
 //! [`decide`]. Only the node of the chosen replica acts on the result: it asks all others to [`Agree`]. Each checks
 //! that its state is still the one that it reported. A suspect that agrees rejoins the group, but votes only for the
-//! chosen replica until it has an entry of a term after [`Election::term`] (`Replica::confine`). Any log with such an
+//! chosen replica until it has an entry of a term after [`Election::term`] (`Replica::restrict_vote`). Any log with such an
 //! entry contains everything that the chosen replica had. Once all have agreed, the chosen replica rejoins too, and
 //! campaigns.
 //!
@@ -25,8 +25,8 @@
 
 mod wire;
 
-pub(crate) use wire::is_sound_told;
-pub use wire::{Agree, SuspectsAnswer, SuspectsQuestion, GROUPS_OF_QUESTION_MAX};
+pub(crate) use wire::is_valid_status;
+pub use wire::{Agree, SuspectsAnswer, SuspectsRequest, GROUPS_PER_REQUEST_MAX};
 
 use crate::replica::NUMBER_MAX;
 use crate::topology::{GroupPlacement, Members};
@@ -126,20 +126,20 @@ impl fmt::Display for WaitReason {
 /// Decides for one group. `place` is its placement, as far as this node knows.
 #[must_use]
 pub fn decide(place: &GroupPlacement, heard: &ReplicaStatuses) -> SuspectsVerdict {
-    let told = believed(place, heard);
-    if told.values().any(|(_, told)| told.has_leader) {
+    let status = believed(place, heard);
+    if status.values().any(|(_, status)| status.has_leader) {
         return SuspectsVerdict::GoesOn;
     }
-    let Some(members) = newest_members(place, &told) else {
+    let Some(members) = newest_members(place, &status) else {
         return SuspectsVerdict::Waits(WaitReason::Unclear);
     };
-    let is_sound = |id: &ReplicaId| told.get(id).is_some_and(|(_, told)| !told.suspect);
+    let is_sound = |id: &ReplicaId| status.get(id).is_some_and(|(_, status)| !status.suspect);
     if is_majority(&members, is_sound) {
         return SuspectsVerdict::GoesOn;
     }
-    match missing(place, heard, &told, &members) {
+    match missing(place, heard, &status, &members) {
         Some(waits) => SuspectsVerdict::Waits(waits),
-        None => elect(&members, &told),
+        None => elect(&members, &status),
     }
 }
 
@@ -147,20 +147,23 @@ pub fn decide(place: &GroupPlacement, heard: &ReplicaStatuses) -> SuspectsVerdic
 pub(crate) type Believed<'h> = BTreeMap<ReplicaId, (NodeId, &'h ReplicaStatus)>;
 
 pub(crate) fn believed<'h>(place: &GroupPlacement, heard: &'h ReplicaStatuses) -> Believed<'h> {
-    let told = heard.iter();
-    let told = told.filter_map(|(node, told)| Some((*node, told.as_ref()?)));
-    let is_its_own = |(node, told): &(NodeId, &ReplicaStatus)| {
-        let held = place.replicas.get(&told.replica);
+    let status = heard.iter();
+    let status = status.filter_map(|(node, status)| Some((*node, status.as_ref()?)));
+    let is_its_own = |(node, status): &(NodeId, &ReplicaStatus)| {
+        let held = place.replicas.get(&status.replica);
         held.is_some_and(|held| held.node == *node && !held.lost)
     };
-    told.filter(is_its_own)
-        .map(|(node, told)| (told.replica, (node, told)))
+    status
+        .filter(is_its_own)
+        .map(|(node, status)| (status.replica, (node, status)))
         .collect()
 }
 
 /// The newest membership that any replica or the topology knows. `None` if two differ at that epoch.
-pub(crate) fn newest_members(place: &GroupPlacement, told: &Believed) -> Option<Members> {
-    let known = told.values().map(|(_, told)| (told.changed, &told.members));
+pub(crate) fn newest_members(place: &GroupPlacement, status: &Believed) -> Option<Members> {
+    let known = status
+        .values()
+        .map(|(_, status)| (status.changed, &status.members));
     let known = known.chain([(place.changed, &place.members)]);
     let known: Vec<(Epoch, &Members)> = known
         .filter(|(_, members)| !members.voters.is_empty())
@@ -184,7 +187,7 @@ pub(crate) fn is_majority(members: &Members, counts: impl Fn(&ReplicaId) -> bool
 fn missing(
     place: &GroupPlacement,
     heard: &ReplicaStatuses,
-    told: &Believed,
+    status: &Believed,
     members: &Members,
 ) -> Option<WaitReason> {
     let (mut nodes, mut replicas) = (BTreeSet::new(), BTreeSet::new());
@@ -196,7 +199,7 @@ fn missing(
         .chain(placed.map(|(id, _)| *id))
         .collect();
     for id in required {
-        if told.contains_key(&id) {
+        if status.contains_key(&id) {
             continue;
         }
         match place.replicas.get(&id) {
@@ -217,24 +220,24 @@ fn missing(
     }
 }
 
-fn elect(members: &Members, told: &Believed) -> SuspectsVerdict {
+fn elect(members: &Members, status: &Believed) -> SuspectsVerdict {
     let all = members.all();
     let has_vote =
         |members: &Members, id| members.voters.contains(&id) || members.outgoing.contains(&id);
     // Among equally up-to-date replicas, prefer a voter, and then the lowest node id.
-    let rank = |(id, (node, told)): &(&ReplicaId, &(NodeId, &ReplicaStatus))| {
-        (told.last, has_vote(members, **id), Reverse(*node))
+    let rank = |(id, (node, status)): &(&ReplicaId, &(NodeId, &ReplicaStatus))| {
+        (status.last, has_vote(members, **id), Reverse(*node))
     };
-    let members_told = told.iter().filter(|(id, _)| all.contains(id));
-    let Some((&elected, &(node, best))) = members_told.clone().max_by_key(rank) else {
+    let member_statuses = status.iter().filter(|(id, _)| all.contains(id));
+    let Some((&elected, &(node, best))) = member_statuses.clone().max_by_key(rank) else {
         return SuspectsVerdict::Waits(WaitReason::Unclear);
     };
     if !has_vote(members, elected) {
         return SuspectsVerdict::Waits(WaitReason::BehindLearner(elected));
     }
-    let highest = told
+    let highest = status
         .values()
-        .map(|(_, told)| told.term.max(told.last.0))
+        .map(|(_, status)| status.term.max(status.last.0))
         .max();
     let term = Term(
         highest
@@ -245,13 +248,13 @@ fn elect(members: &Members, told: &Believed) -> SuspectsVerdict {
     if !has_vote(&best.members, elected) || term.0 > NUMBER_MAX / 2 {
         return SuspectsVerdict::Waits(WaitReason::Unclear);
     }
-    let others = members_told.filter(|(id, _)| **id != elected);
+    let others = member_statuses.filter(|(id, _)| **id != elected);
     SuspectsVerdict::Elect(Election {
         elected,
         node,
         term,
         others: others
-            .map(|(_, (node, told))| (*node, (*told).clone()))
+            .map(|(_, (node, status))| (*node, (*status).clone()))
             .collect(),
     })
 }

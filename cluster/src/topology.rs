@@ -7,7 +7,7 @@ mod leaders;
 mod node;
 mod place;
 
-pub(crate) use check::shelf_fits;
+pub(crate) use check::metadata_fits;
 pub use check::TopologyError;
 pub use leaders::Leaders;
 pub use node::{
@@ -66,7 +66,7 @@ pub const ITEMS_MAX: usize = 4096;
 pub const NAME_BYTES_MAX: usize = 256;
 
 /// The maximum total size of the names and values in each of the settings, users and functions.
-pub const SHELF_BYTES_MAX: usize = 1024 * 1024;
+pub const METADATA_BYTES_MAX: usize = 1024 * 1024;
 
 /// The schema version of an encoded topology.
 const SCHEMA: u16 = 1;
@@ -178,9 +178,10 @@ impl Topology {
     /// The state of a replica id. Ids are allocated in order and never reused (invariant 7), so any allocated id that
     /// is not in use has been removed. No list of tombstones is needed.
     #[must_use]
-    pub fn fate(&self, shard: ShardId, replica: ReplicaId) -> ReplicaIdState {
-        self.place(shard)
-            .map_or(ReplicaIdState::Unknown, |place| place.fate(replica))
+    pub fn replica_state(&self, shard: ShardId, replica: ReplicaId) -> ReplicaIdState {
+        self.place(shard).map_or(ReplicaIdState::Unknown, |place| {
+            place.replica_state(replica)
+        })
     }
 
     /// The replicas that a node holds or has been allocated, by group.

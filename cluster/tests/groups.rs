@@ -34,7 +34,7 @@ fn a_dead_leader_is_followed_by_another_within_bounds() {
 }
 
 /// How long the group is without a leader when this one's process ends and the others are told, after a while; `also` dies with it.
-fn failover_in_haste_us(seed: u64, ids: &[u64], also: usize) -> u64 {
+fn fast_failover_us(seed: u64, ids: &[u64], also: usize) -> u64 {
     let mut group = SimGroup::new(seed, ids);
     let old = group.wait_for_leader(3 * SECOND_US);
     group.run(SECOND_US + seed * 7_000);
@@ -54,9 +54,9 @@ fn failover_in_haste_us(seed: u64, ids: &[u64], also: usize) -> u64 {
 }
 
 /// The median of 40 runs: the network has messages that come late, and then the others decide later.
-fn median_in_haste_us(ids: &[u64], also: usize) -> u64 {
+fn median_fast_failover_us(ids: &[u64], also: usize) -> u64 {
     let mut times: Vec<u64> = (0..40)
-        .map(|seed| failover_in_haste_us(seed, ids, also))
+        .map(|seed| fast_failover_us(seed, ids, also))
         .collect();
     times.sort_unstable();
     times[times.len() / 2]
@@ -64,13 +64,13 @@ fn median_in_haste_us(ids: &[u64], also: usize) -> u64 {
 
 #[test]
 fn a_leader_whose_process_has_ended_is_followed_as_soon_as_no_promise_binds() {
-    let median = median_in_haste_us(&[1, 2, 3], 0);
+    let median = median_fast_failover_us(&[1, 2, 3], 0);
     assert!(median <= (10 + 1 + 2) * TICK_US, "{median} us");
 }
 
 #[test]
 fn the_second_in_line_stands_when_the_first_cannot() {
-    let median = median_in_haste_us(&[1, 2, 3, 4, 5], 1);
+    let median = median_fast_failover_us(&[1, 2, 3, 4, 5], 1);
     assert!(median <= (10 + 1 + 2 + 3) * TICK_US, "{median} us");
 }
 

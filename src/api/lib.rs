@@ -11,9 +11,9 @@ mod dashboard;
 mod health;
 mod key_survey;
 mod packed;
-mod question;
 mod queue;
 mod recover;
+mod request;
 mod splits;
 mod views;
 
@@ -24,9 +24,9 @@ pub use dashboard::{BusyKey, BusyKeyView, DashboardView, NodeActivity, ShardBrie
 pub use health::{HealthReport, NodeProblem, Severity};
 pub use key_survey::{BigKey, KeySample, KeySurveyView, SurveyedKey, BIGGEST_KEYS_MAX};
 pub use packed::{shown, Packed};
-pub use question::{Changed, OperatorAnswer, OperatorError, OperatorQuestion, Refusal};
-pub use queue::{refused, AdminQueue, AnswerFuture, PendingQuestion};
+pub use queue::{refused, AdminQueue, AnswerFuture, PendingAdminRequest};
 pub use recover::{RecoverView, RecoveredGroup};
+pub use request::{Changed, OperatorAnswer, OperatorError, OperatorRequest, Refusal};
 pub use splits::{CauseKind, SampledKey, SkewCause, SkewKind, SkewedShard, SplitView};
 pub use views::{
     BackupLogView, ClusterView, Done, LeaderPlacementView, MovesView, NodeState, NodeView,

@@ -7,7 +7,7 @@ use std::sync::{Mutex, PoisonError};
 
 use tokio::sync::{mpsc, oneshot};
 
-use super::question::{OperatorAnswer, OperatorError, OperatorQuestion, Refusal};
+use super::request::{OperatorAnswer, OperatorError, OperatorRequest, Refusal};
 
 /// Maximum number of queued requests; further ones are refused.
 const WAITING_MAX: usize = 64;
@@ -16,12 +16,12 @@ const WAITING_MAX: usize = 64;
 pub type AnswerFuture = Pin<Box<dyn Future<Output = OperatorAnswer> + Send>>;
 
 /// A request and its response channel.
-pub struct PendingQuestion {
-    pub question: OperatorQuestion,
+pub struct PendingAdminRequest {
+    pub request: OperatorRequest,
     answer: oneshot::Sender<OperatorAnswer>,
 }
 
-impl PendingQuestion {
+impl PendingAdminRequest {
     /// Completes when the caller stops waiting.
     pub async fn gone(&mut self) {
         self.answer.closed().await;
@@ -35,16 +35,16 @@ impl PendingQuestion {
 
 /// A node's queue of admin requests.
 pub struct AdminQueue {
-    questions: mpsc::Sender<PendingQuestion>,
+    requests: mpsc::Sender<PendingAdminRequest>,
     /// The receiver, until the control plane takes it.
-    waiting: Mutex<Option<mpsc::Receiver<PendingQuestion>>>,
+    waiting: Mutex<Option<mpsc::Receiver<PendingAdminRequest>>>,
 }
 
 impl Default for AdminQueue {
     fn default() -> Self {
-        let (questions, waiting) = mpsc::channel(WAITING_MAX);
+        let (requests, waiting) = mpsc::channel(WAITING_MAX);
         Self {
-            questions,
+            requests,
             waiting: Mutex::new(Some(waiting)),
         }
     }
@@ -52,7 +52,7 @@ impl Default for AdminQueue {
 
 impl AdminQueue {
     /// Takes the receiver, with any requests already queued. `None` if it was taken before.
-    pub fn open(&self) -> Option<mpsc::Receiver<PendingQuestion>> {
+    pub fn open(&self) -> Option<mpsc::Receiver<PendingAdminRequest>> {
         let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
         waiting.take()
     }
@@ -64,15 +64,15 @@ impl AdminQueue {
     }
 
     /// Submits a request. The future always resolves, even if the node shuts down.
-    pub fn ask(&self, question: OperatorQuestion) -> AnswerFuture {
-        let lost = match question.changes() {
+    pub fn ask(&self, request: OperatorRequest) -> AnswerFuture {
+        let lost = match request.changes() {
             true => Refusal::Unknown,
             false => Refusal::Unavailable,
         };
         let (answer, answered) = oneshot::channel();
         match self
-            .questions
-            .try_send(PendingQuestion { question, answer })
+            .requests
+            .try_send(PendingAdminRequest { request, answer })
         {
             Ok(()) => Box::pin(async move {
                 answered.await.unwrap_or_else(|_| {
@@ -109,19 +109,19 @@ mod tests {
         }
     }
 
-    fn order() -> OperatorQuestion {
-        OperatorQuestion::Undrain {
+    fn order() -> OperatorRequest {
+        OperatorRequest::Undrain {
             node: "abcd".into(),
         }
     }
 
     #[tokio::test]
     async fn one_answers_also_what_was_asked_before() {
-        let desk = AdminQueue::default();
-        let answer = desk.ask(order());
-        assert!(!desk.is_open());
-        let mut asked = desk.open().unwrap();
-        assert!(desk.open().is_none() && desk.is_open());
+        let queue = AdminQueue::default();
+        let answer = queue.ask(order());
+        assert!(!queue.is_open());
+        let mut asked = queue.open().unwrap();
+        assert!(queue.open().is_none() && queue.is_open());
         asked
             .try_recv()
             .unwrap()
@@ -131,33 +131,33 @@ mod tests {
 
     #[tokio::test]
     async fn what_is_asked_is_answered() {
-        let desk = AdminQueue::default();
-        let mut asked = desk.open().unwrap();
-        let answer = desk.ask(OperatorQuestion::Shards);
-        let question = asked.recv().await.unwrap();
-        assert_eq!(question.question, OperatorQuestion::Shards);
-        question.answer(OperatorAnswer::Shards(Vec::new()));
+        let queue = AdminQueue::default();
+        let mut asked = queue.open().unwrap();
+        let answer = queue.ask(OperatorRequest::Shards);
+        let request = asked.recv().await.unwrap();
+        assert_eq!(request.request, OperatorRequest::Shards);
+        request.answer(OperatorAnswer::Shards(Vec::new()));
         assert_eq!(answer.await, OperatorAnswer::Shards(Vec::new()));
     }
 
     #[tokio::test]
     async fn of_an_order_that_got_no_answer_nobody_knows_what_became() {
-        let desk = AdminQueue::default();
-        let mut asked = desk.open().unwrap();
-        let (ordered, read) = (desk.ask(order()), desk.ask(OperatorQuestion::Cluster));
+        let queue = AdminQueue::default();
+        let mut asked = queue.open().unwrap();
+        let (ordered, read) = (queue.ask(order()), queue.ask(OperatorRequest::Cluster));
         drop((asked.recv().await, asked.recv().await));
         assert_eq!(kind(ordered.await), Refusal::Unknown);
         assert_eq!(kind(read.await), Refusal::Unavailable);
         drop(asked);
-        assert_eq!(kind(desk.ask(order()).await), Refusal::Unavailable);
+        assert_eq!(kind(queue.ask(order()).await), Refusal::Unavailable);
     }
 
     #[tokio::test]
     async fn questions_beyond_the_bound_are_refused() {
-        let desk = AdminQueue::default();
-        let _asked = desk.open().unwrap();
-        let waiting: Vec<_> = (0..WAITING_MAX).map(|_| desk.ask(order())).collect();
-        assert_eq!(kind(desk.ask(order()).await), Refusal::Unavailable);
+        let queue = AdminQueue::default();
+        let _asked = queue.open().unwrap();
+        let waiting: Vec<_> = (0..WAITING_MAX).map(|_| queue.ask(order())).collect();
+        assert_eq!(kind(queue.ask(order()).await), Refusal::Unavailable);
         drop(waiting);
     }
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 
 use super::continuity::{prove, LogClaim, Verdict};
-use super::format::{head, moment_text, newest_backup_ms, BackupView, Manifest, StoreHead};
+use super::format::{head, newest_backup_ms, timestamp_text, BackupView, Manifest, StoreHead};
 use super::log_files::LogFile;
 use super::spans::{LogSpan, SpanRecord};
 use super::transfer::{for_each_parallel, lock};
@@ -68,7 +68,7 @@ pub(super) struct Catalog<'v> {
 /// When the store cannot be read. Damage is part of the result.
 pub fn survey(store: &dyn BackupStore, is_checked: bool) -> Result<Survey, BackupError> {
     match Catalog::read(store) {
-        Err(BackupError::Missing(_)) if Manifest::moments(store)?.is_empty() => {
+        Err(BackupError::Missing(_)) if Manifest::timestamps(store)?.is_empty() => {
             Ok(Survey::default())
         }
         catalog => catalog?.survey(is_checked),
@@ -98,7 +98,7 @@ impl<'v> Catalog<'v> {
             spans,
             damaged_spans,
             announced_ms: newest_backup_ms(store)?,
-            backups: Manifest::moments(store)?,
+            backups: Manifest::timestamps(store)?,
             files: LogFile::all(store)?,
         })
     }
@@ -137,7 +137,7 @@ impl<'v> Catalog<'v> {
         match base_ms.filter(reaches) {
             Some(base_ms) => Ok((self.manifest(*base_ms)?, at_ms)),
             None => {
-                let mut text = format!("{} cannot be restored", moment_text(at_ms));
+                let mut text = format!("{} cannot be restored", timestamp_text(at_ms));
                 for cause in self.lost_metadata()?.0 {
                     text += &format!("; {cause}");
                 }
@@ -207,9 +207,9 @@ impl<'v> Catalog<'v> {
         };
         let older = periods.len().saturating_sub(LISTED_MAX);
         for (from_ms, until_ms) in periods.into_iter().skip(older) {
-            text += &format!("\n  {}", moment_text(from_ms));
+            text += &format!("\n  {}", timestamp_text(from_ms));
             if until_ms > from_ms {
-                text += &format!(" to {}", moment_text(until_ms));
+                text += &format!(" to {}", timestamp_text(until_ms));
             }
         }
         BackupError::Missing(text)
@@ -264,7 +264,7 @@ impl<'v> Catalog<'v> {
                 let name = LogSpan::name(written.from_ms);
                 let what = format!(
                     "is outdated: it once reached {}",
-                    moment_text(written.until_ms)
+                    timestamp_text(written.until_ms)
                 );
                 Some(Doubt::Lost(BackupError::damaged(self.store, &name, what)))
             }
@@ -383,8 +383,8 @@ impl StoredPieces {
             0 => String::new(),
             count => format!(" (and {count} more)"),
         };
-        let moment = moment_text(backup.moment_ms);
-        let what = format!("is missing{more}, so the backup of {moment} cannot be restored");
+        let timestamp = timestamp_text(backup.moment_ms);
+        let what = format!("is missing{more}, so the backup of {timestamp} cannot be restored");
         Err(BackupError::damaged(
             store,
             &format!("{directory}/{name}"),

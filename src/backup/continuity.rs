@@ -14,7 +14,7 @@ use ringfort_node::changefeed::feed::FedEntry;
 use ringfort_node::changefeed::image::{summarize, EntrySummary};
 use ringfort_node::changefeed::split_record::SplitRecord;
 
-use super::format::{moment_text, GroupBackup, Manifest};
+use super::format::{timestamp_text, GroupBackup, Manifest};
 use super::log_files::{LogFile, LOG};
 use super::spans::Checkpoint;
 use super::{BackupError, BackupStore};
@@ -307,15 +307,15 @@ impl<'a> LogCheck<'a> {
         let files = damaged.chain(absent.map(|place| format!("{place}: is missing")));
         let files: Vec<String> = files.collect();
         let (base, at) = (self.claim.base.moment_ms, self.claim.at_ms);
-        let (base, at) = (moment_text(base), moment_text(at));
+        let (base, at) = (timestamp_text(base), timestamp_text(at));
         let is_open_ended = self.claim.end.is_none() && gaps.is_empty() && files.is_empty();
         if let Some(complete_ms) = complete_ms.filter(|_| is_open_ended) {
             return Verdict::Unproven(format!(
                 "the log from {} to {at} has no gap, but cannot be proven complete: the older version that wrote it did not record where it ends",
-                moment_text(complete_ms)
+                timestamp_text(complete_ms)
             ));
         }
-        let mut what = match complete_ms.map(moment_text) {
+        let mut what = match complete_ms.map(timestamp_text) {
             Some(until) => format!("is incomplete between {until} and {at}. The backup of {base} can be restored with --at {until} or earlier."),
             None => format!("is incomplete, so the backup of {base} cannot be restored."),
         };

@@ -21,7 +21,7 @@ use ringfort_node::changefeed::split_record::SplitRecord;
 use ringfort_store::TransactionId;
 
 /// The last entry of each shard that is in.
-pub(super) type MomentCut = BTreeMap<ShardId, u64>;
+pub(super) type ConsistentCut = BTreeMap<ShardId, u64>;
 
 /// An entry.
 type Place = (ShardId, u64);
@@ -31,7 +31,7 @@ const STAMPED_WITHIN_MS: u64 = 1_000;
 
 /// Finds the cut; is shown all entries near it, in any order.
 pub(super) struct CutFinder {
-    cut: MomentCut,
+    cut: ConsistentCut,
     /// Groups of which no other node has a copy.
     alone: BTreeSet<ShardId>,
     /// With their clocks.
@@ -41,7 +41,7 @@ pub(super) struct CutFinder {
 
 impl CutFinder {
     /// `cut`: what is in whatever follows from it.
-    pub fn new(cut: MomentCut, alone: BTreeSet<ShardId>) -> Self {
+    pub fn new(cut: ConsistentCut, alone: BTreeSet<ShardId>) -> Self {
         Self {
             cut,
             alone,
@@ -69,7 +69,7 @@ impl CutFinder {
     }
 
     /// The cut, after all was shown. `splits`: those whose children have no snapshot, by child.
-    pub fn find(self, splits: &BTreeMap<ShardId, SplitRecord>) -> MomentCut {
+    pub fn find(self, splits: &BTreeMap<ShardId, SplitRecord>) -> ConsistentCut {
         let Self {
             mut cut,
             turns,
@@ -79,12 +79,12 @@ impl CutFinder {
         let turns: Vec<_> = turns.into_values().filter(|turn| turn.len() > 1).collect();
         loop {
             let mut has_grown = false;
-            let mut take = |cut: &mut MomentCut, (group, index): Place| {
+            let mut take = |cut: &mut ConsistentCut, (group, index): Place| {
                 let last = cut.entry(group).or_default();
                 has_grown |= index > *last;
                 *last = index.max(*last);
             };
-            let is_in = |cut: &MomentCut, (group, index): &Place| {
+            let is_in = |cut: &ConsistentCut, (group, index): &Place| {
                 cut.get(group).is_some_and(|last| index <= last)
             };
             for turn in &turns {

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use ringfort_cluster::ShardId;
 
-use super::cut::MomentCut;
+use super::cut::ConsistentCut;
 
 /// The stamps of one command are at most this far apart.
 const APART_MS_MAX: u64 = 5_000;
@@ -37,7 +37,7 @@ impl FlushFinder {
     }
 
     /// Moves the cut before a flush that only some shards have in it. Returns the first stamp of the last flush that remains.
-    pub fn exclude_partial(self, cut: &mut MomentCut) -> Option<u64> {
+    pub fn exclude_partial(self, cut: &mut ConsistentCut) -> Option<u64> {
         let excluded_ms = self.0.values().filter_map(|it| it.next_ms).min();
         let mut included = Vec::new();
         for (shard, flushes) in self.0 {
@@ -68,7 +68,7 @@ mod tests {
 
     /// Every entry is a flush with these stamps. Returns the cut of each shard, and the flush that is reported.
     fn cut_at(at_ms: u64, shards: [&[u64]; 2]) -> (Vec<u64>, Option<u64>) {
-        let (mut finder, mut cut) = (FlushFinder::default(), MomentCut::new());
+        let (mut finder, mut cut) = (FlushFinder::default(), ConsistentCut::new());
         for (shard, stamps) in (0..).map(ShardId).zip(shards) {
             for (index, stamp_ms) in (1..).zip(stamps) {
                 finder.note(shard, (index, *stamp_ms), *stamp_ms <= at_ms);

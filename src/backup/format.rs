@@ -179,7 +179,7 @@ impl Manifest {
         store.make_last()?;
         store.put(&name, &json(self))?;
         store.make_last()?;
-        if !Self::moments(store)?.contains(&self.moment_ms) {
+        if !Self::timestamps(store)?.contains(&self.moment_ms) {
             let what = "was written, but is not in the listing of its directory, so a restore would not find this backup";
             return Err(BackupError::damaged(store, &name, what));
         }
@@ -202,7 +202,7 @@ impl Manifest {
     }
 
     /// The moments of all backups in a store, the oldest first.
-    pub(super) fn moments(store: &dyn BackupStore) -> Result<Vec<u64>, BackupError> {
+    pub(super) fn timestamps(store: &dyn BackupStore) -> Result<Vec<u64>, BackupError> {
         times_in(store, BACKUPS)
     }
 
@@ -255,9 +255,11 @@ impl Manifest {
 }
 
 /// Milliseconds since 1970 as a date that `--at` accepts.
-pub fn moment_text(ms: u64) -> String {
-    let moment = OffsetDateTime::from_unix_timestamp_nanos(i128::from(ms) * 1_000_000);
-    let text = moment.ok().and_then(|moment| moment.format(&Rfc3339).ok());
+pub fn timestamp_text(ms: u64) -> String {
+    let timestamp = OffsetDateTime::from_unix_timestamp_nanos(i128::from(ms) * 1_000_000);
+    let text = timestamp
+        .ok()
+        .and_then(|timestamp| timestamp.format(&Rfc3339).ok());
     text.unwrap_or_else(|| ms.to_string())
 }
 
@@ -311,7 +313,7 @@ pub(super) fn claim(
 pub(super) fn head(store: &dyn BackupStore) -> Result<StoreHead, BackupError> {
     match read(store, HEAD)? {
         Some(head) => Ok(head),
-        None if Manifest::moments(store)?.is_empty() => {
+        None if Manifest::timestamps(store)?.is_empty() => {
             let place = store.place("");
             Err(BackupError::Missing(format!(
                 "there is no backup in {place}"

@@ -36,7 +36,7 @@ use super::{private, BackupError, BackupStore, LogSpan};
 /// Answers of feeds that wait to be looked at.
 const WAITING_MAX: usize = 4;
 /// Between two looks at what is due.
-const LOOK_EVERY: Duration = Duration::from_millis(if cfg!(test) { 20 } else { 200 });
+const POLL_INTERVAL: Duration = Duration::from_millis(if cfg!(test) { 20 } else { 200 });
 /// How often all nodes are asked how far they are, while the log is followed. They keep what they apply for so long at least.
 const ROUND_EVERY: Duration = Duration::from_millis(if cfg!(test) { 200 } else { 2000 });
 /// While pruning holds its lease.
@@ -75,7 +75,7 @@ pub struct BackupReport {
 
 /// What there is to tell meanwhile.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum BackupNews {
+pub enum BackupEvent {
     Done(BackupReport),
     /// With [`Follow`]: any moment can be restored up to this one; milliseconds since 1970.
     Reached(u64),
@@ -93,7 +93,7 @@ pub fn back_up(
     store: &dyn BackupStore,
     options: &BackupOptions,
     stop: &AtomicBool,
-    tell: &mut dyn FnMut(&BackupNews),
+    tell: &mut dyn FnMut(&BackupEvent),
 ) -> Result<(), BackupError> {
     let starts = nodes.begin()?;
     let first = starts.first();
@@ -124,7 +124,7 @@ pub fn back_up(
                 while !is_over.load(Relaxed) {
                     let next = limit.admits(thread).then(|| lock(queue).pop_front());
                     match next.flatten() {
-                        None => std::thread::sleep(LOOK_EVERY / 4),
+                        None => std::thread::sleep(POLL_INTERVAL / 4),
                         Some(wanted) => {
                             let fetched = fetch(nodes, store, scratch, &wanted);
                             if let Ok((group, _)) = &fetched {
@@ -223,7 +223,7 @@ impl Gathering<'_> {
         heard: &Receiver<Heard>,
         read: &dyn Fn(ReadFeed),
         stop: &AtomicBool,
-        tell: &mut dyn FnMut(&BackupNews),
+        tell: &mut dyn FnMut(&BackupEvent),
     ) -> Result<(), BackupError> {
         self.go_on(starts)?;
         let groups = match self.resumed {
@@ -237,7 +237,7 @@ impl Gathering<'_> {
             self.begin_backup(tell)?;
         }
         loop {
-            match heard.recv_timeout(LOOK_EVERY) {
+            match heard.recv_timeout(POLL_INTERVAL) {
                 Ok(Heard::Entries(reader, pieces)) => {
                     for seen in &pieces {
                         self.take_entries(reader, seen)?;
@@ -253,7 +253,7 @@ impl Gathering<'_> {
                     }
                     self.fetch_children();
                 }
-                Ok(Heard::PruneFailed(error)) => tell(&BackupNews::Warning(format!(
+                Ok(Heard::PruneFailed(error)) => tell(&BackupEvent::Warning(format!(
                     "pruning failed and will be retried after the next full backup: {error}"
                 ))),
                 Err(RecvTimeoutError::Timeout) => {}
@@ -274,14 +274,14 @@ impl Gathering<'_> {
                 self.ask(None, has_snapshots, read)?;
             }
             let reached = self.span.map(|span| span.until_ms);
-            if let Some(report) = self.look_at_round(read)? {
-                tell(&BackupNews::Done(report));
+            if let Some(report) = self.check_round(read)? {
+                tell(&BackupEvent::Done(report));
                 if self.follow.is_none() {
                     return Ok(());
                 }
             }
             if let Some(span) = self.span.filter(|span| Some(span.until_ms) != reached) {
-                tell(&BackupNews::Reached(span.until_ms));
+                tell(&BackupEvent::Reached(span.until_ms));
             }
             if stop.load(Relaxed) {
                 return match self.span.is_none() {
@@ -337,14 +337,14 @@ impl Gathering<'_> {
     }
 
     /// Postpones it while pruning removes pieces.
-    fn begin_backup(&mut self, tell: &mut dyn FnMut(&BackupNews)) -> Result<(), BackupError> {
+    fn begin_backup(&mut self, tell: &mut dyn FnMut(&BackupEvent)) -> Result<(), BackupError> {
         let lease = StoreLease::acquire(self.store, Activity::Backup, self.clock.now_ms())?;
         let was_waiting = std::mem::replace(&mut self.waits_for_pruning, lease.is_none());
         let Some(lease) = lease else {
             // While the log is being shipped, the delay costs nothing.
             if !was_waiting && self.span.is_none() {
                 let text = "waiting for another process to finish pruning (up to five minutes if it was killed)";
-                tell(&BackupNews::Warning(text.into()));
+                tell(&BackupEvent::Warning(text.into()));
             }
             self.next_backup = Some(Instant::now() + BACKUP_RETRY_AFTER);
             return Ok(());
@@ -461,7 +461,7 @@ impl Gathering<'_> {
     }
 
     /// Whether the log has all that the nodes had when they were asked. Behind the second question a backup is done.
-    fn look_at_round(
+    fn check_round(
         &mut self,
         read: &dyn Fn(ReadFeed),
     ) -> Result<Option<BackupReport>, BackupError> {

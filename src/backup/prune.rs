@@ -58,7 +58,7 @@ pub(super) fn prune(
     if is_over.load(Relaxed) || Activity::Backup.is_running(store, order.clock.now_ms())? {
         return Ok(false);
     }
-    let all = Manifest::moments(store)?;
+    let all = Manifest::timestamps(store)?;
     // The oldest point is restored from the last backup before it.
     let base_ms = all.iter().rfind(|moment_ms| **moment_ms <= order.oldest_ms);
     let Some(&base_ms) = base_ms.or(all.first()) else {
@@ -97,7 +97,7 @@ fn remove_backups(
         return Ok(false);
     };
     // Listed under the lease: a backup may have finished just before.
-    let all = Manifest::moments(store)?;
+    let all = Manifest::timestamps(store)?;
     let (expired, kept) = all.split_at(all.partition_point(|moment_ms| *moment_ms < base_ms));
     let unfinished = store.get(UNFINISHED)?.unwrap_or_default();
     let mut unused: BTreeSet<String> = serde_json::from_slice(&unfinished).unwrap_or_default();
@@ -202,7 +202,7 @@ mod tests {
         assert!(prune());
         let left = store.list("pieces/aa").unwrap();
         assert_eq!(left, ["aa02.lz4", "aa03.lz4", "aa04.lz4"]);
-        assert_eq!(Manifest::moments(&store).unwrap().len(), 2);
+        assert_eq!(Manifest::timestamps(&store).unwrap().len(), 2);
         assert_eq!(LogFile::all(&store).unwrap().len(), 2);
         assert!(!store.has(UNFINISHED).unwrap());
     }

@@ -16,7 +16,7 @@ pub(super) fn resumable(
     starts: &[BackupStart],
     now_ms: u64,
 ) -> Result<Option<(SpanRecord, u64)>, BackupError> {
-    let newest = (Manifest::moments(store)?.pop()).zip(LogSpan::starts(store)?.pop());
+    let newest = (Manifest::timestamps(store)?.pop()).zip(LogSpan::starts(store)?.pop());
     let Some((backup_ms, from_ms)) = newest else {
         return Ok(None);
     };

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use super::long_file::FileWriter;
+use super::large_file::FileWriter;
 use super::{for_each_parallel, private, BackupError};
 
 /// A place for backups. Names are parts of a path, with `/` between them.

@@ -21,7 +21,7 @@ use super::print::{complain, say};
 pub const NODES_MAX: u16 = 16;
 /// Timeout for the nodes to form a cluster.
 const READY_WITHIN: Duration = Duration::from_secs(60);
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a node may take to exit before it is killed.
 const END_WITHIN: Duration = Duration::from_secs(20);
 /// The default replication factor. With fewer nodes there is no failover.
@@ -296,7 +296,7 @@ fn wait_until_ready(nodes: &mut Nodes, signals: &DemoSignals) -> Result<(), Stri
         if began.elapsed() > READY_WITHIN {
             return Err("timed out waiting for the nodes to form a cluster".into());
         }
-        std::thread::sleep(LOOK_EVERY);
+        std::thread::sleep(POLL_INTERVAL);
     }
     Ok(())
 }
@@ -330,7 +330,7 @@ fn supervise(nodes: &mut Nodes, signals: &DemoSignals) -> Result<(), String> {
             let pid = nodes.running[&node].id();
             say(format_args!("Node {} is ready again: pid {pid}", node + 1));
         }
-        std::thread::sleep(LOOK_EVERY);
+        std::thread::sleep(POLL_INTERVAL);
     }
     Ok(())
 }

@@ -17,7 +17,7 @@ use crate::operator::EXIT_CODES;
 use crate::print::{complain, print};
 pub(crate) use connect::add_flags as add_target_flags;
 pub use connect::ImportTarget;
-use follow::FollowWish;
+use follow::FollowAction;
 pub(crate) use progress::ImportProgress;
 
 /// Everything was imported or deliberately skipped.
@@ -36,7 +36,7 @@ pub struct ImportOrder {
     options: ImportOptions,
     is_checked: bool,
     /// Replicate from a running server instead of reading files.
-    follow: Option<FollowWish>,
+    follow: Option<FollowAction>,
 }
 
 pub(super) fn command() -> Command {
@@ -93,7 +93,7 @@ impl ImportOrder {
         let path = matches.get_one::<PathBuf>("path").cloned();
         let path = path.unwrap_or_default();
         Ok(Self {
-            follow: FollowWish::read(&path, matches, env)?,
+            follow: FollowAction::read(&path, matches, env)?,
             path,
             target: ImportTarget::read(matches, env)?,
             options: ImportOptions {
@@ -109,8 +109,8 @@ impl ImportOrder {
 /// Runs the import and returns the exit code.
 pub fn run(order: &ImportOrder) -> u8 {
     order.target.warn();
-    if let Some(wish) = &order.follow {
-        return follow::run(wish, &order.target, order.options.replaces);
+    if let Some(action) = &order.follow {
+        return follow::run(action, &order.target, order.options.replaces);
     }
     carry_out(order).unwrap_or_else(|(text, code)| {
         complain(format_args!("ringfort: {text}"));

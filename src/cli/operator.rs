@@ -33,7 +33,7 @@ use std::io;
 use std::time::Duration;
 
 pub(super) use args::{commands, config_commands, from_matches};
-pub(super) use backup::{moment_notes, parse_moment, AT_HELP};
+pub(super) use backup::{parse_restore_point, restore_notes, AT_HELP};
 pub(super) use failure::EXIT_CODES;
 pub(super) use target::read_password;
 pub use target::{OperatorTarget, HTTP_VARIABLE, PASSWORD_SHOWN, PASSWORD_VARIABLE, USER_VARIABLE};

@@ -7,19 +7,19 @@ use std::path::{Path, PathBuf};
 
 use clap::{value_parser, Arg, ArgAction, ArgMatches, Command};
 use ringfort_backup::{
-    moment_text, restore, BackupError, BackupStore, Moment, RestorePoint, SavedConfig,
+    restore, timestamp_text, BackupError, BackupStore, PointInTime, RestorePoint, SavedConfig,
 };
 use ringfort_import::{Import, ImportError, ImportOptions, RestoredKeys};
 
 use crate::import::{self, ImportTarget, EXIT_REFUSED, EXIT_UNREACHABLE};
 use crate::operator::text::counted;
-use crate::operator::{moment_notes, parse_moment, AT_HELP, EXIT_CODES};
+use crate::operator::{parse_restore_point, restore_notes, AT_HELP, EXIT_CODES};
 use crate::print::{complain, print};
-use crate::restore_config::{ConfigRestore, ConfigWish};
+use crate::restore_config::{ConfigFlags, ConfigRestore};
 
 const EXIT_DONE: u8 = 0;
 /// Progress is reported once per this many keys.
-const TOLD_EVERY: u64 = 4096;
+const PROGRESS_INTERVAL: u64 = 4096;
 
 /// The source and target of a restore.
 #[derive(Clone, Debug)]
@@ -37,7 +37,7 @@ enum Goal {
     Cluster {
         target: Box<ImportTarget>,
         options: ImportOptions,
-        config: ConfigWish,
+        config: ConfigFlags,
     },
 }
 
@@ -54,10 +54,10 @@ pub(super) fn commands() -> [Command; 2] {
         .required(true)
         .value_parser(value_parser!(PathBuf))
         .help("Backup location: a directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX");
-    let moment = Arg::new("at")
+    let point_in_time = Arg::new("at")
         .long("at")
         .value_name("TIME")
-        .value_parser(parse_moment)
+        .value_parser(parse_restore_point)
         .help(AT_HELP);
     let database = Arg::new("db")
         .long("db")
@@ -72,7 +72,7 @@ pub(super) fn commands() -> [Command; 2] {
          ringfort restore /backups --at 2026-12-20T14:03:07Z --as-rdb dump.rdb",
     )
     .arg(place.clone())
-    .arg(moment.clone())
+    .arg(point_in_time.clone())
     .arg(
         Arg::new("as-rdb")
             .long("as-rdb")
@@ -113,7 +113,7 @@ pub(super) fn commands() -> [Command; 2] {
             .help("The key; its current value is overwritten"),
     )
     .arg(place)
-    .arg(moment.required(true))
+    .arg(point_in_time.required(true))
     .arg(database);
     [all, one]
 }
@@ -143,7 +143,7 @@ impl RestoreOrder {
                     database: matches.get_one("db").copied(),
                     ..ImportOptions::default()
                 },
-                config: ConfigWish {
+                config: ConfigFlags {
                     users: !is_one && matches.get_flag("with-users"),
                     settings: !is_one && matches.get_flag("with-settings"),
                     replaces: !is_one && matches.get_flag("replace"),
@@ -176,23 +176,26 @@ pub fn run(order: &RestoreOrder) -> u8 {
     })
 }
 
-fn open_moment<'v>(store: &'v dyn BackupStore, order: &RestoreOrder) -> Result<Moment<'v>, String> {
-    let moment = restore(store, order.point, order.key.as_deref());
-    let moment = moment.map_err(|error| error.to_string())?;
-    for note in moment_notes(&moment, order.point) {
+fn open_point_in_time<'v>(
+    store: &'v dyn BackupStore,
+    order: &RestoreOrder,
+) -> Result<PointInTime<'v>, String> {
+    let point_in_time = restore(store, order.point, order.key.as_deref());
+    let point_in_time = point_in_time.map_err(|error| error.to_string())?;
+    for note in restore_notes(&point_in_time, order.point) {
         complain(format_args!("ringfort: {note}"));
     }
-    Ok(moment)
+    Ok(point_in_time)
 }
 
 fn to_file(order: &RestoreOrder, file: &Path) -> Result<u8, String> {
     let store = ringfort_object_store::open(&order.place)?;
-    let moment = open_moment(&*store, order)?;
-    let keys = write_whole(&moment, file)?;
+    let point_in_time = open_point_in_time(&*store, order)?;
+    let keys = write_whole(&point_in_time, file)?;
     let text = format!(
         "{} as of {} in {}\n",
         counted(keys, "key", "keys"),
-        moment_text(moment.at_ms),
+        timestamp_text(point_in_time.at_ms),
         file.display()
     );
     print(&text).map_err(|error| error.to_string())?;
@@ -205,7 +208,7 @@ fn to_cluster(
     order: &RestoreOrder,
     target: &ImportTarget,
     options: &ImportOptions,
-    wish: ConfigWish,
+    config_flags: ConfigFlags,
 ) -> Result<u8, (String, u8)> {
     let refused = |error: &dyn std::fmt::Display| (error.to_string(), EXIT_REFUSED);
     let connect = || {
@@ -215,12 +218,12 @@ fn to_cluster(
     target.warn();
     let store =
         ringfort_object_store::open_to_read(&order.place).map_err(|error| refused(&error))?;
-    let moment = open_moment(&*store, order).map_err(|error| refused(&error))?;
+    let point_in_time = open_point_in_time(&*store, order).map_err(|error| refused(&error))?;
     // Report an unreachable target before reading the whole backup.
     drop(connect()?);
-    let keys = moment.check().map_err(|error| refused(&error))?;
-    let functions = moment.functions().map_err(|error| refused(&error))?;
-    let at = moment_text(moment.at_ms);
+    let keys = point_in_time.check().map_err(|error| refused(&error))?;
+    let functions = point_in_time.functions().map_err(|error| refused(&error))?;
+    let at = timestamp_text(point_in_time.at_ms);
     if keys == 0 && order.key.is_some() {
         return Err(refused(&format!(
             "the key did not exist at {at}. Nothing was changed"
@@ -232,21 +235,21 @@ fn to_cluster(
     ));
     let saved = match order.key {
         Some(_) => SavedConfig::default(),
-        None => moment.config().map_err(|error| refused(&error))?,
+        None => point_in_time.config().map_err(|error| refused(&error))?,
     };
-    let config = ConfigRestore::plan(saved, wish, connect)?;
+    let config = ConfigRestore::plan(saved, config_flags, connect)?;
     let import =
         Import::begin(connect()?, options.clone(), None).map_err(|error| refused(&error))?;
-    let bytes = moment.bytes();
+    let bytes = point_in_time.bytes();
     let code = import::send(import, bytes, |import, progress| {
         let mut restored = RestoredKeys::new(import);
         functions
             .iter()
             .try_for_each(|code| restored.library(code))?;
         let (mut sent, mut failure) = (0, None);
-        let shown = moment.for_each_key(|database, key, marks, value| {
+        let shown = point_in_time.for_each_key(|database, key, marks, value| {
             sent += 1;
-            if sent % TOLD_EVERY == 0 {
+            if sent % PROGRESS_INTERVAL == 0 {
                 progress.show(bytes * sent / keys.max(sent), Some(sent));
             }
             restored.key(database, key, marks, value).map_err(|error| {
@@ -266,13 +269,13 @@ fn to_cluster(
 }
 
 /// Writes the whole file or none. Only its owner can read it.
-fn write_whole(moment: &Moment, path: &Path) -> Result<u64, String> {
+fn write_whole(point_in_time: &PointInTime, path: &Path) -> Result<u64, String> {
     let failed = |error: std::io::Error| format!("{}: {error}", path.display());
     let directory = path.parent().unwrap_or(path);
     let mut unfinished = tempfile::Builder::new();
     unfinished.prefix("ringfort-restore-").suffix(".part");
     let mut file = unfinished.tempfile_in(directory).map_err(failed)?;
-    let keys = moment.write_rdb(file.as_file_mut(), env!("CARGO_PKG_VERSION"));
+    let keys = point_in_time.write_rdb(file.as_file_mut(), env!("CARGO_PKG_VERSION"));
     let keys = keys.map_err(|error| match error {
         BackupError::Output(error) => failed(error),
         error => error.to_string(),

@@ -28,7 +28,7 @@ const OF_THE_MACHINES: [Id; 10] = [
 
 /// The flags.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct ConfigWish {
+pub(crate) struct ConfigFlags {
     pub users: bool,
     pub settings: bool,
     pub replaces: bool,
@@ -45,7 +45,7 @@ struct TargetUsers {
 /// What will be sent.
 #[derive(Default)]
 pub(crate) struct ConfigRestore {
-    wish: ConfigWish,
+    config_flags: ConfigFlags,
     settings: Vec<Named>,
     /// The client's own user is the last.
     users: Vec<SavedUser>,
@@ -57,15 +57,20 @@ impl ConfigRestore {
     /// Changes nothing. Fails if the client may not read the target's users.
     pub fn plan(
         saved: SavedConfig,
-        wish: ConfigWish,
+        config_flags: ConfigFlags,
         connect: impl Fn() -> Result<Box<dyn Duplex>, RestoreFailure>,
     ) -> Result<Self, RestoreFailure> {
         let mut plan = Self {
-            wish,
+            config_flags,
             ..Self::default()
         };
-        let users = (saved.users.len(), "user", "users", wish.users);
-        let settings = (saved.settings.len(), "setting", "settings", wish.settings);
+        let users = (saved.users.len(), "user", "users", config_flags.users);
+        let settings = (
+            saved.settings.len(),
+            "setting",
+            "settings",
+            config_flags.settings,
+        );
         for (count, one, many, is_wanted) in [users, settings] {
             if count > 0 && !is_wanted {
                 let count = counted(count as u64, one, many);
@@ -74,10 +79,10 @@ impl ConfigRestore {
                 plan.notes.push(note);
             }
         }
-        if wish.settings {
+        if config_flags.settings {
             plan.choose_settings(saved.settings);
         }
-        if wish.users {
+        if config_flags.users {
             let target = TargetUsers::read(&mut ServerLink::new(connect()?));
             let target = target
                 .map_err(|(error, _)| (format!("{error}. Nothing was changed"), EXIT_REFUSED))?;
@@ -105,7 +110,8 @@ impl ConfigRestore {
     }
 
     fn choose_users(&mut self, saved: Vec<SavedUser>, target: &TargetUsers) {
-        let is_new = |user: &SavedUser| self.wish.replaces || !target.existing.contains(&user.name);
+        let is_new =
+            |user: &SavedUser| self.config_flags.replaces || !target.existing.contains(&user.name);
         let (mut users, kept): (Vec<_>, Vec<_>) = saved.into_iter().partition(is_new);
         if !kept.is_empty() {
             let names: Vec<_> = kept.iter().map(|user| shown(&user.name)).collect();
@@ -132,7 +138,7 @@ impl ConfigRestore {
         has_all_keys: bool,
         connect: impl Fn() -> Result<Box<dyn Duplex>, RestoreFailure>,
     ) -> Result<(), RestoreFailure> {
-        if self.wish.users || self.wish.settings {
+        if self.config_flags.users || self.config_flags.settings {
             if !has_all_keys {
                 let text = "users and settings were not restored, because keys were refused";
                 return Err((text.into(), EXIT_REFUSED));
@@ -161,7 +167,7 @@ impl ConfigRestore {
             words.extend(pairs.flat_map(|(name, value)| [name.as_bytes(), value.as_bytes()]));
             ask(link, &words, "cannot restore the settings")?;
         }
-        if self.wish.settings {
+        if self.config_flags.settings {
             report(self.settings.len(), "setting", "settings")?;
         }
         for user in &self.users {
@@ -174,7 +180,7 @@ impl ConfigRestore {
                 &format!("cannot restore user {}", shown(&user.name)),
             )?;
         }
-        if self.wish.users {
+        if self.config_flags.users {
             report(self.users.len(), "user", "users")?;
         }
         Ok(())
@@ -242,7 +248,7 @@ mod tests {
                 own: b"me".to_vec(),
             };
             let mut plan = ConfigRestore::default();
-            plan.wish.replaces = replaces;
+            plan.config_flags.replaces = replaces;
             plan.choose_users(saved.collect(), &target);
             let names: Vec<_> = plan.users.iter().map(|user| shown(&user.name)).collect();
             names.join(" ")

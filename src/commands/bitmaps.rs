@@ -13,7 +13,7 @@ use super::{Call, CommandError};
 use crate::framework::spec::{
     Acl, Arg, Arity, Command, CommandFamily, Flags, KeyFlags, KeySpec, Run,
 };
-use crate::internal::echoes::STRING_PART;
+use crate::internal::propagation::STRING_PART;
 use ringfort_store::{Keyspace, StrRef};
 use std::borrow::Cow;
 
@@ -98,7 +98,7 @@ pub static COMMANDS: &[Command] = &[
         acl: Acl::BITMAP,
         flags: Flags::WRITE.and(Flags::DENYOOM),
         run: Run::Write(field::bitfield),
-        echo: STRING_PART,
+        propagation: STRING_PART,
         ..Command::BASE
     },
     Command {
@@ -206,7 +206,7 @@ pub static COMMANDS: &[Command] = &[
         acl: Acl::BITMAP,
         flags: Flags::WRITE.and(Flags::DENYOOM),
         run: Run::Write(bits::setbit),
-        echo: STRING_PART,
+        propagation: STRING_PART,
         ..Command::BASE
     },
 ];

@@ -28,7 +28,7 @@ pub enum BlockingType {
 impl BlockingType {
     /// The type to which a command adds elements. Blocked clients are retried immediately after such a command. Values
     /// created by any other command are noticed when it is applied.
-    pub fn brought_by(command: &Command) -> Option<BlockingType> {
+    pub fn added_by(command: &Command) -> Option<BlockingType> {
         match command.family {
             CommandFamily::Stream if command.name == "XADD" => Some(BlockingType::Stream),
             CommandFamily::List => Some(BlockingType::List),

@@ -10,9 +10,9 @@ mod table;
 mod tests;
 pub mod view;
 
-pub use slot_stats::SlotStatsQuestion;
+pub use slot_stats::SlotStatsQuery;
 pub use table::COMMANDS;
-pub use view::{ClusterFigures, RedisClusterView, SlotRange, ViewNode};
+pub use view::{ClusterStats, RedisClusterView, SlotRange, ViewNode};
 
 use ringfort_protocol::Reply;
 

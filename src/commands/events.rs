@@ -6,7 +6,7 @@ use ringfort_settings::event_kind;
 use ringfort_store::{Keyspace, KeyspaceEvent};
 
 use super::{Call, Command, CommandFamily, CommandResult};
-use crate::internal::echoes::{self, tell_rest};
+use crate::internal::propagation::{self, propagate_rest};
 
 /// Kinds of events, by the letters of `notify-keyspace-events`.
 pub const GENERIC: u32 = event_kind(b'g');
@@ -52,7 +52,7 @@ fn is_nothing(reply: &[u8]) -> bool {
 }
 
 /// The kind of an event, and its name.
-pub fn told(event: KeyspaceEvent) -> (u32, &'static str) {
+pub fn kind_and_name(event: KeyspaceEvent) -> (u32, &'static str) {
     match event {
         KeyspaceEvent::New => (NEW, "new"),
         KeyspaceEvent::Expired => (EXPIRED, "expired"),
@@ -107,9 +107,9 @@ fn run_heard(
     call: &Call,
     reply: &mut Reply,
 ) -> CommandResult {
-    if keyspace.is_echoed() {
+    if keyspace.is_propagating() {
         // First replicate the changes that no write command made.
-        tell_rest(keyspace, call.now);
+        propagate_rest(keyspace, call.now);
     }
     let (mark, before) = (reply.mark(), keyspace.events_noted());
     let result = run(keyspace, call, reply);
@@ -123,9 +123,9 @@ fn run_heard(
         }
         _ => {}
     }
-    if keyspace.is_echoed() {
+    if keyspace.is_propagating() {
         let outcome = (result.is_err(), reply.since(mark));
-        echoes::tell(command, keyspace, call, outcome);
+        propagation::propagate_write(command, keyspace, call, outcome);
     }
     result
 }

@@ -9,7 +9,7 @@ mod search;
 use crate::framework::spec::{
     Acl, Arg, Arity, Begin, Command, CommandFamily, Find, Flags, KeyFlags, KeySpec, Run,
 };
-use crate::internal::echoes::parts::PLACED;
+use crate::internal::propagation::parts::PLACED;
 
 const BASE: Command = Command {
     since: "3.2.0",
@@ -119,7 +119,7 @@ pub static COMMANDS: &[Command] = &[
         ],
         flags: Flags::WRITE.and(Flags::DENYOOM),
         run: Run::Write(places::geoadd),
-        echo: PLACED,
+        propagation: PLACED,
         history: &[("6.2.0", "CH, NX and XX.")],
         ..BASE
     },

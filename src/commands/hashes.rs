@@ -13,10 +13,10 @@ use super::events::{always, if_any, HASH};
 use crate::framework::spec::{
     Acl, Arg, Arity, Command, CommandFamily, Flags, KeyFlags, KeySpec, Leaves, Run,
 };
-use crate::internal::echoes::parts::HASH_COUNTED;
-use crate::internal::echoes::parts::HASH_FIELD;
-use crate::internal::echoes::parts::HASH_FIELDS;
-use crate::internal::echoes::parts::HASH_PAIRS;
+use crate::internal::propagation::parts::HASH_COUNTED;
+use crate::internal::propagation::parts::HASH_FIELD;
+use crate::internal::propagation::parts::HASH_FIELDS;
+use crate::internal::propagation::parts::HASH_PAIRS;
 
 pub use deadlines_table::COMMANDS as DEADLINES;
 
@@ -33,7 +33,7 @@ pub static COMMANDS: &[Command] = &[
         acl: Acl::HASH,
         flags: Flags::WRITE.and(Flags::FAST),
         run: Run::Write(write::hdel),
-        echo: HASH_FIELDS,
+        propagation: HASH_FIELDS,
         event: if_any(HASH, "hdel"),
         history: &[("2.4.0", "Accepts several fields.")],
         ..Command::BASE
@@ -94,7 +94,7 @@ pub static COMMANDS: &[Command] = &[
         flags: Flags::WRITE.and(Flags::FAST),
         semantics: 3,
         run: Run::Write(write::hgetdel),
-        echo: HASH_COUNTED,
+        propagation: HASH_COUNTED,
         ..Command::BASE
     },
     Command {
@@ -109,7 +109,7 @@ pub static COMMANDS: &[Command] = &[
         acl: Acl::HASH,
         flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
         run: Run::Write(write::hincrby),
-        echo: HASH_FIELD,
+        propagation: HASH_FIELD,
         event: always(HASH, "hincrby"),
         ..Command::BASE
     },
@@ -129,7 +129,7 @@ pub static COMMANDS: &[Command] = &[
         acl: Acl::HASH,
         flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
         run: Run::Write(write::hincrbyfloat),
-        echo: HASH_FIELD,
+        propagation: HASH_FIELD,
         event: always(HASH, "hincrbyfloat"),
         ..Command::BASE
     },
@@ -191,7 +191,7 @@ pub static COMMANDS: &[Command] = &[
         acl: Acl::HASH,
         flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
         run: Run::Write(write::hmset),
-        echo: HASH_PAIRS,
+        propagation: HASH_PAIRS,
         event: always(HASH, "hset"),
         deprecated: Some(("4.0.0", "`HSET`")),
         ..Command::BASE
@@ -257,7 +257,7 @@ pub static COMMANDS: &[Command] = &[
         acl: Acl::HASH,
         flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
         run: Run::Write(write::hset),
-        echo: HASH_PAIRS,
+        propagation: HASH_PAIRS,
         event: always(HASH, "hset"),
         history: &[("4.0.0", "Accepts several fields with their values.")],
         ..Command::BASE
@@ -278,7 +278,7 @@ pub static COMMANDS: &[Command] = &[
             args_min: 4,
             answer: write::leave_for_hsetnx,
         }),
-        echo: HASH_FIELD,
+        propagation: HASH_FIELD,
         event: if_any(HASH, "hset"),
         ..Command::BASE
     },

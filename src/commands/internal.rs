@@ -1,6 +1,6 @@
 //! Commands that a node writes into its own log. Clients cannot call them.
 
-pub mod echoes;
+pub mod propagation;
 pub mod recording;
 pub mod sessions;
 pub mod split;
@@ -15,7 +15,7 @@ use ringfort_store::{
 
 use super::blocking::{BlockingKeyState, BlockingType, BlockingWait};
 use super::events::HASH;
-use super::long_work::expect_encoded;
+use super::large_work::expect_encoded;
 use super::{Call, CommandError, CommandResult};
 use crate::framework::spec::{
     Arity, Command, CommandFamily, Flags, KeyFlags, KeySpec, Run, Spread,

@@ -14,7 +14,7 @@ mod write;
 use ringfort_protocol::Reply;
 use ringfort_store::json::{FloatType, Json, Parsed};
 
-use crate::long_work::expect_encoded;
+use crate::large_work::expect_encoded;
 use crate::{Call, CommandError};
 use path::Path;
 pub use table::COMMANDS;

@@ -25,9 +25,9 @@ mod hyperloglog;
 pub mod internal;
 pub mod items;
 mod json;
+mod large_work;
 pub mod latency;
 mod lists;
-mod long_work;
 pub mod monitor;
 mod pubsub;
 mod random;
@@ -69,7 +69,9 @@ pub use framework::spec::{
 };
 pub use generic::{sort_as_read, sort_as_sent, MigrateOrder, SORT_AS_READ_SINCE};
 pub use internal::{evict_args, limits_args, put_args, wall_args, FIELDS_SWEPT, PUT};
-pub use server::{new_password, set_here, FollowedLink, FollowedServer, MirrorOrder, MirrorTraits};
+pub use server::{
+    new_password, set_here, FollowedLink, FollowedServer, PsyncRequest, ReplconfOptions,
+};
 pub use wait::Acknowledged;
 
 /// Every family's commands.
@@ -98,7 +100,7 @@ static FAMILIES: &[&[Command]] = &[
     scripting::FUNCTIONS,
     server::BY_HAND,
     server::COMMANDS,
-    server::FOR_MIRRORS,
+    server::REPLICATION_COMMANDS,
     server::HOT_KEYS,
     sets::COMMANDS,
     internal::two_phase::COMMANDS,

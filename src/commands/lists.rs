@@ -13,11 +13,11 @@ use super::{Call, CommandError};
 use crate::framework::spec::{
     Acl, Arg, Arity, Command, CommandFamily, Flags, KeyFlags, KeySpec, Run,
 };
-use crate::internal::echoes::lists::FROM_HEAD;
-use crate::internal::echoes::lists::FROM_TAIL;
-use crate::internal::echoes::lists::SEVERAL;
-use crate::internal::echoes::lists::WAITED_MOVE;
-use crate::internal::echoes::SAME;
+use crate::internal::propagation::lists::FROM_HEAD;
+use crate::internal::propagation::lists::FROM_TAIL;
+use crate::internal::propagation::lists::SEVERAL;
+use crate::internal::propagation::lists::WAITED_MOVE;
+use crate::internal::propagation::SAME;
 use crate::internal::split::PerShardPlan;
 use ringfort_store::list::Side;
 
@@ -62,9 +62,9 @@ pub static COMMANDS: &[Command] = &[
         acl: Acl::LIST,
         flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::BLOCKING),
         run: Run::Write(blocking::blmove),
-        echo: WAITED_MOVE,
+        propagation: WAITED_MOVE,
         waits: Some(BlockingWait::LIST),
-        apart: Some(PerShardPlan::MovesElement),
+        per_shard: Some(PerShardPlan::MovesElement),
         ..Command::BASE
     },
     Command {
@@ -85,9 +85,9 @@ pub static COMMANDS: &[Command] = &[
         acl: Acl::LIST,
         flags: Flags::WRITE.and(Flags::BLOCKING).and(Flags::MOVABLE_KEYS),
         run: Run::Write(blocking::blmpop),
-        echo: SEVERAL,
+        propagation: SEVERAL,
         waits: Some(BlockingWait::LIST.timeout_first()),
-        apart: Some(PerShardPlan::TakesFromFirst),
+        per_shard: Some(PerShardPlan::TakesFromFirst),
         ..Command::BASE
     },
     Command {
@@ -102,10 +102,10 @@ pub static COMMANDS: &[Command] = &[
         acl: Acl::LIST,
         flags: Flags::WRITE.and(Flags::BLOCKING),
         run: Run::Write(blocking::blpop),
-        echo: FROM_HEAD,
+        propagation: FROM_HEAD,
         waits: Some(BlockingWait::LIST),
         history: SECONDS_HISTORY,
-        apart: Some(PerShardPlan::TakesFromFirst),
+        per_shard: Some(PerShardPlan::TakesFromFirst),
         ..Command::BASE
     },
     Command {
@@ -120,10 +120,10 @@ pub static COMMANDS: &[Command] = &[
         acl: Acl::LIST,
         flags: Flags::WRITE.and(Flags::BLOCKING),
         run: Run::Write(blocking::brpop),
-        echo: FROM_TAIL,
+        propagation: FROM_TAIL,
         waits: Some(BlockingWait::LIST),
         history: SECONDS_HISTORY,
-        apart: Some(PerShardPlan::TakesFromFirst),
+        per_shard: Some(PerShardPlan::TakesFromFirst),
         ..Command::BASE
     },
     Command {
@@ -145,11 +145,11 @@ pub static COMMANDS: &[Command] = &[
         acl: Acl::LIST,
         flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::BLOCKING),
         run: Run::Write(blocking::brpoplpush),
-        echo: WAITED_MOVE,
+        propagation: WAITED_MOVE,
         waits: Some(BlockingWait::LIST),
         history: SECONDS_HISTORY,
         deprecated: Some(("6.2.0", "`BLMOVE ... RIGHT LEFT`")),
-        apart: Some(PerShardPlan::MovesElement),
+        per_shard: Some(PerShardPlan::MovesElement),
         ..Command::BASE
     },
     Command {
@@ -186,7 +186,7 @@ pub static COMMANDS: &[Command] = &[
         acl: Acl::LIST,
         flags: Flags::WRITE.and(Flags::DENYOOM),
         run: Run::Write(write::linsert),
-        echo: SAME,
+        propagation: SAME,
         event: if_any(LIST, "linsert"),
         ..Command::BASE
     },
@@ -224,8 +224,8 @@ pub static COMMANDS: &[Command] = &[
         acl: Acl::LIST,
         flags: Flags::WRITE.and(Flags::DENYOOM),
         run: Run::Write(write::lmove),
-        echo: SAME,
-        apart: Some(PerShardPlan::MovesElement),
+        propagation: SAME,
+        per_shard: Some(PerShardPlan::MovesElement),
         ..Command::BASE
     },
     Command {
@@ -245,8 +245,8 @@ pub static COMMANDS: &[Command] = &[
         acl: Acl::LIST,
         flags: Flags::WRITE.and(Flags::MOVABLE_KEYS),
         run: Run::Write(pop::lmpop),
-        echo: SEVERAL,
-        apart: Some(PerShardPlan::TakesFromFirst),
+        propagation: SEVERAL,
+        per_shard: Some(PerShardPlan::TakesFromFirst),
         ..Command::BASE
     },
     Command {
@@ -261,7 +261,7 @@ pub static COMMANDS: &[Command] = &[
         acl: Acl::LIST,
         flags: Flags::WRITE.and(Flags::FAST),
         run: Run::Write(pop::lpop),
-        echo: SAME,
+        propagation: SAME,
         event: if_any(LIST, "lpop"),
         history: &[("6.2.0", "Accepts `count`.")],
         ..Command::BASE
@@ -298,7 +298,7 @@ pub static COMMANDS: &[Command] = &[
         acl: Acl::LIST,
         flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
         run: Run::Write(write::lpush),
-        echo: SAME,
+        propagation: SAME,
         event: always(LIST, "lpush"),
         history: &[("2.4.0", "Accepts several elements.")],
         ..Command::BASE
@@ -315,7 +315,7 @@ pub static COMMANDS: &[Command] = &[
         acl: Acl::LIST,
         flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
         run: Run::Write(write::lpushx),
-        echo: SAME,
+        propagation: SAME,
         event: if_any(LIST, "lpush"),
         history: &[("4.0.0", "Accepts several elements.")],
         ..Command::BASE
@@ -346,7 +346,7 @@ pub static COMMANDS: &[Command] = &[
         acl: Acl::LIST,
         flags: Flags::WRITE,
         run: Run::Write(write::lrem),
-        echo: SAME,
+        propagation: SAME,
         event: if_any(LIST, "lrem"),
         ..Command::BASE
     },
@@ -362,7 +362,7 @@ pub static COMMANDS: &[Command] = &[
         acl: Acl::LIST,
         flags: Flags::WRITE.and(Flags::DENYOOM),
         run: Run::Write(write::lset),
-        echo: SAME,
+        propagation: SAME,
         event: always(LIST, "lset"),
         ..Command::BASE
     },
@@ -378,7 +378,7 @@ pub static COMMANDS: &[Command] = &[
         acl: Acl::LIST,
         flags: Flags::WRITE,
         run: Run::Write(write::ltrim),
-        echo: SAME,
+        propagation: SAME,
         ..Command::BASE
     },
     Command {
@@ -393,7 +393,7 @@ pub static COMMANDS: &[Command] = &[
         acl: Acl::LIST,
         flags: Flags::WRITE.and(Flags::FAST),
         run: Run::Write(pop::rpop),
-        echo: SAME,
+        propagation: SAME,
         event: if_any(LIST, "rpop"),
         history: &[("6.2.0", "Accepts `count`.")],
         ..Command::BASE
@@ -413,9 +413,9 @@ pub static COMMANDS: &[Command] = &[
         acl: Acl::LIST,
         flags: Flags::WRITE.and(Flags::DENYOOM),
         run: Run::Write(write::rpoplpush),
-        echo: SAME,
+        propagation: SAME,
         deprecated: Some(("6.2.0", "`LMOVE ... RIGHT LEFT`")),
-        apart: Some(PerShardPlan::MovesElement),
+        per_shard: Some(PerShardPlan::MovesElement),
         ..Command::BASE
     },
     Command {
@@ -430,7 +430,7 @@ pub static COMMANDS: &[Command] = &[
         acl: Acl::LIST,
         flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
         run: Run::Write(write::rpush),
-        echo: SAME,
+        propagation: SAME,
         event: always(LIST, "rpush"),
         history: &[("2.4.0", "Accepts several elements.")],
         ..Command::BASE
@@ -447,7 +447,7 @@ pub static COMMANDS: &[Command] = &[
         acl: Acl::LIST,
         flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
         run: Run::Write(write::rpushx),
-        echo: SAME,
+        propagation: SAME,
         event: if_any(LIST, "rpush"),
         history: &[("4.0.0", "Accepts several elements.")],
         ..Command::BASE

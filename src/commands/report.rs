@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use ringfort_settings::{Live, MaxmemoryPolicy};
 use ringfort_store::{FreedElsewhere, Timestamp};
 
-use super::cluster::ClusterFigures;
+use super::cluster::ClusterStats;
 use super::histogram::Histogram;
 
 /// The version of Redis whose behaviour this server has.
@@ -54,12 +54,12 @@ pub struct InfoReport {
     /// The age of the latest restorable point in this node's backup; 0 if it keeps no backup.
     pub backup_behind_ms: u64,
     /// In the order in which they connected.
-    pub mirrors: Vec<MirrorReport>,
+    pub external_replicas: Vec<ExternalReplicaReport>,
 }
 
 /// An external replica: a Redis server or a tool that replicates from the cluster. Each has its own stream.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct MirrorReport {
+pub struct ExternalReplicaReport {
     /// The id of its replication stream.
     pub id: String,
     pub host: String,
@@ -248,7 +248,7 @@ pub struct LogReport {
 pub struct ClusterReport {
     /// The cluster id, which is the same on all nodes.
     pub id: String,
-    pub figures: ClusterFigures,
+    pub stats: ClusterStats,
     /// Shards for which this node knows no reachable leader.
     pub shards_without_leader: u64,
     pub founding_shards: u16,

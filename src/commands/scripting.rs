@@ -26,12 +26,14 @@ pub use eval::{find_script, PreparedEval, WhenFull};
 pub use fcall::{as_asked, code_args, with_code, Callee};
 pub use finding::{while_assuming, while_finding, Hindrances};
 pub use functions::{Functions, LibraryChange, COMMANDS as FUNCTIONS};
-pub use key_predictor::{take_lessons, ElementAt, KeyPredictor, KeySample};
+pub use key_predictor::{take_key_samples, ElementAt, KeyPredictor, KeySample};
 pub use listing::{is_stand_in, wanted_names, with_keys, WantedNames};
 pub use lua::{lua_bytes, take_published, Borrower, Loan, Said, PUT_OFF, WANTS};
 pub use own_keys::is_confined_to_its_keys;
 pub use script::{missing_script, write_existing, ScriptTask};
-pub use speculative_run::{as_a_whole, try_out, SpeculativeRun, TrialData, TrialOutcome};
+pub use speculative_run::{
+    as_a_whole, try_out, SpeculationData, SpeculationOutcome, SpeculativeRun,
+};
 pub use table::COMMANDS;
 pub use terms::{
     ScriptCaller, ScriptClient, Terms, FOUND_KEYS_MAX, FOUND_RUNS_MAX, INSTRUCTIONS_DEFAULT,

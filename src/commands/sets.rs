@@ -10,9 +10,9 @@ use super::events::{if_any, SET};
 use crate::framework::spec::{
     Acl, Arg, Arity, Command, CommandFamily, Flags, KeyFlags, KeySpec, Run,
 };
-use crate::internal::echoes::parts::DRAWN;
-use crate::internal::echoes::SAME;
-use crate::internal::echoes::UNLESS_ZERO;
+use crate::internal::propagation::parts::DRAWN;
+use crate::internal::propagation::SAME;
+use crate::internal::propagation::UNLESS_ZERO;
 use crate::internal::split::PerShardPlan;
 pub static COMMANDS: &[Command] = &[
     Command {
@@ -27,7 +27,7 @@ pub static COMMANDS: &[Command] = &[
         acl: Acl::SET,
         flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
         run: Run::Write(members::sadd),
-        echo: SAME,
+        propagation: SAME,
         event: if_any(SET, "sadd"),
         history: &[("2.4.0", "Accepts several members.")],
         ..Command::BASE
@@ -192,8 +192,8 @@ pub static COMMANDS: &[Command] = &[
         acl: Acl::SET,
         flags: Flags::WRITE.and(Flags::FAST),
         run: Run::Write(members::smove),
-        echo: UNLESS_ZERO,
-        apart: Some(PerShardPlan::MovesMember),
+        propagation: UNLESS_ZERO,
+        per_shard: Some(PerShardPlan::MovesMember),
         ..Command::BASE
     },
     Command {
@@ -208,7 +208,7 @@ pub static COMMANDS: &[Command] = &[
         acl: Acl::SET,
         flags: Flags::WRITE.and(Flags::FAST),
         run: Run::Write(random::spop),
-        echo: DRAWN,
+        propagation: DRAWN,
         event: if_any(SET, "spop"),
         history: &[("3.2.0", "Accepts `count`.")],
         tips: &["nondeterministic_output"],
@@ -242,7 +242,7 @@ pub static COMMANDS: &[Command] = &[
         acl: Acl::SET,
         flags: Flags::WRITE.and(Flags::FAST),
         run: Run::Write(members::srem),
-        echo: SAME,
+        propagation: SAME,
         event: if_any(SET, "srem"),
         history: &[("2.4.0", "Accepts several members.")],
         ..Command::BASE

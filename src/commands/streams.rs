@@ -2,7 +2,6 @@
 //! contain the handlers.
 
 mod add;
-mod echoes;
 mod entries_table;
 mod fetch;
 mod groups;
@@ -11,6 +10,7 @@ mod idempotence;
 mod ids;
 mod info;
 mod pending;
+mod propagation;
 mod read;
 mod references;
 mod release;
@@ -24,7 +24,7 @@ use crate::framework::spec::{Acl, Command, CommandFamily};
 pub use entries_table::COMMANDS as ENTRIES;
 pub use groups_table::COMMANDS as GROUPS;
 pub use waiting::{
-    announcement, apart, block_at, check, last_ids_question, with_last_ids, AwaitedStreams,
+    announcement, block_at, check, last_ids_query, split_by_stream, with_last_ids, AwaitedStreams,
     COMMANDS as WAITING,
 };
 

@@ -21,8 +21,8 @@ use super::CommandError;
 use crate::framework::spec::{
     Acl, Arg, Arity, Command, CommandFamily, Flags, KeyFlags, KeySpec, Leaves, Merge, Run, Spread,
 };
-use crate::internal::echoes::DEADLINE;
-use crate::internal::echoes::STRING_PART;
+use crate::internal::propagation::DEADLINE;
+use crate::internal::propagation::STRING_PART;
 
 /// The first semantics version with the comparison options.
 const SINCE_SEMANTICS: u16 = 3;
@@ -51,7 +51,7 @@ pub static COMMANDS: &[Command] = &[
         acl: Acl::STRING,
         flags: WRITE_FAST,
         run: Run::Write(ranges::append),
-        echo: STRING_PART,
+        propagation: STRING_PART,
         event: always(STRING, "append"),
         ..Command::BASE
     },
@@ -125,7 +125,7 @@ pub static COMMANDS: &[Command] = &[
         acl: Acl::STRING,
         flags: Flags::WRITE.and(Flags::FAST),
         run: Run::Write(values::getex),
-        echo: DEADLINE,
+        propagation: DEADLINE,
         ..Command::BASE
     },
     Command {
@@ -383,7 +383,7 @@ pub static COMMANDS: &[Command] = &[
         acl: Acl::STRING,
         flags: Flags::WRITE.and(Flags::DENYOOM),
         run: Run::Write(ranges::setrange),
-        echo: STRING_PART,
+        propagation: STRING_PART,
         ..Command::BASE
     },
     Command {

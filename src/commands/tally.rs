@@ -242,7 +242,7 @@ fn note(command: &Registered, count: impl FnOnce(&mut CommandCalls)) {
 
 #[cold]
 fn note_error(text: &[u8]) {
-    if was_told(text) {
+    if is_already_counted(text) {
         return;
     }
     let text = String::from_utf8_lossy(text.trim_ascii_end());
@@ -276,7 +276,7 @@ pub fn script_begins() {
 }
 
 /// Whether a script's final error came from a command that it called, and so is already counted.
-pub fn was_told(error: &[u8]) -> bool {
+pub fn is_already_counted(error: &[u8]) -> bool {
     LAST_ERROR.with_borrow(|last| !last.is_empty() && error.starts_with(last.as_bytes()))
 }
 
@@ -320,10 +320,10 @@ mod tests {
         let command = registry().find(b"GET").unwrap();
         let args = OwnedArgs::new(["GET", "k"]);
         ended(start(), command, &args.as_args(), Some(b"WRONGTYPE a\r\n"));
-        assert!(was_told(b"WRONGTYPE a script: 1"));
+        assert!(is_already_counted(b"WRONGTYPE a script: 1"));
         note_error(b"WRONGTYPE a script: 1");
         script_begins();
-        assert!(!was_told(b"WRONGTYPE a"));
+        assert!(!is_already_counted(b"WRONGTYPE a"));
         {
             let _others = uncounted();
             ended(start(), command, &args.as_args(), None);

@@ -8,7 +8,7 @@ use std::thread::{self, sleep};
 use std::time::Duration;
 
 use ringfort_backup::{
-    back_up, moment_text, private, step_back, BackupNews, BackupOptions, ClusterNodes, Follow,
+    back_up, private, step_back, timestamp_text, BackupEvent, BackupOptions, ClusterNodes, Follow,
 };
 use ringfort_node::changefeed::backups::BackupLogState;
 use ringfort_node::{wall_clock, Shared, META_NUMBER};
@@ -93,15 +93,15 @@ fn back_up_while_leader(shared: &Arc<Shared>, settings: &BackupLogSettings) -> R
             }
         });
         let result = back_up(&nodes, &*store, &options, &stop, &mut |event| match event {
-            BackupNews::Done(report) => tracing::info!(
+            BackupEvent::Done(report) => tracing::info!(
                 "backed up {} keys as of {} to {} ({} new bytes)",
                 report.keys,
-                moment_text(report.moment_ms),
+                timestamp_text(report.moment_ms),
                 settings.place,
                 report.written_bytes
             ),
-            BackupNews::Warning(text) => tracing::warn!("{text}"),
-            BackupNews::Reached(time_ms) => update_state(shared, |state| {
+            BackupEvent::Warning(text) => tracing::warn!("{text}"),
+            BackupEvent::Reached(time_ms) => update_state(shared, |state| {
                 (state.reached_ms, state.trouble) = (Some(*time_ms), None);
             }),
         });

@@ -15,7 +15,7 @@ use ringfort_cli::import::ImportTarget;
 use ringfort_commands::{FollowedLink, FollowedServer};
 use ringfort_import::{
     cut_over, follow, followed_into, forget_order, order_node, ConnectAt, ConnectTo,
-    CutOverRequest, FollowError, FollowFigures, FollowOrder, FollowedInto, NodeOrder,
+    CutOverRequest, FollowError, FollowOrder, FollowStats, FollowedInto, NodeOrder,
 };
 use ringfort_node::changefeed::replicaof::ReplicaofRequest;
 use ringfort_node::tls::client::towards_servers;
@@ -225,15 +225,15 @@ impl Replicaof {
         );
         let mut has_losses = false;
         while !is_stopped.load(Relaxed) {
-            let ended = follow(&order, &mut |figures| {
+            let ended = follow(&order, &mut |stats| {
                 if self.shared.lifecycle.shutdown_requested().is_some() {
                     is_stopped.store(true, Relaxed);
                 }
-                if !figures.losses.is_empty() && !std::mem::replace(&mut has_losses, true) {
-                    let losses = figures.losses.join("; ");
+                if !stats.losses.is_empty() && !std::mem::replace(&mut has_losses, true) {
+                    let losses = stats.losses.join("; ");
                     tracing::warn!("data from {name} is missing in the cluster, so REPLICAOF NO ONE will fail: {losses}");
                 }
-                update_status(&mut server, figures);
+                update_status(&mut server, stats);
                 self.shared.replicaof.set_status(Some(server.clone()));
             });
             let is_transient = matches!(ended, Err(FollowError::Unreachable(_)));
@@ -310,22 +310,22 @@ fn error_reply(error: FollowError) -> String {
     format!("ERR {error}")
 }
 
-fn update_status(server: &mut FollowedServer, figures: &FollowFigures) {
+fn update_status(server: &mut FollowedServer, stats: &FollowStats) {
     // There is no source during the last step of the cut-over; keep the previous figures.
-    if figures.servers == 0 {
+    if stats.servers == 0 {
         return;
     }
     server.is_stuck = false;
-    server.link = match (figures.gone, figures.silent + figures.loading) {
+    server.link = match (stats.gone, stats.silent + stats.loading) {
         (0, 0) => FollowedLink::Connected,
         (0, _) => FollowedLink::Sync,
         _ => FollowedLink::Connect,
     };
-    let is_known = figures.silent == 0 && figures.loading == 0;
-    server.offset = is_known.then_some(figures.applied);
-    server.heard_seconds = figures.silence.map(|silence| silence.as_secs());
-    server.dump_bytes = figures.dump_bytes;
-    let loss = figures.losses.first();
+    let is_known = stats.silent == 0 && stats.loading == 0;
+    server.offset = is_known.then_some(stats.applied);
+    server.heard_seconds = stats.silence.map(|silence| silence.as_secs());
+    server.dump_bytes = stats.dump_bytes;
+    let loss = stats.losses.first();
     let loss = loss.map(|loss| format!("data is missing: {loss}"));
-    server.trouble = figures.trouble.clone().or(loss);
+    server.trouble = stats.trouble.clone().or(loss);
 }

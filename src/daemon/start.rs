@@ -347,7 +347,7 @@ async fn join_cluster(
             announcing: None,
         });
     }
-    let mut stored = match &directory.state.state().forming[..] {
+    let mut stored = match &directory.state.state().bootstrap[..] {
         [] => Stored::default(),
         bytes => Stored::decode(bytes)?,
     };
@@ -375,7 +375,7 @@ async fn join_cluster(
         stored,
         store: Box::new(move |stored| {
             let bytes = stored.encode().map_err(|error| error.to_string())?;
-            let kept = keeper.change(|state| state.forming = bytes);
+            let kept = keeper.change(|state| state.bootstrap = bytes);
             kept.map_err(|error| error.to_string())
         }),
         found: Box::new(move |founding| {

@@ -11,7 +11,7 @@ const BLOCK_BYTES: u64 = super::disk::BLOCK_BYTES as u64;
 /// How much is zeroed ahead of short writes, so that most of them need no extra write.
 const AHEAD_BYTES: u64 = 64 << 10;
 /// Longer writes cover most of their blocks themselves.
-const LONG_BYTES: u64 = BLOCK_BYTES;
+const LARGE_BYTES: u64 = BLOCK_BYTES;
 
 static ZEROS: [u8; AHEAD_BYTES as usize] = [0; AHEAD_BYTES as usize];
 
@@ -39,12 +39,17 @@ impl Outdated {
 
     /// Prepares the blocks for an upcoming write. Returns the zeros that the write must append to fill its last block.
     #[inline]
-    pub fn make_way(&mut self, file: &File, offset: u64, len: u64) -> io::Result<&'static [u8]> {
+    pub fn prepare_write(
+        &mut self,
+        file: &File,
+        offset: u64,
+        len: u64,
+    ) -> io::Result<&'static [u8]> {
         let end = offset + len;
         if end <= self.from {
             return Ok(&[]);
         }
-        if len <= LONG_BYTES || offset > self.from {
+        if len <= LARGE_BYTES || offset > self.from {
             self.cover(file, end.next_multiple_of(AHEAD_BYTES))?;
             return Ok(&[]);
         }
@@ -93,7 +98,7 @@ mod tests {
         let mut expected = vec![0xAA; 512];
         let (mut step, mut offset) = (1, 512);
         while offset + step <= len {
-            let zeros = outdated.make_way(&file, offset, step).unwrap();
+            let zeros = outdated.prepare_write(&file, offset, step).unwrap();
             let bytes = vec![offset as u8 | 1; step as usize];
             file.write_all_at(&[&bytes, zeros].concat(), offset)
                 .unwrap();
@@ -117,7 +122,7 @@ mod tests {
         fs::write(&path, vec![0xAA; 1 << 20]).unwrap();
         let file = File::options().read(true).write(true).open(&path).unwrap();
         let mut outdated = Outdated::new(0, 1 << 20);
-        outdated.make_way(&file, 300_000, 9000).unwrap();
+        outdated.prepare_write(&file, 300_000, 9000).unwrap();
         let read = fs::read(&path).unwrap();
         assert!(read[..309_000].iter().all(|byte| *byte == 0));
         assert_eq!(read[(1 << 20) - 1], 0xAA);

@@ -130,7 +130,7 @@ impl DiskFile for RealFile {
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<usize> {
         let mut writing = self.writing();
         let len = bytes.len() as u64;
-        let zeros = writing.outdated.make_way(&self.file, offset, len)?;
+        let zeros = writing.outdated.prepare_write(&self.file, offset, len)?;
         if !zeros.is_empty() {
             drop(writing);
             return self.write_with(offset, &[IoSlice::new(bytes)], zeros);
@@ -147,7 +147,10 @@ impl DiskFile for RealFile {
     fn write_pieces_at(&self, offset: u64, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
         let pieces = &pieces[..pieces.len().min(PIECES_MAX)];
         let len = pieces.iter().map(|piece| piece.len() as u64).sum();
-        let zeros = self.writing().outdated.make_way(&self.file, offset, len)?;
+        let zeros = self
+            .writing()
+            .outdated
+            .prepare_write(&self.file, offset, len)?;
         self.write_with(offset, pieces, zeros)
     }
 

@@ -38,7 +38,7 @@ const BALLOT: ShardId = ShardId(META_GROUP.0 - 1);
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PersistentNodeState {
     /// The bootstrap state, as encoded by the bootstrap code. Empty if there is none.
-    pub forming: Vec<u8>,
+    pub bootstrap: Vec<u8>,
     /// The topology with which this node founded its cluster, if it did.
     pub founding: Option<Vec<u8>>,
     /// The newest stored topology.
@@ -92,7 +92,7 @@ impl PersistentNodeState {
         let rest = codec::encode(&rest).map_err(|error| error.to_string())?;
         let parts = [
             Some(&rest),
-            Some(&self.forming),
+            Some(&self.bootstrap),
             self.founding.as_ref(),
             self.topology.as_ref(),
         ];
@@ -135,14 +135,14 @@ impl PersistentNodeState {
             });
         }
         let mut part = || take_part(&mut body).ok_or_else(|| damaged("invalid section layout"));
-        let (rest, forming, founding, topology) = (part()?, part()?, part()?, part()?);
+        let (rest, bootstrap, founding, topology) = (part()?, part()?, part()?, part()?);
         let rest = codec::decode::<Rest>(&rest.unwrap_or_default());
         let rest = rest.map_err(|error| damaged(&error.to_string()))?;
         if rest.node != node {
             return Err(damaged(&format!("it belongs to node {}", rest.node)));
         }
         Ok(Self {
-            forming: forming.unwrap_or_default(),
+            bootstrap: bootstrap.unwrap_or_default(),
             founding,
             topology,
             replicas: rest.replicas,
@@ -364,7 +364,7 @@ impl StateKeeper {
     }
 
     /// Records that snapshots and the log may contain data of an earlier replica of the group.
-    pub fn litter(&self, group: ShardId) {
+    pub fn mark_stale_data(&self, group: ShardId) {
         self.lock().littered.insert(group);
     }
 

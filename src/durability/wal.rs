@@ -48,7 +48,7 @@ use record::RecordBuilder;
 use segment::{Closed, SegmentPlan, WalSegment};
 use sync::SyncState;
 
-pub use async_write::LongWalRecord;
+pub use async_write::LargeWalRecord;
 pub use error::{Damage, RecoverError, WalError};
 pub use headroom::Headroom;
 pub use layout::RECORD_BYTES_MAX;
@@ -145,7 +145,7 @@ pub struct Wal {
     /// The last record for which a sync was requested so that segments can be freed.
     sync_asked: RecordNumber,
     /// A record is being written by another thread. See `async_write.rs`.
-    is_apart: bool,
+    is_writing_async: bool,
 }
 
 impl Wal {
@@ -203,7 +203,7 @@ impl Wal {
             asked_ahead: 0,
             refusing: false,
             sync_asked: RecordNumber(0),
-            is_apart: false,
+            is_writing_async: false,
         };
         wal.builder.begin();
         wal.write_checkpoint()?;
@@ -223,7 +223,7 @@ impl Wal {
                 max: RECORD_BYTES_MAX,
             });
         }
-        if self.is_apart {
+        if self.is_writing_async {
             return self.reserve_behind(bytes);
         }
         let begun = self.current.first_record.0 > 0;

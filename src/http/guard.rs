@@ -14,7 +14,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep};
 
 use ringfort_node::auth::http_login::Users;
-use ringfort_node::handle::bridge::HttpSeat;
+use ringfort_node::handle::bridge::HttpPermit;
 use ringfort_node::os::open_files::NO_FILES_LEFT;
 use ringfort_node::NodeHandle;
 
@@ -22,7 +22,7 @@ use super::admission::{ConnectionEntry, DescriptorPool};
 use super::line::CommandLine;
 
 /// How long a client may take to send a request, or to read part of the response.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const CLIENT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The client of a connection.
 #[derive(Clone)]
@@ -35,7 +35,7 @@ pub struct HttpCaller {
 struct CallerState {
     entry: Mutex<ConnectionEntry>,
     /// The `maxclients` slot, taken on the first request for keys or commands.
-    seat: OnceLock<HttpSeat>,
+    permit: OnceLock<HttpPermit>,
     /// Number of requests that the node is still processing.
     awaited: AtomicUsize,
     /// User names from the client certificate, set after the handshake.
@@ -61,7 +61,7 @@ impl HttpCaller {
     pub fn new(address: SocketAddr, entry: ConnectionEntry) -> Self {
         let state = Arc::new(CallerState {
             entry: Mutex::new(entry),
-            seat: OnceLock::new(),
+            permit: OnceLock::new(),
             awaited: AtomicUsize::new(0),
             certified: OnceLock::new(),
             login: Mutex::default(),
@@ -81,17 +81,17 @@ impl HttpCaller {
     ///
     /// # Errors
     /// The client limit is reached, or no file descriptors are left.
-    pub fn seat(&self, node: &dyn NodeHandle) -> io::Result<Option<&HttpSeat>> {
-        if self.state.seat.get().is_none() {
+    pub fn permit(&self, node: &dyn NodeHandle) -> io::Result<Option<&HttpPermit>> {
+        if self.state.permit.get().is_none() {
             if self.is_on_reserved_descriptor() {
                 return Err(io::Error::other(NO_FILES_LEFT));
             }
-            if let Some(seat) = node.take_seat()? {
+            if let Some(permit) = node.acquire_permit()? {
                 lock(&self.state.entry).become_client();
-                let _ = self.state.seat.set(seat);
+                let _ = self.state.permit.set(permit);
             }
         }
-        Ok(self.state.seat.get())
+        Ok(self.state.permit.get())
     }
 
     pub fn is_on_reserved_descriptor(&self) -> bool {
@@ -153,16 +153,16 @@ pub struct GuardedStream {
     /// Starts at accept and is reset by each write. Reads do not reset it, so a client cannot
     /// extend it by sending its request byte by byte.
     deadline: Pin<Box<Sleep>>,
-    patience: Duration,
+    timeout: Duration,
     state: Arc<CallerState>,
 }
 
 impl GuardedStream {
-    pub fn new(stream: TcpStream, caller: HttpCaller, patience: Duration) -> Self {
+    pub fn new(stream: TcpStream, caller: HttpCaller, timeout: Duration) -> Self {
         Self {
             stream,
-            deadline: Box::pin(tokio::time::sleep(patience)),
-            patience,
+            deadline: Box::pin(tokio::time::sleep(timeout)),
+            timeout,
             state: caller.state,
         }
     }
@@ -185,14 +185,14 @@ impl GuardedStream {
             if self.state.awaited.load(Ordering::Relaxed) == 0 {
                 return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
             }
-            self.deadline.as_mut().reset(Instant::now() + self.patience);
+            self.deadline.as_mut().reset(Instant::now() + self.timeout);
         }
         Poll::Pending
     }
 
     fn wrote(&mut self) {
         lock(&self.state.entry).touch();
-        let deadline = Instant::now() + self.patience;
+        let deadline = Instant::now() + self.timeout;
         self.deadline.as_mut().reset(deadline);
     }
 }

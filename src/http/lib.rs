@@ -132,7 +132,7 @@ async fn serve(
             router: router.clone(),
             connections: connections.clone(),
             certificates,
-            client_timeout: guard::PATIENCE,
+            client_timeout: guard::CLIENT_TIMEOUT,
         };
         match tokio::net::TcpListener::from_std(listener) {
             Ok(listener) => drop(tokio::spawn(endpoint.accept(listener))),

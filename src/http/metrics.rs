@@ -90,8 +90,8 @@ pub(super) enum MetricKind {
 impl Collector for Page {
     fn encode(&self, encoder: DescriptorEncoder) -> fmt::Result {
         let mut page = Writer(encoder);
-        for (name, kind, help, figure) in SINGLE {
-            page.single(name, *kind, help, figure(self))?;
+        for (name, kind, help, stat) in SINGLE {
+            page.single(name, *kind, help, stat(self))?;
         }
         self.encode_info(&mut page)?;
         self.encode_problems(&mut page)?;
@@ -174,8 +174,8 @@ impl Page {
     }
 
     fn encode_commands(&self, page: &mut Writer) -> fmt::Result {
-        type Figure = fn(&CommandUse) -> f64;
-        let figures: [(&str, &str, Figure); 4] = [
+        type Stat = fn(&CommandUse) -> f64;
+        let stats: [(&str, &str, Stat); 4] = [
             ("redis_commands", "Calls by command", |used| {
                 used.calls as f64
             }),
@@ -195,9 +195,9 @@ impl Page {
                 |used| used.failed as f64,
             ),
         ];
-        for (name, help, figure) in figures {
+        for (name, help, stat) in stats {
             let used = self.report.commands.iter();
-            let values = used.map(|used| ([("cmd", used.name.clone())], figure(used)));
+            let values = used.map(|used| ([("cmd", used.name.clone())], stat(used)));
             page.family(name, MetricKind::Counter, help, values)?;
         }
         let errors = self.report.errors.iter();
@@ -264,8 +264,8 @@ impl Page {
 
     fn encode_database_caches(&self, page: &mut Writer) -> fmt::Result {
         let databases = self.report.database_reports(&self.live);
-        for (name, kind, help, figure) in DATABASE {
-            let value = |it: &DatabaseReport| ([("db", format!("db{}", it.number))], figure(it));
+        for (name, kind, help, stat) in DATABASE {
+            let value = |it: &DatabaseReport| ([("db", format!("db{}", it.number))], stat(it));
             page.family(name, *kind, help, databases.iter().map(value))?;
         }
         Ok(())
@@ -273,10 +273,9 @@ impl Page {
 
     fn encode_console(&self, page: &mut Writer) -> fmt::Result {
         let label = |number: u16| [("db", format!("db{number}"))];
-        for (name, help, figure) in CACHE {
+        for (name, help, stat) in CACHE {
             let databases = self.console.cache.databases.iter();
-            let values =
-                databases.filter_map(|it| Some((label(it.database), figure(&it.figures)?)));
+            let values = databases.filter_map(|it| Some((label(it.database), stat(&it.figures)?)));
             page.family(name, MetricKind::Gauge, help, values)?;
         }
         let counts = || self.console.counts.iter();
@@ -299,9 +298,9 @@ impl Page {
     }
 
     fn encode_workers(&self, page: &mut Writer) -> fmt::Result {
-        for (name, kind, help, figure) in WORKER {
+        for (name, kind, help, stat) in WORKER {
             let workers = self.report.workers.iter().enumerate();
-            let values = workers.map(|(at, worker)| ([("worker", at.to_string())], figure(worker)));
+            let values = workers.map(|(at, worker)| ([("worker", at.to_string())], stat(worker)));
             page.family(name, *kind, help, values)?;
         }
         Ok(())

@@ -16,7 +16,7 @@ mod gate;
 mod intake;
 mod key_list;
 mod keys;
-mod long_body;
+mod large_body;
 mod nodes;
 mod prefixes;
 mod recover;
@@ -40,7 +40,7 @@ use utoipa::OpenApi;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use ringfort_node::api::{OperatorAnswer, OperatorError, OperatorQuestion, Refusal};
+use ringfort_node::api::{OperatorAnswer, OperatorError, OperatorRequest, Refusal};
 use ringfort_node::auth::audit::{self, Actor};
 use ringfort_node::auth::http_login::User;
 use ringfort_node::NodeHandle;
@@ -182,13 +182,13 @@ pub(super) async fn wrong_method() -> HttpRefusal {
 }
 
 /// The context of a request: node, connection and authenticated user.
-struct Asker {
+struct RequestContext {
     node: Node,
     caller: HttpCaller,
     user: Arc<User>,
 }
 
-impl FromRequestParts<Node> for Asker {
+impl FromRequestParts<Node> for RequestContext {
     type Rejection = HttpRefusal;
 
     async fn from_request_parts(parts: &mut Parts, node: &Node) -> Result<Self, HttpRefusal> {
@@ -211,18 +211,18 @@ fn caller(parts: &Parts) -> Result<HttpCaller, HttpRefusal> {
     info.ok_or_else(|| HttpRefusal::internal("the connection has no peer address"))
 }
 
-impl Asker {
+impl RequestContext {
     /// Counts the connection against `maxclients`, or refuses the request.
-    fn take_seat(&self) -> Result<(), HttpRefusal> {
-        let seat = self.caller.seat(&*self.node);
-        seat.map(drop).map_err(HttpRefusal::unavailable)
+    fn acquire_permit(&self) -> Result<(), HttpRefusal> {
+        let permit = self.caller.permit(&*self.node);
+        permit.map(drop).map_err(HttpRefusal::unavailable)
     }
 
     /// Runs an admin request, without a timeout.
-    async fn ask(&self, question: OperatorQuestion) -> Result<OperatorAnswer, HttpRefusal> {
+    async fn ask(&self, request: OperatorRequest) -> Result<OperatorAnswer, HttpRefusal> {
         let _answering = self.caller.answering();
-        let order = question.clone();
-        let answer = self.node.operate(question).await;
+        let order = request.clone();
+        let answer = self.node.operate(request).await;
         let from = self.caller.address.to_string();
         let actor = Actor {
             user: self.user.name(),

@@ -5,7 +5,7 @@
 use super::metrics::MetricKind::{self, Counter, Gauge};
 use super::metrics::Page;
 use ringfort_node::api::CacheFigures;
-use ringfort_node::metrics::report::{ClusterFigures, DatabaseReport, ServingState, WorkerReport};
+use ringfort_node::metrics::report::{ClusterStats, DatabaseReport, ServingState, WorkerReport};
 
 type Single = (&'static str, MetricKind, &'static str, fn(&Page) -> f64);
 type PerDatabase = (
@@ -26,13 +26,13 @@ fn flag(yes: bool) -> f64 {
     f64::from(u8::from(yes))
 }
 
-fn cluster(page: &Page) -> ClusterFigures {
-    page.report.cluster.figures
+fn cluster(page: &Page) -> ClusterStats {
+    page.report.cluster.stats
 }
 
-fn sum(page: &Page, figure: fn(&WorkerReport) -> u64) -> f64 {
+fn sum(page: &Page, stat: fn(&WorkerReport) -> u64) -> f64 {
     let workers = page.report.workers.iter();
-    workers.map(figure).sum::<u64>() as f64
+    workers.map(stat).sum::<u64>() as f64
 }
 
 #[rustfmt::skip]
@@ -118,7 +118,7 @@ pub(super) static SINGLE: &[Single] = &[
     ("redis_acl_access_denied_auth", Counter, "Failed authentication attempts", |p| p.report.totals.auth_denied as f64),
     ("redis_slowlog_length", Gauge, "Entries in SLOWLOG", |p| p.report.slowlog_length as f64),
 
-    ("redis_connected_slaves", Gauge, "External Redis replicas and tools that replicate from this node", |p| p.report.mirrors.len() as f64),
+    ("redis_connected_slaves", Gauge, "External Redis replicas and tools that replicate from this node", |p| p.report.external_replicas.len() as f64),
     ("redis_master_repl_offset", Gauge, "Bytes appended to the log", |p| p.report.log.appended_bytes as f64),
 
     ("redis_cluster_state", Gauge, "Whether every slot has a live leader", |p| flag(cluster(p).is_ok())),

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use ringfort_commands::histogram::Histogram;
 use ringfort_node::api::BackupStart;
-use ringfort_node::api::{AnswerFuture, OperatorError, OperatorQuestion, Refusal};
+use ringfort_node::api::{AnswerFuture, OperatorError, OperatorRequest, Refusal};
 use ringfort_node::auth::http_login::Users;
 use ringfort_node::changefeed::backups::BackupSource;
 use ringfort_node::handle::read_key::{KeyRead, ReplyFuture};
@@ -91,8 +91,8 @@ impl NodeHandle for FakeNode {
         panic!("nobody asks for {read:?}")
     }
 
-    fn operate(&self, question: OperatorQuestion) -> AnswerFuture {
-        let error = OperatorError::new(Refusal::Unavailable, format!("{question:?}"));
+    fn operate(&self, request: OperatorRequest) -> AnswerFuture {
+        let error = OperatorError::new(Refusal::Unavailable, format!("{request:?}"));
         Box::pin(std::future::ready(error.into()))
     }
 }
@@ -247,13 +247,13 @@ fn a_dropped_server_frees_its_port() {
 #[tokio::test]
 async fn a_client_that_sends_byte_by_byte_runs_out_of_time() {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    let patience = Duration::from_millis(300);
+    let timeout = Duration::from_millis(300);
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let (client, accepted) =
         tokio::join!(tokio::net::TcpStream::connect(address), listener.accept());
     let (mut client, (stream, peer)) = (client.unwrap(), accepted.unwrap());
-    let mut stream = guard::GuardedStream::new(stream, guard::HttpCaller::at(peer), patience);
+    let mut stream = guard::GuardedStream::new(stream, guard::HttpCaller::at(peer), timeout);
     let dribble = tokio::spawn(async move {
         while client.write_all(b"x").await.is_ok() {
             tokio::time::sleep(Duration::from_millis(20)).await;

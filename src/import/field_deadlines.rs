@@ -51,7 +51,7 @@ pub fn put_off_command<R: Read>(command: &CommandReader<R>) -> Option<Vec<u8>> {
         (2, 1000)
     } else if is_one(["HSETEX", "HGETEX"]) {
         let options = [("PXAT", 1), ("PX", 1), ("EXAT", 1000), ("EX", 1000)];
-        options_beside_fields(&words, command.is_named("HSETEX"))?.find_map(|at| {
+        options_outside_fields(&words, command.is_named("HSETEX"))?.find_map(|at| {
             let named = |(name, _): &&(&str, i64)| words[at].eq_ignore_ascii_case(name.as_bytes());
             options.iter().find(named).map(|(_, unit)| (at + 1, *unit))
         })?
@@ -69,7 +69,10 @@ pub fn put_off_command<R: Read>(command: &CommandReader<R>) -> Option<Vec<u8>> {
 }
 
 /// The indexes of the arguments outside the FIELDS block, so that no field or value is mistaken for an option.
-fn options_beside_fields(words: &[&[u8]], has_values: bool) -> Option<impl Iterator<Item = usize>> {
+fn options_outside_fields(
+    words: &[&[u8]],
+    has_values: bool,
+) -> Option<impl Iterator<Item = usize>> {
     let fields = words
         .iter()
         .position(|word| word.eq_ignore_ascii_case(b"FIELDS"))?;

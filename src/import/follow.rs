@@ -49,7 +49,7 @@ pub use orders::{
 pub use state::{ConnectTo, FollowError};
 pub use verify::SampleTally;
 
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const BEAT_EVERY: Duration = Duration::from_secs(1);
 const MASTERS_EVERY: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(250);
@@ -90,7 +90,7 @@ pub struct FollowOrder {
 
 /// The progress of a live import.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct FollowFigures {
+pub struct FollowStats {
     pub servers: usize,
     /// How many of the servers have not started to send, and how many have a dump that is still loading.
     pub silent: usize,
@@ -122,7 +122,7 @@ pub struct FollowFigures {
 /// If the import is stopped or cannot continue. It can usually be resumed with the same `order`.
 pub fn follow(
     order: &FollowOrder,
-    progress: &mut dyn FnMut(&FollowFigures),
+    progress: &mut dyn FnMut(&FollowStats),
 ) -> Result<(FollowEnd, ImportTally), FollowError> {
     let gone = FollowError::Unreachable;
     let old = (order.connect_old)(&order.host, order.port, ANSWER_WITHIN);
@@ -152,7 +152,7 @@ pub fn follow(
         following.stop();
         match ended {
             Ok(ending) => return Ok((following.end(ending, progress)?, following.tally)),
-            Err(FollowError::Anew(why)) => {
+            Err(FollowError::NeedsFullSync(why)) => {
                 let cleared = following.clear(&why);
                 cleared.map_err(|error| following.record_exit(error))?;
                 is_new = true;
@@ -244,7 +244,7 @@ impl Following<'_> {
     fn begin_note(&mut self) -> Result<bool, FollowError> {
         let source = format!("{}:{}", self.order.host, self.order.port);
         let found = self.ask(|link| {
-            let (note, is_empty) = orders::look_at_cluster(link)?;
+            let (note, is_empty) = orders::inspect_cluster(link)?;
             Ok((note, is_empty, shard_map::read(link)?))
         });
         let (earlier, is_empty, map) = found.map_err(FollowError::Unreachable)?;
@@ -307,7 +307,7 @@ impl Following<'_> {
             places.push((state, cluster, place));
         }
         if !is_new && places.iter().any(|(_, _, place)| place.is_none()) {
-            return Err(FollowError::Anew(
+            return Err(FollowError::NeedsFullSync(
                 "the last import was interrupted before the dump was fully received".into(),
             ));
         }
@@ -371,7 +371,7 @@ impl Following<'_> {
     }
 
     /// Supervises the import until a cut-over has caught up.
-    fn watch(&mut self, progress: &mut dyn FnMut(&FollowFigures)) -> Result<Ending, FollowError> {
+    fn watch(&mut self, progress: &mut dyn FnMut(&FollowStats)) -> Result<Ending, FollowError> {
         let mut pending = None;
         let ended = self.watch_with(&mut pending, progress);
         if let Some(ending) = pending {
@@ -384,25 +384,25 @@ impl Following<'_> {
     fn watch_with(
         &mut self,
         pending: &mut Option<Ending>,
-        progress: &mut dyn FnMut(&FollowFigures),
+        progress: &mut dyn FnMut(&FollowStats),
     ) -> Result<Ending, FollowError> {
         let (mut beaten, mut looked) = (None::<Instant>, Instant::now());
         loop {
-            let mut figures = self.figures();
-            self.note.behind_bytes = figures.behind_bytes;
+            let mut stats = self.stats();
+            self.note.behind_bytes = stats.behind_bytes;
             self.check_running()?;
-            figures.is_ending = pending.is_some();
-            progress(&figures);
+            stats.is_ending = pending.is_some();
+            progress(&stats);
             if let Some(ending) = self.advance_end(pending) {
                 return Ok(ending);
             }
             // A loss is recorded at once: this process may be killed.
-            let is_news = figures.losses != self.note.losses;
-            if is_news || beaten.is_none_or(|at| at.elapsed() >= BEAT_EVERY) {
+            let is_new = stats.losses != self.note.losses;
+            if is_new || beaten.is_none_or(|at| at.elapsed() >= BEAT_EVERY) {
                 beaten = Some(Instant::now());
-                self.note.state = match (figures.loading, figures.trouble) {
+                self.note.state = match (stats.loading, stats.trouble) {
                     (_, Some(trouble)) => trouble,
-                    (0, None) => format!("{} bytes behind", figures.behind_bytes),
+                    (0, None) => format!("{} bytes behind", stats.behind_bytes),
                     _ => "loading the dump of the old server".into(),
                 };
                 self.note.pause_left = pending.as_ref().and_then(|it| it.catch_up.pause_left());
@@ -415,9 +415,9 @@ impl Following<'_> {
             // During a cut-over the masters must stay the same, which it checks itself.
             if looked.elapsed() >= MASTERS_EVERY && pending.is_none() {
                 looked = Instant::now();
-                self.look_at_masters()?;
+                self.refresh_masters()?;
             }
-            sleep(LOOK_EVERY);
+            sleep(POLL_INTERVAL);
         }
     }
 
@@ -477,33 +477,33 @@ impl Following<'_> {
         error
     }
 
-    fn figures(&self) -> FollowFigures {
+    fn stats(&self) -> FollowStats {
         let losses = self.losses();
         let samples = self.samples.lock();
-        let mut figures = FollowFigures {
+        let mut stats = FollowStats {
             losses,
             servers: self.servers.len(),
             samples: samples.unwrap_or_else(PoisonError::into_inner).clone(),
-            ..FollowFigures::default()
+            ..FollowStats::default()
         };
         for server in &self.servers {
             let state = &server.state;
-            figures.silent += usize::from(!state.has_begun.load(Relaxed));
-            figures.loading += usize::from(state.is_loading.load(Relaxed));
+            stats.silent += usize::from(!state.has_begun.load(Relaxed));
+            stats.loading += usize::from(state.is_loading.load(Relaxed));
             let applied = state.applied.load(Relaxed);
-            figures.gone += usize::from(state.is_source_gone());
-            figures.applied += applied;
-            figures.silence = figures.silence.max(state.silence());
-            figures.dump_bytes.0 += state.dump_received.load(Relaxed);
-            figures.dump_bytes.1 += state.dump_bytes.load(Relaxed);
-            figures.behind_bytes += state.received.load(Relaxed).saturating_sub(applied);
-            figures.behind = figures.behind.max(state.behind());
-            figures.trouble = figures.trouble.or_else(|| state.trouble());
+            stats.gone += usize::from(state.is_source_gone());
+            stats.applied += applied;
+            stats.silence = stats.silence.max(state.silence());
+            stats.dump_bytes.0 += state.dump_received.load(Relaxed);
+            stats.dump_bytes.1 += state.dump_bytes.load(Relaxed);
+            stats.behind_bytes += state.received.load(Relaxed).saturating_sub(applied);
+            stats.behind = stats.behind.max(state.behind());
+            stats.trouble = stats.trouble.or_else(|| state.trouble());
             let tally = state.tally();
-            figures.keys += tally.keys;
-            figures.commands += tally.commands;
+            stats.keys += tally.keys;
+            stats.commands += tally.commands;
         }
-        figures
+        stats
     }
 
     /// Writes the heartbeat. Returns the request for a cut-over, if there is one.
@@ -529,7 +529,7 @@ impl Following<'_> {
 
     /// Refreshes the list of masters, because a failover gives a master's slots to another server. Fails if slots were
     /// moved, because a key could then arrive from one master before it is deleted by the other.
-    fn look_at_masters(&mut self) -> Result<(), FollowError> {
+    fn refresh_masters(&mut self) -> Result<(), FollowError> {
         let before = self.masters();
         let mut in_cluster = before.iter().filter(|master| master.is_in_cluster());
         let found = in_cluster.find_map(|master| {

@@ -25,7 +25,7 @@ pub use commands::{CommandFileError, CommandProblem, CommandReader};
 pub use files::{data_files, data_of_server, FilesError};
 pub use follow::{
     cut_over, end_without_source, follow, followed_into, forget_order, order_node, ConnectAt,
-    ConnectTo, CutOverRequest, FollowEnd, FollowError, FollowFigures, FollowOrder, FollowedInto,
+    ConnectTo, CutOverRequest, FollowEnd, FollowError, FollowOrder, FollowStats, FollowedInto,
     NodeOrder, SampleTally,
 };
 pub use link::{Answer, Duplex, LinkError, ServerLink};

@@ -16,7 +16,7 @@ use crate::tally::ImportTally;
 /// When more commands than this await a retry, they are retried before any new ones are sent.
 const AGAIN_MAX: usize = 10_000;
 /// How long to retry commands after transient errors, if none of them succeeds.
-const PATIENCE: Duration = Duration::from_secs(60);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// Sends commands in a pipeline.
@@ -150,10 +150,10 @@ impl PipelinedSender {
             }
             if repeated.len() < before {
                 since = Instant::now();
-            } else if since.elapsed() > PATIENCE {
+            } else if since.elapsed() > RETRY_TIMEOUT {
                 return Err(ImportError::Refused(format!(
                     "the cluster has accepted no commands for {} s: see `ringfort status`",
-                    PATIENCE.as_secs()
+                    RETRY_TIMEOUT.as_secs()
                 )));
             }
             before = repeated.len();

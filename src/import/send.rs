@@ -23,7 +23,7 @@ use crate::tally::ImportTally;
 use crate::walk::{selected, sweeping, FileError, FileItem, FilesReader, FilesView};
 
 /// Progress is reported each time this many items have been sent.
-const TOLD_EVERY: u64 = 4096;
+const PROGRESS_INTERVAL: u64 = 4096;
 /// The maximum size of an argument in a request.
 const ARGUMENT_BYTES_MAX: usize = 512 << 20;
 
@@ -51,7 +51,7 @@ pub enum ImportError {
 
 /// An import in progress.
 pub struct Import {
-    courier: PipelinedSender,
+    sender: PipelinedSender,
     options: ImportOptions,
     database: Option<u64>,
     /// The selected database and the error, if the cluster refused to select it.
@@ -80,7 +80,7 @@ impl Import {
         let mut link = ServerLink::new(stream);
         let was_empty = deadlines::databases(&mut link)?.is_empty();
         let mut import = Self {
-            courier: PipelinedSender::new(link, options.replaces),
+            sender: PipelinedSender::new(link, options.replaces),
             options,
             database: None,
             refused_database: None,
@@ -102,7 +102,7 @@ impl Import {
     /// source deletes it.
     pub(crate) fn of_followed(stream: Box<dyn Duplex>) -> Self {
         Self {
-            courier: PipelinedSender::new(ServerLink::new(stream), true),
+            sender: PipelinedSender::new(ServerLink::new(stream), true),
             options: ImportOptions {
                 replaces: true,
                 ..ImportOptions::default()
@@ -130,33 +130,33 @@ impl Import {
     ) -> Result<(), ImportError> {
         let mut reader = FilesReader::new(files, last_ends);
         let mut evictions = EvictionWatch::default();
-        evictions.poll(self.courier.link())?;
+        evictions.poll(self.sender.link())?;
         let done = match self.send_all(&mut reader, progress) {
             Err(ImportError::File(error)) if error.is_cut_off() && reader.files_left() == 0 => {
                 let remark = format!("{error}. Everything before that point was imported");
-                self.courier.tally().remark(remark);
+                self.sender.tally().remark(remark);
                 Err(None)
             }
             Err(ImportError::Connection(error)) => return Err(error.into()),
             done => done.map_err(Some),
         };
-        self.courier.settle()?;
+        self.sender.settle()?;
         if self.has_commands {
             if done.is_err() {
                 // The input may have ended in the middle of a transaction.
-                self.courier.link().ask(&[b"DISCARD"])?;
+                self.sender.link().ask(&[b"DISCARD"])?;
             }
             // Do this even if a file is corrupt: no key may keep a deferred expiry time.
             self.restore_ttls()?;
         }
-        match evictions.poll(self.courier.link())? {
+        match evictions.poll(self.sender.link())? {
             0 => {}
-            count if self.was_empty => self.courier.tally().evicted = count,
-            count => self.courier.tally().remark(format!(
+            count if self.was_empty => self.sender.tally().evicted = count,
+            count => self.sender.tally().remark(format!(
                 "The cluster evicted at least {count} keys meanwhile, which may include imported ones."
             )),
         }
-        progress(self.courier.seen(), reader.taken());
+        progress(self.sender.seen(), reader.taken());
         match done {
             Err(Some(error)) => Err(error),
             Ok(()) | Err(None) => Ok(()),
@@ -167,7 +167,7 @@ impl Import {
     fn restore_ttls(&mut self) -> Result<(), ImportError> {
         const TRIES_MAX: usize = 30;
         for _ in 0..TRIES_MAX {
-            if deadlines::put_back(self.courier.link())? {
+            if deadlines::put_back(self.sender.link())? {
                 return Ok(());
             }
             std::thread::sleep(std::time::Duration::from_secs(1));
@@ -191,7 +191,7 @@ impl Import {
                     // Each file starts in database 0, whatever the previous one selected, and only after all earlier
                     // keys have been stored.
                     if commands_of.replace(reader.files_left()) != Some(reader.files_left()) {
-                        self.courier.settle()?;
+                        self.sender.settle()?;
                         self.select(0)?;
                     }
                     self.take_command(command)?;
@@ -199,8 +199,8 @@ impl Import {
                 None => {}
             }
             sent += 1;
-            if sent % TOLD_EVERY == 0 {
-                progress(self.courier.seen(), reader.taken());
+            if sent % PROGRESS_INTERVAL == 0 {
+                progress(self.sender.seen(), reader.taken());
             }
         }
         Ok(())
@@ -208,11 +208,11 @@ impl Import {
 
     /// Returns the connection, once everything has been sent.
     pub fn into_link(self) -> ServerLink {
-        self.courier.into_link()
+        self.sender.into_link()
     }
 
     pub fn tally(&self) -> &ImportTally {
-        self.courier.seen()
+        self.sender.seen()
     }
 
     /// Prepares for replaying commands. They modify keys regardless of their contents, so the cluster must be empty
@@ -256,13 +256,13 @@ impl Import {
             }
             RdbItem::Field(..) => Ok(()),
             RdbItem::ModuleData(name) => {
-                self.courier
+                self.sender
                     .tally()
                     .remark(format!("the data of the module '{name}' was left out"));
                 Ok(())
             }
             RdbItem::SlotsComing(first, last) => {
-                self.courier.tally().remark(format!(
+                self.sender.tally().remark(format!(
                     "slots from {first} to {last} were migrating to the server when it wrote the file; some of their keys may be missing"
                 ));
                 Ok(())
@@ -272,14 +272,14 @@ impl Import {
 
     fn take_key(&mut self, key: &RdbKey<'_>) -> Result<(), ImportError> {
         if !self.is_wanted(key.database) || !key.key.starts_with(&self.options.prefix) {
-            self.courier.tally().left_out += 1;
+            self.sender.tally().left_out += 1;
             return Ok(());
         }
         let mut deadline_ms = key.deadline_ms;
         match (&self.shift, deadline_ms) {
             (Some(shift), Some(ms)) => deadline_ms = Some(shift.apply(ms)),
             (None, Some(ms)) if ms <= now_ms() => {
-                self.courier.tally().expired += 1;
+                self.sender.tally().expired += 1;
                 return Ok(());
             }
             _ => {}
@@ -287,7 +287,7 @@ impl Import {
         let (bytes, goes_on) = match &key.value {
             RdbValue::Whole { bytes, goes_on } => (*bytes, *goes_on),
             RdbValue::Empty => {
-                self.courier.tally().empty += 1;
+                self.sender.tally().empty += 1;
                 return Ok(());
             }
             RdbValue::TooLong => {
@@ -308,13 +308,13 @@ impl Import {
         if let Some(string) = string_in(bytes).filter(|_| is_plain) {
             let replaces = self.options.replaces;
             if key.item_flags != 0 && self.keeps_flags()? {
-                return self.courier.send(SentAs::Key, |out| {
+                return self.sender.send(SentAs::Key, |out| {
                     put_item(out, key, &string, deadline_ms, replaces);
                 });
             }
             return match deadline_ms {
-                None => self.courier.set(key.key, &string),
-                Some(_) => self.courier.send(SentAs::Key, |out| {
+                None => self.sender.set(key.key, &string),
+                Some(_) => self.sender.send(SentAs::Key, |out| {
                     put_set(out, key.key, &string, deadline_ms, replaces);
                 }),
             };
@@ -324,7 +324,7 @@ impl Import {
         }
         if !goes_on {
             let replaces = self.options.replaces;
-            return self.courier.send(SentAs::Key, |out| {
+            return self.sender.send(SentAs::Key, |out| {
                 restore(out, key, bytes, deadline_ms, replaces)
             });
         }
@@ -336,13 +336,13 @@ impl Import {
         if let Some(keeps) = self.keeps_flags {
             return Ok(keeps);
         }
-        self.courier.settle()?;
+        self.sender.settle()?;
         // Without arguments, the command does nothing on a server that knows it.
-        let answer = self.courier.link().ask(&[b"RF.KEEP"])?;
+        let answer = self.sender.link().ask(&[b"RF.KEEP"])?;
         let keeps = !matches!(answer, Answer::Error(error) if error.starts_with("ERR unknown"));
         if !keeps {
             let remark = "memcached client flags were left out: the cluster does not support them";
-            self.courier.tally().remark(remark.into());
+            self.sender.tally().remark(remark.into());
         }
         self.keeps_flags = Some(keeps);
         Ok(keeps)
@@ -361,17 +361,17 @@ impl Import {
         bytes: &[u8],
         deadline_ms: Option<i64>,
     ) -> Result<(), ImportError> {
-        self.courier.settle()?;
-        let before = self.courier.seen().keys;
+        self.sender.settle()?;
+        let before = self.sender.seen().keys;
         let replaces = self.options.replaces;
         // Set the expiry last, or the key might expire between two parts.
-        self.courier
+        self.sender
             .send(SentAs::Key, |out| restore(out, key, bytes, None, replaces))?;
-        self.courier.settle()?;
+        self.sender.settle()?;
         self.open = Some(OpenKey {
             key: key.key.to_vec(),
             deadline_ms,
-            is_taken: self.courier.seen().keys > before,
+            is_taken: self.sender.seen().keys > before,
         });
         Ok(())
     }
@@ -396,42 +396,42 @@ impl Import {
             return self.refuse("a part of the value is damaged", &open.key);
         };
         for command in commands {
-            self.courier
+            self.sender
                 .send(SentAs::Part, |out| out.extend_from_slice(&command))?;
             // Wait for each command, because a retried one would be applied after later ones.
             if parts::is_ordered(bytes) {
-                self.courier.settle()?;
+                self.sender.settle()?;
             }
         }
-        self.courier.settle()?;
+        self.sender.settle()?;
         if let (false, Some(ms)) = (*goes_on, open.deadline_ms) {
-            self.courier.send(SentAs::Part, |out| {
+            self.sender.send(SentAs::Part, |out| {
                 put_command(out, &[b"PEXPIREAT", &open.key, ms.to_string().as_bytes()]);
             })?;
-            self.courier.settle()?;
+            self.sender.settle()?;
         }
         self.open = goes_on.then_some(open);
         Ok(())
     }
 
     fn take_library(&mut self, code: &[u8]) -> Result<(), ImportError> {
-        self.courier.settle()?;
+        self.sender.settle()?;
         let answer = match self.options.replaces {
             true => self
-                .courier
+                .sender
                 .link()
                 .ask(&[b"FUNCTION", b"LOAD", b"REPLACE", code]),
-            false => self.courier.link().ask(&[b"FUNCTION", b"LOAD", code]),
+            false => self.sender.link().ask(&[b"FUNCTION", b"LOAD", code]),
         };
         match answer? {
             Answer::Error(error) if error.ends_with("already exists") => {
-                self.courier.tally().existing_libraries += 1;
+                self.sender.tally().existing_libraries += 1;
             }
             Answer::Error(error) => {
                 let name = code.split(|byte| *byte == b'\n').next().unwrap_or_default();
-                self.courier.tally().refuse(&error, name, 1);
+                self.sender.tally().refuse(&error, name, 1);
             }
-            _ => self.courier.tally().libraries += 1,
+            _ => self.sender.tally().libraries += 1,
         }
         Ok(())
     }
@@ -453,7 +453,7 @@ impl Import {
             };
         }
         if !self.is_wanted(self.database.unwrap_or(0)) {
-            self.courier.tally().left_out += 1;
+            self.sender.tally().left_out += 1;
             return Ok(());
         }
         match in_our_words(command) {
@@ -461,12 +461,12 @@ impl Import {
             Wording::Nothing => return Ok(()),
             Wording::Other(words) => {
                 let write = |out: &mut Vec<u8>| put_command(out, &words);
-                return self.courier.send(SentAs::Command, write);
+                return self.sender.send(SentAs::Command, write);
             }
         }
         let shifted = self.shift.as_ref().and_then(|shift| shift.command(command));
         let bytes = shifted.as_deref().unwrap_or(command.bytes());
-        self.courier
+        self.sender
             .send(SentAs::Command, |out| out.extend_from_slice(bytes))
     }
 
@@ -477,7 +477,7 @@ impl Import {
     }
 
     fn refuse(&mut self, reason: &str, key: &[u8]) -> Result<(), ImportError> {
-        self.courier.tally().refuse(reason, key, 1);
+        self.sender.tally().refuse(reason, key, 1);
         Ok(())
     }
 
@@ -486,9 +486,9 @@ impl Import {
         if self.database == Some(database) {
             return Ok(());
         }
-        self.courier.settle()?;
+        self.sender.settle()?;
         let answer = self
-            .courier
+            .sender
             .link()
             .ask(&[b"SELECT", database.to_string().as_bytes()])?;
         self.refused_database = match answer {
@@ -501,7 +501,7 @@ impl Import {
 
     /// Waits for all replies.
     pub(crate) fn settle(&mut self) -> Result<(), ImportError> {
-        self.courier.settle()
+        self.sender.settle()
     }
 }
 

@@ -209,7 +209,7 @@ pub fn sweeping<R: std::io::Read>(command: &CommandReader<R>) -> Option<&'static
 /// If a file is corrupt, has an unknown format or cannot be read. Only the last file may be truncated, and only within
 /// its commands.
 pub fn check(files: &[PathBuf], progress: &mut dyn FnMut(u64)) -> Result<FilesView, FileError> {
-    const TOLD_EVERY: u64 = 1 << 16;
+    const PROGRESS_INTERVAL: u64 = 1 << 16;
     let mut view = FilesView::default();
     let mut reader = FilesReader::new(files.to_vec(), None);
     let (mut sound_until, mut in_transaction, mut seen) = (0, false, 0u64);
@@ -252,7 +252,7 @@ pub fn check(files: &[PathBuf], progress: &mut dyn FnMut(u64)) -> Result<FilesVi
             _ => {}
         }
         seen += 1;
-        if seen % TOLD_EVERY == 0 {
+        if seen % PROGRESS_INTERVAL == 0 {
             progress(reader.taken());
         }
     }

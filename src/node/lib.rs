@@ -59,7 +59,7 @@ pub use membership::shard_numbers::META_NUMBER;
 pub use membership::topology::{described_node, peers_of, removal};
 pub use multikey::slots::{SlotCounts, SlotQuery, SlotWalk};
 pub use os::background::STACK_BYTES;
-pub use os::clock::{look_at_wall_clock, monotonic_clock, steady_clock, wall_clock, wall_clock_us};
+pub use os::clock::{measure_wall_clock, monotonic_clock, steady_clock, wall_clock, wall_clock_us};
 pub use os::process::stop_the_process;
 pub use recovery::StartError;
 pub use reply::io::{Forwarded, PendingIo, ReplyBuffers, Slice};
@@ -82,7 +82,7 @@ pub use ringfort_api as api;
 pub use ringfort_commands::items;
 pub use ringfort_commands::transactions::{Queue, WatchedKeys};
 pub use ringfort_commands::{
-    login_in, registry, Acknowledged, ClusterClientCall, MigrateOrder, MirrorOrder, Pending,
+    login_in, registry, Acknowledged, ClusterClientCall, MigrateOrder, Pending, PsyncRequest,
     Session, Shutdown,
 };
 pub use ringfort_store::rdb::for_older_redis;

@@ -99,7 +99,7 @@ impl std::ops::Index<usize> for Args<'_> {
 }
 
 /// A buffer larger than this grows in steps of this size instead of doubling.
-const LONG_BYTES: usize = 1 << 20;
+const LARGE_BYTES: usize = 1 << 20;
 /// The capacity reserved when the first argument is added.
 const FIRST_BYTES: usize = 128;
 const FIRST_ARGS: usize = 12;
@@ -176,9 +176,9 @@ impl OwnedArgs {
     pub fn extend<A: AsRef<[u8]>>(&mut self, args: impl IntoIterator<Item = A>) {
         for arg in args {
             let arg = arg.as_ref();
-            if self.buf.len() > LONG_BYTES && self.buf.capacity() - self.buf.len() < arg.len() {
+            if self.buf.len() > LARGE_BYTES && self.buf.capacity() - self.buf.len() < arg.len() {
                 // Do not double a large buffer just to append a few words.
-                self.buf.reserve_exact(arg.len() + LONG_BYTES);
+                self.buf.reserve_exact(arg.len() + LARGE_BYTES);
             }
             self.extend_with(|buf| buf.extend_from_slice(arg));
         }

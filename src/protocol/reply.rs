@@ -26,7 +26,7 @@ pub struct Reply<'a> {
 }
 
 /// `expect_bytes` always accepts a string up to this size.
-const LONG_BYTES: usize = 1 << 20;
+const LARGE_BYTES: usize = 1 << 20;
 /// Writing one element takes as long as copying this many bytes.
 const BYTES_LIKE_AN_ELEMENT: usize = 64;
 /// A random lookup or random pick misses the cache, which takes as long as writing this many contiguous elements.
@@ -105,7 +105,7 @@ impl<'a> Reply<'a> {
     /// If its cost exceeds the limit.
     #[inline]
     pub fn expect_bytes(&self, bytes: usize) -> Result<(), TooLong> {
-        match bytes <= LONG_BYTES {
+        match bytes <= LARGE_BYTES {
             true => Ok(()),
             false => self.expect(bytes / BYTES_LIKE_AN_ELEMENT),
         }

@@ -12,7 +12,7 @@ use ringfort_backup::{
 };
 use ringfort_cluster::ShardId;
 use ringfort_commands::report::RINGFORT_VERSION;
-use ringfort_commands::MirrorTraits;
+use ringfort_commands::ReplconfOptions;
 use ringfort_node::changefeed::psync::RdbFile;
 use ringfort_store::rdb::RdbWriter;
 
@@ -33,7 +33,7 @@ pub struct FullCopy {
 /// Copies all keys and functions. Fails when `stop` is set.
 pub fn make(
     nodes: &ClusterNodes,
-    traits: &MirrorTraits,
+    traits: &ReplconfOptions,
     stop: &AtomicBool,
 ) -> Result<FullCopy, BackupError> {
     let _alone = COPY_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
@@ -41,23 +41,26 @@ pub fn make(
     let place = place.map_err(BackupError::Output)?;
     let store = TemporaryStore(DirectoryStore::new(place.path().to_path_buf()));
     back_up(nodes, &store, &BackupOptions::default(), stop, &mut |_| ())?;
-    let mut moment = restore(&store, RestorePoint::Backup, None)?;
+    let mut point_in_time = restore(&store, RestorePoint::Backup, None)?;
     if !traits.takes_data_alone {
-        moment = moment.unsettled();
+        point_in_time = point_in_time.unsettled();
     }
-    let functions = moment.functions()?;
+    let functions = point_in_time.functions()?;
     let (file, out) = scratch_file()?;
     let writer = writer(out, traits)?;
-    moment.write_into(writer, &functions)?;
+    point_in_time.write_into(writer, &functions)?;
     Ok(FullCopy {
         copy: finished(file)?,
-        reached: moment.reached().clone(),
+        reached: point_in_time.reached().clone(),
         functions,
     })
 }
 
 /// A copy with functions only, or an empty one.
-pub fn without_keys(traits: &MirrorTraits, functions: &[Vec<u8>]) -> Result<RdbFile, BackupError> {
+pub fn without_keys(
+    traits: &ReplconfOptions,
+    functions: &[Vec<u8>],
+) -> Result<RdbFile, BackupError> {
     let (file, out) = scratch_file()?;
     let mut writer = writer(out, traits)?;
     let wanted = functions.iter().filter(|_| !traits.leaves_functions);
@@ -75,7 +78,7 @@ fn scratch_file() -> Result<(File, BufWriter<File>), BackupError> {
     Ok((file, BufWriter::with_capacity(BUFFER_BYTES, out)))
 }
 
-fn writer<W: Write>(out: W, traits: &MirrorTraits) -> Result<RdbWriter<W>, BackupError> {
+fn writer<W: Write>(out: W, traits: &ReplconfOptions) -> Result<RdbWriter<W>, BackupError> {
     let writer = match traits.is_old() {
         true => RdbWriter::for_older(out, RINGFORT_VERSION),
         false => RdbWriter::new(out, RINGFORT_VERSION),

@@ -11,7 +11,7 @@ mod stream;
 use std::sync::Arc;
 
 use ringfort_backup::{BackupError, ClusterNodes, FeedTransport};
-use ringfort_commands::MirrorTraits;
+use ringfort_commands::ReplconfOptions;
 use ringfort_node::changefeed::psync::ReplicationStream;
 use ringfort_node::Shared;
 
@@ -36,7 +36,7 @@ impl From<String> for StreamError {
 pub fn start(
     node: &Arc<Shared>,
     transport: FeedTransport,
-    traits: MirrorTraits,
+    traits: ReplconfOptions,
     stream: Arc<ReplicationStream>,
 ) -> std::io::Result<()> {
     let nodes = ClusterNodes::new(node.clone(), transport, None);

@@ -3,7 +3,7 @@
 
 use ringfort_commands::{registry, CommandFamily};
 use ringfort_protocol::{Args, Parsed, ParserLimits, Proto, Reply, RequestParser};
-use ringfort_store::rdb::for_older_mirror;
+use ringfort_store::rdb::for_older_replica;
 
 /// The node generated these commands, so no limit applies.
 const NO_LIMITS: ParserLimits = ParserLimits {
@@ -30,7 +30,7 @@ pub fn downgrade(commands: &[u8]) -> (Vec<u8>, u32) {
             continue;
         }
         let mut words: Vec<&[u8]> = args.from(0).collect();
-        let payload = (name == b"RESTORE").then(|| for_older_mirror(args.at(3)));
+        let payload = (name == b"RESTORE").then(|| for_older_replica(args.at(3)));
         match &payload {
             Some(Some(payload)) => words[3] = payload,
             // The value cannot be converted, but it still replaces the old one.
@@ -99,7 +99,7 @@ mod tests {
             &[b"VADD", b"v", b"VALUES", b"1", b"1", b"e"],
         ]);
         let (out, count) = downgrade(&commands);
-        let plain = for_older_mirror(&plain).unwrap();
+        let plain = for_older_replica(&plain).unwrap();
         let mut restore = restore;
         restore[3] = &plain;
         let expected = encoded(&[&[b"SET", b"k", b"HPEXPIREAT"], &restore]);

@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 use ringfort_backup::ClusterNodes;
 use ringfort_cluster::heal::is_first_after_restart;
 use ringfort_cluster::{Epoch, ShardId};
-use ringfort_commands::MirrorTraits;
+use ringfort_commands::ReplconfOptions;
 use ringfort_node::changefeed::feed::FedEntry;
 use ringfort_node::changefeed::psync::{RdbFile, ReplicationStream};
 use ringfort_node::changefeed::split_record::SplitRecord;
 use ringfort_node::scripting::functions::codes_in;
-use ringfort_node::shard::echoes::{writes_in, EchoedWrite};
+use ringfort_node::shard::propagation::{writes_in, PropagatedWrite};
 use ringfort_node::steady_clock;
 
 use super::copy::{make, without_keys, FullCopy};
@@ -29,7 +29,7 @@ const SOURCE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 pub fn run(
     nodes: &ClusterNodes,
-    traits: &MirrorTraits,
+    traits: &ReplconfOptions,
     stream: &ReplicationStream,
 ) -> Result<(), StreamError> {
     let known = codes_in(&nodes.node.topology.current());
@@ -62,7 +62,7 @@ pub fn run(
 
 struct StreamWriter<'a> {
     nodes: &'a ClusterNodes,
-    traits: &'a MirrorTraits,
+    traits: &'a ReplconfOptions,
     stream: &'a ReplicationStream,
     /// Each shard's last entry in the stream.
     reached: BTreeMap<ShardId, u64>,
@@ -188,7 +188,7 @@ impl StreamWriter<'_> {
                 false => self.put_write(&write),
                 true => {
                     let (bytes, commands) = downgrade(write.bytes);
-                    self.put_write(&EchoedWrite {
+                    self.put_write(&PropagatedWrite {
                         commands,
                         bytes: &bytes,
                         ..write
@@ -200,7 +200,7 @@ impl StreamWriter<'_> {
     }
 
     /// Several commands of one write are wrapped in MULTI and EXEC.
-    fn put_write(&mut self, write: &EchoedWrite<'_>) {
+    fn put_write(&mut self, write: &PropagatedWrite<'_>) {
         if write.commands == 0 {
             return;
         }

@@ -64,14 +64,14 @@ impl Sink {
             } => {
                 let access = with_access.then(|| entry.access());
                 copied.keys += u64::from(is_counted(database, entry.key()));
-                let long = entry.boxed_mut().and_then(Value::copy_of_long);
+                let large = entry.boxed_mut().and_then(Value::copy_of_large);
                 let (key, marks) = (entry.key(), entry.marks());
-                match long {
+                match large {
                     None => copied.add_record(|piece| {
                         put_access(access, piece);
                         encode(database, key, marks, entry.value(), piece);
                     }),
-                    Some(value) => copied.long.push(CapturedLongValue {
+                    Some(value) => copied.large.push(CapturedLargeValue {
                         database,
                         key: key.into(),
                         marks,
@@ -97,7 +97,7 @@ impl Sink {
 }
 
 /// Cloning a large value takes about as long as encoding a record of this many bytes.
-const LONG_AS_BYTES: usize = 64 << 10;
+const LARGE_AS_BYTES: usize = 64 << 10;
 
 /// A new piece is started after this many bytes of records, because growing a buffer copies it.
 const PIECE_BYTES: usize = 256 << 10;
@@ -112,19 +112,19 @@ pub struct Copied {
     /// Whole records, in pieces.
     pub pieces: VecDeque<Vec<u8>>,
     /// The keys whose records are not encoded yet.
-    pub long: Vec<CapturedLongValue>,
+    pub large: Vec<CapturedLargeValue>,
     pub keys: u64,
 }
 
 impl Copied {
     pub fn is_empty(&self) -> bool {
-        self.pieces.is_empty() && self.long.is_empty()
+        self.pieces.is_empty() && self.large.is_empty()
     }
 
     /// Concatenates all records, and encodes those of the large values too.
     pub fn into_records(self) -> Vec<u8> {
         let mut records = Vec::from(self.pieces).concat();
-        for record in self.long {
+        for record in self.large {
             record.encode_into(&mut records);
         }
         records
@@ -132,7 +132,7 @@ impl Copied {
 
     /// The cost of copying all this, expressed in bytes of records.
     pub(crate) fn work_bytes(&self) -> usize {
-        self.pieces.iter().map(Vec::len).sum::<usize>() + self.long.len() * LONG_AS_BYTES
+        self.pieces.iter().map(Vec::len).sum::<usize>() + self.large.len() * LARGE_AS_BYTES
     }
 
     /// The first piece grows on demand, unless its records are large enough to be likely to fill it.
@@ -153,7 +153,7 @@ impl Copied {
 }
 
 /// A key with a large value, as it was when the capture copied it.
-pub struct CapturedLongValue {
+pub struct CapturedLargeValue {
     database: u16,
     key: Box<[u8]>,
     marks: KeyMarks,
@@ -162,7 +162,7 @@ pub struct CapturedLongValue {
     encode: Encode,
 }
 
-impl CapturedLongValue {
+impl CapturedLargeValue {
     /// Encodes its record. May be called on any thread.
     pub fn encode(self) -> Vec<u8> {
         let mut bytes = Vec::new();
@@ -241,7 +241,7 @@ impl KeyspaceCapture {
     pub fn take_copied(&mut self, out: &mut Copied) {
         if let Sink::Records { copied, .. } = &mut self.sink {
             out.pieces.append(&mut copied.pieces);
-            out.long.append(&mut copied.long);
+            out.large.append(&mut copied.large);
             out.keys += std::mem::take(&mut copied.keys);
         }
     }

@@ -7,11 +7,11 @@ use super::{Array, Bloom, Hash, List, Set, SetView, Stream, Timestamp, VectorSet
 
 /// A value with more allocations than this is traversed on another thread, because that takes a good part of a
 /// millisecond.
-const LONG_ALLOCATIONS: usize = 16 * 1024;
+const LARGE_ALLOCATIONS: usize = 16 * 1024;
 /// The same limit for lists, whose nodes are 8 KiB each.
-const LONG_LIST_NODES: usize = 128;
+const LARGE_LIST_NODES: usize = 128;
 /// For types whose cost follows their bytes, not their elements.
-const LONG_BYTES: usize = 1 << 20;
+const LARGE_BYTES: usize = 1 << 20;
 
 /// A container type that a key can hold. Its serialization is declared in [`super::rdb`].
 pub trait Container: Default + Clone {
@@ -49,9 +49,9 @@ pub trait Container: Default + Clone {
         Self::MAY_BE_EMPTY || !self.is_empty()
     }
 
-    /// See [`Value::is_long`].
-    fn is_long(&self) -> bool {
-        self.allocations() > LONG_ALLOCATIONS
+    /// See [`Value::is_large`].
+    fn is_large(&self) -> bool {
+        self.allocations() > LARGE_ALLOCATIONS
     }
 
     /// Prefetches the memory that is `step` pointers away from the container, on the path to where commands start. The
@@ -151,8 +151,8 @@ impl Container for Array {
         Array::allocations(self)
     }
 
-    fn is_long(&self) -> bool {
-        self.len() > LONG_ALLOCATIONS || self.heap_bytes() > LONG_BYTES
+    fn is_large(&self) -> bool {
+        self.len() > LARGE_ALLOCATIONS || self.heap_bytes() > LARGE_BYTES
     }
 }
 
@@ -165,8 +165,8 @@ impl Container for List {
         self.node_count()
     }
 
-    fn is_long(&self) -> bool {
-        self.node_count() > LONG_LIST_NODES
+    fn is_large(&self) -> bool {
+        self.node_count() > LARGE_LIST_NODES
     }
 
     #[inline]
@@ -186,8 +186,8 @@ impl Container for Bloom {
         self.heap_bytes().div_ceil(1024)
     }
 
-    fn is_long(&self) -> bool {
-        self.heap_bytes() > LONG_BYTES
+    fn is_large(&self) -> bool {
+        self.heap_bytes() > LARGE_BYTES
     }
 }
 
@@ -201,8 +201,8 @@ impl Container for Json {
         Json::allocations(self)
     }
 
-    fn is_long(&self) -> bool {
-        self.heap_bytes() > LONG_BYTES
+    fn is_large(&self) -> bool {
+        self.heap_bytes() > LARGE_BYTES
     }
 }
 
@@ -273,8 +273,8 @@ impl Container for VectorSet {
         VectorSet::allocations(self)
     }
 
-    fn is_long(&self) -> bool {
-        self.heap_bytes() > LONG_BYTES
+    fn is_large(&self) -> bool {
+        self.heap_bytes() > LARGE_BYTES
     }
 }
 

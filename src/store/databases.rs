@@ -107,7 +107,7 @@ impl Databases {
     pub fn count_lookups_of(&self, copies: &mut Databases) {
         for (copy, original) in copies.keyspaces.iter_mut().zip(&self.keyspaces) {
             let (hits, misses, _) = copy.take_counts();
-            (0..hits + misses).for_each(|number| original.count_look(number < hits));
+            (0..hits + misses).for_each(|number| original.count_lookup(number < hits));
         }
     }
 
@@ -243,18 +243,18 @@ impl Databases {
 
     /// Whether changes are being collected for external replicas.
     #[inline]
-    pub fn is_echoed(&self) -> bool {
-        self.event_filter.echoes
+    pub fn is_propagating(&self) -> bool {
+        self.event_filter.propagation
     }
 
     /// Takes the changes and events recorded since the last call, for one database or for all.
-    pub fn take_news(&mut self, database: Option<u16>) -> KeyEvents {
-        let mut news = KeyEvents::default();
+    pub fn take_key_events(&mut self, database: Option<u16>) -> KeyEvents {
+        let mut key_events = KeyEvents::default();
         let numbered = (0u16..).zip(&mut self.keyspaces);
         for (number, keyspace) in numbered.filter(|(at, _)| database.is_none_or(|of| of == *at)) {
-            keyspace.take_news(number, &mut news);
+            keyspace.take_key_events(number, &mut key_events);
         }
-        news
+        key_events
     }
 
     /// Takes the keys whose reads have missed since the last call, with their databases.
@@ -321,8 +321,8 @@ impl Databases {
 
     /// The databases and the internal keyspaces.
     fn all_mut(&mut self) -> impl Iterator<Item = &mut Keyspace> {
-        let beside = [&mut *self.shares, &mut *self.codes, &mut *self.wall];
-        self.keyspaces.iter_mut().chain(beside)
+        let internal = [&mut *self.shares, &mut *self.codes, &mut *self.wall];
+        self.keyspaces.iter_mut().chain(internal)
     }
 
     fn all_numbered(&mut self) -> impl Iterator<Item = (u16, &mut Keyspace)> {
@@ -347,8 +347,8 @@ impl Databases {
 
     /// Bytes of all keys, values and tables.
     pub fn bytes(&self) -> usize {
-        let beside = [&*self.shares, &*self.codes, &*self.wall];
-        let all = self.in_use().iter().chain(beside);
+        let internal = [&*self.shares, &*self.codes, &*self.wall];
+        let all = self.in_use().iter().chain(internal);
         all.map(Keyspace::bytes).sum()
     }
 
@@ -425,12 +425,12 @@ impl Databases {
         let mut sum = Digest::of_limits(&self.limits);
         let mut summing = Summing::default();
         let numbered = (0u16..).zip(&self.keyspaces);
-        let beside = [
+        let internal = [
             (SHARES, &*self.shares),
             (CODES, &*self.codes),
             (WALL, &*self.wall),
         ];
-        for (number, keyspace) in numbered.chain(beside) {
+        for (number, keyspace) in numbered.chain(internal) {
             keyspace.for_each_marked(Timestamp(0), |key, value, marks| {
                 summing.add(number, key, marks, value);
             });

@@ -110,7 +110,7 @@ impl Value {
     pub(super) fn defrag(&mut self, mover: &mut Mover<'_>) {
         of_container!(Value, self, container => container.defrag(mover),
             Value::Str(bytes) => mover.vec(bytes),
-            Value::Brought(bytes) => mover.boxed(bytes),
+            Value::ZeroCopy(bytes) => mover.boxed(bytes),
             Value::Compressed(string) => string.defrag(mover),
             Value::Shared(shared) => {
                 if let Some(value) = mover.arc(shared) {

@@ -6,7 +6,6 @@
 
 mod ahead;
 mod compression;
-mod echoes;
 mod edit;
 mod edit_str;
 mod eviction;
@@ -17,6 +16,7 @@ mod items;
 mod key_events;
 mod names;
 mod over;
+mod propagation;
 mod sorting;
 mod traces;
 mod versions;
@@ -39,7 +39,6 @@ use crate::shared_lookups::{known_hash, KnownHash};
 use crate::zero_copy;
 
 pub use ahead::BegunLookup;
-pub use echoes::{Echoes, TouchedKeys};
 pub use edit::Edit;
 pub use eviction::{AccessReport, EvictionCandidate};
 pub use held::{DetachedValue, StringForm};
@@ -47,6 +46,7 @@ pub use items::Item;
 pub use key_events::{EventFilter, KeyEvents, KeyspaceEvent};
 pub use names::NamesStep;
 pub use over::PlacedKey;
+pub use propagation::{PropagatedCommands, TouchedKeys};
 pub use versions::{KeyHistory, KeyState};
 
 /// What a write does to the expiry time of the key that it replaces.
@@ -60,7 +60,7 @@ pub enum Deadline {
 }
 
 /// The metadata that a write stores with the value: the expiry time and the memcached flags.
-type Beside = (Deadline, u64);
+type WriteMetadata = (Deadline, u64);
 
 // Several threads read a keyspace at once. No `unsafe impl` covers it, so a field with a `Cell` fails
 // here.
@@ -158,21 +158,21 @@ impl Keyspace {
     /// The value of `key`; counts a hit or miss and marks the key as used.
     #[inline]
     pub fn get(&self, key: &[u8], now: Timestamp) -> Option<ValueRef<'_>> {
-        self.look(key, now).map(|entry| entry.value())
+        self.lookup_entry(key, now).map(|entry| entry.value())
     }
 
     /// Finds the entry for [`Keyspace::get`]. A reference is returned in a register, whereas a value returned through
     /// memory would stall the reader on the stores of its parts.
-    fn look(&self, key: &[u8], now: Timestamp) -> Option<&KeyEntry> {
+    fn lookup_entry(&self, key: &[u8], now: Timestamp) -> Option<&KeyEntry> {
         let found = self.find_live(key, now);
-        self.count_look_at(key, found.is_some());
+        self.count_key_lookup(key, found.is_some());
         if let Some(entry) = found {
             self.note_read(entry, now);
         }
         found
     }
 
-    /// The value of `key`, without counting a hit or recording an access (DEBUG, writes); see [`Keyspace::count_look`].
+    /// The value of `key`, without counting a hit or recording an access (DEBUG, writes); see [`Keyspace::count_lookup`].
     #[inline]
     pub fn peek(&self, key: &[u8], now: Timestamp) -> Option<ValueRef<'_>> {
         self.find_live(key, now).map(|entry| entry.value())
@@ -192,7 +192,7 @@ impl Keyspace {
     /// [`Keyspace::get`] for commands that work on strings.
     #[inline(always)]
     pub fn get_str(&self, key: &[u8], now: Timestamp) -> Result<Option<StrRef<'_>>, WrongType> {
-        let entry = self.look(key, now);
+        let entry = self.lookup_entry(key, now);
         entry.map(|it| it.string().ok_or(WrongType)).transpose()
     }
 
@@ -209,7 +209,7 @@ impl Keyspace {
         key: &[u8],
         now: Timestamp,
     ) -> Result<Option<&T>, WrongType> {
-        self.look(key, now).map(container_in).transpose()
+        self.lookup_entry(key, now).map(container_in).transpose()
     }
 
     /// Like [`Keyspace::get_as`], without counting a hit or recording an access.
@@ -320,21 +320,21 @@ impl Keyspace {
     }
 
     #[inline(always)]
-    fn set_string(&mut self, key: &[u8], bytes: &[u8], beside: Beside, now: Timestamp) {
+    fn set_string(&mut self, key: &[u8], bytes: &[u8], metadata: WriteMetadata, now: Timestamp) {
         // One call per kind of content, so that the inlined SET path is specialized for each.
         match canonical_int(bytes) {
-            Some(value) => self.put(key, KeyEntryContent::Int(value), beside, now),
+            Some(value) => self.put(key, KeyEntryContent::Int(value), metadata, now),
             None if bytes.len() <= INLINE_MAX => {
                 self.put(
                     key,
                     KeyEntryContent::Bytes { bytes, raw: false },
-                    beside,
+                    metadata,
                     now,
                 );
             }
             None => {
                 let value = Box::new(zero_copy::string(bytes));
-                self.put_other(key, KeyEntryContent::Boxed(value), beside, now);
+                self.put_other(key, KeyEntryContent::Boxed(value), metadata, now);
             }
         }
     }
@@ -480,12 +480,12 @@ impl Keyspace {
     pub fn hash(&self, key: &[u8]) -> u64 {
         match self.expected.of(key) {
             Some(hash) => hash,
-            None => self.hash_anew(key),
+            None => self.compute_hash(key),
         }
     }
 
     #[inline(never)]
-    fn hash_anew(&self, key: &[u8]) -> u64 {
+    fn compute_hash(&self, key: &[u8]) -> u64 {
         known_hash(self, key).unwrap_or_else(|| hash_key(self.seed, key))
     }
 
@@ -548,10 +548,16 @@ impl Keyspace {
     }
 
     #[inline(always)]
-    fn put(&mut self, key: &[u8], content: KeyEntryContent<'_>, beside: Beside, now: Timestamp) {
+    fn put(
+        &mut self,
+        key: &[u8],
+        content: KeyEntryContent<'_>,
+        metadata: WriteMetadata,
+        now: Timestamp,
+    ) {
         let hash = self.hash(key);
         let found = self.prepare(hash, key, now);
-        self.put_found(found, hash, key, content, beside, now);
+        self.put_found(found, hash, key, content, metadata, now);
     }
 
     /// A non-inlined [`Keyspace::put`].
@@ -559,10 +565,10 @@ impl Keyspace {
         &mut self,
         key: &[u8],
         content: KeyEntryContent<'_>,
-        beside: Beside,
+        metadata: WriteMetadata,
         now: Timestamp,
     ) {
-        self.put(key, content, beside, now);
+        self.put(key, content, metadata, now);
     }
 
     /// Like [`Keyspace::put`], with the result of a preceding [`Keyspace::prepare`] as `found`.
@@ -573,7 +579,7 @@ impl Keyspace {
         hash: u64,
         key: &[u8],
         content: KeyEntryContent<'_>,
-        (deadline, item_flags): Beside,
+        (deadline, item_flags): WriteMetadata,
         now: Timestamp,
     ) {
         let deadline = match (deadline, found) {

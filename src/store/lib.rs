@@ -56,7 +56,7 @@ pub use bloom::{
     Bloom, BloomBits, BloomFull, BloomHashing, BloomLayer, BloomScaling, BLOOM_BYTES_MAX,
     BLOOM_LAYERS_MAX,
 };
-pub use capture::{CapturedLongValue, Copied, Encode};
+pub use capture::{CapturedLargeValue, Copied, Encode};
 pub use compressed::{compress, is_worth_trying, Compressed, CompressedRef, CompressedTotals};
 pub use container::Container;
 pub use databases::{Databases, KeyScope};
@@ -69,9 +69,9 @@ pub use ghost::GhostCounts;
 pub use hash::Hash;
 pub use intset::{IntSet, IntSetError};
 pub use keyspace::{
-    AccessReport, BegunLookup, Deadline, DetachedValue, Echoes, Edit, EventFilter,
-    EvictionCandidate, Item, KeyEvents, KeyHistory, KeyState, Keyspace, KeyspaceEvent, NamesStep,
-    PlacedKey, StringForm, TouchedKeys,
+    AccessReport, BegunLookup, Deadline, DetachedValue, Edit, EventFilter, EvictionCandidate, Item,
+    KeyEvents, KeyHistory, KeyState, Keyspace, KeyspaceEvent, NamesStep, PlacedKey,
+    PropagatedCommands, StringForm, TouchedKeys,
 };
 pub use limits::{Limits, LIMITS_ALWAYS_HELD};
 pub use list::List;
@@ -80,7 +80,7 @@ pub use prefetch::prefetch;
 pub use reach::{reach_values, REACHED_TOGETHER};
 pub use sessions::{Sessions, WriteId, WriteOutcome, WriteRun, SESSIONS_KEY};
 pub use set::{BadSetListpack, Set, SetMembers, SetView};
-pub use shared_lookups::{look_shared, look_uncounted, CountedLooks};
+pub use shared_lookups::{with_shared_lookups, with_uncounted_lookups, LookupCounts};
 pub use sip::{hash_key, HashSeed};
 pub use stream::{
     ConsumerGroup, IdempotencyWindow, PendingEntry, Producer, Producers, Stream, StreamBound,
@@ -93,7 +93,7 @@ pub use vectors::{
     FoundVector, Quantisation, RawVector, VectorForm, VectorSet, VECTOR_DIMENSION_MAX,
 };
 pub use word::word;
-pub use zero_copy::brings;
+pub use zero_copy::zero_copy_scope;
 pub use zset::{
     BadZSet, LexBound, LexRange, Pairs, ScoreBound, ScoreRange, Updated, ZSet, ZSetView,
 };

@@ -36,7 +36,7 @@ pub use encode::{encode_value, Form};
 pub use file::RdbWriter;
 pub use functions::{dump_functions, restore_functions, BadFunctions};
 pub use module::ModuleId;
-pub use older::{for_older_mirror, for_older_redis};
+pub use older::{for_older_redis, for_older_replica};
 pub(crate) use record::put_access;
 pub use record::{put_record, short_string, KeyRecord, KeyRecords};
 pub use wire::{put_len, BadFormat};

@@ -8,7 +8,7 @@ use crate::Keyspace;
 
 /// The lookups of one thread.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct CountedLooks {
+pub struct LookupCounts {
     pub hits: u64,
     pub misses: u64,
 }
@@ -60,16 +60,16 @@ thread_local! {
 
 /// Runs `read`, and returns its hits and misses instead of counting them in the keyspace.
 /// Concurrent readers must use this, or counts may be lost.
-pub fn look_shared<R>(read: impl FnOnce() -> R) -> (R, CountedLooks) {
+pub fn with_shared_lookups<R>(read: impl FnOnce() -> R) -> (R, LookupCounts) {
     let before = COUNTED_BY.replace(CountedBy::Thread);
     let result = read();
     COUNTED_BY.set(before);
     let (hits, misses) = (HITS.take(), MISSES.take());
-    (result, CountedLooks { hits, misses })
+    (result, LookupCounts { hits, misses })
 }
 
 /// Runs `apply` without counting its hits and misses, because another replica counts them.
-pub fn look_uncounted<R>(apply: impl FnOnce() -> R) -> R {
+pub fn with_uncounted_lookups<R>(apply: impl FnOnce() -> R) -> R {
     let before = COUNTED_BY.replace(CountedBy::Nobody);
     let result = apply();
     COUNTED_BY.set(before);
@@ -93,7 +93,7 @@ pub(super) fn known_hash(keyspace: &Keyspace, key: &[u8]) -> Option<u64> {
     known.of(key).filter(|_| std::ptr::eq(owner, keyspace))
 }
 
-/// Counts a lookup within [`look_shared`]. Returns false if the keyspace has to count it.
+/// Counts a lookup within [`with_shared_lookups`]. Returns false if the keyspace has to count it.
 #[inline]
 pub(super) fn counts(found: bool) -> bool {
     let counted_by = COUNTED_BY.get();
@@ -104,7 +104,7 @@ pub(super) fn counts(found: bool) -> bool {
     counted_by != CountedBy::Keyspace
 }
 
-/// Calls `draw` with the thread's RNG state within [`look_shared`], and with `own` outside of it.
+/// Calls `draw` with the thread's RNG state within [`with_shared_lookups`], and with `own` outside of it.
 pub(super) fn with_rng_state<R>(own: &AtomicU64, draw: impl FnOnce(&AtomicU64) -> R) -> R {
     match COUNTED_BY.get() == CountedBy::Thread {
         true => RNG_STATE.with(draw),
@@ -130,9 +130,9 @@ mod tests {
                 keyspace.with_known_hash(key, hash, || keyspace.get(key, now).is_some())
             })
         };
-        let (found, counted) = look_shared(|| look(&keyspace));
+        let (found, counted) = with_shared_lookups(|| look(&keyspace));
         assert_eq!(found, [true, false, true]);
-        assert_eq!(counted, CountedLooks { hits: 2, misses: 1 });
+        assert_eq!(counted, LookupCounts { hits: 2, misses: 1 });
         assert_eq!(keyspace.take_counts(), (0, 0, 0), "nothing is left there");
         assert_eq!(look(&keyspace), found);
         assert_eq!(keyspace.take_counts(), (2, 1, 0), "now it is alone");

@@ -219,7 +219,7 @@ impl KeyTable {
 
     /// Third step, for a command that reads far into a string.
     #[inline]
-    pub fn prefetch_long_entry(&self, hash: u64, place: u8) {
+    pub fn prefetch_large_entry(&self, hash: u64, place: u8) {
         self.prefetch_entry(hash, place);
         if let Some(entry) = self.entry_hinted(hash, place) {
             entry.prefetch_further_lines();

@@ -54,7 +54,7 @@ pub(super) const FENCE: &[u8] = b"fence";
 /// The key of the epoch after that of the newest voided transaction, in the same keyspace.
 const VOIDED: &[u8] = b"voided";
 /// A larger record is shared with its readers instead of copied.
-const LONG_BYTES: usize = 64 << 10;
+const LARGE_BYTES: usize = 64 << 10;
 /// The kind and the decider.
 const HEAD_BYTES: usize = 3;
 
@@ -89,7 +89,7 @@ impl Databases {
 
     /// The record of an unfinished transaction.
     pub fn txn_record(&self, id: TransactionId) -> Option<TxnRecord> {
-        if let Some(bytes) = self.shares.brought(&id.0, ANY_TIME) {
+        if let Some(bytes) = self.shares.zero_copy_bytes(&id.0, ANY_TIME) {
             return TxnRecord::decode(bytes.clone());
         }
         match self.shares.peek(&id.0, ANY_TIME)? {
@@ -214,9 +214,9 @@ impl Databases {
 
     /// Like [`Databases::put_txn_record`], without copying the bytes of a large record.
     pub fn put_prepared(&mut self, id: TransactionId, PreparedRecord(bytes): PreparedRecord) {
-        match bytes.len() > LONG_BYTES {
+        match bytes.len() > LARGE_BYTES {
             true => {
-                let value = Value::Brought(Box::new(bytes.into()));
+                let value = Value::ZeroCopy(Box::new(bytes.into()));
                 self.shares.set(&id.0, value, Deadline::None, ANY_TIME);
             }
             false => self

@@ -30,7 +30,7 @@ pub enum Value {
     Shared(Arc<Value>),
     /// A large string that is a slice of the log entry that wrote it. Boxed, because every container pays for this
     /// enum's size.
-    Brought(Box<Bytes>),
+    ZeroCopy(Box<Bytes>),
     /// A string that stays compressed until a command edits it.
     Compressed(Compressed),
 }
@@ -157,7 +157,7 @@ impl Value {
             Value::Json(document) => ValueRef::Json(document),
             Value::Bloom(filter) => ValueRef::Bloom(filter),
             Value::Shared(value) => value.as_value_ref(),
-            Value::Brought(bytes) => ValueRef::Str(StrRef::Bytes(bytes)),
+            Value::ZeroCopy(bytes) => ValueRef::Str(StrRef::Bytes(bytes)),
             Value::Compressed(string) => {
                 ValueRef::Str(StrRef::Compressed(string.as_compressed_ref()))
             }
@@ -166,7 +166,7 @@ impl Value {
 
     /// Mutable access to the value, which is copied first if it is shared.
     pub fn own(&mut self) -> &mut Value {
-        if matches!(self, Value::Shared(_) | Value::Brought(_)) {
+        if matches!(self, Value::Shared(_) | Value::ZeroCopy(_)) {
             self.take_over();
         }
         self
@@ -179,7 +179,7 @@ impl Value {
             value => Ok(value),
         };
         *self = match &value {
-            Ok(Value::Brought(bytes)) => copy_with_room(bytes),
+            Ok(Value::ZeroCopy(bytes)) => copy_with_room(bytes),
             Err(shared) => match shared.as_value_ref() {
                 ValueRef::Str(StrRef::Bytes(bytes)) => copy_with_room(bytes),
                 other => other.to_value(),
@@ -203,7 +203,7 @@ impl Value {
         }
         let owned = of_container!(Value, self, container => container.heap_bytes(),
             Value::Str(bytes) => allocation_bytes(bytes.capacity()),
-            Value::Brought(bytes) => BYTES_BOX + allocation_bytes(bytes.len()),
+            Value::ZeroCopy(bytes) => BYTES_BOX + allocation_bytes(bytes.len()),
             Value::Compressed(string) => allocation_bytes(string.as_compressed_ref().as_bytes().len()),
             Value::Shared(_) => 0,
         );
@@ -216,14 +216,14 @@ const BYTES_BOX: usize = allocation_bytes(std::mem::size_of::<Bytes>());
 /// The maximum spare capacity of a large string that was copied on write.
 const ROOM_BYTES: usize = 1 << 20;
 /// A longer string is shared rather than copied.
-const LONG_STRING_BYTES: usize = 256 << 10;
+const LARGE_STRING_BYTES: usize = 256 << 10;
 
 impl Value {
     /// Whether it is slow to traverse, but cheap to clone, because a clone shares nearly all of its memory.
-    pub fn is_long(&self) -> bool {
-        of_container!(Value, self, container => container.is_long(),
-            Value::Str(_) | Value::Brought(_) | Value::Compressed(_) => false,
-            Value::Shared(value) => value.is_long(),
+    pub fn is_large(&self) -> bool {
+        of_container!(Value, self, container => container.is_large(),
+            Value::Str(_) | Value::ZeroCopy(_) | Value::Compressed(_) => false,
+            Value::Shared(value) => value.is_large(),
         )
     }
 
@@ -231,19 +231,19 @@ impl Value {
     #[inline]
     pub(super) fn reach(&self, step: usize) -> bool {
         of_container!(Value, self, container => container.reach(step),
-            Value::Str(_) | Value::Brought(_) | Value::Compressed(_) | Value::Shared(_) => false,
+            Value::Str(_) | Value::ZeroCopy(_) | Value::Compressed(_) | Value::Shared(_) => false,
         )
     }
 
     /// A cheap clone of a value that is slow to traverse; `None` for any other value.
-    pub fn copy_of_long(&mut self) -> Option<Value> {
-        if matches!(self, Value::Str(bytes) if bytes.len() > LONG_STRING_BYTES) {
+    pub fn copy_of_large(&mut self) -> Option<Value> {
+        if matches!(self, Value::Str(bytes) if bytes.len() > LARGE_STRING_BYTES) {
             self.share();
         }
         let is_string = matches!(self.as_value_ref(), ValueRef::Str(_));
         let is_copied_at_once = match is_string {
-            true => matches!(self, Value::Shared(_) | Value::Brought(_)),
-            false => self.is_long(),
+            true => matches!(self, Value::Shared(_) | Value::ZeroCopy(_)),
+            false => self.is_large(),
         };
         is_copied_at_once.then(|| self.clone())
     }
@@ -251,7 +251,7 @@ impl Value {
     /// The approximate number of its allocations, which determines how long it takes to free.
     pub fn allocations(&self) -> usize {
         of_container!(Value, self, container => container.allocations(),
-            Value::Str(_) | Value::Brought(_) | Value::Compressed(_) => 1,
+            Value::Str(_) | Value::ZeroCopy(_) | Value::Compressed(_) => 1,
             Value::Shared(value) => value.allocations(),
         )
     }
@@ -259,7 +259,7 @@ impl Value {
     /// Whether a key may hold it. Most types are removed with their last element.
     pub fn keeps_its_key(&self) -> bool {
         of_container!(Value, self, container => container.keeps_its_key(),
-            Value::Str(_) | Value::Brought(_) | Value::Compressed(_) => true,
+            Value::Str(_) | Value::ZeroCopy(_) | Value::Compressed(_) => true,
             Value::Shared(value) => value.keeps_its_key(),
         )
     }

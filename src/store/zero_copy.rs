@@ -9,7 +9,7 @@ use super::Value;
 
 /// Shorter strings are copied. That takes about a millisecond, and saves memory if the entry shares a frame with
 /// others.
-const LONG_BYTES: usize = 2 << 20;
+const LARGE_BYTES: usize = 2 << 20;
 /// A string that is less than this fraction of its entry is copied, because it would pin the memory of the rest.
 const PART_MIN: (usize, usize) = (7, 8);
 
@@ -19,9 +19,9 @@ thread_local! {
 }
 
 /// While this guard lives, strings may be stored as slices of the entry.
-pub struct Brings;
+pub struct ZeroCopyGuard;
 
-impl Drop for Brings {
+impl Drop for ZeroCopyGuard {
     fn drop(&mut self) {
         ENTRY.set(None);
     }
@@ -29,19 +29,19 @@ impl Drop for Brings {
 
 /// Registers the entry that is about to be applied on this thread.
 #[inline]
-pub fn brings(entry: &Bytes) -> Option<Brings> {
-    (entry.len() > LONG_BYTES).then(|| {
+pub fn zero_copy_scope(entry: &Bytes) -> Option<ZeroCopyGuard> {
+    (entry.len() > LARGE_BYTES).then(|| {
         ENTRY.set(Some(entry.clone()));
-        Brings
+        ZeroCopyGuard
     })
 }
 
 /// Builds the value of a string that is too long to be stored inline.
 pub(super) fn string(bytes: &[u8]) -> Value {
-    match bytes.len() >= LONG_BYTES {
+    match bytes.len() >= LARGE_BYTES {
         true => in_entry(bytes).map_or_else(
             || Value::Str(bytes.to_vec()),
-            |brought| Value::Brought(Box::new(brought)),
+            |slice| Value::ZeroCopy(Box::new(slice)),
         ),
         false => Value::Str(bytes.to_vec()),
     }
@@ -74,13 +74,13 @@ mod tests {
     fn a_string_that_is_most_of_its_entry_is_not_copied() {
         let entry = Bytes::from(vec![b'x'; 4 << 20]);
         let mut keyspace = Keyspace::new((1, 2), Limits::default());
-        let brings = brings(&entry);
+        let zero_copy_scope = zero_copy_scope(&entry);
         let (most, half) = (&entry[100..], &entry[2 << 20..]);
         keyspace.set_str(b"most", most, Deadline::None, NOW);
         keyspace.set_str(b"half", half, Deadline::None, NOW);
         let elsewhere = most.to_vec();
         keyspace.set_str(b"other", &elsewhere, Deadline::None, NOW);
-        drop(brings);
+        drop(zero_copy_scope);
         keyspace.set_str(b"later", most, Deadline::None, NOW);
         assert_eq!(place_of(&keyspace, b"most"), most.as_ptr());
         assert_ne!(place_of(&keyspace, b"half"), half.as_ptr());

@@ -251,10 +251,10 @@ impl<'a> Run<'a> {
             self.found.len(),
             self.options.seed,
             self.done,
-            mismatch.told.database,
-            mismatch.told.proto
+            mismatch.sent.database,
+            mismatch.sent.proto
         );
-        println!("command:  {}", mismatch.told.command.shown());
+        println!("command:  {}", mismatch.sent.command.shown());
         println!("redis:    {}", shortened(&mismatch.redis));
         println!("ringfort: {}", shortened(&mismatch.ringfort));
         if mismatch.ringfort.starts_with("no reply") {
@@ -268,9 +268,9 @@ impl<'a> Run<'a> {
         match short {
             Some(stream) => print_stream("it takes:", &stream),
             None => {
-                let keys: Vec<_> = shrink::keys_of(&mismatch.told.command).collect();
-                let shares = |told: &&SentCommand| {
-                    shrink::keys_of(&told.command).any(|key| keys.contains(&key))
+                let keys: Vec<_> = shrink::keys_of(&mismatch.sent.command).collect();
+                let shares = |sent: &&SentCommand| {
+                    shrink::keys_of(&sent.command).any(|key| keys.contains(&key))
                 };
                 let mut last: Vec<SentCommand> = history
                     .iter()
@@ -374,7 +374,7 @@ fn signature(mismatch: &Mismatch) -> String {
     };
     format!(
         "{}: {} / {}",
-        mismatch.told.command.name(),
+        mismatch.sent.command.name(),
         sort(&mismatch.redis),
         sort(&mismatch.ringfort)
     )
@@ -382,11 +382,11 @@ fn signature(mismatch: &Mismatch) -> String {
 
 fn print_stream(title: &str, stream: &[SentCommand]) {
     println!("{title}");
-    for told in stream {
-        let database = match told.database {
+    for sent in stream {
+        let database = match sent.database {
             0 => String::new(),
             number => format!("[{number}] "),
         };
-        println!("  {database}{}", told.command.shown());
+        println!("  {database}{}", sent.command.shown());
     }
 }

@@ -21,7 +21,7 @@ pub struct SentCommand {
 
 /// Two replies that should mean the same and do not.
 pub struct Mismatch {
-    pub told: SentCommand,
+    pub sent: SentCommand,
     pub redis: String,
     pub ringfort: String,
     /// Length of the history before this command.
@@ -133,7 +133,7 @@ impl Pair {
     }
 
     /// One command to both, compared and remembered.
-    pub fn told(
+    pub fn send_both(
         &mut self,
         proto: RespVersion,
         command: GeneratedCommand,
@@ -233,7 +233,7 @@ impl Pair {
     ) -> Trouble {
         let database = self.database[proto as usize];
         Trouble::Mismatch(Box::new(Mismatch {
-            told: SentCommand {
+            sent: SentCommand {
                 database,
                 proto,
                 command,

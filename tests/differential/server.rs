@@ -142,8 +142,8 @@ impl ComparedServer {
 fn are_settled(nodes: &[Node]) -> bool {
     let ports = nodes.iter().filter_map(|node| node.http_port);
     let sum_of = |name: &str| -> Vec<u64> {
-        let figures = ports.clone().map(|port| figure(port, name));
-        figures.map(Option::unwrap_or_default).collect()
+        let stats = ports.clone().map(|port| stat(port, name));
+        stats.map(Option::unwrap_or_default).collect()
     };
     let led: u64 = sum_of("ringfort_shards_led").iter().sum();
     let voting = sum_of("ringfort_shards_voting");
@@ -151,7 +151,7 @@ fn are_settled(nodes: &[Node]) -> bool {
 }
 
 /// A figure of a node's `/metrics`.
-fn figure(port: u16, name: &str) -> Option<u64> {
+fn stat(port: u16, name: &str) -> Option<u64> {
     let page = http::get(port, "/metrics")?;
     let value = page
         .lines()

@@ -23,7 +23,7 @@ pub fn shrink(
         start,
         pair: start().ok()?,
     };
-    let last = &mismatch.told;
+    let last = &mismatch.sent;
     let related = related(history, last);
     let recent = &history[history.len().saturating_sub(CANDIDATES_MAX)..];
     let mut stream = [related, recent.to_vec()]
@@ -89,12 +89,12 @@ fn replay(pair: &mut Pair, stream: &[SentCommand], last: &SentCommand) -> Result
     while at < stream.len() {
         let first = &stream[at];
         let alike =
-            |told: &&SentCommand| told.database == first.database && told.proto == first.proto;
+            |sent: &&SentCommand| sent.database == first.database && sent.proto == first.proto;
         let run: Vec<GeneratedCommand> = stream[at..]
             .iter()
             .take(500)
             .take_while(alike)
-            .map(|told| told.command.clone())
+            .map(|sent| sent.command.clone())
             .collect();
         pair.select(first.proto, first.database).map_err(|_| ())?;
         match pair.batch(first.proto, &run) {
@@ -112,7 +112,7 @@ fn replay(pair: &mut Pair, stream: &[SentCommand], last: &SentCommand) -> Result
     match pair.batch(last.proto, &batch) {
         Ok(()) => Ok(Repeated::No),
         Err(Trouble::Mismatch(mismatch)) if no_reply(&mismatch) => Ok(Repeated::Gone),
-        Err(Trouble::Mismatch(mismatch)) if mismatch.told.command.args == last.command.args => {
+        Err(Trouble::Mismatch(mismatch)) if mismatch.sent.command.args == last.command.args => {
             Ok(Repeated::Yes)
         }
         Err(_) => Ok(Repeated::No),
@@ -144,18 +144,18 @@ pub fn reset(pair: &mut Pair) -> Result<(), Trouble> {
 fn related(history: &[SentCommand], last: &SentCommand) -> Vec<SentCommand> {
     let mut keys: HashSet<Vec<u8>> = keys_of(&last.command).cloned().collect();
     let mut chosen: Vec<SentCommand> = Vec::new();
-    for told in history.iter().rev() {
-        let name = told.command.name();
+    for sent in history.iter().rev() {
+        let name = sent.command.name();
         let global = ["FLUSHALL", "FLUSHDB", "SWAPDB", "CONFIG"].contains(&name.as_str());
-        if global || keys_of(&told.command).any(|key| keys.contains(key)) {
+        if global || keys_of(&sent.command).any(|key| keys.contains(key)) {
             if chosen.len() == CANDIDATES_MAX {
                 break;
             }
             // Whole families would come in over MSET and the like: a few steps back must do.
             if keys.len() < 40 {
-                keys.extend(keys_of(&told.command).cloned());
+                keys.extend(keys_of(&sent.command).cloned());
             }
-            chosen.push(told.clone());
+            chosen.push(sent.clone());
         }
     }
     chosen.reverse();

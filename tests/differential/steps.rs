@@ -125,7 +125,7 @@ fn set_pop(
         .filter_map(|member| member.text().map(<[u8]>::to_vec))
         .collect();
     if !kept.is_empty() {
-        pair.told(proto, cmd!("SADD", key).with(kept))?;
+        pair.send_both(proto, cmd!("SADD", key).with(kept))?;
     }
     Ok(())
 }

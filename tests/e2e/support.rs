@@ -16,7 +16,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use cluster::{exchange, until};
-use connection::{connect_to, TestConnection, LOOK_EVERY};
+use connection::{connect_to, TestConnection, POLL_INTERVAL};
 use ports::free_port;
 
 /// A cluster has formed by then, or has another leader.
@@ -71,7 +71,7 @@ impl NodeProcess {
 
     /// A connection to the node once it serves.
     pub fn connect(&self) -> TestConnection {
-        let mut looks_left = SERVES_MAX.as_millis() / LOOK_EVERY.as_millis();
+        let mut polls_left = SERVES_MAX.as_millis() / POLL_INTERVAL.as_millis();
         loop {
             let mut connection = connect_to(self.port);
             let asked = connection.0.get_mut().write_all(b"PING\r\n");
@@ -82,9 +82,9 @@ impl NodeProcess {
             if !["-LOADING", "-CLUSTERDOWN"].into_iter().any(is_early) {
                 return connection;
             }
-            assert!(looks_left > 0, "the node does not serve: {reply}");
-            looks_left -= 1;
-            std::thread::sleep(LOOK_EVERY);
+            assert!(polls_left > 0, "the node does not serve: {reply}");
+            polls_left -= 1;
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 }

@@ -459,7 +459,7 @@ impl Bug {
                 plan.consumers = 3 * usize::from(self == PopNotRecorded);
                 (plan.shards, plan.network.delay_us) = (2, (MILLISECOND, 8 * MILLISECOND));
                 (plan.downtime_ms_max, plan.calm_at) = (100, 8 * SECOND);
-                plan.are_consumers_patient = true;
+                plan.consumers_never_leave = true;
                 if self == ReadNotLogged {
                     plan.settings.add("local-reads", &["no"]);
                     (plan.pipeliners, plan.fault_every) = (10, 100 * MILLISECOND);

@@ -364,16 +364,16 @@ impl Clients {
         requests.extend((0..count).map(|_| self.request(client, context.now())));
         self.send(socket, requests, context);
         // A consumer waits as long as it takes, but sometimes leaves.
-        let patience_us = match role {
-            Role::Consumer if context.plan.are_consumers_patient => None,
+        let timeout_us = match role {
+            Role::Consumer if context.plan.consumers_never_leave => None,
             Role::Consumer => self.rng.one_in(12).then(|| self.rng.below(SECOND)),
             _ => Some(GIVE_UP_US),
         };
-        if let Some(patience_us) = patience_us {
+        if let Some(timeout_us) = timeout_us {
             let connection = &self.connections[socket];
             let requests = connection.answered + connection.pending.len();
             let give_up = Event::Client(ClientEvent::GiveUp { socket, requests });
-            context.agenda.after(patience_us, give_up);
+            context.agenda.after(timeout_us, give_up);
         }
     }
 

@@ -109,8 +109,8 @@ impl Simulation {
                 Some((200, _)) => {}
                 other => return Err(format!("machine {machine} is not ready: {other:?}")),
             }
-            let question = ["SENTINEL", "get-master-addr-by-name", "mymaster"];
-            masters.insert(self.call(machine, SENTINEL_PORT, &question));
+            let request = ["SENTINEL", "get-master-addr-by-name", "mymaster"];
+            masters.insert(self.call(machine, SENTINEL_PORT, &request));
             self.context.count("sentinels asked", 1);
         }
         let is_named = |it: &Process| {
@@ -264,8 +264,8 @@ fn unsettled_at(
         && !members.is_joint()
         && (members.voters.len() == voters
             || leader.meta.is_some() && members.voters.len() > voters)
-        && nodes_of(&members.voters) == placement.wish.voters
-        && nodes_of(&members.learners) == placement.wish.learners;
+        && nodes_of(&members.voters) == placement.desired.voters
+        && nodes_of(&members.learners) == placement.desired.learners;
     let report = GroupReport::of(&leader.replica, 0);
     if !is_in_place || report.leads.is_none_or(|led| led.changing) {
         return Some(format!(
@@ -280,6 +280,6 @@ fn unsettled_at(
         return Some(format!("replica {id} is not at index {applied}"));
     }
     let mut ids = replicas.iter().map(|(id, _)| *id);
-    let left_over = ids.find(|&id| placement.fate(id) == ReplicaIdState::Removed);
+    let left_over = ids.find(|&id| placement.replica_state(id) == ReplicaIdState::Removed);
     left_over.map(|id| format!("replica {id} was removed and still runs"))
 }

@@ -192,7 +192,7 @@ pub struct Plan {
     /// Their producer pauses this many times as long as other clients.
     pub producer_slowness: u64,
     /// They never leave while they wait.
-    pub are_consumers_patient: bool,
+    pub consumers_never_leave: bool,
     pub has_users: bool,
     pub has_subscribers: bool,
     /// The eviction policy, if there is a full cache.
@@ -241,7 +241,7 @@ impl Plan {
             downtime_ms_max: 4000,
             faults,
             has_single_failures: false,
-            are_consumers_patient: false,
+            consumers_never_leave: false,
             cuts_changes: rng.one_in(4),
             has_false_alarms: rng.one_in(2),
             pauses_only_workers: rng.one_in(2),
@@ -340,7 +340,7 @@ impl Plan {
         (self.clients, self.memcached_clients, self.expiry_readers) = (0, 0, 0);
         (self.swarm_clients, self.consumers, self.pipeliners) = (0, 0, 0);
         match rng.below(4) {
-            0 => (self.consumers, self.are_consumers_patient) = (6, true),
+            0 => (self.consumers, self.consumers_never_leave) = (6, true),
             1 => self.pipeliners = 4,
             _ => self.swarm_clients = 6,
         }

@@ -89,7 +89,7 @@ const WORLD: &[&str] = &[
 ];
 
 /// Reads a clock or draws by chance, which the store does not (invariant 2).
-const CLOCK_AND_CHANCE: &[&str] = &[
+const CLOCK_AND_RNG: &[&str] = &[
     "Instant",
     "SystemTime",
     "quanta",
@@ -166,7 +166,7 @@ fn the_cluster_crate_touches_nothing_of_the_world() {
 fn the_store_reads_no_clock_and_no_chance() {
     assert_without(
         |source| source.path.starts_with("src/store/"),
-        CLOCK_AND_CHANCE,
+        CLOCK_AND_RNG,
     );
 }
 

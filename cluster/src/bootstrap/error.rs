@@ -5,7 +5,7 @@ use crate::NodeId;
 
 /// A fatal error, which the operator must fix before the node can start.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum FormingError {
+pub enum BootstrapError {
     #[error("the cluster rejected this node: {0}")]
     Refused(String),
     #[error("--join leads to two clusters, {0} and {1}; list nodes of one cluster only")]

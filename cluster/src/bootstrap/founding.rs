@@ -5,7 +5,7 @@
 //! the same bytes with an empty log, so the groups are ordinary Raft groups from their first entry on.
 
 use crate::meta::{MetaCommand, MetaError};
-use crate::placement::{rebalance, wishes, Observed, PlacementLimits};
+use crate::placement::{plan_desired, rebalance, Observed, PlacementLimits};
 use crate::topology::{
     ClusterId, GroupPlacement, Members, Node, PlacedReplica, Topology, META_GROUP,
 };
@@ -97,7 +97,7 @@ fn place_groups(topology: &mut Topology) -> Result<(), MetaError> {
     };
     // With two nodes, all voters stay on one, so that the other may fail.
     let decide = match topology.nodes.len() {
-        2 => wishes,
+        2 => plan_desired,
         _ => rebalance,
     };
     for command in decide(topology, &observed, &PlacementLimits::default()) {
@@ -105,7 +105,7 @@ fn place_groups(topology: &mut Topology) -> Result<(), MetaError> {
     }
     let mut quotas = leader_quotas(topology);
     for place in topology.shards.iter_mut().chain([&mut topology.meta]) {
-        let mut voters = place.wish.voters.clone();
+        let mut voters = place.desired.voters.clone();
         voters.sort_by_key(|node| Reverse(quotas[node].missing / quotas[node].chances));
         for (rank, node) in voters.iter().enumerate() {
             let quota = quotas.get_mut(node).expect("all voters are nodes");
@@ -134,7 +134,7 @@ fn leader_quotas(topology: &Topology) -> BTreeMap<NodeId, LeaderQuota> {
     let groups = topology.places().count() as i64;
     let quota = |node: &Node| {
         let places = topology.places();
-        let voting = places.filter(|(_, place)| place.wish.voters.contains(&node.id));
+        let voting = places.filter(|(_, place)| place.desired.voters.contains(&node.id));
         LeaderQuota {
             missing: groups * ONE_GROUP * weight(node) / weights,
             chances: voting.count() as i64,
@@ -152,7 +152,7 @@ fn place_replicas(place: &mut GroupPlacement, voters: &[NodeId]) {
         based_on: Epoch::ZERO,
         lost: false,
     };
-    let nodes = voters.iter().chain(&place.wish.learners);
+    let nodes = voters.iter().chain(&place.desired.learners);
     place.replicas = (1..).map(ReplicaId).zip(nodes.map(placed)).collect();
     let ids: Vec<ReplicaId> = place.replicas.keys().copied().collect();
     let (voting, learning) = ids.split_at(voters.len());
@@ -195,13 +195,17 @@ mod tests {
             let what = format!("{count} nodes, {replicas} replicas");
             let topology = founded(1024, replicas, &nodes(count));
             let limits = PlacementLimits::default();
-            let moves = wishes(&topology, &Observed::default(), &limits);
+            let moves = plan_desired(&topology, &Observed::default(), &limits);
             assert_eq!(moves, [], "{what}");
             assert!(has_voters_for(&topology, count as usize), "{what}");
             assert!(topology.meta.members.voters.len() >= 3, "{what}");
             for place in &topology.shards {
                 assert_eq!(place.members.voters.len(), voters, "{what}");
-                assert_eq!(place.replicas.len(), place.wish.nodes().count(), "{what}");
+                assert_eq!(
+                    place.replicas.len(),
+                    place.desired.nodes().count(),
+                    "{what}"
+                );
             }
             let share = 1024 / count as usize;
             for id in topology.nodes.keys() {

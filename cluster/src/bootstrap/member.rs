@@ -1,7 +1,7 @@
 //! How a cluster member responds to nodes that join or rejoin. The meta group decides which nodes are admitted.
 
 use super::founding::INITIAL_EPOCH;
-use super::message::{shortened, About, FormingMessage, JoinAnswer};
+use super::message::{shortened, About, BootstrapMessage, JoinAnswer};
 use crate::meta::{MetaCommand, MetaError, MetaReply};
 use crate::topology::{Node, Topology};
 use crate::NodeId;
@@ -24,7 +24,7 @@ pub struct MemberView<'a> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MemberAnswer {
     /// Send this.
-    Now(FormingMessage),
+    Now(BootstrapMessage),
     /// Propose this, and send [`join_answer`] once the outcome is known.
     Propose(MetaCommand),
 }
@@ -53,18 +53,20 @@ impl From<Result<MetaReply, MetaError>> for ProposalOutcome {
 /// Handles a request. `about` is this node's status. Returns `None` if the message is not a request.
 #[must_use]
 pub fn answer(
-    request: &FormingMessage,
+    request: &BootstrapMessage,
     about: &About,
     standing: MemberView<'_>,
 ) -> Option<MemberAnswer> {
     match request {
-        FormingMessage::Hello { .. } => Some(MemberAnswer::Now(FormingMessage::HelloAnswer {
+        BootstrapMessage::Hello { .. } => Some(MemberAnswer::Now(BootstrapMessage::HelloAnswer {
             about: about.clone(),
             others: Vec::new(),
             leader: address_of(standing),
         })),
-        FormingMessage::Join { about: asker } => Some(join(asker, about.node.id, standing)),
-        FormingMessage::HelloAnswer { .. } | FormingMessage::JoinAnswer(_) => None,
+        BootstrapMessage::Join { about: requester } => {
+            Some(join(requester, about.node.id, standing))
+        }
+        BootstrapMessage::HelloAnswer { .. } | BootstrapMessage::JoinAnswer(_) => None,
     }
 }
 
@@ -73,26 +75,26 @@ fn address_of(standing: MemberView<'_>) -> Option<String> {
     Some(leader.peer_address())
 }
 
-fn join(asker: &About, me: NodeId, standing: MemberView<'_>) -> MemberAnswer {
+fn join(requester: &About, me: NodeId, standing: MemberView<'_>) -> MemberAnswer {
     let topology = standing.topology;
-    let now = |answer| MemberAnswer::Now(FormingMessage::JoinAnswer(answer));
-    if let Some(theirs) = asker.cluster_id.filter(|&id| id != topology.cluster_id) {
+    let now = |answer| MemberAnswer::Now(BootstrapMessage::JoinAnswer(answer));
+    if let Some(theirs) = requester.cluster_id.filter(|&id| id != topology.cluster_id) {
         let ours = topology.cluster_id;
         let error = MetaError::OtherCluster { theirs, ours };
         return now(refusal(&error.to_string(), topology));
     }
     // Removal is permanent, so any member can report it.
-    if let Some(epoch) = topology.removed.get(&asker.node.id) {
-        let error = MetaError::Removed(asker.node.id, *epoch);
+    if let Some(epoch) = topology.removed.get(&requester.node.id) {
+        let error = MetaError::Removed(requester.node.id, *epoch);
         return now(refusal(&error.to_string(), topology));
     }
     // This needs no leader, because there may be none until this founder has started its replicas.
     let is_founder = |founding: &&Topology| {
         founding.epoch == INITIAL_EPOCH
-            && founding.nodes.contains_key(&asker.node.id)
-            && asker.node.semantics >= topology.semantics
+            && founding.nodes.contains_key(&requester.node.id)
+            && requester.node.semantics >= topology.semantics
     };
-    let founding = standing.founding.filter(|_| asker.may_be_cofounder());
+    let founding = standing.founding.filter(|_| requester.may_be_cofounder());
     if let Some(founding) = founding.filter(is_founder) {
         return now(welcome(founding));
     }
@@ -102,12 +104,12 @@ fn join(asker: &About, me: NodeId, standing: MemberView<'_>) -> MemberAnswer {
             _ => JoinAnswer::TryAgain,
         });
     }
-    let node = asker.node.clone();
+    let node = requester.node.clone();
     match topology.nodes.get(&node.id) {
         Some(known) if is_described_by(known, &node) => now(welcome(topology)),
         Some(_) => MemberAnswer::Propose(MetaCommand::Update { node }),
         None => MemberAnswer::Propose(MetaCommand::Join {
-            cluster_id: asker.cluster_id,
+            cluster_id: requester.cluster_id,
             node,
         }),
     }
@@ -125,8 +127,8 @@ pub(crate) fn is_described_by(known: &Node, described: &Node) -> bool {
 
 /// The response to a join request, given the outcome of the resulting command.
 #[must_use]
-pub fn join_answer(outcome: &ProposalOutcome, topology: &Topology) -> FormingMessage {
-    FormingMessage::JoinAnswer(match outcome {
+pub fn join_answer(outcome: &ProposalOutcome, topology: &Topology) -> BootstrapMessage {
+    BootstrapMessage::JoinAnswer(match outcome {
         ProposalOutcome::Accepted => welcome(topology),
         ProposalOutcome::Refused(reason) => refusal(reason, topology),
         ProposalOutcome::Unknown => JoinAnswer::TryAgain,

@@ -85,7 +85,7 @@ pub enum JoinAnswer {
 
 /// A request or a response.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub enum FormingMessage {
+pub enum BootstrapMessage {
     /// Sends the node's status and asks for the receiver's. An initiator's status requests a pledge, and a pledged
     /// node's status grants one.
     Hello { about: About },
@@ -114,7 +114,7 @@ pub enum MessageError {
     Unsound(&'static str),
 }
 
-impl FormingMessage {
+impl BootstrapMessage {
     /// Encodes the message.
     ///
     /// # Errors
@@ -125,7 +125,7 @@ impl FormingMessage {
         Ok(bytes)
     }
 
-    /// Decodes the output of [`FormingMessage::encode`].
+    /// Decodes the output of [`BootstrapMessage::encode`].
     ///
     /// # Errors
     /// If the input has another schema version, is corrupt, or has invalid content.

@@ -40,16 +40,16 @@ fn other(id: u128, pledge: Option<(u128, u64)>) -> About {
     }
 }
 
-fn answers(about: About) -> FormingMessage {
-    FormingMessage::HelloAnswer {
+fn answers(about: About) -> BootstrapMessage {
+    BootstrapMessage::HelloAnswer {
         about,
         others: vec![],
         leader: None,
     }
 }
 
-fn member(id: u128, cluster: u128) -> FormingMessage {
-    FormingMessage::HelloAnswer {
+fn member(id: u128, cluster: u128) -> BootstrapMessage {
+    BootstrapMessage::HelloAnswer {
         about: About {
             cluster_id: Some(ClusterId(cluster)),
             ..other(id, None)
@@ -60,23 +60,23 @@ fn member(id: u128, cluster: u128) -> FormingMessage {
 }
 
 /// Node 1 of three, and all have answered it.
-fn initiator() -> Forming {
-    let mut forming = Forming::new(setup(1, &[1, 2, 3], Some(3)), Stored::default());
-    forming.tick(at(0));
+fn initiator() -> Bootstrap {
+    let mut bootstrap = Bootstrap::new(setup(1, &[1, 2, 3], Some(3)), Stored::default());
+    bootstrap.tick(at(0));
     for id in [1, 2, 3] {
         let about = if id == 1 {
-            forming.about()
+            bootstrap.about()
         } else {
             other(id, None)
         };
-        forming.answer(&address(id), &answers(about), at(1));
+        bootstrap.answer(&address(id), &answers(about), at(1));
     }
-    forming
+    bootstrap
 }
 
-fn forms_with(others: &[u128]) -> Option<FormingVerdict> {
+fn forms_with(others: &[u128]) -> Option<BootstrapVerdict> {
     let others = others.iter().copied().map(node).collect();
-    Some(FormingVerdict::Form(Founding::Create(others)))
+    Some(BootstrapVerdict::Form(Founding::Create(others)))
 }
 
 fn formed_topology(nodes: &[u128]) -> Topology {
@@ -102,33 +102,33 @@ fn formed_topology(nodes: &[u128]) -> Topology {
 
 #[test]
 fn without_join_a_node_forms_a_cluster_at_once() {
-    let mut forming = Forming::new(setup(1, &[], None), Stored::default());
-    assert_eq!(forming.tick(at(0)).verdict, forms_with(&[]));
-    let out = forming.formed(ClusterId(9));
+    let mut bootstrap = Bootstrap::new(setup(1, &[], None), Stored::default());
+    assert_eq!(bootstrap.tick(at(0)).verdict, forms_with(&[]));
+    let out = bootstrap.formed(ClusterId(9));
     assert_eq!(out.store.unwrap().cluster_id, Some(ClusterId(9)));
-    assert_eq!(forming.tick(at(100)).verdict, None);
+    assert_eq!(bootstrap.tick(at(100)).verdict, None);
 }
 
 #[test]
 fn without_bootstrap_expect_a_node_asks_for_ever_and_says_so() {
-    let mut forming = Forming::new(setup(1, &[1, 2, 3], None), Stored::default());
+    let mut bootstrap = Bootstrap::new(setup(1, &[1, 2, 3], None), Stored::default());
     for ms in (0..60_000).step_by(100) {
-        let out = forming.tick(at(ms));
+        let out = bootstrap.tick(at(ms));
         assert!(out.verdict.is_none() && out.store.is_none());
         assert_eq!(out.requests.len(), if ms % 300 == 0 { 3 } else { 0 });
         for id in [2, 3] {
-            forming.answer(&address(id), &answers(other(id, None)), at(ms));
+            bootstrap.answer(&address(id), &answers(other(id, None)), at(ms));
         }
     }
-    let waiting = forming.waiting(at(60_000)).unwrap();
+    let waiting = bootstrap.waiting(at(60_000)).unwrap();
     assert!(waiting.contains("--bootstrap-expect"), "{waiting}");
-    assert_eq!(forming.waiting(at(5_000)), None);
+    assert_eq!(bootstrap.waiting(at(5_000)), None);
 }
 
 #[test]
 fn the_lowest_of_enough_nodes_stores_its_own_pledge_before_it_asks() {
-    let mut forming = initiator();
-    let out = forming.tick(at(100));
+    let mut bootstrap = initiator();
+    let out = bootstrap.tick(at(100));
     let own = BootstrapVote {
         to: NodeId(1),
         attempt: 1,
@@ -136,7 +136,7 @@ fn the_lowest_of_enough_nodes_stores_its_own_pledge_before_it_asks() {
     assert_eq!(out.store.unwrap().pledge, Some(own));
     assert_eq!(out.requests.len(), 3);
     for (_, request) in out.requests {
-        let FormingMessage::Hello { about } = request else {
+        let BootstrapMessage::Hello { about } = request else {
             panic!("{request:?}")
         };
         assert_eq!(about.pledge, Some(own));
@@ -145,42 +145,42 @@ fn the_lowest_of_enough_nodes_stores_its_own_pledge_before_it_asks() {
 
 #[test]
 fn a_node_that_is_not_the_lowest_waits() {
-    let mut forming = Forming::new(setup(2, &[1, 2, 3], Some(3)), Stored::default());
+    let mut bootstrap = Bootstrap::new(setup(2, &[1, 2, 3], Some(3)), Stored::default());
     for ms in (0..5_000).step_by(100) {
         for id in [1, 3] {
-            forming.answer(&address(id), &answers(other(id, None)), at(ms));
+            bootstrap.answer(&address(id), &answers(other(id, None)), at(ms));
         }
-        assert!(forming.tick(at(ms)).store.is_none());
+        assert!(bootstrap.tick(at(ms)).store.is_none());
     }
 }
 
 #[test]
 fn a_node_that_never_forms_is_not_waited_for() {
-    let mut forming = Forming::new(setup(2, &[1, 2, 3], Some(3)), Stored::default());
-    forming.tick(at(0));
+    let mut bootstrap = Bootstrap::new(setup(2, &[1, 2, 3], Some(3)), Stored::default());
+    bootstrap.tick(at(0));
     let unwilling = About {
         expects: None,
         ..other(1, None)
     };
-    forming.answer(&address(1), &answers(unwilling), at(1));
-    forming.answer(&address(3), &answers(other(3, None)), at(1));
-    assert!(forming.tick(at(2_000)).store.is_some());
+    bootstrap.answer(&address(1), &answers(unwilling), at(1));
+    bootstrap.answer(&address(3), &answers(other(3, None)), at(1));
+    assert!(bootstrap.tick(at(2_000)).store.is_some());
 }
 
 #[test]
 fn it_forms_with_as_many_pledges_as_are_expected_and_not_before() {
-    let mut forming = initiator();
-    forming.tick(at(100));
+    let mut bootstrap = initiator();
+    bootstrap.tick(at(100));
     let granted = |id| answers(other(id, Some((1, 1))));
     assert_eq!(
-        forming.answer(&address(2), &granted(2), at(101)).verdict,
+        bootstrap.answer(&address(2), &granted(2), at(101)).verdict,
         None
     );
     assert_eq!(
-        forming.answer(&address(2), &granted(2), at(102)).verdict,
+        bootstrap.answer(&address(2), &granted(2), at(102)).verdict,
         None
     );
-    let out = forming.answer(&address(3), &granted(3), at(103));
+    let out = bootstrap.answer(&address(3), &granted(3), at(103));
     assert_eq!(out.verdict, forms_with(&[2, 3]));
 }
 
@@ -195,12 +195,12 @@ fn a_pledged_node_that_is_silent_or_was_replaced_is_no_founder() {
         ..other(7, None)
     };
     for (ms, heard) in [(5_000, other(3, None)), (200, replacement)] {
-        let mut forming = initiator();
-        forming.tick(at(100));
-        forming.answer(&address(2), &granted(2), at(101));
-        forming.request(&FormingMessage::Hello { about: heard }, at(ms));
-        forming.tick(at(ms));
-        let out = forming.answer(&address(3), &granted(3), at(ms));
+        let mut bootstrap = initiator();
+        bootstrap.tick(at(100));
+        bootstrap.answer(&address(2), &granted(2), at(101));
+        bootstrap.request(&BootstrapMessage::Hello { about: heard }, at(ms));
+        bootstrap.tick(at(ms));
+        let out = bootstrap.answer(&address(3), &granted(3), at(ms));
         assert_eq!(out.verdict, None);
     }
 }
@@ -221,24 +221,27 @@ fn a_pledged_founder_gets_the_initial_topology_without_a_leader() {
     let mut downgraded = other(2, Some((1, 1)));
     downgraded.node.semantics = 3;
     for about in [other(2, None), other(4, Some((1, 1))), downgraded] {
-        assert_eq!(ask(about), FormingMessage::JoinAnswer(JoinAnswer::TryAgain));
+        assert_eq!(
+            ask(about),
+            BootstrapMessage::JoinAnswer(JoinAnswer::TryAgain)
+        );
     }
     let pledged = Stored::default().after(NodeId(2), &other(1, Some((1, 1))));
-    let mut forming = Forming::new(setup(2, &[1, 2, 3], Some(3)), pledged);
-    let out = forming.answer(&address(1), &ask(forming.about()), at(1));
+    let mut bootstrap = Bootstrap::new(setup(2, &[1, 2, 3], Some(3)), pledged);
+    let out = bootstrap.answer(&address(1), &ask(bootstrap.about()), at(1));
     let adopt = Founding::Adopt(Box::new(founding.clone()));
-    assert_eq!(out.verdict, Some(FormingVerdict::Form(adopt)));
+    assert_eq!(out.verdict, Some(BootstrapVerdict::Form(adopt)));
     assert_eq!(out.store, None, "pledged until the topology is stored");
-    assert_eq!(forming.formed(ClusterId(9)).store.unwrap().pledge, None);
+    assert_eq!(bootstrap.formed(ClusterId(9)).store.unwrap().pledge, None);
 }
 
 #[test]
 fn pledges_to_others_or_to_other_attempts_do_not_count() {
-    let mut forming = initiator();
-    forming.tick(at(100));
+    let mut bootstrap = initiator();
+    bootstrap.tick(at(100));
     for pledge in [None, Some((2, 1)), Some((1, 2)), Some((1, 0))] {
         for id in [2, 3] {
-            let out = forming.answer(&address(id), &answers(other(id, pledge)), at(101));
+            let out = bootstrap.answer(&address(id), &answers(other(id, pledge)), at(101));
             assert_eq!(out.verdict, None, "{pledge:?}");
         }
     }
@@ -246,40 +249,44 @@ fn pledges_to_others_or_to_other_attempts_do_not_count() {
 
 #[test]
 fn who_is_not_listed_does_not_count_for_the_majority_of_the_list() {
-    let mut forming = Forming::new(setup(1, &[7, 8, 9], Some(2)), Stored::default());
-    forming.tick(at(0));
+    let mut bootstrap = Bootstrap::new(setup(1, &[7, 8, 9], Some(2)), Stored::default());
+    bootstrap.tick(at(0));
     for ms in [1_100, 1_200] {
         for id in [2, 3, 4, 5] {
             let about = other(id, Some((1, 1)));
-            let out = forming.request(&FormingMessage::Hello { about }, at(ms));
+            let out = bootstrap.request(&BootstrapMessage::Hello { about }, at(ms));
             assert_eq!(out.verdict, None);
         }
-        assert_eq!(forming.tick(at(ms)).verdict, None);
+        assert_eq!(bootstrap.tick(at(ms)).verdict, None);
     }
     let granted = |id| answers(other(id, Some((1, 1))));
     assert_eq!(
-        forming.answer(&address(7), &granted(7), at(1_300)).verdict,
+        bootstrap
+            .answer(&address(7), &granted(7), at(1_300))
+            .verdict,
         None
     );
     assert_eq!(
-        forming.answer(&address(8), &granted(7), at(1_300)).verdict,
+        bootstrap
+            .answer(&address(8), &granted(7), at(1_300))
+            .verdict,
         None
     );
-    let out = forming.answer(&address(9), &granted(9), at(1_300));
+    let out = bootstrap.answer(&address(9), &granted(9), at(1_300));
     assert_eq!(out.verdict, forms_with(&[2, 3, 4, 5, 7, 9]));
 }
 
 #[test]
 fn a_pledge_is_stored_with_the_answer_that_gives_it() {
-    let mut forming = Forming::new(setup(2, &[1, 2, 3], Some(3)), Stored::default());
+    let mut bootstrap = Bootstrap::new(setup(2, &[1, 2, 3], Some(3)), Stored::default());
     let about = other(1, Some((1, 4)));
-    let out = forming.request(&FormingMessage::Hello { about }, at(0));
+    let out = bootstrap.request(&BootstrapMessage::Hello { about }, at(0));
     let pledge = Some(BootstrapVote {
         to: NodeId(1),
         attempt: 4,
     });
     assert_eq!(out.store.unwrap().pledge, pledge);
-    let Some(FormingMessage::HelloAnswer { about, .. }) = out.answer else {
+    let Some(BootstrapMessage::HelloAnswer { about, .. }) = out.answer else {
         panic!("no answer")
     };
     assert_eq!(about.pledge, pledge);
@@ -288,76 +295,77 @@ fn a_pledge_is_stored_with_the_answer_that_gives_it() {
 #[test]
 fn nothing_changes_between_the_verdict_and_the_cluster() {
     let stored = Stored::default().initiate(NodeId(5));
-    let mut forming = Forming::new(setup(5, &[5, 6], Some(2)), stored.clone());
-    forming.tick(at(0));
-    let about = forming.about();
-    forming.answer(&address(5), &answers(about), at(1));
-    let out = forming.answer(&address(6), &answers(other(6, Some((5, 1)))), at(1));
+    let mut bootstrap = Bootstrap::new(setup(5, &[5, 6], Some(2)), stored.clone());
+    bootstrap.tick(at(0));
+    let about = bootstrap.about();
+    bootstrap.answer(&address(5), &answers(about), at(1));
+    let out = bootstrap.answer(&address(6), &answers(other(6, Some((5, 1)))), at(1));
     assert_eq!(out.verdict, forms_with(&[6]));
     let about = other(1, Some((1, 1)));
-    let out = forming.request(&FormingMessage::Hello { about }, at(2));
+    let out = bootstrap.request(&BootstrapMessage::Hello { about }, at(2));
     assert!(out.store.is_none());
-    assert_eq!(forming.stored, stored);
-    assert!(forming.tick(at(3_000)).requests.is_empty());
-    assert!(forming.formed(ClusterId(1)).store.is_some());
+    assert_eq!(bootstrap.stored, stored);
+    assert!(bootstrap.tick(at(3_000)).requests.is_empty());
+    assert!(bootstrap.formed(ClusterId(1)).store.is_some());
 }
 
 #[test]
 fn an_initiator_that_may_form_no_more_gives_up_when_it_starts() {
     let stored = Stored::default().initiate(NodeId(1));
-    let mut forming = Forming::new(setup(1, &[1, 2], None), stored);
-    let stored = forming.tick(at(0)).store.unwrap();
+    let mut bootstrap = Bootstrap::new(setup(1, &[1, 2], None), stored);
+    let stored = bootstrap.tick(at(0)).store.unwrap();
     assert_eq!((stored.pledge, stored.gave_up), (None, 1));
 }
 
 #[test]
 fn a_cluster_that_is_found_is_joined_instead_of_formed() {
-    let mut forming = initiator();
-    forming.answer(&address(3), &member(3, 9), at(2));
-    let out = forming.tick(at(100));
+    let mut bootstrap = initiator();
+    bootstrap.answer(&address(3), &member(3, 9), at(2));
+    let out = bootstrap.tick(at(100));
     assert!(out.store.is_none());
     let join = out
         .requests
         .iter()
-        .find(|(_, request)| matches!(request, FormingMessage::Join { .. }));
+        .find(|(_, request)| matches!(request, BootstrapMessage::Join { .. }));
     assert_eq!(join.unwrap().0, address(3));
     let topology = formed_topology(&[3, 1]).encode().unwrap();
-    let welcome = FormingMessage::JoinAnswer(JoinAnswer::Welcome {
+    let welcome = BootstrapMessage::JoinAnswer(JoinAnswer::Welcome {
         topology: topology.clone(),
     });
-    let out = forming.answer(&address(3), &welcome, at(101));
+    let out = bootstrap.answer(&address(3), &welcome, at(101));
     assert_eq!(out.store.unwrap().cluster_id, Some(ClusterId(9)));
-    assert_eq!(out.verdict, Some(FormingVerdict::Joined { topology }));
+    assert_eq!(out.verdict, Some(BootstrapVerdict::Joined { topology }));
 }
 
 #[test]
 fn a_welcome_that_does_not_name_this_node_is_none() {
-    let mut forming = Forming::new(setup(4, &[3], None), Stored::default());
-    forming.tick(at(0));
+    let mut bootstrap = Bootstrap::new(setup(4, &[3], None), Stored::default());
+    bootstrap.tick(at(0));
     let topology = formed_topology(&[3, 1]).encode().unwrap();
     for topology in [topology, b"garbage".to_vec()] {
-        let welcome = FormingMessage::JoinAnswer(JoinAnswer::Welcome { topology });
-        assert_eq!(forming.answer(&address(3), &welcome, at(1)).verdict, None);
+        let welcome = BootstrapMessage::JoinAnswer(JoinAnswer::Welcome { topology });
+        assert_eq!(bootstrap.answer(&address(3), &welcome, at(1)).verdict, None);
     }
 }
 
 #[test]
 fn redirections_are_followed_a_few_times_at_once() {
-    let mut forming = Forming::new(setup(4, &[3], None), Stored::default());
-    forming.tick(at(0));
-    forming.answer(&address(3), &member(3, 9), at(1));
-    forming.tick(at(2));
-    let redirect = FormingMessage::JoinAnswer(JoinAnswer::Redirect {
+    let mut bootstrap = Bootstrap::new(setup(4, &[3], None), Stored::default());
+    bootstrap.tick(at(0));
+    bootstrap.answer(&address(3), &member(3, 9), at(1));
+    bootstrap.tick(at(2));
+    let redirect = BootstrapMessage::JoinAnswer(JoinAnswer::Redirect {
         address: address(8),
     });
-    let follow = |forming: &mut Forming| forming.answer(&address(3), &redirect, at(3)).requests;
-    let followed: usize = (0..10).map(|_| follow(&mut forming).len()).sum();
+    let follow =
+        |bootstrap: &mut Bootstrap| bootstrap.answer(&address(3), &redirect, at(3)).requests;
+    let followed: usize = (0..10).map(|_| follow(&mut bootstrap).len()).sum();
     assert_eq!(followed, 3);
 }
 
-fn refused(out: FormingOutputs) -> String {
+fn refused(out: BootstrapOutputs) -> String {
     match out.verdict {
-        Some(FormingVerdict::Refused(error)) => error.to_string(),
+        Some(BootstrapVerdict::Refused(error)) => error.to_string(),
         other => panic!("{other:?}"),
     }
 }
@@ -365,33 +373,33 @@ fn refused(out: FormingOutputs) -> String {
 #[test]
 fn what_only_an_operator_can_mend_ends_it() {
     let joining = || {
-        let mut forming = Forming::new(setup(4, &[2, 3], None), Stored::default());
-        forming.tick(at(0));
-        forming
+        let mut bootstrap = Bootstrap::new(setup(4, &[2, 3], None), Stored::default());
+        bootstrap.tick(at(0));
+        bootstrap
     };
-    let mut forming = joining();
+    let mut bootstrap = joining();
     let reason = "node 4 was removed".to_owned();
     let cluster_id = ClusterId(9);
-    let no = FormingMessage::JoinAnswer(JoinAnswer::Refused { cluster_id, reason });
-    let error = refused(forming.answer(&address(3), &no, at(1)));
+    let no = BootstrapMessage::JoinAnswer(JoinAnswer::Refused { cluster_id, reason });
+    let error = refused(bootstrap.answer(&address(3), &no, at(1)));
     assert!(error.contains("was removed"), "{error}");
 
-    let mut forming = joining();
-    forming.answer(&address(2), &member(2, 8), at(1));
-    forming.answer(&address(3), &member(3, 9), at(1));
-    let error = refused(forming.tick(at(2)));
+    let mut bootstrap = joining();
+    bootstrap.answer(&address(2), &member(2, 8), at(1));
+    bootstrap.answer(&address(3), &member(3, 9), at(1));
+    let error = refused(bootstrap.tick(at(2)));
     assert!(error.contains("two clusters"), "{error}");
 
-    let mut forming = joining();
-    let error = refused(forming.answer(&address(2), &answers(other(4, None)), at(1)));
+    let mut bootstrap = joining();
+    let error = refused(bootstrap.answer(&address(2), &answers(other(4, None)), at(1)));
     assert!(error.contains("copied"), "{error}");
 
     let pledged = Stored::default().after(NodeId(4), &other(1, Some((1, 1))));
-    let error = refused(Forming::new(setup(4, &[], None), pledged).tick(at(0)));
+    let error = refused(Bootstrap::new(setup(4, &[], None), pledged).tick(at(0)));
     assert!(error.contains("agreed to bootstrap"), "{error}");
 
     let many: Vec<u128> = (1..=JOIN_MAX as u128 + 1).collect();
-    let error = refused(Forming::new(setup(4, &many, None), Stored::default()).tick(at(0)));
+    let error = refused(Bootstrap::new(setup(4, &many, None), Stored::default()).tick(at(0)));
     assert!(error.contains("257 addresses"), "{error}");
 }
 
@@ -404,44 +412,47 @@ fn of_cluster(id: u128) -> Stored {
 
 #[test]
 fn a_member_goes_on_at_once_and_says_where_it_is() {
-    let mut forming = Forming::new(setup(2, &[1, 2, 3], Some(3)), of_cluster(9));
-    assert_eq!(forming.tick(at(0)).verdict, Some(FormingVerdict::Member));
-    forming.answer(&address(3), &member(3, 9), at(1));
-    let out = forming.tick(at(2));
-    let (to, FormingMessage::Join { about }) = &out.requests[0] else {
+    let mut bootstrap = Bootstrap::new(setup(2, &[1, 2, 3], Some(3)), of_cluster(9));
+    assert_eq!(
+        bootstrap.tick(at(0)).verdict,
+        Some(BootstrapVerdict::Member)
+    );
+    bootstrap.answer(&address(3), &member(3, 9), at(1));
+    let out = bootstrap.tick(at(2));
+    let (to, BootstrapMessage::Join { about }) = &out.requests[0] else {
         panic!("{:?}", out.requests)
     };
     assert_eq!((to, about.cluster_id), (&address(3), Some(ClusterId(9))));
     let topology = formed_topology(&[1, 2]).encode().unwrap();
-    let welcome = FormingMessage::JoinAnswer(JoinAnswer::Welcome { topology });
-    let out = forming.answer(&address(3), &welcome, at(3));
-    assert!(matches!(out.verdict, Some(FormingVerdict::Joined { .. })));
-    assert!(forming.tick(at(10_000)).requests.is_empty(), "said once");
+    let welcome = BootstrapMessage::JoinAnswer(JoinAnswer::Welcome { topology });
+    let out = bootstrap.answer(&address(3), &welcome, at(3));
+    assert!(matches!(out.verdict, Some(BootstrapVerdict::Joined { .. })));
+    assert!(bootstrap.tick(at(10_000)).requests.is_empty(), "said once");
 }
 
 #[test]
 fn a_member_never_pledges_and_never_forms() {
-    let mut forming = Forming::new(setup(2, &[1, 2, 3], Some(2)), of_cluster(9));
+    let mut bootstrap = Bootstrap::new(setup(2, &[1, 2, 3], Some(2)), of_cluster(9));
     for ms in (0..3_000).step_by(100) {
         let about = other(1, Some((1, 1)));
-        let out = forming.request(&FormingMessage::Hello { about }, at(ms));
+        let out = bootstrap.request(&BootstrapMessage::Hello { about }, at(ms));
         assert!(out.store.is_none());
-        forming.answer(&address(3), &answers(other(3, Some((2, 1)))), at(ms));
-        assert!(forming.tick(at(ms)).store.is_none());
+        bootstrap.answer(&address(3), &answers(other(3, Some((2, 1)))), at(ms));
+        assert!(bootstrap.tick(at(ms)).store.is_none());
     }
 }
 
 #[test]
 fn data_of_its_own_keeps_a_node_out_of_another_cluster() {
-    let mut forming = Forming::new(setup(2, &[3], None), of_cluster(8));
+    let mut bootstrap = Bootstrap::new(setup(2, &[3], None), of_cluster(8));
     for ms in (0..5_000).step_by(100) {
         assert!(!matches!(
-            forming.tick(at(ms)).verdict,
-            Some(FormingVerdict::Refused(_))
+            bootstrap.tick(at(ms)).verdict,
+            Some(BootstrapVerdict::Refused(_))
         ));
-        forming.answer(&address(3), &member(3, 9), at(ms));
+        bootstrap.answer(&address(3), &member(3, 9), at(ms));
     }
-    let error = refused(forming.tick(at(5_000)));
+    let error = refused(bootstrap.tick(at(5_000)));
     assert!(error.contains("empty --dir"), "{error}");
 }
 
@@ -455,8 +466,8 @@ fn standing(topology: &Topology, leads: bool) -> MemberView<'_> {
     }
 }
 
-fn join_of(about: About) -> FormingMessage {
-    FormingMessage::Join { about }
+fn join_of(about: About) -> BootstrapMessage {
+    BootstrapMessage::Join { about }
 }
 
 #[test]
@@ -464,17 +475,17 @@ fn a_member_sends_who_wants_in_to_the_leader() {
     let topology = formed_topology(&[1, 2]);
     let me = other(2, None);
     let reply = answer(&join_of(other(4, None)), &me, standing(&topology, false));
-    let expected = FormingMessage::JoinAnswer(JoinAnswer::Redirect {
+    let expected = BootstrapMessage::JoinAnswer(JoinAnswer::Redirect {
         address: address(1),
     });
     assert_eq!(reply, Some(MemberAnswer::Now(expected)));
     let about = other(4, None);
     let hello = answer(
-        &FormingMessage::Hello { about },
+        &BootstrapMessage::Hello { about },
         &me,
         standing(&topology, false),
     );
-    let Some(MemberAnswer::Now(FormingMessage::HelloAnswer { leader, .. })) = hello else {
+    let Some(MemberAnswer::Now(BootstrapMessage::HelloAnswer { leader, .. })) = hello else {
         panic!("{hello:?}")
     };
     assert_eq!(leader, Some(address(1)));
@@ -497,7 +508,7 @@ fn the_leader_proposes_who_is_new_or_elsewhere_and_welcomes_who_is_known() {
     };
     assert_eq!(proposed(moved), Some(MemberAnswer::Propose(update)));
     let known = proposed(other(2, None));
-    let Some(MemberAnswer::Now(FormingMessage::JoinAnswer(JoinAnswer::Welcome { .. }))) = known
+    let Some(MemberAnswer::Now(BootstrapMessage::JoinAnswer(JoinAnswer::Welcome { .. }))) = known
     else {
         panic!("{known:?}")
     };
@@ -508,7 +519,7 @@ fn what_became_of_the_proposal_is_the_answer() {
     let mut topology = formed_topology(&[1, 2]);
     let told = |outcome: &ProposalOutcome, topology: &Topology| match join_answer(outcome, topology)
     {
-        FormingMessage::JoinAnswer(answer) => answer,
+        BootstrapMessage::JoinAnswer(answer) => answer,
         other => panic!("{other:?}"),
     };
     let answer = told(&ProposalOutcome::Unknown, &topology);
@@ -534,7 +545,7 @@ fn a_long_reason_is_cut_between_two_characters() {
     assert_eq!(odd.len(), REASON_BYTES_MAX - 1);
 }
 
-fn any_message() -> impl Strategy<Value = FormingMessage> {
+fn any_message() -> impl Strategy<Value = BootstrapMessage> {
     let pledge = prop::option::of((1u128..9, 0u64..9));
     let about = (1u128..9, pledge, any::<u64>()).prop_map(|(id, pledge, gave_up)| About {
         gave_up,
@@ -555,21 +566,21 @@ fn any_message() -> impl Strategy<Value = FormingMessage> {
     prop_oneof![
         about
             .clone()
-            .prop_map(|about| FormingMessage::Hello { about }),
+            .prop_map(|about| BootstrapMessage::Hello { about }),
         about
             .clone()
-            .prop_map(|about| FormingMessage::Join { about }),
+            .prop_map(|about| BootstrapMessage::Join { about }),
         (
             about,
             prop::collection::vec(text(), 0..4),
             prop::option::of(text())
         )
-            .prop_map(|(about, others, leader)| FormingMessage::HelloAnswer {
+            .prop_map(|(about, others, leader)| BootstrapMessage::HelloAnswer {
                 about,
                 others,
                 leader
             }),
-        join_answer.prop_map(FormingMessage::JoinAnswer),
+        join_answer.prop_map(BootstrapMessage::JoinAnswer),
     ]
 }
 
@@ -577,13 +588,13 @@ proptest! {
     #[test]
     fn messages_come_back_as_they_went(message in any_message()) {
         let bytes = message.encode().unwrap();
-        prop_assert_eq!(FormingMessage::decode(&bytes), Ok(message));
+        prop_assert_eq!(BootstrapMessage::decode(&bytes), Ok(message));
     }
 
     #[test]
     fn garbage_is_a_message_or_an_error(mut bytes in prop::collection::vec(any::<u8>(), 4..300)) {
         bytes[..4].copy_from_slice(&[1, 1, 0, 1]);
-        let _ = FormingMessage::decode(&bytes);
+        let _ = BootstrapMessage::decode(&bytes);
     }
 
     #[test]
@@ -591,18 +602,18 @@ proptest! {
         said in prop::collection::vec((any_message(), 1u128..9, any::<bool>(), 0u64..4000), 0..80),
         expect in prop::option::of(1u32..4),
     ) {
-        let mut forming = Forming::new(setup(4, &[1, 2, 3], expect), Stored::default());
+        let mut bootstrap = Bootstrap::new(setup(4, &[1, 2, 3], expect), Stored::default());
         let mut now = 0;
         for (message, id, is_answer, ms) in said {
             now += ms;
-            let before = forming.stored.clone();
+            let before = bootstrap.stored.clone();
             let out = match is_answer {
-                true => forming.answer(&address(id), &message, at(now)),
-                false => forming.request(&message, at(now)),
+                true => bootstrap.answer(&address(id), &message, at(now)),
+                false => bootstrap.request(&message, at(now)),
             };
-            prop_assert_eq!(out.store.is_some(), forming.stored != before);
-            prop_assert!(forming.stored.gave_up >= before.gave_up);
-            forming.tick(at(now));
+            prop_assert_eq!(out.store.is_some(), bootstrap.stored != before);
+            prop_assert!(bootstrap.stored.gave_up >= before.gave_up);
+            bootstrap.tick(at(now));
         }
     }
 }
@@ -610,20 +621,23 @@ proptest! {
 #[test]
 fn a_message_beyond_its_bounds_is_not_read() {
     let about = other(1, None);
-    let many = FormingMessage::HelloAnswer {
+    let many = BootstrapMessage::HelloAnswer {
         about,
         others: vec![String::new(); OTHERS_MAX + 1],
         leader: None,
     };
-    let error = FormingMessage::decode(&many.encode().unwrap()).unwrap_err();
+    let error = BootstrapMessage::decode(&many.encode().unwrap()).unwrap_err();
     assert!(matches!(error, MessageError::Unsound(_)), "{error}");
     let mut about = other(1, None);
     about.node.host = String::new();
-    let nowhere = FormingMessage::Hello { about };
-    assert!(FormingMessage::decode(&nowhere.encode().unwrap()).is_err());
-    let mut newer = FormingMessage::JoinAnswer(JoinAnswer::TryAgain)
+    let nowhere = BootstrapMessage::Hello { about };
+    assert!(BootstrapMessage::decode(&nowhere.encode().unwrap()).is_err());
+    let mut newer = BootstrapMessage::JoinAnswer(JoinAnswer::TryAgain)
         .encode()
         .unwrap();
     newer[1] = 2;
-    assert_eq!(FormingMessage::decode(&newer), Err(MessageError::Schema(2)));
+    assert_eq!(
+        BootstrapMessage::decode(&newer),
+        Err(MessageError::Schema(2))
+    );
 }

@@ -46,7 +46,8 @@ pub fn replica_assignments(
         let place = topology.place_or_parents(shard);
         let given_up = place.and_then(|place| place.replicas.get(&id));
         let given_up = given_up.is_some_and(|held| held.lost || held.node != me);
-        if given_up || place.is_some_and(|place| place.fate(id) == ReplicaIdState::Removed) {
+        if given_up || place.is_some_and(|place| place.replica_state(id) == ReplicaIdState::Removed)
+        {
             due.drop.push((shard, id));
         }
     }

@@ -25,8 +25,8 @@ pub(super) struct CapacityState {
     pub shortage: Shortage,
     pub reservations: Reservations,
     /// The reservations that were last sent to the nodes, and when.
-    told: Reservations,
-    told_at: Option<Monotonic>,
+    sent: Reservations,
+    sent_at: Option<Monotonic>,
 }
 
 /// The inputs of a decision that are sampled periodically, because they change constantly.
@@ -71,18 +71,18 @@ impl Controller {
             let of_node = all.get(node).into_iter().flatten();
             of_node.map(|it| it.shard).collect::<Vec<_>>()
         };
-        let repeats = state.told_at.is_none_or(|at| now.since_us(at) >= repeat_us);
+        let repeats = state.sent_at.is_none_or(|at| now.since_us(at) >= repeat_us);
         if repeats {
-            state.told_at = Some(now);
+            state.sent_at = Some(now);
         }
         let mut due = state.reservations.clone();
-        for node in state.told.keys() {
+        for node in state.sent.keys() {
             due.entry(*node).or_default();
         }
         due.retain(|node, _| {
-            repeats || shards(&state.told, node) != shards(&state.reservations, node)
+            repeats || shards(&state.sent, node) != shards(&state.reservations, node)
         });
-        state.told.clone_from(&state.reservations);
+        state.sent.clone_from(&state.reservations);
         due.into_iter().collect()
     }
 }

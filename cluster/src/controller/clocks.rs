@@ -123,16 +123,16 @@ mod tests {
         topology
     }
 
-    fn steward(ahead: &[i64]) -> Controller {
-        let mut steward = Controller::new(ControllerLimits::default());
+    fn controller(ahead: &[i64]) -> Controller {
+        let mut controller = Controller::new(ControllerLimits::default());
         for (id, &ahead_us) in (1..).zip(ahead) {
             let reading = ClockReading {
                 ahead_us,
                 within_us: 1_000,
             };
-            steward.heard_clock(NodeId(id), reading, NOW);
+            controller.heard_clock(NodeId(id), reading, NOW);
         }
-        steward
+        controller
     }
 
     #[test]
@@ -142,13 +142,13 @@ mod tests {
             ([0, 2_000, HOUR_US], 2_000, 3),
             ([0, -HOUR_US, -HOUR_US - 4_000], -HOUR_US, 1),
         ] {
-            let steward = steward(&ahead);
-            assert_eq!(steward.clock_of_most(&topology, NOW), Some(most));
+            let controller = controller(&ahead);
+            assert_eq!(controller.clock_of_most(&topology, NOW), Some(most));
             let far = BTreeSet::from([NodeId(far)]);
-            assert_eq!(steward.far_clocks(&topology, NOW), far);
-            assert!(steward.far_clocks(&cluster(2), NOW).is_empty());
+            assert_eq!(controller.far_clocks(&topology, NOW), far);
+            assert!(controller.far_clocks(&cluster(2), NOW).is_empty());
             let later = NOW.plus_us(READING_US_MAX + 1);
-            assert_eq!(steward.clock_of_most(&topology, later), None);
+            assert_eq!(controller.clock_of_most(&topology, later), None);
         }
     }
 
@@ -159,9 +159,9 @@ mod tests {
             &[0, HOUR_US, 2 * HOUR_US],
             &[0, 600_000, 1_200_000],
         ] {
-            let (steward, topology) = (steward(ahead), cluster(3));
-            assert_eq!(steward.clock_of_most(&topology, NOW), None);
-            assert!(steward.far_clocks(&topology, NOW).is_empty());
+            let (controller, topology) = (controller(ahead), cluster(3));
+            assert_eq!(controller.clock_of_most(&topology, NOW), None);
+            assert!(controller.far_clocks(&topology, NOW).is_empty());
         }
     }
 

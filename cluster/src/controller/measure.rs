@@ -2,7 +2,7 @@
 //! noise.
 
 use super::{Controller, GroupReport, Heard};
-use crate::placement::{Capacity, Footprint, Limit, LoadRange, Resource, ShardFigures, Usage};
+use crate::placement::{Capacity, Footprint, Limit, LoadRange, Resource, ShardStats, Usage};
 use crate::topology::Topology;
 use crate::types::{Index, Monotonic, ShardId};
 use crate::NodeId;
@@ -78,9 +78,9 @@ impl Controller {
             ..Usage::default()
         };
         for (shard, load) in self.shard_loads(now) {
-            if let Some(figures) = usage.shards.get_mut(shard.as_usize()) {
+            if let Some(stats) = usage.shards.get_mut(shard.as_usize()) {
                 let rate = load.commands_per_sec();
-                (figures.load.low, figures.load.high) = (rate, rate);
+                (stats.load.low, stats.load.high) = (rate, rate);
             }
         }
         // A shard on a node that is up will be reported shortly.
@@ -121,7 +121,7 @@ impl Controller {
     }
 
     /// A shard that no node reports is assumed to be of average size.
-    fn sizes(&self, sources: &[Option<Source>]) -> Vec<ShardFigures> {
+    fn sizes(&self, sources: &[Option<Source>]) -> Vec<ShardStats> {
         let known = || {
             sources
                 .iter()
@@ -129,11 +129,11 @@ impl Controller {
                 .map(|it| it.bytes.min(SHARD_BYTES_MAX))
         };
         let mean = known().sum::<u64>() / known().count().max(1) as u64;
-        let figures = |source: &Option<Source>| ShardFigures {
+        let stats = |source: &Option<Source>| ShardStats {
             data: footprint(source.map_or(mean, |it| it.bytes), 0),
-            ..ShardFigures::default()
+            ..ShardStats::default()
         };
-        let mut shards: Vec<ShardFigures> = sources.iter().map(figures).collect();
+        let mut shards: Vec<ShardStats> = sources.iter().map(stats).collect();
         for (&node, heard) in &self.reports {
             for replica in heard.usage.iter().flat_map(|it| &it.shards) {
                 let at = replica.shard.as_usize();
@@ -149,11 +149,7 @@ impl Controller {
         shards
     }
 
-    fn capacities(
-        &self,
-        topology: &Topology,
-        shards: &[ShardFigures],
-    ) -> BTreeMap<NodeId, Capacity> {
+    fn capacities(&self, topology: &Topology, shards: &[ShardStats]) -> BTreeMap<NodeId, Capacity> {
         let mut given: BTreeMap<NodeId, Vec<ShardId>> = BTreeMap::new();
         for (shard, place) in (0..).map(ShardId).zip(&topology.shards) {
             for replica in place.replicas.values().filter(|it| !it.lost) {
@@ -169,7 +165,7 @@ impl Controller {
 }
 
 /// `given`: the shards of which the topology has a replica on the node.
-fn capacity(heard: &Heard, given: Vec<ShardId>, shards: &[ShardFigures]) -> Capacity {
+fn capacity(heard: &Heard, given: Vec<ShardId>, shards: &[ShardStats]) -> Capacity {
     let Some(usage) = &heard.usage else {
         return Capacity::default();
     };
@@ -226,15 +222,14 @@ impl History {
                 self.shards[split.parent.as_usize()] = None;
             }
         }
-        for ((figures, past), source) in usage.shards.iter_mut().zip(&mut self.shards).zip(sources)
-        {
-            figures.peak_bytes = figures.data.bytes;
+        for ((stats, past), source) in usage.shards.iter_mut().zip(&mut self.shards).zip(sources) {
+            stats.peak_bytes = stats.data.bytes;
             if source.is_some() {
                 let past = past.get_or_insert(ShardHistory {
-                    bytes: [figures.data.bytes; SIZE_PERIODS],
-                    loads: [figures.load; LOAD_PERIODS],
+                    bytes: [stats.data.bytes; SIZE_PERIODS],
+                    loads: [stats.load; LOAD_PERIODS],
                 });
-                past.update(figures, passed);
+                past.update(stats, passed);
             }
         }
         if !usage.is_provisional {
@@ -250,7 +245,7 @@ impl History {
 }
 
 impl ShardHistory {
-    fn update(&mut self, figures: &mut ShardFigures, periods_passed: u64) {
+    fn update(&mut self, stats: &mut ShardStats, periods_passed: u64) {
         let widen = |one: LoadRange, other: LoadRange| LoadRange {
             low: one.low.min(other.low),
             high: one.high.max(other.high),
@@ -258,22 +253,22 @@ impl ShardHistory {
         for _ in 0..periods_passed.min(SIZE_PERIODS as u64) {
             self.bytes.rotate_right(1);
             self.loads.rotate_right(1);
-            (self.bytes[0], self.loads[0]) = (figures.data.bytes, figures.load);
+            (self.bytes[0], self.loads[0]) = (stats.data.bytes, stats.load);
         }
-        self.bytes[0] = self.bytes[0].max(figures.data.bytes);
-        self.loads[0] = widen(self.loads[0], figures.load);
-        figures.peak_bytes = self.bytes.into_iter().fold(0, u64::max);
-        figures.load = self.loads.into_iter().fold(figures.load, widen);
+        self.bytes[0] = self.bytes[0].max(stats.data.bytes);
+        self.loads[0] = widen(self.loads[0], stats.load);
+        stats.peak_bytes = self.bytes.into_iter().fold(0, u64::max);
+        stats.load = self.loads.into_iter().fold(stats.load, widen);
     }
 }
 
 /// Whether the sizes are in proportion to the slots.
-fn is_even(shards: &[ShardFigures], slots: &[u64], tolerance_halves: u64) -> bool {
+fn is_even(shards: &[ShardStats], slots: &[u64], tolerance_halves: u64) -> bool {
     let bytes: u64 = shards.iter().map(|it| it.peak_bytes).sum();
     let per_slot = bytes as f64 / slots.iter().sum::<u64>().max(1) as f64;
-    shards.iter().zip(slots).all(|(figures, &slots)| {
+    shards.iter().zip(slots).all(|(stats, &slots)| {
         let expected = (per_slot * slots as f64) as u64;
         let tolerance = (expected / SKEW_PART).max(SKEW_BYTES_MIN) / 2 * tolerance_halves;
-        figures.peak_bytes.abs_diff(expected) <= tolerance
+        stats.peak_bytes.abs_diff(expected) <= tolerance
     })
 }

@@ -7,11 +7,11 @@
 //! - **Bytes** and **load.** A shard is over a limit, and a sample of its keys shows that a split would relieve it
 //!   significantly. A shard that one slot dominates is therefore split at most twice, once on each side of that slot.
 
-mod figures;
 mod limits;
+mod stats;
 
-pub use figures::{ClusterFigures, NodeFigures, ShardFigures};
 pub use limits::splits_for_nodes;
+pub use stats::{ClusterStats, NodeStats, ShardStats};
 
 use super::Skew;
 use crate::slot::Split;
@@ -125,7 +125,7 @@ impl SplitPolicy {
     pub fn step(
         &mut self,
         now: Monotonic,
-        cluster: &ClusterFigures,
+        cluster: &ClusterStats,
         rules: &SplitRules,
     ) -> Option<SplitStep> {
         let may_split = rules.splits_with(cluster.map.shards());
@@ -196,7 +196,7 @@ impl SplitPolicy {
     fn watch(
         &mut self,
         now: Monotonic,
-        cluster: &ClusterFigures,
+        cluster: &ClusterStats,
         measure: Measure,
         limit: Limit,
     ) -> Vec<ShardId> {

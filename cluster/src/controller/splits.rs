@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 /// Commands that were planned before a node knew of the split get this long to finish.
 const SETTLE_US: u64 = 200_000;
 /// After this long, only the leader and a quorum have to be ready.
-const PATIENCE_US: u64 = 30_000_000;
+const READY_TIMEOUT_US: u64 = 30_000_000;
 
 /// The progress of a node's replica of the parent. Each variant names the child.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
@@ -99,6 +99,6 @@ impl Controller {
         pending.known_since =
             (oldest >= Some(pending.epoch)).then(|| pending.known_since.unwrap_or(now));
         let is_settled = (pending.known_since).is_some_and(|at| now.since_us(at) >= SETTLE_US);
-        (is_settled, now.since_us(pending.since) >= PATIENCE_US)
+        (is_settled, now.since_us(pending.since) >= READY_TIMEOUT_US)
     }
 }

@@ -83,25 +83,27 @@ fn apply(topology: &mut Topology, actions: Vec<ControllerAction>) -> Vec<Order> 
 /// A steward that has decided where all should be, and whose next step is to add learners on node 2.
 fn deciding() -> (Controller, Topology) {
     let mut topology = cluster(2);
-    let mut steward = Controller::new(ControllerLimits::default());
-    steward.heard(leads_all(&topology), at(0));
-    steward.heard(report(2, vec![]), at(0));
-    let actions = steward.tick(at(0), &topology);
+    let mut controller = Controller::new(ControllerLimits::default());
+    controller.heard(leads_all(&topology), at(0));
+    controller.heard(report(2, vec![]), at(0));
+    let actions = controller.tick(at(0), &topology);
     assert!(
         matches!(
             actions[..],
-            [ControllerAction::Propose(MetaCommand::SetWishes { .. })]
+            [ControllerAction::Propose(
+                MetaCommand::SetDesiredPlacements { .. }
+            )]
         ),
         "{actions:?}"
     );
     apply(&mut topology, actions);
-    (steward, topology)
+    (controller, topology)
 }
 
 #[test]
 fn an_id_is_given_out_before_the_group_hears_of_it() {
-    let (mut steward, mut topology) = deciding();
-    let actions = steward.tick(at(100), &topology);
+    let (mut controller, mut topology) = deciding();
+    let actions = controller.tick(at(100), &topology);
     assert_eq!(actions.len(), 2);
     assert!(
         actions
@@ -110,11 +112,11 @@ fn an_id_is_given_out_before_the_group_hears_of_it() {
         "{actions:?}"
     );
     assert!(
-        steward.tick(at(200), &topology).is_empty(),
+        controller.tick(at(200), &topology).is_empty(),
         "not yet applied"
     );
     apply(&mut topology, actions);
-    let actions = steward.tick(at(300), &topology);
+    let actions = controller.tick(at(300), &topology);
     let orders = apply(&mut topology, actions);
     let shards: Vec<ShardId> = orders.iter().map(|order| order.shard).collect();
     assert_eq!(shards, [META_GROUP, SHARD]);
@@ -127,29 +129,29 @@ fn an_id_is_given_out_before_the_group_hears_of_it() {
 
 #[test]
 fn what_was_ordered_is_repeated_only_when_nothing_shows_for_long() {
-    let (mut steward, mut topology) = deciding();
-    let actions = steward.tick(at(100), &topology);
+    let (mut controller, mut topology) = deciding();
+    let actions = controller.tick(at(100), &topology);
     apply(&mut topology, actions);
-    assert_eq!(steward.tick(at(200), &topology).len(), 2);
+    assert_eq!(controller.tick(at(200), &topology).len(), 2);
     for ms in (300..1_700).step_by(100) {
-        assert!(steward.tick(at(ms), &topology).is_empty(), "at {ms}");
+        assert!(controller.tick(at(ms), &topology).is_empty(), "at {ms}");
     }
-    assert_eq!(steward.tick(at(1_700), &topology).len(), 2);
+    assert_eq!(controller.tick(at(1_700), &topology).len(), 2);
 }
 
 #[test]
 fn a_membership_that_the_topology_has_not_heard_of_is_recorded() {
-    let (mut steward, mut topology) = deciding();
+    let (mut controller, mut topology) = deciding();
     for _ in 0..2 {
-        let actions = steward.tick(at(100), &topology);
+        let actions = controller.tick(at(100), &topology);
         apply(&mut topology, actions);
     }
     let mut reported = leads_all(&topology);
     let members = Members::new(&[ReplicaId(1)], &[ReplicaId(2)]);
     let group = reported.groups[0].leads.as_mut().unwrap();
     (group.members, group.changed) = (members.clone(), Epoch(1));
-    steward.heard(reported, at(200));
-    let actions = steward.tick(at(200), &topology);
+    controller.heard(reported, at(200));
+    let actions = controller.tick(at(200), &topology);
     let record = MetaCommand::RecordMembership {
         shard: SHARD,
         members,
@@ -161,43 +163,45 @@ fn a_membership_that_the_topology_has_not_heard_of_is_recorded() {
 #[test]
 fn of_two_that_say_they_lead_the_newer_term_counts_and_strangers_never() {
     let mut topology = cluster(2);
-    let wishes = vec![(
+    let placements = vec![(
         SHARD,
         crate::topology::DesiredPlacement::new(&[NodeId(1), NodeId(2)], &[]),
     )];
-    topology.apply(&MetaCommand::SetWishes { wishes }).unwrap();
+    topology
+        .apply(&MetaCommand::SetDesiredPlacements { placements })
+        .unwrap();
     let allot = MetaCommand::Allot {
         shard: SHARD,
         node: NodeId(2),
         replica: ReplicaId(2),
     };
     topology.apply(&allot).unwrap();
-    let mut steward = Controller::new(ControllerLimits::default());
+    let mut controller = Controller::new(ControllerLimits::default());
     let of = |replica, term| GroupReport {
         replica: ReplicaId(replica),
         term: Term(term),
         ..led(&topology, SHARD)
     };
-    steward.heard(report(1, vec![of(1, 3)]), at(0));
-    steward.heard(report(2, vec![of(2, 4)]), at(0));
-    let leader = |steward: &Controller| {
-        steward.seen(at(0), &topology, &Doubted::new()).groups[&SHARD].leader
+    controller.heard(report(1, vec![of(1, 3)]), at(0));
+    controller.heard(report(2, vec![of(2, 4)]), at(0));
+    let leader = |controller: &Controller| {
+        controller.seen(at(0), &topology, &Doubted::new()).groups[&SHARD].leader
     };
-    assert_eq!(leader(&steward), ReplicaId(2));
-    steward.heard(report(2, vec![of(1, 9)]), at(0));
-    assert_eq!(leader(&steward), ReplicaId(1));
-    let seen = steward.seen(at(0), &topology, &Doubted::new());
+    assert_eq!(leader(&controller), ReplicaId(2));
+    controller.heard(report(2, vec![of(1, 9)]), at(0));
+    assert_eq!(leader(&controller), ReplicaId(1));
+    let seen = controller.seen(at(0), &topology, &Doubted::new());
     assert_eq!(seen.terms[&SHARD], Term(3), "replica 1 is not on node 2");
 }
 
 #[test]
 fn a_group_that_loses_its_leader_was_led_lately_until_it_is_led_again_or_time_passes() {
     let topology = cluster(1);
-    let mut steward = Controller::new(ControllerLimits::default());
+    let mut controller = Controller::new(ControllerLimits::default());
     let mut lately = |report: &NodeReport, ms: u64| -> Vec<ShardId> {
-        steward.heard(report.clone(), at(ms));
-        steward.tick(at(ms), &topology);
-        steward.lately_led(2_000_000, at(ms)).collect()
+        controller.heard(report.clone(), at(ms));
+        controller.tick(at(ms), &topology);
+        controller.lately_led(2_000_000, at(ms)).collect()
     };
     let whole = leads_all(&topology);
     let mut without = whole.clone();
@@ -215,16 +219,16 @@ fn a_group_that_loses_its_leader_was_led_lately_until_it_is_led_again_or_time_pa
 
 #[test]
 fn a_node_without_reports_is_down_and_its_groups_are_left_alone() {
-    let (mut steward, topology) = deciding();
-    assert!(steward.is_up(NodeId(2), at(3_000)));
-    steward.heard(leads_all(&topology), at(3_000));
-    assert!(!steward.is_up(NodeId(2), at(3_100)));
+    let (mut controller, topology) = deciding();
+    assert!(controller.is_up(NodeId(2), at(3_000)));
+    controller.heard(leads_all(&topology), at(3_000));
+    assert!(!controller.is_up(NodeId(2), at(3_100)));
     assert!(
-        steward.tick(at(3_100), &topology).is_empty(),
+        controller.tick(at(3_100), &topology).is_empty(),
         "nothing is added on a node that is down"
     );
     assert!(
-        steward.tick(at(60_000), &topology).is_empty(),
+        controller.tick(at(60_000), &topology).is_empty(),
         "nobody is heard of"
     );
 }
@@ -232,11 +236,11 @@ fn a_node_without_reports_is_down_and_its_groups_are_left_alone() {
 #[test]
 fn a_new_leader_waits_for_reports_before_it_gives_anybody_up() {
     let topology = cluster(3);
-    let mut steward = Controller::new(ControllerLimits::default());
-    let silent = |steward: &Controller, ms| steward.silent(at(ms), at(0), &topology);
-    assert!(silent(&steward, 3_000).is_empty());
-    steward.heard(report(2, vec![]), at(2_000));
-    let known = silent(&steward, 3_100);
+    let mut controller = Controller::new(ControllerLimits::default());
+    let silent = |controller: &Controller, ms| controller.silent(at(ms), at(0), &topology);
+    assert!(silent(&controller, 3_000).is_empty());
+    controller.heard(report(2, vec![]), at(2_000));
+    let known = silent(&controller, 3_100);
     assert_eq!(known[&NodeId(2)], 11);
     assert_eq!(known[&NodeId(1)], 31);
 }
@@ -244,39 +248,41 @@ fn a_new_leader_waits_for_reports_before_it_gives_anybody_up() {
 #[test]
 fn a_node_that_describes_itself_anew_is_taken_at_its_word() {
     let topology = cluster(2);
-    let mut steward = Controller::new(ControllerLimits::default());
+    let mut controller = Controller::new(ControllerLimits::default());
     let mut moved = report(2, vec![]);
     moved.node.host = "elsewhere".into();
-    steward.heard(moved.clone(), at(0));
+    controller.heard(moved.clone(), at(0));
     let update = |node: &crate::topology::Node| {
         ControllerAction::Propose(MetaCommand::Update { node: node.clone() })
     };
-    assert!(steward
+    assert!(controller
         .tick(at(0), &topology)
         .contains(&update(&moved.node)));
     moved.node.host = node(1).host;
-    steward.heard(moved.clone(), at(2_000));
-    steward.heard(report(1, vec![]), at(2_000));
-    let actions = steward.tick(at(2_000), &topology);
+    controller.heard(moved.clone(), at(2_000));
+    controller.heard(report(1, vec![]), at(2_000));
+    let actions = controller.tick(at(2_000), &topology);
     assert!(!actions.contains(&update(&moved.node)), "an address of two");
 }
 
 #[test]
 fn a_lost_replica_is_marked_and_a_suspect_one_only_when_it_is_not_needed() {
     let mut topology = cluster(2);
-    let wishes = vec![(
+    let placements = vec![(
         SHARD,
         crate::topology::DesiredPlacement::new(&[NodeId(1), NodeId(2)], &[]),
     )];
-    topology.apply(&MetaCommand::SetWishes { wishes }).unwrap();
+    topology
+        .apply(&MetaCommand::SetDesiredPlacements { placements })
+        .unwrap();
     let allot = MetaCommand::Allot {
         shard: SHARD,
         node: NodeId(2),
         replica: ReplicaId(2),
     };
     topology.apply(&allot).unwrap();
-    let marks = |steward: &mut Controller| {
-        let actions = steward.tick(at(0), &topology).into_iter();
+    let marks = |controller: &mut Controller| {
+        let actions = controller.tick(at(0), &topology).into_iter();
         let marks = actions.filter_map(|action| match action {
             ControllerAction::Propose(MetaCommand::MarkLost { replica, .. }) => Some(replica.get()),
             _ => None,
@@ -291,21 +297,21 @@ fn a_lost_replica_is_marked_and_a_suspect_one_only_when_it_is_not_needed() {
             ..report(2, vec![])
         }
     };
-    let mut steward = Controller::new(ControllerLimits::default());
-    steward.heard(says(&[1, 2, 7], &[]), at(0));
-    assert_eq!(marks(&mut steward), [2], "others are not its own");
-    let mut steward = Controller::new(ControllerLimits::default());
-    steward.heard(says(&[], &[2]), at(0));
-    assert!(marks(&mut steward).is_empty(), "nobody leads");
-    steward.heard(leads_all(&topology), at(0));
-    assert_eq!(marks(&mut steward), [2]);
+    let mut controller = Controller::new(ControllerLimits::default());
+    controller.heard(says(&[1, 2, 7], &[]), at(0));
+    assert_eq!(marks(&mut controller), [2], "others are not its own");
+    let mut controller = Controller::new(ControllerLimits::default());
+    controller.heard(says(&[], &[2]), at(0));
+    assert!(marks(&mut controller).is_empty(), "nobody leads");
+    controller.heard(leads_all(&topology), at(0));
+    assert_eq!(marks(&mut controller), [2]);
 }
 
 #[test]
 fn a_replica_in_doubt_is_not_counted_on_though_its_leader_still_does() {
     let mut topology = cluster(2);
     let (shard, node, replica) = (SHARD, NodeId(2), ReplicaId(2));
-    let wishes = vec![(
+    let placements = vec![(
         shard,
         crate::topology::DesiredPlacement::new(&[NodeId(1), node], &[]),
     )];
@@ -320,20 +326,24 @@ fn a_replica_in_doubt_is_not_counted_on_though_its_leader_still_does() {
         members,
         changed: Epoch(1),
     };
-    for command in [MetaCommand::SetWishes { wishes }, allot, record] {
+    for command in [
+        MetaCommand::SetDesiredPlacements { placements },
+        allot,
+        record,
+    ] {
         topology.apply(&command).unwrap();
     }
     let counts = |teller: u128, lost: &[(ShardId, ReplicaId)], suspect: &[(ShardId, ReplicaId)]| {
-        let mut steward = Controller::new(ControllerLimits::default());
-        steward.heard(report(1, vec![led(&topology, SHARD)]), at(0));
+        let mut controller = Controller::new(ControllerLimits::default());
+        controller.heard(report(1, vec![led(&topology, SHARD)]), at(0));
         let says = NodeReport {
             lost: lost.to_vec(),
             suspect: suspect.to_vec(),
             ..report(teller, vec![])
         };
-        steward.heard(says, at(0));
-        let doubted = steward.doubted(at(0), &topology);
-        let seen = steward.seen(at(0), &topology, &doubted);
+        controller.heard(says, at(0));
+        let doubted = controller.doubted(at(0), &topology);
+        let seen = controller.seen(at(0), &topology, &doubted);
         seen.groups[&SHARD].caught_up.contains(&replica)
     };
     assert!(counts(2, &[], &[]));
@@ -344,15 +354,15 @@ fn a_replica_in_doubt_is_not_counted_on_though_its_leader_still_does() {
 
 #[test]
 fn a_report_that_says_nothing_new_is_not_decided_upon_again() {
-    let (mut steward, topology) = deciding();
-    let look = |steward: &Controller, ms| steward.look(at(ms), at(0), &topology);
-    let before = look(&steward, 100);
+    let (mut controller, topology) = deciding();
+    let inputs = |controller: &Controller, ms| controller.inputs(at(ms), at(0), &topology);
+    let before = inputs(&controller, 100);
     let mut same = leads_all(&topology);
     same.load.ops_per_sec = 7;
     same.groups[0].bytes = 9;
     same.groups[0].applied = Index(3);
-    steward.heard(same.clone(), at(900));
-    assert_eq!(look(&steward, 900), before);
+    controller.heard(same.clone(), at(900));
+    assert_eq!(inputs(&controller, 900), before);
     let changes: [fn(&mut NodeReport); 5] = [
         |report| report.groups[0].term = Term(4),
         |report| report.groups[0].leads = None,
@@ -361,22 +371,22 @@ fn a_report_that_says_nothing_new_is_not_decided_upon_again() {
         |report| report.node.host = "elsewhere".into(),
     ];
     for change in changes {
-        let before = look(&steward, 900);
+        let before = inputs(&controller, 900);
         change(&mut same);
-        steward.heard(same.clone(), at(900));
-        assert_ne!(look(&steward, 900), before, "{same:?}");
+        controller.heard(same.clone(), at(900));
+        assert_ne!(inputs(&controller, 900), before, "{same:?}");
     }
-    let before = look(&steward, 900);
+    let before = inputs(&controller, 900);
     assert_ne!(
-        look(&steward, 3_100),
+        inputs(&controller, 3_100),
         before,
         "node 2 is not fresh any more"
     );
-    let later = look(&steward, 299_900);
-    assert_ne!(look(&steward, 301_000), later, "now it is replaced");
+    let later = inputs(&controller, 299_900);
+    assert_ne!(inputs(&controller, 301_000), later, "now it is replaced");
     let mut newer = topology.clone();
     newer.epoch = newer.epoch.next();
-    assert_ne!(steward.look(at(900), at(0), &newer), before);
+    assert_ne!(controller.inputs(at(900), at(0), &newer), before);
 }
 
 #[test]
@@ -386,29 +396,29 @@ fn what_the_operator_says_of_leaders_holds_for_a_while() {
         hold_leader_us: 1_000_000,
         ..ControllerLimits::default()
     };
-    let mut steward = Controller::new(limits);
-    steward.heard(leads_all(&topology), at(0));
-    steward.hold_leader(SHARD, at(0));
-    steward.tick(at(900), &topology);
-    assert!(steward.held.contains_key(&SHARD));
-    steward.tick(at(1_000), &topology);
-    assert!(steward.held.is_empty());
-    steward.hold_leader(SHARD, at(1_000));
-    steward.rebalance(at(1_000));
-    assert!(steward.held.is_empty() && steward.is_rebalancing());
-    steward.tick(at(1_100), &topology);
-    assert!(!steward.is_rebalancing(), "everything is even");
+    let mut controller = Controller::new(limits);
+    controller.heard(leads_all(&topology), at(0));
+    controller.hold_leader(SHARD, at(0));
+    controller.tick(at(900), &topology);
+    assert!(controller.held.contains_key(&SHARD));
+    controller.tick(at(1_000), &topology);
+    assert!(controller.held.is_empty());
+    controller.hold_leader(SHARD, at(1_000));
+    controller.rebalance(at(1_000));
+    assert!(controller.held.is_empty() && controller.is_rebalancing());
+    controller.tick(at(1_100), &topology);
+    assert!(!controller.is_rebalancing(), "everything is even");
 }
 
 #[test]
 fn evening_out_goes_on_until_all_is_in_its_place_or_for_a_bounded_time() {
-    let (mut steward, topology) = deciding();
-    steward.rebalance(at(0));
-    steward.tick(at(100), &topology);
-    assert!(steward.is_rebalancing(), "node 2 has no copies yet");
+    let (mut controller, topology) = deciding();
+    controller.rebalance(at(0));
+    controller.tick(at(100), &topology);
+    assert!(controller.is_rebalancing(), "node 2 has no copies yet");
     let hour_ms = ControllerLimits::default().rebalance_us_max / 1_000;
-    steward.tick(at(hour_ms), &topology);
-    assert!(!steward.is_rebalancing());
+    controller.tick(at(hour_ms), &topology);
+    assert!(!controller.is_rebalancing());
 }
 
 #[test]
@@ -423,8 +433,8 @@ fn a_node_is_never_replaced_before_it_counts_as_down() {
 
 #[test]
 fn before_there_is_a_cluster_there_is_nothing_to_do() {
-    let mut steward = Controller::new(ControllerLimits::default());
-    assert!(steward.tick(at(0), &Topology::default()).is_empty());
+    let mut controller = Controller::new(ControllerLimits::default());
+    assert!(controller.tick(at(0), &Topology::default()).is_empty());
 }
 
 /// A replica that leads a shard alone.
@@ -547,11 +557,13 @@ fn the_epoch_of_a_membership_is_the_same_behind_a_restart_and_a_snapshot() {
 #[test]
 fn a_node_starts_what_is_new_and_drops_what_is_gone() {
     let mut topology = cluster(2);
-    let wishes = vec![(
+    let placements = vec![(
         SHARD,
         crate::topology::DesiredPlacement::new(&[NodeId(1)], &[NodeId(2)]),
     )];
-    topology.apply(&MetaCommand::SetWishes { wishes }).unwrap();
+    topology
+        .apply(&MetaCommand::SetDesiredPlacements { placements })
+        .unwrap();
     let allot = |replica| MetaCommand::Allot {
         shard: SHARD,
         node: NodeId(2),
@@ -675,10 +687,10 @@ fn newer_semantics_are_used_once_every_node_knows_them() {
     topology.semantics = newest - 1;
     let old = topology.nodes.get_mut(&NodeId(2)).unwrap();
     old.semantics = newest - 1;
-    let mut steward = Controller::new(ControllerLimits::default());
+    let mut controller = Controller::new(ControllerLimits::default());
     let mut tick = |ms, topology: &Topology, reports: Vec<NodeReport>| {
         for report in reports {
-            steward.heard(report, at(ms));
+            controller.heard(report, at(ms));
         }
         let raise = |action: &ControllerAction| {
             matches!(
@@ -686,7 +698,7 @@ fn newer_semantics_are_used_once_every_node_knows_them() {
                 ControllerAction::Propose(MetaCommand::RaiseSemantics { .. })
             )
         };
-        let actions = steward.tick(at(ms), topology);
+        let actions = controller.tick(at(ms), topology);
         (actions.iter().any(raise), actions)
     };
     let mut before = report(2, vec![]);

@@ -14,7 +14,7 @@ enum About {
     Node(NodeId),
     Group(ShardId),
     Lost(ShardId, crate::ReplicaId),
-    Wishes(ShardId),
+    Desired(ShardId),
     Semantics,
     Split,
 }
@@ -92,9 +92,9 @@ fn about(command: &MetaCommand) -> Option<About> {
         MetaCommand::Allot { shard, .. } | MetaCommand::RecordMembership { shard, .. } => {
             Some(About::Group(*shard))
         }
-        MetaCommand::SetWishes { wishes } => {
-            let first = wishes.first().map(|(shard, _)| *shard);
-            first.map(About::Wishes)
+        MetaCommand::SetDesiredPlacements { placements } => {
+            let first = placements.first().map(|(shard, _)| *shard);
+            first.map(About::Desired)
         }
         _ => None,
     }

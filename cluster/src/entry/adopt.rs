@@ -9,12 +9,12 @@ use super::{BatchBuilder, EntryError, EntrySpan, Header, Stamp, ENTRY_BYTES_MAX,
 use crate::codec;
 
 /// A shorter argument is copied.
-const LONG_BYTES_MIN: usize = 1 << 20;
+const LARGE_BYTES_MIN: usize = 1 << 20;
 
 /// The parts of a single-command entry before and after the arguments that stay in place.
 struct Around {
     /// The byte range of the arguments that stay in place.
-    long: (usize, usize),
+    large: (usize, usize),
     /// Without the header.
     before: Vec<u8>,
     behind: Vec<u8>,
@@ -28,7 +28,7 @@ impl Around {
             end: next,
         } = longest_run(from, spans);
         let (start, end) = (spans.get(first)?.0 as usize, spans[next - 1].1 as usize);
-        if end.saturating_sub(start) < LONG_BYTES_MIN {
+        if end.saturating_sub(start) < LARGE_BYTES_MIN {
             return None;
         }
         let mut before = Vec::new();
@@ -39,7 +39,7 @@ impl Around {
         let mut behind = Vec::new();
         put_args(&mut behind, from, &spans[next..]);
         Some(Self {
-            long: (start, end),
+            large: (start, end),
             before,
             behind,
         })
@@ -47,7 +47,7 @@ impl Around {
 
     /// Whether a buffer of `bytes` has room for the header and both parts.
     fn fits(&self, bytes: usize) -> bool {
-        let (start, end) = self.long;
+        let (start, end) = self.large;
         start >= HEADER_BYTES + self.before.len()
             && end + self.behind.len() <= bytes.min(ENTRY_BYTES_MAX)
     }
@@ -114,13 +114,13 @@ where
         semantics,
         commands: 1,
     };
-    let (long, end) = (around.long, around.long.1 + around.behind.len());
-    let begin = long.0 - around.before.len() - HEADER_BYTES;
+    let (large, end) = (around.large, around.large.1 + around.behind.len());
+    let begin = large.0 - around.before.len() - HEADER_BYTES;
     let bytes = memory.as_mut();
     let written = codec::encode_into_slice(&header, &mut bytes[begin..begin + HEADER_BYTES]);
     assert_eq!(written, Ok(HEADER_BYTES), "the header has one length");
-    bytes[begin + HEADER_BYTES..long.0].copy_from_slice(&around.before);
-    bytes[long.1..end].copy_from_slice(&around.behind);
+    bytes[begin + HEADER_BYTES..large.0].copy_from_slice(&around.before);
+    bytes[large.1..end].copy_from_slice(&around.behind);
     put_places(database, spans, places);
     Ok(Bytes::from_owner(memory).slice(begin..end))
 }
@@ -147,7 +147,7 @@ impl BatchBuilder {
         let Some(around) = around.filter(|around| self.is_empty() && has_room(around)) else {
             return self.push(database, &from, spans, places);
         };
-        let (start, end) = around.long;
+        let (start, end) = around.large;
         let begin = start - around.before.len();
         from.truncate(end);
         from.extend_from_slice(&around.behind);
@@ -213,11 +213,11 @@ mod tests {
     use crate::entry::{Batch, Stamp, SEMANTICS_VERSION};
 
     /// The arguments, put into a buffer with `room` in front, the long one first.
-    fn buffer_of(args: &[&[u8]], long: usize, room: usize) -> (Vec<u8>, Vec<EntrySpan>) {
+    fn buffer_of(args: &[&[u8]], large: usize, room: usize) -> (Vec<u8>, Vec<EntrySpan>) {
         let mut buf = vec![0xEE; room];
         let mut spans = vec![(0, 0); args.len()];
-        let others = (0..args.len()).filter(|&at| at != long);
-        for at in std::iter::once(long).chain(others) {
+        let others = (0..args.len()).filter(|&at| at != large);
+        for at in std::iter::once(large).chain(others) {
             let start = buf.len() as u32;
             buf.extend_from_slice(args[at]);
             spans[at] = (start, buf.len() as u32);
@@ -228,8 +228,8 @@ mod tests {
 
     #[test]
     fn an_entry_around_a_long_argument_is_like_any_other() {
-        let long = vec![b'x'; LONG_BYTES_MIN + 5];
-        let args = [b"RF.PUT".as_slice(), &[b'k'; 200], &long, b"", b"RAW"];
+        let large = vec![b'x'; LARGE_BYTES_MIN + 5];
+        let args = [b"RF.PUT".as_slice(), &[b'k'; 200], &large, b"", b"RAW"];
         // The header, two numbers, two arguments with their lengths, and the length of the long one.
         let room_needed = HEADER_BYTES + 3 + 7 + 202 + 3;
         for room in [0, 20, room_needed - 1, room_needed, 4096] {
@@ -255,8 +255,8 @@ mod tests {
 
     #[test]
     fn an_entry_may_lie_in_the_memory_of_its_command() {
-        let long = vec![b'x'; LONG_BYTES_MIN + 5];
-        let args = [b"SET".as_slice(), b"key", &long, b"EX", b"100"];
+        let large = vec![b'x'; LARGE_BYTES_MIN + 5];
+        let args = [b"SET".as_slice(), b"key", &large, b"EX", b"100"];
         let stamp = Stamp {
             clock_ms: 17,
             seed: 4,
@@ -284,8 +284,8 @@ mod tests {
 
     #[test]
     fn arguments_that_are_laid_out_stay_where_they_are() {
-        let long = vec![b'x'; LONG_BYTES_MIN / 2];
-        let args = [b"0", &b"SET"[..], b"a", &long, b"0", b"SET", b"b", &long];
+        let large = vec![b'x'; LARGE_BYTES_MIN / 2];
+        let args = [b"0", &b"SET"[..], b"a", &large, b"0", b"SET", b"b", &large];
         let bytes = args.iter().map(|arg| arg.len()).sum();
         for (room, stays) in [(100, true), (10, false)] {
             let (mut from, mut spans) = laid_out(args.into_iter(), room, bytes);
@@ -308,8 +308,8 @@ mod tests {
 
     #[test]
     fn behind_others_and_short_it_is_copied() {
-        let long = vec![b'x'; LONG_BYTES_MIN];
-        for (first, arg) in [(true, &long[1..]), (false, &long[..])] {
+        let large = vec![b'x'; LARGE_BYTES_MIN];
+        for (first, arg) in [(true, &large[1..]), (false, &large[..])] {
             let mut builder = BatchBuilder::new();
             let mut places = Vec::new();
             if !first {

@@ -25,7 +25,7 @@ impl GroupPlacement {
     fn possible_voters(&self) -> impl Iterator<Item = (ReplicaId, &PlacedReplica)> {
         let learners = self.members.learners.iter();
         let learners = learners.filter_map(|id| Some((*id, self.replicas.get(id)?)));
-        let promotable = learners.filter(|(_, it)| self.wish.voters.contains(&it.node));
+        let promotable = learners.filter(|(_, it)| self.desired.voters.contains(&it.node));
         self.voters().chain(promotable)
     }
 
@@ -73,7 +73,7 @@ pub fn groups_that_delay_a_stop(
     let groups = topology.places().filter(|(_, place)| {
         let votes_on = |on| place.voters().any(|(_, it)| it.node == on && !it.lost);
         place.has_lost_voter()
-            && (place.wish.voters.iter()).any(|on| is_other(*on) && !votes_on(*on))
+            && (place.desired.voters.iter()).any(|on| is_other(*on) && !votes_on(*on))
             && place.has_quorum_on(|on| on == node || is_up(on))
             && !place.has_quorum_on(is_other)
     });

@@ -6,7 +6,7 @@
 //! All timers run on an [`ObservedClock`]: silence counts only while this leader was running and could have heard the node.
 
 use super::{CheckIn, HEAL_SEMANTICS, LEASE_OVER_US};
-use crate::meta::{HealCommand, WISHES_MAX};
+use crate::meta::{HealCommand, DESIRED_PLACEMENTS_MAX};
 use crate::suspects::is_majority;
 use crate::topology::{GroupPlacement, Topology};
 use crate::types::{Epoch, Monotonic, ReplicaId, ShardId};
@@ -110,7 +110,9 @@ impl ShardResets {
             if !is_intact && place.is_abandoned() {
                 self.intact_at = None;
                 self.leaderless.remove(&shard);
-                if reset.len() < WISHES_MAX && self.has_stopped(now, topology, shard, place) {
+                if reset.len() < DESIRED_PLACEMENTS_MAX
+                    && self.has_stopped(now, topology, shard, place)
+                {
                     let votes = votes.get_or_insert_with(|| count_votes(topology));
                     let nodes = self.new_voters(now, topology, place, votes);
                     reset.extend(nodes.map(|nodes| (shard, place.next_replica, nodes)));
@@ -172,8 +174,9 @@ impl ShardResets {
             if !topology.nodes.contains_key(&node) {
                 return true;
             }
-            let told = self.check_ins.get(&node);
-            let is_diskless = told.map_or(policy.is_diskless, |(told, _)| told.is_diskless);
+            let check_in = self.check_ins.get(&node);
+            let is_diskless =
+                check_in.map_or(policy.is_diskless, |(check_in, _)| check_in.is_diskless);
             let is_over = |us| grace_us.is_some_and(|grace_us| us >= grace_us);
             let is_gone = match replica.lost {
                 true => is_diskless || is_over(leaderless_us),
@@ -210,8 +213,9 @@ impl ShardResets {
             without_quorum: None,
         });
         let may_hold = |node: &NodeId| {
-            let told = self.check_ins.get(node);
-            let has_dropped = told.is_some_and(|(told, _)| told.follows >= abandoned.epoch);
+            let check_in = self.check_ins.get(node);
+            let has_dropped =
+                check_in.is_some_and(|(check_in, _)| check_in.follows >= abandoned.epoch);
             topology.nodes.contains_key(node) && !has_dropped
         };
         let may_serve = |node: NodeId| {
@@ -256,7 +260,11 @@ impl ShardResets {
         let best = candidates.min_by_key(|node| {
             let count = votes.get(&node.id).copied().unwrap_or(0) + 1;
             let load = (count << 16) / u64::from(node.weight.max(1));
-            (node.draining, !place.wish.voters.contains(&node.id), load)
+            (
+                node.draining,
+                !place.desired.voters.contains(&node.id),
+                load,
+            )
         })?;
         *votes.entry(best.id).or_default() += 1;
         Some(vec![best.id])
@@ -264,8 +272,8 @@ impl ShardResets {
 
     /// The last check-in of a node that is up.
     fn up(&self, node: NodeId, now: Monotonic) -> Option<&CheckIn> {
-        let (told, at) = self.check_ins.get(&node)?;
-        (now.since_us(*at) <= UP_US).then_some(told)
+        let (check_in, at) = self.check_ins.get(&node)?;
+        (now.since_us(*at) <= UP_US).then_some(check_in)
     }
 
     /// How long ago a node may have been granted its last lease.
@@ -281,7 +289,7 @@ fn may_be_quorum(place: &GroupPlacement, counts: impl Fn(&ReplicaId) -> bool) ->
 }
 
 fn fewest_voters(place: &GroupPlacement) -> usize {
-    place.members.voters.len().min(place.wish.voters.len())
+    place.members.voters.len().min(place.desired.voters.len())
 }
 
 /// In how many shards each node votes.

@@ -45,7 +45,7 @@ fn place(voters: &[u128], learners: &[u128]) -> GroupPlacement {
             &Vec::from_iter(learners.iter().map(id)),
         ),
         changed: Epoch(4),
-        wish: DesiredPlacement::new(&ids(voters), &ids(learners)),
+        desired: DesiredPlacement::new(&ids(voters), &ids(learners)),
     }
 }
 
@@ -147,7 +147,7 @@ fn a_shard_without_a_disk_restarts_on_its_nodes_under_new_ids() {
     assert_eq!(leader.run(60_000), Some(200));
     assert_eq!(leader.holders(), ids(&[1, 2, 3]));
     let place = &leader.topology.shards[0];
-    assert_eq!(place.fate(ReplicaId(3)), ReplicaIdState::Removed);
+    assert_eq!(place.replica_state(ReplicaId(3)), ReplicaIdState::Removed);
     let states = [10, 11, 12].map(|id| place.initial_state(ReplicaId(id)).unwrap());
     assert!(states.iter().all(|state| *state == states[0]));
     assert_eq!(Members::from(&states[0].membership), place.members);
@@ -412,7 +412,7 @@ fn a_forced_recovery_records_the_shards_that_it_empties_once_all_nodes_would() {
         topology.semantics = semantics;
         let recovery = MetaCommand::Recover(Recovery {
             lost: ids(&[4]),
-            anew: vec![(SHARD, NodeId(1), ReplicaId(10))],
+            restart_empty: vec![(SHARD, NodeId(1), ReplicaId(10))],
             ..Recovery::default()
         });
         topology.apply(&recovery).unwrap();
@@ -480,7 +480,7 @@ fn a_group_depends_on_its_only_voter_or_on_each_of_a_bare_majority() {
 #[test]
 fn a_learner_that_is_to_be_promoted_may_vote_already() {
     let mut moving = place(&[1, 2, 3], &[4]);
-    moving.wish = DesiredPlacement::new(&ids(&[1, 2, 4]), &ids(&[]));
+    moving.desired = DesiredPlacement::new(&ids(&[1, 2, 4]), &ids(&[]));
     let mut leader = Leader::new(moving, DISKLESS);
     let depends = |topology: &Topology| restart::groups_that_depend_on(topology, NodeId(2));
     assert_eq!(depends(&leader.topology), []);
@@ -610,7 +610,10 @@ fn a_restarted_meta_group_keeps_users_and_gives_out_no_id_twice() {
     );
     assert_eq!((&next.users, &next.nodes), (&base.users, &base.nodes));
     assert!(meta::is_initial(&next) && !meta::is_initial(&base));
-    assert_eq!(next.meta.fate(ReplicaId(3)), ReplicaIdState::Removed);
+    assert_eq!(
+        next.meta.replica_state(ReplicaId(3)),
+        ReplicaIdState::Removed
+    );
     assert_eq!(next.shards[0].members, base.shards[0].members);
     assert!(next.shards[0].next_replica > ReplicaId(1_000));
 }
@@ -640,10 +643,10 @@ fn a_member_whose_id_a_restarted_meta_group_has_forgotten_is_recorded_as_lost() 
         suspect: Vec::new(),
         load: Default::default(),
     };
-    let mut steward = Controller::new(ControllerLimits::default());
-    steward.heard(report, at(0));
+    let mut controller = Controller::new(ControllerLimits::default());
+    controller.heard(report, at(0));
     for ms in [0, 100, 200] {
-        for action in steward.tick(at(ms), &topology) {
+        for action in controller.tick(at(ms), &topology) {
             if let ControllerAction::Propose(command) = action {
                 topology.apply(&command).unwrap();
             }
@@ -655,16 +658,16 @@ fn a_member_whose_id_a_restarted_meta_group_has_forgotten_is_recorded_as_lost() 
 
 #[test]
 fn messages_come_back_as_they_went_and_an_absurd_ballot_is_refused() {
-    let promise = |ballot| HealQuestion::Promise {
+    let promise = |ballot| HealRequest::Promise {
         ballot: Epoch(ballot),
         base: vec![1, 2],
     };
-    for question in [HealQuestion::CheckIn(CheckIn::default()), promise(1 << 23)] {
-        let bytes = question.encode().unwrap();
-        assert_eq!(HealQuestion::decode(&bytes), Ok(question));
-        assert!(HealQuestion::decode(&bytes[..bytes.len() - 1]).is_err());
+    for request in [HealRequest::CheckIn(CheckIn::default()), promise(1 << 23)] {
+        let bytes = request.encode().unwrap();
+        assert_eq!(HealRequest::decode(&bytes), Ok(request));
+        assert!(HealRequest::decode(&bytes[..bytes.len() - 1]).is_err());
     }
-    assert!(HealQuestion::decode(&promise(u64::MAX).encode().unwrap()).is_err());
+    assert!(HealRequest::decode(&promise(u64::MAX).encode().unwrap()).is_err());
     let answer = HealAnswer::Survey(restarted_node());
     assert_eq!(HealAnswer::decode(&answer.encode().unwrap()), Ok(answer));
 }

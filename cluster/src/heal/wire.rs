@@ -37,7 +37,7 @@ pub struct MetaStatus {
 
 /// A request to another node.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub enum HealQuestion {
+pub enum HealRequest {
     /// To the leader of the meta group.
     CheckIn(CheckIn),
     /// Asks for a [`MetaStatus`]. The requester has the topology of `epoch`, and the meta group's membership of epoch
@@ -59,7 +59,7 @@ pub enum HealAnswer {
     Promised(bool),
 }
 
-impl HealQuestion {
+impl HealRequest {
     /// The request as bytes.
     ///
     /// # Errors
@@ -68,7 +68,7 @@ impl HealQuestion {
         encode(self)
     }
 
-    /// Reads what [`HealQuestion::encode`] wrote.
+    /// Reads what [`HealRequest::encode`] wrote.
     ///
     /// # Errors
     /// When the bytes are of another version, damaged, or out of range.
@@ -77,7 +77,7 @@ impl HealQuestion {
             Self::Promise { ballot, .. } if ballot > BALLOT_MAX => {
                 Err(ControllerMessageError::Unsound("ballot"))
             }
-            question => Ok(question),
+            request => Ok(request),
         }
     }
 }

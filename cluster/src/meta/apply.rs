@@ -4,7 +4,7 @@
 use super::{MetaCommand, MetaError, MetaReply, MetadataKey};
 use crate::slot::ShardMap;
 use crate::topology::{
-    shelf_fits, ClusterId, GroupPlacement, Node, Topology, NAME_BYTES_MAX, NODES_MAX,
+    metadata_fits, ClusterId, GroupPlacement, Node, Topology, NAME_BYTES_MAX, NODES_MAX,
     NODES_REMOVED_MAX, REPLICAS_MAX,
 };
 use crate::types::Epoch;
@@ -32,11 +32,9 @@ impl Topology {
             MetaCommand::Leave { node, force } => self.leave(*node, *force)?,
             MetaCommand::Stay { node } => self.stay(*node)?,
             MetaCommand::Remove { node } => self.remove(*node)?,
-            MetaCommand::SetItem { shelf, name, value } => {
-                self.set_items(*shelf, [(name, value)])?
-            }
+            MetaCommand::SetItem { map, name, value } => self.set_items(*map, [(name, value)])?,
             MetaCommand::SetItems {
-                shelf,
+                map,
                 based_on,
                 items,
             } => {
@@ -44,11 +42,13 @@ impl Topology {
                 if asked != now {
                     return Err(MetaError::MovedOn { asked, now });
                 }
-                self.set_items(*shelf, items.iter().map(|(name, value)| (name, value)))?
+                self.set_items(*map, items.iter().map(|(name, value)| (name, value)))?
             }
             MetaCommand::SetReplicas { replicas } => self.set_replicas(*replicas)?,
             MetaCommand::RaiseSemantics { semantics } => self.raise_semantics(*semantics)?,
-            MetaCommand::SetWishes { wishes } => self.set_wishes(wishes)?,
+            MetaCommand::SetDesiredPlacements { placements } => {
+                self.set_desired_placements(placements)?
+            }
             MetaCommand::Allot {
                 shard,
                 node,
@@ -230,15 +230,15 @@ impl Topology {
 
     fn set_items<'a>(
         &mut self,
-        shelf: MetadataKey,
+        map: MetadataKey,
         items: impl IntoIterator<Item = (&'a String, &'a Option<Vec<u8>>)>,
     ) -> ApplyResult {
-        let shelf = match shelf {
+        let map = match map {
             MetadataKey::Settings => &mut self.settings,
             MetadataKey::Users => &mut self.users,
             MetadataKey::Functions => &mut self.functions,
         };
-        let mut next = shelf.clone();
+        let mut next = map.clone();
         for (name, value) in items {
             if name.is_empty() || name.len() > NAME_BYTES_MAX {
                 return Err(MetaError::NameLength(name.len()));
@@ -248,13 +248,13 @@ impl Topology {
                 None => next.remove(name),
             };
         }
-        if *shelf == next {
+        if *map == next {
             return Ok(false);
         }
-        if !shelf_fits(&next) {
-            return Err(MetaError::ShelfFull);
+        if !metadata_fits(&next) {
+            return Err(MetaError::MetadataFull);
         }
-        *shelf = next;
+        *map = next;
         Ok(true)
     }
 

@@ -1,7 +1,9 @@
 //! The reasons for refusing a command of the meta group, worded for the operator who issued it.
 
 use crate::slot::{ShardCountError, SplitError};
-use crate::topology::{ClusterId, NodeError, ITEMS_MAX, NODES_MAX, REPLICAS_MAX, SHELF_BYTES_MAX};
+use crate::topology::{
+    ClusterId, NodeError, ITEMS_MAX, METADATA_BYTES_MAX, NODES_MAX, REPLICAS_MAX,
+};
 use crate::types::{Epoch, ReplicaId, ShardId};
 use crate::NodeId;
 
@@ -42,8 +44,10 @@ pub enum MetaError {
     StillHolds { node: NodeId, groups: usize },
     #[error("a name must be 1 to 256 bytes long; this one has {0}")]
     NameLength(usize),
-    #[error("more than {ITEMS_MAX} items or {SHELF_BYTES_MAX} bytes of them: remove some first")]
-    ShelfFull,
+    #[error(
+        "more than {ITEMS_MAX} items or {METADATA_BYTES_MAX} bytes of them: remove some first"
+    )]
+    MetadataFull,
     #[error(
         "the request is based on epoch {asked}, but the topology is now at epoch {now}; retry"
     )]
@@ -53,11 +57,11 @@ pub enum MetaError {
     #[error(
         "{0} desired placements in one command; expected 1 to 1024, each for a different shard"
     )]
-    WishCount(usize),
+    DesiredPlacementCount(usize),
     #[error("the desired placement of {} has no voter, too many nodes, or a duplicate node", .0.name())]
-    UnsoundWish(ShardId),
+    InvalidDesiredPlacement(ShardId),
     #[error("the desired placement of {} does not include node {}", .0.name(), .1)]
-    NotWished(ShardId, NodeId),
+    NotDesired(ShardId, NodeId),
     #[error("node {node} has replica {replica} of {} already", .shard.name())]
     AlreadyThere {
         shard: ShardId,
@@ -72,10 +76,10 @@ pub enum MetaError {
     },
     #[error("{} has too many replicas at once", .0.name())]
     TooManyReplicas(ShardId),
-    #[error("stale membership of {}: reported as of {told}, but already known as of {known}", .shard.name())]
+    #[error("stale membership of {}: reported as of {reported}, but already known as of {known}", .shard.name())]
     StaleMembership {
         shard: ShardId,
-        told: Epoch,
+        reported: Epoch,
         known: Epoch,
     },
     #[error("invalid membership for {}", .0.name())]

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::apply::ApplyResult;
 use super::MetaError;
-use crate::topology::{shelf_fits, MetadataMap, Topology, REPLICAS_MAX};
+use crate::topology::{metadata_fits, MetadataMap, Topology, REPLICAS_MAX};
 use crate::types::{Epoch, ReplicaId, ShardId};
 use crate::NodeId;
 use bincode::{Decode, Encode};
@@ -86,8 +86,8 @@ impl Topology {
     }
 
     fn replace_settings(&mut self, next: MetadataMap) -> ApplyResult {
-        if !shelf_fits(&next) {
-            return Err(MetaError::ShelfFull);
+        if !metadata_fits(&next) {
+            return Err(MetaError::MetadataFull);
         }
         Ok(std::mem::replace(&mut self.settings, next) != self.settings)
     }

@@ -1,7 +1,7 @@
 //! The commands about groups: their desired placement, the allocation of replica ids, and their membership.
 
 use super::apply::ApplyResult;
-use super::{MetaError, WISHES_MAX};
+use super::{MetaError, DESIRED_PLACEMENTS_MAX};
 use crate::topology::{
     DesiredPlacement, GroupPlacement, Members, PlacedReplica, Topology, META_GROUP, NODES_MAX,
     REPLICAS_MAX, REPLICAS_OF_SHARD_MAX,
@@ -11,30 +11,39 @@ use crate::NodeId;
 use std::collections::BTreeSet;
 
 impl Topology {
-    pub(super) fn set_wishes(&mut self, wishes: &[(ShardId, DesiredPlacement)]) -> ApplyResult {
-        let shards: BTreeSet<ShardId> = wishes.iter().map(|(shard, _)| *shard).collect();
-        if wishes.is_empty() || wishes.len() > WISHES_MAX || shards.len() < wishes.len() {
-            return Err(MetaError::WishCount(wishes.len()));
+    pub(super) fn set_desired_placements(
+        &mut self,
+        placements: &[(ShardId, DesiredPlacement)],
+    ) -> ApplyResult {
+        let shards: BTreeSet<ShardId> = placements.iter().map(|(shard, _)| *shard).collect();
+        if placements.is_empty()
+            || placements.len() > DESIRED_PLACEMENTS_MAX
+            || shards.len() < placements.len()
+        {
+            return Err(MetaError::DesiredPlacementCount(placements.len()));
         }
-        for (shard, wish) in wishes {
+        for (shard, desired) in placements {
             self.known_place(*shard)?;
             let nodes_max = match *shard {
                 META_GROUP => NODES_MAX,
                 _ => usize::from(REPLICAS_MAX),
             };
             let voters_max = usize::from(REPLICAS_MAX);
-            let count = wish.nodes().count();
-            if !wish.is_sound() || count > nodes_max || wish.voters.len() > voters_max {
-                return Err(MetaError::UnsoundWish(*shard));
+            let count = desired.nodes().count();
+            if !desired.is_sound() || count > nodes_max || desired.voters.len() > voters_max {
+                return Err(MetaError::InvalidDesiredPlacement(*shard));
             }
-            for node in wish.nodes() {
+            for node in desired.nodes() {
                 self.node(node)?;
             }
         }
         let mut changed = false;
-        for (shard, wish) in wishes {
-            if let Some(place) = self.place_mut(*shard).filter(|place| place.wish != *wish) {
-                place.wish = wish.clone();
+        for (shard, desired) in placements {
+            if let Some(place) = self
+                .place_mut(*shard)
+                .filter(|place| place.desired != *desired)
+            {
+                place.desired = desired.clone();
                 changed = true;
             }
         }
@@ -61,8 +70,8 @@ impl Topology {
             }
             None => {}
         }
-        if !place.wish.nodes().any(|wished| wished == node) {
-            return Err(MetaError::NotWished(shard, node));
+        if !place.desired.nodes().any(|it| it == node) {
+            return Err(MetaError::NotDesired(shard, node));
         }
         if replica != next {
             return Err(MetaError::NotNext {
@@ -100,7 +109,7 @@ impl Topology {
         if changed <= place.changed {
             return Err(MetaError::StaleMembership {
                 shard,
-                told: changed,
+                reported: changed,
                 known: place.changed,
             });
         }

@@ -24,7 +24,7 @@ pub struct Recovery {
     /// one.
     pub newest: Option<Vec<u8>>,
     /// Groups without a surviving replica. Each restarts empty on the given node, under its next replica id.
-    pub anew: Vec<(ShardId, NodeId, ReplicaId)>,
+    pub restart_empty: Vec<(ShardId, NodeId, ReplicaId)>,
     /// Group members that are on no survivor and unknown to the topology, because the lost nodes allocated their ids.
     pub strangers: Vec<(ShardId, ReplicaId)>,
 }
@@ -39,14 +39,14 @@ impl Topology {
         if next.nodes.is_empty() {
             return Err(MetaError::LastNode);
         }
-        for &(shard, node, id) in &recovery.anew {
+        for &(shard, node, id) in &recovery.restart_empty {
             next.node(node)?;
             let place = next.place_mut(shard);
             let place = place.ok_or(MetaError::NoSuchShard(shard))?;
-            begin_anew(shard, place, node, id)?;
+            restart_group_empty(shard, place, node, id)?;
             changed = true;
         }
-        next.count_reset(recovery.anew.len());
+        next.count_reset(recovery.restart_empty.len());
         for &(shard, id) in &recovery.strangers {
             let place = next.place_mut(shard);
             let place = place.ok_or(MetaError::NoSuchShard(shard))?;
@@ -98,7 +98,7 @@ fn pass_ids_over(place: &mut GroupPlacement) {
     place.next_replica = ReplicaId(place.next_replica.0.saturating_add(IDS_PASSED_OVER));
 }
 
-fn begin_anew(
+fn restart_group_empty(
     shard: ShardId,
     place: &mut GroupPlacement,
     node: NodeId,

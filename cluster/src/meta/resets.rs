@@ -4,7 +4,7 @@
 //! The command that empties shards counts them, so no reset can go unrecorded. Commands carry no
 //! time, so the meta leader adds it with [`HealCommand::DateResets`](super::HealCommand::DateResets).
 
-use crate::topology::{shelf_fits, Topology};
+use crate::topology::{metadata_fits, Topology};
 
 /// The value is a list of numbers: the total, the undated shards, and a time and a count per reset.
 const RESETS: &str = "ringfort.resets";
@@ -93,7 +93,7 @@ impl Topology {
         text.extend(latest.map(|it| format!(" {} {}", it.unix_ms, it.shards)));
         let mut next = self.settings.clone();
         next.insert(RESETS.into(), text.into_bytes());
-        let fits = shelf_fits(&next);
+        let fits = metadata_fits(&next);
         if fits {
             self.settings = next;
         }

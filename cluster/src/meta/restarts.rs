@@ -3,7 +3,7 @@
 //! empty"). The epochs are stored among the cluster's settings.
 
 use super::MetaError;
-use crate::topology::{shelf_fits, Topology};
+use crate::topology::{metadata_fits, Topology};
 use crate::types::{Epoch, ShardId};
 
 /// The value is one number per shard, up to the last one that has restarted.
@@ -35,8 +35,8 @@ impl Topology {
         let numbers: Vec<String> = epochs.iter().map(|it| it.0.to_string()).collect();
         let mut next = self.settings.clone();
         next.insert(RESTARTS.into(), numbers.join(" ").into_bytes());
-        if !shelf_fits(&next) {
-            return Err(MetaError::ShelfFull);
+        if !metadata_fits(&next) {
+            return Err(MetaError::MetadataFull);
         }
         self.settings = next;
         Ok(())

@@ -41,10 +41,10 @@ fn leave(id: u128) -> MetaCommand {
     }
 }
 
-fn wish(shard: ShardId, voters: &[u128]) -> MetaCommand {
+fn set_desired(shard: ShardId, voters: &[u128]) -> MetaCommand {
     let voters: Vec<NodeId> = voters.iter().copied().map(NodeId).collect();
-    MetaCommand::SetWishes {
-        wishes: vec![(shard, DesiredPlacement::new(&voters, &[]))],
+    MetaCommand::SetDesiredPlacements {
+        placements: vec![(shard, DesiredPlacement::new(&voters, &[]))],
     }
 }
 
@@ -92,7 +92,7 @@ fn a_cluster_begins_with_one_node_that_votes_alone() {
     assert_eq!((topology.epoch, topology.shards.len()), (Epoch(1), 2));
     for (_, place) in topology.places() {
         assert_eq!(place.members, Members::new(&[ReplicaId(1)], &[]));
-        assert_eq!(place.wish, DesiredPlacement::new(&[NodeId(1)], &[]));
+        assert_eq!(place.desired, DesiredPlacement::new(&[NodeId(1)], &[]));
     }
 }
 
@@ -272,7 +272,7 @@ fn a_replica_id_is_given_out_once_whatever_is_proposed_twice() {
     let mut topology = of_nodes(3);
     let error = refuse(&mut topology, &allot(2, 2));
     assert!(error.contains("does not include node"), "{error}");
-    accept(&mut topology, &wish(ShardId(0), &[1, 2, 3]));
+    accept(&mut topology, &set_desired(ShardId(0), &[1, 2, 3]));
     assert!(accept(&mut topology, &allot(2, 2)));
     assert!(!accept(&mut topology, &allot(2, 2)), "the same step again");
     let error = refuse(&mut topology, &allot(3, 2));
@@ -285,16 +285,16 @@ fn a_replica_id_is_given_out_once_whatever_is_proposed_twice() {
 #[test]
 fn what_is_no_member_when_the_membership_moves_on_is_gone_for_ever() {
     let mut topology = of_nodes(3);
-    accept(&mut topology, &wish(ShardId(0), &[1, 2, 3]));
+    accept(&mut topology, &set_desired(ShardId(0), &[1, 2, 3]));
     accept(&mut topology, &allot(2, 2));
     accept(&mut topology, &allot(3, 3));
     assert!(accept(&mut topology, &record(&[1], &[3], 10)));
     assert_eq!(
-        topology.fate(ShardId(0), ReplicaId(2)),
+        topology.replica_state(ShardId(0), ReplicaId(2)),
         ReplicaIdState::Removed
     );
     assert_eq!(
-        topology.fate(ShardId(0), ReplicaId(3)),
+        topology.replica_state(ShardId(0), ReplicaId(3)),
         ReplicaIdState::Held(NodeId(3))
     );
     let error = refuse(&mut topology, &record(&[1, 2], &[3], 11));
@@ -305,7 +305,7 @@ fn what_is_no_member_when_the_membership_moves_on_is_gone_for_ever() {
 #[test]
 fn an_older_membership_does_not_replace_a_newer() {
     let mut topology = of_nodes(2);
-    accept(&mut topology, &wish(ShardId(0), &[1, 2]));
+    accept(&mut topology, &set_desired(ShardId(0), &[1, 2]));
     accept(&mut topology, &allot(2, 2));
     accept(&mut topology, &record(&[1], &[2], 10));
     assert!(
@@ -349,40 +349,40 @@ fn a_lost_replica_makes_room_for_another_on_its_node() {
 #[test]
 fn wishes_that_cannot_be_are_refused() {
     let mut topology = of_nodes(2);
-    let wishes = |wishes| MetaCommand::SetWishes { wishes };
+    let placements = |placements| MetaCommand::SetDesiredPlacements { placements };
     let one = DesiredPlacement::new(&[NodeId(1)], &[]);
-    refuse(&mut topology, &wishes(vec![]));
+    refuse(&mut topology, &placements(vec![]));
     refuse(
         &mut topology,
-        &wishes(vec![(ShardId(0), one.clone()), (ShardId(0), one.clone())]),
+        &placements(vec![(ShardId(0), one.clone()), (ShardId(0), one.clone())]),
     );
     refuse(
         &mut topology,
-        &wishes(vec![
+        &placements(vec![
             (ShardId(0), one),
             (ShardId(2), DesiredPlacement::new(&[NodeId(1)], &[])),
         ]),
     );
     refuse(
         &mut topology,
-        &wishes(vec![(
+        &placements(vec![(
             ShardId(0),
             DesiredPlacement::new(&[NodeId(1)], &[NodeId(1)]),
         )]),
     );
     refuse(
         &mut topology,
-        &wishes(vec![(ShardId(0), DesiredPlacement::new(&[], &[NodeId(1)]))]),
+        &placements(vec![(ShardId(0), DesiredPlacement::new(&[], &[NodeId(1)]))]),
     );
-    refuse(&mut topology, &wish(ShardId(0), &[7]));
-    assert!(accept(&mut topology, &wish(META_GROUP, &[1, 2])));
+    refuse(&mut topology, &set_desired(ShardId(0), &[7]));
+    assert!(accept(&mut topology, &set_desired(META_GROUP, &[1, 2])));
 }
 
 #[test]
 fn named_bytes_are_set_changed_and_removed_within_their_bounds() {
     let mut topology = formed();
     let set = |name: &str, value: Option<usize>| MetaCommand::SetItem {
-        shelf: MetadataKey::Users,
+        map: MetadataKey::Users,
         name: name.into(),
         value: value.map(|length| vec![7; length]),
     };
@@ -405,7 +405,7 @@ fn named_bytes_are_set_changed_and_removed_within_their_bounds() {
 fn several_named_bytes_change_together_or_not_at_all() {
     let mut topology = formed();
     let set = |based_on: Epoch, items: &[(&str, Option<usize>)]| MetaCommand::SetItems {
-        shelf: MetadataKey::Functions,
+        map: MetadataKey::Functions,
         based_on,
         items: (items.iter())
             .map(|(name, value)| (name.to_string(), value.map(|length| vec![7; length])))
@@ -449,7 +449,7 @@ fn a_command_of_another_layout_or_too_many_bytes_is_not_read() {
         Err(CodecError::TooLarge(long.len()))
     );
     let large = MetaCommand::SetItem {
-        shelf: MetadataKey::Settings,
+        map: MetadataKey::Settings,
         name: "x".into(),
         value: Some(long),
     };
@@ -470,7 +470,7 @@ fn any_command() -> impl Strategy<Value = MetaCommand> {
         let voters: Vec<_> = voters.into_iter().collect();
         Members::new(&voters, &learners.into_iter().collect::<Vec<_>>())
     });
-    let wish = (
+    let desired = (
         prop::collection::vec(id(), 0..4),
         prop::collection::vec(id(), 0..2),
     )
@@ -487,7 +487,7 @@ fn any_command() -> impl Strategy<Value = MetaCommand> {
         2 => id().prop_map(|node| MetaCommand::Remove { node }),
         1 => (0u8..9).prop_map(|replicas| MetaCommand::SetReplicas { replicas }),
         1 => (0u32..3).prop_map(|semantics| MetaCommand::RaiseSemantics { semantics }),
-        4 => prop::collection::vec((shard(), wish), 1..3).prop_map(|wishes| MetaCommand::SetWishes { wishes }),
+        4 => prop::collection::vec((shard(), desired), 1..3).prop_map(|placements| MetaCommand::SetDesiredPlacements { placements }),
         6 => (shard(), id(), 1u64..9).prop_map(|(shard, node, replica)| {
             MetaCommand::Allot { shard, node, replica: ReplicaId(replica) }
         }),
@@ -496,10 +496,10 @@ fn any_command() -> impl Strategy<Value = MetaCommand> {
         }),
         1 => (shard(), 1u64..9).prop_map(|(shard, replica)| MetaCommand::MarkLost { shard, replica: ReplicaId(replica) }),
         1 => ("[a-c]", prop::option::of(prop::collection::vec(any::<u8>(), 0..5))).prop_map(|(name, value)| {
-            MetaCommand::SetItem { shelf: MetadataKey::Functions, name, value }
+            MetaCommand::SetItem { map: MetadataKey::Functions, name, value }
         }),
         1 => (0u64..20, prop::collection::vec(("[a-c]", prop::option::of(prop::collection::vec(any::<u8>(), 0..5))), 0..3))
-            .prop_map(|(based_on, items)| MetaCommand::SetItems { shelf: MetadataKey::Functions, based_on: Epoch(based_on), items }),
+            .prop_map(|(based_on, items)| MetaCommand::SetItems { map: MetadataKey::Functions, based_on: Epoch(based_on), items }),
     ]
 }
 

@@ -3,7 +3,8 @@
 
 use super::room::Ledger;
 use super::{
-    wishes_and_shortage, Capacity, Limit, Observed, PlacementLimits, Resource, Shortage, Usage,
+    plan_desired_with_shortage, Capacity, Limit, Observed, PlacementLimits, Resource, Shortage,
+    Usage,
 };
 use crate::meta::{MetaCommand, MetaError};
 use crate::topology::{Node, NodePorts, Topology};
@@ -121,7 +122,7 @@ pub fn forecast(
     given_up: &BTreeSet<NodeId>,
     usage: Option<&Usage>,
 ) -> Forecast {
-    let mut before = Trial {
+    let mut before = Sandbox {
         topology: Topology {
             splitting: None,
             ..topology.clone()
@@ -159,7 +160,7 @@ pub fn forecast(
 
 /// A copy of the cluster to try a change on.
 #[derive(Clone)]
-struct Trial<'a> {
+struct Sandbox<'a> {
     topology: Topology,
     usage: Option<Usage>,
     given_up: &'a BTreeSet<NodeId>,
@@ -168,7 +169,7 @@ struct Trial<'a> {
     shortage: Shortage,
 }
 
-impl Trial<'_> {
+impl Sandbox<'_> {
     fn make(&mut self, change: &PlannedChange) -> Result<(), ForecastRefused> {
         match change {
             &PlannedChange::Remove { node, force } => {
@@ -221,7 +222,7 @@ impl Trial<'_> {
         for _ in 0..DECISIONS_MAX {
             let commands;
             (commands, self.shortage) =
-                wishes_and_shortage(&self.topology, &observed, &limits, false);
+                plan_desired_with_shortage(&self.topology, &observed, &limits, false);
             for command in &commands {
                 // The desired placement is valid: it names only nodes and groups of this topology.
                 let applied = self.topology.apply(command);
@@ -312,7 +313,7 @@ fn newcomer(topology: &Topology, weight: u16, zone: &str) -> Node {
 
 fn shards(topology: &Topology) -> impl Iterator<Item = (ShardId, BTreeSet<NodeId>)> + '_ {
     let shards = (0..).map(ShardId).zip(&topology.shards);
-    shards.map(|(shard, place)| (shard, place.wish.nodes().collect()))
+    shards.map(|(shard, place)| (shard, place.desired.nodes().collect()))
 }
 
 fn moves(before: &Topology, after: &Topology, size: impl Fn(ShardId) -> u64) -> Vec<Move> {
@@ -341,7 +342,7 @@ fn moves(before: &Topology, after: &Topology, size: impl Fn(ShardId) -> u64) -> 
 fn leaders_that_go(after: &Topology, leaders: &BTreeMap<ShardId, NodeId>) -> Vec<ShardId> {
     let goes = |&(shard, node): &(&ShardId, &NodeId)| {
         let place = after.shards.get(shard.as_usize());
-        place.is_some_and(|place| !place.wish.voters.contains(node))
+        place.is_some_and(|place| !place.desired.voters.contains(node))
     };
     let leaders = leaders.iter().filter(goes);
     leaders.map(|(&shard, _)| shard).collect()

@@ -3,7 +3,7 @@
 
 use super::leader_load::spread_load;
 use super::steps::ObservedGroup;
-use super::{Health, LoadRange, PlacementLimits, PlacementStep, ShardFigures};
+use super::{Health, LoadRange, PlacementLimits, PlacementStep, ShardStats};
 use crate::topology::META_GROUP;
 use crate::types::{ReplicaId, ShardId};
 use crate::NodeId;
@@ -26,7 +26,7 @@ const QUIET_PART: u64 = 8;
 /// How many shards each node leads, and their load. The meta group is not counted, because its load is negligible.
 pub(super) struct LeaderCounts<'a> {
     /// By shard. Empty if the load is unknown.
-    figures: &'a [ShardFigures],
+    stats: &'a [ShardStats],
     /// The total load of the counted leaders.
     load: u64,
     /// Every shard has a leader that is not about to move, so all load is accounted for.
@@ -53,8 +53,8 @@ struct Leads {
 
 impl<'a> LeaderCounts<'a> {
     pub fn count(groups: &[ObservedGroup], health: &Health<'a>) -> Self {
-        let figures = health.usage.map_or(&[][..], |usage| &usage.shards);
-        let load_of = |shard: ShardId| figures.get(shard.as_usize()).map(|it| it.load);
+        let stats = health.usage.map_or(&[][..], |usage| &usage.shards);
+        let load_of = |shard: ShardId| stats.get(shard.as_usize()).map(|it| it.load);
         let mut nodes: BTreeMap<NodeId, Leads> = (health.topology.nodes.values())
             .map(|node| {
                 let leads = Leads {
@@ -73,7 +73,7 @@ impl<'a> LeaderCounts<'a> {
             shards += 1;
             // A leader that is about to be demoted is not counted. It transfers its leadership soon, so its node should
             // not shed other leaders because of it.
-            let stays = |node: &NodeId| group.place.wish.voters.contains(node);
+            let stays = |node: &NodeId| group.place.desired.voters.contains(node);
             if let Some(leads) =
                 (group.sender().filter(stays)).and_then(|node| nodes.get_mut(&node))
             {
@@ -85,9 +85,9 @@ impl<'a> LeaderCounts<'a> {
         let staying = nodes.values().filter(|leads| leads.staying);
         let counted: u64 = nodes.values().map(|leads| leads.shards).sum();
         Self {
-            figures,
+            stats,
             load: nodes.values().map(|leads| leads.load.mean()).sum(),
-            is_steady: counted == figures.len() as u64 && groups.iter().all(|it| !it.seen.changing),
+            is_steady: counted == stats.len() as u64 && groups.iter().all(|it| !it.seen.changing),
             live_weight: staying
                 .clone()
                 .filter(|it| it.alive)
@@ -143,8 +143,8 @@ impl<'a> LeaderCounts<'a> {
     }
 
     pub fn load_of(&self, shard: ShardId) -> LoadRange {
-        let figures = self.figures.get(shard.as_usize());
-        figures.map(|it| it.load).unwrap_or_default()
+        let stats = self.stats.get(shard.as_usize());
+        stats.map(|it| it.load).unwrap_or_default()
     }
 
     /// The load that a node leads per unit of weight, for comparisons.

@@ -35,26 +35,26 @@ pub fn assume_split(
     let Some(usage) = usage else {
         return;
     };
-    let mut figures = usage
+    let mut stats = usage
         .shards
         .get(shard.as_usize())
         .cloned()
         .unwrap_or_default();
-    let databases = figures.databases.iter_mut().map(|(_, data)| data);
+    let databases = stats.databases.iter_mut().map(|(_, data)| data);
     for Footprint {
         bytes,
         pinned_bytes,
-    } in databases.chain([&mut figures.data])
+    } in databases.chain([&mut stats.data])
     {
         (*bytes, *pinned_bytes) = (*bytes / 2, *pinned_bytes / 2);
     }
     for amount in [
-        &mut figures.peak_bytes,
-        &mut figures.load.low,
-        &mut figures.load.high,
+        &mut stats.peak_bytes,
+        &mut stats.load.low,
+        &mut stats.load.high,
     ] {
         *amount /= 2;
     }
-    usage.shards.resize(child.as_usize() + 1, figures.clone());
-    usage.shards[shard.as_usize()] = figures;
+    usage.shards.resize(child.as_usize() + 1, stats.clone());
+    usage.shards[shard.as_usize()] = stats;
 }

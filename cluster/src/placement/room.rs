@@ -170,13 +170,13 @@ impl<'a> Ledger<'a> {
 
     /// What the node lacks for another replica, if anything.
     pub fn obstacle(&self, node: NodeId, shard: ShardId, purpose: Purpose) -> Option<Resource> {
-        let figures = &self.usage.shards[shard.as_usize()];
+        let stats = &self.usage.shards[shard.as_usize()];
         let fits = |account: &&Account| {
             let (resource, total) = (account.limit.resource, account.total);
-            let demand = figures.demand(resource);
+            let demand = stats.demand(resource);
             let is_quota = matches!(resource, Resource::Quota(_));
             // A small cache that is always at its quota must not pin the other databases.
-            let is_minor = is_quota && demand.bytes <= figures.data.bytes / 2;
+            let is_minor = is_quota && demand.bytes <= stats.data.bytes / 2;
             if is_quota && demand.bytes == 0 {
                 true
             } else if purpose == Purpose::Balance && !is_minor {
@@ -257,11 +257,11 @@ impl<'a> Admissions<'a> {
             return false;
         }
         self.incoming.entry(node).or_default().push(shard);
-        let figures = &self.usage.shards[shard.as_usize()];
+        let stats = &self.usage.shards[shard.as_usize()];
         let limits = self.usage.nodes.get(&node).into_iter();
         limits.flat_map(|it| &it.limits).all(|limit| {
             let incoming: u64 = self.incoming(node, limit.resource).map(|it| it.bytes).sum();
-            figures.demand(limit.resource).bytes == 0 || limit.used_bytes + incoming <= limit.bytes
+            stats.demand(limit.resource).bytes == 0 || limit.used_bytes + incoming <= limit.bytes
         })
     }
 
@@ -273,9 +273,9 @@ impl<'a> Admissions<'a> {
             let resources = limits.flat_map(|it| &it.limits).map(|it| it.resource);
             let resources = resources.filter(|it| *it != Resource::Disk);
             for shard in shards.into_iter().filter(|it| is_missing(node, *it)) {
-                let figures = &self.usage.shards[shard.as_usize()];
+                let stats = &self.usage.shards[shard.as_usize()];
                 // A sixteenth more, for the writes that the shard takes meanwhile.
-                let room = |it| (it, figures.demand(it).bytes / 16 * 17);
+                let room = |it| (it, stats.demand(it).bytes / 16 * 17);
                 let bytes: Vec<_> = resources.clone().map(room).collect();
                 if !bytes.is_empty() {
                     (all.entry(node).or_default()).push(Reservation { shard, bytes });

@@ -172,8 +172,8 @@ pub(super) struct ObservedGroup<'a> {
 
 impl ObservedGroup<'_> {
     /// The replicas on the nodes that should be voters.
-    fn wished_voters(&self) -> Vec<ReplicaId> {
-        let voters = self.place.wish.voters.iter();
+    fn desired_voters(&self) -> Vec<ReplicaId> {
+        let voters = self.place.desired.voters.iter();
         voters
             .filter_map(|&node| self.place.replica_on(node))
             .collect()
@@ -216,7 +216,7 @@ impl ObservedGroup<'_> {
             });
         }
         // The common case.
-        if self.is_where_wished() {
+        if self.is_as_desired() {
             return self.add_stranded(copies).map_or(Next::Nothing, Next::Do);
         }
         // Do not change a group that cannot commit, or whose state is unclear.
@@ -241,13 +241,13 @@ impl ObservedGroup<'_> {
         voters.filter(|&voter| self.is_ready(voter)).count() >= needed
     }
 
-    fn voters_are_wished(&self) -> bool {
-        self.are_on(&self.seen.members.voters, &self.place.wish.voters)
+    fn voters_are_desired(&self) -> bool {
+        self.are_on(&self.seen.members.voters, &self.place.desired.voters)
     }
 
-    fn is_where_wished(&self) -> bool {
-        let (members, wish) = (&self.seen.members, &self.place.wish);
-        self.voters_are_wished() && self.are_on(&members.learners, &wish.learners)
+    fn is_as_desired(&self) -> bool {
+        let (members, desired) = (&self.seen.members, &self.place.desired);
+        self.voters_are_desired() && self.are_on(&members.learners, &desired.learners)
     }
 
     /// Whether these replicas are on exactly these nodes, and none is lost.
@@ -273,16 +273,16 @@ impl ObservedGroup<'_> {
     /// demote itself, so both replicas vote for a moment.
     fn change_voters(&self) -> Option<PlacementStep> {
         let members = &self.seen.members;
-        let wished_voters = self.wished_voters();
+        let desired_voters = self.desired_voters();
         let promotable: Vec<ReplicaId> = (members.learners.iter().copied())
-            .filter(|id| wished_voters.contains(id) && self.is_ready(*id))
+            .filter(|id| desired_voters.contains(id) && self.is_ready(*id))
             .collect();
         let mut demotable: Vec<ReplicaId> = (members.voters.iter().copied())
-            .filter(|id| !wished_voters.contains(id) && *id != self.seen.leader)
+            .filter(|id| !desired_voters.contains(id) && *id != self.seen.leader)
             .collect();
         // Demote the voters that are not ready first.
         demotable.sort_by_key(|&id| (self.is_ready(id), id));
-        let (now, wished) = (members.voters.len(), self.place.wish.voters.len());
+        let (now, desired) = (members.voters.len(), self.place.desired.voters.len());
         let choices = (0..=promotable.len()).rev().flat_map(|promote| {
             (0..=demotable.len())
                 .rev()
@@ -293,9 +293,9 @@ impl ObservedGroup<'_> {
             let then: BTreeSet<ReplicaId> = (members.voters.iter().chain(promote).copied())
                 .filter(|id| !demote.contains(id))
                 .collect();
-            let between = now.min(wished) <= then.len() && then.len() <= now.max(wished);
-            let exchange = now == 1 && wished == 1 && then.len() == 2;
-            let fit = exchange || (between && (then.len() % 2 == 1 || then.len() == wished));
+            let between = now.min(desired) <= then.len() && then.len() <= now.max(desired);
+            let exchange = now == 1 && desired == 1 && then.len() == 2;
+            let fit = exchange || (between && (then.len() % 2 == 1 || then.len() == desired));
             if fit && self.has_quorum(then.iter().copied()) {
                 return Some(PlacementStep::ChangeVoters {
                     shard: self.shard,
@@ -310,12 +310,12 @@ impl ObservedGroup<'_> {
 
     /// Transfers leadership from a replica that should no longer vote to one that should.
     fn hand_over(&self, led: &mut LeaderCounts) -> Option<PlacementStep> {
-        let (from, wished_voters) = (self.seen.leader, self.wished_voters());
-        if wished_voters.contains(&from) {
+        let (from, desired_voters) = (self.seen.leader, self.desired_voters());
+        if desired_voters.contains(&from) {
             return None;
         }
         let staying = self.seen.members.voters.iter().copied();
-        let ready = staying.filter(|id| wished_voters.contains(id) && self.is_ready(*id));
+        let ready = staying.filter(|id| desired_voters.contains(id) && self.is_ready(*id));
         let must_not = |id| (self.place.node_of(id)).is_some_and(|it| !self.health.may_lead(it));
         let to = ready.min_by_key(|&id| {
             let node = self.place.node_of(id);
@@ -323,8 +323,8 @@ impl ObservedGroup<'_> {
             (must_not(id), rank, node.map(|node| led.fullness(node)), id)
         })?;
         // It would hand the leadership back, and each transfer restarts the copies to the learners.
-        let ready = wished_voters.iter().filter(|id| self.is_ready(**id));
-        if must_not(to) && !must_not(from) && ready.count() < self.place.wish.voters.len() {
+        let ready = desired_voters.iter().filter(|id| self.is_ready(**id));
+        if must_not(to) && !must_not(from) && ready.count() < self.place.desired.voters.len() {
             return None;
         }
         led.moved(self.shard, None, self.place.node_of(to));
@@ -337,8 +337,8 @@ impl ObservedGroup<'_> {
     /// Removes an unwanted learner, once it is no longer needed as a spare copy.
     fn remove(&self) -> Option<PlacementStep> {
         let place = self.place;
-        let wished: BTreeSet<ReplicaId> = place
-            .wish
+        let desired: BTreeSet<ReplicaId> = place
+            .desired
             .nodes()
             .filter_map(|node| place.replica_on(node))
             .collect();
@@ -347,13 +347,14 @@ impl ObservedGroup<'_> {
                 && !place.replica_on(node).is_some_and(|id| self.is_ready(id))
         };
         // With a single voter, the learners are the only other copies.
-        let copied = place.wish.voters.len() > 1 || !place.wish.learners.iter().any(spares_wait);
-        let tidy = self.voters_are_wished() && copied;
+        let copied =
+            place.desired.voters.len() > 1 || !place.desired.learners.iter().any(spares_wait);
+        let tidy = self.voters_are_desired() && copied;
         if !tidy && place.replicas.len() < REPLICAS_TIDY_MAX {
             return None;
         }
         let learners = &self.seen.members.learners;
-        let replica = *learners.iter().find(|id| !wished.contains(id))?;
+        let replica = *learners.iter().find(|id| !desired.contains(id))?;
         Some(PlacementStep::Remove {
             shard: self.shard,
             replica,
@@ -381,7 +382,7 @@ impl ObservedGroup<'_> {
         let (place, members) = (self.place, self.seen.members.all());
         let splitting = self.health.topology.splitting;
         let is_splitting = splitting.is_some_and(|split| split.parent == self.shard);
-        for node in place.wish.nodes() {
+        for node in place.desired.nodes() {
             let there = place.replica_on(node);
             let lacks = there.map_or(!is_splitting, |id| !members.contains(&id));
             if lacks && self.health.is_alive(node) && copies.begin(self, node, limits) {

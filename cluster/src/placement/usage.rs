@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Usage {
     /// One for each shard of the topology, in order.
-    pub shards: Vec<ShardFigures>,
+    pub shards: Vec<ShardStats>,
     /// Nodes that have not reported are missing.
     pub nodes: BTreeMap<NodeId, Capacity>,
     /// The sizes are not in proportion to the shards' slots, so replicas are balanced by bytes.
@@ -23,7 +23,7 @@ pub struct Usage {
 
 /// The size and load of one shard.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ShardFigures {
+pub struct ShardStats {
     pub data: Footprint,
     /// Its data in the databases that have a quota.
     pub databases: Vec<(u16, Footprint)>,
@@ -77,7 +77,7 @@ pub enum Resource {
     Quota(u16),
 }
 
-impl ShardFigures {
+impl ShardStats {
     /// What a replica needs of a resource.
     #[must_use]
     pub fn demand(&self, resource: Resource) -> Footprint {

@@ -3,7 +3,7 @@
 use super::*;
 use crate::controller::{replica_assignments, ControllerMessageError, ReplicaAssignments, Since};
 use crate::meta::{MetaCommand, Recovery, EPOCHS_PASSED_OVER, IDS_PASSED_OVER};
-use crate::suspects::GROUPS_OF_QUESTION_MAX;
+use crate::suspects::GROUPS_PER_REQUEST_MAX;
 use crate::topology::{
     ClusterId, DesiredPlacement, Node, PlacedReplica as Held, ReplicaIdState, Topology,
 };
@@ -27,7 +27,7 @@ fn place(voters: &[u64], learners: &[u64]) -> GroupPlacement {
     }
 }
 
-fn told(place: &GroupPlacement, id: u64, last: (u64, u64)) -> ReplicaStatus {
+fn replica_status(place: &GroupPlacement, id: u64, last: (u64, u64)) -> ReplicaStatus {
     ReplicaStatus {
         replica: ReplicaId(id),
         suspect: false,
@@ -46,14 +46,14 @@ fn nodes(ids: &[u64]) -> BTreeSet<NodeId> {
 
 fn heard(place: &GroupPlacement, lasts: &[(u64, (u64, u64))]) -> ReplicaStatuses {
     let one = |(id, last): &(u64, (u64, u64))| {
-        let told = told(place, *id, *last);
-        (NodeId((*id).into()), Some(told))
+        let status = replica_status(place, *id, *last);
+        (NodeId((*id).into()), Some(status))
     };
     lasts.iter().map(one).collect()
 }
 
-fn chosen(fate: Result<RecoveryPlan, Obstacle>) -> Chosen {
-    match fate {
+fn chosen(plan: Result<RecoveryPlan, Obstacle>) -> Chosen {
+    match plan {
         Ok(RecoveryPlan::Force(chosen)) => *chosen,
         other => panic!("{other:?}"),
     }
@@ -79,7 +79,7 @@ fn of_unequal_survivors_the_most_advanced_is_chosen_and_the_others_yield() {
     ] {
         let heard = heard(&place, &lasts);
         let chosen = chosen(decide(&place, &nodes(&[2, 5]), &heard));
-        assert_eq!(chosen.told.replica, ReplicaId(expected));
+        assert_eq!(chosen.status.replica, ReplicaId(expected));
         assert_eq!(chosen.others.len(), 1);
         assert!(chosen.term > Term(4 + TERMS_FORGOTTEN_MAX - 1));
         assert_eq!(chosen.force.term.0, chosen.term.0 + 1);
@@ -91,41 +91,41 @@ fn of_unequal_survivors_the_most_advanced_is_chosen_and_the_others_yield() {
 #[test]
 fn a_learner_that_knows_more_than_the_voter_that_is_left_is_chosen() {
     let place = place(&[1, 2, 3], &[4]);
-    let told = heard(&place, &[(3, (3, 10)), (4, (3, 12))]);
-    let by_length = chosen(decide(&place, &nodes(&[3, 4]), &told));
-    assert_eq!(by_length.told.replica, ReplicaId(4));
-    let told = heard(&place, &[(3, (3, 12)), (4, (3, 12))]);
-    let by_vote = chosen(decide(&place, &nodes(&[3, 4]), &told));
-    assert_eq!(by_vote.told.replica, ReplicaId(3));
+    let status = heard(&place, &[(3, (3, 10)), (4, (3, 12))]);
+    let by_length = chosen(decide(&place, &nodes(&[3, 4]), &status));
+    assert_eq!(by_length.status.replica, ReplicaId(4));
+    let status = heard(&place, &[(3, (3, 12)), (4, (3, 12))]);
+    let by_vote = chosen(decide(&place, &nodes(&[3, 4]), &status));
+    assert_eq!(by_vote.status.replica, ReplicaId(3));
 }
 
 #[test]
 fn suspects_do_not_make_a_majority_and_may_be_chosen() {
     let place = place(&[1, 2, 3], &[]);
     let mut heard = heard(&place, &[(1, (3, 10)), (2, (3, 12))]);
-    for told in heard.values_mut().flatten() {
-        told.suspect = true;
+    for status in heard.values_mut().flatten() {
+        status.suspect = true;
     }
-    let fate = decide(&place, &nodes(&[1, 2]), &heard);
-    assert_eq!(chosen(fate).told.replica, ReplicaId(2));
+    let plan = decide(&place, &nodes(&[1, 2]), &heard);
+    assert_eq!(chosen(plan).status.replica, ReplicaId(2));
     // With the third one they elect somebody by themselves.
-    let mut third = told(&place, 3, (3, 9));
+    let mut third = replica_status(&place, 3, (3, 9));
     third.suspect = true;
     heard.insert(NodeId(3), Some(third));
-    let fate = decide(&place, &nodes(&[1, 2, 3]), &heard);
-    assert_eq!(fate, Ok(RecoveryPlan::GoesOn));
+    let plan = decide(&place, &nodes(&[1, 2, 3]), &heard);
+    assert_eq!(plan, Ok(RecoveryPlan::GoesOn));
 }
 
 #[test]
 fn nothing_is_decided_while_a_survivor_is_silent_or_hears_a_leader() {
     let place = place(&[1, 2, 3, 4, 5], &[]);
     let mut heard = heard(&place, &[(2, (3, 10)), (5, (3, 12))]);
-    let fate = decide(&place, &nodes(&[1, 2, 5]), &heard);
+    let plan = decide(&place, &nodes(&[1, 2, 5]), &heard);
     // Three of five are left; two of them are no majority until the third says how it stands.
-    assert_eq!(fate, Err(Obstacle::Silent(nodes(&[1]))));
+    assert_eq!(plan, Err(Obstacle::Silent(nodes(&[1]))));
     heard.values_mut().flatten().next().unwrap().has_leader = true;
-    let fate = decide(&place, &nodes(&[2, 5]), &heard);
-    assert_eq!(fate, Err(Obstacle::Led(ReplicaId(2))));
+    let plan = decide(&place, &nodes(&[2, 5]), &heard);
+    assert_eq!(plan, Err(Obstacle::Led(ReplicaId(2))));
 }
 
 #[test]
@@ -140,23 +140,26 @@ fn what_lost_nodes_say_counts_for_nothing() {
 fn a_group_of_which_nobody_has_anything_begins_again_and_is_found_when_it_has() {
     let mut begun = place(&[1, 2, 3], &[4]);
     let newcomer = |place: &GroupPlacement, id| {
-        let told = ReplicaStatus {
+        let status = ReplicaStatus {
             members: Members::default(),
             changed: Epoch::ZERO,
-            ..told(place, id, (0, 0))
+            ..replica_status(place, id, (0, 0))
         };
-        ReplicaStatuses::from([(NodeId(u128::from(id)), Some(told))])
+        ReplicaStatuses::from([(NodeId(u128::from(id)), Some(status))])
     };
     // One that was to learn and never got anything has nothing either.
     let heard = newcomer(&begun, 4);
-    assert_eq!(decide(&begun, &nodes(&[4]), &heard), Ok(RecoveryPlan::Anew));
+    assert_eq!(
+        decide(&begun, &nodes(&[4]), &heard),
+        Ok(RecoveryPlan::RestartEmpty)
+    );
     begun = place(&[7], &[]);
     begun.replicas.get_mut(&ReplicaId(7)).unwrap().node = NodeId(4);
     let mut heard = newcomer(&begun, 7);
-    let told = heard.remove(&NodeId(7)).unwrap();
-    heard.insert(NodeId(4), told);
+    let status = heard.remove(&NodeId(7)).unwrap();
+    heard.insert(NodeId(4), status);
     let chosen = chosen(decide(&begun, &nodes(&[4]), &heard));
-    assert_eq!(chosen.told.replica, ReplicaId(7));
+    assert_eq!(chosen.status.replica, ReplicaId(7));
 }
 
 #[test]
@@ -164,9 +167,9 @@ fn members_that_only_the_lost_knew_are_strangers() {
     let known = place(&[1, 2, 3], &[]);
     let mut heard = heard(&known, &[(1, (3, 10)), (2, (3, 10))]);
     assert!(strangers(&known, &heard).is_empty());
-    let told = heard.values_mut().flatten().next().unwrap();
-    told.changed = Epoch(3);
-    told.members.learners.push(ReplicaId(9));
+    let status = heard.values_mut().flatten().next().unwrap();
+    status.changed = Epoch(3);
+    status.members.learners.push(ReplicaId(9));
     assert_eq!(strangers(&known, &heard), BTreeSet::from([ReplicaId(9)]));
 }
 
@@ -181,20 +184,20 @@ fn questions_and_answers_come_back_as_they_were_and_no_others() {
         learners: vec![ReplicaId(2)],
         epoch: Epoch(1002),
     };
-    let tell = RecoverQuestion::Tell {
+    let tell = RecoverRequest::Tell {
         lost: vec![NodeId(2)],
         known: Epoch(7),
         groups: vec![ShardId(1)],
     };
-    for question in [tell, RecoverQuestion::Choose(vec![choose.clone()])] {
-        let bytes = question.encode().unwrap();
-        assert_eq!(RecoverQuestion::decode(&bytes), Ok(question));
-        assert!(RecoverQuestion::decode(&bytes[..bytes.len() - 1]).is_err());
+    for request in [tell, RecoverRequest::Choose(vec![choose.clone()])] {
+        let bytes = request.encode().unwrap();
+        assert_eq!(RecoverRequest::decode(&bytes), Ok(request));
+        assert!(RecoverRequest::decode(&bytes[..bytes.len() - 1]).is_err());
     }
-    let answer = RecoverAnswer::Told {
+    let answer = RecoverAnswer::Statuses {
         linked: Vec::new(),
         newest: None,
-        groups: vec![(ShardId(1), Some(told(&place, 1, (3, 10))))],
+        groups: vec![(ShardId(1), Some(replica_status(&place, 1, (3, 10))))],
     };
     let bytes = answer.encode().unwrap();
     assert_eq!(RecoverAnswer::decode(&bytes), Ok(answer));
@@ -202,10 +205,10 @@ fn questions_and_answers_come_back_as_they_were_and_no_others() {
         term: Term(u64::MAX),
         ..choose.clone()
     };
-    let too_many = vec![choose; GROUPS_OF_QUESTION_MAX + 1];
+    let too_many = vec![choose; GROUPS_PER_REQUEST_MAX + 1];
     for all in [vec![beyond], too_many] {
-        let bytes = RecoverQuestion::Choose(all).encode().unwrap();
-        let error = RecoverQuestion::decode(&bytes).unwrap_err();
+        let bytes = RecoverRequest::Choose(all).encode().unwrap();
+        let error = RecoverRequest::decode(&bytes).unwrap_err();
         assert!(
             matches!(error, ControllerMessageError::Unsound(_)),
             "{error}"
@@ -239,9 +242,11 @@ fn topology() -> Topology {
             .apply(&MetaCommand::Join { cluster_id, node })
             .unwrap();
     }
-    let wish = DesiredPlacement::new(&[1, 2, 3].map(NodeId), &[]);
-    let wishes = vec![(ShardId(0), wish)];
-    topology.apply(&MetaCommand::SetWishes { wishes }).unwrap();
+    let desired = DesiredPlacement::new(&[1, 2, 3].map(NodeId), &[]);
+    let placements = vec![(ShardId(0), desired)];
+    topology
+        .apply(&MetaCommand::SetDesiredPlacements { placements })
+        .unwrap();
     for id in [2, 3] {
         let allot = MetaCommand::Allot {
             shard: ShardId(0),
@@ -273,7 +278,7 @@ fn lost_nodes_are_out_at_once_and_ids_and_epochs_go_on_beyond_what_they_may_have
     let is_lost = |id: &u64| shard.replicas[&ReplicaId(*id)].lost;
     assert!(is_lost(&1) && is_lost(&3) && !is_lost(&2));
     assert_eq!(
-        topology.fate(ShardId(0), ReplicaId(5)),
+        topology.replica_state(ShardId(0), ReplicaId(5)),
         ReplicaIdState::Removed
     );
     let back = MetaCommand::Join {
@@ -329,7 +334,7 @@ fn the_newest_topology_that_a_survivor_knows_is_taken_over() {
 fn a_group_that_is_gone_begins_once_on_a_survivor() {
     let mut topology = topology();
     let recovery = Recovery {
-        anew: vec![(ShardId(1), NodeId(2), ReplicaId(2))],
+        restart_empty: vec![(ShardId(1), NodeId(2), ReplicaId(2))],
         ..lost(&[1])
     };
     let recover = MetaCommand::Recover(recovery);

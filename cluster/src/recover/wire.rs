@@ -4,7 +4,7 @@
 use crate::controller::{decode, encode, ControllerMessageError};
 use crate::meta::Recovery;
 use crate::replica::{Force, MEMBERS_MAX, NUMBER_MAX};
-use crate::suspects::{is_sound_told, ReplicaStatus, GROUPS_OF_QUESTION_MAX};
+use crate::suspects::{is_valid_status, ReplicaStatus, GROUPS_PER_REQUEST_MAX};
 use crate::topology::NODES_MAX;
 use crate::types::{Epoch, Index, ReplicaId, ShardId, Term};
 use crate::NodeId;
@@ -12,7 +12,7 @@ use bincode::{Decode, Encode};
 
 /// A request to a survivor. Requests are never forwarded.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub enum RecoverQuestion {
+pub enum RecoverRequest {
     /// Asks for the state of its replicas of these groups, which of the lost nodes it is connected to, and its topology
     /// if that is newer.
     Tell {
@@ -31,7 +31,7 @@ pub enum RecoverQuestion {
 /// The response to a request of the same kind.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum RecoverAnswer {
-    Told {
+    Statuses {
         linked: Vec<NodeId>,
         newest: Option<Vec<u8>>,
         groups: Vec<(ShardId, Option<ReplicaStatus>)>,
@@ -88,7 +88,7 @@ impl Choose {
     }
 }
 
-impl RecoverQuestion {
+impl RecoverRequest {
     /// Encodes the request.
     ///
     /// # Errors
@@ -97,26 +97,26 @@ impl RecoverQuestion {
         encode(self)
     }
 
-    /// Decodes the output of [`RecoverQuestion::encode`].
+    /// Decodes the output of [`RecoverRequest::encode`].
     ///
     /// # Errors
     /// If the input has another schema version, is corrupt, or has invalid content.
     pub fn decode(bytes: &[u8]) -> Result<Self, ControllerMessageError> {
-        let question: Self = decode(bytes)?;
-        let (count, is_sound) = match &question {
+        let request: Self = decode(bytes)?;
+        let (count, is_sound) = match &request {
             Self::Tell { lost, groups, .. } => (groups.len(), lost.len() <= NODES_MAX),
             Self::Yield(all) => (all.len(), all.iter().all(|one| one.term.0 <= NUMBER_MAX)),
             Self::Choose(all) => (all.len(), all.iter().all(Choose::is_sound)),
             Self::Settle(recovery) => (0, recovery.lost.len() <= NODES_MAX),
         };
         match () {
-            () if count > GROUPS_OF_QUESTION_MAX => {
+            () if count > GROUPS_PER_REQUEST_MAX => {
                 Err(ControllerMessageError::Unsound("number of groups"))
             }
             () if !is_sound => Err(ControllerMessageError::Unsound(
                 "term, epoch or number of nodes",
             )),
-            () => Ok(question),
+            () => Ok(request),
         }
     }
 }
@@ -137,16 +137,16 @@ impl RecoverAnswer {
     pub fn decode(bytes: &[u8]) -> Result<Self, ControllerMessageError> {
         let answer: Self = decode(bytes)?;
         let (count, is_sound) = match &answer {
-            Self::Told { linked, groups, .. } => {
-                let mut told = groups.iter().filter_map(|(_, told)| told.as_ref());
-                let is_sound = linked.len() <= NODES_MAX && told.all(is_sound_told);
+            Self::Statuses { linked, groups, .. } => {
+                let mut status = groups.iter().filter_map(|(_, status)| status.as_ref());
+                let is_sound = linked.len() <= NODES_MAX && status.all(is_valid_status);
                 (groups.len(), is_sound)
             }
             Self::Yielded(groups) | Self::Chosen(groups) => (groups.len(), true),
             Self::Settled(_) => (0, true),
         };
         match () {
-            () if count > GROUPS_OF_QUESTION_MAX => {
+            () if count > GROUPS_PER_REQUEST_MAX => {
                 Err(ControllerMessageError::Unsound("number of groups"))
             }
             () if !is_sound => Err(ControllerMessageError::Unsound("replica")),

@@ -1,7 +1,7 @@
 //! Validates messages before `raft` sees them. `raft` trusts its peers and panics on impossible input, but messages
 //! come from a socket and must not cause a panic (invariant 11).
 
-use super::follower::{context_of, QUESTIONS_PENDING_MAX};
+use super::follower::{context_of, REQUESTS_PENDING_MAX};
 use super::read_lease::{LeaseMessage, READ_LEASE};
 use super::snapshot::SnapshotPlace;
 use super::{LogStore, Message};
@@ -50,7 +50,7 @@ pub(super) fn is_sound(message: &Message, raft: &Raft<LogStore>) -> bool {
         MessageType::MsgReadIndex => {
             let pending = raft.read_only.read_index_queue.len();
             let leads = raft.state == StateRole::Leader && message.term == raft.term;
-            leads && pending < QUESTIONS_PENDING_MAX && context_of(message).is_some()
+            leads && pending < REQUESTS_PENDING_MAX && context_of(message).is_some()
         }
         MessageType::MsgReadIndexResp => {
             let follows = raft.state == StateRole::Follower && message.from == raft.leader_id;

@@ -37,7 +37,7 @@ impl Replica {
     /// Whether the leader is believed to be busy rather than dead.
     pub(super) fn waits_for_busy_leader(&self) -> bool {
         // The promise was last renewed by the leader's last message.
-        let patience_ends = self.promise.until.plus_us(BUSY_US_MAX);
-        self.now < self.leader_busy_until.min(patience_ends)
+        let wait_deadline = self.promise.until.plus_us(BUSY_US_MAX);
+        self.now < self.leader_busy_until.min(wait_deadline)
     }
 }

@@ -345,7 +345,7 @@ impl Replica {
     }
 
     /// Ends a transfer that has succeeded or timed out.
-    pub(super) fn look_after_transfer(&mut self) {
+    pub(super) fn expire_transfer(&mut self) {
         let Some(transfer) = self.transfer else {
             return;
         };

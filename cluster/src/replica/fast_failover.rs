@@ -31,7 +31,7 @@ impl Replica {
         let led = self.leader() == Some(id) && self.raw.raft.state == StateRole::Follower;
         if led && !self.hurries() {
             let gone = Some((id, self.raw.raft.term));
-            self.haste = FastFailover { gone, waited: 0 };
+            self.fast_failover = FastFailover { gone, waited: 0 };
             self.drop_ties();
         }
     }
@@ -39,26 +39,30 @@ impl Replica {
     /// Whether the leader of this term is gone.
     pub(super) fn hurries(&self) -> bool {
         let term = self.raw.raft.term;
-        self.haste.gone.is_some_and(|(_, led_in)| led_in == term)
+        self.fast_failover
+            .gone
+            .is_some_and(|(_, led_in)| led_in == term)
     }
 
     /// Cancels the fast failover, because the leader is alive after all.
     pub(super) fn hear_of_leader(&mut self) {
-        self.haste.gone = None;
+        self.fast_failover.gone = None;
     }
 
     /// A follower's tick during a fast failover.
-    pub(super) fn tick_in_haste(&mut self) {
+    pub(super) fn tick_fast_failover(&mut self) {
         if self.is_silent() || self.is_bound() || self.must_not_stand() {
-            self.haste.waited = 0;
+            self.fast_failover.waited = 0;
             return;
         }
         let behind_others = self.jitter.ticks_behind_others();
-        if self.haste.waited < WAIT_TICKS + BETWEEN_TICKS * self.place_in_line() + behind_others {
-            self.haste.waited += 1;
+        if self.fast_failover.waited
+            < WAIT_TICKS + BETWEEN_TICKS * self.place_in_line() + behind_others
+        {
+            self.fast_failover.waited += 1;
             return;
         }
-        self.haste.waited = 0;
+        self.fast_failover.waited = 0;
         self.let_go_of_leader();
         self.jitter.draw_little();
         // Fails only if this replica may not campaign, in which case there is nothing to do.
@@ -75,7 +79,10 @@ impl Replica {
     /// This replica's position in the order in which the remaining voters campaign. The order varies by shard, so that
     /// a failed node's leaderships are spread over the other nodes.
     fn place_in_line(&self) -> usize {
-        let gone = self.haste.gone.map_or(INVALID_ID, |(id, _)| id.get());
+        let gone = self
+            .fast_failover
+            .gone
+            .map_or(INVALID_ID, |(id, _)| id.get());
         let raft = &self.raw.raft;
         let voters = raft.prs().conf().voters().ids();
         let mut line: Vec<u64> = voters.iter().filter(|id| *id != gone).collect();

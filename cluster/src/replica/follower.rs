@@ -16,7 +16,7 @@ use raft::{StateRole, INVALID_ID};
 pub(super) const ASKED_BY_FOLLOWER: u64 = 1 << 63;
 
 /// Limit on the requests that wait for a quorum at the leader. Further ones are dropped, and the follower retries.
-pub(super) const QUESTIONS_PENDING_MAX: usize = 64;
+pub(super) const REQUESTS_PENDING_MAX: usize = 64;
 
 /// What a follower knows about the staleness of its data.
 #[derive(Debug, Default)]
@@ -45,8 +45,8 @@ impl Replica {
         if !has_leader || self.is_writing() || self.solo.is_some() {
             return false;
         }
-        let patience_us = self.timing.round_timeout_us;
-        let is_recent = |at: Monotonic| now < at.plus_us(patience_us);
+        let timeout_us = self.timing.round_timeout_us;
+        let is_recent = |at: Monotonic| now < at.plus_us(timeout_us);
         let fresh = &self.freshness;
         let is_asked = fresh.asked.is_some_and(|asked| is_recent(asked.at));
         // A newer response would only be further ahead of the applied index.

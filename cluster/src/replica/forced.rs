@@ -67,7 +67,7 @@ impl Replica {
             at,
             applied: before,
         });
-        (self.confined, self.transfer) = (None, None);
+        (self.vote_restriction, self.transfer) = (None, None);
         self.sending.clear();
         self.lease = Lease::default();
         self.note_membership();

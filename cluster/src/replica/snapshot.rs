@@ -300,7 +300,7 @@ impl Replica {
     }
 
     /// Expires snapshot transfers and catch-up periods that have timed out.
-    pub(super) fn look_after_snapshots(&mut self) {
+    pub(super) fn expire_snapshot_transfers(&mut self) {
         let leads = self.is_leader();
         self.settling
             .retain(|settling| leads && self.now < settling.deadline);

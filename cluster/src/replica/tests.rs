@@ -1,13 +1,13 @@
 //! One replica at a time: its driver's contract, restarts, bounds, and the bugs that its assertions name.
 
 mod busy;
-mod confined;
 mod follower;
 mod forced;
 mod fortified;
 mod several;
 mod solo;
 mod tail;
+mod vote_restriction;
 
 use super::*;
 

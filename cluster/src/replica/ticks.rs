@@ -104,8 +104,8 @@ impl Replica {
     /// write.
     pub fn tick(&mut self, now: Monotonic) {
         let now = self.note_time(now);
-        let hasty = |last: Monotonic| now < last.plus_us(self.timing.tick_us / 2);
-        if self.last_tick.is_some_and(hasty) {
+        let is_too_soon = |last: Monotonic| now < last.plus_us(self.timing.tick_us / 2);
+        if self.last_tick.is_some_and(is_too_soon) {
             return;
         }
         self.last_tick = Some(now);
@@ -131,8 +131,8 @@ impl Replica {
         }
         self.review_role();
         self.tick_grants();
-        self.look_after_transfer();
-        self.look_after_snapshots();
+        self.expire_transfer();
+        self.expire_snapshot_transfers();
         self.end_joint_state();
     }
 
@@ -147,11 +147,11 @@ impl Replica {
             self.jitter.deferred_ticks -= 1;
             return false;
         }
-        let patience = match raft.state {
+        let wait_ticks = match raft.state {
             StateRole::PreCandidate => CANDIDACY_TICKS_MIN,
             StateRole::Candidate => 2 * CANDIDACY_TICKS_MIN,
             _ if self.hurries() => {
-                self.tick_in_haste();
+                self.tick_fast_failover();
                 return false;
             }
             _ if raft.election_elapsed + 1 < raft.randomized_election_timeout() => {
@@ -164,14 +164,14 @@ impl Replica {
             || self.is_bound()
             || self.must_not_stand()
             || self.waits_for_busy_leader();
-        if self.jitter.waits(patience) || may_not {
+        if self.jitter.waits(wait_ticks) || may_not {
             return false;
         }
         self.jitter.draw();
-        if patience > 0 {
+        if wait_ticks > 0 {
             // The last attempt failed: a voter was still bound by a promise, or the vote was split.
             let _ = self.raw.campaign();
         }
-        patience == 0
+        wait_ticks == 0
     }
 }

@@ -20,7 +20,7 @@ impl Replica {
     /// Returns false, and does nothing, if the replica is or has a leader, is past `term`, or is writing. The
     /// restriction is not persisted: a replica that restarts before [`Replica::is_past`] holds for `term` must be kept
     /// from participating.
-    pub fn confine(&mut self, to: ReplicaId, term: Term) -> bool {
+    pub fn restrict_vote(&mut self, to: ReplicaId, term: Term) -> bool {
         let has_leader = self.hears_leader();
         let raft = &mut self.raw.raft;
         let is_free = !has_leader && raft.term <= term.get();
@@ -29,14 +29,15 @@ impl Replica {
         }
         // Invariant 5: it is unknown in which terms up to this one the replica has voted.
         raft.become_follower(term.get(), INVALID_ID);
-        self.confined = Some(VoteRestriction { to, term });
+        self.vote_restriction = Some(VoteRestriction { to, term });
         true
     }
 
-    /// The term passed to `confine`. It is kept until the process exits.
+    /// The term passed to `restrict_vote`. It is kept until the process exits.
     #[must_use]
-    pub fn confined_in(&self) -> Option<Term> {
-        self.confined.map(|confined| confined.term)
+    pub fn vote_restriction_term(&self) -> Option<Term> {
+        self.vote_restriction
+            .map(|vote_restriction| vote_restriction.term)
     }
 
     /// Whether its log has an entry of a term after `term`.
@@ -45,21 +46,22 @@ impl Replica {
         self.last_entry().0 > term
     }
 
-    fn confined(&self) -> Option<VoteRestriction> {
-        self.confined
-            .filter(|confined| !self.is_past(confined.term))
+    fn vote_restriction(&self) -> Option<VoteRestriction> {
+        self.vote_restriction
+            .filter(|vote_restriction| !self.is_past(vote_restriction.term))
     }
 
     /// Whether the restriction forbids it to campaign.
     pub(super) fn must_not_stand(&self) -> bool {
-        self.confined()
-            .is_some_and(|confined| confined.to != self.id())
+        self.vote_restriction()
+            .is_some_and(|vote_restriction| vote_restriction.to != self.id())
     }
 
     /// Whether the restriction allows it to respond to this candidate.
     pub(super) fn may_help(&self, candidate: &Message) -> bool {
-        self.confined().is_none_or(|confined| {
-            candidate.from == confined.to.get() || candidate.log_term > confined.term.get()
+        self.vote_restriction().is_none_or(|vote_restriction| {
+            candidate.from == vote_restriction.to.get()
+                || candidate.log_term > vote_restriction.term.get()
         })
     }
 }

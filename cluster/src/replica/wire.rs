@@ -75,8 +75,8 @@ pub enum Packet {
     /// A message from worker to worker. Requires semantics version 8.
     Beat(Beat),
     /// The responses to this frame are not urgent, and may be batched with later messages. See
-    /// [`FrameBuilder::push_patient`].
-    Patient,
+    /// [`FrameBuilder::push_deferrable`].
+    Deferrable,
 }
 
 /// Why a message could not be encoded or a frame could not be decoded.
@@ -149,7 +149,7 @@ enum Kind {
     ReadIndex = 10,
     ReadIndexResponse = 11,
     Gone = 12,
-    Patient = 13,
+    Deferrable = 13,
     ReadLease = 14,
     Beat = 15,
 }
@@ -181,7 +181,7 @@ impl Kind {
     /// The fields that a record of this kind has, in the order in which they are written.
     const fn fields(self) -> &'static [usize] {
         match self {
-            Self::Patient => &[],
+            Self::Deferrable => &[],
             Self::Gone => &[SHARD, FROM],
             Self::Beat => &[EPOCH, FROM, TO, TERM, COMMIT, CONTEXT, INDEX],
             Self::Heartbeat | Self::HeartbeatResponse => {

@@ -42,9 +42,9 @@ impl SimRng {
         low + self.below((high - low).saturating_add(1))
     }
 
-    /// True with probability `chance` / 1000.
-    pub fn per_mille(&mut self, chance: u64) -> bool {
-        self.below(1000) < chance
+    /// True with probability `probability` / 1000.
+    pub fn per_mille(&mut self, probability: u64) -> bool {
+        self.below(1000) < probability
     }
 
     /// True with probability 1 / `times`.

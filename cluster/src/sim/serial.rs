@@ -12,7 +12,7 @@ use super::history::{Operation, OperationOutcome};
 
 mod graph;
 
-use graph::{Graph, Way};
+use graph::{Dependency, Graph};
 
 /// A list, by its number.
 pub type ListNumber = u32;
@@ -89,7 +89,7 @@ pub fn check_transactions(history: &[Transaction]) -> Result<(), Violation> {
         facts.order_read(place, list, elements, &mut graph);
     }
     graph.order_in_time(history);
-    if !graph.has_circle(&Way::ALL) {
+    if !graph.has_circle(&Dependency::ALL) {
         return Ok(());
     }
     Err(name(&graph))
@@ -97,16 +97,19 @@ pub fn check_transactions(history: &[Transaction]) -> Result<(), Violation> {
 
 /// The most specific anomaly among a graph's cycles.
 fn name(graph: &Graph) -> Violation {
-    let dependent = &[Way::Write, Way::Read];
+    let dependent = &[Dependency::Write, Dependency::Read];
     let circles = [
-        (Anomaly::Writes, graph.circle(&[Way::Write])),
+        (Anomaly::Writes, graph.circle(&[Dependency::Write])),
         (Anomaly::Reads, graph.circle(dependent)),
-        (Anomaly::Skew, graph.circle_with_one(Way::Over, dependent)),
+        (
+            Anomaly::Skew,
+            graph.circle_with_one(Dependency::Over, dependent),
+        ),
         (
             Anomaly::Skews,
-            graph.circle(&[Way::Write, Way::Read, Way::Over]),
+            graph.circle(&[Dependency::Write, Dependency::Read, Dependency::Over]),
         ),
-        (Anomaly::Time, graph.circle(&Way::ALL)),
+        (Anomaly::Time, graph.circle(&Dependency::ALL)),
     ];
     let mut found = circles.into_iter();
     let named = found.find_map(|(anomaly, circle)| Some((anomaly, circle?)));
@@ -252,12 +255,16 @@ impl<'a> Facts<'a> {
     fn order_writes(&self, graph: &mut Graph) {
         for (list, elements) in &self.longest {
             for pair in elements.windows(2) {
-                graph.add(self.writer(pair[0]), self.writer(pair[1]), Way::Write);
+                graph.add(
+                    self.writer(pair[0]),
+                    self.writer(pair[1]),
+                    Dependency::Write,
+                );
             }
             let last = elements.last();
             for &writer in self.unseen.get(list).into_iter().flatten() {
                 if let Some(&last) = last {
-                    graph.add(self.writer(last), writer, Way::Write);
+                    graph.add(self.writer(last), writer, Dependency::Write);
                 }
             }
         }
@@ -272,13 +279,13 @@ impl<'a> Facts<'a> {
         graph: &mut Graph,
     ) {
         if let Some(&last) = elements.last() {
-            graph.add(self.writer(last), reader, Way::Read);
+            graph.add(self.writer(last), reader, Dependency::Read);
         }
         match self.longest[&list].get(elements.len()) {
-            Some(&next) => graph.add(reader, self.writer(next), Way::Over),
+            Some(&next) => graph.add(reader, self.writer(next), Dependency::Over),
             None => {
                 for &writer in self.unseen.get(&list).into_iter().flatten() {
-                    graph.add(reader, writer, Way::Over);
+                    graph.add(reader, writer, Dependency::Over);
                 }
             }
         }

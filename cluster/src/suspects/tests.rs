@@ -22,13 +22,13 @@ fn place(voters: &[u64]) -> GroupPlacement {
     }
 }
 
-fn told(
+fn replica_status(
     place: &GroupPlacement,
     id: u64,
     suspect: bool,
     last: (u64, u64),
 ) -> (NodeId, Option<ReplicaStatus>) {
-    let told = ReplicaStatus {
+    let status = ReplicaStatus {
         replica: ReplicaId(id),
         suspect,
         has_leader: false,
@@ -38,7 +38,7 @@ fn told(
         members: place.members.clone(),
         changed: place.changed,
     };
-    (NodeId(id.into()), Some(told))
+    (NodeId(id.into()), Some(status))
 }
 
 fn elected(verdict: &SuspectsVerdict) -> Option<u64> {
@@ -51,7 +51,7 @@ fn elected(verdict: &SuspectsVerdict) -> Option<u64> {
 fn three(lasts: [(u64, u64); 3], suspect: [bool; 3]) -> (GroupPlacement, ReplicaStatuses) {
     let place = place(&[1, 2, 3]);
     let heard = (1..).zip(lasts).zip(suspect);
-    let heard = heard.map(|((id, last), suspect)| told(&place, id, suspect, last));
+    let heard = heard.map(|((id, last), suspect)| replica_status(&place, id, suspect, last));
     let heard = heard.collect();
     (place, heard)
 }
@@ -148,7 +148,7 @@ fn the_newest_membership_that_anybody_knows_counts() {
     place.replicas.insert(ReplicaId(4), fourth);
     let waits = WaitReason::ForNodes([NodeId(4)].into());
     assert_eq!(decide(&place, &heard), SuspectsVerdict::Waits(waits));
-    let (node, mut fourth) = told(&newer, 4, true, (3, 13));
+    let (node, mut fourth) = replica_status(&newer, 4, true, (3, 13));
     fourth.as_mut().unwrap().changed = Epoch(3);
     heard.insert(node, fourth);
     // Replica 3 is no member any more, however much it knows.
@@ -179,7 +179,7 @@ fn a_learner_that_knows_more_than_the_voters_is_left_to_the_operator() {
     place.members = Members::new(&[ReplicaId(1), ReplicaId(2)], &[ReplicaId(3)]);
     let heard = |learner: (u64, u64)| -> ReplicaStatuses {
         let all = [(1, true, (3, 12)), (2, true, (3, 10)), (3, false, learner)];
-        all.map(|(id, suspect, last)| told(&place, id, suspect, last))
+        all.map(|(id, suspect, last)| replica_status(&place, id, suspect, last))
             .into()
     };
     let waits = WaitReason::BehindLearner(ReplicaId(3));
@@ -194,8 +194,8 @@ fn a_learner_that_knows_more_than_the_voters_is_left_to_the_operator() {
 fn in_a_joint_change_both_sides_must_have_sound_majorities_to_go_on() {
     let (mut place, mut heard) = three([(3, 10), (3, 12), (3, 14)], [false, false, true]);
     place.members.outgoing = vec![ReplicaId(3)];
-    for told in heard.values_mut().flatten() {
-        told.members = place.members.clone();
+    for status in heard.values_mut().flatten() {
+        status.members = place.members.clone();
     }
     assert_eq!(elected(&decide(&place, &heard)), Some(3));
 }
@@ -212,7 +212,7 @@ fn nobody_is_believed_about_a_replica_of_another_node() {
 #[test]
 fn questions_and_answers_come_back_and_what_no_node_says_is_refused() {
     let (_, heard) = three([(3, 10), (3, 12), (3, 14)], [true; 3]);
-    let told = heard.into_values().next().unwrap();
+    let status = heard.into_values().next().unwrap();
     let ask = Agree {
         shard: ShardId(3),
         replica: ReplicaId(1),
@@ -221,30 +221,30 @@ fn questions_and_answers_come_back_and_what_no_node_says_is_refused() {
         elected: ReplicaId(2),
         term: Term(1003),
     };
-    let many = vec![ShardId(0); GROUPS_OF_QUESTION_MAX + 1];
+    let many = vec![ShardId(0); GROUPS_PER_REQUEST_MAX + 1];
     let high = Agree {
         term: Term(u64::MAX),
         ..ask.clone()
     };
-    for question in [
-        SuspectsQuestion::Tell(vec![ShardId(1)]),
-        SuspectsQuestion::Agree(vec![ask]),
+    for request in [
+        SuspectsRequest::Tell(vec![ShardId(1)]),
+        SuspectsRequest::Agree(vec![ask]),
     ] {
-        let bytes = question.encode().unwrap();
-        assert_eq!(SuspectsQuestion::decode(&bytes), Ok(question));
-        assert!(SuspectsQuestion::decode(&bytes[..bytes.len() - 1]).is_err());
+        let bytes = request.encode().unwrap();
+        assert_eq!(SuspectsRequest::decode(&bytes), Ok(request));
+        assert!(SuspectsRequest::decode(&bytes[..bytes.len() - 1]).is_err());
     }
-    for question in [
-        SuspectsQuestion::Tell(many.clone()),
-        SuspectsQuestion::Agree(vec![high]),
+    for request in [
+        SuspectsRequest::Tell(many.clone()),
+        SuspectsRequest::Agree(vec![high]),
     ] {
-        let refused = SuspectsQuestion::decode(&question.encode().unwrap());
+        let refused = SuspectsRequest::decode(&request.encode().unwrap());
         assert!(matches!(refused, Err(ControllerMessageError::Unsound(_))));
     }
-    let mut wrong = told.clone();
+    let mut wrong = status.clone();
     wrong.as_mut().unwrap().term = Term(u64::MAX);
     let answers = [
-        SuspectsAnswer::Told(vec![(ShardId(1), told), (ShardId(2), None)]),
+        SuspectsAnswer::Statuses(vec![(ShardId(1), status), (ShardId(2), None)]),
         SuspectsAnswer::Agreed(vec![ShardId(4)]),
     ];
     for answer in answers {
@@ -252,7 +252,7 @@ fn questions_and_answers_come_back_and_what_no_node_says_is_refused() {
         assert_eq!(SuspectsAnswer::decode(&bytes), Ok(answer));
     }
     let bad = [
-        SuspectsAnswer::Told(vec![(ShardId(1), wrong)]),
+        SuspectsAnswer::Statuses(vec![(ShardId(1), wrong)]),
         SuspectsAnswer::Agreed(many),
     ];
     for answer in bad {
@@ -267,8 +267,8 @@ fn the_status_of_a_meta_group_with_many_learners_is_accepted() {
     for (learners, is_accepted) in [(40, true), (100, false)] {
         let mut place = place(&[1, 2, 3]);
         place.members.learners = (4..4 + learners).map(ReplicaId).collect();
-        let (_, status) = told(&place, 1, true, (1, 1));
-        let answer = SuspectsAnswer::Told(vec![(crate::topology::META_GROUP, status)]);
+        let (_, status) = replica_status(&place, 1, true, (1, 1));
+        let answer = SuspectsAnswer::Statuses(vec![(crate::topology::META_GROUP, status)]);
         let decoded = SuspectsAnswer::decode(&answer.encode().unwrap());
         assert_eq!(decoded.ok(), is_accepted.then_some(answer));
     }

@@ -7,11 +7,11 @@ use crate::types::{Index, ReplicaId, ShardId, Term};
 use bincode::{Decode, Encode};
 
 /// The maximum number of groups in one request. Further ones wait for the next round.
-pub const GROUPS_OF_QUESTION_MAX: usize = 1024;
+pub const GROUPS_PER_REQUEST_MAX: usize = 1024;
 
 /// A request about many groups at once.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub enum SuspectsQuestion {
+pub enum SuspectsRequest {
     /// Asks for the state of the node's replicas of these groups.
     Tell(Vec<ShardId>),
     /// Asks these replicas to agree to an election.
@@ -35,25 +35,30 @@ pub struct Agree {
 /// The response to a request of the same kind.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum SuspectsAnswer {
-    Told(Vec<(ShardId, Option<ReplicaStatus>)>),
+    Statuses(Vec<(ShardId, Option<ReplicaStatus>)>),
     /// The groups whose replicas agree.
     Agreed(Vec<ShardId>),
 }
 
 /// Whether a reported state is within the limits.
-pub(crate) fn is_sound_told(told: &ReplicaStatus) -> bool {
-    let numbers = [told.term.0, told.last.0 .0, told.last.1 .0, told.replica.0];
+pub(crate) fn is_valid_status(status: &ReplicaStatus) -> bool {
+    let numbers = [
+        status.term.0,
+        status.last.0 .0,
+        status.last.1 .0,
+        status.replica.0,
+    ];
     let lists = [
-        &told.members.voters,
-        &told.members.outgoing,
-        &told.members.learners,
-        &told.members.learners_next,
+        &status.members.voters,
+        &status.members.outgoing,
+        &status.members.learners,
+        &status.members.learners_next,
     ];
     numbers.iter().all(|&number| number <= NUMBER_MAX)
         && lists.iter().all(|list| list.len() <= MEMBERS_MAX)
 }
 
-impl SuspectsQuestion {
+impl SuspectsRequest {
     /// Encodes the request.
     ///
     /// # Errors
@@ -62,22 +67,22 @@ impl SuspectsQuestion {
         encode(self)
     }
 
-    /// Decodes the output of [`SuspectsQuestion::encode`].
+    /// Decodes the output of [`SuspectsRequest::encode`].
     ///
     /// # Errors
     /// If the input has another schema version, is corrupt, or has invalid content.
     pub fn decode(bytes: &[u8]) -> Result<Self, ControllerMessageError> {
-        let question: Self = decode(bytes)?;
-        let (count, is_sound) = match &question {
+        let request: Self = decode(bytes)?;
+        let (count, is_sound) = match &request {
             Self::Tell(groups) => (groups.len(), true),
             Self::Agree(all) => (all.len(), all.iter().all(|one| one.term.0 <= NUMBER_MAX)),
         };
         match () {
-            () if count > GROUPS_OF_QUESTION_MAX => {
+            () if count > GROUPS_PER_REQUEST_MAX => {
                 Err(ControllerMessageError::Unsound("number of groups"))
             }
             () if !is_sound => Err(ControllerMessageError::Unsound("term")),
-            () => Ok(question),
+            () => Ok(request),
         }
     }
 }
@@ -98,14 +103,14 @@ impl SuspectsAnswer {
     pub fn decode(bytes: &[u8]) -> Result<Self, ControllerMessageError> {
         let answer: Self = decode(bytes)?;
         let (count, is_sound) = match &answer {
-            Self::Told(all) => {
-                let mut told = all.iter().filter_map(|(_, told)| told.as_ref());
-                (all.len(), told.all(is_sound_told))
+            Self::Statuses(all) => {
+                let mut status = all.iter().filter_map(|(_, status)| status.as_ref());
+                (all.len(), status.all(is_valid_status))
             }
             Self::Agreed(groups) => (groups.len(), true),
         };
         match () {
-            () if count > GROUPS_OF_QUESTION_MAX => {
+            () if count > GROUPS_PER_REQUEST_MAX => {
                 Err(ControllerMessageError::Unsound("number of groups"))
             }
             () if !is_sound => Err(ControllerMessageError::Unsound("replica")),

@@ -66,7 +66,7 @@ impl Topology {
             return self.settings.remove(&name).is_some();
         }
         let is_new = self.has_usage() && self.settings.insert(name.clone(), Vec::new()).is_none();
-        if is_new && !super::shelf_fits(&self.settings) {
+        if is_new && !super::metadata_fits(&self.settings) {
             self.settings.remove(&name);
             return false;
         }
@@ -97,7 +97,7 @@ impl Topology {
 
 fn store_number(name: String, value: Option<u64>) -> MetaCommand {
     MetaCommand::SetItem {
-        shelf: MetadataKey::Settings,
+        map: MetadataKey::Settings,
         name,
         value: value.map(|it| it.to_string().into_bytes()),
     }

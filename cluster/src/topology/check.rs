@@ -3,8 +3,8 @@
 
 use super::{
     DesiredPlacement, GroupPlacement, Members, MetadataMap, Node, Topology, ITEMS_MAX,
-    NAME_BYTES_MAX, NODES_MAX, NODES_REMOVED_MAX, REPLICAS_MAX, REPLICAS_OF_SHARD_MAX,
-    SHELF_BYTES_MAX,
+    METADATA_BYTES_MAX, NAME_BYTES_MAX, NODES_MAX, NODES_REMOVED_MAX, REPLICAS_MAX,
+    REPLICAS_OF_SHARD_MAX,
 };
 use crate::codec::CodecError;
 use crate::slot::SLOTS;
@@ -25,14 +25,14 @@ pub enum TopologyError {
 }
 
 /// Whether a metadata map is within its limits.
-pub(crate) fn shelf_fits(shelf: &MetadataMap) -> bool {
-    let bytes: usize = shelf
+pub(crate) fn metadata_fits(metadata: &MetadataMap) -> bool {
+    let bytes: usize = metadata
         .iter()
         .map(|(name, value)| name.len() + value.len())
         .sum();
-    shelf.len() <= ITEMS_MAX
-        && bytes <= SHELF_BYTES_MAX
-        && shelf
+    metadata.len() <= ITEMS_MAX
+        && bytes <= METADATA_BYTES_MAX
+        && metadata
             .keys()
             .all(|name| !name.is_empty() && name.len() <= NAME_BYTES_MAX)
 }
@@ -84,7 +84,7 @@ impl Topology {
             (
                 [&self.settings, &self.users, &self.functions]
                     .into_iter()
-                    .all(shelf_fits),
+                    .all(metadata_fits),
                 "settings, users or functions",
             ),
         ];
@@ -109,9 +109,9 @@ impl GroupPlacement {
     fn check(&self, replicas_max: usize) -> Result<(), &'static str> {
         let Members { voters, .. } = &self.members;
         let DesiredPlacement {
-            voters: wished,
+            voters: desired_voters,
             learners,
-        } = &self.wish;
+        } = &self.desired;
         let given_out = |id: &ReplicaId| *id > ReplicaId::ZERO && *id < self.next_replica;
         let facts = [
             (self.replicas.len() <= replicas_max, "too many replicas"),
@@ -128,7 +128,7 @@ impl GroupPlacement {
                 "member without a node",
             ),
             (
-                self.wish.is_sound() && wished.len() + learners.len() <= NODES_MAX,
+                self.desired.is_sound() && desired_voters.len() + learners.len() <= NODES_MAX,
                 "wish",
             ),
         ];

@@ -59,7 +59,7 @@ pub struct GroupPlacement {
     pub members: Members,
     /// The epoch of `members`: how many changes have led to them.
     pub changed: Epoch,
-    pub wish: DesiredPlacement,
+    pub desired: DesiredPlacement,
 }
 
 impl Members {
@@ -155,7 +155,7 @@ impl GroupPlacement {
             replicas: BTreeMap::from([(ReplicaId(1), first)]),
             members: Members::new(&[ReplicaId(1)], &[]),
             changed: Epoch::ZERO,
-            wish: DesiredPlacement::new(&[node], &[]),
+            desired: DesiredPlacement::new(&[node], &[]),
         }
     }
 
@@ -167,7 +167,7 @@ impl GroupPlacement {
 
     /// The state of a replica id.
     #[must_use]
-    pub fn fate(&self, replica: ReplicaId) -> ReplicaIdState {
+    pub fn replica_state(&self, replica: ReplicaId) -> ReplicaIdState {
         match self.replicas.get(&replica) {
             Some(held) => ReplicaIdState::Held(held.node),
             None if replica >= self.next_replica => ReplicaIdState::Unknown,

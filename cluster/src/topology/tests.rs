@@ -50,10 +50,11 @@ fn the_largest_topology_fits() {
         place.next_replica = ReplicaId(15);
         place.replicas = ids.iter().map(|&id| (id, held.clone())).collect();
         place.members = Members::new(&ids[..7], &ids[7..]);
-        place.wish = DesiredPlacement::new(&[1, 2, 3, 4, 5, 6, 7].map(NodeId), &[]);
+        place.desired = DesiredPlacement::new(&[1, 2, 3, 4, 5, 6, 7].map(NodeId), &[]);
     }
-    let shelf: MetadataMap = [("all".into(), vec![0; SHELF_BYTES_MAX - 3])].into();
-    (topology.users, topology.settings, topology.functions) = (shelf.clone(), shelf.clone(), shelf);
+    let metadata: MetadataMap = [("all".into(), vec![0; METADATA_BYTES_MAX - 3])].into();
+    (topology.users, topology.settings, topology.functions) =
+        (metadata.clone(), metadata.clone(), metadata);
     let bytes = topology.encode().unwrap();
     assert!(Topology::decode(&bytes).is_ok());
 }
@@ -102,17 +103,17 @@ fn another_layout_is_named_and_not_read() {
 #[test]
 fn a_replica_id_is_ahead_or_held_or_gone_for_ever() {
     let mut topology = one_node(2);
-    let fate = |topology: &Topology, id| topology.fate(ShardId(1), ReplicaId(id));
-    assert_eq!(fate(&topology, 1), ReplicaIdState::Held(NodeId(1)));
-    assert_eq!(fate(&topology, 2), ReplicaIdState::Unknown);
+    let replica_state = |topology: &Topology, id| topology.replica_state(ShardId(1), ReplicaId(id));
+    assert_eq!(replica_state(&topology, 1), ReplicaIdState::Held(NodeId(1)));
+    assert_eq!(replica_state(&topology, 2), ReplicaIdState::Unknown);
     topology.shards[1].next_replica = ReplicaId(3);
-    assert_eq!(fate(&topology, 2), ReplicaIdState::Removed);
+    assert_eq!(replica_state(&topology, 2), ReplicaIdState::Removed);
     assert_eq!(
-        topology.fate(ShardId(2), ReplicaId(1)),
+        topology.replica_state(ShardId(2), ReplicaId(1)),
         ReplicaIdState::Unknown
     );
     assert_eq!(
-        topology.fate(META_GROUP, ReplicaId(1)),
+        topology.replica_state(META_GROUP, ReplicaId(1)),
         ReplicaIdState::Held(NodeId(1))
     );
 }

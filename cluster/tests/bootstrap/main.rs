@@ -6,7 +6,7 @@ mod script;
 mod scripts;
 mod world;
 
-use world::{Faults, Flags, FormingWorld};
+use world::{BootstrapWorld, Faults, Flags};
 
 const SECOND_US: u64 = 1_000_000;
 
@@ -17,7 +17,7 @@ fn seeds() -> u64 {
 }
 
 /// Flags for every node, one of the ways in which operators write them.
-fn draw_flags(world: &mut FormingWorld, count: u64) -> Vec<Flags> {
+fn draw_flags(world: &mut BootstrapWorld, count: u64) -> Vec<Flags> {
     let all: Vec<u64> = (1..=count).collect();
     let expect = (2 + world.draw() % (count - 1)) as u32;
     let (way, seeds) = (world.draw() % 4, 1 + world.draw() % count);
@@ -38,7 +38,7 @@ fn draw_flags(world: &mut FormingWorld, count: u64) -> Vec<Flags> {
         .collect()
 }
 
-fn draw_faults(world: &mut FormingWorld) -> Faults {
+fn draw_faults(world: &mut BootstrapWorld) -> Faults {
     Faults {
         loss_percent: [0, 5, 40][(world.draw() % 3) as usize],
         repeat_percent: [0, 70][(world.draw() % 2) as usize],
@@ -48,7 +48,7 @@ fn draw_faults(world: &mut FormingWorld) -> Faults {
 }
 
 /// Time with crashes, restarts and cuts by lot.
-fn chaos(world: &mut FormingWorld, flags: &[Flags], steps: u64) {
+fn chaos(world: &mut BootstrapWorld, flags: &[Flags], steps: u64) {
     let count = flags.len() as u64;
     for _ in 0..steps {
         let us = world.draw() % (SECOND_US / 2);
@@ -74,7 +74,7 @@ fn chaos(world: &mut FormingWorld, flags: &[Flags], steps: u64) {
 }
 
 /// No fault any more: now they must come together.
-fn settle(world: &mut FormingWorld, flags: &[Flags]) {
+fn settle(world: &mut BootstrapWorld, flags: &[Flags]) {
     world.faults = Faults::default();
     world.cut.clear();
     for (id, flags) in (1..).zip(flags) {
@@ -99,8 +99,8 @@ fn settle(world: &mut FormingWorld, flags: &[Flags]) {
     }
 }
 
-fn one_campaign(seed: u64) -> FormingWorld {
-    let mut world = FormingWorld::new(seed);
+fn one_campaign(seed: u64) -> BootstrapWorld {
+    let mut world = BootstrapWorld::new(seed);
     let count = 3 + world.draw() % 3;
     let flags = draw_flags(&mut world, count);
     world.faults = draw_faults(&mut world);
@@ -133,14 +133,14 @@ fn whatever_happens_there_are_never_two_clusters_and_in_the_end_there_is_one() {
 #[test]
 fn the_same_seed_goes_the_same_way() {
     for seed in 0..10 {
-        assert_eq!(one_campaign(seed).told, one_campaign(seed).told);
+        assert_eq!(one_campaign(seed).transcript, one_campaign(seed).transcript);
     }
 }
 
 #[test]
 fn three_nodes_that_start_together_are_a_cluster_within_a_second_and_a_half() {
     for seed in 0..50 {
-        let mut world = FormingWorld::new(seed);
+        let mut world = BootstrapWorld::new(seed);
         for id in 1..=3 {
             let flags = Flags {
                 join: vec![1, 2, 3],
@@ -159,7 +159,7 @@ fn three_nodes_that_start_together_are_a_cluster_within_a_second_and_a_half() {
 #[test]
 fn fewer_nodes_than_expected_never_form() {
     for seed in 0..30 {
-        let mut world = FormingWorld::new(seed);
+        let mut world = BootstrapWorld::new(seed);
         for id in 1..=2 {
             let flags = Flags {
                 join: vec![1, 2, 3],
@@ -177,7 +177,7 @@ fn fewer_nodes_than_expected_never_form() {
 #[test]
 fn halves_of_a_list_never_form_one_each() {
     for seed in 0..30 {
-        let mut world = FormingWorld::new(seed);
+        let mut world = BootstrapWorld::new(seed);
         for id in 1..=4 {
             let flags = Flags {
                 join: vec![1, 2, 3, 4],

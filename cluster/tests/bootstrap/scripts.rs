@@ -10,10 +10,10 @@
 //! | `show` | for each node its cluster, its pledge, and what it tells its operator |
 
 use super::script;
-use super::world::{Flags, FormingWorld};
+use super::world::{BootstrapWorld, Flags};
 use std::fmt::Write as _;
 
-fn run(world: &mut FormingWorld, line: &str) -> String {
+fn run(world: &mut BootstrapWorld, line: &str) -> String {
     let words: Vec<&str> = line.split_whitespace().collect();
     let number = |at: usize| -> u64 { words[at].parse().expect("a number") };
     let mut printed = String::new();
@@ -29,7 +29,7 @@ fn run(world: &mut FormingWorld, line: &str) -> String {
         "heal" => world.cut.clear(),
         "run" => {
             world.run(number(1) * 1_000_000);
-            for line in world.told.drain(..) {
+            for line in world.transcript.drain(..) {
                 writeln!(printed, "  {line}").expect("a string takes everything");
             }
         }
@@ -43,7 +43,7 @@ fn run(world: &mut FormingWorld, line: &str) -> String {
     printed
 }
 
-fn show(world: &FormingWorld, id: u64) -> String {
+fn show(world: &BootstrapWorld, id: u64) -> String {
     let node = &world.nodes[&id];
     let cluster = match node.cluster() {
         Some(cluster) => format!("in the cluster of node {}", cluster.0 >> 64),
@@ -65,7 +65,7 @@ fn show(world: &FormingWorld, id: u64) -> String {
 fn every_script_goes_as_it_is_written() {
     let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/scenarios/forming");
     script::every_file_goes_as_written(directory, || {
-        let mut world = FormingWorld::new(1);
+        let mut world = BootstrapWorld::new(1);
         move |line: &str| run(&mut world, line)
     });
 }

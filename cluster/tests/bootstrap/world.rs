@@ -3,8 +3,8 @@
 
 use ringfort_cluster::bootstrap::member::{self, MemberAnswer, MemberView};
 use ringfort_cluster::bootstrap::{
-    initial_replicas, initial_topology, Forming, FormingError, FormingMessage, FormingOutputs,
-    FormingVerdict, Founding, JoinAnswer, Setup, Stored,
+    initial_replicas, initial_topology, Bootstrap, BootstrapError, BootstrapMessage,
+    BootstrapOutputs, BootstrapVerdict, Founding, JoinAnswer, Setup, Stored,
 };
 use ringfort_cluster::topology::{ClusterId, Node as Described, NodePorts};
 use ringfort_cluster::{Monotonic, NodeId, Topology};
@@ -30,23 +30,23 @@ pub struct Flags {
 }
 
 #[derive(Default)]
-pub struct FormingNode {
+pub struct BootstrapNode {
     pub flags: Flags,
     pub stored: Stored,
     pub topology: Option<Topology>,
     /// The topology that it stored as a founder.
     pub founding: Option<Topology>,
-    forming: Option<Forming>,
+    bootstrap: Option<Bootstrap>,
     life: u64,
     next_tick: u64,
     /// What it was told to found, and when that will be on its disk.
     forms_at: Option<(u64, Founding)>,
-    pub refused: Option<FormingError>,
+    pub refused: Option<BootstrapError>,
 }
 
-impl FormingNode {
+impl BootstrapNode {
     pub fn is_up(&self) -> bool {
-        self.forming.is_some()
+        self.bootstrap.is_some()
     }
 
     pub fn cluster(&self) -> Option<ClusterId> {
@@ -79,11 +79,11 @@ pub struct Faults {
     pub crash_permille: u64,
 }
 
-pub struct FormingWorld {
+pub struct BootstrapWorld {
     pub seed: u64,
     random: u64,
     pub time: u64,
-    pub nodes: BTreeMap<u64, FormingNode>,
+    pub nodes: BTreeMap<u64, BootstrapNode>,
     post: BTreeMap<(u64, u64), Post>,
     posted: u64,
     pub faults: Faults,
@@ -93,10 +93,10 @@ pub struct FormingWorld {
     pub clusters: BTreeSet<ClusterId>,
     pub give_ups: u64,
     /// What happened, for scripts.
-    pub told: Vec<String>,
+    pub transcript: Vec<String>,
 }
 
-impl FormingWorld {
+impl BootstrapWorld {
     pub fn new(seed: u64) -> Self {
         Self {
             seed,
@@ -109,7 +109,7 @@ impl FormingWorld {
             cut: BTreeSet::new(),
             clusters: BTreeSet::new(),
             give_ups: 0,
-            told: Vec::new(),
+            transcript: Vec::new(),
         }
     }
 
@@ -120,7 +120,7 @@ impl FormingWorld {
         self.random >> 11
     }
 
-    fn chance(&mut self, of: u64, in_all: u64) -> bool {
+    fn with_probability(&mut self, of: u64, in_all: u64) -> bool {
         of > 0 && self.draw() % in_all < of
     }
 
@@ -142,7 +142,7 @@ impl FormingWorld {
             peers: peers.map(Described::peer_address).collect(),
             bootstrap_expect: node.flags.expect,
         };
-        node.forming = Some(Forming::new(setup, stored));
+        node.bootstrap = Some(Bootstrap::new(setup, stored));
         node.refused = None;
         node.next_tick = self.time + late;
     }
@@ -150,14 +150,14 @@ impl FormingWorld {
     pub fn crash(&mut self, id: u64) {
         let lands = self.draw() % 2 == 0;
         let forms = self.node(id).forms_at.take();
-        self.node(id).forming = None;
+        self.node(id).bootstrap = None;
         if let Some((_, founding)) = forms.filter(|_| lands) {
             // It got to the disk, and nobody was told.
             self.put_cluster_on_disk(id, founding);
         }
     }
 
-    pub fn node(&mut self, id: u64) -> &mut FormingNode {
+    pub fn node(&mut self, id: u64) -> &mut BootstrapNode {
         self.nodes.get_mut(&id).expect("a node")
     }
 
@@ -181,19 +181,19 @@ impl FormingWorld {
             let time = self.time;
             if let Some((_, founding)) = self.node(id).forms_at.take_if(|(at, _)| *at <= time) {
                 let cluster = self.put_cluster_on_disk(id, founding);
-                let formed = |forming: &mut Forming| forming.formed(cluster);
+                let formed = |bootstrap: &mut Bootstrap| bootstrap.formed(cluster);
                 let out = self
                     .nodes
                     .get_mut(&id)
-                    .and_then(|node| node.forming.as_mut());
+                    .and_then(|node| node.bootstrap.as_mut());
                 let out = out.map(formed).unwrap_or_default();
                 self.carry_out(id, out);
             }
             if self.nodes[&id].next_tick <= self.time {
                 self.node(id).next_tick += TICK_US;
                 let now = Monotonic(self.time);
-                if let Some(forming) = &mut self.node(id).forming {
-                    let out = forming.tick(now);
+                if let Some(bootstrap) = &mut self.node(id).bootstrap {
+                    let out = bootstrap.tick(now);
                     self.carry_out(id, out);
                 }
             }
@@ -204,11 +204,11 @@ impl FormingWorld {
         let topology = match founding {
             Founding::Create(others) => {
                 let cluster_id = ClusterId(u128::from(id) << 64 | u128::from(self.draw()));
-                self.told.push(format!("node {id} forms a cluster"));
+                self.transcript.push(format!("node {id} forms a cluster"));
                 initial_topology(cluster_id, 4, 3, described(id), &others).expect("valid nodes")
             }
             Founding::Adopt(topology) => {
-                self.told.push(format!("node {id} has joined"));
+                self.transcript.push(format!("node {id} has joined"));
                 *topology
             }
         };
@@ -232,9 +232,9 @@ impl FormingWorld {
     }
 
     /// Does what a node wants, in the order of its contract. False when it crashed over it.
-    fn carry_out(&mut self, id: u64, out: FormingOutputs) -> bool {
+    fn carry_out(&mut self, id: u64, out: BootstrapOutputs) -> bool {
         if let Some(stored) = out.store {
-            if self.chance(self.faults.crash_permille, 1000) {
+            if self.with_probability(self.faults.crash_permille, 1000) {
                 self.crash(id);
                 return false;
             }
@@ -244,7 +244,7 @@ impl FormingWorld {
         }
         let life = self.nodes[&id].life;
         for (to, request) in out.requests {
-            if self.chance(self.faults.crash_permille, 1000) {
+            if self.with_probability(self.faults.crash_permille, 1000) {
                 self.crash(id);
                 return false;
             }
@@ -265,29 +265,29 @@ impl FormingWorld {
 
     fn tell_pledge(&mut self, id: u64, stored: &Stored) {
         if stored.pledge != self.nodes[&id].stored.pledge {
-            self.told.push(match stored.pledge {
+            self.transcript.push(match stored.pledge {
                 Some(pledge) => format!("node {id} is pledged to {}", pledge.to.0),
                 None => format!("node {id} is free"),
             });
         }
     }
 
-    fn decided(&mut self, id: u64, verdict: FormingVerdict) {
+    fn decided(&mut self, id: u64, verdict: BootstrapVerdict) {
         match verdict {
-            FormingVerdict::Form(founding) => {
+            BootstrapVerdict::Form(founding) => {
                 let delay = self.draw() % (500 * MS);
                 self.node(id).forms_at = Some((self.time + delay, founding));
             }
-            FormingVerdict::Member => {}
-            FormingVerdict::Joined { topology } => {
+            BootstrapVerdict::Member => {}
+            BootstrapVerdict::Joined { topology } => {
                 let topology = Topology::decode(&topology).expect("checked");
                 if self.nodes[&id].topology.is_none() {
-                    self.told.push(format!("node {id} has joined"));
+                    self.transcript.push(format!("node {id} has joined"));
                 }
                 self.keep(id, topology);
             }
-            FormingVerdict::Refused(error) => {
-                self.told.push(format!("node {id} stops: {error}"));
+            BootstrapVerdict::Refused(error) => {
+                self.transcript.push(format!("node {id} stops: {error}"));
                 self.node(id).refused = Some(error);
                 self.crash(id);
             }
@@ -295,9 +295,9 @@ impl FormingWorld {
     }
 
     fn send(&mut self, post: impl Fn() -> Post) {
-        let repeated = self.chance(self.faults.repeat_percent, 100);
+        let repeated = self.with_probability(self.faults.repeat_percent, 100);
         for _ in 0..=u64::from(repeated) {
-            if self.chance(self.faults.loss_percent, 100) {
+            if self.with_probability(self.faults.loss_percent, 100) {
                 continue;
             }
             let delay = match self.faults.delay_us_max {
@@ -324,7 +324,7 @@ impl FormingWorld {
                 let at = self.nodes.keys().copied().find(|&id| address(id) == to);
                 let at = at.filter(|&id| self.hears(from, id) && self.nodes[&id].is_up());
                 if let Some(id) = at {
-                    let request = FormingMessage::decode(&bytes).expect("as it was sent");
+                    let request = BootstrapMessage::decode(&bytes).expect("as it was sent");
                     let answer = self.answer_of(id, &request);
                     if let Some(answer) = answer {
                         let bytes = answer.encode().expect("a message");
@@ -344,26 +344,26 @@ impl FormingWorld {
                 bytes,
             } => {
                 let now = Monotonic(self.time);
-                let answer = FormingMessage::decode(&bytes).expect("as it was sent");
+                let answer = BootstrapMessage::decode(&bytes).expect("as it was sent");
                 // The connection of an earlier life is gone.
                 let node = self.node(to);
-                if let Some(forming) = node.forming.as_mut().filter(|_| node.life == life) {
-                    let out = forming.answer(&from, &answer, now);
+                if let Some(bootstrap) = node.bootstrap.as_mut().filter(|_| node.life == life) {
+                    let out = bootstrap.answer(&from, &answer, now);
                     self.carry_out(to, out);
                 }
             }
         }
     }
 
-    fn answer_of(&mut self, id: u64, request: &FormingMessage) -> Option<FormingMessage> {
+    fn answer_of(&mut self, id: u64, request: &BootstrapMessage) -> Option<BootstrapMessage> {
         let now = Monotonic(self.time);
         let node = self.node(id);
-        let forming = node.forming.as_mut()?;
-        let belongs = forming.about().cluster_id.is_some();
+        let bootstrap = node.bootstrap.as_mut()?;
+        let belongs = bootstrap.about().cluster_id.is_some();
         if let Some(topology) = node.topology.clone().filter(|_| belongs) {
             return self.answer_as_member(id, request, &topology);
         }
-        let mut out = forming.request(request, now);
+        let mut out = bootstrap.request(request, now);
         let answer = out.answer.take();
         let alive = self.carry_out(id, out);
         answer.filter(|_| alive)
@@ -373,9 +373,9 @@ impl FormingWorld {
     fn answer_as_member(
         &mut self,
         id: u64,
-        request: &FormingMessage,
+        request: &BootstrapMessage,
         topology: &Topology,
-    ) -> Option<FormingMessage> {
+    ) -> Option<BootstrapMessage> {
         let voter = topology.meta.members.voters[0];
         let leader = topology.meta.node_of(voter)?;
         let founding = self.nodes[&id].founding.clone();
@@ -385,7 +385,7 @@ impl FormingWorld {
             leader: Some(leader),
             leads: leader == NodeId(id.into()),
         };
-        let about = self.nodes[&id].forming.as_ref()?.about();
+        let about = self.nodes[&id].bootstrap.as_ref()?.about();
         match member::answer(request, &about, standing)? {
             MemberAnswer::Now(answer) => Some(answer),
             MemberAnswer::Propose(command) => {
@@ -394,7 +394,7 @@ impl FormingWorld {
                 let answer = member::join_answer(&outcome, &topology);
                 if matches!(
                     answer,
-                    FormingMessage::JoinAnswer(JoinAnswer::Welcome { .. })
+                    BootstrapMessage::JoinAnswer(JoinAnswer::Welcome { .. })
                 ) {
                     self.keep(id, topology);
                 }
@@ -423,7 +423,7 @@ impl FormingWorld {
     }
 
     pub fn waiting(&self, id: u64) -> Option<String> {
-        let forming = self.nodes[&id].forming.as_ref()?;
-        forming.waiting(Monotonic(self.time))
+        let bootstrap = self.nodes[&id].bootstrap.as_ref()?;
+        bootstrap.waiting(Monotonic(self.time))
     }
 }

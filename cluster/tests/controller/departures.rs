@@ -84,14 +84,14 @@ fn by_an_operators_word_leaders_are_even_to_within_one() {
     wait_for_balance(&mut world);
     let now = Monotonic(world.time);
     let leader = world.leader().expect("a leader");
-    let steward = |world: &mut ControllerWorld| {
+    let controller = |world: &mut ControllerWorld| {
         let node = world.nodes.get_mut(&leader).expect("a node");
-        node.steward.take().expect("it leads")
+        node.controller.take().expect("it leads")
     };
-    let mut own = steward(&mut world);
+    let mut own = controller(&mut world);
     own.rebalance(now);
     assert!(own.is_rebalancing());
-    world.nodes.get_mut(&leader).expect("a node").steward = Some(own);
+    world.nodes.get_mut(&leader).expect("a node").controller = Some(own);
     world.run(20 * SECOND_US);
     let led = world.led();
     let share = SHARDS as usize / led.len();
@@ -99,5 +99,5 @@ fn by_an_operators_word_leaders_are_even_to_within_one() {
         led.values().all(|&led| led == share || led == share + 1),
         "{led:?}"
     );
-    assert!(!steward(&mut world).is_rebalancing(), "it is done");
+    assert!(!controller(&mut world).is_rebalancing(), "it is done");
 }

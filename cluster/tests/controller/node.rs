@@ -41,7 +41,7 @@ pub struct ModelNode {
     pub kept: Vec<u8>,
     pub since: Since,
     pub lost: Vec<(ShardId, ReplicaId)>,
-    pub steward: Option<Controller>,
+    pub controller: Option<Controller>,
     pub outbox: Vec<Sent>,
     /// Snapshots that have come, by group; one at a time.
     arrived: BTreeMap<ShardId, Vec<u8>>,
@@ -72,7 +72,7 @@ impl ModelNode {
             kept: Vec::new(),
             since: Since::Running,
             lost: Vec::new(),
-            steward: None,
+            controller: None,
             outbox: Vec::new(),
             arrived: BTreeMap::new(),
         }
@@ -143,7 +143,7 @@ impl ModelNode {
         self.up = false;
         self.meta = Meta::default();
         self.shards.clear();
-        self.steward = None;
+        self.controller = None;
         self.outbox.clear();
         self.arrived.clear();
     }

@@ -167,7 +167,7 @@ impl ControllerWorld {
         self.deliver();
         if self.time % LOOP_US == 0 {
             self.gossip();
-            self.steward();
+            self.controller();
         }
         if self.time % SECOND_US == 0 {
             self.write();
@@ -249,11 +249,11 @@ impl ControllerWorld {
         }
     }
 
-    fn steward(&mut self) {
+    fn controller(&mut self) {
         let now = Monotonic(self.time);
         for node in self.nodes.values_mut() {
             if !node.up || !node.meta.leads() {
-                node.steward = None;
+                node.controller = None;
             }
         }
         let Some(leader) = self.leader() else {
@@ -269,12 +269,14 @@ impl ControllerWorld {
             _ => Vec::new(),
         };
         let node = self.nodes.get_mut(&leader).expect("a node");
-        let steward = node.steward.get_or_insert_with(|| Controller::new(limits));
+        let controller = node
+            .controller
+            .get_or_insert_with(|| Controller::new(limits));
         for report in reports {
             let bytes = report.encode().expect("a report");
-            steward.heard(NodeReport::decode(&bytes).expect("as it was sent"), now);
+            controller.heard(NodeReport::decode(&bytes).expect("as it was sent"), now);
         }
-        for action in steward.tick(now, node.meta.topology()) {
+        for action in controller.tick(now, node.meta.topology()) {
             match action {
                 ControllerAction::Propose(command) => {
                     let node = self.nodes.get_mut(&leader).expect("a node");
@@ -358,7 +360,7 @@ impl ControllerWorld {
                 self.refused.iter().rev().take(5).collect::<Vec<_>>(),
                 self.topology()
                     .places()
-                    .map(|(shard, place)| (shard, place.members.clone(), place.wish.clone()))
+                    .map(|(shard, place)| (shard, place.members.clone(), place.desired.clone()))
                     .collect::<Vec<_>>()
             );
             self.step();
@@ -386,9 +388,9 @@ impl ControllerWorld {
             };
             let recorded = Members::from(&leader.membership()) == place.members;
             recorded
-                && on(&place.members.voters) == place.wish.voters
-                && on(&place.members.learners) == place.wish.learners
-                && place.wish.nodes().count() == self.copies(shard)
+                && on(&place.members.voters) == place.desired.voters
+                && on(&place.members.learners) == place.desired.learners
+                && place.desired.nodes().count() == self.copies(shard)
         })
     }
 

@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 
 impl SimGroup {
     /// Has a replica help nobody else into office before it has an entry of a newer term.
-    pub fn confine(&mut self, id: u64, to: u64, term: Term) -> bool {
-        self.replica(id).confine(ReplicaId(to), term)
+    pub fn restrict_vote(&mut self, id: u64, to: u64, term: Term) -> bool {
+        self.replica(id).restrict_vote(ReplicaId(to), term)
     }
 
     /// Has a replica decide alone from now on.

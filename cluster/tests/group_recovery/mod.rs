@@ -44,7 +44,7 @@ fn decide(group: &mut SimGroup, survivors: &[u64]) -> (u64, Force) {
         .filter(|&id| id != chosen)
         .collect();
     for &other in &others {
-        assert!(group.confine(other, chosen, Term(term)));
+        assert!(group.restrict_vote(other, chosen, Term(term)));
     }
     let learners = others.into_iter().map(ReplicaId).collect();
     let term = Term(term + 1);

@@ -3,8 +3,8 @@
 use crate::model::{node, zipf_sizes, PlacementWorld};
 use crate::{check_settled, grown_to, join, ROUNDS_MAX};
 use ringfort_cluster::placement::{
-    forecast, plan_with_reservations, wishes_and_shortage, Footprint, Forecast, ForecastRefused,
-    Limit, PlannedChange, Resource, Shortage,
+    forecast, plan_desired_with_shortage, plan_with_reservations, Footprint, Forecast,
+    ForecastRefused, Limit, PlannedChange, Resource, Shortage,
 };
 use ringfort_cluster::sim::SimRng;
 use ringfort_cluster::topology::{DesiredPlacement, Node};
@@ -49,7 +49,13 @@ fn settle(world: &mut PlacementWorld) -> Shortage {
     for _ in 0..ROUNDS_MAX {
         report(world);
         if world.round() == (0, Vec::new()) {
-            return wishes_and_shortage(&world.topology, world.observe(), &world.limits, false).1;
+            return plan_desired_with_shortage(
+                &world.topology,
+                world.observe(),
+                &world.limits,
+                false,
+            )
+            .1;
         }
     }
     panic!("it does not settle");
@@ -93,7 +99,7 @@ fn shards_stay_under_replicated_until_a_node_with_room_joins() {
             .topology
             .shards
             .iter()
-            .all(|it| it.wish.voters.len() == 3));
+            .all(|it| it.desired.voters.len() == 3));
         join(&mut world, 6);
         limit(&mut world, 6, resource, LIMIT);
         assert_eq!(settle(&mut world), Shortage::default());
@@ -133,7 +139,7 @@ fn a_replica_that_outgrows_its_node_before_the_copy_is_reported_and_reserves_not
 
     world.settle(ROUNDS_MAX);
     let (topology, observed, limits) = (&world.topology, world.observe(), &world.limits);
-    let shortage = wishes_and_shortage(topology, observed, limits, false).1;
+    let shortage = plan_desired_with_shortage(topology, observed, limits, false).1;
     assert_eq!(shortage.shards, [shard].into());
     let (steps, reservations) = plan_with_reservations(topology, observed, limits);
     assert!(steps.is_empty() && reservations.is_empty());
@@ -254,12 +260,14 @@ fn moves_that_wait_for_each_other_are_called_off() {
         let at = places.position(|it| it.replica_on(NodeId(missing)).is_none());
         ShardId(at.unwrap() as u16)
     };
-    let wish = |ids: [u128; 3]| DesiredPlacement::new(&ids.map(NodeId), &[]);
-    let wishes = vec![
-        (without(&world, 1), wish([1, 3, 4])),
-        (without(&world, 2), wish([2, 3, 4])),
+    let desired = |ids: [u128; 3]| DesiredPlacement::new(&ids.map(NodeId), &[]);
+    let placements = vec![
+        (without(&world, 1), desired([1, 3, 4])),
+        (without(&world, 2), desired([2, 3, 4])),
     ];
-    world.apply(&MetaCommand::SetWishes { wishes }).unwrap();
+    world
+        .apply(&MetaCommand::SetDesiredPlacements { placements })
+        .unwrap();
     settle(&mut world);
     check_settled(&world);
 }
@@ -272,7 +280,7 @@ fn small_shards_make_way_for_a_large_one() {
     world.set_sizes(&sizes);
     world.settle(ROUNDS_MAX);
     (1..=6).for_each(|id| limit(&mut world, id, Resource::Memory, 130 * MB));
-    let holder = world.topology.shards[0].wish.voters[0];
+    let holder = world.topology.shards[0].desired.voters[0];
     lose(&mut world, holder.0);
     assert_eq!(settle(&mut world), Shortage::default());
     assert!(!world.topology.holds_data(holder));
@@ -294,12 +302,12 @@ fn a_node_that_cannot_evict_is_relieved_although_all_are_full() {
         }
     }
     assert!(world.round().0 > 0);
-    let wished = world
+    let desired = world
         .topology
         .shards
         .iter()
-        .filter(|it| it.wish.voters.contains(&NodeId(1)));
-    assert_eq!(wished.count(), 28);
+        .filter(|it| it.desired.voters.contains(&NodeId(1)));
+    assert_eq!(desired.count(), 28);
 }
 
 #[test]
@@ -373,7 +381,7 @@ fn placement_always_comes_to_rest_within_the_limits() {
             if shortage.shards.is_empty() && world.topology.staying().filter(is_up).count() >= 3 {
                 for place in &world.topology.shards {
                     assert!(place
-                        .wish
+                        .desired
                         .nodes()
                         .all(|node| place.replica_on(node).is_some()));
                 }

@@ -67,7 +67,7 @@ fn sizes(world: &PlacementWorld) -> BTreeMap<ShardId, u64> {
         .collect()
 }
 
-fn told(world: &PlacementWorld, change: &PlannedChange) -> Forecast {
+fn predicted(world: &PlacementWorld, change: &PlannedChange) -> Forecast {
     let nobody = BTreeSet::new();
     forecast(
         &world.topology,
@@ -80,7 +80,7 @@ fn told(world: &PlacementWorld, change: &PlannedChange) -> Forecast {
 }
 
 /// Really makes the change, under the ids of the forecast, and waits until all is done.
-fn made(world: &mut PlacementWorld, change: &PlannedChange, told: &Forecast) {
+fn made(world: &mut PlacementWorld, change: &PlannedChange, predicted: &Forecast) {
     match change {
         PlannedChange::Remove { node, force } => {
             let (node, force) = (*node, *force);
@@ -89,7 +89,7 @@ fn made(world: &mut PlacementWorld, change: &PlannedChange, told: &Forecast) {
                 .expect("it was not refused");
         }
         PlannedChange::Add { nodes } => {
-            for (&id, (weight, zone)) in told.new_nodes.iter().zip(nodes) {
+            for (&id, (weight, zone)) in predicted.new_nodes.iter().zip(nodes) {
                 join(world, id, *weight, zone);
                 world.round();
             }
@@ -99,7 +99,7 @@ fn made(world: &mut PlacementWorld, change: &PlannedChange, told: &Forecast) {
 }
 
 fn check(world: &mut PlacementWorld, change: &PlannedChange) {
-    let forecast = told(world, change);
+    let forecast = predicted(world, change);
     if forecast.refused.is_some() {
         assert_eq!((forecast.moves.len(), forecast.leaders.len()), (0, 0));
         assert_eq!(forecast.holds_before, forecast.holds_after);
@@ -119,7 +119,7 @@ fn check(world: &mut PlacementWorld, change: &PlannedChange) {
     }
     assert_eq!(expected, after, "told otherwise");
     assert_eq!(forecast.copies(), world.tally.copies - begun, "copies made");
-    let voters = |shard: ShardId| &world.topology.shards[shard.as_usize()].wish.voters;
+    let voters = |shard: ShardId| &world.topology.shards[shard.as_usize()].desired.voters;
     let gone: Vec<ShardId> = (led.iter())
         .filter(|(&shard, node)| !voters(shard).contains(node))
         .map(|(&shard, _)| shard)
@@ -143,7 +143,7 @@ fn a_fourth_node_is_told_its_share_and_nobody_else_gets_anything() {
     let mut world = cluster(64, &[(100, ""); 3]);
     let nodes = vec![(100, String::new())];
     let change = PlannedChange::Add { nodes };
-    let forecast = told(&world, &change);
+    let forecast = predicted(&world, &change);
     let newcomer = forecast.new_nodes[0];
     assert!(forecast.moves.iter().all(|one| one.to == Some(newcomer)));
     assert_eq!(forecast.copies(), 48);
@@ -157,20 +157,20 @@ fn a_fourth_node_is_told_its_share_and_nobody_else_gets_anything() {
 fn what_would_be_refused_is_told_with_the_reason() {
     let world = cluster(8, &[(100, ""); 3]);
     let (node, force) = (NodeId(2), false);
-    let forecast = told(&world, &PlannedChange::Remove { node, force });
+    let forecast = predicted(&world, &PlannedChange::Remove { node, force });
     let (left, replicas) = (2, 3);
     let reason = MetaError::TooFewNodes { left, replicas };
     assert_eq!(forecast.refused, Some(ForecastRefused::Meta(reason)));
     assert!(forecast.moves.is_empty() && forecast.leaders.is_empty());
     let node = NodeId(9);
-    let forecast = told(&world, &PlannedChange::Remove { node, force });
+    let forecast = predicted(&world, &PlannedChange::Remove { node, force });
     let reason = ForecastRefused::Meta(MetaError::NoSuchNode(node));
     assert_eq!(forecast.refused, Some(reason));
     let nodes = vec![(100, String::new()); 65];
-    let forecast = told(&world, &PlannedChange::Add { nodes });
+    let forecast = predicted(&world, &PlannedChange::Add { nodes });
     assert_eq!(forecast.refused, Some(ForecastRefused::TooMany(65)));
     let nodes = vec![(100, "two words".into())];
-    let forecast = told(&world, &PlannedChange::Add { nodes });
+    let forecast = predicted(&world, &PlannedChange::Add { nodes });
     assert!(matches!(
         forecast.refused,
         Some(ForecastRefused::Meta(MetaError::Node(_)))

@@ -4,7 +4,7 @@
 use crate::model::{node, PlacementWorld};
 use crate::{check_settled, grown_to, join, ROUNDS_MAX};
 use proptest::prelude::*;
-use ringfort_cluster::placement::{plan, rebalance, wishes, Observed, PlacementStep};
+use ringfort_cluster::placement::{plan, plan_desired, rebalance, Observed, PlacementStep};
 use ringfort_cluster::topology::{Node, META_GROUP};
 use ringfort_cluster::{MetaCommand, NodeId, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -133,13 +133,13 @@ fn a_move_does_not_begin_with_a_transfer_to_a_node_that_is_to_lead_nothing() {
     let (mut world, shard) = (grown_to(4, 1), ShardId(0));
     let from = leader(&world, shard).unwrap();
     let others = (1..=4).map(NodeId).filter(|it| *it != from);
-    world.topology.shards[0].wish.voters = others.collect();
+    world.topology.shards[0].desired.voters = others.collect();
     let is_transfer = |it: &PlacementStep| matches!(it, PlacementStep::TransferLeader { shard: of, .. } if *of == shard);
     let mut observed = world.observe().clone();
     let steps = plan(&world.topology, &observed, &world.limits);
     assert!(steps.iter().any(is_transfer), "{steps:?}");
     observed.followers_only = world.topology.shards[0]
-        .wish
+        .desired
         .voters
         .iter()
         .copied()
@@ -158,7 +158,7 @@ fn two_nodes_share_the_votes_by_an_operators_word_alone() {
     assert_eq!(led(&world), [0, 16]);
     rebalanced(&mut world);
     assert_eq!(led(&world), [8, 8]);
-    let decided = wishes(&world.topology, world.observe(), &world.limits);
+    let decided = plan_desired(&world.topology, world.observe(), &world.limits);
     assert!(decided.is_empty(), "nobody takes it back: {decided:?}");
     let copies = world.tally.copies;
     join(&mut world, 3);
@@ -188,7 +188,7 @@ fn a_large_cluster_is_formed_and_loses_a_zone() {
         assert!((16..=16).contains(held), "node {} holds {held}", node.0);
     }
     for place in &world.topology.shards {
-        let zones: BTreeSet<u128> = place.wish.nodes().map(|id| id.0 % 5).collect();
+        let zones: BTreeSet<u128> = place.desired.nodes().map(|id| id.0 % 5).collect();
         assert!(zones.len() == 3 && !zones.contains(&2));
     }
 }
@@ -204,7 +204,7 @@ proptest! {
         let mut world = grown_to(count, shards);
         for (shard, to) in by_hand {
             let shard = ShardId(shard % shards as u16);
-            let nodes: Vec<NodeId> = world.topology.place(shard).expect("a shard").wish.nodes().collect();
+            let nodes: Vec<NodeId> = world.topology.place(shard).expect("a shard").desired.nodes().collect();
             transfer(&mut world, shard, nodes[to % nodes.len()]);
         }
         rebalanced(&mut world);

@@ -11,7 +11,7 @@ mod skew;
 
 use model::{node, PlacementWorld};
 use proptest::prelude::*;
-use ringfort_cluster::placement::{plan, wishes, PlacementStep};
+use ringfort_cluster::placement::{plan, plan_desired, PlacementStep};
 use ringfort_cluster::topology::{DesiredPlacement, META_GROUP};
 use ringfort_cluster::{MetaCommand, NodeId, ReplicaId, ShardId};
 
@@ -181,16 +181,16 @@ fn a_replica_that_is_no_longer_desired_before_it_has_joined_is_removed() {
     let (shard, before) = (ShardId(0), world.topology.shards[0].clone());
     let mut nodes = world.topology.nodes.keys().copied();
     let node = nodes.find(|&it| before.replica_on(it).is_none()).unwrap();
-    let desire = |wish| MetaCommand::SetWishes {
-        wishes: vec![(shard, wish)],
+    let desire = |desired| MetaCommand::SetDesiredPlacements {
+        placements: vec![(shard, desired)],
     };
-    let with_learner = DesiredPlacement::new(&before.wish.voters, &[node]);
+    let with_learner = DesiredPlacement::new(&before.desired.voters, &[node]);
     let allot = MetaCommand::Allot {
         shard,
         node,
         replica: before.next_replica,
     };
-    for command in [desire(with_learner), allot, desire(before.wish.clone())] {
+    for command in [desire(with_learner), allot, desire(before.desired.clone())] {
         world.apply(&command).unwrap();
     }
     assert!(world.topology.shards[0].replica_on(node).is_some());
@@ -203,12 +203,12 @@ fn a_voter_that_is_down_gives_its_place_before_one_that_is_up() {
     let mut world = grown_to(3, 1);
     join(&mut world, 4);
     join(&mut world, 5);
-    let wishes = vec![(
+    let placements = vec![(
         ShardId(0),
         DesiredPlacement::new(&[1, 4, 5].map(NodeId), &[]),
     )];
     world
-        .apply(&MetaCommand::SetWishes { wishes })
+        .apply(&MetaCommand::SetDesiredPlacements { placements })
         .expect("a sound wish");
     assert!(world.take_down(NodeId(3)) && world.take_down(NodeId(5)));
     for _ in 0..20 {
@@ -266,7 +266,7 @@ fn a_node_is_not_removed_while_it_may_have_become_a_voter() {
 #[test]
 fn before_there_is_a_cluster_there_is_nothing_to_do() {
     let (topology, observed, limits) = Default::default();
-    assert!(wishes(&topology, &observed, &limits).is_empty());
+    assert!(plan_desired(&topology, &observed, &limits).is_empty());
     assert!(plan(&topology, &observed, &limits).is_empty());
 }
 
@@ -283,7 +283,7 @@ fn what_is_not_heard_of_is_left_alone() {
         steps.iter().all(|step| step.shard() == ShardId(5)),
         "{steps:?}"
     );
-    let decided = wishes(&world.topology, &observed, &world.limits);
+    let decided = plan_desired(&world.topology, &observed, &world.limits);
     assert!(
         decided.is_empty(),
         "an unknown node is not given up: {decided:?}"

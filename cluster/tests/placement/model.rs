@@ -3,8 +3,8 @@
 //! deciding costs. `benches/placement.rs` uses it too, with many nodes.
 
 use ringfort_cluster::placement::{
-    plan, wishes, Capacity, Footprint, GroupSeen, Observed, PlacementLimits, PlacementStep,
-    ShardFigures, Usage,
+    plan, plan_desired, Capacity, Footprint, GroupSeen, Observed, PlacementLimits, PlacementStep,
+    ShardStats, Usage,
 };
 use ringfort_cluster::sim::SimRng;
 use ringfort_cluster::topology::{
@@ -23,14 +23,14 @@ pub struct PlacementTally {
     pub rounds: usize,
     pub steps: usize,
     /// Places of copies of shards that were decided anew.
-    pub wished: usize,
+    pub desired: usize,
     /// Copies of shards that were begun.
     pub copies: usize,
-    /// Their sizes, and those of `wished`, if shards have sizes.
+    /// Their sizes, and those of `desired`, if shards have sizes.
     pub copied_bytes: u64,
-    pub wished_bytes: u64,
+    pub desired_bytes: u64,
     pub transfers: usize,
-    pub wishes: Spent,
+    pub placements: Spent,
     pub plans: Spent,
 }
 
@@ -166,14 +166,14 @@ impl PlacementWorld {
 
     /// Gives the shards these sizes. The nodes have no limits.
     pub fn set_sizes(&mut self, sizes: &[u64]) {
-        let figures = |&bytes: &u64| ShardFigures {
+        let stats = |&bytes: &u64| ShardStats {
             data: Footprint::pinned(bytes),
             peak_bytes: bytes,
-            ..ShardFigures::default()
+            ..ShardStats::default()
         };
         let unlimited = |id: &NodeId| (*id, Capacity::default());
         self.observed.usage = Some(Usage {
-            shards: sizes.iter().map(figures).collect(),
+            shards: sizes.iter().map(stats).collect(),
             nodes: self.topology.nodes.keys().map(unlimited).collect(),
             is_skewed: sizes.iter().any(|bytes| *bytes != sizes[0]),
             ..Usage::default()
@@ -187,8 +187,8 @@ impl PlacementWorld {
 
     fn bytes_of(&self, shard: ShardId) -> u64 {
         let usage = self.observed.usage.as_ref();
-        let figures = usage.and_then(|usage| usage.shards.get(shard.as_usize()));
-        figures.map_or(0, |it| it.data.bytes)
+        let stats = usage.and_then(|usage| usage.shards.get(shard.as_usize()));
+        stats.map_or(0, |it| it.data.bytes)
     }
 
     /// The bytes of the replicas on each node.
@@ -366,17 +366,17 @@ impl PlacementWorld {
     pub fn round(&mut self) -> (usize, Vec<PlacementStep>) {
         self.pass(1);
         let (topology, observed, limits) = (&self.topology, &self.observed, &self.limits);
-        let spent = &mut self.tally.wishes;
-        let decided = spent.on(|| wishes(topology, observed, limits));
+        let spent = &mut self.tally.placements;
+        let decided = spent.on(|| plan_desired(topology, observed, limits));
         self.tally.rounds += 1;
         let mut count = 0;
         for command in &decided {
-            if let MetaCommand::SetWishes { wishes } = command {
-                count += wishes.len();
-                for wish in wishes {
-                    let places = self.new_places(wish);
-                    self.tally.wished += places;
-                    self.tally.wished_bytes += places as u64 * self.bytes_of(wish.0);
+            if let MetaCommand::SetDesiredPlacements { placements } = command {
+                count += placements.len();
+                for desired in placements {
+                    let places = self.new_places(desired);
+                    self.tally.desired += places;
+                    self.tally.desired_bytes += places as u64 * self.bytes_of(desired.0);
                 }
             }
             assert_eq!(self.apply(command), Ok(true), "a wish is sound, and new");
@@ -397,11 +397,12 @@ impl PlacementWorld {
     }
 
     /// How many nodes are to hold a shard that were not before.
-    fn new_places(&self, (shard, wish): &(ShardId, DesiredPlacement)) -> usize {
+    fn new_places(&self, (shard, desired): &(ShardId, DesiredPlacement)) -> usize {
         let place = self.topology.shards.get(shard.as_usize());
-        let is_new =
-            |node: &NodeId| place.is_some_and(|place| !place.wish.nodes().any(|old| old == *node));
-        wish.nodes().filter(is_new).count()
+        let is_new = |node: &NodeId| {
+            place.is_some_and(|place| !place.desired.nodes().any(|old| old == *node))
+        };
+        desired.nodes().filter(is_new).count()
     }
 
     /// Rounds until there is nothing to do, or panics.

@@ -37,7 +37,7 @@ fn zipf_sized_shards_are_balanced_and_noise_moves_nothing() {
 #[test]
 fn large_shards_on_the_same_nodes_are_exchanged_for_small_ones() {
     let mut world = grown_to(6, 64);
-    let nodes = |at: usize| world.topology.shards[at].wish.voters.clone();
+    let nodes = |at: usize| world.topology.shards[at].desired.voters.clone();
     let pairs = (0..64).flat_map(|one| (0..one).map(move |other| (one, other)));
     let (one, other) = { pairs }
         .find(|&(one, other)| nodes(one) == nodes(other))

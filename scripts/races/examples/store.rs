@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use ringfort_races::lock::{ViewLock, Viewable};
 use ringfort_store::list::Side;
 use ringfort_store::{
-    look_shared, AccessCounting, BegunLookup, Deadline, Hash, Keyspace, Limits, List, Rng,
+    with_shared_lookups, AccessCounting, BegunLookup, Deadline, Hash, Keyspace, Limits, List, Rng,
     Timestamp,
 };
 
@@ -65,7 +65,7 @@ fn run(lock: &ViewLock<Data>, thread: usize, end: Instant) -> u64 {
             0..4 => write(&mut lock.lock(), &mut rng),
             // Not what a node does, but safe code can: the keyspace's own counters are written.
             4..8 => lock.read(thread, |data| read(data, &mut rng)),
-            _ => lock.read(thread, |data| look_shared(|| read(data, &mut rng)).0),
+            _ => lock.read(thread, |data| with_shared_lookups(|| read(data, &mut rng)).0),
         }
         steps += 1;
     }

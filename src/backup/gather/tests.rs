@@ -114,31 +114,31 @@ fn a_backup_is_dated_by_a_question_that_was_asked_after_its_snapshots_were_begun
     let dir = tempfile::tempdir().unwrap();
     let store = DirectoryStore::new(dir.path().into());
     let (node, stop) = (FakeNode::default(), AtomicBool::new(false));
-    let every = ROUND_EVERY + LOOK_EVERY * 3;
-    let mut moments = Vec::new();
+    let every = ROUND_EVERY + POLL_INTERVAL * 3;
+    let mut timestamps = Vec::new();
     std::thread::scope(|scope| {
         scope.spawn(|| {
             while !stop.load(Relaxed) {
                 // Behind the snapshots of the second backup, and not at once.
                 if node.snapshots.load(Relaxed) >= 4 {
-                    std::thread::sleep(LOOK_EVERY * 2);
+                    std::thread::sleep(POLL_INTERVAL * 2);
                     node.is_slow.store(false, Relaxed);
                     node.given.store(node.applied.load(Relaxed), Relaxed);
                 }
                 std::thread::sleep(Duration::from_millis(5));
             }
         });
-        let done = back_up(&node, &store, &follow(every), &stop, &mut |news| {
-            if let BackupNews::Done(report) = news {
+        let done = back_up(&node, &store, &follow(every), &stop, &mut |event| {
+            if let BackupEvent::Done(report) = event {
                 node.is_slow.store(true, Relaxed);
-                moments.push((report.moment_ms, node.asked_ms.load(Relaxed)));
-                stop.store(moments.len() == 2, Relaxed);
+                timestamps.push((report.moment_ms, node.asked_ms.load(Relaxed)));
+                stop.store(timestamps.len() == 2, Relaxed);
             }
         });
         done.unwrap();
     });
-    let (moment_ms, asked_ms) = moments[1];
-    assert!(moment_ms > asked_ms, "{moments:?}");
+    let (moment_ms, asked_ms) = timestamps[1];
+    assert!(moment_ms > asked_ms, "{timestamps:?}");
 }
 
 #[test]
@@ -154,8 +154,8 @@ fn whoever_comes_next_goes_on_where_the_last_one_has_stopped_unless_something_is
             &store,
             &follow(Duration::from_secs(3600)),
             &stop,
-            &mut |news| {
-                reached += usize::from(matches!(news, BackupNews::Reached(_)));
+            &mut |event| {
+                reached += usize::from(matches!(event, BackupEvent::Reached(_)));
                 stop.store(reached >= rounds, Relaxed);
             },
         )
@@ -267,7 +267,7 @@ fn a_backup_that_a_restore_could_not_find_fails() {
         &store,
         &BackupOptions::default(),
         &stop,
-        &mut |news| panic!("{news:?}"),
+        &mut |event| panic!("{event:?}"),
     );
     let error = done.unwrap_err().to_string();
     assert!(error.contains("not in the listing"), "{error}");
@@ -287,18 +287,21 @@ fn while_pruning_hangs_the_log_goes_on_and_the_next_backup_waits() {
         follow: Some(follow),
         scratch: None,
     };
-    let (mut rounds, mut began_beside_pruning) = (0, false);
-    let done = back_up(&node, &store, &options, &stop, &mut |news| {
+    let (mut rounds, mut began_during_pruning) = (0, false);
+    let done = back_up(&node, &store, &options, &stop, &mut |event| {
         let is_pruning = store.is_waiting.load(Relaxed) && lock(&store.blocked).is_some();
         rounds += usize::from(is_pruning);
         // The backup that starts the pruning may be reported after that has begun.
-        began_beside_pruning |= is_pruning && rounds > 1 && matches!(news, BackupNews::Done(_));
+        began_during_pruning |= is_pruning && rounds > 1 && matches!(event, BackupEvent::Done(_));
         if rounds == 5 {
             *lock(&store.blocked) = None;
-            stop.fetch_or(!is_pruning && matches!(news, BackupNews::Done(_)), Relaxed);
+            stop.fetch_or(
+                !is_pruning && matches!(event, BackupEvent::Done(_)),
+                Relaxed,
+            );
         }
     });
     done.unwrap();
-    assert!(!began_beside_pruning);
+    assert!(!began_during_pruning);
     assert_eq!(LogSpan::starts(&store).unwrap().len(), 1);
 }

@@ -53,10 +53,10 @@ pub(super) fn report(end: &FollowEnd) -> u8 {
 }
 
 fn text(end: &FollowEnd) -> String {
-    let (failures, moment) = (end.failures(), moment(end.moment_ms));
+    let (failures, timestamp) = (end.failures(), timestamp(end.moment_ms));
     let headline = match failures.is_empty() && end.accepted.is_empty() {
-        true => format!("All writes to the source up to {moment} are in the cluster. Replication has stopped.\n"),
-        false => format!("The import ended at {moment}, but it is not complete. Replication has stopped.\n"),
+        true => format!("All writes to the source up to {timestamp} are in the cluster. Replication has stopped.\n"),
+        false => format!("The import ended at {timestamp}, but it is not complete. Replication has stopped.\n"),
     };
     let pause = match end.pause_left {
         None => String::new(),
@@ -82,9 +82,11 @@ fn listed(label: &str, lines: &[String]) -> String {
     lines.collect()
 }
 
-fn moment(unix_ms: u64) -> String {
-    let moment = OffsetDateTime::from_unix_timestamp_nanos(i128::from(unix_ms) * 1_000_000);
-    let text = moment.ok().and_then(|moment| moment.format(&Rfc3339).ok());
+fn timestamp(unix_ms: u64) -> String {
+    let timestamp = OffsetDateTime::from_unix_timestamp_nanos(i128::from(unix_ms) * 1_000_000);
+    let text = timestamp
+        .ok()
+        .and_then(|timestamp| timestamp.format(&Rfc3339).ok());
     text.unwrap_or_else(|| format!("Unix time {unix_ms} ms"))
 }
 

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use clap::{value_parser, Arg, ArgAction, ArgMatches, Command};
 use indicatif::ProgressBar;
 use ringfort_import::{
-    follow, ConnectTo, CutOverRequest, FollowError, FollowFigures, FollowOrder, SampleTally,
+    follow, ConnectTo, CutOverRequest, FollowError, FollowOrder, FollowStats, SampleTally,
 };
 use tokio::signal::unix::{signal, SignalKind};
 
@@ -31,7 +31,7 @@ const BAR_EVERY: Duration = Duration::from_millis(200);
 
 /// The requested operation on a live import.
 #[derive(Clone, Debug)]
-pub(super) enum FollowWish {
+pub(super) enum FollowAction {
     Follow {
         source: ImportTarget,
         /// Compare the keys of source and target.
@@ -118,7 +118,7 @@ pub(super) fn add_flags(command: Command) -> Command {
         .arg(file("source-key", "With rediss://: client private key (PEM)").requires("source-cert"))
 }
 
-impl FollowWish {
+impl FollowAction {
     /// `None` for an import from files.
     pub(super) fn read(
         path: &Path,
@@ -266,19 +266,19 @@ fn decode(text: &str) -> Option<Vec<u8>> {
 }
 
 /// Runs the operation and returns the exit code.
-pub(super) fn run(wish: &FollowWish, cluster: &ImportTarget, replaces: bool) -> u8 {
+pub(super) fn run(action: &FollowAction, cluster: &ImportTarget, replaces: bool) -> u8 {
     let target = cluster.clone();
     let connect_cluster: ConnectTo = Arc::new(move || target.connect_within(ANSWER_WITHIN));
     if let Err(error) = connect_cluster() {
         complain(format_args!("ringfort: {error}"));
         return EXIT_UNREACHABLE;
     }
-    match wish {
-        FollowWish::CutOver(request) => cut_over::run(&connect_cluster, *request),
-        FollowWish::EndByForce { accepts_loss } => {
+    match action {
+        FollowAction::CutOver(request) => cut_over::run(&connect_cluster, *request),
+        FollowAction::EndByForce { accepts_loss } => {
             cut_over::run_forced(&connect_cluster, *accepts_loss)
         }
-        FollowWish::Follow {
+        FollowAction::Follow {
             source,
             verifies,
             copies_users,
@@ -307,7 +307,7 @@ fn run_follow(source: &ImportTarget, order: &FollowOrder) -> u8 {
     }
     let mut progress = FollowProgress::new(format!("{source:?}"));
     let began = Instant::now();
-    let ended = follow(order, &mut |figures| progress.show(figures));
+    let ended = follow(order, &mut |stats| progress.show(stats));
     progress.end();
     let samples = &progress.samples;
     if samples.different > 0 {
@@ -407,13 +407,13 @@ impl FollowProgress {
         }
     }
 
-    fn show(&mut self, figures: &FollowFigures) {
-        let is_loading = figures.loading > 0;
-        if figures.servers > 0 {
-            self.samples.clone_from(&figures.samples);
+    fn show(&mut self, stats: &FollowStats) {
+        let is_loading = stats.loading > 0;
+        if stats.servers > 0 {
+            self.samples.clone_from(&stats.samples);
         }
-        self.behind = self.behind.max(figures.behind);
-        let is_known = !figures.is_ending && figures.silent == 0;
+        self.behind = self.behind.max(stats.behind);
+        let is_known = !stats.is_ending && stats.silent == 0;
         if is_known && self.is_loading.replace(is_loading) != Some(is_loading) {
             self.tell(match is_loading {
                 true => format!("Loading the dump of {}", self.source),
@@ -423,15 +423,15 @@ impl FollowProgress {
                 ),
             });
         }
-        if self.trouble != figures.trouble {
-            self.trouble.clone_from(&figures.trouble);
+        if self.trouble != stats.trouble {
+            self.trouble.clone_from(&stats.trouble);
             self.tell(match &self.trouble {
                 Some(trouble) => format!("{}; retrying", clean(trouble)),
                 None => "The import has resumed".into(),
             });
         }
-        if !figures.losses.is_empty() && !std::mem::replace(&mut self.has_losses, true) {
-            let losses = clean(&figures.losses.join("; "));
+        if !stats.losses.is_empty() && !std::mem::replace(&mut self.has_losses, true) {
+            let losses = clean(&stats.losses.join("; "));
             self.tell(format!(
                 "Warning: data is missing in the cluster, so a cut-over will fail: {losses}"
             ));
@@ -445,10 +445,10 @@ impl FollowProgress {
         if elapsed < every {
             return;
         }
-        let text = text(figures, self.behind, self.done, elapsed);
+        let text = text(stats, self.behind, self.done, elapsed);
         self.behind = Duration::ZERO;
         self.shown = Instant::now();
-        self.done = figures.keys + figures.commands;
+        self.done = stats.keys + stats.commands;
         match &self.bar {
             Some(bar) => bar.set_message(text),
             None => complain(text),
@@ -471,13 +471,13 @@ impl FollowProgress {
 
 /// `ago`: time since the last report; `behind`: maximum lag since then; `done`: keys and commands
 /// done at that time.
-fn text(figures: &FollowFigures, behind: Duration, done: u64, ago: Duration) -> String {
-    if figures.is_ending && figures.servers == 0 {
+fn text(stats: &FollowStats, behind: Duration, done: u64, ago: Duration) -> String {
+    if stats.is_ending && stats.servers == 0 {
         return "all data received; restoring TTLs".into();
     }
-    let since = (figures.keys + figures.commands).saturating_sub(done);
+    let since = (stats.keys + stats.commands).saturating_sub(done);
     let rate = since as f64 / ago.as_secs_f64().max(0.001);
-    let samples = match &figures.samples {
+    let samples = match &stats.samples {
         SampleTally {
             equal: 0,
             different: 0,
@@ -489,18 +489,18 @@ fn text(figures: &FollowFigures, behind: Duration, done: u64, ago: Duration) -> 
             samples.different
         ),
     };
-    match figures.loading {
+    match stats.loading {
         0 => format!(
             "{}/s, {} behind, at most {:.2} s{samples}",
             counted(rate as u64, "command", "commands"),
-            bytes(figures.behind_bytes),
+            bytes(stats.behind_bytes),
             behind.as_secs_f64()
         ),
         _ => format!(
             "{} loaded, {}/s; {} of later commands buffered",
-            counted(figures.keys, "key", "keys"),
+            counted(stats.keys, "key", "keys"),
             counted(rate as u64, "", "").trim_end(),
-            bytes(figures.behind_bytes)
+            bytes(stats.behind_bytes)
         ),
     }
 }
@@ -544,19 +544,19 @@ mod tests {
 
     #[test]
     fn how_far_behind_it_is_is_told_in_bytes_and_time() {
-        let mut figures = FollowFigures {
+        let mut stats = FollowStats {
             servers: 1,
             commands: 3000,
             behind_bytes: 2048,
-            ..FollowFigures::default()
+            ..FollowStats::default()
         };
         let second = Duration::from_secs(1);
         assert_eq!(
-            text(&figures, Duration::from_millis(12), 1000, second),
+            text(&stats, Duration::from_millis(12), 1000, second),
             "2,000 commands/s, 2.0 KiB behind, at most 0.01 s"
         );
-        figures.loading = 1;
-        figures.keys = 10;
-        assert!(text(&figures, Duration::ZERO, 0, second).starts_with("10 keys loaded"));
+        stats.loading = 1;
+        stats.keys = 10;
+        assert!(text(&stats, Duration::ZERO, 0, second).starts_with("10 keys loaded"));
     }
 }

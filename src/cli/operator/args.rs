@@ -9,7 +9,7 @@ use clap::{value_parser, Arg, ArgAction, ArgMatches, Command};
 
 use ringfort_backup::{Follow, RestorePoint};
 
-use super::backup::{parse_moment, BackupOrder, AT_HELP};
+use super::backup::{parse_restore_point, BackupOrder, AT_HELP};
 use super::failure::EXIT_CODES;
 use super::kubernetes::{PodEnd, ACCOUNT};
 use super::text::parse_duration;
@@ -411,7 +411,7 @@ fn backup() -> Command {
             "  ringfort backup verify /backups\n  ringfort backup verify /backups --at 2026-12-20T14:03:07Z",
         )
         .arg(place())
-        .arg(moment()),
+        .arg(at_arg()),
     )
 }
 
@@ -423,11 +423,11 @@ fn place() -> Arg {
         .help("Backup location: a directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX")
 }
 
-fn moment() -> Arg {
+fn at_arg() -> Arg {
     Arg::new("at")
         .long("at")
         .value_name("TIME")
-        .value_parser(parse_moment)
+        .value_parser(parse_restore_point)
         .help(AT_HELP)
 }
 

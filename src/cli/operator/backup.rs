@@ -12,8 +12,8 @@ use time::format_description::well_known::Rfc3339;
 use time::OffsetDateTime;
 
 use ringfort_backup::{
-    back_up, moment_text, restore, step_back, survey, BackupError, BackupNews, BackupOptions,
-    BackupStore, Follow, LogRead, Moment, Nodes, RestorePoint, Survey,
+    back_up, restore, step_back, survey, timestamp_text, BackupError, BackupEvent, BackupOptions,
+    BackupStore, Follow, LogRead, Nodes, PointInTime, RestorePoint, Survey,
 };
 use ringfort_http::api::{BackupStart, NodeView, Refusal};
 
@@ -68,11 +68,11 @@ impl From<BackupError> for CommandFailure {
 }
 
 /// The value of `--at`.
-pub(crate) fn parse_moment(text: &str) -> Result<RestorePoint, String> {
-    parse_moment_at(text, OffsetDateTime::now_utc())
+pub(crate) fn parse_restore_point(text: &str) -> Result<RestorePoint, String> {
+    parse_restore_point_at(text, OffsetDateTime::now_utc())
 }
 
-fn parse_moment_at(text: &str, now: OffsetDateTime) -> Result<RestorePoint, String> {
+fn parse_restore_point_at(text: &str, now: OffsetDateTime) -> Result<RestorePoint, String> {
     const FORMS: &str = "expected latest, \"5m ago\", a date with a time zone such as 2026-12-20T14:03:07Z, or Unix seconds";
     let text = text.trim();
     let lower = text.to_ascii_lowercase();
@@ -84,7 +84,7 @@ fn parse_moment_at(text: &str, now: OffsetDateTime) -> Result<RestorePoint, Stri
         let factor = if number < 100_000_000_000 { 1000 } else { 1 };
         return Ok(RestorePoint::At(number * factor));
     }
-    let unix_ms = |moment: OffsetDateTime| moment.unix_timestamp_nanos() / 1_000_000;
+    let unix_ms = |point_in_time: OffsetDateTime| point_in_time.unix_timestamp_nanos() / 1_000_000;
     let at_ms = match lower.strip_suffix("ago") {
         Some(age) => unix_ms(now) - i128::from(parse_age_ms(age).ok_or(FORMS)?),
         None => unix_ms(OffsetDateTime::parse(text, &Rfc3339).map_err(|_| FORMS)?),
@@ -115,23 +115,23 @@ fn parse_age_ms(text: &str) -> Option<u64> {
 }
 
 /// What an operator should know about the point that is being restored.
-pub(crate) fn moment_notes(moment: &Moment, point: RestorePoint) -> Vec<String> {
+pub(crate) fn restore_notes(point_in_time: &PointInTime, point: RestorePoint) -> Vec<String> {
     let mut notes = Vec::new();
-    if point == RestorePoint::Backup && moment.latest_ms > moment.at_ms {
+    if point == RestorePoint::Backup && point_in_time.latest_ms > point_in_time.at_ms {
         notes.push(format!(
             "this is the full backup of {}. The log has newer changes, up to {} ({} later): use --at latest to include them",
-            moment_text(moment.at_ms),
-            moment_text(moment.latest_ms),
-            duration(Duration::from_millis(moment.latest_ms - moment.at_ms + 500)),
+            timestamp_text(point_in_time.at_ms),
+            timestamp_text(point_in_time.latest_ms),
+            duration(Duration::from_millis(point_in_time.latest_ms - point_in_time.at_ms + 500)),
         ));
     }
-    if let Some(flushed_ms) = moment.flushed_ms {
+    if let Some(flushed_ms) = point_in_time.flushed_ms {
         notes.push(format!(
             "this includes a FLUSHALL, FLUSHDB or SWAPDB: use --at {} for the data before it",
-            moment_text(flushed_ms.saturating_sub(1))
+            timestamp_text(flushed_ms.saturating_sub(1))
         ));
     }
-    notes.extend(moment.unproven.clone());
+    notes.extend(point_in_time.unproven.clone());
     notes
 }
 
@@ -154,9 +154,9 @@ fn verify(
     point: RestorePoint,
 ) -> Result<Completion, CommandFailure> {
     let store = open_store(place)?;
-    let moment = restore(&*store, point, None)?;
-    let keys = counted(moment.check()?, "key", "keys");
-    if let Some(why) = moment.unproven {
+    let point_in_time = restore(&*store, point, None)?;
+    let keys = counted(point_in_time.check()?, "key", "keys");
+    if let Some(why) = point_in_time.unproven {
         return Err(CommandFailure::refused(why));
     }
     let found = match point {
@@ -167,7 +167,7 @@ fn verify(
         true => "the backup is complete and intact",
         false => "this backup is intact, but other times cannot be restored",
     };
-    let at = moment_text(moment.at_ms);
+    let at = timestamp_text(point_in_time.at_ms);
     terminal.print(&format!("{keys} as of {at}: {verdict}.\n"))?;
     terminal.print(&spans_text(&found, true))?;
     report_problems(terminal, &found)
@@ -180,7 +180,7 @@ fn spans_text(found: &Survey, is_checked: bool) -> String {
     };
     let mut text = String::new();
     for span in &found.spans {
-        let (from, until) = (moment_text(span.from_ms), moment_text(span.until_ms));
+        let (from, until) = (timestamp_text(span.from_ms), timestamp_text(span.until_ms));
         text += &format!("\nEvery moment from {from} to {until} {verdict}.\n");
     }
     text
@@ -219,17 +219,17 @@ fn make(
             follow,
             scratch: None,
         };
-        let done = back_up(&nodes, &*store, &options, stop.flag(), &mut |news| {
-            let report = match news {
-                BackupNews::Done(report) => report,
-                BackupNews::Warning(text) => {
+        let done = back_up(&nodes, &*store, &options, stop.flag(), &mut |event| {
+            let report = match event {
+                BackupEvent::Done(report) => report,
+                BackupEvent::Warning(text) => {
                     return drop(terminal.note(&format!("ringfort: {text}")))
                 }
-                BackupNews::Reached(_) => return,
+                BackupEvent::Reached(_) => return,
             };
             let text = format!(
                 "{}: {}, {}; {} written\n",
-                moment_text(report.moment_ms),
+                timestamp_text(report.moment_ms),
                 counted(report.keys, "key", "keys"),
                 bytes(report.bytes),
                 bytes(report.written_bytes),
@@ -238,9 +238,11 @@ fn make(
         });
         told?;
         match done {
-            Ok(()) if stop.is_told() && follow.is_none() => return Ok(Completion::Interrupted),
+            Ok(()) if stop.is_requested() && follow.is_none() => {
+                return Ok(Completion::Interrupted)
+            }
             Ok(()) => return Ok(Completion::Done),
-            Err(_) if stop.is_told() => return Ok(Completion::Interrupted),
+            Err(_) if stop.is_requested() => return Ok(Completion::Interrupted),
             Err(error @ BackupError::Nodes(_)) if follow.is_some() => {
                 terminal.note(&format!(
                     "ringfort: {error}. Restarting the log with a new full backup."
@@ -277,7 +279,7 @@ fn list(
     ]);
     for view in &found.backups {
         table.row(vec![
-            moment_text(view.moment_ms).into(),
+            timestamp_text(view.moment_ms).into(),
             view.keys.to_string().into(),
             bytes(view.bytes).into(),
         ]);
@@ -419,10 +421,14 @@ mod tests {
             "1766239387",
             "1766239387000",
         ] {
-            assert_eq!(parse_moment(text), Ok(RestorePoint::At(ms)), "{text}");
+            assert_eq!(
+                parse_restore_point(text),
+                Ok(RestorePoint::At(ms)),
+                "{text}"
+            );
         }
-        assert_eq!(moment_text(ms), "2025-12-20T14:03:07Z");
-        assert_eq!(parse_moment("Latest"), Ok(RestorePoint::Latest));
+        assert_eq!(timestamp_text(ms), "2025-12-20T14:03:07Z");
+        assert_eq!(parse_restore_point("Latest"), Ok(RestorePoint::Latest));
         let now = OffsetDateTime::from_unix_timestamp(1_766_239_387).unwrap();
         for (text, seconds) in [
             ("5m ago", 300),
@@ -430,7 +436,7 @@ mod tests {
             (" 2 Days 1 second ago", 172_801),
         ] {
             let expected = RestorePoint::At(ms - seconds * 1000);
-            assert_eq!(parse_moment_at(text, now), Ok(expected), "{text}");
+            assert_eq!(parse_restore_point_at(text, now), Ok(expected), "{text}");
         }
         let ages = [
             "ago",
@@ -447,7 +453,7 @@ mod tests {
             .into_iter()
             .chain(ages)
         {
-            assert!(parse_moment(text).is_err(), "{text}");
+            assert!(parse_restore_point(text).is_err(), "{text}");
         }
     }
 }

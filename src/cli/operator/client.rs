@@ -25,7 +25,7 @@ const ANSWER_HEADER_BYTES_MAX: usize = 64 << 10;
 pub(super) struct Timeouts {
     pub(super) connect: Duration,
     /// For a read-only request.
-    pub(super) question: Duration,
+    pub(super) read_only: Duration,
     /// For a request that changes state.
     pub(super) order: Duration,
     /// For a leaderless cluster to elect a leader.
@@ -36,7 +36,7 @@ impl Default for Timeouts {
     fn default() -> Self {
         Self {
             connect: Duration::from_secs(3),
-            question: Duration::from_secs(10),
+            read_only: Duration::from_secs(10),
             order: Duration::from_secs(30),
             election: Duration::from_secs(5),
         }
@@ -63,7 +63,7 @@ pub(super) struct OperatorClient {
     current: AtomicUsize,
     authorization: Option<String>,
     user: Option<String>,
-    patience: Timeouts,
+    timeouts: Timeouts,
 }
 
 /// One request.
@@ -76,7 +76,7 @@ struct Ask<'a> {
 
 impl Ask<'_> {
     /// Whether it is safe to retry when the outcome is unknown.
-    fn is_question(&self) -> bool {
+    fn is_read_only(&self) -> bool {
         self.method == Method::GET
     }
 }
@@ -92,7 +92,7 @@ enum Attempt {
 }
 
 impl OperatorClient {
-    pub(super) fn new(target: &OperatorTarget, patience: Timeouts) -> Self {
+    pub(super) fn new(target: &OperatorTarget, timeouts: Timeouts) -> Self {
         let tls = target.tls.clone().unwrap_or_default();
         let config = Agent::config_builder()
             .tls_config(tls)
@@ -104,7 +104,7 @@ impl OperatorClient {
             // outcome.
             .max_idle_connections(0)
             .max_response_header_size(ANSWER_HEADER_BYTES_MAX)
-            .timeout_connect(Some(patience.connect))
+            .timeout_connect(Some(timeouts.connect))
             .user_agent(concat!("ringfort/", env!("CARGO_PKG_VERSION")))
             .accept("application/json")
             .build();
@@ -124,17 +124,17 @@ impl OperatorClient {
             current: AtomicUsize::new(0),
             authorization,
             user: target.user.clone(),
-            patience,
+            timeouts,
         }
     }
 
     /// A client that does not wait for a leader, because its caller polls anyway.
     pub(super) fn for_polling(target: &OperatorTarget) -> Self {
-        let patience = Timeouts {
+        let timeouts = Timeouts {
             election: Duration::ZERO,
             ..Timeouts::default()
         };
-        Self::new(target, patience)
+        Self::new(target, timeouts)
     }
 
     /// Sends a read-only request.
@@ -146,7 +146,7 @@ impl OperatorClient {
             method: Method::GET,
             path,
             body: None,
-            within: self.patience.question,
+            within: self.timeouts.read_only,
         })
     }
 
@@ -155,7 +155,7 @@ impl OperatorClient {
         path: &str,
         body: &Value,
     ) -> Result<HttpAnswer<T>, CommandFailure> {
-        self.post_within(path, body, self.patience.order)
+        self.post_within(path, body, self.timeouts.order)
     }
 
     /// Sends a POST with a custom timeout, for slow operations.
@@ -181,7 +181,7 @@ impl OperatorClient {
             method: Method::DELETE,
             path,
             body: None,
-            within: self.patience.order,
+            within: self.timeouts.order,
         })
     }
 
@@ -267,7 +267,7 @@ impl OperatorClient {
                 .map_or_else(|| self.ask_all(ask), |body| Ok(Ok(body)))?
             {
                 Ok(body) => break body,
-                Err(reason) if began.elapsed() + PAUSE_IN_ELECTION > self.patience.election => {
+                Err(reason) if began.elapsed() + PAUSE_IN_ELECTION > self.timeouts.election => {
                     return Err(CommandFailure::Unreachable(reason));
                 }
                 Err(_) => std::thread::sleep(PAUSE_IN_ELECTION),
@@ -281,7 +281,7 @@ impl OperatorClient {
 
     /// The state of the cluster, if one of several nodes gives it promptly. Failures are left to the regular attempt.
     fn ask_quickly(&self, ask: &Ask) -> Option<String> {
-        let is_status = ask.is_question() && ask.path == "/v1/cluster";
+        let is_status = ask.is_read_only() && ask.path == "/v1/cluster";
         if !is_status || self.addresses.len() < 2 || ask.within <= STATUS_FIRST_WAIT {
             return None;
         }
@@ -324,7 +324,7 @@ impl OperatorClient {
             Ok((status, body)) => self.judge(address, ask, status, body),
             Err(error) if was_not_sent(&error) => Attempt::Next(cause(&error)),
             // The request is read-only, so it is safe to retry.
-            Err(error) if ask.is_question() => Attempt::Next(cause(&error)),
+            Err(error) if ask.is_read_only() => Attempt::Next(cause(&error)),
             Err(error) => Attempt::Failed(CommandFailure::Unknown(format!(
                 "{address}: {}. The outcome is unknown: check `ringfort status` and rerun the command if needed",
                 cause(&error)
@@ -391,7 +391,7 @@ impl OperatorClient {
         let text = format!(
             "{address}: {what}. Is this the HTTP port of a node (--http-port, 8379 by default)?"
         );
-        match ask.is_question() {
+        match ask.is_read_only() {
             true => CommandFailure::Unreachable(text),
             false => CommandFailure::Unknown(format!(
                 "{text} The outcome is unknown: check `ringfort status`"

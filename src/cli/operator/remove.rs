@@ -17,7 +17,7 @@ use super::watch::{observe, Observation, Stop};
 use super::{Leave, Session};
 use ringfort_http::api::{ClusterView, Done, NodeState, NodeView, PlanView, Refusal};
 
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the cluster may be unreachable, as during an election or a node restart.
 const UNREACHABLE_MAX: Duration = Duration::from_secs(60);
 /// A drain request is idempotent, so it is retried when its outcome is unknown.
@@ -137,7 +137,7 @@ fn order_drain(session: &Session, id: &str, is_forced: bool) -> Result<(), Comma
             Err(CommandFailure::Unknown(_)) if attempt < ATTEMPTS_MAX => attempt += 1,
             Err(failure) => return Err(failure),
         }
-        std::thread::sleep(LOOK_EVERY);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
@@ -174,7 +174,9 @@ impl<'a> Following<'a> {
         stop: &Stop,
     ) -> Result<Completion, CommandFailure> {
         let client = self.session.polling_client();
-        let observations = observe(LOOK_EVERY, move || client.get::<ClusterView>("/v1/cluster"));
+        let observations = observe(POLL_INTERVAL, move || {
+            client.get::<ClusterView>("/v1/cluster")
+        });
         let end = within.and_then(|within| Instant::now().checked_add(within));
         let mut progress = DrainProgress::new(terminal, Instant::now());
         loop {
@@ -186,7 +188,7 @@ impl<'a> Following<'a> {
                     self.bear(terminal, &progress, failure)?
                 }
                 Observation::Something(Ok(answer)) => {
-                    self.look(terminal, &mut progress, &answer.value)?
+                    self.poll(terminal, &mut progress, &answer.value)?
                 }
                 Observation::Something(Err(failure)) => self.bear(terminal, &progress, failure)?,
                 Observation::Stopped => {
@@ -220,7 +222,7 @@ impl<'a> Following<'a> {
     }
 
     /// Handles one poll result. Returns the final message when done.
-    fn look(
+    fn poll(
         &mut self,
         terminal: &mut Terminal,
         progress: &mut DrainProgress,

@@ -70,7 +70,7 @@ pub(super) fn top(
     let mut rates = Rates::default();
     let screen = Screen::enter()?;
     let mut drawn = None;
-    while !stop.is_told() {
+    while !stop.is_requested() {
         let mut is_new = false;
         while let Some(observation) = clusters.ready() {
             is_new = true;

@@ -11,7 +11,7 @@ use tokio::signal::unix::{signal, SignalKind};
 use super::failure::CommandFailure;
 
 /// How often the stop flag is checked.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The exit code when a second signal ends the process immediately.
 const EXIT_INTERRUPTED: i32 = 130;
 
@@ -58,7 +58,7 @@ impl Stop {
         self.0.store(true, Relaxed);
     }
 
-    pub(super) fn is_told(&self) -> bool {
+    pub(super) fn is_requested(&self) -> bool {
         self.0.load(Relaxed)
     }
 
@@ -87,11 +87,11 @@ pub(super) struct Observations<T>(Receiver<Result<T, CommandFailure>>);
 /// Polls on a background thread, with this pause between polls, until the receiver is dropped.
 pub(super) fn observe<T: Send + 'static>(
     pause: Duration,
-    mut look: impl FnMut() -> Result<T, CommandFailure> + Send + 'static,
+    mut poll: impl FnMut() -> Result<T, CommandFailure> + Send + 'static,
 ) -> Observations<T> {
     let (seen, observations) = sync_channel(0);
     std::thread::spawn(move || {
-        while seen.send(look()).is_ok() {
+        while seen.send(poll()).is_ok() {
             std::thread::sleep(pause);
         }
     });
@@ -117,11 +117,11 @@ impl<T> Observations<T> {
     }
 
     pub(super) fn next_until(&self, stop: &Stop, end: Option<Instant>) -> Observation<T> {
-        while !stop.is_told() {
+        while !stop.is_requested() {
             if end.is_some_and(|end| Instant::now() >= end) {
                 return Observation::Late;
             }
-            match self.0.recv_timeout(LOOK_EVERY) {
+            match self.0.recv_timeout(POLL_INTERVAL) {
                 Ok(observation) => return Observation::Something(observation),
                 Err(RecvTimeoutError::Timeout) => {}
                 // The poller exits early only on a panic, which has already been reported.

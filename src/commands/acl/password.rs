@@ -110,8 +110,8 @@ fn slow_hash(password: &[u8], params: Params, salt: &str) -> Option<String> {
 }
 
 /// The part before the hash value: the cost parameters and the salt.
-fn way_of(hash: &str) -> &str {
-    hash.rsplit_once('$').map_or("", |(way, _)| way)
+fn params_of(hash: &str) -> &str {
+    hash.rsplit_once('$').map_or("", |(params, _)| params)
 }
 
 /// The slow hash in `known` that matches a password. Slow.
@@ -122,12 +122,12 @@ pub fn find_slow<'a>(known: &'a [String], password: &[u8]) -> Option<&'a String>
 /// The same, skipping hashes with the same parameters and salt as `like`.
 fn find_slow_unlike<'a>(known: &'a [String], password: &[u8], like: &str) -> Option<&'a String> {
     let mut tried: Vec<String> = Vec::new();
-    let mut ways = vec![way_of(like)];
+    let mut seen_params = vec![params_of(like)];
     for hash in known.iter().filter(|hash| is_slow(hash)) {
-        if ways.contains(&way_of(hash)) {
+        if seen_params.contains(&params_of(hash)) {
             continue;
         }
-        ways.push(way_of(hash));
+        seen_params.push(params_of(hash));
         let parsed = Phc::new(hash).ok();
         tried.extend(parsed.and_then(|parsed| {
             let params = Params::try_from(&parsed).ok()?;

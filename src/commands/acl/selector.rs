@@ -67,8 +67,8 @@ impl Selector {
                 (self.has_all_channels, self.channels) = (true, Vec::new());
             }
             b"resetchannels" => (self.has_all_channels, self.channels) = (false, Vec::new()),
-            b"allcommands" | b"+@all" => self.begin_anew(true),
-            b"nocommands" | b"-@all" => self.begin_anew(false),
+            b"allcommands" | b"+@all" => self.reset_commands(true),
+            b"nocommands" | b"-@all" => self.reset_commands(false),
             b"alldbs" => self.databases = None,
             b"resetdbs" => self.databases = Some(Vec::new()),
             lower => match rule[0] {
@@ -84,7 +84,7 @@ impl Selector {
         Ok(())
     }
 
-    fn begin_anew(&mut self, with_all: bool) {
+    fn reset_commands(&mut self, with_all: bool) {
         let words = registry().by_id.len().div_ceil(64);
         self.commands = vec![if with_all { u64::MAX } else { 0 }; words];
         (self.has_all_commands, self.begins_with_all) = (with_all, with_all);

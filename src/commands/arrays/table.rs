@@ -5,7 +5,7 @@ use crate::events::{always, if_any, ARRAY};
 use crate::framework::spec::{
     Acl, Arg, Arity, Command, CommandFamily, Flags, KeyFlags, KeySpec, Run,
 };
-use crate::internal::echoes::{SAME, UNLESS_ZERO};
+use crate::internal::propagation::{SAME, UNLESS_ZERO};
 
 const KEY: Arg = Arg::key("key");
 const INDEX: Arg = Arg::int("index");
@@ -47,7 +47,7 @@ pub static COMMANDS: &[Command] = &[
         flags: Flags::WRITE.and(Flags::FAST),
         run: Run::Write(write::ardel),
         event: if_any(ARRAY, "ardel"),
-        echo: UNLESS_ZERO,
+        propagation: UNLESS_ZERO,
         ..BASE
     },
     Command {
@@ -60,7 +60,7 @@ pub static COMMANDS: &[Command] = &[
         flags: Flags::WRITE,
         run: Run::Write(write::ardelrange),
         event: if_any(ARRAY, "ardelrange"),
-        echo: UNLESS_ZERO,
+        propagation: UNLESS_ZERO,
         ..BASE
     },
     Command {
@@ -144,7 +144,7 @@ pub static COMMANDS: &[Command] = &[
         flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
         run: Run::Write(write::arinsert),
         event: always(ARRAY, "arinsert"),
-        echo: SAME,
+        propagation: SAME,
         ..BASE
     },
     Command {
@@ -186,7 +186,7 @@ pub static COMMANDS: &[Command] = &[
         flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
         run: Run::Write(write::armset),
         event: always(ARRAY, "armset"),
-        echo: SAME,
+        propagation: SAME,
         ..BASE
     },
     Command {
@@ -239,7 +239,7 @@ pub static COMMANDS: &[Command] = &[
         flags: Flags::WRITE.and(Flags::DENYOOM),
         run: Run::Write(write::arring),
         event: always(ARRAY, "arring"),
-        echo: SAME,
+        propagation: SAME,
         ..BASE
     },
     Command {
@@ -261,7 +261,7 @@ pub static COMMANDS: &[Command] = &[
         flags: Flags::WRITE.and(Flags::FAST),
         run: Run::Write(write::arseek),
         event: if_any(ARRAY, "arseek"),
-        echo: UNLESS_ZERO,
+        propagation: UNLESS_ZERO,
         ..BASE
     },
     Command {
@@ -274,7 +274,7 @@ pub static COMMANDS: &[Command] = &[
         flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
         run: Run::Write(write::arset),
         event: always(ARRAY, "arset"),
-        echo: SAME,
+        propagation: SAME,
         ..BASE
     },
 ];

@@ -4,7 +4,7 @@ use ringfort_protocol::Reply;
 use ringfort_store::{Array, Keyspace};
 
 use super::{arity_error, index, span, unsigned, write_index};
-use crate::long_work::expect_elements;
+use crate::large_work::expect_elements;
 use crate::{Call, CommandError, CommandResult};
 
 pub fn arset(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {

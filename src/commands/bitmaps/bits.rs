@@ -4,7 +4,7 @@ use ringfort_protocol::Reply;
 use ringfort_store::{Keyspace, StrRef};
 
 use super::super::events::STRING;
-use super::super::long_work::expect_change;
+use super::super::large_work::expect_change;
 use super::super::{Call, CommandError, CommandResult};
 use super::bit_offset;
 

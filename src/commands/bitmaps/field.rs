@@ -6,7 +6,7 @@ use ringfort_protocol::Reply;
 use ringfort_store::Keyspace;
 
 use super::super::events::STRING;
-use super::super::long_work::expect_change;
+use super::super::large_work::expect_change;
 use super::super::{Call, CommandError, CommandResult};
 use super::integer::{Encoding, Overflow};
 use super::{bit_offset, bytes};

@@ -7,7 +7,7 @@ use ringfort_store::{
 };
 
 use super::not_found;
-use crate::internal::echoes::{echo_all, same};
+use crate::internal::propagation::{propagate_all, same};
 use crate::internal::REPLAY;
 use crate::{Call, CommandError, CommandResult};
 
@@ -91,9 +91,9 @@ pub fn insert(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> Comman
     add_items(keyspace, call, blueprint, first_item, reply)
 }
 
-/// The [`Echo`](crate::internal::echoes::Echo) of BF.RESERVE and BF.INSERT. A filter that does not scale is propagated
+/// The [`Propagation`](crate::internal::propagation::Propagation) of BF.RESERVE and BF.INSERT. A filter that does not scale is propagated
 /// with the rate for which it was sized, so that Redis creates an identical one.
-pub fn echo_creation(keyspace: &mut Keyspace, call: &Call, reply: &[u8]) -> bool {
+pub fn propagate_creation(keyspace: &mut Keyspace, call: &Call, reply: &[u8]) -> bool {
     let filter = keyspace
         .peek_as::<Bloom>(call.arg(1), call.now)
         .ok()
@@ -109,11 +109,11 @@ pub fn echo_creation(keyspace: &mut Keyspace, call: &Call, reply: &[u8]) -> bool
     let (key, rate, capacity) = (call.arg(1), rate.as_bytes(), capacity.as_bytes());
     if call.is_word(0, "BF.RESERVE") {
         let words = [b"BF.RESERVE", key, rate, capacity, b"NONSCALING"];
-        echo_all(keyspace, words.into_iter());
+        propagate_all(keyspace, words.into_iter());
     } else if let Ok((_, first_item)) = insert_options(call) {
         let head = [b"BF.INSERT", key, b"ERROR", rate, b"CAPACITY", capacity];
         let words = head.into_iter().chain([&b"NONSCALING"[..], b"ITEMS"]);
-        echo_all(keyspace, words.chain(call.args.from(first_item)));
+        propagate_all(keyspace, words.chain(call.args.from(first_item)));
     }
     true
 }

@@ -6,7 +6,7 @@ use super::{add, chunks, read};
 use crate::framework::spec::{
     Acl, Arg, Arity, Command, CommandFamily, Flags, KeyFlags, KeySpec, Leaves, Run,
 };
-use crate::internal::echoes::{Echo, SAME};
+use crate::internal::propagation::{Propagation, SAME};
 
 const KEY: Arg = Arg::key("key");
 const ITEM: Arg = Arg::string("item");
@@ -25,7 +25,7 @@ const READS: Command = Command {
 const WRITES: Command = Command {
     keys: &[KeySpec::one(1, KeyFlags::RW_ACCESS_UPDATE)],
     flags: Flags::WRITE.and(Flags::DENYOOM),
-    echo: SAME,
+    propagation: SAME,
     ..READS
 };
 
@@ -110,7 +110,7 @@ pub static COMMANDS: &[Command] = &[
             ITEM.multiple(),
         ],
         run: Run::Write(add::insert),
-        echo: Echo::Done(add::echo_creation),
+        propagation: Propagation::Done(add::propagate_creation),
         ..WRITES
     },
     Command {
@@ -152,7 +152,7 @@ pub static COMMANDS: &[Command] = &[
             NONSCALING,
         ],
         run: Run::Write(add::reserve),
-        echo: Echo::Done(add::echo_creation),
+        propagation: Propagation::Done(add::propagate_creation),
         ..WRITES
     },
     Command {

@@ -5,19 +5,19 @@ use ringfort_protocol::Reply;
 
 use super::{check_port, Call, CommandError, CommandResult, Host, Session};
 
-fn refuse(session: &Session, host: &dyn Host, call: &Call, way: &str) -> CommandResult {
+fn refuse(session: &Session, host: &dyn Host, call: &Call, hint: &str) -> CommandResult {
     check_port(session, host)?;
     let name = String::from_utf8_lossy(call.arg(1)).to_ascii_uppercase();
     Err(CommandError::new(format!(
-        "ERR CLUSTER {name} is not supported: {way}"
+        "ERR CLUSTER {name} is not supported: {hint}"
     )))
 }
 
 /// ADDSLOTS, DELSLOTS and similar subcommands.
 pub fn slots(session: &mut Session, host: &dyn Host, call: &Call, _: &mut Reply) -> CommandResult {
-    let way =
+    let hint =
         "ringfort assigns slots automatically; to add a node, start it with --join HOST:PEERPORT";
-    refuse(session, host, call, way)
+    refuse(session, host, call, hint)
 }
 
 /// MIGRATION and SYNCSLOTS.
@@ -27,38 +27,38 @@ pub fn migration(
     call: &Call,
     _: &mut Reply,
 ) -> CommandResult {
-    let way = "ringfort moves shards between nodes automatically; to bring in the data of a Redis server, use ringfort import";
-    refuse(session, host, call, way)
+    let hint = "ringfort moves shards between nodes automatically; to bring in the data of a Redis server, use ringfort import";
+    refuse(session, host, call, hint)
 }
 
 /// MEET.
 pub fn meet(session: &mut Session, host: &dyn Host, call: &Call, _: &mut Reply) -> CommandResult {
-    let way = "start the new node with --join HOST:PEERPORT of any node";
-    refuse(session, host, call, way)
+    let hint = "start the new node with --join HOST:PEERPORT of any node";
+    refuse(session, host, call, hint)
 }
 
 /// FORGET.
 pub fn forget(session: &mut Session, host: &dyn Host, call: &Call, _: &mut Reply) -> CommandResult {
-    let way =
+    let hint =
         "the replicas of a node that stays down are rebuilt automatically if enough nodes remain";
-    refuse(session, host, call, way)
+    refuse(session, host, call, hint)
 }
 
 /// REPLICATE and FAILOVER.
 pub fn roles(session: &mut Session, host: &dyn Host, call: &Call, _: &mut Reply) -> CommandResult {
-    let way =
+    let hint =
         "ringfort places the replicas of each shard (--replicas) and elects leaders automatically";
-    refuse(session, host, call, way)
+    refuse(session, host, call, hint)
 }
 
 /// RESET.
 pub fn reset(session: &mut Session, host: &dyn Host, call: &Call, _: &mut Reply) -> CommandResult {
-    let way = "stop the node and start it on an empty data directory";
-    refuse(session, host, call, way)
+    let hint = "stop the node and start it on an empty data directory";
+    refuse(session, host, call, hint)
 }
 
 /// BUMPEPOCH, SET-CONFIG-EPOCH and SAVECONFIG.
 pub fn epochs(session: &mut Session, host: &dyn Host, call: &Call, _: &mut Reply) -> CommandResult {
-    let way = "ringfort versions and persists its topology automatically";
-    refuse(session, host, call, way)
+    let hint = "ringfort versions and persists its topology automatically";
+    refuse(session, host, call, hint)
 }

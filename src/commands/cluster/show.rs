@@ -96,20 +96,20 @@ pub fn nodes(view: &RedisClusterView, is_tls: bool) -> String {
 
 /// CLUSTER INFO.
 pub fn info(view: &RedisClusterView) -> String {
-    let figures = view.figures();
-    let state = match figures.is_ok() {
+    let stats = view.stats();
+    let state = match stats.is_ok() {
         true => "ok",
         false => "fail",
     };
     let fields = [
-        ("slots_assigned", figures.slots_assigned),
-        ("slots_ok", figures.slots_ok),
+        ("slots_assigned", stats.slots_assigned),
+        ("slots_ok", stats.slots_ok),
         ("slots_pfail", 0),
-        ("slots_fail", figures.slots_fail()),
-        ("known_nodes", figures.nodes),
-        ("size", figures.leaders),
-        ("current_epoch", figures.epoch),
-        ("my_epoch", figures.epoch),
+        ("slots_fail", stats.slots_fail()),
+        ("known_nodes", stats.nodes),
+        ("size", stats.leaders),
+        ("current_epoch", stats.epoch),
+        ("my_epoch", stats.epoch),
         ("stats_messages_sent", 0),
         ("stats_messages_received", 0),
     ];

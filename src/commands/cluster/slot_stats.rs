@@ -8,7 +8,7 @@ use super::{check_port, slot, Call, CommandError, CommandResult, Host, Pending, 
 
 /// The slots to report, and their order.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SlotStatsQuestion {
+pub struct SlotStatsQuery {
     pub database: u16,
     pub first: u16,
     pub last: u16,
@@ -41,7 +41,7 @@ pub fn slot_stats(
             "ERR unknown subcommand or wrong number of arguments for '{name}'. Try CLUSTER HELP."
         )));
     };
-    session.pending = Some(Pending::SlotStats(SlotStatsQuestion {
+    session.pending = Some(Pending::SlotStats(SlotStatsQuery {
         database: session.database,
         first,
         last,
@@ -100,7 +100,7 @@ fn order(call: &Call) -> Result<SlotOrder, CommandError> {
     })
 }
 
-impl SlotStatsQuestion {
+impl SlotStatsQuery {
     /// The reply, given this node's slots and their key counts.
     pub fn answer(&self, mut slots: Vec<(u16, u32)>) -> Vec<u8> {
         slots.sort_unstable();
@@ -133,7 +133,7 @@ mod tests {
     #[test]
     fn slots_come_by_their_keys_and_then_by_their_number() {
         let shown = |is_ascending, limit| {
-            let question = SlotStatsQuestion {
+            let query = SlotStatsQuery {
                 database: 0,
                 first: 0,
                 last: SLOTS - 1,
@@ -143,7 +143,7 @@ mod tests {
                 }),
                 proto: Proto::Resp2,
             };
-            let answer = question.answer(vec![(9, 1), (3, 5), (4, 1), (2, 0)]);
+            let answer = query.answer(vec![(9, 1), (3, 5), (4, 1), (2, 0)]);
             let text = String::from_utf8(answer).unwrap();
             let slots = text.split("*2\r\n:").skip(1);
             let slots = slots.map(|slot| slot.split('\r').next().unwrap().parse::<u16>());

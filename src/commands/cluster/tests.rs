@@ -266,7 +266,7 @@ fn keys_of_a_slot_are_work_for_the_node() {
 #[test]
 fn orders_to_change_the_cluster_name_ringforts_way() {
     let mut connection = alone();
-    for (order, way) in [
+    for (order, hint) in [
         ("ADDSLOTS 1", "--join"),
         ("ADDSLOTSRANGE 1 2", "--join"),
         ("DELSLOTS 1", "--join"),
@@ -285,7 +285,7 @@ fn orders_to_change_the_cluster_name_ringforts_way() {
         let reply = connection.run(&format!("CLUSTER {order}"));
         let name = order.split(' ').next().unwrap();
         let start = format!("-ERR CLUSTER {name} is not supported: ");
-        assert!(reply.starts_with(&start) && reply.contains(way), "{reply}");
+        assert!(reply.starts_with(&start) && reply.contains(hint), "{reply}");
     }
 }
 

@@ -66,7 +66,7 @@ pub struct RedisClusterView {
 
 /// The counters of CLUSTER INFO.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ClusterFigures {
+pub struct ClusterStats {
     /// Slots that a node leads, or was the last to lead.
     pub slots_assigned: u64,
     /// Assigned slots whose node is up.
@@ -78,7 +78,7 @@ pub struct ClusterFigures {
     pub epoch: u64,
 }
 
-impl ClusterFigures {
+impl ClusterStats {
     /// Whether every slot is led by a node that is up.
     pub fn is_ok(&self) -> bool {
         self.slots_ok == u64::from(SLOTS)
@@ -171,10 +171,10 @@ impl RedisClusterView {
     }
 
     /// The counters for CLUSTER INFO.
-    pub fn figures(&self) -> ClusterFigures {
+    pub fn stats(&self) -> ClusterStats {
         let count =
             |counts: fn(&&ViewNode) -> bool| self.nodes.iter().filter(counts).count() as u64;
-        ClusterFigures {
+        ClusterStats {
             slots_assigned: self.slots(|_| true) as u64,
             slots_ok: self.slots(|node| node.is_up) as u64,
             nodes: self.nodes.len() as u64,

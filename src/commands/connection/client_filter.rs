@@ -119,7 +119,7 @@ impl Filter {
 
     pub fn lets_through(&self, client: &ClientReport) -> bool {
         let kind = match client.subscribed.is_to_channels() {
-            _ if client.is_mirror => Kind::Replica,
+            _ if client.is_external_replica => Kind::Replica,
             false => Kind::Normal,
             true => Kind::Pubsub,
         };

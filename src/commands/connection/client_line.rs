@@ -86,7 +86,7 @@ fn flags(client: &ClientReport) -> String {
     let tracking = client.tracking.as_ref();
     let is_broadcast = tracking.is_some_and(|tracking| tracking.mode == Mode::Broadcast);
     let letters = [
-        (client.is_mirror, 'S'),
+        (client.is_external_replica, 'S'),
         (client.subscribed.is_monitor(), 'O'),
         (client.subscribed.is_to_channels(), 'P'),
         (client.queued.is_some(), 'x'),

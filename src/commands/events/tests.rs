@@ -270,13 +270,17 @@ fn listening() -> TestShard {
 /// A line in the manner of redis-cli, whose only quotes stand for an empty argument.
 fn events(shard: &mut TestShard, line: &str) -> String {
     shard.run_args(line.split(' ').map(|word| word.trim_matches('"')));
-    let news = shard.databases.take_news(None).events.into_iter();
-    let shown = news.map(|(database, key, event)| {
+    let key_events = shard.databases.take_key_events(None).events.into_iter();
+    let shown = key_events.map(|(database, key, event)| {
         let place = match database {
             0 => String::new(),
             other => format!("{other}:"),
         };
-        format!("{place}{}={}", String::from_utf8_lossy(&key), told(event).1)
+        format!(
+            "{place}{}={}",
+            String::from_utf8_lossy(&key),
+            kind_and_name(event).1
+        )
     });
     shown.collect::<Vec<_>>().join(" ")
 }
@@ -321,5 +325,5 @@ fn what_another_shard_has_told_is_not_told_again() {
     );
     assert_eq!(shard.run_args([&b"RF.PUT"[..], b"b", &bytes]), "+OK");
     shard.run("RF.REMOVE a");
-    assert!(shard.databases.take_news(None).is_empty());
+    assert!(shard.databases.take_key_events(None).is_empty());
 }

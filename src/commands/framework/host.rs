@@ -11,14 +11,14 @@ use ringfort_store::Timestamp;
 use super::session::{ClientReach, Session, Subscribed, Topic};
 use crate::acl::{DeniedWhat, Users};
 use crate::acl_log::AclLog;
-use crate::cluster::{RedisClusterView, SlotStatsQuestion};
+use crate::cluster::{RedisClusterView, SlotStatsQuery};
 use crate::connection::{ClusterClientCall, LoginRefusal, Tracking};
 use crate::generic::MigrateOrder;
 use crate::hot_keys::HotKeyTracker;
 use crate::latency::LatencyLog;
-use crate::report::{CommandUse, InfoReport, MirrorReport};
+use crate::report::{CommandUse, ExternalReplicaReport, InfoReport};
 use crate::scripting::{Functions, Scripts};
-use crate::server::{FollowedServer, MirrorOrder};
+use crate::server::{FollowedServer, PsyncRequest};
 use crate::slowlog::SlowLog;
 use crate::wait::Acknowledged;
 
@@ -35,8 +35,8 @@ pub trait Host {
     /// The data for INFO.
     fn report(&self) -> InfoReport;
 
-    /// [`InfoReport::mirrors`] alone.
-    fn mirrors(&self) -> Vec<MirrorReport> {
+    /// [`InfoReport::external_replicas`] alone.
+    fn external_replicas(&self) -> Vec<ExternalReplicaReport> {
         Vec::new()
     }
 
@@ -176,7 +176,7 @@ pub trait Host {
     }
 
     /// The replicas that Sentinel lists as up, if this node is its master.
-    fn sentinel_replicas(&self, _is_tls: bool) -> Vec<MirrorReport> {
+    fn sentinel_replicas(&self, _is_tls: bool) -> Vec<ExternalReplicaReport> {
         Vec::new()
     }
 
@@ -216,11 +216,11 @@ pub enum Pending {
     /// Lists the links to and from other nodes.
     Links(Proto),
     /// PSYNC and SYNC: the connection becomes a replication stream and runs no further commands.
-    Mirror(Box<MirrorOrder>),
+    Psync(Box<PsyncRequest>),
     /// MIGRATE: moves keys to another server.
     Migrate(Box<MigrateOrder>),
     /// CLUSTER SLOT-STATS: how many keys each slot has.
-    SlotStats(SlotStatsQuestion),
+    SlotStats(SlotStatsQuery),
     /// WAIT and WAITAOF: WAIT returns the number of replicas, WAITAOF the numbers of synced local and replica logs.
     Acknowledged(Acknowledged),
     /// SHUTDOWN: the process exits without a reply, or the client gets an error.
@@ -298,7 +298,7 @@ pub struct ClientReport {
     /// READONLY.
     pub readonly: bool,
     /// Whether it is an external replica.
-    pub is_mirror: bool,
+    pub is_external_replica: bool,
     /// CLIENT TRACKING.
     pub tracking: Option<Box<Tracking>>,
     /// The client that its invalidation messages are redirected to has disconnected.

@@ -8,7 +8,7 @@ use ringfort_settings::{AdminScope, Settings};
 use super::host::Pending;
 use crate::acl::{User, Users, DEFAULT_USER};
 use crate::connection::{LoginRefusal, Tracking};
-use crate::server::MirrorTraits;
+use crate::server::ReplconfOptions;
 use crate::transactions::{Queue, Steps, WatchedKeys};
 
 /// The low bits of a client id, which count the connections of one node. In a cluster the bits above them tell the nodes apart.
@@ -78,7 +78,7 @@ pub struct Session {
     /// CLIENT TRACKING: the client caches what it reads and receives invalidation messages.
     pub tracking: Option<Box<Tracking>>,
     /// The options that it sent with REPLCONF.
-    pub mirror: Option<Box<MirrorTraits>>,
+    pub replconf: Option<Box<ReplconfOptions>>,
     /// The shards that it may have written to since it was opened: bit `s % 64` stands for shard `s`. For WAIT.
     pub wrote: u64,
     /// Id of the last command, `usize::MAX` before the first.
@@ -153,7 +153,7 @@ impl Subscribed {
     }
 
     /// The count in the reply to a subscribe or unsubscribe command. Shard channels are counted separately.
-    pub fn told(&self, topic: Topic) -> u32 {
+    pub fn reported_count(&self, topic: Topic) -> u32 {
         match topic {
             Topic::Channel | Topic::Pattern => self.channels + self.patterns,
             Topic::ShardChannel => self.shard_channels,
@@ -210,7 +210,7 @@ impl Session {
             is_ordered: false,
             subscribed: Subscribed::default(),
             tracking: None,
-            mirror: None,
+            replconf: None,
             wrote: 0,
             last_command: usize::MAX,
             is_changed: false,

@@ -54,7 +54,7 @@ impl SessionChecks {
     pub const NONE: Self = Self(0);
 
     /// The checks that the fast path covers too. HTTP allows every simple command.
-    const OF_SHORT_WAY: u16 = SessionCheck::Http.when(true)
+    const FAST_PATH_CHECKS: u16 = SessionCheck::Http.when(true)
         | SessionCheck::Rights.when(true)
         | SessionCheck::Slot.when(true);
 
@@ -129,7 +129,7 @@ impl Session {
             steps: _,
             waits_for_reply: _,
             runs_again: _,
-            mirror: _,
+            replconf: _,
             wrote: _,
             last_command: _,
             is_changed: _,
@@ -152,7 +152,7 @@ impl Session {
     #[inline]
     pub fn is_simple(&self) -> bool {
         // Concurrent reads always record the access, which NO-TOUCH forbids.
-        self.checks().0 & !SessionChecks::OF_SHORT_WAY == 0 && !self.no_touch
+        self.checks().0 & !SessionChecks::FAST_PATH_CHECKS == 0 && !self.no_touch
     }
 }
 

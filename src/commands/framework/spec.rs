@@ -12,7 +12,7 @@ use crate::acl::ChannelUse;
 use crate::blocking::BlockingWait;
 use crate::compression::is_compressed_form;
 use crate::events::KeyEvent;
-use crate::internal::echoes::Echo;
+use crate::internal::propagation::Propagation;
 use crate::internal::split::PerShardPlan;
 use crate::{Call, CommandError, CommandResult};
 pub use arg::{Arg, ArgKind};
@@ -46,7 +46,7 @@ pub struct Command {
     /// see [`crate::events`].
     pub event: Option<KeyEvent>,
     /// How it appears in the replication stream for external replicas.
-    pub echo: Echo,
+    pub propagation: Propagation,
     pub spread: Spread,
     /// Keys in addition to [`Command::keys`] that depend on stored values (SORT's BY and GET).
     pub more_keys: Option<MoreKeys>,
@@ -55,7 +55,7 @@ pub struct Command {
     /// What a client blocks on when the command finds no data.
     pub waits: Option<BlockingWait>,
     /// How to split it into one command per shard. For commands that change a small part of values on several shards.
-    pub apart: Option<PerShardPlan>,
+    pub per_shard: Option<PerShardPlan>,
     /// For [`Run::Databases`]: whether these arguments refer only to the selected database.
     pub stays_in_database: Option<fn(&Args) -> bool>,
     /// No-op detection for a single-key write.
@@ -96,12 +96,12 @@ impl Command {
         stands_for: None,
         run: Run::Container,
         event: None,
-        echo: Echo::Values,
+        propagation: Propagation::Values,
         spread: Spread::Together,
         more_keys: None,
         keys_within: None,
         waits: None,
-        apart: None,
+        per_shard: None,
         stays_in_database: None,
         leaves: None,
         subcommands: &[],

@@ -120,7 +120,7 @@ fn show_deadline(
     reply: &mut Reply,
 ) -> CommandResult {
     let found = keyspace.deadline(call.arg(1), call.now);
-    keyspace.count_look_at(call.arg(1), found.is_some());
+    keyspace.count_key_lookup(call.arg(1), found.is_some());
     reply.int(match found {
         None => -2,
         Some(None) => -1,

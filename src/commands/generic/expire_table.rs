@@ -4,7 +4,7 @@ use crate::events::{if_any, GENERIC};
 use crate::framework::spec::{
     Acl, Arg, Arity, Command, CommandFamily, Flags, KeyFlags, KeySpec, Run,
 };
-use crate::internal::echoes::DEADLINE;
+use crate::internal::propagation::DEADLINE;
 
 use super::expire;
 
@@ -68,7 +68,7 @@ pub static COMMANDS: &[Command] = &[
         acl: Acl::KEYSPACE,
         flags: Flags::WRITE.and(Flags::FAST),
         run: Run::Write(expire::expire),
-        echo: DEADLINE,
+        propagation: DEADLINE,
         history: EXPIRE_HISTORY,
         ..Command::BASE
     },
@@ -88,7 +88,7 @@ pub static COMMANDS: &[Command] = &[
         acl: Acl::KEYSPACE,
         flags: Flags::WRITE.and(Flags::FAST),
         run: Run::Write(expire::expireat),
-        echo: DEADLINE,
+        propagation: DEADLINE,
         history: EXPIRE_HISTORY,
         ..Command::BASE
     },
@@ -118,7 +118,7 @@ pub static COMMANDS: &[Command] = &[
         acl: Acl::KEYSPACE,
         flags: Flags::WRITE.and(Flags::FAST),
         run: Run::Write(expire::persist),
-        echo: DEADLINE,
+        propagation: DEADLINE,
         event: if_any(GENERIC, "persist"),
         ..Command::BASE
     },
@@ -134,7 +134,7 @@ pub static COMMANDS: &[Command] = &[
         acl: Acl::KEYSPACE,
         flags: Flags::WRITE.and(Flags::FAST),
         run: Run::Write(expire::pexpire),
-        echo: DEADLINE,
+        propagation: DEADLINE,
         history: EXPIRE_HISTORY,
         ..Command::BASE
     },
@@ -154,7 +154,7 @@ pub static COMMANDS: &[Command] = &[
         acl: Acl::KEYSPACE,
         flags: Flags::WRITE.and(Flags::FAST),
         run: Run::Write(expire::pexpireat),
-        echo: DEADLINE,
+        propagation: DEADLINE,
         history: EXPIRE_HISTORY,
         ..Command::BASE
     },

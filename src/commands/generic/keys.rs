@@ -27,7 +27,7 @@ pub fn exists(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandRes
     let mut found = 0;
     keyspace.expect_each(call.args.from(1), |key| {
         let there = keyspace.contains(key, call.now);
-        keyspace.count_look_at(key, there);
+        keyspace.count_key_lookup(key, there);
         found += i64::from(there);
     });
     reply.int(found);
@@ -36,7 +36,7 @@ pub fn exists(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandRes
 
 pub fn type_of(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
     let value = keyspace.peek(call.arg(1), call.now);
-    keyspace.count_look_at(call.arg(1), value.is_some());
+    keyspace.count_key_lookup(call.arg(1), value.is_some());
     reply.simple(value.map_or("none", |value| value.type_name()));
     Ok(())
 }

@@ -3,8 +3,8 @@
 use crate::framework::spec::{
     Acl, Arg, Arity, Command, CommandFamily, Flags, KeyFlags, KeySpec, Merge, Run, Spread,
 };
-use crate::internal::echoes::SAME;
-use crate::internal::echoes::UNLESS_ZERO;
+use crate::internal::propagation::SAME;
+use crate::internal::propagation::UNLESS_ZERO;
 
 use super::{keys, rename, serialize, walk};
 
@@ -177,7 +177,7 @@ pub static COMMANDS: &[Command] = &[
         acl: Acl::KEYSPACE,
         flags: Flags::WRITE,
         run: Run::Write(rename::rename),
-        echo: SAME,
+        propagation: SAME,
         ..Command::BASE
     },
     Command {
@@ -195,7 +195,7 @@ pub static COMMANDS: &[Command] = &[
         acl: Acl::KEYSPACE,
         flags: Flags::WRITE.and(Flags::FAST),
         run: Run::Write(rename::renamenx),
-        echo: UNLESS_ZERO,
+        propagation: UNLESS_ZERO,
         history: &[("3.2.0", "Returns 0 if both names are the same.")],
         ..Command::BASE
     },

@@ -6,14 +6,14 @@ use ringfort_store::{Keyspace, StrRef, ValueRef};
 
 pub fn encoding(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
     let encoding = keyspace.encoding(call.arg(2), call.now);
-    keyspace.count_look(encoding.is_some());
+    keyspace.count_lookup(encoding.is_some());
     reply.bulk_or_null(encoding.map(str::as_bytes));
     Ok(())
 }
 
 pub fn freq(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
     let found = keyspace.access_of(call.arg(2), call.now);
-    keyspace.count_look(found.is_some());
+    keyspace.count_lookup(found.is_some());
     match found {
         None => reply.null(),
         Some(access) if keyspace.access.is_lfu() => {
@@ -31,7 +31,7 @@ pub fn freq(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResul
 
 pub fn idletime(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
     let found = keyspace.access_of(call.arg(2), call.now);
-    keyspace.count_look(found.is_some());
+    keyspace.count_lookup(found.is_some());
     match found {
         None => reply.null(),
         Some(access) if !keyspace.access.is_lfu() => {
@@ -49,7 +49,7 @@ pub fn idletime(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandR
 
 pub fn refcount(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
     let found = keyspace.peek(call.arg(2), call.now);
-    keyspace.count_look(found.is_some());
+    keyspace.count_lookup(found.is_some());
     write_refcount(found, reply);
     Ok(())
 }

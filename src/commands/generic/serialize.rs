@@ -2,7 +2,7 @@
 
 use crate::element::expect_values;
 use crate::events::GENERIC;
-use crate::long_work::expect_encoded;
+use crate::large_work::expect_encoded;
 use crate::streams::SINCE_SEMANTICS;
 use crate::{Call, CommandError, CommandResult};
 use ringfort_protocol::Reply;

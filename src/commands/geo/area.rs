@@ -44,11 +44,11 @@ impl Area {
                 if north_m(place.latitude, self.middle.latitude) > height / 2.0 {
                     return None;
                 }
-                let beside = GeoPosition {
+                let neighbor = GeoPosition {
                     latitude: place.latitude,
                     ..self.middle
                 };
-                if place.distance_m(beside) > width / 2.0 {
+                if place.distance_m(neighbor) > width / 2.0 {
                     return None;
                 }
                 Some(self.middle.distance_m(place))
@@ -116,10 +116,10 @@ impl Area {
         let mut steps = self.steps();
         let mut own = GeoCell::of(self.middle, steps);
         // An area centred near the edge of its cell may extend beyond the neighbouring cell.
-        let is_short = own.beside(0, 1).latitudes().max < north
-            || own.beside(0, -1).latitudes().min > south
-            || own.beside(1, 0).longitudes().max < east
-            || own.beside(-1, 0).longitudes().min > west;
+        let is_short = own.neighbor(0, 1).latitudes().max < north
+            || own.neighbor(0, -1).latitudes().min > south
+            || own.neighbor(1, 0).longitudes().max < east
+            || own.neighbor(-1, 0).longitudes().min > west;
         if steps > 1 && is_short {
             steps -= 1;
             own = GeoCell::of(self.middle, steps);
@@ -145,7 +145,7 @@ impl Area {
         ];
         let mut cells: Vec<GeoCell> = Vec::new();
         for (columns, rows) in places {
-            let cell = own.beside(columns, rows);
+            let cell = own.neighbor(columns, rows);
             if is_needed(columns, rows) && cells.last() != Some(&cell) {
                 cells.push(cell);
             }

@@ -125,7 +125,7 @@ impl GeoCell {
     }
 
     /// The cell at this column and row offset, wrapping around.
-    pub fn beside(self, columns: i32, rows: i32) -> Self {
+    pub fn neighbor(self, columns: i32, rows: i32) -> Self {
         let mask = (1u64 << self.steps) as u32 - 1;
         Self {
             x: self.x.wrapping_add_signed(columns) & mask,

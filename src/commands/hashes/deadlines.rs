@@ -7,7 +7,7 @@ use crate::events::HASH;
 use crate::generic::expire::{
     Condition, DeadlineUnit, MS_FROM_NOW, SECONDS_FROM_NOW, UNIX_MS, UNIX_SECONDS,
 };
-use crate::long_work::expect_elements;
+use crate::large_work::expect_elements;
 use crate::{Call, CommandError, CommandResult};
 use ringfort_protocol::{Args, Reply};
 use ringfort_store::{Hash, Keyspace, Limits, Timestamp};
@@ -122,7 +122,7 @@ fn set_deadlines(
     // Redis checks the key's type before it parses the other arguments.
     keyspace.peek_as::<Hash>(call.arg(1), call.now)?;
     let (limits, now) = (*keyspace.limits(), keyspace.wall_now(call.now));
-    let deadline = moment(call, 2, unit, name, now)?;
+    let deadline = parse_expiry(call, 2, unit, name, now)?;
     let mut condition = Condition::default();
     let fields = EXPIRED.read(call, |at| {
         let is_condition = condition.read_word(call, at);
@@ -147,7 +147,7 @@ fn set_deadlines(
 }
 
 /// Parses argument `index` as a wall-clock expiry time.
-fn moment(
+fn parse_expiry(
     call: &Call,
     index: usize,
     unit: DeadlineUnit,
@@ -253,7 +253,7 @@ impl Expiry {
         if at + 1 >= call.len() {
             return Err(CommandError::new("ERR missing expire time"));
         }
-        self.deadline = Some(moment(call, at + 1, unit, self.command, self.now)?);
+        self.deadline = Some(parse_expiry(call, at + 1, unit, self.command, self.now)?);
         Ok(Some(2))
     }
 }

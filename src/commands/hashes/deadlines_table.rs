@@ -5,8 +5,8 @@ use crate::framework::spec::{
     Acl, Arg, Arity, Command, CommandFamily, Flags, KeyFlags, KeySpec, Run,
 };
 use crate::generic::expire_table::{CONDITION, EXPIRY_OR_KEEPTTL, EXPIRY_OR_PERSIST};
-use crate::internal::echoes::parts::HASH_COUNTED;
-use crate::internal::echoes::parts::HASH_COUNTED_PAIRS;
+use crate::internal::propagation::parts::HASH_COUNTED;
+use crate::internal::propagation::parts::HASH_COUNTED_PAIRS;
 
 /// The first semantics version with hash field expiry.
 const SINCE_SEMANTICS: u16 = 3;
@@ -35,7 +35,7 @@ pub static COMMANDS: &[Command] = &[
         args: &[Arg::key("key"), Arg::int("seconds"), CONDITION, FIELDS],
         flags: Flags::WRITE.and(Flags::FAST),
         run: Run::Write(deadlines::hexpire),
-        echo: HASH_COUNTED,
+        propagation: HASH_COUNTED,
         ..DEADLINE
     },
     Command {
@@ -53,7 +53,7 @@ pub static COMMANDS: &[Command] = &[
         ],
         flags: Flags::WRITE.and(Flags::FAST),
         run: Run::Write(deadlines::hexpireat),
-        echo: HASH_COUNTED,
+        propagation: HASH_COUNTED,
         ..DEADLINE
     },
     Command {
@@ -78,7 +78,7 @@ pub static COMMANDS: &[Command] = &[
         args: &[Arg::key("key"), EXPIRY_OR_PERSIST, FIELDS],
         flags: Flags::WRITE.and(Flags::FAST),
         run: Run::Write(deadlines::hgetex),
-        echo: HASH_COUNTED,
+        propagation: HASH_COUNTED,
         ..DEADLINE
     },
     Command {
@@ -91,7 +91,7 @@ pub static COMMANDS: &[Command] = &[
         args: &[Arg::key("key"), FIELDS],
         flags: Flags::WRITE.and(Flags::FAST),
         run: Run::Write(deadlines::hpersist),
-        echo: HASH_COUNTED,
+        propagation: HASH_COUNTED,
         ..DEADLINE
     },
     Command {
@@ -104,7 +104,7 @@ pub static COMMANDS: &[Command] = &[
         args: &[Arg::key("key"), Arg::int("milliseconds"), CONDITION, FIELDS],
         flags: Flags::WRITE.and(Flags::FAST),
         run: Run::Write(deadlines::hpexpire),
-        echo: HASH_COUNTED,
+        propagation: HASH_COUNTED,
         ..DEADLINE
     },
     Command {
@@ -122,7 +122,7 @@ pub static COMMANDS: &[Command] = &[
         ],
         flags: Flags::WRITE.and(Flags::FAST),
         run: Run::Write(deadlines::hpexpireat),
-        echo: HASH_COUNTED,
+        propagation: HASH_COUNTED,
         ..DEADLINE
     },
     Command {
@@ -177,7 +177,7 @@ pub static COMMANDS: &[Command] = &[
         ],
         flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
         run: Run::Write(deadlines::hsetex),
-        echo: HASH_COUNTED_PAIRS,
+        propagation: HASH_COUNTED_PAIRS,
         ..DEADLINE
     },
     Command {

@@ -3,7 +3,7 @@
 use super::counted::fields_at;
 use super::read::write_value;
 use crate::events::HASH;
-use crate::long_work::expect_elements;
+use crate::large_work::expect_elements;
 use crate::{Call, CommandError, CommandResult};
 use ringfort_protocol::{LongDouble, Reply};
 use ringfort_store::listpack::Element;

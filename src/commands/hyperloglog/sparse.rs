@@ -283,28 +283,28 @@ pub fn raise(
     if run.value == 0 && count_before > 0 && count_behind > 0 {
         // Usually the register has zeros on both sides, so none of the three new runs can be merged.
         let looked_at = 3 + u32::from(found.before != at);
-        join(bytes, at + cut.len(), LOOKS - looked_at);
+        join(bytes, at + cut.len(), MERGE_SCAN_RUNS - looked_at);
     } else {
-        join(bytes, found.before, LOOKS);
+        join(bytes, found.before, MERGE_SCAN_RUNS);
     }
     Ok(RaisedRegister::Yes)
 }
 
 /// The number of runs examined for merging. It is effectively part of the format: with more, the bytes would differ
 /// from those that Redis produces.
-const LOOKS: u32 = 5;
+const MERGE_SCAN_RUNS: u32 = 5;
 
 /// Merges adjacent runs of the same value, starting at `at`.
-fn join(bytes: &mut EditedStr, mut at: usize, mut looks: u32) {
-    while let Some(joined) = next_joined(bytes, &mut at, &mut looks) {
+fn join(bytes: &mut EditedStr, mut at: usize, mut runs_left: u32) {
+    while let Some(joined) = next_joined(bytes, &mut at, &mut runs_left) {
         bytes.replace_some((at, 2), &[joined]);
     }
 }
 
 /// Advances to the next two runs that can be merged, and returns the merged run.
-fn next_joined(runs: &[u8], at: &mut usize, looks: &mut u32) -> Option<u8> {
-    while *looks > 0 {
-        *looks -= 1;
+fn next_joined(runs: &[u8], at: &mut usize, runs_left: &mut u32) -> Option<u8> {
+    while *runs_left > 0 {
+        *runs_left -= 1;
         let run = *runs.get(*at)?;
         if run < VALUES {
             *at += 1 + usize::from(run >= LONG_ZEROS);

@@ -186,7 +186,7 @@ pub(crate) fn run_recorded(
             });
         };
         let (spec, database) = (command.command, call.database);
-        match (&touched[..], spec.apart, spec.spread) {
+        match (&touched[..], spec.per_shard, spec.spread) {
             ([], ..) => {}
             ([only, ..], ..) if has_one_key && spec.more_keys.is_none() => {
                 let key = call.arg(only.at);

@@ -10,7 +10,7 @@ use super::held_in;
 use super::sessions::Receipts;
 use super::staged::{self, StageHead};
 use crate::framework::spec::{Arity, Command, CommandFamily, Flags, Run, Spread};
-use crate::long_work::expect_encoded;
+use crate::large_work::expect_encoded;
 use crate::transactions::packed;
 use crate::{registry, run_on, Call, CommandError, CommandResult, Registered};
 

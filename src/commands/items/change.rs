@@ -4,7 +4,7 @@ use ringfort_protocol::Reply;
 use ringfort_store::{Deadline, Item, Keyspace, StrRef, Timestamp, ITEM_STALE, ITEM_WON};
 
 use super::super::events::{GENERIC, STRING};
-use super::super::long_work::expect_change;
+use super::super::large_work::expect_change;
 use super::super::{Call, CommandError, CommandResult};
 use super::read::{cas_of, write_metadata, write_whole};
 

@@ -8,7 +8,7 @@ use crate::framework::spec::{
     Acl, Arg, Arity, Command, CommandFamily, Flags, KeyFlags, KeySpec, Run,
 };
 use crate::help::HELP;
-use crate::internal::echoes::{Echo, SAME};
+use crate::internal::propagation::{Propagation, SAME};
 use crate::internal::split::PerShardPlan;
 
 const KEY: Arg = Arg::key("key");
@@ -29,12 +29,12 @@ const READS: Command = Command {
 const WRITES: Command = Command {
     keys: &[KeySpec::one(1, KeyFlags::RW_ACCESS_UPDATE)],
     flags: Flags::WRITE,
-    echo: SAME,
+    propagation: SAME,
     ..READS
 };
 
 const REMOVES: Command = Command {
-    echo: Echo::Done(write::echo_removal),
+    propagation: Propagation::Done(write::propagate_removal),
     ..WRITES
 };
 
@@ -159,7 +159,7 @@ pub static COMMANDS: &[Command] = &[
         arity: Arity::AtLeast(4),
         keys: &[KeySpec::range(1, -1, 3, KeyFlags::RW_UPDATE)],
         args: &[Arg::block("triplet", &[KEY, PATH, VALUE]).multiple()],
-        apart: Some(PerShardPlan::SetsPaths),
+        per_shard: Some(PerShardPlan::SetsPaths),
         run: Run::Write(write::mset),
         ..GROWS
     },

@@ -13,7 +13,7 @@ use super::read::{clamp_index, put_number, wrong_kind};
 use super::select::{overlap, Match, Selector, BYTES_PER_STEP};
 use super::write::{check_depth, Draft, Plan};
 use super::{parse_value, path_at, NO_KEY};
-use crate::long_work::expect_encoded;
+use crate::large_work::expect_encoded;
 use crate::{Call, CommandError, CommandResult};
 
 /// The kinds of values that a command changes, the end of its error if a legacy path has none, and

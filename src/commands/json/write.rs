@@ -14,8 +14,8 @@ use super::path::{Path, Segment};
 use super::select::{keep_outermost, overlap, Match, Selector};
 use super::{parse_rounded, parse_value, path_at, NO_KEY};
 use crate::framework::registry::wrong_arity_of;
-use crate::internal::echoes::same;
-use crate::long_work::expect_encoded;
+use crate::internal::propagation::same;
+use crate::large_work::expect_encoded;
 use crate::{Call, CommandError, CommandResult};
 
 const MODULE_EVENT: u32 = event_kind(b'd');
@@ -400,6 +400,6 @@ pub fn clear(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> Command
 
 /// The echo of JSON.DEL and JSON.CLEAR. If matches overlap, Redis would remove an element's
 /// neighbor too or stop halfway, so external replicas get the document instead of the command.
-pub fn echo_removal(keyspace: &mut Keyspace, call: &Call, reply: &[u8]) -> bool {
+pub fn propagate_removal(keyspace: &mut Keyspace, call: &Call, reply: &[u8]) -> bool {
     path_at(call, 2).is_ok_and(|path| !path.may_overlap()) && same(keyspace, call, reply)
 }

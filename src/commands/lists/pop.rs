@@ -3,7 +3,7 @@
 use super::{popped, side};
 use crate::element::write_element;
 use crate::events::LIST;
-use crate::long_work::{expect_elements, expect_elements_of_first};
+use crate::large_work::{expect_elements, expect_elements_of_first};
 use crate::several::Several;
 use crate::{Call, CommandError, CommandResult};
 use ringfort_protocol::Reply;

@@ -72,7 +72,12 @@ fn begin(
         if host.subscribe(session, topic, name) {
             *session.subscribed.to(topic) += 1;
         }
-        confirm(reply, word, Some(name), session.subscribed.told(topic));
+        confirm(
+            reply,
+            word,
+            Some(name),
+            session.subscribed.reported_count(topic),
+        );
     }
     Ok(())
 }
@@ -89,7 +94,12 @@ fn end(
         if host.unsubscribe(session.id, topic, name) {
             *session.subscribed.to(topic) -= 1;
         }
-        confirm(reply, word, Some(name), session.subscribed.told(topic));
+        confirm(
+            reply,
+            word,
+            Some(name),
+            session.subscribed.reported_count(topic),
+        );
     };
     if call.len() > 1 {
         call.args.from(1).for_each(end_one);
@@ -98,7 +108,7 @@ fn end(
     let names = host.subscriptions(session.id, topic);
     names.iter().for_each(|name| end_one(name));
     if names.is_empty() {
-        confirm(reply, word, None, session.subscribed.told(topic));
+        confirm(reply, word, None, session.subscribed.reported_count(topic));
     }
     Ok(())
 }

@@ -105,7 +105,7 @@ thread_local! {
     static ALL: RefCell<BusyScripts> = RefCell::default();
     static WORKER: Cell<Option<u16>> = const { Cell::new(None) };
     /// The script that this thread runs speculatively.
-    static ON_TRIAL: RefCell<Option<Entered>> = const { RefCell::new(None) };
+    static SPECULATING: RefCell<Option<Entered>> = const { RefCell::new(None) };
 }
 
 impl Entered {
@@ -115,7 +115,7 @@ impl Entered {
     }
 
     /// Registers a script that will run on its own thread.
-    pub fn beside(args: &Args) -> Self {
+    pub fn offloaded(args: &Args) -> Self {
         Self::new(args, None, false)
     }
 
@@ -176,20 +176,20 @@ impl Busy {
 }
 
 /// Marks this thread as running `busy` speculatively while `f` runs.
-pub fn while_on_trial<R>(busy: Entered, f: impl FnOnce() -> R) -> R {
-    ON_TRIAL.set(Some(busy));
+pub fn while_speculating<R>(busy: Entered, f: impl FnOnce() -> R) -> R {
+    SPECULATING.set(Some(busy));
     let result = f();
-    ON_TRIAL.set(None);
+    SPECULATING.set(None);
     result
 }
 
-pub fn is_on_trial() -> bool {
-    ON_TRIAL.with_borrow(Option::is_some)
+pub fn is_speculating() -> bool {
+    SPECULATING.with_borrow(Option::is_some)
 }
 
 /// Whether the script that this thread runs speculatively has been killed.
 pub fn is_killed_here() -> bool {
-    ON_TRIAL.with_borrow(|busy| busy.as_ref().is_some_and(Entered::is_killed))
+    SPECULATING.with_borrow(|busy| busy.as_ref().is_some_and(Entered::is_killed))
 }
 
 fn all() -> BusyScripts {
@@ -202,7 +202,7 @@ pub fn oldest() -> Option<Arc<Busy>> {
 }
 
 /// The number of scripts that run on their own threads.
-pub fn beside() -> usize {
+pub fn offloaded() -> usize {
     all()
         .list()
         .iter()

@@ -29,7 +29,7 @@ const PLACES_MAX: usize = 64;
 /// Access patterns change, so they are learned again after this many calls.
 const CALLS_MAX: u32 = 10_000;
 /// The maximum number of samples buffered until they are collected.
-const LESSONS_MAX: usize = 200;
+const SAMPLES_MAX: usize = 200;
 /// The maximum number of popped list elements tracked per script run, and the maximum length of each.
 const TAKEN_MAX: usize = 16;
 const TAKEN_BYTES_MAX: usize = 256;
@@ -73,7 +73,7 @@ pub struct KeySample {
 }
 
 thread_local! {
-    static LESSONS: RefCell<Vec<KeySample>> = const { RefCell::new(Vec::new()) };
+    static SAMPLES: RefCell<Vec<KeySample>> = const { RefCell::new(Vec::new()) };
     /// The elements that the running script has popped.
     static TAKEN: RefCell<Vec<TakenElement>> = const { RefCell::new(Vec::new()) };
 }
@@ -108,14 +108,14 @@ pub(super) fn note_taken(command: &Registered, call: &Call, reply: &[u8]) {
 }
 
 /// Takes the samples that this thread's scripts have produced since the last call.
-pub fn take_lessons() -> Vec<KeySample> {
-    LESSONS.take()
+pub fn take_key_samples() -> Vec<KeySample> {
+    SAMPLES.take()
 }
 
-fn note(lesson: KeySample) {
-    LESSONS.with_borrow_mut(|lessons| {
-        if lessons.len() < LESSONS_MAX {
-            lessons.push(lesson);
+fn note(sample: KeySample) {
+    SAMPLES.with_borrow_mut(|samples| {
+        if samples.len() < SAMPLES_MAX {
+            samples.push(sample);
         }
     });
 }
@@ -254,7 +254,7 @@ impl<'a> Named<'a> {
 }
 
 #[derive(Default)]
-struct Habits {
+struct KeyPatterns {
     /// Templates seen in more than one call.
     keys: Vec<MadeKey>,
     /// Templates seen in one call, newest last.
@@ -264,7 +264,7 @@ struct Habits {
     calls: u32,
 }
 
-impl Habits {
+impl KeyPatterns {
     fn learn(&mut self, made: MadeKey) {
         if self.keys.contains(&made) {
             return;
@@ -288,20 +288,20 @@ impl Habits {
 /// The learned access patterns of the scripts that a worker runs.
 #[derive(Default)]
 pub struct KeyPredictor {
-    scripts: HashMap<Sha, Habits>,
+    scripts: HashMap<Sha, KeyPatterns>,
 }
 
 impl KeyPredictor {
-    pub fn learn(&mut self, lessons: Vec<KeySample>) {
-        for lesson in lessons {
-            if self.scripts.len() >= SCRIPTS_MAX && !self.scripts.contains_key(&lesson.sha) {
+    pub fn learn(&mut self, samples: Vec<KeySample>) {
+        for sample in samples {
+            if self.scripts.len() >= SCRIPTS_MAX && !self.scripts.contains_key(&sample.sha) {
                 self.scripts.clear();
             }
-            let habits = self.scripts.entry(lesson.sha).or_default();
-            habits.takes_long |= lesson.took_long;
-            habits.needs_entries |= lesson.needs_entries;
-            for made in lesson.missed {
-                habits.learn(made);
+            let patterns = self.scripts.entry(sample.sha).or_default();
+            patterns.takes_long |= sample.took_long;
+            patterns.needs_entries |= sample.needs_entries;
+            for made in sample.missed {
+                patterns.learn(made);
             }
         }
     }
@@ -310,7 +310,7 @@ impl KeyPredictor {
     pub fn takes_long(&self, sha: &Sha) -> bool {
         self.scripts
             .get(sha)
-            .is_some_and(|habits| habits.takes_long)
+            .is_some_and(|patterns| patterns.takes_long)
     }
 
     /// Whether a call runs a script that has not needed the entries of large streams so far. False for functions, which
@@ -318,8 +318,8 @@ impl KeyPredictor {
     pub fn needs_no_entries(&self, call: &Args) -> bool {
         let sha = lua::digest_of(call.at(1));
         sha.is_some_and(|sha| {
-            let habits = self.scripts.get(&sha);
-            !habits.is_some_and(|habits| habits.needs_entries)
+            let patterns = self.scripts.get(&sha);
+            !patterns.is_some_and(|patterns| patterns.needs_entries)
         })
     }
 
@@ -329,13 +329,13 @@ impl KeyPredictor {
         sha: &Sha,
         args: &Args,
     ) -> Option<ringfort_protocol::OwnedArgs> {
-        let habits = self.scripts.get_mut(sha)?;
-        habits.calls += 1;
-        if habits.calls > CALLS_MAX {
-            *habits = Habits::default();
+        let patterns = self.scripts.get_mut(sha)?;
+        patterns.calls += 1;
+        if patterns.calls > CALLS_MAX {
+            *patterns = KeyPatterns::default();
         }
         let named = Named::of(&args.part(0, args.len() - 1)?, 0);
-        let known = habits.keys.iter().filter(|made| made.element.is_none());
+        let known = patterns.keys.iter().filter(|made| made.element.is_none());
         let keys = known.filter_map(|made| named.make(made, &[]));
         let mut keys: Vec<Vec<u8>> = keys.collect();
         keys.sort_unstable();
@@ -364,8 +364,8 @@ impl KeyPredictor {
         let mut keys = Vec::new();
         let mut taken: Vec<(DatabaseEnd, usize)> = Vec::new();
         for (database, args) in calls {
-            let habits = lua::digest_of(args.at(1)).and_then(|sha| self.scripts.get(&sha));
-            let made = habits.iter().flat_map(|habits| &habits.keys);
+            let patterns = lua::digest_of(args.at(1)).and_then(|sha| self.scripts.get(&sha));
+            let made = patterns.iter().flat_map(|patterns| &patterns.keys);
             let mut made = made.filter(|made| made.element.is_some()).peekable();
             if made.peek().is_none() {
                 continue;
@@ -414,16 +414,16 @@ mod tests {
     }
 
     /// Simulates a run in which the script missed these keys.
-    fn run(habits: &mut KeyPredictor, job: &str, keys: &[&str]) {
+    fn run(patterns: &mut KeyPredictor, job: &str, keys: &[&str]) {
         let args = call(job);
         let args = args.as_args();
         let keys: Vec<Vec<u8>> = keys.iter().map(|key| key.as_bytes().to_vec()).collect();
         missed(&SHA, &args.part(0, args.len() - 1).unwrap(), 0, &keys);
-        habits.learn(take_lessons());
+        patterns.learn(take_key_samples());
     }
 
-    fn guess(habits: &mut KeyPredictor, job: &str) -> Vec<String> {
-        let with = habits.with_usual_keys(&SHA, &call(job).as_args());
+    fn guess(patterns: &mut KeyPredictor, job: &str) -> Vec<String> {
+        let with = patterns.with_usual_keys(&SHA, &call(job).as_args());
         let Some(with) = with else {
             return Vec::new();
         };
@@ -435,32 +435,40 @@ mod tests {
 
     #[test]
     fn keys_that_two_calls_have_made_alike_are_guessed() {
-        let mut habits = KeyPredictor::default();
-        run(&mut habits, "q:1", &["q:1:lock", "q:31", "q:meta", "fixed"]);
-        assert!(guess(&mut habits, "q:2").is_empty(), "it may be chance");
-        run(&mut habits, "q:2", &["q:2:lock", "q:32", "q:meta", "fixed"]);
+        let mut patterns = KeyPredictor::default();
+        run(
+            &mut patterns,
+            "q:1",
+            &["q:1:lock", "q:31", "q:meta", "fixed"],
+        );
+        assert!(guess(&mut patterns, "q:2").is_empty(), "it may be chance");
+        run(
+            &mut patterns,
+            "q:2",
+            &["q:2:lock", "q:32", "q:meta", "fixed"],
+        );
         let expected = ["fixed", "q:3:lock", "q:meta"];
-        assert_eq!(guess(&mut habits, "q:3"), expected);
+        assert_eq!(guess(&mut patterns, "q:3"), expected);
         // Keys that the call already has are not added again.
-        assert_eq!(guess(&mut habits, "q:meta"), ["fixed", "q:meta:lock"]);
+        assert_eq!(guess(&mut patterns, "q:meta"), ["fixed", "q:meta:lock"]);
     }
 
     #[test]
     fn habits_are_bounded_and_learned_anew_now_and_then() {
-        let mut habits = KeyPredictor::default();
+        let mut patterns = KeyPredictor::default();
         for _ in 0..2 {
             let many: Vec<String> = (0..2 * KEYS_MAX).map(|at| format!("key{at}")).collect();
             let many: Vec<&str> = many.iter().map(String::as_str).collect();
-            run(&mut habits, "q:1", &many);
+            run(&mut patterns, "q:1", &many);
         }
-        assert_eq!(guess(&mut habits, "q:1").len(), KEYS_MAX);
-        (0..CALLS_MAX).for_each(|_| drop(guess(&mut habits, "q:1")));
-        assert!(guess(&mut habits, "q:1").is_empty());
+        assert_eq!(guess(&mut patterns, "q:1").len(), KEYS_MAX);
+        (0..CALLS_MAX).for_each(|_| drop(guess(&mut patterns, "q:1")));
+        assert!(guess(&mut patterns, "q:1").is_empty());
         for script in 0..=SCRIPTS_MAX {
             let sha = format!("{script:040x}").into_bytes().try_into().unwrap();
             took_long(&sha);
-            habits.learn(take_lessons());
-            assert!(habits.takes_long(&sha) && habits.scripts.len() <= SCRIPTS_MAX);
+            patterns.learn(take_key_samples());
+            assert!(patterns.takes_long(&sha) && patterns.scripts.len() <= SCRIPTS_MAX);
         }
     }
 }

@@ -47,7 +47,7 @@ use library::Loading;
 use limits::{Excess, ScriptMemory};
 use running::{keep_published, while_running, Buffers};
 use stack::{ffi, Stack, REGISTRY};
-use steps::{learn, run, Lesson, ProtectedCall};
+use steps::{learn, run, Discovery, ProtectedCall};
 
 pub use library::{is_name, Function, NAME};
 pub use loan::{Borrower, Loan};
@@ -102,7 +102,7 @@ pub struct Lua {
     /// The memory usage above which a garbage collection step runs.
     collect_at: usize,
     /// What [`lua_bytes`] counts for this thread.
-    told: usize,
+    reported: usize,
     buffers: Buffers,
     /// The Redis version that scripts currently see.
     version: &'static str,
@@ -168,7 +168,7 @@ impl Lua {
             epoch: 0,
             globals: 0,
             collect_at: 0,
-            told: 0,
+            reported: 0,
             buffers: Buffers::default(),
             version: "",
         };
@@ -408,18 +408,18 @@ impl Lua {
         };
         let mut running = RunningScript::new(Data::Read(&databases), &call, terms);
         running.loading = Some(Loading::All(Vec::new()));
-        let mut lesson = Lesson {
+        let mut discovery = Discovery {
             function: library.function,
             globals: self.globals,
             error: None,
         };
-        self.protect(&mut running, learn, &mut lesson);
+        self.protect(&mut running, learn, &mut discovery);
         let error = match running.excess {
             Some(Excess::Instructions) => Some(format!(
                 "ERR FUNCTION LOAD timeout: more than {LOADING_INSTRUCTIONS_MAX} instructions"
             )),
             Some(excess) => Some(limits::text_of(excess, &running)),
-            None => lesson.error,
+            None => discovery.error,
         };
         match (error, running.loading) {
             (None, Some(Loading::All(functions))) => Ok(functions),
@@ -466,15 +466,15 @@ impl Lua {
         }
         /// The minimum change that is reported to `LUA_BYTES`.
         const STEP: usize = 64 << 10;
-        if self.used().abs_diff(self.told) > STEP {
+        if self.used().abs_diff(self.reported) > STEP {
             self.tell(self.used());
         }
     }
 
     fn tell(&mut self, used: usize) {
         LUA_BYTES.fetch_add(used as u64, Relaxed);
-        LUA_BYTES.fetch_sub(self.told as u64, Relaxed);
-        self.told = used;
+        LUA_BYTES.fetch_sub(self.reported as u64, Relaxed);
+        self.reported = used;
     }
 }
 

@@ -16,7 +16,7 @@ use super::{eval, fcall};
 
 /// The result of a speculative run.
 pub struct SpeculativeRun {
-    pub outcome: TrialOutcome,
+    pub outcome: SpeculationOutcome,
     pub reply: Vec<u8>,
     pub said: Vec<Said>,
     pub tally: Option<CommandTally>,
@@ -26,7 +26,7 @@ pub struct SpeculativeRun {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TrialOutcome {
+pub enum SpeculationOutcome {
     /// It completed. The reply is valid if the data did not change during the run.
     Ended,
     /// It exceeded a limit. Any writes went only to scratch data or to copies.
@@ -40,23 +40,23 @@ pub enum TrialOutcome {
 }
 
 /// The data that a speculative run works on.
-pub enum TrialData<'a> {
+pub enum SpeculationData<'a> {
     /// Data borrowed from its shard.
-    Beside(&'a Borrower),
+    Borrowed(&'a Borrower),
     /// Its own data: it declares no keys, or works on copies.
     Nowhere(&'a mut Databases),
 }
 
 /// Runs a script speculatively. `call` is an RF.EVAL or one of its variants; `busy` is its registration as a running
 /// script.
-pub fn try_out(call: &Call, place: TrialData, busy: Entered) -> SpeculativeRun {
+pub fn try_out(call: &Call, place: SpeculationData, busy: Entered) -> SpeculativeRun {
     let began = Instant::now();
     let mut reply = Vec::new();
     let data = match place {
-        TrialData::Beside(borrower) => Data::Lent(borrower),
-        TrialData::Nowhere(databases) => Data::Write(databases),
+        SpeculationData::Borrowed(borrower) => Data::Lent(borrower),
+        SpeculationData::Nowhere(databases) => Data::Write(databases),
     };
-    let was_killed = busy::while_on_trial(busy, || {
+    let was_killed = busy::while_speculating(busy, || {
         let mut writer = Reply::new(&mut reply, call.proto);
         if let Err(error) = run(data, call, &mut writer) {
             writer.rewind(0);
@@ -65,12 +65,14 @@ pub fn try_out(call: &Call, place: TrialData, busy: Entered) -> SpeculativeRun {
         busy::is_killed_here()
     });
     let outcome = match &reply {
-        reply if reply.starts_with(TRIED) => TrialOutcome::Writes,
-        reply if reply.starts_with(LOST) => TrialOutcome::Lost,
+        reply if reply.starts_with(TRIED) => SpeculationOutcome::Writes,
+        reply if reply.starts_with(LOST) => SpeculationOutcome::Lost,
         // It may have completed despite the kill.
-        reply if was_killed && reply.starts_with(b"-ERR Script killed ") => TrialOutcome::Killed,
-        reply if reply.starts_with(b"-ERR the script was ended") => TrialOutcome::Stopped,
-        _ => TrialOutcome::Ended,
+        reply if was_killed && reply.starts_with(b"-ERR Script killed ") => {
+            SpeculationOutcome::Killed
+        }
+        reply if reply.starts_with(b"-ERR the script was ended") => SpeculationOutcome::Stopped,
+        _ => SpeculationOutcome::Ended,
     };
     SpeculativeRun {
         outcome,

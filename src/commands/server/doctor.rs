@@ -35,7 +35,7 @@ pub fn memory(report: &InfoReport, maxmemory_bytes: u64) -> String {
     if matches!(report.state, ServingState::WritesRefused(_)) {
         findings.push("Writes are currently refused; INFO ringfort shows the reason.");
     }
-    told(findings, "No memory problems were found.")
+    format_findings(findings, "No memory problems were found.")
 }
 
 /// The LATENCY DOCTOR report.
@@ -56,10 +56,10 @@ pub fn latency(log: &LatencyLog, threshold_ms: u64) -> String {
         })
         .collect();
     let findings = findings.iter().map(String::as_str).collect();
-    told(findings, "No latency spike has reached the threshold.")
+    format_findings(findings, "No latency spike has reached the threshold.")
 }
 
-fn told(findings: Vec<&str>, nothing: &str) -> String {
+fn format_findings(findings: Vec<&str>, nothing: &str) -> String {
     if findings.is_empty() {
         return format!("{nothing}\n");
     }

@@ -199,7 +199,7 @@ fn get(host: &dyn Host, _: &Call, reply: &mut Reply) -> CommandResult {
         reply.null();
         return Ok(());
     };
-    let (options, figures) = (&session.options, figures(&session, host));
+    let (options, stats) = (&session.options, stats(&session, host));
     let rankings = [
         options
             .by_cpu
@@ -207,16 +207,16 @@ fn get(host: &dyn Host, _: &Call, reply: &mut Reply) -> CommandResult {
         options.by_net.then_some(("by-net-bytes", &session.by_net)),
     ];
     reply.array(1);
-    reply.map(3 + figures.len() + rankings.iter().flatten().count());
+    reply.map(3 + stats.len() + rankings.iter().flatten().count());
     reply.bulk(b"tracking-active");
     reply.int(session.stopped.is_none().into());
     reply.bulk(b"sample-ratio");
     reply.int(options.sample_ratio);
     reply.bulk(b"selected-slots");
     write_slots(&options.slots, reply);
-    for (name, figure) in figures {
+    for (name, stat) in stats {
         reply.bulk(name.as_bytes());
-        reply.int(figure.round() as i64);
+        reply.int(stat.round() as i64);
     }
     for (name, ranking) in rankings.into_iter().flatten() {
         let top = ranking.top(options.count);
@@ -231,7 +231,7 @@ fn get(host: &dyn Host, _: &Call, reply: &mut Reply) -> CommandResult {
 }
 
 /// The totals that Redis reports for the session's options, in its order.
-fn figures(session: &HotKeySession, host: &dyn Host) -> Vec<(&'static str, f64)> {
+fn stats(session: &HotKeySession, host: &dyn Host) -> Vec<(&'static str, f64)> {
     let running = || (host.now(), host.report().cpu);
     let (end, cpu) = session.stopped.clone().unwrap_or_else(running);
     let (options, all, selected) = (&session.options, session.all_slots, session.selected_slots);
@@ -241,7 +241,7 @@ fn figures(session: &HotKeySession, host: &dyn Host) -> Vec<(&'static str, f64)>
     let system_ms = 1000.0 * (cpu.system - session.cpu_before.system);
     let duration_ms = end.0.saturating_sub(session.started.0) as f64;
     let (us, bytes) = (selected.cpu_us, selected.net_bytes);
-    let figures = [
+    let stats = [
         is_sampled.then_some(("sampled-commands-selected-slots-us", us)),
         has_slots.then_some(("all-commands-selected-slots-us", us)),
         Some(("all-commands-all-slots-us", all.cpu_us)),
@@ -254,7 +254,7 @@ fn figures(session: &HotKeySession, host: &dyn Host) -> Vec<(&'static str, f64)>
         (options.by_cpu).then_some(("total-cpu-time-sys-ms", system_ms)),
         options.by_net.then_some(("total-net-bytes", bytes)),
     ];
-    figures.into_iter().flatten().collect()
+    stats.into_iter().flatten().collect()
 }
 
 /// Each run of slots as its first and last one, or as a single slot.

@@ -43,7 +43,7 @@ fn check_samples(call: &Call) -> CommandResult {
 }
 
 /// A value in MEMORY STATS.
-enum Figure {
+enum Stat {
     Int(u64),
     Signed(i64),
     Double(f64),
@@ -51,45 +51,45 @@ enum Figure {
 
 pub fn stats(host: &dyn Host, _: &Call, reply: &mut Reply) -> CommandResult {
     let report = host.report();
-    let (before, after) = figures(&report);
+    let (before, after) = collect_stats(&report);
     let parts = report.memory.parts.named();
     reply.map(before.len() + report.databases.len() + after.len() + parts.len());
-    before.iter().for_each(|figure| write(figure, reply));
+    before.iter().for_each(|stat| write(stat, reply));
     for database in &report.databases {
         reply.bulk(format!("db.{}", database.number).as_bytes());
         reply.map(2);
         // The table counts as part of the dataset here, and expiry times are stored in its entries.
         for name in ["main", "expires"] {
             write(
-                &(&format!("overhead.hashtable.{name}"), Figure::Int(0)),
+                &(&format!("overhead.hashtable.{name}"), Stat::Int(0)),
                 reply,
             );
         }
     }
-    after.iter().for_each(|figure| write(figure, reply));
+    after.iter().for_each(|stat| write(stat, reply));
     for (name, part) in parts {
         reply.bulk(format!("budget.{name}").as_bytes());
         reply.map(2);
-        write(&("used", Figure::Int(part.used)), reply);
-        write(&("limit", Figure::Int(part.budget)), reply);
+        write(&("used", Stat::Int(part.used)), reply);
+        write(&("limit", Stat::Int(part.budget)), reply);
     }
     Ok(())
 }
 
-fn write((name, figure): &(&str, Figure), reply: &mut Reply) {
+fn write((name, stat): &(&str, Stat), reply: &mut Reply) {
     reply.bulk(name.as_bytes());
-    match figure {
-        Figure::Int(value) => reply.int(*value as i64),
-        Figure::Signed(value) => reply.int(*value),
-        Figure::Double(value) => reply.double(*value),
+    match stat {
+        Stat::Int(value) => reply.int(*value as i64),
+        Stat::Signed(value) => reply.int(*value),
+        Stat::Double(value) => reply.double(*value),
     }
 }
 
-type Figures = Vec<(&'static str, Figure)>;
+type Stats = Vec<(&'static str, Stat)>;
 
 /// The values listed before and after the per-database ones.
-fn figures(report: &InfoReport) -> (Figures, Figures) {
-    use Figure::{Double, Int, Signed};
+fn collect_stats(report: &InfoReport) -> (Stats, Stats) {
+    use Stat::{Double, Int, Signed};
     let memory = &report.memory;
     let keys: u64 = report.databases.iter().map(|database| database.keys).sum();
     let beyond_startup = memory.used.saturating_sub(memory.startup);

@@ -4,8 +4,8 @@
 use ringfort_protocol::{OwnedArgs, Reply};
 
 use super::super::{Call, CommandError, CommandResult, Host, Pending, Session};
+use super::external_replicas::put_master_role;
 use super::info::Lines;
-use super::mirrors::put_master_role;
 
 /// The server that the cluster replicates from.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

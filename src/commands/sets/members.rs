@@ -2,7 +2,7 @@
 
 use crate::element::write_element;
 use crate::events::SET;
-use crate::long_work::expect_elements;
+use crate::large_work::expect_elements;
 use crate::scan::{scan, Scanned};
 use crate::{Call, CommandResult};
 use ringfort_protocol::Reply;

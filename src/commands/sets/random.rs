@@ -1,7 +1,7 @@
 //! SPOP and SRANDMEMBER: one member, several distinct ones, or picks with repeats.
 
 use crate::element::write_element;
-use crate::long_work::expect_elements;
+use crate::large_work::expect_elements;
 use crate::random::{distinct_indexes, expect_picks, write_repeated_picks};
 use crate::{Call, CommandError, CommandResult};
 use ringfort_protocol::Reply;

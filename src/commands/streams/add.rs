@@ -9,7 +9,7 @@ use super::ids::{self, write_id, NewId};
 use super::references::References;
 use crate::events::STREAM;
 use crate::internal::REPLAY;
-use crate::long_work::expect_elements;
+use crate::large_work::expect_elements;
 use crate::{Call, CommandError, CommandResult};
 
 /// The options between XADD's key and its new id, or after XTRIM's key.

@@ -1,16 +1,16 @@
 //! The commands that work on entries by their ids.
 
-use super::echoes::ADDED;
-use super::echoes::CONFIGURED;
-use super::echoes::DELETED;
-use super::echoes::TRIMMED;
+use super::propagation::ADDED;
+use super::propagation::CONFIGURED;
+use super::propagation::DELETED;
+use super::propagation::TRIMMED;
 use super::waiting::WAITS;
 use super::{add, fetch, idempotence, read, remove, BASE};
 use crate::events::{always, if_any, STREAM};
 use crate::framework::spec::{
     Arg, Arity, Begin, Command, Find, Flags, KeyFlags, KeySpec, Run, Spread,
 };
-use crate::internal::echoes::SAME;
+use crate::internal::propagation::SAME;
 
 /// How to delete entries that consumer groups still reference.
 const REFERENCES: Arg = Arg::one_of(
@@ -104,7 +104,7 @@ pub static COMMANDS: &[Command] = &[
         ],
         flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
         run: Run::Write(add::xadd),
-        echo: ADDED,
+        propagation: ADDED,
         tips: &["nondeterministic_output"],
         history: &[
             ("6.2.0", "NOMKSTREAM, MINID and LIMIT."),
@@ -128,7 +128,7 @@ pub static COMMANDS: &[Command] = &[
         flags: Flags::WRITE.and(Flags::FAST),
         semantics: 8,
         run: Run::Write(idempotence::xcfgset),
-        echo: CONFIGURED,
+        propagation: CONFIGURED,
         ..BASE
     },
     Command {
@@ -140,7 +140,7 @@ pub static COMMANDS: &[Command] = &[
         args: &[Arg::key("key"), Arg::string("id").multiple()],
         flags: Flags::WRITE.and(Flags::FAST),
         run: Run::Write(remove::xdel),
-        echo: SAME,
+        propagation: SAME,
         event: if_any(STREAM, "xdel"),
         ..BASE
     },
@@ -154,7 +154,7 @@ pub static COMMANDS: &[Command] = &[
         args: &[Arg::key("key"), REFERENCES, IDS],
         flags: Flags::WRITE.and(Flags::FAST),
         run: Run::Write(remove::xdelex),
-        echo: DELETED,
+        propagation: DELETED,
         ..BASE
     },
     Command {
@@ -172,7 +172,7 @@ pub static COMMANDS: &[Command] = &[
         flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
         semantics: 8,
         run: Run::Write(idempotence::xidmprecord),
-        echo: SAME,
+        propagation: SAME,
         ..BASE
     },
     Command {
@@ -257,7 +257,7 @@ pub static COMMANDS: &[Command] = &[
         ],
         flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
         run: Run::Write(remove::xsetid),
-        echo: SAME,
+        propagation: SAME,
         event: always(STREAM, "xsetid"),
         history: &[("7.0.0", "ENTRIESADDED and MAXDELETEDID.")],
         ..BASE
@@ -271,7 +271,7 @@ pub static COMMANDS: &[Command] = &[
         args: &[Arg::key("key"), TRIM, REFERENCES],
         flags: Flags::WRITE,
         run: Run::Write(add::xtrim),
-        echo: TRIMMED,
+        propagation: TRIMMED,
         event: if_any(STREAM, "xtrim"),
         tips: &["nondeterministic_output"],
         history: &[

@@ -1,16 +1,16 @@
 //! The commands of consumer groups.
 
-use super::echoes::CLAIMED;
-use super::echoes::CLAIMED_BY_ITSELF;
-use super::echoes::DELETED;
-use super::echoes::READ_FOR_GROUP;
-use super::echoes::RELEASED;
 use super::entries_table::{streams, IDS, STREAMS};
+use super::propagation::CLAIMED;
+use super::propagation::CLAIMED_BY_ITSELF;
+use super::propagation::DELETED;
+use super::propagation::READ_FOR_GROUP;
+use super::propagation::RELEASED;
 use super::waiting::WAITS;
 use super::{fetch, groups, info, pending, release, remove, BASE};
 use crate::framework::spec::{Arg, Arity, Command, Flags, KeyFlags, KeySpec, Run, Spread};
 use crate::help::HELP;
-use crate::internal::echoes::SAME;
+use crate::internal::propagation::SAME;
 
 const GROUP: Arg = Arg::string("group");
 const CONSUMER: Arg = Arg::string("consumer");
@@ -53,7 +53,7 @@ static XGROUP: &[Command] = &[
         ],
         flags: Flags::WRITE.and(Flags::DENYOOM),
         run: Run::Write(groups::create),
-        echo: SAME,
+        propagation: SAME,
         history: &[("7.0.0", "ENTRIESREAD.")],
         ..SUBCOMMAND
     },
@@ -66,7 +66,7 @@ static XGROUP: &[Command] = &[
         args: &[Arg::key("key"), GROUP, CONSUMER],
         flags: Flags::WRITE.and(Flags::DENYOOM),
         run: Run::Write(groups::create_consumer),
-        echo: SAME,
+        propagation: SAME,
         ..SUBCOMMAND
     },
     Command {
@@ -78,7 +78,7 @@ static XGROUP: &[Command] = &[
         args: &[Arg::key("key"), GROUP, CONSUMER],
         flags: Flags::WRITE,
         run: Run::Write(groups::delete_consumer),
-        echo: SAME,
+        propagation: SAME,
         ..SUBCOMMAND
     },
     Command {
@@ -90,7 +90,7 @@ static XGROUP: &[Command] = &[
         args: &[Arg::key("key"), GROUP],
         flags: Flags::WRITE,
         run: Run::Write(groups::destroy),
-        echo: SAME,
+        propagation: SAME,
         ..SUBCOMMAND
     },
     Command {
@@ -101,7 +101,7 @@ static XGROUP: &[Command] = &[
         args: &[Arg::key("key"), GROUP, FROM, ENTRIES_READ],
         flags: Flags::WRITE,
         run: Run::Write(groups::setid),
-        echo: SAME,
+        propagation: SAME,
         history: &[("7.0.0", "ENTRIESREAD.")],
         ..SUBCOMMAND
     },
@@ -175,7 +175,7 @@ pub static COMMANDS: &[Command] = &[
         args: &[Arg::key("key"), GROUP, Arg::string("id").multiple()],
         flags: Flags::WRITE.and(Flags::FAST),
         run: Run::Write(remove::xack),
-        echo: SAME,
+        propagation: SAME,
         ..BASE
     },
     Command {
@@ -201,7 +201,7 @@ pub static COMMANDS: &[Command] = &[
         ],
         flags: Flags::WRITE.and(Flags::FAST),
         run: Run::Write(remove::xackdel),
-        echo: DELETED,
+        propagation: DELETED,
         ..BASE
     },
     Command {
@@ -222,7 +222,7 @@ pub static COMMANDS: &[Command] = &[
         ],
         flags: Flags::WRITE.and(Flags::FAST),
         run: Run::Write(pending::xautoclaim),
-        echo: CLAIMED_BY_ITSELF,
+        propagation: CLAIMED_BY_ITSELF,
         tips: &["nondeterministic_output"],
         history: &[("7.0.0", "Reports deleted entries.")],
         ..BASE
@@ -250,7 +250,7 @@ pub static COMMANDS: &[Command] = &[
         ],
         flags: Flags::WRITE.and(Flags::FAST),
         run: Run::Write(pending::xclaim),
-        echo: CLAIMED,
+        propagation: CLAIMED,
         tips: &["nondeterministic_output"],
         ..BASE
     },
@@ -295,7 +295,7 @@ pub static COMMANDS: &[Command] = &[
         flags: Flags::WRITE.and(Flags::FAST),
         semantics: 8,
         run: Run::Write(release::xnack),
-        echo: RELEASED,
+        propagation: RELEASED,
         ..BASE
     },
     Command {
@@ -344,7 +344,7 @@ pub static COMMANDS: &[Command] = &[
         ],
         flags: Flags::WRITE.and(Flags::BLOCKING).and(Flags::MOVABLE_KEYS),
         run: Run::Write(fetch::xreadgroup),
-        echo: READ_FOR_GROUP,
+        propagation: READ_FOR_GROUP,
         spread: Spread::EachStream,
         waits: Some(WAITS),
         ..BASE

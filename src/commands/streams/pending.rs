@@ -12,7 +12,7 @@ use crate::events::STREAM;
 use crate::{Call, CommandError, CommandResult};
 
 /// XAUTOCLAIM scans at most this many entries for each one that it is asked to claim.
-const LOOKS_EACH: usize = 10;
+const ATTEMPTS_PER_ENTRY: usize = 10;
 
 /// The delivery count of an entry that XNACK has marked as FATAL.
 pub(super) const DELIVERIES_MAX: u64 = i64::MAX as u64;
@@ -296,8 +296,8 @@ pub(super) fn xautoclaim(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply
     let there = keyspace.peek_as::<Stream>(call.arg(1), call.now)?;
     let group = there.and_then(|stream| stream.group(call.arg(2)));
     let pending = group.ok_or_else(|| no_group(call, 1, 2))?.pending();
-    let looks = count.saturating_mul(LOOKS_EACH);
-    reply.expect(looks.min(pending))?;
+    let attempts = count.saturating_mul(ATTEMPTS_PER_ENTRY);
+    reply.expect(attempts.min(pending))?;
     let (now_ms, name) = (keyspace.wall_ms(call.now), call.arg(3));
     let mut edit = keyspace.edit::<Stream>(call.arg(1), call.now)?;
     let stream = edit.as_mut().ok_or_else(|| no_group(call, 1, 2))?;
@@ -305,12 +305,12 @@ pub(super) fn xautoclaim(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply
     let mut seen: Vec<(StreamId, PendingEntry)> = Vec::new();
     if let Some(group) = stream.group_mut(call.arg(2)) {
         is_new = see_consumer(group, name, now_ms);
-        let pending = group.pending_from(start).take(looks.saturating_add(1));
+        let pending = group.pending_from(start).take(attempts.saturating_add(1));
         seen.extend(pending.map(|(id, entry)| (id, *entry)));
     }
     let (mut claimed, mut deleted, mut next) = (Vec::new(), Vec::new(), StreamId::MIN);
     for (number, (id, entry)) in seen.into_iter().enumerate() {
-        if number == looks || claimed.len() + deleted.len() == count {
+        if number == attempts || claimed.len() + deleted.len() == count {
             next = id;
             break;
         }

@@ -107,7 +107,7 @@ pub fn block_at(args: &Args) -> Option<usize> {
 }
 
 /// Splits a call into one non-blocking call per stream.
-pub fn apart(args: &Args) -> Vec<OwnedArgs> {
+pub fn split_by_stream(args: &Args) -> Vec<OwnedArgs> {
     let words = Words::of(args);
     let parts = words.streams().map(|(key, id)| {
         let head = words.head.iter().copied();
@@ -134,12 +134,12 @@ pub fn announcement(args: &Args, keys: &[Box<[u8]>]) -> OwnedArgs {
 
 /// A query for the last ids of all streams, if the call uses `$`. Entries that arrive while the call is blocked must
 /// count as new.
-pub fn last_ids_question(args: &Args) -> Option<OwnedArgs> {
+pub fn last_ids_query(args: &Args) -> Option<OwnedArgs> {
     let words = Words::of(args);
     let name = std::iter::once(&b"RF.LASTIDS"[..]);
-    let question = || OwnedArgs::new(name.chain(words.keys.iter().copied()));
+    let query = || OwnedArgs::new(name.chain(words.keys.iter().copied()));
     // XREADGROUP refuses `$`.
-    (words.group.is_none() && words.ids.contains(&&b"$"[..])).then(question)
+    (words.group.is_none() && words.ids.contains(&&b"$"[..])).then(query)
 }
 
 /// The call with each `$` replaced by the corresponding id in `last`.
@@ -195,7 +195,7 @@ impl AwaitedStreams {
     }
 
     /// Whether the current value of one of its keys would produce a reply, even an error.
-    pub fn has_news(&self, keyspace: &Keyspace, key: &[u8], now: Timestamp) -> bool {
+    pub fn is_ready(&self, keyspace: &Keyspace, key: &[u8], now: Timestamp) -> bool {
         if self.reads_history {
             return true;
         }
@@ -216,9 +216,9 @@ impl AwaitedStreams {
     }
 
     /// Whether that is true for any of its keys in a keyspace.
-    pub fn has_any_news(&self, keyspace: &Keyspace, call: &Call) -> bool {
+    pub fn is_any_ready(&self, keyspace: &Keyspace, call: &Call) -> bool {
         let mut keys = self.streams.iter();
-        keys.any(|(key, _)| self.has_news(keyspace, key, call.now))
+        keys.any(|(key, _)| self.is_ready(keyspace, key, call.now))
     }
 }
 
@@ -237,7 +237,7 @@ pub fn check(call: &Call, is_split: bool) -> CommandResult {
 }
 
 fn has_any(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
-    match AwaitedStreams::of(&call.args).has_any_news(keyspace, call) {
+    match AwaitedStreams::of(&call.args).is_any_ready(keyspace, call) {
         true => reply.int(1),
         false => reply.null_array(),
     }

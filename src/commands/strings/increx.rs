@@ -3,7 +3,7 @@
 use ringfort_protocol::{LongDouble, Reply};
 use ringfort_store::{canonical_int, Deadline, Keyspace, Timestamp};
 
-use super::options::moment;
+use super::options::parse_expiry;
 use crate::events::{GENERIC, STRING};
 use crate::framework::spec::{Acl, Arg, Arity, Command, CommandFamily, Flags};
 use crate::framework::spec::{KeyFlags, KeySpec, Run};
@@ -133,7 +133,7 @@ impl Options {
         call: &Call,
     ) -> Result<Option<Timestamp>, CommandError> {
         match self.expiry {
-            Some((unit, at)) => moment(keyspace, call, at, unit, "increx").map(Some),
+            Some((unit, at)) => parse_expiry(keyspace, call, at, unit, "increx").map(Some),
             None if self.keeps_ttl => Err(CommandError::new("ERR ENX flag requires an expiration")),
             None => Ok(None),
         }

@@ -47,7 +47,9 @@ impl Options {
         command: &str,
     ) -> Result<Deadline, CommandError> {
         Ok(match self.expiry {
-            Some((unit, index)) => Deadline::At(moment(keyspace, call, index, unit, command)?),
+            Some((unit, index)) => {
+                Deadline::At(parse_expiry(keyspace, call, index, unit, command)?)
+            }
             None if self.keep_ttl => Deadline::Keep,
             None => Deadline::None,
         })
@@ -89,7 +91,7 @@ impl Options {
 }
 
 /// Parses argument `index` in `unit` as an expiry time on the shard's clock. `command` is the name used in errors.
-pub fn moment(
+pub fn parse_expiry(
     keyspace: &Keyspace,
     call: &Call,
     index: usize,

@@ -6,7 +6,7 @@ use ringfort_store::{Deadline, Keyspace, StrRef};
 use super::super::events::{GENERIC, STRING};
 use super::super::generic::expire::{DeadlineUnit, MS_FROM_NOW, SECONDS_FROM_NOW};
 use super::super::{Call, CommandResult};
-use super::options::{moment, For, Options};
+use super::options::{parse_expiry, For, Options};
 
 pub fn get(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
     let value = keyspace.get_str(call.arg(1), call.now)?;
@@ -119,7 +119,7 @@ fn set_with_span(
     unit: DeadlineUnit,
     command: &str,
 ) -> CommandResult {
-    let deadline = Deadline::At(moment(keyspace, call, 2, unit, command)?);
+    let deadline = Deadline::At(parse_expiry(keyspace, call, 2, unit, command)?);
     keyspace.store_str(call.arg(1), call.value(3)?, deadline, call.now);
     say_set(keyspace, call.arg(1), deadline);
     reply.ok();
@@ -150,7 +150,7 @@ pub fn getex(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> Command
         return Ok(());
     }
     if let Some((unit, index)) = options.expiry {
-        let at = moment(keyspace, call, index, unit, "getex")?;
+        let at = parse_expiry(keyspace, call, index, unit, "getex")?;
         if !unit.relative && at <= call.now {
             keyspace.remove(key, call.now);
             keyspace.notify(GENERIC, "del", key);

@@ -4,7 +4,7 @@ use super::{add, range, read, similar};
 use crate::framework::spec::{
     Acl, Arg, Arity, Command, CommandFamily, Flags, KeyFlags, KeySpec, Run,
 };
-use crate::internal::echoes::SAME;
+use crate::internal::propagation::SAME;
 
 const KEY: Arg = Arg::key("key");
 const ELEMENT: Arg = Arg::string("element");
@@ -56,7 +56,7 @@ pub static COMMANDS: &[Command] = &[
         ],
         flags: WRITES.and(Flags::DENYOOM),
         run: Run::Write(add::vadd),
-        echo: SAME,
+        propagation: SAME,
         ..BASE
     },
     Command {
@@ -163,7 +163,7 @@ pub static COMMANDS: &[Command] = &[
         args: &[KEY, ELEMENT],
         flags: WRITES,
         run: Run::Write(add::vrem),
-        echo: SAME,
+        propagation: SAME,
         ..BASE
     },
     Command {
@@ -174,7 +174,7 @@ pub static COMMANDS: &[Command] = &[
         args: &[KEY, ELEMENT, Arg::string("json")],
         flags: WRITES.and(Flags::FAST),
         run: Run::Write(add::vsetattr),
-        echo: SAME,
+        propagation: SAME,
         ..BASE
     },
     Command {

@@ -6,12 +6,12 @@ use crate::events::{if_any, SORTED_SET};
 use crate::framework::spec::{
     Acl, Arg, Arity, Command, CommandFamily, Flags, KeyFlags, KeySpec, Run,
 };
-use crate::internal::echoes::lists::HIGHEST;
-use crate::internal::echoes::lists::LOWEST;
-use crate::internal::echoes::lists::SEVERAL;
-use crate::internal::echoes::parts::INCREMENTED;
-use crate::internal::echoes::parts::SCORED;
-use crate::internal::echoes::SAME;
+use crate::internal::propagation::lists::HIGHEST;
+use crate::internal::propagation::lists::LOWEST;
+use crate::internal::propagation::lists::SEVERAL;
+use crate::internal::propagation::parts::INCREMENTED;
+use crate::internal::propagation::parts::SCORED;
+use crate::internal::propagation::SAME;
 use crate::internal::split::PerShardPlan;
 
 pub static COMMANDS: &[Command] = &[
@@ -33,9 +33,9 @@ pub static COMMANDS: &[Command] = &[
         acl: Acl::SORTEDSET,
         flags: Flags::WRITE.and(Flags::BLOCKING).and(Flags::MOVABLE_KEYS),
         run: Run::Write(blocking::bzmpop),
-        echo: SEVERAL,
+        propagation: SEVERAL,
         waits: Some(BlockingWait::ZSET.timeout_first()),
-        apart: Some(PerShardPlan::TakesFromFirst),
+        per_shard: Some(PerShardPlan::TakesFromFirst),
         ..Command::BASE
     },
     Command {
@@ -50,10 +50,10 @@ pub static COMMANDS: &[Command] = &[
         acl: Acl::SORTEDSET,
         flags: Flags::WRITE.and(Flags::BLOCKING).and(Flags::FAST),
         run: Run::Write(blocking::bzpopmax),
-        echo: HIGHEST,
+        propagation: HIGHEST,
         waits: Some(BlockingWait::ZSET),
         history: &[("6.0.0", "Accepts fractional timeouts.")],
-        apart: Some(PerShardPlan::TakesFromFirst),
+        per_shard: Some(PerShardPlan::TakesFromFirst),
         ..Command::BASE
     },
     Command {
@@ -68,10 +68,10 @@ pub static COMMANDS: &[Command] = &[
         acl: Acl::SORTEDSET,
         flags: Flags::WRITE.and(Flags::BLOCKING).and(Flags::FAST),
         run: Run::Write(blocking::bzpopmin),
-        echo: LOWEST,
+        propagation: LOWEST,
         waits: Some(BlockingWait::ZSET),
         history: &[("6.0.0", "Accepts fractional timeouts.")],
-        apart: Some(PerShardPlan::TakesFromFirst),
+        per_shard: Some(PerShardPlan::TakesFromFirst),
         ..Command::BASE
     },
     Command {
@@ -104,7 +104,7 @@ pub static COMMANDS: &[Command] = &[
         acl: Acl::SORTEDSET,
         flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
         run: Run::Write(add::zadd),
-        echo: SCORED,
+        propagation: SCORED,
         history: &[
             ("2.4.0", "Accepts several members."),
             ("3.0.2", "Accepts `XX`, `NX`, `CH`, `INCR`."),
@@ -156,7 +156,7 @@ pub static COMMANDS: &[Command] = &[
         acl: Acl::SORTEDSET,
         flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
         run: Run::Write(add::zincrby),
-        echo: INCREMENTED,
+        propagation: INCREMENTED,
         ..Command::BASE
     },
     Command {
@@ -190,8 +190,8 @@ pub static COMMANDS: &[Command] = &[
         acl: Acl::SORTEDSET,
         flags: Flags::WRITE.and(Flags::MOVABLE_KEYS),
         run: Run::Write(remove::zmpop),
-        echo: SEVERAL,
-        apart: Some(PerShardPlan::TakesFromFirst),
+        propagation: SEVERAL,
+        per_shard: Some(PerShardPlan::TakesFromFirst),
         ..Command::BASE
     },
     Command {
@@ -220,7 +220,7 @@ pub static COMMANDS: &[Command] = &[
         acl: Acl::SORTEDSET,
         flags: Flags::WRITE.and(Flags::FAST),
         run: Run::Write(remove::zpopmax),
-        echo: SAME,
+        propagation: SAME,
         event: if_any(SORTED_SET, "zpopmax"),
         ..Command::BASE
     },
@@ -236,7 +236,7 @@ pub static COMMANDS: &[Command] = &[
         acl: Acl::SORTEDSET,
         flags: Flags::WRITE.and(Flags::FAST),
         run: Run::Write(remove::zpopmin),
-        echo: SAME,
+        propagation: SAME,
         event: if_any(SORTED_SET, "zpopmin"),
         ..Command::BASE
     },
@@ -296,7 +296,7 @@ pub static COMMANDS: &[Command] = &[
         acl: Acl::SORTEDSET,
         flags: Flags::WRITE.and(Flags::FAST),
         run: Run::Write(remove::zrem),
-        echo: SAME,
+        propagation: SAME,
         event: if_any(SORTED_SET, "zrem"),
         history: &[("2.4.0", "Accepts several members.")],
         ..Command::BASE
@@ -313,7 +313,7 @@ pub static COMMANDS: &[Command] = &[
         acl: Acl::SORTEDSET,
         flags: Flags::WRITE,
         run: Run::Write(remove::zremrangebylex),
-        echo: SAME,
+        propagation: SAME,
         event: if_any(SORTED_SET, "zremrangebylex"),
         ..Command::BASE
     },
@@ -329,7 +329,7 @@ pub static COMMANDS: &[Command] = &[
         acl: Acl::SORTEDSET,
         flags: Flags::WRITE,
         run: Run::Write(remove::zremrangebyrank),
-        echo: SAME,
+        propagation: SAME,
         event: if_any(SORTED_SET, "zremrangebyrank"),
         ..Command::BASE
     },
@@ -345,7 +345,7 @@ pub static COMMANDS: &[Command] = &[
         acl: Acl::SORTEDSET,
         flags: Flags::WRITE,
         run: Run::Write(remove::zremrangebyscore),
-        echo: SAME,
+        propagation: SAME,
         event: if_any(SORTED_SET, "zremrangebyscore"),
         ..Command::BASE
     },

@@ -3,7 +3,7 @@
 use super::bounds::{lex_range, ranks, score_range};
 use super::PairWriter;
 use crate::events::SORTED_SET;
-use crate::long_work::{expect_elements, expect_elements_of_first};
+use crate::large_work::{expect_elements, expect_elements_of_first};
 use crate::several::Several;
 use crate::{Call, CommandError, CommandResult};
 use ringfort_protocol::Reply;

@@ -12,7 +12,7 @@ use crate::HugePage;
 
 /// A file of at least this size counts as large. A smaller one goes through the page cache, and is not worth a huge
 /// page.
-const LONG_BYTES: usize = 512 << 10;
+const LARGE_BYTES: usize = 512 << 10;
 /// The file is synced each time this much has been written. A single sync of a gigabyte would stall all other disk I/O.
 const SYNC_EVERY_BYTES: u64 = 16 << 20;
 
@@ -21,7 +21,7 @@ pub(super) struct GatheringFile {
     /// A [`HugePage`] once the file is large. Until then it is an anonymous mapping, which uses only the pages that are
     /// touched and also bypasses the allocator.
     buffer: Box<dyn DerefMut<Target = [u8]> + Send>,
-    is_long: bool,
+    is_large: bool,
     added_max: usize,
     /// The number of buffered bytes that are not written yet.
     gathered: usize,
@@ -32,11 +32,11 @@ pub(super) struct GatheringFile {
 impl GatheringFile {
     /// The caller may add up to `added_max` bytes between two calls of [`GatheringFile::write_some`].
     pub fn new(file: SharedFile, added_max: usize) -> io::Result<Self> {
-        assert!(LONG_BYTES + added_max <= HugePage::BYTES);
+        assert!(LARGE_BYTES + added_max <= HugePage::BYTES);
         Ok(Self {
             file,
-            buffer: Box::new(MmapMut::map_anon(LONG_BYTES + added_max)?),
-            is_long: false,
+            buffer: Box::new(MmapMut::map_anon(LARGE_BYTES + added_max)?),
+            is_large: false,
             added_max,
             gathered: 0,
             written: 0,
@@ -61,10 +61,10 @@ impl GatheringFile {
 
     /// Writes only when the buffer is nearly full, because each write waits for the disk.
     pub fn write_some(&mut self) -> io::Result<()> {
-        if !self.is_long && self.gathered >= LONG_BYTES {
+        if !self.is_large && self.gathered >= LARGE_BYTES {
             let mut page = HugePage::new()?;
             page[..self.gathered].copy_from_slice(&self.buffer[..self.gathered]);
-            (self.buffer, self.is_long) = (Box::new(page), true);
+            (self.buffer, self.is_large) = (Box::new(page), true);
         }
         if self.gathered + self.added_max <= self.buffer.len() {
             return Ok(());
@@ -79,7 +79,7 @@ impl GatheringFile {
 
     /// Writes the remaining bytes, and syncs the file.
     pub fn finish(&mut self) -> io::Result<()> {
-        if self.is_long {
+        if self.is_large {
             self.write_whole_blocks()?;
         }
         write_all_at(&*self.file, self.written, &self.buffer[..self.gathered])?;

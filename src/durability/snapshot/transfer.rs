@@ -15,7 +15,7 @@ pub const ROOM_LEFT_BYTES: u64 = 1 << 20;
 /// The file is synced each time this much has been written, as with a local snapshot.
 const SYNC_EVERY_BYTES: u64 = 16 << 20;
 /// How often the directory is listed if the newest file keeps being replaced before it can be opened.
-const LOOKS_MAX: usize = 5;
+const ATTEMPTS_MAX: usize = 5;
 
 /// An open snapshot file. It can be read to its end even after a newer one has replaced it.
 pub struct OutgoingFile {
@@ -35,16 +35,18 @@ impl OutgoingFile {
         dir: &Path,
         shard: ShardId,
     ) -> Result<Option<Self>, SnapshotError> {
-        let mut looks = 0;
+        let mut attempts = 0;
         loop {
             let Some(path) = newest_path(disk, dir, shard)? else {
                 return Ok(None);
             };
-            looks += 1;
+            attempts += 1;
             let file = match disk.open(&path) {
                 Ok(file) => file,
                 // It was replaced by a newer one, which the next listing finds.
-                Err(error) if error.kind() == ErrorKind::NotFound && looks < LOOKS_MAX => continue,
+                Err(error) if error.kind() == ErrorKind::NotFound && attempts < ATTEMPTS_MAX => {
+                    continue
+                }
                 Err(error) => return Err(SnapshotError::io("open", &path, error)),
             };
             let (meta, bytes) = open_head(file.clone(), &path)?;

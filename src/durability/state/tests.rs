@@ -24,7 +24,7 @@ fn open(disk: &SharedDisk) -> Arc<StateKeeper> {
 
 fn state() -> PersistentNodeState {
     PersistentNodeState {
-        forming: vec![1, 2],
+        bootstrap: vec![1, 2],
         founding: Some(vec![]),
         topology: None,
         replicas: [(ShardId(0), ReplicaId(1)), (META, ReplicaId(3))].into(),

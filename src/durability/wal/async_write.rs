@@ -47,7 +47,7 @@ impl RecordPlace<'_> {
 }
 
 /// A record whose position in the log is reserved, but which is not written yet.
-pub struct LongWalRecord {
+pub struct LargeWalRecord {
     builder: RecordBuilder,
     file: SharedFile,
     path: PathBuf,
@@ -56,7 +56,7 @@ pub struct LongWalRecord {
     sync: Arc<SyncState>,
 }
 
-impl LongWalRecord {
+impl LargeWalRecord {
     /// Writes the record, and syncs the log if `must_last` is set. May be called on any thread.
     ///
     /// # Errors
@@ -89,14 +89,14 @@ impl Wal {
     ///
     /// # Errors
     /// As for [`Wal::write`].
-    pub fn hand_out(&mut self) -> Result<LongWalRecord, WalError> {
-        assert!(!self.is_apart, "one record at a time");
+    pub fn hand_out(&mut self) -> Result<LargeWalRecord, WalError> {
+        assert!(!self.is_writing_async, "one record at a time");
         self.sync.check()?;
         self.reserve(self.builder.len(), Purpose::Frees)?;
         let builder = std::mem::take(&mut self.builder);
         self.builder.begin();
         let segment = &mut self.current;
-        let record = LongWalRecord {
+        let record = LargeWalRecord {
             file: segment.file.clone(),
             path: segment.path.clone(),
             crc_seed: segment.crc_seed,
@@ -110,13 +110,16 @@ impl Wal {
         };
         segment.tail += record.builder.len() as u64;
         self.last = record.position.number;
-        self.is_apart = true;
+        self.is_writing_async = true;
         Ok(record)
     }
 
     /// Reports that the record from `hand_out` is written, so the log can continue after it.
-    pub fn has_written(&mut self, mut record: LongWalRecord) {
-        assert!(std::mem::take(&mut self.is_apart), "it was handed out");
+    pub fn has_written(&mut self, mut record: LargeWalRecord) {
+        assert!(
+            std::mem::take(&mut self.is_writing_async),
+            "it was handed out"
+        );
         note_written(
             &mut record.builder,
             &mut self.hard_states,

@@ -76,7 +76,7 @@ impl Wal {
         let is_large = self.current.capacity >= 2 * needed.max(SEGMENT_BYTES_MIN);
         let holds_nothing = self.current.holdings.uncovered(covered).next().is_none();
         if self.refusing
-            && !self.is_apart
+            && !self.is_writing_async
             && self.current.first_record.0 > 0
             && self.closed.is_empty()
             && is_large

@@ -3,7 +3,7 @@
 
 use crc32fast::Hasher;
 
-use super::pieces::{Long, RecordPieces};
+use super::pieces::{Large, RecordPieces};
 use super::RecordNumber;
 
 /// First bytes of every WAL segment.
@@ -139,9 +139,9 @@ const HEADER_CRC_COVERS: std::ops::Range<usize> = 16..RECORD_HEADER_BYTES;
 const RECORD_CRC_FROM: usize = 8;
 
 impl RecordHeader {
-    /// Writes the header into the first bytes of `record`, which must be otherwise complete, except for the `long`
+    /// Writes the header into the first bytes of `record`, which must be otherwise complete, except for the `large`
     /// entries that are inserted into it.
-    pub(super) fn encode_into(&self, record: &mut [u8], long: &[Long], crc_seed: u32) {
+    pub(super) fn encode_into(&self, record: &mut [u8], large: &[Large], crc_seed: u32) {
         record[8..12].copy_from_slice(&self.items.to_le_bytes());
         record[12..16].fill(0);
         record[16..24].copy_from_slice(&self.sequence.to_le_bytes());
@@ -151,7 +151,7 @@ impl RecordHeader {
         record[44..48].copy_from_slice(&self.kind.code().to_le_bytes());
         let header_crc = seeded_crc(crc_seed, &record[HEADER_CRC_COVERS]);
         let mut hasher = Hasher::new_with_initial(crc_seed);
-        RecordPieces::new(record, long)
+        RecordPieces::new(record, large)
             .for_each_from(RECORD_CRC_FROM, |piece| hasher.update(piece));
         let record_crc = hasher.finalize();
         record[0..4].copy_from_slice(&header_crc.to_le_bytes());

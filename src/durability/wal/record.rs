@@ -7,7 +7,7 @@ use ringfort_cluster::{HardState, Index, LogEntry, ReplicaId, ShardId, Term};
 use super::layout::{
     u32_at, u64_at, RecordHeader, RecordKind, RECORD_ALIGN, RECORD_BYTES_MAX, RECORD_HEADER_BYTES,
 };
-use super::pieces::{Long, RecordPieces};
+use super::pieces::{Large, RecordPieces};
 use super::RecordNumber;
 
 /// The size of the header of a run of entries, and the whole size of a hard state.
@@ -65,8 +65,8 @@ fn kind_of(code: u8) -> Option<EntryKind> {
 pub(super) struct RecordBuilder {
     bytes: Vec<u8>,
     /// The large entries that are inserted into `bytes`, and their total length.
-    long: Vec<Long>,
-    long_bytes: usize,
+    large: Vec<Large>,
+    large_bytes: usize,
     /// Length of `bytes` without the padding at the end that `finish` adds.
     unpadded: Option<usize>,
     items: u32,
@@ -86,8 +86,8 @@ impl RecordBuilder {
         }
         self.bytes.clear();
         self.bytes.resize(RECORD_HEADER_BYTES, 0);
-        self.long.clear();
-        self.long_bytes = 0;
+        self.large.clear();
+        self.large_bytes = 0;
         self.items = 0;
         self.unpadded = None;
         self.run = None;
@@ -102,7 +102,7 @@ impl RecordBuilder {
 
     /// Length of the finished record.
     pub fn len(&self) -> usize {
-        let bytes = self.bytes.len() + self.long_bytes;
+        let bytes = self.bytes.len() + self.large_bytes;
         bytes
             .max(RECORD_HEADER_BYTES)
             .next_multiple_of(RECORD_ALIGN)
@@ -134,8 +134,8 @@ impl RecordBuilder {
             .extend_from_slice(&(entry.data.len() as u32).to_le_bytes());
         self.bytes.push(code_of(entry.kind));
         if entry.data.len() > COPIED_BYTES_MAX {
-            self.long.push((self.bytes.len(), entry.data.clone()));
-            self.long_bytes += entry.data.len();
+            self.large.push((self.bytes.len(), entry.data.clone()));
+            self.large_bytes += entry.data.len();
         } else {
             self.bytes.extend_from_slice(&entry.data);
         }
@@ -177,7 +177,7 @@ impl RecordBuilder {
         let len = self.len();
         self.unpadded.get_or_insert(self.bytes.len());
         debug_assert!(len <= RECORD_BYTES_MAX);
-        self.bytes.resize(len - self.long_bytes, 0);
+        self.bytes.resize(len - self.large_bytes, 0);
         let header = RecordHeader {
             len: len as u32,
             sequence,
@@ -186,8 +186,8 @@ impl RecordBuilder {
             items: self.items,
             kind,
         };
-        header.encode_into(&mut self.bytes, &self.long, crc_seed);
-        RecordPieces::new(&self.bytes, &self.long)
+        header.encode_into(&mut self.bytes, &self.large, crc_seed);
+        RecordPieces::new(&self.bytes, &self.large)
     }
 
     fn item(&mut self, kind: u8, shard: ShardId, first: u64, second: u64, third: u64) -> usize {
@@ -442,14 +442,14 @@ mod tests {
         let mut builder = RecordBuilder::default();
         builder.begin();
         let data = [b'x'; COPIED_BYTES_MAX + 1].to_vec();
-        let long = LogEntry {
+        let large = LogEntry {
             data: data.into(),
             ..entry(3, 6, b"")
         };
         builder.push(ShardId(2), Index(4), &entry(3, 5, b"before"));
-        builder.push(ShardId(2), Index(4), &long);
+        builder.push(ShardId(2), Index(4), &large);
         builder.push(ShardId(2), Index(4), &entry(3, 7, b"between"));
-        builder.push(ShardId(7), Index(4), &long);
+        builder.push(ShardId(7), Index(4), &large);
         assert!(builder.bytes.len() < COPIED_BYTES_MAX);
         let (body, items) = body(&mut builder);
         let items = Items::parse(&body, items).unwrap();
@@ -458,7 +458,7 @@ mod tests {
             _ => None,
         });
         let entries = runs.flat_map(|run| run.entries().map(|entry| entry.data.to_vec()));
-        let wanted = [b"before".to_vec(), long.data.to_vec(), b"between".to_vec()];
+        let wanted = [b"before".to_vec(), large.data.to_vec(), b"between".to_vec()];
         let entries: Vec<Vec<u8>> = entries.collect();
         assert!(entries[..3] == wanted && entries[3..] == wanted[1..2]);
         builder.begin();

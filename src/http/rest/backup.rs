@@ -26,7 +26,7 @@ use ringfort_node::snapshot::catch_up::Outgoing;
 use super::failure::HttpRefusal;
 use super::intake::{Body, PathName, Query};
 use super::nodes::NoBody;
-use super::{Asker, Node};
+use super::{Node, RequestContext};
 
 /// Approximate size limit of a response with entries.
 const ENTRIES_BYTES_MAX: usize = 4 << 20;
@@ -40,7 +40,7 @@ const ENTRY_WAIT: Duration = Duration::from_secs(1);
 const START_WAIT: Duration = Duration::from_secs(5);
 /// How long a request waits for a snapshot in progress. After that the client must retry.
 const SNAPSHOT_WAIT: Duration = Duration::from_secs(20);
-const LOOK_PAUSE: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Bytes read and sent at a time.
 const CHUNK_BYTES: usize = 512 << 10;
 
@@ -53,13 +53,13 @@ fn unavailable(reason: impl Into<String>) -> HttpRefusal {
 #[utoipa::path(post, path = "/v1/backup", tag = "backup", request_body = NoBody,
     responses((status = 200, description = "The starting position of the backup", body = BackupStart), HttpRefusal))]
 pub(super) async fn begin(
-    asker: Asker,
+    context: RequestContext,
     Body(NoBody {}): Body<NoBody>,
 ) -> Result<Json<BackupStart>, HttpRefusal> {
-    let _answering = asker.caller.answering();
+    let _answering = context.caller.answering();
     let ends = Instant::now() + START_WAIT;
     loop {
-        if let Some(start) = asker.node.begin_backup() {
+        if let Some(start) = context.node.begin_backup() {
             return Ok(Json(start));
         }
         if Instant::now() > ends {
@@ -67,7 +67,7 @@ pub(super) async fn begin(
                 "this node is busy or loading its data; retry later",
             ));
         }
-        sleep(LOOK_PAUSE).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -84,7 +84,7 @@ pub(super) async fn begin(
         HttpRefusal
     ))]
 pub(super) async fn log(
-    asker: Asker,
+    context: RequestContext,
     worker: PathName,
     query: Query,
 ) -> Result<Response, HttpRefusal> {
@@ -95,9 +95,9 @@ pub(super) async fn log(
         run: query.whole_number("run")?,
         from: query.whole_number("from")?,
     };
-    let _answering = asker.caller.answering();
+    let _answering = context.caller.answering();
     let began = Instant::now();
-    let backups = asker.node.backups();
+    let backups = context.node.backups();
     let backups = backups.ok_or_else(|| unavailable("this node is loading its data"))?;
     let lost = |_| {
         let reason = "these entries are no longer retained; restart with POST /v1/backup";
@@ -113,7 +113,7 @@ pub(super) async fn log(
         if bytes >= GATHERED_BYTES || is_gathered {
             break;
         }
-        sleep(LOOK_PAUSE).await;
+        sleep(POLL_INTERVAL).await;
     }
     let pieces = backups.read(FeedKind::Entries, worker, place, ENTRIES_BYTES_MAX);
     Ok(octets(ResponseBody::new(PiecesBody::new(
@@ -165,21 +165,21 @@ impl HttpBody for PiecesBody {
         HttpRefusal
     ))]
 pub(super) async fn snapshot(
-    asker: Asker,
+    context: RequestContext,
     shard: PathName,
     query: Query,
 ) -> Result<Response, HttpRefusal> {
     query.only(&["from"])?;
     let at_least = query.whole_number("from")?;
     let shard = shard.shard()?;
-    let _answering = asker.caller.answering();
+    let _answering = context.caller.answering();
     let ends = Instant::now() + SNAPSHOT_WAIT;
     loop {
-        let node = asker.node.clone();
+        let node = context.node.clone();
         match spawn_blocking(move || find(&node, shard, at_least)).await {
             Ok(Ok(Some(file))) => {
                 let body = SnapshotBody {
-                    node: asker.node.clone(),
+                    node: context.node.clone(),
                     shard: shard as u16,
                     file,
                     offset: 0,
@@ -187,7 +187,7 @@ pub(super) async fn snapshot(
                 };
                 return Ok(octets(ResponseBody::new(body)));
             }
-            Ok(Ok(None)) if Instant::now() < ends => sleep(LOOK_PAUSE).await,
+            Ok(Ok(None)) if Instant::now() < ends => sleep(POLL_INTERVAL).await,
             Ok(Ok(None)) => {
                 return Err(unavailable(
                     "the snapshot is still being written; retry later",

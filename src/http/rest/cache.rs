@@ -11,7 +11,7 @@ use tokio::sync::Mutex;
 use utoipa::ToSchema;
 
 use ringfort_node::api::{
-    shown, CacheView, OperatorAnswer, OperatorQuestion, Packed, SurveyedKey, BIGGEST_KEYS_MAX,
+    shown, CacheView, OperatorAnswer, OperatorRequest, Packed, SurveyedKey, BIGGEST_KEYS_MAX,
 };
 use ringfort_node::auth::http_login::HttpRight;
 
@@ -19,32 +19,32 @@ use super::failure::HttpRefusal;
 use super::gate::forbidden;
 use super::intake::Query;
 use super::prefixes::{by_prefix, PrefixView};
-use super::Asker;
+use super::RequestContext;
 
-const FIGURES_SHARED_FOR: Duration = Duration::from_millis(1_900);
+const STATS_SHARED_FOR: Duration = Duration::from_millis(1_900);
 const SURVEY_SHARED_FOR: Duration = Duration::from_millis(4_500);
 const ANSWERS_MAX: usize = 8;
 
 /// The latest responses of the cluster.
 #[derive(Default)]
-pub(super) struct SharedAnswers(Mutex<VecDeque<(OperatorQuestion, Instant, Arc<OperatorAnswer>)>>);
+pub(super) struct SharedAnswers(Mutex<VecDeque<(OperatorRequest, Instant, Arc<OperatorAnswer>)>>);
 
 impl SharedAnswers {
     async fn ask(
         &self,
-        asker: &Asker,
-        question: OperatorQuestion,
+        context: &RequestContext,
+        request: OperatorRequest,
         shared_for: Duration,
     ) -> Result<Arc<OperatorAnswer>, HttpRefusal> {
         // Concurrent requests wait here and share the response.
         let mut answers = self.0.lock().await;
         answers.retain(|(_, until, _)| Instant::now() < *until);
-        if let Some((.., answer)) = answers.iter().find(|(asked, ..)| *asked == question) {
+        if let Some((.., answer)) = answers.iter().find(|(asked, ..)| *asked == request) {
             return Ok(answer.clone());
         }
-        let answer = Arc::new(asker.ask(question.clone()).await?);
+        let answer = Arc::new(context.ask(request.clone()).await?);
         answers.truncate(ANSWERS_MAX - 1);
-        answers.push_front((question, Instant::now() + shared_for, answer.clone()));
+        answers.push_front((request, Instant::now() + shared_for, answer.clone()));
         Ok(answer)
     }
 }
@@ -59,16 +59,16 @@ impl SharedAnswers {
     responses((status = 200, description = "The figures", body = CacheView), HttpRefusal))]
 pub(super) async fn cache(
     Extension(shared): Extension<Arc<SharedAnswers>>,
-    asker: Asker,
+    context: RequestContext,
     query: Query,
 ) -> Result<Json<CacheView>, HttpRefusal> {
     query.only(&["since", "database"])?;
     let since = query.text("since").map(|_| query.whole_number("since"));
-    let question = OperatorQuestion::Cache {
-        database: chosen_database(&asker, &query)?,
+    let request = OperatorRequest::Cache {
+        database: chosen_database(&context, &query)?,
         since: since.transpose()?,
     };
-    match &*shared.ask(&asker, question, FIGURES_SHARED_FOR).await? {
+    match &*shared.ask(&context, request, STATS_SHARED_FOR).await? {
         OperatorAnswer::Cache(view) => Ok(Json((**view).clone())),
         other => Err(HttpRefusal::other(other)),
     }
@@ -107,15 +107,15 @@ struct BigKeyView {
     responses((status = 200, description = "Prefixes and biggest keys", body = KeysReport), HttpRefusal))]
 pub(super) async fn keys(
     Extension(shared): Extension<Arc<SharedAnswers>>,
-    asker: Asker,
+    context: RequestContext,
     query: Query,
 ) -> Result<Json<KeysReport>, HttpRefusal> {
     query.only(&["database"])?;
-    let (database, user) = (chosen_database(&asker, &query)?, &asker.user);
+    let (database, user) = (chosen_database(&context, &query)?, &context.user);
     if !user.may_by_http(HttpRight::Browse) {
         return Err(forbidden(user, "read keys", HttpRight::Browse.name()));
     }
-    let answer = (shared.ask(&asker, OperatorQuestion::Keys, SURVEY_SHARED_FOR)).await?;
+    let answer = (shared.ask(&context, OperatorRequest::Keys, SURVEY_SHARED_FOR)).await?;
     let OperatorAnswer::Keys(survey) = &*answer else {
         return Err(HttpRefusal::other(&answer));
     };
@@ -143,7 +143,7 @@ pub(super) async fn keys(
     }))
 }
 
-fn chosen_database(asker: &Asker, query: &Query) -> Result<Option<u16>, HttpRefusal> {
+fn chosen_database(context: &RequestContext, query: &Query) -> Result<Option<u16>, HttpRefusal> {
     let given = query.text("database");
-    (given.map(|_| query.database(asker.node.settings()))).transpose()
+    (given.map(|_| query.database(context.node.settings()))).transpose()
 }

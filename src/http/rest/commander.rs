@@ -17,7 +17,7 @@ use super::super::line::{encoded_bytes, CommandLine};
 use super::super::room::HeldRoom;
 use super::failure::HttpRefusal;
 use super::intake::Query;
-use super::{Asker, Node};
+use super::{Node, RequestContext};
 
 /// Bytes of all replies to one request.
 pub(super) const ANSWER_BYTES_MAX: usize = 64 << 20;
@@ -51,16 +51,16 @@ impl FromRequestParts<Node> for Commander {
 
 impl Commander {
     pub async fn new(parts: &mut Parts, node: &Node, database: u16) -> Result<Self, HttpRefusal> {
-        let asker = Asker::from_request_parts(parts, node).await?;
-        asker.take_seat()?;
+        let context = RequestContext::from_request_parts(parts, node).await?;
+        context.acquire_permit()?;
         Ok(Self {
             client: HttpClient {
-                user: asker.user,
+                user: context.user,
                 database,
-                from: asker.caller.address,
+                from: context.caller.address,
             },
-            node: asker.node,
-            caller: asker.caller,
+            node: context.node,
+            caller: context.caller,
         })
     }
 
@@ -157,12 +157,13 @@ impl Commander {
         if let Some(line) = kept.filter(|line| line.serves(&self.client)) {
             return Ok(line);
         }
-        let seat = self
+        let permit = self
             .caller
-            .seat(&*self.node)
+            .permit(&*self.node)
             .map_err(HttpRefusal::unavailable)?;
-        let seat = seat.ok_or_else(|| HttpRefusal::unavailable("this node is not ready yet"))?;
-        let line = self.node.open_client(&self.client, seat);
+        let permit =
+            permit.ok_or_else(|| HttpRefusal::unavailable("this node is not ready yet"))?;
+        let line = self.node.open_client(&self.client, permit);
         let line = line.and_then(|stream| CommandLine::new(stream, &self.client));
         line.map_err(HttpRefusal::unavailable)
     }

@@ -24,7 +24,7 @@ use super::credentials::TOKEN;
 use super::failure::{CommandRefusal, HttpRefusal};
 use super::gate::{let_in, not_stored, IsMeant};
 use super::intake::{decoded, path_part, Query};
-use super::long_body::LongBody;
+use super::large_body::LargeBody;
 use super::words::{CommandWord, JsonWords};
 use super::{no_route, wrong_method, Node};
 
@@ -201,7 +201,7 @@ impl Asked {
         }
         let commander = Commander::new(&mut parts, node, database).await?;
         let texts = texts_wanted(&parts.headers);
-        let body = LongBody::from_request(Request::from_parts(parts, body), node).await?;
+        let body = LargeBody::from_request(Request::from_parts(parts, body), node).await?;
         Ok(Self {
             commander,
             body: body.bytes,

@@ -11,7 +11,7 @@ use serde_json::value::RawValue;
 use utoipa::ToSchema;
 
 use ringfort_node::api::{
-    ConfigView, Done, OperatorAnswer, OperatorError, OperatorQuestion, Refusal,
+    ConfigView, Done, OperatorAnswer, OperatorError, OperatorRequest, Refusal,
 };
 use ringfort_node::auth::http_login::may_run;
 use ringfort_settings::{find, Heading, Named};
@@ -20,7 +20,7 @@ use super::failure::HttpRefusal;
 use super::gate::no_right;
 use super::intake::{Body, PathName};
 use super::nodes::order;
-use super::Asker;
+use super::RequestContext;
 
 /// A value as `CONFIG SET` takes it. A number or a boolean may be given without quotes.
 #[derive(ToSchema)]
@@ -76,8 +76,8 @@ pub(super) struct ConfigBody {
 /// All live settings, with the value that each node uses. Secrets are hidden.
 #[utoipa::path(get, path = "/v1/config", tag = "settings",
     responses((status = 200, description = "The settings", body = ConfigView), HttpRefusal))]
-pub(super) async fn settings(asker: Asker) -> Result<Json<ConfigView>, HttpRefusal> {
-    setting(asker, PathName("*".into())).await
+pub(super) async fn settings(context: RequestContext) -> Result<Json<ConfigView>, HttpRefusal> {
+    setting(context, PathName("*".into())).await
 }
 
 /// One live setting, or those that match a pattern.
@@ -85,10 +85,10 @@ pub(super) async fn settings(asker: Asker) -> Result<Json<ConfigView>, HttpRefus
     params(("name" = String, Path, description = "Name of a live setting, or a pattern such as maxmemory*")),
     responses((status = 200, description = "The settings", body = ConfigView), HttpRefusal))]
 pub(super) async fn setting(
-    asker: Asker,
+    context: RequestContext,
     PathName(pattern): PathName,
 ) -> Result<Json<ConfigView>, HttpRefusal> {
-    match asker.ask(OperatorQuestion::Config { pattern }).await? {
+    match context.ask(OperatorRequest::Config { pattern }).await? {
         OperatorAnswer::Config(view) => Ok(Json(view)),
         other => Err(HttpRefusal::other(&other)),
     }
@@ -98,11 +98,11 @@ pub(super) async fn setting(
 #[utoipa::path(post, path = "/v1/config", tag = "settings", request_body = ConfigBody,
     responses((status = 200, description = "Stored, and applied by every node that is up", body = Done), HttpRefusal))]
 pub(super) async fn change_settings(
-    asker: Asker,
+    context: RequestContext,
     Body(ConfigBody { set, unset }): Body<ConfigBody>,
 ) -> Result<Json<Done>, HttpRefusal> {
     let set = set.into_iter().map(|(name, value)| (name, value.text()));
-    configure(&asker, set.collect(), unset).await
+    configure(&context, set.collect(), unset).await
 }
 
 /// Sets a live setting for all nodes, including those that restart or join later.
@@ -110,11 +110,11 @@ pub(super) async fn change_settings(
     params(("name" = String, Path, description = "Name of a live setting")),
     responses((status = 200, description = "Stored, and applied by every node that is up", body = Done), HttpRefusal))]
 pub(super) async fn set_setting(
-    asker: Asker,
+    context: RequestContext,
     PathName(name): PathName,
     Body(SettingBody { value }): Body<SettingBody>,
 ) -> Result<Json<Done>, HttpRefusal> {
-    configure(&asker, vec![(name, value.text())], Vec::new()).await
+    configure(&context, vec![(name, value.text())], Vec::new()).await
 }
 
 /// Removes a cluster value. Each node reverts to its start-up value.
@@ -122,14 +122,14 @@ pub(super) async fn set_setting(
     params(("name" = String, Path, description = "Name of a live setting")),
     responses((status = 200, description = "Removed, and applied by every node that is up", body = Done), HttpRefusal))]
 pub(super) async fn unset_setting(
-    asker: Asker,
+    context: RequestContext,
     PathName(name): PathName,
 ) -> Result<Json<Done>, HttpRefusal> {
-    configure(&asker, Vec::new(), vec![name]).await
+    configure(&context, Vec::new(), vec![name]).await
 }
 
 async fn configure(
-    asker: &Asker,
+    context: &RequestContext,
     set: Vec<Named>,
     unset: Vec<String>,
 ) -> Result<Json<Done>, HttpRefusal> {
@@ -137,11 +137,11 @@ async fn configure(
     let names = set.iter().map(|(name, _)| name).chain(&unset);
     let mut rows = names.filter_map(|name| find(name));
     let guarded = rows.find(|row| row.heading == Heading::Security || row.kind.is_secret());
-    if let Some(row) = guarded.filter(|_| !may_run(&asker.user, &["CONFIG", "SET", "", ""])) {
+    if let Some(row) = guarded.filter(|_| !may_run(&context.user, &["CONFIG", "SET", "", ""])) {
         let what = format!("change the security setting '{}'", row.name);
-        let reason = no_right(&asker.user, &what, "+config|set");
+        let reason = no_right(&context.user, &what, "+config|set");
         let error = OperatorError::new(Refusal::Invalid, reason);
         return Err(HttpRefusal::new(StatusCode::FORBIDDEN, error));
     }
-    order(asker, OperatorQuestion::Configure { set, unset }).await
+    order(context, OperatorRequest::Configure { set, unset }).await
 }

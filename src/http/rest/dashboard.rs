@@ -12,7 +12,7 @@ use tokio::sync::Mutex;
 use utoipa::ToSchema;
 
 use ringfort_node::api::{
-    BusyKeyView, ClusterView, DashboardView, OperatorAnswer, OperatorQuestion, ShardBrief,
+    BusyKeyView, ClusterView, DashboardView, OperatorAnswer, OperatorRequest, ShardBrief,
     SlowCommand,
 };
 use ringfort_node::auth::http_login::may_run;
@@ -20,7 +20,7 @@ use ringfort_node::auth::http_login::{HttpRight, User};
 
 use super::failure::HttpRefusal;
 use super::gate::no_right;
-use super::Asker;
+use super::RequestContext;
 
 /// How long a response is cached.
 const SHARED_FOR: Duration = Duration::from_millis(1_900);
@@ -69,26 +69,26 @@ struct UserRights {
     responses((status = 200, description = "The dashboard data", body = DashboardBody), HttpRefusal))]
 pub(super) async fn dashboard(
     Extension(shared): Extension<Arc<SharedDashboard>>,
-    asker: Asker,
+    context: RequestContext,
 ) -> Result<Response, HttpRefusal> {
     // Concurrent requests wait here and share the response.
     let mut held = shared.0.lock().await;
     let heard = match held.take() {
         Some(heard) if heard.at.elapsed() < SHARED_FOR => heard,
         _ => Heard {
-            view: ask(&asker).await?,
+            view: ask(&context).await?,
             at: Instant::now(),
             written: Vec::new(),
         },
     };
     let heard = held.insert(heard);
     let mut written = heard.written.iter();
-    let body = match written.find(|(user, _)| Arc::ptr_eq(user, &asker.user)) {
+    let body = match written.find(|(user, _)| Arc::ptr_eq(user, &context.user)) {
         Some((_, body)) => body.clone(),
         None => {
-            let body = Bytes::from(write(&heard.view, &asker.user)?);
+            let body = Bytes::from(write(&heard.view, &context.user)?);
             if heard.written.len() < USERS_MAX {
-                heard.written.push((asker.user.clone(), body.clone()));
+                heard.written.push((context.user.clone(), body.clone()));
             }
             body
         }
@@ -96,8 +96,8 @@ pub(super) async fn dashboard(
     Ok(([(CONTENT_TYPE, "application/json")], body).into_response())
 }
 
-async fn ask(asker: &Asker) -> Result<Arc<DashboardView>, HttpRefusal> {
-    match asker.ask(OperatorQuestion::Dashboard).await? {
+async fn ask(context: &RequestContext) -> Result<Arc<DashboardView>, HttpRefusal> {
+    match context.ask(OperatorRequest::Dashboard).await? {
         OperatorAnswer::Dashboard(view) => Ok(view.into()),
         other => Err(HttpRefusal::other(&other)),
     }

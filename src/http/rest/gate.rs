@@ -139,12 +139,12 @@ pub(super) fn no_right(user: &User, what: &str, rule: &str) -> String {
 /// expensive. Key permissions are checked on access. `None`: the request runs as a command, under
 /// the ACL rules for commands.
 fn right_for(parts: &Parts) -> Option<HttpRight> {
-    let is_question = matches!(parts.method, Method::GET | Method::HEAD);
+    let is_read_only = matches!(parts.method, Method::GET | Method::HEAD);
     match parts.uri.path().strip_prefix(KEYS) {
         Some("") => None,
-        Some(key) if !is_question || key[1..].contains('/') => None,
+        Some(key) if !is_read_only || key[1..].contains('/') => None,
         Some(_) => Some(HttpRight::Browse),
-        None if is_question => Some(HttpRight::Status),
+        None if is_read_only => Some(HttpRight::Status),
         None => Some(HttpRight::Operate),
     }
 }

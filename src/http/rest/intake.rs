@@ -10,7 +10,7 @@ use ringfort_node::api::{OperatorError, Refusal};
 use ringfort_settings::Settings;
 
 use super::failure::HttpRefusal;
-use super::long_body::read_body;
+use super::large_body::read_body;
 use super::Node;
 
 /// Size limit of a body that holds neither a value nor commands.

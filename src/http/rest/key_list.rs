@@ -17,7 +17,7 @@ use super::intake::Query;
 use super::keys::{summaries, KeySummary};
 use super::replies::json_of;
 use super::words::EncodedBytes;
-use super::Asker;
+use super::RequestContext;
 
 /// Maximum scan steps per request while no key is found.
 const STEPS_MAX: usize = 64;
@@ -60,7 +60,7 @@ pub(super) struct KeyList {
     responses((status = 200, description = "A page of keys, which may be empty", body = KeyList), HttpRefusal))]
 pub(super) async fn keys(
     commander: Commander,
-    asker: Asker,
+    context: RequestContext,
     query: Query,
 ) -> Result<Json<KeyList>, HttpRefusal> {
     query.only(&["pattern", "type", "count", "cursor", "database", "details"])?;
@@ -68,14 +68,14 @@ pub(super) async fn keys(
     if !query.flag("details")? {
         return scan(&commander, &query, count, |_| true).await.map(Json);
     }
-    let (database, user) = (query.database(asker.node.settings())?, &asker.user);
+    let (database, user) = (query.database(context.node.settings())?, &context.user);
     if !user.may_by_http(HttpRight::Browse) {
         return Err(forbidden(user, "read keys", HttpRight::Browse.name()));
     }
     let may_read = |key: &Value| bytes_of(key).is_some_and(|key| user.may_browse(&key, database));
     let mut list = scan(&commander, &query, count.min(DETAILED_COUNT_MAX), may_read).await?;
     let keys: Vec<Vec<u8>> = list.keys.iter().filter_map(bytes_of).collect();
-    list.details = Some(summaries(&asker, database, &keys).await?);
+    list.details = Some(summaries(&context, database, &keys).await?);
     Ok(Json(list))
 }
 

@@ -18,7 +18,7 @@ use super::intake::Query;
 use super::key_list::KeyName;
 use super::replies::{json_of, text_of};
 use super::values::PathKey;
-use super::Asker;
+use super::RequestContext;
 
 /// Timeout for one reply. Longer than a command waits for a shard leader.
 const REPLY_LIMIT: Duration = Duration::from_secs(10);
@@ -136,21 +136,21 @@ const TYPES: &[ShownType] = &[
     ),
     responses((status = 200, description = "The key and its preview", body = KeyView), HttpRefusal))]
 pub(super) async fn key(
-    asker: Asker,
+    context: RequestContext,
     key: PathKey,
     query: Query,
 ) -> Result<Json<KeyView>, HttpRefusal> {
     query.only(&["database", "encoding"])?;
     let key = key.decoded(&query)?;
-    let database = query.database(asker.node.settings())?;
-    if !asker.user.may_browse(&key, database) {
+    let database = query.database(context.node.settings())?;
+    if !context.user.may_browse(&key, database) {
         let category = "browse, and a pattern for the key,";
-        return Err(forbidden(&asker.user, "read this key", category));
+        return Err(forbidden(&context.user, "read this key", category));
     }
-    asker.take_seat()?;
-    let _answering = asker.caller.answering();
+    context.acquire_permit()?;
+    let _answering = context.caller.answering();
     let reader = KeyReader {
-        asker: &asker,
+        context: &context,
         database,
         key: &key,
     };
@@ -187,15 +187,15 @@ pub(super) async fn key(
 
 /// The summary of each key, or `None` if it does not exist. The caller checks permissions.
 pub(super) async fn summaries(
-    asker: &Asker,
+    context: &RequestContext,
     database: u16,
     keys: &[Vec<u8>],
 ) -> Result<Vec<Option<KeySummary>>, HttpRefusal> {
-    let _answering = asker.caller.answering();
+    let _answering = context.caller.answering();
     let mut pending = Vec::with_capacity(keys.len());
     for key in keys {
         let reader = KeyReader {
-            asker,
+            context,
             database,
             key,
         };
@@ -210,7 +210,7 @@ pub(super) async fn summaries(
 
 /// Queries the key's shard, on whichever node leads it.
 struct KeyReader<'a> {
-    asker: &'a Asker,
+    context: &'a RequestContext,
     database: u16,
     key: &'a [u8],
 }
@@ -226,7 +226,7 @@ impl KeyReader<'_> {
             .map(|word| word.as_bytes().to_vec())
             .collect();
         words.insert(command.len(), self.key.to_vec());
-        let reply = self.asker.node.read_key(KeyRead {
+        let reply = self.context.node.read_key(KeyRead {
             database: self.database,
             words,
             key_at: command.len(),

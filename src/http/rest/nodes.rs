@@ -4,11 +4,11 @@ use axum::Json;
 use serde::Deserialize;
 use utoipa::ToSchema;
 
-use ringfort_node::api::{ClusterView, Done, NodeView, OperatorAnswer, OperatorQuestion, PlanView};
+use ringfort_node::api::{ClusterView, Done, NodeView, OperatorAnswer, OperatorRequest, PlanView};
 
 use super::failure::HttpRefusal;
 use super::intake::{Body, PathName, Query};
-use super::Asker;
+use super::RequestContext;
 
 /// Options for draining a node.
 #[derive(Debug, Default, Deserialize, ToSchema)]
@@ -28,10 +28,10 @@ pub(super) struct NoBody {}
 /// node if there is no leader.
 #[utoipa::path(get, path = "/v1/cluster", tag = "cluster",
     responses((status = 200, description = "The state of the cluster", body = ClusterView), HttpRefusal))]
-pub(super) async fn cluster(asker: Asker) -> Result<Json<ClusterView>, HttpRefusal> {
-    match asker.ask(OperatorQuestion::Cluster).await? {
+pub(super) async fn cluster(context: RequestContext) -> Result<Json<ClusterView>, HttpRefusal> {
+    match context.ask(OperatorRequest::Cluster).await? {
         OperatorAnswer::Cluster(mut view) => {
-            view.redact(|key, database| asker.user.may_browse(key, database));
+            view.redact(|key, database| context.user.may_browse(key, database));
             Ok(Json(*view))
         }
         other => Err(HttpRefusal::other(&other)),
@@ -41,8 +41,8 @@ pub(super) async fn cluster(asker: Asker) -> Result<Json<ClusterView>, HttpRefus
 /// All nodes of the cluster.
 #[utoipa::path(get, path = "/v1/nodes", tag = "nodes",
     responses((status = 200, description = "The nodes, sorted by ID", body = Vec<NodeView>), HttpRefusal))]
-pub(super) async fn nodes(asker: Asker) -> Result<Json<Vec<NodeView>>, HttpRefusal> {
-    let Json(cluster) = cluster(asker).await?;
+pub(super) async fn nodes(context: RequestContext) -> Result<Json<Vec<NodeView>>, HttpRefusal> {
+    let Json(cluster) = cluster(context).await?;
     Ok(Json(cluster.nodes))
 }
 
@@ -51,10 +51,10 @@ pub(super) async fn nodes(asker: Asker) -> Result<Json<Vec<NodeView>>, HttpRefus
     params(("node" = String, Path, description = "Node ID (40 hexadecimal digits), ID prefix, or host:port")),
     responses((status = 200, description = "The node", body = NodeView), HttpRefusal))]
 pub(super) async fn node(
-    asker: Asker,
+    context: RequestContext,
     PathName(node): PathName,
 ) -> Result<Json<NodeView>, HttpRefusal> {
-    match asker.ask(OperatorQuestion::Node { node }).await? {
+    match context.ask(OperatorRequest::Node { node }).await? {
         OperatorAnswer::Node(view) => Ok(Json(*view)),
         other => Err(HttpRefusal::other(&other)),
     }
@@ -66,11 +66,11 @@ pub(super) async fn node(
     params(("node" = String, Path, description = "Node ID (40 hexadecimal digits), ID prefix, or host:port")),
     responses((status = 200, description = "The drain has started", body = Done), HttpRefusal))]
 pub(super) async fn drain(
-    asker: Asker,
+    context: RequestContext,
     PathName(node): PathName,
     Body(DrainBody { force }): Body<DrainBody>,
 ) -> Result<Json<Done>, HttpRefusal> {
-    order(&asker, OperatorQuestion::Drain { node, force }).await
+    order(&context, OperatorRequest::Drain { node, force }).await
 }
 
 /// Cancels a drain.
@@ -78,11 +78,11 @@ pub(super) async fn drain(
     params(("node" = String, Path, description = "Node ID (40 hexadecimal digits), ID prefix, or host:port")),
     responses((status = 200, description = "The drain is cancelled", body = Done), HttpRefusal))]
 pub(super) async fn undrain(
-    asker: Asker,
+    context: RequestContext,
     PathName(node): PathName,
     Body(NoBody {}): Body<NoBody>,
 ) -> Result<Json<Done>, HttpRefusal> {
-    order(&asker, OperatorQuestion::Undrain { node }).await
+    order(&context, OperatorRequest::Undrain { node }).await
 }
 
 /// Removes a fully drained node. It can never rejoin.
@@ -90,10 +90,10 @@ pub(super) async fn undrain(
     params(("node" = String, Path, description = "Node ID (40 hexadecimal digits), ID prefix, or host:port")),
     responses((status = 200, description = "The node is removed", body = Done), HttpRefusal))]
 pub(super) async fn remove(
-    asker: Asker,
+    context: RequestContext,
     PathName(node): PathName,
 ) -> Result<Json<Done>, HttpRefusal> {
-    order(&asker, OperatorQuestion::Remove { node }).await
+    order(&context, OperatorRequest::Remove { node }).await
 }
 
 /// Previews adding nodes. Changes nothing.
@@ -104,14 +104,17 @@ pub(super) async fn remove(
         ("zone" = Option<String>, Query, description = "Zone of the nodes; default none"),
     ),
     responses((status = 200, description = "The plan", body = PlanView), HttpRefusal))]
-pub(super) async fn plan_add(asker: Asker, query: Query) -> Result<Json<PlanView>, HttpRefusal> {
+pub(super) async fn plan_add(
+    context: RequestContext,
+    query: Query,
+) -> Result<Json<PlanView>, HttpRefusal> {
     query.only(&["count", "weight", "zone"])?;
-    let question = OperatorQuestion::PlanAdd {
+    let request = OperatorRequest::PlanAdd {
         count: query.number("count", 1)?,
         weight: query.number("weight", 100)?,
         zone: query.text("zone").unwrap_or_default().to_string(),
     };
-    plan(&asker, question).await
+    plan(&context, request).await
 }
 
 /// Previews removing a node. Changes nothing.
@@ -122,17 +125,20 @@ pub(super) async fn plan_add(asker: Asker, query: Query) -> Result<Json<PlanView
     ),
     responses((status = 200, description = "The plan", body = PlanView), HttpRefusal))]
 pub(super) async fn plan_remove(
-    asker: Asker,
+    context: RequestContext,
     PathName(node): PathName,
     query: Query,
 ) -> Result<Json<PlanView>, HttpRefusal> {
     query.only(&["force"])?;
     let force = query.flag("force")?;
-    plan(&asker, OperatorQuestion::PlanRemove { node, force }).await
+    plan(&context, OperatorRequest::PlanRemove { node, force }).await
 }
 
-async fn plan(asker: &Asker, question: OperatorQuestion) -> Result<Json<PlanView>, HttpRefusal> {
-    match asker.ask(question).await? {
+async fn plan(
+    context: &RequestContext,
+    request: OperatorRequest,
+) -> Result<Json<PlanView>, HttpRefusal> {
+    match context.ask(request).await? {
         OperatorAnswer::Plan(plan) => Ok(Json(plan)),
         other => Err(HttpRefusal::other(&other)),
     }
@@ -140,10 +146,10 @@ async fn plan(asker: &Asker, question: OperatorQuestion) -> Result<Json<PlanView
 
 /// Runs a request that changes the cluster, and responds when it is done.
 pub(super) async fn order(
-    asker: &Asker,
-    order: OperatorQuestion,
+    context: &RequestContext,
+    order: OperatorRequest,
 ) -> Result<Json<Done>, HttpRefusal> {
-    match asker.ask(order).await? {
+    match context.ask(order).await? {
         OperatorAnswer::Done(done) => Ok(Json(done)),
         other => Err(HttpRefusal::other(&other)),
     }

@@ -4,11 +4,11 @@ use axum::Json;
 use serde::Deserialize;
 use utoipa::ToSchema;
 
-use ringfort_node::api::{OperatorAnswer, OperatorQuestion, RecoverView};
+use ringfort_node::api::{OperatorAnswer, OperatorRequest, RecoverView};
 
 use super::failure::HttpRefusal;
 use super::intake::Body;
-use super::Asker;
+use super::RequestContext;
 
 /// The lost nodes, and consent to data loss.
 #[derive(Debug, Deserialize, ToSchema)]
@@ -26,14 +26,14 @@ pub(super) struct RecoverBody {
 #[utoipa::path(post, path = "/v1/recover", tag = "cluster", request_body = RecoverBody,
     responses((status = 200, description = "The result, or the plan for a dry run", body = RecoverView), HttpRefusal))]
 pub(super) async fn recover(
-    asker: Asker,
+    context: RequestContext,
     Body(body): Body<RecoverBody>,
 ) -> Result<Json<RecoverView>, HttpRefusal> {
-    let question = OperatorQuestion::Recover {
+    let request = OperatorRequest::Recover {
         lost: body.lost,
         accept_data_loss: body.accept_data_loss,
     };
-    match asker.ask(question).await? {
+    match context.ask(request).await? {
         OperatorAnswer::Recover(view) => Ok(Json(*view)),
         other => Err(HttpRefusal::other(&other)),
     }

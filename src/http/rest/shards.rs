@@ -4,14 +4,12 @@ use axum::Json;
 use serde::Deserialize;
 use utoipa::ToSchema;
 
-use ringfort_node::api::{
-    Done, OperatorAnswer, OperatorQuestion, ShardView, SplitView, VerifyView,
-};
+use ringfort_node::api::{Done, OperatorAnswer, OperatorRequest, ShardView, SplitView, VerifyView};
 
 use super::failure::HttpRefusal;
 use super::intake::{Body, PathName};
 use super::nodes::{order, NoBody};
-use super::Asker;
+use super::RequestContext;
 
 /// The target of a leadership transfer.
 #[derive(Debug, Deserialize, ToSchema)]
@@ -40,8 +38,8 @@ pub(super) struct VerifyBody {
 /// All shards, with the location and state of their replicas.
 #[utoipa::path(get, path = "/v1/shards", tag = "shards",
     responses((status = 200, description = "The shards, sorted by number", body = Vec<ShardView>), HttpRefusal))]
-pub(super) async fn shards(asker: Asker) -> Result<Json<Vec<ShardView>>, HttpRefusal> {
-    match asker.ask(OperatorQuestion::Shards).await? {
+pub(super) async fn shards(context: RequestContext) -> Result<Json<Vec<ShardView>>, HttpRefusal> {
+    match context.ask(OperatorRequest::Shards).await? {
         OperatorAnswer::Shards(shards) => Ok(Json(shards)),
         other => Err(HttpRefusal::other(&other)),
     }
@@ -51,9 +49,12 @@ pub(super) async fn shards(asker: Asker) -> Result<Json<Vec<ShardView>>, HttpRef
 #[utoipa::path(get, path = "/v1/shards/{shard}", tag = "shards",
     params(("shard" = u32, Path, description = "Shard number, starting at 0")),
     responses((status = 200, description = "The shard", body = ShardView), HttpRefusal))]
-pub(super) async fn shard(asker: Asker, name: PathName) -> Result<Json<ShardView>, HttpRefusal> {
+pub(super) async fn shard(
+    context: RequestContext,
+    name: PathName,
+) -> Result<Json<ShardView>, HttpRefusal> {
     let shard = name.shard()?;
-    match asker.ask(OperatorQuestion::Shard { shard }).await? {
+    match context.ask(OperatorRequest::Shard { shard }).await? {
         OperatorAnswer::Shards(mut shards) if shards.len() == 1 => Ok(Json(shards.remove(0))),
         other => Err(HttpRefusal::other(&other)),
     }
@@ -64,12 +65,12 @@ pub(super) async fn shard(asker: Asker, name: PathName) -> Result<Json<ShardView
     params(("shard" = u32, Path, description = "Shard number, starting at 0")),
     responses((status = 200, description = "The node is the leader", body = Done), HttpRefusal))]
 pub(super) async fn transfer(
-    asker: Asker,
+    context: RequestContext,
     name: PathName,
     Body(TransferBody { to }): Body<TransferBody>,
 ) -> Result<Json<Done>, HttpRefusal> {
     let shard = name.shard()?;
-    order(&asker, OperatorQuestion::Transfer { shard, to }).await
+    order(&context, OperatorRequest::Transfer { shard, to }).await
 }
 
 /// Splits a shard in two, on the nodes that hold it. Waits up to 10 seconds for the end of the
@@ -78,12 +79,12 @@ pub(super) async fn transfer(
     params(("shard" = u32, Path, description = "Shard number, starting at 0")),
     responses((status = 200, description = "The split has begun or is complete", body = SplitView), HttpRefusal))]
 pub(super) async fn split(
-    asker: Asker,
+    context: RequestContext,
     name: PathName,
     Body(SplitBody { at }): Body<SplitBody>,
 ) -> Result<Json<SplitView>, HttpRefusal> {
     let shard = name.shard()?;
-    match asker.ask(OperatorQuestion::Split { shard, at }).await? {
+    match context.ask(OperatorRequest::Split { shard, at }).await? {
         OperatorAnswer::Split(view) => Ok(Json(view)),
         other => Err(HttpRefusal::other(&other)),
     }
@@ -93,10 +94,10 @@ pub(super) async fn split(
 #[utoipa::path(post, path = "/v1/rebalance", tag = "cluster", request_body = NoBody,
     responses((status = 200, description = "The moves are scheduled", body = Done), HttpRefusal))]
 pub(super) async fn rebalance(
-    asker: Asker,
+    context: RequestContext,
     Body(NoBody {}): Body<NoBody>,
 ) -> Result<Json<Done>, HttpRefusal> {
-    order(&asker, OperatorQuestion::Rebalance).await
+    order(&context, OperatorRequest::Rebalance).await
 }
 
 /// Compares the digests of each shard's replicas at the same log index. This reads all data and can
@@ -104,10 +105,10 @@ pub(super) async fn rebalance(
 #[utoipa::path(post, path = "/v1/verify", tag = "shards", request_body = VerifyBody,
     responses((status = 200, description = "The result of the comparison", body = VerifyView), HttpRefusal))]
 pub(super) async fn verify(
-    asker: Asker,
+    context: RequestContext,
     Body(VerifyBody { shard }): Body<VerifyBody>,
 ) -> Result<Json<VerifyView>, HttpRefusal> {
-    match asker.ask(OperatorQuestion::Verify { shard }).await? {
+    match context.ask(OperatorRequest::Verify { shard }).await? {
         OperatorAnswer::Verify(view) => Ok(Json(view)),
         other => Err(HttpRefusal::other(&other)),
     }

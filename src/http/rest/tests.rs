@@ -28,7 +28,7 @@ mod dashboard;
 /// Records requests, and returns a default or preset response to each.
 struct FakeNode {
     settings: Settings,
-    asked: Mutex<Vec<OperatorQuestion>>,
+    asked: Mutex<Vec<OperatorRequest>>,
     answer: Mutex<Option<OperatorAnswer>>,
     takes: Duration,
     /// User names and their stored ACL rules.
@@ -92,10 +92,10 @@ impl NodeHandle for FakeNode {
         Box::pin(std::future::ready(reply.into()))
     }
 
-    fn operate(&self, question: OperatorQuestion) -> AnswerFuture {
+    fn operate(&self, request: OperatorRequest) -> AnswerFuture {
         let told = self.answer.lock().unwrap().clone();
-        let answer = told.unwrap_or_else(|| fitting(&question));
-        self.asked.lock().unwrap().push(question);
+        let answer = told.unwrap_or_else(|| fitting(&request));
+        self.asked.lock().unwrap().push(request);
         let takes = self.takes;
         Box::pin(async move {
             tokio::time::sleep(takes).await;
@@ -104,25 +104,25 @@ impl NodeHandle for FakeNode {
     }
 }
 
-fn fitting(question: &OperatorQuestion) -> OperatorAnswer {
-    match question {
-        OperatorQuestion::Cluster => OperatorAnswer::Cluster(Box::new(ClusterView {
+fn fitting(request: &OperatorRequest) -> OperatorAnswer {
+    match request {
+        OperatorRequest::Cluster => OperatorAnswer::Cluster(Box::new(ClusterView {
             shards: 64,
             nodes: vec![NodeView::default(); 2],
             ..ClusterView::default()
         })),
-        OperatorQuestion::Node { node } => OperatorAnswer::Node(Box::new(NodeView {
+        OperatorRequest::Node { node } => OperatorAnswer::Node(Box::new(NodeView {
             id: node.clone(),
             ..NodeView::default()
         })),
-        OperatorQuestion::Shard { .. } => OperatorAnswer::Shards(vec![ShardView::default()]),
-        OperatorQuestion::Shards | OperatorQuestion::ShardsFrom { .. } => {
+        OperatorRequest::Shard { .. } => OperatorAnswer::Shards(vec![ShardView::default()]),
+        OperatorRequest::Shards | OperatorRequest::ShardsFrom { .. } => {
             OperatorAnswer::Shards(vec![ShardView::default(); 3])
         }
-        OperatorQuestion::PlanAdd { .. } | OperatorQuestion::PlanRemove { .. } => {
+        OperatorRequest::PlanAdd { .. } | OperatorRequest::PlanRemove { .. } => {
             OperatorAnswer::Plan(PlanView::default())
         }
-        OperatorQuestion::Verify { .. } => OperatorAnswer::Verify(VerifyView::default()),
+        OperatorRequest::Verify { .. } => OperatorAnswer::Verify(VerifyView::default()),
         _ => OperatorAnswer::Done(Done {
             epoch: 7,
             changed: true,
@@ -201,7 +201,7 @@ impl Served {
         )
     }
 
-    fn last_asked(&self) -> OperatorQuestion {
+    fn last_asked(&self) -> OperatorRequest {
         let mut asked = self.node.asked.lock().unwrap();
         asked.pop().expect("it was asked")
     }
@@ -223,17 +223,17 @@ fn every_route_asks_its_question_and_shows_the_answer() {
     assert_eq!((status, &cluster["shards"]), (200, &json!(64)));
     assert_eq!(served.get("/v1/nodes").1.as_array().unwrap().len(), 2);
     assert_eq!(served.get("/v1/nodes/abcd").1["id"], "abcd");
-    assert_eq!(served.last_asked(), OperatorQuestion::Node { node: node() });
+    assert_eq!(served.last_asked(), OperatorRequest::Node { node: node() });
     assert_eq!(served.get("/v1/nodes/%5B::1%5D:7").0, 200);
     assert_eq!(
         served.last_asked(),
-        OperatorQuestion::Node {
+        OperatorRequest::Node {
             node: "[::1]:7".into()
         }
     );
     assert_eq!(served.get("/v1/shards").1.as_array().unwrap().len(), 3);
     assert_eq!(served.get("/v1/shards/5").1["shard"], 0);
-    assert_eq!(served.last_asked(), OperatorQuestion::Shard { shard: 5 });
+    assert_eq!(served.last_asked(), OperatorRequest::Shard { shard: 5 });
     let (status, done) = served.post("/v1/nodes/abcd/drain", r#"{"force": true}"#);
     assert_eq!(
         (status, done),
@@ -241,7 +241,7 @@ fn every_route_asks_its_question_and_shows_the_answer() {
     );
     assert_eq!(
         served.last_asked(),
-        OperatorQuestion::Drain {
+        OperatorRequest::Drain {
             node: node(),
             force: true
         }
@@ -249,7 +249,7 @@ fn every_route_asks_its_question_and_shows_the_answer() {
     assert_eq!(served.post("/v1/nodes/abcd/drain", "{}").0, 200);
     assert_eq!(
         served.last_asked(),
-        OperatorQuestion::Drain {
+        OperatorRequest::Drain {
             node: node(),
             force: false
         }
@@ -257,22 +257,22 @@ fn every_route_asks_its_question_and_shows_the_answer() {
     assert_eq!(served.post("/v1/nodes/abcd/undrain", "").0, 200);
     assert_eq!(
         served.last_asked(),
-        OperatorQuestion::Undrain { node: node() }
+        OperatorRequest::Undrain { node: node() }
     );
     assert_eq!(served.request("DELETE /v1/nodes/abcd", &[], "").0, 200);
     assert_eq!(
         served.last_asked(),
-        OperatorQuestion::Remove { node: node() }
+        OperatorRequest::Remove { node: node() }
     );
     assert_eq!(served.post("/v1/rebalance", "{}").0, 200);
-    assert_eq!(served.last_asked(), OperatorQuestion::Rebalance);
+    assert_eq!(served.last_asked(), OperatorRequest::Rebalance);
     assert_eq!(
         served.post("/v1/shards/3/transfer", r#"{"to": "abcd"}"#).0,
         200
     );
     assert_eq!(
         served.last_asked(),
-        OperatorQuestion::Transfer {
+        OperatorRequest::Transfer {
             shard: 3,
             to: node()
         }
@@ -280,19 +280,16 @@ fn every_route_asks_its_question_and_shows_the_answer() {
     assert_eq!(served.post("/v1/verify", r#"{"shard": 2}"#).0, 200);
     assert_eq!(
         served.last_asked(),
-        OperatorQuestion::Verify { shard: Some(2) }
+        OperatorRequest::Verify { shard: Some(2) }
     );
     assert_eq!(served.post("/v1/verify", r#"{"shard": null}"#).0, 200);
-    assert_eq!(
-        served.last_asked(),
-        OperatorQuestion::Verify { shard: None }
-    );
+    assert_eq!(served.last_asked(), OperatorRequest::Verify { shard: None });
 }
 
 #[test]
 fn plans_are_asked_for_by_their_query() {
     let served = serve(&[]);
-    let plan = |count, weight, zone: &str| OperatorQuestion::PlanAdd {
+    let plan = |count, weight, zone: &str| OperatorRequest::PlanAdd {
         count,
         weight,
         zone: zone.into(),
@@ -302,7 +299,7 @@ fn plans_are_asked_for_by_their_query() {
     assert_eq!(served.get("/v1/plan/add?count=2&weight=50&zone=a").0, 200);
     assert_eq!(served.last_asked(), plan(2, 50, "a"));
     assert_eq!(served.get("/v1/plan/remove/abcd?force=true").0, 200);
-    let remove = OperatorQuestion::PlanRemove {
+    let remove = OperatorRequest::PlanRemove {
         node: "abcd".into(),
         force: true,
     };
@@ -664,12 +661,12 @@ fn the_document_and_the_index_name_the_routes() {
 #[tokio::test]
 async fn a_client_that_waits_for_an_answer_does_not_run_out_of_time() {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    let patience = Duration::from_millis(200);
+    let timeout = Duration::from_millis(200);
     let node: Node = Arc::new(FakeNode {
         settings: Builder::new().build(),
         asked: Mutex::default(),
         answer: Mutex::default(),
-        takes: patience * 5,
+        takes: timeout * 5,
         users: Mutex::default(),
     });
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -679,7 +676,7 @@ async fn a_client_that_waits_for_an_answer_does_not_run_out_of_time() {
         node,
         connections: Arc::default(),
         certificates: None,
-        client_timeout: patience,
+        client_timeout: timeout,
     };
     let serving = tokio::spawn(endpoint.accept(listener));
     let mut stream = tokio::net::TcpStream::connect(address).await.unwrap();

@@ -20,7 +20,7 @@ use super::commander::{refusal_of, Commander};
 use super::conditions::{etag_of, KnownTags, ValueCondition};
 use super::failure::HttpRefusal;
 use super::intake::{path_part, Body, Query};
-use super::long_body::LongBody;
+use super::large_body::LargeBody;
 use super::replies::json_of;
 use super::words::ExactNumber;
 use super::Node;
@@ -140,7 +140,7 @@ pub(super) async fn put(
     PathKey(key): PathKey,
     query: Query,
     condition: ValueCondition,
-    LongBody { bytes, mut room }: LongBody,
+    LargeBody { bytes, mut room }: LargeBody,
 ) -> Result<Response, HttpRefusal> {
     query.only(&["database", "ttl_ms", "keep_ttl"])?;
     let mut command = OwnedArgs::with_capacity(8, key.len() + bytes.len() + 64);

@@ -33,11 +33,11 @@ const BATCH_COMMANDS: usize = 16_000;
 const BATCH_BYTES: usize = 4 << 20;
 /// How often the position for all shards is checkpointed. A restart re-examines everything after the checkpoint.
 const WHOLE_NOTED_EVERY: Duration = Duration::from_millis(250);
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How a command is handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Way {
+enum Handling {
     /// Batched with others in a transaction.
     Together,
     Nothing,
@@ -56,28 +56,28 @@ enum Way {
     SwapDatabases,
 }
 
-fn way_of(name: &[u8], word: Option<&[u8]>) -> Way {
+fn handling_of(name: &[u8], word: Option<&[u8]>) -> Handling {
     const LONGEST: usize = 9;
     let mut lower = [0; LONGEST];
     let Some(lower) = lower.get_mut(..name.len()) else {
-        return Way::Together;
+        return Handling::Together;
     };
     lower.copy_from_slice(name);
     lower.make_ascii_lowercase();
     match &*lower {
-        b"ping" | b"cluster" => Way::Nothing,
+        b"ping" | b"cluster" => Handling::Nothing,
         b"replconf" => match word.is_some_and(|word| word.eq_ignore_ascii_case(b"getack")) {
-            true => Way::AnswerWanted,
-            false => Way::Nothing,
+            true => Handling::AnswerWanted,
+            false => Handling::Nothing,
         },
-        b"select" => Way::Select,
-        b"multi" => Way::Multi,
-        b"exec" => Way::Exec,
-        b"publish" | b"spublish" => Way::Message,
-        b"function" | b"script" | b"sort" => Way::Alone,
-        b"flushall" | b"flushdb" => Way::Flush,
-        b"swapdb" => Way::SwapDatabases,
-        _ => Way::Together,
+        b"select" => Handling::Select,
+        b"multi" => Handling::Multi,
+        b"exec" => Handling::Exec,
+        b"publish" | b"spublish" => Handling::Message,
+        b"function" | b"script" | b"sort" => Handling::Alone,
+        b"flushall" | b"flushdb" => Handling::Flush,
+        b"swapdb" => Handling::SwapDatabases,
+        _ => Handling::Together,
     }
 }
 
@@ -133,7 +133,7 @@ impl Applier {
             if self.state.is_stopped.load(Relaxed) {
                 return FollowError::Stopped;
             }
-            let taken = match self.begins.recv_timeout(LOOK_EVERY) {
+            let taken = match self.begins.recv_timeout(POLL_INTERVAL) {
                 Ok(Ok(begin)) => self.take(&begin),
                 Ok(Err(error)) => return error,
                 Err(RecvTimeoutError::Timeout) => continue,
@@ -220,13 +220,13 @@ impl Applier {
     /// Called when the dump turns out to have data to import.
     fn begin_import(&mut self) -> Result<Import, FollowError> {
         if !self.is_new {
-            return Err(FollowError::Anew(
+            return Err(FollowError::NeedsFullSync(
                 "the old server cannot resume from the import's offset and is starting a full resynchronization"
                     .into(),
             ));
         }
         self.is_new = false;
-        let stream = (self.connect)().map_err(FollowError::Anew)?;
+        let stream = (self.connect)().map_err(FollowError::NeedsFullSync)?;
         Ok(Import::of_followed(stream))
     }
 
@@ -282,17 +282,17 @@ impl Applier {
     ) -> Result<(), FollowError> {
         let mut words = command.arguments();
         let name = words.next().unwrap_or_default();
-        let way = way_of(name, words.next());
-        match way {
+        let handling = handling_of(name, words.next());
+        match handling {
             // A migrating key is added by this stream and deleted by another one, in either order.
-            Way::Together if self.is_one_of_several && command.is_named("RESTORE-ASKING") => {
+            Handling::Together if self.is_one_of_several && command.is_named("RESTORE-ASKING") => {
                 return Err(FollowError::Refused(RESHARDED.into()))
             }
             // Redis 8.4 migrates whole slots, and then deletes them from their old master with this command.
-            Way::Together if self.is_one_of_several && command.is_named("TRIMSLOTS") => {
+            Handling::Together if self.is_one_of_several && command.is_named("TRIMSLOTS") => {
                 return Err(FollowError::Refused(RESHARDED.into()))
             }
-            Way::Together => match in_our_words(command) {
+            Handling::Together => match in_our_words(command) {
                 Wording::Nothing => {}
                 Wording::Same => {
                     let shards = waiting.commands.shards_of(command.arguments());
@@ -311,37 +311,37 @@ impl Applier {
                     });
                 }
             },
-            Way::Nothing => {}
-            Way::AnswerWanted => waiting.is_answer_wanted = true,
-            Way::Select => {
+            Handling::Nothing => {}
+            Handling::AnswerWanted => waiting.is_answer_wanted = true,
+            Handling::Select => {
                 let database = selected(command).unwrap_or(0);
                 self.cluster.try_database(database)?;
                 waiting.reached.database = database;
             }
-            Way::Multi => {
+            Handling::Multi => {
                 waiting.begun = Some(Begun {
                     count: waiting.commands.len(),
                     reached: waiting.reached.clone(),
                     shard: None,
                 });
             }
-            Way::Exec => waiting.begun = None,
-            Way::Message => waiting.messages.push(command.bytes()),
-            Way::Flush if self.is_one_of_several => {
+            Handling::Exec => waiting.begun = None,
+            Handling::Message => waiting.messages.push(command.bytes()),
+            Handling::Flush if self.is_one_of_several => {
                 return Err(FollowError::Refused(format!(
                     "a master of the old cluster was emptied by {}. Applying that here would delete the keys of all its masters. Empty this cluster with FLUSHALL and start again",
                     String::from_utf8_lossy(name)
                 )))
             }
-            Way::Alone | Way::Flush | Way::SwapDatabases => {
+            Handling::Alone | Handling::Flush | Handling::SwapDatabases => {
                 // Apply the preceding commands first, even if they are part of the same transaction.
                 waiting.begun = None;
                 self.carry_out(waiting)?;
-                self.take_alone(waiting.reached.database, command, way)?;
+                self.take_alone(waiting.reached.database, command, handling)?;
                 // The command may have deleted the position keys, or moved them to another database.
                 waiting.reached.offset = offset;
-                self.cluster.place(&waiting.reached, way != Way::Alone)?;
-                if way != Way::Alone {
+                self.cluster.place(&waiting.reached, handling != Handling::Alone)?;
+                if handling != Handling::Alone {
                     self.lanes.clear();
                 }
                 self.state.set_applied(offset, command.taken());
@@ -372,11 +372,11 @@ impl Applier {
         &mut self,
         database: u64,
         command: &CommandReader<R>,
-        way: Way,
+        handling: Handling,
     ) -> Result<(), FollowError> {
         let words: Vec<&[u8]> = command.arguments().collect();
-        let may_repeat = way != Way::SwapDatabases;
-        let is_load = way == Way::Alone
+        let may_repeat = handling != Handling::SwapDatabases;
+        let is_load = handling == Handling::Alone
             && command.is_named("FUNCTION")
             && words
                 .get(1)
@@ -389,7 +389,7 @@ impl Applier {
         }
         self.cluster
             .carry_out_alone(&alone.bytes, database, may_repeat)?;
-        if let (Way::SwapDatabases, [_, one, other]) = (way, &words[..]) {
+        if let (Handling::SwapDatabases, [_, one, other]) = (handling, &words[..]) {
             // SWAPDB has moved the import's own keys along with the others.
             let moved_to = match (*one == b"0", *other == b"0") {
                 (true, false) => other,
@@ -498,19 +498,19 @@ mod tests {
 
     #[test]
     fn each_command_goes_its_way_whatever_letters_it_has() {
-        for (name, word, way) in [
-            ("SET", Some("k"), Way::Together),
-            ("restore-asking-and-more", None, Way::Together),
-            ("PING", None, Way::Nothing),
-            ("Replconf", Some("GETACK"), Way::AnswerWanted),
-            ("REPLCONF", Some("x"), Way::Nothing),
-            ("multi", None, Way::Multi),
-            ("FLUSHALL", None, Way::Flush),
-            ("SPUBLISH", Some("c"), Way::Message),
-            ("SWAPDB", Some("0"), Way::SwapDatabases),
+        for (name, word, handling) in [
+            ("SET", Some("k"), Handling::Together),
+            ("restore-asking-and-more", None, Handling::Together),
+            ("PING", None, Handling::Nothing),
+            ("Replconf", Some("GETACK"), Handling::AnswerWanted),
+            ("REPLCONF", Some("x"), Handling::Nothing),
+            ("multi", None, Handling::Multi),
+            ("FLUSHALL", None, Handling::Flush),
+            ("SPUBLISH", Some("c"), Handling::Message),
+            ("SWAPDB", Some("0"), Handling::SwapDatabases),
         ] {
-            let found = way_of(name.as_bytes(), word.map(str::as_bytes));
-            assert_eq!(found, way, "{name}");
+            let found = handling_of(name.as_bytes(), word.map(str::as_bytes));
+            assert_eq!(found, handling, "{name}");
         }
     }
 }

@@ -250,7 +250,7 @@ impl ClusterSide {
         // found in their keys.
         let latest = self.map.clone();
         loop {
-            let Some(found) = self.look(self.whole())? else {
+            let Some(found) = self.watch_position(self.whole())? else {
                 return Ok(None);
             };
             if found.splits > latest.splits().len() {
@@ -264,7 +264,7 @@ impl ClusterSide {
         }
         for at in (0..self.whole()).rev() {
             loop {
-                let found = self.look(at)?;
+                let found = self.watch_position(at)?;
                 if self.take_key(at, found) {
                     break;
                 }
@@ -334,7 +334,7 @@ impl ClusterSide {
         self.go_on()?;
         let first = shards[0];
         if self.guarded.as_ref().is_none_or(|(key, _)| *key != first) {
-            self.look(first)?;
+            self.watch_position(first)?;
         }
         let position = self.next_position(reached);
         let text = position.to_string();
@@ -458,7 +458,7 @@ impl ClusterSide {
                 Transacted::Unknown(error) => error,
             };
             if !may_repeat {
-                return Err(FollowError::Anew(format!(
+                return Err(FollowError::NeedsFullSync(format!(
                     "the outcome of a command that cannot safely be retried is unknown: {unknown}"
                 )));
             }
@@ -553,7 +553,7 @@ impl ClusterSide {
         may_be_gone: bool,
     ) -> Result<bool, FollowError> {
         loop {
-            let found = self.look(at)?;
+            let found = self.watch_position(at)?;
             let known = self.keys[at].position.clone();
             if found.is_none() && known.is_some() && !may_be_gone {
                 return Err(FollowError::Refused(format!(
@@ -580,14 +580,14 @@ impl ClusterSide {
     }
 
     /// Reads a position and watches its key, so that the next transaction depends on it.
-    fn look(&mut self, at: usize) -> Result<Option<StreamPosition>, FollowError> {
-        let mut question = Vec::new();
-        self.put_look(&mut question, at);
+    fn watch_position(&mut self, at: usize) -> Result<Option<StreamPosition>, FollowError> {
+        let mut request = Vec::new();
+        self.put_watch_position(&mut request, at);
         loop {
             self.go_on()?;
             let asked = self.link().map_err(LinkTrouble::Connect).and_then(|link| {
-                link.post(&question)?;
-                Ok(read_look(link)?)
+                link.post(&request)?;
+                Ok(read_watched_position(link)?)
             });
             match asked {
                 Ok(Ok(found)) => {
@@ -610,7 +610,7 @@ impl ClusterSide {
         }
     }
 
-    fn put_look(&self, out: &mut Vec<u8>, at: usize) {
+    fn put_watch_position(&self, out: &mut Vec<u8>, at: usize) {
         put_command(out, &[b"WATCH", &self.keys[at].name]);
         put_command(out, &[b"GET", &self.keys[at].name]);
     }
@@ -654,7 +654,7 @@ impl ClusterSide {
         put_command(&mut bytes, &[b"MULTI"]);
         bytes.extend_from_slice(&batch.bytes);
         put_command(&mut bytes, &[b"EXEC"]);
-        self.put_look(&mut bytes, next);
+        self.put_watch_position(&mut bytes, next);
         match &mut self.link {
             Some(link) if is_known => link.post(&bytes).map_err(|error| {
                 self.link = None;
@@ -690,7 +690,7 @@ impl ClusterSide {
                 errors.push((at, error));
             }
         }
-        self.guarded = read_look(link)?.ok().map(|found| (next, found));
+        self.guarded = read_watched_position(link)?.ok().map(|found| (next, found));
         if let Answer::Error(error) = begun {
             return Ok(Transacted::NotNow(error));
         }
@@ -708,8 +708,10 @@ impl ClusterSide {
     }
 }
 
-/// Reads the replies to [`ClusterSide::put_look`]: the position, or an error from the cluster.
-fn read_look(link: &mut ServerLink) -> Result<Result<Option<StreamPosition>, String>, LinkError> {
+/// Reads the replies to [`ClusterSide::put_watch_position`]: the position, or an error from the cluster.
+fn read_watched_position(
+    link: &mut ServerLink,
+) -> Result<Result<Option<StreamPosition>, String>, LinkError> {
     let watched = link.answer()?;
     Ok(match (watched, link.answer()?) {
         (Answer::Error(error), _) | (_, Answer::Error(error)) => Err(error),

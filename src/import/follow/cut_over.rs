@@ -7,7 +7,7 @@ use super::note::{ImportNote, SILENCE_MAX};
 use super::state::ConnectTo;
 use crate::link::{LinkError, ServerLink};
 
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// How the import is to end.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -66,9 +66,9 @@ impl FollowEnd {
     }
 
     fn decode(summary: &str, report: Option<&str>) -> Option<Self> {
-        let (moment, missed) = summary.split_once(' ')?;
+        let (timestamp, missed) = summary.split_once(' ')?;
         let mut end = Self {
-            moment_ms: moment.parse().ok()?,
+            moment_ms: timestamp.parse().ok()?,
             missed_bytes: missed.parse().ok()?,
             ..Self::default()
         };
@@ -99,8 +99,8 @@ pub fn cut_over(
     loop {
         let is_first = last.is_none();
         let looked = match &mut link {
-            Some(link) => look(link, request, is_first),
-            none => look(none.insert(ServerLink::new(connect()?)), request, is_first),
+            Some(link) => poll(link, request, is_first),
+            none => poll(none.insert(ServerLink::new(connect()?)), request, is_first),
         };
         match looked {
             Ok(None) => {
@@ -147,12 +147,12 @@ pub fn cut_over(
             let state = last.map_or("unknown".into(), |note| note.state);
             return Err(format!("the import is no longer running (last state: {state}). Repeat the import command to resume it, then retry the cut-over"));
         }
-        sleep(LOOK_EVERY);
+        sleep(POLL_INTERVAL);
     }
 }
 
 /// Reads the status key, and writes the request unless it is already there or has been answered.
-fn look(
+fn poll(
     link: &mut ServerLink,
     request: CutOverRequest,
     is_first: bool,

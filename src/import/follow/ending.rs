@@ -9,7 +9,7 @@ use super::cut_over::{CutOverRequest, FollowEnd};
 use super::masters::unassigned_slots;
 use super::note::ImportNote;
 use super::state::{FollowError, StreamState};
-use super::{put_back_deadlines, users, FollowFigures, Following, ANSWER_WITHIN, LOOK_EVERY};
+use super::{put_back_deadlines, users, FollowStats, Following, ANSWER_WITHIN, POLL_INTERVAL};
 use crate::link::ServerLink;
 
 /// A cut-over that passed the first checks.
@@ -26,7 +26,7 @@ impl Following<'_> {
         &mut self,
         request: CutOverRequest,
     ) -> Result<Option<Ending>, FollowError> {
-        self.look_at_masters()?;
+        self.refresh_masters()?;
         Ok(self.try_begin_end(request).unwrap_or_else(|why| {
             self.refuse_end(&why);
             None
@@ -119,13 +119,13 @@ impl Following<'_> {
     pub(super) fn end(
         &mut self,
         ending: Ending,
-        progress: &mut dyn FnMut(&FollowFigures),
+        progress: &mut dyn FnMut(&FollowStats),
     ) -> Result<FollowEnd, FollowError> {
         let connect = self.order.connect_cluster.clone();
         let restoring = std::thread::spawn(move || put_back_deadlines(&connect));
-        let figures = FollowFigures {
+        let stats = FollowStats {
             is_ending: true,
-            ..FollowFigures::default()
+            ..FollowStats::default()
         };
         self.note.state = "restoring TTLs".into();
         while !restoring.is_finished() {
@@ -134,8 +134,8 @@ impl Following<'_> {
             }
             self.note.pause_left = ending.catch_up.pause_left();
             self.beat()?;
-            progress(&figures);
-            sleep(LOOK_EVERY);
+            progress(&stats);
+            sleep(POLL_INTERVAL);
         }
         let mut end = FollowEnd {
             moment_ms: ending.catch_up.moment_ms,

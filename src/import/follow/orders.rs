@@ -11,7 +11,7 @@ use super::state::{ConnectTo, FollowError, StreamState};
 use super::{now, put_back_deadlines, shard_map, PAUSE};
 use crate::link::{Answer, Duplex, LinkError, ServerLink};
 
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The message for a client that is waiting for a cut-over when one is forced.
 const ENDED_BY_FORCE: &str =
@@ -44,7 +44,7 @@ impl NodeOrder {
 
 /// Returns the status of an import that has started, and whether the cluster is empty. Deletes the status key of an
 /// import that has ended or never started.
-pub(super) fn look_at_cluster(
+pub(super) fn inspect_cluster(
     link: &mut ServerLink,
 ) -> Result<(Option<ImportNote>, bool), LinkError> {
     let mut note = ImportNote::read(link)?;
@@ -113,7 +113,7 @@ pub fn followed_into(connect: &ConnectTo) -> Result<FollowedInto, FollowError> {
 pub fn order_node(connect: &ConnectTo, order: &NodeOrder) -> Result<(), FollowError> {
     let mut link = ServerLink::new(begin(connect)?);
     let source = format!("{}:{}", order.host, order.port);
-    match look_at_cluster(&mut link).map_err(unreachable)? {
+    match inspect_cluster(&mut link).map_err(unreachable)? {
         (Some(_), _) => Ok(()),
         (None, false) => Err(FollowError::Refused(format!(
             "the cluster is not empty, and replicating {source} could overwrite its keys. To discard them, as Redis would, send FLUSHALL and repeat REPLICAOF. To keep them run `ringfort import redis://{source} --replace`"
@@ -215,7 +215,7 @@ fn wait_until_applied(
             return Ok(note);
         }
         progress(&note.state);
-        sleep(LOOK_EVERY.max(PAUSE));
+        sleep(POLL_INTERVAL.max(PAUSE));
     }
 }
 

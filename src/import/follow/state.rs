@@ -28,13 +28,13 @@ pub enum FollowError {
     Overtaken,
     /// The import must start from scratch, with a full dump into an empty cluster.
     #[error("{0}")]
-    Anew(String),
+    NeedsFullSync(String),
 }
 
 impl From<ImportError> for FollowError {
     fn from(error: ImportError) -> Self {
         match error {
-            ImportError::Connection(error) => Self::Anew(error.to_string()),
+            ImportError::Connection(error) => Self::NeedsFullSync(error.to_string()),
             error => Self::Refused(error.to_string()),
         }
     }

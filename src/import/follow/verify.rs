@@ -92,13 +92,13 @@ impl Sampler {
         new: &mut ServerLink,
         key: &[u8],
     ) -> Result<Option<bool>, String> {
-        let mut before = look(old, key)?;
+        let mut before = read_sample(old, key)?;
         for _ in 0..TRIES_MAX {
             // Wait until the cluster has applied every write that produced this value.
             let offset = SourceState::read(old)?.offset;
             self.wait_for(offset)?;
-            let here = look(new, key)?;
-            let after = look(old, key)?;
+            let here = read_sample(new, key)?;
+            let after = read_sample(old, key)?;
             if before == after {
                 return Ok(Some(are_equal(before.as_ref(), here.as_ref())));
             }
@@ -158,7 +158,7 @@ fn databases(link: &mut ServerLink) -> Result<Vec<String>, String> {
 }
 
 /// `None` if the key does not exist or its value cannot be decoded.
-fn look(link: &mut ServerLink, key: &[u8]) -> Result<Option<Sample>, String> {
+fn read_sample(link: &mut ServerLink, key: &[u8]) -> Result<Option<Sample>, String> {
     let Some(payload) = text(link.ask(&[b"DUMP", key]))? else {
         return Ok(None);
     };

@@ -175,18 +175,18 @@ fn a_server_that_goes_away_ends_the_import() {
     assert!(matches!(done, Err(ImportError::Connection(_))));
 }
 
-const LONG_BYTES: usize = 15 << 20;
+const LARGE_BYTES: usize = 15 << 20;
 const LATER_MS: u64 = 4_102_444_800_000;
 
 /// A list of three long elements, type byte first; `name` stands between that and the rest.
-fn long_list(name: &[u8]) -> Vec<u8> {
+fn large_list(name: &[u8]) -> Vec<u8> {
     let mut list = vec![1];
     list.extend(name);
     list.push(3);
     for letter in [b'a', b'b', b'c'] {
         list.push(0x80);
-        list.extend((LONG_BYTES as u32).to_be_bytes());
-        list.extend(vec![letter; LONG_BYTES]);
+        list.extend((LARGE_BYTES as u32).to_be_bytes());
+        list.extend(vec![letter; LARGE_BYTES]);
     }
     list
 }
@@ -204,7 +204,7 @@ fn beginnings(heard: &[String]) -> Vec<&str> {
 #[test]
 fn a_value_that_is_too_long_for_one_request_comes_in_parts() {
     let dir = tempfile::tempdir().unwrap();
-    let list = [&b"\xFC"[..], &LATER_MS.to_le_bytes(), &long_list(b"\x01l")].concat();
+    let list = [&b"\xFC"[..], &LATER_MS.to_le_bytes(), &large_list(b"\x01l")].concat();
     let files = dump(&dir, &[&list]);
     let options = ImportOptions {
         replaces: true,
@@ -224,7 +224,7 @@ fn restored_keys_are_sent_as_those_of_a_dump_are() {
         heard: heard.clone(),
     };
     let mut import = Import::begin(Box::new(server), ImportOptions::default(), None).unwrap();
-    let list = decode_value(&long_list(b""), Decoding::Exact).unwrap();
+    let list = decode_value(&large_list(b""), Decoding::Exact).unwrap();
     let until = |ms| KeyMarks {
         deadline: Some(Timestamp(ms)),
         ..KeyMarks::default()

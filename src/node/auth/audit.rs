@@ -11,7 +11,7 @@ use ringfort_store::Timestamp;
 use time::format_description::well_known::Rfc3339;
 use time::OffsetDateTime;
 
-use crate::api::{OperatorAnswer, OperatorQuestion};
+use crate::api::{OperatorAnswer, OperatorRequest};
 
 #[derive(Clone, Copy)]
 pub struct Actor<'a> {
@@ -115,14 +115,14 @@ pub fn joined(node: &Node) {
 }
 
 /// Logs an admin API request, unless it is read-only.
-pub fn ordered(actor: Actor, question: &OperatorQuestion, answer: &OperatorAnswer) {
-    if !question.changes() {
+pub fn ordered(actor: Actor, request: &OperatorRequest, answer: &OperatorAnswer) {
+    if !request.changes() {
         return;
     }
     let (user, from) = (actor.name(), actor.from);
-    let order = order_of(question);
-    let audit = match question {
-        OperatorQuestion::Configure { .. } => "settings",
+    let order = order_of(request);
+    let audit = match request {
+        OperatorRequest::Configure { .. } => "settings",
         _ => "nodes",
     };
     match answer {
@@ -134,21 +134,21 @@ pub fn ordered(actor: Actor, question: &OperatorQuestion, answer: &OperatorAnswe
     }
 }
 
-fn order_of(question: &OperatorQuestion) -> String {
-    match question {
-        OperatorQuestion::Drain { node, force: false } => format!("drain {node}"),
-        OperatorQuestion::Drain { node, force: true } => format!("drain {node} by force"),
-        OperatorQuestion::Undrain { node } => format!("undrain {node}"),
-        OperatorQuestion::Remove { node } => format!("remove {node}"),
-        OperatorQuestion::Rebalance => "rebalance".into(),
-        OperatorQuestion::Transfer { shard, to } => format!("transfer shard {shard} to {to}"),
-        OperatorQuestion::Split { shard, at: None } => format!("split shard {shard}"),
-        OperatorQuestion::Split {
+fn order_of(request: &OperatorRequest) -> String {
+    match request {
+        OperatorRequest::Drain { node, force: false } => format!("drain {node}"),
+        OperatorRequest::Drain { node, force: true } => format!("drain {node} by force"),
+        OperatorRequest::Undrain { node } => format!("undrain {node}"),
+        OperatorRequest::Remove { node } => format!("remove {node}"),
+        OperatorRequest::Rebalance => "rebalance".into(),
+        OperatorRequest::Transfer { shard, to } => format!("transfer shard {shard} to {to}"),
+        OperatorRequest::Split { shard, at: None } => format!("split shard {shard}"),
+        OperatorRequest::Split {
             shard,
             at: Some(at),
         } => format!("split shard {shard} at slot {at}"),
-        OperatorQuestion::Recover { lost, .. } => format!("recover without {}", lost.join(", ")),
-        OperatorQuestion::Configure { set, unset } => config_change(set, unset),
+        OperatorRequest::Recover { lost, .. } => format!("recover without {}", lost.join(", ")),
+        OperatorRequest::Configure { set, unset } => config_change(set, unset),
         // Client commands are logged by the node that received them.
         _ => String::new(),
     }

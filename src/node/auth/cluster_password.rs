@@ -108,7 +108,7 @@ pub fn newly_agreed(topology: &Topology) -> Option<MetaCommand> {
     let agreed = agreed(topology)?;
     let hash = (!agreed.is_none()).then_some(agreed.hash);
     (hash.as_deref() != kept(topology)).then(|| MetaCommand::SetItem {
-        shelf: MetadataKey::Settings,
+        map: MetadataKey::Settings,
         name: KEPT.into(),
         value: hash.map(String::into_bytes),
     })

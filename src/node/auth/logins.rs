@@ -284,7 +284,7 @@ impl Logins {
     }
 
     /// Runs slow password work on the hashing thread. `None` if its queue is full.
-    pub async fn beside<T: Send + 'static>(
+    pub async fn offload<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Option<T> {

@@ -159,7 +159,7 @@ pub fn change(
         Ok(change) => {
             let has_any = !change.items.is_empty();
             let command = MetaCommand::SetItems {
-                shelf: MetadataKey::Users,
+                map: MetadataKey::Users,
                 based_on: topology.epoch,
                 items: change.items,
             };

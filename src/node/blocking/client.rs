@@ -2,7 +2,7 @@
 //! it there on a timeout, a disconnect or CLIENT UNBLOCK.
 
 use ringfort_commands::blocking::{BlockingType, BlockingWait};
-use ringfort_commands::streams::{check, last_ids_question, with_last_ids};
+use ringfort_commands::streams::{check, last_ids_query, with_last_ids};
 use ringfort_commands::{CommandError, Merge, Session};
 use ringfort_protocol::replies::strings;
 use ringfort_protocol::OwnedArgs;
@@ -110,7 +110,7 @@ pub fn begin(worker: &mut impl BlockingHost, session: &mut Session, call: &Clien
         call: Forwarded::new(invocation, 0, cx.io.target_of(call)),
     };
     let is_stream = waits.kind == BlockingType::Stream;
-    match is_stream.then(|| last_ids_question(&invocation.args)) {
+    match is_stream.then(|| last_ids_query(&invocation.args)) {
         Some(Some(query)) => resolve_last_ids(worker, client, &query),
         _ => start_waiting(worker, client, invocation),
     }

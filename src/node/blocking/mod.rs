@@ -140,7 +140,7 @@ pub fn after_write(
         return;
     }
     let (command, args) = (invocation.command.command, &invocation.args);
-    let Some(kind) = BlockingType::brought_by(command) else {
+    let Some(kind) = BlockingType::added_by(command) else {
         return;
     };
     with_waiters(worker, |waiters, _| {

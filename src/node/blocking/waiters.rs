@@ -331,7 +331,7 @@ fn key_state(key: &BlockingKey, cx: &Context) -> BlockingKeyState {
 fn has_new_entries(key: &BlockingKey, streams: &AwaitedStreams, cx: &Context) -> bool {
     let shard = &cx.shards[cx.place(key.shard)];
     let keyspace = shard.databases.keyspace(key.database);
-    streams.has_news(keyspace, &key.key, shard.read_clock(cx.now()))
+    streams.is_ready(keyspace, &key.key, shard.read_clock(cx.now()))
 }
 
 fn is_wrong_type(command: &BlockedCommand, key: &BlockingKey, cx: &Context) -> bool {

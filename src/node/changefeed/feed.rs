@@ -29,7 +29,7 @@ const COPIED_ENTRY_BYTES_MAX: usize = 256 << 10;
 const READER_TIMEOUT_MS: u64 = 15_000;
 
 /// An entry of a shard's log. In the effects feed its data is the entry's effects, in the format of
-/// `shard/echoes.rs`; they are the same on every replica.
+/// `shard/propagation.rs`; they are the same on every replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FedEntry {
     /// Entries applied in one turn share this number, so a command that spans shards of one worker
@@ -389,7 +389,7 @@ impl FeedWriter {
 #[derive(Default)]
 pub struct WorkerFeeds {
     pub(crate) feed: FeedWriter,
-    pub(crate) echoes: FeedWriter,
+    pub(crate) propagation: FeedWriter,
 }
 
 impl WorkerFeeds {
@@ -397,13 +397,14 @@ impl WorkerFeeds {
     #[inline]
     pub(crate) fn end_turn(&mut self, source: &BackupSource, worker: u16) {
         self.feed.end_turn(source.feed(FeedKind::Entries, worker));
-        self.echoes.end_turn(source.feed(FeedKind::Effects, worker));
+        self.propagation
+            .end_turn(source.feed(FeedKind::Effects, worker));
     }
 
     /// Announces the child that an entry has just split off `parent`, if it has.
     #[inline]
     pub(crate) fn note_child(&mut self, parent: &Shard, index: Index) {
-        if !self.feed.is_on && !self.echoes.is_on {
+        if !self.feed.is_on && !self.propagation.is_on {
             return;
         }
         if let Some(child) = parent.child_of_entry(index) {
@@ -413,7 +414,7 @@ impl WorkerFeeds {
                 index,
                 term: child.start.1,
             };
-            for feed in [&mut self.feed, &mut self.echoes] {
+            for feed in [&mut self.feed, &mut self.propagation] {
                 feed.note(record.child, &record.to_entry());
             }
         }
@@ -429,11 +430,11 @@ impl WorkerFeeds {
         let [entries, effects] =
             [FeedKind::Entries, FeedKind::Effects].map(|it| source.feed(it, worker));
         let has_started = self.feed.poll_reader(entries, now, run, cx);
-        if self.echoes.poll_reader(effects, now, run, cx) {
+        if self.propagation.poll_reader(effects, now, run, cx) {
             // Left over from a large write that began under an earlier reader.
             cx.shards
                 .iter_mut()
-                .for_each(|shard| drop(shard.take_echoes()));
+                .for_each(|shard| drop(shard.take_propagated()));
         }
         has_started
     }

@@ -242,7 +242,7 @@ mod tests {
 
     #[test]
     fn requests_and_responses_round_trip() {
-        let question = FeedRequest::Read {
+        let request = FeedRequest::Read {
             kind: FeedKind::Effects,
             worker: 1,
             run: 1 << 50,
@@ -250,8 +250,8 @@ mod tests {
             wait_ms: 9,
             offset: 0,
         };
-        let read = decode::<FeedRequest>(&encode(&question).unwrap()).unwrap();
-        assert_eq!(read, question);
+        let read = decode::<FeedRequest>(&encode(&request).unwrap()).unwrap();
+        assert_eq!(read, request);
         for answer in [FeedResponse::Lost, FeedResponse::Entries(vec![1, 2])] {
             let read = decode::<FeedResponse>(&encode(&answer).unwrap()).unwrap();
             assert_eq!(read, answer);

@@ -110,7 +110,7 @@ impl ShardImage {
         }
         self.0.apply(entry, &mut NoReplies);
         // Keyspace events have no subscribers here.
-        drop(self.0.databases.take_news(None));
+        drop(self.0.databases.take_key_events(None));
         Ok(())
     }
 

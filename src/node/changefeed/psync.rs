@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use bytes::Bytes;
 use tokio::sync::Notify;
 
-use ringfort_commands::report::MirrorReport;
+use ringfort_commands::report::ExternalReplicaReport;
 use ringfort_settings::OutputLimit;
 
 use crate::os::lock::Lock;
@@ -46,17 +46,17 @@ impl ExternalReplicas {
         &self,
         id: &[u8],
         next: u64,
-        seat: ReplicaConnection,
+        connection: ReplicaConnection,
     ) -> Option<Arc<ReplicationStream>> {
         let all = self.all();
         let found = all.iter().find(|stream| stream.id.as_bytes() == id);
         let found = found?.clone();
-        let is_resumed = found.state.locked().resume(next, seat);
+        let is_resumed = found.state.locked().resume(next, connection);
         is_resumed.then_some(found)
     }
 
     /// The connected replicas, for INFO.
-    pub fn report(&self, now_ms: u64) -> Vec<MirrorReport> {
+    pub fn report(&self, now_ms: u64) -> Vec<ExternalReplicaReport> {
         let all = self.all();
         all.iter()
             .filter_map(|stream| stream.state.locked().report(&stream.id, now_ms))
@@ -102,7 +102,7 @@ struct StreamState {
     next: u64,
     copy: Option<RdbFile>,
     ended: Option<String>,
-    seat: Option<ReplicaConnection>,
+    connection: Option<ReplicaConnection>,
     left_ms: Option<u64>,
     over_soft_since_ms: Option<u64>,
     is_online: bool,
@@ -112,16 +112,16 @@ struct StreamState {
 
 impl ReplicationStream {
     /// An empty stream with a random id.
-    pub fn begin(seat: ReplicaConnection, now_ms: u64) -> std::io::Result<Arc<Self>> {
+    pub fn begin(connection: ReplicaConnection, now_ms: u64) -> std::io::Result<Arc<Self>> {
         let mut random = [0; 20];
         fill_random(&mut random)?;
         let id = random.iter().map(|byte| format!("{byte:02x}")).collect();
-        Ok(Self::new(id, seat, now_ms))
+        Ok(Self::new(id, connection, now_ms))
     }
 
-    fn new(id: String, seat: ReplicaConnection, now_ms: u64) -> Arc<Self> {
+    fn new(id: String, connection: ReplicaConnection, now_ms: u64) -> Arc<Self> {
         let state = StreamState {
-            seat: Some(seat),
+            connection: Some(connection),
             acknowledged_ms: now_ms,
             ..StreamState::default()
         };
@@ -174,7 +174,11 @@ impl ReplicationStream {
         if let Some(reason) = &state.ended {
             return NextChunk::Ended(reason.clone());
         }
-        if state.seat.as_ref().is_none_or(|seat| seat.client != client) {
+        if state
+            .connection
+            .as_ref()
+            .is_none_or(|connection| connection.client != client)
+        {
             return NextChunk::Ended("the replica has reconnected".into());
         }
         state.is_online = true;
@@ -201,7 +205,11 @@ impl ReplicationStream {
     /// Records that a client's connection has closed. Another may resume the stream.
     pub fn leave(&self, client: u64, now_ms: u64) {
         let mut state = self.state.locked();
-        if state.seat.take_if(|seat| seat.client == client).is_some() {
+        if state
+            .connection
+            .take_if(|connection| connection.client == client)
+            .is_some()
+        {
             state.left_ms = Some(now_ms);
             // The stream is useless without the complete RDB file.
             let can_resume = state.is_online;
@@ -227,13 +235,13 @@ impl ReplicationStream {
 }
 
 impl StreamState {
-    fn resume(&mut self, next: u64, seat: ReplicaConnection) -> bool {
+    fn resume(&mut self, next: u64, connection: ReplicaConnection) -> bool {
         // The replica may have less than was sent, but never more.
         let first = self.pieces.front().map_or(self.end, |(at, _)| *at);
         let is_there = self.ended.is_none() && self.is_online && next >= first && next <= self.next;
         if is_there {
             (self.next, self.acknowledged) = (next, next);
-            (self.seat, self.left_ms) = (Some(seat), None);
+            (self.connection, self.left_ms) = (Some(connection), None);
         }
         is_there
     }
@@ -263,12 +271,12 @@ impl StreamState {
         })
     }
 
-    fn report(&self, id: &str, now_ms: u64) -> Option<MirrorReport> {
-        let seat = self.seat.as_ref()?;
-        Some(MirrorReport {
+    fn report(&self, id: &str, now_ms: u64) -> Option<ExternalReplicaReport> {
+        let connection = self.connection.as_ref()?;
+        Some(ExternalReplicaReport {
             id: id.into(),
-            host: seat.host.clone(),
-            port: seat.port,
+            host: connection.host.clone(),
+            port: connection.port,
             is_online: self.is_online,
             offset: self.end,
             acknowledged: self.acknowledged,
@@ -289,7 +297,7 @@ mod tests {
         soft_seconds: 2,
     };
 
-    fn seat(client: u64) -> ReplicaConnection {
+    fn replica_connection(client: u64) -> ReplicaConnection {
         ReplicaConnection {
             client,
             ..ReplicaConnection::default()
@@ -307,7 +315,7 @@ mod tests {
     #[test]
     fn a_replica_resumes_within_the_backlog() {
         let replicas = ExternalReplicas::default();
-        let stream = ReplicationStream::new("id".into(), seat(1), 0);
+        let stream = ReplicationStream::new("id".into(), replica_connection(1), 0);
         assert!(replicas.add(stream.clone()));
         stream.add(Bytes::from_static(b"0123"));
         stream.add(Bytes::from_static(b"4567"));
@@ -317,11 +325,15 @@ mod tests {
         stream.enforce_limits(LIMIT, 4, 20);
         for (id, next) in [("id", 3), ("id", 9), ("di", 6)] {
             assert!(
-                replicas.resume(id.as_bytes(), next, seat(2)).is_none(),
+                replicas
+                    .resume(id.as_bytes(), next, replica_connection(2))
+                    .is_none(),
                 "{next}"
             );
         }
-        let again = replicas.resume(b"id", 6, seat(2)).expect("it is there");
+        let again = replicas
+            .resume(b"id", 6, replica_connection(2))
+            .expect("it is there");
         assert_eq!(taken(&again, 2), b"6789");
         // The old connection may notice only now.
         assert!(matches!(again.take_next(1), NextChunk::Ended(_)));
@@ -332,7 +344,7 @@ mod tests {
     #[test]
     fn a_slow_or_disconnected_replica_loses_its_stream() {
         let [slow, lasting, away, early] =
-            [(); 4].map(|()| ReplicationStream::new("id".into(), seat(1), 0));
+            [(); 4].map(|()| ReplicationStream::new("id".into(), replica_connection(1), 0));
         slow.add(vec![0; 101].into());
         slow.enforce_limits(LIMIT, 0, 0);
         assert!(slow.has_ended());

@@ -20,8 +20,8 @@ pub struct HttpClient {
 }
 
 /// The `maxclients` slot of an HTTP connection. Its connection to a worker shares the slot.
-pub struct HttpSeat {
-    pub(crate) seat: ConnectionPermit,
+pub struct HttpPermit {
+    pub(crate) permit: ConnectionPermit,
     pub(crate) _connected: CountGuard,
 }
 
@@ -50,9 +50,13 @@ impl HttpBridge {
     }
 
     /// See [`crate::NodeHandle::open_client`].
-    pub(crate) fn connect(&self, client: &HttpClient, seat: &HttpSeat) -> io::Result<UnixStream> {
+    pub(crate) fn connect(
+        &self,
+        client: &HttpClient,
+        permit: &HttpPermit,
+    ) -> io::Result<UnixStream> {
         match self.opener.get() {
-            Some(open) => open(client, seat.seat.clone()),
+            Some(open) => open(client, permit.permit.clone()),
             None => Err(io::Error::other("this node does not serve yet")),
         }
     }

@@ -180,7 +180,7 @@ impl Client {
     /// Whether it is an ordinary client of the plain port, to which a sentinel may have sent it.
     pub fn may_use_sentinel(&self) -> bool {
         let it = self.session.locked();
-        !(it.is_cluster || it.is_items || it.is_own || it.is_by_http || it.mirror.is_some())
+        !(it.is_cluster || it.is_items || it.is_own || it.is_by_http || it.replconf.is_some())
     }
 
     pub fn set_closing(&self) {
@@ -274,7 +274,7 @@ impl Client {
             no_evict: session.no_evict,
             no_touch: session.no_touch,
             readonly: session.is_readonly,
-            is_mirror: session.mirror.is_some_and(|mirror| mirror.follows),
+            is_external_replica: session.replconf.is_some_and(|replconf| replconf.follows),
             subscribed: session.subscribed,
             tracking: session.tracking,
             has_broken_redirect: self.has_broken_redirect.load(Relaxed),
@@ -309,7 +309,7 @@ pub struct Clients {
     /// The bytes that count against `maxmemory-clients`.
     pub(super) held: AtomicU64,
     /// The number of [`ConnectionPermit`]s.
-    seats: Arc<AtomicUsize>,
+    permits: Arc<AtomicUsize>,
 }
 
 /// One of the `maxclients` slots, held from accept to close. Clones share the slot.
@@ -320,7 +320,7 @@ pub struct ConnectionPermit {
 
 impl ConnectionPermit {
     pub(crate) fn take(clients: &Clients, maxclients: u32) -> Option<Self> {
-        let (place, taken) = CountGuard::new(&clients.seats);
+        let (place, taken) = CountGuard::new(&clients.permits);
         let _place = Arc::new(place);
         (taken < maxclients as usize).then_some(Self { _place })
     }

@@ -3,7 +3,7 @@
 use std::sync::mpsc::Receiver;
 
 use ringfort_cluster::Monotonic;
-use ringfort_durability::wal::{LongWalRecord, Wal, WalError};
+use ringfort_durability::wal::{LargeWalRecord, Wal, WalError};
 
 use crate::membership::impairment::{DelayBudget, Impairment, RECOVERY_US};
 use crate::os::clock::monotonic_clock;
@@ -71,7 +71,7 @@ impl WorkerLog {
     }
 }
 
-pub(crate) type Written = Result<LongWalRecord, WalError>;
+pub(crate) type Written = Result<LargeWalRecord, WalError>;
 
 /// What waits for the record that is being written.
 pub(crate) struct AsyncWrite {

@@ -256,7 +256,7 @@ impl Context {
     }
 
     /// Until when a command that arrives now may wait for its shards to have leaders.
-    pub fn patience_ends(&self) -> Monotonic {
+    pub fn wait_deadline(&self) -> Monotonic {
         let wait_us = self.live.unavailable_wait_ms.saturating_mul(1000);
         self.monotonic().plus_us(wait_us)
     }

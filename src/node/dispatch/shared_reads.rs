@@ -7,7 +7,7 @@ use std::sync::Arc;
 use ringfort_commands::{Flags, Registered, Session};
 use ringfort_protocol::{Args, OwnedArgs};
 use ringfort_settings::{LiveView, PipelineOrder};
-use ringfort_store::{look_shared, Rng, Timestamp};
+use ringfort_store::{with_shared_lookups, Rng, Timestamp};
 
 use super::fast_path::FastPath;
 use super::local_read::may_read_key;
@@ -103,7 +103,7 @@ impl ReadView<'_> {
         self.begin_lookups(database, part.requests);
         thread.begin(requester.slice);
         thread.brief.set_slow_as(self.brief);
-        let (ran, lookups) = look_shared(|| self.run_each(&path, requester, part, thread));
+        let (ran, lookups) = with_shared_lookups(|| self.run_each(&path, requester, part, thread));
         let counts = (lookups.hits, lookups.misses);
         thread.stats.count_lookups(database, counts);
         ran

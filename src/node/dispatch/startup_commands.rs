@@ -67,7 +67,7 @@ impl EarlyCommands {
     }
 
     /// For when scripts occupy all workers.
-    pub fn beside_scripts(shared: Arc<Shared>) -> Self {
+    pub fn for_busy_scripts(shared: Arc<Shared>) -> Self {
         shared.busy_scripts.join(None);
         Self {
             names: CommandNames::of(shared.settings.startup()),

@@ -123,11 +123,11 @@ mod tests {
     use std::cell::RefCell;
 
     use super::*;
-    use crate::reply::pieces::tests::long_string;
+    use crate::reply::pieces::tests::large_string;
 
     #[test]
     fn shared_replies_keep_their_order_and_count_once() {
-        let (mut frames, reply) = (Frames::default(), long_string("frames"));
+        let (mut frames, reply) = (Frames::default(), large_string("frames"));
         frames.add(FrameKind::Commands, 1, |frame| frame.push(0));
         for number in 1..=100 {
             frames.add_shared(vec![number], ReplyPieces::copy_of(&reply));

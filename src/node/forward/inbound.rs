@@ -30,7 +30,7 @@ pub fn accept(
     let target = ReplyTo {
         worker: cx.number,
         waiter: Waiter::Remote {
-            asker: origins.number_of(from),
+            caller: origins.number_of(from),
             round: head.round,
             request: head.request,
             session: head.session,
@@ -78,7 +78,10 @@ pub fn accept(
 
 /// Replies that another node's command was not applied, and names the leader if it is known.
 pub fn refuse(worker: &mut impl ForwardHost, target: ReplyTo, shard: u16) {
-    let Waiter::Remote { asker, request, .. } = target.waiter else {
+    let Waiter::Remote {
+        caller, request, ..
+    } = target.waiter
+    else {
         return;
     };
     let (forwarding, links) = worker.forwarding();
@@ -90,7 +93,7 @@ pub fn refuse(worker: &mut impl ForwardHost, target: ReplyTo, shard: u16) {
         let (forwarding, links) = there.forwarding();
         forwarding.origins.refuse(&target, shard);
         if let Some(peers) = links.peers {
-            let node = forwarding.origins.get(asker).node;
+            let node = forwarding.origins.get(caller).node;
             // The command may have been refused because its sender has an older shard map.
             let map = &links.cx.reader.map;
             if !map.splits().is_empty() && peers.can_forward(node) {
@@ -108,7 +111,7 @@ pub fn answer_probe(worker: &mut impl ForwardHost, from: PeerWorker, request: u6
     let target = ReplyTo {
         worker: cx.number,
         waiter: Waiter::Remote {
-            asker: forwarding.origins.number_of(from),
+            caller: forwarding.origins.number_of(from),
             // No command has this round, so none is refused because of it.
             round: 0,
             request,
@@ -150,7 +153,7 @@ pub fn send_replies(worker: &mut impl ForwardHost) {
             WaitingReply::Short(reply) => {
                 peers.push_reply(node, request, &ForwardOutcome::Reply(&reply));
             }
-            WaitingReply::Long(reply) => peers.push_long_reply(node, request, reply),
+            WaitingReply::Large(reply) => peers.push_large_reply(node, request, reply),
         }
     }
 }

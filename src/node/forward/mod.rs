@@ -276,7 +276,7 @@ pub fn on_outcome(worker: &mut impl ForwardHost, request: u64, outcome: &Forward
                 let reply = WaitingReply::copy_of(reply);
                 worker.task(owner, move |there| match reply {
                     WaitingReply::Short(reply) => on_reply(there, request, &reply),
-                    WaitingReply::Long(reply) => on_reply(there, request, &reply.joined()),
+                    WaitingReply::Large(reply) => on_reply(there, request, &reply.joined()),
                 });
             }
         };
@@ -335,7 +335,7 @@ fn run_actions(worker: &mut impl ForwardHost) {
             ForwardAction::Probe(to, request) => {
                 if let Some(peers) = worker.forwarding().1.to(to) {
                     let shard = shard_of_request(request);
-                    peers.push_apart(to, |frame| put_probe(frame, request, shard));
+                    peers.push_own_frame(to, |frame| put_probe(frame, request, shard));
                 }
             }
             ForwardAction::Answer(command, reply) => {
@@ -350,7 +350,7 @@ fn run_actions(worker: &mut impl ForwardHost) {
             // Without a link, the other node cancels the command when it sees the disconnect.
             ForwardAction::SendUnblock(to, unblock) => {
                 if let Some(peers) = worker.forwarding().1.to(to) {
-                    peers.push_apart(to, |frame| put_unblock(frame, unblock));
+                    peers.push_own_frame(to, |frame| put_unblock(frame, unblock));
                 }
             }
             ForwardAction::RenewLease(shard) => {

@@ -33,8 +33,8 @@ impl Origins {
     /// From now on refuses this command's round and all earlier ones, so that no later command
     /// overtakes it.
     pub fn refuse(&mut self, target: &ReplyTo, shard: u16) {
-        if let Waiter::Remote { asker, round, .. } = target.waiter {
-            let refused = self.refused.entry((target.worker, asker, shard));
+        if let Waiter::Remote { caller, round, .. } = target.waiter {
+            let refused = self.refused.entry((target.worker, caller, shard));
             let refused = refused.or_default();
             *refused = round.max(*refused);
         }
@@ -42,10 +42,10 @@ impl Origins {
 
     /// Whether a command comes from another node and belongs to a refused round.
     pub fn was_refused(&self, target: &ReplyTo, shard: u16) -> bool {
-        let Waiter::Remote { asker, round, .. } = target.waiter else {
+        let Waiter::Remote { caller, round, .. } = target.waiter else {
             return false;
         };
-        let refused = self.refused.get(&(target.worker, asker, shard));
+        let refused = self.refused.get(&(target.worker, caller, shard));
         refused.is_some_and(|&refused| round <= refused)
     }
 

@@ -34,7 +34,7 @@ const ENTRIES_BACKLOG_BYTES_MAX: usize = RAFT_BACKLOG_BYTES_MAX / 2;
 const REPLY_LOST: &[u8] = b"-UNKNOWN the command was carried out, but its reply was too long to wait for its way between the nodes\r\n";
 
 /// How long entries and responses that nobody waits for are delayed for batching.
-const PATIENCE_NS: u64 = 1_000_000;
+const BATCH_DELAY_NS: u64 = 1_000_000;
 /// A batch of this size is sent without delay.
 const KEPT_BYTES_MAX: usize = 48 << 10;
 
@@ -61,7 +61,7 @@ struct ToNode {
     /// The Raft link was up when the last turn ended.
     has_raft_link: bool,
     /// Subscription updates were skipped, so the node needs a resync.
-    lacks_news: bool,
+    needs_resync: bool,
     /// Key changes were skipped, so the node must be told that anything may have changed.
     owes_all: bool,
 }
@@ -183,7 +183,7 @@ impl PeerOutbox {
             frames: Frames::default(),
             has_link: false,
             has_raft_link: false,
-            lacks_news: false,
+            needs_resync: false,
             owes_all: false,
         });
         self.nodes.len() - 1
@@ -221,7 +221,7 @@ impl PeerOutbox {
         }
         let push = |frame: &mut FrameBuilder| match is_awaited {
             true => frame.push(group, epoch, message),
-            false => frame.push_patient(group, epoch, message),
+            false => frame.push_deferrable(group, epoch, message),
         };
         let mut pushed = push(&mut self.nodes[at].raft);
         if pushed == Err(WireError::Full) {
@@ -278,7 +278,7 @@ impl PeerOutbox {
     }
 
     /// Like [`PeerOutbox::to`], after checking whether the Forward link is up.
-    fn look_at(&mut self, node: NodeId) -> &mut ToNode {
+    fn check_link(&mut self, node: NodeId) -> &mut ToNode {
         let is_up = self.can_forward(node);
         let at = self.to(node);
         let to = &mut self.nodes[at];
@@ -300,7 +300,7 @@ impl PeerOutbox {
     /// link breaks, the sender of the commands notices that at its own end.
     pub fn push_reply(&mut self, node: NodeId, request: u64, outcome: &ForwardOutcome) {
         let waiting_bytes_max = self.waiting_bytes_max;
-        let frames = &mut self.look_at(node).frames;
+        let frames = &mut self.check_link(node).frames;
         let (outcome, bytes) = match outcome {
             // Every command gets a reply. Short ones are bounded by the limit on commands.
             ForwardOutcome::Reply(reply)
@@ -318,9 +318,9 @@ impl PeerOutbox {
     }
 
     /// Like [`PeerOutbox::push_reply`], for a reply that stays shared until the link has sent it.
-    pub fn push_long_reply(&mut self, node: NodeId, request: u64, reply: ReplyPieces) {
+    pub fn push_large_reply(&mut self, node: NodeId, request: u64, reply: ReplyPieces) {
         let waiting_bytes_max = self.waiting_bytes_max;
-        let frames = &mut self.look_at(node).frames;
+        let frames = &mut self.check_link(node).frames;
         if reply.bytes() > RECORD_BYTES_MAX || frames.bytes() > waiting_bytes_max {
             return self.push_reply(node, request, &ForwardOutcome::Reply(REPLY_LOST));
         }
@@ -332,7 +332,7 @@ impl PeerOutbox {
     /// Adds a forwarded command of at most `bytes`, written by `put`. [`PeerOutbox::flush`] reports
     /// a missing link.
     pub fn push_forward(&mut self, node: NodeId, bytes: usize, put: impl FnOnce(&mut Vec<u8>)) {
-        let to = self.look_at(node);
+        let to = self.check_link(node);
         match to.has_link {
             true => to.frames.add(FrameKind::Commands, bytes, put),
             false => self.lost.push(node),
@@ -340,15 +340,15 @@ impl PeerOutbox {
     }
 
     /// Like [`PeerOutbox::push_forward`], in a frame of its own.
-    pub fn push_apart(&mut self, node: NodeId, put: impl FnOnce(&mut Vec<u8>)) {
-        self.look_at(node).frames.close(FrameKind::Commands);
+    pub fn push_own_frame(&mut self, node: NodeId, put: impl FnOnce(&mut Vec<u8>)) {
+        self.check_link(node).frames.close(FrameKind::Commands);
         self.push_forward(node, 0, put);
-        self.look_at(node).frames.close(FrameKind::Commands);
+        self.check_link(node).frames.close(FrameKind::Commands);
     }
 
     /// Adds a message about eviction. It is dropped if there is no link.
     pub fn push_eviction(&mut self, node: NodeId, message: &[u8]) {
-        let (to, bytes) = (self.look_at(node), RECORD_HEAD_BYTES + message.len());
+        let (to, bytes) = (self.check_link(node), RECORD_HEAD_BYTES + message.len());
         if to.has_link && bytes <= RECORD_BYTES_MAX {
             to.frames.add(FrameKind::Commands, bytes, |frame| {
                 put_eviction(frame, message)
@@ -358,42 +358,46 @@ impl PeerOutbox {
 
     /// Adds a subscription update. An unreachable node gets a resync when it is reachable again, a
     /// lagging one when it has caught up ([`PeerOutbox::take_caught_up`]).
-    pub fn push_news(&mut self, node: NodeId, item: &impl Notification) {
+    pub fn push_notification(&mut self, node: NodeId, item: &impl Notification) {
         let waiting_bytes_max = self.waiting_bytes_max;
-        let to = self.look_at(node);
+        let to = self.check_link(node);
         // It must not confirm updates that it has not received.
         if item.is_skipped_before_resync() {
-            to.lacks_news |= to.has_link && to.frames.bytes() > waiting_bytes_max;
-            if to.lacks_news {
+            to.needs_resync |= to.has_link && to.frames.bytes() > waiting_bytes_max;
+            if to.needs_resync {
                 return;
             }
         }
-        to.add_news(item);
+        to.add_notification(item);
     }
 
     /// Sends a node all subscriptions. No limit applies: they take no more memory than the
     /// subscribers do.
-    pub fn tell_anew(&mut self, node: NodeId, interests: impl Iterator<Item = impl Notification>) {
-        let to = self.look_at(node);
-        to.lacks_news = false;
-        to.add_news(&GapMarker::Resync);
+    pub fn resync_subscriptions(
+        &mut self,
+        node: NodeId,
+        interests: impl Iterator<Item = impl Notification>,
+    ) {
+        let to = self.check_link(node);
+        to.needs_resync = false;
+        to.add_notification(&GapMarker::Resync);
         for item in interests {
-            to.add_news(&item);
+            to.add_notification(&item);
         }
     }
 
     /// A node that missed subscription updates and has caught up. It needs a resync.
     pub fn take_caught_up(&mut self) -> Option<NodeId> {
         let mut nodes = self.nodes.iter_mut();
-        let caught_up = nodes.find(|to| to.lacks_news && to.frames.is_empty())?;
-        caught_up.lacks_news = false;
+        let caught_up = nodes.find(|to| to.needs_resync && to.frames.is_empty())?;
+        caught_up.needs_resync = false;
         Some(caught_up.node)
     }
 
     /// Adds a message for a node's subscribers. Returns false if it is dropped: the node is
     /// unreachable or lagging, or the message is too long.
     pub fn push_message(&mut self, node: NodeId, item: &impl Notification) -> bool {
-        self.has_room(node) && self.look_at(node).add_news(item)
+        self.has_room(node) && self.check_link(node).add_notification(item)
     }
 
     /// Adds a notification of changed keys. A lagging node is told later that anything may have
@@ -405,25 +409,25 @@ impl PeerOutbox {
         keys: impl Iterator<Item = impl Notification>,
     ) {
         let has_room = self.has_room(node);
-        let to = self.look_at(node);
+        let to = self.check_link(node);
         to.owes_all |= all || !has_room;
         for key in keys {
             if to.owes_all {
                 return;
             }
-            to.owes_all = !to.add_news(&key);
+            to.owes_all = !to.add_notification(&key);
         }
     }
 
     /// Whether a node has room for messages that are skipped while it lags.
     pub fn has_room(&mut self, node: NodeId) -> bool {
         let backlog_bytes = self.backlog_bytes(node, Channel::Forward);
-        backlog_bytes + self.look_at(node).frames.bytes() <= MESSAGES_BACKLOG_BYTES_MAX
+        backlog_bytes + self.check_link(node).frames.bytes() <= MESSAGES_BACKLOG_BYTES_MAX
     }
 
     fn pay_what_is_owed(&mut self, at: usize) {
         if self.nodes[at].owes_all && self.has_room(self.nodes[at].node) {
-            self.nodes[at].owes_all = !self.nodes[at].add_news(&GapMarker::AllChanged);
+            self.nodes[at].owes_all = !self.nodes[at].add_notification(&GapMarker::AllChanged);
         }
     }
 
@@ -434,7 +438,7 @@ impl PeerOutbox {
         };
         // The link copies short pieces; until then they are shared.
         let backlog_bytes_max = self.link_bytes_max / 2;
-        let to = self.look_at(node);
+        let to = self.check_link(node);
         if !to.has_link {
             return;
         }
@@ -491,12 +495,12 @@ impl ToNode {
     fn link_ended(&mut self) {
         if std::mem::take(&mut self.has_link) {
             self.frames.clear();
-            self.lacks_news = false;
+            self.needs_resync = false;
         }
     }
 
     /// Returns false if there is no link, or the item is too long for a frame.
-    fn add_news(&mut self, item: &impl Notification) -> bool {
+    fn add_notification(&mut self, item: &impl Notification) -> bool {
         let bytes = RECORD_HEAD_BYTES + item.payload_bytes();
         let fits = self.has_link && bytes <= RECORD_BYTES_MAX;
         if fits {
@@ -518,7 +522,7 @@ impl ToNode {
             return false;
         };
         let since = *self.kept_since.get_or_insert(now);
-        let keeps = now.saturating_sub(since) < PATIENCE_NS;
+        let keeps = now.saturating_sub(since) < BATCH_DELAY_NS;
         if !keeps && self.has_entries {
             // The awaited follower may be silent, and nobody should wait twice.
             self.raft.await_answers();

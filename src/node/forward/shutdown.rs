@@ -23,7 +23,7 @@ pub(crate) fn announce_to(worker: &mut impl ForwardHost, node: NodeId) {
         .to(node)
         .filter(|_| forwarding.handshake.has_started())
     {
-        peers.push_apart(node, put_go_away);
+        peers.push_own_frame(node, put_go_away);
         links.cx.flush_wanted = true;
     }
 }

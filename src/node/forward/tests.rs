@@ -146,7 +146,7 @@ fn target(number: u64) -> ReplyTo {
 fn remote_target(request: u64, round: u32) -> ReplyTo {
     ReplyTo {
         waiter: Waiter::Remote {
-            asker: 0,
+            caller: 0,
             round,
             request,
             session: 0,

@@ -76,9 +76,11 @@ impl WaiterId {
                 uses,
                 seq: seq.0,
             },
-            Waiter::Remote { asker, request, .. } => Self::Remote {
+            Waiter::Remote {
+                caller, request, ..
+            } => Self::Remote {
                 worker,
-                origin: asker,
+                origin: caller,
                 request,
             },
             Waiter::Awaited { number, shard } => Self::Part {

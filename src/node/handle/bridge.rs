@@ -12,7 +12,7 @@ use ringfort_protocol::{Args, ParserLimits, Proto};
 
 pub use ringfort_protocol::OwnedArgs;
 
-pub use crate::clients::http::{HttpClient, HttpSeat};
+pub use crate::clients::http::{HttpClient, HttpPermit};
 use crate::clients::CountGuard;
 use crate::request::reader::PreparedCommand;
 use crate::shared::Shared;
@@ -37,18 +37,18 @@ pub fn only_reads(args: &OwnedArgs) -> bool {
 }
 
 impl Shared {
-    /// See [`crate::NodeHandle::take_seat`].
-    pub(crate) fn take_http_seat(&self) -> io::Result<Option<HttpSeat>> {
+    /// See [`crate::NodeHandle::acquire_permit`].
+    pub(crate) fn acquire_http_permit(&self) -> io::Result<Option<HttpPermit>> {
         if self.http.opener.get().is_none() {
             return Ok(None);
         }
-        let Some(seat) = self.connection_permit() else {
+        let Some(permit) = self.connection_permit() else {
             self.stats.workers()[0].connections_rejected.add(1);
             let reason = "max number of clients reached: try again, or raise maxclients";
             return Err(io::Error::other(reason));
         };
         let (_connected, _) = CountGuard::new(&self.http.connected);
-        Ok(Some(HttpSeat { seat, _connected }))
+        Ok(Some(HttpPermit { permit, _connected }))
     }
 
     /// See [`crate::NodeHandle::read_at_once`].

@@ -15,11 +15,11 @@ use ringfort_commands::acl::{User, Users};
 use ringfort_protocol::OwnedArgs;
 use ringfort_settings::Settings;
 
-use crate::api::{refused, AnswerFuture, BackupStart, CacheView, OperatorQuestion, Refusal};
+use crate::api::{refused, AnswerFuture, BackupStart, CacheView, OperatorRequest, Refusal};
 use crate::auth::logins::{log_in_alone, LoginAttempt, LoginFuture, LoginRefusal};
 use crate::changefeed::backups::BackupSource;
 use crate::changefeed::feed_rpc::{self, FeedKind};
-use crate::handle::bridge::{HttpClient, HttpSeat};
+use crate::handle::bridge::{HttpClient, HttpPermit};
 use crate::handle::read_key::{KeyRead, ReplyFuture, NOT_SERVING};
 use crate::health::ReadyAnswer;
 use crate::metrics::report::{NodeReport, ServingState};
@@ -88,13 +88,13 @@ pub trait NodeHandle: Send + Sync + 'static {
 
     /// A `maxclients` slot for an HTTP connection that uses keys or commands. `None` while the node
     /// serves no clients yet; an error if all slots are taken.
-    fn take_seat(&self) -> io::Result<Option<HttpSeat>> {
+    fn acquire_permit(&self) -> io::Result<Option<HttpPermit>> {
         Ok(None)
     }
 
     /// Opens a RESP2 connection with the permissions of an HTTP client's user. Fails if the node is
     /// not serving or is full.
-    fn open_client(&self, _client: &HttpClient, _seat: &HttpSeat) -> io::Result<UnixStream> {
+    fn open_client(&self, _client: &HttpClient, _permit: &HttpPermit) -> io::Result<UnixStream> {
         Err(io::Error::other("this node does not serve yet"))
     }
 
@@ -111,7 +111,7 @@ pub trait NodeHandle: Send + Sync + 'static {
     }
 
     /// Answers an admin request, on this node or by the meta leader.
-    fn operate(&self, question: OperatorQuestion) -> AnswerFuture;
+    fn operate(&self, request: OperatorRequest) -> AnswerFuture;
 
     /// `None` while the node loads its data.
     fn backups(&self) -> Option<&BackupSource>;
@@ -176,12 +176,12 @@ impl NodeHandle for Shared {
         }
     }
 
-    fn take_seat(&self) -> io::Result<Option<HttpSeat>> {
-        self.take_http_seat()
+    fn acquire_permit(&self) -> io::Result<Option<HttpPermit>> {
+        self.acquire_http_permit()
     }
 
-    fn open_client(&self, client: &HttpClient, seat: &HttpSeat) -> io::Result<UnixStream> {
-        self.http.connect(client, seat)
+    fn open_client(&self, client: &HttpClient, permit: &HttpPermit) -> io::Result<UnixStream> {
+        self.http.connect(client, permit)
     }
 
     fn read_at_once(&self, client: &HttpClient, args: &OwnedArgs) -> Option<Vec<u8>> {
@@ -192,14 +192,14 @@ impl NodeHandle for Shared {
         self.log_in_async(attempt)
     }
 
-    fn operate(&self, question: OperatorQuestion) -> AnswerFuture {
+    fn operate(&self, request: OperatorRequest) -> AnswerFuture {
         // Loading may take long, so the request is not queued.
-        if self.state() == ServingState::Loading && !self.desk.is_open() {
+        if self.state() == ServingState::Loading && !self.admin_queue.is_open() {
             return refused(Refusal::Unavailable, "this node is loading its data");
         }
-        match question.is_view() && self.health.desk.is_open() {
-            true => self.health.desk.ask(question),
-            false => self.desk.ask(question),
+        match request.is_view() && self.health.admin_queue.is_open() {
+            true => self.health.admin_queue.ask(request),
+            false => self.admin_queue.ask(request),
         }
     }
 

@@ -12,10 +12,10 @@ use ringfort_protocol::OwnedArgs;
 use ringfort_settings::Settings;
 
 use super::{ConsoleReport, NodeHandle};
-use crate::api::{refused, AnswerFuture, BackupStart, OperatorQuestion, Refusal};
+use crate::api::{refused, AnswerFuture, BackupStart, OperatorRequest, Refusal};
 use crate::auth::logins::{LoginAttempt, LoginFuture, Logins};
 use crate::changefeed::backups::BackupSource;
-use crate::handle::bridge::{HttpClient, HttpSeat};
+use crate::handle::bridge::{HttpClient, HttpPermit};
 use crate::handle::read_key::{KeyRead, ReplyFuture, NOT_SERVING};
 use crate::health::ReadyAnswer;
 use crate::metrics::report::{NodeReport, ServingState};
@@ -132,13 +132,15 @@ impl NodeHandle for StartingNode {
         }
     }
 
-    fn take_seat(&self) -> io::Result<Option<HttpSeat>> {
-        self.node.get().map_or(Ok(None), |node| node.take_seat())
+    fn acquire_permit(&self) -> io::Result<Option<HttpPermit>> {
+        self.node
+            .get()
+            .map_or(Ok(None), |node| node.acquire_permit())
     }
 
-    fn open_client(&self, client: &HttpClient, seat: &HttpSeat) -> io::Result<UnixStream> {
+    fn open_client(&self, client: &HttpClient, permit: &HttpPermit) -> io::Result<UnixStream> {
         match self.node.get() {
-            Some(node) => node.open_client(client, seat),
+            Some(node) => node.open_client(client, permit),
             None => Err(io::Error::other(DISCOVERING)),
         }
     }
@@ -160,9 +162,9 @@ impl NodeHandle for StartingNode {
         }
     }
 
-    fn operate(&self, question: OperatorQuestion) -> AnswerFuture {
+    fn operate(&self, request: OperatorRequest) -> AnswerFuture {
         match (self.node.get(), self.state()) {
-            (Some(node), _) => node.operate(question),
+            (Some(node), _) => node.operate(request),
             (None, ServingState::Waiting(why)) => refused(Refusal::Unavailable, why),
             (None, _) => refused(Refusal::Unavailable, DISCOVERING),
         }

@@ -31,7 +31,7 @@ pub use monitor::{kind, size_text, time_text, HealthMonitor};
 pub struct NodeHealth {
     state: Mutex<State>,
     /// Requests of `status`, which must be answered even while a worker is blocked.
-    pub desk: AdminQueue,
+    pub admin_queue: AdminQueue,
 }
 
 #[derive(Default)]

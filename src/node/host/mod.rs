@@ -13,7 +13,7 @@ use ringfort_commands::acl_log::AclLog;
 use ringfort_commands::cluster::RedisClusterView;
 use ringfort_commands::hot_keys::HotKeyTracker;
 use ringfort_commands::latency::LatencyLog;
-use ringfort_commands::report::{CommandUse, InfoReport, MirrorReport};
+use ringfort_commands::report::{CommandUse, ExternalReplicaReport, InfoReport};
 use ringfort_commands::scripting::{Functions, Scripts};
 use ringfort_commands::slowlog::SlowLog;
 use ringfort_commands::{
@@ -94,7 +94,7 @@ impl Host for NodeHost {
         self.shared.full_report()
     }
 
-    fn mirrors(&self) -> Vec<MirrorReport> {
+    fn external_replicas(&self) -> Vec<ExternalReplicaReport> {
         self.shared.external_replicas.report(steady_clock().0)
     }
 
@@ -302,7 +302,7 @@ impl Host for NodeHost {
         sentinel::master(&self.shared, is_tls)
     }
 
-    fn sentinel_replicas(&self, is_tls: bool) -> Vec<MirrorReport> {
+    fn sentinel_replicas(&self, is_tls: bool) -> Vec<ExternalReplicaReport> {
         sentinel::replicas(&self.shared, is_tls)
     }
 

@@ -1,6 +1,6 @@
 //! This node's Sentinel role, as ROLE, INFO and HELLO report it on the plain port.
 
-use ringfort_commands::report::MirrorReport;
+use ringfort_commands::report::ExternalReplicaReport;
 use ringfort_commands::{FollowedLink, FollowedServer};
 
 use crate::shared::Shared;
@@ -30,7 +30,7 @@ pub(super) fn master(shared: &Shared, is_tls: bool) -> Option<FollowedServer> {
 }
 
 /// Empty unless this node is the master.
-pub(super) fn replicas(shared: &Shared, is_tls: bool) -> Vec<MirrorReport> {
+pub(super) fn replicas(shared: &Shared, is_tls: bool) -> Vec<ExternalReplicaReport> {
     let (roster, me) = (shared.roster(), shared.node_id());
     if roster.master().is_none_or(|it| it.id != me) {
         return Vec::new();
@@ -38,11 +38,11 @@ pub(super) fn replicas(shared: &Shared, is_tls: bool) -> Vec<MirrorReport> {
     let up = roster
         .members()
         .filter(|it| it.id != me && shared.is_up_for_sentinel(it.id));
-    let report = |(host, port)| MirrorReport {
+    let report = |(host, port)| ExternalReplicaReport {
         host,
         port,
         is_online: true,
-        ..MirrorReport::default()
+        ..ExternalReplicaReport::default()
     };
     up.map(|it| report(it.address(is_tls))).collect()
 }

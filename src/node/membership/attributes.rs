@@ -97,7 +97,7 @@ pub fn forget_gone(topology: &Topology) -> impl Iterator<Item = MetaCommand> + '
     };
     let stale = topology.settings.keys().filter(is_stale);
     stale.map(|name| MetaCommand::SetItem {
-        shelf: MetadataKey::Settings,
+        map: MetadataKey::Settings,
         name: name.clone(),
         value: None,
     })

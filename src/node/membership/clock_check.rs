@@ -107,8 +107,8 @@ impl ClockCheck {
 /// Describes a clock's offset from the majority's, to follow "the clock is".
 pub fn off(ahead_us: i64) -> String {
     let seconds = ahead_us.unsigned_abs() as f64 / 1e6;
-    let way = if ahead_us < 0 { "behind" } else { "ahead of" };
-    format!("{seconds:.1} s {way} that of most nodes")
+    let direction = if ahead_us < 0 { "behind" } else { "ahead of" };
+    format!("{seconds:.1} s {direction} that of most nodes")
 }
 
 #[cfg(test)]

@@ -20,7 +20,7 @@ pub fn flush_scripts(topology: &Topology) -> MetaCommand {
     // A recovery may lose the last flush, but it skips epochs, so no generation is used twice.
     let next = topology.epoch.0.max(generation_in(topology) + 1);
     MetaCommand::SetItems {
-        shelf: MetadataKey::Settings,
+        map: MetadataKey::Settings,
         based_on: topology.epoch,
         items: vec![(KEY.into(), Some(next.to_string().into_bytes()))],
     }

@@ -95,7 +95,7 @@ impl Roster {
     /// The command that makes `node` the master.
     pub fn choose(&self, node: NodeId) -> MetaCommand {
         MetaCommand::SetItem {
-            shelf: MetadataKey::Settings,
+            map: MetadataKey::Settings,
             name: MASTER_KEY.into(),
             value: Some(format!("{node} {}", self.epoch().0).into_bytes()),
         }

@@ -33,7 +33,7 @@ pub fn keep(named: &Named) -> Option<MetaCommand> {
         false => find(name).filter(|row| row.is_shared())?.name,
     };
     Some(MetaCommand::SetItem {
-        shelf: MetadataKey::Settings,
+        map: MetadataKey::Settings,
         name: name.into(),
         value: Some(value.clone().into_bytes()),
     })
@@ -62,7 +62,7 @@ pub fn configure(
         items.push((revision_name(row), Some(revision.clone())));
     }
     let command = MetaCommand::SetItems {
-        shelf: MetadataKey::Settings,
+        map: MetadataKey::Settings,
         based_on: topology.epoch,
         items,
     };

@@ -63,7 +63,7 @@ pub struct TopologyCell {
     settings: Option<Arc<Settings>>,
     /// Follow the topology's script generation.
     scripts: Arc<Scripts>,
-    news: Notify,
+    changed: Notify,
     replaced: Notify,
 }
 
@@ -245,12 +245,12 @@ impl TopologyCell {
 
     /// Leadership, a membership or the topology has changed: the control plane should report soon.
     pub fn wake(&self) {
-        self.news.notify_one();
+        self.changed.notify_one();
     }
 
     /// Waits for [`TopologyCell::wake`]. Only one task may wait.
     pub async fn woken(&self) {
-        self.news.notified().await;
+        self.changed.notified().await;
     }
 }
 

@@ -55,7 +55,7 @@ struct Totals {
 }
 
 /// What a reading needs besides the counters.
-pub(crate) struct NodeMoment {
+pub(crate) struct NodeGauges {
     pub unix_s: u64,
     pub monotonic_us: u64,
     pub shards: u64,
@@ -119,10 +119,10 @@ impl Interval {
 
 impl CacheReading {
     /// CONFIG RESETSTAT does not affect it.
-    pub fn of(stats: &NodeStats, live: &Live, moment: &NodeMoment) -> Self {
+    pub fn of(stats: &NodeStats, live: &Live, gauges: &NodeGauges) -> Self {
         let mut databases: BTreeMap<u16, Totals> = BTreeMap::new();
         let mut total = Totals {
-            memory_bytes: moment.memory_bytes,
+            memory_bytes: gauges.memory_bytes,
             limit_bytes: Some(live.maxmemory_bytes).filter(|&bytes| bytes > 0),
             ..Totals::default()
         };
@@ -157,9 +157,9 @@ impl CacheReading {
             stats.sum(|it| &it.plain_port.writes) + stats.sum(|it| &it.cluster_port.writes);
         total.reads = commands.saturating_sub(total.writes);
         Self {
-            unix_s: moment.unix_s,
-            monotonic_us: moment.monotonic_us,
-            coverage: stats.sum(|it| &it.shards_led) as f32 / moment.shards.max(1) as f32,
+            unix_s: gauges.unix_s,
+            monotonic_us: gauges.monotonic_us,
+            coverage: stats.sum(|it| &it.shards_led) as f32 / gauges.shards.max(1) as f32,
             total,
             databases,
         }
@@ -224,13 +224,13 @@ mod tests {
     use super::*;
 
     fn reading(stats: &NodeStats, unix_s: u64) -> CacheReading {
-        let moment = NodeMoment {
+        let gauges = NodeGauges {
             unix_s,
             monotonic_us: unix_s * 1_000_000,
             shards: 4,
             memory_bytes: 500,
         };
-        CacheReading::of(stats, &Builder::new().build().live(), &moment)
+        CacheReading::of(stats, &Builder::new().build().live(), &gauges)
     }
 
     #[test]

@@ -443,8 +443,8 @@ impl NodeStats {
     }
 
     /// One figure, added up over the workers: `stats.sum(|worker| &worker.log_bytes)`.
-    pub fn sum(&self, figure: impl Fn(&WorkerStats) -> &Counter) -> u64 {
-        self.all().map(|worker| figure(worker).get()).sum()
+    pub fn sum(&self, stat: impl Fn(&WorkerStats) -> &Counter) -> u64 {
+        self.all().map(|worker| stat(worker).get()).sum()
     }
 
     /// A number that grows whenever a command arrives or runs, on any thread.
@@ -453,8 +453,8 @@ impl NodeStats {
         ports.map(|port| port.commands.get()).sum::<u64>() + self.sum(|it| &it.commands_processed)
     }
 
-    pub fn max(&self, figure: impl Fn(&WorkerStats) -> &Counter) -> u64 {
-        let values = self.workers.iter().map(|worker| figure(worker).get());
+    pub fn max(&self, stat: impl Fn(&WorkerStats) -> &Counter) -> u64 {
+        let values = self.workers.iter().map(|worker| stat(worker).get());
         values.max().unwrap_or(0)
     }
 

@@ -187,7 +187,7 @@ impl ScratchDatabases {
         shard_of: impl Fn(&[u8]) -> u16,
     ) -> GatheredOutcome {
         let mut outcome = GatheredOutcome::without_effects(reply);
-        outcome.notifications.events = self.databases.take_news(None).events;
+        outcome.notifications.events = self.databases.take_key_events(None).events;
         // The sort is stable, so the writes to each key keep their order.
         writes.sort_by(|a, b| (a.database, &a.key).cmp(&(b.database, &b.key)));
         for writes in writes.chunk_by_mut(|a, b| (a.database, &a.key) == (b.database, &b.key)) {

@@ -184,7 +184,7 @@ fn queue_large_read(cx: &mut Context, call: &ClientCall, keys: &[KeyLookup], cou
         let keyspace = shard.databases.keyspace_mut(database);
         let held = keyspace.lend(name, shard_now);
         if number >= counted {
-            keyspace.count_look_at(name, held.is_some());
+            keyspace.count_key_lookup(name, held.is_some());
             keyspace.mark_used(name, shard_now);
         }
         if let Some(mut held) = held {

@@ -111,7 +111,7 @@ pub(crate) fn execute(
     let ((result, writes), missing) = scripting::while_assuming(|| {
         run_recorded(cx, &mut table.databases, invocation, now, &mut reply)
     });
-    predictor.learn(scripting::take_lessons());
+    predictor.learn(scripting::take_key_samples());
     let messages = scripting::take_published();
     if reply == PUT_OFF || reply.starts_with(WANTS) {
         return Ok(GatheredOutcome::without_effects(reply));

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use ringfort_cluster::{slot_of, ShardId, ShardMap, Slot};
 
-use ringfort_commands::cluster::SlotStatsQuestion;
+use ringfort_commands::cluster::SlotStatsQuery;
 use ringfort_protocol::{Proto, Reply};
 use ringfort_store::Timestamp;
 
@@ -98,7 +98,7 @@ impl SlotQuery for SlotWalk {
 
 /// A walk over the keys of many slots, shard by shard.
 pub struct SlotCounts {
-    question: SlotStatsQuestion,
+    query: SlotStatsQuery,
     shard: u16,
     /// The position in `shard`; `None` before its first slice.
     cursor: Option<u64>,
@@ -107,9 +107,9 @@ pub struct SlotCounts {
 }
 
 impl SlotCounts {
-    pub fn new(question: SlotStatsQuestion) -> Self {
+    pub fn new(query: SlotStatsQuery) -> Self {
         Self {
-            question,
+            query,
             shard: 0,
             cursor: None,
             keys: BTreeMap::new(),
@@ -119,14 +119,14 @@ impl SlotCounts {
 
 impl SlotQuery for SlotCounts {
     fn reply(self) -> Vec<u8> {
-        self.question.answer(self.keys.into_iter().collect())
+        self.query.answer(self.keys.into_iter().collect())
     }
 
     fn next_shard(&mut self, map: &ShardMap) -> Option<u16> {
-        let question = &self.question;
+        let query = &self.query;
         let is_requested = |shard| {
             let slots = map.range(ShardId(shard));
-            slots.is_some_and(|it| *it.end() >= question.first && *it.start() <= question.last)
+            slots.is_some_and(|it| *it.end() >= query.first && *it.start() <= query.last)
         };
         self.shard = (self.shard..map.shards()).find(|&shard| is_requested(shard))?;
         Some(self.shard)
@@ -138,13 +138,13 @@ impl SlotQuery for SlotCounts {
             (self.shard, self.cursor) = (self.shard + 1, None);
             return;
         }
-        let (first, last) = (self.question.first, self.question.last);
+        let (first, last) = (self.query.first, self.query.last);
         let slots = map.range(ShardId(self.shard));
         if let Some(slots) = slots.filter(|_| self.cursor.is_none()) {
             let own = (*slots.start()).max(first)..=(*slots.end()).min(last);
             self.keys.extend(own.map(|slot| (slot, 0)));
         }
-        let keyspace = shard.databases.keyspace(self.question.database);
+        let keyspace = shard.databases.keyspace(self.query.database);
         let now = shard.read_clock(now);
         let cursor = self.cursor.unwrap_or(0);
         let keys = &mut self.keys;

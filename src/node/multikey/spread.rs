@@ -103,7 +103,7 @@ pub(crate) fn by_places<D: Dispatcher>(
 /// Reads each stream of an XREAD or XREADGROUP separately.
 pub(crate) fn each_stream(host: &mut impl Dispatcher, invocation: &Invocation, target: ReplyTo) {
     let shard = |args: Args| host.cx().shard_of(args.at(args.len() - 2));
-    let parts = streams::apart(&invocation.args).into_iter();
+    let parts = streams::split_by_stream(&invocation.args).into_iter();
     let parts = parts.map(|args| (shard(args.as_args()), args)).collect();
     send_parts(host, invocation, parts, Join::Streams, target);
 }

@@ -2,7 +2,7 @@
 //! followers and replay publish none. So an event is published once in the cluster, or not at all
 //! if the leader fails first.
 
-use ringfort_commands::events::{told, BY_EVENT, BY_KEY, MISSED};
+use ringfort_commands::events::{kind_and_name, BY_EVENT, BY_KEY, MISSED};
 use ringfort_commands::{ClientReach, Topic};
 use ringfort_settings::{Id, ValueSource};
 use ringfort_store::{EventFilter, KeyspaceEvent};
@@ -12,8 +12,8 @@ use super::tracking::Trackers;
 use super::{broadcast, run_actions, NotifyHost};
 use crate::context::Context;
 
-/// Applies `notify-keyspace-events` to the shards. For `echoes`, see [`update_filter`].
-pub fn apply_setting(cx: &mut Context, trackers: &Trackers, echoes: bool) {
+/// Applies `notify-keyspace-events` to the shards. For `propagation`, see [`update_filter`].
+pub fn apply_setting(cx: &mut Context, trackers: &Trackers, propagation: bool) {
     let kinds = cx.live.notify_keyspace_events;
     let is_published = kinds & (BY_KEY | BY_EVENT) != 0;
     cx.events = EventFilter {
@@ -22,13 +22,13 @@ pub fn apply_setting(cx: &mut Context, trackers: &Trackers, echoes: bool) {
         ..EventFilter::default()
     };
     cx.io.publishes_evictions = cx.events.events;
-    (0..cx.shards.len()).for_each(|place| update_filter(cx, trackers, place, echoes));
+    (0..cx.shards.len()).for_each(|place| update_filter(cx, trackers, place, propagation));
 }
 
 /// Sets what a shard records about the entries that it applies next. Only a leader records events
-/// and changes. `echoes` says whether external replicas need the replication stream.
+/// and changes. `propagation` says whether external replicas need the replication stream.
 #[inline]
-pub fn update_filter(cx: &mut Context, trackers: &Trackers, place: usize, echoes: bool) {
+pub fn update_filter(cx: &mut Context, trackers: &Trackers, place: usize, propagation: bool) {
     let shard = &mut cx.shards[place];
     // The entries before a split are applied when the leader accepts no more commands.
     let filter = match shard.leads() || shard.standing.splitting.is_some() {
@@ -38,14 +38,17 @@ pub fn update_filter(cx: &mut Context, trackers: &Trackers, place: usize, echoes
         },
         false => EventFilter::default(),
     };
-    let filter = EventFilter { echoes, ..filter };
+    let filter = EventFilter {
+        propagation,
+        ..filter
+    };
     shard.databases.set_event_filter(filter);
 }
 
 /// The previous leader may have failed before it reported its last changes, so all are invalidated.
-pub fn on_leadership_gained(worker: &mut impl NotifyHost, place: usize, echoes: bool) {
+pub fn on_leadership_gained(worker: &mut impl NotifyHost, place: usize, propagation: bool) {
     let (notifier, links) = worker.notifier();
-    update_filter(links.cx, &notifier.trackers, place, echoes);
+    update_filter(links.cx, &notifier.trackers, place, propagation);
     notifier.caches.report(KeyChanges::ALL);
     run_actions(worker);
 }
@@ -86,7 +89,7 @@ pub fn publish(worker: &mut impl NotifyHost) {
         pubsub.publish(ClientReach::Cluster, Topic::Channel, channel, message);
     };
     for (database, key, event) in events {
-        let (kind, name) = told(event);
+        let (kind, name) = kind_and_name(event);
         if wanted & kind != 0 && wanted & BY_KEY != 0 {
             let prefix = format!("__keyspace@{database}__:");
             publish(&[prefix.as_bytes(), &key].concat(), name.as_bytes());

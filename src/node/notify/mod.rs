@@ -202,7 +202,7 @@ pub(crate) fn disconnect_subscribers(worker: &mut impl NotifyHost, gap: &Gap) {
 
 fn send(links: &mut LinkContext, node: NodeId, record: &NotifyRecord) {
     if let Some(peers) = &mut links.peers {
-        peers.push_news(node, record);
+        peers.push_notification(node, record);
         links.cx.flush_wanted = true;
     }
 }
@@ -296,9 +296,9 @@ pub(crate) fn resync(worker: &mut impl NotifyHost, node: NodeId) {
     };
     cx.flush_wanted = true;
     let setting = notifier.event_setting.record(&cx.shared.settings);
-    peers.tell_anew(node, setting.into_iter().chain(notifier.pubsub.interests()));
+    peers.resync_subscriptions(node, setting.into_iter().chain(notifier.pubsub.interests()));
     if !notifier.caches.is_empty() {
-        peers.push_news(node, &NotifyRecord::Tracks(true));
+        peers.push_notification(node, &NotifyRecord::Tracks(true));
         // The node reports no changes until it has seen this, so the ack invalidates everything.
         notifier.pubsub.send_barrier(&[node]);
         run_actions(worker);

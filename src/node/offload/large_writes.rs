@@ -10,7 +10,7 @@ use crate::forward::misrouted::is_misrouted;
 use crate::request::caller::Caller;
 use crate::request::reader::PreparedCommand;
 use crate::request::target::ConnKey;
-use crate::shard::large_write::{LargeWrite, LongTarget};
+use crate::shard::large_write::{LargeWrite, LargeWriteTarget};
 
 /// Requests up to this size are copied, which is cheaper than handing over their buffer.
 pub const COPIED_REQUEST_BYTES_MAX: usize = 4 << 20;
@@ -22,7 +22,7 @@ pub fn admit(
     session: &mut Session,
     conn: ConnKey,
     prepared: PreparedCommand,
-) -> Option<LongTarget> {
+) -> Option<LargeWriteTarget> {
     let command = prepared.command?;
     let checks = session.checks();
     let is_eligible = session.is_simple()
@@ -40,7 +40,7 @@ pub fn admit(
     }
     session.wrote |= 1 << (shard % 64);
     session.last_command = command.id;
-    Some(LongTarget {
+    Some(LargeWriteTarget {
         command,
         database: session.database,
         shard,

@@ -101,7 +101,7 @@ pub fn wall_ahead_ms() -> i64 {
 }
 
 /// Measures [`wall_ahead_ms`] and returns it.
-pub fn look_at_wall_clock() -> i64 {
+pub fn measure_wall_clock() -> i64 {
     let at_start_us = WallOffsets::at_start_us();
     let ahead_us = wall_ahead_of_monotonic_us().saturating_sub(at_start_us);
     let known = wall_ahead_ms();
@@ -137,7 +137,7 @@ mod tests {
 
     #[test]
     fn the_steady_clock_equals_the_wall_clock_until_that_is_stepped() {
-        let ahead = look_at_wall_clock();
+        let ahead = measure_wall_clock();
         let (steady, wall) = (steady_clock().0 as i64, wall_clock().0 as i64);
         // The thread may have been preempted between the two readings.
         assert!((wall - ahead - steady).abs() < 1_000, "{steady} and {wall}");

@@ -4,7 +4,7 @@
 mod frames;
 mod handshake;
 mod links;
-mod outward;
+mod outbox;
 mod requests;
 mod serving;
 mod tls;
@@ -28,7 +28,7 @@ use super::stream::PeerStream;
 use super::*;
 
 /// Longer than any test takes, even on a stalled machine.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 const LOCAL: NodeId = NodeId(0xA);
 const REMOTE: NodeId = NodeId(0xB);
 /// A frame that a [`Recorder`] rejects.
@@ -141,7 +141,7 @@ impl PeerHandler for Recorder {
 async fn until(what: &str, mut holds: impl FnMut() -> bool) {
     let start = Instant::now();
     while !holds() {
-        assert!(start.elapsed() < PATIENCE, "waited in vain for {what}");
+        assert!(start.elapsed() < TEST_TIMEOUT, "waited in vain for {what}");
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }
@@ -153,7 +153,7 @@ fn on_a_worker(test: impl Future<Output = ()>) {
         .build()
         .unwrap();
     let ended = LocalSet::new().block_on(&runtime, async {
-        tokio::time::timeout(PATIENCE * 3, test).await
+        tokio::time::timeout(TEST_TIMEOUT * 3, test).await
     });
     ended.expect("the test ends");
 }
@@ -165,13 +165,13 @@ fn timing() -> PeerTiming {
         backoff_last: Duration::from_millis(40),
         refused_pause: Duration::from_millis(40),
         ping: Duration::from_millis(100),
-        stalled: PATIENCE * 3,
+        stalled: TEST_TIMEOUT * 3,
         ..PeerTiming::default()
     }
 }
 
 /// Short timeouts.
-fn impatient() -> PeerTiming {
+fn short_timeouts() -> PeerTiming {
     PeerTiming {
         ping: Duration::from_millis(25),
         stalled: Duration::from_millis(400),
@@ -299,7 +299,7 @@ async fn next_frame(reader: &mut FrameReader, stream: &mut PeerStream) -> Bytes 
 /// Sends pings forever.
 async fn ping_for_ever(stream: &mut PeerStream) {
     while send_frame(stream, &[]).await.is_ok() {
-        tokio::time::sleep(impatient().ping).await;
+        tokio::time::sleep(short_timeouts().ping).await;
     }
     std::future::pending().await
 }

@@ -8,7 +8,7 @@ use ringfort_cluster::{Index, Monotonic, Term};
 
 use super::{leadership, RaftHost, RaftParts};
 use crate::context::Context;
-use crate::recovery::{child_replica, ChildFate};
+use crate::recovery::{child_replica, ChildDisposition};
 use crate::shard::split::SplitChild;
 
 /// Messages wait this long for a parent that makes no progress. The leader then sends a snapshot.
@@ -16,21 +16,23 @@ const EARLY_US_MAX: u64 = 5_000_000;
 const EARLY_MESSAGES_MAX: usize = 64;
 
 /// What becomes of the child's data if the shard at `place` applies this split now.
-pub(crate) fn fate(cx: &Context, place: usize, split: &SplitEntry) -> ChildFate {
+pub(crate) fn disposition(cx: &Context, place: usize, split: &SplitEntry) -> ChildDisposition {
     let Some(child) = split.child else {
-        return ChildFate::Dropped;
+        return ChildDisposition::Dropped;
     };
     let Some(slot) = cx.place_of_group(child.id).map(|at| &cx.shards[at]) else {
-        return ChildFate::Unknown;
+        return ChildDisposition::Unknown;
     };
     let (parent, shared) = (&cx.shards[place], &cx.shared);
     let (topology, id) = (shared.topology.current(), parent.replica.id());
     let known = (&*topology, &**shared.cluster_state(), shared.node_id());
-    match ChildFate::of(known, (id, &parent.membership), slot) {
+    match ChildDisposition::of(known, (id, &parent.membership), slot) {
         // It is recorded, but has not been started yet.
-        ChildFate::Kept if slot.replica.id() != id => ChildFate::Unknown,
-        ChildFate::Kept if slot.replica.last_index() > Index::ZERO => ChildFate::Dropped,
-        fate => fate,
+        ChildDisposition::Kept if slot.replica.id() != id => ChildDisposition::Unknown,
+        ChildDisposition::Kept if slot.replica.last_index() > Index::ZERO => {
+            ChildDisposition::Dropped
+        }
+        disposition => disposition,
     }
 }
 
@@ -57,7 +59,8 @@ pub(crate) fn split_progress(cx: &Context) -> Option<SplitProgress> {
     if parent.slots() == split.slots {
         return Some(SplitProgress::Applied(child));
     }
-    let is_ready = parent.is_sorted_for(split.slots) && fate(cx, place, &split) == ChildFate::Kept;
+    let is_ready = parent.is_sorted_for(split.slots)
+        && disposition(cx, place, &split) == ChildDisposition::Kept;
     is_ready.then_some(SplitProgress::Ready(child))
 }
 
@@ -104,8 +107,8 @@ fn source_of(cx: &Context, place: usize) -> Option<usize> {
     }
 }
 
-/// Gives its data to the child that the shard at `parent` has split off. Its [`fate`] must be
-/// [`ChildFate::Kept`], and the split must be durable. Returns its place.
+/// Gives its data to the child that the shard at `parent` has split off. Its [`disposition`] must be
+/// [`ChildDisposition::Kept`], and the split must be durable. Returns its place.
 pub(crate) fn begin(host: &mut impl RaftHost, parent: usize, child: SplitChild) -> usize {
     let RaftParts { raft, cx, .. } = host.raft_parts();
     let (place, now) = (cx.place(child.shard.id.0), cx.refresh_monotonic());

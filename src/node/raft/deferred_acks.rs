@@ -2,7 +2,7 @@
 //!
 //! A quorum commits an entry, so in a group of three one follower is enough. Messages to and from
 //! the other one are delayed by up to a millisecond, to share a frame with later traffic
-//! (`FrameBuilder::push_patient`). If the awaited follower is silent, a commit pays that delay
+//! (`FrameBuilder::push_deferrable`). If the awaited follower is silent, a commit pays that delay
 //! once, or under load once in each direction. A follower with a read lease is always awaited.
 
 use ringfort_cluster::replica::{LeaseMessage, Message, MessageType};

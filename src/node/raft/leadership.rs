@@ -10,7 +10,7 @@ use crate::snapshot::digests::propose_mark;
 /// change the role.
 pub(crate) fn refresh(host: &mut impl RaftHost, place: usize) {
     let RaftParts { raft, cx, .. } = host.raft_parts();
-    let (now, patience_ends) = (cx.monotonic(), cx.patience_ends());
+    let (now, wait_deadline) = (cx.monotonic(), cx.wait_deadline());
     cx.shards[place].standing.awaits_clock_check = !prepare_clock(cx, place);
     let shard = &mut cx.shards[place];
     let (number, replica) = (shard.id.0, &shard.replica);
@@ -38,7 +38,7 @@ pub(crate) fn refresh(host: &mut impl RaftHost, place: usize) {
         if planted!(UnknownToldAsFailed) {
             shard.abandon(NOT_PROPOSED, &mut cx.io);
         }
-        shard.depose(term, patience_ends, &mut cx.io);
+        shard.depose(term, wait_deadline, &mut cx.io);
     }
     shard.expire_deposed(now, &mut cx.io);
     let mut unproposed = Vec::new();

@@ -61,7 +61,7 @@ pub fn receive_frame(host: &mut impl RaftHost, from: NodeId, frame: Bytes) {
                 .prefetch_replica(host.cx().place_of_group(next.shard));
         }
         match packet {
-            Ok(Packet::Patient) => is_awaited = false,
+            Ok(Packet::Deferrable) => is_awaited = false,
             Ok(packet) => route(host, from, packet, now),
             Err(error) => return invalid(error),
         }
@@ -92,7 +92,7 @@ fn route(host: &mut impl RaftHost, from: NodeId, packet: Packet, now: Monotonic)
             return support::receive(host.raft_parts(), from, beat, now);
         }
         Packet::Beat(beat) => return pass_on(host.cx_mut(), beat.to_worker, from, packet),
-        Packet::Patient => return,
+        Packet::Deferrable => return,
     };
     let cx = host.cx_mut();
     let Some(number) = cx.local_number(group) else {
@@ -130,7 +130,7 @@ fn deliver(host: &mut impl RaftHost, place: usize, from: NodeId, packet: Packet,
             let group = shard.name();
             return tracing::warn!(%group, %replica, "local replica was removed from its group");
         }
-        Packet::Gone { .. } | Packet::Beat(_) | Packet::Patient => return,
+        Packet::Gone { .. } | Packet::Beat(_) | Packet::Deferrable => return,
     };
     // Snapshots are streamed separately. A bare message would refer to data that is not here.
     if message.get_snapshot().get_metadata().index > 0 {

@@ -54,7 +54,10 @@ pub(super) fn restrict_vote(
     candidate: ReplicaId,
     term: Term,
 ) -> bool {
-    if !host.cx_mut().shards[place].replica.confine(candidate, term) {
+    if !host.cx_mut().shards[place]
+        .replica
+        .restrict_vote(candidate, term)
+    {
         return false;
     }
     trust(host, place);
@@ -81,7 +84,7 @@ pub fn clear_marks(cx: &Context) -> Result<(), DirectoryError> {
     let has_caught_up = |group: &ShardId| {
         cx.held_place(*group).is_some_and(|place| {
             let shard = &cx.shards[place];
-            let restricted_in = shard.replica.confined_in();
+            let restricted_in = shard.replica.vote_restriction_term();
             // Applied entries are on disk, and no replica can know more than the only voter.
             restricted_in.is_some_and(|term| shard.applied().1 > term)
                 || shard.leads() && shard.membership.is_one_voter()

@@ -160,7 +160,7 @@ pub(crate) fn nodes_of(
     known: &[(ReplicaId, NodeId)],
 ) -> Vec<(ReplicaId, NodeId)> {
     let placed = placement.replicas.iter().map(|(&id, it)| (id, it.node));
-    let is_newer = |(id, _): &&(_, _)| placement.fate(*id) == ReplicaIdState::Unknown;
+    let is_newer = |(id, _): &&(_, _)| placement.replica_state(*id) == ReplicaIdState::Unknown;
     placed
         .chain(known.iter().filter(is_newer).copied())
         .collect()

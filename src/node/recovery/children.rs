@@ -10,7 +10,7 @@ use crate::shard::Shard;
 
 /// What becomes of the keys that a replica splits off.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ChildFate {
+pub enum ChildDisposition {
     Kept,
     /// The local replica of the child has other data already, or there will be none with this id.
     Dropped,
@@ -18,7 +18,7 @@ pub enum ChildFate {
     Unknown,
 }
 
-impl ChildFate {
+impl ChildDisposition {
     /// The parent's replica has this id, and this membership at the split.
     pub(crate) fn of(
         (topology, state, me): (&Topology, &StateKeeper, NodeId),

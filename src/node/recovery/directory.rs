@@ -287,7 +287,7 @@ fn new_topology(
     let topology = initial_topology(cluster_id, shards, startup.cluster.replicas, node, others);
     let mut topology = topology.map_err(StartError::from)?;
     let seed = MetaCommand::SetItem {
-        shelf: MetadataKey::Settings,
+        map: MetadataKey::Settings,
         name: HASH_SEED.into(),
         value: Some(format!("{hash_seed:016x}").into_bytes()),
     };

@@ -41,7 +41,7 @@ use replay::ShardReplay;
 use replicas::RecoveryInputs;
 use snapshots::RecoveredSnapshots;
 
-pub use children::ChildFate;
+pub use children::ChildDisposition;
 pub(crate) use directory::random_seed;
 pub use directory::{found, found_alone, hash_seed, open_directory, Directory};
 pub use disk::NodeStorage;
@@ -249,7 +249,7 @@ fn recover_files(
     // Not earlier: an interrupted recovery must still see how the previous run ended. Not later:
     // an open log has no end mark, which would contradict a marker that says "clean".
     marker.write(disk, dir).map_err(StartError::from)?;
-    (orphans.iter()).for_each(|number| directory.state.litter(inputs.group(*number)));
+    (orphans.iter()).for_each(|number| directory.state.mark_stale_data(inputs.group(*number)));
     let log = RecoveredLog {
         recovered,
         orphans,

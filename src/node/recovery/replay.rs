@@ -9,7 +9,7 @@ use ringfort_durability::wal::{EntryRun, RecordItem};
 use ringfort_protocol::Args;
 
 use super::replicas::RecoveryInputs;
-use super::{ChildFate, StartError};
+use super::{ChildDisposition, StartError};
 use crate::membership::shard_numbers::file_number;
 use crate::shard::split::split_in;
 use crate::shard::{PendingCommand, ReplySink, Shard};
@@ -188,24 +188,27 @@ impl<'a> ShardReplay<'a> {
 
     fn apply(&mut self, at: usize, entry: &LogEntry) -> bool {
         let child = split_in(entry).and_then(|split| split.child);
-        let (fate, position) = match child {
-            Some(child) => self.fate(at, child.id),
-            None => (ChildFate::Dropped, 0),
+        let (disposition, position) = match child {
+            Some(child) => self.disposition(at, child.id),
+            None => (ChildDisposition::Dropped, 0),
         };
-        if fate != ChildFate::Unknown {
+        if disposition != ChildDisposition::Unknown {
             let shard = &mut self.shards[at];
             shard.apply(entry, &mut NoReplies);
             let parent = Some(shard.id);
-            if let Some(child) = shard.take_child().filter(|_| fate == ChildFate::Kept) {
+            if let Some(child) = shard
+                .take_child()
+                .filter(|_| disposition == ChildDisposition::Kept)
+            {
                 self.shards[position].begin_as(child, parent);
             }
         }
-        fate != ChildFate::Unknown
+        disposition != ChildDisposition::Unknown
     }
 
     /// The fate of a child of the shard at `at`, and its position.
-    fn fate(&self, at: usize, child: ShardId) -> (ChildFate, usize) {
-        let (parent, unknown) = (&self.shards[at], (ChildFate::Unknown, 0));
+    fn disposition(&self, at: usize, child: ShardId) -> (ChildDisposition, usize) {
+        let (parent, unknown) = (&self.shards[at], (ChildDisposition::Unknown, 0));
         let Some(inputs) = self.inputs else {
             return unknown;
         };
@@ -218,9 +221,11 @@ impl<'a> ShardReplay<'a> {
             return unknown;
         };
         let known = (inputs.topology, inputs.state, inputs.node_id);
-        match ChildFate::of(known, (id, &parent.membership), &self.shards[position]) {
-            ChildFate::Kept if self.absent.contains(&number) => (ChildFate::Dropped, position),
-            fate => (fate, position),
+        match ChildDisposition::of(known, (id, &parent.membership), &self.shards[position]) {
+            ChildDisposition::Kept if self.absent.contains(&number) => {
+                (ChildDisposition::Dropped, position)
+            }
+            disposition => (disposition, position),
         }
     }
 }

@@ -163,8 +163,8 @@ struct StoredReplies {
     /// The buffer and range of each part; empty if the part is missing, counted or large.
     parts: Vec<(usize, Range<usize>)>,
     /// Large replies by part number. Other commands may share their memory.
-    long: Vec<(usize, ReplyPieces)>,
-    long_bytes: usize,
+    large: Vec<(usize, ReplyPieces)>,
+    large_bytes: usize,
 }
 
 const OK: &[u8] = b"+OK\r\n";
@@ -227,8 +227,10 @@ impl Collector {
         let place = &mut kept.parts[part as usize];
         assert!(*place == (0, 0..0), "a part answered twice");
         if reply.len() >= SHARED_BYTES_MIN {
-            kept.long_bytes += reply.len();
-            return kept.long.push((part as usize, ReplyPieces::copy_of(reply)));
+            kept.large_bytes += reply.len();
+            return kept
+                .large
+                .push((part as usize, ReplyPieces::copy_of(reply)));
         }
         if kept.last.len() >= BUFFER_BYTES {
             kept.full.push(std::mem::take(&mut kept.last));
@@ -255,7 +257,7 @@ impl Collector {
     /// Whether merging should be offloaded.
     pub fn is_large(&self) -> bool {
         (self.kept.as_ref())
-            .is_some_and(|kept| !kept.full.is_empty() || kept.long_bytes > INLINE_JOIN_BYTES_MAX)
+            .is_some_and(|kept| !kept.full.is_empty() || kept.large_bytes > INLINE_JOIN_BYTES_MAX)
     }
 
     /// The merged reply. All parts must have arrived.
@@ -274,7 +276,7 @@ impl Collector {
         let mut parts: Vec<&[u8]> = small
             .map(|it| if it.is_empty() { OK } else { it })
             .collect();
-        let large = kept.long.iter().map(|(part, it)| (*part, it.joined()));
+        let large = kept.large.iter().map(|(part, it)| (*part, it.joined()));
         let large: Vec<_> = large.collect();
         large.iter().for_each(|(part, reply)| parts[*part] = reply);
         let has_data = |part: &&[u8]| !is_error(part) && !is_null(part);

@@ -508,8 +508,13 @@ impl ReplyRouter {
     #[inline]
     fn complete_waiting_here(&mut self, waiter: Waiter, reply: WaitingReply) {
         match (waiter, reply) {
-            (Waiter::Remote { asker, request, .. }, reply) => {
-                self.queues.remote_replies.push((asker, request, reply));
+            (
+                Waiter::Remote {
+                    caller, request, ..
+                },
+                reply,
+            ) => {
+                self.queues.remote_replies.push((caller, request, reply));
             }
             (_, WaitingReply::Short(reply)) => self.complete_here(waiter, &reply),
             (
@@ -525,7 +530,7 @@ impl ReplyRouter {
                 outbox.fill_with(seq, reply);
                 self.touch(conn);
             }
-            (_, WaitingReply::Long(reply)) => self.complete_here(waiter, &reply.joined()),
+            (_, WaitingReply::Large(reply)) => self.complete_here(waiter, &reply.joined()),
         }
     }
 
@@ -551,9 +556,11 @@ impl ReplyRouter {
                     false => self.fill(conn, seq, reply),
                 }
             }
-            Waiter::Remote { asker, request, .. } => {
+            Waiter::Remote {
+                caller, request, ..
+            } => {
                 let reply = WaitingReply::copy_of(reply);
-                self.queues.remote_replies.push((asker, request, reply));
+                self.queues.remote_replies.push((caller, request, reply));
             }
             Waiter::Transaction { number, part } => self.queues.step_replies.push(StepReply {
                 number,

@@ -30,8 +30,8 @@ const ANSWERED_MAX: usize = 1024;
 const WAITING: u64 = 0xff;
 /// Waiting, and the reply will be discarded (CLIENT REPLY OFF or SKIP).
 const UNWANTED: u64 = 0xfe;
-/// The reply is in `Outbox::long`; the first word is its key.
-const LONG: u64 = 0xfd;
+/// The reply is in `Outbox::large`; the first word is its key.
+const LARGE: u64 = 0xfd;
 
 impl Slot {
     #[inline]
@@ -87,8 +87,8 @@ pub struct Outbox {
     /// The sequence number of `slots[0]`.
     head: u64,
     /// Ready replies that do not fit in a slot.
-    long: Slab<WaitingReply>,
-    long_bytes: usize,
+    large: Slab<WaitingReply>,
+    large_bytes: usize,
     /// Push messages wait for all replies before this sequence number.
     held_until: u64,
     /// The push messages that wait.
@@ -273,7 +273,7 @@ impl Outbox {
     /// Unsent bytes, including held messages and replies that wait for an earlier one.
     #[inline]
     pub fn unsent_bytes(&self) -> usize {
-        self.backlog.bytes() + self.out.len() + self.held.len() + self.long_bytes
+        self.backlog.bytes() + self.out.len() + self.held.len() + self.large_bytes
     }
 
     /// Reserves the next position.
@@ -289,7 +289,7 @@ impl Outbox {
     #[inline(always)]
     pub fn fill(&mut self, seq: Seq, reply: &[u8]) {
         if reply.len() >= SHARED_BYTES_MIN {
-            return self.fill_long(seq, reply);
+            return self.fill_large(seq, reply);
         }
         let index = (seq.0 - self.head) as usize;
         debug_assert!(index >= self.answered, "a slot is filled once");
@@ -298,7 +298,7 @@ impl Outbox {
             self.slots[index] = match state {
                 UNWANTED => Slot::short(b""),
                 _ if reply.len() <= SHORT_MAX => Slot::short(reply),
-                _ => self.keep_long(WaitingReply::Short(reply.to_vec())),
+                _ => self.keep_large(WaitingReply::Short(reply.to_vec())),
             };
             return;
         }
@@ -325,18 +325,18 @@ impl Outbox {
     }
 
     #[cold]
-    fn fill_long(&mut self, seq: Seq, reply: &[u8]) {
+    fn fill_large(&mut self, seq: Seq, reply: &[u8]) {
         self.fill_with(seq, WaitingReply::copy_of(reply));
     }
 
     /// Like [`Outbox::fill`], without copying a large reply.
     pub fn fill_with(&mut self, seq: Seq, reply: WaitingReply) {
         let index = (seq.0 - self.head) as usize;
-        self.order.has_large_replies |= matches!(reply, WaitingReply::Long(_));
+        self.order.has_large_replies |= matches!(reply, WaitingReply::Large(_));
         if self.slots[index].state() == UNWANTED {
             self.fill(seq, b"");
         } else if index > self.answered {
-            self.slots[index] = self.keep_long(reply);
+            self.slots[index] = self.keep_large(reply);
         } else {
             self.emit_reply(reply);
             self.advance();
@@ -347,8 +347,8 @@ impl Outbox {
     fn remove_answered(&mut self) {
         self.head += self.answered as u64;
         self.slots.drain(..std::mem::take(&mut self.answered));
-        if self.slots.is_empty() && self.long.capacity() > 0 {
-            self.long = Slab::new();
+        if self.slots.is_empty() && self.large.capacity() > 0 {
+            self.large = Slab::new();
         }
     }
 
@@ -367,20 +367,20 @@ impl Outbox {
             }
             return;
         }
-        let reply = self.long.remove(slot.first as usize);
-        self.long_bytes -= reply.bytes();
+        let reply = self.large.remove(slot.first as usize);
+        self.large_bytes -= reply.bytes();
         self.emit_reply(reply);
     }
 
     fn emit_reply(&mut self, reply: WaitingReply) {
         match reply {
             WaitingReply::Short(reply) => self.out.extend_from_slice(&reply),
-            WaitingReply::Long(reply) if self.is_translated || self.set_aside.is_some() => {
+            WaitingReply::Large(reply) if self.is_translated || self.set_aside.is_some() => {
                 for piece in reply.pieces() {
                     self.out.extend_from_slice(piece);
                 }
             }
-            WaitingReply::Long(reply) => {
+            WaitingReply::Large(reply) => {
                 self.out = self.move_to_backlog().unwrap_or_default();
                 self.out.clear();
                 self.backlog.push_pieces(reply);
@@ -389,11 +389,11 @@ impl Outbox {
     }
 
     #[cold]
-    fn keep_long(&mut self, reply: WaitingReply) -> Slot {
-        self.long_bytes += reply.bytes();
+    fn keep_large(&mut self, reply: WaitingReply) -> Slot {
+        self.large_bytes += reply.bytes();
         Slot {
-            first: self.long.insert(reply) as u64,
-            ..Slot::of_state(LONG)
+            first: self.large.insert(reply) as u64,
+            ..Slot::of_state(LARGE)
         }
     }
 }
@@ -402,21 +402,21 @@ impl Outbox {
 mod tests {
     use super::*;
     use crate::reply::backlog::tests::take;
-    use crate::reply::pieces::tests::long_string;
+    use crate::reply::pieces::tests::large_string;
 
     #[test]
     fn long_replies_keep_their_order_and_are_shared_among_connections() {
-        let long = long_string("outbox");
+        let large = large_string("outbox");
         let mut outboxes = [(); 2].map(|()| Outbox::default());
         for outbox in &mut outboxes {
             let places = [true, true, true, false, true, true].map(|wanted| outbox.reserve(wanted));
             for at in [5, 4, 3, 0, 2, 1] {
                 match at {
                     0 | 2 | 5 => outbox.fill(places[at], &[b'0' + at as u8]),
-                    _ => outbox.fill(places[at], &long),
+                    _ => outbox.fill(places[at], &large),
                 }
             }
-            assert_eq!(outbox.unsent_bytes(), 3 + 2 * long.len());
+            assert_eq!(outbox.unsent_bytes(), 3 + 2 * large.len());
             assert_eq!(take(&mut outbox.backlog, 1), b"0");
         }
         let [first, second] = outboxes.each_ref().map(|outbox| {
@@ -426,14 +426,14 @@ mod tests {
         });
         assert_eq!(first, second);
         for mut outbox in outboxes {
-            assert!(take(&mut outbox.backlog, 1 << 20) == [&long, &b"2"[..], &long].concat());
+            assert!(take(&mut outbox.backlog, 1 << 20) == [&large, &b"2"[..], &large].concat());
             assert!(outbox.out == b"5" && !outbox.is_waiting());
         }
     }
 
     #[test]
     fn long_replies_that_are_collected_or_translated_are_copied_to_out() {
-        let long = long_string("collected");
+        let large = large_string("collected");
         for is_translated in [false, true] {
             let mut outbox = Outbox {
                 is_translated,
@@ -443,8 +443,8 @@ mod tests {
                 outbox.collect();
             }
             let place = outbox.reserve(true);
-            outbox.fill(place, &long);
-            assert!(outbox.out == long && outbox.backlog.is_empty());
+            outbox.fill(place, &large);
+            assert!(outbox.out == large && outbox.backlog.is_empty());
         }
     }
 
@@ -529,7 +529,7 @@ mod tests {
     fn replies_are_sent_in_request_order() {
         let mut outbox = Outbox::default();
         let places: Vec<Seq> = (0..7).map(|n| outbox.reserve(n != 2)).collect();
-        let (long, longer) = ([b'x'; 15], [b'y'; 300]);
+        let (large, longer) = ([b'x'; 15], [b'y'; 300]);
         outbox.fill(places[6], &longer);
         outbox.fill(places[4], &longer);
         outbox.fill(places[3], b"d");
@@ -541,8 +541,8 @@ mod tests {
         let expected = [&b"abd"[..], &longer].concat();
         assert_eq!(outbox.out, expected);
         assert!(outbox.is_waiting());
-        outbox.fill(places[5], &long);
-        assert_eq!(outbox.out, [&expected[..], &long, &longer].concat());
+        outbox.fill(places[5], &large);
+        assert_eq!(outbox.out, [&expected[..], &large, &longer].concat());
         assert!(!outbox.is_waiting());
     }
 }

@@ -146,7 +146,7 @@ impl ReplyPieces {
 #[derive(Debug)]
 pub enum WaitingReply {
     Short(Vec<u8>),
-    Long(ReplyPieces),
+    Large(ReplyPieces),
 }
 
 impl WaitingReply {
@@ -154,7 +154,7 @@ impl WaitingReply {
     pub fn copy_of(reply: &[u8]) -> Self {
         match reply.len() < SHARED_BYTES_MIN {
             true => Self::Short(reply.to_vec()),
-            false => Self::Long(ReplyPieces::copy_of(reply)),
+            false => Self::Large(ReplyPieces::copy_of(reply)),
         }
     }
 
@@ -162,14 +162,14 @@ impl WaitingReply {
     pub fn of(reply: Vec<u8>) -> Self {
         match reply.len() < SHARED_BYTES_MIN {
             true => Self::Short(reply),
-            false => Self::Long(ReplyPieces::of(reply)),
+            false => Self::Large(ReplyPieces::of(reply)),
         }
     }
 
     pub fn bytes(&self) -> usize {
         match self {
             Self::Short(reply) => reply.len(),
-            Self::Long(reply) => reply.bytes(),
+            Self::Large(reply) => reply.bytes(),
         }
     }
 
@@ -177,7 +177,7 @@ impl WaitingReply {
     pub fn head(&self) -> &[u8] {
         match self {
             Self::Short(reply) => reply,
-            Self::Long(reply) => reply.0.first().map_or(&[], |piece| piece),
+            Self::Large(reply) => reply.0.first().map_or(&[], |piece| piece),
         }
     }
 }
@@ -235,7 +235,7 @@ pub(crate) mod tests {
 
     /// A string that is large enough to be shared. The table is process-wide, so each test must use
     /// a different `text`.
-    pub fn long_string(text: &str) -> Vec<u8> {
+    pub fn large_string(text: &str) -> Vec<u8> {
         let value = text.repeat(2 * SHARED_BYTES_MIN / text.len());
         format!("${}\r\n{value}\r\n", value.len()).into_bytes()
     }
@@ -246,14 +246,14 @@ pub(crate) mod tests {
 
     #[test]
     fn equal_values_share_memory_in_any_context() {
-        let value = long_string("around\n");
+        let value = large_string("around\n");
         let get = ReplyPieces::of(value.clone());
         let mget = [b"*3\r\n$3\r\na\r\n\r\n", &value[..], b"$-1\r\n"].concat();
         for reply in [ReplyPieces::copy_of(&mget), ReplyPieces::of(mget.clone())] {
             assert_eq!(longest(&reply).as_ptr(), longest(&get).as_ptr());
             assert_eq!(reply.joined(), mget);
         }
-        let other = ReplyPieces::copy_of(&long_string("Around\n"));
+        let other = ReplyPieces::copy_of(&large_string("Around\n"));
         assert_ne!(longest(&other).as_ptr(), longest(&get).as_ptr());
     }
 
@@ -270,7 +270,7 @@ pub(crate) mod tests {
 
     #[test]
     fn a_new_piece_is_not_copied_and_is_freed_with_its_last_holder() {
-        let mut value = long_string("last holder");
+        let mut value = large_string("last holder");
         value.shrink_to_fit();
         let (copy, memory) = (value.clone(), value.as_ptr());
         let (first, second) = (ReplyPieces::of(value), ReplyPieces::copy_of(&copy));
@@ -283,7 +283,7 @@ pub(crate) mod tests {
 
     #[test]
     fn an_equal_checksum_is_not_taken_for_equal_content() {
-        let (value, other) = (long_string("collision"), long_string("Collision"));
+        let (value, other) = (large_string("collision"), large_string("Collision"));
         let fingerprint = find(&value).unwrap_err();
         let colliding = insert(fingerprint, other.clone(), 0..other.len());
         let reply = ReplyPieces::copy_of(&value);

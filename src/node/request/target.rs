@@ -37,7 +37,7 @@ pub enum Waiter {
     Effect(u32),
     /// A worker of another node, with the round and number of its forwarded request.
     Remote {
-        asker: u16,
+        caller: u16,
         round: u32,
         request: u64,
         /// 0 if that node has none, as before semantics version 8.

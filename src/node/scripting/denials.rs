@@ -29,7 +29,7 @@ fn route(cx: &mut Context, mut peers: Option<&mut PeerOutbox>) {
         let remote = denial.client.filter(|it| it.node != cx.shared.node_id().0);
         match remote.zip(peers.as_mut()) {
             Some((client, peers)) if peers.can_forward(NodeId(client.node)) => {
-                peers.push_apart(NodeId(client.node), |out| put_denial(out, client, &denial));
+                peers.push_own_frame(NodeId(client.node), |out| put_denial(out, client, &denial));
                 cx.flush_wanted = true;
             }
             _ => record(cx, &denial),

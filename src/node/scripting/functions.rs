@@ -141,7 +141,7 @@ pub fn change(topology: &Topology, args: &OwnedArgs) -> (Option<MetaCommand>, Ve
     };
     let changes = !items.is_empty();
     let command = MetaCommand::SetItems {
-        shelf: MetadataKey::Functions,
+        map: MetadataKey::Functions,
         based_on: topology.epoch,
         items,
     };

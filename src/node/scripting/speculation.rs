@@ -10,7 +10,8 @@ use std::sync::Arc;
 
 use ringfort_commands::scripting::busy::{self, Entered, SCRIPT_RUNS};
 use ringfort_commands::scripting::{
-    as_a_whole, try_out, with_code, Borrower, Loan, SpeculativeRun, Terms, TrialData, TrialOutcome,
+    as_a_whole, try_out, with_code, Borrower, Loan, SpeculationData, SpeculationOutcome,
+    SpeculativeRun, Terms,
 };
 use ringfort_commands::{for_each_key, tally, Call, CommandError, Merge};
 use ringfort_protocol::OwnedArgs;
@@ -50,7 +51,7 @@ fn spawn(
     busy: Entered,
     run: impl FnOnce(Entered) + Send + 'static,
 ) -> Result<(), CommandError> {
-    if busy::beside() > THREADS_MAX {
+    if busy::offloaded() > THREADS_MAX {
         return Err(CommandError::new(SCRIPT_RUNS));
     }
     let scripts = cx.shared.busy_scripts.clone();
@@ -75,7 +76,7 @@ fn speculate<H: ScriptHost>(
 ) {
     let cx = host.cx_mut();
     let (shared, worker, seed) = (cx.shared.clone(), cx.number, cx.rng.next_u64());
-    let (target, busy) = (script.target, Entered::beside(&script.args.as_args()));
+    let (target, busy) = (script.target, Entered::offloaded(&script.args.as_args()));
     let spawned = spawn(cx, busy, move |busy| {
         let call = script.invocation().call(now);
         let result = run(&Call { seed, ..call }, busy);
@@ -111,7 +112,7 @@ pub(crate) fn start_deferred<H: ScriptHost>(host: &mut H) {
         };
         let run = move |call: &Call, busy| {
             let borrower = Borrower::new(borrowed, Box::new(request), databases);
-            try_out(call, TrialData::Beside(&borrower), busy)
+            try_out(call, SpeculationData::Borrowed(&borrower), busy)
         };
         speculate(host, script, now, run, move |host, script, result| {
             validate(host, script, result, &loan);
@@ -136,11 +137,11 @@ fn validate(host: &mut impl ScriptHost, script: &Forwarded, result: SpeculativeR
         && host.local_read(place, script.shard) == LocalRead::Now
         && !is_misrouted(host.cx(), &invocation, script.shard, &script.target);
     match result.outcome {
-        TrialOutcome::Stopped | TrialOutcome::Killed => reply(host, script, result),
-        TrialOutcome::Ended if is_current => reply(host, script, result),
+        SpeculationOutcome::Stopped | SpeculationOutcome::Killed => reply(host, script, result),
+        SpeculationOutcome::Ended if is_current => reply(host, script, result),
         // The new leader may defer it again.
-        TrialOutcome::Lost => host.send(&invocation, script.shard, script.target),
-        TrialOutcome::Ended | TrialOutcome::Writes => {
+        SpeculationOutcome::Lost => host.send(&invocation, script.shard, script.target),
+        SpeculationOutcome::Ended | SpeculationOutcome::Writes => {
             let args = as_a_whole(&invocation.args);
             let invocation = invocation.with_args(args.as_args());
             host.send(&invocation, script.shard, script.target);
@@ -166,7 +167,7 @@ fn reply(host: &mut impl ScriptHost, script: &Forwarded, result: SpeculativeRun)
 pub(crate) fn start_keyless<H: ScriptHost>(host: &mut H, invocation: &Invocation, target: ReplyTo) {
     let (mut empty, now) = (empty_databases(host.cx()), host.cx().wall());
     empty.set_scope(Some(Arc::new(|_| false)));
-    let run = move |call: &Call, busy| try_out(call, TrialData::Nowhere(&mut empty), busy);
+    let run = move |call: &Call, busy| try_out(call, SpeculationData::Nowhere(&mut empty), busy);
     speculate(host, Forwarded::new(invocation, 0, target), now, run, reply);
 }
 
@@ -177,12 +178,16 @@ pub(crate) fn start_in_transaction<H: ScriptHost>(
     work: Box<Work>,
 ) -> Option<Worked> {
     let (shared, worker) = (host.cx().shared.clone(), host.cx().number);
-    let spawned = spawn(host.cx(), Entered::beside(&work.script()?), move |busy| {
-        let worked = work.run(Some(busy));
-        shared.task_as(worker, move |host: &mut H| {
-            driver::on_worked(host, number, worked)
-        });
-    });
+    let spawned = spawn(
+        host.cx(),
+        Entered::offloaded(&work.script()?),
+        move |busy| {
+            let worked = work.run(Some(busy));
+            shared.task_as(worker, move |host: &mut H| {
+                driver::on_worked(host, number, worked)
+            });
+        },
+    );
     spawned.err().map(|error| Worked::Ran(Err(error)))
 }
 

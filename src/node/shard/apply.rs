@@ -10,7 +10,7 @@ use ringfort_commands::internal::staged::{self, STAGED};
 use ringfort_commands::transactions::guards::VERSIONS_SINCE;
 use ringfort_commands::{scripting, tally, Call, CommandError, CommandResult, Flags, Run};
 use ringfort_protocol::{Proto, Reply};
-use ringfort_store::{brings, reach_values, Rng, Timestamp, REACHED_TOGETHER};
+use ringfort_store::{reach_values, zero_copy_scope, Rng, Timestamp, REACHED_TOGETHER};
 
 use super::large_apply::{Progress, Work};
 use super::pending::{self, Commands, PendingCommand};
@@ -81,7 +81,7 @@ impl Shard {
     }
 
     fn apply_batch(&mut self, entry: &LogEntry, replies: &mut impl ReplySink) -> bool {
-        let _brings = brings(&entry.data);
+        let _zero_copy = zero_copy_scope(&entry.data);
         let (turn, progress) = match (self.paused.take(), self.in_flight.front()) {
             (Some(paused), _) => self.finish_large_write(*paused, replies),
             (None, Some(first)) if first.index == entry.index => {
@@ -113,7 +113,7 @@ impl Shard {
             pending::in_chunks(&batch(), applying.progress.writes, |cursor, chunk| {
                 let has_more = chunk.decode(cursor, data, &self.databases);
                 let run = || self.run_commands(chunk, &mut applying, replies);
-                large = ringfort_store::look_uncounted(run);
+                large = ringfort_store::with_uncounted_lookups(run);
                 has_more && large.is_none()
             });
             // The node that proposed the entry publishes the messages of its scripts.
@@ -245,8 +245,8 @@ impl Shard {
             }
             let pending = applying.is_local.then_some(pending);
             if self.databases.is_heard() {
-                self.collect_echoes();
-                replies.heard(pending, self.databases.take_news(None));
+                self.collect_propagated();
+                replies.heard(pending, self.databases.take_key_events(None));
             }
             if let Some(pending) = pending {
                 replies.reply(pending, &call.args, &self.scratch);

@@ -143,7 +143,7 @@ mod tests {
             .iter()
             .flat_map(|entry| entry.data.to_vec())
             .collect();
-        let mut replies = std::mem::take(&mut lone.told.0);
+        let mut replies = std::mem::take(&mut lone.recorded.0);
         replies.retain(|reply| reply != "+OK\r\n");
         let replies = replies.iter().map(|reply| reply.trim_end().to_string());
         (
@@ -174,8 +174,8 @@ mod tests {
         let mut lone = Lone::new();
         let code = library("a", 0);
         call(&mut lone, &code);
-        lone.shard.refuse(b"-MISCONF\r\n", &mut lone.told);
-        lone.told.0.clear();
+        lone.shard.refuse(b"-MISCONF\r\n", &mut lone.recorded);
+        lone.recorded.0.clear();
         call(&mut lone, &code);
         lone.end_turn();
         assert_eq!(outcome(&mut lone), (vec![":1".into()], 1));
@@ -190,8 +190,8 @@ mod tests {
                 call(&mut lone, code);
             }
             if round == 1 {
-                lone.shard.refuse(b"-MISCONF\r\n", &mut lone.told);
-                lone.told.0.clear();
+                lone.shard.refuse(b"-MISCONF\r\n", &mut lone.recorded);
+                lone.recorded.0.clear();
                 call(&mut lone, &all[0]);
             }
             lone.end_turn();

@@ -9,8 +9,8 @@ use ringfort_commands::internal::two_phase::{id_of, prepared_in, values_in, Prep
 use ringfort_commands::{for_each_key, Call, Registered, Run};
 use ringfort_protocol::{Args, Reply, Span};
 use ringfort_store::{
-    brings, AccessHistory, DetachedValue, Echoes, KeyEvents, KeyHistory, Keyspace, PreparedRecord,
-    Timestamp, TransactionId, TxnRecord,
+    zero_copy_scope, AccessHistory, DetachedValue, KeyEvents, KeyHistory, Keyspace, PreparedRecord,
+    PropagatedCommands, Timestamp, TransactionId, TxnRecord,
 };
 
 use super::image::Image;
@@ -72,7 +72,7 @@ struct Written {
     reply: Vec<u8>,
     changed: Vec<(Vec<u8>, NewValue)>,
     events: KeyEvents,
-    echoes: Echoes,
+    propagation: PropagatedCommands,
     history: KeyHistory,
 }
 
@@ -116,7 +116,7 @@ impl Progress {
 impl LargeApply {
     /// Runs the write, or the slow part of it.
     pub fn run(self) -> Applied {
-        let _brings = brings(&self.entry);
+        let _zero_copy = zero_copy_scope(&self.entry);
         let args = Args::new(&self.entry, &self.work.args);
         let done = match self.work.kind {
             WorkKind::Write(write) => Done::Written(write.run(args)),
@@ -185,8 +185,8 @@ impl LargeWrite {
             error.write(&mut reply);
         }
         let mut events = KeyEvents::default();
-        keyspace.take_news(call.database, &mut events);
-        let echoes = keyspace.take_echoes();
+        keyspace.take_key_events(call.database, &mut events);
+        let propagation = keyspace.take_propagated();
         let history = keyspace.take_history();
         let changed = self
             .before
@@ -208,7 +208,7 @@ impl LargeWrite {
             reply: out,
             changed: changed.collect(),
             events,
-            echoes,
+            propagation,
             history,
         }
     }
@@ -321,7 +321,7 @@ impl Shard {
         };
         let pending = turn.as_ref().map(|turn| &turn.commands.list[progress.at]);
         if self.databases.is_heard() {
-            self.collect_echoes();
+            self.collect_propagated();
             replies.heard(pending, events);
         }
         if let (Some(turn), Some(pending)) = (&turn, pending) {
@@ -354,8 +354,8 @@ impl Shard {
         keyspace.use_version(version);
         // The write has already described these changes in its echoes.
         keyspace.take_touched();
-        keyspace.echo_all(&written.echoes);
-        let mut events = self.databases.take_news(None);
+        keyspace.propagate_all(&written.propagation);
+        let mut events = self.databases.take_key_events(None);
         events.events.extend(written.events.events);
         (written.reply, events)
     }

@@ -11,7 +11,7 @@ use crate::request::target::ReplyTo;
 
 /// The destination of a large write.
 #[derive(Clone, Copy)]
-pub struct LongTarget {
+pub struct LargeWriteTarget {
     pub(crate) command: &'static Registered,
     pub(crate) database: u16,
     pub(crate) shard: u16,
@@ -20,7 +20,7 @@ pub struct LongTarget {
 
 /// A command and the memory that it was read into.
 pub struct LargeWrite {
-    pub(crate) to: LongTarget,
+    pub(crate) to: LargeWriteTarget,
     pub(crate) region: Region,
     /// The spans of its arguments in `region`.
     pub(crate) spans: Vec<Span>,
@@ -30,7 +30,7 @@ pub struct LargeWrite {
 
 impl LargeWrite {
     /// The request starts at `begin` in the region; `spans` are relative to that.
-    pub fn new(to: LongTarget, region: Region, begin: usize, spans: &[Span]) -> Self {
+    pub fn new(to: LargeWriteTarget, region: Region, begin: usize, spans: &[Span]) -> Self {
         let begin = begin as u32;
         let spans = spans
             .iter()

@@ -41,12 +41,12 @@ pub(super) fn key_of(key: &[u8]) -> Key {
 }
 
 /// A worker of another node: the local worker that receives its commands, and its number there.
-pub type Asker = (u16, u16);
+pub type RemoteCaller = (u16, u16);
 
 /// The remote worker that waits for a reply, if any.
-pub fn asker_of(target: &ReplyTo) -> Option<Asker> {
+pub fn caller_of(target: &ReplyTo) -> Option<RemoteCaller> {
     match target.waiter {
-        Waiter::Remote { asker, .. } => Some((target.worker, asker)),
+        Waiter::Remote { caller, .. } => Some((target.worker, caller)),
         _ => None,
     }
 }
@@ -69,7 +69,7 @@ pub struct Locks {
 /// The locks of one transaction.
 struct Hold {
     /// The remote worker that coordinates it; None for a local one.
-    owner: Option<Asker>,
+    owner: Option<RemoteCaller>,
     keys: Vec<Key>,
     since: Monotonic,
     /// Its next step could fail to arrive: the coordinator is remote, or a step had to be held.
@@ -165,10 +165,10 @@ impl Claims {
 impl Hold {
     fn new(target: &ReplyTo, keys: Vec<Key>, since: Monotonic) -> Self {
         Self {
-            owner: asker_of(target),
+            owner: caller_of(target),
             keys,
             since,
-            may_be_abandoned: asker_of(target).is_some(),
+            may_be_abandoned: caller_of(target).is_some(),
             is_bound: false,
             ends_soon: false,
             log_end: None,
@@ -411,9 +411,9 @@ impl Locks {
     /// Prepares the reply to RF.OUTCOME, which must be final. Returns false if the transaction
     /// holds locks, has not sent its commit, and may still do so. Its own coordinator queries only
     /// when no step is in flight any more, so that query releases the locks.
-    pub fn revoke(&mut self, id: TransactionId, asker: Option<Asker>) -> bool {
+    pub fn revoke(&mut self, id: TransactionId, caller: Option<RemoteCaller>) -> bool {
         match self.holds.get(&id).filter(|hold| !hold.is_bound) {
-            Some(hold) => hold.owner.is_some() && hold.owner == asker && self.release(id),
+            Some(hold) => hold.owner.is_some() && hold.owner == caller && self.release(id),
             None => true,
         }
     }
@@ -483,10 +483,10 @@ impl Locks {
     }
 
     /// Drops the unbound locks of a remote worker that is gone, and returns its waiting steps.
-    pub(crate) fn owner_gone(&mut self, owner: Asker) -> Vec<Forwarded> {
+    pub(crate) fn owner_gone(&mut self, owner: RemoteCaller) -> Vec<Forwarded> {
         self.release_if(|_, hold| !hold.is_bound && hold.owner == Some(owner));
         self.dismiss(|it| {
-            locker(&it.command).is_some() && asker_of(&it.command.target) == Some(owner)
+            locker(&it.command).is_some() && caller_of(&it.command.target) == Some(owner)
         })
     }
 
@@ -511,7 +511,7 @@ fn locker(command: &Forwarded) -> Option<TransactionId> {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Writer {
     Local { worker: u16, conn: u32, uses: u32 },
-    Remote(Asker),
+    Remote(RemoteCaller),
 }
 
 /// None for a read, a step, and a blocking command, after which its connection sends nothing.
@@ -522,7 +522,7 @@ fn writer_of(write: &Forwarded) -> Option<Writer> {
     }
     match write.target.waiter {
         Waiter::Client { conn, uses, .. } => Some(Writer::Local { worker, conn, uses }),
-        _ => asker_of(&write.target).map(Writer::Remote),
+        _ => caller_of(&write.target).map(Writer::Remote),
     }
 }
 
@@ -610,9 +610,9 @@ mod tests {
     #[test]
     fn outcome_query_does_not_abort_a_running_transaction() {
         let id = TransactionId([1; 16]);
-        let of = |asker| ReplyTo {
+        let of = |caller| ReplyTo {
             waiter: Waiter::Remote {
-                asker,
+                caller,
                 round: 0,
                 request: 0,
                 session: 0,
@@ -625,8 +625,9 @@ mod tests {
             let mut locks = Locks::default();
             locks.hold(id, Hold::new(&owner, vec![1], NOW));
             for other in [ReplyTo::NOBODY, of(4)] {
-                let is_other = asker_of(&other) != asker_of(&owner) || asker_of(&owner).is_none();
-                assert!(!is_other || !locks.revoke(id, asker_of(&other)) && locks.holds(id));
+                let is_other =
+                    caller_of(&other) != caller_of(&owner) || caller_of(&owner).is_none();
+                assert!(!is_other || !locks.revoke(id, caller_of(&other)) && locks.holds(id));
             }
             // Once it is bound, the log determines the outcome.
             assert!(locks.bind(id) && locks.revoke(id, Some((0, 4))) && locks.holds(id));

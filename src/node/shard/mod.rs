@@ -5,7 +5,6 @@ mod apply;
 mod codes;
 mod commits;
 mod deposed;
-pub mod echoes;
 pub(crate) mod image;
 mod large_apply;
 pub mod large_write;
@@ -15,6 +14,7 @@ mod load;
 pub mod locks;
 mod once;
 mod pending;
+pub mod propagation;
 mod reads;
 mod replies;
 mod sink;
@@ -155,7 +155,7 @@ pub struct Shard {
     /// Entries that a replay has read, and that are not known to be committed yet.
     pub(super) unapplied: Vec<LogEntry>,
     /// The replication stream of the entry being applied.
-    echoes: Vec<u8>,
+    propagation: Vec<u8>,
     leader_clock: time::LeaderClock,
     /// This many of the turn's first commands are known to create no key.
     non_creating: usize,
@@ -207,7 +207,7 @@ impl Shard {
             locks: None,
             snapshot_index: Index(0),
             unapplied: Vec::new(),
-            echoes: Vec::new(),
+            propagation: Vec::new(),
             split: split::SplitState::default(),
         };
         if let Some(slots) = shard.databases.slots() {

@@ -124,7 +124,7 @@ impl PendingCommand {
         let keyspace = databases.keyspace(self.database);
         match self.place {
             Some(place) if step == LookupStep::Entry && self.command.reads_strings_far => {
-                keyspace.prefetch_long_entry(self.hash, place);
+                keyspace.prefetch_large_entry(self.hash, place);
             }
             _ => look_up(keyspace, self.hash, &mut self.place, step),
         }

@@ -71,12 +71,12 @@ impl ReplySink for ReplyRouter {
         is_local.then_some(&mut self.locked_values)
     }
 
-    fn heard(&mut self, pending: Option<&PendingCommand>, mut news: KeyEvents) {
+    fn heard(&mut self, pending: Option<&PendingCommand>, mut key_events: KeyEvents) {
         if pending.is_some_and(PendingCommand::is_effect) {
             // The events were recorded where the whole command ran.
-            news.events.clear();
+            key_events.events.clear();
         }
-        self.note_key_events(pending.map(|pending| &pending.target), news);
+        self.note_key_events(pending.map(|pending| &pending.target), key_events);
     }
 
     fn answered(&mut self, began_at: u64, writes: usize) {

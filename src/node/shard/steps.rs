@@ -10,7 +10,7 @@ use ringfort_protocol::Reply;
 use ringfort_store::{Databases, Keyspace, TxnRecord, ValueRef};
 
 use super::commits::RecentCommits;
-use super::locks::{asker_of, key_of, Admission, Locks, LOST, TAKEN};
+use super::locks::{caller_of, key_of, Admission, Locks, LOST, TAKEN};
 use super::values::{hand_over, values, LockOptions, LockReply, Stamps};
 use super::Shard;
 use crate::reply::io::{Forwarded, Gathered};
@@ -89,7 +89,7 @@ impl Shard {
                 locks.end_soon(id);
                 Admission::GoesOn
             }
-            b"RF.OUTCOME" => require(locks.revoke(id, asker_of(&target)), IN_PROGRESS),
+            b"RF.OUTCOME" => require(locks.revoke(id, caller_of(&target)), IN_PROGRESS),
             _ => Admission::GoesOn,
         }
     }

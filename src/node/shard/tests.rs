@@ -18,9 +18,9 @@ impl ReplySink for RecordedReplies {
         self.0.push(String::from_utf8_lossy(reply).into_owned());
     }
 
-    fn heard(&mut self, _: Option<&PendingCommand>, news: KeyEvents) {
-        if !news.events.is_empty() {
-            self.0.push(format!("{:?}", news.events));
+    fn heard(&mut self, _: Option<&PendingCommand>, key_events: KeyEvents) {
+        if !key_events.events.is_empty() {
+            self.0.push(format!("{:?}", key_events.events));
         }
     }
 
@@ -37,7 +37,7 @@ impl ReplySink for RecordedReplies {
 pub struct Lone {
     pub shard: Shard,
     outputs: Outputs,
-    pub told: RecordedReplies,
+    pub recorded: RecordedReplies,
     /// All entries that it has applied.
     pub entries: Vec<LogEntry>,
 }
@@ -52,7 +52,7 @@ impl Lone {
         let mut lone = Self {
             shard: Shard::new(ShardId(0), databases, replica, applied, Timestamp(0)),
             outputs: Outputs::default(),
-            told: RecordedReplies::default(),
+            recorded: RecordedReplies::default(),
             entries: Vec::new(),
         };
         lone.persist();
@@ -88,7 +88,7 @@ impl Lone {
     }
 
     pub fn end_turn_at(&mut self, now: Timestamp) {
-        self.shard.propose(now, now.0, &mut self.told);
+        self.shard.propose(now, now.0, &mut self.recorded);
     }
 
     /// Commits and applies all proposals.
@@ -102,7 +102,7 @@ impl Lone {
 
     fn apply(&mut self) {
         for entry in std::mem::take(&mut self.outputs.committed) {
-            if self.shard.apply(&entry, &mut self.told) {
+            if self.shard.apply(&entry, &mut self.recorded) {
                 self.shard.replica.applied(entry.index);
                 self.entries.push(entry);
             }
@@ -130,11 +130,11 @@ fn reads_between_refused_writes_are_served() {
     for words in [&["SET", "key", "new"][..], &["GET", "key"], &["DEL", "key"]] {
         lone.ask(words);
     }
-    lone.shard.refuse_writes(b"-MISCONF", &mut lone.told);
+    lone.shard.refuse_writes(b"-MISCONF", &mut lone.recorded);
     lone.end_turn();
     lone.persist();
     let replies = ["-MISCONF", "-MISCONF", "+OK\r\n", "$3\r\nold\r\n"];
-    assert_eq!(lone.told.0, replies);
+    assert_eq!(lone.recorded.0, replies);
 }
 
 /// Regression: the second half of a pipeline had only reads and formed its own turn, so it missed
@@ -146,13 +146,13 @@ fn read_only_turn_runs_after_the_writes_in_flight() {
     lone.end_turn();
     lone.ask(&["GET", "key"]);
     lone.end_turn();
-    assert!(lone.told.0.is_empty(), "{:?}", lone.told.0);
+    assert!(lone.recorded.0.is_empty(), "{:?}", lone.recorded.0);
     lone.ask(&["SET", "key", "newer"]);
     lone.ask(&["GET", "key"]);
     lone.end_turn();
     lone.persist();
     let wanted = ["+OK\r\n", "$3\r\nnew\r\n", "+OK\r\n", "$5\r\nnewer\r\n"];
-    assert_eq!(lone.told.0, wanted);
+    assert_eq!(lone.recorded.0, wanted);
 }
 
 /// Regression: an idle node took its own writes for slow clients, and throttled shard moves.
@@ -162,7 +162,7 @@ fn internal_writes_do_not_count_as_client_latency() {
     lone.ask(&["SET", "key", "the node's"]);
     lone.end_turn();
     lone.persist();
-    assert_eq!(lone.told.1, 0);
+    assert_eq!(lone.recorded.1, 0);
     let target = ReplyTo {
         waiter: Waiter::Callback(0),
         ..ReplyTo::NOBODY
@@ -170,7 +170,7 @@ fn internal_writes_do_not_count_as_client_latency() {
     lone.ask_for(&["SET", "key", "a client's"], target);
     lone.end_turn();
     lone.persist();
-    assert_eq!(lone.told.1, 1);
+    assert_eq!(lone.recorded.1, 1);
 }
 
 #[test]
@@ -178,7 +178,7 @@ fn read_only_turn_runs_at_once_if_nothing_is_in_flight() {
     let mut lone = Lone::new();
     lone.ask(&["GET", "key"]);
     lone.end_turn();
-    assert_eq!(lone.told.0, ["$-1\r\n"]);
+    assert_eq!(lone.recorded.0, ["$-1\r\n"]);
 }
 
 #[test]
@@ -189,10 +189,10 @@ fn reads_fail_with_the_abandoned_writes_before_them() {
     lone.ask(&["GET", "key"]);
     lone.ask(&["GET", "other"]);
     lone.end_turn();
-    lone.shard.abandon(b"-UNKNOWN\r\n", &mut lone.told);
-    assert_eq!(lone.told.0, ["-UNKNOWN\r\n"; 3]);
+    lone.shard.abandon(b"-UNKNOWN\r\n", &mut lone.recorded);
+    assert_eq!(lone.recorded.0, ["-UNKNOWN\r\n"; 3]);
     lone.persist();
-    assert_eq!(lone.told.0.len(), 3);
+    assert_eq!(lone.recorded.0.len(), 3);
 }
 
 #[test]
@@ -200,7 +200,7 @@ fn reads_fail_with_the_abandoned_writes_before_them() {
 fn an_entry_is_never_applied_twice() {
     let mut lone = Lone::new();
     let first = lone.entries[0].clone();
-    lone.shard.apply(&first, &mut lone.told);
+    lone.shard.apply(&first, &mut lone.recorded);
 }
 
 /// Scripts use random numbers, time and table order. Each replica runs them in a Lua state with a
@@ -219,7 +219,7 @@ fn a_follower_that_applies_scripts_has_the_leader_s_data() {
         leader.end_turn();
     }
     leader.persist();
-    assert!(leader.told.0[3].starts_with("-ERR user_script:1: behind a write"));
+    assert!(leader.recorded.0[3].starts_with("-ERR user_script:1: behind a write"));
     let entries = leader.entries.clone();
     let follower = std::thread::spawn(move || {
         let databases = Databases::new(1, (1, 2), Limits::default());
@@ -251,7 +251,7 @@ fn writes_of_a_turn_have_independent_seeds() {
     }
     lone.end_turn();
     lone.persist();
-    lone.told.0.clear();
+    lone.recorded.0.clear();
     for set in ["a", "b"] {
         lone.ask(&["SPOP", set, "20"]);
     }
@@ -261,7 +261,7 @@ fn writes_of_a_turn_have_independent_seeds() {
         let lines = reply.lines().skip(2).step_by(2);
         lines.map(str::to_string).collect()
     };
-    let (first, second) = (drawn(&lone.told.0[0]), drawn(&lone.told.0[1]));
+    let (first, second) = (drawn(&lone.recorded.0[0]), drawn(&lone.recorded.0[1]));
     assert_eq!((first.len(), second.len()), (20, 20));
     let common = first.iter().filter(|member| second.contains(member));
     assert!(common.count() < 5, "{first:?} {second:?}");

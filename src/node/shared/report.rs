@@ -11,7 +11,7 @@ use ringfort_store::Timestamp;
 
 use super::Shared;
 use crate::api::CacheView;
-use crate::metrics::cache_history::{CacheReading, NodeMoment};
+use crate::metrics::cache_history::{CacheReading, NodeGauges};
 use crate::os::allocator::allocator_memory;
 use crate::os::clock::{monotonic_clock, steady_clock, wall_ahead_ms, wall_clock};
 use crate::os::lock::Lock;
@@ -47,13 +47,13 @@ impl Shared {
 
     fn cache_reading(&self) -> CacheReading {
         let topology = self.topology.current();
-        let moment = NodeMoment {
+        let gauges = NodeGauges {
             unix_s: wall_clock().0 / 1000,
             monotonic_us: monotonic_clock().0,
             shards: u64::from(topology.founding_shards()) + topology.splits.len() as u64,
             memory_bytes: self.stats.sum(|worker| &worker.memory_bytes),
         };
-        CacheReading::of(&self.stats, &self.settings.live(), &moment)
+        CacheReading::of(&self.stats, &self.settings.live(), &gauges)
     }
 
     /// Everything, for INFO and the metrics page.
@@ -78,7 +78,7 @@ impl Shared {
             log: self.log_report(),
             cluster: ClusterReport {
                 id: topology.cluster_id.to_string(),
-                figures: self.view.current().figures(),
+                stats: self.view.current().stats(),
                 shards_without_leader: self.serving.without_leader() as u64,
                 founding_shards: topology.founding_shards(),
                 split_slots: topology.splits.iter().map(|split| split.at.0).collect(),
@@ -95,7 +95,7 @@ impl Shared {
                 .backups
                 .log_state()
                 .map_or(0, |state| state.behind_ms(wall_clock().0)),
-            mirrors: self.external_replicas.report(steady_clock().0),
+            external_replicas: self.external_replicas.report(steady_clock().0),
             databases: self.stats.databases(),
             database_counts: self.stats.database_counts(),
             workers: self.stats.worker_reports(),

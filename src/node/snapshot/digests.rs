@@ -21,7 +21,7 @@ use super::writer::WorkerSnapshots;
 use crate::context::Context;
 use crate::shard::standing::{Awaited, Walk};
 use crate::shard::Shard;
-pub use wire::{DigestAnswer, DigestAsk, DigestQuestion};
+pub use wire::{DigestAnswer, DigestAsk, DigestRequest};
 
 /// Concurrent comparisons per worker.
 const OPEN_MAX: usize = 16;
@@ -97,7 +97,7 @@ impl Comparison {
 
 impl WorkerSnapshots {
     /// Handles a digest request for a shard of this worker.
-    pub fn answer_digest(&mut self, cx: &mut Context, request: DigestQuestion) -> DigestAnswer {
+    pub fn answer_digest(&mut self, cx: &mut Context, request: DigestRequest) -> DigestAnswer {
         let is_data_shard = request.shard.0 < cx.reader.map.shards();
         let Some(place) = cx.held_place(request.shard).filter(|_| is_data_shard) else {
             return DigestAnswer::failed("this node has no replica of the shard");

@@ -16,7 +16,7 @@ use ringfort_durability::snapshot::SnapshotError;
 use ringfort_durability::wal::{OldSegments, Wal};
 use ringfort_durability::{BackgroundSnapshot, DiskWorker, MemoryDisk, SharedDisk, SnapshotInfo};
 use ringfort_store::rdb::{put_record, KeyRecords};
-use ringfort_store::{AccessHistory, CapturedLongValue, Copied, Timestamp};
+use ringfort_store::{AccessHistory, CapturedLargeValue, Copied, Timestamp};
 
 use super::catch_up::WantedSnapshot;
 use super::digests::Digests;
@@ -439,9 +439,9 @@ impl Running {
                     return self;
                 }
             }
-            while let Some(record) = waiting.long.pop() {
-                if let Err(record) = writer.append_made(record, CapturedLongValue::encode) {
-                    waiting.long.push(record);
+            while let Some(record) = waiting.large.pop() {
+                if let Err(record) = writer.append_made(record, CapturedLargeValue::encode) {
+                    waiting.large.push(record);
                     return self;
                 }
             }
@@ -501,7 +501,7 @@ pub(crate) fn reload(shard: &mut Shard) {
         (keyspace.expect("just written")).set_recorded(record, Timestamp(0));
     }
     // Nothing has changed, so there are no keyspace events.
-    drop(databases.take_news(None));
+    drop(databases.take_key_events(None));
 }
 
 #[cfg(test)]

@@ -59,7 +59,7 @@ pub struct NodeState {
     node_id: OnceLock<NodeId>,
     pub lifecycle: Lifecycle,
     /// Requests of the admin API.
-    pub desk: AdminQueue,
+    pub admin_queue: AdminQueue,
     /// By worker.
     pub inboxes: Vec<Inbox>,
 
@@ -88,7 +88,7 @@ pub struct NodeState {
     // Data.
     pub snapshots: SnapshotStatus,
     /// Workers that are writing a large log record in the background.
-    pub long_records: AtomicUsize,
+    pub large_records: AtomicUsize,
     pub active_expire: AtomicBool,
     pub(super) readers: ThreadPool,
 
@@ -113,7 +113,7 @@ impl NodeState {
             replication_id: Mutex::new(identity.replication_id.clone()),
             node_id: OnceLock::new(),
             lifecycle: Lifecycle::new(workers),
-            desk: AdminQueue::default(),
+            admin_queue: AdminQueue::default(),
             inboxes: (0..workers).map(|_| Inbox::default()).collect(),
             clients: Arc::new(Clients::new(settings.startup(), &identity.run_id)),
             pause: ClientPause::default(),
@@ -132,7 +132,7 @@ impl NodeState {
             peer_certificate: OnceLock::new(),
             links: LinksTable::default(),
             snapshots: SnapshotStatus::new(identity.started),
-            long_records: AtomicUsize::new(0),
+            large_records: AtomicUsize::new(0),
             active_expire: AtomicBool::new(true),
             readers: ThreadPool::fifo("ringfort-read", workers, READS_QUEUED_MAX),
             scripts,

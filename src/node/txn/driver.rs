@@ -100,7 +100,7 @@ impl Transactions {
             let participants = running.coordinator.participants.iter();
             let steps = participants.map(|it| it.values.len() + it.effects.payload_bytes());
             let values = running.inputs.values().map(|it| match &it.held.value {
-                Value::Shared(_) | Value::Brought(_) => it.key.len(),
+                Value::Shared(_) | Value::ZeroCopy(_) => it.key.len(),
                 value => it.key.len() + value.total_bytes(),
             });
             args.chain(steps).chain(values).sum::<usize>()

@@ -71,7 +71,7 @@ fn plan_offloaded<H: TxnHost>(
     let (transactions, cx) = host.transactions_and_cx();
     let id = driver::new_id(cx);
     cx.io.hold_next(&target);
-    let (cluster, until) = (Cluster::of(cx), cx.patience_ends());
+    let (cluster, until) = (Cluster::of(cx), cx.wait_deadline());
     let (shared, worker) = (cx.shared.clone(), cx.number);
     transactions.pool().submit(Box::new(move || {
         let Some((line, database)) = build() else {

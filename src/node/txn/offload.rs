@@ -11,7 +11,9 @@ use ringfort_cluster::ShardMap;
 use ringfort_commands::internal::recording::record;
 use ringfort_commands::internal::two_phase::{Effect, Effects};
 use ringfort_commands::scripting::busy::Entered;
-use ringfort_commands::scripting::{try_out, was_put_off, TrialData, TrialOutcome, WANTS};
+use ringfort_commands::scripting::{
+    try_out, was_put_off, SpeculationData, SpeculationOutcome, WANTS,
+};
 use ringfort_commands::tally::{self, CommandTally, SlowCall};
 use ringfort_commands::{run_on, Call, CommandError, CommandFamily};
 use ringfort_protocol::{Args, OwnedArgs, Proto, Reply};
@@ -270,9 +272,9 @@ impl Work {
         let (tally, slow) = if let Some(busy) = busy {
             let run;
             (run, writes) = record(&call, |call| {
-                try_out(call, TrialData::Nowhere(databases), busy)
+                try_out(call, SpeculationData::Nowhere(databases), busy)
             });
-            is_killed = matches!(run.outcome, TrialOutcome::Killed);
+            is_killed = matches!(run.outcome, SpeculationOutcome::Killed);
             (reply, said) = (run.reply, run.said);
             (run.tally, run.slow)
         } else {

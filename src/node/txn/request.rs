@@ -99,7 +99,7 @@ impl Deref for TransactionRequest {
 impl TransactionRequest {
     pub fn new(cx: &Context, call: &Invocation, target: ReplyTo) -> Self {
         let (command, line) = (call.command, call.line.copied());
-        let mut request = Self::owning(line, call.database, target, cx.patience_ends());
+        let mut request = Self::owning(line, call.database, target, cx.wait_deadline());
         request.is_batchable = is_batchable(call);
         if request.is_batchable && !request.is_blind_write() {
             for_each_key(command.command, &call.args, |at, _| {

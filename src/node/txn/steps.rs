@@ -12,7 +12,7 @@ use crate::forward::misrouted::is_misrouted;
 use crate::reply::io::{Forwarded, Gathered};
 use crate::request::invocation::Invocation;
 use crate::request::target::{ReplyTo, Waiter};
-use crate::shard::locks::{Admission, Asker, LOST};
+use crate::shard::locks::{Admission, RemoteCaller, LOST};
 
 const NOT_HERE: &str = "TRYAGAIN the shard's leader has changed; the command was not applied";
 const UNDECIDED: &str = "CLUSTERDOWN a transaction has locked the key, and another of its shards is unreachable; the command was not applied";
@@ -197,7 +197,7 @@ pub(crate) fn on_leader_change(
 impl Transactions {
     /// Releases the locks of the coordinators on a remote worker that is disconnected or silent.
     /// If it is alive after all, its transactions start over.
-    pub(crate) fn release_locks_of(&self, cx: &mut Context, owner: Asker) {
+    pub(crate) fn release_locks_of(&self, cx: &mut Context, owner: RemoteCaller) {
         for &place in &self.locked {
             let locks = cx.shards[place].locks.as_mut();
             for step in locks.map_or_else(Vec::new, |it| it.owner_gone(owner)) {

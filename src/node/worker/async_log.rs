@@ -23,9 +23,9 @@ impl Worker {
     #[inline]
     pub(super) fn write_async(&mut self, active: &mut Vec<usize>) -> bool {
         let is_slow = self.cx.monotonic() < self.cx.log.slow_until;
-        let is_long =
+        let is_large =
             |wal: &Wal| wal.record_len() > ASYNC_BYTES_MIN || is_slow && !wal.is_record_empty();
-        self.cx.log.wal.as_ref().is_some_and(is_long)
+        self.cx.log.wal.as_ref().is_some_and(is_large)
             && !self.cx.turn.is_log_awaited
             && self.begin_async_write(active)
     }
@@ -46,7 +46,7 @@ impl Worker {
         let (sender, ended) = sync_channel(1);
         let (shared, number) = (self.cx.shared.clone(), self.cx.number);
         let must_sync = self.cx.log.sync_always;
-        shared.long_records.fetch_add(1, Relaxed);
+        shared.large_records.fetch_add(1, Relaxed);
         let write = move || {
             let written = record.write(must_sync).map(|()| record);
             // The receiver is gone only when the process is exiting.
@@ -137,7 +137,7 @@ impl Worker {
         let Some(write) = self.cx.log.async_write.take() else {
             return;
         };
-        self.cx.shared.long_records.fetch_sub(1, Relaxed);
+        self.cx.shared.large_records.fetch_sub(1, Relaxed);
         match (written, &mut self.cx.log.wal) {
             (Ok(record), Some(wal)) => wal.has_written(record),
             (Err(error), _) => stop_the_process(&error),
@@ -175,7 +175,7 @@ mod tests {
     use crate::testing::{key_in, Alone, FakeClient};
     use crate::Worker;
 
-    const LONG: usize = 2 << 20;
+    const LARGE: usize = 2 << 20;
 
     /// Runs turns until the client has received `wanted`.
     fn turns(worker: &mut Worker, caller: &FakeClient, wanted: &str) {
@@ -196,14 +196,14 @@ mod tests {
             .build()
             .unwrap();
         let _entered = runtime.enter();
-        let long = "x".repeat(LONG);
+        let long = "x".repeat(LARGE);
         for durability in ["everysec", "always"] {
             let dir = tempfile::tempdir().unwrap();
             let mut alone = Alone::start(dir.path(), durability);
             let worker = &mut alone.worker;
             let [here, there] = [0, 1].map(|shard| key_in(worker, shard));
-            let [mut long_one, mut writer, mut reader] = [0; 3].map(|_| FakeClient::of(worker));
-            long_one.send(worker, &["SET", &here, &long]);
+            let [mut large_one, mut writer, mut reader] = [0; 3].map(|_| FakeClient::of(worker));
+            large_one.send(worker, &["SET", &here, &long]);
             worker.flush_in_rounds();
             // Its end is noticed when the worker looks for messages.
             assert!(worker.cx.log.is_writing_async());
@@ -216,15 +216,15 @@ mod tests {
             worker.flush_in_rounds();
             reader.send(worker, &["SCAN", "0", "COUNT", "100"]);
             assert_eq!(writer.heard(worker) + &reader.heard(worker), "");
-            turns(worker, &long_one, "+OK ");
-            turns(worker, &writer, &format!("+OK :{} :10 ", LONG + 1));
+            turns(worker, &large_one, "+OK ");
+            turns(worker, &writer, &format!("+OK :{} :10 ", LARGE + 1));
             turns(worker, &reader, &scanned(&here, &there));
             alone.stop();
             let mut again = Alone::start(dir.path(), durability);
             let mut reader = FakeClient::of(&mut again.worker);
             reader.send(&mut again.worker, &["STRLEN", &here]);
             reader.send(&mut again.worker, &["GET", &there]);
-            let lengths = format!(":{} $10 behind ity ", LONG + 1);
+            let lengths = format!(":{} $10 behind ity ", LARGE + 1);
             assert_eq!(reader.heard(&mut again.worker), lengths);
             again.stop();
         }
@@ -246,7 +246,7 @@ mod tests {
         let mut alone = Alone::start(dir.path(), "everysec");
         let worker = &mut alone.worker;
         let [here, there] = [0, 1].map(|shard| key_in(worker, shard));
-        let long = "x".repeat(LONG);
+        let long = "x".repeat(LARGE);
         let mut caller = FakeClient::of(worker);
         caller.send(worker, &["SET", &here, &long]);
         worker.flush_in_rounds();
@@ -259,7 +259,7 @@ mod tests {
         let mut again = Alone::start(dir.path(), "everysec");
         let mut reader = FakeClient::of(&mut again.worker);
         reader.send(&mut again.worker, &["STRLEN", &here]);
-        assert_eq!(reader.heard(&mut again.worker), format!(":{} ", LONG - 1));
+        assert_eq!(reader.heard(&mut again.worker), format!(":{} ", LARGE - 1));
         again.stop();
     }
 }

@@ -14,7 +14,7 @@ use super::Worker;
 use crate::forward::SESSION_IDLE_MS;
 use crate::memory::budgets::enforce;
 use crate::notify;
-use crate::os::clock::look_at_wall_clock;
+use crate::os::clock::measure_wall_clock;
 use crate::reply::io::Callback;
 use crate::request::invocation::Invocation;
 use crate::request::target::ReplyTo;
@@ -156,7 +156,7 @@ impl Worker {
             return;
         }
         self.cx.clock.followed_at = now;
-        let ahead_ms = look_at_wall_clock();
+        let ahead_ms = measure_wall_clock();
         // Only a verified wall clock is written to the log.
         let is_alone = self.cx.shared.topology.current().nodes.len() <= 1;
         let may_note = is_alone || self.cx.shared.clock_check.is_right(ahead_ms);
@@ -240,7 +240,7 @@ impl Worker {
         notify::events::apply_setting(
             &mut self.cx,
             &self.shared.trackers,
-            self.feeds.echoes.is_on(),
+            self.feeds.propagation.is_on(),
         );
         self.cx.io.closes_on_unknown = self.cx.live.close_on_unknown;
         self.cx.io.set_slow(

@@ -179,7 +179,7 @@ impl Worker {
             &mut self.cx,
             &self.shared.trackers,
             place,
-            self.feeds.echoes.is_on(),
+            self.feeds.propagation.is_on(),
         );
         let shard = &mut self.cx.shards[place];
         let mut last = shard.standing.taken_in.take();
@@ -193,10 +193,10 @@ impl Worker {
             if !shard.apply(entry, &mut self.cx.io) {
                 continue;
             }
-            if self.feeds.echoes.is_on() {
-                let data = shard.take_echoes();
+            if self.feeds.propagation.is_on() {
+                let data = shard.take_propagated();
                 let entry = LogEntry { data, ..*entry };
-                self.feeds.echoes.add(shard.replica.shard(), &entry);
+                self.feeds.propagation.add(shard.replica.shard(), &entry);
             }
             self.feeds.note_child(shard, entry.index);
             check_for_mark(shard, entry);

@@ -46,7 +46,7 @@ impl RaftHost for Worker {
     }
 
     fn on_leadership_gained(&mut self, place: usize) {
-        notify::events::on_leadership_gained(self, place, self.feeds.echoes.is_on());
+        notify::events::on_leadership_gained(self, place, self.feeds.propagation.is_on());
     }
 
     fn on_leadership_lost(&mut self, shard: u16) {

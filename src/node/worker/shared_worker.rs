@@ -91,8 +91,8 @@ impl ContentionBackoff {
 impl SharedWorker {
     /// `threads` includes thread 0.
     pub fn new(mut worker: Worker, threads: usize) -> Self {
-        let errands = &mut worker.cx.io.pending_io;
-        errands.resize_with(threads, PendingIo::default);
+        let pending_io = &mut worker.cx.io.pending_io;
+        pending_io.resize_with(threads, PendingIo::default);
         Self {
             shared: worker.shared.clone(),
             number: usize::from(worker.cx.number),

@@ -13,7 +13,7 @@ use super::Worker;
 use crate::os::process::stop_the_process;
 use crate::os::scaled;
 use crate::raft::{children, leadership};
-use crate::recovery::ChildFate;
+use crate::recovery::ChildDisposition;
 use crate::shard::split::includes;
 use crate::shard::standing::Splitting;
 use crate::snapshot::digests::propose_stamped;
@@ -186,7 +186,8 @@ impl Worker {
         shard.begin_sorting(split.slots);
         let is_sorted =
             shard.is_sorted_for(split.slots) || shard.databases.sort_step(scaled(SLICE_KEYS));
-        if !is_sorted || children::fate(&self.cx, place, &split) == ChildFate::Unknown {
+        if !is_sorted || children::disposition(&self.cx, place, &split) == ChildDisposition::Unknown
+        {
             return false;
         }
         // Blocked commands leave the shard while it is closed. Their keys may be about to move.
@@ -198,14 +199,14 @@ impl Worker {
             return false;
         }
 
-        let fate = children::fate(&self.cx, place, &split);
+        let disposition = children::disposition(&self.cx, place, &split);
         self.snapshots.interrupt(&mut self.cx, place);
         self.cx.turn.outputs.committed = self.cx.shards[place].release_split();
         let was_held = std::mem::replace(&mut self.cx.turn.is_held, true);
         self.apply_all(place);
         self.cx.turn.outputs.committed.clear();
         let child = self.cx.shards[place].take_child();
-        if let Some(child) = child.filter(|_| fate == ChildFate::Kept) {
+        if let Some(child) = child.filter(|_| disposition == ChildDisposition::Kept) {
             let child = children::begin(self, place, child);
             self.evictor.set_access_rules(&mut self.cx.shards[child]);
             self.evictor.note_changed(child);

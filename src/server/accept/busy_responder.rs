@@ -81,7 +81,7 @@ fn receive(
     arrivals: mpsc::Receiver<Arrival>,
 ) -> io::Result<()> {
     let server = EarlyServer {
-        commands: EarlyCommands::beside_scripts(shared.clone()),
+        commands: EarlyCommands::for_busy_scripts(shared.clone()),
         shared: shared.clone(),
         phase: Phase::Scripts,
     };

@@ -79,7 +79,7 @@ impl Connection {
 
     /// Runs deferred work, and sends its reply.
     pub(super) async fn wait_for(&mut self, pending: Pending) {
-        if let Pending::Mirror(order) = pending {
+        if let Pending::Psync(order) = pending {
             return self.follow(&order).await;
         }
         let wanted = std::mem::replace(&mut self.session.wants_pending, true);

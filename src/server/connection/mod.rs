@@ -34,7 +34,7 @@ use tokio::net::tcp::OwnedReadHalf;
 use tokio::net::TcpStream;
 
 use ringfort_node::offload::large_writes;
-use ringfort_node::shard::large_write::{LargeWrite, LongTarget};
+use ringfort_node::shard::large_write::{LargeWrite, LargeWriteTarget};
 use ringfort_node::{
     planted, ConnectionPermit, ParsedRequest, PartStop, Pending, PipelinePart, Session, Slice,
     Worker, PIPELINE_MAX, PIPELINE_PART_MAX,
@@ -127,7 +127,7 @@ struct Connection {
     /// Whether the input being run is in its own memory region, because it is large.
     has_region: bool,
     /// Set if the first request goes to the log in that region, without a copy.
-    long: Option<LongTarget>,
+    large: Option<LargeWriteTarget>,
     /// The connection's time slice, and whether it is used up.
     slice: Slice,
     is_slice_over: bool,
@@ -281,7 +281,7 @@ impl Connection {
 
     /// Whether any worker is writing a large log record.
     fn is_log_behind(&self) -> bool {
-        self.local.shared.long_records.load(Relaxed) > 0
+        self.local.shared.large_records.load(Relaxed) > 0
     }
 
     /// Otherwise more input would pile up in memory, and then occupy the worker all at once.
@@ -399,15 +399,15 @@ impl Connection {
         let (consumed, ran) = self.run_requests(input.bytes_mut(), new);
         self.has_region = false;
         input.consume(consumed);
-        if let Some(to) = self.long.take() {
-            self.write_long(to, &mut input);
+        if let Some(to) = self.large.take() {
+            self.write_large(to, &mut input);
         }
         self.input = input;
         ran
     }
 
     /// Hands the first request to the log together with its memory region.
-    fn write_long(&self, to: LongTarget, input: &mut QueryBuffer) {
+    fn write_large(&self, to: LargeWriteTarget, input: &mut QueryBuffer) {
         let request = &self.requests[0];
         let region = input.take_region(request.end - request.start);
         let spans = &self.spans[request.first..request.last];
@@ -421,17 +421,17 @@ impl Connection {
 
     /// Cuts the parsed part before the first large request, or down to that request alone.
     fn isolate_large(&mut self, parsed: ParsedPart) -> ParsedPart {
-        let is_long = |request: &ParsedRequest| {
+        let is_large = |request: &ParsedRequest| {
             request.end - request.start > large_writes::COPIED_REQUEST_BYTES_MAX
         };
-        let Some(long) = self.requests.iter().position(is_long) else {
+        let Some(large) = self.requests.iter().position(is_large) else {
             return parsed;
         };
-        self.requests.truncate(long.max(1));
+        self.requests.truncate(large.max(1));
         // The rest is parsed again later.
         self.parser = RequestParser::new(self.parser.limits);
         ParsedPart {
-            end: self.requests[long.max(1) - 1].end,
+            end: self.requests[large.max(1) - 1].end,
             error: None,
             is_more: true,
         }
@@ -439,7 +439,7 @@ impl Connection {
 
     /// The target of the next request, if it can go to the log without a copy: it is large, and
     /// mostly one argument.
-    fn next_large_write(&mut self, worker: &mut Worker) -> Option<LongTarget> {
+    fn next_large_write(&mut self, worker: &mut Worker) -> Option<LargeWriteTarget> {
         let request = self.requests.first()?;
         let bytes = request.end - request.start;
         let spans = &self.spans[request.first..request.last];
@@ -499,8 +499,8 @@ impl Connection {
         let ran = loop {
             if self.has_region {
                 parsed = self.isolate_large(parsed);
-                self.long = self.next_large_write(&mut worker);
-                if self.long.is_some() {
+                self.large = self.next_large_write(&mut worker);
+                if self.large.is_some() {
                     at = self.requests[0].start;
                     break Ran::Barred;
                 }

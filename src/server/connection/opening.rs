@@ -125,7 +125,7 @@ pub(super) fn spawn(
         wait: None,
         need: 0,
         has_region: false,
-        long: None,
+        large: None,
         slice: Slice::default(),
         is_slice_over: false,
         full_at: 0,

@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 use ringfort_node::changefeed::psync::{
     NextChunk, RdbFile, ReplicaConnection, ReplicationStream, EXTERNAL_REPLICAS_MAX,
 };
-use ringfort_node::{steady_clock, MirrorOrder};
+use ringfort_node::{steady_clock, PsyncRequest};
 use ringfort_protocol::{Args, Parsed, RequestParser};
 
 use super::Connection;
@@ -32,13 +32,13 @@ const LAST_TAKEN_MAX: Duration = Duration::from_secs(60);
 
 impl Connection {
     /// Serves the client as a replica. The connection is closed afterwards.
-    pub(super) async fn follow(&mut self, order: &MirrorOrder) {
+    pub(super) async fn follow(&mut self, order: &PsyncRequest) {
         self.send_replies().await;
         let known = order.place.as_ref().filter(|(_, next)| *next > 0);
-        let mirrors = &self.local.shared.external_replicas;
+        let external_replicas = &self.local.shared.external_replicas;
         let going_on = known.and_then(|(id, next)| {
-            let seat = self.mirror_seat(order);
-            mirrors.resume(id, *next as u64 - 1, seat)
+            let connection = self.replica_connection(order);
+            external_replicas.resume(id, *next as u64 - 1, connection)
         });
         let done = match going_on {
             Some(stream) => {
@@ -62,7 +62,7 @@ impl Connection {
         self.handle.is_broken.set(true);
     }
 
-    fn mirror_seat(&self, order: &MirrorOrder) -> ReplicaConnection {
+    fn replica_connection(&self, order: &PsyncRequest) -> ReplicaConnection {
         let address = &self.session.address;
         let peer = address.rsplit_once(':').map_or("", |(host, _)| host);
         let peer = peer.trim_matches(['[', ']']);
@@ -76,9 +76,9 @@ impl Connection {
         }
     }
 
-    async fn full_sync(&mut self, order: &MirrorOrder) -> io::Result<()> {
+    async fn full_sync(&mut self, order: &PsyncRequest) -> io::Result<()> {
         let shared = self.local.shared.clone();
-        let stream = ReplicationStream::begin(self.mirror_seat(order), steady_clock().0)?;
+        let stream = ReplicationStream::begin(self.replica_connection(order), steady_clock().0)?;
         if !shared.external_replicas.add(stream.clone()) {
             let refusal = format!(
                 "-ERR this node already has {EXTERNAL_REPLICAS_MAX} replicas: connect to another node\r\n"
@@ -93,7 +93,7 @@ impl Connection {
 
     async fn send_all(
         &mut self,
-        order: &MirrorOrder,
+        order: &PsyncRequest,
         stream: &ReplicationStream,
     ) -> io::Result<()> {
         if order.place.is_some() {

@@ -84,9 +84,10 @@ impl ControlPlane {
         let step = self.as_leader(|state, now| {
             let is_ready =
                 !is_paused && topology.splitting.is_none() && !state.is_new(now, &limits);
-            let figures = is_ready.then(|| state.controller.split_figures(now, &topology));
+            let cluster_stats = is_ready.then(|| state.controller.split_stats(now, &topology));
             let AutoSplit { policy, causes } = &mut state.auto_split;
-            let step = (figures.flatten()).and_then(|figures| policy.step(now, &figures, &rules));
+            let step = (cluster_stats.flatten())
+                .and_then(|cluster_stats| policy.step(now, &cluster_stats, &rules));
             causes.retain(|(shard, measure), _| policy.is_watching(*shard, *measure));
             for finding in policy.findings() {
                 counts[usize::from(finding.measure == Measure::Load)] += 1;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use ringfort_cluster::controller::{ClockReading, CLOCKS_MIN};
 use ringfort_cluster::{NodeId, Term};
 use ringfort_node::raft::meta;
-use ringfort_node::{look_at_wall_clock, wall_clock_us};
+use ringfort_node::{measure_wall_clock, wall_clock_us};
 use tokio::time::sleep;
 
 use super::rpc::encode;
@@ -60,7 +60,7 @@ impl ControlPlane {
     }
 
     async fn compare_clock(&self, last: &mut Option<Measurement>) {
-        let wall_ahead_ms = look_at_wall_clock();
+        let wall_ahead_ms = measure_wall_clock();
         if self.topology().nodes.len() <= 1 {
             self.shared.clock_check.compared_with_one(0, wall_ahead_ms);
         } else if self.is_leader() {
@@ -117,7 +117,7 @@ impl ControlPlane {
                 reading,
                 wall_ahead_ms,
             });
-            if previous.is_some() && look_at_wall_clock() == wall_ahead_ms {
+            if previous.is_some() && measure_wall_clock() == wall_ahead_ms {
                 return self.record_skew(reading, majority, wall_ahead_ms);
             }
         }

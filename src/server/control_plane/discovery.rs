@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ringfort_cluster::bootstrap::{FormingMessage, OTHERS_MAX};
+use ringfort_cluster::bootstrap::{BootstrapMessage, OTHERS_MAX};
 use ringfort_cluster::topology::Topology;
 use ringfort_cluster::NodeId;
 
@@ -75,10 +75,12 @@ impl ControlPlane {
     /// Asks the node at `address` for the addresses of nodes that have moved.
     async fn hello(&self, address: &str) -> Result<Vec<String>, CallError> {
         let about = self.about();
-        let request = encode(&ControlRequest::Forming(FormingMessage::Hello { about }))?;
+        let request = encode(&ControlRequest::Bootstrap(BootstrapMessage::Hello {
+            about,
+        }))?;
         let response = self.call_at(NodeId::ZERO, address, &request, HELLO_TIMEOUT);
-        if let Response::Forming(answer) = response.await? {
-            if let FormingMessage::HelloAnswer { others, .. } = *answer {
+        if let Response::Bootstrap(answer) = response.await? {
+            if let BootstrapMessage::HelloAnswer { others, .. } = *answer {
                 return Ok(others);
             }
         }

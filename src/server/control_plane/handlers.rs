@@ -7,7 +7,7 @@ use std::sync::Arc;
 use ringfort_cluster::bootstrap::member::{
     answer, join_answer, MemberAnswer, MemberView, ProposalOutcome,
 };
-use ringfort_cluster::bootstrap::FormingMessage;
+use ringfort_cluster::bootstrap::BootstrapMessage;
 use ringfort_cluster::controller::{NodeReport, NodeUsage, ReportLists, Traffic};
 use ringfort_cluster::meta::MetaCommand;
 use ringfort_cluster::topology::{Node, Topology};
@@ -92,7 +92,7 @@ impl ControlPlane {
             self.home.address_book.says(from, node.peer_address());
         }
         match request {
-            Request::Forming(message) => self.handle_forming(&message).await,
+            Request::Bootstrap(message) => self.handle_bootstrap(&message).await,
             Request::Report(report, ..) if report.node.id != from => {
                 Response::Refused(format!("node {from} sent the report of another node"))
             }
@@ -151,13 +151,13 @@ impl ControlPlane {
         response.unwrap_or_else(|error| Response::Refused(error.to_string()))
     }
 
-    async fn handle_forming(&self, message: &FormingMessage) -> Response {
+    async fn handle_bootstrap(&self, message: &BootstrapMessage) -> Response {
         let topology = self.topology();
         if !topology.is_formed() {
             return Response::Refused("this node has not received the topology yet".into());
         }
         let may_be_cofounder =
-            matches!(message, FormingMessage::Join { about } if about.may_be_cofounder());
+            matches!(message, BootstrapMessage::Join { about } if about.may_be_cofounder());
         let state = self.shared.cluster_state();
         let founding = may_be_cofounder.then(|| state.state().founding).flatten();
         let founding = founding.and_then(|bytes| Topology::decode(&bytes).ok());
@@ -169,10 +169,10 @@ impl ControlPlane {
         };
         match answer(message, &self.about(), view) {
             Some(MemberAnswer::Now(mut answer)) => {
-                if let FormingMessage::HelloAnswer { others, .. } = &mut answer {
+                if let BootstrapMessage::HelloAnswer { others, .. } = &mut answer {
                     *others = self.moved_addresses();
                 }
-                Response::forming(answer)
+                Response::bootstrap(answer)
             }
             Some(MemberAnswer::Propose(command)) => {
                 let outcome = match self.propose(&command).await {
@@ -185,7 +185,7 @@ impl ControlPlane {
                     Proposed::Refused(reason) => ProposalOutcome::Refused(reason),
                     Proposed::NotApplied(_) | Proposed::Unknown(_) => ProposalOutcome::Unknown,
                 };
-                Response::forming(join_answer(&outcome, &self.topology()))
+                Response::bootstrap(join_answer(&outcome, &self.topology()))
             }
             None => Response::Refused("the message is not a request".into()),
         }
@@ -216,8 +216,8 @@ impl ControlPlane {
 /// The sender's description of itself, if the request contains one.
 fn sender_of(request: &ControlRequest) -> Option<&Node> {
     match request {
-        ControlRequest::Forming(
-            FormingMessage::Hello { about } | FormingMessage::Join { about },
+        ControlRequest::Bootstrap(
+            BootstrapMessage::Hello { about } | BootstrapMessage::Join { about },
         ) => Some(&about.node),
         ControlRequest::Report(report, ..) => Some(&report.node),
         _ => None,

@@ -344,10 +344,10 @@ impl ControlPlane {
 /// Formats a command for the log without metadata values, which may be password hashes.
 fn redacted(command: &MetaCommand) -> String {
     match command {
-        MetaCommand::SetItem { shelf, name, .. } => format!("SetItem {shelf:?} {name}"),
-        MetaCommand::SetItems { shelf, items, .. } => {
+        MetaCommand::SetItem { map, name, .. } => format!("SetItem {map:?} {name}"),
+        MetaCommand::SetItems { map, items, .. } => {
             let names: Vec<&String> = items.iter().map(|(name, _)| name).collect();
-            format!("SetItems {shelf:?} {names:?}")
+            format!("SetItems {map:?} {names:?}")
         }
         command => format!("{command:?}"),
     }

@@ -201,7 +201,7 @@ impl ControlPlane {
         spawn_local(plane.clone().dismissal_loop());
         spawn_local(crate::peer::scripts::copy_from_peers(plane.shared.clone()));
 
-        if let Some(requests) = plane.shared.desk.open() {
+        if let Some(requests) = plane.shared.admin_queue.open() {
             spawn_local(plane.clone().serve_admin(requests));
         }
         if let Some(announcing) = parts.announcing {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use ringfort_cluster::controller::DELTAS_SINCE;
 use ringfort_cluster::topology::Node;
 use ringfort_cluster::NodeId;
-use ringfort_node::api::{OperatorAnswer, OperatorQuestion};
+use ringfort_node::api::{OperatorAnswer, OperatorRequest};
 use ringfort_node::peer::{ask, Channel, DialTarget, RpcError};
 
 use super::ControlPlane;
@@ -102,11 +102,11 @@ impl ControlPlane {
     /// with a semantics version below `since` do not support it. `limit` applies to each node.
     pub(super) async fn broadcast(
         &self,
-        question: OperatorQuestion,
+        request: OperatorRequest,
         since: u32,
         limit: Duration,
     ) -> Vec<(Node, Result<OperatorAnswer, String>)> {
-        let request = &ControlRequest::Operate(Box::new(question));
+        let control = &ControlRequest::Operate(Box::new(request));
         let call = async |node: &Node| {
             if node.semantics < since {
                 return Err("it runs an older version".into());
@@ -115,7 +115,7 @@ impl ControlPlane {
             if !self.has_link(node.id) && self.down.borrow().contains(&node.id) {
                 return Err("it is down".into());
             }
-            match self.call(node.id, request, limit).await {
+            match self.call(node.id, control, limit).await {
                 Ok(Response::Operate(answer)) => match *answer {
                     OperatorAnswer::Refused(error) => Err(error.reason),
                     answer => Ok(answer),

@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use ringfort_cluster::{ShardId, SPLITS_SINCE};
-use ringfort_node::api::{OperatorAnswer, OperatorQuestion, SampledKey};
+use ringfort_node::api::{OperatorAnswer, OperatorRequest, SampledKey};
 use ringfort_node::metrics::key_sample::ByteWalk;
 use ringfort_node::Worker;
 use tokio::time::{sleep, Instant};
@@ -27,8 +27,8 @@ impl ControlPlane {
     pub(super) async fn sample_requests(&self, slots: &RangeInclusive<u16>) -> Vec<SampledKey> {
         let mut keys = self.sample_own_requests(slots.clone()).await;
         let slots = (*slots.start(), *slots.end());
-        let question = OperatorQuestion::SampleRequests { slots };
-        let answers = self.broadcast(question, SPLITS_SINCE.into(), REQUESTS_TIMEOUT);
+        let request = OperatorRequest::SampleRequests { slots };
+        let answers = self.broadcast(request, SPLITS_SINCE.into(), REQUESTS_TIMEOUT);
         for (node, answer) in answers.await {
             match answer {
                 Ok(OperatorAnswer::Sample(more)) => keys.extend(more),
@@ -53,7 +53,7 @@ impl ControlPlane {
             return self.sample_own_bytes(shard.0.into()).await;
         }
         let shard = shard.0.into();
-        let request = ControlRequest::Operate(Box::new(OperatorQuestion::SampleBytes { shard }));
+        let request = ControlRequest::Operate(Box::new(OperatorRequest::SampleBytes { shard }));
         let error = match self.call(leader, &request, WALK_TIMEOUT).await {
             Ok(Response::Operate(answer)) => match *answer {
                 OperatorAnswer::Sample(keys) => return Ok(keys),

@@ -22,8 +22,8 @@ use ringfort_cluster::controller::{GroupReport, NodeLoad, NodeReport};
 use ringfort_cluster::topology::{Node, Topology};
 use ringfort_cluster::{NodeId, ShardId, Term};
 use ringfort_node::api::{
-    ClusterView, HealthReport, NodeProblem, NodeState, OperatorAnswer, OperatorQuestion,
-    PendingQuestion, Refusal, SettingView, Severity,
+    ClusterView, HealthReport, NodeProblem, NodeState, OperatorAnswer, OperatorRequest,
+    PendingAdminRequest, Refusal, SettingView, Severity,
 };
 use ringfort_node::health::config_view::config_view;
 use ringfort_node::health::kind;
@@ -63,7 +63,7 @@ struct Status {
 /// a worker thread. Call it before the workers start, or they would answer without a survey.
 pub fn serve_status(shared: &Arc<Shared>) -> impl Future<Output = ()> {
     health::offer_report(shared);
-    let (queue, shared) = (shared.health.desk.open(), shared.clone());
+    let (queue, shared) = (shared.health.admin_queue.open(), shared.clone());
     async move {
         if let Some(queue) = queue {
             serve_requests(shared, queue).await;
@@ -71,16 +71,16 @@ pub fn serve_status(shared: &Arc<Shared>) -> impl Future<Output = ()> {
     }
 }
 
-async fn serve_requests(shared: Arc<Shared>, mut queue: mpsc::Receiver<PendingQuestion>) {
+async fn serve_requests(shared: Arc<Shared>, mut queue: mpsc::Receiver<PendingAdminRequest>) {
     let last = Mutex::default();
     let status = Arc::new(Status { shared, last });
     let permits = Arc::new(Semaphore::new(REQUESTS_IN_FLIGHT_MAX));
     while let Some(mut pending) = queue.recv().await {
         let (status, permit) = (status.clone(), permits.clone().acquire_owned().await);
         tokio::spawn(async move {
-            let question = pending.question.clone();
+            let request = pending.request.clone();
             tokio::select! {
-                answer = status.answer(&question) => pending.answer(answer),
+                answer = status.answer(&request) => pending.answer(answer),
                 () = pending.gone() => {}
             }
             drop(permit);
@@ -89,16 +89,16 @@ async fn serve_requests(shared: Arc<Shared>, mut queue: mpsc::Receiver<PendingQu
 }
 
 impl Status {
-    async fn answer(&self, question: &OperatorQuestion) -> OperatorAnswer {
-        let mut from_leader = self.shared.desk.ask(question.clone());
-        let age_max = match question {
-            OperatorQuestion::Cluster => Duration::ZERO,
-            OperatorQuestion::Dashboard => DASHBOARD_SURVEY_AGE,
+    async fn answer(&self, request: &OperatorRequest) -> OperatorAnswer {
+        let mut from_leader = self.shared.admin_queue.ask(request.clone());
+        let age_max = match request {
+            OperatorRequest::Cluster => Duration::ZERO,
+            OperatorRequest::Dashboard => DASHBOARD_SURVEY_AGE,
             // These list no problems, so they need a survey only if the leader is late.
             _ => match timeout_at(Instant::now() + LEADER_TIMEOUT, &mut from_leader).await {
                 Ok(OperatorAnswer::Refused(error)) if error.kind == Refusal::Unavailable => {
                     let survey = self.survey(Duration::ZERO).await;
-                    return survey.answer_if_stalled(question).unwrap_or(error.into());
+                    return survey.answer_if_stalled(request).unwrap_or(error.into());
                 }
                 Ok(answer) => return answer,
                 Err(_) => Duration::ZERO,
@@ -110,10 +110,10 @@ impl Status {
             let mut answer = match timeout_at(deadline, &mut from_leader).await {
                 // The queue of a blocked worker fills up, and then rejects requests.
                 Ok(OperatorAnswer::Refused(error)) if error.kind == Refusal::Unavailable => {
-                    survey.answer_if_stalled(question).unwrap_or(error.into())
+                    survey.answer_if_stalled(request).unwrap_or(error.into())
                 }
                 Ok(answer) => answer,
-                Err(_) => match survey.answer_if_stalled(question) {
+                Err(_) => match survey.answer_if_stalled(request) {
                     Some(answer) => answer,
                     None => continue,
                 },
@@ -160,15 +160,15 @@ impl Survey {
     }
 
     /// Answers from the health reports alone, if a node accepts requests and does not answer them.
-    fn answer_if_stalled(&self, question: &OperatorQuestion) -> Option<OperatorAnswer> {
-        use OperatorQuestion::{Cluster, Dashboard, Node};
+    fn answer_if_stalled(&self, request: &OperatorRequest) -> Option<OperatorAnswer> {
+        use OperatorRequest::{Cluster, Dashboard, Node};
         let (stalled, cause) = self.nodes.iter().find_map(|(node, probe)| match probe {
             HealthProbe::Report(report) => Some((node, stall_of(report)?.cause.as_str())),
             HealthProbe::Failed(ProbeError::Unresponsive) => Some((node, "does not respond")),
             _ => None,
         })?;
         // Health reports say too little about individual shards.
-        if !matches!(question, Cluster | Dashboard | Node { .. }) {
+        if !matches!(request, Cluster | Dashboard | Node { .. }) {
             let name = display_name(stalled);
             let reason = format!("the cluster leader does not answer: node {name} {cause}");
             return Some(unavailable(reason).into());
@@ -185,7 +185,7 @@ impl Survey {
         let leaders = self.reports().filter(|(_, report)| report.leads_meta);
         let leader = leaders.min_by_key(|(_, report)| stall_of(report).is_some());
         all.meta_leader = leader.map(|(node, _)| node.id);
-        let mut answer = all.answer(question).unwrap_or_else(OperatorAnswer::Refused);
+        let mut answer = all.answer(request).unwrap_or_else(OperatorAnswer::Refused);
         let views = match &mut answer {
             OperatorAnswer::Cluster(view) => &mut view.nodes[..],
             OperatorAnswer::Dashboard(view) => &mut view.cluster.nodes[..],

@@ -23,7 +23,7 @@ use crate::tests::harness::formed::on_loopback;
 use crate::tests::harness::{free_port, local_node, until, Booted, TestNode};
 use crate::{MetaService, PeerSetup};
 
-const PATIENCE: Duration = Duration::from_secs(40);
+const TEST_TIMEOUT: Duration = Duration::from_secs(40);
 const SHARDS: u16 = 4;
 const CLUSTER: ClusterId = ClusterId(5);
 
@@ -137,7 +137,7 @@ fn init(shared: &Arc<Shared>, node: Node) {
         let done = move |reply: &[u8]| drop(sender.send(Proposed::read(reply)));
         raft::meta::propose(&mut *worker, &init, Box::new(done));
     });
-    let done = done.recv_timeout(PATIENCE).unwrap();
+    let done = done.recv_timeout(TEST_TIMEOUT).unwrap();
     assert!(matches!(done, Proposed::Done(_)), "{done:?}");
 }
 
@@ -169,7 +169,7 @@ fn nodes_that_join_know_what_the_leader_of_the_meta_group_knows() {
                 let some_learn = topology
                     .places()
                     .any(|(_, place)| place.members.all().len() == 3);
-                some_learn && places.all(|(_, place)| place.wish.nodes().count() == 3)
+                some_learn && places.all(|(_, place)| place.desired.nodes().count() == 3)
             };
             nodes.iter().all(is_decided)
         });

@@ -7,7 +7,7 @@ use ringfort_cluster::Epoch;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
-use ringfort_node::api::{OperatorAnswer, OperatorQuestion, Packed, Refusal};
+use ringfort_node::api::{OperatorAnswer, OperatorRequest, Packed, Refusal};
 use ringfort_node::NodeHandle;
 use ringfort_node::{Client, Shared};
 use ringfort_protocol::OwnedArgs;
@@ -48,14 +48,14 @@ pub async fn change(local: &Local, client: &Client, args: OwnedArgs) -> Vec<u8> 
 async fn ask_leader(local: &Local, args: &OwnedArgs) -> Vec<u8> {
     let words = args.as_args().from(0);
     let command = words.map(|word| Packed(word.to_vec())).collect();
-    let question = OperatorQuestion::Functions { command };
-    submit(&local.shared, question, "the functions").await
+    let request = OperatorRequest::Functions { command };
+    submit(&local.shared, request, "the functions").await
 }
 
 /// Submits a change to the meta leader, and returns the client's reply once this node has the
 /// change.
-pub(crate) async fn submit(shared: &Shared, question: OperatorQuestion, what: &str) -> Vec<u8> {
-    match shared.operate(question).await {
+pub(crate) async fn submit(shared: &Shared, request: OperatorRequest, what: &str) -> Vec<u8> {
+    match shared.operate(request).await {
         OperatorAnswer::Changed(changed) => {
             await_epoch(shared, Epoch(changed.epoch)).await;
             changed.reply.0
@@ -86,8 +86,8 @@ pub(crate) async fn submit(shared: &Shared, question: OperatorQuestion, what: &s
 /// the meta leader's is now. Returns false on timeout.
 pub async fn sync_with_leader(shared: &Shared) -> bool {
     let command = Vec::new();
-    let question = OperatorQuestion::Functions { command };
-    let answer = timeout(SYNC_TIMEOUT, shared.desk.ask(question)).await;
+    let request = OperatorRequest::Functions { command };
+    let answer = timeout(SYNC_TIMEOUT, shared.admin_queue.ask(request)).await;
     match answer {
         Ok(OperatorAnswer::Changed(newest)) => {
             shared.users.confirm();

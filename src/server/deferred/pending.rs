@@ -35,7 +35,7 @@ pub async fn run_deferred(
             database,
             keys_max,
         } => walk(local, SlotWalk::new(slot, database, keys_max)).await,
-        Pending::SlotStats(question) => walk(local, SlotCounts::new(question)).await,
+        Pending::SlotStats(request) => walk(local, SlotCounts::new(request)).await,
         Pending::Links(proto) => {
             // Each worker knows the backlog of its own links.
             let backlogs = on_all_workers(&local.shared, |worker| worker.backlogs()).await;
@@ -69,7 +69,7 @@ pub async fn run_deferred(
         | Pending::Watch
         | Pending::Steps
         | Pending::Migrate(_)
-        | Pending::Mirror(_)
+        | Pending::Psync(_)
         | Pending::UnknownScript(_)
         | Pending::UnknownFunction(_) => {
             unreachable!("the connection itself does it")
@@ -126,11 +126,11 @@ async fn save(local: &Local) -> Vec<u8> {
 }
 
 /// Answers a query about slots in slices, on the workers that have their keys.
-async fn walk(local: &Local, mut question: impl SlotQuery) -> Vec<u8> {
+async fn walk(local: &Local, mut request: impl SlotQuery) -> Vec<u8> {
     loop {
         let reader = local.worker.lock().cx.reader.clone();
-        let Some(shard) = question.next_shard(&reader.map) else {
-            return question.reply();
+        let Some(shard) = request.next_shard(&reader.map) else {
+            return request.reply();
         };
         let (done, walked) = oneshot::channel();
         let home = reader.worker_of(shard);
@@ -138,18 +138,18 @@ async fn walk(local: &Local, mut question: impl SlotQuery) -> Vec<u8> {
             // The scan must see earlier writes.
             there.flush();
             let now = there.cx.refresh_clock();
-            question.step(
+            request.step(
                 &there.cx.shards[there.cx.place(shard)],
                 &there.cx.reader.map,
                 now,
             );
             // The client may have disconnected.
-            let _ = done.send(question);
+            let _ = done.send(request);
         });
         local.want_turn();
         // Yield even if the slice ran on this worker and is already done.
         tokio::task::yield_now().await;
-        question = match walked.await {
+        request = match walked.await {
             Ok(walked) => walked,
             Err(_) => return b"-ERR the node is shutting down\r\n".to_vec(),
         };

@@ -1,6 +1,6 @@
 //! SCRIPT LOAD, EXISTS and FLUSH in a cluster, and EVALSHA in MULTI.
 
-use ringfort_node::api::OperatorQuestion;
+use ringfort_node::api::OperatorRequest;
 use ringfort_node::scripting::sharing::{parse_sha, write_existing, ScriptTask};
 use ringfort_node::Shared;
 use ringfort_protocol::{Proto, Reply};
@@ -27,7 +27,7 @@ pub async fn run(shared: &Shared, task: ScriptTask) -> Vec<u8> {
             Reply::new(&mut out, Proto::Resp2).simple("QUEUED");
         }
         ScriptTask::Flush => {
-            out = submit(shared, OperatorQuestion::FlushScripts, "the scripts").await;
+            out = submit(shared, OperatorRequest::FlushScripts, "the scripts").await;
         }
     }
     out

@@ -2,7 +2,7 @@
 
 use tokio::sync::oneshot;
 
-use ringfort_node::api::{OperatorAnswer, OperatorQuestion, Packed};
+use ringfort_node::api::{OperatorAnswer, OperatorRequest, Packed};
 use ringfort_node::membership::shared_settings::{new_password, not_yet, CLUSTER_VALUES_SINCE};
 use ringfort_node::ClusterClientCall;
 use ringfort_node::NodeHandle;
@@ -24,12 +24,11 @@ pub async fn change(local: &Local, shared: Vec<Named>, args: OwnedArgs) -> Vec<u
         let is_shared = |(name, _): &Named| find(name).is_some_and(|row| row.is_shared());
         let (set, unset) = (shared.clone(), Vec::new());
         // Older nodes support only the first request, and only for shared settings.
-        let question = match topology.semantics < CLUSTER_VALUES_SINCE && set.iter().all(is_shared)
-        {
-            true => OperatorQuestion::Settings { set },
-            false => OperatorQuestion::Configure { set, unset },
+        let request = match topology.semantics < CLUSTER_VALUES_SINCE && set.iter().all(is_shared) {
+            true => OperatorRequest::Settings { set },
+            false => OperatorRequest::Configure { set, unset },
         };
-        reply = submit(&local.shared, question, "the settings").await;
+        reply = submit(&local.shared, request, "the settings").await;
     }
     if let Some(password) = new_password(&args.as_args()).filter(|_| !reply.starts_with(b"-")) {
         reply = users::change_password(local, &password).await;
@@ -51,8 +50,8 @@ pub async fn run_on_all_nodes(local: &Local, call: &ClusterClientCall) -> Vec<u8
     }
     let words = call.args.as_args().from(0);
     let command = words.map(|word| Packed(word.to_vec())).collect();
-    let question = OperatorQuestion::Clients { command };
-    let reason = match local.shared.operate(question).await {
+    let request = OperatorRequest::Clients { command };
+    let reason = match local.shared.operate(request).await {
         OperatorAnswer::Clients(replies) => return call.merge(&replies),
         OperatorAnswer::Refused(error) => error.reason,
         _ => "unexpected response type".into(),

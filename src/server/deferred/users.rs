@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use tokio::task::spawn_blocking;
 
-use ringfort_node::api::{OperatorQuestion, Packed};
+use ringfort_node::api::{OperatorRequest, Packed};
 use ringfort_node::auth::logins::hashing;
 use ringfort_node::auth::users::file;
 use ringfort_node::Shared;
@@ -49,7 +49,7 @@ pub async fn change(local: &Local, args: &OwnedArgs) -> Vec<u8> {
 async fn without_passwords(shared: &Shared, args: &OwnedArgs) -> Result<Vec<Vec<u8>>, Vec<u8>> {
     let (users, hashing, args) = (shared.users_now(), hashing(&shared.settings), args.clone());
     let made = move || users.without_passwords(&args.as_args(), &hashing);
-    let made = shared.users.logins.beside(made).await;
+    let made = shared.users.logins.offload(made).await;
     match made {
         Some(Ok(words)) => Ok(words),
         Some(Err(error)) => {
@@ -63,7 +63,7 @@ async fn without_passwords(shared: &Shared, args: &OwnedArgs) -> Result<Vec<Vec<
 
 async fn submit_command(shared: &Shared, words: Vec<Vec<u8>>) -> Vec<u8> {
     let command = words.into_iter().map(Packed).collect();
-    submit(shared, OperatorQuestion::Users { command }, "the users").await
+    submit(shared, OperatorRequest::Users { command }, "the users").await
 }
 
 /// Replaces all users with those in `text`.
@@ -74,7 +74,7 @@ async fn load(shared: &Shared, text: Vec<u8>) -> Vec<u8> {
 /// Sets `requirepass`: the only password of the user `default`, or none if it is empty.
 pub async fn change_password(local: &Local, password: &str) -> Vec<u8> {
     match password_request(&local.shared, password).await {
-        Ok(question) => submit(&local.shared, question, "the users").await,
+        Ok(request) => submit(&local.shared, request, "the users").await,
         Err(refusal) => refusal,
     }
 }
@@ -83,7 +83,7 @@ pub async fn change_password(local: &Local, password: &str) -> Vec<u8> {
 pub(crate) async fn password_request(
     shared: &Shared,
     password: &str,
-) -> Result<OperatorQuestion, Vec<u8>> {
+) -> Result<OperatorRequest, Vec<u8>> {
     let rule = match password {
         "" => "nopass".into(),
         password => format!(">{password}"),
@@ -91,7 +91,7 @@ pub(crate) async fn password_request(
     let args = OwnedArgs::new(["ACL", "SETUSER", "default", "resetpass", &rule]);
     let words = without_passwords(shared, &args).await?;
     let command = words.into_iter().map(Packed).collect();
-    Ok(OperatorQuestion::Users { command })
+    Ok(OperatorRequest::Users { command })
 }
 
 /// Gives the cluster this node's configured users, if it has none yet. Call it before accepting
@@ -137,7 +137,7 @@ async fn hashed(
     read: fn(&Settings) -> Result<Vec<u8>, String>,
 ) -> Result<Vec<u8>, String> {
     let settings = shared.settings.clone();
-    let text = shared.users.logins.beside(move || read(&settings)).await;
+    let text = shared.users.logins.offload(move || read(&settings)).await;
     text.unwrap_or_else(|| Err(HASHING_BUSY.into()))
 }
 

@@ -130,7 +130,7 @@ async fn drain(local: Rc<ClientThread>, signals: Arc<StopSignals>) {
 /// so one turn holds the commands of all of them.
 async fn turns(local: Rc<ClientThread>) {
     let wake = local.worker.wake(local.thread);
-    let mut errands = PendingIo::default();
+    let mut pending_io = PendingIo::default();
     let mut some_wait = false;
     // Reuse one timer: resetting it is almost free, while a new one costs a system call.
     let mut due = std::pin::pin!(tokio::time::sleep(ROUND_WAIT));
@@ -146,7 +146,7 @@ async fn turns(local: Rc<ClientThread>) {
             wake.notified().await;
         }
         drain_wakeups(wake);
-        some_wait = end_turn(&local, &mut errands);
+        some_wait = end_turn(&local, &mut pending_io);
         // If one turn triggers the next, as transaction steps do, read connections in between.
         if local.worker.lock().wants_turn() {
             tokio::task::yield_now().await;
@@ -161,7 +161,7 @@ fn drain_wakeups(wake: &Notify) {
 }
 
 /// Returns whether writes are waiting for the previous Raft round.
-pub(crate) fn end_turn(local: &ClientThread, errands: &mut PendingIo) -> bool {
+pub(crate) fn end_turn(local: &ClientThread, pending_io: &mut PendingIo) -> bool {
     let (some_wait, is_more, has_slices) = {
         let mut worker = local.worker.lock();
         match local.thread {
@@ -175,7 +175,7 @@ pub(crate) fn end_turn(local: &ClientThread, errands: &mut PendingIo) -> bool {
         let some_wait = worker.flush_in_rounds();
         for (thread, theirs) in worker.cx.io.pending_io.iter_mut().enumerate() {
             match thread == local.thread {
-                true => std::mem::swap(errands, theirs),
+                true => std::mem::swap(pending_io, theirs),
                 false if theirs.is_empty() => {}
                 false => local.worker.wake(thread).notify_one(),
             }
@@ -195,8 +195,8 @@ pub(crate) fn end_turn(local: &ClientThread, errands: &mut PendingIo) -> bool {
     if is_more {
         local.want_turn();
     }
-    send_replies(local, &mut errands.touched);
-    for conn in errands.hung_up.drain(..) {
+    send_replies(local, &mut pending_io.touched);
+    for conn in pending_io.hung_up.drain(..) {
         if let Some(handle) = local.handle(conn) {
             handle.close();
         }
@@ -257,13 +257,13 @@ async fn clock(local: Rc<ClientThread>, peers: Option<Rc<WorkerPeers>>) {
         let mut worker = local.worker.lock();
         has_more = worker.background_step() | worker.expire_step();
         has_more |= key_walks::step(&mut *worker);
-        let has_errands = worker
+        let has_pending_io = worker
             .cx
             .io
             .pending_io
             .iter()
             .any(|theirs| !theirs.is_empty());
-        if has_errands || worker.cx.flush_wanted {
+        if has_pending_io || worker.cx.flush_wanted {
             local.want_turn();
         }
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringfort_cluster::topology::Topology;
-use ringfort_node::api::{OperatorAnswer, OperatorQuestion};
+use ringfort_node::api::{OperatorAnswer, OperatorRequest};
 use ringfort_node::auth::cluster_password::{
     counts_for_default, differ, is_of_interest, keeps_default, PublishedPassword,
 };
@@ -37,7 +37,7 @@ pub async fn announce(shared: Arc<Shared>) {
 }
 
 async fn publish(shared: &Shared, set: Vec<Named>) {
-    let answer = shared.operate(OperatorQuestion::Settings { set }).await;
+    let answer = shared.operate(OperatorRequest::Settings { set }).await;
     if let OperatorAnswer::Refused(error) = answer {
         tracing::debug!(
             error = error.reason,
@@ -107,7 +107,7 @@ impl OwnPassword {
                 let (own, cluster) = (own.clone(), topology.cluster_id);
                 let made = move || PublishedPassword::of(&own, cluster, kind);
                 // If the hashing queue is full, the next round tries again.
-                shared.users.logins.beside(made).await?
+                shared.users.logins.offload(made).await?
             }
         };
         hashed.is_overruled = self.is_overruled(shared, topology, &hashed, &own).await;
@@ -155,7 +155,7 @@ impl OwnPassword {
         let compared = shared
             .users
             .logins
-            .beside(move || !counts_for_default(&users, &own));
+            .offload(move || !counts_for_default(&users, &own));
         compared.await.unwrap_or(hashed.is_overruled)
     }
 }

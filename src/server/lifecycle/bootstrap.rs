@@ -1,4 +1,4 @@
-//! Joins or forms a cluster before the workers start, by driving [`Forming`], and serves the peer
+//! Joins or forms a cluster before the workers start, by driving [`Bootstrap`], and serves the peer
 //! port meanwhile. Knows no shards or clients.
 
 use std::cell::{Cell, RefCell};
@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ringfort_cluster::bootstrap::{
-    Forming, FormingError, FormingMessage, FormingOutputs, FormingVerdict, Founding, Setup, Stored,
+    Bootstrap, BootstrapError, BootstrapMessage, BootstrapOutputs, BootstrapVerdict, Founding,
+    Setup, Stored,
 };
 use ringfort_cluster::topology::{ClusterId, Node, Topology, TopologyError};
 use ringfort_cluster::NodeId;
@@ -28,7 +29,7 @@ use crate::accept::listener::listen;
 use crate::peer::control::{ControlRequest, Response};
 use crate::tasks::spawn_local;
 
-/// How often [`Forming::tick`] is called.
+/// How often [`Bootstrap::tick`] is called.
 const TICK: Duration = Duration::from_millis(100);
 const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 /// A join has to be committed by the meta group.
@@ -42,7 +43,7 @@ const ACCEPTED_MAX: usize = 64;
 #[derive(Debug, thiserror::Error)]
 pub enum FormationError {
     #[error("{0}")]
-    Refused(#[from] FormingError),
+    Refused(#[from] BootstrapError),
     #[error("cannot persist the bootstrap state: {0}")]
     Store(String),
     #[error("cannot form the cluster: {0}")]
@@ -130,8 +131,8 @@ pub async fn form(
         home.set_cluster(cluster);
     }
     let has_addresses = !setup.join.is_empty() || !setup.peers.is_empty();
-    let forming = Forming::new(setup, stored);
-    let driver = Driver::new(home, forming, formation.store, formation.waits);
+    let bootstrap = Bootstrap::new(setup, stored);
+    let driver = Driver::new(home, bootstrap, formation.store, formation.waits);
     let tasks = LocalSet::new();
     let verdict = tasks.run_until(driver.decide(sockets, backlog)).await?;
     drop(tasks);
@@ -141,7 +142,7 @@ pub async fn form(
 /// A restarted member that has yet to announce its address.
 pub struct Announcing {
     home: Arc<LocalNode>,
-    forming: Forming,
+    bootstrap: Bootstrap,
     store: Store,
     /// Whether there is any node to announce to.
     has_addresses: bool,
@@ -157,12 +158,12 @@ impl Announcing {
         if !self.has_addresses {
             return Ok(None);
         }
-        let driver = Driver::new(self.home, self.forming, self.store, Box::new(|_| {}));
+        let driver = Driver::new(self.home, self.bootstrap, self.store, Box::new(|_| {}));
         loop {
             match driver.clone().tick_to_verdict().await? {
-                FormingVerdict::Joined { topology } => return Ok(Some(decode(&topology)?)),
-                FormingVerdict::Refused(error) => return Err(error.into()),
-                FormingVerdict::Member | FormingVerdict::Form(_) => {}
+                BootstrapVerdict::Joined { topology } => return Ok(Some(decode(&topology)?)),
+                BootstrapVerdict::Refused(error) => return Err(error.into()),
+                BootstrapVerdict::Member | BootstrapVerdict::Form(_) => {}
             }
         }
     }
@@ -175,7 +176,7 @@ fn decode(topology: &[u8]) -> Result<Box<Topology>, FormationError> {
 /// Unresponsive addresses that the waiting message lists.
 const SILENT_NAMED_MAX: usize = 3;
 
-/// Drives [`Forming`] in the order that it requires: persist, then send, then act on the verdict.
+/// Drives [`Bootstrap`] in the order that it requires: persist, then send, then act on the verdict.
 struct Driver {
     home: Arc<LocalNode>,
     state: RefCell<State>,
@@ -191,15 +192,15 @@ struct Driver {
 }
 
 struct State {
-    forming: Forming,
+    bootstrap: Bootstrap,
     store: Store,
-    outcome: Option<Result<FormingVerdict, FormationError>>,
+    outcome: Option<Result<BootstrapVerdict, FormationError>>,
 }
 
 impl Driver {
-    fn new(home: Arc<LocalNode>, forming: Forming, store: Store, waits: OnWait) -> Rc<Self> {
+    fn new(home: Arc<LocalNode>, bootstrap: Bootstrap, store: Store, waits: OnWait) -> Rc<Self> {
         let state = State {
-            forming,
+            bootstrap,
             store,
             outcome: None,
         };
@@ -220,12 +221,12 @@ impl Driver {
         self: &Rc<Self>,
         sockets: &[TcpListener],
         backlog: u32,
-    ) -> Result<FormingVerdict, FormationError> {
+    ) -> Result<BootstrapVerdict, FormationError> {
         let serving = self.serving();
         let (hand_over, mut accepted) = mpsc::channel(ACCEPTED_MAX);
         let (failed, mut failure) = mpsc::unbounded_channel();
         // The first tick decides at once if there is no node to contact.
-        self.act(|forming| forming.tick(monotonic_clock()));
+        self.act(|bootstrap| bootstrap.tick(monotonic_clock()));
         if let Some(outcome) = self.take_outcome() {
             return outcome;
         }
@@ -269,21 +270,21 @@ impl Driver {
     fn answer(self: &Rc<Self>, request: &[u8]) -> Response {
         let not_yet = || Response::Refused("this node has not joined a cluster yet".into());
         match ControlRequest::decode(request) {
-            Ok(ControlRequest::Forming(message)) => self
-                .act(|forming| forming.request(&message, monotonic_clock()))
-                .map_or_else(not_yet, Response::forming),
+            Ok(ControlRequest::Bootstrap(message)) => self
+                .act(|bootstrap| bootstrap.request(&message, monotonic_clock()))
+                .map_or_else(not_yet, Response::bootstrap),
             Ok(_) => not_yet(),
             Err(error) => Response::Refused(error.to_string()),
         }
     }
 
-    async fn tick_to_verdict(self: Rc<Self>) -> Result<FormingVerdict, FormationError> {
+    async fn tick_to_verdict(self: Rc<Self>) -> Result<BootstrapVerdict, FormationError> {
         let mut tick = tokio::time::interval(TICK);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 _ = tick.tick() => {
-                    self.act(|forming| forming.tick(monotonic_clock()));
+                    self.act(|bootstrap| bootstrap.tick(monotonic_clock()));
                     self.report_waiting();
                 }
                 () = self.decided.notified() => {}
@@ -294,15 +295,15 @@ impl Driver {
         }
     }
 
-    fn take_outcome(&self) -> Option<Result<FormingVerdict, FormationError>> {
+    fn take_outcome(&self) -> Option<Result<BootstrapVerdict, FormationError>> {
         self.state.borrow_mut().outcome.take()
     }
 
     /// Calls the state machine and carries out its outputs. Returns the response to a request.
     fn act(
         self: &Rc<Self>,
-        call: impl FnOnce(&mut Forming) -> FormingOutputs,
-    ) -> Option<FormingMessage> {
+        call: impl FnOnce(&mut Bootstrap) -> BootstrapOutputs,
+    ) -> Option<BootstrapMessage> {
         let mut state = self.state.borrow_mut();
         let state = &mut *state;
         // Do not build on state that could not be persisted, or on a verdict that is still pending.
@@ -310,11 +311,11 @@ impl Driver {
             return None;
         }
         if let Some(host) = self.home.found_host() {
-            state.forming.set_host(host);
+            state.bootstrap.set_host(host);
         }
         if let Some((setting, found)) = self.home.out_of_reach() {
             let error = FormationError::OutOfReach { setting, found };
-            if state.forming.about().cluster_id.is_none() {
+            if state.bootstrap.about().cluster_id.is_none() {
                 state.outcome = Some(Err(error));
                 self.decided.notify_one();
                 return None;
@@ -324,7 +325,7 @@ impl Driver {
                 tracing::error!("{error}");
             }
         }
-        let out = call(&mut state.forming);
+        let out = call(&mut state.bootstrap);
         if let Some(stored) = &out.store {
             if let Err(error) = (state.store)(stored) {
                 state.outcome = Some(Err(FormationError::Store(error)));
@@ -345,13 +346,13 @@ impl Driver {
         out.answer
     }
 
-    fn ask(self: &Rc<Self>, address: String, message: FormingMessage) {
-        let is_join = matches!(message, FormingMessage::Join { .. });
+    fn ask(self: &Rc<Self>, address: String, message: BootstrapMessage) {
+        let is_join = matches!(message, BootstrapMessage::Join { .. });
         let limit = match is_join {
             true => JOIN_TIMEOUT,
             false => HELLO_TIMEOUT,
         };
-        let Ok(request) = ControlRequest::Forming(message).encode() else {
+        let Ok(request) = ControlRequest::Bootstrap(message).encode() else {
             return;
         };
         let key = (address, is_join);
@@ -369,8 +370,8 @@ impl Driver {
             driver.in_flight.borrow_mut().remove(&key);
             driver.record_error(&key.0, answer.as_ref().err());
             match answer.map(|(_, bytes)| Response::decode(&bytes)) {
-                Ok(Ok(Response::Forming(answer))) => {
-                    driver.act(|forming| forming.answer(&key.0, &answer, monotonic_clock()));
+                Ok(Ok(Response::Bootstrap(answer))) => {
+                    driver.act(|bootstrap| bootstrap.answer(&key.0, &answer, monotonic_clock()));
                 }
                 Ok(Ok(other)) => {
                     tracing::debug!(address = key.0, response = ?other, "bootstrap request not served")
@@ -398,7 +399,7 @@ impl Driver {
     }
 
     fn report_waiting(&self) {
-        let Some(mut text) = self.state.borrow().forming.waiting(monotonic_clock()) else {
+        let Some(mut text) = self.state.borrow().bootstrap.waiting(monotonic_clock()) else {
             return;
         };
         for (address, why) in self.silent.borrow().iter().take(SILENT_NAMED_MAX) {
@@ -415,22 +416,22 @@ impl Driver {
 
     fn apply_verdict(
         self: Rc<Self>,
-        verdict: FormingVerdict,
+        verdict: BootstrapVerdict,
         found: StoreFounding,
         has_addresses: bool,
     ) -> Result<Formed, FormationError> {
         match verdict {
-            FormingVerdict::Form(founding) => {
+            BootstrapVerdict::Form(founding) => {
                 let cluster = found(founding).map_err(FormationError::Found)?;
-                self.act(|forming| forming.formed(cluster));
+                self.act(|bootstrap| bootstrap.formed(cluster));
                 match self.take_outcome() {
                     Some(Err(error)) => Err(error),
                     _ => Ok(Formed::Founded(cluster)),
                 }
             }
-            FormingVerdict::Joined { topology } => Ok(Formed::Joined(decode(&topology)?)),
-            FormingVerdict::Refused(error) => Err(error.into()),
-            FormingVerdict::Member => Ok(Formed::Member(Box::new(
+            BootstrapVerdict::Joined { topology } => Ok(Formed::Joined(decode(&topology)?)),
+            BootstrapVerdict::Refused(error) => Err(error.into()),
+            BootstrapVerdict::Member => Ok(Formed::Member(Box::new(
                 self.into_announcing(has_addresses),
             ))),
         }
@@ -443,7 +444,7 @@ impl Driver {
         let state = driver.state.into_inner();
         Announcing {
             home: driver.home,
-            forming: state.forming,
+            bootstrap: state.bootstrap,
             store: state.store,
             has_addresses,
         }

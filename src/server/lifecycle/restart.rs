@@ -9,7 +9,7 @@ use ringfort_cluster::heal::restart::{groups_that_delay_a_stop, groups_to_refill
 use ringfort_cluster::topology::META_GROUP;
 use ringfort_cluster::{Monotonic, NodeId, ObservedClock, ShardId};
 use ringfort_node::api::{
-    OperatorAnswer, OperatorQuestion, ReplicaState, ReplicaView, Role, ShardView,
+    OperatorAnswer, OperatorRequest, ReplicaState, ReplicaView, Role, ShardView,
 };
 use ringfort_node::metrics::report::ServingState;
 use ringfort_node::{monotonic_clock, planted, NodeHandle, Shared};
@@ -102,7 +102,12 @@ fn groups_at_risk(shared: &Shared) -> usize {
 }
 
 async fn view_of_leader(shared: &Shared) -> Option<Vec<ShardView>> {
-    match timeout(VIEW_TIMEOUT, shared.desk.ask(OperatorQuestion::Shards)).await {
+    match timeout(
+        VIEW_TIMEOUT,
+        shared.admin_queue.ask(OperatorRequest::Shards),
+    )
+    .await
+    {
         Ok(OperatorAnswer::Shards(all)) if all.iter().all(|it| it.seen_by.is_none()) => Some(all),
         _ => None,
     }

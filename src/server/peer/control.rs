@@ -2,31 +2,31 @@
 //! enforces size limits.
 
 use ringfort_cluster::bootstrap::{
-    shortened, FormingMessage, MessageError, ADDRESS_BYTES_MAX, REASON_BYTES_MAX,
+    shortened, BootstrapMessage, MessageError, ADDRESS_BYTES_MAX, REASON_BYTES_MAX,
 };
 use ringfort_cluster::codec::{self, CodecError};
 use ringfort_cluster::controller::{
     ClockReading, ControllerMessageError, NodeReport, NodeUsage, Order, ReportDelta, Traffic,
     GROUPS_OF_REPORT_MAX,
 };
-use ringfort_cluster::heal::{HealAnswer, HealQuestion};
+use ringfort_cluster::heal::{HealAnswer, HealRequest};
 use ringfort_cluster::placement::Reservation;
-use ringfort_cluster::recover::{RecoverAnswer, RecoverQuestion};
-use ringfort_cluster::suspects::{SuspectsAnswer, SuspectsQuestion};
+use ringfort_cluster::recover::{RecoverAnswer, RecoverRequest};
+use ringfort_cluster::suspects::{SuspectsAnswer, SuspectsRequest};
 use ringfort_cluster::topology::{Topology, TopologyError, NODES_MAX};
 use ringfort_cluster::{Epoch, NodeId, ShardId, Term};
 
-use ringfort_node::api::{OperatorAnswer, OperatorQuestion};
+use ringfort_node::api::{OperatorAnswer, OperatorRequest};
 use ringfort_node::changefeed::feed_rpc::{FeedRequest, FeedResponse};
 use ringfort_node::changefeed::legacy_rpc::{BackupRequest, BackupResponse};
 use ringfort_node::membership::sentinel::Fitness;
 use ringfort_node::scripting::sharing::{ScriptPage, ScriptRequest};
-use ringfort_node::snapshot::digests::{DigestAnswer, DigestQuestion};
+use ringfort_node::snapshot::digests::{DigestAnswer, DigestRequest};
 
 /// The layout of a [`ReportAnswer`].
 const SCHEMA: u16 = 1;
 
-const FORMING: u8 = 1;
+const BOOTSTRAP: u8 = 1;
 const REPORT: u8 = 2;
 const ORDER: u8 = 3;
 const OFFER: u8 = 4;
@@ -53,7 +53,7 @@ const OPERATE_BYTES_MAX: usize = 2 << 20;
 #[derive(Debug, Clone, PartialEq)]
 pub enum ControlRequest {
     /// Joining, forming or rejoining a cluster.
-    Forming(FormingMessage),
+    Bootstrap(BootstrapMessage),
     /// A node's heartbeat to the meta leader. Sending its traffic and usage requires semantics version 8.
     Report(Box<NodeReport>, Option<Traffic>, Option<Box<NodeUsage>>),
     /// A [`ControlRequest::Report`] without what its receiver knows. Requires semantics version 8.
@@ -63,13 +63,13 @@ pub enum ControlRequest {
     /// A topology that is probably newer than the receiver's.
     Offer(Box<Topology>),
     /// About replicas that may have lost acknowledged writes.
-    Suspects(SuspectsQuestion),
+    Suspects(SuspectsRequest),
     /// An admin request from another node.
-    Operate(Box<OperatorQuestion>),
+    Operate(Box<OperatorRequest>),
     /// About the digest of the receiver's replica of a shard.
-    Digest(DigestQuestion),
+    Digest(DigestRequest),
     /// Forced recovery of groups that have permanently lost their quorum.
-    Recover(RecoverQuestion),
+    Recover(RecoverRequest),
     /// Reads the meta leader's clock, and carries the sender's last measured offset from it.
     /// Requires semantics version 3.
     Clock(Option<ClockReading>),
@@ -78,7 +78,7 @@ pub enum ControlRequest {
     /// What the node has applied, and its snapshots.
     Feed(FeedRequest),
     /// About leases and restarts of the meta group. Requires semantics version 8.
-    Heal(HealQuestion),
+    Heal(HealRequest),
     /// For the receiver's script cache. Requires semantics version 8.
     Scripts(ScriptRequest),
     /// Whether the receiver can be the Sentinel master. Requires semantics version 8.
@@ -90,7 +90,7 @@ pub enum ControlRequest {
 /// The response to the request of the same name.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Response {
-    Forming(Box<FormingMessage>),
+    Bootstrap(Box<BootstrapMessage>),
     Report(Box<ReportAnswer>),
     /// The answer and the version of its leaders, which are left out if the sender has them. `None`:
     /// the report builds on one that the receiver does not have.
@@ -154,7 +154,7 @@ pub enum ControlError {
     #[error("empty message")]
     Empty,
     #[error("{0}")]
-    Forming(#[from] MessageError),
+    Bootstrap(#[from] MessageError),
     #[error("{0}")]
     Controller(#[from] ControllerMessageError),
     #[error("{0}")]
@@ -187,7 +187,7 @@ impl ControlRequest {
     /// Fails if the request exceeds the codec's size limit.
     pub fn encode(&self) -> Result<Vec<u8>, ControlError> {
         Ok(match self {
-            Self::Forming(message) => tagged(FORMING, &message.encode()?),
+            Self::Bootstrap(message) => tagged(BOOTSTRAP, &message.encode()?),
             Self::Report(report, None, None) => tagged(REPORT, &report.encode()?),
             Self::Report(report, Some(traffic), None) => {
                 let parts = [codec::encode(traffic)?, report.encode()?];
@@ -203,14 +203,14 @@ impl ControlRequest {
             }
             Self::Order(order) => tagged(ORDER, &order.encode()?),
             Self::Offer(topology) => tagged(OFFER, &topology.encode()?),
-            Self::Suspects(question) => tagged(SUSPECTS, &question.encode()?),
-            Self::Recover(question) => tagged(RECOVER, &question.encode()?),
+            Self::Suspects(request) => tagged(SUSPECTS, &request.encode()?),
+            Self::Recover(request) => tagged(RECOVER, &request.encode()?),
             Self::Clock(told) => tagged(CLOCK, &codec::encode(told)?),
-            Self::Backup(question) => tagged(BACKUP, &codec::encode(question)?),
-            Self::Operate(question) => tagged(OPERATE, &question.to_json()?),
-            Self::Digest(question) => tagged(DIGEST, &question.encode()),
-            Self::Feed(question) => tagged(FEED, &codec::encode(question)?),
-            Self::Heal(question) => tagged(HEAL, &question.encode()?),
+            Self::Backup(request) => tagged(BACKUP, &codec::encode(request)?),
+            Self::Operate(request) => tagged(OPERATE, &request.to_json()?),
+            Self::Digest(request) => tagged(DIGEST, &request.encode()),
+            Self::Feed(request) => tagged(FEED, &codec::encode(request)?),
+            Self::Heal(request) => tagged(HEAL, &request.encode()?),
             Self::Scripts(request) => tagged(SCRIPTS, &codec::encode(request)?),
             Self::Fitness => tagged(FITNESS, &[]),
             Self::Reserve(reservations) => tagged(RESERVE, &codec::encode(reservations)?),
@@ -221,7 +221,7 @@ impl ControlRequest {
     pub fn decode(bytes: &[u8]) -> Result<Self, ControlError> {
         let (kind, rest) = kind_of(bytes)?;
         Ok(match kind {
-            FORMING => Self::Forming(FormingMessage::decode(rest)?),
+            BOOTSTRAP => Self::Bootstrap(BootstrapMessage::decode(rest)?),
             REPORT => Self::Report(Box::new(NodeReport::decode(rest)?), None, None),
             REPORT_WITH_TRAFFIC => {
                 let (traffic, length) = codec::decode_prefix::<Traffic>(rest)?;
@@ -247,13 +247,13 @@ impl ControlRequest {
             }
             ORDER => Self::Order(Order::decode(rest)?),
             OFFER => Self::Offer(Box::new(Topology::decode(rest)?)),
-            SUSPECTS => Self::Suspects(SuspectsQuestion::decode(rest)?),
-            RECOVER => Self::Recover(RecoverQuestion::decode(rest)?),
+            SUSPECTS => Self::Suspects(SuspectsRequest::decode(rest)?),
+            RECOVER => Self::Recover(RecoverRequest::decode(rest)?),
             CLOCK => Self::Clock(codec::decode(rest)?),
             BACKUP => Self::Backup(codec::decode(rest)?),
             FEED => Self::Feed(codec::decode(rest)?),
             SCRIPTS => Self::Scripts(codec::decode(rest)?),
-            HEAL => Self::Heal(HealQuestion::decode(rest)?),
+            HEAL => Self::Heal(HealRequest::decode(rest)?),
             FITNESS if rest.is_empty() => Self::Fitness,
             RESERVE => match codec::decode::<Vec<Reservation>>(rest)? {
                 all if all.len() <= GROUPS_OF_REPORT_MAX => Self::Reserve(all),
@@ -262,22 +262,22 @@ impl ControlRequest {
             OPERATE if rest.len() > OPERATE_BYTES_MAX => {
                 return Err(ControlError::Invalid("request too long"));
             }
-            OPERATE => Self::Operate(Box::new(OperatorQuestion::from_json(rest)?)),
-            DIGEST => Self::Digest(DigestQuestion::decode(rest)?),
+            OPERATE => Self::Operate(Box::new(OperatorRequest::from_json(rest)?)),
+            DIGEST => Self::Digest(DigestRequest::decode(rest)?),
             kind => return Err(ControlError::Kind(kind)),
         })
     }
 }
 
 impl Response {
-    pub fn forming(message: FormingMessage) -> Self {
-        Self::Forming(Box::new(message))
+    pub fn bootstrap(message: BootstrapMessage) -> Self {
+        Self::Bootstrap(Box::new(message))
     }
 
     /// Fails if the response exceeds the codec's size limit.
     pub fn encode(&self) -> Result<Vec<u8>, ControlError> {
         Ok(match self {
-            Self::Forming(message) => tagged(FORMING, &message.encode()?),
+            Self::Bootstrap(message) => tagged(BOOTSTRAP, &message.encode()?),
             Self::Report(answer) => tagged(REPORT, &answer.encode()?),
             Self::ShortReport(None) => tagged(SHORT_REPORT, &[]),
             Self::ShortReport(Some((version, answer))) => {
@@ -308,7 +308,7 @@ impl Response {
     pub fn decode(bytes: &[u8]) -> Result<Self, ControlError> {
         let (kind, rest) = kind_of(bytes)?;
         Ok(match kind {
-            FORMING => Self::forming(FormingMessage::decode(rest)?),
+            BOOTSTRAP => Self::bootstrap(BootstrapMessage::decode(rest)?),
             REPORT => Self::Report(Box::new(ReportAnswer::decode(rest)?)),
             SHORT_REPORT if rest.is_empty() => Self::ShortReport(None),
             SHORT_REPORT => {

@@ -3,7 +3,7 @@
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
-use ringfort_node::api::OperatorQuestion;
+use ringfort_node::api::OperatorRequest;
 use ringfort_node::auth::http_login::may_run;
 use ringfort_node::auth::users::apply_permissions;
 use ringfort_node::dispatch::startup_commands::EarlyOutcome;
@@ -82,7 +82,7 @@ impl<'a> SentinelClient<'a> {
                 read = stream.read_buf(&mut input) => if read? == 0 {
                     return Ok(());
                 },
-                () = self.subscriptions.news(shared, self.session.is_tls) => {}
+                () = self.subscriptions.changed(shared, self.session.is_tls) => {}
             }
             // The user may have been deleted.
             if !self.is_guest && !apply_permissions(&mut self.session, &shared.users_now()) {
@@ -258,7 +258,7 @@ impl<'a> SentinelClient<'a> {
             return self.reply().error(text);
         }
         let reply = match shared.roster().is_shared() {
-            true => submit(shared, OperatorQuestion::SwitchMaster, "the roles").await,
+            true => submit(shared, OperatorRequest::SwitchMaster, "the roles").await,
             false => NO_SUCCESSOR.to_vec(),
         };
         self.out.extend(reply);

@@ -26,7 +26,7 @@ pub(super) struct Subscriptions {
     patterns: BTreeSet<Vec<u8>>,
     /// The last topology that was looked at, and what the client has been told.
     epoch: Epoch,
-    told: Option<Picture>,
+    published: Option<Picture>,
     changes: watch::Receiver<()>,
 }
 
@@ -37,7 +37,7 @@ impl Subscriptions {
             channels: BTreeSet::new(),
             patterns: BTreeSet::new(),
             epoch: Epoch::ZERO,
-            told: None,
+            published: None,
             changes,
         }
     }
@@ -90,7 +90,7 @@ impl Subscriptions {
     }
 
     /// Completes when [`Subscriptions::publish`] may have something to write.
-    pub async fn news(&mut self, shared: &Shared, is_tls: bool) {
+    pub async fn changed(&mut self, shared: &Shared, is_tls: bool) {
         if self.is_empty() {
             return std::future::pending().await;
         }
@@ -99,8 +99,8 @@ impl Subscriptions {
             _ = shared.topology.newer_than(self.epoch) => {}
             _ = self.changes.changed() => {}
         }
-        let both = Picture::of(shared, is_tls).zip(self.told.as_ref());
-        if both.is_some_and(|(now, told)| now.master != told.master) {
+        let both = Picture::of(shared, is_tls).zip(self.published.as_ref());
+        if both.is_some_and(|(now, published)| now.master != published.master) {
             await_master(shared).await;
             sleep(EVENT_DELAY).await;
         }
@@ -109,7 +109,7 @@ impl Subscriptions {
     /// Writes the events since the last call.
     pub fn publish(&mut self, shared: &Shared, is_tls: bool, reply: &mut Reply) {
         if self.is_empty() {
-            self.told = None;
+            self.published = None;
             return;
         }
         self.epoch = shared.topology.epoch();
@@ -120,7 +120,11 @@ impl Subscriptions {
             reply.push(words.len());
             words.iter().for_each(|word| reply.bulk(word));
         };
-        for (channel, message) in self.told.iter().flat_map(|told| now.events_since(told)) {
+        for (channel, message) in self
+            .published
+            .iter()
+            .flat_map(|published| now.events_since(published))
+        {
             let (channel, message) = (channel.as_bytes(), message.as_bytes());
             if self.channels.contains(channel) {
                 push(&[b"message", channel, message]);
@@ -129,6 +133,6 @@ impl Subscriptions {
                 push(&[b"pmessage", pattern, channel, message]);
             }
         }
-        self.told = Some(now);
+        self.published = Some(now);
     }
 }

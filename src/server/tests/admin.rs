@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use ringfort_node::api::{
-    ClusterView, Done, NodeState, NodeView, OperatorAnswer, OperatorError, OperatorQuestion,
+    ClusterView, Done, NodeState, NodeView, OperatorAnswer, OperatorError, OperatorRequest,
     Refusal, ReplicaState, Role, ShardView,
 };
 use ringfort_node::os::allocator::{introduce_allocator, Allocator, AllocatorMemory};
@@ -13,28 +13,28 @@ use super::harness::{until, TestNode};
 
 impl TestNode {
     fn cluster(&self) -> ClusterView {
-        match self.operate(OperatorQuestion::Cluster) {
+        match self.operate(OperatorRequest::Cluster) {
             OperatorAnswer::Cluster(view) => *view,
             other => panic!("{other:?}"),
         }
     }
 
     fn shards(&self) -> Vec<ShardView> {
-        match self.operate(OperatorQuestion::Shards) {
+        match self.operate(OperatorRequest::Shards) {
             OperatorAnswer::Shards(shards) => shards,
             other => panic!("{other:?}"),
         }
     }
 
     fn node(&self, of: &TestNode) -> NodeView {
-        match self.operate(OperatorQuestion::Node { node: of.id() }) {
+        match self.operate(OperatorRequest::Node { node: of.id() }) {
             OperatorAnswer::Node(view) => *view,
             other => panic!("{other:?}"),
         }
     }
 
-    fn order(&self, question: OperatorQuestion) -> Result<Done, OperatorError> {
-        match self.operate(question) {
+    fn order(&self, request: OperatorRequest) -> Result<Done, OperatorError> {
+        match self.operate(request) {
             OperatorAnswer::Done(done) => Ok(done),
             OperatorAnswer::Refused(error) => Err(error),
             other => panic!("{other:?}"),
@@ -132,17 +132,17 @@ fn reason(refused: Result<Done, OperatorError>, kind: Refusal) -> String {
     error.reason
 }
 
-fn drain(of: &TestNode, force: bool) -> OperatorQuestion {
+fn drain(of: &TestNode, force: bool) -> OperatorRequest {
     let node = of.id();
-    OperatorQuestion::Drain { node, force }
+    OperatorRequest::Drain { node, force }
 }
 
-fn undrain(of: &TestNode) -> OperatorQuestion {
-    OperatorQuestion::Undrain { node: of.id() }
+fn undrain(of: &TestNode) -> OperatorRequest {
+    OperatorRequest::Undrain { node: of.id() }
 }
 
-fn remove(of: &TestNode) -> OperatorQuestion {
-    OperatorQuestion::Remove { node: of.id() }
+fn remove(of: &TestNode) -> OperatorRequest {
+    OperatorRequest::Remove { node: of.id() }
 }
 
 #[test]
@@ -216,7 +216,7 @@ fn a_shard_is_handed_to_the_node_that_is_named() {
     let members = three();
     until("all is well", || is_well(&members[0].cluster()));
     let leader = members[0].id();
-    let transfer = |shard, to: &str| OperatorQuestion::Transfer {
+    let transfer = |shard, to: &str| OperatorRequest::Transfer {
         shard,
         to: to.to_string(),
     };
@@ -237,7 +237,7 @@ fn a_shard_is_handed_to_the_node_that_is_named() {
     let text = reason(members[1].order(transfer(0, "ffff0000")), Refusal::NotFound);
     assert!(text.contains("there is no node"), "{text}");
     reason(members[1].order(transfer(0, "xyz")), Refusal::Invalid);
-    let refused = members[2].operate(OperatorQuestion::Shard { shard: 4 });
+    let refused = members[2].operate(OperatorRequest::Shard { shard: 4 });
     assert!(matches!(refused, OperatorAnswer::Refused(error) if error.kind == Refusal::NotFound));
 }
 
@@ -263,7 +263,7 @@ fn while_the_leader_changes_questions_are_answered_and_nothing_hangs() {
     let limit = Duration::from_secs(12);
     for other in &others {
         let asked = Instant::now();
-        let answer = other.operate(OperatorQuestion::Cluster);
+        let answer = other.operate(OperatorRequest::Cluster);
         assert!(asked.elapsed() < limit, "{:?}", asked.elapsed());
         // On a busy machine, a leader may not have been elected in time.
         let is_told = match &answer {
@@ -274,7 +274,7 @@ fn while_the_leader_changes_questions_are_answered_and_nothing_hangs() {
         assert!(is_told, "{answer:?}");
     }
     until("the others know that it is down", || {
-        let answer = others[0].operate(OperatorQuestion::Cluster);
+        let answer = others[0].operate(OperatorRequest::Cluster);
         let OperatorAnswer::Cluster(view) = answer else {
             return false;
         };
@@ -334,11 +334,11 @@ fn plans_say_what_would_move_and_move_nothing() {
     let members = three();
     until("all is well", || is_well(&members[0].cluster()));
     let before = members[0].cluster().epoch;
-    let plan = |question| match members[1].operate(question) {
+    let plan = |request| match members[1].operate(request) {
         OperatorAnswer::Plan(plan) => plan,
         other => panic!("{other:?}"),
     };
-    let add = |count, weight, zone: &str| OperatorQuestion::PlanAdd {
+    let add = |count, weight, zone: &str| OperatorRequest::PlanAdd {
         count,
         weight,
         zone: zone.into(),
@@ -349,7 +349,7 @@ fn plans_say_what_would_move_and_move_nothing() {
         .nodes
         .iter()
         .any(|share| share.node == "new-1" && share.holds_after == added.copies));
-    let remove = |force| OperatorQuestion::PlanRemove {
+    let remove = |force| OperatorRequest::PlanRemove {
         node: members[2].id(),
         force,
     };
@@ -377,7 +377,7 @@ fn plans_say_what_would_move_and_move_nothing() {
 fn a_node_alone_answers_for_itself() {
     let alone = TestNode::new(None);
     until("it answers", || {
-        let answer = alone.operate(OperatorQuestion::Cluster);
+        let answer = alone.operate(OperatorRequest::Cluster);
         matches!(answer, OperatorAnswer::Cluster(_))
     });
     let view = alone.cluster();
@@ -400,7 +400,7 @@ fn leaders_that_were_moved_by_hand_are_spread_again_by_a_rebalance() {
     until("all are handed over", || {
         for shard in 0..SHARDS as u32 {
             let to = to.clone();
-            let _ = members[0].order(OperatorQuestion::Transfer { shard, to });
+            let _ = members[0].order(OperatorRequest::Transfer { shard, to });
         }
         members[1].node(&members[2]).leads as usize == SHARDS
     });
@@ -409,7 +409,7 @@ fn leaders_that_were_moved_by_hand_are_spread_again_by_a_rebalance() {
     assert_eq!(members[1].node(&members[2]).leads as usize, SHARDS);
     assert!(
         members[1]
-            .order(OperatorQuestion::Rebalance)
+            .order(OperatorRequest::Rebalance)
             .unwrap()
             .changed
     );

@@ -18,7 +18,7 @@ use ringfort_cluster::topology::Topology;
 use ringfort_cluster::{Config, NodeId, Replica, ReplicaId, Restored};
 use ringfort_commands::cluster::{RedisClusterView, SlotRange, ViewNode};
 use ringfort_durability::{Marker, RealDisk, SharedDisk};
-use ringfort_node::api::{OperatorAnswer, OperatorQuestion};
+use ringfort_node::api::{OperatorAnswer, OperatorRequest};
 use ringfort_node::metrics::report::Identity;
 use ringfort_node::peer::{accept_loop, LocalNode, PeerSecurity, PeerTiming};
 use ringfort_node::{LoadedNode, NodeHandle, Shared, WorkerParts};
@@ -225,8 +225,8 @@ impl TestNode {
     }
 
     /// Sends an admin request.
-    pub fn operate(&self, question: OperatorQuestion) -> OperatorAnswer {
-        runtime().unwrap().block_on(self.shared().operate(question))
+    pub fn operate(&self, request: OperatorRequest) -> OperatorAnswer {
+        runtime().unwrap().block_on(self.shared().operate(request))
     }
 
     /// Stops the node, and makes its directory look as after a power cut.

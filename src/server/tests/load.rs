@@ -46,8 +46,8 @@ fn replies_that_are_more_than_a_link_takes_at_once_arrive() {
     for node in &nodes[..2] {
         let mut client = node.client();
         // On a slow machine leaders may change meanwhile, and the reads are retried.
-        let patience = client.ask("CONFIG SET unavailable-wait-ms 60000");
-        assert_eq!(patience, "+OK");
+        let timeout_set = client.ask("CONFIG SET unavailable-wait-ms 60000");
+        assert_eq!(timeout_set, "+OK");
         client.send(&["GET key"; COUNT]);
         for number in 0..COUNT {
             let reply = client.reply();

@@ -8,7 +8,7 @@ use ringfort_cluster::topology::Topology;
 use ringfort_cluster::{NodeId, ShardId};
 
 use ringfort_node::api::{
-    MovesView, OperatorAnswer, OperatorError, OperatorQuestion, RecoverView, Refusal,
+    MovesView, OperatorAnswer, OperatorError, OperatorRequest, RecoverView, Refusal,
 };
 use ringfort_node::metrics::report::ServingState;
 use ringfort_node::NodeHandle;
@@ -17,7 +17,7 @@ use super::harness::formed::{all_whole, check_keys, three, KEYS, SHARDS};
 use super::harness::{until, TestNode};
 
 fn recover(at: &TestNode, lost: &[NodeId], accept: bool) -> Result<RecoverView, OperatorError> {
-    let answer = at.operate(OperatorQuestion::Recover {
+    let answer = at.operate(OperatorRequest::Recover {
         lost: lost.iter().map(NodeId::to_string).collect(),
         accept_data_loss: accept,
     });
@@ -159,8 +159,7 @@ fn two_of_five_recover_and_shards_without_survivors_restart_empty() {
     until(
         "every shard has three voters and nothing is under way",
         || {
-            let OperatorAnswer::Cluster(view) = members[0].operate(OperatorQuestion::Cluster)
-            else {
+            let OperatorAnswer::Cluster(view) = members[0].operate(OperatorRequest::Cluster) else {
                 return false;
             };
             let is_balanced = view.nodes.len() == 5 && view.moves == MovesView::default();
@@ -216,8 +215,8 @@ fn two_of_five_recover_and_shards_without_survivors_restart_empty() {
     assert!(started.elapsed() < Duration::from_secs(60));
 }
 
-fn order(at: &TestNode, question: &OperatorQuestion) -> Result<(), OperatorError> {
-    match at.operate(question.clone()) {
+fn order(at: &TestNode, request: &OperatorRequest) -> Result<(), OperatorError> {
+    match at.operate(request.clone()) {
         OperatorAnswer::Done(_) => Ok(()),
         OperatorAnswer::Refused(error) => Err(error),
         other => panic!("{other:?}"),
@@ -237,8 +236,8 @@ fn a_node_that_was_removed_says_so_while_it_runs_and_stays_out_when_it_comes_bac
     until("it serves", || client.ask("GET key:1") == "1");
     let node = id.to_string();
     let (force, name) = (false, node.clone());
-    order(&members[0], &OperatorQuestion::Drain { node, force }).unwrap();
-    let remove = OperatorQuestion::Remove { node: name };
+    order(&members[0], &OperatorRequest::Drain { node, force }).unwrap();
+    let remove = OperatorRequest::Remove { node: name };
     until("it is drained and removed", || {
         order(&members[0], &remove).is_ok()
     });

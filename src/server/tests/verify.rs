@@ -7,7 +7,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use ringfort_node::api::{
-    OperatorAnswer, OperatorError, OperatorQuestion, Refusal, VerifiedShard, VerifyView,
+    OperatorAnswer, OperatorError, OperatorRequest, Refusal, VerifiedShard, VerifyView,
 };
 
 use ringfort_store::{Deadline, Timestamp};
@@ -17,7 +17,7 @@ use super::harness::{until, TestClient, TestNode};
 
 impl TestNode {
     fn try_verify(&self, shard: Option<u32>) -> Result<VerifyView, OperatorError> {
-        match self.operate(OperatorQuestion::Verify { shard }) {
+        match self.operate(OperatorRequest::Verify { shard }) {
             OperatorAnswer::Verify(view) => Ok(view),
             OperatorAnswer::Refused(error) => Err(error),
             other => panic!("{other:?}"),

@@ -9,8 +9,8 @@ use crate::Mover;
 
 /// Longer values have their own allocation, so a write moves about 4 KiB at most.
 pub const INLINE_BYTES_MAX: usize = 64;
-/// A length byte that means the value is stored in [`Slice::long`].
-const LONG: u8 = u8::MAX;
+/// A length byte that means the value is stored in [`Slice::large`].
+const LARGE: u8 = u8::MAX;
 
 #[derive(Clone, Debug, Default)]
 pub struct Slice {
@@ -19,8 +19,8 @@ pub struct Slice {
     /// One length byte per element, then the short values, both in order of offset.
     packed: Vec<u8>,
     /// The long values, in order of offset.
-    long: Vec<Arc<[u8]>>,
-    long_bytes: usize,
+    large: Vec<Arc<[u8]>>,
+    large_bytes: usize,
 }
 
 /// Where an element is, or would be inserted.
@@ -29,8 +29,8 @@ struct Position {
     rank: usize,
     /// The offset of its bytes in `packed`, if it is short.
     start: usize,
-    /// Its index in `long`, if it is long.
-    long: usize,
+    /// Its index in `large`, if it is long.
+    large: usize,
 }
 
 impl Slice {
@@ -49,7 +49,7 @@ impl Slice {
         }
         let at = self.locate(offset);
         Some(match self.packed[at.rank] {
-            LONG => &self.long[at.long],
+            LARGE => &self.large[at.large],
             len => &self.packed[at.start..][..usize::from(len)],
         })
     }
@@ -69,9 +69,9 @@ impl Slice {
         let (len, inline) = match value.len() {
             len @ ..=INLINE_BYTES_MAX => (len as u8, value),
             len => {
-                self.long_bytes += allocation_bytes(ARC_BYTES + len);
-                self.long.insert(at.long, value.into());
-                (LONG, &[][..])
+                self.large_bytes += allocation_bytes(ARC_BYTES + len);
+                self.large.insert(at.large, value.into());
+                (LARGE, &[][..])
             }
         };
         self.replace(at.start..at.start + old, inline);
@@ -99,14 +99,14 @@ impl Slice {
     pub fn heap_bytes(&self) -> usize {
         allocation_bytes(ARC_BYTES + size_of::<Self>())
             + allocation_bytes(self.packed.capacity())
-            + allocation_bytes(self.long.capacity() * size_of::<Arc<[u8]>>())
-            + self.long_bytes
+            + allocation_bytes(self.large.capacity() * size_of::<Arc<[u8]>>())
+            + self.large_bytes
     }
 
     pub fn defrag(&mut self, mover: &mut Mover<'_>) {
         mover.vec(&mut self.packed);
-        mover.vec(&mut self.long);
-        for value in &mut self.long {
+        mover.vec(&mut self.large);
+        for value in &mut self.large {
             mover.arc_slice(value);
         }
     }
@@ -114,21 +114,21 @@ impl Slice {
     fn locate(&self, offset: u32) -> Position {
         let rank = (self.occupied & ((1 << offset) - 1)).count_ones() as usize;
         let lens = &self.packed[..rank];
-        let long = match self.long.is_empty() {
+        let large = match self.large.is_empty() {
             true => 0,
-            false => lens.iter().filter(|len| **len == LONG).count(),
+            false => lens.iter().filter(|len| **len == LARGE).count(),
         };
         let sum: usize = lens.iter().map(|len| usize::from(*len)).sum();
-        let start = self.occupied.count_ones() as usize + sum - long * usize::from(LONG);
-        Position { rank, start, long }
+        let start = self.occupied.count_ones() as usize + sum - large * usize::from(LARGE);
+        Position { rank, start, large }
     }
 
     /// Drops an element's value if it is long. Returns the length of its value in `packed`.
     fn release(&mut self, at: &Position) -> usize {
-        if self.packed[at.rank] != LONG {
+        if self.packed[at.rank] != LARGE {
             return usize::from(self.packed[at.rank]);
         }
-        self.long_bytes -= allocation_bytes(ARC_BYTES + self.long.remove(at.long).len());
+        self.large_bytes -= allocation_bytes(ARC_BYTES + self.large.remove(at.large).len());
         0
     }
 
@@ -146,8 +146,8 @@ impl Slice {
         if self.packed.len() < self.packed.capacity() / 2 {
             self.packed.shrink_to(allocation_bytes(self.packed.len()));
         }
-        if self.long.len() < self.long.capacity() / 4 {
-            self.long.shrink_to_fit();
+        if self.large.len() < self.large.capacity() / 4 {
+            self.large.shrink_to_fit();
         }
     }
 }

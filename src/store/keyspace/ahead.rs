@@ -48,8 +48,8 @@ impl Keyspace {
 
     /// Third step, for a command that scans a string.
     #[inline]
-    pub fn prefetch_long_entry(&self, hash: u64, place: u8) {
-        self.table.prefetch_long_entry(hash, place);
+    pub fn prefetch_large_entry(&self, hash: u64, place: u8) {
+        self.table.prefetch_large_entry(hash, place);
     }
 
     /// Runs `f`, in which lookups of `key` (the same slice) continue from `begun`.

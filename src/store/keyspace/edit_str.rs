@@ -1,6 +1,6 @@
 //! Strings that a command edits: SETRANGE, SETBIT, PFADD and others.
 
-use super::{is_due, Beside, Deadline, Keyspace};
+use super::{is_due, Deadline, Keyspace, WriteMetadata};
 use crate::edited_str::EditedStr;
 use crate::entry::{KeyEntryContent, INLINE_MAX};
 use crate::table::TablePosition;
@@ -75,8 +75,8 @@ impl Keyspace {
             entry.set_access(access);
             return Ok(result);
         };
-        let beside = (Deadline::Keep, entry.item_flags());
-        self.put_edited(Some(place), hash, key, bytes, beside, now);
+        let metadata = (Deadline::Keep, entry.item_flags());
+        self.put_edited(Some(place), hash, key, bytes, metadata, now);
         if let Some(access) = kept {
             self.set_access_of(key, access, now);
         }
@@ -90,16 +90,16 @@ impl Keyspace {
         hash: u64,
         key: &[u8],
         buffer: Vec<u8>,
-        beside: Beside,
+        metadata: WriteMetadata,
         now: Timestamp,
     ) {
         if buffer.len() > INLINE_MAX {
             let content = KeyEntryContent::Boxed(Box::new(Value::Str(buffer)));
-            return self.put_found(place, hash, key, content, beside, now);
+            return self.put_found(place, hash, key, content, metadata, now);
         }
         let bytes = &buffer;
         let content = KeyEntryContent::Bytes { bytes, raw: true };
-        self.put_found(place, hash, key, content, beside, now);
+        self.put_found(place, hash, key, content, metadata, now);
         EditedStr::recycle(buffer);
     }
 }

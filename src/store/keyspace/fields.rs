@@ -198,7 +198,7 @@ impl Keyspace {
             }
             let max = fields_max - removed;
             let due = match self.peek_as::<Hash>(&key, now) {
-                Ok(Some(hash)) if self.is_echoed() => hash.due_fields(wall, max),
+                Ok(Some(hash)) if self.is_propagating() => hash.due_fields(wall, max),
                 _ => Vec::new(),
             };
             if let Ok(Some(mut hash)) = self.edit::<Hash>(&key, now) {

@@ -45,11 +45,11 @@ impl DetachedValue {
 
     /// Makes a large value shared, so that it can be passed on without a copy.
     pub fn share(&mut self) {
-        share_long(&mut self.value);
+        share_large(&mut self.value);
     }
 }
 
-fn share_long(value: &mut Value) {
+fn share_large(value: &mut Value) {
     if value.total_bytes() > COPIED_BYTES_MAX {
         value.share();
     }
@@ -91,7 +91,7 @@ impl Keyspace {
         }
         let found = self.table.find(self.hash(key), key);
         let (place, _) = found.filter(|(_, entry)| !is_due(entry, now))?;
-        self.table.entry_mut(place).boxed_mut().map(share_long);
+        self.table.entry_mut(place).boxed_mut().map(share_large);
         self.held(key, now)
     }
 
@@ -107,7 +107,7 @@ impl Keyspace {
     pub fn copied_to_change(&self, key: &[u8], now: Timestamp) -> usize {
         let entry = self.find_live(key, now);
         match entry.and_then(|entry| entry.boxed()) {
-            Some(Value::Brought(bytes)) => bytes.len(),
+            Some(Value::ZeroCopy(bytes)) => bytes.len(),
             Some(Value::Shared(value)) => match value.as_value_ref() {
                 ValueRef::Str(string) => string.len(),
                 _ => 0,
@@ -117,10 +117,10 @@ impl Keyspace {
     }
 
     /// The string at `key`, if it is stored in a shared zero-copy buffer.
-    pub fn brought(&self, key: &[u8], now: Timestamp) -> Option<&Bytes> {
+    pub fn zero_copy_bytes(&self, key: &[u8], now: Timestamp) -> Option<&Bytes> {
         let entry = self.find_live(key, now)?;
         match entry.boxed()? {
-            Value::Brought(bytes) => Some(bytes),
+            Value::ZeroCopy(bytes) => Some(bytes),
             _ => None,
         }
     }

@@ -40,11 +40,11 @@ impl Keyspace {
     #[inline]
     pub fn get_item(&self, key: &[u8], now: Timestamp) -> Result<Option<Item<'_>>, WrongType> {
         let Some(entry) = self.find_live(key, now) else {
-            self.count_look_at(key, false);
+            self.count_key_lookup(key, false);
             return Ok(None);
         };
         let item = item_in(entry)?;
-        self.count_look(true);
+        self.count_lookup(true);
         if !self.access.is_untouched() {
             self.note_read(entry, now);
             entry.set_fetched(true);
@@ -62,7 +62,7 @@ impl Keyspace {
         now: Timestamp,
     ) -> Result<Option<Item<'_>>, WrongType> {
         let item = self.peek_item(key, now)?;
-        self.count_look_at(key, item.is_some());
+        self.count_key_lookup(key, item.is_some());
         Ok(item)
     }
 

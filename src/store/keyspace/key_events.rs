@@ -3,7 +3,7 @@
 
 use std::sync::{Mutex, PoisonError};
 
-use super::echoes::NotedEchoes;
+use super::propagation::PropagationState;
 use super::Keyspace;
 use crate::Timestamp;
 
@@ -16,8 +16,8 @@ pub struct EventFilter {
     pub events: bool,
     /// Keys that were read but do not exist.
     pub misses: bool,
-    /// The replication stream for external replicas; see [`Keyspace::is_echoed`].
-    pub echoes: bool,
+    /// The replication stream for external replicas; see [`Keyspace::is_propagating`].
+    pub propagation: bool,
 }
 
 /// What happened to a key.
@@ -63,7 +63,7 @@ pub(super) struct NotedEvents {
     events: Vec<(Box<[u8]>, KeyspaceEvent)>,
     /// Locked, because reads record their misses through `&Keyspace`.
     missed: Mutex<Vec<Box<[u8]>>>,
-    pub echoes: Option<Box<NotedEchoes>>,
+    pub propagation: Option<Box<PropagationState>>,
 }
 
 impl NotedEvents {
@@ -76,8 +76,8 @@ impl NotedEvents {
         if self.event_filter.changes && !is_known {
             self.changed.push(key.into());
         }
-        if let Some(echoes) = &mut self.echoes {
-            echoes.touch(key);
+        if let Some(propagation) = &mut self.propagation {
+            propagation.touch(key);
         }
     }
 
@@ -86,8 +86,8 @@ impl NotedEvents {
     }
 
     pub fn happened(&mut self, key: &[u8], event: KeyspaceEvent) {
-        if let Some(echoes) = self.echoes.as_mut() {
-            echoes.happened(key, event);
+        if let Some(propagation) = self.propagation.as_mut() {
+            propagation.happened(key, event);
         }
         if !self.event_filter.events {
             return;
@@ -117,14 +117,15 @@ impl NotedEvents {
         missed.push(key.into());
     }
 
-    fn take(&mut self, database: u16, news: &mut KeyEvents) {
+    fn take(&mut self, database: u16, key_events: &mut KeyEvents) {
         let missed = self.take_missed().into_iter();
         let missed = missed.map(|key| (database, key, KeyspaceEvent::Missed));
-        news.events.extend(missed);
-        news.changed.append(&mut self.changed);
-        news.all_changed |= std::mem::take(&mut self.all_changed);
+        key_events.events.extend(missed);
+        key_events.changed.append(&mut self.changed);
+        key_events.all_changed |= std::mem::take(&mut self.all_changed);
         let events = self.events.drain(..);
-        news.events
+        key_events
+            .events
             .extend(events.map(|(key, event)| (database, key, event)));
     }
 }
@@ -135,7 +136,7 @@ impl Keyspace {
         let watched = self.watched.get_or_insert_default();
         watched.heard = NotedEvents {
             event_filter,
-            echoes: event_filter.echoes.then(Box::default),
+            propagation: event_filter.propagation.then(Box::default),
             ..NotedEvents::default()
         };
         self.drop_idle_watch();
@@ -148,10 +149,10 @@ impl Keyspace {
         self.set_event_filter(event_filter.unwrap_or_default());
     }
 
-    /// Moves everything recorded since the last call into `news`, labelled with `database`.
-    pub fn take_news(&mut self, database: u16, news: &mut KeyEvents) {
+    /// Moves everything recorded since the last call into `key_events`, labelled with `database`.
+    pub fn take_key_events(&mut self, database: u16, key_events: &mut KeyEvents) {
         if let Some(watched) = &mut self.watched {
-            watched.heard.take(database, news);
+            watched.heard.take(database, key_events);
         }
     }
 
@@ -249,11 +250,11 @@ mod tests {
         changes: true,
         events: true,
         misses: true,
-        echoes: false,
+        propagation: false,
     };
 
-    fn events(news: KeyEvents) -> Vec<(u16, String, KeyspaceEvent)> {
-        let events = news.events.into_iter();
+    fn events(key_events: KeyEvents) -> Vec<(u16, String, KeyspaceEvent)> {
+        let events = key_events.events.into_iter();
         events
             .map(|(database, key, event)| {
                 (database, String::from_utf8_lossy(&key).into_owned(), event)
@@ -269,16 +270,19 @@ mod tests {
             keyspace.set_str(key, b"v", Deadline::None, NOW);
         };
         set(&mut databases, b"a");
-        assert!(!databases.is_heard() && databases.take_news(None).is_empty());
+        assert!(!databases.is_heard() && databases.take_key_events(None).is_empty());
         databases.set_event_filter(ALL);
         set(&mut databases, b"a");
         set(&mut databases, b"b");
-        let news = databases.take_news(Some(1));
-        assert_eq!(news.changed, [Box::from(&b"a"[..]), Box::from(&b"b"[..])]);
-        assert_eq!(events(news), [(1, "b".into(), KeyspaceEvent::New)]);
+        let key_events = databases.take_key_events(Some(1));
+        assert_eq!(
+            key_events.changed,
+            [Box::from(&b"a"[..]), Box::from(&b"b"[..])]
+        );
+        assert_eq!(events(key_events), [(1, "b".into(), KeyspaceEvent::New)]);
         set(&mut databases, b"c");
         databases.set_event_filter(EventFilter::default());
-        assert!(!databases.is_heard() && databases.take_news(None).is_empty());
+        assert!(!databases.is_heard() && databases.take_key_events(None).is_empty());
     }
 
     #[test]
@@ -296,7 +300,7 @@ mod tests {
         let (kind, name) = (4, "lpop");
         keyspace.notify(kind, name, b"l");
         let expected = [KeyspaceEvent::Named { kind, name }, KeyspaceEvent::Emptied];
-        let told = events(databases.take_news(None)).into_iter();
+        let told = events(databases.take_key_events(None)).into_iter();
         assert_eq!(told.map(|told| told.2).collect::<Vec<_>>(), expected);
     }
 
@@ -306,15 +310,18 @@ mod tests {
         databases.set_event_filter(ALL);
         let keyspace = databases.keyspace_mut(0);
         keyspace.set_str(b"a", b"v", Deadline::At(NOW), NOW);
-        databases.take_news(None);
+        databases.take_key_events(None);
         let later = Timestamp(2_000);
         assert!(databases.keyspace(0).get(b"a", later).is_none());
         assert_eq!(databases.take_missed(), [(0, Box::from(&b"a"[..]))]);
         databases.keyspace_mut(0).remove_due(0, u64::MAX, later);
-        let news = databases.take_news(None);
-        assert_eq!(news.changed.len(), 1);
-        assert_eq!(events(news), [(0, "a".into(), KeyspaceEvent::Expired)]);
+        let key_events = databases.take_key_events(None);
+        assert_eq!(key_events.changed.len(), 1);
+        assert_eq!(
+            events(key_events),
+            [(0, "a".into(), KeyspaceEvent::Expired)]
+        );
         databases.clear();
-        assert!(databases.take_news(None).all_changed);
+        assert!(databases.take_key_events(None).all_changed);
     }
 }

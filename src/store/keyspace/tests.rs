@@ -359,7 +359,7 @@ fn a_long_string_is_shared_with_a_copy_until_it_changes() {
     databases.begin_capture(encode);
     let mut copied = Copied::default();
     assert!(databases.capture_step(usize::MAX, &mut copied));
-    assert_eq!((copied.pieces.len(), copied.long.len()), (0, 1));
+    assert_eq!((copied.pieces.len(), copied.large.len()), (0, 1));
     let keyspace = databases.keyspace_mut(0);
     assert_eq!(keyspace.bytes(), bytes);
     let changed = keyspace.edit_str(b"k", now, |string| string[0] = b'y');

@@ -8,18 +8,18 @@ use crate::{shared_lookups, Timestamp};
 impl Keyspace {
     /// Counts a hit or miss, without recording an access (EXISTS, TTL, OBJECT).
     #[inline]
-    pub fn count_look(&self, found: bool) {
+    pub fn count_lookup(&self, found: bool) {
         if !shared_lookups::counts(found) {
             let count = if found { &self.hits } else { &self.misses };
-            // No atomic increment is needed: concurrent readers count in `look_shared`.
+            // No atomic increment is needed: concurrent readers count in `with_shared_lookups`.
             count.store(count.load(Relaxed) + 1, Relaxed);
         }
     }
 
-    /// Like [`Keyspace::count_look`], and also records a miss event for a missing key.
+    /// Like [`Keyspace::count_lookup`], and also records a miss event for a missing key.
     #[inline]
-    pub fn count_look_at(&self, key: &[u8], found: bool) {
-        self.count_look(found);
+    pub fn count_key_lookup(&self, key: &[u8], found: bool) {
+        self.count_lookup(found);
         if !found {
             self.note_miss(key);
         }
@@ -29,7 +29,7 @@ impl Keyspace {
     /// NO-TOUCH, because that is the purpose of TOUCH.
     pub fn touch(&self, key: &[u8], now: Timestamp) -> bool {
         let found = self.find_live(key, now);
-        self.count_look_at(key, found.is_some());
+        self.count_key_lookup(key, found.is_some());
         if let Some(entry) = found {
             self.set_read_access(entry, self.access.marked(entry.access(), now));
         }

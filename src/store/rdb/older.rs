@@ -19,7 +19,7 @@ pub fn for_older_redis(payload: &[u8]) -> Option<Vec<u8>> {
 
 /// Like [`for_older_redis`], but keeps hash fields and drops their expiry times. For an external replica, which is
 /// notified when the fields expire.
-pub fn for_older_mirror(payload: &[u8]) -> Option<Vec<u8>> {
+pub fn for_older_replica(payload: &[u8]) -> Option<Vec<u8>> {
     let mut out = older_value(checked(payload, VERSION_READ_MAX).ok()?)?;
     seal(&mut out, VERSION_OF_7_0);
     Some(out)
@@ -94,7 +94,7 @@ mod tests {
         let timed = dump(Value::Hash(timed).as_value_ref(), false);
         assert_eq!(for_older_redis(&timed), None);
         let untimed = dump(Value::Hash(hash.clone()).as_value_ref(), false);
-        assert_eq!(for_older_mirror(&timed), for_older_redis(&untimed));
+        assert_eq!(for_older_replica(&timed), for_older_redis(&untimed));
         for (value, kind) in [
             (Value::Str(b"text".to_vec()), kind::STRING),
             (Value::Hash(hash), kind::HASH_LISTPACK),

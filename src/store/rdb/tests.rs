@@ -63,7 +63,7 @@ fn show(value: &Value) -> String {
         ),
         Value::Bloom(filter) => ("bloom", vec![filter.items().to_string()]),
         Value::Shared(value) => return show(value),
-        Value::Brought(_) | Value::Compressed(_) => unreachable!("it is no log entry"),
+        Value::ZeroCopy(_) | Value::Compressed(_) => unreachable!("it is no log entry"),
     };
     format!("{encoding}: {}", items.join(" "))
 }

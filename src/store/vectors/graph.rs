@@ -162,7 +162,7 @@ impl<T: Component> VectorGraph<T> {
         }
         let mut fresh = Vec::with_capacity(self.links.room(level));
         while let Some(node) = pool.follow() {
-            self.look_at_links(level, node, row, &mut seen, &mut fresh, |found| {
+            self.visit_links(level, node, row, &mut seen, &mut fresh, |found| {
                 // Prefetch its links, because it will be expanded soon.
                 if pool.add(found) {
                     let links = self.links.list(level, found.node());
@@ -175,7 +175,7 @@ impl<T: Component> VectorGraph<T> {
 
     /// Calls `show` for each unvisited neighbour of a node.
     #[inline]
-    fn look_at_links(
+    fn visit_links(
         &self,
         level: usize,
         node: usize,
@@ -235,7 +235,7 @@ impl<T: Component> VectorGraph<T> {
             let Some(node) = pool.follow() else {
                 break;
             };
-            self.look_at_links(0, node, row, &mut seen, &mut fresh, |found| {
+            self.visit_links(0, node, row, &mut seen, &mut fresh, |found| {
                 take(found, &mut pool);
             });
         }

@@ -68,7 +68,7 @@ fn read(connection: &mut TestConnection, prefix: &str, keys: Range<usize>) -> us
 }
 
 /// A figure in the line of a database in INFO.
-fn database_figure(connection: &mut TestConnection, database: u16, name: &str) -> u64 {
+fn database_stat(connection: &mut TestConnection, database: u16, name: &str) -> u64 {
     let (info, start) = (
         ask(connection, &["INFO", "databases"]),
         format!("database_{database}:"),
@@ -107,7 +107,7 @@ fn documents_filters_arrays_and_compressed_strings_are_evicted_alike_on_all_repl
     for at in 0..3 {
         let mut node = connect(&cluster, at);
         until("the node is within its limit", || {
-            database_figure(&mut node, 0, "used_memory") <= 4 * MB
+            database_stat(&mut node, 0, "used_memory") <= 4 * MB
         });
     }
     cluster.verify();
@@ -131,7 +131,7 @@ fn the_smallest_node_evicts_the_oldest_keys_of_all_leaders() {
         set(&mut client, "key:", 0..4 * FITTING);
         let mut smallest = connect(&cluster, 2);
         until("the node is within its limit", || {
-            database_figure(&mut smallest, 0, "used_memory") <= 4 * MB
+            database_stat(&mut smallest, 0, "used_memory") <= 4 * MB
         });
         let newest = 4 * FITTING - FITTING / 2..4 * FITTING;
         assert_eq!(present(&mut client, "key:", newest), FITTING / 2);
@@ -200,15 +200,15 @@ fn a_cache_with_a_quota_shares_the_cluster_with_a_queue_that_is_never_evicted() 
 
     let mut nodes = [0, 1, 2].map(|at| connect(&cluster, at));
     until("every key is there or counted as evicted", || {
-        let mut figures = |name| nodes.each_mut().map(|node| database_figure(node, 0, name));
-        let evicted = figures("evicted_keys").iter().sum::<u64>() as usize;
-        figures("used_memory").iter().all(|bytes| *bytes <= 2 * MB)
+        let mut stats = |name| nodes.each_mut().map(|node| database_stat(node, 0, name));
+        let evicted = stats("evicted_keys").iter().sum::<u64>() as usize;
+        stats("used_memory").iter().all(|bytes| *bytes <= 2 * MB)
             && evicted + present(&mut cache, "page:", 0..4000) == 4000
     });
     let mut sum = |name| {
         nodes
             .iter_mut()
-            .map(|node| database_figure(node, 1, name))
+            .map(|node| database_stat(node, 1, name))
             .sum::<u64>()
     };
     assert_eq!(

@@ -57,16 +57,16 @@ fn the_console_counts_keys_once_and_shows_them_only_to_their_readers() {
         until(&name, || metric(&cluster, &name) == 1.0);
     }
 
-    let (mut figures, mut report) = (Value::Null, Value::Null);
+    let (mut stats, mut report) = (Value::Null, Value::Null);
     until("keys and reads are counted", || {
         ask(&mut client, &["GET", "page:1"]);
         ask(&mut client, &["GET", "absent:1"]);
-        figures = get(&cluster, 1, "/v1/cache")["databases"][0]["figures"].take();
+        stats = get(&cluster, 1, "/v1/cache")["databases"][0]["figures"].take();
         report = get(&cluster, 0, "/v1/cache/keys?database=2");
         let is_complete = report["progress"] == 1.0 && report["prefixes"][3].is_object();
-        figures["keys"] == 32 && figures["misses_per_sec"] != 0.0 && is_complete
+        stats["keys"] == 32 && stats["misses_per_sec"] != 0.0 && is_complete
     });
-    assert!(figures["read_latency"]["p99_us"].is_u64(), "{figures}");
+    assert!(stats["read_latency"]["p99_us"].is_u64(), "{stats}");
     let of = |prefix: &str| {
         let mut prefixes = report["prefixes"].as_array().unwrap().iter();
         prefixes.find(|it| it["prefix"] == prefix).unwrap()

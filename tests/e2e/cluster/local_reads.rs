@@ -16,7 +16,7 @@ fn connect(cluster: &TestCluster, at: usize) -> TestConnection {
 
 /// A read is counted on the node that answers it.
 fn hits_elsewhere(cluster: &TestCluster) -> u64 {
-    let hits = |at| connect(cluster, at).figure("stats", "keyspace_hits");
+    let hits = |at| connect(cluster, at).stat("stats", "keyspace_hits");
     hits(1) + hits(2)
 }
 

@@ -12,7 +12,7 @@ use crate::support::NodeProcess;
 
 const NODES: usize = 3;
 /// For whatever a cluster must come to: so long that a slow machine is no failure. Looks, ten a second.
-const LOOKS_MAX: u32 = 900;
+const POLLS_MAX: u32 = 900;
 
 struct Place {
     port: u16,
@@ -73,7 +73,7 @@ fn ask(port: u16, command: &str) -> Option<String> {
 /// Looks are counted, not time: a pause of the machine is no failure.
 fn until_answered(place: &Place, command: &str, expected: &str) {
     let mut last = None;
-    for _ in 0..LOOKS_MAX {
+    for _ in 0..POLLS_MAX {
         last = ask(place.port, command);
         if last.as_deref() == Some(expected) {
             return;
@@ -92,7 +92,7 @@ fn until_spread(place: &Place) {
             .output();
         status.expect("ringfort status").status.success()
     };
-    for _ in 0..LOOKS_MAX {
+    for _ in 0..POLLS_MAX {
         if is_spread() {
             return;
         }

@@ -68,9 +68,9 @@ impl Three {
         let [port, peer, http] = self.ports[number].map(|port| port.to_string());
         let flags = ["--peer-port", &peer, "--http-port", &http];
         let usual = ["--threads", "1", "--shards", "4"];
-        let forming = ["--bootstrap-expect", "3", "--join", &peers.join(",")];
+        let bootstrap = ["--bootstrap-expect", "3", "--join", &peers.join(",")];
         let port = port.parse().expect("a port");
-        NodeProcess::start_in(&dir, port, &[&flags[..], &usual, &forming].concat())
+        NodeProcess::start_in(&dir, port, &[&flags[..], &usual, &bootstrap].concat())
     }
 
     fn run(&self, words: &[&str]) -> Output {

@@ -20,9 +20,9 @@ const CLIENTS_OF_EACH: usize = 3;
 /// How many commands a client sends together.
 const TOGETHER: u64 = 4;
 /// For whatever a cluster must come to: so long that a slow machine is no failure.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 /// Looks for that, ten a second.
-const LOOKS_MAX: u32 = 1_200;
+const POLLS_MAX: u32 = 1_200;
 
 struct Node {
     flags: Vec<String>,
@@ -136,7 +136,7 @@ fn is_whole(asked: &Node, expected: &[u64]) -> bool {
 
 /// Looks are counted, not time: a pause of the machine is no failure.
 fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    for _ in 0..LOOKS_MAX {
+    for _ in 0..POLLS_MAX {
         if holds() {
             return;
         }
@@ -174,7 +174,7 @@ fn count_for_ever(port: u16, key: &str, stop: &AtomicBool) -> u64 {
     let mut count = 0;
     while !stop.load(Relaxed) {
         let mut connection = connect_to(port).0;
-        let timeout = connection.get_ref().set_read_timeout(Some(PATIENCE));
+        let timeout = connection.get_ref().set_read_timeout(Some(TEST_TIMEOUT));
         timeout.expect("a time limit");
         // A node that is about to end may still let somebody in, and closes without a word.
         let asked = connection

@@ -13,7 +13,7 @@ use crate::support::ports::free_port;
 
 const HOUR: i64 = 3_600;
 /// Looks for what must come about, ten a second.
-const LOOKS_MAX: u32 = 1_200;
+const POLLS_MAX: u32 = 1_200;
 
 /// Reads the seconds by which the wall clock is to be moved from a file that the test writes.
 const SHIM: &str = r#"
@@ -186,7 +186,7 @@ impl Client {
 }
 
 fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    for _ in 0..LOOKS_MAX {
+    for _ in 0..POLLS_MAX {
         if holds() {
             return;
         }
@@ -230,7 +230,7 @@ fn a_clock_that_is_put_right_moves_no_deadline() {
             ]);
             (590..=600).contains(&number(&client.ask(&["TTL", "probe"])))
         });
-        look_at_deadlines(&mut client, moved);
+        check_deadlines(&mut client, moved);
         for key in keys("before") {
             let left = number(&client.ask(&["TTL", &key]));
             assert!((1..=100).contains(&left), "{key} has {left} s left");
@@ -257,11 +257,11 @@ fn a_clock_that_is_put_right_moves_no_deadline() {
     for key in keys("lock") {
         until("the lock is free", || client.ask(&["EXISTS", &key]) == "0");
     }
-    look_at_deadlines(&mut client, -2 * HOUR);
+    check_deadlines(&mut client, -2 * HOUR);
 }
 
 /// Deadlines of all kinds are kept, with a clock that is moved by so many seconds.
-fn look_at_deadlines(client: &mut Client, moved: i64) {
+fn check_deadlines(client: &mut Client, moved: i64) {
     let at = (unix_time(moved) + 600).to_string();
     for key in keys("lock") {
         assert_eq!(client.ask(&["SET", &key, "v", "NX", "PX", "300"]), "OK");
@@ -360,12 +360,12 @@ fn a_node_whose_clock_is_far_off_leads_nothing_until_it_is_right() {
             })
         },
     );
-    look_at_deadlines(&mut Client::new(nodes[1].port), 0);
+    check_deadlines(&mut Client::new(nodes[1].port), 0);
     nodes[1].set_clock(0);
     until("it leads again", || {
         led(&nodes[0], &nodes).is_some_and(|led| led[1] > 0)
     });
-    look_at_deadlines(&mut Client::new(nodes[0].port), 0);
+    check_deadlines(&mut Client::new(nodes[0].port), 0);
     assert!((500..=1000).contains(&left()), "{} s are left", left());
     let log = nodes[1].log();
     assert_eq!(log.matches("clock skew detected").count(), 1, "said once");

@@ -62,13 +62,13 @@ fn what_was_backed_up_comes_back_as_a_whole_or_one_key_of_it() {
     assert!(made.contains("101 keys"), "{made}");
     let listed = done(&["backup", "list", place, "-o", "json"]);
     let listed: serde_json::Value = serde_json::from_str(&listed).unwrap();
-    let moment = listed["backups"][0]["moment_ms"].to_string();
+    let timestamp = listed["backups"][0]["moment_ms"].to_string();
     assert!(done(&["backup", "verify", place]).contains("101 keys"));
 
     ask(&mut client, &["DEL", "cart"]);
     ask(&mut client, &["SET", "key:1", "after"]);
     let port = node.port.to_string();
-    let at = ["--at", &moment, "--port", &port];
+    let at = ["--at", &timestamp, "--port", &port];
     done(&[&["undo", "cart", place][..], &at].concat());
     assert_eq!(ask(&mut client, &["HGET", "cart", "shoes"]), "2");
     assert_eq!(ask(&mut client, &["GET", "key:1"]), "after");
@@ -165,7 +165,7 @@ fn a_followed_backup_restores_any_time_or_names_what_is_missing() {
         }
     };
     write(0);
-    let mut moments = Vec::new();
+    let mut timestamps = Vec::new();
     // Each process continues the span of the one before it, in a new file.
     for generation in 1..=3 {
         let mut command = Command::new(env!("CARGO_BIN_EXE_ringfort"));
@@ -175,10 +175,10 @@ fn a_followed_backup_restores_any_time_or_names_what_is_missing() {
             logged(place);
         }
         write(generation);
-        moments.push(logged(place));
+        timestamps.push(logged(place));
     }
     assert_private(&root);
-    damage::any_one_file(&root, &moments);
+    damage::any_one_file(&root, &timestamps);
 
     let base = done(&["restore", place, "--as-rdb", file]);
     assert!(
@@ -213,7 +213,13 @@ fn a_followed_backup_restores_any_time_or_names_what_is_missing() {
             "{text}"
         );
     }
-    let before = done(&["backup", "verify", place, "--at", &moments[1].to_string()]);
+    let before = done(&[
+        "backup",
+        "verify",
+        place,
+        "--at",
+        &timestamps[1].to_string(),
+    ]);
     assert!(before.starts_with("12 keys"), "{before}");
 }
 
@@ -222,6 +228,6 @@ fn a_followed_backup_restores_any_time_or_names_what_is_missing() {
 fn a_backup_of_a_released_version_is_proven_complete_too() {
     let place =
         Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/e2e/data/backup/written_by_25a4cfa5");
-    let moments = [13_266, 16_025, 18_782, 21_532, 24_293];
-    damage::any_one_file(&place, &moments.map(|ms| 1_798_284_200_000 + ms));
+    let timestamps = [13_266, 16_025, 18_782, 21_532, 24_293];
+    damage::any_one_file(&place, &timestamps.map(|ms| 1_798_284_200_000 + ms));
 }

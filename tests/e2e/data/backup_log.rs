@@ -47,16 +47,16 @@ pub(super) fn backed_up(http: &str) -> u64 {
 }
 
 /// What a key was at these moments.
-fn check(place: &str, moments: &[(u64, String)]) {
+fn check(place: &str, timestamps: &[(u64, String)]) {
     let dir = tempfile::tempdir().expect("a directory");
     let restored = dir.path().join("one.rdb");
-    for (moment, value) in moments {
+    for (timestamp, value) in timestamps {
         let to = restored.to_str().expect("text");
         done(&[
             "restore",
             place,
             "--at",
-            &moment.to_string(),
+            &timestamp.to_string(),
             "--as-rdb",
             to,
         ]);
@@ -64,7 +64,7 @@ fn check(place: &str, moments: &[(u64, String)]) {
         let mut parts = bytes.windows(value.len());
         assert!(
             parts.any(|part| part == value.as_bytes()),
-            "{value} at {moment}"
+            "{value} at {timestamp}"
         );
     }
 }
@@ -91,7 +91,7 @@ fn one_node_backs_itself_up_and_begins_anew_after_a_restart() {
     ];
     let data = dir.path().join("data");
     std::fs::create_dir(&data).expect("a directory");
-    let mut moments = Vec::new();
+    let mut timestamps = Vec::new();
     for start in ["first", "second"] {
         let node = NodeProcess::start_in(&data, port, &flags);
         let mut client = node.connect();
@@ -99,10 +99,10 @@ fn one_node_backs_itself_up_and_begins_anew_after_a_restart() {
         for value in ["a", "b"] {
             let value = format!("{start}:{value}");
             ask(&mut client, &["SET", "key", &value]);
-            moments.push((backed_up(&http), value));
+            timestamps.push((backed_up(&http), value));
         }
     }
-    check(place, &moments);
+    check(place, &timestamps);
     assert_eq!((count(place, "backups"), count(place, "spans")), (2, 2));
 }
 
@@ -126,18 +126,18 @@ fn the_next_leader_goes_on_with_the_backup_and_no_moment_is_missing() {
     let leader = members.position(|member| Some(u64::from(member.port)) == port);
     let leader = leader.expect("it is one of them");
     let other = (leader + 1) % 3;
-    let mut moments = Vec::new();
+    let mut timestamps = Vec::new();
     for value in ["value:one", "value:two"] {
         let node = cluster.members[other].node.as_ref().expect("it runs");
         let mut client = node.connect();
         until("it is written", || {
             ask(&mut client, &["SET", "key", value]) == "+OK"
         });
-        moments.push((backed_up(&http(other, &cluster)), value.into()));
+        timestamps.push((backed_up(&http(other, &cluster)), value.into()));
         // SIGKILL
         cluster.members[leader].node = None;
     }
-    check(place, &moments);
+    check(place, &timestamps);
     assert_eq!((count(place, "backups"), count(place, "spans")), (1, 1));
 }
 
@@ -343,8 +343,8 @@ fn memcached_flags_are_restored_from_a_full_backup_and_from_the_log() {
     expect(&sets, &"STORED\r\n".repeat(3));
     let (full, log) = (format!("{place}/full"), format!("{place}/log"));
     done(&["backup", &full, "--http", &http]);
-    let moment = backed_up(&http).to_string();
-    for source in [&[full.as_str()][..], &[&log, "--at", &moment]] {
+    let timestamp = backed_up(&http).to_string();
+    for source in [&[full.as_str()][..], &[&log, "--at", &timestamp]] {
         expect("flush_all\r\n", "OK\r\n");
         done(&[&["restore", "--port", &port], source].concat());
         let replies = "HD f1 s1\r\nHD f2 s2\r\nHD f4294967295 s900000\r\n";

@@ -27,7 +27,7 @@ fn until_info(client: &mut TestConnection, line: &str) -> String {
         if text.lines().any(|found| found == line) {
             return text;
         }
-        std::thread::sleep(crate::support::connection::LOOK_EVERY);
+        std::thread::sleep(crate::support::connection::POLL_INTERVAL);
     }
     panic!("INFO does not say {line}: {}", info(client));
 }

@@ -31,10 +31,10 @@ fn increment_all(client: &mut TestConnection) {
 /// All keys in a backup, or one. No key may be there twice.
 fn restored(place: &str, point: RestorePoint, key: Option<&str>) -> BTreeMap<String, String> {
     let store = DirectoryStore::new(place.into());
-    let moment = restore(&store, point, key.map(str::as_bytes)).unwrap();
+    let point_in_time = restore(&store, point, key.map(str::as_bytes)).unwrap();
     let mut found = BTreeMap::new();
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let visited = moment.for_each_key(|_, key, _, value| {
+    let visited = point_in_time.for_each_key(|_, key, _, value| {
         let ValueRef::Str(value) = value else {
             panic!("only strings were written")
         };
@@ -74,12 +74,12 @@ fn a_continuous_backup_restores_the_times_around_splits_and_a_failover() {
     let other = &cluster.members[(leader + 1) % 3];
     let (http_port, http) = (other.http_port, format!("127.0.0.1:{}", other.http_port));
     let mut client = other.node.as_ref().unwrap().connect();
-    let mut moments = Vec::new();
+    let mut timestamps = Vec::new();
     let mut write = || {
         increment_all(&mut client);
         // The clock of a node is at most 2 ms off the wall clock.
         std::thread::sleep(Duration::from_millis(10));
-        moments.push(now_ms());
+        timestamps.push(now_ms());
         std::thread::sleep(Duration::from_millis(10));
     };
     backed_up(&http);
@@ -97,8 +97,8 @@ fn a_continuous_backup_restores_the_times_around_splits_and_a_failover() {
     cluster.members[leader].node = None;
     write();
     backed_up(&http);
-    for (value, moment) in (1..).zip(moments) {
-        assert_restores(log, RestorePoint::At(moment), value);
+    for (value, point_in_time) in (1..).zip(timestamps) {
+        assert_restores(log, RestorePoint::At(point_in_time), value);
     }
     assert_eq!((count(log, "backups"), count(log, "spans")), (1, 1));
     assert_restores(full, RestorePoint::Backup, 1);

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 
 /// No answer takes longer.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The server that is asked.
 pub struct Target {
@@ -72,7 +72,7 @@ impl Client {
     fn connect(address: &str) -> Self {
         let stream = TcpStream::connect(address).expect("the server listens");
         stream
-            .set_read_timeout(Some(PATIENCE))
+            .set_read_timeout(Some(TEST_TIMEOUT))
             .expect("a time limit");
         stream.set_nodelay(true).expect("no delay");
         Self(BufReader::new(stream))

@@ -73,9 +73,9 @@ fn no_more_connections_wait_at_any_port_of_a_node_than_the_setting_says() {
 fn the_same_holds_for_a_node_that_looks_for_its_cluster() {
     let (peer_port, nobody) = (free_port(), free_port());
     let (port, join) = (peer_port.to_string(), format!("127.0.0.1:{nobody}"));
-    let forming = ["--join", &join, "--bootstrap-expect", "3"];
+    let bootstrap = ["--join", &join, "--bootstrap-expect", "3"];
     let own = ["--peer-port", &port, "--tcp-backlog", BACKLOG];
-    let node = NodeProcess::start(&[&forming[..], &own].concat());
+    let node = NodeProcess::start(&[&bootstrap[..], &own].concat());
     let connected = connect_to(peer_port);
     stand_still(&node);
     drop(connected);

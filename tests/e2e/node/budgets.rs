@@ -44,7 +44,7 @@ fn set(key: &str, value: &str) -> String {
 }
 
 fn memory(connection: &mut TestConnection, name: &str) -> u64 {
-    connection.figure("memory", name)
+    connection.stat("memory", name)
 }
 
 /// The most memory that was ever allocated beside the present dataset.

@@ -13,8 +13,8 @@ use crate::support::NodeProcess;
 /// Sends all that there is to ask before anything is read. Fails where nothing is taken any more.
 fn write_whole(connection: &mut TestConnection, commands: &str) {
     let stream = connection.0.get_mut();
-    let patience = stream.set_write_timeout(Some(Duration::from_secs(30)));
-    patience.expect("a time limit");
+    let timeout_set = stream.set_write_timeout(Some(Duration::from_secs(30)));
+    timeout_set.expect("a time limit");
     let written = stream.write_all(commands.as_bytes());
     written.expect("the node reads on while replies pile up");
 }
@@ -165,7 +165,7 @@ fn the_client_that_holds_most_is_closed_when_all_hold_too_much() {
     write_whole(&mut spared, &gets);
     write_whole(&mut closed, &gets);
     // Who reads at once may have everything before he is closed.
-    while watcher.figure("clients", "connected_clients") > 2 {
+    while watcher.stat("clients", "connected_clients") > 2 {
         std::thread::sleep(Duration::from_millis(5));
     }
     let mut heard = Vec::new();
@@ -173,7 +173,7 @@ fn the_client_that_holds_most_is_closed_when_all_hold_too_much() {
     let _ = closed.0.read_to_end(&mut heard);
     assert!(heard.len() < 1_000 * value.len(), "it was closed");
     expect_all(&mut spared, &format!("$60000\r\n{value}\r\n"), 1_000);
-    assert_eq!(watcher.figure("stats", "evicted_clients"), 1);
+    assert_eq!(watcher.stat("stats", "evicted_clients"), 1);
 }
 
 /// The log could not be continued when clients had taken all files: writes were refused, and in a cluster the node ended.
@@ -286,7 +286,7 @@ fn clients_that_do_not_read_lose_nothing_and_hold_nobody_up() {
 fn what_long_turns_have_needed_is_given_back() {
     let node = NodeProcess::start(&[]);
     let mut client = node.connect();
-    let before = client.figure("memory", "used_memory_overhead");
+    let before = client.stat("memory", "used_memory_overhead");
     let value = "v".repeat(200_000);
     for key in 100..300 {
         let set = format!("*3\r\n$3\r\nSET\r\n$3\r\n{key}\r\n$200000\r\n{value}");
@@ -294,7 +294,7 @@ fn what_long_turns_have_needed_is_given_back() {
     }
     let deadline = Instant::now() + Duration::from_secs(30);
     loop {
-        let after = client.figure("memory", "used_memory_overhead");
+        let after = client.stat("memory", "used_memory_overhead");
         if after < before + (4 << 20) {
             break;
         }

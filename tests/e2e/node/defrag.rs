@@ -44,7 +44,7 @@ fn fragment(connection: &mut TestConnection) {
 }
 
 fn fragmented_bytes(connection: &mut TestConnection) -> u64 {
-    connection.figure("memory", "allocator_frag_bytes")
+    connection.stat("memory", "allocator_frag_bytes")
 }
 
 #[test]
@@ -58,7 +58,7 @@ fn fragmentation_stays_until_activedefrag_is_on_and_then_goes_without_changing_d
     std::thread::sleep(Duration::from_millis(700));
     let before = fragmented_bytes(client);
     assert!(before > 8 * MIB, "{before}");
-    assert_eq!(client.figure("stats", "active_defrag_hits"), 0);
+    assert_eq!(client.stat("stats", "active_defrag_hits"), 0);
 
     assert_eq!(
         ask(client, &["CONFIG", "SET", "activedefrag", "yes"]),
@@ -69,13 +69,13 @@ fn fragmentation_stays_until_activedefrag_is_on_and_then_goes_without_changing_d
     });
     assert_eq!(ask(client, &["DEBUG", "DIGEST"]), digest);
     for name in ["active_defrag_hits", "active_defrag_key_hits"] {
-        assert!(client.figure("stats", name) > 500, "{name}");
+        assert!(client.stat("stats", name) > 500, "{name}");
     }
-    assert!(client.figure("stats", "total_active_defrag_time") > 0);
+    assert!(client.stat("stats", "total_active_defrag_time") > 0);
 
     assert_eq!(ask(client, &["CONFIG", "SET", "activedefrag", "no"]), "+OK");
     until("it has stopped", || {
-        client.figure("memory", "active_defrag_running") == 0
+        client.stat("memory", "active_defrag_running") == 0
     });
     let refused = ask(client, &["CONFIG", "SET", "active-defrag-cycle-max", "100"]);
     assert!(refused.starts_with('-') && refused.contains("active-defrag-cycle-max"));
@@ -96,8 +96,7 @@ fn every_replica_defragments_by_default() {
     for client in &mut clients {
         // Two thirds of that are in shards that the node does not lead.
         until("most fragmentation is gone", || {
-            client.figure("stats", "active_defrag_key_hits") > 0
-                && fragmented_bytes(client) < 8 * MIB
+            client.stat("stats", "active_defrag_key_hits") > 0 && fragmented_bytes(client) < 8 * MIB
         });
     }
     assert_eq!(ask(&mut clients[1], &["GET", "key:10"]), filler);
@@ -109,7 +108,7 @@ fn resident_memory_follows_maxmemory_when_values_get_larger() {
     let node = NodeProcess::start(&["--maxmemory", "64mb", "--durability", "none"]);
     let client = &mut node.connect();
     // The debug build has much more code than a release.
-    let empty = client.figure("memory", "used_memory_rss");
+    let empty = client.stat("memory", "used_memory_rss");
     let (small, large) = ("x".repeat(400), "x".repeat(5_000));
     send(client, (0..110_000).map(|n| format!("SET a{n} {small}")));
     let doomed: Vec<usize> = (0..110_000).filter(|n| n % 10 != 0).collect();
@@ -120,7 +119,7 @@ fn resident_memory_follows_maxmemory_when_values_get_larger() {
     );
     send(client, (0..9_000).map(|n| format!("SET b{n} {large}")));
     until("resident memory is near the limit", || {
-        client.figure("memory", "used_memory_rss") < empty + LIMIT * 6 / 5
+        client.stat("memory", "used_memory_rss") < empty + LIMIT * 6 / 5
     });
     assert_eq!(ask(client, &["DBSIZE"]), ":20000");
 }

@@ -119,11 +119,11 @@ fn begin_to_write(node: &NodeProcess, key: &str) -> TestConnection {
 
 /// The end of a script that runs into its bound: a busy machine needs half a minute.
 fn next_line(client: &mut TestConnection) -> String {
-    let patient = client
+    let timeout_set = client
         .0
         .get_mut()
         .set_read_timeout(Some(Duration::from_secs(120)));
-    patient.expect("a time limit");
+    timeout_set.expect("a time limit");
     let mut line = String::new();
     let read = client.0.read_line(&mut line);
     read.expect("a reply");

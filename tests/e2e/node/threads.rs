@@ -123,18 +123,18 @@ fn reads_count_whatever_thread_runs_them() {
     let mut clients = [node.connect(), node.connect(), node.connect()];
     ask_all(&mut clients[0], &["SET a 1", "RPUSH list x"], 2);
     let (hits, misses) = ("keyspace_hits", "keyspace_misses");
-    let before = clients[0].figure("stats", "total_commands_processed");
+    let before = clients[0].stat("stats", "total_commands_processed");
     for client in &mut clients {
         ask_all(client, &["GET a"; EACH], 2 * EACH);
         ask_all(client, &["GET nothing"; EACH], EACH);
         ask_all(client, &["GET list"; 5], 5);
     }
     // Those of the data itself are gathered once a second.
-    let figure = |client: &mut TestConnection, name| client.figure("stats", name);
+    let stat = |client: &mut TestConnection, name| client.stat("stats", name);
     let client = &mut clients[1];
-    assert_eq!(figure(client, misses), 3 * EACH as u64);
-    assert_eq!(figure(client, hits), 3 * (EACH + 5) as u64);
-    assert_eq!(figure(client, "total_error_replies"), 15);
-    let commands = figure(client, "total_commands_processed") - before;
+    assert_eq!(stat(client, misses), 3 * EACH as u64);
+    assert_eq!(stat(client, hits), 3 * (EACH + 5) as u64);
+    assert_eq!(stat(client, "total_error_replies"), 15);
+    let commands = stat(client, "total_commands_processed") - before;
     assert!(commands >= 3 * (2 * EACH + 5) as u64, "{commands}");
 }

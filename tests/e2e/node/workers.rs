@@ -139,7 +139,7 @@ fn a_panic_ends_the_node_and_nothing_acknowledged_is_lost() {
 }
 
 /// Sends a command of any length and gives its reply as it came; arrays are not read.
-fn ask_long(connection: &mut TestConnection, words: &[&[u8]]) -> Vec<u8> {
+fn ask_large(connection: &mut TestConnection, words: &[&[u8]]) -> Vec<u8> {
     let mut request = format!("*{}\r\n", words.len()).into_bytes();
     for word in words {
         request.extend(format!("${}\r\n", word.len()).into_bytes());
@@ -190,7 +190,7 @@ fn long_values_go_from_worker_to_worker_without_copies() {
     let start = || NodeProcess::start_in(dir.path(), port, &["--workers", "2"]);
     let node = start();
     let mut connection = node.connect();
-    let set = ask_long(&mut connection, &[b"SET", b"s0", &vec![b'x'; BYTES]]);
+    let set = ask_large(&mut connection, &[b"SET", b"s0", &vec![b'x'; BYTES]]);
     assert_eq!(set, b"+OK\r\n");
     memory_of(&node);
     let (_, before) = memory_of(&node);
@@ -213,7 +213,7 @@ fn long_values_go_from_worker_to_worker_without_copies() {
     let words: Vec<&[u8]> = words.collect();
     for (name, key, words) in [("ZADD", "z0", &pairs), ("RPUSH", "l0", &words)] {
         let command = [&[name.as_bytes(), key.as_bytes()], words.as_slice()].concat();
-        ask_long(&mut connection, &command);
+        ask_large(&mut connection, &command);
     }
     for step in 0..8 {
         let next = step + 1;
@@ -235,7 +235,7 @@ fn long_values_go_from_worker_to_worker_without_copies() {
         .flat_map(|step| ["z", "l", "u", "s"].map(|kind| format!("{kind}{step}")))
         .collect();
     let dumps = |connection: &mut TestConnection| -> Vec<Vec<u8>> {
-        let dump = |key: &String| ask_long(connection, &[b"DUMP", key.as_bytes()]);
+        let dump = |key: &String| ask_large(connection, &[b"DUMP", key.as_bytes()]);
         keys.iter().map(dump).collect()
     };
     let wanted = dumps(&mut connection);

@@ -21,18 +21,18 @@ fn rest_clients_count_against_maxclients_and_probes_do_not() {
     // Its connection to a worker takes no second slot.
     let write = ask_on(&mut clients[0], "PUT /v1/keys/k/value", &[], b"v");
     assert_eq!(write.status, 204);
-    assert_eq!(admin.figure("clients", "connected_clients"), 271);
+    assert_eq!(admin.stat("clients", "connected_clients"), 271);
     for path in ["/v1/keys/k/value", "/v1/keys/k", "/v1/keys", "/get/k"] {
         let (status, error) = served.get(path).json();
         assert!(status == 503 && error.to_string().contains("maxclients"));
     }
-    assert_eq!(admin.figure("stats", "rejected_connections"), 4);
+    assert_eq!(admin.stat("stats", "rejected_connections"), 4);
     let mut silent: Vec<_> = (0..270).map(|_| served.open()).collect();
     assert_probes_get_through(&served);
     assert_eq!(silent[0].read(&mut [0]).unwrap(), 0, "the oldest is closed");
     assert_eq!(read(&mut clients[0]).status, 200);
     clients.pop();
-    while admin.figure("clients", "connected_clients") > 270 {
+    while admin.stat("clients", "connected_clients") > 270 {
         std::thread::sleep(Duration::from_millis(10));
     }
     assert_eq!(served.get("/v1/keys/k/value").status, 200);

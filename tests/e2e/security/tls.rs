@@ -11,11 +11,11 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
-use crate::support::connection::LOOK_EVERY;
+use crate::support::connection::POLL_INTERVAL;
 use crate::support::ports::free_port;
 use crate::support::NodeProcess;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 type SecureClient = BufReader<StreamOwned<ClientConnection, TcpStream>>;
 
@@ -54,7 +54,7 @@ fn node(certs: &Path, ports: &[(&str, u16)], flags: &[&str]) -> NodeProcess {
 
 fn connect(port: u16) -> TcpStream {
     let stream = TcpStream::connect(("127.0.0.1", port)).expect("the port is open");
-    let limit = stream.set_read_timeout(Some(PATIENCE));
+    let limit = stream.set_read_timeout(Some(TEST_TIMEOUT));
     limit.expect("a time limit");
     stream
 }
@@ -324,8 +324,8 @@ fn bulk(client: &mut SecureClient, command: &str) -> String {
 fn wait_until(mut is_so: impl FnMut() -> bool) {
     let began = Instant::now();
     while !is_so() {
-        assert!(began.elapsed() < PATIENCE, "it does not come about");
-        std::thread::sleep(LOOK_EVERY);
+        assert!(began.elapsed() < TEST_TIMEOUT, "it does not come about");
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 

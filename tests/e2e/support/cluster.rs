@@ -12,11 +12,11 @@ use crate::support::requests::{has_all_votes, view};
 use crate::support::NodeProcess;
 
 /// Looks for whatever a cluster must come to, ten a second: so many that a slow machine is no failure.
-const LOOKS_MAX: u32 = 1_200;
+const POLLS_MAX: u32 = 1_200;
 
 /// Waits for what a cluster must come to.
 pub fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    for _ in 0..LOOKS_MAX {
+    for _ in 0..POLLS_MAX {
         if holds() {
             return;
         }

@@ -3,10 +3,10 @@
 use std::io::{BufRead, Write};
 use std::thread::sleep;
 
-use super::connection::{TestConnection, LOOK_EVERY};
+use super::connection::{TestConnection, POLL_INTERVAL};
 
 /// So many looks are enough on a slow machine, too.
-const LOOKS_MAX: u32 = 3000;
+const POLLS_MAX: u32 = 3000;
 
 /// The first line of the reply to a command, or the text that it is.
 pub fn ask(client: &mut TestConnection, command: &str) -> String {
@@ -24,11 +24,11 @@ pub fn ask(client: &mut TestConnection, command: &str) -> String {
 
 /// Waits for this reply.
 pub fn until(client: &mut TestConnection, command: &str, reply: &str) {
-    for _ in 0..LOOKS_MAX {
+    for _ in 0..POLLS_MAX {
         if ask(client, command) == reply {
             return;
         }
-        sleep(LOOK_EVERY);
+        sleep(POLL_INTERVAL);
     }
     panic!("{command} is not answered with {reply}");
 }

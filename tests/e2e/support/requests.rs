@@ -33,7 +33,7 @@ pub fn next_reply(connection: &mut TestConnection) -> String {
 
 impl TestConnection {
     /// A figure of a section of INFO.
-    pub fn figure(&mut self, section: &str, name: &str) -> u64 {
+    pub fn stat(&mut self, section: &str, name: &str) -> u64 {
         let command = format!("INFO {section}\r\n");
         let sent = self.0.get_mut().write_all(command.as_bytes());
         sent.expect("the node reads");

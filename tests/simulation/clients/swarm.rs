@@ -18,7 +18,7 @@ use reference::{comparable, Reference};
 
 /// Around the limits of listpacks and of compression, and above what leaders send to a coordinator
 /// that has a replica.
-const LONG_BYTES: [usize; 7] = [63, 64, 65, 200, 1023, 1024, 2100];
+const LARGE_BYTES: [usize; 7] = [63, 64, 65, 200, 1023, 1024, 2100];
 const KEYS_PER_FAMILY: usize = 4;
 const STEPS_MAX: u64 = 6;
 /// A client changes to new keys after about this many requests, so that values stay small.
@@ -64,7 +64,7 @@ struct Keys {
 
 pub struct Swarm {
     families: Vec<Family>,
-    long_bytes: usize,
+    large_bytes: usize,
     /// Decides which words are made long.
     salt: u64,
     /// By client.
@@ -112,7 +112,7 @@ impl Swarm {
                 0 => Vec::new(),
                 _ => Family::draw_some(rng),
             },
-            long_bytes: LONG_BYTES[rng.index(LONG_BYTES.len())],
+            large_bytes: LARGE_BYTES[rng.index(LARGE_BYTES.len())],
             salt: rng.next_u64(),
             keys: (0..clients).map(|_| Keys::default()).collect(),
             last_key: 0,
@@ -210,7 +210,7 @@ impl Swarm {
             if sample.keys.contains(&at) {
                 word.clone_from(&keys[rng.index(keys.len())]);
             } else if is_long && at > sample.keys[0] {
-                let missing = self.long_bytes.saturating_sub(word.len());
+                let missing = self.large_bytes.saturating_sub(word.len());
                 word.extend("-long-text".chars().cycle().take(missing));
             }
         }

@@ -25,7 +25,7 @@ fn a_hung_node_takes_no_jobs_and_its_remaining_clients_are_served_when_it_resume
         let staying: Vec<_> = kept.iter().map(wait_on).collect();
         let mut observer = cluster.connect(0);
         until("all clients wait", || {
-            observer.figure("clients", "blocked_clients") == 2 * QUEUES as u64
+            observer.stat("clients", "blocked_clients") == 2 * QUEUES as u64
         });
 
         cluster.pause(0);

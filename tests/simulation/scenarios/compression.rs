@@ -9,10 +9,10 @@ fn verify(cluster: &TestCluster, values: u64) {
     for at in 0..3 {
         let mut connection = cluster.connect(at);
         until("every replica stores the values compressed", || {
-            connection.figure("memory", "compressed_values") == values
+            connection.stat("memory", "compressed_values") == values
         });
-        let mut figure = |name| connection.figure("memory", name);
-        assert!(2 * figure("compressed_bytes") < figure("compressed_original_bytes"));
+        let mut stat = |name| connection.stat("memory", name);
+        assert!(2 * stat("compressed_bytes") < stat("compressed_original_bytes"));
     }
     cluster.verify();
 }

@@ -38,10 +38,10 @@ fn idle_groups_serve_reads_fail_over_and_catch_up_a_restarted_node() {
         until("the cluster is whole", || cluster.is_whole());
         write_all(&cluster, "before");
         until("reads keep no group active", || {
-            let figure = |name| metric(&cluster, 0, name).unwrap_or(0);
+            let stat = |name| metric(&cluster, 0, name).unwrap_or(0);
             has_all(&cluster, 0, "before")
                 && are_idle(&cluster, &[0, 1, 2])
-                && figure("ringfort_read_leases") + figure("ringfort_shards_led") == 8
+                && stat("ringfort_read_leases") + stat("ringfort_shards_led") == 8
         });
 
         cluster.kill(2);

@@ -28,7 +28,7 @@ fn eval_on_first(cluster: &TestCluster, number: u32) -> String {
 fn cached(cluster: &TestCluster, at: usize) -> u64 {
     cluster
         .connect(at)
-        .figure("memory", "number_of_cached_scripts")
+        .stat("memory", "number_of_cached_scripts")
 }
 
 #[test]

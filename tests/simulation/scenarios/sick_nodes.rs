@@ -167,7 +167,7 @@ fn a_master_that_is_replaced_or_cut_off_sends_its_clients_to_the_sentinels() {
         sleep(3 * SECOND);
         let first = master_by(0);
         let mut client = cluster.connect(first);
-        assert_eq!(client.figure("replication", "connected_slaves"), 2);
+        assert_eq!(client.stat("replication", "connected_slaves"), 2);
         assert_eq!(
             ask(&mut sentinel(0), &["SENTINEL", "FAILOVER", "mymaster"]),
             "+OK"
@@ -218,7 +218,7 @@ fn conflicts_between_transactions_show_neither_as_errors_nor_in_the_slow_log() {
             }
         }
         for (at, client) in clients.iter_mut().enumerate() {
-            assert_eq!(client.figure("stats", "total_error_replies"), 0);
+            assert_eq!(client.stat("stats", "total_error_replies"), 0);
             let log = format!(
                 "{:?}",
                 with(|it| it.call(at, cluster.members[at].port, &["SLOWLOG", "GET", "-1"]))

@@ -98,7 +98,7 @@ impl Clients {
             tracking,
             scanning: (client, cursor, found),
         };
-        let blocked = || connect_to(port).figure("clients", "blocked_clients");
+        let blocked = || connect_to(port).stat("clients", "blocked_clients");
         until("the clients are blocked", || blocked() == 5);
         clients
     }

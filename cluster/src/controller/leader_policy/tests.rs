@@ -198,7 +198,7 @@ fn place_groups(topology: &mut Topology) -> BTreeMap<ShardId, (NodeId, Term)> {
     let mut leaders = BTreeMap::new();
     for (shard, place) in topology.clone().places() {
         let mut voters = Vec::new();
-        for &node in &place.wish.voters {
+        for &node in &place.desired.voters {
             let place = topology.place(shard).unwrap();
             let (known, replica) = (place.replica_on(node), place.next_replica);
             voters.push(known.unwrap_or(replica));
@@ -217,7 +217,7 @@ fn place_groups(topology: &mut Topology) -> BTreeMap<ShardId, (NodeId, Term)> {
             changed: Epoch(1),
         };
         topology.apply(&record).unwrap();
-        leaders.insert(shard, (place.wish.voters[0], Term(1)));
+        leaders.insert(shard, (place.desired.voters[0], Term(1)));
     }
     leaders
 }

@@ -1,6 +1,6 @@
 //! How many shards a cluster needs for its nodes, and how large and how busy one of them may be.
 
-use super::{ClusterFigures, Measure, SplitRules};
+use super::{ClusterStats, Measure, SplitRules};
 use crate::controller::middle_slot;
 use crate::slot::{ShardMap, Split, SLOTS};
 use crate::types::ShardId;
@@ -27,7 +27,7 @@ pub(super) struct Limit {
 }
 
 impl Limit {
-    pub fn of(measure: Measure, cluster: &ClusterFigures, rules: &SplitRules) -> Self {
+    pub fn of(measure: Measure, cluster: &ClusterStats, rules: &SplitRules) -> Self {
         let (total, nodes) = (cluster.total(measure), cluster.nodes.len());
         // In a cluster of a few shards, each is a large part of the whole without being an outlier.
         let mean = total / u64::from(cluster.map.shards());
@@ -53,7 +53,7 @@ impl Limit {
 }
 
 /// The largest shard with which placement can balance the nodes. There must be a node.
-fn placeable_bytes(cluster: &ClusterFigures, total: u64) -> u64 {
+fn placeable_bytes(cluster: &ClusterStats, total: u64) -> u64 {
     let weights = cluster.nodes.iter().map(|it| u64::from(it.weight.max(1)));
     let per_weight = total.saturating_mul(cluster.replicas.into()) / weights.clone().sum::<u64>();
     let share = per_weight.saturating_mul(weights.min().unwrap_or(1));

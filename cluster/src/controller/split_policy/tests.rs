@@ -9,7 +9,7 @@ const SECOND_US: u64 = 1_000_000;
 struct Model {
     policy: SplitPolicy,
     rules: SplitRules,
-    cluster: ClusterFigures,
+    cluster: ClusterStats,
     /// By slot.
     bytes: Vec<u64>,
     load: Vec<u64>,
@@ -20,7 +20,7 @@ struct Model {
 
 impl Model {
     fn new(nodes: usize, shards: u32) -> Self {
-        let node = NodeFigures {
+        let node = NodeStats {
             weight: 100,
             memory_limit_bytes: None,
         };
@@ -31,7 +31,7 @@ impl Model {
                 shard_bytes_max: 1024 * MIB,
                 hot_commands_min: 2500,
             },
-            cluster: ClusterFigures {
+            cluster: ClusterStats {
                 map: ShardMap::new(shards).unwrap(),
                 replicas: 3,
                 shards: Vec::new(),
@@ -52,20 +52,20 @@ impl Model {
 
     fn measure(&mut self) {
         let map = &self.cluster.map;
-        let figures = map.iter().map(|shard| {
+        let stats = map.iter().map(|shard| {
             let sum = |of: &[u64]| {
                 map.range(shard)
                     .unwrap()
                     .map(|it| of[usize::from(it)])
                     .sum()
             };
-            ShardFigures {
+            ShardStats {
                 bytes: sum(&self.bytes),
                 commands_per_sec: sum(&self.load),
                 is_stable: self.is_stable,
             }
         });
-        self.cluster.shards = figures.collect();
+        self.cluster.shards = stats.collect();
     }
 
     /// Returns the number of splits in this time.

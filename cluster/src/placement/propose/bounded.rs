@@ -28,7 +28,7 @@ pub(in crate::placement) fn propose_bounded(
 ) -> (Vec<Vec<NodeId>>, Shortage) {
     let mut ledger = Ledger::new(topology, usage);
     let stalled = ledger.stalled(topology);
-    let held = feasible_wishes(topology, &mut ledger);
+    let held = feasible_placements(topology, &mut ledger);
     let mut board = Board::new(&held, candidates, replicas);
     board.ledger = Some(ledger);
     board.frozen = topology.splitting.map(|split| split.parent.as_usize());
@@ -79,17 +79,17 @@ pub(in crate::placement) fn propose_bounded(
 /// The nodes that have a replica, but are no longer in the desired placement.
 fn leaving(place: &GroupPlacement) -> impl Iterator<Item = NodeId> + '_ {
     let nodes = place.replicas.values().filter(|it| !it.lost);
-    (nodes.map(|it| it.node)).filter(|node| !place.wish.nodes().any(|it| it == *node))
+    (nodes.map(|it| it.node)).filter(|node| !place.desired.nodes().any(|it| it == *node))
 }
 
 /// The nodes of the desired placement that have no replica yet.
 fn pending(place: &GroupPlacement) -> impl Iterator<Item = NodeId> + '_ {
-    (place.wish.nodes()).filter(|node| place.replica_on(*node).is_none())
+    (place.desired.nodes()).filter(|node| place.replica_on(*node).is_none())
 }
 
 /// The stored desired placements, without the moves that have not started and cannot: either their target has filled up
 /// since, or they all wait for each other's room. Updates `ledger` to the state after the remaining moves.
-fn feasible_wishes(topology: &Topology, ledger: &mut Ledger) -> Vec<(ShardId, Vec<NodeId>)> {
+fn feasible_placements(topology: &Topology, ledger: &mut Ledger) -> Vec<(ShardId, Vec<NodeId>)> {
     let places = || (0..).map(ShardId).zip(&topology.shards);
     let fits = |ledger: &Ledger, node, shard| {
         let obstacle = ledger.obstacle(node, shard, Purpose::Repair);
@@ -103,7 +103,7 @@ fn feasible_wishes(topology: &Topology, ledger: &mut Ledger) -> Vec<(ShardId, Ve
         leaving(place).for_each(|node| ledger.remove(node, shard));
     }
     let feasible = |(shard, place): (ShardId, &GroupPlacement)| {
-        let mut nodes: Vec<NodeId> = place.wish.nodes().collect();
+        let mut nodes: Vec<NodeId> = place.desired.nodes().collect();
         let mut sources = leaving(place);
         for node in pending(place) {
             if can_progress && fits(ledger, node, shard) {
@@ -132,7 +132,7 @@ fn fallbacks(
     let members = place.members.all().into_iter();
     let mut members: Vec<NodeId> = members.filter_map(|id| place.node_of(id)).collect();
     members.retain(|id| topology.nodes.contains_key(id) && !nodes.contains(id));
-    members.sort_by_key(|id| (!place.wish.nodes().any(|it| it == *id), *id));
+    members.sort_by_key(|id| (!place.desired.nodes().any(|it| it == *id), *id));
     members.dedup();
     if !nodes.is_empty() || members.iter().any(|id| !topology.is_drain_forced(*id)) {
         members.retain(|id| !topology.is_drain_forced(*id));

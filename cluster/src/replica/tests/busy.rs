@@ -5,7 +5,7 @@ use super::*;
 use crate::replica::BUSY_US_MAX;
 
 /// The most that a follower waits before it stands for election.
-const PATIENCE_TICKS: u64 = 30;
+const ELECTION_TICKS_MAX: u64 = 30;
 
 /// Replica 1 of three, which follows replica 2 and has heard of it at the start.
 fn follower() -> (Replica, Outputs) {
@@ -43,16 +43,19 @@ fn stands_after(is_there: impl Fn(u64) -> bool) -> u64 {
 
 #[test]
 fn nobody_stands_against_a_leader_that_is_merely_busy_for_a_while() {
-    assert!(stands_after(|_| false) <= PATIENCE_TICKS);
+    assert!(stands_after(|_| false) <= ELECTION_TICKS_MAX);
     // It is heard to be there until its process ends.
     let ended = 40;
     let stood = stands_after(|passed| passed < ended);
-    assert!((ended..ended + PATIENCE_TICKS).contains(&stood), "{stood}");
+    assert!(
+        (ended..ended + ELECTION_TICKS_MAX).contains(&stood),
+        "{stood}"
+    );
     // It is there, and never says anything again.
     let stood = stands_after(|_| true);
-    let patience = BUSY_US_MAX / TICK_US;
+    let wait_ticks = BUSY_US_MAX / TICK_US;
     assert!(
-        (patience..patience + 2 * PATIENCE_TICKS).contains(&stood),
+        (wait_ticks..wait_ticks + 2 * ELECTION_TICKS_MAX).contains(&stood),
         "{stood}"
     );
 }
@@ -74,11 +77,11 @@ fn a_leader_whose_followers_are_merely_busy_stays_for_a_while() {
             !replica.is_leader()
         })
     };
-    assert!(ends_after(false).unwrap() <= PATIENCE_TICKS);
-    let patience = BUSY_US_MAX / TICK_US;
+    assert!(ends_after(false).unwrap() <= ELECTION_TICKS_MAX);
+    let wait_ticks = BUSY_US_MAX / TICK_US;
     let ended = ends_after(true).unwrap();
     assert!(
-        (patience..patience + PATIENCE_TICKS).contains(&ended),
+        (wait_ticks..wait_ticks + ELECTION_TICKS_MAX).contains(&ended),
         "{ended}"
     );
 }

@@ -42,7 +42,7 @@ fn append(replica: &mut Replica, index: u64, commit: u64) {
 }
 
 /// The question that a turn sends.
-fn question(replica: &mut Replica, outputs: &mut Outputs) -> Option<Message> {
+fn request(replica: &mut Replica, outputs: &mut Outputs) -> Option<Message> {
     let mut sent = Vec::new();
     while replica.ready(outputs) {
         replica.persisted(outputs);
@@ -55,10 +55,10 @@ fn question(replica: &mut Replica, outputs: &mut Outputs) -> Option<Message> {
     sent.pop()
 }
 
-fn answer(question: &Message, index: u64) -> Message {
+fn answer(request: &Message, index: u64) -> Message {
     Message {
         index,
-        context: question.context.clone(),
+        context: request.context.clone(),
         ..of_leader(MessageType::MsgReadIndexResp)
     }
 }
@@ -70,7 +70,7 @@ fn a_follower_is_as_old_as_its_question_once_the_answer_s_index_is_applied() {
     turn(&mut replica, &mut outputs);
     assert_eq!(replica.fresh_as_of(), None);
     assert!(replica.ask_how_fresh(ticks(3)));
-    let asked = question(&mut replica, &mut outputs).unwrap();
+    let asked = request(&mut replica, &mut outputs).unwrap();
     assert_eq!((asked.to, asked.term), (LEADER, 1));
     let mut told = answer(&asked, 2);
     told.term = 1;
@@ -99,11 +99,11 @@ fn heartbeats_and_appends_alone_prove_nothing() {
 fn an_answer_to_a_question_that_was_given_up_proves_nothing() {
     let (mut replica, mut outputs) = follower();
     replica.ask_how_fresh(ticks(1));
-    let first = question(&mut replica, &mut outputs).unwrap();
+    let first = request(&mut replica, &mut outputs).unwrap();
     // One at a time, until it has taken half an election timeout.
-    assert!(replica.ask_how_fresh(ticks(5)) && question(&mut replica, &mut outputs).is_none());
+    assert!(replica.ask_how_fresh(ticks(5)) && request(&mut replica, &mut outputs).is_none());
     replica.ask_how_fresh(ticks(6));
-    let second = question(&mut replica, &mut outputs).unwrap();
+    let second = request(&mut replica, &mut outputs).unwrap();
     assert_ne!(first.context, second.context);
     replica.step(answer(&first, 1), ticks(6));
     turn(&mut replica, &mut outputs);
@@ -117,7 +117,7 @@ fn an_answer_to_a_question_that_was_given_up_proves_nothing() {
 fn an_answer_of_an_earlier_term_or_of_another_node_is_dropped() {
     let (mut replica, mut outputs) = follower();
     replica.ask_how_fresh(ticks(1));
-    let asked = question(&mut replica, &mut outputs).unwrap();
+    let asked = request(&mut replica, &mut outputs).unwrap();
     let mut other = answer(&asked, 1);
     other.from = 3;
     replica.step(other, ticks(1));

@@ -60,9 +60,9 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 }
 
 /// An entry, told by its place and the beginning of its data.
-type Told = (Index, Term, EntryKind, usize, Vec<u8>);
+type EntrySummary = (Index, Term, EntryKind, usize, Vec<u8>);
 
-fn told(entries: &[LogEntry]) -> Vec<Told> {
+fn summaries(entries: &[LogEntry]) -> Vec<EntrySummary> {
     let tell = |entry: &LogEntry| {
         let beginning = entry.data[..entry.data.len().min(16)].to_vec();
         let length = entry.data.len();
@@ -75,8 +75,8 @@ fn told(entries: &[LogEntry]) -> Vec<Told> {
 #[derive(Debug, Default, PartialEq)]
 struct Seen {
     answer: String,
-    entries: Vec<Told>,
-    committed: Vec<Told>,
+    entries: Vec<EntrySummary>,
+    committed: Vec<EntrySummary>,
     messages: Vec<Message>,
     requests: Vec<SnapshotRequest>,
     hard_state: Option<HardState>,
@@ -131,8 +131,8 @@ impl Driven {
         assert!(outputs.snapshot.is_none());
         Seen {
             answer,
-            entries: told(&outputs.entries),
-            committed: told(&outputs.committed),
+            entries: summaries(&outputs.entries),
+            committed: summaries(&outputs.committed),
             messages: std::mem::take(&mut outputs.messages),
             requests: std::mem::take(&mut outputs.snapshot_requests),
             hard_state: outputs.hard_state,
@@ -361,7 +361,7 @@ proptest! {
         }
         let at_rest = short.replica.alone && short.replica.is_leader();
         prop_assert!(!at_rest || short.replica.solo.is_some(), "no way back");
-        prop_assert_eq!(told(&short.disk.entries), told(&long.disk.entries));
+        prop_assert_eq!(summaries(&short.disk.entries), summaries(&long.disk.entries));
     }
 }
 
@@ -450,11 +450,11 @@ fn a_change_follows_what_was_proposed_before_it_in_the_same_term() {
     assert!(replica.can_read(START) && replica.solo.is_none());
     assert!(replica.ready(&mut outputs));
     assert_eq!(outputs.hard_state, None);
-    let places: Vec<_> = told(&outputs.entries);
+    let places: Vec<_> = summaries(&outputs.entries);
     assert_eq!(
         places
             .iter()
-            .map(|told| (told.0, told.2))
+            .map(|summaries| (summaries.0, summaries.2))
             .collect::<Vec<_>>(),
         [
             (Index(2), EntryKind::Commands),

@@ -51,9 +51,9 @@ impl MessageReader {
         let known = KINDS.get(number.min(KINDS.len() - 1));
         let (kind, msg_type) = match known.filter(|(kind, _)| *kind as usize == number) {
             Some(&(kind, msg_type)) => (kind, Some(msg_type)),
-            None if head == Kind::Patient as u8 => {
-                self.fields(Kind::Patient)?;
-                return Ok(Packet::Patient);
+            None if head == Kind::Deferrable as u8 => {
+                self.fields(Kind::Deferrable)?;
+                return Ok(Packet::Deferrable);
             }
             None if number == Kind::Beat as usize => {
                 let beat = beat_of(head, &self.fields(Kind::Beat)?);

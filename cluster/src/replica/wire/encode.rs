@@ -24,7 +24,7 @@ const RECORD_BYTES_MAX: usize = 1 + 2 + super::FIELDS * 10;
 const ENTRY_HEADER_BYTES_MAX: usize = 15;
 
 /// The size of the Patient record that may end a frame, in bytes.
-const PATIENT_BYTES: usize = 2;
+const DEFERRABLE_BYTES: usize = 2;
 
 /// Builds a frame. It can be reused after `finish`.
 #[derive(Debug)]
@@ -71,7 +71,7 @@ impl FrameBuilder {
         epoch: Epoch,
         message: &Message,
     ) -> Result<(), WireError> {
-        self.push_patient(shard, epoch, message)?;
+        self.push_deferrable(shard, epoch, message)?;
         self.is_awaited = true;
         Ok(())
     }
@@ -82,7 +82,7 @@ impl FrameBuilder {
     ///
     /// # Errors
     /// As for [`FrameBuilder::push`].
-    pub fn push_patient(
+    pub fn push_deferrable(
         &mut self,
         shard: ShardId,
         epoch: Epoch,
@@ -173,7 +173,7 @@ impl FrameBuilder {
     #[must_use]
     pub fn finish(&mut self) -> Vec<Bytes> {
         if self.messages > 0 && !self.is_awaited {
-            self.put_record(Kind::Patient, 0, &Fields::default());
+            self.put_record(Kind::Deferrable, 0, &Fields::default());
         }
         self.close_piece();
         (self.pieces_bytes, self.messages) = (0, 0);
@@ -183,10 +183,10 @@ impl FrameBuilder {
     }
 
     fn make_room(&mut self, bytes: usize) -> Result<(), WireError> {
-        if bytes + 1 + PATIENT_BYTES > FRAME_BYTES_MAX {
+        if bytes + 1 + DEFERRABLE_BYTES > FRAME_BYTES_MAX {
             return Err(WireError::TooLarge(bytes));
         }
-        if self.bytes() + bytes + PATIENT_BYTES > FRAME_BYTES_MAX {
+        if self.bytes() + bytes + DEFERRABLE_BYTES > FRAME_BYTES_MAX {
             return Err(WireError::Full);
         }
         if self.messages == 0 {

@@ -10,9 +10,9 @@ use super::super::testing::{cluster, json, reply, FakeServer};
 use super::*;
 use ringfort_http::api::{ClusterView, Done};
 
-const HASTE: Timeouts = Timeouts {
+const SHORT_TIMEOUTS: Timeouts = Timeouts {
     connect: Duration::from_millis(300),
-    question: Duration::from_millis(500),
+    read_only: Duration::from_millis(500),
     order: Duration::from_millis(500),
     election: Duration::ZERO,
 };
@@ -31,7 +31,7 @@ fn target(addresses: &[&str]) -> OperatorTarget {
 }
 
 fn client(addresses: &[&str]) -> OperatorClient {
-    OperatorClient::new(&target(addresses), HASTE)
+    OperatorClient::new(&target(addresses), SHORT_TIMEOUTS)
 }
 
 fn asked(server: &FakeServer) -> CommandFailure {
@@ -83,7 +83,7 @@ fn orders_are_json_and_carry_the_password() {
     let server = FakeServer::start(|_| json(&Done::default()));
     let mut target = target(&[&server.address]);
     target.password = Some(b"se:cr\xffet".to_vec());
-    let client = OperatorClient::new(&target, HASTE);
+    let client = OperatorClient::new(&target, SHORT_TIMEOUTS);
     client
         .post::<Done>("/v1/nodes/a/drain", &json!({ "force": true }))
         .unwrap();
@@ -134,7 +134,7 @@ fn a_password_that_is_missing_or_wrong_is_named_as_such() {
     assert!(failure.to_string().contains("--password-file"), "{failure}");
     let mut target = target(&[&server.address]);
     target.password = Some(b"x".to_vec());
-    let failure = OperatorClient::new(&target, HASTE)
+    let failure = OperatorClient::new(&target, SHORT_TIMEOUTS)
         .get::<ClusterView>("/")
         .unwrap_err();
     assert!(
@@ -203,11 +203,11 @@ fn a_cluster_without_a_leader_is_waited_for() {
         1 => reply(503, &error("unavailable", "nobody leads")),
         _ => json(&cluster()),
     });
-    let patience = Timeouts {
+    let timeouts = Timeouts {
         election: Duration::from_secs(30),
-        ..HASTE
+        ..SHORT_TIMEOUTS
     };
-    let client = OperatorClient::new(&target(&[&server.address]), patience);
+    let client = OperatorClient::new(&target(&[&server.address]), timeouts);
     client.get::<ClusterView>("/v1/cluster").unwrap();
     assert_eq!(server.seen().len(), 3);
     let failure = asked(&FakeServer::fixed(503, "joining\nmore"));
@@ -251,11 +251,11 @@ fn too_large_answers_are_not_read_to_their_end() {
         answer.resize(90_000_000, b'x');
         answer
     });
-    let patience = Timeouts {
-        question: Duration::from_secs(60),
-        ..HASTE
+    let timeouts = Timeouts {
+        read_only: Duration::from_secs(60),
+        ..SHORT_TIMEOUTS
     };
-    let client = OperatorClient::new(&target(&[&large.address]), patience);
+    let client = OperatorClient::new(&target(&[&large.address]), timeouts);
     let failure = client.get::<ClusterView>("/v1/cluster").unwrap_err();
     assert!(failure.to_string().contains("too large"), "{failure}");
     let heads = FakeServer::start(|_| {

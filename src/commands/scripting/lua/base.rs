@@ -391,7 +391,7 @@ pub fn clock(stack: Stack) -> LuaResult {
 }
 
 /// Registers the random number functions in the table on top of the stack.
-pub fn put_chance(stack: Stack) {
+pub fn put_random(stack: Stack) {
     functions!(stack, "random" => random, "randomseed" => randomseed);
 }
 

@@ -51,7 +51,7 @@ pub fn prepare(stack: Stack) {
         push_own(stack, name);
         match name {
             "coroutine" => put_coroutines(stack),
-            "math" => base::put_chance(stack),
+            "math" => base::put_random(stack),
             "string" => put_strings(stack),
             _ => put_tables(stack),
         }

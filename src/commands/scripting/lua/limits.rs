@@ -1,7 +1,7 @@
 //! Instruction and memory limits, so that no script runs forever or exhausts the node's memory.
 //!
 //! Every replica runs a script, and it must end the same way on each. Instruction counts are exact, and library
-//! functions are charged for the bytes they process. Memory is checked every [`INSTRUCTIONS_A_LOOK`] instructions;
+//! functions are charged for the bytes they process. Memory is checked every [`INSTRUCTIONS_PER_CHECK`] instructions;
 //! between checks, the allocator refuses requests far beyond the limit. Scripts can observe garbage collection (weak
 //! tables, the order of `pairs`), so within a script it runs deterministically, as a full cycle after a fixed number of
 //! instructions. Until then, garbage counts as used memory. Only the script's own allocations count, because earlier
@@ -24,7 +24,7 @@ const INSTRUCTIONS_A_ROUND: i64 = 10_000_000;
 pub const CALL_INSTRUCTIONS: i64 = 100;
 
 /// The number of instructions between two checks of a script.
-const INSTRUCTIONS_A_LOOK: c_int = 1_000;
+const INSTRUCTIONS_PER_CHECK: c_int = 1_000;
 
 /// A script's memory limit in bytes, including the garbage of the last [`INSTRUCTIONS_A_ROUND`] instructions.
 pub const BYTES_MAX: usize = 512 << 20;
@@ -256,25 +256,25 @@ pub unsafe extern "C" fn allocate(
 
 /// Starts counting a script's instructions.
 pub fn count_instructions(stack: Stack) {
-    // SAFETY: the state is open, and `look` is a valid hook.
+    // SAFETY: the state is open, and `count_hook` is a valid hook.
     unsafe {
         ffi::lua_sethook(
             stack.state(),
-            Some(look),
+            Some(count_hook),
             ffi::LUA_MASKCOUNT,
-            INSTRUCTIONS_A_LOOK,
+            INSTRUCTIONS_PER_CHECK,
         );
     }
 }
 
 /// The count hook, which Lua calls between two instructions.
-unsafe extern "C-unwind" fn look(state: *mut ffi::lua_State, at: *mut ffi::lua_Debug) {
+unsafe extern "C-unwind" fn count_hook(state: *mut ffi::lua_State, at: *mut ffi::lua_Debug) {
     // SAFETY: Lua calls it, and a script is running.
     unsafe {
         let stack = Stack::new(state);
-        let excess = charge(INSTRUCTIONS_A_LOOK.into())
+        let excess = charge(INSTRUCTIONS_PER_CHECK.into())
             .or_else(|| is_greedy().then_some(Excess::Memory))
-            .or_else(|| with_running(|script| script.look_around()));
+            .or_else(|| with_running(|script| script.check_interrupt()));
         let Some(excess) = excess else {
             return collect_in_time(stack);
         };
@@ -354,7 +354,7 @@ pub fn spend(instructions: i64) -> Result<(), Raise> {
 
 /// A new coroutine restarts the hook's counter, so its first instructions are charged when it is created.
 pub fn spend_on_coroutine() -> Result<(), Raise> {
-    spend(INSTRUCTIONS_A_LOOK.into())
+    spend(INSTRUCTIONS_PER_CHECK.into())
 }
 
 /// Why the script must stop, if it must. Every function that catches errors checks this.

@@ -10,7 +10,7 @@ use ringfort_store::{Databases, Limits};
 /// The length of a time slice. The script's current command may overrun it.
 const LENT_FOR: Duration = Duration::from_millis(1);
 /// How often a script that waits for the data checks whether it has been killed.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Copy)]
 struct Lent {
@@ -135,7 +135,7 @@ impl Borrower {
                     return unsafe { &*lent.databases };
                 }
                 State::Back if !is_killed() => {
-                    let waited = self.loan.changed.wait_timeout(state, LOOK);
+                    let waited = self.loan.changed.wait_timeout(state, POLL_INTERVAL);
                     state = waited.unwrap_or_else(PoisonError::into_inner).0;
                 }
                 _ => {

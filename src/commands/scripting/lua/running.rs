@@ -179,7 +179,7 @@ impl<'a> RunningScript<'a> {
 
 impl RunningScript<'_> {
     /// Called periodically between instructions. Returns the reason if the script was killed or has lost its data.
-    pub fn look_around(&mut self) -> Option<Excess> {
+    pub fn check_interrupt(&mut self) -> Option<Excess> {
         // Check this first: a script killed while waiting for its data gets none, and must not be retried for that.
         if busy::is_killed_here() {
             return Some(Excess::Killed);
@@ -191,7 +191,7 @@ impl RunningScript<'_> {
                 return Some(Excess::Lost);
             }
         }
-        if self.budget.is_long() && self.busy.is_none() && !busy::is_on_trial() {
+        if self.budget.is_long() && self.busy.is_none() && !busy::is_speculating() {
             // A script in the log must run to completion on every replica.
             let is_bound = matches!(self.data, Data::Write(_));
             self.busy = Some(Entered::here(&self.call.args, is_bound));

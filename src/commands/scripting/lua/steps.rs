@@ -20,7 +20,7 @@ pub struct ProtectedCall<'a, 'r> {
 }
 
 /// The state of a protected call that discovers a library's functions.
-pub struct Lesson {
+pub struct Discovery {
     pub function: c_int,
     pub globals: c_int,
     pub error: Option<String>,
@@ -72,16 +72,16 @@ fn call_function(stack: Stack, step: &ProtectedCall) -> c_int {
     unsafe { ffi::lua_pcall(stack.state(), 2, 1, 1) }
 }
 
-/// Runs the code of a [`Lesson`].
+/// Runs the code of a [`Discovery`].
 pub unsafe extern "C-unwind" fn learn(state: *mut ffi::lua_State) -> c_int {
     // SAFETY: `Lua::learn` calls it.
-    let (stack, lesson) = unsafe {
-        let lesson = ffi::lua_touserdata(state, 1).cast::<Lesson>();
-        (Stack::new(state), &mut *lesson)
+    let (stack, discovery) = unsafe {
+        let discovery = ffi::lua_touserdata(state, 1).cast::<Discovery>();
+        (Stack::new(state), &mut *discovery)
     };
     stack.set_len(0);
     stack.push_function(explain, 0);
-    match library::register(stack, lesson.function, lesson.globals) {
+    match library::register(stack, discovery.function, discovery.globals) {
         ffi::LUA_OK => {}
         ffi::LUA_ERRMEM => note_out_of_memory(),
         _ => {
@@ -89,7 +89,7 @@ pub unsafe extern "C-unwind" fn learn(state: *mut ffi::lua_State) -> c_int {
                 stack.get_field(-1, "err");
             }
             let text = stack.bytes(-1).unwrap_or(b"ERR unknown error");
-            lesson.error = Some(String::from_utf8_lossy(text).into_owned());
+            discovery.error = Some(String::from_utf8_lossy(text).into_owned());
         }
     }
     0

@@ -141,15 +141,19 @@ pub fn persistence(source: &Source, lines: &mut Lines) {
 }
 
 pub fn replication(source: &Source, lines: &mut Lines) {
-    let mirrors = &source.report.mirrors;
+    let external_replicas = &source.report.external_replicas;
     match replicaof::followed(source.session, source.host) {
         Some(server) => replicaof::put_lines(&server, lines),
         None => lines.put("role", "master"),
     }
-    let listed = crate::server::mirrors::listed_replicas(mirrors, source.session, source.host);
+    let listed = crate::server::external_replicas::listed_replicas(
+        external_replicas,
+        source.session,
+        source.host,
+    );
     lines.put("connected_slaves", listed.len());
-    for (number, mirror) in listed.iter().enumerate() {
-        let state = match mirror.is_online {
+    for (number, replica) in listed.iter().enumerate() {
+        let state = match replica.is_online {
             true => "online",
             false => "wait_bgsave",
         };
@@ -157,24 +161,27 @@ pub fn replication(source: &Source, lines: &mut Lines) {
             &format!("slave{number}"),
             format_args!(
                 "ip={},port={},state={state},offset={},lag={}",
-                mirror.host, mirror.port, mirror.acknowledged, mirror.silent_seconds
+                replica.host, replica.port, replica.acknowledged, replica.silent_seconds
             ),
         );
     }
     lines.put("master_failover_state", "no-failover");
     // Each external replica has its own stream. Show the most recent one.
-    let last = mirrors.last();
+    let last = external_replicas.last();
     let own_id = &source.report.identity.replication_id;
-    lines.put("master_replid", last.map_or(own_id, |mirror| &mirror.id));
+    lines.put("master_replid", last.map_or(own_id, |replica| &replica.id));
     lines.put("master_replid2", "0".repeat(40));
-    lines.put("master_repl_offset", last.map_or(0, |mirror| mirror.offset));
+    lines.put(
+        "master_repl_offset",
+        last.map_or(0, |replica| replica.offset),
+    );
     lines.put("second_repl_offset", -1);
-    let held = last.map_or(0, |mirror| mirror.held_bytes);
+    let held = last.map_or(0, |replica| replica.held_bytes);
     lines.put("repl_backlog_active", u8::from(last.is_some()));
     lines.put("repl_backlog_size", held);
     lines.put(
         "repl_backlog_first_byte_offset",
-        last.map_or(0, |mirror| mirror.first + 1),
+        last.map_or(0, |replica| replica.first + 1),
     );
     lines.put("repl_backlog_histlen", held);
 }

@@ -2,12 +2,12 @@
 
 use super::*;
 
-const LONG: usize = 3 << 20;
+const LARGE: usize = 3 << 20;
 
 /// A turn with something long in it.
-fn begin_long(wal: &mut Wal, index: u64) -> LongWalRecord {
+fn begin_large(wal: &mut Wal, index: u64) -> LargeWalRecord {
     wal.begin();
-    wal.push(ShardId(1), Index(0), &entry(1, index, &vec![b'x'; LONG]));
+    wal.push(ShardId(1), Index(0), &entry(1, index, &vec![b'x'; LARGE]));
     wal.hand_out().unwrap()
 }
 
@@ -15,12 +15,12 @@ fn begin_long(wal: &mut Wal, index: u64) -> LongWalRecord {
 fn what_is_built_while_a_long_record_is_written_comes_behind_it() {
     let (disk, shared, mut wal) = fresh();
     put(&mut wal, 1, 1, 1, 100);
-    let mut long = begin_long(&mut wal, 2);
+    let mut large = begin_large(&mut wal, 2);
     assert!(wal.is_record_empty());
     wal.push(ShardId(2), Index(0), &entry(1, 1, b"meanwhile"));
     let written = std::thread::spawn(move || {
-        long.write(true).unwrap();
-        long
+        large.write(true).unwrap();
+        large
     });
     wal.has_written(written.join().unwrap());
     assert_eq!(wal.synced(), wal.written());
@@ -30,7 +30,7 @@ fn what_is_built_while_a_long_record_is_written_comes_behind_it() {
     disk.process_crash();
     let (_, seen) = read(&shared, dir());
     let first: Vec<_> = seen[..3].iter().map(|e| (e.0, e.2, e.3.len())).collect();
-    assert_eq!(first, [(1, 1, 100), (1, 2, LONG), (2, 1, 9)]);
+    assert_eq!(first, [(1, 1, 100), (1, 2, LARGE), (2, 1, 9)]);
     assert_eq!(seen.last().map(|e| e.2), Some(last));
 }
 
@@ -39,8 +39,8 @@ fn what_is_built_while_a_long_record_is_written_comes_behind_it() {
 fn a_log_that_ends_in_a_long_record_ends_before_it() {
     let (disk, shared, mut wal) = fresh();
     put(&mut wal, 1, 1, 1, 100);
-    let _never_written = begin_long(&mut wal, 2);
-    let refused = wal.reserve(LONG, Purpose::Grows).unwrap_err();
+    let _never_written = begin_large(&mut wal, 2);
+    let refused = wal.reserve(LARGE, Purpose::Grows).unwrap_err();
     assert!(refused.is_full(), "no new segment is begun: {refused}");
     assert_eq!(wal.reserve(100, Purpose::Grows).ok(), Some(()));
     assert_eq!(wal.release(&all), 0);

@@ -243,7 +243,7 @@ fn another_number_of_workers_takes_over_the_old_logs() {
 }
 
 /// A log whose files are made and freed on the threads of `worker`.
-fn open_beside(worker: DiskWorker, disk: &SharedDisk, dir: &Path) -> Wal {
+fn open_with_worker(worker: DiskWorker, disk: &SharedDisk, dir: &Path) -> Wal {
     let (recovered, _) = read(disk, dir);
     let options = WalOptions {
         disk_worker: worker,
@@ -257,7 +257,7 @@ fn the_next_segment_is_made_ahead_on_the_background_thread() {
     let dir = tempfile::tempdir().unwrap();
     let disk: SharedDisk = Arc::new(RealDisk);
     let (worker, thread) = DiskWorker::start(None, Box::new(|_| {})).unwrap();
-    let mut wal = open_beside(worker, &disk, dir.path());
+    let mut wal = open_with_worker(worker, &disk, dir.path());
     let mut index = 0;
     while index < 6 {
         index += 1;
@@ -286,7 +286,7 @@ fn the_next_segment_does_not_wait_behind_snapshots() {
     let (go_on, busy) = std::sync::mpsc::channel::<()>();
     let wait = move || assert!(busy.recv().is_err());
     worker.submit(wait).unwrap();
-    let mut wal = open_beside(worker, &disk, dir.path());
+    let mut wal = open_with_worker(worker, &disk, dir.path());
     let (done, is_done) = std::sync::mpsc::channel();
     let writer = std::thread::spawn(move || {
         fill_to(&mut wal, 1, 1, 4);
@@ -309,7 +309,7 @@ fn a_log_goes_on_where_it_stands_until_the_next_segment_is_there() {
     worker
         .submit_for_log(move || assert!(busy.recv().is_err()))
         .unwrap();
-    let mut wal = open_beside(worker, &disk, dir.path());
+    let mut wal = open_with_worker(worker, &disk, dir.path());
     let (sender, written) = std::sync::mpsc::channel();
     let writer = std::thread::spawn(move || {
         let flood = 4 * SEGMENT_BYTES / 2_000;

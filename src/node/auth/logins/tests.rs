@@ -65,7 +65,7 @@ async fn a_storm_of_identical_logins_is_admitted_although_the_first_client_leave
     logins.users_changed(&known);
     let (release, released) = std::sync::mpsc::channel::<()>();
     let other = logins.clone();
-    tokio::spawn(async move { other.beside(move || released.recv()).await });
+    tokio::spawn(async move { other.offload(move || released.recv()).await });
     let log_in = |_| {
         let known = known.clone();
         tokio::spawn(

@@ -246,11 +246,11 @@ impl Forwarding {
         let leader = leader.filter(|it| self.is_usable(*it, view));
         if is_probe && leader.is_some() && view.remote_replicas(shard).is_some() {
             let is_awaited = |doubt: &Doubt| doubt.request.is_some_and(|it| it.1 == leader);
-            let is_news = match self.doubts.get(&shard) {
+            let is_new = match self.doubts.get(&shard) {
                 Some(doubt) => !is_awaited(doubt),
                 None => self.has_sent_elsewhere(shard, leader),
             };
-            if is_news {
+            if is_new {
                 self.hints.entry(shard).or_default().leader = leader;
                 self.doubt(shard, view).request = None;
             }

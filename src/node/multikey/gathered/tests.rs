@@ -16,7 +16,7 @@ const EVENTS: EventFilter = EventFilter {
     changes: false,
     events: true,
     misses: false,
-    echoes: false,
+    propagation: false,
 };
 
 /// Runs a command on gathered values and applies its effects. `gives` hands large values over
@@ -67,7 +67,7 @@ fn gather(shard: &mut TestShard, words: &[&str], gives: bool) -> (String, Vec<Ke
         let told = shard.raw(&commit_args(id, &[], Receipts(&[]), Effects::new(effects)).as_args());
         assert_eq!(told, b"+OK\r\n");
         assert!(shard.databases.remove_txn_record(id));
-        let said = shard.databases.take_news(None).events;
+        let said = shard.databases.take_key_events(None).events;
         assert_eq!(said, [], "effects emit no events of their own");
         shard.databases.set_event_filter(EventFilter::default());
     }
@@ -78,7 +78,7 @@ fn gather(shard: &mut TestShard, words: &[&str], gives: bool) -> (String, Vec<Ke
 fn whole(shard: &mut TestShard, words: &[&str]) -> (String, Vec<KeyedEvent>) {
     shard.databases.set_event_filter(EVENTS);
     let reply = shard.raw(&OwnedArgs::new(words).as_args());
-    let mut events = shard.databases.take_news(None).events;
+    let mut events = shard.databases.take_key_events(None).events;
     shard.databases.set_event_filter(EventFilter::default());
     if reply.starts_with(b"-") {
         events.clear();

@@ -254,13 +254,13 @@ fn a_peer_that_never_says_hello_is_dropped_and_a_silent_port_given_up() {
         };
         let remote = Remote::start(home(REMOTE, quick.clone()));
         let mut mute = TcpStream::connect(&remote.address).await.unwrap();
-        let ended = tokio::time::timeout(PATIENCE, mute.read(&mut [0])).await;
+        let ended = tokio::time::timeout(TEST_TIMEOUT, mute.read(&mut [0])).await;
         assert!(matches!(ended, Ok(Ok(0) | Err(_))));
 
         let silent = listen("127.0.0.1:0");
         let address = silent.local_addr().unwrap().to_string();
         let home = home(LOCAL, quick);
-        let asked = ask(&home, at(&address), b"anyone?", PATIENCE).await;
+        let asked = ask(&home, at(&address), b"anyone?", TEST_TIMEOUT).await;
         let error = asked.unwrap_err();
         assert!(matches!(error, RpcError::NotAsked(DialError::TooSlow)));
         assert!(error.is_certainly_unseen());

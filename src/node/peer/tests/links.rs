@@ -310,7 +310,7 @@ fn dropped_links_close_their_connections() {
 fn a_peer_that_does_not_read_is_disconnected() {
     on_a_worker(async {
         let raw = Raw::start();
-        let local = Local::new(impatient());
+        let local = Local::new(short_timeouts());
         local.set_address(&raw.address);
         let [mut raft, _forward] = raw.accept_both().await;
         local.is_up(1).await;
@@ -329,11 +329,11 @@ fn a_peer_that_does_not_read_is_disconnected() {
 #[test]
 fn pings_keep_an_idle_link_open_and_are_not_delivered() {
     on_a_worker(async {
-        let remote = Remote::start(home(REMOTE, impatient()));
-        let local = Local::new(impatient());
+        let remote = Remote::start(home(REMOTE, short_timeouts()));
+        let local = Local::new(short_timeouts());
         local.set_address(&remote.address);
         local.is_up(1).await;
-        tokio::time::sleep(impatient().stalled * 2).await;
+        tokio::time::sleep(short_timeouts().stalled * 2).await;
         assert!(local.links.is_up(REMOTE, Channel::Raft));
         assert!(local.links.is_up(REMOTE, Channel::Forward));
         // Both ends have reported only the connection. Raft links are two-way.
@@ -345,15 +345,15 @@ fn pings_keep_an_idle_link_open_and_are_not_delivered() {
 #[test]
 fn a_sign_of_life_ends_the_pause_before_the_next_attempt() {
     on_a_worker(async {
-        let patient = PeerTiming {
-            backoff_first: PATIENCE * 10,
-            backoff_last: PATIENCE * 10,
+        let long_timeouts = PeerTiming {
+            backoff_first: TEST_TIMEOUT * 10,
+            backoff_last: TEST_TIMEOUT * 10,
             ..timing()
         };
         let remote = Remote::start(home(REMOTE, timing()));
         let address = remote.address.clone();
         drop(remote);
-        let local = Local::new(patient);
+        let local = Local::new(long_timeouts);
         local.set_address(&address);
         tokio::time::sleep(Duration::from_millis(50)).await;
         let _remote = Remote::start_at(&address, home(REMOTE, timing()));

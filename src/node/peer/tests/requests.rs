@@ -33,12 +33,12 @@ fn a_request_is_answered_by_the_node_at_the_address() {
             node: NodeId::ZERO,
             ..at(&remote.address)
         };
-        let answer = ask(&home, target, b"abc", PATIENCE).await.unwrap();
+        let answer = ask(&home, target, b"abc", TEST_TIMEOUT).await.unwrap();
         assert_eq!(answer, (REMOTE, b"cba".to_vec()));
         let long = vec![9; CONTROL_BYTES_MAX];
-        let (_, answer) = ask(&home, target, &long, PATIENCE).await.unwrap();
+        let (_, answer) = ask(&home, target, &long, TEST_TIMEOUT).await.unwrap();
         assert!(answer == long);
-        let (_, answer) = ask(&home, target, b"", PATIENCE).await.unwrap();
+        let (_, answer) = ask(&home, target, b"", TEST_TIMEOUT).await.unwrap();
         assert!(answer.is_empty());
     });
 }
@@ -55,9 +55,9 @@ fn an_error_says_whether_the_request_may_have_been_seen() {
         assert!(!error.is_certainly_unseen());
 
         let long = vec![0; CONTROL_BYTES_MAX + 1];
-        let error = ask(&home, at(&remote.address), &long, PATIENCE).await;
+        let error = ask(&home, at(&remote.address), &long, TEST_TIMEOUT).await;
         assert!(matches!(error, Err(RpcError::TooLarge { .. })));
-        let error = ask(&home, at("127.0.0.1:1"), b"x", PATIENCE).await;
+        let error = ask(&home, at("127.0.0.1:1"), b"x", TEST_TIMEOUT).await;
         assert!(matches!(
             error,
             Err(RpcError::NotAsked(DialError::Unreachable(_)))
@@ -66,7 +66,7 @@ fn an_error_says_whether_the_request_may_have_been_seen() {
             node: NodeId(0xC),
             ..at(&remote.address)
         };
-        let error = ask(&home, other, b"x", PATIENCE).await.unwrap_err();
+        let error = ask(&home, other, b"x", TEST_TIMEOUT).await.unwrap_err();
         let wrong = DialError::Handshake(HandshakeError::WrongNode {
             expected: NodeId(0xC),
             found: REMOTE,
@@ -84,7 +84,7 @@ fn requests_beyond_the_limit_are_rejected_as_busy() {
         for _ in 0..CONTROL_INFLIGHT_MAX {
             let (home, address) = (home.clone(), remote.address.clone());
             tokio::task::spawn_local(async move {
-                ask(&home, at(&address), b"never", PATIENCE * 10).await
+                ask(&home, at(&address), b"never", TEST_TIMEOUT * 10).await
             });
         }
         let start = Instant::now();
@@ -92,7 +92,7 @@ fn requests_beyond_the_limit_are_rejected_as_busy() {
             let limit = Duration::from_millis(200);
             match ask(&home, at(&remote.address), b"never", limit).await {
                 Err(RpcError::NotAsked(DialError::Handshake(HandshakeError::Busy))) => break,
-                other => assert!(start.elapsed() < PATIENCE, "{other:?}"),
+                other => assert!(start.elapsed() < TEST_TIMEOUT, "{other:?}"),
             }
         }
     });
@@ -135,7 +135,7 @@ async fn take(how: Receiving, mut receiver: StreamReceiver) {
         }
         Receiving::Refuse => receiver.answer(b"no, thank you").await.unwrap(),
         Receiving::Stand => {
-            tokio::time::sleep(PATIENCE * 10).await;
+            tokio::time::sleep(TEST_TIMEOUT * 10).await;
             drop(receiver);
         }
         Receiving::Leave => drop(receiver),
@@ -158,7 +158,7 @@ fn ten_mebibytes_are_streamed_and_the_receiver_has_the_last_word() {
         for number in 0..10 {
             sender.send(&vec![number; CHUNK]).await.unwrap();
         }
-        let answer = sender.finish(PATIENCE).await.unwrap();
+        let answer = sender.finish(TEST_TIMEOUT).await.unwrap();
         assert_eq!(answer, (10 * CHUNK).to_string().as_bytes());
     });
 }
@@ -174,7 +174,7 @@ fn an_early_response_is_received_while_sending() {
             }
         };
         assert!(matches!(error, StreamError::AnsweredEarly), "{error}");
-        let answer = sender.finish(PATIENCE).await.unwrap();
+        let answer = sender.finish(TEST_TIMEOUT).await.unwrap();
         assert_eq!(answer, b"no, thank you");
     });
 }
@@ -183,7 +183,7 @@ fn an_early_response_is_received_while_sending() {
 fn a_stalled_receiver_times_out() {
     on_a_worker(async {
         let remote = receiving(Receiving::Stand, timing());
-        let mut sender = open(&remote, impatient()).await;
+        let mut sender = open(&remote, short_timeouts()).await;
         let error = loop {
             if let Err(error) = sender.send(&vec![0; CHUNK]).await {
                 break error;
@@ -204,7 +204,7 @@ fn a_receiver_that_leaves_breaks_the_stream() {
     on_a_worker(async {
         let remote = receiving(Receiving::Leave, timing());
         let sender = open(&remote, timing()).await;
-        let error = sender.finish(PATIENCE).await;
+        let error = sender.finish(TEST_TIMEOUT).await;
         assert!(matches!(error, Err(StreamError::Broken(_))));
     });
 }
@@ -225,7 +225,7 @@ fn a_stalled_or_lost_sender_is_an_error_and_not_the_end() {
             };
             PeerServer::new(home, incoming, control, Rc::new(take))
         };
-        let home = home(REMOTE, impatient());
+        let home = home(REMOTE, short_timeouts());
         let remote = Remote::start_with("127.0.0.1:0", home, Box::new(make));
         let _still = open(&remote, timing()).await;
         drop(open(&remote, timing()).await);
@@ -250,6 +250,6 @@ fn chunks_beyond_their_limit_and_without_bytes_are_not_sent() {
             assert!(matches!(refused, Err(StreamError::Size { .. })));
         }
         sender.send(&[0]).await.unwrap();
-        assert_eq!(sender.finish(PATIENCE).await.unwrap(), b"1");
+        assert_eq!(sender.finish(TEST_TIMEOUT).await.unwrap(), b"1");
     });
 }

@@ -64,7 +64,7 @@ fn a_length_beyond_the_limit_closes_the_link() {
 #[test]
 fn a_link_on_which_nothing_comes_is_closed() {
     on_a_worker(async {
-        let remote = Remote::start(home(REMOTE, impatient()));
+        let remote = Remote::start(home(REMOTE, short_timeouts()));
         let _stream = dial_raft(&remote).await;
         let down = Event::IncomingDown(peer(0), Channel::Raft);
         remote.recorder.wait_for(down).await;

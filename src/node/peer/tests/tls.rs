@@ -54,8 +54,8 @@ fn links_and_requests_go_through_tls() {
         remote.recorder.wait_for_frames(frames.len()).await;
         assert!(remote.recorder.frames() == frames);
 
-        let asker = tls_home(LOCAL, directory.path());
-        let answer = ask(&asker, at(&remote.address), b"echo", PATIENCE).await;
+        let caller = tls_home(LOCAL, directory.path());
+        let answer = ask(&caller, at(&remote.address), b"echo", TEST_TIMEOUT).await;
         assert_eq!(answer.unwrap(), (REMOTE, b"echo".to_vec()));
         drop(remote);
         let down = Event::LinkDown(REMOTE, Channel::Forward);
@@ -105,13 +105,19 @@ fn a_certificate_of_another_ca_and_none_at_all_are_refused() {
             Arc::new(LocalNode::new(LOCAL, PeerSecurity::default(), quick)),
         ];
         for stranger in strangers {
-            let error = ask(&stranger, at(&remote.address), b"x", PATIENCE).await;
+            let error = ask(&stranger, at(&remote.address), b"x", TEST_TIMEOUT).await;
             assert!(error.unwrap_err().is_certainly_unseen());
         }
         // One that trusts our CA but is signed by another is refused by the acceptor.
         let mixed = theirs.path();
         std::fs::copy(ours.path().join("ca.pem"), mixed.join("ca.pem")).unwrap();
-        let error = ask(&tls_home(LOCAL, mixed), at(&remote.address), b"x", PATIENCE).await;
+        let error = ask(
+            &tls_home(LOCAL, mixed),
+            at(&remote.address),
+            b"x",
+            TEST_TIMEOUT,
+        )
+        .await;
         assert!(error.unwrap_err().is_certainly_unseen());
     });
 }
@@ -141,14 +147,14 @@ fn a_new_connection_uses_the_current_certificate_files() {
         };
         let home = tls_home(REMOTE, theirs.path());
         let remote = Remote::start_with("127.0.0.1:0", home, Box::new(control));
-        let asker = tls_home(LOCAL, ours.path());
-        let refused = ask(&asker, at(&remote.address), b"echo", PATIENCE).await;
+        let caller = tls_home(LOCAL, ours.path());
+        let refused = ask(&caller, at(&remote.address), b"echo", TEST_TIMEOUT).await;
         assert!(refused.is_err(), "{refused:?}");
         for file in ["ca.pem", "node.pem", "key.pem"] {
             std::fs::copy(theirs.path().join(file), ours.path().join(file)).unwrap();
         }
         tokio::time::sleep(std::time::Duration::from_millis(1100)).await;
-        let answer = ask(&asker, at(&remote.address), b"echo", PATIENCE).await;
+        let answer = ask(&caller, at(&remote.address), b"echo", TEST_TIMEOUT).await;
         assert_eq!(answer.unwrap(), (REMOTE, b"echo".to_vec()));
     });
 }

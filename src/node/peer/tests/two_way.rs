@@ -139,7 +139,7 @@ impl NodeWorker {
 /// The wait for the other side to dial is longer than any test.
 fn only_the_small_one_dials() -> PeerTiming {
     PeerTiming {
-        lend: PATIENCE * 10,
+        lend: TEST_TIMEOUT * 10,
         ..timing()
     }
 }
@@ -331,15 +331,15 @@ fn a_worker_without_a_counterpart_dials_by_itself_and_is_only_read() {
 #[test]
 fn pings_go_both_ways_on_a_connection_that_is_not_borrowed() {
     on_a_worker(async {
-        let small = WholeNode::one(SMALL, impatient());
-        let large = WholeNode::one(LARGE, impatient());
+        let small = WholeNode::one(SMALL, short_timeouts());
+        let large = WholeNode::one(LARGE, short_timeouts());
         small.meets(&large);
         small.is_up(LARGE, 1).await;
-        tokio::time::sleep(impatient().stalled * 2).await;
+        tokio::time::sleep(short_timeouts().stalled * 2).await;
         assert_eq!(small.workers[0].raft_changes().len(), 2);
         large.meets(&small);
         large.is_up(SMALL, 1).await;
-        tokio::time::sleep(impatient().stalled * 2).await;
+        tokio::time::sleep(short_timeouts().stalled * 2).await;
         assert_eq!(small.workers[0].raft_changes().len(), 2);
         assert_eq!(large.workers[0].raft_changes().len(), 2);
     });
@@ -349,13 +349,13 @@ fn pings_go_both_ways_on_a_connection_that_is_not_borrowed() {
 fn a_dialer_that_receives_nothing_closes_the_connection() {
     on_a_worker(async {
         let raw = Raw::start();
-        let small = WholeNode::one(SMALL, impatient());
+        let small = WholeNode::one(SMALL, short_timeouts());
         small.finds(LARGE, &raw.address);
         let [mut raft, forward] = raw.accept_both().await;
         small.is_up(LARGE, 1).await;
         tokio::select! {
             () = ping_for_ever(&mut raft) => {}
-            () = tokio::time::sleep(impatient().stalled * 2) => {}
+            () = tokio::time::sleep(short_timeouts().stalled * 2) => {}
         }
         assert!(small.workers[0].is_up(LARGE));
         small.workers[0].recorder.wait_for(raft_down(LARGE)).await;
@@ -367,7 +367,7 @@ fn a_dialer_that_receives_nothing_closes_the_connection() {
 #[test]
 fn a_borrowed_connection_is_closed_if_either_direction_stalls() {
     on_a_worker(async {
-        let large = WholeNode::one(LARGE, impatient());
+        let large = WholeNode::one(LARGE, short_timeouts());
         large.finds(SMALL, "127.0.0.1:1");
         let mut silent = dial_as(SMALL, &large).await;
         send_frame(&mut silent, &[]).await.unwrap();

@@ -39,7 +39,7 @@ fn propose(copy: &mut Lone, bytes: &[u8]) -> Proposed {
     copy.ask(&[COMMAND, bytes]);
     copy.end_turn();
     copy.persist();
-    Proposed::read(copy.told.0.pop().expect("a reply").as_bytes())
+    Proposed::read(copy.recorded.0.pop().expect("a reply").as_bytes())
 }
 
 fn accepted(copy: &mut Lone, command: &MetaCommand) {
@@ -51,7 +51,7 @@ fn accepted(copy: &mut Lone, command: &MetaCommand) {
 fn follow(copy: &mut Lone, leader: &Lone) {
     let (here, _) = copy.shard.applied();
     for entry in leader.entries.iter().filter(|entry| entry.index > here) {
-        copy.shard.apply(entry, &mut copy.told);
+        copy.shard.apply(entry, &mut copy.recorded);
     }
     assert_eq!(copy.shard.applied(), leader.shard.applied());
     assert_eq!(copy.shard.meta, leader.shard.meta);

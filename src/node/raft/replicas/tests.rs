@@ -205,7 +205,7 @@ fn only_the_leader_proposes_to_the_meta_group() {
     let done = alone.propose(&MetaCommand::SetReplicas { replicas: 2 });
     assert!(matches!(done, Proposed::Done(_)), "{done:?}");
     let too_large = alone.propose(&MetaCommand::SetItem {
-        shelf: MetadataKey::Settings,
+        map: MetadataKey::Settings,
         name: "x".into(),
         value: Some(vec![1; COMMAND_BYTES_MAX + 1]),
     });

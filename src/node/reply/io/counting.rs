@@ -222,7 +222,7 @@ impl ReplyRouter {
             let command = command.command;
             let is_for_client = command.stands_for.is_some() || command.keys_within.is_some();
             let is_internal = command.flags.has(Flags::INTERNAL) && !is_for_client;
-            let is_counted = command.is_scripting() && tally::was_told(error);
+            let is_counted = command.is_scripting() && tally::is_already_counted(error);
             if !is_internal && !is_counted {
                 self.stats.error_reply_in(database, error);
             }

@@ -33,24 +33,24 @@ pub struct MonitorQueue {
 
 impl ReplyRouter {
     /// Queues the key changes of an applied command.
-    pub(crate) fn note_key_events(&mut self, target: Option<&ReplyTo>, news: KeyEvents) {
+    pub(crate) fn note_key_events(&mut self, target: Option<&ReplyTo>, key_events: KeyEvents) {
         let author = match target.map(|target| (target.waiter, target.author)) {
             Some((Waiter::Remote { request, .. }, _)) => ChangedBy::Request(request),
             Some((_, author @ 1..)) => ChangedBy::Client(author),
             _ => ChangedBy::Anybody,
         };
-        if !news.is_empty() {
-            self.queues.key_events.push((author, news));
+        if !key_events.is_empty() {
+            self.queues.key_events.push((author, key_events));
         }
     }
 
     /// Queues keyspace events that do not come from a shard's log.
     pub(crate) fn note_events(&mut self, events: Vec<KeyedEvent>) {
-        let news = KeyEvents {
+        let key_events = KeyEvents {
             events,
             ..KeyEvents::default()
         };
-        self.note_key_events(None, news);
+        self.note_key_events(None, key_events);
     }
 
     /// Counts the keys that RF.EVICT or RF.REMOVE has evicted. RF.REMOVE does not know why it

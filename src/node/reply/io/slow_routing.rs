@@ -205,14 +205,14 @@ impl ReplyRouter {
                 self.queues.slow_steps.extend(steps);
             }
             Waiter::Remote {
-                asker,
+                caller,
                 request,
                 report_from,
                 ..
             } if report_from != ReportFrom::NEVER => {
                 // They delayed this node too.
                 commands.iter().for_each(|it| self.slow.note_latency(it));
-                self.queues.remote_slow.push((asker, request, commands));
+                self.queues.remote_slow.push((caller, request, commands));
             }
             _ => {
                 for timed in commands {

@@ -85,7 +85,7 @@ fn listen(lone: &mut Lone) {
         changes: true,
         events: true,
         misses: false,
-        echoes: true,
+        propagation: true,
     });
 }
 
@@ -95,7 +95,7 @@ fn offloaded_writes_match_inline_writes_on_leaders_and_followers() {
     for seed in 0..40 {
         let mut rng = Rng::new(seed);
         let [mut in_place, mut elsewhere, mut follower] = [(); 3].map(|()| Lone::new());
-        elsewhere.told.2 = Some(NONE);
+        elsewhere.recorded.2 = Some(NONE);
         for turn in 0..30 {
             for _ in 0..1 + rng.below(4) {
                 let pattern = WRITES[rng.below(WRITES.len())];
@@ -114,21 +114,21 @@ fn offloaded_writes_match_inline_writes_on_leaders_and_followers() {
                 long += 1;
             }
             assert_eq!(
-                elsewhere.told.0, in_place.told.0,
+                elsewhere.recorded.0, in_place.recorded.0,
                 "seed {seed}, turn {turn}"
             );
-            assert_eq!(elsewhere.told.1, in_place.told.1);
-            let echoes = elsewhere.shard.take_echoes();
+            assert_eq!(elsewhere.recorded.1, in_place.recorded.1);
+            let propagation = elsewhere.shard.take_propagated();
             assert_eq!(
-                echoes,
-                in_place.shard.take_echoes(),
+                propagation,
+                in_place.shard.take_propagated(),
                 "seed {seed}, turn {turn}"
             );
         }
-        let mut told = RecordedReplies(Vec::new(), 0, Some(NONE));
+        let mut recorded = RecordedReplies(Vec::new(), 0, Some(NONE));
         for entry in &in_place.entries[1..] {
             let mut entries = vec![entry.clone()];
-            while !follower.shard.apply(&entries[0], &mut told) {
+            while !follower.shard.apply(&entries[0], &mut recorded) {
                 let work = follower.shard.take_work().expect("it waits for that");
                 entries = follower.shard.resume(work.run());
             }
@@ -165,7 +165,7 @@ fn values_of_a_transaction_step_are_decoded_on_another_thread() {
         ),
     ];
     let [mut lone, mut follower] = [(); 2].map(|()| Lone::new());
-    lone.told.2 = Some(NONE);
+    lone.recorded.2 = Some(NONE);
     for step in &steps {
         let words: Vec<&[u8]> = step.as_args().from(0).collect();
         lone.ask(&words);
@@ -178,10 +178,10 @@ fn values_of_a_transaction_step_are_decoded_on_another_thread() {
     }
     // The prepared record is large too.
     assert_eq!(reads, 3);
-    assert_eq!(lone.told.0, ["+OK\r\n"; 3]);
-    let mut told = RecordedReplies(Vec::new(), 0, Some(NONE));
+    assert_eq!(lone.recorded.0, ["+OK\r\n"; 3]);
+    let mut recorded = RecordedReplies(Vec::new(), 0, Some(NONE));
     let mut entries = lone.entries[1..].to_vec();
-    while !follower.shard.apply(&entries[0], &mut told) {
+    while !follower.shard.apply(&entries[0], &mut recorded) {
         let work = follower.shard.take_work().expect("it waits for that");
         entries = follower.shard.resume(work.run());
     }
@@ -197,7 +197,7 @@ fn values_of_a_transaction_step_are_decoded_on_another_thread() {
 #[test]
 fn copying_very_many_keys_takes_linear_time() {
     let mut lone = Lone::new();
-    lone.told.2 = Some(1);
+    lone.recorded.2 = Some(1);
     lone.ask(&["SADD", "s", "a"]);
     lone.ask(&["SADD", "t", "b"]);
     let mut words: Vec<String> = (0..100_000).map(|key| format!("none:{key}")).collect();
@@ -206,14 +206,14 @@ fn copying_very_many_keys_takes_linear_time() {
     lone.end_turn();
     lone.persist();
     assert!(lone.work() && !lone.work());
-    assert_eq!(lone.told.0, [":1\r\n", ":1\r\n", ":2\r\n"]);
+    assert_eq!(lone.recorded.0, [":1\r\n", ":1\r\n", ":2\r\n"]);
 }
 
 /// Later entries and reads of the same connection wait. Other reads do not.
 #[test]
 fn later_commands_wait_for_a_large_write() {
     let mut lone = Lone::new();
-    lone.told.2 = Some(3);
+    lone.recorded.2 = Some(3);
     lone.ask(&["SADD", "s", "a", "b", "c"]);
     lone.ask(&["SADD", "s", "d", "e", "f"]);
     lone.end_turn();
@@ -228,13 +228,13 @@ fn later_commands_wait_for_a_large_write() {
     lone.persist();
     lone.ask(&["SCARD", "s"]);
     lone.end_turn();
-    assert_eq!(lone.told.0[2..], ["+OK\r\n"]);
+    assert_eq!(lone.recorded.0[2..], ["+OK\r\n"]);
     assert!(lone.shard.is_paused() && !lone.shard.is_drained());
     let of_others = lone.shard.databases.keyspace(0);
     let set = of_others.peek(b"s", Timestamp(1)).unwrap();
     assert_eq!(set.elements(), 6);
     assert!(lone.work() && !lone.work());
-    let heard = &lone.told.0[3..];
+    let heard = &lone.recorded.0[3..];
     assert!(heard[0].starts_with("*5\r\n"));
     assert_eq!(heard[1..], [":1\r\n", ":1\r\n", ":2\r\n"]);
     assert!(lone.shard.is_drained());
@@ -244,15 +244,15 @@ fn later_commands_wait_for_a_large_write() {
 #[test]
 fn deposed_leader_finishes_a_paused_entry() {
     let mut lone = Lone::new();
-    lone.told.2 = Some(3);
+    lone.recorded.2 = Some(3);
     lone.ask(&["RPUSH", "l", "a", "b", "c", "d"]);
     lone.ask(&["LPOP", "l"]);
     lone.end_turn();
     lone.persist();
-    lone.shard.abandon(b"-gone\r\n", &mut lone.told);
-    assert_eq!(lone.told.0, ["-gone\r\n", "-gone\r\n"]);
+    lone.shard.abandon(b"-gone\r\n", &mut lone.recorded);
+    assert_eq!(lone.recorded.0, ["-gone\r\n", "-gone\r\n"]);
     assert!(lone.work());
-    assert_eq!(lone.told.0.len(), 2);
+    assert_eq!(lone.recorded.0.len(), 2);
     let list = lone.shard.databases.keyspace(0);
     assert_eq!(list.peek(b"l", Timestamp(1)).unwrap().elements(), 3);
 }

@@ -33,7 +33,7 @@ fn key_count(lone: &mut Lone) -> usize {
     lone.ask(&["DBSIZE"]);
     lone.end_turn();
     lone.persist();
-    let reply = lone.told.0.pop().unwrap();
+    let reply = lone.recorded.0.pop().unwrap();
     reply[1..].trim_end().parse().unwrap()
 }
 

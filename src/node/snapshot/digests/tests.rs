@@ -178,7 +178,7 @@ impl Alone {
     fn ask(&mut self, ask: DigestAsk, token: u64) -> DigestAnswer {
         self.worker.snapshots.answer_digest(
             &mut self.worker.cx,
-            DigestQuestion {
+            DigestRequest {
                 shard: ZERO,
                 token,
                 ask,
@@ -387,7 +387,7 @@ fn only_a_local_data_shard_has_a_digest() {
     for shard in [2, 700, u16::MAX] {
         let answer = alone.worker.snapshots.answer_digest(
             &mut alone.worker.cx,
-            DigestQuestion {
+            DigestRequest {
                 shard: ShardId(shard),
                 token: 1,
                 ask: DigestAsk::Await,

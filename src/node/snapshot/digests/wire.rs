@@ -23,7 +23,7 @@ pub enum DigestAsk {
 
 /// A request about one shard. The token identifies the comparison and its mark.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub struct DigestQuestion {
+pub struct DigestRequest {
     pub shard: ShardId,
     pub token: u64,
     pub ask: DigestAsk,
@@ -46,7 +46,7 @@ pub enum DigestAnswer {
     Failed(String),
 }
 
-impl DigestQuestion {
+impl DigestRequest {
     pub fn encode(&self) -> Vec<u8> {
         encode(VERSION, self)
     }
@@ -92,11 +92,11 @@ mod tests {
     proptest! {
         #[test]
         fn damaged_bytes_never_panic(at: prop::sample::Index, to: u8, noise: Vec<u8>) {
-            let _ = (DigestQuestion::decode(&noise), DigestAnswer::decode(&noise));
+            let _ = (DigestRequest::decode(&noise), DigestAnswer::decode(&noise));
             let mut bytes = DigestAnswer::busy("so").encode();
             let place = at.index(bytes.len());
             bytes[place] = to;
-            let _ = (DigestQuestion::decode(&bytes), DigestAnswer::decode(&bytes));
+            let _ = (DigestRequest::decode(&bytes), DigestAnswer::decode(&bytes));
         }
     }
 
@@ -108,14 +108,14 @@ mod tests {
             DigestAsk::Tell,
             DigestAsk::End,
         ] {
-            let question = DigestQuestion {
+            let request = DigestRequest {
                 shard: ShardId(7),
                 token: u64::MAX,
                 ask,
             };
-            let bytes = question.encode();
-            assert_eq!(DigestQuestion::decode(&bytes).unwrap(), question);
-            assert!(DigestQuestion::decode(&bytes[..bytes.len() - 1]).is_err());
+            let bytes = request.encode();
+            assert_eq!(DigestRequest::decode(&bytes).unwrap(), request);
+            assert!(DigestRequest::decode(&bytes[..bytes.len() - 1]).is_err());
         }
         let answers = [
             DigestAnswer::Awaiting(ReplicaId(3), Index(4)),

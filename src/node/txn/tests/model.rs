@@ -10,7 +10,7 @@ use ringfort_cluster::Monotonic;
 
 use crate::request::invocation::Invocation;
 use crate::request::target::{ReplyTo, Waiter};
-use crate::shard::locks::{asker_of, Locks, LOST, TAKEN};
+use crate::shard::locks::{caller_of, Locks, LOST, TAKEN};
 use crate::shard::values::{read, values};
 use crate::txn::coordinator::{Coordinator, CoordinatorAction, Participant, Protocol, Step};
 use ringfort_commands::internal::two_phase::{id_of, Effect, Effects};
@@ -33,9 +33,9 @@ struct Running {
 }
 
 /// All coordinators are remote: their steps may be lost, and they may die.
-const ASKER: ReplyTo = ReplyTo {
+const CALLER: ReplyTo = ReplyTo {
     waiter: Waiter::Remote {
-        asker: 0,
+        caller: 0,
         round: 0,
         request: 0,
         session: 0,
@@ -239,7 +239,7 @@ impl Model {
         let refused = |text: &str| Some(format!("-{text}\r\n").into_bytes());
         match args.at(0) {
             b"RF.LOCK" => {
-                if !locks.try_lock(&invocation, id, &ASKER, Monotonic(0)) {
+                if !locks.try_lock(&invocation, id, &CALLER, Monotonic(0)) {
                     return if args.at(2) == b"TRY" {
                         refused(TAKEN)
                     } else {
@@ -262,11 +262,11 @@ impl Model {
             }
             b"RF.RELEASE" => return Some(format!(":{}\r\n", u8::from(locks.withdraw(id))).into()),
             b"RF.OUTCOME" => {
-                locks.revoke(id, asker_of(&ASKER));
+                locks.revoke(id, caller_of(&CALLER));
                 let is_there = shard.databases.txn_record(id).is_some();
                 return Some(format!(":{}\r\n", u8::from(is_there)).into());
             }
-            b"RF.TAKE" if !locks.try_lock(&invocation, id, &ASKER, Monotonic(0)) => {
+            b"RF.TAKE" if !locks.try_lock(&invocation, id, &CALLER, Monotonic(0)) => {
                 return refused(TAKEN);
             }
             b"RF.TAKE" | b"RF.PREPARE" | b"RF.COMMIT" if !locks.bind(id) => return refused(LOST),

@@ -52,7 +52,7 @@ fn each_client_is_answered_in_the_order_in_which_it_has_asked() {
     let mut alone = Alone::start(dir.path(), "everysec");
     let worker = &mut alone.worker;
     let [mut ann, mut ben, mut eve] = [(); 3].map(|()| FakeClient::of(worker));
-    let mut beside = AsyncWrite::of(worker);
+    let mut async_write = AsyncWrite::of(worker);
     // Writes to two shards; commands that need the worker are not staged.
     let [here, there] = [0, 1].map(|shard| key_in(worker, shard));
     let [set, add, get] = [
@@ -61,22 +61,28 @@ fn each_client_is_answered_in_the_order_in_which_it_has_asked() {
         format!("GET {here}"),
     ];
     ann.send(worker, &["INCR", &here]);
-    assert_eq!(beside.put(worker, &mut ann, &[&add, &set, &add, &get]), 3);
-    assert_eq!(beside.put(worker, &mut ben, &[&add, "MSET a 1 b 2"]), 1);
-    assert_eq!(beside.put(worker, &mut eve, &[&add]), 1);
-    assert_eq!(beside.put(worker, &mut ann, &[&add]), 1);
+    assert_eq!(
+        async_write.put(worker, &mut ann, &[&add, &set, &add, &get]),
+        3
+    );
+    assert_eq!(
+        async_write.put(worker, &mut ben, &[&add, "MSET a 1 b 2"]),
+        1
+    );
+    assert_eq!(async_write.put(worker, &mut eve, &[&add]), 1);
+    assert_eq!(async_write.put(worker, &mut ann, &[&add]), 1);
     assert_eq!(ann.heard(worker), "");
     // One client has disconnected.
     worker.cx.io.close(eve.conn);
-    beside.turn.submit(worker);
-    assert!(beside.turn.is_empty());
+    async_write.turn.submit(worker);
+    assert!(async_write.turn.is_empty());
     ann.send(worker, &["INCR", &here]);
     worker.flush();
     assert_eq!(ann.heard(worker), ":1 :1 +OK :2 :5 :2 ");
     assert_eq!(ben.heard(worker), ":3 ");
     // The next turn reuses this one's buffers, but none of its state.
-    assert_eq!(beside.put(worker, &mut ben, &[&add]), 1);
-    beside.turn.submit(worker);
+    assert_eq!(async_write.put(worker, &mut ben, &[&add]), 1);
+    async_write.turn.submit(worker);
     worker.flush();
     assert_eq!(ben.heard(worker), ":6 ");
     alone.stop();
@@ -93,15 +99,15 @@ fn they_join_a_shard_whose_turn_has_begun_and_waits() {
     let mut alone = Alone::start(dir.path(), "everysec");
     let worker = &mut alone.worker;
     let [mut ann, mut ben] = [(); 2].map(|()| FakeClient::of(worker));
-    let mut beside = AsyncWrite::of(worker);
+    let mut async_write = AsyncWrite::of(worker);
     // As when earlier entries are still being replicated.
     worker.cx.turn.is_held = true;
     ben.send(worker, &["APPEND", "k", "b"]);
     assert_eq!(
-        beside.put(worker, &mut ann, &["APPEND k an", "APPEND k n"]),
+        async_write.put(worker, &mut ann, &["APPEND k an", "APPEND k n"]),
         2
     );
-    beside.turn.submit(worker);
+    async_write.turn.submit(worker);
     ben.send(worker, &["APPEND", "k", "en"]);
     worker.cx.turn.is_held = false;
     worker.flush();
@@ -116,23 +122,23 @@ fn what_may_not_run_is_refused_one_by_one_and_the_next_ones_go_to_the_worker_at_
     let mut alone = Alone::start(dir.path(), "everysec");
     let worker = &mut alone.worker;
     let mut ann = FakeClient::of(worker);
-    let mut beside = AsyncWrite::of(worker);
+    let mut async_write = AsyncWrite::of(worker);
     let lines = ["SET k 1", "GETDEL k", "SET k 2"];
     ann.send(worker, &["SET", "other", "1"]);
     worker.flush();
     assert_eq!(ann.heard(worker), "+OK ");
-    assert_eq!(beside.put(worker, &mut ann, &lines), 3);
+    assert_eq!(async_write.put(worker, &mut ann, &lines), 3);
     let settings = [("maxmemory", "1"), ("maxmemory-policy", "noeviction")];
     worker.cx.shared.settings.set(&settings).unwrap();
-    beside.turn.submit(worker);
+    async_write.turn.submit(worker);
     worker.flush();
     let refusal = "-OOM command not allowed when used memory > 'maxmemory'. ";
     assert_eq!(ann.heard(worker), format!("{refusal}$-1 {refusal}"));
     for _ in 0..BACKOFF_WRITES {
-        assert_eq!(beside.put(worker, &mut ann, &lines), 0);
+        assert_eq!(async_write.put(worker, &mut ann, &lines), 0);
     }
-    assert_eq!(beside.put(worker, &mut ann, &lines[1..2]), 1);
-    beside.turn.submit(worker);
+    assert_eq!(async_write.put(worker, &mut ann, &lines[1..2]), 1);
+    async_write.turn.submit(worker);
     worker.flush();
     assert_eq!(ann.heard(worker), "$-1 ");
     alone.stop();
@@ -145,17 +151,17 @@ fn a_user_writes_what_his_rights_allow_and_nobody_while_clients_are_paused() {
     let mut alone = Alone::start(dir.path(), "everysec");
     let worker = &mut alone.worker;
     let mut ann = FakeClient::of(worker);
-    let mut beside = AsyncWrite::of(worker);
+    let mut async_write = AsyncWrite::of(worker);
     let lines = ["SET own:1 1", "SET other 1"];
     worker.host.knows_user(&mut ann.session);
     let user = User::from_rules(b"ann", b"on nopass +@all ~own:*");
     ann.session.speak_as(&Arc::new(user));
-    assert_eq!(beside.put(worker, &mut ann, &lines), 1);
-    beside.turn.submit(worker);
+    assert_eq!(async_write.put(worker, &mut ann, &lines), 1);
+    async_write.turn.submit(worker);
     worker.flush();
     assert_eq!(ann.heard(worker), "+OK ");
     ann.send(worker, &["CLIENT", "PAUSE", "10000", "WRITE"]);
     assert_eq!(ann.heard(worker), "+OK ");
-    assert_eq!(beside.put(worker, &mut ann, &lines), 0);
+    assert_eq!(async_write.put(worker, &mut ann, &lines), 0);
     alone.stop();
 }

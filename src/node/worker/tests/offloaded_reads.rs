@@ -33,7 +33,7 @@ fn member(number: usize) -> String {
 }
 
 /// The reply to an offloaded command. `between` is what another client does after its turn.
-fn answer_beside(
+fn offloaded_answer(
     worker: &mut Worker,
     caller: &mut FakeClient,
     words: &[&str],
@@ -89,7 +89,7 @@ fn picks_of_many_elements_are_made_beside_the_worker() {
     ] {
         for (count, expected) in [("20000", 20_000), ("99999", MANY), ("-40000", 40_000)] {
             let words = [command, key, count];
-            let heard = answer_beside(worker, &mut caller, &words, &["DEL", key]);
+            let heard = offloaded_answer(worker, &mut caller, &words, &["DEL", key]);
             assert!(heard.starts_with(&format!("*{expected} ")), "{words:?}");
             let mut drawn = elements(&heard);
             assert_eq!(drawn.len(), expected, "{words:?}");
@@ -134,7 +134,7 @@ fn what_is_looked_up_member_by_member_is_answered_beside_the_worker() {
     ] {
         let mut words = vec![command, key];
         words.extend(members.iter().map(String::as_str));
-        let heard = answer_beside(worker, &mut caller, &words, &["DEL", key]);
+        let heard = offloaded_answer(worker, &mut caller, &words, &["DEL", key]);
         let expected = format!("*10000 {}{}", there.repeat(5_000), not_there.repeat(5_000));
         assert!(heard == expected, "{command}");
     }
@@ -153,7 +153,7 @@ fn sort_that_stores_nothing_is_a_read() {
     for command in ["SORT", "SORT_RO"] {
         let before = worker.cx.shards[place].applied();
         let words = [command, "l", "ALPHA"];
-        let heard = answer_beside(worker, &mut caller, &words, &["PING"]);
+        let heard = offloaded_answer(worker, &mut caller, &words, &["PING"]);
         assert_eq!(worker.cx.shards[place].applied(), before, "{command}");
         assert!(elements(&heard).into_iter().eq((0..MANY).map(member)));
     }
@@ -187,7 +187,7 @@ fn lcs_is_made_beside_the_worker_wherever_its_keys_are() {
         caller.send(worker, &["SET", b, &"ba".repeat(1_000)]);
         worker.flush();
         caller.heard(worker);
-        let heard = answer_beside(worker, &mut caller, &["LCS", a, b, "LEN"], &["PING"]);
+        let heard = offloaded_answer(worker, &mut caller, &["LCS", a, b, "LEN"], &["PING"]);
         assert_eq!(heard, ":1999 ");
     }
     alone.stop();
@@ -220,7 +220,7 @@ fn long_elements_are_copied_beside_the_worker() {
         (["LRANGE", "l", "0", "-1"], format!("*2 {text}{text}")),
         (["MGET", &a, "none", &b], format!("*3 {text}$-1 {text}")),
     ] {
-        let heard = answer_beside(worker, &mut caller, &words, &["SETRANGE", &b, "3", "y"]);
+        let heard = offloaded_answer(worker, &mut caller, &words, &["SETRANGE", &b, "3", "y"]);
         assert!(heard == expected, "{}", words[0]);
         caller.send(worker, &["SET", &b, &long]);
         worker.flush();
@@ -236,7 +236,7 @@ fn long_elements_are_copied_beside_the_worker() {
         counts.fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1))
     };
     looks(worker);
-    answer_beside(
+    offloaded_answer(
         worker,
         &mut caller,
         &["MGET", &a, &b, "none", &a],
@@ -259,16 +259,16 @@ fn a_value_that_is_gone_over_as_a_whole_is_gone_over_beside_the_worker() {
     caller.heard(worker);
     for key in ["s", "k"] {
         let digest = ["DEBUG", "DIGEST-VALUE", key];
-        let first = answer_beside(worker, &mut caller, &digest, &["PING"]);
+        let first = offloaded_answer(worker, &mut caller, &digest, &["PING"]);
         assert!(
             first.starts_with("*1 +")
                 && !first.contains("+000000000000000000000000000000000000000")
         );
         assert_eq!(
-            answer_beside(worker, &mut caller, &digest, &["PING"]),
+            offloaded_answer(worker, &mut caller, &digest, &["PING"]),
             first
         );
-        let object = answer_beside(worker, &mut caller, &["DEBUG", "OBJECT", key], &["PING"]);
+        let object = offloaded_answer(worker, &mut caller, &["DEBUG", "OBJECT", key], &["PING"]);
         let encoding = if key == "s" { "hashtable" } else { "raw" };
         assert!(
             object.contains(&format!(" encoding:{encoding} serializedlength:")),
@@ -360,7 +360,7 @@ fn long_steps_of_scans_are_made_beside_the_worker() {
             let count = ["9000", "100"][step % 2];
             let words = [command, key, &cursor, "COUNT", count];
             let heard = match count {
-                "9000" => answer_beside(worker, &mut caller, &words, &["PING"]),
+                "9000" => offloaded_answer(worker, &mut caller, &words, &["PING"]),
                 _ => {
                     caller.send(worker, &words);
                     caller.heard(worker)

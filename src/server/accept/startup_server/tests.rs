@@ -10,14 +10,14 @@ use ringfort_settings::Builder;
 use crate::tests::harness::TestClient;
 use crate::{bind, Port, StartupServer, Workers};
 
-/// Runs `meanwhile` while a node loads and `afterwards` once it serves. `patience` is
+/// Runs `meanwhile` while a node loads and `afterwards` once it serves. `timeout` is
 /// `unavailable-wait-ms`.
-fn load(patience: &str, meanwhile: impl Fn(&mut TestClient), afterwards: impl Fn(&mut TestClient)) {
+fn load(timeout: &str, meanwhile: impl Fn(&mut TestClient), afterwards: impl Fn(&mut TestClient)) {
     let dir = tempfile::tempdir().expect("a directory");
     let flags = [
         ("dir", dir.path().to_str().expect("text")),
         ("workers", "2"),
-        ("unavailable-wait-ms", patience),
+        ("unavailable-wait-ms", timeout),
     ];
     let settings = Arc::new(Builder::new().flags(flags).expect("settings").build());
     let startup = settings.startup().clone();

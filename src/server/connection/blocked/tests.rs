@@ -38,9 +38,9 @@ fn a_client_answered_mid_turn_is_no_longer_blocked() {
         let mut client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let (stream, _) = listener.accept().unwrap();
         stream.set_nonblocking(true).unwrap();
-        let seat = local.shared.connection_permit().unwrap();
+        let permit = local.shared.connection_permit().unwrap();
         let address = stream.peer_addr().unwrap();
-        connection::take_over(&local, NewClient::new(stream, address, Port::Plain, seat));
+        connection::take_over(&local, NewClient::new(stream, address, Port::Plain, permit));
         let seen = local.shared.clients.all().remove(0);
         client.write_all(b"BLPOP queue 0\r\n").unwrap();
         until("the command waits", || seen.is_blocked()).await;

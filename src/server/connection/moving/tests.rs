@@ -60,18 +60,19 @@ fn a_connection_loses_nothing_when_another_thread_takes_it_over() {
     let worker = Arc::new(SharedWorker::new(alone.worker, 2));
     let runtime = crate::tasks::runtime().unwrap();
     LocalSet::new().block_on(&runtime, async {
-        let ways: Vec<_> = (0..2).map(|_| mpsc::channel(CLIENTS)).collect();
-        let siblings: Vec<ArrivalSender> = ways.iter().map(|way| way.0.clone()).collect();
+        let channels: Vec<_> = (0..2).map(|_| mpsc::channel(CLIENTS)).collect();
+        let siblings: Vec<ArrivalSender> =
+            channels.iter().map(|channel| channel.0.clone()).collect();
         let mut threads: Vec<Rc<ClientThread>> = Vec::new();
-        for (thread, (_, accepted)) in ways.into_iter().enumerate() {
+        for (thread, (_, accepted)) in channels.into_iter().enumerate() {
             let local = ClientThread::new(Local::new(worker.clone(), thread), siblings.clone());
             threads.push(local.clone());
-            let seat = turn::ThreadInbox {
+            let inbox = turn::ThreadInbox {
                 arrivals: accepted,
                 signals: Arc::default(),
                 is_permanent: true,
             };
-            spawn_local(async move { turn::serve_clients(&local, seat).await });
+            spawn_local(async move { turn::serve_clients(&local, inbox).await });
         }
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let is_over = Arc::new(AtomicBool::new(false));
@@ -80,11 +81,11 @@ fn a_connection_loses_nothing_when_another_thread_takes_it_over() {
             let client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
             let (stream, _) = listener.accept().unwrap();
             stream.set_nonblocking(true).unwrap();
-            let seat = threads[0].shared.connection_permit().unwrap();
+            let inbox = threads[0].shared.connection_permit().unwrap();
             let address = stream.peer_addr().unwrap();
             connection::take_over(
                 &threads[0],
-                NewClient::new(stream, address, Port::Plain, seat),
+                NewClient::new(stream, address, Port::Plain, inbox),
             );
             let is_over = is_over.clone();
             clients.push(thread::spawn(move || count(client, key, &is_over)));

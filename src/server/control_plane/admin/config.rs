@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use ringfort_cluster::Epoch;
-use ringfort_node::api::{OperatorAnswer, OperatorError, OperatorQuestion, Refusal};
+use ringfort_node::api::{OperatorAnswer, OperatorError, OperatorRequest, Refusal};
 use ringfort_node::health::config_view::{config_view, node_settings};
 use ringfort_node::membership::shared_settings::CLUSTER_VALUES_SINCE;
 use ringfort_settings::{find_live, glob, Named};
@@ -24,8 +24,8 @@ impl ControlPlane {
             true => pattern,
             false => find_live(pattern).map_err(not_found)?.name,
         };
-        let question = OperatorQuestion::NodeSettings;
-        let answers = self.broadcast(question, CLUSTER_VALUES_SINCE, NODE_TIMEOUT);
+        let request = OperatorRequest::NodeSettings;
+        let answers = self.broadcast(request, CLUSTER_VALUES_SINCE, NODE_TIMEOUT);
         let others = (answers.await.into_iter()).map(|(node, answer)| match answer {
             Ok(OperatorAnswer::NodeSettings(settings)) => (node, Some(settings)),
             _ => (node, None),
@@ -54,7 +54,7 @@ impl ControlPlane {
             _ if unset.iter().any(|name| name == PASSWORD) => Err(invalid(
                 "setting 'requirepass' is stored as the password of the user default and cannot be unset; an empty value removes the password",
             )),
-            _ => Ok(self.ask_leader(&OperatorQuestion::Configure { set, unset }).await),
+            _ => Ok(self.ask_leader(&OperatorRequest::Configure { set, unset }).await),
         }
     }
 

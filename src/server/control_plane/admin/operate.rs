@@ -9,7 +9,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringfort_node::api::{OperatorAnswer, OperatorQuestion, PendingQuestion, Refusal};
+use ringfort_node::api::{OperatorAnswer, OperatorRequest, PendingAdminRequest, Refusal};
 use ringfort_node::health::config_view::node_settings;
 use ringfort_node::monotonic_clock;
 use tokio::sync::{mpsc, Semaphore};
@@ -42,17 +42,20 @@ fn is_unavailable(answer: &OperatorAnswer) -> bool {
 
 impl ControlPlane {
     /// Serves the admin requests that this node receives from its own clients.
-    pub(crate) async fn serve_admin(self: Rc<Self>, mut queue: mpsc::Receiver<PendingQuestion>) {
+    pub(crate) async fn serve_admin(
+        self: Rc<Self>,
+        mut queue: mpsc::Receiver<PendingAdminRequest>,
+    ) {
         let permits = Arc::new(Semaphore::new(REQUESTS_IN_FLIGHT_MAX));
         while let Some(mut pending) = queue.recv().await {
             let (plane, permit) = (self.clone(), permits.clone().acquire_owned().await);
             spawn_local(async move {
-                let question = pending.question.clone();
+                let request = pending.request.clone();
                 // These change nothing, so they are cancelled when the caller goes away.
                 let is_read =
-                    question.is_view() || matches!(question, OperatorQuestion::Verify { .. });
+                    request.is_view() || matches!(request, OperatorRequest::Verify { .. });
                 tokio::select! {
-                    answer = plane.route(&question) => pending.answer(answer),
+                    answer = plane.route(&request) => pending.answer(answer),
                     () = pending.gone(), if is_read => {}
                 }
                 drop(permit);
@@ -60,27 +63,27 @@ impl ControlPlane {
         }
     }
 
-    async fn route(&self, question: &OperatorQuestion) -> OperatorAnswer {
-        use OperatorQuestion as Question;
-        let result = match question {
-            Question::Recover {
+    async fn route(&self, request: &OperatorRequest) -> OperatorAnswer {
+        use OperatorRequest as Request;
+        let result = match request {
+            Request::Recover {
                 lost,
                 accept_data_loss,
             } => self.recover(lost, *accept_data_loss).await,
-            Question::Shards => Ok(self.all_shards().await),
-            Question::Dashboard => Ok(self.dashboard().await),
-            Question::Cache { database, since } => Ok(self.cache(*database, *since).await),
-            Question::Keys => Ok(self.key_survey().await),
-            Question::Verify { shard } => self.verify(*shard).await,
-            Question::Split { shard, at } => self.split(*shard, *at).await,
-            Question::Config { pattern } => self.config(pattern).await,
-            Question::Configure { set, unset } => self.configure(set, unset).await,
-            Question::Clients { command } => Ok(self.run_on_other_nodes(command).await),
-            question => Ok(self.ask_leader(question).await),
+            Request::Shards => Ok(self.all_shards().await),
+            Request::Dashboard => Ok(self.dashboard().await),
+            Request::Cache { database, since } => Ok(self.cache(*database, *since).await),
+            Request::Keys => Ok(self.key_survey().await),
+            Request::Verify { shard } => self.verify(*shard).await,
+            Request::Split { shard, at } => self.split(*shard, *at).await,
+            Request::Config { pattern } => self.config(pattern).await,
+            Request::Configure { set, unset } => self.configure(set, unset).await,
+            Request::Clients { command } => Ok(self.run_on_other_nodes(command).await),
+            request => Ok(self.ask_leader(request).await),
         };
         let mut answer = result.unwrap_or_else(OperatorAnswer::Refused);
-        if question.is_view() && is_unavailable(&answer) && self.topology().is_formed() {
-            answer = (self.local_view(question)).unwrap_or_else(OperatorAnswer::Refused);
+        if request.is_view() && is_unavailable(&answer) && self.topology().is_formed() {
+            answer = (self.local_view(request)).unwrap_or_else(OperatorAnswer::Refused);
             if let OperatorAnswer::Dashboard(view) = &mut answer {
                 view.activity = self.own_activity().await;
             }
@@ -93,8 +96,8 @@ impl ControlPlane {
         let mut all = Vec::new();
         loop {
             let first = all.len() as u32;
-            let question = OperatorQuestion::ShardsFrom { first };
-            match self.ask_leader(&question).await {
+            let request = OperatorRequest::ShardsFrom { first };
+            match self.ask_leader(&request).await {
                 OperatorAnswer::Shards(page) if page.is_empty() => break,
                 OperatorAnswer::Shards(page) => all.extend(page),
                 other => return other,
@@ -104,16 +107,16 @@ impl ControlPlane {
     }
 
     /// Has the meta leader answer, and retries for a while if there is none.
-    pub(crate) async fn ask_leader(&self, question: &OperatorQuestion) -> OperatorAnswer {
-        let deadline = match question.is_view() {
+    pub(crate) async fn ask_leader(&self, request: &OperatorRequest) -> OperatorAnswer {
+        let deadline = match request.is_view() {
             true => Instant::now() + VIEW_LEADER_WAIT,
             false => Instant::now() + LEADER_WAIT,
         };
         let mut backoff = BACKOFF_MIN;
         loop {
             let answer = match self.is_leader() {
-                true => self.answer_here(question).await,
-                false => (self.forward(question).await).unwrap_or_else(OperatorAnswer::Refused),
+                true => self.answer_here(request).await,
+                false => (self.forward(request).await).unwrap_or_else(OperatorAnswer::Refused),
             };
             if !is_unavailable(&answer) || Instant::now() >= deadline {
                 return answer;
@@ -123,12 +126,12 @@ impl ControlPlane {
         }
     }
 
-    async fn forward(&self, question: &OperatorQuestion) -> OperatorResult {
+    async fn forward(&self, request: &OperatorRequest) -> OperatorResult {
         let leader = self.leader().filter(|id| *id != self.me());
         let leader = leader.ok_or_else(no_leader)?;
         let address = self.address_of(leader).ok_or_else(no_leader)?;
-        let request = ControlRequest::Operate(Box::new(question.clone()));
-        let error = match self.call(leader, &request, FORWARD_TIMEOUT).await {
+        let control = ControlRequest::Operate(Box::new(request.clone()));
+        let error = match self.call(leader, &control, FORWARD_TIMEOUT).await {
             Ok(Response::Operate(answer)) => return Ok(*answer),
             other => other.err().unwrap_or(CallError::Unexpected),
         };
@@ -140,61 +143,61 @@ impl ControlPlane {
                 self.leader_hint.set(None);
                 unavailable(reason)
             }
-            _ if question.changes() => unknown_outcome(&reason),
+            _ if request.changes() => unknown_outcome(&reason),
             _ => unavailable(reason),
         })
     }
 
     /// Answers without forwarding: a request about this node, or any other as the meta leader.
-    pub(crate) async fn answer_here(&self, question: &OperatorQuestion) -> OperatorAnswer {
-        use OperatorQuestion as Question;
-        let result = match question {
-            Question::Activity => Ok(OperatorAnswer::Activity(self.own_activity().await)),
-            Question::NodeCache { database, since } => {
+    pub(crate) async fn answer_here(&self, request: &OperatorRequest) -> OperatorAnswer {
+        use OperatorRequest as Request;
+        let result = match request {
+            Request::Activity => Ok(OperatorAnswer::Activity(self.own_activity().await)),
+            Request::NodeCache { database, since } => {
                 let view = self.shared.cache_view(*database, *since);
                 Ok(OperatorAnswer::Cache(Box::new(view)))
             }
-            Question::NodeKeys => Ok(OperatorAnswer::Keys(self.own_key_survey().await)),
-            Question::NodeSettings => Ok(OperatorAnswer::NodeSettings(node_settings(&self.shared))),
-            Question::NodeClients { command } => self.run_for_other_node(command),
-            Question::SampleBytes { shard } => {
+            Request::NodeKeys => Ok(OperatorAnswer::Keys(self.own_key_survey().await)),
+            Request::NodeSettings => Ok(OperatorAnswer::NodeSettings(node_settings(&self.shared))),
+            Request::NodeClients { command } => self.run_for_other_node(command),
+            Request::SampleBytes { shard } => {
                 (self.sample_own_bytes(*shard).await).map(OperatorAnswer::Sample)
             }
-            Question::SampleRequests { slots } => Ok(OperatorAnswer::Sample(
+            Request::SampleRequests { slots } => Ok(OperatorAnswer::Sample(
                 self.sample_own_requests(slots.0..=slots.1).await,
             )),
             _ if !self.is_leader() => Err(no_leader()),
-            Question::Cluster
-            | Question::Node { .. }
-            | Question::ShardsFrom { .. }
-            | Question::Shard { .. } => self.with_overview(|all| all.answer(question)).await,
-            Question::Dashboard => self.dashboard_as_leader().await,
-            Question::Drain { node, force } => self.drain(node, *force).await,
-            Question::Undrain { node } => self.undrain(node).await,
-            Question::Remove { node } => self.remove(node).await,
-            Question::Transfer { shard, to } => self.transfer(*shard, to).await,
-            Question::Split { shard, at } => self.begin_split(*shard, *at).await,
-            Question::PlanAdd {
+            Request::Cluster
+            | Request::Node { .. }
+            | Request::ShardsFrom { .. }
+            | Request::Shard { .. } => self.with_overview(|all| all.answer(request)).await,
+            Request::Dashboard => self.dashboard_as_leader().await,
+            Request::Drain { node, force } => self.drain(node, *force).await,
+            Request::Undrain { node } => self.undrain(node).await,
+            Request::Remove { node } => self.remove(node).await,
+            Request::Transfer { shard, to } => self.transfer(*shard, to).await,
+            Request::Split { shard, at } => self.begin_split(*shard, *at).await,
+            Request::PlanAdd {
                 count,
                 weight,
                 zone,
             } => self.plan_add(*count, *weight, zone).await,
-            Question::PlanRemove { node, force } => self.plan_remove(node, *force).await,
-            Question::Rebalance => self.rebalance(),
-            Question::Functions { command } => self.change_functions(command).await,
-            Question::Users { command } => self.change_users(command).await,
-            Question::FlushScripts => self.flush_scripts().await,
-            Question::SwitchMaster => self.switch_master().await,
-            Question::Settings { set } => self.change_settings(set).await,
-            Question::Configure { set, unset } => self.store_settings(set, unset).await,
+            Request::PlanRemove { node, force } => self.plan_remove(node, *force).await,
+            Request::Rebalance => self.rebalance(),
+            Request::Functions { command } => self.change_functions(command).await,
+            Request::Users { command } => self.change_users(command).await,
+            Request::FlushScripts => self.flush_scripts().await,
+            Request::SwitchMaster => self.switch_master().await,
+            Request::Settings { set } => self.change_settings(set).await,
+            Request::Configure { set, unset } => self.store_settings(set, unset).await,
             // `route` handles these on the node that receives them.
-            Question::Shards
-            | Question::Cache { .. }
-            | Question::Keys
-            | Question::Config { .. }
-            | Question::Clients { .. }
-            | Question::Verify { .. }
-            | Question::Recover { .. } => Err(invalid("this request cannot be forwarded")),
+            Request::Shards
+            | Request::Cache { .. }
+            | Request::Keys
+            | Request::Config { .. }
+            | Request::Clients { .. }
+            | Request::Verify { .. }
+            | Request::Recover { .. } => Err(invalid("this request cannot be forwarded")),
         };
         result.unwrap_or_else(OperatorAnswer::Refused)
     }

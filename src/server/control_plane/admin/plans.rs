@@ -39,13 +39,13 @@ impl ControlPlane {
 
     /// The splits that a change would cause, and whether nodes would lead nothing for lack of them.
     fn splits_for(&self, topology: &Topology, change: &PlannedChange) -> (Vec<Split>, bool) {
-        let figures = self.as_leader(|state, now| state.controller.split_figures(now, topology));
-        let (PlannedChange::Add { nodes }, Some(figures)) = (change, figures.flatten()) else {
+        let stats = self.as_leader(|state, now| state.controller.split_stats(now, topology));
+        let (PlannedChange::Add { nodes }, Some(stats)) = (change, stats.flatten()) else {
             return (Vec::new(), false);
         };
-        let (nodes, shards) = (figures.nodes.len() + nodes.len(), figures.map.shards());
+        let (nodes, shards) = (stats.nodes.len() + nodes.len(), stats.map.shards());
         match self.split_rules().splits_with(shards) {
-            true => (splits_for_nodes(&figures.map, nodes), false),
+            true => (splits_for_nodes(&stats.map, nodes), false),
             false => (Vec::new(), usize::from(shards) < nodes),
         }
     }

@@ -7,7 +7,7 @@ use ringfort_cluster::meta::{MetaCommand, MetaError};
 use ringfort_cluster::slot::SplitError;
 use ringfort_cluster::topology::Topology;
 use ringfort_cluster::{ShardId, Slot, Split, SLOTS, SPLITS_SINCE};
-use ringfort_node::api::{OperatorAnswer, OperatorQuestion, SplitView};
+use ringfort_node::api::{OperatorAnswer, OperatorRequest, SplitView};
 use tokio::time::{sleep, Instant};
 
 use super::{conflict, find_shard, invalid, unknown_outcome, OperatorResult};
@@ -30,8 +30,8 @@ impl ControlPlane {
             return Err(conflict(MetaError::SplitsUnsupported.to_string()));
         }
         (self.await_topology(SEMANTICS_WAIT, |it| supports(it.semantics))).await;
-        let question = OperatorQuestion::Split { shard, at };
-        let mut answer = self.ask_leader(&question).await;
+        let request = OperatorRequest::Split { shard, at };
+        let mut answer = self.ask_leader(&request).await;
         if let OperatorAnswer::Split(split) = &mut answer {
             let child = split.child as usize;
             split.done = (self.await_topology(END_WAIT, |it| it.shards.len() > child)).await;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use ringfort_cluster::topology::PlacedReplica;
 use ringfort_cluster::{Index, NodeId, ReplicaId, ShardId};
 use ringfort_node::api::{OperatorAnswer, VerifiedShard};
-use ringfort_node::snapshot::digests::{DigestAnswer, DigestAsk, DigestQuestion};
+use ringfort_node::snapshot::digests::{DigestAnswer, DigestAsk, DigestRequest};
 use tokio::time::{sleep, Instant};
 
 use self::compare::{is_incomplete, is_marker_lost, note_skipped, should_retry, verified, view};
@@ -119,7 +119,7 @@ impl ControlPlane {
         place.replicas.iter().map(check).collect()
     }
 
-    pub(crate) async fn handle_digest(&self, request: DigestQuestion) -> DigestAnswer {
+    pub(crate) async fn handle_digest(&self, request: DigestRequest) -> DigestAnswer {
         let answer = self.query_group(request.shard, move |there| {
             there.snapshots.answer_digest(&mut there.cx, request)
         });
@@ -257,12 +257,12 @@ impl Comparison<'_> {
 
     async fn ask(&self, node: NodeId, ask: DigestAsk) -> Result<DigestAnswer, String> {
         let (shard, token) = (self.shard, self.token);
-        let question = DigestQuestion { shard, token, ask };
+        let request = DigestRequest { shard, token, ask };
         if node == self.plane.me() {
-            return Ok(self.plane.handle_digest(question).await);
+            return Ok(self.plane.handle_digest(request).await);
         }
-        let request = ControlRequest::Digest(question);
-        let error = match self.plane.call(node, &request, REQUEST_TIMEOUT).await {
+        let control = ControlRequest::Digest(request);
+        let error = match self.plane.call(node, &control, REQUEST_TIMEOUT).await {
             Ok(Response::Digest(answer)) => return Ok(answer),
             other => other.err().unwrap_or(CallError::Unexpected),
         };

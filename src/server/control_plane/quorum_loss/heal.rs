@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use ringfort_cluster::heal::meta::{self, MetaVerdict};
 use ringfort_cluster::heal::{
-    CheckIn, HealAnswer, HealQuestion, MetaStatus, ResetPolicy, HEAL_SEMANTICS,
+    CheckIn, HealAnswer, HealRequest, MetaStatus, ResetPolicy, HEAL_SEMANTICS,
 };
 use ringfort_cluster::meta::{HealCommand, MetaCommand};
 use ringfort_cluster::topology::Topology;
@@ -42,13 +42,13 @@ const WAITING_LOG_INTERVAL: Duration = Duration::from_secs(30);
 const NAMED_MAX: usize = 16;
 
 impl ControlPlane {
-    pub(crate) fn handle_heal(&self, from: NodeId, request: HealQuestion) -> HealAnswer {
+    pub(crate) fn handle_heal(&self, from: NodeId, request: HealRequest) -> HealAnswer {
         match request {
-            HealQuestion::CheckIn(check_in) => HealAnswer::Lease(self.grant_lease(from, check_in)),
-            HealQuestion::Survey { epoch, changed } => HealAnswer::Survey(
+            HealRequest::CheckIn(check_in) => HealAnswer::Lease(self.grant_lease(from, check_in)),
+            HealRequest::Survey { epoch, changed } => HealAnswer::Survey(
                 raft::healing::meta_status(&self.local.worker.lock().cx, (epoch, changed)),
             ),
-            HealQuestion::Promise { ballot, base } => {
+            HealRequest::Promise { ballot, base } => {
                 let promise = |base| {
                     raft::healing::promise_ballot(&mut *self.local.worker.lock(), ballot, &base)
                 };
@@ -61,15 +61,15 @@ impl ControlPlane {
     async fn ask_heal(
         &self,
         nodes: BTreeSet<NodeId>,
-        question: HealQuestion,
+        request: HealRequest,
         limit: Duration,
     ) -> Vec<(NodeId, HealAnswer)> {
-        let (question, request) = (&question, &ControlRequest::Heal(question.clone()));
+        let (request, control) = (&request, &ControlRequest::Heal(request.clone()));
         let calls = nodes.into_iter().map(|node| async move {
             if node == self.me() {
-                return Some((node, self.handle_heal(node, question.clone())));
+                return Some((node, self.handle_heal(node, request.clone())));
             }
-            match self.call(node, request, limit).await {
+            match self.call(node, control, limit).await {
                 Ok(Response::Heal(answer)) => Some((node, answer)),
                 _ => None,
             }
@@ -128,7 +128,7 @@ impl ControlPlane {
     /// Returns whether the lease was granted.
     async fn renew_lease(&self, check_in: CheckIn) -> bool {
         let (leader, sent) = (self.leader().into_iter().collect(), monotonic_clock());
-        let answers = self.ask_heal(leader, HealQuestion::CheckIn(check_in), REQUEST_TIMEOUT);
+        let answers = self.ask_heal(leader, HealRequest::CheckIn(check_in), REQUEST_TIMEOUT);
         let Some((_, HealAnswer::Lease(Some(epoch)))) = answers.await.pop() else {
             return false;
         };
@@ -247,9 +247,9 @@ impl ControlPlane {
         let mut base = meta::newest(Topology::clone(&self.topology()), stored);
         let (epoch, changed) = (base.epoch, base.meta.changed);
         let members = base.meta.replicas.values().map(|it| it.node).collect();
-        let question = HealQuestion::Survey { epoch, changed };
+        let request = HealRequest::Survey { epoch, changed };
         let mut statuses = BTreeMap::new();
-        for (node, answer) in self.ask_heal(members, question, REQUEST_TIMEOUT).await {
+        for (node, answer) in self.ask_heal(members, request, REQUEST_TIMEOUT).await {
             let HealAnswer::Survey(mut status) = answer else {
                 continue;
             };
@@ -278,8 +278,8 @@ impl ControlPlane {
         let Ok(base) = from.encode() else {
             return;
         };
-        let question = HealQuestion::Promise { ballot, base };
-        let mut answers = self.ask_heal(nodes, question, PROMISE_TIMEOUT).await;
+        let request = HealRequest::Promise { ballot, base };
+        let mut answers = self.ask_heal(nodes, request, PROMISE_TIMEOUT).await;
         answers.retain(|(_, answer)| *answer == HealAnswer::Promised(true));
         let mut promised: BTreeSet<NodeId> = answers.into_iter().map(|(node, _)| node).collect();
         if !meta::has_quorum(from, &promised) {

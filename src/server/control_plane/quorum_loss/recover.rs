@@ -8,10 +8,9 @@ use std::time::Duration;
 
 use ringfort_cluster::meta::Recovery;
 use ringfort_cluster::recover::{
-    decide, strangers, Choose, Chosen, Obstacle, RecoverAnswer, RecoverQuestion, RecoveryPlan,
-    Yield,
+    decide, strangers, Choose, Chosen, Obstacle, RecoverAnswer, RecoverRequest, RecoveryPlan, Yield,
 };
-use ringfort_cluster::suspects::{ReplicaStatuses, GROUPS_OF_QUESTION_MAX};
+use ringfort_cluster::suspects::{ReplicaStatuses, GROUPS_PER_REQUEST_MAX};
 use ringfort_cluster::topology::{Topology, META_GROUP};
 use ringfort_cluster::{NodeId, ReplicaId, ShardId};
 use ringfort_node::api::{OperatorAnswer, OperatorError, RecoverView, RecoveredGroup, Refusal};
@@ -69,7 +68,9 @@ impl Survey {
     /// The groups without any surviving replica.
     fn emptied(&self) -> impl Iterator<Item = ShardId> + '_ {
         let plans = self.plans.iter();
-        plans.filter_map(|(group, plan)| matches!(plan, Ok(RecoveryPlan::Anew)).then_some(*group))
+        plans.filter_map(|(group, plan)| {
+            matches!(plan, Ok(RecoveryPlan::RestartEmpty)).then_some(*group)
+        })
     }
 
     /// Describes the first group for which there is no plan yet.
@@ -82,10 +83,10 @@ impl Survey {
         let group = |(group, chosen): (ShardId, &Chosen)| RecoveredGroup {
             shard: (group != META_GROUP).then_some(group.0.into()),
             node: chosen.node.to_string(),
-            term: chosen.told.last.0 .0,
-            index: chosen.told.last.1 .0,
-            committed: chosen.told.committed.0,
-            suspect: chosen.told.suspect,
+            term: chosen.status.last.0 .0,
+            index: chosen.status.last.1 .0,
+            committed: chosen.status.committed.0,
+            suspect: chosen.status.suspect,
             others: chosen.others.keys().map(NodeId::to_string).collect(),
         };
         let empty_shards: Vec<u32> = self.emptied().map(|group| group.0.into()).collect();
@@ -174,7 +175,7 @@ impl ControlPlane {
 
     /// Fails if a node that is listed as lost responds, even with a rejection.
     async fn check_silent(&self, lost: &BTreeSet<NodeId>) -> OperatorResult<()> {
-        let probe = ControlRequest::Recover(RecoverQuestion::Tell {
+        let probe = ControlRequest::Recover(RecoverRequest::Tell {
             lost: Vec::new(),
             known: self.topology().epoch,
             groups: Vec::new(),
@@ -239,19 +240,19 @@ impl ControlPlane {
     ) -> OperatorResult<BTreeMap<ShardId, ReplicaStatuses>> {
         let groups: Vec<ShardId> = topology.places().map(|(group, _)| group).collect();
         let mut answers = Vec::new();
-        for groups in groups.chunks(GROUPS_OF_QUESTION_MAX) {
+        for groups in groups.chunks(GROUPS_PER_REQUEST_MAX) {
             let requests = survivors.iter().map(|id| (*id, groups.to_vec())).collect();
-            let question = |groups| RecoverQuestion::Tell {
+            let request = |groups| RecoverRequest::Tell {
                 lost: lost.iter().copied().collect(),
                 known: topology.epoch,
                 groups,
             };
-            answers.extend(self.ask_survivors(requests, question).await);
+            answers.extend(self.ask_survivors(requests, request).await);
         }
         let mut statuses = BTreeMap::<ShardId, ReplicaStatuses>::new();
         let mut silent = BTreeSet::new();
         for (node, answer) in answers {
-            let Ok(RecoverAnswer::Told {
+            let Ok(RecoverAnswer::Statuses {
                 linked,
                 newest,
                 groups,
@@ -305,13 +306,13 @@ impl ControlPlane {
                 replica,
             ))
         });
-        let question = RecoverQuestion::Settle(Recovery {
+        let request = RecoverRequest::Settle(Recovery {
             lost: lost.iter().copied().collect(),
             newest: survey.topology.encode().ok(),
-            anew: emptied.collect(),
+            restart_empty: emptied.collect(),
             strangers: survey.strangers.clone(),
         });
-        let why = match self.ask_survivor(leader, question).await {
+        let why = match self.ask_survivor(leader, request).await {
             Ok(RecoverAnswer::Settled(None)) => return Ok(()),
             Ok(RecoverAnswer::Settled(Some(why))) => why,
             other => other.err().unwrap_or(CallError::Unexpected).to_string(),
@@ -359,13 +360,13 @@ impl ControlPlane {
                     shard,
                     replica: status.replica,
                     last: status.last,
-                    to: chosen.told.replica,
+                    to: chosen.status.replica,
                     term: chosen.term,
                 });
             }
         }
         let mut yielded = BTreeSet::new();
-        for (node, answer) in self.ask_survivors(yields, RecoverQuestion::Yield).await {
+        for (node, answer) in self.ask_survivors(yields, RecoverRequest::Yield).await {
             if let Ok(RecoverAnswer::Yielded(groups)) = answer {
                 yielded.extend(groups.into_iter().map(|group| (group, node)));
             }
@@ -375,15 +376,15 @@ impl ControlPlane {
             if (chosen.others.keys()).all(|node| yielded.contains(&(shard, *node))) {
                 choices.entry(chosen.node).or_default().push(Choose {
                     shard,
-                    replica: chosen.told.replica,
-                    last: chosen.told.last,
+                    replica: chosen.status.replica,
+                    last: chosen.status.last,
                     term: chosen.force.term,
                     learners: chosen.force.learners.clone(),
                     epoch: chosen.force.epoch,
                 });
             }
         }
-        for (node, answer) in self.ask_survivors(choices, RecoverQuestion::Choose).await {
+        for (node, answer) in self.ask_survivors(choices, RecoverRequest::Choose).await {
             match answer {
                 Ok(RecoverAnswer::Chosen(groups)) if !groups.is_empty() => {
                     let groups = named(&groups);
@@ -399,12 +400,12 @@ impl ControlPlane {
     async fn ask_survivors<T: Clone>(
         &self,
         by_node: BTreeMap<NodeId, Vec<T>>,
-        question: impl Fn(Vec<T>) -> RecoverQuestion,
+        request: impl Fn(Vec<T>) -> RecoverRequest,
     ) -> Vec<(NodeId, Result<RecoverAnswer, CallError>)> {
         let mut calls = Vec::new();
         for (node, items) in by_node {
-            for chunk in items.chunks(GROUPS_OF_QUESTION_MAX) {
-                let call = self.ask_survivor(node, question(chunk.to_vec()));
+            for chunk in items.chunks(GROUPS_PER_REQUEST_MAX) {
+                let call = self.ask_survivor(node, request(chunk.to_vec()));
                 calls.push(async move { (node, call.await) });
             }
         }
@@ -415,13 +416,13 @@ impl ControlPlane {
     async fn ask_survivor(
         &self,
         node: NodeId,
-        question: RecoverQuestion,
+        request: RecoverRequest,
     ) -> Result<RecoverAnswer, CallError> {
         if node == self.me() {
-            return Ok(self.handle_recover(question).await);
+            return Ok(self.handle_recover(request).await);
         }
-        let request = ControlRequest::Recover(question);
-        match self.call(node, &request, REQUEST_TIMEOUT).await? {
+        let control = ControlRequest::Recover(request);
+        match self.call(node, &control, REQUEST_TIMEOUT).await? {
             Response::Recover(answer) => Ok(answer),
             _ => Err(CallError::Unexpected),
         }

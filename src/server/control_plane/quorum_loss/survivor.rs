@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ringfort_cluster::meta::{MetaCommand, Recovery};
-use ringfort_cluster::recover::{Choose, RecoverAnswer, RecoverQuestion, Yield};
+use ringfort_cluster::recover::{Choose, RecoverAnswer, RecoverRequest, Yield};
 use ringfort_cluster::topology::META_GROUP;
 use ringfort_cluster::ShardId;
 use ringfort_node::raft;
@@ -22,16 +22,16 @@ const CONTROL_PAUSE_MAX: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(20);
 
 impl ControlPlane {
-    pub(crate) async fn handle_recover(&self, request: RecoverQuestion) -> RecoverAnswer {
+    pub(crate) async fn handle_recover(&self, request: RecoverRequest) -> RecoverAnswer {
         match request {
-            RecoverQuestion::Tell {
+            RecoverRequest::Tell {
                 mut lost,
                 known,
                 groups,
             } => {
                 let topology = self.topology();
                 lost.retain(|id| self.shared.links.has(*id));
-                RecoverAnswer::Told {
+                RecoverAnswer::Statuses {
                     linked: lost,
                     newest: (topology.epoch > known)
                         .then(|| topology.encode().ok())
@@ -39,9 +39,9 @@ impl ControlPlane {
                     groups: self.replica_statuses(groups).await,
                 }
             }
-            RecoverQuestion::Yield(all) => RecoverAnswer::Yielded(self.restrict_votes(all).await),
-            RecoverQuestion::Choose(all) => RecoverAnswer::Chosen(self.take_over(all).await),
-            RecoverQuestion::Settle(it) => RecoverAnswer::Settled(self.commit_recovery(it).await),
+            RecoverRequest::Yield(all) => RecoverAnswer::Yielded(self.restrict_votes(all).await),
+            RecoverRequest::Choose(all) => RecoverAnswer::Chosen(self.take_over(all).await),
+            RecoverRequest::Settle(it) => RecoverAnswer::Settled(self.commit_recovery(it).await),
         }
     }
 

@@ -7,8 +7,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ringfort_cluster::suspects::{
-    decide, Agree, Election, ReplicaStatus, ReplicaStatuses, SuspectsAnswer, SuspectsQuestion,
-    SuspectsVerdict, GROUPS_OF_QUESTION_MAX,
+    decide, Agree, Election, ReplicaStatus, ReplicaStatuses, SuspectsAnswer, SuspectsRequest,
+    SuspectsVerdict, GROUPS_PER_REQUEST_MAX,
 };
 use ringfort_cluster::topology::Topology;
 use ringfort_cluster::{NodeId, ShardId};
@@ -48,7 +48,7 @@ impl ControlPlane {
             }
             let count = groups.len();
             groups.rotate_left(rotation % count);
-            groups.truncate(GROUPS_OF_QUESTION_MAX);
+            groups.truncate(GROUPS_PER_REQUEST_MAX);
             rotation = rotation.wrapping_add(groups.len());
             let waiting = self.suspects_round(groups).await;
             // Not in the first round: the other nodes may be starting too.
@@ -111,15 +111,13 @@ impl ControlPlane {
                 hosted.entry(node).or_default().push(group);
             }
         }
-        let mut answers = self
-            .ask_about_suspects(hosted, SuspectsQuestion::Tell)
-            .await;
+        let mut answers = self.ask_about_suspects(hosted, SuspectsRequest::Tell).await;
         // Last, so that this node's status is no older than the others'.
-        let own = SuspectsAnswer::Told(self.replica_statuses(groups).await);
+        let own = SuspectsAnswer::Statuses(self.replica_statuses(groups).await);
         answers.push((self.me(), own));
         let mut statuses = BTreeMap::<ShardId, ReplicaStatuses>::new();
         for (node, answer) in answers {
-            if let SuspectsAnswer::Told(groups) = answer {
+            if let SuspectsAnswer::Statuses(groups) = answer {
                 for (group, status) in groups {
                     statuses.entry(group).or_default().insert(node, status);
                 }
@@ -132,10 +130,10 @@ impl ControlPlane {
     async fn ask_about_suspects<T>(
         &self,
         by_node: BTreeMap<NodeId, T>,
-        question: fn(T) -> SuspectsQuestion,
+        make_request: fn(T) -> SuspectsRequest,
     ) -> Vec<(NodeId, SuspectsAnswer)> {
         let calls = by_node.into_iter().map(|(node, items)| async move {
-            let request = ControlRequest::Suspects(question(items));
+            let request = ControlRequest::Suspects(make_request(items));
             match self.call(node, &request, REQUEST_TIMEOUT).await {
                 Ok(Response::Suspects(answer)) => return Some((node, answer)),
                 other => tracing::debug!(%node, response = ?other, "no replica status from peer"),
@@ -164,7 +162,7 @@ impl ControlPlane {
         }
         let mut agreed = BTreeSet::new();
         for (node, answer) in self
-            .ask_about_suspects(requests, SuspectsQuestion::Agree)
+            .ask_about_suspects(requests, SuspectsRequest::Agree)
             .await
         {
             if let SuspectsAnswer::Agreed(groups) = answer {
@@ -181,9 +179,9 @@ impl ControlPlane {
         }
     }
 
-    pub(crate) async fn handle_suspects(&self, request: SuspectsQuestion) -> SuspectsAnswer {
+    pub(crate) async fn handle_suspects(&self, request: SuspectsRequest) -> SuspectsAnswer {
         match request {
-            SuspectsQuestion::Tell(groups) => {
+            SuspectsRequest::Tell(groups) => {
                 let statuses = self.replica_statuses(groups).await;
                 for (group, status) in &statuses {
                     if status
@@ -193,9 +191,9 @@ impl ControlPlane {
                         (self.queried_groups.borrow_mut()).insert(*group, Instant::now());
                     }
                 }
-                SuspectsAnswer::Told(statuses)
+                SuspectsAnswer::Statuses(statuses)
             }
-            SuspectsQuestion::Agree(requests) => SuspectsAnswer::Agreed(self.agree(requests).await),
+            SuspectsRequest::Agree(requests) => SuspectsAnswer::Agreed(self.agree(requests).await),
         }
     }
 

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use ringfort_node::api::{CacheView, KeySurveyView, OperatorAnswer, OperatorQuestion};
+use ringfort_node::api::{CacheView, KeySurveyView, OperatorAnswer, OperatorRequest};
 use ringfort_node::Worker;
 
 use crate::control_plane::admin::names::display_name;
@@ -15,8 +15,8 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl ControlPlane {
     pub(crate) async fn cache(&self, database: Option<u16>, since: Option<u64>) -> OperatorAnswer {
-        let question = OperatorQuestion::NodeCache { database, since };
-        let (mut nodes, missing) = (self.collect(question, |answer| match answer {
+        let request = OperatorRequest::NodeCache { database, since };
+        let (mut nodes, missing) = (self.collect(request, |answer| match answer {
             OperatorAnswer::Cache(view) => Some(*view),
             _ => None,
         }))
@@ -27,7 +27,7 @@ impl ControlPlane {
 
     pub(crate) async fn key_survey(&self) -> OperatorAnswer {
         let (mut nodes, missing) =
-            (self.collect(OperatorQuestion::NodeKeys, |answer| match answer {
+            (self.collect(OperatorRequest::NodeKeys, |answer| match answer {
                 OperatorAnswer::Keys(view) => Some(view),
                 _ => None,
             }))
@@ -46,11 +46,11 @@ impl ControlPlane {
     /// The answers of the other nodes, and a line about each node that gave none.
     async fn collect<T>(
         &self,
-        question: OperatorQuestion,
+        request: OperatorRequest,
         expected: fn(OperatorAnswer) -> Option<T>,
     ) -> (Vec<T>, Vec<String>) {
         let (mut parts, mut missing) = (Vec::new(), Vec::new());
-        let answers = self.broadcast(question, SUPPORTED_SINCE, NODE_TIMEOUT);
+        let answers = self.broadcast(request, SUPPORTED_SINCE, NODE_TIMEOUT);
         for (node, answer) in answers.await {
             match answer.and_then(|it| expected(it).ok_or_else(|| "unexpected response".into())) {
                 Ok(part) => parts.push(part),

@@ -5,7 +5,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ringfort_node::api::{DashboardView, NodeActivity, OperatorAnswer, OperatorQuestion};
+use ringfort_node::api::{DashboardView, NodeActivity, OperatorAnswer, OperatorRequest};
 use tokio::sync::Notify;
 use tokio::time::{timeout, Instant};
 
@@ -51,10 +51,10 @@ impl ControlPlane {
         let topology = self.topology();
         let leader = self.leader().and_then(|id| topology.nodes.get(&id));
         if leader.is_none_or(|leader| leader.semantics >= SUPPORTED_SINCE) {
-            return self.ask_leader(&OperatorQuestion::Dashboard).await;
+            return self.ask_leader(&OperatorRequest::Dashboard).await;
         }
         // An older leader can provide everything but the activity.
-        let cluster = match self.ask_leader(&OperatorQuestion::Cluster).await {
+        let cluster = match self.ask_leader(&OperatorRequest::Cluster).await {
             OperatorAnswer::Cluster(cluster) => *cluster,
             other => return other,
         };
@@ -94,7 +94,7 @@ impl ControlPlane {
         loop {
             self.activity.wanted.notified().await;
             let mut nodes = vec![self.own_activity().await];
-            let answers = self.broadcast(OperatorQuestion::Activity, SUPPORTED_SINCE, NODE_TIMEOUT);
+            let answers = self.broadcast(OperatorRequest::Activity, SUPPORTED_SINCE, NODE_TIMEOUT);
             for (node, answer) in answers.await {
                 match answer {
                     Ok(OperatorAnswer::Activity(activity)) => nodes.push(activity),

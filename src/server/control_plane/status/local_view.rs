@@ -6,14 +6,14 @@ use std::collections::BTreeMap;
 use ringfort_cluster::controller::{GroupReport, LedGroup, NodeReport};
 use ringfort_cluster::topology::{Node, Topology};
 use ringfort_cluster::{Epoch, Index, NodeId, ShardId, Term};
-use ringfort_node::api::OperatorQuestion;
+use ringfort_node::api::OperatorRequest;
 
 use super::overview::Overview;
 use crate::control_plane::admin::OperatorResult;
 use crate::control_plane::ControlPlane;
 
 impl ControlPlane {
-    pub(crate) fn local_view(&self, question: &OperatorQuestion) -> OperatorResult {
+    pub(crate) fn local_view(&self, request: &OperatorRequest) -> OperatorResult {
         let (topology, own, account) = (self.topology(), self.own_report(), self.account.borrow());
         let hosted: BTreeMap<_, _> = own.groups.iter().map(|it| (it.shard, it)).collect();
         let is_reachable =
@@ -33,7 +33,7 @@ impl ControlPlane {
         };
         let linked = topology.nodes.values().filter(|it| self.has_link(it.id));
         let reports: Vec<_> = linked.map(report).chain([own.clone()]).collect();
-        Overview::without_leader(&topology, self.me(), &reports).answer(question)
+        Overview::without_leader(&topology, self.me(), &reports).answer(request)
     }
 }
 

@@ -13,7 +13,7 @@ use ringfort_cluster::topology::{
 use ringfort_cluster::{NodeId, ReplicaId, ShardId, ShardMap};
 use ringfort_node::api::{
     BackupLogView, ClusterView, DashboardView, MovesView, NodeActivity, NodeState, NodeView,
-    OperatorAnswer, OperatorQuestion, ReplicaState, ReplicaView, ResetView, Role, ShardView,
+    OperatorAnswer, OperatorRequest, ReplicaState, ReplicaView, ResetView, Role, ShardView,
     SkewedShard,
 };
 use ringfort_node::changefeed::backups::BackupLogState;
@@ -147,20 +147,20 @@ impl<'a> Overview<'a> {
     }
 
     /// Answers a request that only reads the state of the cluster.
-    pub fn answer(&self, question: &OperatorQuestion) -> OperatorResult {
+    pub fn answer(&self, request: &OperatorRequest) -> OperatorResult {
         let page = |first, count| OperatorAnswer::Shards(self.shard_views(first, count));
-        Ok(match question {
-            OperatorQuestion::Cluster => OperatorAnswer::Cluster(Box::new(self.cluster())),
-            OperatorQuestion::Node { node } => {
+        Ok(match request {
+            OperatorRequest::Cluster => OperatorAnswer::Cluster(Box::new(self.cluster())),
+            OperatorRequest::Node { node } => {
                 let node = find_node(self.topology, node)?;
                 OperatorAnswer::Node(Box::new(self.node(node, &self.tallies())))
             }
-            OperatorQuestion::Shards => page(0, usize::MAX),
-            OperatorQuestion::ShardsFrom { first } => page(*first as usize, SHARDS_PER_PAGE),
-            OperatorQuestion::Shard { shard } => {
+            OperatorRequest::Shards => page(0, usize::MAX),
+            OperatorRequest::ShardsFrom { first } => page(*first as usize, SHARDS_PER_PAGE),
+            OperatorRequest::Shard { shard } => {
                 page(find_shard(self.topology, *shard)?.as_usize(), 1)
             }
-            OperatorQuestion::Dashboard => self.dashboard(NodeActivity::default()),
+            OperatorRequest::Dashboard => self.dashboard(NodeActivity::default()),
             _ => return Err(no_leader()),
         })
     }
@@ -324,7 +324,7 @@ impl<'a> Overview<'a> {
             if shard == META_GROUP {
                 continue;
             }
-            for node in place.wish.nodes() {
+            for node in place.desired.nodes() {
                 tallies.entry(node).or_default().desired += 1;
             }
             for (placed, replica) in (place.replicas.values()).zip(self.replica_views(shard, place))
@@ -352,7 +352,7 @@ impl<'a> Overview<'a> {
         let slots = map.range(shard)?;
         let (leader, members) = (self.leader_of(shard), self.members(shard, place));
         let voting = members.voters.iter().filter_map(|id| place.node_of(*id));
-        let desired: BTreeSet<NodeId> = place.wish.voters.iter().copied().collect();
+        let desired: BTreeSet<NodeId> = place.desired.voters.iter().copied().collect();
         Some(ShardView {
             shard: u32::from(shard.0),
             slots: (*slots.start(), *slots.end()),
@@ -421,7 +421,7 @@ impl<'a> Overview<'a> {
             !members.voters.contains(id)
                 && leader.is_some_and(|it| !it.group.caught_up.contains(id))
         };
-        let desired = || place.wish.nodes().map(|node| place.replica_on(node));
+        let desired = || place.desired.nodes().map(|node| place.replica_on(node));
         let copying = desired().flatten().filter(is_filling).count() as u32;
         let to_add = desired().filter(Option::is_none).count() as u32;
         let is_surplus = |it: &&PlacedReplica| it.lost || !is_desired(place, it.node);
@@ -434,7 +434,7 @@ impl<'a> Overview<'a> {
 }
 
 fn is_desired(place: &GroupPlacement, node: NodeId) -> bool {
-    place.wish.nodes().any(|desired| desired == node)
+    place.desired.nodes().any(|desired| desired == node)
 }
 
 #[cfg(test)]

@@ -190,7 +190,7 @@ impl Problems {
         // The meta group may get its voters later than the shards do. Until then, the loss of one
         // node can stop it.
         let meta = &all.topology.meta;
-        let (voters, target) = (meta.members.voters.len(), meta.wish.voters.len());
+        let (voters, target) = (meta.members.voters.len(), meta.desired.voters.len());
         if voters < target {
             self.add(
                 format!("the meta group has {voters} of its {target} voters"),

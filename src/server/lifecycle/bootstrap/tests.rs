@@ -15,7 +15,7 @@ use crate::tests::harness::{free_port, local_node};
 use ringfort_settings::Builder;
 
 /// A generous timeout, even for a machine that stalls.
-const PATIENCE: Duration = Duration::from_secs(40);
+const TEST_TIMEOUT: Duration = Duration::from_secs(40);
 const CLUSTER: ClusterId = ClusterId(77);
 
 /// What survives a restart of a node.
@@ -46,7 +46,7 @@ struct Running {
 impl Running {
     fn end(&self) -> End {
         self.end
-            .recv_timeout(PATIENCE)
+            .recv_timeout(TEST_TIMEOUT)
             .expect("the node comes to an end")
     }
 }
@@ -174,7 +174,7 @@ async fn lead(home: Arc<LocalNode>, listener: TcpListener, node: Node, topology:
     let founding = topology.clone();
     let topology = Rc::new(RefCell::new(topology));
     let control: ControlHandler = Rc::new(move |_, request| {
-        let Ok(ControlRequest::Forming(message)) = ControlRequest::decode(&request) else {
+        let Ok(ControlRequest::Bootstrap(message)) = ControlRequest::decode(&request) else {
             panic!("only members report");
         };
         let mut topology = topology.borrow_mut();
@@ -191,7 +191,7 @@ async fn lead(home: Arc<LocalNode>, listener: TcpListener, node: Node, topology:
                 join_answer(&outcome, &topology)
             }
         };
-        let answer = Response::forming(answer).encode().unwrap();
+        let answer = Response::bootstrap(answer).encode().unwrap();
         Box::pin(async move { answer })
     });
     let serving = PeerServer::new(home.clone(), Rc::new(IgnoreLinks), control, Rc::new(drop));
@@ -222,7 +222,7 @@ fn a_node_without_join_forms_a_cluster_at_once() {
     let alone = kept(1);
     let started = Instant::now();
     assert_eq!(start(&alone, Vec::new(), None).end(), End::Founded(CLUSTER));
-    assert!(started.elapsed() < PATIENCE / 2);
+    assert!(started.elapsed() < TEST_TIMEOUT / 2);
     assert_eq!(alone.stored.lock().unwrap().cluster_id, Some(CLUSTER));
     // From then on it is a member with no peers to notify.
     let again = start(&alone, Vec::new(), None);
@@ -330,7 +330,7 @@ fn the_waiting_message_says_why_peers_do_not_answer() {
     runtime.block_on(async {
         tokio::select! {
             _ = form(formation, &listeners, 64) => panic!("a node alone cannot be two"),
-            heard = tokio::time::timeout(PATIENCE, hears) => heard.expect("the address and the reason"),
+            heard = tokio::time::timeout(TEST_TIMEOUT, hears) => heard.expect("the address and the reason"),
         }
     });
 }

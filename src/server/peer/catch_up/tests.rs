@@ -23,7 +23,7 @@ use crate::peer::links;
 use crate::tests::harness::local_node;
 use crate::{Arrival, PeerSetup};
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 const LEADER: NodeId = NodeId(1);
 const FOLLOWER: NodeId = NodeId(2);
 const KEYS: usize = 3000;
@@ -31,14 +31,16 @@ const KEYS: usize = 3000;
 fn on_a_worker(test: impl std::future::Future<Output = ()>) {
     let runtime = crate::tasks::runtime().unwrap();
     LocalSet::new().block_on(&runtime, async {
-        timeout(PATIENCE * 3, test).await.expect("it ends in time");
+        timeout(TEST_TIMEOUT * 3, test)
+            .await
+            .expect("it ends in time");
     });
 }
 
 async fn until(what: &str, mut holds: impl FnMut() -> bool) {
     let began = Instant::now();
     while !holds() {
-        assert!(began.elapsed() < PATIENCE, "waited in vain for {what}");
+        assert!(began.elapsed() < TEST_TIMEOUT, "waited in vain for {what}");
         sleep(Duration::from_millis(10)).await;
     }
 }
@@ -76,7 +78,7 @@ fn shared(dir: &std::path::Path, durability: &str) -> Arc<Shared> {
 }
 
 /// A node. The leader is the one voter of its shard; the follower waits for its first snapshot.
-fn seat(me: NodeId, durability: &str, listener: &TcpListener) -> Fixture {
+fn fixture(me: NodeId, durability: &str, listener: &TcpListener) -> Fixture {
     let dir = tempfile::tempdir().unwrap();
     let shared = shared(dir.path(), durability);
     let mut node = LoadedNode::load_alone(shared.clone()).unwrap();
@@ -109,7 +111,7 @@ fn start(
     listener: TcpListener,
     peers: &[(NodeId, String)],
 ) -> Fixture {
-    let seat = seat(me, durability, &listener);
+    let fixture = fixture(me, durability, &listener);
     let home = local_node(me);
     let setup = PeerSetup {
         home: home.clone(),
@@ -118,7 +120,7 @@ fn start(
     };
     let (arrivals, arrived) = mpsc::channel(16);
     spawn_local(turn::serve(
-        seat.local.clone(),
+        fixture.local.clone(),
         Some(setup),
         turn::ThreadInbox {
             arrivals: arrived,
@@ -129,7 +131,7 @@ fn start(
     spawn_local(accept_loop(listener, home, 1, move |_, accepted| {
         let _ = arrivals.try_send(Arrival::Node(Box::new(accepted)));
     }));
-    seat
+    fixture
 }
 
 impl Fixture {
@@ -208,7 +210,7 @@ impl Fixture {
 }
 
 /// A leader with keys, and a follower that is in its group but whose address it does not know.
-async fn apart() -> (Fixture, Fixture) {
+async fn disconnected_pair() -> (Fixture, Fixture) {
     let [one, other] = listeners();
     let leader = start(LEADER, "everysec", one, &[]);
     let follower = start(FOLLOWER, "everysec", other, &[]);
@@ -230,7 +232,7 @@ async fn offer(to: &Fixture, header: &Header) -> StreamSender {
 }
 
 async fn answer(stream: StreamSender) -> SnapshotAnswer {
-    SnapshotAnswer::decode(&stream.finish(PATIENCE).await.unwrap()).unwrap()
+    SnapshotAnswer::decode(&stream.finish(TEST_TIMEOUT).await.unwrap()).unwrap()
 }
 
 /// Sends as much of the snapshot as the receiver accepts.
@@ -286,14 +288,14 @@ fn a_replica_that_has_nothing_gets_a_snapshot_and_follows_the_log_from_there() {
             leader.write(KEYS..KEYS + 10);
             until("the log", || follower.keys() == KEYS + 10).await;
             until("all of it", || follower.applied() == leader.applied()).await;
-            let digest = |seat: &Fixture| {
-                let worker = seat.local.worker.lock();
+            let digest = |fixture: &Fixture| {
+                let worker = fixture.local.worker.lock();
                 worker.cx.shards[0].databases.digest()
             };
             assert_eq!(digest(&leader), digest(&follower));
             if durability == "none" {
-                let gone = |seat: &Fixture| {
-                    let files = super::snapshot_files(&seat.local);
+                let gone = |fixture: &Fixture| {
+                    let files = super::snapshot_files(&fixture.local);
                     let newest = files.newest(0, Index::ZERO, ReplicaId(2));
                     newest.unwrap().is_none()
                 };
@@ -323,7 +325,7 @@ fn a_transfer_ends_if_its_replica_is_no_longer_in_the_group() {
 #[test]
 fn a_byte_that_changed_on_the_way_is_found_before_anything_is_replaced() {
     on_a_worker(async {
-        let (leader, follower) = apart().await;
+        let (leader, follower) = disconnected_pair().await;
         let (header, bytes) = leader.snapshot().await;
         for at in [20, bytes.len() / 2, bytes.len() - 1] {
             let mut damaged = bytes.clone();
@@ -355,7 +357,7 @@ fn a_sender_that_leaves_in_the_middle_leaves_no_file_behind() {
         let leader = start(LEADER, "everysec", one, &[]);
         leader.write(0..KEYS);
         leader.add_learner();
-        let follower = seat(FOLLOWER, "everysec", &other);
+        let follower = fixture(FOLLOWER, "everysec", &other);
         let peers = links::start(
             Local::clone(&follower.local),
             &local_node(FOLLOWER),
@@ -377,7 +379,7 @@ fn a_sender_that_leaves_in_the_middle_leaves_no_file_behind() {
 #[test]
 fn of_two_transfers_of_a_shard_the_newer_one_counts() {
     on_a_worker(async {
-        let (leader, follower) = apart().await;
+        let (leader, follower) = disconnected_pair().await;
         let (header, bytes) = leader.snapshot().await;
         let mut first = offer(&follower, &header).await;
         first.send(&bytes[..1000]).await.unwrap();
@@ -399,7 +401,7 @@ fn of_two_transfers_of_a_shard_the_newer_one_counts() {
 #[test]
 fn what_does_not_belong_here_or_finds_no_room_is_refused_at_once() {
     on_a_worker(async {
-        let (leader, follower) = apart().await;
+        let (leader, follower) = disconnected_pair().await;
         let (header, bytes) = leader.snapshot().await;
         let change = |change: fn(&mut Header)| {
             let mut header = header.clone();
@@ -435,7 +437,7 @@ fn a_receiver_that_dies_in_the_middle_is_an_error_for_the_sender() {
     on_a_worker(async {
         let [one, other] = listeners();
         let peers = vec![(FOLLOWER, other.local_addr().unwrap().to_string())];
-        let leader = seat(LEADER, "everysec", &one);
+        let leader = fixture(LEADER, "everysec", &one);
         let links = links::start(
             Local::clone(&leader.local),
             &local_node(LEADER),

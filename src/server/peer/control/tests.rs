@@ -26,7 +26,7 @@ fn topology() -> Topology {
 }
 
 fn requests() -> Vec<ControlRequest> {
-    let again = FormingMessage::JoinAnswer(JoinAnswer::TryAgain);
+    let again = BootstrapMessage::JoinAnswer(JoinAnswer::TryAgain);
     let report = Box::new(NodeReport {
         node: node(),
         epoch: Epoch(4),
@@ -48,7 +48,7 @@ fn requests() -> Vec<ControlRequest> {
         ..NodeUsage::default()
     };
     vec![
-        ControlRequest::Forming(again),
+        ControlRequest::Bootstrap(again),
         ControlRequest::Reserve(vec![Reservation {
             shard: ShardId(1),
             bytes: vec![(ringfort_cluster::placement::Resource::Quota(3), 9)],
@@ -64,16 +64,16 @@ fn requests() -> Vec<ControlRequest> {
             task: Task::AddLearner(ReplicaId(4)),
         }),
         ControlRequest::Offer(Box::new(topology())),
-        ControlRequest::Operate(Box::new(OperatorQuestion::Drain {
+        ControlRequest::Operate(Box::new(OperatorRequest::Drain {
             node: "abcd".into(),
             force: true,
         })),
-        ControlRequest::Digest(DigestQuestion {
+        ControlRequest::Digest(DigestRequest {
             shard: ShardId(1),
             token: 5,
             ask: DigestAsk::Mark,
         }),
-        ControlRequest::Heal(HealQuestion::CheckIn(Default::default())),
+        ControlRequest::Heal(HealRequest::CheckIn(Default::default())),
         ControlRequest::Clock(None),
         ControlRequest::Clock(Some(ClockReading {
             ahead_us: -3,
@@ -93,9 +93,9 @@ fn answer() -> ReportAnswer {
 }
 
 fn responses() -> Vec<Response> {
-    let again = FormingMessage::JoinAnswer(JoinAnswer::TryAgain);
+    let again = BootstrapMessage::JoinAnswer(JoinAnswer::TryAgain);
     vec![
-        Response::forming(again),
+        Response::bootstrap(again),
         Response::Report(Box::new(answer())),
         Response::Order(Ok(())),
         Response::Order(Err("no".into())),
@@ -155,7 +155,7 @@ fn what_is_beyond_its_bounds_is_refused() {
         answer.leaders = vec![leader; GROUPS_OF_REPORT_MAX + 1];
     });
     too_many(|answer| answer.leader = Some((NodeId(1), "a".repeat(ADDRESS_BYTES_MAX + 1))));
-    let long = OperatorQuestion::Undrain {
+    let long = OperatorRequest::Undrain {
         node: "a".repeat(OPERATE_BYTES_MAX),
     };
     let long = ControlRequest::Operate(Box::new(long)).encode().unwrap();

@@ -85,7 +85,7 @@ async fn find_place(
     let startup = settings.startup();
     let home = local_node(directory.node_id);
     let known = directory.topology().unwrap();
-    let mut stored = match &directory.state.state().forming[..] {
+    let mut stored = match &directory.state.state().bootstrap[..] {
         [] => Stored::default(),
         bytes => Stored::decode(bytes).unwrap(),
     };
@@ -104,7 +104,7 @@ async fn find_place(
         stored,
         store: Box::new(move |stored| {
             let bytes = stored.encode().unwrap();
-            keeper.change(|state| state.forming = bytes).unwrap();
+            keeper.change(|state| state.bootstrap = bytes).unwrap();
             Ok(())
         }),
         found: Box::new(move |founding| {

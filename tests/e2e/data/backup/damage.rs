@@ -60,10 +60,10 @@ impl Files {
     }
 
     fn keys_at(&self, point: RestorePoint) -> Result<BTreeSet<String>, String> {
-        let moment = restore(self, point, None).map_err(|error| error.to_string())?;
-        assert_eq!(moment.unproven, None);
+        let point_in_time = restore(self, point, None).map_err(|error| error.to_string())?;
+        assert_eq!(point_in_time.unproven, None);
         let mut keys = BTreeSet::new();
-        let shown = moment.for_each_key(|_, key, _, _| {
+        let shown = point_in_time.for_each_key(|_, key, _, _| {
             keys.insert(String::from_utf8_lossy(key).into_owned());
             Ok(())
         });
@@ -109,15 +109,15 @@ fn keys_until(generation: usize) -> BTreeSet<String> {
     (0..=generation).flat_map(of).collect()
 }
 
-/// Damages every file of the backup in `place` in turn. `moments`: when generation 1, 2 and so on had been written.
-pub fn any_one_file(place: &Path, moments: &[u64]) {
+/// Damages every file of the backup in `place` in turn. `timestamps`: when generation 1, 2 and so on had been written.
+pub fn any_one_file(place: &Path, timestamps: &[u64]) {
     let mut whole = Files::default();
     whole.add(place, place);
     let log_files = whole.list("log").unwrap().len();
     assert!(log_files >= 3, "there is a first, a middle and a last one");
-    let points = moments.iter().map(|at_ms| RestorePoint::At(*at_ms));
+    let points = timestamps.iter().map(|at_ms| RestorePoint::At(*at_ms));
     let mut expected: Vec<_> = points.zip((1..).map(keys_until)).collect();
-    expected.push((RestorePoint::Latest, keys_until(moments.len())));
+    expected.push((RestorePoint::Latest, keys_until(timestamps.len())));
     for (point, keys) in &expected {
         assert_eq!(whole.keys_at(*point).as_ref(), Ok(keys), "{point:?}");
     }

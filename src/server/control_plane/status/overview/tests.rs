@@ -1,7 +1,7 @@
 //! The operator's view of healthy and degraded clusters.
 
 use ringfort_cluster::controller::NodeLoad;
-use ringfort_cluster::placement::{wishes, Observed, PlacementLimits};
+use ringfort_cluster::placement::{plan_desired, Observed, PlacementLimits};
 use ringfort_cluster::topology::{ClusterId, NodePorts};
 use ringfort_cluster::{Epoch, Index, MetaCommand, Term};
 
@@ -27,7 +27,7 @@ fn decide(topology: &mut Topology) {
         silent_ticks: topology.nodes.keys().map(|id| (*id, 0)).collect(),
         ..Observed::default()
     };
-    for command in wishes(topology, &observed, &PlacementLimits::default()) {
+    for command in plan_desired(topology, &observed, &PlacementLimits::default()) {
         apply(topology, command);
     }
 }
@@ -63,8 +63,8 @@ fn whole(zones: &[&str]) -> Topology {
 fn settle(topology: &mut Topology) {
     let groups: Vec<ShardId> = topology.places().map(|(shard, _)| shard).collect();
     for shard in groups {
-        let wish = topology.place(shard).unwrap().wish.clone();
-        for node in wish.nodes() {
+        let desired = topology.place(shard).unwrap().desired.clone();
+        for node in desired.nodes() {
             allot(topology, shard, node);
         }
         let place = topology.place(shard).unwrap();
@@ -74,7 +74,7 @@ fn settle(topology: &mut Topology) {
                 .filter_map(|node| place.replica_on(*node))
                 .collect()
         };
-        let members = Members::new(&ids(&wish.voters), &ids(&wish.learners));
+        let members = Members::new(&ids(&desired.voters), &ids(&desired.learners));
         let changed = Epoch(place.changed.0 + 1);
         apply(
             topology,
@@ -144,7 +144,7 @@ fn group(topology: &Topology, shard: ShardId, replica: ReplicaId, behind: &[u128
     }
 }
 
-fn look(topology: &Topology, reports: &[NodeReport], silent: &[u128]) -> ClusterView {
+fn cluster_view(topology: &Topology, reports: &[NodeReport], silent: &[u128]) -> ClusterView {
     overview(topology, reports, silent).cluster()
 }
 
@@ -174,7 +174,7 @@ fn view_of(view: &ClusterView, id: u128) -> &NodeView {
 #[test]
 fn a_healthy_cluster_has_no_problems() {
     let topology = whole(&["", "", ""]);
-    let view = look(&topology, &reports(&topology, &[]), &[]);
+    let view = cluster_view(&topology, &reports(&topology, &[]), &[]);
     assert_eq!(view.problems, Vec::<String>::new());
     assert_eq!(view.moves, MovesView::default());
     assert_eq!(
@@ -206,7 +206,7 @@ fn a_node_that_is_silent_is_down_and_what_it_led_has_no_leader() {
     };
     let led = (0..SHARDS).map(ShardId).filter(led_by_first).count() as u32;
     assert!(led > 0);
-    let view = look(&topology, &reports, &[1]);
+    let view = cluster_view(&topology, &reports, &[1]);
     assert_eq!(view_of(&view, 1).state, NodeState::Down);
     assert_eq!((view.shards_without_leader, view.shards_short), (led, 4));
     let text = view.problems.join("\n");
@@ -238,7 +238,7 @@ fn a_shard_whose_leader_moves_is_no_problem() {
     groups
         .filter(of_second)
         .for_each(|group| group.leads = None);
-    let view = look(&topology, &reports, &[]);
+    let view = cluster_view(&topology, &reports, &[]);
     assert_eq!((view.shards_without_leader, view.shards_short), (1, 1));
     assert_eq!(view.problems, ["no leader for shard 1"]);
     let mut all = overview(&topology, &reports, &[]);
@@ -253,10 +253,10 @@ fn a_shard_whose_leader_moves_is_no_problem() {
 fn a_learner_that_lags_makes_its_shard_short() {
     let topology = whole(&["", ""]);
     assert_eq!(
-        look(&topology, &reports(&topology, &[]), &[]).shards_short,
+        cluster_view(&topology, &reports(&topology, &[]), &[]).shards_short,
         0
     );
-    let view = look(&topology, &reports(&topology, &[2]), &[]);
+    let view = cluster_view(&topology, &reports(&topology, &[2]), &[]);
     assert_eq!(view.shards_short, 4);
     assert!(view.problems[0].starts_with("fewer than 2 replicas (1 voting) are up"));
 }
@@ -265,7 +265,7 @@ fn a_learner_that_lags_makes_its_shard_short() {
 fn a_copy_that_lags_is_shown_with_the_entries_that_it_lacks() {
     let topology = whole(&["", "", ""]);
     let reports = reports(&topology, &[3]);
-    let view = look(&topology, &reports, &[]);
+    let view = cluster_view(&topology, &reports, &[]);
     assert_eq!(
         (
             view_of(&view, 2).lag_entries_max,
@@ -311,9 +311,9 @@ fn copies_that_are_to_be_made_and_filled_are_counted_with_their_bytes() {
     let to_make = topology
         .shards
         .iter()
-        .filter(|place| place.wish.nodes().any(|id| id == NodeId(4)));
+        .filter(|place| place.desired.nodes().any(|id| id == NodeId(4)));
     let to_make = to_make.count() as u32;
-    let view = look(&topology, &reports(&topology, &[]), &[]);
+    let view = cluster_view(&topology, &reports(&topology, &[]), &[]);
     // Each move creates a replica on the new node and removes one elsewhere.
     assert_eq!((view.moves.copying, view.moves.waiting), (0, 2 * to_make));
     assert_eq!(view.moves.bytes_left, 100 * u64::from(to_make));
@@ -323,12 +323,12 @@ fn copies_that_are_to_be_made_and_filled_are_counted_with_their_bytes() {
     );
     let shards = (0..SHARDS).map(ShardId);
     let first = shards.clone().find(|shard| {
-        let wish = &topology.place(*shard).unwrap().wish;
-        wish.nodes().any(|id| id == NodeId(4))
+        let desired = &topology.place(*shard).unwrap().desired;
+        desired.nodes().any(|id| id == NodeId(4))
     });
     allot(&mut topology, first.unwrap(), NodeId(4));
     let reports = reports(&topology, &[4]);
-    let view = look(&topology, &reports, &[]);
+    let view = cluster_view(&topology, &reports, &[]);
     assert_eq!(
         (view.moves.copying, view.moves.waiting),
         (1, 2 * to_make - 1)
@@ -350,7 +350,7 @@ fn a_node_drains_until_nothing_needs_it() {
     };
     apply(&mut topology, leave);
     decide(&mut topology);
-    let view = look(&topology, &reports(&topology, &[]), &[]);
+    let view = cluster_view(&topology, &reports(&topology, &[]), &[]);
     assert_eq!(view_of(&view, 4).state, NodeState::Draining);
     assert_eq!(view_of(&view, 4).wished, 0);
     assert!(view_of(&view, 4).holds > 0);
@@ -369,11 +369,11 @@ fn a_node_drains_until_nothing_needs_it() {
     // Its meta group replica is removed only once it holds no data.
     decide(&mut topology);
     settle(&mut topology);
-    let view = look(&topology, &reports(&topology, &[]), &[]);
+    let view = cluster_view(&topology, &reports(&topology, &[]), &[]);
     assert_eq!(view_of(&view, 4).state, NodeState::Drained);
     assert_eq!(view.problems, Vec::<String>::new());
     // Also when it is stopped.
-    let view = look(&topology, &reports(&topology, &[]), &[4]);
+    let view = cluster_view(&topology, &reports(&topology, &[]), &[4]);
     assert_eq!(
         (view_of(&view, 4).state, view.problems.len()),
         (NodeState::Drained, 0)
@@ -389,7 +389,7 @@ fn a_drain_that_cannot_finish_is_reported() {
     };
     apply(&mut topology, leave);
     let reports = reports(&topology, &[]);
-    let text = look(&topology, &reports, &[3]).problems.join("\n");
+    let text = cluster_view(&topology, &reports, &[3]).problems.join("\n");
     assert!(
         text.contains("cannot be drained: its replicas need 3 other nodes, and 2 are up"),
         "{text}"
@@ -399,7 +399,7 @@ fn a_drain_that_cannot_finish_is_reported() {
 #[test]
 fn too_few_zones_are_reported() {
     let topology = whole(&["a", "b", "a"]);
-    let text = look(&topology, &reports(&topology, &[]), &[])
+    let text = cluster_view(&topology, &reports(&topology, &[]), &[])
         .problems
         .join("\n");
     assert!(
@@ -407,7 +407,7 @@ fn too_few_zones_are_reported() {
         "{text}"
     );
     let topology = whole(&["a", "b", "c"]);
-    assert!(look(&topology, &reports(&topology, &[]), &[])
+    assert!(cluster_view(&topology, &reports(&topology, &[]), &[])
         .problems
         .is_empty());
 }
@@ -418,7 +418,7 @@ fn failing_disks_and_suspect_replicas_are_reported() {
     let mut reports = reports(&topology, &[]);
     reports[1].load.refuses_writes = true;
     reports[2].suspect = vec![(ShardId(0), ReplicaId(3))];
-    let text = look(&topology, &reports, &[]).problems.join("\n");
+    let text = cluster_view(&topology, &reports, &[]).problems.join("\n");
     assert!(text.contains("host2:6379) refuses writes"), "{text}");
     assert!(
         text.contains("host3:6379) may have lost the newest writes of 1 groups"),
@@ -435,7 +435,10 @@ fn reports_of_unknown_replicas_are_ignored() {
             group.replica = ReplicaId(77);
         }
     }
-    assert_eq!(look(&topology, &reports, &[]).shards_without_leader, 4);
+    assert_eq!(
+        cluster_view(&topology, &reports, &[]).shards_without_leader,
+        4
+    );
 }
 
 #[test]
@@ -578,6 +581,6 @@ fn a_lost_voter_is_a_problem_even_if_its_leader_still_reports_it_in_sync() {
         let reports = reports(&topology, &[]);
         let replica = topology.place(shard).unwrap().members.voters[2];
         apply(&mut topology, MetaCommand::MarkLost { shard, replica });
-        assert_eq!(look(&topology, &reports, &[]).problems, [line]);
+        assert_eq!(cluster_view(&topology, &reports, &[]).problems, [line]);
     }
 }

@@ -22,7 +22,7 @@ use ringfort_store::{KeyMarks, ValueRef};
 
 use super::catalog::{Catalog, RestorePoint};
 use super::continuity::{prove, LogCursor, Verdict, NEAR_MS};
-use super::cut::{CutFinder, MomentCut};
+use super::cut::{ConsistentCut, CutFinder};
 use super::flushes::FlushFinder;
 use super::format::{GroupBackup, Manifest};
 use super::log_files::{LogFile, LOG};
@@ -33,10 +33,10 @@ use super::{BackupError, BackupStore};
 const TOGETHER_BYTES: u64 = 128 << 20;
 
 /// All data of a moment. Some shards at a time are in memory while it is read.
-pub struct Moment<'v> {
+pub struct PointInTime<'v> {
     store: &'v dyn BackupStore,
     backup: Manifest,
-    cut: MomentCut,
+    cut: ConsistentCut,
     /// The splits whose children have no snapshot, by child.
     splits: BTreeMap<ShardId, SplitRecord>,
     /// The shards with which the cluster was founded. One that has split since knows its own slots.
@@ -81,7 +81,7 @@ pub fn restore<'v>(
     store: &'v dyn BackupStore,
     point: RestorePoint,
     key: Option<&[u8]>,
-) -> Result<Moment<'v>, BackupError> {
+) -> Result<PointInTime<'v>, BackupError> {
     let catalog = Catalog::read(store)?;
     let (backup, at_ms) = catalog.resolve(point)?;
     let cluster = catalog.head.cluster.clone();
@@ -129,7 +129,7 @@ pub fn restore<'v>(
     let meta = backup.snapshot_of(META_GROUP);
     let meta = meta.map(|meta| load(store, meta, backup.databases, 0, &mut Vec::new()));
     let founding = ShardMap::new(catalog.head.shards);
-    let mut moment = Moment {
+    let mut point_in_time = PointInTime {
         store,
         hash_seed: meta.transpose()?.and_then(|it| it.hash_seed()).unwrap_or(0),
         splits,
@@ -148,9 +148,9 @@ pub fn restore<'v>(
         checked: Mutex::default(),
     };
     if let Some(key) = key {
-        moment.only = Some((moment.snapshot_with(key)?, key.to_vec()));
+        point_in_time.only = Some((point_in_time.snapshot_with(key)?, key.to_vec()));
     }
-    Ok(moment)
+    Ok(point_in_time)
 }
 
 /// Extends a cut until no command over several shards is in it by half.
@@ -158,9 +158,9 @@ fn complete_commands(
     (store, cluster): (&dyn BackupStore, &str),
     files: &[LogFile],
     (backup, at_ms): (&Manifest, u64),
-    cut: MomentCut,
+    cut: ConsistentCut,
     splits: &BTreeMap<ShardId, SplitRecord>,
-) -> Result<MomentCut, BackupError> {
+) -> Result<ConsistentCut, BackupError> {
     let groups = backup.groups.iter().map(|group| ShardId(group.group));
     let alone = groups.chain(splits.keys().copied()).filter(|group| {
         let snapshot = backup.snapshot_of(ancestor_with_snapshot(splits, *group));
@@ -224,7 +224,7 @@ fn show_keys(
     Ok(())
 }
 
-impl Moment<'_> {
+impl PointInTime<'_> {
     /// For whoever goes on with the entries behind the moment: these end the transactions that were under way.
     pub fn unsettled(mut self) -> Self {
         self.is_unsettled = true;
@@ -569,7 +569,7 @@ impl Moment<'_> {
         self.write_into(file, &functions)
     }
 
-    /// As [`Moment::write_rdb`], with functions that are known already.
+    /// As [`PointInTime::write_rdb`], with functions that are known already.
     ///
     /// # Errors
     /// As there.
@@ -619,7 +619,7 @@ mod tests {
             let mut backup = Manifest::new("1", (1, 2), 1);
             backup.groups = groups.iter().map(|of| group(of.0, of.1)).collect();
             let cut = groups.iter().map(|of| (ShardId(of.0), of.2)).collect();
-            let moment = Moment {
+            let point_in_time = PointInTime {
                 hash_seed: 0,
                 store: &store,
                 backup,
@@ -637,7 +637,7 @@ mod tests {
                 is_unsettled: false,
                 checked: Mutex::default(),
             };
-            let parts = moment.parts().into_iter();
+            let parts = point_in_time.parts().into_iter();
             let numbers = |part: BTreeSet<ShardId>| part.into_iter().map(|id| id.0).collect();
             parts.map(numbers).collect::<Vec<Vec<u16>>>()
         };

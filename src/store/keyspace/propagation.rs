@@ -18,7 +18,7 @@ pub struct TouchedKeys {
     /// The keys that were removed because they had expired.
     pub due: Vec<Box<[u8]>>,
     /// The keys that were removed with their last element and then created again, and so have lost their expiry time.
-    pub made_anew: Vec<Box<[u8]>>,
+    pub recreated: Vec<Box<[u8]>>,
     /// The hash fields that an expiry sweep has removed, with their keys.
     pub due_fields: Vec<DueFields>,
 }
@@ -31,14 +31,14 @@ impl TouchedKeys {
 
 /// A part of the replication stream: consecutive encoded commands.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Echoes {
+pub struct PropagatedCommands {
     pub bytes: Vec<u8>,
     pub commands: u32,
     /// More keys were removed at once than can be reported.
     pub is_cut_off: bool,
 }
 
-impl Echoes {
+impl PropagatedCommands {
     pub fn is_empty(&self) -> bool {
         self.commands == 0 && !self.is_cut_off
     }
@@ -46,14 +46,14 @@ impl Echoes {
 
 /// The state that one database keeps for external replicas.
 #[derive(Default)]
-pub(super) struct NotedEchoes {
+pub(super) struct PropagationState {
     touched: TouchedKeys,
     /// The last key that was removed with its last element.
     emptied: Option<Box<[u8]>>,
-    echoes: Echoes,
+    propagation: PropagatedCommands,
 }
 
-impl NotedEchoes {
+impl PropagationState {
     pub fn touch(&mut self, key: &[u8]) {
         let keys = &mut self.touched.keys;
         if keys.last().is_none_or(|last| **last != *key) {
@@ -66,7 +66,7 @@ impl NotedEchoes {
             KeyspaceEvent::Expired => self.touched.due.push(key.into()),
             KeyspaceEvent::Emptied => self.emptied = Some(key.into()),
             KeyspaceEvent::New if self.emptied.as_deref() == Some(key) => {
-                self.touched.made_anew.extend(self.emptied.take());
+                self.touched.recreated.extend(self.emptied.take());
             }
             _ => {}
         }
@@ -74,15 +74,15 @@ impl NotedEchoes {
 }
 
 impl Keyspace {
-    fn noted_echoes(&mut self) -> Option<&mut NotedEchoes> {
-        self.watched.as_mut()?.heard.echoes.as_deref_mut()
+    fn propagation_state(&mut self) -> Option<&mut PropagationState> {
+        self.watched.as_mut()?.heard.propagation.as_deref_mut()
     }
 
     /// Whether changes are being collected for external replicas.
     #[inline]
-    pub fn is_echoed(&self) -> bool {
+    pub fn is_propagating(&self) -> bool {
         let watched = self.watched.as_ref();
-        watched.is_some_and(|watched| watched.heard.echoes.is_some())
+        watched.is_some_and(|watched| watched.heard.propagation.is_some())
     }
 
     /// Whether keys were touched since the last call of [`Keyspace::take_touched`].
@@ -90,13 +90,13 @@ impl Keyspace {
         let noted = self
             .watched
             .as_ref()
-            .and_then(|watched| watched.heard.echoes.as_ref());
+            .and_then(|watched| watched.heard.propagation.as_ref());
         noted.is_some_and(|noted| !noted.touched.is_empty())
     }
 
     /// The keys that were touched since the last call.
     pub fn take_touched(&mut self) -> TouchedKeys {
-        let noted = self.noted_echoes();
+        let noted = self.propagation_state();
         noted.map_or_else(TouchedKeys::default, |noted| {
             noted.emptied = None;
             std::mem::take(&mut noted.touched)
@@ -104,31 +104,33 @@ impl Keyspace {
     }
 
     /// Adds one command to the replication stream, which `write` appends.
-    pub fn echo(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
-        if let Some(noted) = self.noted_echoes() {
-            write(&mut noted.echoes.bytes);
-            noted.echoes.commands += 1;
+    pub fn propagate(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
+        if let Some(noted) = self.propagation_state() {
+            write(&mut noted.propagation.bytes);
+            noted.propagation.commands += 1;
         }
     }
 
     /// Appends the commands that were collected for this database in another keyspace.
-    pub fn echo_all(&mut self, told: &Echoes) {
-        if let Some(noted) = self.noted_echoes() {
-            noted.echoes.bytes.extend_from_slice(&told.bytes);
-            noted.echoes.commands += told.commands;
-            noted.echoes.is_cut_off |= told.is_cut_off;
+    pub fn propagate_all(&mut self, propagated: &PropagatedCommands) {
+        if let Some(noted) = self.propagation_state() {
+            noted.propagation.bytes.extend_from_slice(&propagated.bytes);
+            noted.propagation.commands += propagated.commands;
+            noted.propagation.is_cut_off |= propagated.is_cut_off;
         }
     }
 
     /// Takes the commands collected since the last call.
-    pub fn take_echoes(&mut self) -> Echoes {
-        let noted = self.noted_echoes();
-        noted.map_or_else(Echoes::default, |noted| std::mem::take(&mut noted.echoes))
+    pub fn take_propagated(&mut self) -> PropagatedCommands {
+        let noted = self.propagation_state();
+        noted.map_or_else(PropagatedCommands::default, |noted| {
+            std::mem::take(&mut noted.propagation)
+        })
     }
 
     /// Records that all keys are about to be removed, or have been replaced.
     pub(crate) fn touch_all(&mut self) {
-        if !self.is_echoed() {
+        if !self.is_propagating() {
             return;
         }
         let mut keys: Vec<Box<[u8]>> = Vec::new();
@@ -137,15 +139,15 @@ impl Keyspace {
             let entries = self.table.segments().flat_map(|segment| segment.entries());
             keys.extend(entries.map(|entry| entry.key().into()));
         }
-        if let Some(noted) = self.noted_echoes() {
+        if let Some(noted) = self.propagation_state() {
             noted.touched.keys.append(&mut keys);
-            noted.echoes.is_cut_off |= is_many;
+            noted.propagation.is_cut_off |= is_many;
         }
     }
 
     /// Records that an expiry sweep has removed these fields.
     pub(super) fn note_due_fields(&mut self, key: &[u8], fields: Vec<Box<[u8]>>) {
-        if let Some(noted) = self.noted_echoes().filter(|_| !fields.is_empty()) {
+        if let Some(noted) = self.propagation_state().filter(|_| !fields.is_empty()) {
             noted.touched.due_fields.push((key.into(), fields));
         }
     }
@@ -157,11 +159,11 @@ mod tests {
     use crate::{Databases, Deadline, EventFilter, Limits, Timestamp};
 
     const NOW: Timestamp = Timestamp(1_000);
-    const ECHOES: EventFilter = EventFilter {
+    const PROPAGATION: EventFilter = EventFilter {
         changes: false,
         events: false,
         misses: false,
-        echoes: true,
+        propagation: true,
     };
 
     fn names(touched: &[Box<[u8]>]) -> Vec<&str> {
@@ -179,7 +181,7 @@ mod tests {
         let mut databases = Databases::new(2, (1, 2), Limits::default());
         set(&mut databases, "a", Deadline::None);
         assert!(databases.keyspace_mut(0).take_touched().is_empty());
-        databases.set_event_filter(ECHOES);
+        databases.set_event_filter(PROPAGATION);
         set(&mut databases, "b", Deadline::At(Timestamp(1_010)));
         set(&mut databases, "a", Deadline::None);
         let keyspace = databases.keyspace_mut(0);
@@ -193,11 +195,11 @@ mod tests {
             (names(&touched.keys), names(&touched.due)),
             (vec!["b"], vec!["b"])
         );
-        keyspace.echo(|out| out.extend_from_slice(b"x"));
+        keyspace.propagate(|out| out.extend_from_slice(b"x"));
         assert_eq!(
             (
-                keyspace.take_echoes().commands,
-                keyspace.take_echoes().is_empty()
+                keyspace.take_propagated().commands,
+                keyspace.take_propagated().is_empty()
             ),
             (1, true)
         );
@@ -206,7 +208,7 @@ mod tests {
     #[test]
     fn where_all_keys_go_each_is_told_unless_they_are_too_many() {
         let mut databases = Databases::new(2, (1, 2), Limits::default());
-        databases.set_event_filter(ECHOES);
+        databases.set_event_filter(PROPAGATION);
         set(&mut databases, "a", Deadline::None);
         databases.keyspace_mut(0).take_touched();
         databases.swap(0, 1);
@@ -223,6 +225,6 @@ mod tests {
         databases.keyspace_mut(0).take_touched();
         databases.clear();
         let keyspace = databases.keyspace_mut(0);
-        assert!(keyspace.take_touched().is_empty() && keyspace.take_echoes().is_cut_off);
+        assert!(keyspace.take_touched().is_empty() && keyspace.take_propagated().is_cut_off);
     }
 }

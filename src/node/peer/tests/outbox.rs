@@ -24,8 +24,8 @@ async fn linked(waiting_bytes_max: usize) -> (PeerOutbox, Remote, Recorder, Rc<d
         recorder,
         _sink,
     } = local;
-    let outward = PeerOutbox::keeping(Rc::new(links), waiting_bytes_max);
-    (outward, remote, recorder, _sink)
+    let outbox = PeerOutbox::keeping(Rc::new(links), waiting_bytes_max);
+    (outbox, remote, recorder, _sink)
 }
 
 /// The replies that a node received, with their request numbers.
@@ -44,7 +44,7 @@ fn replies(remote: &Remote) -> Vec<(u64, Vec<u8>)> {
 
 /// The channel names that a node received, and how often the list was reset.
 fn names(remote: &Remote) -> (Vec<Vec<u8>>, usize) {
-    let (mut names, mut times_anew) = (Vec::new(), 0);
+    let (mut names, mut resyncs) = (Vec::new(), 0);
     for frame in remote.recorder.frames() {
         for record in records(&frame) {
             let Some(ForwardRecord::Notifications(mut items)) = record else {
@@ -52,14 +52,14 @@ fn names(remote: &Remote) -> (Vec<Vec<u8>>, usize) {
             };
             while let Some(item) = take(&mut items) {
                 match item {
-                    NotifyRecord::Resync => times_anew += 1,
+                    NotifyRecord::Resync => resyncs += 1,
                     NotifyRecord::Interest(_, name, _) => names.push(name.to_vec()),
                     other => panic!("{other:?}"),
                 }
             }
         }
     }
-    (names, times_anew)
+    (names, resyncs)
 }
 
 fn interest(name: &[u8]) -> NotifyRecord<'_> {
@@ -67,10 +67,10 @@ fn interest(name: &[u8]) -> NotifyRecord<'_> {
 }
 
 /// Ends turns until everything is sent.
-async fn flush_all(outward: &mut PeerOutbox) {
+async fn flush_all(outbox: &mut PeerOutbox) {
     loop {
-        assert!(outward.flush(None).is_empty());
-        if !outward.keeps_something() {
+        assert!(outbox.flush(None).is_empty());
+        if !outbox.keeps_something() {
             return;
         }
         tokio::time::sleep(Duration::from_millis(1)).await;
@@ -89,18 +89,18 @@ fn a_reply_waits_for_the_link_and_a_command_does_not() {
             recorder,
             _sink,
         } = local;
-        let mut outward = PeerOutbox::new(Rc::new(links));
-        outward.push_reply(REMOTE, 1, &ForwardOutcome::Reply(b"first"));
-        assert!(outward.flush(None).is_empty());
-        outward.push_reply(REMOTE, 2, &ForwardOutcome::Reply(b"second"));
-        outward.push_forward(REMOTE, 9, |frame| frame.extend_from_slice(b"a command"));
-        assert_eq!(outward.flush(None), [REMOTE], "whoever asked is told");
+        let mut outbox = PeerOutbox::new(Rc::new(links));
+        outbox.push_reply(REMOTE, 1, &ForwardOutcome::Reply(b"first"));
+        assert!(outbox.flush(None).is_empty());
+        outbox.push_reply(REMOTE, 2, &ForwardOutcome::Reply(b"second"));
+        outbox.push_forward(REMOTE, 9, |frame| frame.extend_from_slice(b"a command"));
+        assert_eq!(outbox.flush(None), [REMOTE], "whoever asked is told");
         let address = [(REMOTE, remote.address.clone())];
-        outward.links().unwrap().set_peers(&address);
+        outbox.links().unwrap().set_peers(&address);
         let up = Event::LinkUp(REMOTE, Channel::Forward);
         recorder.wait_for_times(up, 1).await;
-        outward.push_reply(REMOTE, 3, &ForwardOutcome::Reply(b"third"));
-        assert!(outward.flush(None).is_empty());
+        outbox.push_reply(REMOTE, 3, &ForwardOutcome::Reply(b"third"));
+        assert!(outbox.flush(None).is_empty());
         until("three replies", || replies(&remote).len() == 3).await;
         let expected = [(1, &b"first"[..]), (2, b"second"), (3, b"third")];
         assert_eq!(
@@ -122,16 +122,16 @@ fn a_reply_that_does_not_fit_is_replaced_by_an_error() {
             recorder,
             _sink,
         } = local;
-        let mut outward = PeerOutbox::keeping(Rc::new(links), 1000);
+        let mut outbox = PeerOutbox::keeping(Rc::new(links), 1000);
         for request in 0..4 {
-            outward.push_reply(REMOTE, request, &ForwardOutcome::Reply(&[b'x'; 600]));
+            outbox.push_reply(REMOTE, request, &ForwardOutcome::Reply(&[b'x'; 600]));
         }
-        outward.push_reply(REMOTE, 4, &ForwardOutcome::Reply(b"+OK\r\n"));
+        outbox.push_reply(REMOTE, 4, &ForwardOutcome::Reply(b"+OK\r\n"));
         let address = [(REMOTE, remote.address.clone())];
-        outward.links().unwrap().set_peers(&address);
+        outbox.links().unwrap().set_peers(&address);
         let up = Event::LinkUp(REMOTE, Channel::Forward);
         recorder.wait_for_times(up, 1).await;
-        flush_all(&mut outward).await;
+        flush_all(&mut outbox).await;
         until("five replies", || replies(&remote).len() == 5).await;
         let replies = replies(&remote);
         let lengths = |reply: &(u64, Vec<u8>)| reply.1.len();
@@ -155,13 +155,13 @@ const MANY: usize = 66;
 fn replies_that_a_link_does_not_take_at_once_wait() {
     let long = vec![b'x'; 1 << 20];
     on_a_worker(async {
-        let (mut outward, remote, recorder, _sink) = linked(usize::MAX).await;
+        let (mut outbox, remote, recorder, _sink) = linked(usize::MAX).await;
         for request in 0..MANY as u64 {
-            outward.push_reply(REMOTE, request, &ForwardOutcome::Reply(&long));
+            outbox.push_reply(REMOTE, request, &ForwardOutcome::Reply(&long));
         }
-        outward.flush(None);
-        assert!(outward.keeps_something(), "it is more than the link takes");
-        flush_all(&mut outward).await;
+        outbox.flush(None);
+        assert!(outbox.keeps_something(), "it is more than the link takes");
+        flush_all(&mut outbox).await;
         remote.recorder.wait_for_frames(MANY).await;
         let requests = replies(&remote).into_iter().map(|(request, _)| request);
         assert!(requests.eq(0..MANY as u64));
@@ -175,14 +175,14 @@ fn replies_that_a_link_does_not_take_at_once_wait() {
 fn names_of_channels_that_a_link_does_not_take_at_once_wait() {
     let long = vec![b'x'; 1 << 20];
     on_a_worker(async {
-        let (mut outward, remote, recorder, _sink) = linked(0).await;
-        outward.tell_anew(REMOTE, (0..MANY).map(|_| interest(&long)));
-        flush_all(&mut outward).await;
+        let (mut outbox, remote, recorder, _sink) = linked(0).await;
+        outbox.resync_subscriptions(REMOTE, (0..MANY).map(|_| interest(&long)));
+        flush_all(&mut outbox).await;
         // One frame resets the list.
         remote.recorder.wait_for_frames(MANY + 1).await;
-        let (names, times_anew) = names(&remote);
+        let (names, resyncs) = names(&remote);
         assert!(names.len() == MANY && names.iter().all(|name| *name == long));
-        assert_eq!(times_anew, 1);
+        assert_eq!(resyncs, 1);
         let down = Event::LinkDown(REMOTE, Channel::Forward);
         assert_eq!(recorder.count(&down), 0);
     });
@@ -191,19 +191,19 @@ fn names_of_channels_that_a_link_does_not_take_at_once_wait() {
 #[test]
 fn a_lagging_node_gets_all_subscriptions_again_when_it_catches_up() {
     on_a_worker(async {
-        let (mut outward, remote, _recorder, _sink) = linked(1000).await;
+        let (mut outbox, remote, _recorder, _sink) = linked(1000).await;
         let long = [b'x'; 600];
         for _ in 0..3 {
-            outward.push_news(REMOTE, &interest(&long));
+            outbox.push_notification(REMOTE, &interest(&long));
         }
-        outward.push_news(REMOTE, &NotifyRecord::Barrier(1));
-        assert_eq!(outward.take_caught_up(), None, "it is behind");
-        flush_all(&mut outward).await;
+        outbox.push_notification(REMOTE, &NotifyRecord::Barrier(1));
+        assert_eq!(outbox.take_caught_up(), None, "it is behind");
+        flush_all(&mut outbox).await;
         until("two names", || names(&remote).0.len() == 2).await;
-        assert_eq!(outward.take_caught_up(), Some(REMOTE));
-        assert_eq!(outward.take_caught_up(), None);
-        outward.tell_anew(REMOTE, [interest(b"a"), interest(b"b")].into_iter());
-        flush_all(&mut outward).await;
+        assert_eq!(outbox.take_caught_up(), Some(REMOTE));
+        assert_eq!(outbox.take_caught_up(), None);
+        outbox.resync_subscriptions(REMOTE, [interest(b"a"), interest(b"b")].into_iter());
+        flush_all(&mut outbox).await;
         until("all names", || names(&remote).0.len() == 4).await;
         assert_eq!(names(&remote).1, 1);
     });
@@ -212,19 +212,19 @@ fn a_lagging_node_gets_all_subscriptions_again_when_it_catches_up() {
 #[test]
 fn messages_queued_for_a_closed_link_are_not_sent_on_the_next() {
     on_a_worker(async {
-        let (mut outward, remote, recorder, _sink) = linked(usize::MAX).await;
-        outward.push_forward(REMOTE, 9, |frame| frame.extend_from_slice(b"a command"));
-        outward
+        let (mut outbox, remote, recorder, _sink) = linked(usize::MAX).await;
+        outbox.push_forward(REMOTE, 9, |frame| frame.extend_from_slice(b"a command"));
+        outbox
             .links()
             .unwrap()
             .cut(REMOTE, Channel::Forward, "a test");
         let down = Event::LinkDown(REMOTE, Channel::Forward);
         recorder.wait_for_times(down, 1).await;
-        outward.link_down(REMOTE);
+        outbox.link_down(REMOTE);
         let up = Event::LinkUp(REMOTE, Channel::Forward);
         recorder.wait_for_times(up, 2).await;
-        outward.push_reply(REMOTE, 1, &ForwardOutcome::Reply(b"later"));
-        flush_all(&mut outward).await;
+        outbox.push_reply(REMOTE, 1, &ForwardOutcome::Reply(b"later"));
+        flush_all(&mut outbox).await;
         until("a reply", || remote.recorder.frames().len() == 1).await;
         assert_eq!(replies(&remote), [(1, b"later".to_vec())]);
     });
@@ -271,39 +271,39 @@ fn a_deferred_ack_leaves_with_the_next_message_or_after_a_millisecond() {
         let Local {
             links, recorder: _, ..
         } = local;
-        let mut outward = PeerOutbox::new(Rc::new(links));
-        let answer = |outward: &mut PeerOutbox| {
-            assert!(outward.push_raft(REMOTE, GROUP, &acknowledgement(), false));
+        let mut outbox = PeerOutbox::new(Rc::new(links));
+        let answer = |outbox: &mut PeerOutbox| {
+            assert!(outbox.push_raft(REMOTE, GROUP, &acknowledgement(), false));
         };
         let frames = || remote.recorder.frames().len();
 
-        answer(&mut outward);
-        outward.flush(Some(1_000));
-        assert!(outward.keeps_something());
-        outward.flush(Some(900_000));
+        answer(&mut outbox);
+        outbox.flush(Some(1_000));
+        assert!(outbox.keeps_something());
+        outbox.flush(Some(900_000));
         assert_eq!(frames(), 0, "it waits for company");
-        outward.flush(Some(1_001_000));
-        assert!(!outward.keeps_something());
+        outbox.flush(Some(1_001_000));
+        assert!(!outbox.keeps_something());
         remote.recorder.wait_for_frames(1).await;
 
-        answer(&mut outward);
+        answer(&mut outbox);
         let heartbeat = Message {
             msg_type: MessageType::MsgHeartbeatResponse,
             ..acknowledgement()
         };
-        outward.push_raft(REMOTE, GROUP, &heartbeat, false);
-        outward.flush(Some(2_000_000));
+        outbox.push_raft(REMOTE, GROUP, &heartbeat, false);
+        outbox.flush(Some(2_000_000));
         remote.recorder.wait_for_frames(2).await;
 
-        outward.is_waited_for_by(REMOTE);
-        answer(&mut outward);
-        outward.flush(Some(3_000_000));
+        outbox.is_waited_for_by(REMOTE);
+        answer(&mut outbox);
+        outbox.flush(Some(3_000_000));
         remote.recorder.wait_for_frames(3).await;
-        outward.end_turn();
-        answer(&mut outward);
-        outward.flush(Some(4_000_000));
-        assert!(outward.keeps_something(), "the next one is another matter");
-        outward.flush(None);
+        outbox.end_turn();
+        answer(&mut outbox);
+        outbox.flush(Some(4_000_000));
+        assert!(outbox.keeps_something(), "the next one is another matter");
+        outbox.flush(None);
         remote.recorder.wait_for_frames(4).await;
     });
 }
@@ -313,8 +313,8 @@ fn a_deferred_ack_leaves_with_the_next_message_or_after_a_millisecond() {
 #[test]
 fn deferred_entries_are_batched_or_become_urgent_after_a_millisecond() {
     on_a_worker(async {
-        let (mut outward, remote, _recorder, _sink) = linked(1 << 20).await;
-        let append = |outward: &mut PeerOutbox, bytes: usize, is_awaited: bool| {
+        let (mut outbox, remote, _recorder, _sink) = linked(1 << 20).await;
+        let append = |outbox: &mut PeerOutbox, bytes: usize, is_awaited: bool| {
             let mut message = Message {
                 msg_type: MessageType::MsgAppend,
                 log_term: 3,
@@ -322,27 +322,27 @@ fn deferred_entries_are_batched_or_become_urgent_after_a_millisecond() {
             };
             let entry = message.entries.push_default();
             (entry.index, entry.term, entry.data) = (5, 3, vec![7; bytes].into());
-            assert!(outward.push_raft(REMOTE, (ShardId(5), Epoch(1)), &message, is_awaited));
+            assert!(outbox.push_raft(REMOTE, (ShardId(5), Epoch(1)), &message, is_awaited));
         };
-        append(&mut outward, 100, false);
-        outward.flush(Some(0));
-        assert!(outward.keeps_something() && outward.urgent_bytes() == 0);
-        append(&mut outward, 100, true);
-        outward.flush(Some(1));
-        assert!(!outward.keeps_something());
-        append(&mut outward, 50 << 10, false);
-        outward.flush(Some(2));
-        assert!(!outward.keeps_something(), "so much needs no company");
-        append(&mut outward, 100, false);
-        outward.flush(Some(3));
-        outward.flush(Some(1_000_003));
+        append(&mut outbox, 100, false);
+        outbox.flush(Some(0));
+        assert!(outbox.keeps_something() && outbox.urgent_bytes() == 0);
+        append(&mut outbox, 100, true);
+        outbox.flush(Some(1));
+        assert!(!outbox.keeps_something());
+        append(&mut outbox, 50 << 10, false);
+        outbox.flush(Some(2));
+        assert!(!outbox.keeps_something(), "so much needs no company");
+        append(&mut outbox, 100, false);
+        outbox.flush(Some(3));
+        outbox.flush(Some(1_000_003));
         remote.recorder.wait_for_frames(3).await;
         // How many messages a frame has, and whether their answers may wait.
         let contents = |frame| {
             let mut reader = MessageReader::new(frame).unwrap();
             let mut packets: Vec<_> = std::iter::from_fn(|| reader.next()).collect();
-            let is_patient = packets.pop_if(|it| *it == Ok(Packet::Patient)).is_some();
-            (packets.len(), is_patient)
+            let is_deferrable = packets.pop_if(|it| *it == Ok(Packet::Deferrable)).is_some();
+            (packets.len(), is_deferrable)
         };
         let frames: Vec<_> = remote.recorder.frames().into_iter().map(contents).collect();
         assert_eq!(frames, [(2, false), (1, true), (1, false)]);

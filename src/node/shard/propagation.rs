@@ -9,7 +9,7 @@
 
 use bytes::Bytes;
 
-use ringfort_commands::internal::echoes::tell_rest_of_all;
+use ringfort_commands::internal::propagation::propagate_rest_of_all;
 
 use super::Shard;
 
@@ -20,24 +20,29 @@ const CUT_OFF: u16 = u16::MAX;
 impl Shard {
     /// Appends the records of the command that has just run.
     #[cold]
-    pub(super) fn collect_echoes(&mut self) {
-        if !self.databases.is_echoed() {
+    pub(super) fn collect_propagated(&mut self) {
+        if !self.databases.is_propagating() {
             return;
         }
-        tell_rest_of_all(&mut self.databases, self.applied_clock);
+        propagate_rest_of_all(&mut self.databases, self.applied_clock);
         for (number, keyspace) in (0u16..).zip(self.databases.iter_mut()) {
-            let echoes = keyspace.take_echoes();
-            if echoes.is_cut_off {
-                put(&mut self.echoes, CUT_OFF, 0, &[]);
-            } else if !echoes.is_empty() {
-                put(&mut self.echoes, number, echoes.commands, &echoes.bytes);
+            let propagation = keyspace.take_propagated();
+            if propagation.is_cut_off {
+                put(&mut self.propagation, CUT_OFF, 0, &[]);
+            } else if !propagation.is_empty() {
+                put(
+                    &mut self.propagation,
+                    number,
+                    propagation.commands,
+                    &propagation.bytes,
+                );
             }
         }
     }
 
     /// Takes the records of the last applied entry.
-    pub fn take_echoes(&mut self) -> Bytes {
-        std::mem::take(&mut self.echoes).into()
+    pub fn take_propagated(&mut self) -> Bytes {
+        std::mem::take(&mut self.propagation).into()
     }
 }
 
@@ -50,7 +55,7 @@ fn put(out: &mut Vec<u8>, database: u16, commands: u32, bytes: &[u8]) {
 
 /// What one logged command has done to one database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct EchoedWrite<'a> {
+pub struct PropagatedWrite<'a> {
     pub database: u16,
     pub commands: u32,
     pub bytes: &'a [u8],
@@ -61,20 +66,22 @@ pub struct EchoedWrite<'a> {
 pub struct CutOff;
 
 /// Decodes records. Stops after a malformed one.
-pub fn writes_in(mut echoes: &[u8]) -> impl Iterator<Item = Result<EchoedWrite<'_>, CutOff>> {
+pub fn writes_in(
+    mut propagation: &[u8],
+) -> impl Iterator<Item = Result<PropagatedWrite<'_>, CutOff>> {
     std::iter::from_fn(move || {
-        let (head, rest) = echoes.split_at_checked(HEAD_BYTES)?;
+        let (head, rest) = propagation.split_at_checked(HEAD_BYTES)?;
         let u32_at = |at: usize| u32::from_le_bytes(head[at..at + 4].try_into().expect("4 bytes"));
         let database = u16::from_le_bytes([head[0], head[1]]);
         let (bytes, rest) = match rest.split_at_checked(u32_at(6) as usize) {
             Some(parts) if database != CUT_OFF => parts,
             _ => {
-                echoes = &[];
+                propagation = &[];
                 return Some(Err(CutOff));
             }
         };
-        echoes = rest;
-        Some(Ok(EchoedWrite {
+        propagation = rest;
+        Some(Ok(PropagatedWrite {
             database,
             commands: u32_at(2),
             bytes,

@@ -71,7 +71,7 @@ fn group() -> Group {
     let replicas = [(1, 10), (2, 12), (3, 11)].map(|(id, last)| (id, suspect(id, last)));
     let mut replicas = BTreeMap::from(replicas);
     for replica in replicas.values_mut() {
-        assert!(replica.confine(ReplicaId(2), AGREED));
+        assert!(replica.restrict_vote(ReplicaId(2), AGREED));
     }
     Group {
         replicas,
@@ -88,7 +88,7 @@ fn the_most_advanced_is_elected_in_a_term_that_nobody_has_voted_in() {
     for replica in group.replicas.values() {
         assert!(replica.term() > AGREED && replica.is_past(AGREED));
         assert_eq!(replica.applied_index(), Index(13));
-        assert_eq!(replica.confined_in(), Some(AGREED));
+        assert_eq!(replica.vote_restriction_term(), Some(AGREED));
     }
 }
 
@@ -139,9 +139,12 @@ fn who_has_an_entry_of_the_elected_may_follow_it_in_office() {
 #[test]
 fn a_replica_with_a_leader_or_a_newer_term_is_not_confined() {
     let (mut lone, _) = alone();
-    assert!(!lone.confine(ReplicaId(1), AGREED));
+    assert!(!lone.restrict_vote(ReplicaId(1), AGREED));
     let mut replica = suspect(1, 4);
-    assert!(!replica.confine(ReplicaId(2), Term(2)), "it is further");
+    assert!(
+        !replica.restrict_vote(ReplicaId(2), Term(2)),
+        "it is further"
+    );
     let heartbeat = Message {
         msg_type: MessageType::MsgHeartbeat,
         from: 2,
@@ -150,7 +153,7 @@ fn a_replica_with_a_leader_or_a_newer_term_is_not_confined() {
         ..Default::default()
     };
     replica.step(heartbeat, START);
-    assert!(!replica.confine(ReplicaId(2), AGREED));
+    assert!(!replica.restrict_vote(ReplicaId(2), AGREED));
     assert_eq!(replica.term(), Term(4));
 }
 

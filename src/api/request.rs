@@ -20,7 +20,7 @@ use super::views::{ClusterView, Done, NodeView, PlanView, ShardView, VerifyView}
 /// ID, or `host:port` of one of its ports.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "ask", rename_all = "snake_case")]
-pub enum OperatorQuestion {
+pub enum OperatorRequest {
     /// Answered by [`OperatorAnswer::Cluster`].
     Cluster,
     /// Answered by [`OperatorAnswer::Node`].
@@ -158,9 +158,9 @@ macro_rules! as_json {
     )*};
 }
 
-as_json!(OperatorQuestion OperatorAnswer HealthReport);
+as_json!(OperatorRequest OperatorAnswer HealthReport);
 
-impl OperatorQuestion {
+impl OperatorRequest {
     /// Whether the request only reads the state of the cluster.
     pub fn is_view(&self) -> bool {
         matches!(

@@ -4,18 +4,18 @@
 use ringfort_protocol::format_double;
 use ringfort_store::{Hash, Keyspace, ZSet};
 
-use super::{echo, echo_all, Echo};
+use super::{propagate, propagate_all, Propagation};
 use crate::Call;
 
-pub const HASH_PAIRS: Echo = Echo::Parts(hash_pairs);
-pub const HASH_FIELD: Echo = Echo::Parts(hash_field);
-pub const HASH_FIELDS: Echo = Echo::Parts(hash_fields);
-pub const HASH_COUNTED: Echo = Echo::Parts(hash_counted);
-pub const HASH_COUNTED_PAIRS: Echo = Echo::Parts(hash_counted_pairs);
-pub const SCORED: Echo = Echo::Done(scored);
-pub const PLACED: Echo = Echo::Done(placed);
-pub const INCREMENTED: Echo = Echo::Done(incremented);
-pub const DRAWN: Echo = Echo::Done(drawn);
+pub const HASH_PAIRS: Propagation = Propagation::Parts(hash_pairs);
+pub const HASH_FIELD: Propagation = Propagation::Parts(hash_field);
+pub const HASH_FIELDS: Propagation = Propagation::Parts(hash_fields);
+pub const HASH_COUNTED: Propagation = Propagation::Parts(hash_counted);
+pub const HASH_COUNTED_PAIRS: Propagation = Propagation::Parts(hash_counted_pairs);
+pub const SCORED: Propagation = Propagation::Done(scored);
+pub const PLACED: Propagation = Propagation::Done(placed);
+pub const INCREMENTED: Propagation = Propagation::Done(incremented);
+pub const DRAWN: Propagation = Propagation::Done(drawn);
 
 /// The arguments that name fields or members: every `step`th one from `first` on, at most `count`.
 struct Named {
@@ -92,7 +92,7 @@ fn tell_fields(keyspace: &mut Keyspace, call: &Call, named: &Named) -> bool {
         return false;
     };
     let Some(hash) = hash else {
-        echo(keyspace, [b"DEL", key]);
+        propagate(keyspace, [b"DEL", key]);
         return true;
     };
     let (mut there, mut gone, mut timed) = (Vec::new(), Vec::new(), Vec::new());
@@ -109,19 +109,19 @@ fn tell_fields(keyspace: &mut Keyspace, call: &Call, named: &Named) -> bool {
     // Set before deleting, so that the hash never becomes empty in between and loses its TTL.
     let words = |name: &'static [u8]| [name, key].into_iter();
     if !there.is_empty() {
-        echo_all(
+        propagate_all(
             keyspace,
             words(b"HSET").chain(there.iter().map(|word| &**word)),
         );
     }
     if !gone.is_empty() {
-        echo_all(keyspace, words(b"HDEL").chain(gone.iter().copied()));
+        propagate_all(keyspace, words(b"HDEL").chain(gone.iter().copied()));
     }
     for same_time in timed.chunk_by(|one, other| one.1 == other.1) {
         let (at, count) = (same_time[0].1.as_bytes(), same_time.len().to_string());
         let fields = same_time.iter().map(|(field, _)| *field);
         let counted = [at, b"FIELDS", count.as_bytes()].into_iter();
-        echo_all(keyspace, words(b"HPEXPIREAT").chain(counted).chain(fields));
+        propagate_all(keyspace, words(b"HPEXPIREAT").chain(counted).chain(fields));
     }
     true
 }
@@ -164,7 +164,7 @@ fn tell_members(keyspace: &mut Keyspace, call: &Call, named: &Named) -> bool {
     }
     if !there.is_empty() {
         let words = [&b"ZADD"[..], key].into_iter();
-        echo_all(keyspace, words.chain(there.iter().map(|word| &**word)));
+        propagate_all(keyspace, words.chain(there.iter().map(|word| &**word)));
     }
     true
 }
@@ -173,13 +173,13 @@ fn tell_members(keyspace: &mut Keyspace, call: &Call, named: &Named) -> bool {
 fn drawn(keyspace: &mut Keyspace, call: &Call, reply: &[u8]) -> bool {
     let key = call.arg(1);
     if !keyspace.contains(key, call.now) {
-        echo(keyspace, [b"DEL", key]);
+        propagate(keyspace, [b"DEL", key]);
         return true;
     }
     let members = super::lists::texts(reply);
     if !members.is_empty() {
         let words = [&b"SREM"[..], key].into_iter();
-        echo_all(keyspace, words.chain(members.iter().copied()));
+        propagate_all(keyspace, words.chain(members.iter().copied()));
     }
     true
 }

@@ -2,7 +2,7 @@
 
 use super::propose::{propose_bounded, propose_with, CHAINS_MAX};
 use super::{propose, Candidate, Health, Observed, PlacementLimits, Shortage};
-use crate::meta::{MetaCommand, WISHES_MAX};
+use crate::meta::{MetaCommand, DESIRED_PLACEMENTS_MAX};
 use crate::topology::{DesiredPlacement, GroupPlacement, Node, Topology, META_GROUP};
 use crate::types::ShardId;
 use crate::NodeId;
@@ -26,12 +26,12 @@ const VOTE_ROUNDS_MAX: usize = 64;
 /// A draining node is excluded immediately. A node that has been given up on is replaced only if the other nodes
 /// suffice for all replicas. Losing nodes thus never lowers the number of replicas or voters; only draining does.
 #[must_use]
-pub fn wishes(
+pub fn plan_desired(
     topology: &Topology,
     observed: &Observed,
     limits: &PlacementLimits,
 ) -> Vec<MetaCommand> {
-    wishes_and_shortage(topology, observed, limits, false).0
+    plan_desired_with_shortage(topology, observed, limits, false).0
 }
 
 /// Returns the commands that spread replicas and voters as evenly as possible, with as few moves as that takes. This is
@@ -42,13 +42,13 @@ pub fn rebalance(
     observed: &Observed,
     limits: &PlacementLimits,
 ) -> Vec<MetaCommand> {
-    wishes_and_shortage(topology, observed, limits, true).0
+    plan_desired_with_shortage(topology, observed, limits, true).0
 }
 
-/// [`wishes`] or [`rebalance`], and the replicas for which no node has room. These keep their present placement, even on a node that is
+/// [`plan_desired`] or [`rebalance`], and the replicas for which no node has room. These keep their present placement, even on a node that is
 /// down or draining.
 #[must_use]
-pub fn wishes_and_shortage(
+pub fn plan_desired_with_shortage(
     topology: &Topology,
     observed: &Observed,
     limits: &PlacementLimits,
@@ -62,12 +62,12 @@ pub fn wishes_and_shortage(
         true => CHAINS_OF_REBALANCE_MAX,
         false => CHAINS_MAX,
     };
-    let (mut shards, shortage) = wished_shards(&health, chains_max);
+    let (mut shards, shortage) = desired_shards(&health, chains_max);
     if is_rebalancing {
         spread_votes(&health, &mut shards);
     }
     shards.retain(|(shard, _)| topology.splitting.is_none_or(|it| it.parent != *shard));
-    (commands(topology, shards, wished_meta(&health)), shortage)
+    (commands(topology, shards, desired_meta(&health)), shortage)
 }
 
 /// Builds commands for the desired placements that differ from the stored ones.
@@ -78,14 +78,14 @@ fn commands(
 ) -> Vec<MetaCommand> {
     let mut changed = shards;
     changed.push((META_GROUP, meta));
-    changed.retain(|(shard, wish)| {
+    changed.retain(|(shard, desired)| {
         topology
             .place(*shard)
-            .is_some_and(|place| place.wish != *wish)
+            .is_some_and(|place| place.desired != *desired)
     });
-    (changed.chunks(WISHES_MAX))
-        .map(|wishes| MetaCommand::SetWishes {
-            wishes: wishes.to_vec(),
+    (changed.chunks(DESIRED_PLACEMENTS_MAX))
+        .map(|placements| MetaCommand::SetDesiredPlacements {
+            placements: placements.to_vec(),
         })
         .collect()
 }
@@ -109,7 +109,7 @@ fn candidates(health: &Health, replicas: u8) -> (Vec<Candidate>, usize) {
     (candidates.collect(), replicas)
 }
 
-fn wished_shards(
+fn desired_shards(
     health: &Health,
     chains_max: usize,
 ) -> (Vec<(ShardId, DesiredPlacement)>, Shortage) {
@@ -120,7 +120,7 @@ fn wished_shards(
         Some(usage) => propose_bounded(topology, usage, &candidates, replicas, chains_max),
         None => {
             let held: Vec<(ShardId, Vec<NodeId>)> = shards()
-                .map(|(shard, place)| (shard, place.wish.nodes().collect()))
+                .map(|(shard, place)| (shard, place.desired.nodes().collect()))
                 .collect();
             (
                 propose_with(&held, &candidates, replicas, chains_max),
@@ -128,30 +128,31 @@ fn wished_shards(
             )
         }
     };
-    let wished = (shards().zip(sets))
+    let desired = (shards().zip(sets))
         // A shard that has no replica left and fits nowhere keeps its desired placement, which cannot be empty.
         .filter(|(_, nodes)| !nodes.is_empty())
         .map(|((shard, place), nodes)| (shard, with_roles(place, nodes, replicas)));
-    (wished.collect(), shortage)
+    (desired.collect(), shortage)
 }
 
 /// Divides `nodes` into voters and learners. The number of voters is odd, except that a shard with fewer than
 /// `replicas` nodes keeps as many voters as it can, because a single voter would acknowledge writes alone. If the nodes
 /// are unchanged, so are their roles. Otherwise current voters are preferred as voters.
 fn with_roles(place: &GroupPlacement, mut nodes: Vec<NodeId>, replicas: usize) -> DesiredPlacement {
-    let wish = &place.wish;
-    let kept = wish.voters.len().min(odd(replicas)).min(nodes.len());
+    let desired = &place.desired;
+    let kept = desired.voters.len().min(odd(replicas)).min(nodes.len());
     let voters = odd(nodes.len()).max(kept);
-    let is_wished = |node: &NodeId| wish.voters.contains(node) || wish.learners.contains(node);
-    let as_many = wish.voters.len() + wish.learners.len() == nodes.len();
-    if as_many && wish.voters.len() == voters && nodes.iter().all(is_wished) {
-        return wish.clone();
+    let is_desired =
+        |node: &NodeId| desired.voters.contains(node) || desired.learners.contains(node);
+    let as_many = desired.voters.len() + desired.learners.len() == nodes.len();
+    if as_many && desired.voters.len() == voters && nodes.iter().all(is_desired) {
+        return desired.clone();
     }
     let votes = |node: &NodeId| {
         let replica = place.replica_on(*node);
         replica.is_some_and(|id| place.members.voters.contains(&id))
     };
-    nodes.sort_by_key(|node| (!votes(node), !place.wish.voters.contains(node), *node));
+    nodes.sort_by_key(|node| (!votes(node), !place.desired.voters.contains(node), *node));
     let learners = nodes.split_off(voters);
     DesiredPlacement::new(&nodes, &learners)
 }
@@ -164,24 +165,28 @@ fn spread_votes(health: &Health, shards: &mut [(ShardId, DesiredPlacement)]) {
         node.map_or(1, |node| u64::from(health.topology.weight_of(node)))
     };
     let mut votes: BTreeMap<NodeId, u64> = BTreeMap::new();
-    for node in shards.iter().flat_map(|(_, wish)| &wish.voters) {
+    for node in shards.iter().flat_map(|(_, desired)| &desired.voters) {
         *votes.entry(*node).or_default() += 1;
     }
     // Each swap improves the balance, so this terminates. A few rounds are nearly always enough.
     for _ in 0..VOTE_ROUNDS_MAX {
         let mut changed = false;
-        for (_, wish) in shards
+        for (_, desired) in shards
             .iter_mut()
-            .filter(|(_, wish)| !wish.learners.is_empty())
+            .filter(|(_, desired)| !desired.learners.is_empty())
         {
             let count = |node: &NodeId| votes.get(node).copied().unwrap_or(0);
             let fullest = |one: &&NodeId, other: &&NodeId| {
                 (count(one) * weight(other)).cmp(&(count(other) * weight(one)))
             };
-            let learners = wish.learners.iter().filter(|node| health.is_alive(**node));
-            let (Some(&from), Some(&to)) =
-                (wish.voters.iter().max_by(fullest), learners.min_by(fullest))
-            else {
+            let learners = desired
+                .learners
+                .iter()
+                .filter(|node| health.is_alive(**node));
+            let (Some(&from), Some(&to)) = (
+                desired.voters.iter().max_by(fullest),
+                learners.min_by(fullest),
+            ) else {
                 continue;
             };
             if count(&from) * weight(&to) > (count(&to) + 1) * weight(&from) {
@@ -189,8 +194,8 @@ fn spread_votes(health: &Health, shards: &mut [(ShardId, DesiredPlacement)]) {
                     let kept = nodes.iter().copied().filter(|node| *node != gone);
                     kept.chain([come]).collect::<Vec<_>>()
                 };
-                let (voters, learners) = (&wish.voters, &wish.learners);
-                *wish = DesiredPlacement::new(
+                let (voters, learners) = (&desired.voters, &desired.learners);
+                *desired = DesiredPlacement::new(
                     &exchange(voters, from, to),
                     &exchange(learners, to, from),
                 );
@@ -208,10 +213,10 @@ fn spread_votes(health: &Health, shards: &mut [(ShardId, DesiredPlacement)]) {
 /// The meta group has voters on a few nodes and learners on the others, up to the limit, so that each node has a copy
 /// of the topology while it belongs to the cluster. A draining node gives up this replica last, and cannot be removed
 /// before.
-fn wished_meta(health: &Health) -> DesiredPlacement {
+fn desired_meta(health: &Health) -> DesiredPlacement {
     let topology = health.topology;
     let (candidates, replicas) = candidates(health, topology.replicas.max(META_VOTERS_MIN));
-    let held = [(META_GROUP, topology.meta.wish.voters.clone())];
+    let held = [(META_GROUP, topology.meta.desired.voters.clone())];
     let voters = propose(&held, &candidates, odd(replicas))
         .pop()
         .unwrap_or_default();
@@ -223,7 +228,7 @@ fn wished_meta(health: &Health) -> DesiredPlacement {
     let learning = topology.nodes.values().filter(learns);
     let mut learners: Vec<NodeId> = learning.map(|node| node.id).collect();
     // Prefer the existing learners.
-    learners.sort_by_key(|id| (!topology.meta.wish.learners.contains(id), *id));
+    learners.sort_by_key(|id| (!topology.meta.desired.learners.contains(id), *id));
     learners.truncate(META_LEARNERS_MAX);
     DesiredPlacement::new(&voters, &learners)
 }

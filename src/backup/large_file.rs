@@ -13,7 +13,7 @@ use ringfort_durability::HugePage;
 use rustix::fs::{fcntl_getfl, fcntl_setfl, OFlags};
 
 /// What is shorter goes the usual way.
-const LONG_BYTES: usize = 1 << 20;
+const LARGE_BYTES: usize = 1 << 20;
 /// Written at a time.
 const CHUNK_BYTES: usize = HugePage::BYTES;
 /// Of which what is written past the cache must be a multiple. No disk asks for more.
@@ -33,7 +33,7 @@ impl FileWriter {
         pieces: impl Iterator<Item = &'a [u8]> + Clone,
     ) -> io::Result<()> {
         let options = super::private::new_file();
-        if pieces.clone().map(<[u8]>::len).sum::<usize>() < LONG_BYTES {
+        if pieces.clone().map(<[u8]>::len).sum::<usize>() < LARGE_BYTES {
             return write_cached(&options.open(path)?, pieces);
         }
         let mut uncached = options.clone();
@@ -43,7 +43,7 @@ impl FileWriter {
             opened => opened?,
         };
         let kept = self.kept().take();
-        let mut file = LongFile {
+        let mut file = LargeFile {
             file,
             is_cached: false,
             chunk: kept.map_or_else(HugePage::new, Ok)?,
@@ -68,7 +68,7 @@ fn is_unknown(error: &io::Error) -> bool {
     error.kind() == ErrorKind::InvalidInput
 }
 
-struct LongFile {
+struct LargeFile {
     file: File,
     is_cached: bool,
     chunk: HugePage,
@@ -76,7 +76,7 @@ struct LongFile {
     len: usize,
 }
 
-impl LongFile {
+impl LargeFile {
     fn write<'a>(&mut self, pieces: impl Iterator<Item = &'a [u8]>) -> io::Result<()> {
         for mut piece in pieces {
             while !piece.is_empty() {
@@ -137,9 +137,9 @@ mod tests {
         for len in [
             0,
             5,
-            LONG_BYTES - 1,
-            LONG_BYTES,
-            LONG_BYTES + 1,
+            LARGE_BYTES - 1,
+            LARGE_BYTES,
+            LARGE_BYTES + 1,
             3 * CHUNK_BYTES + 5000,
         ] {
             let bytes: Vec<u8> = (0..len).map(|at| (at / 3) as u8).collect();

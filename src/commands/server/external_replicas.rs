@@ -5,10 +5,10 @@ use ringfort_protocol::Reply;
 
 use crate::framework::host::Pending;
 use crate::framework::spec::{Arg, Arity, Command, CommandFamily, Flags, Run};
-use crate::report::MirrorReport;
+use crate::report::ExternalReplicaReport;
 use crate::{Call, CommandError, CommandResult, Host, Session};
 
-const FOR_MIRRORS: Command = Command {
+const REPLICATION_COMMANDS: Command = Command {
     family: CommandFamily::Server,
     complexity: "O(N), N: size of the data",
     summary: "Starts replication: a full sync followed by the stream of changes.",
@@ -26,7 +26,7 @@ pub static COMMANDS: &[Command] = &[
         since: "2.8.0",
         arity: Arity::AtLeast(3),
         args: &[Arg::string("replicationid"), Arg::int("offset")],
-        ..FOR_MIRRORS
+        ..REPLICATION_COMMANDS
     },
     Command {
         name: "REPLCONF",
@@ -39,39 +39,43 @@ pub static COMMANDS: &[Command] = &[
             .and(Flags::STALE)
             .and(Flags::ALLOW_BUSY),
         run: Run::Session(introduce),
-        ..FOR_MIRRORS
+        ..REPLICATION_COMMANDS
     },
     Command {
         name: "SYNC",
         arity: Arity::Exact(1),
-        ..FOR_MIRRORS
+        ..REPLICATION_COMMANDS
     },
 ];
 
 /// Writes the ROLE reply of a node that is not a replica.
 pub fn put_master_role(session: &Session, host: &dyn Host, reply: &mut Reply) {
-    let mirrors = host.mirrors();
+    let external_replicas = host.external_replicas();
     reply.array(3);
     reply.bulk(b"master");
     // Each external replica has its own stream. Show the most recent one.
-    reply.int(mirrors.last().map_or(0, |mirror| mirror.offset as i64));
-    let listed = listed_replicas(&mirrors, session, host);
-    let online = listed.iter().filter(|mirror| mirror.is_online);
+    reply.int(
+        external_replicas
+            .last()
+            .map_or(0, |replica| replica.offset as i64),
+    );
+    let listed = listed_replicas(&external_replicas, session, host);
+    let online = listed.iter().filter(|replica| replica.is_online);
     reply.array(online.clone().count());
-    for mirror in online {
+    for replica in online {
         reply.array(3);
-        reply.bulk(mirror.host.as_bytes());
-        reply.bulk_int(mirror.port.into());
-        reply.bulk_int(mirror.acknowledged as i64);
+        reply.bulk(replica.host.as_bytes());
+        reply.bulk_int(replica.port.into());
+        reply.bulk_int(replica.acknowledged as i64);
     }
 }
 
 /// The replicas in ROLE and INFO: the external ones, and then those that Sentinel lists.
 pub fn listed_replicas(
-    external: &[MirrorReport],
+    external: &[ExternalReplicaReport],
     session: &Session,
     host: &dyn Host,
-) -> Vec<MirrorReport> {
+) -> Vec<ExternalReplicaReport> {
     match session.is_cluster {
         true => external.to_vec(),
         false => [external, &host.sentinel_replicas(session.is_tls)].concat(),
@@ -80,7 +84,7 @@ pub fn listed_replicas(
 
 /// The options that a connection has sent with REPLCONF.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct MirrorTraits {
+pub struct ReplconfOptions {
     /// Its listening port; 0 if it has not reported one.
     pub port: u16,
     /// Its announced address. If empty, the connection's source address is used.
@@ -98,7 +102,7 @@ pub struct MirrorTraits {
     pub follows: bool,
 }
 
-impl MirrorTraits {
+impl ReplconfOptions {
     /// Whether it cannot read features newer than Redis 7.0: vector sets and hash field expiry. Replicas do not report
     /// their version, but from version 8 on they announce that they can load the snapshot over a second connection.
     /// Tools are assumed to read everything.
@@ -114,8 +118,8 @@ impl MirrorTraits {
 
 /// SYNC or PSYNC.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct MirrorOrder {
-    pub of: MirrorTraits,
+pub struct PsyncRequest {
+    pub of: ReplconfOptions,
     /// For PSYNC: the replication id that it knows, and the 1-based offset of the next byte that it wants. They may not
     /// match any stream here.
     pub place: Option<(Vec<u8>, i64)>,
@@ -125,7 +129,7 @@ fn introduce(session: &mut Session, _: &dyn Host, call: &Call, reply: &mut Reply
     if call.len() % 2 == 0 {
         return Err(CommandError::Syntax);
     }
-    let mut of = session.mirror.take().unwrap_or_default();
+    let mut of = session.replconf.take().unwrap_or_default();
     let mut read = || {
         for at in (1..call.len()).step_by(2) {
             // On a replicating connection these are handled elsewhere. Neither gets a reply.
@@ -137,14 +141,14 @@ fn introduce(session: &mut Session, _: &dyn Host, call: &Call, reply: &mut Reply
         Ok(true)
     };
     let is_answered: Result<bool, CommandError> = read();
-    session.mirror = Some(of);
+    session.replconf = Some(of);
     if is_answered? {
         reply.ok();
     }
     Ok(())
 }
 
-impl MirrorTraits {
+impl ReplconfOptions {
     fn take_word(&mut self, call: &Call, at: usize) -> CommandResult {
         let value = call.arg(at + 1);
         let text = || String::from_utf8_lossy(value).into_owned();
@@ -214,9 +218,9 @@ fn follow(session: &mut Session, host: &dyn Host, call: &Call, _: &mut Reply) ->
         1 => None,
         _ => Some((call.arg(1).to_vec(), call.int(2)?)),
     };
-    let known = session.mirror.get_or_insert_default();
+    let known = session.replconf.get_or_insert_default();
     known.follows = true;
     let of = (**known).clone();
-    session.pending = Some(Pending::Mirror(Box::new(MirrorOrder { of, place })));
+    session.pending = Some(Pending::Psync(Box::new(PsyncRequest { of, place })));
     Ok(())
 }

@@ -11,9 +11,9 @@ use std::collections::BTreeSet;
 
 /// Every input of a decision, or a counter that changes with it.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Look {
+pub(super) struct DecisionInputs {
     topology: Epoch,
-    news_count: u64,
+    change_count: u64,
     /// The nodes whose reports are recent enough to be used.
     fresh: BTreeSet<NodeId>,
     /// The nodes that count as alive, and those to be replaced. The exact duration of a silence does not matter.
@@ -29,7 +29,7 @@ pub(super) struct Look {
 #[derive(Debug)]
 pub(super) struct Decided {
     /// Its inputs.
-    pub look: Look,
+    pub inputs: DecisionInputs,
     pub measured: Measured,
     pub seen: Seen,
     pub actions: Vec<ControllerAction>,
@@ -38,15 +38,20 @@ pub(super) struct Decided {
 }
 
 impl Controller {
-    pub(super) fn look(&self, now: Monotonic, since: Monotonic, topology: &Topology) -> Look {
+    pub(super) fn inputs(
+        &self,
+        now: Monotonic,
+        since: Monotonic,
+        topology: &Topology,
+    ) -> DecisionInputs {
         let observed = Observed {
             silent_ticks: self.silent(now, since, topology),
             ..Observed::default()
         };
         let limits = &self.limits.placement;
-        Look {
+        DecisionInputs {
             topology: topology.epoch,
-            news_count: self.news_count,
+            change_count: self.change_count,
             fresh: self.fresh(now).map(|report| report.node.id).collect(),
             alive: counted_on(topology, &observed, limits),
             given_up: given_up(topology, &observed, limits),

@@ -3,15 +3,15 @@
 
 use ringfort_store::Keyspace;
 
-use super::{echo, echo_all, Echo};
+use super::{propagate, propagate_all, Propagation};
 use crate::Call;
 
-pub const FROM_HEAD: Echo = Echo::Done(from_head);
-pub const FROM_TAIL: Echo = Echo::Done(from_tail);
-pub const LOWEST: Echo = Echo::Done(lowest);
-pub const HIGHEST: Echo = Echo::Done(highest);
-pub const SEVERAL: Echo = Echo::Done(several);
-pub const WAITED_MOVE: Echo = Echo::Done(waited_move);
+pub const FROM_HEAD: Propagation = Propagation::Done(from_head);
+pub const FROM_TAIL: Propagation = Propagation::Done(from_tail);
+pub const LOWEST: Propagation = Propagation::Done(lowest);
+pub const HIGHEST: Propagation = Propagation::Done(highest);
+pub const SEVERAL: Propagation = Propagation::Done(several);
+pub const WAITED_MOVE: Propagation = Propagation::Done(waited_move);
 
 /// The bulk strings in a reply, at any nesting depth.
 pub fn texts(reply: &[u8]) -> Vec<&[u8]> {
@@ -45,7 +45,7 @@ fn taken(reply: &[u8]) -> Option<&[u8]> {
 /// Emits the command `name` for the key in the reply.
 fn of_key(keyspace: &mut Keyspace, reply: &[u8], name: &[u8]) -> bool {
     if let Some(key) = texts(reply).first() {
-        echo(keyspace, [name, key]);
+        propagate(keyspace, [name, key]);
     }
     true
 }
@@ -90,7 +90,7 @@ fn several(keyspace: &mut Keyspace, call: &Call, reply: &[u8]) -> bool {
         _ => return false,
     };
     if let (Some(key), Some(count)) = (texts(reply).first(), taken(reply)) {
-        echo(keyspace, [name, key, count]);
+        propagate(keyspace, [name, key, count]);
     }
     true
 }
@@ -100,7 +100,7 @@ fn waited_move(keyspace: &mut Keyspace, call: &Call, reply: &[u8]) -> bool {
     if !texts(reply).is_empty() {
         let name = &call.arg(0)[1..];
         let words = call.args.from(1).take(call.len() - 2);
-        echo_all(keyspace, std::iter::once(name).chain(words));
+        propagate_all(keyspace, std::iter::once(name).chain(words));
     }
     true
 }

@@ -13,14 +13,14 @@ const PIPELINE: usize = 500;
 const PUBLISHED: Duration = Duration::from_millis(300);
 
 /// What these tests ask.
-trait Figures {
+trait Stats {
     fn line(&mut self) -> String;
     fn all(&mut self, commands: &[String]);
     fn memory(&mut self) -> (u64, u64);
     fn keys(&mut self) -> u64;
 }
 
-impl Figures for TestConnection {
+impl Stats for TestConnection {
     fn line(&mut self) -> String {
         let mut line = String::new();
         self.0.read_line(&mut line).expect("the node answers");
@@ -58,8 +58,8 @@ impl Figures for TestConnection {
     fn memory(&mut self) -> (u64, u64) {
         std::thread::sleep(PUBLISHED);
         (
-            self.figure("memory", "used_memory_dataset"),
-            self.figure("memory", "allocator_allocated"),
+            self.stat("memory", "used_memory_dataset"),
+            self.stat("memory", "allocator_allocated"),
         )
     }
 }
@@ -96,14 +96,14 @@ fn fill(number: usize, commands: &mut Vec<String>) {
 
 #[track_caller]
 fn assert_close(before: (u64, u64), after: (u64, u64)) {
-    let (told, taken) = (
+    let (reported, taken) = (
         after.0 as f64 - before.0 as f64,
         after.1 as f64 - before.1 as f64,
     );
-    let apart = (told - taken).abs() / taken.abs();
+    let apart = (reported - taken).abs() / taken.abs();
     assert!(
         apart < 0.05,
-        "{told} bytes told, {taken} taken: {:.1} % apart",
+        "{reported} bytes told, {taken} taken: {:.1} % apart",
         apart * 100.0
     );
 }
@@ -164,8 +164,8 @@ fn memory_purge_gives_free_memory_back_to_the_system() {
         connection.all(&few.iter().map(delete).collect::<Vec<_>>());
     }
     connection.all(&["MEMORY PURGE".into()]);
-    let resident = connection.figure("memory", "allocator_resident");
-    let active = connection.figure("memory", "allocator_active");
+    let resident = connection.stat("memory", "allocator_resident");
+    let active = connection.stat("memory", "allocator_active");
     assert!(
         resident < active + (16 << 20),
         "{resident} bytes are resident, {active} in use"
@@ -186,14 +186,14 @@ fn turns_and_log_segments_are_counted() {
         connection.all(&commands);
         floods += 1;
         std::thread::sleep(PUBLISHED);
-        segments = connection.figure("ringfort", "wal_segments");
+        segments = connection.stat("ringfort", "wal_segments");
     }
     assert!(
         segments <= 2 * floods,
         "{segments} segments of 64 kB for {floods} times 40 kB"
     );
-    let turns_us = connection.figure("stats", "eventloop_duration_sum");
-    let commands_us = connection.figure("stats", "eventloop_duration_cmd_sum");
+    let turns_us = connection.stat("stats", "eventloop_duration_sum");
+    let commands_us = connection.stat("stats", "eventloop_duration_cmd_sum");
     assert!(turns_us > 0 && turns_us < START_MAX.as_micros() as u64);
     // The commands ran within the turns; INFO itself did not.
     assert!(
@@ -209,7 +209,7 @@ fn info_counts_what_was_written_a_moment_ago() {
     let mut connection = node.connect();
     for number in 1..=40 {
         connection.all(&[format!("SET key:{number} v")]);
-        let misses = connection.figure("stats", "keyspace_misses");
+        let misses = connection.stat("stats", "keyspace_misses");
         let missed = format!("GET nothing:{number}\r\n");
         connection
             .0
@@ -217,7 +217,7 @@ fn info_counts_what_was_written_a_moment_ago() {
             .write_all(missed.as_bytes())
             .expect("the node reads");
         assert_eq!(connection.line(), "$-1");
-        assert_eq!(connection.figure("stats", "keyspace_misses"), misses + 1);
+        assert_eq!(connection.stat("stats", "keyspace_misses"), misses + 1);
         assert_eq!(connection.keys(), number);
     }
 }
@@ -231,10 +231,10 @@ fn a_client_that_is_paused_counts_as_blocked() {
     sent.expect("the node reads");
     let looks = (0..2_000).map(|_| {
         std::thread::sleep(Duration::from_millis(5));
-        connection.figure("clients", "blocked_clients")
+        connection.stat("clients", "blocked_clients")
     });
     assert!(looks.into_iter().any(|blocked| blocked == 1));
     connection.all(&["CLIENT UNPAUSE".into()]);
     assert_eq!(paused.line(), "+OK");
-    assert_eq!(connection.figure("clients", "blocked_clients"), 0);
+    assert_eq!(connection.stat("clients", "blocked_clients"), 0);
 }

@@ -6,11 +6,11 @@ use ringfort_store::{EventFilter, Hash, Rng, Timestamp, ValueRef};
 use crate::internal::REPLAY;
 use crate::testing::TestShard;
 
-const ECHOES: EventFilter = EventFilter {
+const PROPAGATION: EventFilter = EventFilter {
     changes: false,
     events: false,
     misses: false,
-    echoes: true,
+    propagation: true,
 };
 
 /// Each `$` is replaced: `$k` by a key of the family, `$e` by an element, `$n` by a small number, `$d` by a deadline that comes soon, `$i` by an id, and `$*` by
@@ -119,21 +119,21 @@ fn contents(shard: &mut TestShard, at: Timestamp) -> (String, Vec<String>) {
 }
 
 /// Has the mirror carry out what the shard has told.
-fn mirror(from: &mut TestShard, to: &mut TestShard) -> Vec<String> {
-    super::tell_rest_of_all(&mut from.databases, from.now);
-    let mut told = Vec::new();
+fn replicate(from: &mut TestShard, to: &mut TestShard) -> Vec<String> {
+    super::propagate_rest_of_all(&mut from.databases, from.now);
+    let mut propagated = Vec::new();
     for number in 0..from.databases.count() as u16 {
-        let mut echoes = from.databases.keyspace_mut(number).take_echoes();
-        assert!(!echoes.is_cut_off);
+        let mut propagation = from.databases.keyspace_mut(number).take_propagated();
+        assert!(!propagation.is_cut_off);
         to.database = number;
         let (mut at, mut commands) = (0, 0);
-        while at < echoes.bytes.len() {
+        while at < propagation.bytes.len() {
             let mut spans = Vec::new();
-            let parsed = RequestParser::default().parse(&mut echoes.bytes[at..], &mut spans);
+            let parsed = RequestParser::default().parse(&mut propagation.bytes[at..], &mut spans);
             let Parsed::Command { consumed } = parsed else {
                 panic!("{parsed:?}")
             };
-            let args = OwnedArgs::from_parts(echoes.bytes[at..at + consumed].to_vec(), spans);
+            let args = OwnedArgs::from_parts(propagation.bytes[at..at + consumed].to_vec(), spans);
             // With this option, the mirror sizes a Bloom filter as Redis does.
             let mut as_redis: Vec<&[u8]> = args.as_args().from(0).collect();
             match as_redis[0] {
@@ -145,13 +145,13 @@ fn mirror(from: &mut TestShard, to: &mut TestShard) -> Vec<String> {
             let words = args.as_args().from(0).map(String::from_utf8_lossy);
             let words = words.collect::<Vec<_>>().join(" ");
             assert!(!reply.starts_with('-'), "{words}: {reply}");
-            told.push(words);
+            propagated.push(words);
             at += consumed;
             commands += 1;
         }
-        assert_eq!(commands, echoes.commands);
+        assert_eq!(commands, propagation.commands);
     }
-    told
+    propagated
 }
 
 #[test]
@@ -160,18 +160,18 @@ fn a_mirror_that_hears_the_echoes_holds_the_same() {
     for seed in seeds.unwrap_or_else(|_| (1..=8u64).collect()) {
         let mut rng = Rng::new(seed);
         let (mut from, mut to) = (shard(), shard());
-        from.databases.set_event_filter(ECHOES);
+        from.databases.set_event_filter(PROPAGATION);
         for _ in 0..1_500 {
             // So that ids are met again.
             from.advance(10 * rng.below(3) as u64);
             let line = command(&mut rng, from.now);
             let reply = from.run(&line);
-            let told = mirror(&mut from, &mut to);
+            let propagated = replicate(&mut from, &mut to);
             let now = from.now;
             let (there, here) = (contents(&mut from, now), contents(&mut to, now));
             assert_eq!(
                 there, here,
-                "{line} gave {reply} and told {told:#?}. ECHO_SEED={seed} cargo test -p ringfort-commands echoes repeats it"
+                "{line} gave {reply} and told {propagated:#?}. ECHO_SEED={seed} cargo test -p ringfort-commands echoes repeats it"
             );
         }
     }
@@ -181,7 +181,7 @@ fn a_mirror_that_hears_the_echoes_holds_the_same() {
 #[test]
 fn reading_the_history_with_noack_reaches_the_replica() {
     let (mut from, mut to) = (shard(), shard());
-    from.databases.set_event_filter(ECHOES);
+    from.databases.set_event_filter(PROPAGATION);
     for line in [
         "XADD x0 1-1 f v",
         "XGROUP CREATE x0 g 0",
@@ -189,7 +189,7 @@ fn reading_the_history_with_noack_reaches_the_replica() {
         "XREADGROUP GROUP g c NOACK STREAMS x0 0",
     ] {
         from.run(line);
-        mirror(&mut from, &mut to);
+        replicate(&mut from, &mut to);
     }
     let pending = "XPENDING x0 g - + 1";
     to.database = 0;

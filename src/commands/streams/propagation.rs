@@ -8,18 +8,18 @@ use super::fetch::StreamsRequest;
 use super::ids;
 use super::release::Release;
 use super::remove::ids_at;
-use crate::internal::echoes::lists::texts;
-use crate::internal::echoes::{echo, echo_all, Echo};
+use crate::internal::propagation::lists::texts;
+use crate::internal::propagation::{propagate, propagate_all, Propagation};
 use crate::Call;
 
-pub(super) const ADDED: Echo = Echo::Done(added);
-pub(super) const CONFIGURED: Echo = Echo::Done(configured);
-pub(super) const TRIMMED: Echo = Echo::Done(trimmed);
-pub(super) const DELETED: Echo = Echo::Done(deleted);
-pub(super) const READ_FOR_GROUP: Echo = Echo::Done(read_for_group);
-pub(super) const RELEASED: Echo = Echo::Done(released);
-pub(super) const CLAIMED: Echo = Echo::Done(claimed);
-pub(super) const CLAIMED_BY_ITSELF: Echo = Echo::Done(claimed_by_itself);
+pub(super) const ADDED: Propagation = Propagation::Done(added);
+pub(super) const CONFIGURED: Propagation = Propagation::Done(configured);
+pub(super) const TRIMMED: Propagation = Propagation::Done(trimmed);
+pub(super) const DELETED: Propagation = Propagation::Done(deleted);
+pub(super) const READ_FOR_GROUP: Propagation = Propagation::Done(read_for_group);
+pub(super) const RELEASED: Propagation = Propagation::Done(released);
+pub(super) const CLAIMED: Propagation = Propagation::Done(claimed);
+pub(super) const CLAIMED_BY_ITSELF: Propagation = Propagation::Done(claimed_by_itself);
 
 /// XADD: the entry with its assigned id, then any trimming.
 fn added(keyspace: &mut Keyspace, call: &Call, reply: &[u8]) -> bool {
@@ -38,14 +38,14 @@ fn added(keyspace: &mut Keyspace, call: &Call, reply: &[u8]) -> bool {
         return true;
     }
     let words = [&b"XADD"[..], key, id].into_iter();
-    echo_all(keyspace, words.chain(call.args.from(first)));
+    propagate_all(keyspace, words.chain(call.args.from(first)));
     if let Some((idempotence, (_, added, window))) = options.idempotence.zip(producers) {
         // The window may come from settings that the replica does not have.
         if added == 1 {
             tell_window(keyspace, key, window);
         }
         let (producer, message_id) = (idempotence.producer, idempotence.id(call, first));
-        echo(keyspace, [b"XIDMPRECORD", key, producer, &message_id, id]);
+        propagate(keyspace, [b"XIDMPRECORD", key, producer, &message_id, id]);
     }
     !options.trims() || tell_length(keyspace, call)
 }
@@ -62,7 +62,7 @@ fn configured(keyspace: &mut Keyspace, call: &Call, _: &[u8]) -> bool {
 fn tell_window(keyspace: &mut Keyspace, key: &[u8], window: IdempotencyWindow) {
     let (seconds, ids_max) = (window.seconds.to_string(), window.ids_max.to_string());
     let options = ["IDMP-DURATION", &seconds, "IDMP-MAXSIZE", &ids_max].map(str::as_bytes);
-    echo_all(keyspace, [&b"XCFGSET"[..], key].into_iter().chain(options));
+    propagate_all(keyspace, [&b"XCFGSET"[..], key].into_iter().chain(options));
 }
 
 /// XNACK: each released entry with its count, in a form that is easy to convert for Redis 7.
@@ -82,7 +82,7 @@ fn released(keyspace: &mut Keyspace, call: &Call, _: &[u8]) -> bool {
     for (id, count) in ids.into_iter().filter_map(with_count).collect::<Vec<_>>() {
         let (id, count) = (id.to_string(), count.to_string());
         let options = ["FAIL", "IDS", "1", &id, "RETRYCOUNT", &count, "FORCE"].map(str::as_bytes);
-        echo_all(
+        propagate_all(
             keyspace,
             [&b"XNACK"[..], key, name].into_iter().chain(options),
         );
@@ -103,7 +103,7 @@ fn tell_length(keyspace: &mut Keyspace, call: &Call) -> bool {
     };
     let length = stream.len().to_string();
     let words = [b"XTRIM", call.arg(1), b"MAXLEN", b"=", length.as_bytes()];
-    echo(keyspace, words);
+    propagate(keyspace, words);
     true
 }
 
@@ -135,7 +135,7 @@ fn deleted(keyspace: &mut Keyspace, call: &Call, _: &[u8]) -> bool {
 fn tell_ids(keyspace: &mut Keyspace, words: &[&[u8]], ids: &[String]) {
     if !ids.is_empty() {
         let words = words.iter().copied();
-        echo_all(keyspace, words.chain(ids.iter().map(|id| id.as_bytes())));
+        propagate_all(keyspace, words.chain(ids.iter().map(|id| id.as_bytes())));
     }
 }
 
@@ -168,7 +168,7 @@ fn read_for_group(keyspace: &mut Keyspace, call: &Call, reply: &[u8]) -> bool {
         // Any other consumer is created by the propagation of its deliveries.
         if request.no_ack || reader.is_some_and(|reader| reader.active_ms.is_none()) {
             let words = [b"XGROUP", &b"CREATECONSUMER"[..], key, name, consumer];
-            echo(keyspace, words);
+            propagate(keyspace, words);
         }
         if !reply.starts_with(b"*-1") && !reply.starts_with(b"_") {
             tell_pending(keyspace, call, (key, name), &ids, false);
@@ -214,13 +214,13 @@ fn tell_pending(
     let (pending, free) = standing(stream, group, ids);
     let words = [&b"XGROUP"[..], b"SETID", key, name, last.as_bytes()];
     let read = [&b"ENTRIESREAD"[..], read.as_bytes()];
-    echo_all(keyspace, words.into_iter().chain(read));
+    propagate_all(keyspace, words.into_iter().chain(read));
     for (of, ids) in pending {
         let words = [&b"XCLAIM"[..], key, name, &of.consumer, b"0"].into_iter();
         let behind = [&b"TIME"[..], of.time.as_bytes(), b"RETRYCOUNT"].into_iter();
         let behind = behind.chain([of.count.as_bytes(), b"FORCE", b"JUSTID"]);
         let ids = ids.iter().map(|id| id.as_bytes());
-        echo_all(keyspace, words.chain(ids).chain(behind));
+        propagate_all(keyspace, words.chain(ids).chain(behind));
     }
     if may_free {
         tell_ids(keyspace, &[b"XACK", key, name], &free);

@@ -10,17 +10,17 @@ use std::collections::BTreeSet;
 
 /// A cluster as the split policy sees it.
 #[derive(Debug, Clone)]
-pub struct ClusterFigures {
+pub struct ClusterStats {
     pub map: ShardMap,
     pub replicas: u8,
     /// By shard.
-    pub shards: Vec<ShardFigures>,
+    pub shards: Vec<ShardStats>,
     /// The nodes that are neither leaving nor being replaced.
-    pub nodes: Vec<NodeFigures>,
+    pub nodes: Vec<NodeStats>,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
-pub struct ShardFigures {
+pub struct ShardStats {
     pub bytes: u64,
     pub commands_per_sec: u64,
     /// It has a leader, and none of its replicas is being added, catching up or briefly down.
@@ -28,15 +28,15 @@ pub struct ShardFigures {
 }
 
 #[derive(Debug, Clone, Copy)]
-pub struct NodeFigures {
+pub struct NodeStats {
     pub weight: u16,
     pub memory_limit_bytes: Option<u64>,
 }
 
-impl ClusterFigures {
-    pub(super) fn shard(&self, shard: ShardId) -> ShardFigures {
-        let figures = self.shards.get(shard.as_usize());
-        figures.copied().unwrap_or_default()
+impl ClusterStats {
+    pub(super) fn shard(&self, shard: ShardId) -> ShardStats {
+        let stats = self.shards.get(shard.as_usize());
+        stats.copied().unwrap_or_default()
     }
 
     pub(super) fn total(&self, measure: Measure) -> u64 {
@@ -45,7 +45,7 @@ impl ClusterFigures {
     }
 }
 
-impl ShardFigures {
+impl ShardStats {
     pub(super) fn of(self, measure: Measure) -> u64 {
         match measure {
             Measure::Bytes => self.bytes,
@@ -57,12 +57,12 @@ impl ShardFigures {
 impl Controller {
     /// `None` until all nodes can split.
     #[must_use]
-    pub fn split_figures(&self, now: Monotonic, topology: &Topology) -> Option<ClusterFigures> {
+    pub fn split_stats(&self, now: Monotonic, topology: &Topology) -> Option<ClusterStats> {
         if topology.semantics < u32::from(SPLITS_SINCE) {
             return None;
         }
         let given_up = self.given_up(now, topology);
-        let mut shards = vec![ShardFigures::default(); topology.shards.len()];
+        let mut shards = vec![ShardStats::default(); topology.shards.len()];
         // Prefer the leader of the newest term. Without one, any replica's size is better than none.
         let mut best: Vec<Option<(bool, Term)>> = vec![None; shards.len()];
         for (node, heard) in &self.reports {
@@ -84,17 +84,17 @@ impl Controller {
             }
         }
         for (shard, load) in self.shard_loads(now) {
-            if let Some(figures) = shards.get_mut(shard.as_usize()) {
-                figures.commands_per_sec = load.commands_per_sec();
+            if let Some(stats) = shards.get_mut(shard.as_usize()) {
+                stats.commands_per_sec = load.commands_per_sec();
             }
         }
         let nodes = topology.staying();
         let nodes = nodes.filter(|node| !node.suspect && !given_up.contains(&node.id));
-        let nodes = nodes.map(|node| NodeFigures {
+        let nodes = nodes.map(|node| NodeStats {
             weight: topology.weight_of(node),
             memory_limit_bytes: self.usage_of(node.id).and_then(|it| it.memory_limit_bytes),
         });
-        Some(ClusterFigures {
+        Some(ClusterStats {
             map: topology.shard_map()?,
             replicas: topology.replicas,
             shards,

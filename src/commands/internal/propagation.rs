@@ -1,9 +1,9 @@
 //! The replication stream for external replicas, such as a Redis server that replicates from the cluster. Each write is
-//! translated into deterministic commands ("echoes") that depend on neither time nor randomness and that Redis 7.0 and
+//! translated into deterministic commands that depend on neither time nor randomness and that Redis 7.0 and
 //! later support. A replica with the same data before them has the same data after them.
 //!
 //! By default, every key that a command touched is sent with its full new value, which is correct for any command.
-//! Commands that make small changes to large values declare their own [`Echo`] in the command table.
+//! Commands that make small changes to large values declare their own [`Propagation`] in the command table.
 
 pub mod lists;
 pub mod parts;
@@ -20,26 +20,26 @@ use crate::{Call, Command};
 
 /// Emits the effects of a call, given its reply and the resulting keyspace. Returns false if it cannot, in which case
 /// the full values of the touched keys are sent.
-pub type TellEcho = fn(&mut Keyspace, &Call, &[u8]) -> bool;
+pub type PropagateFn = fn(&mut Keyspace, &Call, &[u8]) -> bool;
 
 /// How a command is propagated to external replicas.
 #[derive(Clone, Copy)]
-pub enum Echo {
+pub enum Propagation {
     /// As the new values of the touched keys.
     Values,
     /// As its effects. A failed command has none.
-    Done(TellEcho),
+    Done(PropagateFn),
     /// As the new state of the parts of the value that it names. This also applies if it failed, because it may have
     /// removed expired parts.
-    Parts(TellEcho),
+    Parts(PropagateFn),
 }
 
 /// Propagates the call verbatim.
-pub const SAME: Echo = Echo::Done(same);
+pub const SAME: Propagation = Propagation::Done(same);
 /// Propagates the call verbatim, unless its reply is 0.
-pub const UNLESS_ZERO: Echo = Echo::Done(unless_zero);
-pub const STRING_PART: Echo = Echo::Done(string_part);
-pub const DEADLINE: Echo = Echo::Done(deadline);
+pub const UNLESS_ZERO: Propagation = Propagation::Done(unless_zero);
+pub const STRING_PART: Propagation = Propagation::Done(string_part);
+pub const DEADLINE: Propagation = Propagation::Done(deadline);
 
 /// The maximum number of keys in one DEL.
 const KEYS_TOGETHER: usize = 1_000;
@@ -47,13 +47,13 @@ const KEYS_TOGETHER: usize = 1_000;
 const SHORT_BYTES: usize = 256;
 
 /// Appends a command to the replication stream.
-pub fn echo<const N: usize>(keyspace: &mut Keyspace, words: [&[u8]; N]) {
-    echo_all(keyspace, words.into_iter());
+pub fn propagate<const N: usize>(keyspace: &mut Keyspace, words: [&[u8]; N]) {
+    propagate_all(keyspace, words.into_iter());
 }
 
-/// Like [`echo`], with any number of arguments.
-pub fn echo_all<'a>(keyspace: &mut Keyspace, words: impl Iterator<Item = &'a [u8]> + Clone) {
-    keyspace.echo(|out| {
+/// Like [`propagate`], with any number of arguments.
+pub fn propagate_all<'a>(keyspace: &mut Keyspace, words: impl Iterator<Item = &'a [u8]> + Clone) {
+    keyspace.propagate(|out| {
         let mut out = Reply::new(out, Proto::Resp2);
         out.array(words.clone().count());
         words.for_each(|word| out.bulk(word));
@@ -62,7 +62,7 @@ pub fn echo_all<'a>(keyspace: &mut Keyspace, words: impl Iterator<Item = &'a [u8
 
 /// Propagates a write. Call this only directly after a write has run on a keyspace that has external replicas.
 #[cold]
-pub(crate) fn tell(
+pub(crate) fn propagate_write(
     command: &Command,
     keyspace: &mut Keyspace,
     call: &Call,
@@ -72,17 +72,17 @@ pub(crate) fn tell(
         return;
     }
     let mut touched = keyspace.take_touched();
-    let made_anew = match command.echo {
-        Echo::Parts(_) => &touched.made_anew[..],
+    let recreated = match command.propagation {
+        Propagation::Parts(_) => &touched.recreated[..],
         _ => &[],
     };
     // A replica does not expire keys on its own, so delete them explicitly.
-    for key in touched.due.iter().chain(made_anew) {
-        echo(keyspace, [b"DEL", key]);
+    for key in touched.due.iter().chain(recreated) {
+        propagate(keyspace, [b"DEL", key]);
     }
     for (key, fields) in &touched.due_fields {
         let fields = fields.iter().map(|field| &**field);
-        echo_all(keyspace, [&b"HDEL"[..], key].into_iter().chain(fields));
+        propagate_all(keyspace, [&b"HDEL"[..], key].into_iter().chain(fields));
         touched.keys.retain(|other| other != key);
     }
     if touched
@@ -92,13 +92,13 @@ pub(crate) fn tell(
     {
         return;
     }
-    let is_told = match command.echo {
-        Echo::Parts(tell) => tell(keyspace, call, reply),
+    let is_propagated = match command.propagation {
+        Propagation::Parts(emit) => emit(keyspace, call, reply),
         _ if has_failed => true,
-        Echo::Done(tell) => tell(keyspace, call, reply),
-        Echo::Values => false,
+        Propagation::Done(emit) => emit(keyspace, call, reply),
+        Propagation::Values => false,
     };
-    if !is_told {
+    if !is_propagated {
         tell_values(keyspace, &touched.keys, call.now);
     }
     // Reading the values must not mark any key as touched.
@@ -106,18 +106,18 @@ pub(crate) fn tell(
 }
 
 /// Propagates all touched keys that have not been propagated yet.
-pub fn tell_rest(keyspace: &mut Keyspace, now: Timestamp) {
+pub fn propagate_rest(keyspace: &mut Keyspace, now: Timestamp) {
     if keyspace.has_touched() {
         let touched = keyspace.take_touched();
         tell_values(keyspace, &touched.keys, now);
     }
 }
 
-/// As [`tell_rest`], in all databases.
-pub fn tell_rest_of_all(databases: &mut Databases, now: Timestamp) {
+/// As [`propagate_rest`], in all databases.
+pub fn propagate_rest_of_all(databases: &mut Databases, now: Timestamp) {
     databases
         .iter_mut()
-        .for_each(|keyspace| tell_rest(keyspace, now));
+        .for_each(|keyspace| propagate_rest(keyspace, now));
 }
 
 fn tell_values(keyspace: &mut Keyspace, keys: &[Box<[u8]>], now: Timestamp) {
@@ -127,7 +127,7 @@ fn tell_values(keyspace: &mut Keyspace, keys: &[Box<[u8]>], now: Timestamp) {
         .into_iter()
         .partition(|key| keyspace.contains(key, now));
     for some in gone.chunks(KEYS_TOGETHER) {
-        echo_all(
+        propagate_all(
             keyspace,
             std::iter::once(&b"DEL"[..]).chain(some.iter().copied()),
         );
@@ -145,25 +145,25 @@ fn tell_value(keyspace: &mut Keyspace, key: &[u8], now: Timestamp) {
     let at = digits.format(at).as_bytes();
     let mut value = Vec::new();
     match keyspace.peek(key, now) {
-        None => return echo(keyspace, [b"DEL", key]),
+        None => return propagate(keyspace, [b"DEL", key]),
         Some(ValueRef::Str(string)) => string.with_bytes(|bytes| value.extend_from_slice(bytes)),
         Some(other) => {
             encode_value(other, Form::Dump, &mut value);
             seal_value(&mut value);
             let words = [b"RESTORE", key, at, &value[..], b"REPLACE", b"ABSTTL"];
             let count = words.len() - usize::from(deadline.is_none());
-            return echo_all(keyspace, words.into_iter().take(count));
+            return propagate_all(keyspace, words.into_iter().take(count));
         }
     }
     match deadline {
-        None => echo(keyspace, [b"SET", key, &value]),
-        Some(_) => echo(keyspace, [b"SET", key, &value, b"PXAT", at]),
+        None => propagate(keyspace, [b"SET", key, &value]),
+        Some(_) => propagate(keyspace, [b"SET", key, &value, b"PXAT", at]),
     }
 }
 
 /// Propagates the call verbatim. For commands whose result depends only on the values of their keys.
 pub fn same(keyspace: &mut Keyspace, call: &Call, _: &[u8]) -> bool {
-    echo_all(keyspace, call.args.from(0));
+    propagate_all(keyspace, call.args.from(0));
     true
 }
 
@@ -181,12 +181,12 @@ fn string_part(keyspace: &mut Keyspace, call: &Call, reply: &[u8]) -> bool {
 fn deadline(keyspace: &mut Keyspace, call: &Call, _: &[u8]) -> bool {
     let key = call.arg(1);
     match keyspace.deadline(key, call.now) {
-        None => echo(keyspace, [b"DEL", key]),
-        Some(None) => echo(keyspace, [b"PERSIST", key]),
+        None => propagate(keyspace, [b"DEL", key]),
+        Some(None) => propagate(keyspace, [b"PERSIST", key]),
         Some(Some(at)) => {
             let mut digits = itoa::Buffer::new();
             let at = digits.format(keyspace.wall_ms(at)).as_bytes();
-            echo(keyspace, [b"PEXPIREAT", key, at]);
+            propagate(keyspace, [b"PEXPIREAT", key, at]);
         }
     }
     true

@@ -12,24 +12,27 @@ use super::failure::HttpRefusal;
 use super::Node;
 
 /// Bytes of a value, or of all commands of a request.
-pub(super) const LONG_BODY_BYTES_MAX: usize = 8 << 20;
+pub(super) const LARGE_BODY_BYTES_MAX: usize = 8 << 20;
 
 /// A raw body and its share of the memory budget.
-pub(super) struct LongBody {
+pub(super) struct LargeBody {
     pub bytes: Bytes,
     pub room: HeldRoom,
 }
 
-impl FromRequest<Node> for LongBody {
+impl FromRequest<Node> for LargeBody {
     type Rejection = HttpRefusal;
 
     async fn from_request(request: Request, _: &Node) -> Result<Self, HttpRefusal> {
-        read_body(request, LONG_BODY_BYTES_MAX).await
+        read_body(request, LARGE_BODY_BYTES_MAX).await
     }
 }
 
 /// Reads a body of at most `bytes_max`.
-pub(super) async fn read_body(request: Request, bytes_max: usize) -> Result<LongBody, HttpRefusal> {
+pub(super) async fn read_body(
+    request: Request,
+    bytes_max: usize,
+) -> Result<LargeBody, HttpRefusal> {
     let too_long = || HttpRefusal::too_large(format!("the body is longer than {bytes_max} bytes"));
     let mut body = request.into_body();
     if body.size_hint().lower() > bytes_max as u64 {
@@ -62,7 +65,7 @@ pub(super) async fn read_body(request: Request, bytes_max: usize) -> Result<Long
         true => first,
         false => all.freeze(),
     };
-    Ok(LongBody { bytes, room })
+    Ok(LargeBody { bytes, room })
 }
 
 fn no_room() -> HttpRefusal {
