@@ -287,7 +287,6 @@ impl Bug {
                 | RewriteKeepsName
                 | SilentNodeKeepsWaiters
                 | DurabilityChangeUnchecked
-                | ResetForgotten
                 | ResetNotReported
         )
     }
@@ -348,6 +347,15 @@ impl Bug {
                 plan.network.delay_us = (5 * MILLISECOND, 30 * MILLISECOND);
                 plan.fault_every = 150 * MILLISECOND;
                 vec![LinkReset]
+            }
+            ResetForgotten => {
+                (plan.clients, plan.think_us, plan.keys) = (12, 20 * MILLISECOND, 4);
+                (plan.mode, plan.loses_quorums) = (DurabilityMode::None, true);
+                (plan.first_fault_at, plan.calm_at) = (2 * SECOND, 3 * SECOND);
+                plan.network.delay_us = (4 * MILLISECOND, 12 * MILLISECOND);
+                plan.settings.add("local-reads", &["no"]);
+                plan.settings.add("unavailable-wait-ms", &["5000"]);
+                vec![Absence]
             }
             HandoffLosesRequests => vec![Crash],
             BrokenLinkNotReported => {
