@@ -439,7 +439,9 @@ fn a_restarted_node_is_refilled_when_its_lost_voters_are_replaced() {
     assert_eq!(to_refill(&leader.topology, &lost), [SHARD, META_GROUP]);
     leader.lose(&[1]);
     assert_eq!(to_refill(&leader.topology, &[]), [SHARD]);
-    leader.topology.shards[0].members = place(&[2, 3, 4], &[1]).members;
+    let replaced = place(&[2, 3, 4], &[1]);
+    leader.topology.shards[0].members = replaced.members;
+    leader.topology.shards[0].desired = replaced.desired;
     assert_eq!(to_refill(&leader.topology, &lost), [META_GROUP]);
 }
 
