@@ -157,6 +157,14 @@ fn a_fourth_node_is_drained_and_removed_and_stays_out() {
     let asked = &members[2];
     let text = reason(asked.order(remove(fourth)), Refusal::Conflict);
     assert!(text.contains("drain it first"), "{text}");
+    // Empty shards move so fast that the drain could end before the second attempt to remove it.
+    let set_move_rate = |rate: &str| {
+        for member in &members {
+            let pairs = [("move-bytes-per-sec", rate)];
+            member.shared().settings.set(&pairs).unwrap();
+        }
+    };
+    set_move_rate("1");
     let done = asked.order(drain(fourth, false)).unwrap();
     assert!(
         done.changed && done.message.contains("draining"),
@@ -166,6 +174,7 @@ fn a_fourth_node_is_drained_and_removed_and_stays_out() {
     assert!(!asked.order(drain(fourth, false)).unwrap().changed);
     let text = reason(asked.order(remove(fourth)), Refusal::Conflict);
     assert!(text.contains("still holds a replica of"), "{text}");
+    set_move_rate("0");
     until("it is drained", || {
         asked.node(fourth).state == NodeState::Drained
     });
