@@ -68,7 +68,7 @@ pub use membership::{
 };
 pub use outputs::{
     EntryKind, HardState, IncomingSnapshot, LogEntry, Message, MessageType, Outputs,
-    SnapshotRequest,
+    SnapshotRequest, Unwritten,
 };
 pub use read_lease::{LeaseMessage, ReadLease};
 pub use retention::{LogAllowance, WRITE_DELAY_US_MAX};
@@ -363,6 +363,26 @@ impl Replica {
         if bounded && !self.reports.contains(&report) {
             self.reports.push(report);
         }
+    }
+
+    /// What [`ready`](Self::ready) would hand out for writing, if anything. That write must not fail, so the driver
+    /// reserves the space first.
+    #[inline]
+    #[must_use]
+    pub fn unwritten(&self) -> Option<Unwritten> {
+        let unwritten = match &self.solo {
+            Some(solo) => solo.unwritten(),
+            None => {
+                let raft = &self.raw.raft;
+                let entries = raft.raft_log.unstable_entries();
+                Unwritten {
+                    entries: entries.len(),
+                    bytes: entries.iter().map(|entry| entry.data.len()).sum(),
+                    has_hard_state: !raft.store().has_vote(raft.term, raft.vote),
+                }
+            }
+        };
+        (unwritten.entries > 0 || unwritten.has_hard_state).then_some(unwritten)
     }
 
     /// Clears `outputs` and fills it with what to send and write. Returns `false` if there is nothing. After `true`,

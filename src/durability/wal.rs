@@ -1,9 +1,9 @@
 //! The write-ahead log of one worker: one record per turn for all its shards, in preallocated and recycled segment
 //! files. Entries are opaque here, and the caller decides when to sync and when to snapshot.
 //!
-//! Each turn calls, in order: `reserve` (which detects a full disk before anything is proposed), `begin`, `push` and
-//! `push_hard_state`, `write`, and in mode `always`, `sync`. A record is atomic: it is recovered completely or not at
-//! all.
+//! Each turn calls, in order: `reserve` (which detects a full disk before anything is proposed), `begin`, then
+//! `reserve_more`, `push` and `push_hard_state` for each shard, `write`, and in mode `always`, `sync`. A record is
+//! atomic: it is recovered completely or not at all.
 
 mod async_write;
 mod chain;
@@ -33,6 +33,7 @@ use std::hash::{BuildHasher, Hasher};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use ringfort_cluster::replica::Unwritten;
 use ringfort_cluster::{HardState, Index, LogEntry, ShardId};
 
 use super::disk::SharedDisk;
@@ -249,6 +250,20 @@ impl Wal {
         Ok(())
     }
 
+    /// Ensures that there is room for the record that is being built, with one more shard's output.
+    ///
+    /// # Errors
+    /// `Full`: that output must not be pushed. The record still fits without it.
+    #[inline]
+    pub fn reserve_more(&mut self, more: Unwritten) -> Result<(), WalError> {
+        let items = more.entries + usize::from(more.has_hard_state);
+        let bytes = record_bytes(items, more.entries, more.bytes) - RECORD_HEADER_BYTES;
+        match self.is_writing_async {
+            true => self.reserve_behind(bytes),
+            false => self.reserve(self.builder.len() + bytes, Purpose::Frees),
+        }
+    }
+
     /// Starts a record, and discards anything pushed since the last `write`.
     pub fn begin(&mut self) {
         self.builder.begin();
@@ -461,9 +476,13 @@ impl Wal {
             at_all_costs,
             ..plan(&self.disk, &self.dir, &self.options, header, bytes_needed)
         };
-        let next = self.next.take(plan)?;
+        let mut next = self.next.take(plan)?;
+        // A preallocated segment may be too small. The current one may have room for what was reserved before.
+        let opening = opening_bytes(self.hard_states.len(), bytes + self.freeing_bytes());
+        let room = || self.options.headroom.room(&*self.disk, &self.dir);
+        let extended = next.extend(opening, &self.dir, room);
         self.own_builder.begin();
-        if let Err(error) = self.append(RecordKind::Continues, true) {
+        if let Err(error) = extended.and_then(|()| self.append(RecordKind::Continues, true)) {
             self.next.give_back(next);
             return Err(error);
         }

@@ -243,6 +243,8 @@ bugs! {
     // Sick nodes.
     /// A node with a full disk or a bad link keeps its leaderships.
     ImpairedNodeKeepsLeading,
+    /// A follower takes entries for which its log has no room, and aborts.
+    FollowerIgnoresLogSpace,
     /// The locks of a node that hangs stay until they expire.
     SilentNodeKeepsLocks,
     /// Subscribers that have missed messages stay connected.
@@ -347,6 +349,12 @@ impl Bug {
                 plan.network.delay_us = (5 * MILLISECOND, 30 * MILLISECOND);
                 plan.fault_every = 150 * MILLISECOND;
                 vec![LinkReset]
+            }
+            FollowerIgnoresLogSpace => {
+                (plan.swarm_clients, plan.think_us) = (6, 10 * MILLISECOND);
+                (plan.shards, plan.calm_at) = (plan.shards.max(2), 5 * SECOND);
+                plan.segment_bytes = 4 << 10;
+                vec![FullDisk]
             }
             ResetForgotten => {
                 (plan.clients, plan.think_us, plan.keys) = (12, 20 * MILLISECOND, 4);

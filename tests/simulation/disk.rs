@@ -22,6 +22,8 @@ pub struct DiskState {
     pub sync_delay_us: AtomicU64,
     /// The current process has got an injected error.
     pub has_failed: AtomicBool,
+    /// It has found the disk full. That may prevent its start, but must not end it later.
+    pub was_full: AtomicBool,
 }
 
 #[derive(Clone)]
@@ -38,10 +40,12 @@ struct ProcessFile {
 impl ProcessDisk {
     fn call<T>(&self, call: impl FnOnce(&SimDisk) -> io::Result<T>) -> io::Result<T> {
         let (result, is_stopped) = (call(&self.disk), self.disk.is_stopped());
-        let is_injected =
-            |it: &io::Error| matches!(it.kind(), ErrorKind::Other | ErrorKind::StorageFull);
-        if is_stopped || result.as_ref().is_err_and(is_injected) {
+        let error = result.as_ref().err().map(io::Error::kind);
+        if is_stopped || error == Some(ErrorKind::Other) {
             self.state.has_failed.store(true, Relaxed);
+        }
+        if error == Some(ErrorKind::StorageFull) {
+            self.state.was_full.store(true, Relaxed);
         }
         if is_stopped {
             kernel::exit(Exit::StoppedByDisk);

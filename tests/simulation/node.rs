@@ -95,6 +95,7 @@ impl SimNode {
         context.count("starts", 1);
         let (disk, state) = (self.disk.clone(), self.disk_state.clone());
         state.has_failed.store(false, Relaxed);
+        state.was_full.store(false, Relaxed);
         let disk = Arc::new(ProcessDisk { disk, state });
         let system = Machine::new(disk, format!("boot {}", self.boot), context.rng.next_u64());
         let is_forced = context.plan.two_phase_machines & 1 << machine != 0;
@@ -138,6 +139,10 @@ impl SimNode {
 
     pub fn disk_has_failed(&self) -> bool {
         self.disk_state.has_failed.load(Relaxed)
+    }
+
+    pub fn disk_was_full(&self) -> bool {
+        self.disk_state.was_full.load(Relaxed)
     }
 
     /// The file `cluster-state`. No process may be running.

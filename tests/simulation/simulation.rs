@@ -308,6 +308,9 @@ impl Simulation {
                 let power_cut = self.draws_power_cut(machine);
                 self.crash_and_restart(machine, power_cut);
             }
+            Exit::Failed(_) if node.disk_was_full() && (was_asked || node.shared().is_none()) => {
+                self.crash_and_restart(machine, false);
+            }
             exit => {
                 let exit = match exit {
                     Exit::Failed(why) | Exit::Rejected(why) => why,

@@ -116,6 +116,12 @@ impl LogStore {
         }
     }
 
+    /// Whether this term and this vote are stored.
+    pub(super) fn has_vote(&self, term: u64, vote: u64) -> bool {
+        let stored = self.hard_state.to_raft();
+        (stored.term, stored.vote) == (term, vote)
+    }
+
     /// Stores a hard state and returns whether its term or vote has changed.
     pub(super) fn note_hard_state(&mut self, state: HardState) -> bool {
         let changed = state.term != self.hard_state.term || state.vote != self.hard_state.vote;

@@ -61,6 +61,15 @@ pub struct LogEntry {
     pub data: Bytes,
 }
 
+/// What a replica has to write to the log in its next round.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Unwritten {
+    pub entries: usize,
+    /// The length of their data.
+    pub bytes: usize,
+    pub has_hard_state: bool,
+}
+
 /// An entry's memory overhead in addition to its data, in bytes. Keeps the tail bounded when entries are tiny.
 const ENTRY_OVERHEAD_BYTES: usize = std::mem::size_of::<LogEntry>();
 

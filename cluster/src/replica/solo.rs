@@ -20,7 +20,7 @@
 use super::config::COMMITTED_BYTES_MAX;
 use super::{
     next_delivered, no_logger, EntryKind, HardState, LogEntry, LogStore, Outputs, ProposeError,
-    Replica,
+    Replica, Unwritten,
 };
 use crate::types::{Index, Term};
 use bytes::Bytes;
@@ -74,6 +74,16 @@ impl Solo {
             data,
         });
         Ok(())
+    }
+
+    #[inline]
+    pub(super) fn unwritten(&self) -> Unwritten {
+        let new = &self.pending[self.written..];
+        Unwritten {
+            entries: new.len(),
+            bytes: new.iter().map(|entry| entry.data.len()).sum(),
+            has_hard_state: false,
+        }
     }
 
     #[inline]

@@ -95,8 +95,12 @@ impl Worker {
         }
     }
 
-    /// Adds the replica's entries and hard state to the record. False if it has no work.
+    /// Adds the replica's entries and hard state to the record. False if it has no work, or has to
+    /// wait for room in the log.
     pub(super) fn collect_ready(&mut self, place: usize) -> bool {
+        if !self.reserve_for_replica(place) && !planted!(FollowerIgnoresLogSpace) {
+            return false;
+        }
         let shard = &mut self.cx.shards[place];
         if !shard.replica.ready(&mut self.cx.turn.outputs) {
             return false;

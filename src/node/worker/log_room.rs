@@ -2,11 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use ringfort_durability::wal::{record_bytes, Purpose, WalError};
+use ringfort_durability::wal::{record_bytes, Purpose, Wal, WalError};
 
 use super::Worker;
 use crate::health::ServerError;
 use crate::membership::impairment::Impairment;
+use crate::os::process::stop_the_process;
 
 /// How long a turn waits for snapshots to free log space before its writes are refused.
 const ROOM_WAIT_MAX: Duration = Duration::from_secs(1);
@@ -52,6 +53,36 @@ impl Worker {
         }
         self.cx.io.stats.log_appended_bytes.add(bytes as u64);
         Ok(())
+    }
+
+    /// Reserves space for what Raft has made a replica write: a leader's entries, a vote, or the first
+    /// entry of a term. None of that can be refused, so without space the replica stays silent.
+    #[inline]
+    pub(super) fn reserve_for_replica(&mut self, place: usize) -> bool {
+        let (wal, replica) = (&mut self.cx.log.wal, &self.cx.shards[place].replica);
+        let reserve = |wal: &mut Wal| wal.reserve_more(replica.unwritten()?).err();
+        let Some(error) = wal.as_mut().and_then(reserve) else {
+            return true;
+        };
+        self.wait_with_replica(place, &error);
+        false
+    }
+
+    /// The replica is tried again in every turn, but does not cause one.
+    #[cold]
+    fn wait_with_replica(&mut self, place: usize, error: &WalError) {
+        let cx = &mut self.cx;
+        if !error.is_full() {
+            stop_the_process(error);
+        }
+        // During a background write, only the current segment counts.
+        if !cx.log.is_writing_async() {
+            (cx.shared.impairments).note(Impairment::DiskFull, cx.monotonic());
+            cx.shards[place].replica.discard_messages();
+        }
+        let flush_wanted = cx.flush_wanted;
+        cx.mark_ready(place);
+        cx.flush_wanted = flush_wanted;
     }
 
     /// On a nearly full disk, snapshots advance with every turn, so they keep pace with the

@@ -75,6 +75,26 @@ fn a_node_with_a_bad_disk_forwards_and_leads_again_once_it_has_been_well_for_a_w
     });
 }
 
+/// Followers checked their space only ten times a second, and aborted if an entry came first.
+#[test]
+fn a_follower_survives_entries_that_arrive_just_after_its_disk_has_filled() {
+    simulated(|| {
+        let cluster = whole(TestCluster::start_with(&[("--wal-segment-bytes", "4mb")]));
+        let (mut client, value) = (cluster.connect(0), "x".repeat(100_000));
+        for round in 0..4 {
+            fill_disk(1);
+            for number in round..round + 4 {
+                let key = format!("key{number}");
+                assert_eq!(ask(&mut client, &["SET", &key, &value]), "+OK");
+            }
+            assert_eq!(cluster.ask(1, &["STRLEN", "key3"]), ":100000");
+            with(|it| it.nodes[1].disk.set_capacity(u64::MAX));
+            until("it has caught up", || cluster.is_whole());
+        }
+        cluster.verify();
+    });
+}
+
 #[test]
 fn a_worker_that_keeps_stalling_gives_up_its_leaderships() {
     simulated(|| {

@@ -112,6 +112,27 @@ fn refused_writes_are_taken_again_only_when_there_is_room_for_many() {
     assert!(fill(&mut wal, index) > index + 100);
 }
 
+/// The log moved on to a preallocated segment that was too small for what it had accepted before.
+#[test]
+fn a_record_is_written_although_more_was_refused() {
+    let (disk, _, mut wal) = small();
+    let large = 4 * SEGMENT_BYTES as usize / 3;
+    let output = |bytes| Unwritten {
+        entries: 1,
+        bytes,
+        has_hard_state: false,
+    };
+    wal.reserve(record_bytes(1, 1, 2 * large), Purpose::Grows)
+        .unwrap();
+    put(&mut wal, 1, 1, 1, large / 2);
+    disk.set_capacity(disk.used());
+    wal.begin();
+    wal.reserve_more(output(large)).unwrap();
+    wal.push(ShardId(1), Index(0), &entry(1, 2, &vec![0; large]));
+    assert!(wal.reserve_more(output(large)).unwrap_err().is_full());
+    wal.write().unwrap();
+}
+
 #[test]
 fn records_that_free_memory_are_taken_on_a_full_disk() {
     let (disk, shared, mut wal) = small();
