@@ -289,6 +289,7 @@ impl Bug {
                 | RewriteKeepsName
                 | SilentNodeKeepsWaiters
                 | DurabilityChangeUnchecked
+                | ResetForgotten
                 | ResetNotReported
         )
     }
@@ -355,15 +356,6 @@ impl Bug {
                 (plan.shards, plan.calm_at) = (plan.shards.max(2), 5 * SECOND);
                 plan.segment_bytes = 4 << 10;
                 vec![FullDisk]
-            }
-            ResetForgotten => {
-                (plan.clients, plan.think_us, plan.keys) = (12, 20 * MILLISECOND, 4);
-                (plan.mode, plan.loses_quorums) = (DurabilityMode::None, true);
-                (plan.first_fault_at, plan.calm_at) = (2 * SECOND, 3 * SECOND);
-                plan.network.delay_us = (4 * MILLISECOND, 12 * MILLISECOND);
-                plan.settings.add("local-reads", &["no"]);
-                plan.settings.add("unavailable-wait-ms", &["5000"]);
-                vec![Absence]
             }
             HandoffLosesRequests => vec![Crash],
             BrokenLinkNotReported => {

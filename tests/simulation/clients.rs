@@ -8,6 +8,7 @@ mod jobs;
 mod ledger;
 mod memcached;
 mod monotonic;
+mod once;
 mod pipelines;
 mod queues;
 mod registers;
@@ -78,7 +79,7 @@ enum Call {
     Counter {
         is_increment: bool,
     },
-    /// Checked by the replicas' digests alone.
+    /// Checked only on the replicas.
     Unchecked,
 }
 
@@ -117,6 +118,8 @@ enum Role {
     Counter,
     /// Uses the string keys through the memcached port.
     Memcached,
+    /// Sends writes that must not be applied twice, always to this machine.
+    OnceWriter(usize),
     Producer,
     Consumer,
     Cache,
@@ -194,12 +197,18 @@ impl Clients {
             last_number: 0,
             is_finishing: false,
         };
+        let writers = (0..plan.founders).filter(|_| plan.loses_quorums);
+        if plan.loses_quorums {
+            let keys = clients.tags.iter().map(|tag| once::key(tag));
+            context.probe.state().oracle.written_once = keys.collect();
+        }
         let roles = [Role::Mixed, Role::Reader]
             .into_iter()
             .cycle()
             .take(plan.clients);
         let roles = roles
             .chain(std::iter::repeat_n(Role::Memcached, plan.memcached_clients))
+            .chain(writers.map(Role::OnceWriter))
             .chain(plan.has_counter.then_some(Role::Counter))
             .chain((plan.consumers > 0).then_some(Role::Producer))
             .chain(std::iter::repeat_n(Role::Consumer, plan.consumers))
@@ -289,6 +298,7 @@ impl Clients {
                 context.plan.think_us / 4
             }
             Role::Counter => context.plan.think_us / 2,
+            Role::OnceWriter(_) => 200 * MILLISECOND,
             // Consumers block only if they keep up with it.
             Role::Producer => context.plan.think_us * context.plan.producer_slowness,
             _ => context.plan.think_us,
@@ -408,6 +418,7 @@ impl Clients {
                 };
                 Request::new(line, Call::Counter { is_increment })
             }
+            (Role::OnceWriter(_), _) => once::next(tags, unique, rng),
             (Role::Producer, _) => self.queues.push(rng.index(self.queues.count()), rng),
             (Role::Consumer, _) => self.queues.pop(rng),
             (Role::ExpiryReader, _) => self.short_lived.next(unique, now, rng),
@@ -432,10 +443,11 @@ impl Clients {
     }
 
     fn connect(&mut self, client: usize, context: &mut Context) -> usize {
-        let (socket, machine) = (
-            self.connections.len(),
-            self.rng.index(context.plan.machines()),
-        );
+        let socket = self.connections.len();
+        let machine = match self.clients[client].role {
+            Role::OnceWriter(machine) => machine,
+            _ => self.rng.index(context.plan.machines()),
+        };
         let is_memcached = self.clients[client].role == Role::Memcached;
         let port = if is_memcached {
             MEMCACHED_PORT

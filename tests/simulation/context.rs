@@ -47,6 +47,10 @@ pub enum Event {
     /// The operator looks after the cluster.
     Operate,
     Fault,
+    /// The machine of an absence is suspended.
+    Hang {
+        machine: usize,
+    },
     CutOff {
         machine: usize,
     },

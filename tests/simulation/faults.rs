@@ -37,14 +37,15 @@ impl Simulation {
     pub fn inject_fault(&mut self) {
         let context = &mut self.context;
         let fault = context.plan.faults[context.rng.index(context.plan.faults.len())];
+        let fault = context.plan.first_fault.take().unwrap_or(fault);
         let machine = context.rng.index(self.nodes.len());
         context.log(|| format!("fault: {fault:?} at machine {machine}"));
         let next = context.rng.below(2 * context.plan.fault_every) + 1;
         context.agenda.after(next, Event::Fault);
-        use Fault::{Absence, Crash, LeaderCutOff, LinkReset, Partition, Pause, PowerCut};
+        use Fault::{Crash, LeaderCutOff, LinkReset, Partition, Pause, PowerCut};
         if matches!(
             fault,
-            Crash | PowerCut | Pause | Partition | LeaderCutOff | LinkReset | Absence
+            Crash | PowerCut | Pause | Partition | LeaderCutOff | LinkReset
         ) && !context.rng.one_in(4)
         {
             let after_entry = context.rng.one_in(2);
@@ -410,7 +411,10 @@ impl Simulation {
         }
         let until = now + context.rng.between(16, 22) * SECOND;
         context.network.links.set(Shape::Deaf(machine), 0);
-        (self.nodes[machine].paused_until, context.frozen_until) = (until, until);
+        context.frozen_until = until;
+        // Until then it sends requests whose outcome it never learns.
+        let deaf_us = context.rng.between(100, 400) * MILLISECOND;
+        context.agenda.after(deaf_us, Event::Hang { machine });
         context.plan.calm_at += until - now;
         context.frozen_from = now + SECOND;
         let fault = Fault::Partition;

@@ -1,5 +1,6 @@
 //! Sees all replicas and checks what must hold between them: one leader per term, one entry and one
-//! digest per index, timestamps that never go back, and no committed entry missing at the end.
+//! digest per index, timestamps that never go back, no write applied twice, and no committed entry
+//! missing at the end.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hasher};
@@ -8,7 +9,7 @@ use ringfort::node::membership::shard_numbers::META_NUMBER;
 use ringfort::node::shard::Shard;
 use ringfort::node::testing::is_persisted;
 use ringfort::store::rdb::put_record;
-use ringfort::store::Timestamp;
+use ringfort::store::{KeyState, Timestamp};
 use ringfort_cluster::replica::EntryKind;
 use ringfort_cluster::{Batch, Index, LogEntry, ReplicaId, ShardId, Term};
 
@@ -32,9 +33,13 @@ pub struct Oracle {
     committed: BTreeMap<ShardId, Index>,
     /// The index and the timestamp of each shard's newest entry with commands.
     stamps: BTreeMap<ShardId, (Index, u64)>,
+    /// The keys of `clients/once.rs`.
+    pub written_once: Vec<String>,
+    /// The version with which each value was first seen in one of them.
+    versions: BTreeMap<(usize, Vec<u8>), KeyState>,
     /// Keep what is needed to say in which key replicas differ.
     pub keeps_keys: bool,
-    /// Nothing is checked. A shard that restarts empty, for example, uses its terms and indexes again.
+    /// The logs are not checked. A shard that restarts empty, for example, uses its terms and indexes again.
     pub is_suspended: bool,
     /// Voters without a disk restart the meta group if it loses its quorum, and its log begins again.
     pub may_restart_meta: bool,
@@ -98,6 +103,7 @@ impl Oracle {
 
     /// A replica has applied an entry; `shard` is its state afterwards.
     pub fn applied(&mut self, shard: &Shard, entry: &LogEntry) {
+        self.check_applied_once(shard);
         if !self.checks_log_of(shard) {
             self.entries += u64::from(shard.leads());
             return;
@@ -166,6 +172,23 @@ impl Oracle {
             ));
         }
         self.restored(shard);
+    }
+
+    /// A write that is repeated gives its key another version. This also holds across a reset.
+    fn check_applied_once(&mut self, shard: &Shard) {
+        let keyspace = shard.databases.keyspace(0);
+        for (number, key) in self.written_once.iter().enumerate() {
+            let Ok(Some(value)) = keyspace.peek_str(key.as_bytes(), Timestamp(0)) else {
+                continue;
+            };
+            let version = keyspace.key_state(key.as_bytes(), Timestamp(0));
+            let first = self.versions.entry((number, value.to_vec()));
+            if *first.or_insert(version) != version {
+                let value = value.to_vec().escape_ascii().to_string();
+                let violation = format!("the write of {value} to {key} was applied twice");
+                self.violation.get_or_insert(violation);
+            }
+        }
     }
 
     fn checks_log_of(&self, shard: &Shard) -> bool {

@@ -146,6 +146,8 @@ pub struct Plan {
     pub loses_quorums: bool,
     /// An early fault meets the bootstrap.
     pub first_fault_at: Micros,
+    /// Otherwise it is drawn like the later ones.
+    pub first_fault: Option<Fault>,
     /// The end of the faults.
     pub calm_at: Micros,
     /// The mean time between faults.
@@ -276,6 +278,7 @@ impl Plan {
                 window_bytes: [2 << 10, 64 << 10, 1 << 20][rng.index(3)],
             },
             first_fault_at: [rng.below(SECOND), 2 * SECOND, 2 * SECOND, 2 * SECOND][rng.index(4)],
+            first_fault: None,
             clock_skew_us: [MILLISECOND, 100 * MILLISECOND, SECOND, 50 * SECOND][rng.index(4)],
             has_monotonic_reader: false,
             memcached_clients: [0, 0, 1, 2][rng.index(4)],
@@ -329,6 +332,10 @@ impl Plan {
         }
         (self.has_zones, self.has_subscribers) = (rng.one_in(4), rng.one_in(4));
         self.has_sentinel_and_http |= self.loses_quorums && later.one_in(2);
+        if self.loses_quorums && later.one_in(2) {
+            // Later, a cluster that keeps losing its quorums has few requests in flight.
+            (self.first_fault, self.first_fault_at) = (Some(Fault::Absence), 3 * SECOND / 2);
+        }
         // It gives each node four shards, which makes a run much longer. Their empty tables alone
         // would exceed the quota of the full cache.
         self.splits_automatically = rng.one_in(12) && self.cache_policy.is_none();

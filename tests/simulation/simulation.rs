@@ -160,6 +160,7 @@ impl Simulation {
             Event::Fault if self.context.plan.has_single_failures => self.fail_one_machine(),
             Event::Fault => self.inject_fault(),
             Event::Crash { machine } => _ = self.crash_and_restart(machine, false),
+            Event::Hang { machine } => self.nodes[machine].paused_until = self.context.frozen_until,
             Event::CutOff { machine } => self.cut_off(machine),
             Event::Split { machines } => self.split(machines),
             Event::Relief { fault, machine } => self.relieve(fault, machine),
