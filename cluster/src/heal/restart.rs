@@ -20,12 +20,15 @@ impl GroupPlacement {
         ids.filter_map(|id| Some((*id, self.replicas.get(id)?)))
     }
 
-    /// The voters, and the learners that are to be promoted. The recorded membership can be behind the group's own, so those may
-    /// vote already.
+    /// The voters, and the learners that may vote already, because the recorded membership can be behind the group's own. A
+    /// promotion stays in the group's log even if the desired placement changes. Only the permanent learner of a sole voter is left
+    /// out, or a cluster of two could never restart it.
     fn possible_voters(&self) -> impl Iterator<Item = (ReplicaId, &PlacedReplica)> {
         let learners = self.members.learners.iter();
         let learners = learners.filter_map(|id| Some((*id, self.replicas.get(id)?)));
-        let promotable = learners.filter(|(_, it)| self.desired.voters.contains(&it.node));
+        let promotable = learners.filter(|(_, it)| {
+            self.members.voters.len() > 1 || self.desired.voters.contains(&it.node)
+        });
         self.voters().chain(promotable)
     }
 

@@ -442,6 +442,9 @@ fn a_restarted_node_is_refilled_when_its_lost_voters_are_replaced() {
     let replaced = place(&[2, 3, 4], &[1]);
     leader.topology.shards[0].members = replaced.members;
     leader.topology.shards[0].desired = replaced.desired;
+    // As a learner it would still make the next node's change of durability fail its check.
+    assert_eq!(to_refill(&leader.topology, &lost), [SHARD, META_GROUP]);
+    leader.topology.shards[0].members.learners.clear();
     assert_eq!(to_refill(&leader.topology, &lost), [META_GROUP]);
 }
 
@@ -490,6 +493,18 @@ fn a_learner_that_is_to_be_promoted_may_vote_already() {
     assert_eq!(depends(&leader.topology), [SHARD]);
     let to_refill = restart::groups_to_refill(&leader.topology, NodeId(4), &[]);
     assert_eq!(Vec::from_iter(to_refill), [SHARD]);
+}
+
+/// The promotion of replica 4 was in the log of a partitioned leader, and was committed after the controller had chosen other nodes.
+#[test]
+fn a_learner_that_is_no_longer_desired_may_vote_too() {
+    let mut moving = place(&[1, 2, 3], &[4]);
+    moving.desired = DesiredPlacement::new(&ids(&[1, 2, 3]), &ids(&[]));
+    let mut leader = Leader::new(moving, DISKLESS);
+    let depends = |topology: &Topology| restart::groups_that_depend_on(topology, NodeId(4));
+    assert_eq!(depends(&leader.topology), []);
+    leader.lose(&[1]);
+    assert_eq!(depends(&leader.topology), [SHARD]);
 }
 
 // ---- the lease ---------------------------------------------------------------------------------------
