@@ -15,6 +15,8 @@ use crate::request::target::{ReplyTo, Waiter};
 use crate::shard::locks::{Admission, RemoteCaller, LOST};
 
 const NOT_HERE: &str = "TRYAGAIN the shard's leader has changed; the command was not applied";
+/// Not [`LOST`]: the transaction may have locked keys since the restart, and has to release them.
+const RESTARTED: &str = "TRYAGAIN the shard has restarted empty; the command was not applied";
 const UNDECIDED: &str = "CLUSTERDOWN a transaction has locked the key, and another of its shards is unreachable; the command was not applied";
 
 /// Steps with a higher [cost](super::coordinator::Coordinator::cost) are queued. All at once they
@@ -59,7 +61,7 @@ fn refusal_after_restart(cx: &Context, step: &Invocation, shard: u16) -> Option<
     let restarted_at = cx.shared.topology.restarted_at(shard);
     two_phase::id_of(&step.args).filter(|id| id.epoch() < restarted_at.0)?;
     match step.command.command.name {
-        "RF.STAGE" | "RF.COMMIT" => Some(LOST),
+        "RF.STAGE" | "RF.COMMIT" => Some(RESTARTED),
         "RF.RESOLVE" | "RF.OUTCOME" | "RF.SEAL" => Some(FORGOTTEN),
         _ => None,
     }
