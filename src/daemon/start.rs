@@ -271,10 +271,11 @@ pub fn serve(
     node.close();
     drop(admin);
     tracing::info!("stopped");
-    shared
-        .lifecycle
-        .failure()
-        .map_or(Ok(()), |why| Err(Rejected(why).into()))
+    match shared.lifecycle.failure() {
+        None => Ok(()),
+        Some(failure) if failure.is_rejection => Err(Rejected(failure.reason).into()),
+        Some(failure) => Err(failure.reason.into()),
+    }
 }
 
 /// Caps `maxclients` by the open-file limit, so that the log always gets a descriptor.

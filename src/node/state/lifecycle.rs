@@ -19,7 +19,16 @@ struct State {
     /// By worker: why its log refuses writes.
     write_errors: Vec<Option<String>>,
     shutdown: Option<Shutdown>,
-    failure: Option<String>,
+    failure: Option<Failure>,
+}
+
+/// Why the node has stopped by itself.
+#[derive(Clone, Default)]
+pub struct Failure {
+    /// For the operator.
+    pub reason: String,
+    /// The cluster does not want the node, so a restart would not help.
+    pub is_rejection: bool,
 }
 
 impl Lifecycle {
@@ -74,16 +83,16 @@ impl Lifecycle {
         self.state.locked().shutdown
     }
 
-    /// Shuts down at once, with a reason for the operator.
-    pub fn fail(&self, reason: String) {
-        self.state.locked().failure = Some(reason);
+    /// Shuts down at once.
+    pub fn fail(&self, failure: Failure) {
+        self.state.locked().failure = Some(failure);
         self.shut_down(Shutdown {
             now: true,
             ..Shutdown::default()
         });
     }
 
-    pub fn failure(&self) -> Option<String> {
+    pub fn failure(&self) -> Option<Failure> {
         self.state.locked().failure.clone()
     }
 }

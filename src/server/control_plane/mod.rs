@@ -33,11 +33,12 @@ use ringfort_cluster::{NodeId, ShardId};
 use ringfort_node::peer::{ControlHandler, KeptConnection, LocalNode, WorkerLinks};
 use ringfort_node::raft;
 use ringfort_node::raft::meta::ReplicaReports;
+use ringfort_node::state::lifecycle::Failure;
 use ringfort_node::{Dispatcher, Shared, Worker};
 use tokio::sync::{mpsc, oneshot, Notify, Semaphore};
 use tokio::time::{timeout, timeout_at, Instant};
 
-use crate::lifecycle::bootstrap::Announcing;
+use crate::lifecycle::bootstrap::{Announcing, FormationError};
 use crate::local::Local;
 use crate::tasks::spawn_local;
 pub(crate) use sentinel_master::{DOWN_AFTER, NO_SUCCESSOR, SUCCESSOR_LINGER};
@@ -211,7 +212,10 @@ impl ControlPlane {
                     Ok(Some(topology)) => drop(shared.topology.offer(Arc::from(topology))),
                     Ok(None) => {}
                     // No graceful shutdown: the cluster would not accept a handover from this node.
-                    Err(error) => shared.lifecycle.fail(error.to_string()),
+                    Err(error) => shared.lifecycle.fail(Failure {
+                        reason: error.to_string(),
+                        is_rejection: matches!(error, FormationError::Refused(_)),
+                    }),
                 }
             });
         }

@@ -92,7 +92,9 @@ fn one_of_three_recovers_all_data_and_grows_again() {
     members[0].start();
     until("it is told that it is out", || {
         let why = members[0].shared().lifecycle.failure().unwrap_or_default();
-        why.contains("was removed from the cluster") && why.contains("start it with an empty --dir")
+        why.is_rejection
+            && why.reason.contains("was removed from the cluster")
+            && why.reason.contains("start it with an empty --dir")
     });
     assert!((0..SHARDS as u16)
         .chain([ringfort_node::META_NUMBER])
@@ -260,7 +262,7 @@ fn a_node_that_was_removed_says_so_while_it_runs_and_stays_out_when_it_comes_bac
     removed.start();
     until("it is told that it is out", || {
         let why = removed.shared().lifecycle.failure().unwrap_or_default();
-        why.contains("cannot rejoin; start it with an empty --dir")
+        why.is_rejection && (why.reason).contains("cannot rejoin; start it with an empty --dir")
     });
     all_whole(&members);
     check_keys(&members);
