@@ -204,6 +204,19 @@ impl Replica {
         request.place.index.max(self.raw.raft.store().compacted())
     }
 
+    /// Whether a follower is a voter, and this leader can commit nothing until a voter has received its snapshot.
+    #[must_use]
+    pub fn quorum_waits_for(&self, follower: ReplicaId) -> bool {
+        let membership = self.raw.raft.store().membership();
+        let can_append =
+            |id: &&ReplicaId| self.answers(**id) && self.sending.iter().all(|it| it.to != **id);
+        let waits = |voters: &[ReplicaId]| {
+            voters.contains(&follower)
+                && voters.iter().filter(can_append).count() <= voters.len() / 2
+        };
+        self.answers(follower) && (waits(&membership.voters) || waits(&membership.outgoing))
+    }
+
     /// Followers that receive a snapshot, or have received one and still need more log than lagging followers may keep.
     pub(super) fn catching_up(&self) -> impl Iterator<Item = ReplicaId> + '_ {
         let raft = &self.raw.raft;

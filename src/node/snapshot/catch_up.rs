@@ -42,6 +42,11 @@ impl WantedSnapshot {
         (self.leader(cx)).is_some_and(|it| !it.membership().contains(self.request.to))
     }
 
+    /// Whether the shard is unavailable until the follower has its snapshot.
+    pub fn is_urgent(&self, cx: &Context) -> bool {
+        (self.leader(cx)).is_some_and(|it| it.quorum_waits_for(self.request.to))
+    }
+
     /// Selects the follower's worker, modulo the number of workers on its node.
     pub fn worker(&self, cx: &Context) -> u16 {
         cx.reader.worker_key(self.shard)
@@ -131,12 +136,18 @@ impl WorkerSnapshots {
     }
 
     /// Takes the oldest queued transfer that is not running already, if the memory budget allows.
+    /// [Urgent](WantedSnapshot::is_urgent) ones come first.
     pub fn next_transfer(
         &mut self,
         cx: &mut Context,
+        only_urgent: bool,
         is_running: impl Fn(&WantedSnapshot) -> bool,
     ) -> Option<(WantedSnapshot, SnapshotPermit)> {
-        let at = self.transfers.iter().position(|it| !is_running(it))?;
+        let first = |must_be_urgent: bool| {
+            let mut queued = self.transfers.iter();
+            queued.position(|it| !is_running(it) && (!must_be_urgent || it.is_urgent(cx)))
+        };
+        let at = first(true).or_else(|| first(only_urgent))?;
         let place = cx.place(self.transfers[at].shard);
         let shard = &mut cx.shards[place];
         // Without a disk, the whole snapshot is in memory.

@@ -28,11 +28,13 @@ use crate::tasks::spawn_local;
 
 /// Concurrent outgoing transfers per worker.
 const SENDING_MAX: usize = 2;
+/// The limit for those on which a quorum depends. They must not wait for slow moves.
+const URGENT_SENDING_MAX: usize = 2 * SENDING_MAX;
 const CHUNK_BYTES: usize = 512 << 10;
 /// The limit for a whole transfer. The replica gives up a little later
 /// (`Config::snapshot_timeout_us`).
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(590);
-/// How often a sender checks whether its snapshot has been written.
+/// How often a sender checks whether its snapshot has been written, or has become urgent.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How often a receiver checks for memory to load a snapshot.
 const MEMORY_POLL: Duration = Duration::from_millis(10);
@@ -81,12 +83,13 @@ pub(crate) fn send_wanted(state: &Rc<CatchUp>) {
 fn next_wanted(state: &CatchUp) -> Option<(WantedSnapshot, SnapshotPermit)> {
     let local = &state.local;
     let sending = state.sending.borrow();
-    if sending.len() >= SENDING_MAX {
+    if sending.len() >= URGENT_SENDING_MAX {
         return None;
     }
     let is_running = |wanted: &WantedSnapshot| sending.contains(&transfer_of(wanted));
     let worker = &mut *local.worker.lock();
-    worker.snapshots.next_transfer(&mut worker.cx, is_running)
+    let only_urgent = sending.len() >= SENDING_MAX;
+    (worker.snapshots).next_transfer(&mut worker.cx, only_urgent, is_running)
 }
 
 fn snapshot_files(local: &Local) -> SnapshotFiles {
@@ -174,8 +177,7 @@ async fn transfer(state: &CatchUp, wanted: &WantedSnapshot) -> Result<u64, Strin
             Err(error) => return Err(error.to_string()),
         }
         offset += chunk.len() as u64;
-        pace.keep(local, wanted.shard, offset, chunk.len() as u64)
-            .await;
+        pace.keep(local, wanted, offset, chunk.len() as u64).await;
     }
     let answer = stream.finish(TRANSFER_TIMEOUT).await;
     let answer = answer.map_err(|error| error.to_string())?;
@@ -246,28 +248,34 @@ impl Pace {
     }
 
     /// Waits until more may be sent. `all` bytes have been sent, the last `bytes` of them just now.
-    async fn keep(&self, local: &Local, shard: u16, all: u64, bytes: u64) {
-        let (own, limit, is_awaited) = {
-            let worker = local.worker.lock();
-            let replica = &worker.cx.shards[worker.cx.place(shard)].replica;
-            let (live, is_awaited) = (&worker.cx.live, replica.write_delay_us(usize::MAX) > 0);
-            (
-                live.snapshot_send_bytes_per_sec,
-                live.move_bytes_per_sec,
-                is_awaited,
-            )
+    ///
+    /// Moves slow down when writes are slow, unless the writes are waiting for this very transfer.
+    /// It then has the full rate to itself. Charged at the reduced rate, its bytes would pause the
+    /// other transfers until their receivers time out.
+    async fn keep(&self, local: &Local, wanted: &WantedSnapshot, all: u64, bytes: u64) {
+        let is_awaited = || {
+            let cx = &local.worker.lock().cx;
+            let replica = &cx.shards[cx.place(wanted.shard)].replica;
+            replica.write_delay_us(usize::MAX) > 0 || wanted.is_urgent(cx)
         };
-        // Moves slow down when writes are slow, unless the writes are waiting for this very
-        // transfer.
-        let least = match (is_awaited, limit) {
-            (false, _) => self.least,
-            (true, 0) => u64::MAX,
-            (true, limit) => limit.max(self.least),
+        let (own, limit) = {
+            let live = local.shared.settings.live();
+            (live.snapshot_send_bytes_per_sec, live.move_bytes_per_sec)
         };
-        let shared = local.shared.move_pace.sent(bytes, limit, Instant::now());
-        let wait = shared.min(self.until(all, least)).max(self.until(all, own));
-        if wait > Duration::ZERO {
-            sleep(wait).await;
+        let (now, charged_at) = (Instant::now(), if is_awaited() { u64::MAX } else { limit });
+        let granted_at = now + local.shared.move_pace.sent(bytes, charged_at, now);
+        loop {
+            let wait = match (is_awaited(), limit) {
+                (true, 0) => Duration::ZERO,
+                (true, limit) => self.until(all, limit.max(self.least)),
+                (false, _) => (granted_at.saturating_duration_since(Instant::now()))
+                    .min(self.until(all, self.least)),
+            };
+            let wait = wait.max(self.until(all, own));
+            if wait.is_zero() {
+                return;
+            }
+            sleep(wait.min(POLL_INTERVAL)).await;
         }
     }
 

@@ -1,8 +1,9 @@
-//! Three nodes near their memory limits: replicas are copied only where there is room.
+//! Limits on copying replicas: the memory of their target, and the rate of their source.
 
 use std::io::Write;
 
-use super::support::{exchange, next_reply, page, simulated, until, TestCluster};
+use super::support::{exchange, next_reply, page, simulated, sleep, until, with, TestCluster};
+use crate::plan::SECOND;
 
 const MB: u64 = 1 << 20;
 
@@ -26,6 +27,32 @@ fn node_view(cluster: &TestCluster, at: usize) -> serde_json::Value {
         .find(|node| node["port"] == port)
         .cloned()
         .unwrap_or_default()
+}
+
+/// These snapshots queued like moves, and were throttled further because the writes that waited
+/// for them were slow.
+#[test]
+fn snapshots_on_which_a_quorum_depends_are_not_held_back() {
+    simulated(|| {
+        let flags = [("--move-bytes-per-sec", "100kb")];
+        let cluster = TestCluster::start_with(&flags);
+        until("the cluster is whole", || cluster.is_whole());
+        cluster.kill(1);
+        fill(&cluster, 600);
+        cluster.kill(2);
+        sleep(2 * SECOND);
+        cluster.start_node_with(1, &flags);
+        let began = with(|it| it.context.now());
+        for key in (0..50).map(|it| format!("k{it}")) {
+            until("it is writable", || {
+                cluster.ask(0, &["SET", &key, "1"]) == "+OK"
+            });
+        }
+        assert!(cluster.log(1).contains("installed a snapshot"));
+        // One after the other, 2.4 MB would take 24 s.
+        let took_us = with(|it| it.context.now()) - began;
+        assert!(took_us < 12 * SECOND, "{took_us}");
+    });
 }
 
 #[test]

@@ -510,11 +510,11 @@ fn a_transfer_keeps_to_its_rate_and_all_together_to_that_of_the_node() {
             leader.local.worker.lock().take_up_changes();
             let before = leader.local.shared.move_pace.sent_bytes();
             let (began, paces) = (Instant::now(), [Pace::new(mib), Pace::new(mib)]);
-            let bytes = mib / 10;
+            let (wanted, bytes) = (leader.wanted(1), mib / 10);
             let [first, second] = paces.each_ref();
             tokio::join!(
-                first.keep(&leader.local, 0, bytes, bytes),
-                second.keep(&leader.local, 0, bytes, bytes)
+                first.keep(&leader.local, &wanted, bytes, bytes),
+                second.keep(&leader.local, &wanted, bytes, bytes)
             );
             let took = began.elapsed().as_secs_f64();
             assert!(took >= both_take - 0.01, "{pairs:?}: {took}");
