@@ -58,7 +58,14 @@ impl Losses {
     /// a learner takes a sound voter's place just now.
     pub fn may_lose(&self, machine: usize) -> bool {
         let is_here = |group, id| self.machines.get(&(group, id)) == Some(&machine);
-        let is_left = |group, id| !self.unsound.contains(&(group, id)) && !is_here(group, id);
+        // A founder may have lost its replicas before it started them.
+        let is_left = |group, id| {
+            let is_elsewhere = self
+                .machines
+                .get(&(group, id))
+                .is_some_and(|it| *it != machine);
+            is_elsewhere && !self.unsound.contains(&(group, id))
+        };
         let has_quorum = |group: ShardId, voters: &[ReplicaId]| {
             let left = voters.iter().filter(|&&id| is_left(group, id));
             voters.is_empty() || left.count() > voters.len() / 2
