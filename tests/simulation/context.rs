@@ -95,6 +95,8 @@ pub struct Context {
     pub totals: BTreeMap<&'static str, u64>,
     pub trace: u64,
     is_verbose: bool,
+    /// A verbose run also prints what the nodes send to each other.
+    pub logs_packets: bool,
 }
 
 impl Context {
@@ -119,6 +121,7 @@ impl Context {
             totals: BTreeMap::new(),
             trace: plan.seed,
             is_verbose,
+            logs_packets: std::env::var_os("RINGFORT_SIM_PACKETS").is_some(),
             plan,
         }
     }

@@ -105,7 +105,13 @@ impl Context {
     pub fn transmit(&mut self, at: Micros, from: SocketId, mut segment: Segment) {
         if let Segment::Data(bytes) = &mut segment {
             match machines_of(from) {
-                Some(_) => self.count_patterns(bytes),
+                Some((here, there)) => {
+                    if self.logs_packets {
+                        let bytes = bytes.escape_ascii();
+                        self.log(|| format!("machine {here} to {there}: {bytes}"));
+                    }
+                    self.count_patterns(bytes)
+                }
                 None => self.add_to_trace(hash(bytes)),
             }
             if bytes.len() > 1 && self.rng.one_in(WRITES_PER_SPLIT) {
