@@ -119,7 +119,7 @@ impl Simulation {
                 .iter()
                 .eq([&Some(Reply::Array(address.map(Reply::Text).into()))])
         };
-        match self.processes().any(|it| it.is_serving() && is_named(it)) {
+        match self.processes().any(|it| self.stays(it) && is_named(it)) {
             true => Ok(()),
             false => Err(format!("the sentinels name {masters:?}")),
         }
@@ -162,7 +162,7 @@ impl Simulation {
         };
         for node in self.nodes.iter().filter(|node| node.life > 0) {
             let machine = node.machine;
-            let Some(process) = node.process.as_ref().filter(|it| it.is_serving()) else {
+            let Some(process) = node.process.as_ref().filter(|it| self.stays(it)) else {
                 return Some(format!("machine {machine} does not serve"));
             };
             if !topology.nodes.contains_key(&node.id()) {
@@ -190,6 +190,11 @@ impl Simulation {
         places.find_map(|(group, place)| {
             self.unsettled_group(group, Some(place).filter(|_| !is_exempt(group)))
         })
+    }
+
+    /// A node delays its stop for minutes if a quorum needs it, and no other has room for a replica.
+    fn stays(&self, process: &Process) -> bool {
+        process.is_serving() || process.is_ready() && self.lacks_room()
     }
 
     fn lacks_room(&self) -> bool {

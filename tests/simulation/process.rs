@@ -95,8 +95,12 @@ impl Process {
 
     /// Whether it has finished its start, and was not told to stop.
     pub fn is_serving(&self) -> bool {
-        let phase = self.shared.as_ref().map(|it| it.lifecycle.phase());
-        phase == Some(ServingState::Ready) && !self.is_shutting_down
+        self.is_ready() && !self.is_shutting_down
+    }
+
+    /// Also while it delays its stop.
+    pub fn is_ready(&self) -> bool {
+        self.shared.as_ref().map(|it| it.lifecycle.phase()) == Some(ServingState::Ready)
     }
 
     pub fn reports_lack_of_room(&self) -> bool {
