@@ -1,13 +1,18 @@
 //! Lets a member of a cluster change from or to `durability none` only if no group needs its vote.
 //! The change costs the node its replicas, and a group with a disk does not restart by itself.
+//!
+//! The node asks the others while its own replicas are stopped. Of two nodes that change at the same
+//! time, one therefore does not count on the other.
 
 use std::time::Duration;
 
 use ringfort_cluster::heal::restart::groups_that_depend_on;
 use ringfort_cluster::topology::Topology;
 use ringfort_cluster::NodeId;
+use ringfort_node::peer::LocalNode;
 use ringfort_node::recovery::named_few;
 use ringfort_server::lifecycle::bootstrap::Announcing;
+use ringfort_server::lifecycle::survey::intact_replicas;
 use ringfort_settings::{Durability, Startup};
 use tokio::task::LocalSet;
 use tokio::time::{sleep, timeout};
@@ -28,6 +33,7 @@ pub fn is_forced(startup: &Startup) -> bool {
 /// Returns the cluster's current topology if the change is safe, and otherwise the steps that are.
 pub async fn check(
     announcing: Announcing,
+    home: &LocalNode,
     me: NodeId,
     startup: &Startup,
 ) -> Result<Topology, AnyError> {
@@ -36,10 +42,14 @@ pub async fn check(
     let answer = timeout(LEADER_TIMEOUT, tasks.run_until(announcing.announce())).await;
     let why = match answer.ok().transpose()?.flatten() {
         None => "the cluster has no leader without this node".into(),
-        Some(topology) => match &groups_that_depend_on(&topology, me)[..] {
-            [] => return Ok(*topology),
-            groups => format!("{} would have no quorum", named_few(groups, NAMED_MAX)),
-        },
+        Some(topology) => {
+            let intact = intact_replicas(home, &topology, me).await;
+            let is_intact = |group, id| intact.contains(&(group, id));
+            match &groups_that_depend_on(&topology, me, is_intact)[..] {
+                [] => return Ok(*topology),
+                groups => format!("{} would have no quorum", named_few(groups, NAMED_MAX)),
+            }
+        }
     };
     let (change, before, otherwise) = match startup.durability {
         Durability::None => (

@@ -399,7 +399,7 @@ async fn join_cluster(
         Formed::Founded(_) => (directory.topology()?, None),
         Formed::Joined(topology) => (Some(*topology), None),
         Formed::Member(announcing) if checks_change => {
-            let checked = durability_change::check(*announcing, directory.node_id, startup);
+            let checked = durability_change::check(*announcing, &home, directory.node_id, startup);
             (Some(checked.await?), None)
         }
         Formed::Member(announcing) => match known {

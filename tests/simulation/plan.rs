@@ -428,7 +428,7 @@ impl Plan {
             is_scripted: true,
             faults: Vec::new(),
             founders: VOTERS,
-            spares: 0,
+            spares: 1,
             kernel: KernelSettings {
                 reading_us: 2,
                 window_bytes: 1 << 20,

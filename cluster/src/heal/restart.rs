@@ -83,10 +83,19 @@ pub fn groups_that_delay_a_stop(
     groups.map(|(group, _)| group).collect()
 }
 
-/// The groups in which `node` may vote, and which may have no quorum without it.
+/// The groups in which `node` may vote, and which may have no quorum without it. Only the replicas that `is_intact` confirms count,
+/// because the topology records a loss late.
 #[must_use]
-pub fn groups_that_depend_on(topology: &Topology, node: NodeId) -> Vec<ShardId> {
-    let groups = topology.places().filter(|(_, place)| {
+pub fn groups_that_depend_on(
+    topology: &Topology,
+    node: NodeId,
+    is_intact: impl Fn(ShardId, ReplicaId) -> bool,
+) -> Vec<ShardId> {
+    let groups = topology.places().filter(|&(group, place)| {
+        let mut place = place.clone();
+        for (id, replica) in &mut place.replicas {
+            replica.lost |= !is_intact(group, *id);
+        }
         let votes = place.voters().any(|(_, it)| it.node == node);
         let may_vote = place.possible_voters().any(|(_, it)| it.node == node);
         votes && !place.has_quorum_on(|on| on != node) || may_vote && place.may_depend_on(node)

@@ -474,10 +474,21 @@ fn a_group_depends_on_its_only_voter_or_on_each_of_a_bare_majority() {
     let depends = |voters: &[u128], learners: &[u128], lost: &[u64]| {
         let mut leader = Leader::new(place(voters, learners), DISKLESS);
         leader.lose(lost);
-        restart::groups_that_depend_on(&leader.topology, NodeId(2)) == [SHARD]
+        restart::groups_that_depend_on(&leader.topology, NodeId(2), |_, _| true) == [SHARD]
     };
     assert!(depends(&[2], &[1], &[]) && depends(&[1, 2, 3], &[], &[1]));
     assert!(!depends(&[1], &[2], &[1]) && !depends(&[1, 2, 3], &[], &[2]));
+}
+
+#[test]
+fn a_replica_that_its_node_does_not_confirm_counts_as_lost() {
+    let depends = |voters: &[u128], unconfirmed: &[u64]| {
+        let leader = Leader::new(place(voters, &[]), DISKLESS);
+        let is_intact = |_, id: ReplicaId| !unconfirmed.contains(&id.get());
+        restart::groups_that_depend_on(&leader.topology, NodeId(2), is_intact).contains(&SHARD)
+    };
+    assert!(depends(&[1, 2, 3], &[2, 3]) && !depends(&[1, 2, 3], &[2]));
+    assert!(depends(&[1, 2, 3, 4, 5], &[2, 3, 4]) && !depends(&[1, 2, 3, 4, 5], &[2, 3]));
 }
 
 /// Replica 4 had replaced 3 as a voter before that was recorded. Its node and then another one changed their durability, and the
@@ -487,7 +498,8 @@ fn a_learner_that_is_to_be_promoted_may_vote_already() {
     let mut moving = place(&[1, 2, 3], &[4]);
     moving.desired = DesiredPlacement::new(&ids(&[1, 2, 4]), &ids(&[]));
     let mut leader = Leader::new(moving, DISKLESS);
-    let depends = |topology: &Topology| restart::groups_that_depend_on(topology, NodeId(2));
+    let depends =
+        |topology: &Topology| restart::groups_that_depend_on(topology, NodeId(2), |_, _| true);
     assert_eq!(depends(&leader.topology), []);
     leader.lose(&[4]);
     assert_eq!(depends(&leader.topology), [SHARD]);
@@ -501,7 +513,8 @@ fn a_learner_that_is_no_longer_desired_may_vote_too() {
     let mut moving = place(&[1, 2, 3], &[4]);
     moving.desired = DesiredPlacement::new(&ids(&[1, 2, 3]), &ids(&[]));
     let mut leader = Leader::new(moving, DISKLESS);
-    let depends = |topology: &Topology| restart::groups_that_depend_on(topology, NodeId(4));
+    let depends =
+        |topology: &Topology| restart::groups_that_depend_on(topology, NodeId(4), |_, _| true);
     assert_eq!(depends(&leader.topology), []);
     leader.lose(&[1]);
     assert_eq!(depends(&leader.topology), [SHARD]);

@@ -4,3 +4,4 @@ pub(crate) mod announce;
 pub mod bootstrap;
 pub(crate) mod restart;
 pub(crate) mod shutdown;
+pub mod survey;

@@ -129,6 +129,18 @@ pub struct ClusterNode {
     pub http_port: u16,
 }
 
+impl ClusterNode {
+    fn on(machine: usize) -> Self {
+        let last_digit = machine as u16;
+        Self {
+            port: 6380 + last_digit,
+            cluster_port: 7380 + last_digit,
+            http_port: 8380 + last_digit,
+        }
+    }
+}
+
+/// Three founders. A node that is started on machine 3 joins them.
 pub struct TestCluster {
     pub members: [ClusterNode; 3],
 }
@@ -156,17 +168,13 @@ impl TestCluster {
     }
 
     pub fn stopped() -> Self {
-        let members = [0, 1, 2].map(|at| ClusterNode {
-            port: 6380 + at,
-            cluster_port: 7380 + at,
-            http_port: 8380 + at,
-        });
+        let members = [0, 1, 2].map(ClusterNode::on);
         Self { members }
     }
 
     /// Starts a node on the disk that it had.
     pub fn start_node_with(&self, at: usize, more: MoreFlags) {
-        let (member, mut flags) = (&self.members[at], network_flags(3, at));
+        let (member, mut flags) = (ClusterNode::on(at), network_flags(3, at));
         let numbers = [
             ("port", member.port),
             ("cluster-port", member.cluster_port),
@@ -214,7 +222,7 @@ impl TestCluster {
 
     /// Waits until the node serves.
     pub fn connect(&self, at: usize) -> TestConnection {
-        let port = self.members[at].port;
+        let port = ClusterNode::on(at).port;
         until("the node serves", || {
             let reply = with(|it| it.call(at, port, &["PING"]));
             reply.as_ref().and_then(Reply::answered).is_some()
@@ -227,7 +235,7 @@ impl TestCluster {
     }
 
     pub fn view(&self, at: usize) -> Value {
-        view(self.members[at].http_port)
+        view(ClusterNode::on(at).http_port)
     }
 
     /// Every node votes in all 8 shards, and there is no problem.
