@@ -253,7 +253,7 @@ settings! {
     WalMaxBytes: "wal-max-bytes", bytes(MIB, ANY), "256mb", Live, Data, "Log size that triggers compaction: a worker writes snapshots and truncates its log once the log exceeds both its share of this value and the size of its data.";
     SnapshotSliceUs: "snapshot-slice-us", int(50, 5000), "1000", Live, Data, "Maximum microseconds that a worker spends on writing a snapshot per event loop iteration.";
     SnapshotSendBytesPerSec: "snapshot-send-bytes-per-sec", bytes(MIB, ANY), "256mb", Live, Data, "Rate limit, in bytes per second, for each snapshot sent to another node.";
-    MoveBytesPerSec: "move-bytes-per-sec", bytes(0, ANY), "64mb", Live, Data, "Rate limit, in bytes per second, for all snapshots that this node sends; reduced while write latency is high; 0: no limit.";
+    MoveBytesPerSec: "move-bytes-per-sec", bytes(0, ANY), "64mb", Live, Data, "Rate limit, in bytes per second, for all snapshots that this node sends; reduced while write latency is high. A snapshot that writes are waiting for has this rate to itself. 0: no limit.";
     BackupLog: "backup-log", SettingKind::Text, "", Startup, Data, "Location for continuous backup, which lags by at most a few seconds: a directory shared by all nodes, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX; none: disabled.";
     BackupLogEvery: "backup-log-every", seconds(60, 365 * 86_400), "1d", Startup, Data, "Interval between full backups in backup-log.";
     BackupLogKeep: "backup-log-keep", seconds(60, 3_650 * 86_400), "7d", Startup, Data, "Retention period for point-in-time recovery from backup-log.";
