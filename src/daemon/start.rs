@@ -40,8 +40,7 @@ pub struct Rejected(String);
 
 /// Whether [`serve`] has failed because the cluster rejects this node.
 pub fn is_rejection(error: &AnyError) -> bool {
-    let refused = error.downcast_ref::<FormationError>();
-    error.is::<Rejected>() || matches!(refused, Some(FormationError::Refused(_)))
+    error.is::<Rejected>() || (error.downcast_ref()).is_some_and(FormationError::is_rejection)
 }
 
 struct Membership {

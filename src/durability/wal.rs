@@ -462,10 +462,15 @@ impl Wal {
         }
         // An earlier call may have failed here on a full disk. A segment must never be left without its checkpoint,
         // because the segments before it may be freed.
-        let opening = opening_bytes(self.hard_states.len(), bytes + self.freeing_bytes());
+        let opening = self.opening_bytes(bytes);
         let room = || self.options.headroom.room(&*self.disk, &self.dir);
         self.current.extend(opening, &self.dir, room)?;
         self.write_checkpoint()
+    }
+
+    /// The room that a new segment needs for its checkpoint and a record of `bytes`.
+    fn opening_bytes(&self, bytes: usize) -> usize {
+        opening_bytes(self.hard_states.len(), bytes + self.freeing_bytes())
     }
 
     /// Switches to the next segment, after ending the current one with a `Continues` record.
@@ -478,9 +483,8 @@ impl Wal {
         };
         let mut next = self.next.take(plan)?;
         // A preallocated segment may be too small. The current one may have room for what was reserved before.
-        let opening = opening_bytes(self.hard_states.len(), bytes + self.freeing_bytes());
         let room = || self.options.headroom.room(&*self.disk, &self.dir);
-        let extended = next.extend(opening, &self.dir, room);
+        let extended = next.extend(self.opening_bytes(bytes), &self.dir, room);
         self.own_builder.begin();
         if let Err(error) = extended.and_then(|()| self.append(RecordKind::Continues, true)) {
             self.next.give_back(next);

@@ -124,7 +124,8 @@ impl LogStore {
 
     /// Stores a hard state and returns whether its term or vote has changed.
     pub(super) fn note_hard_state(&mut self, state: HardState) -> bool {
-        let changed = state.term != self.hard_state.term || state.vote != self.hard_state.vote;
+        let new = state.to_raft();
+        let changed = !self.has_vote(new.term, new.vote);
         self.hard_state = state;
         changed
     }

@@ -38,7 +38,7 @@ use ringfort_node::{Dispatcher, Shared, Worker};
 use tokio::sync::{mpsc, oneshot, Notify, Semaphore};
 use tokio::time::{timeout, timeout_at, Instant};
 
-use crate::lifecycle::bootstrap::{Announcing, FormationError};
+use crate::lifecycle::bootstrap::Announcing;
 use crate::local::Local;
 use crate::tasks::spawn_local;
 pub(crate) use sentinel_master::{DOWN_AFTER, NO_SUCCESSOR, SUCCESSOR_LINGER};
@@ -214,7 +214,7 @@ impl ControlPlane {
                     // No graceful shutdown: the cluster would not accept a handover from this node.
                     Err(error) => shared.lifecycle.fail(Failure {
                         reason: error.to_string(),
-                        is_rejection: matches!(error, FormationError::Refused(_)),
+                        is_rejection: error.is_rejection(),
                     }),
                 }
             });

@@ -61,6 +61,13 @@ pub enum FormationError {
     },
 }
 
+impl FormationError {
+    /// Whether the cluster does not want the node, so that a restart would not help.
+    pub fn is_rejection(&self) -> bool {
+        matches!(self, Self::Refused(_))
+    }
+}
+
 /// Persists the bootstrap state. It is synced on return, in every durability mode.
 pub type Store = Box<dyn FnMut(&Stored) -> Result<(), String> + Send>;
 /// Makes this node a founder. The initial topology is synced on return.
