@@ -37,9 +37,19 @@ impl WantedSnapshot {
         (replica.is_leader() && replica.term() == self.request.term).then_some(replica)
     }
 
-    /// Whether the follower has left the group, so that no new snapshot would list it.
-    pub fn is_obsolete(&self, cx: &Context) -> bool {
-        (self.leader(cx)).is_some_and(|it| !it.membership().contains(self.request.to))
+    /// Checks that the transfer can still succeed. Until it ends, it takes up a slot and holds back
+    /// a newer transfer to the same follower.
+    ///
+    /// # Errors
+    /// The follower would refuse the snapshot, or no new snapshot would list the follower.
+    pub fn check_useful(&self, cx: &Context) -> Result<(), &'static str> {
+        let leader = self
+            .leader(cx)
+            .ok_or("this node no longer leads the shard")?;
+        match leader.membership().contains(self.request.to) {
+            true => Ok(()),
+            false => Err("the replica was removed from the group"),
+        }
     }
 
     /// Whether the shard is unavailable until the follower has its snapshot.

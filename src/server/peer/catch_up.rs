@@ -177,7 +177,7 @@ async fn transfer(state: &CatchUp, wanted: &WantedSnapshot) -> Result<u64, Strin
             Err(error) => return Err(error.to_string()),
         }
         offset += chunk.len() as u64;
-        pace.keep(local, wanted, offset, chunk.len() as u64).await;
+        pace.keep(local, wanted, offset, chunk.len() as u64).await?;
     }
     let answer = stream.finish(TRANSFER_TIMEOUT).await;
     let answer = answer.map_err(|error| error.to_string())?;
@@ -206,12 +206,7 @@ async fn find(local: &Local, wanted: &WantedSnapshot) -> Result<Outgoing, String
         }
         {
             let worker = &mut *local.worker.lock();
-            if wanted.header(&worker.cx).is_none() {
-                return Err("this node no longer leads the shard".into());
-            }
-            if wanted.is_obsolete(&worker.cx) {
-                return Err("the replica was removed from the group".into());
-            }
+            wanted.check_useful(&worker.cx)?;
             let place = worker.cx.place(shard);
             worker.snapshots.queue_unless_failing(&worker.cx, place);
         }
@@ -252,7 +247,15 @@ impl Pace {
     /// Moves slow down when writes are slow, unless the writes are waiting for this very transfer.
     /// It then has the full rate to itself. Charged at the reduced rate, its bytes would pause the
     /// other transfers until their receivers time out.
-    async fn keep(&self, local: &Local, wanted: &WantedSnapshot, all: u64, bytes: u64) {
+    ///
+    /// Fails as soon as the transfer has become useless.
+    async fn keep(
+        &self,
+        local: &Local,
+        wanted: &WantedSnapshot,
+        all: u64,
+        bytes: u64,
+    ) -> Result<(), &'static str> {
         let is_awaited = || {
             let cx = &local.worker.lock().cx;
             let replica = &cx.shards[cx.place(wanted.shard)].replica;
@@ -265,6 +268,7 @@ impl Pace {
         let (now, charged_at) = (Instant::now(), if is_awaited() { u64::MAX } else { limit });
         let granted_at = now + local.shared.move_pace.sent(bytes, charged_at, now);
         loop {
+            wanted.check_useful(&local.worker.lock().cx)?;
             let wait = match (is_awaited(), limit) {
                 (true, 0) => Duration::ZERO,
                 (true, limit) => self.until(all, limit.max(self.least)),
@@ -273,7 +277,7 @@ impl Pace {
             };
             let wait = wait.max(self.until(all, own));
             if wait.is_zero() {
-                return;
+                return Ok(());
             }
             sleep(wait.min(POLL_INTERVAL)).await;
         }

@@ -161,6 +161,14 @@ impl Fixture {
         self.write(0..1);
     }
 
+    /// Adds the learner, and waits until the event loop has applied that.
+    async fn await_learner(&self) {
+        self.add_learner();
+        let wanted = self.wanted(1);
+        let is_member = || wanted.check_useful(&self.local.worker.lock().cx).is_ok();
+        until("the learner", is_member).await;
+    }
+
     fn keys(&self) -> usize {
         let worker = self.local.worker.lock();
         worker.cx.shards[0].databases.keyspace(0).len()
@@ -215,9 +223,7 @@ async fn disconnected_pair() -> (Fixture, Fixture) {
     let leader = start(LEADER, "everysec", one, &[]);
     let follower = start(FOLLOWER, "everysec", other, &[]);
     leader.write(0..KEYS);
-    leader.add_learner();
-    let is_member = || !leader.wanted(1).is_obsolete(&leader.local.worker.lock().cx);
-    until("the learner", is_member).await;
+    leader.await_learner().await;
     (leader, follower)
 }
 
@@ -319,6 +325,22 @@ fn a_transfer_ends_if_its_replica_is_no_longer_in_the_group() {
         leader.write(0..10);
         let error = find(&leader.local, &leader.wanted(1)).await.err();
         assert!(error.is_some_and(|it| it.contains("was removed")));
+    });
+}
+
+/// The follower would have refused it at its end. Until then it crawled at the reduced rate, and held
+/// back the transfer of the new term, for which the quorum waited.
+#[test]
+fn a_transfer_ends_with_the_term_in_which_it_began() {
+    on_a_worker(async {
+        let [listener, _] = listeners();
+        let leader = start(LEADER, "everysec", listener, &[]);
+        leader.await_learner().await;
+        let (pace, mut wanted) = (Pace::new(2), leader.wanted(1));
+        assert_eq!(pace.keep(&leader.local, &wanted, 1, 1).await, Ok(()));
+        wanted.request.term.0 -= 1;
+        let kept = pace.keep(&leader.local, &wanted, 2, 1).await;
+        assert_eq!(kept, Err("this node no longer leads the shard"));
     });
 }
 
@@ -488,6 +510,7 @@ fn a_transfer_keeps_to_its_rate_and_all_together_to_that_of_the_node() {
     on_a_worker(async {
         let [one, _] = listeners();
         let leader = start(LEADER, "everysec", one, &[]);
+        leader.await_learner().await;
         let settings = &leader.local.shared.settings;
         let mib = u64::from(1u32 << 20);
         for (pairs, both_take) in [
@@ -512,10 +535,11 @@ fn a_transfer_keeps_to_its_rate_and_all_together_to_that_of_the_node() {
             let (began, paces) = (Instant::now(), [Pace::new(mib), Pace::new(mib)]);
             let (wanted, bytes) = (leader.wanted(1), mib / 10);
             let [first, second] = paces.each_ref();
-            tokio::join!(
+            let kept = tokio::try_join!(
                 first.keep(&leader.local, &wanted, bytes, bytes),
                 second.keep(&leader.local, &wanted, bytes, bytes)
             );
+            kept.unwrap();
             let took = began.elapsed().as_secs_f64();
             assert!(took >= both_take - 0.01, "{pairs:?}: {took}");
             let sent = leader.local.shared.move_pace.sent_bytes() - before;
