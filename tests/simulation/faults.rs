@@ -310,14 +310,14 @@ impl Simulation {
             return false;
         }
         if fault == Fault::TransferCutOff {
-            let after = self
-                .context
-                .rng
-                .below(2 * self.context.plan.network.delay_us.1);
-            // The leader, or a follower that may then keep its read lease.
-            let machine = match self.context.rng.one_in(2) {
-                true => machine,
-                false => self.context.rng.index(self.nodes.len()),
+            let (rng, machines) = (&mut self.context.rng, self.nodes.len());
+            let meanwhile = rng.below(2 * self.context.plan.network.delay_us.1);
+            let other = (machine + 1 + rng.index(machines - 1)) % machines;
+            let (after, machine) = match rng.below(6) {
+                0..=2 => (meanwhile, machine),
+                3 => (meanwhile, other),
+                // A follower that hears nothing of the transfer keeps its read lease.
+                _ => (0, other),
             };
             self.context.agenda.after(after, Event::CutOff { machine });
         }
