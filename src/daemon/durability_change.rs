@@ -12,7 +12,7 @@ use ringfort_cluster::NodeId;
 use ringfort_node::peer::LocalNode;
 use ringfort_node::recovery::named_few;
 use ringfort_server::lifecycle::bootstrap::Announcing;
-use ringfort_server::lifecycle::survey::intact_replicas;
+use ringfort_server::lifecycle::survey::Survey;
 use ringfort_settings::{Durability, Startup};
 use tokio::task::LocalSet;
 use tokio::time::{sleep, timeout};
@@ -22,6 +22,7 @@ use crate::AnyError;
 /// A leader that has lost its quorum with this node's stop has stepped down by then.
 const STEP_DOWN: Duration = Duration::from_secs(2);
 const LEADER_TIMEOUT: Duration = Duration::from_secs(8);
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(5);
 const NAMED_MAX: usize = 8;
 
 /// Whether the operator has agreed to lose keys. That is no help to a node that gets a disk: its
@@ -43,8 +44,13 @@ pub async fn check(
     let why = match answer.ok().transpose()?.flatten() {
         None => "the cluster has no leader without this node".into(),
         Some(topology) => {
-            let intact = intact_replicas(home, &topology, me).await;
-            let is_intact = |group, id| intact.contains(&(group, id));
+            let survey = Survey::take(home, &topology, me, SURVEY_TIMEOUT).await;
+            let silent = topology
+                .nodes
+                .keys()
+                .filter(|it| **it != me && !survey.has_answered(**it));
+            silent.for_each(|node| tracing::warn!(%node, "peer does not confirm its replicas"));
+            let is_intact = |group, id| survey.confirms(group, id);
             match &groups_that_depend_on(&topology, me, is_intact)[..] {
                 [] => return Ok(*topology),
                 groups => format!("{} would have no quorum", named_few(groups, NAMED_MAX)),

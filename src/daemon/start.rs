@@ -38,6 +38,8 @@ use crate::{continuous_backup, durability_change, replicaof, AnyError, StopSigna
 #[error("{0}")]
 pub struct Rejected(String);
 
+const SECOND_SIGNAL: &str = "second signal received; stopping immediately";
+
 /// Whether [`serve`] has failed because the cluster rejects this node.
 pub fn is_rejection(error: &AnyError) -> bool {
     error.is::<Rejected>() || (error.downcast_ref()).is_some_and(FormationError::is_rejection)
@@ -260,7 +262,7 @@ pub fn serve(
                     hand_over(&shared).await;
                     drain_clients(&workers).await;
                 } => {}
-                () = signals.caught() => tracing::info!("second signal received; stopping immediately"),
+                () = signals.caught() => tracing::info!("{SECOND_SIGNAL}"),
             }
         }
         end(peer_tasks).await;
@@ -501,12 +503,16 @@ async fn wait_for_stop(shared: &Shared, signals: &mut StopSignals, logs: Option<
 /// Requests the shutdown once no quorum depends on this node, or at the next signal or SHUTDOWN NOW.
 async fn stop_when_safe(shared: &Shared, signals: &mut StopSignals) {
     let _timeout = ExtendedTimeout::begin();
-    tokio::select! {
-        // A second signal that is already pending must be left to cut the handover short.
-        biased;
-        () = await_safe_stop(shared) => {}
-        () = signals.caught() => {}
+    let now = tokio::select! {
+        () = await_safe_stop(shared) => false,
+        () = signals.caught() => {
+            tracing::info!("{SECOND_SIGNAL}");
+            true
+        }
         () = shared.lifecycle.stop.notified() => return,
-    }
-    shared.lifecycle.shut_down(Shutdown::default());
+    };
+    shared.lifecycle.shut_down(Shutdown {
+        now,
+        ..Shutdown::default()
+    });
 }

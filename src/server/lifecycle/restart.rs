@@ -11,10 +11,13 @@ use ringfort_cluster::{Monotonic, NodeId, ObservedClock, ShardId};
 use ringfort_node::api::{
     OperatorAnswer, OperatorRequest, ReplicaState, ReplicaView, Role, ShardView,
 };
+use ringfort_node::health::kind;
 use ringfort_node::metrics::report::ServingState;
 use ringfort_node::{monotonic_clock, planted, NodeHandle, Shared};
+use ringfort_settings::Durability;
 use tokio::time::{sleep, timeout};
 
+use super::survey::Survey;
 use crate::tasks::poll_until;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -26,6 +29,8 @@ const STALLED_US: u64 = 600_000_000;
 /// Catching up ends if the remaining groups have had no leader for this long. They may need a node
 /// that is lost, or one that a script starts only after this one.
 const LEADERLESS_US: u64 = 15_000_000;
+/// A peer that hangs delays a stop by this much.
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(1);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 const REPORT_POLL: Duration = Duration::from_millis(10);
 
@@ -65,8 +70,10 @@ pub async fn catch_up(shared: &Shared, started: impl FnOnce()) {
             started();
         }
         // A node that is not ready gains nothing by giving up. It would look caught up as soon as its
-        // stall or partition ends, while it is still empty.
-        if wait.is_futile(now, behind, has_leader || !shared.ready_answer().is_ready) {
+        // stall or partition ends, while it is still empty. A stall of all nodes leaves them ready.
+        let is_stalled = (shared.health.failing_kinds().iter()).any(|it| it == kind::STALL);
+        let keeps_waiting = has_leader || is_stalled || !shared.ready_answer().is_ready;
+        if wait.is_futile(now, behind, keeps_waiting) {
             break;
         }
         sleep(POLL_INTERVAL).await;
@@ -81,7 +88,7 @@ pub async fn catch_up(shared: &Shared, started: impl FnOnce()) {
 /// voter. The node must keep serving and reporting meanwhile.
 pub async fn await_safe_stop(shared: &Shared) {
     let (mut wait, mut has_logged) = (Wait::new(monotonic_clock()), false);
-    while let groups @ 1.. = groups_at_risk(shared) {
+    while let groups @ 1.. = groups_at_risk(shared).await {
         if !std::mem::replace(&mut has_logged, true) {
             tracing::warn!(
                 groups,
@@ -95,10 +102,19 @@ pub async fn await_safe_stop(shared: &Shared) {
     }
 }
 
-fn groups_at_risk(shared: &Shared) -> usize {
+async fn groups_at_risk(shared: &Shared) -> usize {
+    let (topology, me) = (shared.topology.current(), shared.node_id());
+    // Without a disk, the stop destroys this node's replicas. That is worth a round trip.
+    let is_diskless = shared.settings.startup().durability == Durability::None;
+    let survey = match shared.home.get().filter(|_| is_diskless) {
+        Some(home) => Survey::take(home, &topology, me, SURVEY_TIMEOUT).await,
+        None => Survey::default(),
+    };
     // Not the meta leader's opinion, which is never corrected if that leader stops too.
-    let is_up = |node: NodeId| shared.links.has(node) && !planted!(RestartIgnoresRefill);
-    groups_that_delay_a_stop(&shared.topology.current(), shared.node_id(), is_up).len()
+    let is_up = |node: NodeId| {
+        (shared.links.has(node) || survey.has_answered(node)) && !planted!(RestartIgnoresRefill)
+    };
+    groups_that_delay_a_stop(&survey.with_losses(&topology), me, is_up).len()
 }
 
 async fn view_of_leader(shared: &Shared) -> Option<Vec<ShardView>> {

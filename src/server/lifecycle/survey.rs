@@ -1,9 +1,10 @@
 //! Asks the other nodes which replicas they hold. The topology cannot tell: it records the loss of
-//! a replica only after its node has restarted and reported it.
+//! a replica only after its node has restarted and reported it, and this node's copy may be stale.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use ringfort_cluster::meta::MetaCommand;
 use ringfort_cluster::suspects::{SuspectsAnswer, SuspectsRequest, GROUPS_PER_REQUEST_MAX};
 use ringfort_cluster::topology::Topology;
 use ringfort_cluster::{NodeId, ReplicaId, ShardId};
@@ -13,48 +14,67 @@ use ringfort_node::peers_of;
 use crate::peer::control::{ControlRequest, Response};
 use crate::tasks::join_all;
 
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+type Replicas = BTreeSet<(ShardId, ReplicaId)>;
 
-/// The replicas that nodes other than `me` confirm to be running, with all that they have
-/// acknowledged. Nodes of every release can answer.
-pub async fn intact_replicas(
-    home: &LocalNode,
-    topology: &Topology,
-    me: NodeId,
-) -> BTreeSet<(ShardId, ReplicaId)> {
-    let survey = async |(node, address): (NodeId, String)| {
-        let hosted = topology
-            .places()
-            .filter(|(_, it)| it.replica_on(node).is_some());
-        let hosted: Vec<ShardId> = hosted.map(|(group, _)| group).collect();
-        let target = DialTarget {
-            address: &address,
-            node,
-            worker: 0,
+/// For each node that has answered, the replicas that run there with all that they have
+/// acknowledged.
+#[derive(Default)]
+pub struct Survey(BTreeMap<NodeId, Replicas>);
+
+impl Survey {
+    /// Asks all nodes but `me`, with `limit` for each request. Nodes of every release can answer.
+    pub async fn take(home: &LocalNode, topology: &Topology, me: NodeId, limit: Duration) -> Self {
+        let survey = async |(node, address): (NodeId, String)| {
+            let hosted = (topology.places()).filter(|(_, it)| it.replica_on(node).is_some());
+            let hosted: Vec<ShardId> = hosted.map(|(group, _)| group).collect();
+            let target = DialTarget {
+                address: &home.address_book.last_address(node, address),
+                node,
+                worker: 0,
+            };
+            let mut intact = Replicas::new();
+            // At least one request, which shows that the node is up.
+            let chunks = hosted.chunks(GROUPS_PER_REQUEST_MAX);
+            for groups in chunks.chain(hosted.is_empty().then_some(&[][..])) {
+                intact.extend(intact_on(home, target, groups, limit).await?);
+            }
+            Some((node, intact))
         };
-        let mut intact = Vec::new();
-        for groups in hosted.chunks(GROUPS_PER_REQUEST_MAX) {
-            match intact_on(home, target, groups).await {
-                Some(more) => intact.extend(more),
-                None => {
-                    tracing::warn!(%node, address, "peer does not confirm its replicas");
-                    break;
+        let answers = join_all(peers_of(topology, me).into_iter().map(survey)).await;
+        Self(answers.into_iter().flatten().collect())
+    }
+
+    pub fn has_answered(&self, node: NodeId) -> bool {
+        self.0.contains_key(&node)
+    }
+
+    pub fn confirms(&self, group: ShardId, replica: ReplicaId) -> bool {
+        self.0.values().any(|it| it.contains(&(group, replica)))
+    }
+
+    /// The surveyed topology, with the losses that the answers show.
+    pub(super) fn with_losses(&self, surveyed: &Topology) -> Topology {
+        let mut topology = surveyed.clone();
+        for (shard, place) in surveyed.places() {
+            for (&replica, placed) in &place.replicas {
+                if self.has_answered(placed.node) && !self.confirms(shard, replica) {
+                    // It cannot fail: the replica is in this topology.
+                    let _ = topology.apply(&MetaCommand::MarkLost { shard, replica });
                 }
             }
         }
-        intact
-    };
-    let answers = join_all(peers_of(topology, me).into_iter().map(survey)).await;
-    answers.into_iter().flatten().collect()
+        topology
+    }
 }
 
 async fn intact_on(
     home: &LocalNode,
     target: DialTarget<'_>,
     groups: &[ShardId],
-) -> Option<Vec<(ShardId, ReplicaId)>> {
+    limit: Duration,
+) -> Option<Replicas> {
     let request = ControlRequest::Suspects(SuspectsRequest::Tell(groups.to_vec()));
-    let answer = ask(home, target, &request.encode().ok()?, REQUEST_TIMEOUT).await;
+    let answer = ask(home, target, &request.encode().ok()?, limit).await;
     let Ok(Response::Suspects(SuspectsAnswer::Statuses(statuses))) =
         Response::decode(&answer.ok()?.1)
     else {

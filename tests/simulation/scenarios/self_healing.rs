@@ -186,6 +186,24 @@ fn a_restarted_node_has_not_caught_up_after_a_long_outage_of_the_others() {
     });
 }
 
+/// The node trusted its topology, which did not show the loss yet, and the cache restarted empty.
+#[test]
+fn a_node_that_was_paused_during_a_restart_delays_its_stop() {
+    simulated(|| {
+        let cluster = TestCluster::start_with(DISKLESS);
+        until("the cluster is whole", || cluster.is_whole());
+        write(&cluster, 0, 0..KEYS, "old");
+        cluster.pause(1);
+        restart(&cluster, &[0], DISKLESS);
+        sleep(SECOND);
+        cluster.terminate(1);
+        cluster.resume(1);
+        assert!(matches!(cluster.wait_for_exit(1), Exit::Stopped));
+        assert_eq!(read(&cluster, 2), ["old"; KEYS]);
+        assert_eq!(cluster.view(2)["shard_resets_total"], 0);
+    });
+}
+
 const CACHE: &[(&str, &str)] = &[("--profile", "cache"), ("--maxmemory", "100mb")];
 
 #[test]
