@@ -6,7 +6,7 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use crate::support::connection::{connect_to, TestConnection};
+use crate::support::connection::{connect_to, TestConnection, START_MAX};
 use crate::support::ports::free_port;
 use crate::support::NodeProcess;
 
@@ -61,6 +61,9 @@ fn a_transaction_of_300_000_commands_is_carried_out() {
     const COMMANDS: usize = 300_000;
     let node = NodeProcess::start(&["--threads", "1"]);
     let mut client = node.connect();
+    // No reply comes while EXEC runs. Unoptimized and beside other tests, that can take longer than the usual limit.
+    let limit_set = client.0.get_ref().set_read_timeout(Some(5 * START_MAX));
+    limit_set.expect("a time limit");
     let commands = "INCR {t}count\r\n".repeat(COMMANDS);
     write_whole(&mut client, &format!("MULTI\r\n{commands}EXEC\r\n"));
     assert_eq!(line(&mut client), "+OK");
