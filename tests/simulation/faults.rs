@@ -278,7 +278,7 @@ impl Simulation {
     }
 
     /// Orders every leader on a machine to hand over to a random voter. False if there is none.
-    fn transfer_leaderships(&mut self, machine: usize) -> bool {
+    pub fn transfer_leaderships(&mut self, machine: usize) -> bool {
         let (node, rng) = (&self.nodes[machine], &mut self.context.rng);
         let mut has_ordered = false;
         let order_all = |worker: &mut ringfort::node::Worker| {

@@ -35,7 +35,7 @@ const CONTROL_INTERVAL_MIN: Duration = Duration::from_millis(20);
 const OBSERVED_STEP_US_MAX: u64 = 2 * CONTROL_INTERVAL_MAX.as_micros() as u64;
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
 const ORDER_TIMEOUT: Duration = Duration::from_secs(3);
-const PUSH_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const PUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The state that this node keeps for one term as the meta leader.
 pub(super) struct Leadership {

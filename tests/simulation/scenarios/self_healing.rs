@@ -3,8 +3,6 @@
 
 use std::io::{BufRead, Write};
 
-use ringfort_cluster::topology::GroupPlacement;
-
 use super::support::{
     ask, page, simulated, sleep, until, with, MoreFlags, TestCluster, TestConnection,
 };
@@ -252,24 +250,9 @@ fn a_majority_cannot_get_a_disk_at_once() {
 #[test]
 fn a_change_does_not_count_on_a_node_that_hangs_after_discarding_its_replicas() {
     simulated(|| {
-        let cluster = TestCluster::start();
-        until("the cluster is whole", || cluster.is_whole());
-        cluster.start_node_with(3, &[]);
-        let topology = || with(|it| it.newest_topology()).unwrap_or_default();
-        let id = |at: usize| with(|it| it.nodes[at].id());
-        until("the fourth node has its shards", || {
-            let topology = topology();
-            let is_settled = |place: &GroupPlacement| {
-                let mut desired = place.desired.voters.iter();
-                place.replicas.len() == 3 && desired.all(|it| place.replica_on(*it).is_some())
-            };
-            topology.holds_data(id(3)) && topology.shards.iter().all(is_settled)
-        });
-        until("the check passes", || passes_check(&cluster, 0));
+        // The meta group keeps its leader, because the first node has no vote in it.
+        let (cluster, first) = TestCluster::start_four(&[]);
         write(&cluster, 0, 0..KEYS, "old");
-        // The meta group must keep its leader.
-        let is_learner = |&at: &usize| !topology().meta.desired.voters.contains(&id(at));
-        let first = (0..4).find(is_learner).expect("three of four vote");
         let next = (first + 1) % 4;
         restart(&cluster, &[first], DISKLESS);
         let has_loaded = |it: &Process| it.machine == first && it.shared.is_some();
@@ -279,7 +262,8 @@ fn a_change_does_not_count_on_a_node_that_hangs_after_discarding_its_replicas() 
         cluster.pause(first);
         restart(&cluster, &[next], DISKLESS);
         assert_change_is_refused(&cluster, next, "would have no quorum");
-        let is_recorded = topology().places().any(|(_, it)| it.has_lost_voter());
+        let topology = with(|it| it.newest_topology()).expect("two nodes run");
+        let is_recorded = topology.places().any(|(_, it)| it.has_lost_voter());
         assert!(!is_recorded, "the first node hung before its report");
         cluster.start_node_with(next, &[]);
         cluster.resume(first);

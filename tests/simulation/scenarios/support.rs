@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 use std::io::{self, BufReader, Read, Write};
 
 use ringfort_cluster::sim::Micros;
+use ringfort_cluster::topology::GroupPlacement;
 use serde_json::{json, Value};
 
 use crate::clients::Reply;
@@ -140,7 +141,6 @@ impl ClusterNode {
     }
 }
 
-/// Three founders. A node that is started on machine 3 joins them.
 pub struct TestCluster {
     pub members: [ClusterNode; 3],
 }
@@ -157,6 +157,28 @@ impl TestCluster {
         let cluster = Self::stopped();
         (0..3).for_each(|at| cluster.start_node_with(at, flags));
         cluster
+    }
+
+    /// Adds a node on machine 3, and waits until the shards have moved. Also returns the machine that
+    /// has no vote in the meta group.
+    pub fn start_four(flags: MoreFlags) -> (Self, usize) {
+        let cluster = Self::start_with(flags);
+        until("the cluster is whole", || cluster.is_whole());
+        cluster.start_node_with(3, flags);
+        let topology = || with(|it| it.newest_topology()).expect("nodes run");
+        let id = |at: usize| with(|it| it.nodes[at].id());
+        let is_settled = |place: &GroupPlacement| {
+            let mut desired = place.desired.voters.iter();
+            place.replicas.len() == 3 && desired.all(|it| place.replica_on(*it).is_some())
+        };
+        until("the fourth node has its shards", || {
+            topology().holds_data(id(3))
+                && topology().shards.iter().all(is_settled)
+                && cluster.view(0)["problems"] == json!([])
+        });
+        let is_learner = |&at: &usize| !topology().meta.desired.voters.contains(&id(at));
+        let learner = (0..4).find(is_learner).expect("three of four vote");
+        (cluster, learner)
     }
 
     pub fn start_in_zones(zones: [&str; 3], flags: MoreFlags) -> Self {

@@ -22,8 +22,10 @@ use tokio::time::{sleep, Instant};
 
 use super::names::display_name;
 use super::{conflict, done, invalid, unknown_outcome, OperatorResult};
-use crate::control_plane::leader::Leadership;
+use crate::control_plane::leader::{Leadership, PUSH_TIMEOUT};
 use crate::control_plane::{ControlPlane, NO_SUCCESSOR};
+use crate::peer::control::{ControlRequest, Response};
+use crate::tasks::join_all;
 
 /// How often a change is recomputed after losing a race with another topology change.
 const ATTEMPTS_MAX: usize = 64;
@@ -185,7 +187,7 @@ impl ControlPlane {
     }
 
     /// Waits, up to a timeout, until the live nodes have `epoch`. Returns false if this node loses
-    /// the leadership meanwhile, and with it the acknowledgements.
+    /// the leadership meanwhile, and cannot confirm that all have it.
     async fn await_propagation(&self, epoch: Epoch) -> bool {
         let deadline = Instant::now() + PROPAGATION_TIMEOUT;
         self.control_now.notify_one();
@@ -199,10 +201,24 @@ impl ControlPlane {
             });
             match is_propagated {
                 Some(false) => sleep(PROPAGATION_POLL).await,
-                other => return other.is_some(),
+                Some(true) => return true,
+                None => return self.is_confirmed_by_all(epoch).await,
             }
         }
         true
+    }
+
+    /// Sends the topology to all nodes, and returns whether each has `epoch`. For a node that has
+    /// handed over its leadership, and so no longer gets acknowledgements or knows who is down.
+    async fn is_confirmed_by_all(&self, epoch: Epoch) -> bool {
+        let topology = self.topology();
+        let offer = &ControlRequest::Offer(Box::new(Topology::clone(&topology)));
+        let confirms = async |node: &NodeId| {
+            let response = self.call(*node, offer, PUSH_TIMEOUT).await;
+            matches!(response, Ok(Response::Offer(known)) if known >= epoch)
+        };
+        let others = topology.nodes.keys().filter(|node| **node != self.me());
+        !join_all(others.map(confirms)).await.contains(&false)
     }
 
     /// Waits until every node has `epoch` or is down. Returns the names of those that are down.
@@ -219,6 +235,9 @@ impl ControlPlane {
                 stale.partition::<Vec<_>, _>(|node| is_new || state.controller.is_up(node.id, now))
             });
             let Some((live, down)) = stale else {
+                if self.is_confirmed_by_all(epoch).await {
+                    return Ok(Vec::new());
+                }
                 break "the leader changed before all nodes had confirmed it".into();
             };
             match live.first() {
