@@ -51,6 +51,9 @@ struct Link {
     /// The age at which the score last rose.
     scored_at: u32,
     score: u8,
+    /// The part of the score since the witnesses last found the peer itself bad. Only that counts
+    /// against the link.
+    link_score: u8,
     /// By witness: its score for the same peer, and the age of this check when that arrived.
     statements: BTreeMap<NodeId, (u8, u32)>,
 }
@@ -154,23 +157,32 @@ impl Link {
         let now = self.age_ticks;
         self.statements
             .retain(|_, (_, at)| now - *at <= STATEMENT_TICKS);
+        if self.most_witnesses(|score| score >= BAD_SCORE_MIN) {
+            self.link_score = 0;
+        }
         if self.gap_ticks <= GAP_TICKS_MAX {
             self.score = self.score.saturating_sub(u8::from(now % DECAY_TICKS == 0));
             if now - self.scored_at > STEADY_TICKS {
                 self.score = 0;
             }
+            self.link_score = self.link_score.min(self.score);
             return false;
         }
         (self.score, self.scored_at) = ((self.score + 1).min(SCORE_MAX), now);
+        self.link_score = (self.link_score + 1).min(self.score);
         // Once its traffic has moved away, a lossy link stalls less often.
         let was_bad = self.until > now + CHECK_TICKS;
-        let good = self.statements.values().filter(|it| it.0 <= GOOD_SCORE_MAX);
-        let is_bad = good.count() * 2 > self.statements.len()
-            && (self.score >= BAD_SCORE_MIN || was_bad && self.score > GOOD_SCORE_MAX);
+        let is_bad = self.most_witnesses(|score| score <= GOOD_SCORE_MAX)
+            && (self.link_score >= BAD_SCORE_MIN || was_bad && self.link_score > GOOD_SCORE_MAX);
         if is_bad {
             self.until = now + RECHECK_TICKS;
         }
         is_bad
+    }
+
+    fn most_witnesses(&self, state: impl Fn(u8) -> bool) -> bool {
+        let agreeing = self.statements.values().filter(|it| state(it.0));
+        agreeing.count() * 2 > self.statements.len()
     }
 }
 
@@ -220,6 +232,27 @@ mod tests {
             blamed(|tick, from, to| tick > 100 || from != 1 && to != 1),
             ([false; 3], true)
         );
+    }
+
+    /// The score from the outage was still high, so two short delays made two nodes hand over their
+    /// leaderships.
+    #[test]
+    fn an_outage_of_the_peer_does_not_count_against_the_link_afterwards() {
+        let is_delayed = |tick| (130..133).contains(&tick) || (160..163).contains(&tick);
+        let found = blamed(|tick, from, to| match tick {
+            ..=100 => from != 1 && to != 1,
+            _ => from + to != 1 || !is_delayed(tick),
+        });
+        assert_eq!(found, ([false; 3], true));
+    }
+
+    #[test]
+    fn a_link_that_stays_cut_after_an_outage_of_the_peer_is_noticed() {
+        let found = blamed_within(160, |tick, from, to| match tick {
+            ..=100 => from != 1 && to != 1,
+            _ => from + to != 1,
+        });
+        assert!(found.0[0] && !found.0[2], "{found:?}");
     }
 
     #[test]
