@@ -298,6 +298,11 @@ impl Users {
                     connection.awaited = Some(Awaited::Command(command));
                     continue;
                 }
+                // A new node cannot judge a login before it has found its cluster.
+                (Awaited::Login(_), Reply::Error(text)) if text.starts_with("CLUSTERDOWN") => {
+                    self.disconnect(socket, context);
+                    return;
+                }
                 (Awaited::Login(command), _) => {
                     self.disconnect(socket, context);
                     (command, Admission::LoginRefused)
