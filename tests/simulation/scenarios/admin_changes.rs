@@ -1,9 +1,13 @@
-//! Changes of users and settings succeed while the meta group's leadership is handed over.
+//! Changes of users and settings while the meta group's leader changes.
 
 use std::io::Write;
 
-use super::support::{next_reply, simulated, sleep, with, TestCluster};
-use crate::plan::MILLISECOND;
+use super::support::{next_reply, simulated, sleep, until, with, TestCluster};
+use crate::plan::{MILLISECOND, SECOND};
+
+fn find_leader() -> Option<usize> {
+    with(|it| Some(it.processes().find(|it| it.meta_leader.is_some())?.machine))
+}
 
 /// Both failed with "the leader changed before all nodes had confirmed it", although every node had
 /// the change.
@@ -11,8 +15,6 @@ use crate::plan::MILLISECOND;
 fn a_change_is_confirmed_by_a_leader_that_has_handed_over_meanwhile() {
     simulated(|| {
         let (cluster, learner) = TestCluster::start_four(&[("--admin-scope", "cluster")]);
-        let find_leader =
-            || with(|it| Some(it.processes().find(|it| it.meta_leader.is_some())?.machine));
         let leader = find_leader().expect("the cluster is settled");
         let mut clients = [(); 2].map(|()| cluster.connect(leader));
         // The leader now waits for this node's acknowledgement.
@@ -30,5 +32,23 @@ fn a_change_is_confirmed_by_a_leader_that_has_handed_over_meanwhile() {
         assert_eq!(clients.each_mut().map(next_reply), ["+OK"; 2]);
         let user = cluster.ask(learner, &["ACL", "DELUSER", "reader"]);
         assert_eq!(user, ":1");
+    });
+}
+
+/// It did not know the user, so it had nothing to commit, and reported success.
+#[test]
+fn a_leader_that_was_paused_does_not_acknowledge_a_change_from_its_old_topology() {
+    simulated(|| {
+        let cluster = TestCluster::start();
+        until("the cluster is whole", || cluster.is_whole());
+        let leader = find_leader().expect("the cluster is settled");
+        let (mut client, other) = (cluster.connect(leader), (leader + 1) % 3);
+        cluster.pause(leader);
+        let sent = client.0.get_mut().write_all(b"ACL DELUSER reader\r\n");
+        sent.unwrap();
+        sleep(5 * SECOND);
+        assert_eq!(cluster.ask(other, &["ACL", "SETUSER", "reader"]), "+OK");
+        cluster.resume(leader);
+        assert_eq!(next_reply(&mut client), ":1");
     });
 }

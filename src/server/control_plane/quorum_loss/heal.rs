@@ -145,7 +145,7 @@ impl ControlPlane {
         has_quorum.then_some(topology.epoch)
     }
 
-    fn has_meta_lease(&self) -> bool {
+    pub(crate) fn has_meta_lease(&self) -> bool {
         raft::healing::may_grant_leases(&mut self.local.worker.lock().cx)
     }
 
