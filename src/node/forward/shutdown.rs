@@ -5,6 +5,7 @@ use ringfort_cluster::NodeId;
 
 use super::wire::{put_go_away, put_release};
 use super::ForwardHost;
+use crate::peer::PeerWorker;
 
 /// Tells all other nodes to send no more commands. Those already sent are answered as usual.
 pub fn announce(worker: &mut impl ForwardHost) {
@@ -29,8 +30,13 @@ pub(crate) fn announce_to(worker: &mut impl ForwardHost, node: NodeId) {
 }
 
 /// Another node has announced its shutdown.
-pub(crate) fn on_go_away(worker: &mut impl ForwardHost, node: NodeId) {
-    let (forwarding, links) = worker.forwarding();
+pub(crate) fn on_go_away(worker: &mut impl ForwardHost, from: PeerWorker) {
+    let (node, (forwarding, links)) = (from.node, worker.forwarding());
+    // If the node has restarted with fewer workers, no new link replaces this one and cancels its
+    // announcement.
+    if (1..=from.worker).contains(&links.cx.shared.links.workers_of(node)) {
+        return;
+    }
     forwarding.handshake.goaway_received(node);
     if let Some(peers) = links.peers {
         peers.expect_end(node);

@@ -104,7 +104,7 @@ fn on_record(
         ForwardRecord::Probe { request, shard } => {
             inbound::answer_probe(worker, from, request, shard)
         }
-        ForwardRecord::GoAway => worker.task_everywhere(move |it| shutdown::on_go_away(it, node)),
+        ForwardRecord::GoAway => worker.task_everywhere(move |it| shutdown::on_go_away(it, from)),
         ForwardRecord::Release => worker.forwarding.handshake.released(from),
         ForwardRecord::Denial(it) => denials::record(&worker.cx, &denial_wire::decode_denial(it)?),
         ForwardRecord::Condition(bytes) => {

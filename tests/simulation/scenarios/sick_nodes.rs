@@ -285,3 +285,30 @@ fn a_coordinator_that_misses_the_votes_still_gets_the_replies() {
         }
     });
 }
+
+/// No new link replaced that of the second worker. Its GOAWAY was read after the restart, so the
+/// other nodes never forwarded to the node again, and refused to transfer a leadership to it.
+#[test]
+fn a_late_goaway_does_not_count_against_a_node_that_restarted_with_fewer_workers() {
+    simulated(|| {
+        let cluster = whole(TestCluster::start_with(&[
+            ("--threads", "2"),
+            ("--workers", "2"),
+        ]));
+        with(|it| it.context.plan.pauses_only_workers = true);
+        cluster.terminate(0);
+        cluster.pause(1);
+        cluster.pause(2);
+        cluster.wait_for_exit(0);
+        cluster.start_node_with(0, &[]);
+        sleep(SECOND / 10);
+        cluster.resume(1);
+        cluster.resume(2);
+        until("it leads again", || {
+            cluster.is_whole() && leads(&cluster, 0) >= 2
+        });
+        for (at, key) in (1..3).flat_map(|at| (0..32).map(move |key| (at, key))) {
+            assert_eq!(cluster.ask(at, &["SET", &key.to_string(), "v"]), "+OK");
+        }
+    });
+}
