@@ -184,6 +184,28 @@ fn a_restarted_node_has_not_caught_up_after_a_long_outage_of_the_others() {
     });
 }
 
+/// Nodes that are all stalled stay ready, so this one gave up waiting for a leader while it was empty.
+#[test]
+fn a_restarted_node_has_not_caught_up_after_a_long_stall_of_all_workers() {
+    simulated(|| {
+        let cluster = TestCluster::start_with(DISKLESS);
+        until("the cluster is whole", || cluster.is_whole());
+        write(&cluster, 0, 0..KEYS, "old");
+        restart(&cluster, &[0], DISKLESS);
+        until("it serves", || is_ready(&cluster, 0, "/readyz"));
+        with(|it| it.context.plan.pauses_only_workers = true);
+        (0..3).for_each(|at| cluster.pause(at));
+        sleep(30 * SECOND);
+        assert!(!with(|it| it.nodes[0].has_caught_up()));
+        (0..3).for_each(|at| cluster.resume(at));
+        until("it has caught up", || {
+            is_ready(&cluster, 0, "/readyz?caught-up")
+        });
+        restart(&cluster, &[1], DISKLESS);
+        assert_eq!(read(&cluster, 2), ["old"; KEYS]);
+    });
+}
+
 /// The node trusted its topology, which did not show the loss yet, and the cache restarted empty.
 #[test]
 fn a_node_that_was_paused_during_a_restart_delays_its_stop() {
