@@ -50,8 +50,7 @@ pub async fn check(
                 .keys()
                 .filter(|it| **it != me && !survey.has_answered(**it));
             silent.for_each(|node| tracing::warn!(%node, "peer does not confirm its replicas"));
-            let is_intact = |group, id| survey.confirms(group, id);
-            match &groups_that_depend_on(&topology, me, is_intact)[..] {
+            match &groups_that_depend_on(&survey.with_possible_losses(&topology), me)[..] {
                 [] => return Ok(*topology),
                 groups => format!("{} would have no quorum", named_few(groups, NAMED_MAX)),
             }

@@ -1,6 +1,7 @@
 //! What the topology says about restarting a node: whether its groups have recovered from its last restart, and whether they can do
 //! without it now. Pure; the node decides how long it waits.
 
+use crate::meta::MetaCommand;
 use crate::suspects::is_majority;
 use crate::topology::{GroupPlacement, PlacedReplica, Topology};
 use crate::types::{ReplicaId, ShardId};
@@ -48,6 +49,25 @@ impl GroupPlacement {
     }
 }
 
+/// A copy of `topology` in which the replicas that `is_lost` names are lost too. The topology records a loss only after the node has
+/// restarted and reported it.
+#[must_use]
+pub fn with_losses(
+    topology: &Topology,
+    is_lost: impl Fn(ShardId, ReplicaId, NodeId) -> bool,
+) -> Topology {
+    let mut marked = topology.clone();
+    for (shard, place) in topology.places() {
+        for (&replica, placed) in &place.replicas {
+            if is_lost(shard, replica, placed.node) {
+                // It cannot fail: the replica is in this topology.
+                let _ = marked.apply(&MetaCommand::MarkLost { shard, replica });
+            }
+        }
+    }
+    marked
+}
+
 /// The groups that have not yet replaced a voter that `node` has lost. `lost` is what the node itself knows to be lost, so the result
 /// is also right for a topology from before its restart.
 #[must_use]
@@ -83,19 +103,10 @@ pub fn groups_that_delay_a_stop(
     groups.map(|(group, _)| group).collect()
 }
 
-/// The groups in which `node` may vote, and which may have no quorum without it. Only the replicas that `is_intact` confirms count,
-/// because the topology records a loss late.
+/// The groups in which `node` may vote, and which may have no quorum without it.
 #[must_use]
-pub fn groups_that_depend_on(
-    topology: &Topology,
-    node: NodeId,
-    is_intact: impl Fn(ShardId, ReplicaId) -> bool,
-) -> Vec<ShardId> {
-    let groups = topology.places().filter(|&(group, place)| {
-        let mut place = place.clone();
-        for (id, replica) in &mut place.replicas {
-            replica.lost |= !is_intact(group, *id);
-        }
+pub fn groups_that_depend_on(topology: &Topology, node: NodeId) -> Vec<ShardId> {
+    let groups = topology.places().filter(|(_, place)| {
         let votes = place.voters().any(|(_, it)| it.node == node);
         let may_vote = place.possible_voters().any(|(_, it)| it.node == node);
         votes && !place.has_quorum_on(|on| on != node) || may_vote && place.may_depend_on(node)

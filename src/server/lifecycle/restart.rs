@@ -114,7 +114,7 @@ async fn groups_at_risk(shared: &Shared) -> usize {
     let is_up = |node: NodeId| {
         (shared.links.has(node) || survey.has_answered(node)) && !planted!(RestartIgnoresRefill)
     };
-    groups_that_delay_a_stop(&survey.with_losses(&topology), me, is_up).len()
+    groups_that_delay_a_stop(&survey.with_known_losses(&topology), me, is_up).len()
 }
 
 async fn view_of_leader(shared: &Shared) -> Option<Vec<ShardView>> {

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ringfort_cluster::meta::MetaCommand;
+use ringfort_cluster::heal::restart::with_losses;
 use ringfort_cluster::suspects::{SuspectsAnswer, SuspectsRequest, GROUPS_PER_REQUEST_MAX};
 use ringfort_cluster::topology::Topology;
 use ringfort_cluster::{NodeId, ReplicaId, ShardId};
@@ -48,22 +48,20 @@ impl Survey {
         self.0.contains_key(&node)
     }
 
-    pub fn confirms(&self, group: ShardId, replica: ReplicaId) -> bool {
+    fn confirms(&self, group: ShardId, replica: ReplicaId) -> bool {
         self.0.values().any(|it| it.contains(&(group, replica)))
     }
 
     /// The surveyed topology, with the losses that the answers show.
-    pub(super) fn with_losses(&self, surveyed: &Topology) -> Topology {
-        let mut topology = surveyed.clone();
-        for (shard, place) in surveyed.places() {
-            for (&replica, placed) in &place.replicas {
-                if self.has_answered(placed.node) && !self.confirms(shard, replica) {
-                    // It cannot fail: the replica is in this topology.
-                    let _ = topology.apply(&MetaCommand::MarkLost { shard, replica });
-                }
-            }
-        }
-        topology
+    pub(super) fn with_known_losses(&self, surveyed: &Topology) -> Topology {
+        with_losses(surveyed, |group, replica, node| {
+            self.has_answered(node) && !self.confirms(group, replica)
+        })
+    }
+
+    /// The same, but the replicas of a node that has not answered count as lost too.
+    pub fn with_possible_losses(&self, surveyed: &Topology) -> Topology {
+        with_losses(surveyed, |group, replica, _| !self.confirms(group, replica))
     }
 }
 
