@@ -71,9 +71,7 @@ impl ControlPlane {
         let traffic = (semantics >= LEADER_POLICY_SINCE).then(|| self.traffic.get());
         let usage = (semantics >= USAGE_SINCE).then(|| self.usage.borrow().clone());
         if self.is_leader() {
-            if self.has_meta_lease() {
-                self.note_accepted();
-            }
+            self.note_accepted();
             return self.accept_report(report, traffic, usage);
         }
         let request = ControlRequest::Report(Box::new(report), traffic, usage.map(Box::new));
