@@ -1,6 +1,6 @@
-//! Speeds up the election when the driver knows that the leader's process has exited, rather than just gone silent. A
-//! follower then campaigns as soon as the voters' promises have expired. How the driver finds out is not this module's
-//! concern.
+//! Speeds up the election when it is known why the leader is silent: its process has exited, or it has given up its
+//! leadership. A follower then campaigns as soon as the voters' promises have expired. How the driver finds out is not
+//! this module's concern.
 //!
 //! The hint may be wrong (something else may refuse connections at the leader's address), so it only affects when an
 //! election is attempted. It shortens no promise, and leases need not account for it.
@@ -33,6 +33,14 @@ impl Replica {
             let gone = Some((id, self.raw.raft.term));
             self.fast_failover = FastFailover { gone, waited: 0 };
             self.drop_ties();
+        }
+    }
+
+    /// Reports that the leader may fall silent on purpose, in which case it counts as [gone](Self::note_gone). Call it
+    /// before each tick, because any message from the leader cancels it. It ends no support.
+    pub fn expect_abdication(&mut self) {
+        if let Some(leader) = self.leader().filter(|_| !self.ties.is_tied_follower()) {
+            self.note_gone(leader);
         }
     }
 

@@ -15,6 +15,8 @@ const SLOW_US_MIN: u64 = 100_000;
 const EXPECTED_BYTES_PER_US: u64 = 20;
 /// The disk is slow once such delays add up to this.
 const DELAYS_US_MAX: u64 = 400_000;
+/// On a slow disk, a write that takes this long is stuck.
+const STUCK_WRITE_NS: u64 = 100_000_000;
 
 pub struct WorkerLog {
     pub wal: Option<Wal>,
@@ -28,7 +30,7 @@ pub struct WorkerLog {
     pub may_follow: bool,
     delays: DelayBudget,
     /// Until then all records are written in the background, so that the worker keeps forwarding.
-    pub(crate) slow_until: Monotonic,
+    slow_until: Monotonic,
 }
 
 impl WorkerLog {
@@ -62,6 +64,18 @@ impl WorkerLog {
                 self.slow_until = now.plus_us(RECOVERY_US);
             }
         }
+    }
+
+    /// Whether the disk has recently been slow, and other nodes can take over.
+    #[inline]
+    pub(crate) fn is_slow(&self, now: Monotonic) -> bool {
+        now < self.slow_until
+    }
+
+    /// Whether a write that has taken `nanos` shows that the disk is still slow.
+    #[inline]
+    pub(crate) fn is_stuck(&self, nanos: u64, now: Monotonic) -> bool {
+        nanos > STUCK_WRITE_NS && self.is_slow(now)
     }
 
     /// While another thread writes a record, nothing else can be written.

@@ -65,6 +65,11 @@ impl Conditions {
         !self.avoided.contains_key(&node) && !self.unsteady.contains(&node)
     }
 
+    /// Whether a peer's leaders fall silent if they cannot transfer their groups.
+    pub fn may_abdicate(&self, node: NodeId) -> bool {
+        self.avoided.get(&node) == Some(&Impairment::SlowDisk)
+    }
+
     /// Whether a peer would make a better leader than this node.
     pub fn is_better_off(&self, node: NodeId) -> bool {
         let own = self.yields_for.map_or(0, Impairment::grade);

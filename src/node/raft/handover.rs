@@ -17,9 +17,6 @@ use crate::shard::standing::{GroupStanding, Ordered};
 /// the transfer's own timeout, this is less than the time that commands wait for a leader.
 const DRAIN_US_MAX: u64 = 500_000;
 
-/// A leader on a slow disk abdicates if a write keeps it waiting for this long.
-const STUCK_WRITE_NS: u64 = 100_000_000;
-
 impl Ordered {
     /// Whether the transfer has completed, failed or timed out. `term` is the term in which this
     /// replica leads, if it does.
@@ -101,11 +98,12 @@ pub(crate) fn tick(host: &mut impl RaftHost) {
     if handover.is_for_shutdown {
         host.flush();
     }
-    let cx = host.cx();
-    let is_log_stuck = cx.monotonic() < cx.log.slow_until
-        && (cx.log.async_write.as_ref()).is_some_and(|it| {
-            cx.io.ticks.delta_as_nanos(it.begun, cx.io.ticks.raw()) > STUCK_WRITE_NS
-        });
+    let (log, ticks) = (&host.cx().log, &host.cx().io.ticks);
+    let pending_ns =
+        (log.async_write.as_ref()).map(|it| ticks.delta_as_nanos(it.begun, ticks.raw()));
+    if pending_ns.is_some_and(|nanos| log.is_stuck(nanos, host.cx().monotonic())) {
+        abdicate(host.raft_parts());
+    }
     for place in places {
         let parts = host.raft_parts();
         let shard = &parts.cx.shards[place];
@@ -121,10 +119,6 @@ pub(crate) fn tick(host: &mut impl RaftHost) {
             {
                 true
             }
-            Some(_) if is_writing && is_log_stuck && has_quorum_of_others(&parts, place) => {
-                abdicate(parts, place);
-                true
-            }
             // During a write it can neither log its clock nor see how far its followers are.
             Some(_) if is_writing => was_leaving,
             Some(_) => successor(&parts, place).is_some(),
@@ -135,11 +129,25 @@ pub(crate) fn tick(host: &mut impl RaftHost) {
     }
 }
 
-/// A transfer waits for several writes. A leader whose disk is too slow for that falls silent for the
-/// rest of its term instead, and its followers replace it as if it had crashed.
-fn abdicate(parts: RaftParts, place: usize) {
-    parts.cx.shards[place].standing.has_abdicated = true;
-    parts.raft.supports.end_all();
+/// A transfer waits for several writes. When the log is stuck, the leaders fall silent for the rest
+/// of their terms instead, and their followers replace them as if they had crashed.
+#[cold]
+pub(crate) fn abdicate(parts: RaftParts) {
+    parts.raft.conditions.refresh(parts.cx);
+    if parts.raft.conditions.yields_for.is_none() {
+        return;
+    }
+    for place in 0..parts.cx.shards.len() {
+        let shard = &parts.cx.shards[place];
+        let is_staying = shard.replica.is_leader()
+            && !shard.standing.has_abdicated
+            && shard.replica.transferring_to().is_none();
+        if is_staying && is_replicated(shard) && has_quorum_of_others(&parts, place) {
+            parts.cx.shards[place].standing.has_abdicated = true;
+            parts.cx.active.wake(place);
+            parts.raft.supports.end_all();
+        }
+    }
 }
 
 /// Whether the healthy voters on other nodes can elect a leader by themselves.

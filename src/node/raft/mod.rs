@@ -233,6 +233,9 @@ pub(crate) fn tick(host: &mut impl RaftHost) -> Monotonic {
         shard
             .replica
             .stand_back(raft.conditions.yields_for.is_some());
+        if (shard.standing.leader).is_some_and(|it| raft.conditions.may_abdicate(it)) {
+            shard.replica.expect_abdication();
+        }
         if !cx.log.may_follow && !shard.replica.is_leader() {
             // It is not driven, so its responses would pile up for as long as the disk is full.
             shard.replica.discard_messages();

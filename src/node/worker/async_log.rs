@@ -22,7 +22,7 @@ impl Worker {
     /// Then takes `active`.
     #[inline]
     pub(super) fn write_async(&mut self, active: &mut Vec<usize>) -> bool {
-        let is_slow = self.cx.monotonic() < self.cx.log.slow_until;
+        let is_slow = self.cx.log.is_slow(self.cx.monotonic());
         let is_large =
             |wal: &Wal| wal.record_len() > ASYNC_BYTES_MIN || is_slow && !wal.is_record_empty();
         self.cx.log.wal.as_ref().is_some_and(is_large)
@@ -146,9 +146,7 @@ impl Worker {
         let syncs = u64::from(self.cx.log.sync_always);
         self.cx.io.stats.log_syncs.add(syncs);
         let (_, nanos) = self.cx.note_event("aof-write", write.begun);
-        self.cx
-            .log
-            .note_duration(&self.cx.shared, write.bytes, nanos);
+        self.note_write_time(write.bytes, nanos);
         let AsyncWrite {
             mut places,
             mut behind,

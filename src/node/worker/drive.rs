@@ -12,7 +12,7 @@ use crate::notify;
 use crate::offload::large_applies;
 use crate::os::clock::steady_clock;
 use crate::os::process::stop_the_process;
-use crate::raft::{self, leadership};
+use crate::raft::{self, leadership, RaftHost};
 use crate::request::look_ahead::LookupStep;
 use crate::snapshot::digests::check_for_mark;
 
@@ -139,8 +139,18 @@ impl Worker {
             cx.io.stats.log_syncs.add(1);
             ended = note_disk_time(cx, "aof-fsync-always", ended);
         }
-        cx.log
-            .note_duration(&cx.shared, bytes, cx.io.ticks.delta_as_nanos(begun, ended));
+        let nanos = cx.io.ticks.delta_as_nanos(begun, ended);
+        self.note_write_time(bytes, nanos);
+    }
+
+    /// Call before the replicas learn of the write. No tick sees a stuck write that the worker waits
+    /// for, and the messages that follow it would postpone the election.
+    #[inline]
+    pub(super) fn note_write_time(&mut self, bytes: usize, nanos: u64) {
+        if self.cx.log.is_stuck(nanos, self.cx.monotonic()) {
+            raft::handover::abdicate(self.raft_parts());
+        }
+        self.cx.log.note_duration(&self.cx.shared, bytes, nanos);
     }
 
     pub(super) fn apply_committed(&mut self, place: usize) {

@@ -67,12 +67,17 @@ impl Worker {
         for sweep in &sweeps {
             self.propose_own(&sweep.args, sweep.database, sweep.shard);
         }
-        if !sweeps.is_empty() {
+        let log = &self.cx.log;
+        let is_log_busy = log.is_writing_async() || log.is_slow(self.cx.monotonic());
+        match (sweeps.is_empty(), is_log_busy) {
+            (true, _) => {}
+            // Waiting for the disk would block all clients. The next cycle continues the scan.
+            (false, true) => self.cx.flush_wanted = true,
             // Unreplicated shards apply the sweeps now, so that they count against the time budget.
-            self.flush();
+            (false, false) => _ = self.flush(),
         }
         self.cx.note_event("expire-cycle", ticks);
-        self.expiry.end_slice(begun.elapsed())
+        self.expiry.end_slice(begun.elapsed()) && !is_log_busy
     }
 
     /// A slice of defragmentation, if one is due. Returns the time after which to call again.

@@ -312,3 +312,47 @@ fn a_late_goaway_does_not_count_against_a_node_that_restarted_with_fewer_workers
         }
     });
 }
+
+/// Expiry and SCAN made the worker wait for its disk, so that it did not notice a stuck write. The
+/// election that followed then began too late for commands that wait two seconds.
+#[test]
+fn a_leader_on_a_slow_disk_is_replaced_promptly_even_if_its_worker_waits_for_the_log() {
+    const STEP: u64 = SECOND / 50;
+    const REPLACED_WITHIN: u64 = SECOND * 8 / 5;
+    simulated(|| {
+        let cluster = whole(TestCluster::start_with(&[("--durability", "always")]));
+        for (ttl_ms, own_command) in [("9999", "PING"), ("30", "PING"), ("9999", "SCAN 0")] {
+            until("it leads", || cluster.is_whole() && leads(&cluster, 0) > 1);
+            let (mut writers, mut own) = (Vec::new(), cluster.connect(0));
+            let mut write_until = |end| {
+                while with(|it| it.context.now()) < end {
+                    let mut writer = cluster.connect(1);
+                    let set = format!("SET key{} 1 PX {ttl_ms}\r\n", writers.len());
+                    for (client, line) in
+                        [(&mut writer, set), (&mut own, format!("{own_command}\r\n"))]
+                    {
+                        client
+                            .0
+                            .get_mut()
+                            .write_all(line.as_bytes())
+                            .expect("it is open");
+                    }
+                    writers.push(writer);
+                    sleep(STEP);
+                }
+            };
+            write_until(with(|it| it.context.now()) + SECOND);
+            with(|it| it.nodes[0].set_sync_delay(SECOND / 2));
+            let began = with(|it| it.context.now());
+            write_until(began + SECOND * 6 / 5);
+            for writer in &mut writers {
+                assert_eq!(next_reply(writer), "+OK");
+            }
+            let took = with(|it| it.context.now()) - began;
+            assert!(took < REPLACED_WITHIN, "{ttl_ms}, {own_command}: {took} us");
+            with(|it| it.nodes[0].end_disk_delays());
+            sleep(10 * SECOND);
+        }
+        cluster.verify();
+    });
+}

@@ -278,6 +278,25 @@ fn a_report_that_the_leader_is_gone_shortens_no_promise() {
 }
 
 #[test]
+fn an_expected_abdication_ends_no_support_and_is_followed_by_an_early_election() {
+    let run_until = |group: &mut Group, is_done: &dyn Fn(&Group, usize) -> bool| {
+        (1..).find(|ticks| {
+            (group.workers[1..].iter_mut()).for_each(|it| it.replica.expect_abdication());
+            group.run(1);
+            is_done(group, *ticks)
+        })
+    };
+    let mut group = Group::of(3);
+    let messages = group.messages;
+    run_until(&mut group, &|_, ticks| ticks == 40);
+    assert_eq!((group.leader(), group.messages), (Some(0), messages));
+    group.isolate(0);
+    let is_replaced = |it: &Group| it.workers[1..].iter().any(|it| it.replica.is_leader());
+    let ticks = run_until(&mut group, &|it, ticks| is_replaced(it) || ticks == 40);
+    assert!(matches!(ticks, Some(6..=12)), "{ticks:?}");
+}
+
+#[test]
 fn a_dead_follower_keeps_nobody_awake_and_is_caught_up_when_it_returns() {
     let mut group = Group::of(3);
     group.isolate(2);
