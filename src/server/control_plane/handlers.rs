@@ -204,7 +204,7 @@ impl ControlPlane {
             self.accept_report(report, traffic, usage);
         }
         Response::Report(Box::new(ReportAnswer {
-            taken: is_leader,
+            taken: is_leader && self.has_meta_lease(),
             leader: leader.and_then(|id| Some((id, self.address_of(id)?))),
             topology: newer.flatten(),
             leaders: self.leaders.borrow().known().collect(),

@@ -71,7 +71,9 @@ impl ControlPlane {
         let traffic = (semantics >= LEADER_POLICY_SINCE).then(|| self.traffic.get());
         let usage = (semantics >= USAGE_SINCE).then(|| self.usage.borrow().clone());
         if self.is_leader() {
-            self.note_accepted();
+            if self.has_meta_lease() {
+                self.note_accepted();
+            }
             return self.accept_report(report, traffic, usage);
         }
         let request = ControlRequest::Report(Box::new(report), traffic, usage.map(Box::new));

@@ -134,7 +134,8 @@ pub struct ClockAnswer {
 /// The response to a report.
 #[derive(Debug, Clone, Default, PartialEq, Eq, bincode::Encode, bincode::Decode)]
 pub struct ReportAnswer {
-    /// Whether the receiver is the meta leader and has accepted the report.
+    /// Whether the receiver has accepted the report as the meta leader, and holds the lease. The sender
+    /// then takes its topology for current.
     pub taken: bool,
     /// The meta leader and its address, if known.
     pub leader: Option<(NodeId, String)>,

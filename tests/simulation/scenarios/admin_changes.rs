@@ -2,7 +2,9 @@
 
 use std::io::Write;
 
-use super::support::{next_reply, simulated, sleep, until, with, TestCluster};
+use ringfort_cluster::sim::Shape;
+
+use super::support::{ask, next_reply, simulated, sleep, until, with, TestCluster};
 use crate::plan::{MILLISECOND, SECOND};
 
 fn find_leader() -> Option<usize> {
@@ -50,5 +52,50 @@ fn a_leader_that_was_paused_does_not_acknowledge_a_change_from_its_old_topology(
         assert_eq!(cluster.ask(other, &["ACL", "SETUSER", "reader"]), "+OK");
         cluster.resume(leader);
         assert_eq!(next_reply(&mut client), ":1");
+    });
+}
+
+/// A node asks the meta leader for the current epoch when it starts, and when a function is unknown.
+/// This one asked itself, and replied that the function was not found.
+#[test]
+fn a_leader_that_was_paused_does_not_report_its_old_epoch_as_current() {
+    simulated(|| {
+        let cluster = TestCluster::start();
+        until("the cluster is whole", || cluster.is_whole());
+        let leader = find_leader().expect("the cluster is settled");
+        let (mut client, other) = (cluster.connect(leader), (leader + 1) % 3);
+        cluster.pause(leader);
+        let sent = client.0.get_mut().write_all(b"FCALL seven 0\r\n");
+        sent.unwrap();
+        with(|it| it.context.network.links.set(Shape::Isolated(leader), 0));
+        sleep(5 * SECOND);
+        let code = "#!lua name=numbers\nredis.register_function('seven', function() return 7 end)";
+        let loaded = cluster.ask(other, &["FUNCTION", "LOAD", code]);
+        assert!(loaded.contains("numbers"), "{loaded}");
+        cluster.resume(leader);
+        sleep(100 * MILLISECOND);
+        with(|it| it.context.network.links.set(Shape::Whole, 0));
+        assert_eq!(next_reply(&mut client), ":7");
+    });
+}
+
+/// It accepted its own report, and took that for contact with the leader for another 10 s.
+#[test]
+fn a_leader_that_was_paused_does_not_take_its_users_for_current() {
+    simulated(|| {
+        let cluster = TestCluster::start();
+        until("the cluster is whole", || cluster.is_whole());
+        let leader = find_leader().expect("the cluster is settled");
+        let (mut client, other) = (cluster.connect(leader), (leader + 1) % 3);
+        let create = ["ACL", "SETUSER", "reader", "on", ">secret"];
+        assert_eq!(cluster.ask(other, &create), "+OK");
+        cluster.pause(leader);
+        with(|it| it.context.network.links.set(Shape::Isolated(leader), 0));
+        sleep(11 * SECOND);
+        assert_eq!(cluster.ask(other, &["ACL", "DELUSER", "reader"]), ":1");
+        cluster.resume(leader);
+        sleep(SECOND);
+        let reply = ask(&mut client, &["AUTH", "reader", "secret"]);
+        assert!(reply.starts_with("-CLUSTERDOWN"), "{reply}");
     });
 }

@@ -21,7 +21,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, Instant};
 
 use super::names::display_name;
-use super::{conflict, done, invalid, no_leader, unknown_outcome, OperatorResult};
+use super::{conflict, done, invalid, unknown_outcome, OperatorResult};
 use crate::control_plane::leader::{Leadership, PUSH_TIMEOUT};
 use crate::control_plane::{ControlPlane, NO_SUCCESSOR};
 use crate::peer::control::{ControlRequest, Response};
@@ -119,13 +119,11 @@ impl ControlPlane {
         compute: impl AsyncFn(Arc<Topology>) -> OperatorResult<(Option<MetaCommand>, T)>,
     ) -> OperatorResult<(Epoch, T)> {
         for _ in 0..ATTEMPTS_MAX {
-            let (is_current, topology) = (self.has_meta_lease(), self.topology());
+            let topology = self.topology();
             let base = topology.epoch;
             let (command, output) = compute(topology).await?;
             let Some(command) = command else {
-                // Nothing goes through the log, so only the lease shows that no later leader has
-                // changed the topology.
-                return is_current.then_some((base, output)).ok_or_else(no_leader);
+                return Ok((base, output));
             };
             match self.commit(&command).await {
                 Err(error) if error.kind == Refusal::Conflict && self.topology().epoch != base => {}

@@ -166,7 +166,8 @@ impl ControlPlane {
             Request::SampleRequests { slots } => Ok(OperatorAnswer::Sample(
                 self.sample_own_requests(slots.0..=slots.1).await,
             )),
-            _ if !self.is_leader() => Err(no_leader()),
+            // An answer that commits nothing is current only if no later leader exists.
+            _ if !self.has_meta_lease() => Err(no_leader()),
             Request::Cluster
             | Request::Node { .. }
             | Request::ShardsFrom { .. }
