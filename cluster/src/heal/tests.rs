@@ -373,6 +373,18 @@ fn the_topology_names_the_epoch_of_a_restart_once_all_nodes_use_it() {
     }
 }
 
+/// Regression: a write that the child had applied before the reset was applied again after it.
+#[test]
+fn the_child_of_a_split_in_progress_restarts_with_its_parent() {
+    let mut leader = Leader::new(place(&[1], &[]), DISKLESS);
+    leader.topology.semantics = 9;
+    let (parent, at) = (SHARD, crate::Slot(8192));
+    leader.topology.splitting = Some(crate::slot::Split { parent, at });
+    leader.lose(&[1]);
+    leader.run(1_000).unwrap();
+    assert_eq!(leader.topology.restart_epochs(), [leader.topology.epoch; 2]);
+}
+
 // ---- the record of resets ----------------------------------------------------------------------------
 
 fn date_resets(topology: &mut Topology, unix_ms: u64) -> bool {

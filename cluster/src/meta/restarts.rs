@@ -28,7 +28,11 @@ impl Topology {
             return Ok(());
         }
         let mut epochs = self.restart_epochs();
-        for shard in shards {
+        // The old replicas may have applied the split in progress. The new ones apply it again.
+        let child = self
+            .pending_child()
+            .filter(|(split, _)| shards.contains(&split.parent));
+        for shard in shards.iter().copied().chain(child.map(|it| it.1)) {
             epochs.resize(epochs.len().max(shard.as_usize() + 1), Epoch::ZERO);
             epochs[shard.as_usize()] = self.epoch.next();
         }
