@@ -279,11 +279,11 @@ impl Collector {
         let large = kept.large.iter().map(|(part, it)| (*part, it.joined()));
         let large: Vec<_> = large.collect();
         large.iter().for_each(|(part, reply)| parts[*part] = reply);
-        let has_data = |part: &&[u8]| !is_error(part) && !is_null(part);
-        // Delivered entries must reach their consumer. The failed streams report their errors again
-        // on the next call.
-        let is_partial = self.writes && self.join == Join::Streams && parts.iter().any(has_data);
-        match error_of(&parts, self.writes).filter(|_| !is_partial) {
+        let error = match self.writes && self.join == Join::Streams {
+            true => error_of_group_read(&parts),
+            false => error_of(&parts, self.writes),
+        };
+        match error {
             Some(error) => error.to_vec(),
             None => join(&self.join, &parts, self.target.proto)
                 .unwrap_or_else(|| INVALID_PEER_REPLY.to_vec()),
@@ -305,6 +305,13 @@ fn error_of<'a>(parts: &[&'a [u8]], writes: bool) -> Option<&'a [u8]> {
         true => Some(first),
         false => Some(PARTLY_APPLIED),
     }
+}
+
+/// The same for XREADGROUP, in which a stream without new entries counts as unchanged. Delivered
+/// entries must reach their consumer, so the failed streams then report their errors on a later call.
+fn error_of_group_read<'a>(parts: &[&'a [u8]]) -> Option<&'a [u8]> {
+    let others = Vec::from_iter(parts.iter().copied().filter(|part| !is_null(part)));
+    error_of(&others, true).filter(|_| others.iter().all(|part| is_error(part)))
 }
 
 /// `None` if a part is malformed.
@@ -511,5 +518,19 @@ mod tests {
         assert_eq!(reply_to(&[refused, refused]).as_bytes(), refused);
         // A read changes nothing, so its error is passed on.
         assert_eq!(joined(sum(), &[b":1\r\n", refused]).as_bytes(), refused);
+    }
+
+    /// Regression: the reply was UNKNOWN, so consumers that create their group on NOGROUP never did.
+    #[test]
+    fn a_missing_group_is_reported_if_no_other_stream_has_entries() {
+        let (missing, unknown): (&[u8], &[u8]) =
+            (b"-NOGROUP no such group\r\n", b"-UNKNOWN lost\r\n");
+        let entries: &[u8] = b"*1\r\n*2\r\n$1\r\ns\r\n*1\r\n*2\r\n$3\r\n1-0\r\n*0\r\n";
+        let reply_to = |parts: &[&[u8]]| joined_of(Join::Streams, true, parts).into_bytes();
+        for nothing in [&b"*-1\r\n"[..], b"_\r\n"] {
+            assert_eq!(reply_to(&[nothing, missing]), missing);
+            assert_eq!(reply_to(&[missing, nothing, unknown]), unknown);
+            assert_eq!(reply_to(&[missing, nothing, entries]), entries);
+        }
     }
 }
