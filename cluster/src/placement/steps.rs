@@ -269,8 +269,8 @@ impl ObservedGroup<'_> {
     /// Promotes and demotes as many replicas as are ready, in one joint change.
     ///
     /// The number of voters stays odd and between the current and the desired number, so that no intermediate state
-    /// needs more live nodes than before. The only exception is the replacement of a single voter: the leader cannot
-    /// demote itself, so both replicas vote for a moment.
+    /// needs more live nodes than before. The only exception is the replacement of a leader to which no other voter
+    /// should succeed: it cannot demote itself, so it and its replacement both vote for a moment.
     fn change_voters(&self) -> Option<PlacementStep> {
         let members = &self.seen.members;
         let desired_voters = self.desired_voters();
@@ -294,7 +294,8 @@ impl ObservedGroup<'_> {
                 .filter(|id| !demote.contains(id))
                 .collect();
             let between = now.min(desired) <= then.len() && then.len() <= now.max(desired);
-            let exchange = now == 1 && desired == 1 && then.len() == 2;
+            let exchange = now == desired
+                && matches!((promote, demotable.len()), (&[new], 0) if self.must_succeed(new));
             let fit = exchange || (between && (then.len() % 2 == 1 || then.len() == desired));
             if fit && self.has_quorum(then.iter().copied()) {
                 return Some(PlacementStep::ChangeVoters {
@@ -308,6 +309,19 @@ impl ObservedGroup<'_> {
         None
     }
 
+    /// Whether a learner should become the next leader, because there is no other voter, or because those that are
+    /// ready would hand the leadership back.
+    fn must_succeed(&self, learner: ReplicaId) -> bool {
+        let (leader, voters) = (self.seen.leader, &self.seen.members.voters);
+        let mut others = voters.iter().filter(|id| **id != leader);
+        let has_no_successor = !others.any(|&id| self.is_ready(id) && self.may_lead(id));
+        voters.len() == 1 || has_no_successor && self.may_lead(leader) && self.may_lead(learner)
+    }
+
+    fn may_lead(&self, replica: ReplicaId) -> bool {
+        (self.place.node_of(replica)).is_none_or(|node| self.health.may_lead(node))
+    }
+
     /// Transfers leadership from a replica that should no longer vote to one that should.
     fn hand_over(&self, led: &mut LeaderCounts) -> Option<PlacementStep> {
         let (from, desired_voters) = (self.seen.leader, self.desired_voters());
@@ -316,7 +330,7 @@ impl ObservedGroup<'_> {
         }
         let staying = self.seen.members.voters.iter().copied();
         let ready = staying.filter(|id| desired_voters.contains(id) && self.is_ready(*id));
-        let must_not = |id| (self.place.node_of(id)).is_some_and(|it| !self.health.may_lead(it));
+        let must_not = |id| !self.may_lead(id);
         let to = ready.min_by_key(|&id| {
             let node = self.place.node_of(id);
             let rank = node.map(|node| self.health.preference.rank(node));

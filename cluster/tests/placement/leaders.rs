@@ -152,6 +152,31 @@ fn a_move_does_not_begin_with_a_transfer_to_a_node_that_is_to_lead_nothing() {
     );
 }
 
+/// The leadership went back and forth twenty times a second, until a change of voters won the race.
+#[test]
+fn a_leader_whose_followers_are_impaired_hands_over_to_its_replacement() {
+    let (mut world, shard) = (grown_to(4, 1), ShardId(0));
+    let from = leader(&world, shard).unwrap();
+    let voters = &mut world.topology.shards[0].desired.voters;
+    let impaired = BTreeSet::from_iter(voters.iter().copied().filter(|it| *it != from));
+    *voters = (1..=4).map(NodeId).filter(|it| *it != from).collect();
+    for _ in 0..100 {
+        world.pass(1);
+        let mut observed = world.observe().clone();
+        observed.followers_only.clone_from(&impaired);
+        let steps = plan(&world.topology, &observed, &world.limits);
+        for step in steps.iter().filter(|step| step.shard() == shard) {
+            assert!(world.carry_out(step), "{step:?}");
+        }
+        assert!(!impaired.contains(&leader(&world, shard).unwrap()));
+    }
+    let place = &world.topology.shards[0];
+    assert_eq!(
+        (place.members.voters.len(), place.replica_on(from)),
+        (3, None)
+    );
+}
+
 #[test]
 fn two_nodes_share_the_votes_by_an_operators_word_alone() {
     let mut world = grown_to(2, 16);
