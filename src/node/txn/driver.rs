@@ -15,7 +15,7 @@ use ringfort_store::{TransactionId, Value};
 use super::batches::Batches;
 use super::contention::Contention;
 use super::coordinator::{Coordinator, CoordinatorAction, Protocol, Step, COPY, UNKNOWN};
-use super::local_copy::{self, LocalCopy};
+use super::local_copy::{self, LocalCopies};
 use super::offload::{is_heavy, Inputs, Work, Worked};
 use super::orphans::{Orphans, OUTCOME_KNOWN_US};
 use super::pipeline::Pipelines;
@@ -60,8 +60,7 @@ pub struct Transactions {
     pub(super) pipelines: Pipelines,
     pub(super) contention: Contention,
     pub(crate) batches: Batches,
-    /// Steps that wait for a local replica to catch up.
-    pub(super) copies: Vec<LocalCopy>,
+    pub(super) copies: LocalCopies,
     /// Predicts the undeclared keys of scripts.
     pub(crate) predictor: KeyPredictor,
     pub(super) orphans: Orphans,

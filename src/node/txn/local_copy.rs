@@ -1,7 +1,9 @@
 //! Supplies a transaction's values from this node's replica of a shard, whichever node leads it.
 //! Large values are copy-on-write, so this takes constant time.
 
-use ringfort_cluster::Monotonic;
+use std::collections::BTreeMap;
+
+use ringfort_cluster::{Index, Monotonic};
 use ringfort_protocol::{OwnedArgs, Proto, Reply};
 
 use super::TxnHost;
@@ -14,8 +16,24 @@ const BEHIND: &[u8] = b"-TRYAGAIN the local replica is behind\r\n";
 /// How long locks are held for a replica to catch up. The leader then has to send the values.
 const WAIT_US_MAX: u64 = 500_000;
 
+/// The steps that wait for a worker's replicas.
+#[derive(Default)]
+pub(super) struct LocalCopies {
+    waiting: Vec<LocalCopy>,
+    /// By shard, the index that the last refused step needed. No step waits for that replica until it
+    /// gets there: it may need a snapshot, and each wait blocks the locked keys on all nodes.
+    missed: BTreeMap<u16, Index>,
+}
+
+impl LocalCopies {
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+}
+
 /// A [`COPY`](super::coordinator::COPY) step.
-pub(super) struct LocalCopy {
+struct LocalCopy {
     shard: u16,
     args: OwnedArgs,
     target: ReplyTo,
@@ -32,8 +50,8 @@ pub(super) fn start(host: &mut impl TxnHost, shard: u16, args: OwnedArgs, target
     };
     host.task(host.cx().worker_of(shard), move |there| {
         let (transactions, cx) = there.transactions_and_cx();
-        if !copy.try_reply(cx) {
-            transactions.copies.push(copy);
+        if !copy.try_reply(cx, &mut transactions.copies.missed) {
+            transactions.copies.waiting.push(copy);
         }
     });
 }
@@ -41,12 +59,13 @@ pub(super) fn start(host: &mut impl TxnHost, shard: u16, args: OwnedArgs, target
 /// Replies to the steps whose replicas have caught up. Called at the end of each turn.
 pub(super) fn resume(host: &mut impl TxnHost) {
     let (transactions, cx) = host.transactions_and_cx();
-    transactions.copies.retain(|copy| !copy.try_reply(cx));
+    let LocalCopies { waiting, missed } = &mut transactions.copies;
+    waiting.retain(|copy| !copy.try_reply(cx, missed));
 }
 
 impl LocalCopy {
     /// Returns false if the replica has yet to reach the state in which the keys were locked.
-    fn try_reply(&self, cx: &mut Context) -> bool {
+    fn try_reply(&self, cx: &mut Context, missed: &mut BTreeMap<u16, Index>) -> bool {
         let (args, place, now) = (self.args.as_args(), cx.place(self.shard), cx.now());
         let is_late = cx.monotonic() > self.until;
         let (shard, locked) = (&mut cx.shards[place], Stamps::read(args.at(2)));
@@ -66,9 +85,16 @@ impl LocalCopy {
             let (values, stamps, mut reply) = (&values[..], &encoded[..], Vec::new());
             LockReply { values, stamps }.write(&mut Reply::new(&mut reply, call.proto));
             cx.io.complete_with(self.target, reply);
-        } else if locked.is_some_and(|it| own.index < it.index) && !is_late {
-            return false;
         } else {
+            if let Some(locked) = locked.filter(|it| own.index < it.index) {
+                // A new replica is empty until its first snapshot.
+                let keeps_up = own.index > Index::ZERO
+                    && missed.get(&self.shard).is_none_or(|it| own.index >= *it);
+                if keeps_up && !is_late {
+                    return false;
+                }
+                missed.insert(self.shard, locked.index);
+            }
             cx.io.complete(self.target, BEHIND);
         }
         cx.flush_wanted = true;

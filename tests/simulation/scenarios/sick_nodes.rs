@@ -2,7 +2,7 @@
 
 use std::io::Write;
 
-use ringfort_cluster::sim::Shape;
+use ringfort_cluster::sim::{Shape, SimRng};
 
 use super::support::{
     ask, connect_to, next_reply, page, simulated, sleep, until, with, TestCluster, TestConnection,
@@ -354,5 +354,34 @@ fn a_leader_on_a_slow_disk_is_replaced_promptly_even_if_its_worker_waits_for_the
             sleep(10 * SECOND);
         }
         cluster.verify();
+    });
+}
+
+/// Each transaction held its locks for half a second, in the hope that the replica would catch up.
+#[test]
+fn transactions_do_not_keep_waiting_for_a_replica_that_needs_a_snapshot() {
+    simulated(|| {
+        let flags = [("--move-bytes-per-sec", "16kb")];
+        let cluster = whole(TestCluster::start_with(&flags));
+        let (mut writer, mut rng) = (cluster.connect(0), SimRng::new(1));
+        let value = String::from_iter((0..5000).map(|_| rng.next_u64().to_string()));
+        cluster.kill(2);
+        for key in (0..120).flat_map(|it| ["a", "b"].map(|tag| format!("{{{tag}}}{}", it % 4))) {
+            assert_eq!(ask(&mut writer, &["SET", &key, &value]), "+OK");
+        }
+        let sets =
+            Vec::from_iter((0..20).map(|it| [format!("{{a}}set{it}"), format!("{{b}}set{it}")]));
+        for set in sets.iter().flatten() {
+            assert_eq!(ask(&mut writer, &["SADD", set, &value]), ":1");
+        }
+        cluster.start_node_with(2, &flags);
+        sleep(SECOND);
+        let (mut client, began) = (cluster.connect(2), with(|it| it.context.now()));
+        for [one, other] in &sets {
+            assert_eq!(ask(&mut client, &["SINTERCARD", "2", one, other]), ":1");
+        }
+        let took = with(|it| it.context.now()) - began;
+        assert!(took < SECOND * 3 / 2, "{took} us");
+        assert!(!cluster.is_whole(), "the replicas have caught up too soon");
     });
 }
