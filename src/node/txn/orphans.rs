@@ -17,6 +17,8 @@ pub const CLEAN_UP_MS: u64 = 500;
 /// A prepare or stage record is an orphan after this many scans. Keys wait for it, so it is retried often.
 const PREPARED_SCANS_MIN: u32 = 6;
 const PREPARED_RETRY_SCANS: u32 = 10;
+/// The same for a record that a new leader inherits. Its keys have already waited for the election.
+const INHERITED_SCANS_MIN: u32 = 2;
 /// A commit record is an orphan only after this many: for as long as its coordinator may send
 /// RF.OUTCOME or RF.RESOLVE, a missing record must mean that there was no commit.
 const COMMITTED_SCANS_MIN: u32 = 70;
@@ -29,6 +31,16 @@ const _: () = assert!((COMMITTED_SCANS_MIN as u64 - 1) * SCAN_MS * 1000 > OUTCOM
 pub(super) type Orphans = BTreeMap<(u16, TransactionId), u32>;
 
 impl Transactions {
+    /// Call when a shard starts to be led here.
+    pub(crate) fn inherit_records(&mut self, shard: &Shard) {
+        for (id, record) in shard.databases.txn_records() {
+            if !matches!(record, TxnRecord::Committed { .. }) {
+                let scans = PREPARED_SCANS_MIN - INHERITED_SCANS_MIN;
+                self.orphans.insert((shard.id.0, id), scans);
+            }
+        }
+    }
+
     /// Scans the shards that are led here, and returns the records to recover now.
     fn find_orphans<'a>(
         &mut self,

@@ -46,6 +46,7 @@ impl RaftHost for Worker {
     }
 
     fn on_leadership_gained(&mut self, place: usize) {
+        self.transactions.inherit_records(&self.cx.shards[place]);
         notify::events::on_leadership_gained(self, place, self.feeds.propagation.is_on());
     }
 

@@ -385,3 +385,54 @@ fn transactions_do_not_keep_waiting_for_a_replica_that_needs_a_snapshot() {
         assert!(!cluster.is_whole(), "the replicas have caught up too soon");
     });
 }
+
+/// A new leader began to count the age of their records anew, so their keys stayed locked for another
+/// 600 ms after each election or transfer.
+#[test]
+fn a_new_leader_finishes_the_transactions_that_it_inherits_promptly() {
+    // One for each shard.
+    const TAGS: [&str; 8] = ["{3}", "{43}", "{2}", "{42}", "{1}", "{41}", "{0}", "{40}"];
+    simulated(|| {
+        // Otherwise the votes on the other nodes would wait for its read leases.
+        let cluster = whole(TestCluster::start_with(&[("--local-reads", "no")]));
+        until("leaders are spread", || {
+            (0..3).all(|at| leads(&cluster, at) > 1)
+        });
+        let pairs = TAGS.iter().flat_map(|one| TAGS.map(|other| [*one, other]));
+        let keys = pairs.map(|[one, other]| [format!("{one}{other}1"), format!("{other}{one}2")]);
+        let keys = Vec::from_iter(keys);
+        let mut clients = Vec::from_iter(keys.iter().map(|_| cluster.connect(0)));
+        let mut survivor = cluster.connect(1);
+        for (client, [one, other]) in clients.iter_mut().zip(&keys) {
+            ask(client, &["MULTI"]);
+            ask(client, &["INCR", one]);
+            ask(client, &["INCR", other]);
+        }
+        // The coordinator logs its own votes, and never learns that they are committed.
+        with(|it| it.context.network.links.set(Shape::Deaf(0), 0));
+        for client in &mut clients {
+            let socket = client.0.get_mut();
+            socket.write_all(b"EXEC\r\n").expect("it is open");
+        }
+        sleep(SECOND / 20);
+        cluster.kill(0);
+        with(|it| it.context.network.links.set(Shape::Whole, 0));
+        for tag in TAGS {
+            assert_eq!(ask(&mut survivor, &["SET", tag, "1"]), "+OK");
+        }
+        let elected_at = with(|it| it.context.now());
+        let reads = keys.iter().flatten().map(|key| format!("STRLEN {key}\r\n"));
+        let socket = survivor.0.get_mut();
+        (socket.write_all(reads.collect::<String>().as_bytes())).expect("it is open");
+        let lengths = Vec::from_iter(
+            keys.iter()
+                .map(|_| [(); 2].map(|()| next_reply(&mut survivor))),
+        );
+        let took = with(|it| it.context.now()) - elected_at;
+        assert!(
+            lengths.iter().all(|[one, other]| one == other),
+            "{lengths:?}"
+        );
+        assert!(took < SECOND * 2 / 5, "{took} us");
+    });
+}
