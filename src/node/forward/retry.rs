@@ -14,6 +14,7 @@
 //! reply, and a write whose reply is lost is answered UNKNOWN.
 
 mod doubt;
+mod hints;
 mod reads;
 mod session;
 mod splits;
@@ -52,11 +53,6 @@ const REPLIES_AVERAGED: usize = 32;
 /// for each `WAIT_US_PER_TICK` of its timeout, up to `WAIT_TICKS_MAX`.
 const WAIT_TICKS_MAX: u64 = 10;
 const WAIT_US_PER_TICK: u64 = 100_000;
-/// Limits how often a shard follows leader hints: two nodes can name each other for a while.
-const REDIRECTS_PER_TICK: u32 = 3;
-/// The workers of a node may refuse commands slightly out of order. This many ticks after a
-/// refusal, the earlier commands count as accepted.
-const REFUSAL_TICKS: u64 = 2;
 /// The sequence numbers of requests whose replies are ignored, and of probes. No command has them.
 const UNANSWERED: u64 = 0;
 const PROBE: u64 = 1;
@@ -181,20 +177,6 @@ impl Hasher for RequestHasher {
     }
 }
 
-/// The presumed leader of a shard that has no local replica.
-#[derive(Default)]
-struct Hint {
-    /// The last node that refused one of its commands.
-    refused_by: Option<NodeId>,
-    /// The number of that command, and the tick of its refusal.
-    refused: (u64, u64),
-    /// The node that it named, or the one tried since. All commands go there until it refuses one,
-    /// which keeps them in order.
-    leader: Option<NodeId>,
-    /// The tick of the last retry, and the number of retries in that tick.
-    retries: (u64, u32),
-}
-
 /// What the worker has to do.
 pub enum ForwardAction {
     /// Send this request; see [`Forwarding::sent`].
@@ -249,7 +231,9 @@ pub struct Forwarding {
     pub(crate) needs_retry: bool,
     /// The number of refusals by shard. A command's round is that number plus one; see `wire`.
     refusals: BTreeMap<u16, u32>,
-    hints: BTreeMap<u16, Hint>,
+    hints: BTreeMap<u16, hints::Hint>,
+    /// The leaders that have recently fallen silent, each with the tick until which that counts.
+    avoided: BTreeMap<NodeId, u64>,
     /// Nodes whose worker that serves this one has a link to this process. Any other node cannot
     /// reply, or would reply into a link that is closed at this end, and nobody would notice.
     can_reply: BTreeSet<NodeId>,
@@ -380,10 +364,6 @@ impl Forwarding {
         view.now() >= time && self.previous_leaders.ticks >= tick
     }
 
-    fn is_usable(&self, node: NodeId, view: &impl ForwardView) -> bool {
-        view.has_link(node) && !self.handshake.has_left(node) && self.can_reply.contains(&node)
-    }
-
     /// The round of the shard's next command; see `wire`.
     fn round(&self, shard: u16) -> u32 {
         1 + self.refusals.get(&shard).copied().unwrap_or(0)
@@ -395,23 +375,6 @@ impl Forwarding {
             view.now().plus_us(wait_us),
             self.previous_leaders.ticks + ticks,
         )
-    }
-
-    /// The reachable node that should get the shard's commands.
-    fn next_node(&self, shard: u16, view: &impl ForwardView) -> Option<NodeId> {
-        let is_usable = |node: &NodeId| self.is_usable(*node, view);
-        let Some(replicas) = view.remote_replicas(shard) else {
-            return view.leader(shard).filter(is_usable);
-        };
-        let hint = self.hints.get(&shard);
-        let hinted = hint.and_then(|hint| hint.leader).filter(is_usable);
-        hinted.or_else(|| {
-            // Any replica can name the leader. Try the one that has just refused last.
-            let refused_by = hint.and_then(|hint| hint.refused_by);
-            let refused_at = replicas.iter().position(|it| Some(it.1) == refused_by);
-            let (last, first) = replicas.split_at(refused_at.map_or(0, |at| at + 1));
-            first.iter().chain(last).map(|it| it.1).find(is_usable)
-        })
     }
 
     fn send(&mut self, held: Held, to: NodeId, view: &impl ForwardView) {
@@ -549,18 +512,6 @@ impl Forwarding {
         self.actions.push_back(action);
     }
 
-    /// Counts a retry of a shard without a local replica. False if it exceeds this tick's limit.
-    fn count_redirect(&mut self, shard: u16, view: &impl ForwardView) -> bool {
-        view.remote_replicas(shard).is_none() || self.count_retry(shard)
-    }
-
-    fn count_retry(&mut self, shard: u16) -> bool {
-        let tick = self.previous_leaders.ticks;
-        let retries = &mut self.hints.entry(shard).or_default().retries;
-        *retries = (tick, if retries.0 == tick { retries.1 + 1 } else { 1 });
-        retries.1 <= REDIRECTS_PER_TICK
-    }
-
     /// Whether commands of the shard are in flight to a node other than `leader`.
     fn has_sent_elsewhere(&self, shard: u16, leader: Option<NodeId>) -> bool {
         let mut sent = self.sent.values();
@@ -608,34 +559,6 @@ impl Forwarding {
             self.previous_leaders.forget(shard);
         }
         is_awaited
-    }
-
-    /// Whether in-flight commands of the shard are going to be refused, and so must be retried
-    /// first. That holds for all that were sent before the last refusal arrived. Without a local
-    /// replica to report leader changes, it also holds for those not sent to the next node.
-    /// Blocking commands do not count: the leader may have accepted them, and never reply.
-    fn expects_refusals(&self, shard: u16, view: &impl ForwardView) -> bool {
-        let refusals = self.refusals.get(&shard).copied().unwrap_or(0);
-        let next = view.remote_replicas(shard);
-        let next = next.map(|_| self.next_node(shard, view));
-        self.sent.values().any(|sent| {
-            sent.held.shard() == shard
-                && !sent.held.command.command.may_wait
-                && (sent.round <= refusals || next.is_some_and(|next| next != Some(sent.to)))
-                && !(self.is_accepted(sent) && self.next_node(shard, view) == Some(sent.to))
-        })
-    }
-
-    /// Whether its node has refused a later command, but not this one. It may wait there for a
-    /// lock, whose transaction in turn needs one of the held commands.
-    fn is_accepted(&self, sent: &Sent) -> bool {
-        self.hints.get(&sent.held.shard()).is_some_and(|hint| {
-            let (number, tick) = hint.refused;
-            hint.refused_by == Some(sent.to)
-                && !sent.held.command.command.may_wait
-                && sent.held.number < number
-                && self.previous_leaders.ticks >= tick + REFUSAL_TICKS
-        })
     }
 
     fn take_sent(&mut self, request: u64) -> Option<Sent> {
@@ -694,36 +617,6 @@ impl Forwarding {
         self.note_answered(&sent, reply);
         self.acknowledge_if_large(shard, view);
         Some(sent.held.command)
-    }
-
-    /// A node refused a command because it does not lead the shard. `leader` is its hint.
-    pub(super) fn on_not_leader(
-        &mut self,
-        request: u64,
-        leader: Option<NodeId>,
-        view: &impl ForwardView,
-    ) {
-        let shard = shard_of_request(request);
-        if let Some(to) = self.take_settling(shard, request) {
-            return self.on_settling_refused(shard, to, leader, view);
-        }
-        if self.on_probed(shard, request, leader, view) {
-            return;
-        }
-        let Some(Sent { held, to, .. }) = self.take_sent(request) else {
-            return;
-        };
-        let hint = self.hints.entry(shard).or_default();
-        hint.refused_by = Some(to);
-        hint.refused = (held.number, self.previous_leaders.ticks);
-        hint.leader = leader.filter(|leader| *leader != to);
-        // With a local replica, `on_leader_change` triggers the retry instead of the hint.
-        self.needs_retry |= hint.leader.is_some() && view.remote_replicas(shard).is_some();
-        self.needs_retry |= self.previous_leaders.is_awaited(shard);
-        *self.refusals.entry(shard).or_default() += 1;
-        // Hold the shard even if this command was unblocked: more refusals are in flight.
-        self.held.entry(shard).or_default();
-        self.hold_again(held);
     }
 
     /// Puts a command back into its queue, at its position in submission order.

@@ -250,8 +250,8 @@ impl Forwarding {
                 Some(doubt) => !is_awaited(doubt),
                 None => self.has_sent_elsewhere(shard, leader),
             };
-            if is_new {
-                self.hints.entry(shard).or_default().leader = leader;
+            if let Some(leader) = leader.filter(|_| is_new) {
+                self.replace_silent_leader(shard, leader);
                 self.doubt(shard, view).request = None;
             }
         }

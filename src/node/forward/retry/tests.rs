@@ -9,6 +9,7 @@ const LEADER: NodeId = NodeId(2);
 struct View {
     now: Monotonic,
     restarted_at: Epoch,
+    remote_replicas: Option<Vec<(ReplicaId, NodeId)>>,
 }
 
 impl ForwardView for View {
@@ -45,7 +46,7 @@ impl ForwardView for View {
     }
 
     fn remote_replicas(&self, _: u16) -> Option<&[(ReplicaId, NodeId)]> {
-        None
+        self.remote_replicas.as_deref()
     }
 
     fn restarted_at(&self, _: u16) -> Epoch {
@@ -155,4 +156,29 @@ fn after_a_stall_a_blocking_command_waits_until_the_sockets_have_been_read() {
         forwarding.tick(&view);
     }
     assert!(next_request(&mut forwarding, &view).unwrap().is_some());
+}
+
+/// Regression: after a refusal without a hint, the commands went to the leader that had just been
+/// replaced, and waited there for another 600 ms.
+#[test]
+fn a_leader_that_has_fallen_silent_is_not_guessed_again() {
+    let (mut forwarding, nodes) = (Forwarding::new(1), [1, 2, 3].map(NodeId));
+    let view = View {
+        remote_replicas: Some([1, 2, 3].map(ReplicaId).into_iter().zip(nodes).collect()),
+        ..View::default()
+    };
+    nodes
+        .iter()
+        .for_each(|it| forwarding.set_can_reply(*it, true));
+    submit(&mut forwarding, "SET key value", &view);
+    let request = next_request(&mut forwarding, &view).unwrap().unwrap();
+    assert_eq!(forwarding.sent[&request].to, nodes[0]);
+    let probe = forwarding.request_of(0, PROBE).request;
+    forwarding.on_not_leader(probe, Some(nodes[2]), &view);
+    let settle = next_request(&mut forwarding, &view).unwrap().unwrap();
+    forwarding.on_reply(settle, b"=\0\0\0\0\0\0\0\0N", &view);
+    let request = next_request(&mut forwarding, &view).unwrap().unwrap();
+    assert_eq!(forwarding.sent[&request].to, nodes[2]);
+    forwarding.on_not_leader(request, None, &view);
+    assert_eq!(forwarding.next_node(0, &view), Some(nodes[1]));
 }

@@ -1,0 +1,135 @@
+//! Chooses the node for a shard's commands. Without a local replica, that follows the hints in the
+//! refusals of other nodes.
+
+use ringfort_cluster::NodeId;
+
+use super::{ForwardView, Forwarding, Sent};
+use crate::request::identity::shard_of_request;
+
+/// Limits how often a shard follows leader hints: two nodes can name each other for a while.
+const REDIRECTS_PER_TICK: u32 = 3;
+/// The workers of a node may refuse commands slightly out of order. This many ticks after a
+/// refusal, the earlier commands count as accepted.
+const REFUSAL_TICKS: u64 = 2;
+/// For this long a leader that was replaced while it was silent is the last guess. If it stays
+/// silent, its link is down by then.
+const AVOIDED_TICKS: u64 = 60;
+
+/// The presumed leader of a shard that has no local replica.
+#[derive(Default)]
+pub(super) struct Hint {
+    /// The last node that refused one of its commands.
+    pub refused_by: Option<NodeId>,
+    /// The number of that command, and the tick of its refusal.
+    refused: (u64, u64),
+    /// The node that it named, or the one tried since. All commands go there until it refuses one,
+    /// which keeps them in order.
+    pub leader: Option<NodeId>,
+    /// The tick of the last retry, and the number of retries in that tick.
+    retries: (u64, u32),
+}
+
+impl Forwarding {
+    pub(super) fn is_usable(&self, node: NodeId, view: &impl ForwardView) -> bool {
+        view.has_link(node) && !self.handshake.has_left(node) && self.can_reply.contains(&node)
+    }
+
+    /// The reachable node that should get the shard's commands.
+    pub(super) fn next_node(&self, shard: u16, view: &impl ForwardView) -> Option<NodeId> {
+        let is_usable = |node: &NodeId| self.is_usable(*node, view);
+        let Some(replicas) = view.remote_replicas(shard) else {
+            return view.leader(shard).filter(is_usable);
+        };
+        let hint = self.hints.get(&shard);
+        let hinted = hint.and_then(|hint| hint.leader).filter(is_usable);
+        hinted.or_else(|| {
+            // Any replica can name the leader. Try the one that has just refused last.
+            let refused_by = hint.and_then(|hint| hint.refused_by);
+            let refused_at = replicas.iter().position(|it| Some(it.1) == refused_by);
+            let (last, first) = replicas.split_at(refused_at.map_or(0, |at| at + 1));
+            let usable = first.iter().chain(last).map(|it| it.1).filter(is_usable);
+            let ticks = self.previous_leaders.ticks;
+            usable.min_by_key(|node| self.avoided.get(node).is_some_and(|until| ticks < *until))
+        })
+    }
+
+    /// Another replica has named `leader`, while the node that has the shard's commands is silent.
+    pub(super) fn replace_silent_leader(&mut self, shard: u16, leader: NodeId) {
+        let silent = self.hints.entry(shard).or_default().leader.replace(leader);
+        if let Some(silent) = silent.filter(|it| *it != leader) {
+            let ticks = self.previous_leaders.ticks;
+            self.avoided.retain(|_, until| ticks < *until);
+            self.avoided.insert(silent, ticks + AVOIDED_TICKS);
+        }
+    }
+
+    /// A node refused a command because it does not lead the shard. `leader` is its hint.
+    pub(in crate::forward) fn on_not_leader(
+        &mut self,
+        request: u64,
+        leader: Option<NodeId>,
+        view: &impl ForwardView,
+    ) {
+        let shard = shard_of_request(request);
+        if let Some(to) = self.take_settling(shard, request) {
+            return self.on_settling_refused(shard, to, leader, view);
+        }
+        if self.on_probed(shard, request, leader, view) {
+            return;
+        }
+        let Some(Sent { held, to, .. }) = self.take_sent(request) else {
+            return;
+        };
+        let hint = self.hints.entry(shard).or_default();
+        hint.refused_by = Some(to);
+        hint.refused = (held.number, self.previous_leaders.ticks);
+        hint.leader = leader.filter(|leader| *leader != to);
+        // With a local replica, `on_leader_change` triggers the retry instead of the hint.
+        self.needs_retry |= hint.leader.is_some() && view.remote_replicas(shard).is_some();
+        self.needs_retry |= self.previous_leaders.is_awaited(shard);
+        *self.refusals.entry(shard).or_default() += 1;
+        // Hold the shard even if this command was unblocked: more refusals are in flight.
+        self.held.entry(shard).or_default();
+        self.hold_again(held);
+    }
+
+    /// Counts a retry of a shard without a local replica. False if it exceeds this tick's limit.
+    pub(super) fn count_redirect(&mut self, shard: u16, view: &impl ForwardView) -> bool {
+        view.remote_replicas(shard).is_none() || self.count_retry(shard)
+    }
+
+    pub(super) fn count_retry(&mut self, shard: u16) -> bool {
+        let tick = self.previous_leaders.ticks;
+        let retries = &mut self.hints.entry(shard).or_default().retries;
+        *retries = (tick, if retries.0 == tick { retries.1 + 1 } else { 1 });
+        retries.1 <= REDIRECTS_PER_TICK
+    }
+
+    /// Whether in-flight commands of the shard are going to be refused, and so must be retried
+    /// first. That holds for all that were sent before the last refusal arrived. Without a local
+    /// replica to report leader changes, it also holds for those not sent to the next node.
+    /// Blocking commands do not count: the leader may have accepted them, and never reply.
+    pub(super) fn expects_refusals(&self, shard: u16, view: &impl ForwardView) -> bool {
+        let refusals = self.refusals.get(&shard).copied().unwrap_or(0);
+        let next = view.remote_replicas(shard);
+        let next = next.map(|_| self.next_node(shard, view));
+        self.sent.values().any(|sent| {
+            sent.held.shard() == shard
+                && !sent.held.command.command.may_wait
+                && (sent.round <= refusals || next.is_some_and(|next| next != Some(sent.to)))
+                && !(self.is_accepted(sent) && self.next_node(shard, view) == Some(sent.to))
+        })
+    }
+
+    /// Whether its node has refused a later command, but not this one. It may wait there for a
+    /// lock, whose transaction in turn needs one of the held commands.
+    pub(super) fn is_accepted(&self, sent: &Sent) -> bool {
+        self.hints.get(&sent.held.shard()).is_some_and(|hint| {
+            let (number, tick) = hint.refused;
+            hint.refused_by == Some(sent.to)
+                && !sent.held.command.command.may_wait
+                && sent.held.number < number
+                && self.previous_leaders.ticks >= tick + REFUSAL_TICKS
+        })
+    }
+}
