@@ -321,7 +321,11 @@ impl Replica {
         if self.forcing.is_some() {
             return;
         }
-        if !admit::is_sound(&message, &self.raw.raft) || !self.keeps_promise(&message) {
+        if !admit::is_sound(&message, &self.raw.raft) {
+            return;
+        }
+        self.note_step_down(&message);
+        if !self.keeps_promise(&message) {
             return;
         }
         let from = ReplicaId(message.from);

@@ -7,6 +7,7 @@
 
 use super::Replica;
 use crate::types::ReplicaId;
+use raft::eraftpb::{Message, MessageType};
 use raft::{StateRole, INVALID_ID};
 
 /// Ticks that the first follower in line waits after its own promise expires, because the other voters' promises may
@@ -41,6 +42,13 @@ impl Replica {
     pub fn expect_abdication(&mut self) {
         if let Some(leader) = self.leader().filter(|_| !self.ties.is_tied_follower()) {
             self.note_gone(leader);
+        }
+    }
+
+    /// A leader that asks for a pre-vote in a later term has stepped down.
+    pub(super) fn note_step_down(&mut self, message: &Message) {
+        if message.msg_type == MessageType::MsgRequestPreVote && message.term > self.raw.raft.term {
+            self.note_gone(ReplicaId(message.from));
         }
     }
 

@@ -126,6 +126,11 @@ impl Replica {
         } else if self.is_leader() {
             self.join_round_to_heartbeat();
             self.raw.tick();
+            if !self.is_leader() {
+                // It has failed its quorum check. Followers that have heard it until now would otherwise wait for a
+                // whole election timeout (`note_step_down`).
+                self.campaign();
+            }
         } else if !self.ties.is_tied_follower() && self.may_tick_to_election() {
             self.raw.tick();
         }

@@ -267,6 +267,16 @@ fn a_leader_that_hears_nobody_steps_down_within_two_election_timeouts() {
 }
 
 #[test]
+fn the_followers_of_a_deaf_leader_campaign_as_soon_as_their_promises_allow() {
+    let mut group = Group::of(3);
+    group.cut = vec![(1, 0), (2, 0)];
+    group.write(0);
+    group.run_until(|it| !it.workers[0].replica.is_leader());
+    let ticks = group.run_until(|it| it.workers[1..].iter().any(|it| it.replica.is_leader()));
+    assert!(ticks < 12, "{ticks}");
+}
+
+#[test]
 fn a_report_that_the_leader_is_gone_shortens_no_promise() {
     let mut group = Group::of(3);
     group.isolate(0);
