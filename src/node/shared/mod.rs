@@ -87,11 +87,15 @@ impl Shared {
     /// Whether this node can be the Sentinel master.
     pub fn fitness(&self) -> Fitness {
         let has_port = self.settings.startup().sentinel.announced.has_sentinel();
+        // Replacing a master whose symptoms have ended would only disconnect its clients.
+        let is_master = || self.roster().master().map(|it| it.id) == Some(self.node_id());
+        let is_unwell =
+            |it: Impairment| it.affects_clients() && !(it == Impairment::Recovering && is_master());
         if !has_port || !self.health.ready_answer(&self.state()).is_ready {
             Fitness::Unfit
         } else if self.serving.outage().is_some() {
             Fitness::Leaderless
-        } else if self.yields_for().is_some_and(Impairment::affects_clients) {
+        } else if self.yields_for().is_some_and(is_unwell) {
             Fitness::Impaired
         } else {
             Fitness::Ready

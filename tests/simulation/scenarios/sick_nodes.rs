@@ -168,23 +168,58 @@ fn only_the_subscribers_of_dropped_messages_are_disconnected() {
     });
 }
 
+fn start_sentinel_node(cluster: &TestCluster, at: usize) {
+    cluster.start_node_with(at, &[("--sentinel-port", &format!("2638{at}"))]);
+}
+
+fn start_with_sentinels() -> TestCluster {
+    let cluster = TestCluster::stopped();
+    (0..3).for_each(|at| start_sentinel_node(&cluster, at));
+    let cluster = whole(cluster);
+    sleep(3 * SECOND);
+    cluster
+}
+
+fn sentinel(at: usize) -> TestConnection {
+    connect_to(26380 + at as u16)
+}
+
+/// The machine that the sentinel on `at` names as the master.
+fn master_by(at: usize) -> usize {
+    let mut client = sentinel(at);
+    assert_eq!(ask(&mut client, &ADDRESS), "*2");
+    let [_, port] = [(); 2].map(|()| next_reply(&mut client));
+    port.parse::<usize>().expect("a port") % 10
+}
+
+/// It was replaced as soon as a node without a recent impairment returned.
+#[test]
+fn a_master_whose_symptoms_have_ended_keeps_its_clients() {
+    simulated(|| {
+        let cluster = start_with_sentinels();
+        with(|it| it.context.network.links.set(Shape::Pair(1, 2), 0));
+        sleep(2 * SECOND);
+        with(|it| it.context.network.links.set(Shape::Whole, 0));
+        sleep(4 * SECOND);
+        assert_eq!(master_by(1), 0);
+        cluster.kill(0);
+        until("another node is the master", || master_by(1) != 0);
+        let master = master_by(1);
+        let mut client = cluster.connect(master);
+        start_sentinel_node(&cluster, 0);
+        until("it hands over its leaderships again", || {
+            cluster.log(master).contains("it has only just recovered")
+        });
+        sleep(10 * SECOND);
+        assert_eq!(ask(&mut client, &["PING"]), "+PONG");
+        assert_eq!(master_by(0), master);
+    });
+}
+
 #[test]
 fn a_master_that_is_replaced_or_cut_off_sends_its_clients_to_the_sentinels() {
     simulated(|| {
-        let (cluster, sentinel) = (TestCluster::stopped(), |at: usize| {
-            connect_to(26380 + at as u16)
-        });
-        (0..3).for_each(|at| {
-            cluster.start_node_with(at, &[("--sentinel-port", &format!("2638{at}"))])
-        });
-        let cluster = whole(cluster);
-        let master_by = |at| {
-            let mut client = sentinel(at);
-            assert_eq!(ask(&mut client, &ADDRESS), "*2");
-            let [_, port] = [(); 2].map(|()| next_reply(&mut client));
-            port.parse::<usize>().expect("a port") % 10
-        };
-        sleep(3 * SECOND);
+        let cluster = start_with_sentinels();
         let first = master_by(0);
         let mut client = cluster.connect(first);
         assert_eq!(client.stat("replication", "connected_slaves"), 2);
