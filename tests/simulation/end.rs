@@ -151,7 +151,7 @@ impl Simulation {
         self.context.check(counted);
     }
 
-    fn map_replicas<T>(&self, read: impl Fn(&Shard) -> T) -> Vec<T> {
+    pub fn map_replicas<T>(&self, read: impl Fn(&Shard) -> T) -> Vec<T> {
         let processes = self.processes();
         processes.flat_map(|it| it.map_replicas(&read)).collect()
     }

@@ -1,16 +1,18 @@
 //! One machine or link fails at a time. The clients of all other machines must get no error, keep
 //! their connections, and wait at most two seconds.
 
+use ringfort::node::shard::Shard;
 use ringfort_cluster::sim::{Micros, Shape};
 
 use crate::context::{Context, Event};
 use crate::plan::{Fault, MILLISECOND, SECOND};
+use crate::process::Process;
 use crate::simulation::Simulation;
 
 const WAIT_US_MAX: Micros = 2 * SECOND;
 /// A failure lasts up to this long, and mostly longer than clients may wait.
 const FAILURE_US_MAX: Micros = 3500 * MILLISECOND;
-/// The machine has caught up before the next one fails.
+/// The next failure comes after this long, or once the machine has caught up.
 pub const INTERVAL_US: Micros = 7 * SECOND;
 pub const FAILURES_PER_RUN: u64 = 2;
 
@@ -50,6 +52,15 @@ pub struct Failed {
 
 impl Simulation {
     pub fn fail_one_machine(&mut self) {
+        // With a low `move-bytes-per-sec`, a voter may still wait for its snapshot. Its group would
+        // then have two failures.
+        if self.context.failed.is_some() {
+            if !self.processes().all(Process::is_inspectable) {
+                return self.context.agenda.after(MILLISECOND, Event::Fault);
+            } else if self.map_replicas(has_lagging_voter).contains(&true) {
+                return self.context.agenda.after(SECOND / 10, Event::Fault);
+            }
+        }
         let (context, count) = (&mut self.context, self.nodes.len());
         context.agenda.after(INTERVAL_US, Event::Fault);
         // Consecutive seeds begin with different failures, so that a short run has them all.
@@ -70,6 +81,7 @@ impl Simulation {
             machines: [machine, other],
             at,
         });
+        context.count("single failures", 1);
         context.log(|| format!("fault: {:?}", context.failed));
         let (node, links) = (&mut self.nodes[machine], &mut context.network.links);
         match failure {
@@ -94,6 +106,11 @@ impl Simulation {
             context.agenda.at(until, Event::Relief { fault, machine });
         }
     }
+}
+
+fn has_lagging_voter(shard: &Shard) -> bool {
+    let (replica, mut voters) = (&shard.replica, shard.membership.voters.iter());
+    replica.is_leader() && voters.any(|&id| id != replica.id() && !replica.has_caught_up(id))
 }
 
 impl Context {
