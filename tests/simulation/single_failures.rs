@@ -12,7 +12,7 @@ use crate::simulation::Simulation;
 const WAIT_US_MAX: Micros = 2 * SECOND;
 /// A failure lasts up to this long, and mostly longer than clients may wait.
 const FAILURE_US_MAX: Micros = 3500 * MILLISECOND;
-/// The next failure comes after this long, or once the machine has caught up.
+/// The minimum time between two failures. The next one also waits until all voters have caught up.
 pub const INTERVAL_US: Micros = 7 * SECOND;
 pub const FAILURES_PER_RUN: u64 = 2;
 

@@ -269,8 +269,8 @@ impl ObservedGroup<'_> {
     /// Promotes and demotes as many replicas as are ready, in one joint change.
     ///
     /// The number of voters stays odd and between the current and the desired number, so that no intermediate state
-    /// needs more live nodes than before. The only exception is the replacement of a leader to which no other voter
-    /// should succeed: it cannot demote itself, so it and its replacement both vote for a moment.
+    /// needs more live nodes than before. The only exception is the replacement of a leader from which no other voter
+    /// should take over: it cannot demote itself, so it and its replacement both vote for a moment.
     fn change_voters(&self) -> Option<PlacementStep> {
         let members = &self.seen.members;
         let desired_voters = self.desired_voters();
@@ -295,7 +295,7 @@ impl ObservedGroup<'_> {
                 .collect();
             let between = now.min(desired) <= then.len() && then.len() <= now.max(desired);
             let exchange = now == desired
-                && matches!((promote, demotable.len()), (&[new], 0) if self.must_succeed(new));
+                && matches!((promote, demotable.len()), (&[new], 0) if self.must_take_over(new));
             let fit = exchange || (between && (then.len() % 2 == 1 || then.len() == desired));
             if fit && self.has_quorum(then.iter().copied()) {
                 return Some(PlacementStep::ChangeVoters {
@@ -311,7 +311,7 @@ impl ObservedGroup<'_> {
 
     /// Whether a learner should become the next leader, because there is no other voter, or because those that are
     /// ready would hand the leadership back.
-    fn must_succeed(&self, learner: ReplicaId) -> bool {
+    fn must_take_over(&self, learner: ReplicaId) -> bool {
         let (leader, voters) = (self.seen.leader, &self.seen.members.voters);
         let mut others = voters.iter().filter(|id| **id != leader);
         let has_no_successor = !others.any(|&id| self.is_ready(id) && self.may_lead(id));

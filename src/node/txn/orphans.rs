@@ -17,7 +17,7 @@ pub const CLEAN_UP_MS: u64 = 500;
 /// A prepare or stage record is an orphan after this many scans. Keys wait for it, so it is retried often.
 const PREPARED_SCANS_MIN: u32 = 6;
 const PREPARED_RETRY_SCANS: u32 = 10;
-/// The same for a record that a new leader inherits. Its keys have already waited for the election.
+/// A new leader waits only this many scans, because the keys have already waited for the election.
 const INHERITED_SCANS_MIN: u32 = 2;
 /// A commit record is an orphan only after this many: for as long as its coordinator may send
 /// RF.OUTCOME or RF.RESOLVE, a missing record must mean that there was no commit.

@@ -421,8 +421,8 @@ fn transactions_do_not_keep_waiting_for_a_replica_that_needs_a_snapshot() {
     });
 }
 
-/// A new leader began to count the age of their records anew, so their keys stayed locked for another
-/// 600 ms after each election or transfer.
+/// Each new leader restarted the orphan timeout, so the keys of an unfinished transaction stayed locked
+/// for another 600 ms after every election or transfer.
 #[test]
 fn a_new_leader_finishes_the_transactions_that_it_inherits_promptly() {
     // One for each shard.
