@@ -1,6 +1,6 @@
 //! The leader's side: accepts or refuses the commands that other nodes forward, and sends replies.
 
-use ringfort_cluster::{codec, ShardId, SLOTS};
+use ringfort_cluster::{codec, Epoch, ShardId, SLOTS};
 use ringfort_commands::internal::sessions::ONCE;
 use ringfort_commands::transactions::packed::can_run;
 use ringfort_commands::Spread;
@@ -74,6 +74,24 @@ pub fn accept(
         target,
         line,
     })
+}
+
+/// Runs a command that another worker of this node has accepted, unless its shard has split or
+/// restarted empty since then. `map_version` and `restarted_at` are what its sender knew.
+pub fn run_handed_over(
+    worker: &mut impl ForwardHost,
+    command: &Forwarded,
+    map_version: u16,
+    restarted_at: Epoch,
+) {
+    let (cx, shard) = (worker.cx(), command.shard);
+    // A command with keys is checked by its keys, when it joins a turn.
+    let has_split = command.command.first_key.is_none()
+        && !(cx.reader.map).is_unchanged_since(ShardId(shard), map_version);
+    match has_split || cx.shared.topology.restarted_at(shard) > restarted_at {
+        true => refuse(worker, command.target, shard),
+        false => worker.run_forwarded(command),
+    }
 }
 
 /// Replies that another node's command was not applied, and names the leader if it is known.

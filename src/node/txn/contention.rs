@@ -147,7 +147,8 @@ pub(crate) fn accept(host: &mut impl TxnHost, call: &Invocation, target: ReplyTo
         return cx.complete_error(target, INVALID);
     };
     let call = Invocation { line, ..*call };
-    let request = TransactionRequest::new(cx, &call, target);
+    let mut request = TransactionRequest::new(cx, &call, target);
+    request.accepted_by = (request.sealed_at()).map(|it| cx.shards[cx.place(it)].replica.id());
     // The shard that records its reply must take part in it, and a blind write needs no leader's help.
     let takes_part = |shard| named_keys(&call).iter().any(|it| cx.shard_of(it) == shard);
     if (request.sealed_at()).is_some_and(|shard| !takes_part(shard) || request.is_blind_write()) {

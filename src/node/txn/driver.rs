@@ -139,6 +139,12 @@ pub(super) fn new_id(cx: &mut Context) -> TransactionId {
 /// Starts an attempt.
 pub(super) fn begin(host: &mut impl TxnHost, mut request: TransactionRequest) {
     let (transactions, cx) = host.transactions_and_cx();
+    // The id comes first: a shard that restarts after the next check refuses its epoch.
+    let id = new_id(cx);
+    let is_outdated = |it: &TransactionRequest| it.has_lost_its_replica(cx);
+    if request.callers().iter().any(is_outdated) {
+        return fail_members(request, SKIPPED.to_vec(), is_outdated).carry_out(host);
+    }
     let has_left = |shard: &u16| {
         let has_split = !cx.reader.map.is_unchanged_since(ShardId(*shard), 0);
         has_split && (named_keys(&request.invocation()).iter()).all(|it| cx.shard_of(it) != *shard)
@@ -154,7 +160,7 @@ pub(super) fn begin(host: &mut impl TxnHost, mut request: TransactionRequest) {
         let reply = format!("-{SPLIT_APART}\r\n").into_bytes();
         return fail_members(request, reply, is_stranded).carry_out(host);
     }
-    let (coordinator, steps) = plan::start(transactions, cx, &mut request);
+    let (coordinator, steps) = plan::start(transactions, cx, id, &mut request);
     run(host, coordinator, Some(request), steps);
 }
 

@@ -11,7 +11,7 @@ use ringfort_protocol::OwnedArgs;
 use ringfort_store::TransactionId;
 
 use super::coordinator::{Coordinator, Participant, Protocol, Step, STAGE_BYTES_MAX};
-use super::driver::{new_id, Transactions};
+use super::driver::Transactions;
 use super::request::TransactionRequest;
 use crate::context::Context;
 use crate::multikey::cost::has_many_keys;
@@ -43,10 +43,11 @@ impl Cluster {
 /// The coordinator of the next attempt, and its first steps.
 pub(super) fn start(
     transactions: &Transactions,
-    cx: &mut Context,
+    cx: &Context,
+    id: TransactionId,
     request: &mut TransactionRequest,
 ) -> (Coordinator, Vec<Step>) {
-    let (id, cluster) = (new_id(cx), Cluster::of(cx));
+    let cluster = Cluster::of(cx);
     let sealed_at = request.sealed_at();
     let may_forward = !request.is_blind_write() && sealed_at.is_none();
     let mut coordinator = match by_commands(cx, id, request) {

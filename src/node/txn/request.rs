@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use ringfort_cluster::Monotonic;
+use ringfort_cluster::topology::ReplicaIdState;
+use ringfort_cluster::{Monotonic, ReplicaId, ShardId};
 use ringfort_commands::compression::joined_mset;
 use ringfort_commands::internal::sessions::Receipts;
 use ringfort_commands::scripting::{self, KeyPredictor, ScriptText};
@@ -76,6 +77,8 @@ pub struct TransactionRequest {
     pub(crate) is_batchable: bool,
     /// No earlier command of its connection is in flight, so it may take any route.
     pub(super) may_delegate: bool,
+    /// If another node has delegated it: the replica that led its shard when it arrived.
+    pub(super) accepted_by: Option<ReplicaId>,
     /// It must not run on unlocked copies.
     pub(super) needs_locks: bool,
     /// A local replica was too far behind, so the leaders send all values.
@@ -136,6 +139,7 @@ impl TransactionRequest {
             steps_ns: 0,
             is_batchable: false,
             may_delegate: false,
+            accepted_by: None,
             // A blocked command mostly finds nothing, which locks can prove without a log entry.
             needs_locks: matches!(target.waiter, Waiter::Blocked(_)),
             lacks_replica: false,
@@ -238,6 +242,17 @@ impl TransactionRequest {
     pub(super) fn sealed_at(&self) -> Option<u16> {
         let mut targets = self.callers().iter().map(|it| it.target);
         targets.find_map(|it| it.waiter.session_request().map(|it| it.shard()))
+    }
+
+    /// Whether it is a delegated write whose accepting replica has been removed. The shard may then
+    /// have restarted empty, and lost the fence that would stop the write.
+    pub(super) fn has_lost_its_replica(&self, cx: &Context) -> bool {
+        let Some((shard, replica)) = self.sealed_at().zip(self.accepted_by) else {
+            return false;
+        };
+        let topology = cx.shared.topology.current();
+        let place = topology.place_or_parents(ShardId(shard));
+        place.is_some_and(|it| it.replica_state(replica) == ReplicaIdState::Removed)
     }
 
     /// The encoded `Receipts` of its delegated writes, given the reply of the whole transaction.

@@ -2,7 +2,7 @@
 //! subsystem, and tells the subsystems when a link goes up or down.
 
 use ringfort_cluster::replica::support::Peer;
-use ringfort_cluster::{codec, NodeId, ShardId};
+use ringfort_cluster::{codec, NodeId};
 use ringfort_commands::{Flags, Spread};
 
 use super::Worker;
@@ -72,6 +72,7 @@ fn on_record(
             worker.take_up_map();
         }
         ForwardRecord::Command(command) => {
+            let restarted_at = command.head.restarted_at;
             let command = inbound::accept(worker, from, command, *version);
             let may_stay = |it: &Forwarded| {
                 it.command.may_wait || it.command.command.flags.has(Flags::PROTOCOL)
@@ -86,11 +87,15 @@ fn on_record(
                 Some(command) if command.command.command.spread == Spread::Cursor => {
                     scan::run_for(worker, &command.invocation(), command.target, false);
                 }
-                // Only its keys would show the other worker that its shard has split meanwhile.
-                Some(command) if command.command.first_key.is_none() => {
-                    hand_over_checked(worker, command, *version);
-                }
-                Some(command) => worker.hand_over(command),
+                Some(command) => match worker.cx.worker_of(command.shard) {
+                    owner if owner == worker.cx.number => worker.run_forwarded(&command),
+                    owner => {
+                        let version = *version;
+                        worker.task(owner, move |there| {
+                            inbound::run_handed_over(there, &command, version, restarted_at);
+                        });
+                    }
+                },
                 None => {}
             }
             // It may already have a reply.
@@ -125,17 +130,6 @@ fn on_record(
         }
     }
     Some(())
-}
-
-fn hand_over_checked(worker: &mut Worker, command: Forwarded, version: u16) {
-    worker.task(
-        worker.cx.worker_of(command.shard),
-        move |there| match (there.cx.reader.map).is_unchanged_since(ShardId(command.shard), version)
-        {
-            true => there.run_forwarded(&command),
-            false => inbound::refuse(there, command.target, command.shard),
-        },
-    );
 }
 
 fn on_unblock(worker: &mut Worker, from: PeerWorker, unblock: Unblock) {

@@ -4,18 +4,23 @@
 use std::sync::Arc;
 
 use ringfort_cluster::topology::Topology;
+use ringfort_cluster::Epoch;
 use ringfort_commands::internal::staged::StageHead;
 use ringfort_commands::internal::two_phase::{stage_args, take_args, Effect, Effects};
 use ringfort_protocol::OwnedArgs;
-use ringfort_store::{Timestamp, TransactionId};
+use ringfort_store::{Timestamp, TransactionId, WriteId};
 
 use super::worker::{run_turns, start_upgraded};
 use crate::context::Dispatcher;
+use crate::forward::inbound;
+use crate::reply::io::Forwarded;
+use crate::request::identity::SessionRequest;
 use crate::request::invocation::Invocation;
-use crate::request::target::ReplyTo;
+use crate::request::line::CommandLine;
+use crate::request::target::{ReplyTo, Waiter};
 use crate::testing::{key_in, FakeClient};
 use crate::txn::batches::tests::finish;
-use crate::txn::orphans;
+use crate::txn::{contention, orphans};
 use crate::Worker;
 
 fn restart_shard_1(worker: &Worker, epoch: u64) {
@@ -94,4 +99,68 @@ fn a_transaction_from_before_a_restart_releases_the_locks_that_it_took_after_it(
     client.send(worker, &["INCR", &keys[1]]);
     finish(worker);
     assert_eq!(client.heard(worker), ":1 ");
+}
+
+/// A write that another node has sent to shard 1.
+fn forwarded(args: OwnedArgs) -> Forwarded {
+    let (session, sequence) = (7, 1);
+    let waiter = Waiter::Remote {
+        caller: 0,
+        round: 1,
+        request: SessionRequest::new(WriteId { session, sequence }, 1).request,
+        session,
+        report_from: Default::default(),
+        is_unsharded: false,
+    };
+    Forwarded {
+        shard: 1,
+        database: 0,
+        target: ReplyTo {
+            waiter,
+            ..ReplyTo::NOBODY
+        },
+        line: CommandLine::of(args),
+    }
+}
+
+fn has_keys(worker: &Worker, shard: usize) -> bool {
+    !worker.cx.shards[shard].databases.keyspace(0).is_empty()
+}
+
+/// A leader was paused with a delegated write. Its sender had it applied elsewhere, and the shard
+/// then lost that record in a restart. When the old leader resumed, it applied the write again.
+#[test]
+fn a_delegated_write_ends_with_the_replica_that_accepted_it() {
+    for is_replaced in [false, true] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut alone = start_upgraded(dir.path());
+        let worker = &mut alone.worker;
+        let keys = [0, 1].map(|shard| key_in(worker, shard));
+        let args = ["RF.DELEGATE", "MSETNX", &keys[0], "old", &keys[1], "old"];
+        let write = forwarded(OwnedArgs::new(args));
+        contention::accept(worker, &write.invocation(), write.target);
+        if is_replaced {
+            let mut topology = Topology::clone(&worker.cx.shared.topology.current());
+            topology.epoch = topology.epoch.next();
+            topology.shards[1].replicas.clear();
+            assert!(worker.cx.shared.topology.offer(Arc::new(topology)));
+        }
+        run_turns(worker, 20);
+        assert!(worker.transactions.running.is_empty());
+        assert_eq!(has_keys(worker, 0), !is_replaced);
+    }
+}
+
+#[test]
+fn a_write_from_another_worker_is_refused_if_its_shard_has_restarted_meanwhile() {
+    for (known_restart, is_applied) in [(0, false), (5, true)] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut alone = start_upgraded(dir.path());
+        let worker = &mut alone.worker;
+        let write = forwarded(OwnedArgs::new(["SET", &key_in(worker, 1), "old"]));
+        restart_shard_1(worker, 5);
+        inbound::run_handed_over(worker, &write, 2, Epoch(known_restart));
+        run_turns(worker, 3);
+        assert_eq!(has_keys(worker, 1), is_applied);
+    }
 }
