@@ -561,15 +561,17 @@ impl NodeStats {
         self.rates.locked().sample(now_us, &totals);
     }
 
-    /// Updates [`NodeStats::write_p99_us`]; called about once a second.
-    pub fn measure_writes(&self) -> u64 {
+    /// Updates [`NodeStats::write_p99_us`]; called about once a second. Returns it if any write was
+    /// answered since the last call.
+    pub fn measure_writes(&self) -> Option<u64> {
         let mut all = Histogram::default();
         for worker in &self.workers {
             all.add(&worker.write_times.histogram());
         }
-        let p99_us = self.writes.locked().p99_us(all);
+        let mut writes = self.writes.locked();
+        let p99_us = writes.p99_us(all);
         self.write_p99_us.store(p99_us, Ordering::Relaxed);
-        p99_us
+        (!writes.is_idle).then_some(p99_us)
     }
 
     /// The p99 write latency of the last few seconds; 0 without writes.

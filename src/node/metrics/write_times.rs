@@ -30,12 +30,15 @@ impl WriteTimes {
 pub struct RecentWrites {
     seen: Histogram,
     recent: Histogram,
+    /// No write was answered in the last second.
+    pub is_idle: bool,
 }
 
 impl RecentWrites {
     /// Called once a second with the cumulative histogram. Returns 0 without recent writes.
     pub fn p99_us(&mut self, all: Histogram) -> u64 {
         let mut recent = all.since(&self.seen);
+        self.is_idle = recent.count() == 0;
         recent.add(&self.recent.halved());
         self.seen = all;
         self.recent = recent;
@@ -64,6 +67,8 @@ mod tests {
         }
         times.answered(10_000, 1_000_000);
         assert_eq!(recent.p99_us(times.histogram()), calm);
+        assert!(!recent.is_idle);
+        assert!(recent.p99_us(times.histogram()) > 0 && recent.is_idle);
         (0..40).for_each(|_| {
             recent.p99_us(times.histogram());
         });

@@ -27,7 +27,7 @@ impl Shared {
 
     /// Measures write latency and adapts the rate of shard moves to it; called about once a second.
     pub fn measure_writes(&self) {
-        let p99_us = self.stats.measure_writes();
+        let p99_us = self.stats.measure_writes().unwrap_or(0);
         self.move_pace.heard_p99(p99_us, Instant::now());
     }
 

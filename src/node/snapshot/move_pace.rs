@@ -14,7 +14,7 @@ const DEGRADED_US: u64 = 3_000;
 /// They are healthy below these. In between, the rate does not change.
 const HEALTHY_FACTOR: u64 = 2;
 const HEALTHY_US: u64 = 1_500;
-/// After this many healthy seconds in a row, the rate rises by half.
+/// After this many healthy seconds in a row, the rate rises by half, or fully if writes have stopped.
 const HEALTHY_SECONDS: u32 = 3;
 /// The bounds of the share of the configured rate that moves get, in thousandths.
 const SHARE_MIN: u64 = 60;
@@ -134,7 +134,10 @@ impl State {
             return share;
         }
         self.healthy_seconds = 0;
-        (share * 3 / 2).min(SHARE_MAX)
+        match p99_us {
+            0 => SHARE_MAX,
+            _ => (share * 3 / 2).min(SHARE_MAX),
+        }
     }
 }
 
@@ -192,6 +195,23 @@ mod tests {
             hear(2_000, true);
         });
         assert!(hear(2_000, true) > 0.99);
+    }
+
+    /// Regression: moves stayed at a fraction of their rate for 40 seconds after the last write.
+    #[test]
+    fn moves_return_to_the_full_rate_when_writes_stop() {
+        let (pace, start) = (MovePace::default(), Instant::now());
+        let share_after = |second, p99_us| {
+            pace.sent(1, 0, at(start, second));
+            pace.heard_p99(p99_us, at(start, second));
+            (pace.share() * 1000.0).round() as u64
+        };
+        assert_eq!(
+            (1..10).map(|it| share_after(it, 60_000)).min(),
+            Some(SHARE_MIN)
+        );
+        let shares = [10, 11, 12].map(|it| share_after(it, 0));
+        assert_eq!(shares, [SHARE_MIN, SHARE_MIN, SHARE_MAX]);
     }
 
     #[test]
