@@ -369,12 +369,11 @@ impl Users {
 impl Simulation {
     /// Records whether a machine is in contact with the cluster. To be called every tick.
     pub fn tick_users(&mut self, machine: usize) {
-        let Some(topology) = self
-            .newest_topology()
-            .filter(|_| self.context.plan.has_users)
-        else {
+        if !self.context.plan.has_users {
             return;
-        };
+        }
+        // If all nodes are down or starting, there are no voters, and every machine is isolated.
+        let topology = self.newest_topology().unwrap_or_default();
         let voters = topology.meta.members.voters.iter();
         let voters = voters.filter_map(|id| topology.meta.node_of(*id));
         let voters: Vec<usize> = voters.map(machine_of).collect();
