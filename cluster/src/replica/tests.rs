@@ -319,6 +319,29 @@ fn messages_that_come_during_a_write_are_taken_in_after_it() {
     assert_eq!(outputs.messages.len(), MESSAGES_HELD_MAX);
 }
 
+/// Regression: two impaired voters split a vote, and both delayed the retry too.
+#[test]
+fn a_replica_that_stands_back_delays_only_its_first_campaign() {
+    let campaigns = |stands_back: bool| {
+        let mut replica = Replica::new(&config(1), voters(&[1, 2, 3])).unwrap();
+        let mut outputs = Outputs::default();
+        replica.stand_back(stands_back);
+        let asks_for_votes = |tick: &u64| {
+            replica.tick(ticks(*tick));
+            let is_ready = replica.ready(&mut outputs);
+            if is_ready {
+                replica.persisted(&mut outputs);
+            }
+            is_ready
+        };
+        (0..100).filter(asks_for_votes).take(3).collect::<Vec<_>>()
+    };
+    let usual = campaigns(false);
+    assert_eq!(usual.len(), 3);
+    let delayed: Vec<_> = usual.iter().map(|tick| tick + 8).collect();
+    assert_eq!(campaigns(true), delayed);
+}
+
 #[test]
 fn a_restarted_voter_grants_no_vote_for_one_election_timeout() {
     let state = Restored {

@@ -73,7 +73,7 @@ impl Jitter {
 
     /// Counts one tick. Returns false once `ticks` and the jitter have elapsed.
     fn waits(&mut self, ticks: usize) -> bool {
-        let waits = self.waited < ticks + self.drawn + self.ticks_behind_others();
+        let waits = self.waited < ticks + self.drawn;
         self.waited += usize::from(waits);
         waits
     }
@@ -169,7 +169,12 @@ impl Replica {
             || self.is_bound()
             || self.must_not_stand()
             || self.waits_for_busy_leader();
-        if self.jitter.waits(wait_ticks) || may_not {
+        // The others have had their turn before a retry.
+        let ticks = match wait_ticks {
+            0 => self.jitter.ticks_behind_others(),
+            _ => wait_ticks,
+        };
+        if self.jitter.waits(ticks) || may_not {
             return false;
         }
         self.jitter.draw();
