@@ -365,6 +365,15 @@ impl Locks {
         self.bind(id) && (!is_sole || self.end_soon(id))
     }
 
+    /// [`Locks::bind`] for an RF.COMMIT, which gets one chance. A second copy comes only if the first
+    /// was taken out of its turn, and RF.OUTCOME may have reported an abort since then.
+    pub(super) fn bind_commit(&mut self, id: TransactionId) -> bool {
+        if self.holds.get(&id).is_some_and(|hold| hold.is_bound) {
+            self.release(id);
+        }
+        self.bind(id) && self.end_soon(id)
+    }
+
     /// The step that ends a transaction's locks is on its way. Returns false if it has none.
     pub fn end_soon(&mut self, id: TransactionId) -> bool {
         let hold = self.holds.get_mut(&id);

@@ -84,7 +84,7 @@ impl Shard {
                 Admission::GoesOn
             }
             b"RF.TAKE" | b"RF.PREPARE" => require(locks.bind(id), LOST),
-            b"RF.COMMIT" => require(locks.bind(id) && locks.end_soon(id), LOST),
+            b"RF.COMMIT" => require(locks.bind_commit(id), LOST),
             b"RF.FINISH" | b"RF.SEAL" | b"RF.RELEASE" => {
                 locks.end_soon(id);
                 Admission::GoesOn

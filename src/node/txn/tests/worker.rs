@@ -7,6 +7,8 @@ use crate::context::Dispatcher;
 use crate::reply::io::Forwarded;
 use crate::request::invocation::Invocation;
 use crate::request::target::ReplyTo;
+use crate::shard::locks::{Admission, LOST};
+use crate::shard::Shard;
 use crate::testing::{key_in, Alone, FakeClient};
 use crate::Worker;
 use ringfort_commands::Call;
@@ -100,6 +102,31 @@ fn locks_of_a_local_coordinator_expire_only_after_a_step_was_held() {
     alone.worker.run_forwarded(&step(release));
     assert!(!is_free(&alone));
     alone.worker.cx.shards[0].expire_locks(later);
+    assert!(is_free(&alone));
+}
+
+/// Regression: a leader whose node lease had expired returned an RF.COMMIT unproposed, and told a
+/// participant that the transaction was aborted. It then accepted the RF.COMMIT again, and half of
+/// an acknowledged MSET was lost.
+#[test]
+fn a_commit_that_was_not_proposed_is_not_admitted_again() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut alone = Alone::start(dir.path(), "everysec");
+    let (id, now) = (TransactionId([7; 16]), Monotonic(0));
+    let admit = |shard: &mut Shard, name: &str, rest: &[&[u8]]| {
+        let args = OwnedArgs::new([&[name.as_bytes(), &id.0][..], rest].concat());
+        let step = Invocation::internal(args.as_args(), 0);
+        shard.admit(&step, ReplyTo::NOBODY, now)
+    };
+    let shard = &mut alone.worker.cx.shards[0];
+    assert_eq!(
+        admit(shard, "RF.LOCK", &[b"TRY", b"-", b"held"]),
+        Admission::GoesOn
+    );
+    assert_eq!(admit(shard, "RF.COMMIT", &[b""]), Admission::GoesOn);
+    assert!(shard.on_leader_change(false, true, now).is_empty());
+    assert_eq!(admit(shard, "RF.OUTCOME", &[]), Admission::GoesOn);
+    assert_eq!(admit(shard, "RF.COMMIT", &[b""]), Admission::Refused(LOST));
     assert!(is_free(&alone));
 }
 
