@@ -75,6 +75,8 @@ bugs! {
     LateCopyApplied,
     /// A read is repeated after a later write of its pipeline was applied.
     ReadNotLogged,
+    /// A write that changed nothing is repeated after a later write of its pipeline was applied.
+    NoOpNotLogged,
     /// A deposed leader sends its clients' commands again although their entry was committed.
     SurvivorResubmitted,
 
@@ -461,14 +463,14 @@ impl Bug {
             }
             // A leader must stop between a commit and its reply. Without crashes, few pops have an
             // unknown outcome that would excuse a lost element.
-            PopNotRecorded | ReadNotLogged => {
+            PopNotRecorded | ReadNotLogged | NoOpNotLogged => {
                 (plan.clients, plan.think_us) = (0, 20 * MILLISECOND);
                 plan.fault_every = 300 * MILLISECOND;
                 plan.consumers = 3 * usize::from(self == PopNotRecorded);
                 (plan.shards, plan.network.delay_us) = (2, (MILLISECOND, 8 * MILLISECOND));
                 (plan.downtime_ms_max, plan.calm_at) = (100, 8 * SECOND);
                 plan.consumers_never_leave = true;
-                if self == ReadNotLogged {
+                if self != PopNotRecorded {
                     plan.settings.add("local-reads", &["no"]);
                     (plan.pipeliners, plan.fault_every) = (10, 100 * MILLISECOND);
                 }

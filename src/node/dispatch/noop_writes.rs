@@ -1,6 +1,7 @@
 //! Writes that change nothing: removals of missing keys (DEL, LPOP, ZREM), and conditional writes
 //! of keys that exist (SET NX). Polling an empty queue or a held lock produces many. They are
-//! answered like reads, without a log entry. The caller must have found a local read to be safe.
+//! answered like reads, without a log entry, unless another node has forwarded them. The caller must
+//! have found a local read to be safe.
 
 use ringfort_commands::{for_each_key, Run};
 use ringfort_protocol::Reply;
@@ -189,9 +190,47 @@ mod tests {
         alone.stop();
     }
 
+    /// Regression: the reply to a forwarded DEL of a missing key was lost. Having no record, the DEL was sent again,
+    /// and removed the key that the next command of its pipeline had set.
+    #[test]
+    fn a_no_op_of_another_node_is_logged() {
+        use crate::request::identity::SessionRequest;
+        use crate::request::invocation::Invocation;
+        use crate::request::target::{ReplyTo, Waiter};
+        use crate::Dispatcher;
+        let dir = tempfile::tempdir().unwrap();
+        let mut alone = Alone::start(dir.path(), "none");
+        let worker = &mut alone.worker;
+        let (session, sequence) = (7, 100);
+        let id = ringfort_store::WriteId { session, sequence };
+        let waiter = Waiter::Remote {
+            caller: 0,
+            round: 1,
+            request: SessionRequest::new(id, 0).request,
+            session,
+            report_from: Default::default(),
+            is_unsharded: false,
+        };
+        let args = ringfort_protocol::OwnedArgs::new(["DEL", &key_in(worker, 0)]);
+        let invocation = Invocation::internal(args.as_args(), 0);
+        worker.send(
+            &invocation,
+            0,
+            ReplyTo {
+                waiter,
+                ..ReplyTo::NOBODY
+            },
+        );
+        worker.flush();
+        let sessions = &mut worker.cx.shards[0].databases.sessions;
+        let (_, outcomes) = sessions.settle(id, &[sequence], ringfort_store::Timestamp(0));
+        assert_eq!(outcomes, [ringfort_store::WriteOutcome::Applied(b":0\r\n")]);
+        alone.stop();
+    }
+
     /// A forwarded LPOP of an empty queue wrote nothing, so its reply waited for the next tick.
     #[test]
-    fn a_no_op_of_another_worker_or_node_requests_a_turn_for_its_reply() {
+    fn a_no_op_of_another_worker_requests_a_turn_for_its_reply() {
         use crate::request::invocation::Invocation;
         use crate::Dispatcher;
         let dir = tempfile::tempdir().unwrap();

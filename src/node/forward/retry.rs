@@ -16,6 +16,7 @@
 mod doubt;
 mod hints;
 mod reads;
+mod refused;
 mod session;
 mod splits;
 mod stall;
@@ -63,6 +64,8 @@ const UNKNOWN: &str =
     "UNKNOWN the shard's leader became unreachable; the command may or may not have been applied";
 const OVERTAKEN: &str =
     "TRYAGAIN the shard's leader became unreachable, and a later write to the key may have been applied";
+const REFUSAL_LOST: &str =
+    "TRYAGAIN the shard's leader became unreachable after a later write; the command was not applied";
 const NO_LEADER: &str =
     "CLUSTERDOWN the shard has no reachable leader; the command was not applied";
 const TOO_MANY: &str =
@@ -707,10 +710,14 @@ impl Forwarding {
             Some((request, sent, outcome))
         };
         let lost: Vec<_> = requests.into_iter().filter_map(take).collect();
-        let applied = lost.iter();
-        let overtaken =
-            reads::overtaken(applied.map(|it| (&it.1.held, it.2 != WriteOutcome::NotApplied)));
-        for ((request, sent, outcome), is_overtaken) in lost.into_iter().zip(overtaken) {
+        let applied = lost
+            .iter()
+            .map(|it| (&it.1, it.2 != WriteOutcome::NotApplied));
+        let reads = reads::overtaken(applied.clone().map(|it| (&it.0.held, it.1)));
+        let overtaken = reads.into_iter().zip(refused::overtaken(applied));
+        for ((request, sent, outcome), (is_overtaken, was_refused)) in
+            lost.into_iter().zip(overtaken)
+        {
             if let WriteOutcome::Applied(reply) = outcome {
                 self.held_bytes -= sent.held.cost();
                 self.note_answered(&sent, reply);
@@ -734,6 +741,8 @@ impl Forwarding {
                 self.fail(&held, UNKNOWN);
             } else if (is_overtaken && !is_cut_off || is_logged) && !planted!(ReadNotLogged) {
                 self.fail(&held, OVERTAKEN);
+            } else if was_refused && !planted!(NoOpNotLogged) {
+                self.fail(&held, REFUSAL_LOST);
             } else {
                 self.hold_again(held);
             }

@@ -434,6 +434,8 @@ impl Dispatcher for Worker {
         }
         let is_noop = invocation.args.len() >= command.may_idle_from
             && self.paths() == Paths::All
+            // If a reply without a record is lost, its write looks as if it had yet to run.
+            && (self.identity_of(command, &target).is_none() || planted!(NoOpNotLogged))
             && self.local_read(place, shard) == LocalRead::Now
             && noop_writes::answer_target(&mut self.cx, invocation, place, key, target);
         if !is_noop {

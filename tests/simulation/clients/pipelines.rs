@@ -36,6 +36,10 @@ pub fn next(tags: &[String], hot_hash: &str, unique: u64, rng: &mut SimRng) -> R
     // the read must not see.
     let opening = rng.one_in(3).then(|| [8, 0, 3].map(|kind| (kind, 0)));
     let mut kinds: Vec<(u64, usize)> = opening.into_iter().flatten().collect();
+    // Or with a write that changes nothing, unless it runs after the next one.
+    if kinds.is_empty() && rng.one_in(2) {
+        kinds.extend([(9, 0), (3, 0)]);
+    }
     let count = rng.between(2, STEPS_MAX) as usize;
     kinds.resize_with(count.max(kinds.len()), || (rng.below(9), rng.index(2)));
     for (kind, one) in kinds {
@@ -50,6 +54,7 @@ pub fn next(tags: &[String], hot_hash: &str, unique: u64, rng: &mut SimRng) -> R
                 true,
             ),
             7 => (atomically(&[0, 1].map(increment), rng), vec![0, 1], true),
+            9 => (plain(format!("DEL {}", keys[one])), vec![one], false),
             _ => (
                 atomically(&[hot(0), hot(1), touch()], rng),
                 Vec::new(),

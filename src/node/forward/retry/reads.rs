@@ -18,14 +18,14 @@ use crate::forward::wire::{is_command_too_large, Head};
 use crate::request::target::Waiter;
 
 /// The worker, place and generation of a connection.
-type Connection = (u16, u32, u32);
+pub(super) type Connection = (u16, u32, u32);
 
 /// The in-flight reads that have no logged copy: the hash of a key, the connection, and the request.
 pub(super) type UnloggedReads = BTreeSet<(u64, Connection, u64)>;
 
 impl Held {
     /// `None` for a step of a transaction or a part of a command, which may be from any connection.
-    fn connection(&self) -> Option<Connection> {
+    pub(super) fn connection(&self) -> Option<Connection> {
         match self.command.target.waiter {
             Waiter::Client { conn, uses, .. } => Some((self.command.target.worker, conn, uses)),
             _ => None,
@@ -33,7 +33,7 @@ impl Held {
     }
 
     /// The hashes of its keys.
-    fn for_each_key(&self, mut visit: impl FnMut(u64)) {
+    pub(super) fn for_each_key(&self, mut visit: impl FnMut(u64)) {
         let (command, args) = (self.command.command.command, self.command.args.as_args());
         let mut visit = |key: &[u8]| visit(hash_key((0, 0), key));
         match self.is_write() && command.flags.has(Flags::PROTOCOL) {

@@ -65,8 +65,11 @@ fn sender() -> Forwarding {
 }
 
 fn submit(forwarding: &mut Forwarding, line: &str, view: &View) {
-    let (args, seq) = (OwnedArgs::new(line.split(' ')), Seq(0));
-    let (conn, uses) = (0, 0);
+    submit_from(forwarding, 0, line, view);
+}
+
+fn submit_from(forwarding: &mut Forwarding, conn: u32, line: &str, view: &View) {
+    let (args, seq, uses) = (OwnedArgs::new(line.split(' ')), Seq(0), 0);
     let target = ReplyTo {
         waiter: Waiter::Client {
             conn,
@@ -111,6 +114,41 @@ fn a_write_without_a_record_is_sent_again_unless_its_shard_has_restarted_since()
         let expected = if is_sent { Ok(true) } else { Err(UNKNOWN) };
         let next = next_request(&mut forwarding, &view);
         assert_eq!(next.map(|it| it.is_some()), expected, "{before}, {after}");
+    }
+}
+
+/// Regression: the leader had answered the first write without logging it, and the reply was lost. The write was sent
+/// again, and took effect after the second.
+#[test]
+fn a_write_without_a_record_is_not_sent_again_after_one_that_must_follow_it() {
+    for (first, (conn, second), is_applied, is_sent) in [
+        ("SET a 1", (0, "INCR a"), true, false),
+        ("DEL a b", (0, "SET b 1"), true, false),
+        ("SET job 1", (0, "LPUSH queue job"), true, false),
+        ("SET a 1", (0, "FLUSHALL"), true, false),
+        ("FLUSHALL", (0, "SET a 1"), true, false),
+        ("SET a 1", (0, "INCR a"), false, true),
+        // These may have waited for a lock or an element.
+        ("SET a 1", (0, "INCR b"), true, true),
+        ("SET a 1", (1, "LPUSH queue job"), true, true),
+        ("BLPOP a 0", (1, "FLUSHALL"), true, true),
+        ("SET a 1", (1, "RF.DELEGATE RENAME b c"), true, true),
+        ("SET a 1", (1, "INCR a"), true, true),
+    ] {
+        let (mut forwarding, view) = (sender(), View::default());
+        submit(&mut forwarding, first, &view);
+        submit_from(&mut forwarding, conn, second, &view);
+        forwarding.on_node_lost(LEADER, &view);
+        let settle = next_request(&mut forwarding, &view).unwrap().unwrap();
+        let later: &[u8] = if is_applied {
+            b"A\x04\0\0\0:1\r\n"
+        } else {
+            b"N"
+        };
+        forwarding.on_reply(settle, &[b"=\0\0\0\0\0\0\0\0N", later].concat(), &view);
+        let expected = if is_sent { Ok(true) } else { Err(REFUSAL_LOST) };
+        let next = next_request(&mut forwarding, &view);
+        assert_eq!(next.map(|it| it.is_some()), expected, "{first}; {second}");
     }
 }
 
