@@ -3,7 +3,9 @@
 //! - it signals other clients, and an earlier write may not be visible yet. A run of one command,
 //!   such as a bulk load, is exempt;
 //! - it shares a slot with an earlier command that may still be sent, or sent again. That holds for
-//!   two reads too: the second must not return an older value than the first.
+//!   two reads too: the second must not return an older value than the first;
+//! - it writes in a transaction, and may share a slot with a write that was sent by itself. If the
+//!   leader refuses that write and the refusal is lost, the write is sent again.
 //!
 //! Replies are numbered in request order. `answered` is the number of the first missing one.
 
@@ -37,6 +39,8 @@ pub struct Footprint {
 pub struct CommandOrder {
     /// The number after that of the last write.
     writes_end: u64,
+    /// The same for the writes that were sent by themselves, outside any transaction.
+    plain_writes_end: u64,
     /// What all unanswered writes have in common.
     tag: u32,
     shard: Option<u16>,
@@ -97,6 +101,11 @@ impl CommandOrder {
             || self.is_constrained(answered) && conflicts(self) && !planted!(TransactionOvertaken)
     }
 
+    /// Whether a write that was sent outside any transaction has no reply yet.
+    pub fn has_plain_writes(&self, answered: u64) -> bool {
+        self.plain_writes_end > answered
+    }
+
     /// The unanswered writes may end up in different shards.
     pub fn forget_shard(&mut self) {
         self.shard = None;
@@ -109,6 +118,8 @@ impl CommandOrder {
         }
         if command.may_repeat {
             self.note_slots(seq, command);
+        } else if command.is_write {
+            self.plain_writes_end = seq.0 + 1;
         }
     }
 
@@ -150,6 +161,7 @@ impl CommandOrder {
         let may_run = !signals || self.may_signal(answered, tag, Some(shard));
         if may_run {
             self.note_write(answered, seq, tag, Some(shard));
+            self.plain_writes_end = seq.0 + 1;
         }
         may_run
     }

@@ -174,6 +174,13 @@ impl Outbox {
         self.order.must_wait(self.first_unanswered(), next)
     }
 
+    /// Whether the next command must wait for an earlier write if it runs in a transaction.
+    pub(crate) fn must_wait_in_transaction(&self, next: &Footprint) -> bool {
+        next.is_write
+            && self.order.has_plain_writes(self.first_unanswered())
+            && (next.has_unknown_keys || !next.slots.iter().all(|slot| self.may_read(*slot)))
+    }
+
     /// Records the next command, which is sent now.
     pub(crate) fn note(&mut self, next: &Footprint) {
         (self.order).note(self.first_unanswered(), self.next_place(), next);

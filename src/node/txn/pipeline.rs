@@ -24,7 +24,7 @@ use super::plan::Cluster;
 use super::request::TransactionRequest;
 use super::{contention, TxnHost};
 use crate::context::Context;
-use crate::multikey::cost::{visits_whole_values, OFFLOAD_COST_MIN};
+use crate::multikey::cost::{has_many_keys, visits_whole_values, OFFLOAD_COST_MIN};
 use crate::multikey::gather::{self, GatherRoute};
 use crate::multikey::gathered::named_keys;
 use crate::multikey::snapshot_reads;
@@ -132,9 +132,12 @@ pub(crate) fn must_wait(cx: &mut Context, call: &ClientCall) -> bool {
     let footprint = Footprint {
         is_write: command.is_write || is_strict,
         signals: command.signals || is_strict,
+        has_unknown_keys: has_many_keys(&call.invocation),
         ..Footprint::default()
     };
-    let must_wait = outbox.is_ordered() || outbox.must_wait(&footprint);
+    let must_wait = outbox.is_ordered()
+        || outbox.must_wait(&footprint)
+        || outbox.must_wait_in_transaction(&footprint);
     if !must_wait {
         outbox.note(&footprint);
     }
@@ -154,6 +157,7 @@ pub(crate) fn defers(host: &mut impl TxnHost, call: &ClientCall, scripts: Script
         outbox.note(&footprint);
         return false;
     }
+    let waits = waits || outbox.must_wait_in_transaction(&footprint);
     let seq = outbox.next_place();
     outbox.order.has_large_replies &= outbox.order.has_deferred;
     outbox.note_deferred(&footprint);

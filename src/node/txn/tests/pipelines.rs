@@ -125,6 +125,25 @@ fn a_command_on_other_keys_does_not_wait_for_a_transaction() {
     assert_eq!(client.heard(it.worker()), "+OK +OK $1 1 ");
 }
 
+/// A forwarded write whose refusal is lost is sent again, and would then run after the transaction.
+#[test]
+fn a_transaction_waits_for_an_earlier_write_of_its_slots() {
+    for (lines, waits) in [
+        ("SET Ax 1; MSET Ax 2 Bx 2", true),
+        ("SET plain 1; MSET Ax 2 Bx 2; INCR plain", true),
+        ("SET plain 1; MSET Ax 2 Bx 2", false),
+        ("MSET Ax 1 Bx 1; MSET Ax 2 Bx 2", false),
+    ] {
+        let mut it = Fixture::new();
+        let mut client = it.client();
+        it.send(&mut client, lines);
+        pipeline::release(it.worker());
+        let is_deferred = !it.worker().transactions.pipelines.is_empty();
+        assert_eq!(is_deferred, waits, "{lines}");
+        assert!(it.ask(&mut client, "GET Ax").ends_with("$1 2 "), "{lines}");
+    }
+}
+
 #[test]
 fn a_message_follows_the_writes_before_it_without_stopping_the_pipeline() {
     let mut it = Fixture::new();
