@@ -24,6 +24,12 @@ pub struct LinkName {
     pub channel: usize,
 }
 
+impl LinkName {
+    fn is_incoming_forward(&self) -> bool {
+        !self.is_outgoing && self.channel == Channel::Forward.place()
+    }
+}
+
 /// The size of an outgoing link's send queue.
 pub type LinkBacklog = (LinkName, u64);
 
@@ -31,8 +37,8 @@ pub type LinkBacklog = (LinkName, u64);
 pub struct LinksTable {
     /// The links that are up, and since when.
     links: Mutex<BTreeMap<LinkName, Timestamp>>,
-    /// The number of workers that each node stated when it last connected.
-    workers: Mutex<BTreeMap<NodeId, u16>>,
+    /// The number of workers that a node stated on each of its links, in the order of their arrival.
+    workers: Mutex<BTreeMap<NodeId, Vec<(LinkName, u16)>>>,
 }
 
 impl LinksTable {
@@ -48,23 +54,30 @@ impl LinksTable {
         self.links.locked().keys().any(|link| link.node == node)
     }
 
-    /// `workers` is 0 if the node's version does not state it.
-    pub fn set_workers(&self, node: NodeId, workers: u16) {
-        self.workers.locked().insert(node, workers);
+    /// Records what a node states on a link that is about to come up; 0 if its version states nothing.
+    pub fn set_workers(&self, link: LinkName, workers: u16) {
+        let mut all = self.workers.locked();
+        let stated = all.entry(link.node).or_default();
+        stated.retain(|it| it.0 != link);
+        stated.push((link, workers));
     }
 
-    /// 0 if it is not known.
+    /// 0 if it is not known. A Forward link that is up takes precedence: the last connection to be
+    /// accepted may have waited in the backlog, and be from a process that has exited since.
     pub fn workers_of(&self, node: NodeId) -> u16 {
-        self.workers.locked().get(&node).copied().unwrap_or(0)
+        let (all, links) = (self.workers.locked(), self.links.locked());
+        let stated = all.get(&node).map_or(&[][..], Vec::as_slice);
+        let is_up = |it: &&(LinkName, u16)| it.0.is_incoming_forward() && links.contains_key(&it.0);
+        (stated.iter().rfind(is_up).or(stated.last())).map_or(0, |it| it.1)
     }
 
     /// Whether a node can reply to the commands of the local `worker`. The worker that receives
     /// them there replies on its own link; if it is not known which one that is, any link counts.
     pub(crate) fn can_reply(&self, node: NodeId, worker: u16) -> bool {
-        let workers = self.workers.locked().get(&node).copied();
-        let receiver = worker.checked_rem(workers.unwrap_or(0));
+        let receiver = worker.checked_rem(self.workers_of(node));
         let is_wanted = |it: &LinkName| {
-            (it.node, it.is_outgoing, it.channel) == (node, false, Channel::Forward.place())
+            it.node == node
+                && it.is_incoming_forward()
                 && receiver.is_none_or(|receiver| it.their_worker == receiver)
         };
         self.links.locked().keys().any(is_wanted)
@@ -135,6 +148,15 @@ mod tests {
         }
     }
 
+    fn forward_link(worker: u16) -> LinkName {
+        LinkName {
+            worker,
+            their_worker: worker,
+            channel: Channel::Forward.place(),
+            ..link(1, false)
+        }
+    }
+
     #[test]
     fn links_are_shown_while_they_are_up() {
         let table = LinksTable::default();
@@ -168,20 +190,36 @@ mod tests {
         let (table, node) = (LinksTable::default(), NodeId(1));
         let can_reply = || [0, 1, 2, 3].map(|worker| table.can_reply(node, worker));
         assert_eq!(can_reply(), [false; 4]);
-        table.up(LinkName {
-            node,
-            is_outgoing: false,
-            worker: 1,
-            their_worker: 1,
-            channel: Channel::Forward.place(),
-        });
+        table.up(forward_link(1));
         for (workers, expected) in [
             (2, [false, true, false, true]),
             (3, [false, true, false, false]),
             (0, [true; 4]),
         ] {
-            table.set_workers(node, workers);
+            table.set_workers(forward_link(1), workers);
             assert_eq!(can_reply(), expected, "{workers} workers");
         }
+    }
+
+    /// Regression: a paused node accepted a connection from a peer's previous process last. It went on waiting for a
+    /// worker that the peer no longer had, and forwarded nothing to it.
+    #[test]
+    fn the_number_of_workers_is_that_of_a_link_which_is_still_up() {
+        let (table, node) = (LinksTable::default(), NodeId(1));
+        let stale_raft_link = LinkName {
+            channel: Channel::Raft.place(),
+            ..forward_link(1)
+        };
+        for (link, workers) in [
+            (forward_link(0), 1),
+            (forward_link(1), 2),
+            (stale_raft_link, 2),
+        ] {
+            table.set_workers(link, workers);
+            table.up(link);
+        }
+        table.down(&forward_link(1));
+        assert_eq!(table.workers_of(node), 1);
+        assert!(table.can_reply(node, 1));
     }
 }

@@ -145,8 +145,8 @@ pub trait PeerHandler {
     fn frame(&self, from: PeerWorker, channel: Channel, frame: Bytes) -> bool;
     /// All frames of one read were delivered.
     fn end_of_batch(&self);
-    /// A node that is about to connect has this many workers; 0 if its version does not state it.
-    fn peer_workers(&self, _node: NodeId, _workers: u16) {}
+    /// The node of a link that is about to come up has this many workers; 0 if its version does not state it.
+    fn peer_workers(&self, _from: PeerWorker, _channel: Channel, _workers: u16) {}
     /// Another worker can now send to this one. Also called for a Raft link dialed from here, with
     /// this worker's number, even if the other node has no such worker.
     fn incoming_up(&self, from: PeerWorker, channel: Channel);

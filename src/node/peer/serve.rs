@@ -126,7 +126,7 @@ impl PeerServer {
         }));
         // Before the verdict, so that once the dialer's link is up, nothing old can arrive.
         let incoming = &*self.incoming;
-        incoming.peer_workers(from.node, dialer.workers);
+        incoming.peer_workers(from, channel, dialer.workers);
         self.inbound.insert(from, channel, &connection, incoming);
         let end = match self.open(parked, &dialer.welcome()).await {
             Ok(stream) => {

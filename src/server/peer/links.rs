@@ -106,8 +106,13 @@ impl PeerHandler for Sink {
         });
     }
 
-    fn peer_workers(&self, node: NodeId, workers: u16) {
-        self.with(|local| local.shared.links.set_workers(node, workers));
+    fn peer_workers(&self, from: PeerWorker, channel: Channel, workers: u16) {
+        self.with(|local| {
+            local
+                .shared
+                .links
+                .set_workers(incoming(local, from, channel), workers)
+        });
     }
 
     fn incoming_up(&self, from: PeerWorker, channel: Channel) {
