@@ -114,6 +114,8 @@ pub(crate) fn execute(
     predictor.learn(scripting::take_key_samples());
     let messages = scripting::take_published();
     if reply == PUT_OFF || reply.starts_with(WANTS) {
+        // Only the run that completes is counted.
+        tally::go_back_to(Default::default());
         return Ok(GatheredOutcome::without_effects(reply));
     }
     if !missing.is_empty() && result.is_ok() {

@@ -269,7 +269,7 @@ impl Work {
         databases.set_event_filter(self.event_filter);
         let (mut reply, mut said, mut is_killed) = (Vec::new(), Vec::new(), false);
         let writes;
-        let (tally, slow) = if let Some(busy) = busy {
+        let mut counts = if let Some(busy) = busy {
             let run;
             (run, writes) = record(&call, |call| {
                 try_out(call, SpeculationData::Nowhere(databases), busy)
@@ -286,6 +286,11 @@ impl Work {
             result?;
             (tally::take(), tally::take_slow())
         };
+        if reply.starts_with(WANTS) {
+            // Only the run that completes is counted.
+            counts = Default::default();
+        }
+        let (tally, slow) = counts;
         let lookups = scratch.take_lookups();
         let mut outcome = if is_killed || reply.starts_with(WANTS) {
             GatheredOutcome::without_effects(reply)

@@ -410,7 +410,8 @@ fn check_keys(
     call: &Call,
 ) -> Result<(), CommandError> {
     let databases = running.data.databases();
-    if running.found_keys.is_some() && needs_entries(databases, command, call) {
+    // Copies always have a scope. Any script may be run on copies, whatever its terms are.
+    if !databases.holds_all_keys() && needs_entries(databases, command, call) {
         running.needs_entries = true;
         running.excess = Some(Excess::Wants);
         return Err(not_allowed());

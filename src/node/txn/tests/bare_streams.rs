@@ -1,7 +1,7 @@
 //! Scripts that read no stream entries get large streams without them. Whatever a script does, its
 //! reply and its effects must be the same as with the entries.
 
-use super::worker::start_shared;
+use super::worker::{start_shared, start_upgraded};
 use crate::shard::values::{read, values};
 use crate::shard::wanted;
 use crate::testing::{key_in, Alone, FakeClient};
@@ -186,4 +186,35 @@ fn script_that_reads_entries_gets_them_at_once_next_time() {
     let keyspace = worker.cx.shards[place].databases.keyspace(0);
     let stream = keyspace.peek(b"events", now).unwrap();
     assert!(!stream.is_bare());
+}
+
+/// A script on one shard is not prepared to find keys. Pipelined behind a transaction it joins the
+/// batch, and it runs as a transaction of its own if the batch is split.
+#[test]
+fn script_of_one_shard_gets_the_entries_after_its_batch_is_split() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut alone = start_upgraded(dir.path());
+    let worker = &mut alone.worker;
+    let mut caller = FakeClient::of(worker);
+    let [events, other] = fill(worker, &mut caller);
+    // Without a local replica, the stream comes from the leader.
+    let shard = worker.cx.shard_of(events.as_bytes());
+    worker.cx.shared.leadership.set_holds(shard, false);
+    let counter = format!("{{{events}}}:reads");
+    let reads = "redis.call('INCR', KEYS[2]) return #redis.call('XRANGE', KEYS[1], '-', '+')";
+    // A slow script splits the batch.
+    let slow = "for _ = 1, 3000000 do end return redis.call('DECR', KEYS[1])";
+    caller.send(worker, &["MSET", &counter, "0", &other, "0"]);
+    caller.send(worker, &["EVAL", reads, "2", &events, &counter]);
+    caller.send(worker, &["EVAL", slow, "2", &other, &events]);
+    finish(worker);
+    assert_eq!(caller.heard(worker), format!("+OK :{ENTRIES} :-1 "));
+    // The run that lacked the entries has no effects, and is not counted.
+    caller.send(worker, &["GET", &counter]);
+    finish(worker);
+    assert_eq!(caller.heard(worker), "$1 1 ");
+    worker.cx.io.settle();
+    let used = worker.cx.shared.stats.commands();
+    let increments = used.iter().find(|it| it.name == "incr").unwrap();
+    assert_eq!(increments.calls, 1);
 }
