@@ -5,7 +5,7 @@ use bytes::Bytes;
 use criterion::{criterion_group, criterion_main, Criterion};
 use ringfort_cluster::entry::SEMANTICS_VERSION;
 use ringfort_cluster::replica::{Config, Outputs, Replica, Restored};
-use ringfort_cluster::{slot_of, Batch, BatchBuilder, ReplicaId, ShardId, Stamp};
+use ringfort_cluster::{slot_of, Batch, BatchBuilder, GroupId, ReplicaId, Stamp};
 use std::hint::black_box;
 
 const KEY: &[u8] = b"key:000000012345";
@@ -65,7 +65,7 @@ fn entries(c: &mut Criterion) {
 
 /// A leader of a group of one that has applied its first entry.
 fn leader(outputs: &mut Outputs) -> Replica {
-    let config = Config::new(ShardId(0), ReplicaId(1));
+    let config = Config::new(GroupId(0), ReplicaId(1));
     let mut replica = Replica::new(&config, Restored::fresh([ReplicaId(1)])).expect("sound");
     replica.campaign();
     assert!(replica.ready(outputs));

@@ -112,12 +112,12 @@ pub fn decode_prefix<T: Decode<()>>(bytes: &[u8]) -> Result<(T, usize), CodecErr
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::{Index, ShardId, Term};
+    use crate::types::{GroupId, Index, Term};
     use proptest::prelude::*;
 
     #[derive(Debug, Clone, PartialEq, Encode, Decode)]
     struct Sample {
-        shard: ShardId,
+        shard: GroupId,
         term: Term,
         index: Option<Index>,
         name: String,
@@ -133,7 +133,7 @@ mod tests {
             proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..9), 0..5),
         )
             .prop_map(|(shard, term, index, name, list)| Sample {
-                shard: ShardId(shard),
+                shard: GroupId(shard),
                 term: Term(term),
                 index: index.map(Index),
                 name,

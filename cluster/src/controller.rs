@@ -51,7 +51,7 @@ use crate::placement::{
     PlacementLimits, PlacementStep,
 };
 use crate::topology::{Members, ReplicaIdState, Topology, NODES_MAX};
-use crate::types::{Monotonic, ReplicaId, ShardId, Term};
+use crate::types::{GroupId, Monotonic, ReplicaId, Term};
 use crate::NodeId;
 use crate::SLOTS;
 use bincode::{Decode, Encode};
@@ -169,7 +169,7 @@ pub struct Controller {
     under_way: UnderWay,
     vacancies: Vacancies,
     /// The shards whose leaders an operator has moved, and when.
-    held: BTreeMap<ShardId, Monotonic>,
+    held: BTreeMap<GroupId, Monotonic>,
     /// The start of the rebalance in progress.
     rebalancing: Option<Monotonic>,
     clocks: clocks::ClockReadings,
@@ -181,12 +181,12 @@ pub struct Controller {
 /// Each group's state and term, as reported by its newest leader.
 #[derive(Debug, Default)]
 struct Seen {
-    terms: BTreeMap<ShardId, Term>,
-    groups: BTreeMap<ShardId, GroupSeen>,
+    terms: BTreeMap<GroupId, Term>,
+    groups: BTreeMap<GroupId, GroupSeen>,
 }
 
 /// Replicas that are suspect or lost.
-type Doubted = BTreeSet<(ShardId, ReplicaId)>;
+type Doubted = BTreeSet<(GroupId, ReplicaId)>;
 
 impl Controller {
     /// For a node that has just become the leader of the meta group.
@@ -262,7 +262,7 @@ impl Controller {
 
     /// Records that an operator has moved a shard's leader. Balancing leaves it in place for a while, and moves others
     /// instead.
-    pub fn hold_leader(&mut self, shard: ShardId, now: Monotonic) {
+    pub fn hold_leader(&mut self, shard: GroupId, now: Monotonic) {
         if self.held.len() < usize::from(SLOTS) || self.held.contains_key(&shard) {
             self.held.insert(shard, now);
         }
@@ -433,7 +433,7 @@ impl Controller {
     fn doubted(&self, now: Monotonic, topology: &Topology) -> Doubted {
         let mut doubted = Doubted::new();
         for report in self.fresh(now) {
-            let own = |(shard, id): &&(ShardId, ReplicaId)| {
+            let own = |(shard, id): &&(GroupId, ReplicaId)| {
                 let place = topology.place(*shard);
                 place.and_then(|place| place.node_of(*id)) == Some(report.node.id)
             };
@@ -549,7 +549,7 @@ fn strangers(topology: &Topology, seen: &Seen) -> Option<MetaCommand> {
 /// Whether a majority of a group's voters is neither suspect nor lost, so that dropping the others loses no data.
 fn is_without_doubt(
     topology: &Topology,
-    shard: ShardId,
+    shard: GroupId,
     group: &GroupSeen,
     doubted: &Doubted,
 ) -> bool {

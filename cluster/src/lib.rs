@@ -28,6 +28,6 @@ pub use replica::{
     Config, HardState, LogEntry, Membership, MembershipChange, Outputs, ProposeError, Replica,
     Restored,
 };
-pub use slot::{slot_of, ShardMap, Split, SLOTS, SPLITS_SINCE};
+pub use slot::{slot_of, GroupMap, Split, SLOTS, SPLITS_SINCE};
 pub use topology::Topology;
-pub use types::{Epoch, Index, Monotonic, ReplicaId, ShardId, Slot, Term};
+pub use types::{Epoch, GroupId, Index, Monotonic, ReplicaId, Slot, Term};

@@ -21,7 +21,7 @@ pub use resets::{Reset, ResetHistory};
 
 use crate::codec::{self, CodecError};
 use crate::topology::{ClusterId, DesiredPlacement, Members, Node};
-use crate::types::{Epoch, ReplicaId, ShardId, Slot};
+use crate::types::{Epoch, GroupId, ReplicaId, Slot};
 use crate::NodeId;
 use bincode::{Decode, Encode};
 
@@ -79,23 +79,23 @@ pub enum MetaCommand {
     RaiseSemantics { semantics: u32 },
     /// Sets the desired placement of groups.
     SetDesiredPlacements {
-        placements: Vec<(ShardId, DesiredPlacement)>,
+        placements: Vec<(GroupId, DesiredPlacement)>,
     },
     /// Allocates a group's next replica id to a node in its desired placement, before the replica is added to the
     /// group. `replica` must be the next id, so that a repeated proposal allocates only one.
     Allot {
-        shard: ShardId,
+        shard: GroupId,
         node: NodeId,
         replica: ReplicaId,
     },
     /// Records a group's membership as of the epoch `changed`.
     RecordMembership {
-        shard: ShardId,
+        shard: GroupId,
         members: Members,
         changed: Epoch,
     },
     /// A node has lost its replica (wiped or unreliable disk, or no persistence), and needs a new one with a new id.
-    MarkLost { shard: ShardId, replica: ReplicaId },
+    MarkLost { shard: GroupId, replica: ReplicaId },
     /// Forced recovery: the operator has declared nodes permanently lost.
     Recover(Recovery),
     /// Sets and removes several metadata items atomically. Refused if the topology has changed since the epoch
@@ -109,9 +109,9 @@ pub enum MetaCommand {
     Heal(HealCommand),
     /// Starts moving the slots of `shard` from `at` on into a new shard. A split that has begun is always completed,
     /// and only one is in progress at a time. Proposed from [`SPLITS_SINCE`](crate::SPLITS_SINCE) on.
-    BeginSplit { shard: ShardId, at: Slot },
+    BeginSplit { shard: GroupId, at: Slot },
     /// The parent has applied the split that creates `child`.
-    EndSplit { child: ShardId },
+    EndSplit { child: GroupId },
 }
 
 /// The result of an accepted command.

@@ -35,7 +35,7 @@ pub use steps::{plan, plan_with_reservations};
 pub use usage::{Capacity, Footprint, Limit, LoadRange, Resource, ShardStats, Usage};
 
 use crate::topology::{Members, Topology};
-use crate::types::{Epoch, ReplicaId, ShardId};
+use crate::types::{Epoch, GroupId, ReplicaId};
 use crate::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,9 +46,9 @@ pub struct Observed {
     /// The number of ticks for which each node has been silent.
     pub silent_ticks: BTreeMap<NodeId, u64>,
     /// The state of each group, including the meta group, as reported by its leader.
-    pub groups: BTreeMap<ShardId, GroupSeen>,
+    pub groups: BTreeMap<GroupId, GroupSeen>,
     /// Shards whose leaders are exempt from balancing.
-    pub held_leaders: BTreeSet<ShardId>,
+    pub held_leaders: BTreeSet<GroupId>,
     /// Nodes that should lead no group.
     pub followers_only: BTreeSet<NodeId>,
     /// Nodes that should lead before others.
@@ -131,38 +131,38 @@ impl Default for PlacementLimits {
 pub enum PlacementStep {
     /// The topology lacks the group's latest membership. Propose it as `RecordMembership`.
     Record {
-        shard: ShardId,
+        shard: GroupId,
         members: Members,
         changed: Epoch,
     },
     /// Allocate the id, then add it to the group as a learner, which starts the copy.
     AddLearner {
-        shard: ShardId,
+        shard: GroupId,
         node: NodeId,
         replica: ReplicaId,
         based_on: Epoch,
     },
     /// Promote these learners and demote these voters to learners, in one joint change. The leader is never among them.
     ChangeVoters {
-        shard: ShardId,
+        shard: GroupId,
         promote: Vec<ReplicaId>,
         demote: Vec<ReplicaId>,
         based_on: Epoch,
     },
     /// Remove a learner. Its node deletes the replica and keeps a tombstone for the id.
     Remove {
-        shard: ShardId,
+        shard: GroupId,
         replica: ReplicaId,
         based_on: Epoch,
     },
     /// Transfer leadership to another voter.
-    TransferLeader { shard: ShardId, to: ReplicaId },
+    TransferLeader { shard: GroupId, to: ReplicaId },
 }
 
 impl PlacementStep {
     /// The group that the step applies to.
     #[must_use]
-    pub fn shard(&self) -> ShardId {
+    pub fn shard(&self) -> GroupId {
         match self {
             Self::Record { shard, .. }
             | Self::AddLearner { shard, .. }

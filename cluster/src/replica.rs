@@ -74,7 +74,7 @@ pub use read_lease::{LeaseMessage, ReadLease};
 pub use retention::{LogAllowance, WRITE_DELAY_US_MAX};
 pub use snapshot::{snapshot_message, SnapshotPlace};
 
-use crate::types::{Index, Monotonic, ReplicaId, ShardId, Term};
+use crate::types::{GroupId, Index, Monotonic, ReplicaId, Term};
 use bytes::Bytes;
 use change::LeadershipTransfer;
 use config::ReplicaTiming;
@@ -109,7 +109,7 @@ pub enum ProposeError {
 
 /// One replica of a shard.
 pub struct Replica {
-    shard: ShardId,
+    shard: GroupId,
     raw: RawNode<LogStore>,
     /// The config from which `raw` was created. Its `applied` is the value at startup.
     raft_config: raft::Config,
@@ -632,7 +632,7 @@ impl Replica {
 
 /// Invariant 9: entries are delivered without gaps or repeats. Returns the new delivered index.
 #[inline]
-fn next_delivered(shard: ShardId, delivered: Index, index: Index) -> Index {
+fn next_delivered(shard: GroupId, delivered: Index, index: Index) -> Index {
     assert!(
         index == delivered.next(),
         "invariant 9: {} would apply {index} after {delivered}",

@@ -4,7 +4,7 @@
 //! of the key, or of its hash tag, modulo 16,384.
 
 use crate::crc16::crc16;
-use crate::types::{ShardId, Slot};
+use crate::types::{GroupId, Slot};
 use bincode::{Decode, Encode};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -65,16 +65,16 @@ pub const SPLITS_SINCE: u16 = 8;
 /// The division of one shard. The parent keeps its slots below `at`, and a new shard gets the others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Split {
-    pub parent: ShardId,
+    pub parent: GroupId,
     pub at: Slot,
 }
 
 /// Which shard owns which slots: the even division with which the cluster was founded, and then its splits in order.
 ///
 /// Each split adds the next shard id, so ids are dense but not in slot order. A cluster's maps differ only in how many of its
-/// splits they include, so [`ShardMap::shards`] is also a map's version. Cloning is cheap.
+/// splits they include, so [`GroupMap::shards`] is also a map's version. Cloning is cheap.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ShardMap {
+pub struct GroupMap {
     founding: u16,
     shards: u16,
     /// `None` until the first split.
@@ -85,7 +85,7 @@ pub struct ShardMap {
 struct Divided {
     splits: Vec<Split>,
     /// By slot.
-    owners: Vec<ShardId>,
+    owners: Vec<GroupId>,
     /// By shard.
     shards: Vec<ShardSlots>,
 }
@@ -107,14 +107,14 @@ pub struct ShardCountError(pub u32);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum SplitError {
     #[error("no shard {0}")]
-    NoSuchShard(ShardId),
+    NoSuchShard(GroupId),
     #[error("shard {0} has only one slot and cannot be split")]
-    OneSlot(ShardId),
+    OneSlot(GroupId),
     #[error("shard {} cannot be split at slot {}: the new shard's first slot must be from {} to {last}", .split.parent, .split.at, .first + 1)]
     Outside { split: Split, first: u16, last: u16 },
 }
 
-impl ShardMap {
+impl GroupMap {
     /// A map over `shards` shards of nearly equal length, from 1 to 16,384.
     ///
     /// # Errors
@@ -195,7 +195,7 @@ impl ShardMap {
 
     /// The split that created a shard; `None` for a founding shard.
     #[must_use]
-    pub fn origin(&self, shard: ShardId) -> Option<Split> {
+    pub fn origin(&self, shard: GroupId) -> Option<Split> {
         let at = shard.0.checked_sub(self.founding)?;
         self.splits().get(usize::from(at)).copied()
     }
@@ -203,9 +203,9 @@ impl ShardMap {
     /// The shard that owns a slot.
     #[inline]
     #[must_use]
-    pub fn shard_of(&self, slot: Slot) -> ShardId {
+    pub fn shard_of(&self, slot: Slot) -> GroupId {
         match &self.divided {
-            None => ShardId((u32::from(slot.0) * u32::from(self.shards) / u32::from(SLOTS)) as u16),
+            None => GroupId((u32::from(slot.0) * u32::from(self.shards) / u32::from(SLOTS)) as u16),
             Some(divided) => divided.owners[slot.as_usize()],
         }
     }
@@ -213,34 +213,34 @@ impl ShardMap {
     /// The shard that owns a key.
     #[inline]
     #[must_use]
-    pub fn shard_of_key(&self, key: &[u8]) -> ShardId {
+    pub fn shard_of_key(&self, key: &[u8]) -> GroupId {
         self.shard_of(slot_of(key))
     }
 
     /// The slots of a shard, first and last included; `None` when there is no such shard.
     #[must_use]
-    pub fn range(&self, shard: ShardId) -> Option<RangeInclusive<u16>> {
+    pub fn range(&self, shard: GroupId) -> Option<RangeInclusive<u16>> {
         self.slots(shard).map(|it| it.first..=it.last)
     }
 
     /// The first and the last slot of a shard.
     #[must_use]
-    pub fn bounds(&self, shard: ShardId) -> Option<(u16, u16)> {
+    pub fn bounds(&self, shard: GroupId) -> Option<(u16, u16)> {
         self.slots(shard).map(|it| (it.first, it.last))
     }
 
     /// Whether a shard had its current slots in the map of this version.
     #[inline]
     #[must_use]
-    pub fn is_unchanged_since(&self, shard: ShardId, version: u16) -> bool {
+    pub fn is_unchanged_since(&self, shard: GroupId, version: u16) -> bool {
         version >= self.shards || self.slots(shard).is_none_or(|it| it.since <= version)
     }
 
     /// The shards that own the slots which `shard` had in the map of this version, in ascending order.
     #[must_use]
-    pub fn successors(&self, shard: ShardId, version: u16) -> Vec<ShardId> {
+    pub fn successors(&self, shard: GroupId, version: u16) -> Vec<GroupId> {
         let mut found = vec![shard];
-        for child in (version.max(self.founding)..self.shards).map(ShardId) {
+        for child in (version.max(self.founding)..self.shards).map(GroupId) {
             let parent = self.origin(child).map(|split| split.parent);
             if parent.is_some_and(|parent| found.binary_search(&parent).is_ok()) {
                 found.push(child);
@@ -250,18 +250,18 @@ impl ShardMap {
     }
 
     /// All shards in the order of their ids.
-    pub fn iter(&self) -> impl ExactSizeIterator<Item = ShardId> {
-        (0..self.shards).map(ShardId)
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = GroupId> {
+        (0..self.shards).map(GroupId)
     }
 
-    fn slots(&self, shard: ShardId) -> Option<ShardSlots> {
+    fn slots(&self, shard: GroupId) -> Option<ShardSlots> {
         match &self.divided {
             None => (shard.0 < self.shards).then(|| self.founding_slots(shard)),
             Some(divided) => divided.shards.get(shard.as_usize()).copied(),
         }
     }
 
-    fn founding_slots(&self, shard: ShardId) -> ShardSlots {
+    fn founding_slots(&self, shard: GroupId) -> ShardSlots {
         // `shard_of` rounds down, so its inverse rounds up.
         let first = |of: u16| (u32::from(of) * u32::from(SLOTS)).div_ceil(self.founding.into());
         ShardSlots {
@@ -274,7 +274,7 @@ impl ShardMap {
 
 impl Divided {
     fn add(&mut self, split: Split) -> Result<(), SplitError> {
-        let child = ShardId(self.shards.len() as u16);
+        let child = GroupId(self.shards.len() as u16);
         let parent = self.shards.get_mut(split.parent.as_usize());
         let parent = parent.ok_or(SplitError::NoSuchShard(split.parent))?;
         let (ShardSlots { first, last, .. }, at, since) = (*parent, split.at.0, child.0 + 1);
@@ -319,14 +319,14 @@ mod tests {
     #[test]
     fn impossible_shard_counts_are_refused() {
         for count in [0, 16_385, 65_536 + 64] {
-            assert_eq!(ShardMap::new(count), Err(ShardCountError(count)));
+            assert_eq!(GroupMap::new(count), Err(ShardCountError(count)));
         }
     }
 
     #[test]
     fn every_slot_has_exactly_the_shard_whose_range_holds_it() {
         for count in [1u32, 2, 3, 7, 64, 100, 1000, 16_383, 16_384] {
-            let map = ShardMap::new(count).unwrap();
+            let map = GroupMap::new(count).unwrap();
             let mut next = 0u32;
             for shard in map.iter() {
                 let range = map.range(shard).unwrap();
@@ -339,19 +339,19 @@ mod tests {
                 next = u32::from(*range.end()) + 1;
             }
             assert_eq!(next, 16_384);
-            assert_eq!(map.range(ShardId(map.shards())), None);
+            assert_eq!(map.range(GroupId(map.shards())), None);
         }
     }
 
     fn split(parent: u16, at: u16) -> Split {
-        let (parent, at) = (ShardId(parent), Slot(at));
+        let (parent, at) = (GroupId(parent), Slot(at));
         Split { parent, at }
     }
 
     #[test]
     fn a_split_gives_the_upper_slots_to_the_next_id() {
         let splits = [split(0, 4096), split(1, 9000), split(2, 5000)];
-        let map = ShardMap::new(2).unwrap().with_splits(&splits).unwrap();
+        let map = GroupMap::new(2).unwrap().with_splits(&splits).unwrap();
         let ranges: Vec<_> = map.iter().map(|it| map.range(it).unwrap()).collect();
         let expected = [
             0..=4095,
@@ -365,21 +365,21 @@ mod tests {
             assert!(range.map(Slot).all(|slot| map.shard_of(slot) == shard));
         }
         assert_eq!((map.founding(), map.splits()), (2, &splits[..]));
-        assert_eq!(map.origin(ShardId(1)), None);
-        assert_eq!(map.origin(ShardId(3)), Some(splits[1]));
+        assert_eq!(map.origin(GroupId(1)), None);
+        assert_eq!(map.origin(GroupId(3)), Some(splits[1]));
     }
 
     #[test]
     fn an_older_map_is_stale_only_for_the_shards_that_have_split_since() {
         let splits = [split(0, 4096), split(1, 9000), split(2, 5000)];
-        let map = ShardMap::new(2).unwrap().with_splits(&splits).unwrap();
-        let successors = |shard, version| map.successors(ShardId(shard), version);
-        assert_eq!(successors(0, 2), [0, 2, 4].map(ShardId));
-        assert_eq!(successors(0, 3), [ShardId(0)]);
-        assert_eq!(successors(2, 3), [2, 4].map(ShardId));
+        let map = GroupMap::new(2).unwrap().with_splits(&splits).unwrap();
+        let successors = |shard, version| map.successors(GroupId(shard), version);
+        assert_eq!(successors(0, 2), [0, 2, 4].map(GroupId));
+        assert_eq!(successors(0, 3), [GroupId(0)]);
+        assert_eq!(successors(2, 3), [2, 4].map(GroupId));
         for version in 2..=5 {
             for shard in 0..version {
-                let is_unchanged = map.is_unchanged_since(ShardId(shard), version);
+                let is_unchanged = map.is_unchanged_since(GroupId(shard), version);
                 assert_eq!(is_unchanged, successors(shard, version).len() == 1);
             }
         }
@@ -387,14 +387,14 @@ mod tests {
 
     #[test]
     fn both_sides_of_a_split_need_a_slot() {
-        let map = ShardMap::new(2).unwrap();
+        let map = GroupMap::new(2).unwrap();
         for at in [0, 8192, 16_384, u16::MAX] {
             let error = map.with_split(split(0, at)).unwrap_err();
             assert!(error.to_string().ends_with("from 1 to 8191"), "{error}");
         }
-        let error = SplitError::NoSuchShard(ShardId(2));
+        let error = SplitError::NoSuchShard(GroupId(2));
         assert_eq!(map.with_split(split(2, 1)), Err(error));
-        let error = SplitError::OneSlot(ShardId(0));
+        let error = SplitError::OneSlot(GroupId(0));
         assert_eq!(map.with_splits(&[split(0, 1), split(0, 1)]), Err(error));
     }
 

@@ -18,21 +18,21 @@ pub use place::{
 };
 
 use crate::codec::{self, CodecError};
-use crate::slot::{ShardMap, Split};
-use crate::types::{Epoch, ReplicaId, ShardId};
+use crate::slot::{GroupMap, Split};
+use crate::types::{Epoch, GroupId, ReplicaId};
 use crate::NodeId;
 use bincode::{Decode, Encode};
 use std::collections::BTreeMap;
 use std::fmt;
 
 /// The id of the meta group. No shard can have it, because there are at most 16,384 shards.
-pub const META_GROUP: ShardId = ShardId(u16::MAX);
+pub const META_GROUP: GroupId = GroupId(u16::MAX);
 
 /// Displays a group as `shard 17` or `the meta group`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct GroupName(ShardId);
+pub struct GroupName(GroupId);
 
-impl ShardId {
+impl GroupId {
     /// The group's name, for log and error messages.
     #[must_use]
     pub const fn name(self) -> GroupName {
@@ -122,14 +122,14 @@ impl Topology {
 
     /// Which shard owns which slots after the completed splits; `None` before the cluster is formed.
     #[must_use]
-    pub fn shard_map(&self) -> Option<ShardMap> {
-        let map = ShardMap::new(self.founding_shards().into()).ok()?;
+    pub fn shard_map(&self) -> Option<GroupMap> {
+        let map = GroupMap::new(self.founding_shards().into()).ok()?;
         map.with_splits(&self.splits).ok()
     }
 
     /// Like [`Topology::shard_map`], including the split that is under way.
     #[must_use]
-    pub fn next_shard_map(&self) -> Option<ShardMap> {
+    pub fn next_shard_map(&self) -> Option<GroupMap> {
         let splitting = self.splitting.as_slice();
         self.shard_map()?.with_splits(splitting).ok()
     }
@@ -142,27 +142,27 @@ impl Topology {
 
     /// The split that is under way, and the id of its child.
     #[must_use]
-    pub fn pending_child(&self) -> Option<(Split, ShardId)> {
-        Some((self.splitting?, ShardId(self.shards.len() as u16)))
+    pub fn pending_child(&self) -> Option<(Split, GroupId)> {
+        Some((self.splitting?, GroupId(self.shards.len() as u16)))
     }
 
     /// Like [`Topology::place`], but returns the parent's placement for the child of the split in progress.
     #[must_use]
-    pub fn place_or_parents(&self, shard: ShardId) -> Option<&GroupPlacement> {
+    pub fn place_or_parents(&self, shard: GroupId) -> Option<&GroupPlacement> {
         let pending = self.pending_child().filter(|(_, child)| *child == shard);
         self.place(pending.map_or(shard, |(split, _)| split.parent))
     }
 
     /// The placement of a shard or of the [`META_GROUP`].
     #[must_use]
-    pub fn place(&self, shard: ShardId) -> Option<&GroupPlacement> {
+    pub fn place(&self, shard: GroupId) -> Option<&GroupPlacement> {
         match shard {
             META_GROUP => self.is_formed().then_some(&self.meta),
             _ => self.shards.get(shard.as_usize()),
         }
     }
 
-    pub(crate) fn place_mut(&mut self, shard: ShardId) -> Option<&mut GroupPlacement> {
+    pub(crate) fn place_mut(&mut self, shard: GroupId) -> Option<&mut GroupPlacement> {
         match shard {
             META_GROUP => Some(&mut self.meta),
             _ => self.shards.get_mut(shard.as_usize()),
@@ -170,15 +170,15 @@ impl Topology {
     }
 
     /// All groups with their placements: the shards, then the meta group.
-    pub fn places(&self) -> impl Iterator<Item = (ShardId, &GroupPlacement)> {
-        let shards = (0..).map(ShardId).zip(&self.shards);
+    pub fn places(&self) -> impl Iterator<Item = (GroupId, &GroupPlacement)> {
+        let shards = (0..).map(GroupId).zip(&self.shards);
         shards.chain(self.is_formed().then_some((META_GROUP, &self.meta)))
     }
 
     /// The state of a replica id. Ids are allocated in order and never reused (invariant 7), so any allocated id that
     /// is not in use has been removed. No list of tombstones is needed.
     #[must_use]
-    pub fn replica_state(&self, shard: ShardId, replica: ReplicaId) -> ReplicaIdState {
+    pub fn replica_state(&self, shard: GroupId, replica: ReplicaId) -> ReplicaIdState {
         self.place(shard).map_or(ReplicaIdState::Unknown, |place| {
             place.replica_state(replica)
         })
@@ -188,7 +188,7 @@ impl Topology {
     pub fn held_by(
         &self,
         node: NodeId,
-    ) -> impl Iterator<Item = (ShardId, ReplicaId, &PlacedReplica)> {
+    ) -> impl Iterator<Item = (GroupId, ReplicaId, &PlacedReplica)> {
         self.places().flat_map(move |(shard, place)| {
             (place.replicas.iter())
                 .filter(move |(_, replica)| replica.node == node)

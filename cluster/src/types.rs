@@ -51,7 +51,7 @@ macro_rules! number {
 
 number!(
     /// One Raft group, which owns a contiguous range of slots.
-    ShardId(u16)
+    GroupId(u16)
 );
 number!(
     /// One of the 16,384 key buckets of Redis Cluster.
@@ -94,7 +94,7 @@ impl Monotonic {
     }
 }
 
-impl ShardId {
+impl GroupId {
     /// The shard's number as an offset into a table of all shards.
     #[must_use]
     pub const fn as_usize(self) -> usize {
@@ -119,13 +119,13 @@ mod tests {
         assert!(Index(9) < Index(10));
         assert_eq!(Index(9).next(), Index(10));
         assert_eq!(Index::ZERO.previous(), Index::ZERO);
-        assert_eq!(format!("{:>4}|{}", Term(7), ShardId(63)), "   7|63");
+        assert_eq!(format!("{:>4}|{}", Term(7), GroupId(63)), "   7|63");
         assert_eq!(Slot(16_383).as_usize(), 16_383);
     }
 
     #[test]
     fn the_last_number_has_itself_as_next() {
         assert_eq!(Epoch(u64::MAX).next(), Epoch(u64::MAX));
-        assert_eq!(ShardId(u16::MAX).next(), ShardId(u16::MAX));
+        assert_eq!(GroupId(u16::MAX).next(), GroupId(u16::MAX));
     }
 }

@@ -3,10 +3,10 @@
 
 use proptest::prelude::*;
 use ringfort_cluster::placement::{propose, Candidate};
-use ringfort_cluster::{NodeId, ShardId};
+use ringfort_cluster::{GroupId, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 
-type Held = Vec<(ShardId, Vec<NodeId>)>;
+type Held = Vec<(GroupId, Vec<NodeId>)>;
 
 const REPLICAS: usize = 3;
 
@@ -29,7 +29,7 @@ fn next(held: &Held, nodes: &[Candidate]) -> Held {
 }
 
 fn nothing(shards: u16) -> Held {
-    (0..shards).map(|shard| (ShardId(shard), vec![])).collect()
+    (0..shards).map(|shard| (GroupId(shard), vec![])).collect()
 }
 
 fn loads(held: &Held) -> BTreeMap<NodeId, usize> {

@@ -32,7 +32,7 @@ use ringfort_cluster::replica::{
     Config, EntryKind, LogEntry, Membership, MembershipChange, Message, Outputs, Replica, Restored,
     SnapshotPlace, SnapshotRequest,
 };
-use ringfort_cluster::{Index, Monotonic, ReplicaId, ShardId};
+use ringfort_cluster::{GroupId, Index, Monotonic, ReplicaId};
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
@@ -63,7 +63,7 @@ impl Node {
             election_ticks: 10,
             election_ticks_own: 10 + id as usize,
             election_jitter_ticks: 0,
-            ..Config::new(ShardId(0), ReplicaId(id))
+            ..Config::new(GroupId(0), ReplicaId(id))
         };
         let replica = Replica::new(&config, self.disk.clone()).expect("what was written is sound");
         self.replica = Some(replica);

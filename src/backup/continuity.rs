@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfort_cluster::heal::is_first_after_restart;
-use ringfort_cluster::{LogEntry, ShardId, Term};
+use ringfort_cluster::{GroupId, LogEntry, Term};
 use ringfort_node::changefeed::feed::FedEntry;
 use ringfort_node::changefeed::image::{summarize, EntrySummary};
 use ringfort_node::changefeed::split_record::SplitRecord;
@@ -96,7 +96,7 @@ pub(super) struct Proof {
     /// The intact files that were read, in order.
     pub files: Vec<LogFile>,
     /// The splits whose children have no snapshot, by child.
-    pub splits: BTreeMap<ShardId, SplitRecord>,
+    pub splits: BTreeMap<GroupId, SplitRecord>,
 }
 
 struct GroupLog {
@@ -111,8 +111,8 @@ struct GroupLog {
 struct LogCheck<'a> {
     store: &'a dyn BackupStore,
     claim: &'a LogClaim<'a>,
-    groups: BTreeMap<ShardId, GroupLog>,
-    splits: BTreeMap<ShardId, SplitRecord>,
+    groups: BTreeMap<GroupId, GroupLog>,
+    splits: BTreeMap<GroupId, SplitRecord>,
     pending: Vec<Checkpoint>,
     /// With the time at which each file was begun.
     damaged: Vec<(u64, BackupError)>,
@@ -175,7 +175,7 @@ impl<'a> LogCheck<'a> {
                 complete_ms: claim.base.moment_ms,
                 after_gap: None,
             };
-            (ShardId(group.group), log)
+            (GroupId(group.group), log)
         });
         let last_files = claim.end.iter().flat_map(|end| &end.last_file);
         let mut check = Self {
@@ -255,7 +255,7 @@ impl<'a> LogCheck<'a> {
         self.pending.retain(|checkpoint| {
             // It is kept for the shards whose splits are still to come.
             let mut listed = checkpoint.reached.keys();
-            let mut is_pending = listed.any(|group| !self.groups.contains_key(&ShardId(*group)));
+            let mut is_pending = listed.any(|group| !self.groups.contains_key(&GroupId(*group)));
             for (group, log) in &mut self.groups {
                 let is_passed = match checkpoint.reached.get(&group.0) {
                     Some(index) => *index <= log.cursor.index,
@@ -271,7 +271,7 @@ impl<'a> LogCheck<'a> {
         });
     }
 
-    fn lacking(&self) -> impl Iterator<Item = (&ShardId, &GroupLog)> {
+    fn lacking(&self) -> impl Iterator<Item = (&GroupId, &GroupLog)> {
         let groups = self.groups.iter();
         groups.filter(|(_, log)| log.complete_ms() < Some(self.claim.at_ms))
     }
@@ -331,7 +331,7 @@ impl<'a> LogCheck<'a> {
     }
 
     /// The entries of a group that are known to be missing.
-    fn gap(&self, group: ShardId, log: &GroupLog) -> Option<String> {
+    fn gap(&self, group: GroupId, log: &GroupLog) -> Option<String> {
         let (name, first) = (group.name(), log.cursor.index + 1);
         let after_gap = log.after_gap.as_ref();
         // A later span naturally begins after a gap.

@@ -14,17 +14,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringfort_cluster::ShardId;
+use ringfort_cluster::GroupId;
 use ringfort_node::changefeed::feed::FedEntry;
 use ringfort_node::changefeed::image::{EntrySummary, TransactionStep};
 use ringfort_node::changefeed::split_record::SplitRecord;
 use ringfort_store::TransactionId;
 
 /// The last entry of each shard that is in.
-pub(super) type ConsistentCut = BTreeMap<ShardId, u64>;
+pub(super) type ConsistentCut = BTreeMap<GroupId, u64>;
 
 /// An entry.
-type Place = (ShardId, u64);
+type Place = (GroupId, u64);
 
 /// The clocks of what one turn has stamped are no further apart, in milliseconds.
 const STAMPED_WITHIN_MS: u64 = 1_000;
@@ -33,7 +33,7 @@ const STAMPED_WITHIN_MS: u64 = 1_000;
 pub(super) struct CutFinder {
     cut: ConsistentCut,
     /// Groups of which no other node has a copy.
-    alone: BTreeSet<ShardId>,
+    alone: BTreeSet<GroupId>,
     /// With their clocks.
     turns: BTreeMap<(u64, u64), Vec<(u64, Place)>>,
     transactions: BTreeMap<TransactionId, Vec<(TransactionStep, Place)>>,
@@ -41,7 +41,7 @@ pub(super) struct CutFinder {
 
 impl CutFinder {
     /// `cut`: what is in whatever follows from it.
-    pub fn new(cut: ConsistentCut, alone: BTreeSet<ShardId>) -> Self {
+    pub fn new(cut: ConsistentCut, alone: BTreeSet<GroupId>) -> Self {
         Self {
             cut,
             alone,
@@ -69,7 +69,7 @@ impl CutFinder {
     }
 
     /// The cut, after all was shown. `splits`: those whose children have no snapshot, by child.
-    pub fn find(self, splits: &BTreeMap<ShardId, SplitRecord>) -> ConsistentCut {
+    pub fn find(self, splits: &BTreeMap<GroupId, SplitRecord>) -> ConsistentCut {
         let Self {
             mut cut,
             turns,
@@ -128,7 +128,7 @@ mod tests {
     fn fed(turn: u64, (group, index): (u16, u64)) -> FedEntry {
         FedEntry {
             turn,
-            group: ShardId(group),
+            group: GroupId(group),
             entry: LogEntry {
                 index: Index(index),
                 term: Term(1),
@@ -144,8 +144,8 @@ mod tests {
     fn found(begins: &[(u16, u64)], alone: &[u16], entries: &[ShownEntry]) -> Vec<(u16, u64)> {
         let cut = begins
             .iter()
-            .map(|(group, index)| (ShardId(*group), *index));
-        let alone = alone.iter().copied().map(ShardId).collect();
+            .map(|(group, index)| (GroupId(*group), *index));
+        let alone = alone.iter().copied().map(GroupId).collect();
         let mut finder = CutFinder::new(cut.collect(), alone);
         for (turn, place, steps) in entries {
             let steps = steps
@@ -179,9 +179,9 @@ mod tests {
     /// from before.
     #[test]
     fn what_was_stamped_long_after_a_moment_is_not_in_whoever_applied_it_at_once() {
-        let begins = [(ShardId(0), 5), (ShardId(1), 8)];
+        let begins = [(GroupId(0), 5), (GroupId(1), 8)];
         let found = |clocks: [Option<u64>; 2]| {
-            let alone = BTreeSet::from([ShardId(0), ShardId(1)]);
+            let alone = BTreeSet::from([GroupId(0), GroupId(1)]);
             let mut finder = CutFinder::new(begins.into(), alone);
             for (place, clock_ms) in [(0, 5), (1, 9)].into_iter().zip(clocks) {
                 let looked = EntrySummary {
@@ -190,7 +190,7 @@ mod tests {
                 };
                 finder.show(7, &fed(1, place), &looked);
             }
-            finder.find(&BTreeMap::new())[&ShardId(1)]
+            finder.find(&BTreeMap::new())[&GroupId(1)]
         };
         assert_eq!(found([Some(70_000), Some(70_003)]), 9);
         assert_eq!(found([Some(70_000), Some(73_000)]), 8);
@@ -218,13 +218,13 @@ mod tests {
     #[test]
     fn a_child_and_the_split_of_its_parent_are_in_together() {
         let split = SplitRecord {
-            parent: ShardId(0),
-            child: ShardId(2),
+            parent: GroupId(0),
+            child: GroupId(2),
             index: Index(5),
             term: Term(1),
         };
         let found = |begins: [u64; 2]| {
-            let mut finder = CutFinder::new((0..).map(ShardId).zip(begins).collect(), [].into());
+            let mut finder = CutFinder::new((0..).map(GroupId).zip(begins).collect(), [].into());
             for (place, step) in [((2, 7), Prepare), ((1, 3), Commit)] {
                 let looked = EntrySummary {
                     steps: vec![(TransactionId([1; 16]), step)],

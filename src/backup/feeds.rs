@@ -11,7 +11,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use ringfort_api::{BackupStart, FeedView};
 use ringfort_cluster::topology::META_GROUP;
-use ringfort_cluster::ShardId;
+use ringfort_cluster::GroupId;
 use ringfort_node::changefeed::feed_rpc::numbered_group;
 use ringfort_node::changefeed::feed_wire::{BadFeed, FedHead, FedHeads, FeedSum};
 
@@ -57,14 +57,14 @@ pub trait Nodes: Sync {
 pub fn positions<'a>(
     start: &'a BackupStart,
     feed: &'a FeedView,
-) -> impl Iterator<Item = (ShardId, u64)> + 'a {
+) -> impl Iterator<Item = (GroupId, u64)> + 'a {
     (feed.reached.iter()).map(|it| (numbered_group(it.shard, start.shards), it.index))
 }
 
 /// The shards that any of these nodes knows of. A node applies a split before its topology has it.
-pub fn shards_in(starts: &[BackupStart]) -> BTreeSet<ShardId> {
+pub fn shards_in(starts: &[BackupStart]) -> BTreeSet<GroupId> {
     let counts = starts.iter().map(|start| start.shards + start.splits);
-    let listed = (0..counts.max().unwrap_or(0) as u16).map(ShardId);
+    let listed = (0..counts.max().unwrap_or(0) as u16).map(GroupId);
     let held = feeds_of(starts).flat_map(|(start, feed)| positions(start, feed));
     let held = held.map(|(group, _)| group).filter(|it| *it != META_GROUP);
     listed.chain(held).collect()

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use ringfort_cluster::ShardId;
+use ringfort_cluster::GroupId;
 
 use super::cut::ConsistentCut;
 
@@ -24,11 +24,11 @@ struct ShardFlushes {
 }
 
 #[derive(Default)]
-pub(super) struct FlushFinder(BTreeMap<ShardId, ShardFlushes>);
+pub(super) struct FlushFinder(BTreeMap<GroupId, ShardFlushes>);
 
 impl FlushFinder {
     /// Notes an entry that holds a flush. Each shard's entries come in order.
-    pub fn note(&mut self, shard: ShardId, (index, stamp_ms): (u64, u64), is_in_cut: bool) {
+    pub fn note(&mut self, shard: GroupId, (index, stamp_ms): (u64, u64), is_in_cut: bool) {
         let flushes = self.0.entry(shard).or_default();
         match is_in_cut {
             true => flushes.previous_ms = flushes.last.replace((index, stamp_ms)).map(|it| it.1),
@@ -69,7 +69,7 @@ mod tests {
     /// Every entry is a flush with these stamps. Returns the cut of each shard, and the flush that is reported.
     fn cut_at(at_ms: u64, shards: [&[u64]; 2]) -> (Vec<u64>, Option<u64>) {
         let (mut finder, mut cut) = (FlushFinder::default(), ConsistentCut::new());
-        for (shard, stamps) in (0..).map(ShardId).zip(shards) {
+        for (shard, stamps) in (0..).map(GroupId).zip(shards) {
             for (index, stamp_ms) in (1..).zip(stamps) {
                 finder.note(shard, (index, *stamp_ms), *stamp_ms <= at_ms);
                 *cut.entry(shard).or_default() += u64::from(*stamp_ms <= at_ms);

@@ -24,7 +24,7 @@ use time::format_description::well_known::Rfc3339;
 use time::OffsetDateTime;
 
 use ringfort_cluster::topology::META_GROUP;
-use ringfort_cluster::{codec, Index, ShardId};
+use ringfort_cluster::{codec, GroupId, Index};
 use ringfort_durability::snapshot::SnapshotMeta;
 
 use super::spans::Checkpoint;
@@ -106,7 +106,7 @@ pub struct BackupView {
 }
 
 impl GroupBackup {
-    pub(super) fn new(group: ShardId, alone: bool, meta: &SnapshotMeta, keys: u64) -> Self {
+    pub(super) fn new(group: GroupId, alone: bool, meta: &SnapshotMeta, keys: u64) -> Self {
         let encoded = codec::encode(meta).expect("a snapshot has stored it");
         Self {
             group: group.0,
@@ -155,16 +155,16 @@ impl Manifest {
         }
     }
 
-    pub(super) fn snapshot_of(&self, group: ShardId) -> Option<&GroupBackup> {
+    pub(super) fn snapshot_of(&self, group: GroupId) -> Option<&GroupBackup> {
         let found = self.groups.binary_search_by_key(&group.0, |it| it.group);
         found.ok().map(|at| &self.groups[at])
     }
 
     /// The last entry of each group at the moment of the backup.
-    pub(super) fn cut(&self) -> BTreeMap<ShardId, u64> {
-        let groups = self.groups.iter().map(|it| (ShardId(it.group), it.until));
+    pub(super) fn cut(&self) -> BTreeMap<GroupId, u64> {
+        let groups = self.groups.iter().map(|it| (GroupId(it.group), it.until));
         let replayed = self.replayed.iter();
-        let replayed = replayed.filter_map(|it| Some((ShardId(it.group), it.until?)));
+        let replayed = replayed.filter_map(|it| Some((GroupId(it.group), it.until?)));
         groups.chain(replayed).collect()
     }
 
@@ -225,7 +225,7 @@ impl Manifest {
         store: &dyn BackupStore,
         head: &StoreHead,
     ) -> Result<(), BackupError> {
-        let mut shards = (0..head.shards).map(|shard| ShardId(shard as u16));
+        let mut shards = (0..head.shards).map(|shard| GroupId(shard as u16));
         let is_listed = |group| self.snapshot_of(group).is_some();
         let is_sorted = self.groups.is_sorted_by(|a, b| a.group < b.group);
         if is_sorted && shards.all(is_listed) && is_listed(META_GROUP) {

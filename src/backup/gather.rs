@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 
 use ringfort_api::BackupStart;
 use ringfort_cluster::topology::META_GROUP;
-use ringfort_cluster::ShardId;
+use ringfort_cluster::GroupId;
 use ringfort_node::changefeed::feed_wire::FeedSum;
 
 use super::feeds::{read_feed, shards_in, ClusterClock, Heard, Nodes, ReadFeed, SeenEntries};
@@ -173,10 +173,10 @@ pub fn back_up(
 
 /// How far all nodes were when they were asked.
 struct Round {
-    wanted: BTreeMap<ShardId, u64>,
+    wanted: BTreeMap<GroupId, u64>,
     clock_ms: u64,
     /// What the question before this one has found.
-    before: Option<(BTreeMap<ShardId, u64>, u64)>,
+    before: Option<(BTreeMap<GroupId, u64>, u64)>,
     asked_at: Instant,
     /// All snapshots were there when it began. An earlier round would date the backup before some of its data.
     ends_backup: bool,
@@ -188,7 +188,7 @@ struct Running<'a> {
     began_ms: u64,
     /// What the log had written by then.
     log_bytes: u64,
-    missing: BTreeSet<ShardId>,
+    missing: BTreeSet<GroupId>,
     groups: Vec<GroupBackup>,
     written_bytes: u64,
 }
@@ -247,7 +247,7 @@ impl Gathering<'_> {
                 Ok(Heard::Snapshot(fetched)) => {
                     let (group, written) = fetched?;
                     if let Some(running) = &mut self.running {
-                        running.missing.remove(&ShardId(group.group));
+                        running.missing.remove(&GroupId(group.group));
                         running.groups.push(group);
                         running.written_bytes += written;
                     }
@@ -310,7 +310,7 @@ impl Gathering<'_> {
         self.next_backup = Some(Instant::now() + follow.every.saturating_sub(age));
         self.span = Some(record.span);
         let reached = record.reached.iter();
-        self.sources.last = reached.map(|(id, index)| (ShardId(*id), *index)).collect();
+        self.sources.last = reached.map(|(id, index)| (GroupId(*id), *index)).collect();
         self.log.continue_after(record.last_file.as_deref());
         self.resumed = Some((record, Instant::now() + GOES_ON_WITHIN));
         // The other writer may have been interrupted at it.
@@ -374,7 +374,7 @@ impl Gathering<'_> {
             return;
         };
         let fetched = running.groups.iter();
-        let fetched: BTreeMap<_, _> = fetched.map(|it| (ShardId(it.group), it.from)).collect();
+        let fetched: BTreeMap<_, _> = fetched.map(|it| (GroupId(it.group), it.from)).collect();
         for (child, split) in &self.sources.splits {
             let is_needed = fetched.get(&split.parent) >= Some(&split.index.0);
             if is_needed && !fetched.contains_key(child) && running.missing.insert(*child) {
@@ -432,7 +432,7 @@ impl Gathering<'_> {
     /// Asks all nodes how far they are, and follows the replicas that have moved.
     fn ask(
         &mut self,
-        before: Option<(BTreeMap<ShardId, u64>, u64)>,
+        before: Option<(BTreeMap<GroupId, u64>, u64)>,
         ends_backup: bool,
         read: &dyn Fn(ReadFeed),
     ) -> Result<(), BackupError> {
@@ -468,7 +468,7 @@ impl Gathering<'_> {
         let Some(round) = &self.round else {
             return Ok(None);
         };
-        let lacks = |(group, wanted): &(&ShardId, &u64)| {
+        let lacks = |(group, wanted): &(&GroupId, &u64)| {
             self.sources
                 .last
                 .get(group)
@@ -521,7 +521,7 @@ impl Gathering<'_> {
     fn end_backup(
         &mut self,
         mut running: Running,
-        until: &BTreeMap<ShardId, u64>,
+        until: &BTreeMap<GroupId, u64>,
         moment_ms: u64,
     ) -> Result<BackupReport, BackupError> {
         // The manifest makes these files durable. Rewriting one would put that at risk.
@@ -532,11 +532,11 @@ impl Gathering<'_> {
         manifest.groups.sort_by_key(|group| group.group);
         for group in &mut manifest.groups {
             let reached = until
-                .get(&ShardId(group.group))
+                .get(&GroupId(group.group))
                 .copied()
                 .unwrap_or_default();
             group.until = reached.max(group.from);
-            group.logged = self.sources.last.get(&ShardId(group.group)).copied();
+            group.logged = self.sources.last.get(&GroupId(group.group)).copied();
         }
         let others = self.sources.last.iter();
         let others = others.filter(|(group, _)| manifest.snapshot_of(**group).is_none());

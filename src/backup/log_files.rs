@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use ringfort_cluster::replica::EntryKind;
-use ringfort_cluster::{Index, LogEntry, ShardId, Term};
+use ringfort_cluster::{GroupId, Index, LogEntry, Term};
 use ringfort_node::changefeed::feed::FedEntry;
 use ringfort_node::changefeed::feed_wire::{checked, put_entry};
 
@@ -13,7 +13,7 @@ use super::{BackupError, BackupStore};
 
 pub(super) const LOG: &str = "log";
 /// The header is stored as an entry of this group, which no cluster has. Versions that know no header skip it.
-const HEADER_GROUP: ShardId = ShardId(u16::MAX - 1);
+const HEADER_GROUP: GroupId = GroupId(u16::MAX - 1);
 
 /// The first entry of a file, in JSON. Files of older versions have none.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -148,7 +148,7 @@ impl<'a> LogWriter<'a> {
 #[cfg(test)]
 mod tests {
     use ringfort_cluster::replica::EntryKind;
-    use ringfort_cluster::{Index, LogEntry, ShardId, Term};
+    use ringfort_cluster::{GroupId, Index, LogEntry, Term};
     use ringfort_node::changefeed::feed_wire::put_entry;
 
     use super::*;
@@ -169,7 +169,7 @@ mod tests {
                 data: vec![0; len].into(),
             };
             let mut bytes = Vec::new();
-            put_entry(count, ShardId(0), &entry, &mut bytes);
+            put_entry(count, GroupId(0), &entry, &mut bytes);
             let sum = FeedSum::of(&bytes);
             writer.close_full().unwrap();
             writer.add(7, bytes.into(), &sum, 5);

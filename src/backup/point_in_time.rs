@@ -11,7 +11,7 @@ use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread;
 
 use ringfort_cluster::topology::{Topology, META_GROUP};
-use ringfort_cluster::{ShardId, ShardMap, SLOTS};
+use ringfort_cluster::{GroupId, GroupMap, SLOTS};
 use ringfort_node::changefeed::image::{summarize, ShardImage};
 use ringfort_node::changefeed::saved_config::SavedConfig;
 use ringfort_node::changefeed::snapshot_keys::SnapshotKeys;
@@ -38,9 +38,9 @@ pub struct PointInTime<'v> {
     backup: Manifest,
     cut: ConsistentCut,
     /// The splits whose children have no snapshot, by child.
-    splits: BTreeMap<ShardId, SplitRecord>,
+    splits: BTreeMap<GroupId, SplitRecord>,
     /// The shards with which the cluster was founded. One that has split since knows its own slots.
-    founding: ShardMap,
+    founding: GroupMap,
     /// Milliseconds since 1970.
     pub at_ms: u64,
     /// The newest time that the store claims to have.
@@ -57,20 +57,20 @@ pub struct PointInTime<'v> {
     /// That of the moment, once it has been read.
     topology: OnceLock<Topology>,
     /// The one key that is wanted, and the shard whose snapshot covers its slot.
-    only: Option<(ShardId, Vec<u8>)>,
+    only: Option<(GroupId, Vec<u8>)>,
     /// Transactions that were under way are left as they were.
     is_unsettled: bool,
     /// What the check has read last, by the number of the part: whatever is small is read once.
     checked: Mutex<BTreeMap<usize, LoadedPart>>,
 }
 
-type ShardImages = BTreeMap<ShardId, ShardImage>;
+type ShardImages = BTreeMap<GroupId, ShardImage>;
 
 /// Shards that are in memory.
 enum LoadedPart {
     Images(ShardImages),
     /// Of one to which nothing was written between its snapshot and the moment.
-    Keys(ShardId, Box<SnapshotKeys>),
+    Keys(GroupId, Box<SnapshotKeys>),
 }
 
 /// The data at a point in time. `key`: only the shard of that one. The log of every shard is proven complete up to that point.
@@ -128,7 +128,7 @@ pub fn restore<'v>(
     let cut = complete_commands((store, &cluster), &files, (&backup, at_ms), cut, &splits)?;
     let meta = backup.snapshot_of(META_GROUP);
     let meta = meta.map(|meta| load(store, meta, backup.databases, 0, &mut Vec::new()));
-    let founding = ShardMap::new(catalog.head.shards);
+    let founding = GroupMap::new(catalog.head.shards);
     let mut point_in_time = PointInTime {
         store,
         hash_seed: meta.transpose()?.and_then(|it| it.hash_seed()).unwrap_or(0),
@@ -159,9 +159,9 @@ fn complete_commands(
     files: &[LogFile],
     (backup, at_ms): (&Manifest, u64),
     cut: ConsistentCut,
-    splits: &BTreeMap<ShardId, SplitRecord>,
+    splits: &BTreeMap<GroupId, SplitRecord>,
 ) -> Result<ConsistentCut, BackupError> {
-    let groups = backup.groups.iter().map(|group| ShardId(group.group));
+    let groups = backup.groups.iter().map(|group| GroupId(group.group));
     let alone = groups.chain(splits.keys().copied()).filter(|group| {
         let snapshot = backup.snapshot_of(ancestor_with_snapshot(splits, *group));
         snapshot.is_some_and(|it| it.alone)
@@ -180,7 +180,7 @@ fn complete_commands(
 }
 
 /// The shard itself, or the one from whose snapshot it arises.
-fn ancestor_with_snapshot(splits: &BTreeMap<ShardId, SplitRecord>, mut shard: ShardId) -> ShardId {
+fn ancestor_with_snapshot(splits: &BTreeMap<GroupId, SplitRecord>, mut shard: GroupId) -> GroupId {
     while let Some(split) = splits.get(&shard) {
         shard = split.parent;
     }
@@ -194,7 +194,7 @@ fn settle(store: &dyn BackupStore, images: &mut ShardImages) -> Result<(), Backu
         of_group.map(|(id, deciders)| (*group, id, deciders))
     });
     for (group, id, deciders) in undecided.collect::<Vec<_>>() {
-        let deciders = deciders.into_iter().map(|it| images.get(&ShardId(it)));
+        let deciders = deciders.into_iter().map(|it| images.get(&GroupId(it)));
         let takes_place = ShardImage::has_committed(id, deciders);
         if let Some(image) = images.get_mut(&group) {
             let settled = image.settle(id, takes_place);
@@ -232,12 +232,12 @@ impl PointInTime<'_> {
     }
 
     /// The last entry of each shard that is in it.
-    pub fn reached(&self) -> &BTreeMap<ShardId, u64> {
+    pub fn reached(&self) -> &BTreeMap<GroupId, u64> {
         &self.cut
     }
 
     /// The shard whose snapshot covers the slot of a key.
-    fn snapshot_with(&self, key: &[u8]) -> Result<ShardId, BackupError> {
+    fn snapshot_with(&self, key: &[u8]) -> Result<GroupId, BackupError> {
         if self.backup.groups.len() == usize::from(self.founding.shards()) + 1 {
             return Ok(self.founding.shard_of_key(key));
         }
@@ -252,17 +252,17 @@ impl PointInTime<'_> {
     }
 
     /// The shards with a snapshot of which something is wanted, in parts that are in memory together.
-    fn parts(&self) -> Vec<BTreeSet<ShardId>> {
+    fn parts(&self) -> Vec<BTreeSet<GroupId>> {
         if let Some((shard, _)) = self.only {
             return vec![[shard].into()];
         }
         let groups = self.backup.groups.iter();
-        let wanted = groups.filter(|group| ShardId(group.group) != META_GROUP);
+        let wanted = groups.filter(|group| GroupId(group.group) != META_GROUP);
         let (unchanged, changed): (Vec<_>, Vec<_>) = wanted.partition(|it| self.is_unchanged(it));
         // Nobody needs to have two of these in memory.
-        let mut parts: Vec<BTreeSet<ShardId>> = unchanged
+        let mut parts: Vec<BTreeSet<GroupId>> = unchanged
             .iter()
-            .map(|group| [ShardId(group.group)].into())
+            .map(|group| [GroupId(group.group)].into())
             .collect();
         // What still fits into the last part, once one is open for these.
         let mut room: Option<u64> = None;
@@ -273,15 +273,15 @@ impl PointInTime<'_> {
             }
             room = left.or(Some(TOGETHER_BYTES.saturating_sub(group.bytes)));
             let part = parts.last_mut().expect("there is one");
-            part.insert(ShardId(group.group));
+            part.insert(GroupId(group.group));
         }
         parts
     }
 
     /// As [`Self::parts`], and announces to the store that their snapshots are about to be read.
-    fn planned_parts(&self) -> Vec<BTreeSet<ShardId>> {
+    fn planned_parts(&self) -> Vec<BTreeSet<GroupId>> {
         let groups = self.backup.groups.iter();
-        let groups: BTreeMap<_, _> = groups.map(|it| (ShardId(it.group), it)).collect();
+        let groups: BTreeMap<_, _> = groups.map(|it| (GroupId(it.group), it)).collect();
         let parts = self.parts();
         let wanted = parts.iter().flatten().filter_map(|id| groups.get(id));
         let pieces = wanted.flat_map(|group| &group.pieces);
@@ -292,22 +292,22 @@ impl PointInTime<'_> {
 
     /// Whether a shard was at the moment as its snapshot has it.
     fn is_unchanged(&self, group: &GroupBackup) -> bool {
-        self.cut.get(&ShardId(group.group)) == Some(&group.from)
+        self.cut.get(&GroupId(group.group)) == Some(&group.from)
     }
 
     /// The shards of a part as they were.
     fn load(
         &self,
-        part: &BTreeSet<ShardId>,
+        part: &BTreeSet<GroupId>,
         buffer: &mut Vec<u8>,
     ) -> Result<LoadedPart, BackupError> {
         let mut groups = self.backup.groups.iter();
-        let one = groups.find(|group| part.len() == 1 && part.contains(&ShardId(group.group)));
+        let one = groups.find(|group| part.len() == 1 && part.contains(&GroupId(group.group)));
         if let Some(group) = one.filter(|group| self.is_unchanged(group)) {
             let buffer = std::mem::take(buffer);
             let keys = load_keys(self.store, group, self.backup.databases, buffer)?;
             if let Some(keys) = keys {
-                return Ok(LoadedPart::Keys(ShardId(group.group), keys.into()));
+                return Ok(LoadedPart::Keys(GroupId(group.group), keys.into()));
             }
         }
         self.images(part, buffer).map(LoadedPart::Images)
@@ -316,13 +316,13 @@ impl PointInTime<'_> {
     /// The data of some groups with a snapshot, and of the shards that have split off them, up to the cut; transactions may be under way in them.
     fn unsettled_images(
         &self,
-        wanted: &BTreeSet<ShardId>,
+        wanted: &BTreeSet<GroupId>,
         buffer: &mut Vec<u8>,
     ) -> Result<ShardImages, BackupError> {
         let (store, backup) = (self.store, &self.backup);
         let (mut images, mut cursors) = (BTreeMap::new(), BTreeMap::new());
         for group in &backup.groups {
-            let id = ShardId(group.group);
+            let id = GroupId(group.group);
             if wanted.contains(&id) {
                 let mut image = load(store, group, backup.databases, self.hash_seed, buffer)?;
                 image.set_founding_slots(self.founding.bounds(id));
@@ -372,7 +372,7 @@ impl PointInTime<'_> {
     /// These groups as they were; no transaction is under way in them.
     fn images(
         &self,
-        wanted: &BTreeSet<ShardId>,
+        wanted: &BTreeSet<GroupId>,
         buffer: &mut Vec<u8>,
     ) -> Result<ShardImages, BackupError> {
         let mut needed = wanted.clone();
@@ -383,9 +383,9 @@ impl PointInTime<'_> {
             }
             // Others may have to say what has become of a transaction.
             let undecided = images.values().flat_map(ShardImage::undecided);
-            let deciders: BTreeSet<ShardId> = undecided
+            let deciders: BTreeSet<GroupId> = undecided
                 .flat_map(|(_, deciders)| deciders)
-                .map(|decider| ancestor_with_snapshot(&self.splits, ShardId(decider)))
+                .map(|decider| ancestor_with_snapshot(&self.splits, GroupId(decider)))
                 .collect();
             if deciders.is_subset(&needed) {
                 break images;
@@ -603,14 +603,14 @@ mod tests {
     fn shards_that_have_changed_are_in_memory_together_and_others_alone() {
         let group = |group, bytes| {
             let meta = SnapshotMeta {
-                shard: ShardId(group),
+                shard: GroupId(group),
                 index: Index(5),
                 term: Term(1),
                 membership: Membership::default(),
                 semantics: 1,
                 extra: Vec::new(),
             };
-            let mut backup = GroupBackup::new(ShardId(group), false, &meta, 0);
+            let mut backup = GroupBackup::new(GroupId(group), false, &meta, 0);
             backup.bytes = bytes;
             backup
         };
@@ -618,14 +618,14 @@ mod tests {
             let store = DirectoryStore::new("/nowhere".into());
             let mut backup = Manifest::new("1", (1, 2), 1);
             backup.groups = groups.iter().map(|of| group(of.0, of.1)).collect();
-            let cut = groups.iter().map(|of| (ShardId(of.0), of.2)).collect();
+            let cut = groups.iter().map(|of| (GroupId(of.0), of.2)).collect();
             let point_in_time = PointInTime {
                 hash_seed: 0,
                 store: &store,
                 backup,
                 cut,
                 splits: BTreeMap::new(),
-                founding: ShardMap::new(1).unwrap(),
+                founding: GroupMap::new(1).unwrap(),
                 at_ms: 2,
                 latest_ms: 2,
                 flushed_ms: None,
@@ -638,7 +638,7 @@ mod tests {
                 checked: Mutex::default(),
             };
             let parts = point_in_time.parts().into_iter();
-            let numbers = |part: BTreeSet<ShardId>| part.into_iter().map(|id| id.0).collect();
+            let numbers = |part: BTreeSet<GroupId>| part.into_iter().map(|id| id.0).collect();
             parts.map(numbers).collect::<Vec<Vec<u16>>>()
         };
         const MOST: u64 = TOGETHER_BYTES;

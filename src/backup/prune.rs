@@ -149,7 +149,7 @@ fn remove(
 
 #[cfg(test)]
 mod tests {
-    use ringfort_cluster::{Index, Membership, ShardId, Term};
+    use ringfort_cluster::{GroupId, Index, Membership, Term};
     use ringfort_durability::snapshot::SnapshotMeta;
 
     use super::*;
@@ -160,14 +160,14 @@ mod tests {
 
     fn add_backup(store: &dyn BackupStore, hour: u64, names: &[&str]) {
         let meta = SnapshotMeta {
-            shard: ShardId(0),
+            shard: GroupId(0),
             index: Index(1),
             term: Term(1),
             membership: Membership::default(),
             semantics: 1,
             extra: Vec::new(),
         };
-        let mut group = GroupBackup::new(ShardId(0), true, &meta, 0);
+        let mut group = GroupBackup::new(GroupId(0), true, &meta, 0);
         for name in names {
             store.put(&pieces::place(name), b"").unwrap();
             group.pieces.push(name.to_string());

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::Arc;
 
-use ringfort_cluster::ShardId;
+use ringfort_cluster::GroupId;
 use ringfort_durability::snapshot::SnapshotMeta;
 use ringfort_durability::{RealDisk, SharedDisk, SnapshotReader};
 use ringfort_node::changefeed::image::ShardImage;
@@ -52,7 +52,7 @@ impl FetchLimit {
 /// A snapshot to be fetched.
 #[derive(Clone, Debug)]
 pub(super) struct SnapshotToFetch {
-    pub group: ShardId,
+    pub group: GroupId,
     /// Its number on every node.
     pub shard: u32,
     pub alone: bool,

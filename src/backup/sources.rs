@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use ringfort_api::{BackupStart, FeedView};
 use ringfort_cluster::heal::is_first_after_restart;
-use ringfort_cluster::ShardId;
+use ringfort_cluster::GroupId;
 use ringfort_node::changefeed::feed_rpc::group_number;
 use ringfort_node::changefeed::feed_wire::{FedEntries, FedHead};
 use ringfort_node::changefeed::split_record::SplitRecord;
@@ -34,15 +34,15 @@ struct Reader {
 
 #[derive(Default)]
 pub(super) struct Sources {
-    groups: BTreeMap<ShardId, Source>,
+    groups: BTreeMap<GroupId, Source>,
     readers: BTreeMap<u64, Reader>,
     readers_started: u64,
     /// The last entry of each group that is in the log, or was there before it began.
-    pub last: BTreeMap<ShardId, u64>,
+    pub last: BTreeMap<GroupId, u64>,
     /// The last entry of each group that any node is known to have applied.
-    pub applied: BTreeMap<ShardId, u64>,
+    pub applied: BTreeMap<GroupId, u64>,
     /// The splits that the feeds have announced, by child.
-    pub splits: BTreeMap<ShardId, SplitRecord>,
+    pub splits: BTreeMap<GroupId, SplitRecord>,
 }
 
 /// What a reader has brought that belongs in the log.
@@ -61,17 +61,17 @@ impl Sources {
         }
     }
 
-    fn note_applied(&mut self, group: ShardId, index: u64) {
+    fn note_applied(&mut self, group: GroupId, index: u64) {
         let applied = self.applied.entry(group).or_default();
         *applied = index.max(*applied);
     }
 
-    pub fn groups(&self) -> BTreeSet<ShardId> {
+    pub fn groups(&self) -> BTreeSet<GroupId> {
         self.groups.keys().copied().collect()
     }
 
     /// The snapshot from which the log of a group continues, in a cluster of `founding` shards.
-    pub fn snapshot_of(&self, group: ShardId, founding: u32) -> SnapshotToFetch {
+    pub fn snapshot_of(&self, group: GroupId, founding: u32) -> SnapshotToFetch {
         let source = self.groups[&group];
         let reader = &self.readers[&source.reader];
         SnapshotToFetch {
@@ -84,14 +84,14 @@ impl Sources {
     }
 
     /// The run of a reader's feed and the groups that it brings; `None` if it was retired.
-    pub fn of_reader(&self, reader: u64) -> Option<(u64, BTreeSet<ShardId>)> {
+    pub fn of_reader(&self, reader: u64) -> Option<(u64, BTreeSet<GroupId>)> {
         let groups = self.groups.iter().filter(|(_, it)| it.reader == reader);
         let run = self.readers.get(&reader)?.run;
         Some((run, groups.map(|(group, _)| *group).collect()))
     }
 
     /// The groups whose replicas have left their feeds, which would just go quiet.
-    pub fn moved(&self, starts: &[BackupStart]) -> BTreeSet<ShardId> {
+    pub fn moved(&self, starts: &[BackupStart]) -> BTreeSet<GroupId> {
         let mut moved = BTreeSet::new();
         for (start, feed) in feeds_of(starts) {
             let reader = self.readers.iter().find(|(_, it)| it.run == feed.run);
@@ -103,8 +103,8 @@ impl Sources {
     }
 
     /// The groups that a feed has, or will have once it has caught up with their splits.
-    fn held_by(&self, start: &BackupStart, feed: &FeedView) -> BTreeSet<ShardId> {
-        let mut held: BTreeMap<ShardId, u64> = positions(start, feed).collect();
+    fn held_by(&self, start: &BackupStart, feed: &FeedView) -> BTreeSet<GroupId> {
+        let mut held: BTreeMap<GroupId, u64> = positions(start, feed).collect();
         // A new replica that waits for its snapshot will skip the entries before that.
         held.retain(|group, index| *index > 0 || self.applied.get(group).is_none_or(|it| *it == 0));
         for split in self.splits.values() {
@@ -119,12 +119,12 @@ impl Sources {
     pub fn choose(
         &mut self,
         starts: &[BackupStart],
-        mut missing: BTreeSet<ShardId>,
+        mut missing: BTreeSet<GroupId>,
         read: &dyn Fn(ReadFeed),
     ) -> Result<(), BackupError> {
         let feeds = feeds_of(starts).map(|(start, feed)| (start, feed, self.held_by(start, feed)));
         let feeds: Vec<_> = feeds.collect();
-        let mut copies: BTreeMap<ShardId, usize> = BTreeMap::new();
+        let mut copies: BTreeMap<GroupId, usize> = BTreeMap::new();
         for (group, _) in feeds_of(starts).flat_map(|(start, feed)| positions(start, feed)) {
             *copies.entry(group).or_default() += 1;
         }
@@ -137,7 +137,7 @@ impl Sources {
                     first.name()
                 )));
             };
-            let taken: Vec<ShardId> = held.intersection(&missing).copied().collect();
+            let taken: Vec<GroupId> = held.intersection(&missing).copied().collect();
             // Where the log goes on from another feed, this one may still have what is missing.
             let goes_on = taken.iter().any(|group| self.last.contains_key(group));
             let reader = self.start_reader(start, feed, goes_on, read);
@@ -209,7 +209,7 @@ impl Sources {
         };
         new.run = run;
         // A vector, because it is needed for every entry. The meta group wraps to place 0.
-        let place_of = |group: ShardId| usize::from(group.0.wrapping_add(1));
+        let place_of = |group: GroupId| usize::from(group.0.wrapping_add(1));
         let known = self.groups.keys().map(|group| place_of(*group) + 1).max();
         let mut reached = vec![None; known.unwrap_or(0)];
         for group in groups {
@@ -233,7 +233,7 @@ impl Sources {
             }
         }
         for (place, last) in reached.into_iter().enumerate() {
-            let group = ShardId((place as u16).wrapping_sub(1));
+            let group = GroupId((place as u16).wrapping_sub(1));
             self.last.extend(last.map(|last| (group, last)));
         }
         Ok(new)

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bincode::{Decode, Encode};
 use ringfort_cluster::heal::meta::{has_newer, newest};
 use ringfort_cluster::topology::{Topology, META_GROUP};
-use ringfort_cluster::{codec, Epoch, NodeId, ReplicaId, ShardId};
+use ringfort_cluster::{codec, Epoch, GroupId, NodeId, ReplicaId};
 
 use super::disk::{is_full, read_full_at, write_all_at, SharedDisk};
 use super::marker::DirectoryError;
@@ -32,7 +32,7 @@ const STATE_BYTES_MAX: usize = 3 * codec::VALUE_BYTES_MAX;
 
 /// The promised ballot is stored as the tombstone of this nonexistent group, so that older versions can still read the
 /// file.
-const BALLOT: ShardId = ShardId(META_GROUP.0 - 1);
+const BALLOT: GroupId = GroupId(META_GROUP.0 - 1);
 
 /// A node's persistent cluster state. The groups are the shards, and the meta group under its own id.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -44,11 +44,11 @@ pub struct PersistentNodeState {
     /// The newest stored topology.
     pub topology: Option<Vec<u8>>,
     /// The replicas that this node has started and not dropped.
-    pub replicas: BTreeMap<ShardId, ReplicaId>,
+    pub replicas: BTreeMap<GroupId, ReplicaId>,
     /// For each group, the last replica that was dropped here. No replica up to that id may ever start again.
-    pub tombstones: BTreeMap<ShardId, ReplicaId>,
+    pub tombstones: BTreeMap<GroupId, ReplicaId>,
     /// Replicas that may have lost entries that they acknowledged. They do not participate until that is resolved.
-    pub suspects: BTreeSet<ShardId>,
+    pub suspects: BTreeSet<GroupId>,
     /// The replicas were started by a process without persistence.
     pub in_memory: bool,
 }
@@ -57,15 +57,15 @@ pub struct PersistentNodeState {
 #[derive(Encode, Decode)]
 struct Rest {
     node: NodeId,
-    replicas: BTreeMap<ShardId, ReplicaId>,
-    tombstones: BTreeMap<ShardId, ReplicaId>,
-    suspects: BTreeSet<ShardId>,
+    replicas: BTreeMap<GroupId, ReplicaId>,
+    tombstones: BTreeMap<GroupId, ReplicaId>,
+    suspects: BTreeSet<GroupId>,
     in_memory: bool,
 }
 
 impl PersistentNodeState {
     /// Permanently drops a replica, and records its tombstone.
-    pub fn give_up(&mut self, group: ShardId, id: ReplicaId) {
+    pub fn give_up(&mut self, group: GroupId, id: ReplicaId) {
         if self.replicas.get(&group) == Some(&id) {
             self.replicas.remove(&group);
             self.suspects.remove(&group);
@@ -170,15 +170,15 @@ fn take_part(body: &mut &[u8]) -> Option<Option<Vec<u8>>> {
 #[derive(Debug, thiserror::Error)]
 pub enum ReplicaError {
     #[error("group {0}: replica {1} was removed from this node and cannot be restarted")]
-    GivenUp(ShardId, ReplicaId),
+    GivenUp(GroupId, ReplicaId),
     #[error("group {0}: replica {1} still exists on this node")]
-    Occupied(ShardId, ReplicaId),
+    Occupied(GroupId, ReplicaId),
     #[error("group {0}: the data of a previous replica has not been deleted yet")]
-    NotGone(ShardId),
+    NotGone(GroupId),
     #[error("group {0} is not on this node, or belongs to another worker")]
-    NoPlace(ShardId),
+    NoPlace(GroupId),
     #[error("group {0}: {1}")]
-    Log(ShardId, String),
+    Log(GroupId, String),
     #[error(transparent)]
     Directory(#[from] DirectoryError),
 }
@@ -198,7 +198,7 @@ pub struct StateKeeper {
 struct Kept {
     state: PersistentNodeState,
     /// The groups whose snapshots and log may still contain data of an earlier replica.
-    littered: BTreeSet<ShardId>,
+    littered: BTreeSet<GroupId>,
     /// Whether the file exists.
     is_stored: bool,
 }
@@ -236,12 +236,12 @@ impl StateKeeper {
     }
 
     /// The replica that this node has of a group.
-    pub fn replica(&self, group: ShardId) -> Option<ReplicaId> {
+    pub fn replica(&self, group: GroupId) -> Option<ReplicaId> {
         self.lock().state.replicas.get(&group).copied()
     }
 
     /// The last replica of a group that was dropped here.
-    pub fn tombstone(&self, group: ShardId) -> Option<ReplicaId> {
+    pub fn tombstone(&self, group: GroupId) -> Option<ReplicaId> {
         self.lock().state.tombstones.get(&group).copied()
     }
 
@@ -257,14 +257,14 @@ impl StateKeeper {
     }
 
     /// The suspect replicas, which do not participate until their state is resolved.
-    pub fn suspects(&self) -> Vec<(ShardId, ReplicaId)> {
+    pub fn suspects(&self) -> Vec<(GroupId, ReplicaId)> {
         let kept = self.lock();
-        let id = |group: &ShardId| Some((*group, *kept.state.replicas.get(group)?));
+        let id = |group: &GroupId| Some((*group, *kept.state.replicas.get(group)?));
         kept.state.suspects.iter().filter_map(id).collect()
     }
 
     /// Whether this node's replica of a group is suspect.
-    pub fn is_suspect(&self, group: ShardId) -> bool {
+    pub fn is_suspect(&self, group: GroupId) -> bool {
         self.lock().state.suspects.contains(&group)
     }
 
@@ -307,7 +307,7 @@ impl StateKeeper {
     ///
     /// # Errors
     /// One of them must not start here, or the disk fails. Nothing is recorded then.
-    pub fn begin_replicas(&self, begun: &[(ShardId, ReplicaId)]) -> Result<(), ReplicaError> {
+    pub fn begin_replicas(&self, begun: &[(GroupId, ReplicaId)]) -> Result<(), ReplicaError> {
         let has_begun = |kept: &Kept, (group, id)| kept.state.replicas.get(&group) == Some(&id);
         // Already recorded, so do not wait for another thread's change.
         if begun.iter().all(|&one| has_begun(&self.lock(), one)) {
@@ -340,7 +340,7 @@ impl StateKeeper {
     ///
     /// # Errors
     /// A failing disk. Nothing is recorded then.
-    pub fn end_replicas(&self, ended: &[(ShardId, ReplicaId)]) -> Result<(), DirectoryError> {
+    pub fn end_replicas(&self, ended: &[(GroupId, ReplicaId)]) -> Result<(), DirectoryError> {
         let has_ended = |kept: &Kept, (group, id)| {
             kept.state.replicas.get(&group) != Some(&id)
                 && kept.state.tombstones.get(&group) >= Some(&id)
@@ -364,17 +364,17 @@ impl StateKeeper {
     }
 
     /// Records that snapshots and the log may contain data of an earlier replica of the group.
-    pub fn mark_stale_data(&self, group: ShardId) {
+    pub fn mark_stale_data(&self, group: GroupId) {
         self.lock().littered.insert(group);
     }
 
     /// Whether snapshots and the log may contain data of an earlier replica of the group.
-    pub fn is_littered(&self, group: ShardId) -> bool {
+    pub fn is_littered(&self, group: GroupId) -> bool {
         self.lock().littered.contains(&group)
     }
 
     /// Records that neither snapshots nor the log can restore data of the group's earlier replicas any more.
-    pub fn tidied(&self, group: ShardId) {
+    pub fn tidied(&self, group: GroupId) {
         self.lock().littered.remove(&group);
     }
 

@@ -10,7 +10,7 @@ use ringfort_backup::{
     back_up, private, restore, BackupError, BackupOptions, BackupStore, ClusterNodes,
     DirectoryStore, RestorePoint,
 };
-use ringfort_cluster::ShardId;
+use ringfort_cluster::GroupId;
 use ringfort_commands::report::RINGFORT_VERSION;
 use ringfort_commands::ReplconfOptions;
 use ringfort_node::changefeed::psync::RdbFile;
@@ -25,7 +25,7 @@ static COPY_LOCK: Mutex<()> = Mutex::new(());
 pub struct FullCopy {
     pub copy: RdbFile,
     /// The index of the last entry included, per shard.
-    pub reached: BTreeMap<ShardId, u64>,
+    pub reached: BTreeMap<GroupId, u64>,
     /// The code of each library.
     pub functions: Vec<Vec<u8>>,
 }

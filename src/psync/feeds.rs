@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use ringfort_api::BackupStart;
 use ringfort_backup::{feeds_of, positions, shards_in, ClusterNodes};
-use ringfort_cluster::{NodeId, ShardId};
+use ringfort_cluster::{GroupId, NodeId};
 use ringfort_node::changefeed::feed::{FedEntry, FeedPosition};
 use ringfort_node::changefeed::feed_rpc::FeedKind;
 use ringfort_node::changefeed::feed_wire::FedEntries;
@@ -30,7 +30,7 @@ struct Source {
     worker: u16,
     at: FeedPosition,
     /// Its reader thread adds the children of splits.
-    shards: Arc<Mutex<BTreeSet<ShardId>>>,
+    shards: Arc<Mutex<BTreeSet<GroupId>>>,
 }
 
 /// The merged feeds, with one reader thread each. Dropping it stops the threads.
@@ -39,10 +39,10 @@ pub struct EffectFeeds {
     batches: Receiver<Batch>,
     stop: Arc<AtomicBool>,
     /// A shard of the topology that no feed has announced, and since when.
-    unannounced: Option<(ShardId, Instant)>,
+    unannounced: Option<(GroupId, Instant)>,
     /// Per shard, the last entry that any node had applied at the start. So a child that is read from
     /// one node is not followed by older entries of its parent from another.
-    pub reached: BTreeMap<ShardId, u64>,
+    pub reached: BTreeMap<GroupId, u64>,
 }
 
 impl EffectFeeds {
@@ -80,12 +80,12 @@ impl EffectFeeds {
     fn choose_sources(
         &mut self,
         start: &BackupStart,
-        missing: &mut BTreeSet<ShardId>,
+        missing: &mut BTreeSet<GroupId>,
     ) -> Result<(), String> {
         let node = start.node.parse().map_err(|_| "invalid node id")?;
         for feed in &start.feeds {
             let held = positions(start, feed).map(|(shard, _)| shard);
-            let shards: BTreeSet<ShardId> = held.filter(|shard| missing.remove(shard)).collect();
+            let shards: BTreeSet<GroupId> = held.filter(|shard| missing.remove(shard)).collect();
             if !shards.is_empty() {
                 let (worker, run, from) = (feed.worker, feed.run, feed.next);
                 let at = FeedPosition { run, from };
@@ -123,7 +123,7 @@ impl EffectFeeds {
             let feeds = start.feeds.iter();
             let feed = feeds.filter(|it| it.worker == source.worker && it.run == source.at.run);
             let held = feed.flat_map(|feed| positions(&start, feed));
-            let held: BTreeSet<ShardId> = held.map(|(shard, _)| shard).collect();
+            let held: BTreeSet<GroupId> = held.map(|(shard, _)| shard).collect();
             if let Some(shard) = shards.difference(&held).next() {
                 let node = source.node;
                 return Err(format!("shard {shard} has moved away from node {node}"));
@@ -136,10 +136,10 @@ impl EffectFeeds {
     fn check_splits(
         &mut self,
         nodes: &ClusterNodes,
-        followed: &BTreeSet<ShardId>,
+        followed: &BTreeSet<GroupId>,
     ) -> Result<(), String> {
         let shards = nodes.node.topology.current().shards.len() as u16;
-        let missing = (0..shards).map(ShardId).find(|it| !followed.contains(it));
+        let missing = (0..shards).map(GroupId).find(|it| !followed.contains(it));
         let before = self.unannounced.filter(|it| Some(it.0) == missing);
         self.unannounced = before.or(missing.map(|shard| (shard, Instant::now())));
         match self.unannounced {
@@ -158,7 +158,7 @@ impl Drop for EffectFeeds {
 }
 
 impl Source {
-    fn shards(&self) -> MutexGuard<'_, BTreeSet<ShardId>> {
+    fn shards(&self) -> MutexGuard<'_, BTreeSet<GroupId>> {
         self.shards.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use ringfort_backup::ClusterNodes;
 use ringfort_cluster::heal::is_first_after_restart;
-use ringfort_cluster::{Epoch, ShardId};
+use ringfort_cluster::{Epoch, GroupId};
 use ringfort_commands::ReplconfOptions;
 use ringfort_node::changefeed::feed::FedEntry;
 use ringfort_node::changefeed::psync::{RdbFile, ReplicationStream};
@@ -65,7 +65,7 @@ struct StreamWriter<'a> {
     traits: &'a ReplconfOptions,
     stream: &'a ReplicationStream,
     /// Each shard's last entry in the stream.
-    reached: BTreeMap<ShardId, u64>,
+    reached: BTreeMap<GroupId, u64>,
     /// The selected database.
     database: Option<u16>,
     /// The libraries that the replica has.

@@ -6,13 +6,13 @@ use std::convert::Infallible;
 use bytes::Bytes;
 use ringfort::durability::wal::{recover, RecordItem, RecordNumber, RecoverError, Recovered};
 use ringfort::durability::{RecoverOptions, SharedDisk};
-use ringfort_cluster::{HardState, Index, LogEntry, ShardId};
+use ringfort_cluster::{GroupId, HardState, Index, LogEntry};
 
 /// What one record holds.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct RecordContent {
-    pub entries: Vec<(ShardId, Index, LogEntry)>,
-    pub hard_states: Vec<(ShardId, HardState)>,
+    pub entries: Vec<(GroupId, Index, LogEntry)>,
+    pub hard_states: Vec<(GroupId, HardState)>,
 }
 
 impl RecordContent {

@@ -22,7 +22,7 @@ mod watches;
 use std::collections::VecDeque;
 
 use ringfort_cluster::sim::{Micros, SimRng};
-use ringfort_cluster::{ShardId, ShardMap};
+use ringfort_cluster::{GroupId, GroupMap};
 
 use crate::cluster::{CACHE_DATABASE, MEMCACHED_PORT, PLAIN_PORT};
 use crate::context::{Context, Event};
@@ -102,8 +102,8 @@ fn tag_in_shard(shards: u16, number: usize) -> String {
 
 /// Tags with different prefixes are in different slots, and so do not order a pipeline.
 fn prefixed_tag_in_shard(prefix: &str, shards: u16, number: usize) -> String {
-    let map = ShardMap::new(shards.into()).expect("a few shards");
-    let wanted = ShardId((number % usize::from(shards)) as u16);
+    let map = GroupMap::new(shards.into()).expect("a few shards");
+    let wanted = GroupId((number % usize::from(shards)) as u16);
     let mut tags = (0..).map(|tag| format!("{prefix}{tag}"));
     let tag = tags.find(|tag| map.shard_of_key(tag.as_bytes()) == wanted);
     tag.expect("some tag fits")

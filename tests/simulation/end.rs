@@ -7,7 +7,7 @@ use ringfort::node::shard::Shard;
 use ringfort::store::Timestamp;
 use ringfort_cluster::controller::GroupReport;
 use ringfort_cluster::topology::{GroupPlacement, Members, ReplicaIdState, META_GROUP};
-use ringfort_cluster::{Epoch, Index, NodeId, ReplicaId, ShardId};
+use ringfort_cluster::{Epoch, GroupId, Index, NodeId, ReplicaId};
 
 use crate::clients::{contents, Reply};
 use crate::cluster::{
@@ -204,7 +204,7 @@ impl Simulation {
 
     /// A shard's cache can outgrow the smallest quota while that machine is away. It then stays
     /// under-replicated, and the controller must report that.
-    fn is_too_large(&self, group: ShardId) -> bool {
+    fn is_too_large(&self, group: GroupId) -> bool {
         let sizes = self.map_replicas(|it| {
             (it.replica.shard() == group).then(|| it.databases.keyspace(CACHE_DATABASE).bytes())
         });
@@ -215,7 +215,7 @@ impl Simulation {
     /// Without a placement, only the replicas that run have to agree.
     fn unsettled_group(
         &self,
-        group: ShardId,
+        group: GroupId,
         placement: Option<&GroupPlacement>,
     ) -> Option<String> {
         let replicas = self.map_replicas(|shard| {

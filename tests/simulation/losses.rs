@@ -3,15 +3,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringfort_cluster::{Membership, ReplicaId, ShardId};
+use ringfort_cluster::{GroupId, Membership, ReplicaId};
 
-type GroupReplica = (ShardId, ReplicaId);
+type GroupReplica = (GroupId, ReplicaId);
 
 #[derive(Default)]
 pub struct Losses {
     machines: BTreeMap<GroupReplica, usize>,
     unsound: BTreeSet<GroupReplica>,
-    memberships: BTreeMap<ShardId, Membership>,
+    memberships: BTreeMap<GroupId, Membership>,
 }
 
 impl Losses {
@@ -25,7 +25,7 @@ impl Losses {
     }
 
     /// Records a membership, unless a newer one is known.
-    pub fn note_membership(&mut self, group: ShardId, membership: &Membership) {
+    pub fn note_membership(&mut self, group: GroupId, membership: &Membership) {
         let known = self.memberships.entry(group).or_default();
         if known.is_unknown() || known.epoch < membership.epoch {
             known.clone_from(membership);
@@ -34,7 +34,7 @@ impl Losses {
 
     /// The first members of a child are where the parent's are, and have lost what those have.
     /// Returns whether this is the first time that it has members.
-    pub fn split(&mut self, parent: ShardId, child: ShardId, membership: &Membership) -> bool {
+    pub fn split(&mut self, parent: GroupId, child: GroupId, membership: &Membership) -> bool {
         let is_known = self
             .memberships
             .get(&child)
@@ -66,7 +66,7 @@ impl Losses {
                 .is_some_and(|it| *it != machine);
             is_elsewhere && !self.unsound.contains(&(group, id))
         };
-        let has_quorum = |group: ShardId, voters: &[ReplicaId]| {
+        let has_quorum = |group: GroupId, voters: &[ReplicaId]| {
             let left = voters.iter().filter(|&&id| is_left(group, id));
             voters.is_empty() || left.count() > voters.len() / 2
         };

@@ -5,7 +5,7 @@ use ringfort::node::raft::meta;
 use ringfort_cluster::meta::MetaCommand;
 use ringfort_cluster::sim::Micros;
 use ringfort_cluster::topology::Node;
-use ringfort_cluster::{NodeId, ShardMap, Slot, Topology, SLOTS};
+use ringfort_cluster::{GroupMap, NodeId, Slot, Topology, SLOTS};
 
 use crate::cluster::machine_of;
 use crate::context::Event;
@@ -69,7 +69,7 @@ impl Simulation {
             return;
         }
         let map = topology.shard_map().expect("it is formed");
-        let ranges = ShardMap::new(plan.shards.into()).expect("a few shards");
+        let ranges = GroupMap::new(plan.shards.into()).expect("a few shards");
         let mut firsts = ranges
             .iter()
             .filter_map(|it| Some(Slot(ranges.bounds(it)?.0)));

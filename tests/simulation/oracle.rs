@@ -11,7 +11,7 @@ use ringfort::node::testing::is_persisted;
 use ringfort::store::rdb::put_record;
 use ringfort::store::{KeyState, Timestamp};
 use ringfort_cluster::replica::EntryKind;
-use ringfort_cluster::{Batch, Index, LogEntry, ReplicaId, ShardId, Term};
+use ringfort_cluster::{Batch, GroupId, Index, LogEntry, ReplicaId, Term};
 
 /// What the first replica to apply an entry has seen.
 struct Applied {
@@ -24,15 +24,15 @@ struct Applied {
 
 #[derive(Default)]
 pub struct Oracle {
-    persisted_terms: BTreeMap<(ShardId, ReplicaId), Term>,
-    leaders: BTreeMap<(ShardId, Term), ReplicaId>,
-    applied: BTreeMap<(ShardId, Index), Applied>,
+    persisted_terms: BTreeMap<(GroupId, ReplicaId), Term>,
+    leaders: BTreeMap<(GroupId, Term), ReplicaId>,
+    applied: BTreeMap<(GroupId, Index), Applied>,
     /// Digests of states that were recovered before any replica had applied that far.
-    restored: BTreeMap<(ShardId, Index), u64>,
+    restored: BTreeMap<(GroupId, Index), u64>,
     /// The highest applied index of each shard.
-    committed: BTreeMap<ShardId, Index>,
+    committed: BTreeMap<GroupId, Index>,
     /// The index and the timestamp of each shard's newest entry with commands.
-    stamps: BTreeMap<ShardId, (Index, u64)>,
+    stamps: BTreeMap<GroupId, (Index, u64)>,
     /// The keys of `clients/once.rs`.
     pub written_once: Vec<String>,
     /// The version with which each value was first seen in one of them.
@@ -57,7 +57,7 @@ pub fn hash(bytes: &[u8]) -> u64 {
 }
 
 impl Oracle {
-    pub fn elected(&mut self, shard: ShardId, term: Term, replica: ReplicaId) {
+    pub fn elected(&mut self, shard: GroupId, term: Term, replica: ReplicaId) {
         self.elections += 1;
         let known = *self.leaders.entry((shard, term)).or_insert(replica);
         if known != replica {
@@ -90,7 +90,7 @@ impl Oracle {
     }
 
     /// Invariant 6: a replica that holds a leader's lease in `term` has no successor.
-    pub fn holds_lease(&mut self, shard: ShardId, term: Term) {
+    pub fn holds_lease(&mut self, shard: GroupId, term: Term) {
         let mut later = self
             .leaders
             .range((shard, Term(term.0 + 1))..=(shard, Term(u64::MAX)));
@@ -195,7 +195,7 @@ impl Oracle {
         !(self.is_suspended || self.may_restart_meta && shard.id.0 == META_NUMBER)
     }
 
-    fn check_stamp(&mut self, shard: ShardId, entry: &LogEntry) {
+    fn check_stamp(&mut self, shard: GroupId, entry: &LogEntry) {
         let batch = Batch::decode(&entry.data).expect("it was applied");
         let (index, stamp) = (entry.index, batch.stamp().clock_ms);
         let (last_index, last) = self.stamps.get(&shard).copied().unwrap_or_default();

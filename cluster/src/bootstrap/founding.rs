@@ -9,7 +9,7 @@ use crate::placement::{plan_desired, rebalance, Observed, PlacementLimits};
 use crate::topology::{
     ClusterId, GroupPlacement, Members, Node, PlacedReplica, Topology, META_GROUP,
 };
-use crate::types::{Epoch, ReplicaId, ShardId};
+use crate::types::{Epoch, GroupId, ReplicaId};
 use crate::NodeId;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -68,7 +68,7 @@ pub fn initial_topology(
 /// `topology` is normally the initial one. A later one still shows the initial membership of shards that have not changed, but not the
 /// initial state of the meta group. Replicas that are left out count as lost, and are replaced.
 #[must_use]
-pub fn initial_replicas(topology: &Topology, node: NodeId) -> BTreeMap<ShardId, ReplicaId> {
+pub fn initial_replicas(topology: &Topology, node: NodeId) -> BTreeMap<GroupId, ReplicaId> {
     let places = topology.places();
     places
         .filter(|(group, _)| *group != META_GROUP || topology.epoch == INITIAL_EPOCH)
@@ -261,12 +261,12 @@ mod tests {
         let mut topology = founded(3, 3, &nodes(3));
         let me = NodeId(3);
         assert_eq!(initial_replicas(&topology, me).len(), 4);
-        let shard = ShardId(0);
+        let shard = GroupId(0);
         let replica = topology.shards[0].replica_on(me).unwrap();
         let lost = MetaCommand::MarkLost { shard, replica };
         topology.apply(&lost).unwrap();
         topology.shards[1].changed = Epoch(1);
         let started = initial_replicas(&topology, me);
-        assert_eq!(Vec::from_iter(started.into_keys()), [ShardId(2)]);
+        assert_eq!(Vec::from_iter(started.into_keys()), [GroupId(2)]);
     }
 }

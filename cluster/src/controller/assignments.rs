@@ -1,7 +1,7 @@
 //! Computes which replicas a node must start and drop to match the topology. Pure: the node does the work.
 
 use crate::topology::{ReplicaIdState, Topology};
-use crate::types::{ReplicaId, ShardId};
+use crate::types::{GroupId, ReplicaId};
 use crate::NodeId;
 use std::collections::BTreeMap;
 
@@ -18,12 +18,12 @@ pub enum Since {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ReplicaAssignments {
     /// Replicas that were removed or marked lost. Their data is deleted too.
-    pub drop: Vec<(ShardId, ReplicaId)>,
+    pub drop: Vec<(GroupId, ReplicaId)>,
     /// New replicas. Each starts with `Restored::joining()`, and gets a snapshot from its leader.
-    pub start: Vec<(ShardId, ReplicaId)>,
+    pub start: Vec<(GroupId, ReplicaId)>,
     /// Replicas to report as lost: the node may have had them, but no longer does. They must not restart under their
     /// ids, because they may have acknowledged entries that they have lost.
-    pub lost: Vec<(ShardId, ReplicaId)>,
+    pub lost: Vec<(GroupId, ReplicaId)>,
 }
 
 /// Compares the replicas that a node holds with those that it should hold. With [`Since::Restart`], the topology must
@@ -33,7 +33,7 @@ pub struct ReplicaAssignments {
 pub fn replica_assignments(
     topology: &Topology,
     me: NodeId,
-    here: &BTreeMap<ShardId, ReplicaId>,
+    here: &BTreeMap<GroupId, ReplicaId>,
     since: Since,
 ) -> ReplicaAssignments {
     let mut due = ReplicaAssignments::default();

@@ -2,7 +2,7 @@
 //! traffic. The controller always gets the whole report.
 
 use super::{GroupReport, NodeReport, NodeUsage, ShardUsage};
-use crate::types::ShardId;
+use crate::types::GroupId;
 use bincode::{Decode, Encode};
 
 /// The first semantics version in which reports may be shortened.
@@ -16,8 +16,8 @@ pub struct ReportDelta {
     /// The version of the report that this one is relative to; `None` if its lists are complete.
     pub base: Option<u64>,
     /// The shards that are no longer in each list.
-    pub dropped_groups: Vec<ShardId>,
-    pub dropped_usage: Vec<ShardId>,
+    pub dropped_groups: Vec<GroupId>,
+    pub dropped_usage: Vec<GroupId>,
 }
 
 /// The per-shard lists of one report, ordered by shard. Sender and receiver each keep the last.
@@ -83,8 +83,8 @@ impl ReportLists {
 fn shorten<T: Clone + PartialEq>(
     base: &[T],
     list: &mut Vec<T>,
-    shard: impl Fn(&T) -> ShardId + Copy,
-) -> (Vec<T>, Vec<ShardId>) {
+    shard: impl Fn(&T) -> GroupId + Copy,
+) -> (Vec<T>, Vec<GroupId>) {
     let mut whole = std::mem::take(list);
     whole.sort_by_key(shard);
     if whole == base {
@@ -102,8 +102,8 @@ fn shorten<T: Clone + PartialEq>(
 fn restore<T: Clone>(
     base: &mut Vec<T>,
     list: &mut Vec<T>,
-    dropped: &[ShardId],
-    shard: impl Fn(&T) -> ShardId + Copy,
+    dropped: &[GroupId],
+    shard: impl Fn(&T) -> GroupId + Copy,
 ) {
     let mut dropped = dropped.to_vec();
     dropped.sort_unstable();
@@ -126,7 +126,7 @@ mod tests {
     /// Each shard with its size. Those of size 0 have no usage.
     fn report(sizes: &[(u16, u64)]) -> (NodeReport, NodeUsage) {
         let group = |&(shard, bytes): &(u16, u64)| GroupReport {
-            shard: ShardId(shard),
+            shard: GroupId(shard),
             replica: ReplicaId(1),
             term: Term(1),
             bytes,
@@ -134,7 +134,7 @@ mod tests {
             leads: None,
         };
         let usage = |&(shard, evictable_bytes): &(u16, u64)| ShardUsage {
-            shard: ShardId(shard),
+            shard: GroupId(shard),
             evictable_bytes,
             ..ShardUsage::default()
         };

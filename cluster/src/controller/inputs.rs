@@ -5,7 +5,7 @@ use super::capacity::Measured;
 use super::{Controller, ControllerAction, NodeReport, Seen};
 use crate::placement::{counted_on, given_up, LeaderPreference, Observed};
 use crate::topology::Topology;
-use crate::types::{Epoch, Monotonic, ShardId};
+use crate::types::{Epoch, GroupId, Monotonic};
 use crate::NodeId;
 use std::collections::BTreeSet;
 
@@ -19,7 +19,7 @@ pub(super) struct DecisionInputs {
     /// The nodes that count as alive, and those to be replaced. The exact duration of a silence does not matter.
     alive: BTreeSet<NodeId>,
     given_up: BTreeSet<NodeId>,
-    held: BTreeSet<ShardId>,
+    held: BTreeSet<GroupId>,
     pub followers_only: BTreeSet<NodeId>,
     pub preference: LeaderPreference,
     is_rebalancing: bool,

@@ -4,7 +4,7 @@
 use super::{Controller, GroupReport, Heard};
 use crate::placement::{Capacity, Footprint, Limit, LoadRange, Resource, ShardStats, Usage};
 use crate::topology::Topology;
-use crate::types::{Index, Monotonic, ShardId};
+use crate::types::{GroupId, Index, Monotonic};
 use crate::NodeId;
 use std::collections::BTreeMap;
 
@@ -150,8 +150,8 @@ impl Controller {
     }
 
     fn capacities(&self, topology: &Topology, shards: &[ShardStats]) -> BTreeMap<NodeId, Capacity> {
-        let mut given: BTreeMap<NodeId, Vec<ShardId>> = BTreeMap::new();
-        for (shard, place) in (0..).map(ShardId).zip(&topology.shards) {
+        let mut given: BTreeMap<NodeId, Vec<GroupId>> = BTreeMap::new();
+        for (shard, place) in (0..).map(GroupId).zip(&topology.shards) {
             for replica in place.replicas.values().filter(|it| !it.lost) {
                 given.entry(replica.node).or_default().push(shard);
             }
@@ -165,12 +165,12 @@ impl Controller {
 }
 
 /// `given`: the shards of which the topology has a replica on the node.
-fn capacity(heard: &Heard, given: Vec<ShardId>, shards: &[ShardStats]) -> Capacity {
+fn capacity(heard: &Heard, given: Vec<GroupId>, shards: &[ShardStats]) -> Capacity {
     let Some(usage) = &heard.usage else {
         return Capacity::default();
     };
     let groups = heard.report.groups.iter().filter(|it| has_data(it));
-    let mut filled: Vec<ShardId> = groups.map(|it| it.shard).collect();
+    let mut filled: Vec<GroupId> = groups.map(|it| it.shard).collect();
     filled.sort_unstable();
     let (held, awaited): (Vec<_>, Vec<_>) =
         (given.into_iter()).partition(|shard| filled.binary_search(shard).is_ok());

@@ -4,7 +4,7 @@
 use super::{decode, encode, ControllerMessageError};
 use crate::replica::{ChangeError, ChangeTicket, MembershipChange, Replica, TransferError};
 use crate::topology::REPLICAS_MAX;
-use crate::types::{Epoch, Monotonic, ReplicaId, ShardId, Term};
+use crate::types::{Epoch, GroupId, Monotonic, ReplicaId, Term};
 use crate::NodeId;
 use bincode::{Decode, Encode};
 
@@ -16,7 +16,7 @@ const VOTES_MAX: usize = REPLICAS_MAX as usize * 2;
 pub struct Order {
     /// The node that leads the group.
     pub to: NodeId,
-    pub shard: ShardId,
+    pub shard: GroupId,
     /// The term in which it leads.
     pub term: Term,
     /// The membership epoch that the order is based on.
@@ -39,7 +39,7 @@ pub enum Task {
     /// Transfer leadership.
     TransferLeader(ReplicaId),
     /// Log the split in progress, which creates this shard.
-    Split(ShardId),
+    Split(GroupId),
 }
 
 /// The operation that an order has started.
@@ -56,7 +56,7 @@ pub enum BegunOrder {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum OrderRefused {
     #[error("command for {} was sent to a different shard", .0.name())]
-    OtherShard(ShardId),
+    OtherShard(GroupId),
     #[error("this replica does not lead the shard in term {0}")]
     OtherTerm(Term),
     #[error("command is based on membership {based_on}, but the current one is {now}")]

@@ -4,7 +4,7 @@ use super::{decode, encode, ControllerMessageError};
 use crate::placement::SMALL_BYTES;
 use crate::replica::Replica;
 use crate::topology::{Members, Node, META_GROUP, REPLICAS_OF_SHARD_MAX};
-use crate::types::{Epoch, Index, ReplicaId, ShardId, Term};
+use crate::types::{Epoch, GroupId, Index, ReplicaId, Term};
 use crate::SLOTS;
 use bincode::{Decode, Encode};
 
@@ -20,9 +20,9 @@ pub struct NodeReport {
     pub epoch: Epoch,
     pub groups: Vec<GroupReport>,
     /// Replicas in the topology whose data it no longer has.
-    pub lost: Vec<(ShardId, ReplicaId)>,
+    pub lost: Vec<(GroupId, ReplicaId)>,
     /// Replicas that may lack entries that they acknowledged. They do not participate until that is resolved.
-    pub suspect: Vec<(ShardId, ReplicaId)>,
+    pub suspect: Vec<(GroupId, ReplicaId)>,
     /// Its load, for display.
     pub load: NodeLoad,
 }
@@ -44,7 +44,7 @@ pub struct NodeLoad {
 /// One replica of a node.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct GroupReport {
-    pub shard: ShardId,
+    pub shard: GroupId,
     pub replica: ReplicaId,
     pub term: Term,
     /// How much data it holds.
@@ -102,7 +102,7 @@ impl LedGroup {
         }
     }
 
-    fn is_sound(&self, shard: ShardId) -> bool {
+    fn is_sound(&self, shard: GroupId) -> bool {
         let count = self.members.all().len();
         let fits = shard == META_GROUP || count <= REPLICAS_OF_SHARD_MAX;
         fits && self.members.is_sound() && self.caught_up.len() <= count

@@ -4,7 +4,7 @@
 use super::{Controller, ControllerAction, Order, Seen, Task};
 use crate::meta::MetaCommand;
 use crate::topology::Topology;
-use crate::types::{Epoch, Monotonic, ReplicaId, ShardId};
+use crate::types::{Epoch, GroupId, Monotonic, ReplicaId};
 use crate::NodeId;
 use bincode::{Decode, Encode};
 use std::collections::BTreeMap;
@@ -18,9 +18,9 @@ const READY_TIMEOUT_US: u64 = 30_000_000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub enum SplitProgress {
     /// It has partitioned its keys, and has a replica of the child to receive them.
-    Ready(ShardId),
+    Ready(GroupId),
     /// It has durably applied the split.
-    Applied(ShardId),
+    Applied(GroupId),
 }
 
 #[derive(Debug, Default)]
@@ -31,7 +31,7 @@ pub(super) struct SplitState {
 
 #[derive(Debug)]
 struct Pending {
-    child: ShardId,
+    child: GroupId,
     /// The epoch of a topology that has the split, and when the controller first saw it.
     epoch: Epoch,
     since: Monotonic,
@@ -87,7 +87,7 @@ impl Controller {
     }
 
     /// Whether all live nodes have known of the split for long enough, and whether it is overdue.
-    fn await_nodes(&mut self, now: Monotonic, epoch: Epoch, child: ShardId) -> (bool, bool) {
+    fn await_nodes(&mut self, now: Monotonic, epoch: Epoch, child: GroupId) -> (bool, bool) {
         let oldest = self.fresh(now).map(|report| report.epoch).min();
         self.splits.pending.take_if(|it| it.child != child);
         let pending = self.splits.pending.get_or_insert(Pending {

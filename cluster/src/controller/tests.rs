@@ -7,7 +7,7 @@ use crate::topology::{ClusterId, Members, META_GROUP};
 use crate::types::{Epoch, Index};
 use proptest::prelude::*;
 
-const SHARD: ShardId = ShardId(0);
+const SHARD: GroupId = GroupId(0);
 
 fn at(ms: u64) -> Monotonic {
     Monotonic(5_000_000_000 + ms * 1_000)
@@ -45,7 +45,7 @@ fn report(id: u128, groups: Vec<GroupReport>) -> NodeReport {
 }
 
 /// Replica 1 leads a group, as the topology has it.
-fn led(topology: &Topology, shard: ShardId) -> GroupReport {
+fn led(topology: &Topology, shard: GroupId) -> GroupReport {
     let place = topology.place(shard).unwrap();
     GroupReport {
         shard,
@@ -118,7 +118,7 @@ fn an_id_is_given_out_before_the_group_hears_of_it() {
     apply(&mut topology, actions);
     let actions = controller.tick(at(300), &topology);
     let orders = apply(&mut topology, actions);
-    let shards: Vec<ShardId> = orders.iter().map(|order| order.shard).collect();
+    let shards: Vec<GroupId> = orders.iter().map(|order| order.shard).collect();
     assert_eq!(shards, [META_GROUP, SHARD]);
     for order in orders {
         assert_eq!((order.to, order.term), (NodeId(1), Term(3)));
@@ -198,7 +198,7 @@ fn of_two_that_say_they_lead_the_newer_term_counts_and_strangers_never() {
 fn a_group_that_loses_its_leader_was_led_lately_until_it_is_led_again_or_time_passes() {
     let topology = cluster(1);
     let mut controller = Controller::new(ControllerLimits::default());
-    let mut lately = |report: &NodeReport, ms: u64| -> Vec<ShardId> {
+    let mut lately = |report: &NodeReport, ms: u64| -> Vec<GroupId> {
         controller.heard(report.clone(), at(ms));
         controller.tick(at(ms), &topology);
         controller.lately_led(2_000_000, at(ms)).collect()
@@ -206,7 +206,7 @@ fn a_group_that_loses_its_leader_was_led_lately_until_it_is_led_again_or_time_pa
     let whole = leads_all(&topology);
     let mut without = whole.clone();
     without.groups[0].leads = None;
-    let nobody: [ShardId; 0] = [];
+    let nobody: [GroupId; 0] = [];
     assert_eq!(lately(&without, 0), nobody, "nobody has ever led it");
     assert_eq!(lately(&whole, 100), nobody);
     assert_eq!(lately(&without, 1_000), [SHARD]);
@@ -333,7 +333,7 @@ fn a_replica_in_doubt_is_not_counted_on_though_its_leader_still_does() {
     ] {
         topology.apply(&command).unwrap();
     }
-    let counts = |teller: u128, lost: &[(ShardId, ReplicaId)], suspect: &[(ShardId, ReplicaId)]| {
+    let counts = |teller: u128, lost: &[(GroupId, ReplicaId)], suspect: &[(GroupId, ReplicaId)]| {
         let mut controller = Controller::new(ControllerLimits::default());
         controller.heard(report(1, vec![led(&topology, SHARD)]), at(0));
         let says = NodeReport {
@@ -494,7 +494,7 @@ fn an_order_for_another_term_or_shard_or_beyond_reason_is_refused() {
     };
     let add = order(Task::AddLearner(ReplicaId(2)), 0);
     let other = Order {
-        shard: ShardId(5),
+        shard: GroupId(5),
         ..add.clone()
     };
     assert!(refused(&other, &mut replica).contains("a different shard"));
@@ -602,7 +602,7 @@ fn orders_under_way_are_bounded_and_few_of_them_move_leaders() {
     let mut under_way = UnderWay::default();
     let mut begin = |shard: u16, task: Task| {
         let order = Order {
-            shard: ShardId(shard),
+            shard: GroupId(shard),
             ..order(task, 0)
         };
         under_way.begin(&ControllerAction::Order(order), at(0), &limits)
@@ -632,13 +632,13 @@ proptest! {
             2 => Task::TransferLeader(ids[0]),
             _ => Task::ChangeVoters { promote: ids.clone(), demote: vec![] },
         };
-        let sent = Order { shard: ShardId(shard), term: Term(term), ..order(task, based_on) };
+        let sent = Order { shard: GroupId(shard), term: Term(term), ..order(task, based_on) };
         prop_assert_eq!(Order::decode(&sent.encode().unwrap()), Ok(sent));
         let leads = LedGroup {
             members: Members::new(&ids, &[]), changed: Epoch(based_on), changing: kind == 0, caught_up: ids,
         };
         let group = GroupReport {
-            shard: ShardId(shard), replica: ReplicaId(1), term: Term(term), bytes: 7, applied: Index(9), leads: Some(leads),
+            shard: GroupId(shard), replica: ReplicaId(1), term: Term(term), bytes: 7, applied: Index(9), leads: Some(leads),
         };
         let sent = NodeReport { lost: vec![(SHARD, ReplicaId(4))], ..report(3, vec![group]) };
         prop_assert_eq!(NodeReport::decode(&sent.encode().unwrap()), Ok(sent));
@@ -720,7 +720,7 @@ fn newer_semantics_are_used_once_every_node_knows_them() {
 
 #[test]
 fn a_split_is_ordered_when_its_replicas_are_ready_and_ends_when_one_has_applied_it() {
-    let (mut topology, child) = (cluster(1), ShardId(1));
+    let (mut topology, child) = (cluster(1), GroupId(1));
     let (shard, slot) = (SHARD, crate::Slot(100));
     let begin = MetaCommand::BeginSplit { shard, at: slot };
     topology.apply(&begin).unwrap();

@@ -3,7 +3,7 @@
 
 use super::{ControllerAction, ControllerLimits, Order, Seen, Task};
 use crate::meta::MetaCommand;
-use crate::types::{Monotonic, ShardId};
+use crate::types::{GroupId, Monotonic};
 use crate::NodeId;
 use std::collections::BTreeMap;
 
@@ -12,9 +12,9 @@ use std::collections::BTreeMap;
 enum About {
     Item(String),
     Node(NodeId),
-    Group(ShardId),
-    Lost(ShardId, crate::ReplicaId),
-    Desired(ShardId),
+    Group(GroupId),
+    Lost(GroupId, crate::ReplicaId),
+    Desired(GroupId),
     Semantics,
     Split,
 }
@@ -22,7 +22,7 @@ enum About {
 #[derive(Debug, Default)]
 pub(super) struct UnderWay {
     proposals: BTreeMap<About, (MetaCommand, Monotonic)>,
-    orders: BTreeMap<ShardId, (Order, Monotonic)>,
+    orders: BTreeMap<GroupId, (Order, Monotonic)>,
 }
 
 impl UnderWay {

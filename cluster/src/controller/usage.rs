@@ -3,7 +3,7 @@
 use super::{
     decode, encode, Controller, ControllerMessageError, SplitProgress, GROUPS_OF_REPORT_MAX,
 };
-use crate::types::{Monotonic, ShardId};
+use crate::types::{GroupId, Monotonic};
 use crate::NodeId;
 use bincode::{Decode, Encode};
 use std::collections::BTreeMap;
@@ -43,7 +43,7 @@ pub struct DiskUsage {
 /// One replica of a data shard.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct ShardUsage {
-    pub shard: ShardId,
+    pub shard: GroupId,
     /// What eviction could free. An estimate under `volatile-*` policies.
     pub evictable_bytes: u64,
     /// The reads that this replica served and the writes that it applied.
@@ -121,8 +121,8 @@ impl Controller {
     /// The load of each shard over all its live replicas, which does not depend on where its leader
     /// is. Shards without load may be missing.
     #[must_use]
-    pub fn shard_loads(&self, now: Monotonic) -> BTreeMap<ShardId, ShardLoad> {
-        let mut loads: BTreeMap<ShardId, ShardLoad> = BTreeMap::new();
+    pub fn shard_loads(&self, now: Monotonic) -> BTreeMap<GroupId, ShardLoad> {
+        let mut loads: BTreeMap<GroupId, ShardLoad> = BTreeMap::new();
         let live = self.reports.values().filter(|it| self.is_fresh(it, now));
         for usage in live.filter_map(|heard| heard.usage.as_ref()) {
             for replica in &usage.shards {

@@ -2,15 +2,15 @@
 //! alarm. Makes no decisions.
 
 use super::{Controller, Seen};
-use crate::types::{Monotonic, ShardId};
+use crate::types::{GroupId, Monotonic};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Covers only the groups that were seen with a leader at some time.
 #[derive(Debug, Default)]
 pub(super) struct Vacancies {
     /// The groups that had a leader at the last update.
-    led: BTreeSet<ShardId>,
-    since: BTreeMap<ShardId, Monotonic>,
+    led: BTreeSet<GroupId>,
+    since: BTreeMap<GroupId, Monotonic>,
 }
 
 impl Vacancies {
@@ -26,12 +26,12 @@ impl Vacancies {
 impl Controller {
     /// Whether a node that is up has reported that it leads a group, as of the last tick.
     #[must_use]
-    pub fn is_led(&self, group: ShardId) -> bool {
+    pub fn is_led(&self, group: GroupId) -> bool {
         self.vacancies.led.contains(&group)
     }
 
     /// The groups that lost their leader less than `us` ago. An election or a transfer is probably in progress.
-    pub fn lately_led(&self, us: u64, now: Monotonic) -> impl Iterator<Item = ShardId> + '_ {
+    pub fn lately_led(&self, us: u64, now: Monotonic) -> impl Iterator<Item = GroupId> + '_ {
         let vacant = self.vacancies.since.iter();
         vacant
             .filter(move |(_, since)| now.since_us(**since) < us)

@@ -4,7 +4,7 @@
 use super::{Batch, BatchBuilder, Stamp, HEADER_BYTES};
 use crate::codec;
 use crate::slot::SPLITS_SINCE;
-use crate::types::{ReplicaId, ShardId};
+use crate::types::{GroupId, ReplicaId};
 use bincode::{Decode, Encode};
 use bytes::Bytes;
 
@@ -25,7 +25,7 @@ pub struct SplitEntry {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct ChildShard {
-    pub id: ShardId,
+    pub id: GroupId,
     pub slots: SlotBounds,
     /// The replica that leads its first term without an election.
     pub leader: ReplicaId,
@@ -69,7 +69,7 @@ mod tests {
     #[test]
     fn a_split_is_read_back_and_other_entries_are_none() {
         let child = ChildShard {
-            id: ShardId(300),
+            id: GroupId(300),
             slots: (9_000, 16_383),
             leader: ReplicaId(7),
         };

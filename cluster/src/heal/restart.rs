@@ -4,7 +4,7 @@
 use crate::meta::MetaCommand;
 use crate::suspects::is_majority;
 use crate::topology::{GroupPlacement, PlacedReplica, Topology};
-use crate::types::{ReplicaId, ShardId};
+use crate::types::{GroupId, ReplicaId};
 use crate::NodeId;
 use std::collections::BTreeSet;
 
@@ -54,7 +54,7 @@ impl GroupPlacement {
 #[must_use]
 pub fn with_losses(
     topology: &Topology,
-    is_lost: impl Fn(ShardId, ReplicaId, NodeId) -> bool,
+    is_lost: impl Fn(GroupId, ReplicaId, NodeId) -> bool,
 ) -> Topology {
     let mut marked = topology.clone();
     for (shard, place) in topology.places() {
@@ -74,8 +74,8 @@ pub fn with_losses(
 pub fn groups_to_refill(
     topology: &Topology,
     node: NodeId,
-    lost: &[(ShardId, ReplicaId)],
-) -> BTreeSet<ShardId> {
+    lost: &[(GroupId, ReplicaId)],
+) -> BTreeSet<GroupId> {
     let lost: BTreeSet<_> = lost.iter().collect();
     let groups = topology.places().filter(|(group, place)| {
         let mut own = (place.possible_voters()).filter(|(_, replica)| replica.node == node);
@@ -91,7 +91,7 @@ pub fn groups_that_delay_a_stop(
     topology: &Topology,
     node: NodeId,
     is_up: impl Fn(NodeId) -> bool,
-) -> Vec<ShardId> {
+) -> Vec<GroupId> {
     let is_other = |other: NodeId| other != node && is_up(other);
     let groups = topology.places().filter(|(_, place)| {
         let votes_on = |on| place.voters().any(|(_, it)| it.node == on && !it.lost);
@@ -105,7 +105,7 @@ pub fn groups_that_delay_a_stop(
 
 /// The groups in which `node` may vote, and which may have no quorum without it.
 #[must_use]
-pub fn groups_that_depend_on(topology: &Topology, node: NodeId) -> Vec<ShardId> {
+pub fn groups_that_depend_on(topology: &Topology, node: NodeId) -> Vec<GroupId> {
     let groups = topology.places().filter(|(_, place)| {
         let votes = place.voters().any(|(_, it)| it.node == node);
         let may_vote = place.possible_voters().any(|(_, it)| it.node == node);

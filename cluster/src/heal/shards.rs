@@ -9,7 +9,7 @@ use super::{CheckIn, HEAL_SEMANTICS, LEASE_OVER_US};
 use crate::meta::{HealCommand, DESIRED_PLACEMENTS_MAX};
 use crate::suspects::is_majority;
 use crate::topology::{GroupPlacement, Topology};
-use crate::types::{Epoch, Monotonic, ReplicaId, ShardId};
+use crate::types::{Epoch, GroupId, Monotonic, ReplicaId};
 use crate::{NodeId, ObservedClock};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,8 +42,8 @@ pub struct ShardResets {
     since: Monotonic,
     check_ins: BTreeMap<NodeId, (CheckIn, Monotonic)>,
     /// Since when shards have been without a leader.
-    leaderless: BTreeMap<ShardId, Monotonic>,
-    abandoned: BTreeMap<ShardId, Abandoned>,
+    leaderless: BTreeMap<GroupId, Monotonic>,
+    abandoned: BTreeMap<GroupId, Abandoned>,
     proposed: (Vec<HealCommand>, Monotonic),
     /// The epoch of a topology without abandoned shards, which need not be searched again.
     intact_at: Option<Epoch>,
@@ -96,7 +96,7 @@ impl ShardResets {
         now: Monotonic,
         topology: &Topology,
         policy: ResetPolicy,
-        is_led: impl Fn(ShardId) -> bool,
+        is_led: impl Fn(GroupId) -> bool,
     ) -> Vec<HealCommand> {
         let now = self.clock.read(now);
         if topology.semantics < HEAL_SEMANTICS {
@@ -106,7 +106,7 @@ impl ShardResets {
             .retain(|node, _| topology.nodes.contains_key(node));
         let (mut abandon, mut reset, mut votes) = (Vec::new(), Vec::new(), None);
         let is_intact = self.intact_at.replace(topology.epoch) == Some(topology.epoch);
-        for (shard, place) in (0..).map(ShardId).zip(&topology.shards) {
+        for (shard, place) in (0..).map(GroupId).zip(&topology.shards) {
             if !is_intact && place.is_abandoned() {
                 self.intact_at = None;
                 self.leaderless.remove(&shard);
@@ -202,7 +202,7 @@ impl ShardResets {
         &mut self,
         now: Monotonic,
         topology: &Topology,
-        shard: ShardId,
+        shard: GroupId,
         place: &GroupPlacement,
     ) -> bool {
         let known = self.abandoned.get(&shard).copied();

@@ -8,9 +8,9 @@ use crate::controller::{
 use crate::meta::{HealCommand, MetaCommand, Recovery, Reset, ResetHistory};
 use crate::topology::tests::node;
 use crate::topology::{ClusterId, DesiredPlacement, ReplicaIdState, Topology, META_GROUP};
-use crate::types::{Monotonic, ShardId};
+use crate::types::{GroupId, Monotonic};
 
-const SHARD: ShardId = ShardId(0);
+const SHARD: GroupId = GroupId(0);
 const DISKLESS: ResetPolicy = ResetPolicy {
     grace_us: 0,
     is_diskless: true,
@@ -346,7 +346,7 @@ fn late_and_unsound_commands_change_nothing() {
     }
     leader.run(1_000).unwrap();
     let late = [
-        HealCommand::Abandon(vec![(SHARD, ReplicaId(10)), (ShardId(7), ReplicaId(1))]),
+        HealCommand::Abandon(vec![(SHARD, ReplicaId(10)), (GroupId(7), ReplicaId(1))]),
         reset(10, &[2]),
         reset(11, &[2]),
         HealCommand::ConfirmLeases {

@@ -2,7 +2,7 @@
 //! nodes, metadata and cluster-wide parameters; `record` handles groups and their replicas.
 
 use super::{MetaCommand, MetaError, MetaReply, MetadataKey};
-use crate::slot::ShardMap;
+use crate::slot::GroupMap;
 use crate::topology::{
     metadata_fits, ClusterId, GroupPlacement, Node, Topology, NAME_BYTES_MAX, NODES_MAX,
     NODES_REMOVED_MAX, REPLICAS_MAX,
@@ -87,7 +87,7 @@ impl Topology {
                 Err(MetaError::AlreadyFormed(self.cluster_id))
             };
         }
-        let map = ShardMap::new(shards)?;
+        let map = GroupMap::new(shards)?;
         check_replicas(replicas)?;
         node.check()?;
         *self = Self {

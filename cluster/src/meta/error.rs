@@ -4,7 +4,7 @@ use crate::slot::{ShardCountError, SplitError};
 use crate::topology::{
     ClusterId, NodeError, ITEMS_MAX, METADATA_BYTES_MAX, NODES_MAX, REPLICAS_MAX,
 };
-use crate::types::{Epoch, ReplicaId, ShardId};
+use crate::types::{Epoch, GroupId, ReplicaId};
 use crate::NodeId;
 
 /// Why a command was refused. It changed nothing.
@@ -53,47 +53,47 @@ pub enum MetaError {
     )]
     MovedOn { asked: Epoch, now: Epoch },
     #[error("no shard {0}")]
-    NoSuchShard(ShardId),
+    NoSuchShard(GroupId),
     #[error(
         "{0} desired placements in one command; expected 1 to 1024, each for a different shard"
     )]
     DesiredPlacementCount(usize),
     #[error("the desired placement of {} has no voter, too many nodes, or a duplicate node", .0.name())]
-    InvalidDesiredPlacement(ShardId),
+    InvalidDesiredPlacement(GroupId),
     #[error("the desired placement of {} does not include node {}", .0.name(), .1)]
-    NotDesired(ShardId, NodeId),
+    NotDesired(GroupId, NodeId),
     #[error("node {node} has replica {replica} of {} already", .shard.name())]
     AlreadyThere {
-        shard: ShardId,
+        shard: GroupId,
         node: NodeId,
         replica: ReplicaId,
     },
     #[error("the next replica of {} has id {next}, not {asked}: ids are assigned sequentially and never reused", .shard.name())]
     NotNext {
-        shard: ShardId,
+        shard: GroupId,
         next: ReplicaId,
         asked: ReplicaId,
     },
     #[error("{} has too many replicas at once", .0.name())]
-    TooManyReplicas(ShardId),
+    TooManyReplicas(GroupId),
     #[error("stale membership of {}: reported as of {reported}, but already known as of {known}", .shard.name())]
     StaleMembership {
-        shard: ShardId,
+        shard: GroupId,
         reported: Epoch,
         known: Epoch,
     },
     #[error("invalid membership for {}", .0.name())]
-    UnsoundMembership(ShardId),
+    UnsoundMembership(GroupId),
     #[error("cannot use the newest topology reported by a node: {0}")]
     Topology(String),
     #[error("{} has no replica {}", .0.name(), .1)]
-    NoSuchReplica(ShardId, ReplicaId),
+    NoSuchReplica(GroupId, ReplicaId),
     #[error("{0}")]
     Split(#[from] SplitError),
     #[error(
         "shard {0} is being split, and only one shard splits at a time: retry when it is done"
     )]
-    SplitUnderWay(ShardId),
+    SplitUnderWay(GroupId),
     #[error("shards cannot split until all nodes are upgraded")]
     SplitsUnsupported,
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::apply::ApplyResult;
 use super::MetaError;
 use crate::topology::{metadata_fits, MetadataMap, Topology, REPLICAS_MAX};
-use crate::types::{Epoch, ReplicaId, ShardId};
+use crate::types::{Epoch, GroupId, ReplicaId};
 use crate::NodeId;
 use bincode::{Decode, Encode};
 
@@ -25,9 +25,9 @@ pub enum HealCommand {
     /// These nodes have persisted that leases are on since this epoch.
     ConfirmLeases { since: Epoch, nodes: Vec<NodeId> },
     /// All replicas of these shards are lost. Each shard is paired with its expected next replica id.
-    Abandon(Vec<(ShardId, ReplicaId)>),
+    Abandon(Vec<(GroupId, ReplicaId)>),
     /// These abandoned shards restart empty, with voters on these nodes under the next replica ids.
-    Reset(Vec<(ShardId, ReplicaId, Vec<NodeId>)>),
+    Reset(Vec<(GroupId, ReplicaId, Vec<NodeId>)>),
     /// The undated shards of [`Topology::resets`] restarted at this time. There are none before semantics version 9.
     DateResets { unix_ms: u64 },
 }
@@ -92,7 +92,7 @@ impl Topology {
         Ok(std::mem::replace(&mut self.settings, next) != self.settings)
     }
 
-    fn abandon(&mut self, shards: &[(ShardId, ReplicaId)]) -> bool {
+    fn abandon(&mut self, shards: &[(GroupId, ReplicaId)]) -> bool {
         let mut changed = false;
         for (shard, next) in shards {
             let place = self.shards.get_mut(shard.as_usize());
@@ -104,7 +104,7 @@ impl Topology {
         changed
     }
 
-    fn reset(&mut self, shards: &[(ShardId, ReplicaId, Vec<NodeId>)]) -> ApplyResult {
+    fn reset(&mut self, shards: &[(GroupId, ReplicaId, Vec<NodeId>)]) -> ApplyResult {
         for (shard, _, nodes) in shards {
             let is_sorted = nodes.windows(2).all(|pair| pair[0] < pair[1]);
             if !is_sorted || !(1..=2 * usize::from(REPLICAS_MAX)).contains(&nodes.len()) {
@@ -114,7 +114,7 @@ impl Topology {
                 .iter()
                 .try_for_each(|node| self.node(*node).map(drop))?;
         }
-        let is_due = |(shard, next, _): &&(ShardId, ReplicaId, _)| {
+        let is_due = |(shard, next, _): &&(GroupId, ReplicaId, _)| {
             let place = self.shards.get(shard.as_usize());
             place.is_some_and(|it| it.next_replica == *next && it.is_abandoned())
         };

@@ -6,16 +6,16 @@ use crate::topology::{
     DesiredPlacement, GroupPlacement, Members, PlacedReplica, Topology, META_GROUP, NODES_MAX,
     REPLICAS_MAX, REPLICAS_OF_SHARD_MAX,
 };
-use crate::types::{Epoch, ReplicaId, ShardId};
+use crate::types::{Epoch, GroupId, ReplicaId};
 use crate::NodeId;
 use std::collections::BTreeSet;
 
 impl Topology {
     pub(super) fn set_desired_placements(
         &mut self,
-        placements: &[(ShardId, DesiredPlacement)],
+        placements: &[(GroupId, DesiredPlacement)],
     ) -> ApplyResult {
-        let shards: BTreeSet<ShardId> = placements.iter().map(|(shard, _)| *shard).collect();
+        let shards: BTreeSet<GroupId> = placements.iter().map(|(shard, _)| *shard).collect();
         if placements.is_empty()
             || placements.len() > DESIRED_PLACEMENTS_MAX
             || shards.len() < placements.len()
@@ -52,7 +52,7 @@ impl Topology {
 
     pub(super) fn allot(
         &mut self,
-        shard: ShardId,
+        shard: GroupId,
         node: NodeId,
         replica: ReplicaId,
     ) -> ApplyResult {
@@ -98,7 +98,7 @@ impl Topology {
 
     pub(super) fn record_membership(
         &mut self,
-        shard: ShardId,
+        shard: GroupId,
         members: &Members,
         changed: Epoch,
     ) -> ApplyResult {
@@ -132,7 +132,7 @@ impl Topology {
         Ok(true)
     }
 
-    pub(super) fn mark_lost(&mut self, shard: ShardId, replica: ReplicaId) -> ApplyResult {
+    pub(super) fn mark_lost(&mut self, shard: GroupId, replica: ReplicaId) -> ApplyResult {
         self.known_place(shard)?;
         let held = (self.place_mut(shard)).and_then(|place| place.replicas.get_mut(&replica));
         match held {
@@ -155,13 +155,13 @@ impl Topology {
         self.shards.iter().any(|place| place.has_member_on(node))
     }
 
-    fn known_place(&self, shard: ShardId) -> Result<&GroupPlacement, MetaError> {
+    fn known_place(&self, shard: GroupId) -> Result<&GroupPlacement, MetaError> {
         self.place(shard).ok_or(MetaError::NoSuchShard(shard))
     }
 }
 
 /// How many replicas a group may have at one time.
-fn replicas_max(shard: ShardId) -> usize {
+fn replicas_max(shard: GroupId) -> usize {
     match shard {
         META_GROUP => 2 * NODES_MAX,
         _ => REPLICAS_OF_SHARD_MAX,

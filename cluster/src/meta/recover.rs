@@ -4,7 +4,7 @@
 use super::apply::ApplyResult;
 use super::MetaError;
 use crate::topology::{GroupPlacement, Members, PlacedReplica, Topology, REPLICAS_OF_SHARD_MAX};
-use crate::types::{Epoch, ReplicaId, ShardId};
+use crate::types::{Epoch, GroupId, ReplicaId};
 use crate::NodeId;
 use bincode::{Decode, Encode};
 use std::collections::BTreeMap;
@@ -24,9 +24,9 @@ pub struct Recovery {
     /// one.
     pub newest: Option<Vec<u8>>,
     /// Groups without a surviving replica. Each restarts empty on the given node, under its next replica id.
-    pub restart_empty: Vec<(ShardId, NodeId, ReplicaId)>,
+    pub restart_empty: Vec<(GroupId, NodeId, ReplicaId)>,
     /// Group members that are on no survivor and unknown to the topology, because the lost nodes allocated their ids.
-    pub strangers: Vec<(ShardId, ReplicaId)>,
+    pub strangers: Vec<(GroupId, ReplicaId)>,
 }
 
 impl Topology {
@@ -99,7 +99,7 @@ fn pass_ids_over(place: &mut GroupPlacement) {
 }
 
 fn restart_group_empty(
-    shard: ShardId,
+    shard: GroupId,
     place: &mut GroupPlacement,
     node: NodeId,
     id: ReplicaId,

@@ -4,7 +4,7 @@
 
 use super::MetaError;
 use crate::topology::{metadata_fits, Topology};
-use crate::types::{Epoch, ShardId};
+use crate::types::{Epoch, GroupId};
 
 /// The value is one number per shard, up to the last one that has restarted.
 const RESTARTS: &str = "ringfort.restart-epochs";
@@ -23,7 +23,7 @@ impl Topology {
     }
 
     /// Records that the command being applied restarts these shards. Changes nothing on an error.
-    pub(super) fn note_restarts(&mut self, shards: &[ShardId]) -> Result<(), MetaError> {
+    pub(super) fn note_restarts(&mut self, shards: &[GroupId]) -> Result<(), MetaError> {
         if shards.is_empty() || self.semantics < RESTARTS_SINCE {
             return Ok(());
         }

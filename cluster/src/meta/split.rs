@@ -4,10 +4,10 @@ use super::apply::ApplyResult;
 use super::MetaError;
 use crate::slot::{Split, SPLITS_SINCE};
 use crate::topology::Topology;
-use crate::types::{Epoch, ShardId, Slot};
+use crate::types::{Epoch, GroupId, Slot};
 
 impl Topology {
-    pub(super) fn begin_split(&mut self, parent: ShardId, at: Slot) -> ApplyResult {
+    pub(super) fn begin_split(&mut self, parent: GroupId, at: Slot) -> ApplyResult {
         let split = Split { parent, at };
         if self.splitting == Some(split) || self.splits.contains(&split) {
             return Ok(false);
@@ -26,7 +26,7 @@ impl Topology {
 
     /// The child has the members that the parent had when it applied the split. Those are the recorded ones: the split is ordered
     /// for the recorded membership, and the parent's leader refuses to change it until it has seen this command.
-    pub(super) fn end_split(&mut self, child: ShardId) -> ApplyResult {
+    pub(super) fn end_split(&mut self, child: GroupId) -> ApplyResult {
         if child.as_usize() < self.shards.len() {
             return Ok(false);
         }
@@ -66,14 +66,14 @@ mod tests {
     }
 
     fn begin(topology: &mut Topology, shard: u16, at: u16) -> Result<bool, MetaError> {
-        let (shard, at) = (ShardId(shard), Slot(at));
+        let (shard, at) = (GroupId(shard), Slot(at));
         Ok(topology
             .apply(&MetaCommand::BeginSplit { shard, at })?
             .changed)
     }
 
     fn end(topology: &mut Topology, child: u16) -> Result<bool, MetaError> {
-        let child = ShardId(child);
+        let child = GroupId(child);
         Ok(topology.apply(&MetaCommand::EndSplit { child })?.changed)
     }
 
@@ -83,14 +83,14 @@ mod tests {
         assert_eq!(begin(&mut topology, 1, 9000), Ok(true));
         assert_eq!(begin(&mut topology, 1, 9000), Ok(false));
         assert_eq!(topology.shard_map().unwrap().shards(), 2);
-        assert_eq!(topology.place(ShardId(2)), None);
-        let parent = topology.place(ShardId(1)).cloned();
-        assert_eq!(topology.place_or_parents(ShardId(2)), parent.as_ref());
+        assert_eq!(topology.place(GroupId(2)), None);
+        let parent = topology.place(GroupId(1)).cloned();
+        assert_eq!(topology.place_or_parents(GroupId(2)), parent.as_ref());
         assert_eq!(end(&mut topology, 2), Ok(true));
         assert_eq!(end(&mut topology, 2), Ok(false));
         assert_eq!(begin(&mut topology, 1, 9000), Ok(false));
-        assert_eq!(topology.place(ShardId(2)), parent.as_ref());
-        let range = topology.shard_map().unwrap().range(ShardId(2));
+        assert_eq!(topology.place(GroupId(2)), parent.as_ref());
+        let range = topology.shard_map().unwrap().range(GroupId(2));
         assert_eq!(range, Some(9000..=16_383));
     }
 
@@ -103,10 +103,10 @@ mod tests {
         ));
         assert_eq!(
             end(&mut topology, 2),
-            Err(MetaError::NoSuchShard(ShardId(2)))
+            Err(MetaError::NoSuchShard(GroupId(2)))
         );
         begin(&mut topology, 0, 100).unwrap();
-        let under_way = MetaError::SplitUnderWay(ShardId(0));
+        let under_way = MetaError::SplitUnderWay(GroupId(0));
         assert_eq!(begin(&mut topology, 1, 9000), Err(under_way));
         let mut old = formed();
         old.semantics = u32::from(SPLITS_SINCE) - 1;

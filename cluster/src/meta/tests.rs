@@ -41,7 +41,7 @@ fn leave(id: u128) -> MetaCommand {
     }
 }
 
-fn set_desired(shard: ShardId, voters: &[u128]) -> MetaCommand {
+fn set_desired(shard: GroupId, voters: &[u128]) -> MetaCommand {
     let voters: Vec<NodeId> = voters.iter().copied().map(NodeId).collect();
     MetaCommand::SetDesiredPlacements {
         placements: vec![(shard, DesiredPlacement::new(&voters, &[]))],
@@ -50,7 +50,7 @@ fn set_desired(shard: ShardId, voters: &[u128]) -> MetaCommand {
 
 fn allot(node: u128, replica: u64) -> MetaCommand {
     MetaCommand::Allot {
-        shard: ShardId(0),
+        shard: GroupId(0),
         node: NodeId(node),
         replica: ReplicaId(replica),
     }
@@ -59,7 +59,7 @@ fn allot(node: u128, replica: u64) -> MetaCommand {
 fn record(voters: &[u64], learners: &[u64], changed: u64) -> MetaCommand {
     let ids = |list: &[u64]| list.iter().copied().map(ReplicaId).collect::<Vec<_>>();
     MetaCommand::RecordMembership {
-        shard: ShardId(0),
+        shard: GroupId(0),
         members: Members::new(&ids(voters), &ids(learners)),
         changed: Epoch(changed),
     }
@@ -272,7 +272,7 @@ fn a_replica_id_is_given_out_once_whatever_is_proposed_twice() {
     let mut topology = of_nodes(3);
     let error = refuse(&mut topology, &allot(2, 2));
     assert!(error.contains("does not include node"), "{error}");
-    accept(&mut topology, &set_desired(ShardId(0), &[1, 2, 3]));
+    accept(&mut topology, &set_desired(GroupId(0), &[1, 2, 3]));
     assert!(accept(&mut topology, &allot(2, 2)));
     assert!(!accept(&mut topology, &allot(2, 2)), "the same step again");
     let error = refuse(&mut topology, &allot(3, 2));
@@ -285,16 +285,16 @@ fn a_replica_id_is_given_out_once_whatever_is_proposed_twice() {
 #[test]
 fn what_is_no_member_when_the_membership_moves_on_is_gone_for_ever() {
     let mut topology = of_nodes(3);
-    accept(&mut topology, &set_desired(ShardId(0), &[1, 2, 3]));
+    accept(&mut topology, &set_desired(GroupId(0), &[1, 2, 3]));
     accept(&mut topology, &allot(2, 2));
     accept(&mut topology, &allot(3, 3));
     assert!(accept(&mut topology, &record(&[1], &[3], 10)));
     assert_eq!(
-        topology.replica_state(ShardId(0), ReplicaId(2)),
+        topology.replica_state(GroupId(0), ReplicaId(2)),
         ReplicaIdState::Removed
     );
     assert_eq!(
-        topology.replica_state(ShardId(0), ReplicaId(3)),
+        topology.replica_state(GroupId(0), ReplicaId(3)),
         ReplicaIdState::Held(NodeId(3))
     );
     let error = refuse(&mut topology, &record(&[1, 2], &[3], 11));
@@ -305,7 +305,7 @@ fn what_is_no_member_when_the_membership_moves_on_is_gone_for_ever() {
 #[test]
 fn an_older_membership_does_not_replace_a_newer() {
     let mut topology = of_nodes(2);
-    accept(&mut topology, &set_desired(ShardId(0), &[1, 2]));
+    accept(&mut topology, &set_desired(GroupId(0), &[1, 2]));
     accept(&mut topology, &allot(2, 2));
     accept(&mut topology, &record(&[1], &[2], 10));
     assert!(
@@ -325,7 +325,7 @@ fn a_lost_replica_makes_room_for_another_on_its_node() {
     accept(
         &mut topology,
         &MetaCommand::MarkLost {
-            shard: ShardId(0),
+            shard: GroupId(0),
             replica: ReplicaId(1),
         },
     );
@@ -333,14 +333,14 @@ fn a_lost_replica_makes_room_for_another_on_its_node() {
     assert!(!accept(
         &mut topology,
         &MetaCommand::MarkLost {
-            shard: ShardId(0),
+            shard: GroupId(0),
             replica: ReplicaId(1)
         }
     ));
     refuse(
         &mut topology,
         &MetaCommand::MarkLost {
-            shard: ShardId(0),
+            shard: GroupId(0),
             replica: ReplicaId(7),
         },
     );
@@ -354,27 +354,27 @@ fn wishes_that_cannot_be_are_refused() {
     refuse(&mut topology, &placements(vec![]));
     refuse(
         &mut topology,
-        &placements(vec![(ShardId(0), one.clone()), (ShardId(0), one.clone())]),
+        &placements(vec![(GroupId(0), one.clone()), (GroupId(0), one.clone())]),
     );
     refuse(
         &mut topology,
         &placements(vec![
-            (ShardId(0), one),
-            (ShardId(2), DesiredPlacement::new(&[NodeId(1)], &[])),
+            (GroupId(0), one),
+            (GroupId(2), DesiredPlacement::new(&[NodeId(1)], &[])),
         ]),
     );
     refuse(
         &mut topology,
         &placements(vec![(
-            ShardId(0),
+            GroupId(0),
             DesiredPlacement::new(&[NodeId(1)], &[NodeId(1)]),
         )]),
     );
     refuse(
         &mut topology,
-        &placements(vec![(ShardId(0), DesiredPlacement::new(&[], &[NodeId(1)]))]),
+        &placements(vec![(GroupId(0), DesiredPlacement::new(&[], &[NodeId(1)]))]),
     );
-    refuse(&mut topology, &set_desired(ShardId(0), &[7]));
+    refuse(&mut topology, &set_desired(GroupId(0), &[7]));
     assert!(accept(&mut topology, &set_desired(META_GROUP, &[1, 2])));
 }
 
@@ -458,7 +458,7 @@ fn a_command_of_another_layout_or_too_many_bytes_is_not_read() {
 
 fn any_command() -> impl Strategy<Value = MetaCommand> {
     let id = || (1u128..7).prop_map(NodeId);
-    let shard = || prop::sample::select(vec![ShardId(0), ShardId(1), ShardId(2), META_GROUP]);
+    let shard = || prop::sample::select(vec![GroupId(0), GroupId(1), GroupId(2), META_GROUP]);
     let some_node = || {
         (1u128..7, 1u128..7).prop_map(|(id, at)| Node {
             host: format!("node{at}"),
@@ -509,7 +509,7 @@ proptest! {
         commands in prop::collection::vec(any_command(), 0..120)
     ) {
         let mut topology = formed();
-        let mut owners: BTreeMap<(ShardId, ReplicaId), NodeId> = BTreeMap::new();
+        let mut owners: BTreeMap<(GroupId, ReplicaId), NodeId> = BTreeMap::new();
         for command in &commands {
             let command = MetaCommand::decode(&command.encode().unwrap()).unwrap();
             let before = topology.clone();

@@ -4,7 +4,7 @@ use super::propose::{propose_bounded, propose_with, CHAINS_MAX};
 use super::{propose, Candidate, Health, Observed, PlacementLimits, Shortage};
 use crate::meta::{MetaCommand, DESIRED_PLACEMENTS_MAX};
 use crate::topology::{DesiredPlacement, GroupPlacement, Node, Topology, META_GROUP};
-use crate::types::ShardId;
+use crate::types::GroupId;
 use crate::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -73,7 +73,7 @@ pub fn plan_desired_with_shortage(
 /// Builds commands for the desired placements that differ from the stored ones.
 fn commands(
     topology: &Topology,
-    shards: Vec<(ShardId, DesiredPlacement)>,
+    shards: Vec<(GroupId, DesiredPlacement)>,
     meta: DesiredPlacement,
 ) -> Vec<MetaCommand> {
     let mut changed = shards;
@@ -112,14 +112,14 @@ fn candidates(health: &Health, replicas: u8) -> (Vec<Candidate>, usize) {
 fn desired_shards(
     health: &Health,
     chains_max: usize,
-) -> (Vec<(ShardId, DesiredPlacement)>, Shortage) {
+) -> (Vec<(GroupId, DesiredPlacement)>, Shortage) {
     let topology = health.topology;
     let (candidates, replicas) = candidates(health, topology.replicas);
-    let shards = || (0..).map(ShardId).zip(&topology.shards);
+    let shards = || (0..).map(GroupId).zip(&topology.shards);
     let (sets, shortage) = match health.usage {
         Some(usage) => propose_bounded(topology, usage, &candidates, replicas, chains_max),
         None => {
-            let held: Vec<(ShardId, Vec<NodeId>)> = shards()
+            let held: Vec<(GroupId, Vec<NodeId>)> = shards()
                 .map(|(shard, place)| (shard, place.desired.nodes().collect()))
                 .collect();
             (
@@ -159,7 +159,7 @@ fn with_roles(place: &GroupPlacement, mut nodes: Vec<NodeId>, replicas: usize) -
 
 /// Swaps a shard's voter and learner if one node has more than its share of voters and the other less. This also
 /// balances leaders, because a sole voter is always the leader.
-fn spread_votes(health: &Health, shards: &mut [(ShardId, DesiredPlacement)]) {
+fn spread_votes(health: &Health, shards: &mut [(GroupId, DesiredPlacement)]) {
     let weight = |node: &NodeId| {
         let node = health.topology.nodes.get(node);
         node.map_or(1, |node| u64::from(health.topology.weight_of(node)))

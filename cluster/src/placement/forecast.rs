@@ -8,7 +8,7 @@ use super::{
 };
 use crate::meta::{MetaCommand, MetaError};
 use crate::topology::{Node, NodePorts, Topology};
-use crate::types::ShardId;
+use crate::types::GroupId;
 use crate::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,7 +34,7 @@ pub enum PlannedChange {
 /// A replica that would be created, dropped or moved.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Move {
-    pub shard: ShardId,
+    pub shard: GroupId,
     /// The node that drops its replica once the target has one.
     pub from: Option<NodeId>,
     /// The node that receives a replica.
@@ -77,7 +77,7 @@ pub struct Forecast {
     /// In shard order. The meta group, which is replicated everywhere, is not included.
     pub moves: Vec<Move>,
     /// The shards whose leader must move, because it would no longer be a voter. Leader balancing may move others too.
-    pub leaders: Vec<ShardId>,
+    pub leaders: Vec<GroupId>,
     /// The placeholder ids of the added nodes, in the order in which they were given.
     pub new_nodes: Vec<NodeId>,
     /// What each node holds once the moves already planned are done.
@@ -117,8 +117,8 @@ impl Forecast {
 pub fn forecast(
     topology: &Topology,
     change: &PlannedChange,
-    bytes: &BTreeMap<ShardId, u64>,
-    leaders: &BTreeMap<ShardId, NodeId>,
+    bytes: &BTreeMap<GroupId, u64>,
+    leaders: &BTreeMap<GroupId, NodeId>,
     given_up: &BTreeSet<NodeId>,
     usage: Option<&Usage>,
 ) -> Forecast {
@@ -144,7 +144,7 @@ pub fn forecast(
         Some(ForecastRefused::NoRoom) => after.decide_without_limits(),
         Some(_) => after = before.clone(),
     }
-    let size = |shard: ShardId| bytes.get(&shard).copied().unwrap_or(0);
+    let size = |shard: GroupId| bytes.get(&shard).copied().unwrap_or(0);
     Forecast {
         moves: moves(&before.topology, &after.topology, size),
         leaders: leaders_that_go(&after.topology, leaders),
@@ -311,12 +311,12 @@ fn newcomer(topology: &Topology, weight: u16, zone: &str) -> Node {
     }
 }
 
-fn shards(topology: &Topology) -> impl Iterator<Item = (ShardId, BTreeSet<NodeId>)> + '_ {
-    let shards = (0..).map(ShardId).zip(&topology.shards);
+fn shards(topology: &Topology) -> impl Iterator<Item = (GroupId, BTreeSet<NodeId>)> + '_ {
+    let shards = (0..).map(GroupId).zip(&topology.shards);
     shards.map(|(shard, place)| (shard, place.desired.nodes().collect()))
 }
 
-fn moves(before: &Topology, after: &Topology, size: impl Fn(ShardId) -> u64) -> Vec<Move> {
+fn moves(before: &Topology, after: &Topology, size: impl Fn(GroupId) -> u64) -> Vec<Move> {
     let mut moves = Vec::new();
     for ((shard, old), (_, new)) in shards(before).zip(shards(after)) {
         let mut gone = old.difference(&new).copied();
@@ -339,8 +339,8 @@ fn moves(before: &Topology, after: &Topology, size: impl Fn(ShardId) -> u64) -> 
     moves
 }
 
-fn leaders_that_go(after: &Topology, leaders: &BTreeMap<ShardId, NodeId>) -> Vec<ShardId> {
-    let goes = |&(shard, node): &(&ShardId, &NodeId)| {
+fn leaders_that_go(after: &Topology, leaders: &BTreeMap<GroupId, NodeId>) -> Vec<GroupId> {
+    let goes = |&(shard, node): &(&GroupId, &NodeId)| {
         let place = after.shards.get(shard.as_usize());
         place.is_some_and(|place| !place.desired.voters.contains(node))
     };
@@ -348,7 +348,7 @@ fn leaders_that_go(after: &Topology, leaders: &BTreeMap<ShardId, NodeId>) -> Vec
     leaders.map(|(&shard, _)| shard).collect()
 }
 
-fn holds(topology: &Topology, size: impl Fn(ShardId) -> u64) -> BTreeMap<NodeId, Holds> {
+fn holds(topology: &Topology, size: impl Fn(GroupId) -> u64) -> BTreeMap<NodeId, Holds> {
     let nothing = |&id: &NodeId| (id, Holds::default());
     let mut holds: BTreeMap<NodeId, Holds> = topology.nodes.keys().map(nothing).collect();
     for (shard, nodes) in shards(topology) {

@@ -5,7 +5,7 @@ use super::leader_load::spread_load;
 use super::steps::ObservedGroup;
 use super::{Health, LoadRange, PlacementLimits, PlacementStep, ShardStats};
 use crate::topology::META_GROUP;
-use crate::types::{ReplicaId, ShardId};
+use crate::types::{GroupId, ReplicaId};
 use crate::NodeId;
 use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -54,7 +54,7 @@ struct Leads {
 impl<'a> LeaderCounts<'a> {
     pub fn count(groups: &[ObservedGroup], health: &Health<'a>) -> Self {
         let stats = health.usage.map_or(&[][..], |usage| &usage.shards);
-        let load_of = |shard: ShardId| stats.get(shard.as_usize()).map(|it| it.load);
+        let load_of = |shard: GroupId| stats.get(shard.as_usize()).map(|it| it.load);
         let mut nodes: BTreeMap<NodeId, Leads> = (health.topology.nodes.values())
             .map(|node| {
                 let leads = Leads {
@@ -127,7 +127,7 @@ impl<'a> LeaderCounts<'a> {
     }
 
     /// Accounts for a leadership transfer. `from` is the old leader's node, if the shard was counted there.
-    pub fn moved(&mut self, shard: ShardId, from: Option<NodeId>, to: Option<NodeId>) {
+    pub fn moved(&mut self, shard: GroupId, from: Option<NodeId>, to: Option<NodeId>) {
         if shard == META_GROUP {
             return;
         }
@@ -142,7 +142,7 @@ impl<'a> LeaderCounts<'a> {
         }
     }
 
-    pub fn load_of(&self, shard: ShardId) -> LoadRange {
+    pub fn load_of(&self, shard: GroupId) -> LoadRange {
         let stats = self.stats.get(shard.as_usize());
         stats.map(|it| it.load).unwrap_or_default()
     }
@@ -170,12 +170,12 @@ impl<'a> LeaderCounts<'a> {
         self.load / self.shards.max(1) / QUIET_PART
     }
 
-    pub fn is_worth_moving(&self, shard: ShardId) -> bool {
+    pub fn is_worth_moving(&self, shard: GroupId) -> bool {
         self.load_of(shard).mean() > 2 * self.quiet_load()
     }
 
     /// Whether the transfer of a shard clearly evens out the load of two nodes.
-    pub fn evens_out_load(&self, shard: ShardId, from: NodeId, to: NodeId) -> bool {
+    pub fn evens_out_load(&self, shard: GroupId, from: NodeId, to: NodeId) -> bool {
         let both = self.nodes.get(&from).zip(self.nodes.get(&to));
         both.is_some_and(|(from, to)| {
             let load = self.load_of(shard);
@@ -188,8 +188,8 @@ impl<'a> LeaderCounts<'a> {
     fn can_bear(
         &self,
         node: NodeId,
-        taken: ShardId,
-        given: Option<ShardId>,
+        taken: GroupId,
+        given: Option<GroupId>,
         giver: NodeId,
     ) -> bool {
         let given = given.map_or(0, |shard| self.load_of(shard).mean());
@@ -264,7 +264,7 @@ fn heat(load: u64, leads: &Leads) -> u64 {
 /// intermediate nodes are used only if no group has pending work.
 pub(super) fn balance(
     idle: &[&ObservedGroup],
-    held: &BTreeSet<ShardId>,
+    held: &BTreeSet<GroupId>,
     led: &mut LeaderCounts,
     is_at_rest: bool,
     limits: &PlacementLimits,

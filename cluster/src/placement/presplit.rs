@@ -4,7 +4,7 @@ use super::{Footprint, Usage};
 use crate::meta::MetaCommand;
 use crate::slot::Split;
 use crate::topology::Topology;
-use crate::types::ShardId;
+use crate::types::GroupId;
 use crate::NodeId;
 use std::collections::BTreeMap;
 
@@ -12,14 +12,14 @@ use std::collections::BTreeMap;
 pub fn assume_split(
     split: Split,
     topology: &mut Topology,
-    bytes: &mut BTreeMap<ShardId, u64>,
-    leaders: &mut BTreeMap<ShardId, NodeId>,
+    bytes: &mut BTreeMap<GroupId, u64>,
+    leaders: &mut BTreeMap<GroupId, NodeId>,
     usage: Option<&mut Usage>,
 ) {
     let (shard, at, child) = (
         split.parent,
         split.at,
-        ShardId(topology.shards.len() as u16),
+        GroupId(topology.shards.len() as u16),
     );
     let begun = topology.apply(&MetaCommand::BeginSplit { shard, at });
     if begun

@@ -22,7 +22,7 @@ use super::room::{Ledger, Purpose};
 use super::shares::{share_out, UNIT};
 use super::usage::Resource;
 use crate::ring::Ring;
-use crate::types::ShardId;
+use crate::types::GroupId;
 use crate::NodeId;
 use std::cell::Cell;
 use std::cmp::Reverse;
@@ -49,7 +49,7 @@ pub struct Candidate {
 /// in any order; those that are not candidates lose their replicas. The result is in the order of `held`.
 #[must_use]
 pub fn propose(
-    held: &[(ShardId, Vec<NodeId>)],
+    held: &[(GroupId, Vec<NodeId>)],
     candidates: &[Candidate],
     replicas: usize,
 ) -> Vec<Vec<NodeId>> {
@@ -58,7 +58,7 @@ pub fn propose(
 
 /// Like `propose`, with at most `chains_max` chains of moves.
 pub(super) fn propose_with(
-    held: &[(ShardId, Vec<NodeId>)],
+    held: &[(GroupId, Vec<NodeId>)],
     candidates: &[Candidate],
     replicas: usize,
     chains_max: usize,
@@ -78,7 +78,7 @@ fn zone_quota(sizes: &[usize], replicas: usize) -> usize {
 }
 
 struct Board<'a> {
-    shards: Vec<ShardId>,
+    shards: Vec<GroupId>,
     /// The candidates, sorted.
     ids: Vec<NodeId>,
     weights: Vec<u64>,
@@ -108,7 +108,7 @@ struct Board<'a> {
 }
 
 impl Board<'_> {
-    fn new(held: &[(ShardId, Vec<NodeId>)], candidates: &[Candidate], replicas: usize) -> Self {
+    fn new(held: &[(GroupId, Vec<NodeId>)], candidates: &[Candidate], replicas: usize) -> Self {
         let mut candidates: Vec<&Candidate> = candidates.iter().collect();
         candidates.sort_by_key(|candidate| candidate.id);
         candidates.dedup_by_key(|candidate| candidate.id);

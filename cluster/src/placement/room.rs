@@ -3,7 +3,7 @@
 
 use super::usage::{Footprint, Limit, Resource, Usage};
 use crate::topology::{Members, Topology};
-use crate::types::ShardId;
+use crate::types::GroupId;
 use crate::NodeId;
 use bincode::{Decode, Encode};
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,7 +14,7 @@ pub const FILL_PERCENT_MAX: u64 = 90;
 /// Replicas for which no node has room.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Shortage {
-    pub shards: BTreeSet<ShardId>,
+    pub shards: BTreeSet<GroupId>,
     /// The total size of these replicas.
     pub bytes: u64,
     /// The resources that the otherwise eligible nodes lack.
@@ -24,7 +24,7 @@ pub struct Shortage {
 /// The room that a node must keep free, by eviction, for an incoming replica.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Reservation {
-    pub shard: ShardId,
+    pub shard: GroupId,
     pub bytes: Vec<(Resource, u64)>,
 }
 
@@ -87,7 +87,7 @@ impl<'a> Ledger<'a> {
     /// Counts the replicas that exist or are being copied.
     pub fn new(topology: &Topology, usage: &'a Usage) -> Self {
         let mut ledger = Self::empty(usage);
-        for (shard, place) in (0..).map(ShardId).zip(&topology.shards) {
+        for (shard, place) in (0..).map(GroupId).zip(&topology.shards) {
             for replica in place.replicas.values().filter(|it| !it.lost) {
                 ledger.add(replica.node, shard);
             }
@@ -121,15 +121,15 @@ impl<'a> Ledger<'a> {
         self.nodes.get(&node).map_or(&[], Vec::as_slice)
     }
 
-    pub fn add(&mut self, node: NodeId, shard: ShardId) {
+    pub fn add(&mut self, node: NodeId, shard: GroupId) {
         self.book(node, shard, u64::saturating_add);
     }
 
-    pub fn remove(&mut self, node: NodeId, shard: ShardId) {
+    pub fn remove(&mut self, node: NodeId, shard: GroupId) {
         self.book(node, shard, u64::saturating_sub);
     }
 
-    fn book(&mut self, node: NodeId, shard: ShardId, apply: fn(u64, u64) -> u64) {
+    fn book(&mut self, node: NodeId, shard: GroupId, apply: fn(u64, u64) -> u64) {
         for Account { limit, total, .. } in self.nodes.get_mut(&node).into_iter().flatten() {
             let demand = self.usage.shards[shard.as_usize()].demand(limit.resource);
             total.bytes = apply(total.bytes, demand.bytes);
@@ -139,7 +139,7 @@ impl<'a> Ledger<'a> {
 
     /// The limit that a replica no longer fits into, if it has grown between its allocation, from which on it is
     /// counted, and its copy.
-    fn outgrown(&self, node: NodeId, shard: ShardId) -> Option<Resource> {
+    fn outgrown(&self, node: NodeId, shard: GroupId) -> Option<Resource> {
         let is_outgrown = |Account { limit, total, .. }: &&Account| {
             let own = self.usage.shards[shard.as_usize()].demand(limit.resource);
             let others = total.pinned_bytes.saturating_sub(own.pinned_bytes);
@@ -152,7 +152,7 @@ impl<'a> Ledger<'a> {
     /// The allocated replicas whose copies cannot start, because they no longer fit.
     pub fn stalled(&self, topology: &Topology) -> Shortage {
         let mut shortage = Shortage::default();
-        for (shard, place) in (0..).map(ShardId).zip(&topology.shards) {
+        for (shard, place) in (0..).map(GroupId).zip(&topology.shards) {
             let Members {
                 voters, learners, ..
             } = &place.members;
@@ -169,7 +169,7 @@ impl<'a> Ledger<'a> {
     }
 
     /// What the node lacks for another replica, if anything.
-    pub fn obstacle(&self, node: NodeId, shard: ShardId, purpose: Purpose) -> Option<Resource> {
+    pub fn obstacle(&self, node: NodeId, shard: GroupId, purpose: Purpose) -> Option<Resource> {
         let stats = &self.usage.shards[shard.as_usize()];
         let fits = |account: &&Account| {
             let (resource, total) = (account.limit.resource, account.total);
@@ -198,7 +198,7 @@ pub(super) struct Admissions<'a> {
     usage: &'a Usage,
     /// Built lazily, because most plans start no copy.
     ledger: Option<Ledger<'a>>,
-    incoming: BTreeMap<NodeId, Vec<ShardId>>,
+    incoming: BTreeMap<NodeId, Vec<GroupId>>,
 }
 
 impl<'a> Admissions<'a> {
@@ -206,9 +206,9 @@ impl<'a> Admissions<'a> {
     pub fn new(
         topology: &'a Topology,
         usage: &'a Usage,
-        has_begun: impl Fn(NodeId, ShardId) -> bool,
+        has_begun: impl Fn(NodeId, GroupId) -> bool,
     ) -> Self {
-        let mut incoming: BTreeMap<NodeId, Vec<ShardId>> = BTreeMap::new();
+        let mut incoming: BTreeMap<NodeId, Vec<GroupId>> = BTreeMap::new();
         for (&node, capacity) in &usage.nodes {
             for &shard in capacity.awaited.iter().filter(|it| has_begun(node, **it)) {
                 incoming.entry(node).or_default().push(shard);
@@ -233,7 +233,7 @@ impl<'a> Admissions<'a> {
     }
 
     /// Whether the node has room for a new replica, or can make it by eviction.
-    pub fn could_fit(&mut self, node: NodeId, shard: ShardId) -> bool {
+    pub fn could_fit(&mut self, node: NodeId, shard: GroupId) -> bool {
         if (self.ledger().obstacle(node, shard, Purpose::Repair)).is_some() {
             return false;
         }
@@ -248,7 +248,7 @@ impl<'a> Admissions<'a> {
     }
 
     /// Reserves room for a replica, and returns whether that room is free already.
-    pub fn reserve(&mut self, node: NodeId, shard: ShardId) -> bool {
+    pub fn reserve(&mut self, node: NodeId, shard: GroupId) -> bool {
         let place = &self.topology.shards[shard.as_usize()];
         if place.replica_on(node).is_none() {
             self.ledger().add(node, shard);
@@ -266,7 +266,7 @@ impl<'a> Admissions<'a> {
     }
 
     /// The room that nodes must keep free for the incoming replicas for which `is_missing` is true.
-    pub fn into_reservations(self, is_missing: impl Fn(NodeId, ShardId) -> bool) -> Reservations {
+    pub fn into_reservations(self, is_missing: impl Fn(NodeId, GroupId) -> bool) -> Reservations {
         let mut all = Reservations::new();
         for (node, shards) in self.incoming {
             let limits = self.usage.nodes.get(&node).into_iter();

@@ -8,7 +8,7 @@ use super::{
     copy_weight, GroupSeen, Health, Observed, PlacementLimits, PlacementStep, SMALL_COPIES_AS_ONE,
 };
 use crate::topology::{GroupPlacement, Topology, META_GROUP};
-use crate::types::{ReplicaId, ShardId};
+use crate::types::{GroupId, ReplicaId};
 use crate::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -164,7 +164,7 @@ enum Next {
 
 /// A group's placement together with its observed state.
 pub(super) struct ObservedGroup<'a> {
-    pub shard: ShardId,
+    pub shard: GroupId,
     pub place: &'a GroupPlacement,
     pub seen: &'a GroupSeen,
     pub health: &'a Health<'a>,

@@ -1,7 +1,7 @@
 //! The sizes, loads and limits on which placement is based. `controller/measure.rs` derives them from the nodes'
 //! reports.
 
-use crate::types::ShardId;
+use crate::types::GroupId;
 use crate::NodeId;
 use bincode::{Decode, Encode};
 use std::collections::BTreeMap;
@@ -53,7 +53,7 @@ pub struct LoadRange {
 pub struct Capacity {
     pub limits: Vec<Limit>,
     /// Replicas that were allocated to it, and whose data `used_bytes` does not include yet.
-    pub awaited: Vec<ShardId>,
+    pub awaited: Vec<GroupId>,
 }
 
 /// How much data one resource of a node can hold.

@@ -7,7 +7,7 @@ use crate::suspects::GROUPS_PER_REQUEST_MAX;
 use crate::topology::{
     ClusterId, DesiredPlacement, Node, PlacedReplica as Held, ReplicaIdState, Topology,
 };
-use crate::types::{Index, ShardId};
+use crate::types::{GroupId, Index};
 
 /// Replica `n` is on node `n`; these vote, those learn.
 fn place(voters: &[u64], learners: &[u64]) -> GroupPlacement {
@@ -177,7 +177,7 @@ fn members_that_only_the_lost_knew_are_strangers() {
 fn questions_and_answers_come_back_as_they_were_and_no_others() {
     let place = place(&[1, 2, 3], &[]);
     let choose = Choose {
-        shard: ShardId(3),
+        shard: GroupId(3),
         replica: ReplicaId(1),
         last: (Term(3), Index(10)),
         term: Term(1004),
@@ -187,7 +187,7 @@ fn questions_and_answers_come_back_as_they_were_and_no_others() {
     let tell = RecoverRequest::Tell {
         lost: vec![NodeId(2)],
         known: Epoch(7),
-        groups: vec![ShardId(1)],
+        groups: vec![GroupId(1)],
     };
     for request in [tell, RecoverRequest::Choose(vec![choose.clone()])] {
         let bytes = request.encode().unwrap();
@@ -197,7 +197,7 @@ fn questions_and_answers_come_back_as_they_were_and_no_others() {
     let answer = RecoverAnswer::Statuses {
         linked: Vec::new(),
         newest: None,
-        groups: vec![(ShardId(1), Some(replica_status(&place, 1, (3, 10))))],
+        groups: vec![(GroupId(1), Some(replica_status(&place, 1, (3, 10))))],
     };
     let bytes = answer.encode().unwrap();
     assert_eq!(RecoverAnswer::decode(&bytes), Ok(answer));
@@ -243,13 +243,13 @@ fn topology() -> Topology {
             .unwrap();
     }
     let desired = DesiredPlacement::new(&[1, 2, 3].map(NodeId), &[]);
-    let placements = vec![(ShardId(0), desired)];
+    let placements = vec![(GroupId(0), desired)];
     topology
         .apply(&MetaCommand::SetDesiredPlacements { placements })
         .unwrap();
     for id in [2, 3] {
         let allot = MetaCommand::Allot {
-            shard: ShardId(0),
+            shard: GroupId(0),
             node: NodeId(u128::from(id)),
             replica: ReplicaId(id),
         };
@@ -273,12 +273,12 @@ fn lost_nodes_are_out_at_once_and_ids_and_epochs_go_on_beyond_what_they_may_have
     assert!(topology.apply(&recover).unwrap().changed);
     assert!(topology.epoch.0 > before.0 + EPOCHS_PASSED_OVER);
     assert_eq!(topology.nodes.len(), 1);
-    let shard = topology.place(ShardId(0)).unwrap();
+    let shard = topology.place(GroupId(0)).unwrap();
     assert_eq!(shard.next_replica.0, 4 + IDS_PASSED_OVER);
     let is_lost = |id: &u64| shard.replicas[&ReplicaId(*id)].lost;
     assert!(is_lost(&1) && is_lost(&3) && !is_lost(&2));
     assert_eq!(
-        topology.replica_state(ShardId(0), ReplicaId(5)),
+        topology.replica_state(GroupId(0), ReplicaId(5)),
         ReplicaIdState::Removed
     );
     let back = MetaCommand::Join {
@@ -334,12 +334,12 @@ fn the_newest_topology_that_a_survivor_knows_is_taken_over() {
 fn a_group_that_is_gone_begins_once_on_a_survivor() {
     let mut topology = topology();
     let recovery = Recovery {
-        restart_empty: vec![(ShardId(1), NodeId(2), ReplicaId(2))],
+        restart_empty: vec![(GroupId(1), NodeId(2), ReplicaId(2))],
         ..lost(&[1])
     };
     let recover = MetaCommand::Recover(recovery);
     topology.apply(&recover).unwrap();
-    let place = topology.place(ShardId(1)).unwrap();
+    let place = topology.place(GroupId(1)).unwrap();
     assert_eq!(place.members, Members::new(&[ReplicaId(2)], &[]));
     assert_eq!(place.node_of(ReplicaId(2)), Some(NodeId(2)));
     let error = topology.apply(&recover).unwrap_err().to_string();
@@ -353,7 +353,7 @@ fn a_group_that_is_gone_begins_once_on_a_survivor() {
 #[test]
 fn a_node_that_is_out_drops_whatever_it_has_and_begins_nothing() {
     let mut topology = topology();
-    let here = BTreeMap::from([(ShardId(0), ReplicaId(3))]);
+    let here = BTreeMap::from([(GroupId(0), ReplicaId(3))]);
     let me = NodeId(3);
     let before = replica_assignments(&topology, me, &here, Since::Running);
     assert!(before.drop.is_empty());
@@ -363,7 +363,7 @@ fn a_node_that_is_out_drops_whatever_it_has_and_begins_nothing() {
         replica_assignments(&topology, me, &here, Since::Running),
         replica_assignments(&topology, me, &BTreeMap::new(), Since::Restart),
     );
-    assert_eq!(running.drop, [(ShardId(0), ReplicaId(3))]);
+    assert_eq!(running.drop, [(GroupId(0), ReplicaId(3))]);
     assert!(running.start.is_empty());
     assert_eq!(again, ReplicaAssignments::default());
 }

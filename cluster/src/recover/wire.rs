@@ -6,7 +6,7 @@ use crate::meta::Recovery;
 use crate::replica::{Force, MEMBERS_MAX, NUMBER_MAX};
 use crate::suspects::{is_valid_status, ReplicaStatus, GROUPS_PER_REQUEST_MAX};
 use crate::topology::NODES_MAX;
-use crate::types::{Epoch, Index, ReplicaId, ShardId, Term};
+use crate::types::{Epoch, GroupId, Index, ReplicaId, Term};
 use crate::NodeId;
 use bincode::{Decode, Encode};
 
@@ -18,7 +18,7 @@ pub enum RecoverRequest {
     Tell {
         lost: Vec<NodeId>,
         known: Epoch,
-        groups: Vec<ShardId>,
+        groups: Vec<GroupId>,
     },
     /// These replicas must vote only for the chosen ones from now on.
     Yield(Vec<Yield>),
@@ -34,12 +34,12 @@ pub enum RecoverAnswer {
     Statuses {
         linked: Vec<NodeId>,
         newest: Option<Vec<u8>>,
-        groups: Vec<(ShardId, Option<ReplicaStatus>)>,
+        groups: Vec<(GroupId, Option<ReplicaStatus>)>,
     },
     /// The groups whose replicas have yielded.
-    Yielded(Vec<ShardId>),
+    Yielded(Vec<GroupId>),
     /// The groups whose replicas have written and applied the forced change.
-    Chosen(Vec<ShardId>),
+    Chosen(Vec<GroupId>),
     /// The error, if the request failed.
     Settled(Option<String>),
 }
@@ -47,7 +47,7 @@ pub enum RecoverAnswer {
 /// Asks one replica to yield to the chosen one.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Yield {
-    pub shard: ShardId,
+    pub shard: GroupId,
     /// The replica that must yield.
     pub replica: ReplicaId,
     /// Its reported last entry. It refuses if that has changed.
@@ -60,7 +60,7 @@ pub struct Yield {
 /// Asks one replica to become the only voter.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Choose {
-    pub shard: ShardId,
+    pub shard: GroupId,
     /// The chosen replica.
     pub replica: ReplicaId,
     /// Its reported last entry. It refuses if that has changed.

@@ -1,13 +1,13 @@
 //! Read-only accessors of a replica.
 
 use super::{HardState, Membership, Replica};
-use crate::types::{Epoch, Index, Monotonic, ReplicaId, ShardId, Term};
+use crate::types::{Epoch, GroupId, Index, Monotonic, ReplicaId, Term};
 use raft::{StateRole, INVALID_ID};
 
 impl Replica {
     /// The shard it belongs to.
     #[must_use]
-    pub fn shard(&self) -> ShardId {
+    pub fn shard(&self) -> GroupId {
         self.shard
     }
 

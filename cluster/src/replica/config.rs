@@ -3,7 +3,7 @@
 
 use super::membership::Membership;
 use super::outputs::{EntryKind, HardState, LogEntry};
-use crate::types::{Index, ReplicaId, ShardId, Term};
+use crate::types::{GroupId, Index, ReplicaId, Term};
 use raft::ReadOnlyOption;
 
 /// Maximum total size of the entries in one append message, in bytes.
@@ -19,7 +19,7 @@ pub const COMMITTED_BYTES_MAX: u64 = 16 * 1024 * 1024;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
     /// The shard, for log and error messages.
-    pub shard: ShardId,
+    pub shard: GroupId,
     /// This replica's id; never 0.
     pub id: ReplicaId,
     /// How often the driver calls [`tick`](super::Replica::tick), in microseconds. Agreed.
@@ -73,7 +73,7 @@ impl Config {
     /// is 50 ms rather than 100 so that the waits spread over eight values, which makes split votes rare. With shorter
     /// waits, a pause on a busy machine would trigger an election.
     #[must_use]
-    pub fn new(shard: ShardId, id: ReplicaId) -> Self {
+    pub fn new(shard: GroupId, id: ReplicaId) -> Self {
         Self {
             shard,
             id,

@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use super::config::ReplicaTiming;
 use super::{Config, ReadLease};
-use crate::types::{Monotonic, ReplicaId, ShardId};
+use crate::types::{GroupId, Monotonic, ReplicaId};
 use crate::NodeId;
 
 /// A support ends after this many ticks without an answer. Ticks are counted instead of time, so
@@ -182,7 +182,7 @@ impl Supports {
     /// For the worker with this number. `seed` must be random for each start of the process.
     #[must_use]
     pub fn new(worker: u16, seed: u64) -> Self {
-        Self::with_config(worker, seed, &Config::new(ShardId(0), ReplicaId(1)))
+        Self::with_config(worker, seed, &Config::new(GroupId(0), ReplicaId(1)))
     }
 
     pub(super) fn with_config(worker: u16, seed: u64, config: &Config) -> Self {

@@ -18,7 +18,7 @@ fn config(id: u64) -> Config {
         election_ticks: 10,
         election_ticks_own: 10,
         election_jitter_ticks: 0,
-        ..Config::new(ShardId(7), ReplicaId(id))
+        ..Config::new(GroupId(7), ReplicaId(id))
     }
 }
 

@@ -35,7 +35,7 @@ use super::support::Beat;
 use super::Message;
 use crate::codec::CodecError;
 use crate::entry::ENTRY_BYTES_MAX;
-use crate::types::{Epoch, ReplicaId, ShardId};
+use crate::types::{Epoch, GroupId, ReplicaId};
 use raft::eraftpb::MessageType;
 
 /// The first byte of every frame.
@@ -57,7 +57,7 @@ pub const TOKEN_BYTES_MAX: usize = 4096;
 /// The addressing information of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Envelope {
-    pub shard: ShardId,
+    pub shard: GroupId,
     /// The epoch of the sender's membership.
     pub epoch: Epoch,
     pub from: ReplicaId,
@@ -71,7 +71,7 @@ pub enum Packet {
     /// A message from replica to replica.
     Message(Envelope, Message),
     /// Notifies another node that a replica has been permanently removed (invariant 7).
-    Gone { shard: ShardId, replica: ReplicaId },
+    Gone { shard: GroupId, replica: ReplicaId },
     /// A message from worker to worker. Requires semantics version 8.
     Beat(Beat),
     /// The responses to this frame are not urgent, and may be batched with later messages. See

@@ -3,7 +3,7 @@
 use super::*;
 use crate::controller::ControllerMessageError;
 use crate::topology::PlacedReplica as Held;
-use crate::types::ShardId;
+use crate::types::GroupId;
 
 /// Replica `n` is on node `n`; these vote.
 fn place(voters: &[u64]) -> GroupPlacement {
@@ -214,20 +214,20 @@ fn questions_and_answers_come_back_and_what_no_node_says_is_refused() {
     let (_, heard) = three([(3, 10), (3, 12), (3, 14)], [true; 3]);
     let status = heard.into_values().next().unwrap();
     let ask = Agree {
-        shard: ShardId(3),
+        shard: GroupId(3),
         replica: ReplicaId(1),
         suspect: true,
         last: (Term(3), Index(9)),
         elected: ReplicaId(2),
         term: Term(1003),
     };
-    let many = vec![ShardId(0); GROUPS_PER_REQUEST_MAX + 1];
+    let many = vec![GroupId(0); GROUPS_PER_REQUEST_MAX + 1];
     let high = Agree {
         term: Term(u64::MAX),
         ..ask.clone()
     };
     for request in [
-        SuspectsRequest::Tell(vec![ShardId(1)]),
+        SuspectsRequest::Tell(vec![GroupId(1)]),
         SuspectsRequest::Agree(vec![ask]),
     ] {
         let bytes = request.encode().unwrap();
@@ -244,15 +244,15 @@ fn questions_and_answers_come_back_and_what_no_node_says_is_refused() {
     let mut wrong = status.clone();
     wrong.as_mut().unwrap().term = Term(u64::MAX);
     let answers = [
-        SuspectsAnswer::Statuses(vec![(ShardId(1), status), (ShardId(2), None)]),
-        SuspectsAnswer::Agreed(vec![ShardId(4)]),
+        SuspectsAnswer::Statuses(vec![(GroupId(1), status), (GroupId(2), None)]),
+        SuspectsAnswer::Agreed(vec![GroupId(4)]),
     ];
     for answer in answers {
         let bytes = answer.encode().unwrap();
         assert_eq!(SuspectsAnswer::decode(&bytes), Ok(answer));
     }
     let bad = [
-        SuspectsAnswer::Statuses(vec![(ShardId(1), wrong)]),
+        SuspectsAnswer::Statuses(vec![(GroupId(1), wrong)]),
         SuspectsAnswer::Agreed(many),
     ];
     for answer in bad {

@@ -3,7 +3,7 @@
 use super::ReplicaStatus;
 use crate::controller::{decode, encode, ControllerMessageError};
 use crate::replica::{MEMBERS_MAX, NUMBER_MAX};
-use crate::types::{Index, ReplicaId, ShardId, Term};
+use crate::types::{GroupId, Index, ReplicaId, Term};
 use bincode::{Decode, Encode};
 
 /// The maximum number of groups in one request. Further ones wait for the next round.
@@ -13,7 +13,7 @@ pub const GROUPS_PER_REQUEST_MAX: usize = 1024;
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum SuspectsRequest {
     /// Asks for the state of the node's replicas of these groups.
-    Tell(Vec<ShardId>),
+    Tell(Vec<GroupId>),
     /// Asks these replicas to agree to an election.
     Agree(Vec<Agree>),
 }
@@ -21,7 +21,7 @@ pub enum SuspectsRequest {
 /// Asks one replica to agree to an election.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Agree {
-    pub shard: ShardId,
+    pub shard: GroupId,
     /// The replica that must agree.
     pub replica: ReplicaId,
     /// Its reported state. It refuses if that has changed.
@@ -35,9 +35,9 @@ pub struct Agree {
 /// The response to a request of the same kind.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum SuspectsAnswer {
-    Statuses(Vec<(ShardId, Option<ReplicaStatus>)>),
+    Statuses(Vec<(GroupId, Option<ReplicaStatus>)>),
     /// The groups whose replicas agree.
-    Agreed(Vec<ShardId>),
+    Agreed(Vec<GroupId>),
 }
 
 /// Whether a reported state is within the limits.

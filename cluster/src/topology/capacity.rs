@@ -85,7 +85,7 @@ impl Topology {
             let shards = self.shards.len();
             return vec![u64::from(SLOTS) / shards.max(1) as u64; shards];
         };
-        let width = |shard| map.range(crate::ShardId(shard)).map_or(0, |it| it.count());
+        let width = |shard| map.range(crate::GroupId(shard)).map_or(0, |it| it.count());
         (0..map.shards()).map(|it| width(it) as u64).collect()
     }
 

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::codec::CodecError;
 use crate::slot::SLOTS;
-use crate::types::{ReplicaId, ShardId};
+use crate::types::{GroupId, ReplicaId};
 use crate::NodeId;
 
 /// Why a topology cannot be decoded.
@@ -21,7 +21,7 @@ pub enum TopologyError {
     #[error("damaged topology: {0}")]
     Unsound(&'static str),
     #[error("damaged topology: {}: {}", .0.name(), .1)]
-    Shard(ShardId, &'static str),
+    Shard(GroupId, &'static str),
 }
 
 /// Whether a metadata map is within its limits.

@@ -2,7 +2,7 @@
 //! used for redirects but never for decisions.
 
 use super::Topology;
-use crate::types::{ShardId, Term};
+use crate::types::{GroupId, Term};
 use crate::NodeId;
 
 /// The last known leader of every shard.
@@ -14,7 +14,7 @@ pub struct Leaders {
 impl Leaders {
     /// Records that `node` leads `shard` in `term`, unless that term or a later one is already known. Returns whether
     /// the leader changed. Shards that are not in the topology are ignored, so peers cannot make the table grow.
-    pub fn heard(&mut self, topology: &Topology, shard: ShardId, term: Term, node: NodeId) -> bool {
+    pub fn heard(&mut self, topology: &Topology, shard: GroupId, term: Term, node: NodeId) -> bool {
         self.heard.resize(topology.shards.len(), None);
         let Some(known) = self.heard.get_mut(shard.as_usize()) else {
             return false;
@@ -28,16 +28,16 @@ impl Leaders {
     }
 
     /// The known leaders, for passing on to other nodes.
-    pub fn known(&self) -> impl Iterator<Item = (ShardId, Term, NodeId)> + '_ {
-        let known = (0..).map(ShardId).zip(&self.heard);
+    pub fn known(&self) -> impl Iterator<Item = (GroupId, Term, NodeId)> + '_ {
+        let known = (0..).map(GroupId).zip(&self.heard);
         known.filter_map(|(shard, heard)| heard.map(|(term, node)| (shard, term, node)))
     }
 
     /// The last known leader, if it is still in the cluster. Otherwise the node of the first voter that is, so that the
     /// slot map of cluster clients never has a gap. `None` only if the shard does not exist or has lost all its voters.
     #[must_use]
-    pub fn leader(&self, topology: &Topology, shard: ShardId) -> Option<NodeId> {
-        let heard = |shard: ShardId| self.heard.get(shard.as_usize()).copied().flatten();
+    pub fn leader(&self, topology: &Topology, shard: GroupId) -> Option<NodeId> {
+        let heard = |shard: GroupId| self.heard.get(shard.as_usize()).copied().flatten();
         // A new shard is first led by its parent's leader.
         let split = shard.0.checked_sub(topology.founding_shards());
         let split = split.and_then(|at| topology.splits.get(usize::from(at)));

@@ -103,13 +103,13 @@ fn another_layout_is_named_and_not_read() {
 #[test]
 fn a_replica_id_is_ahead_or_held_or_gone_for_ever() {
     let mut topology = one_node(2);
-    let replica_state = |topology: &Topology, id| topology.replica_state(ShardId(1), ReplicaId(id));
+    let replica_state = |topology: &Topology, id| topology.replica_state(GroupId(1), ReplicaId(id));
     assert_eq!(replica_state(&topology, 1), ReplicaIdState::Held(NodeId(1)));
     assert_eq!(replica_state(&topology, 2), ReplicaIdState::Unknown);
     topology.shards[1].next_replica = ReplicaId(3);
     assert_eq!(replica_state(&topology, 2), ReplicaIdState::Removed);
     assert_eq!(
-        topology.replica_state(ShardId(2), ReplicaId(1)),
+        topology.replica_state(GroupId(2), ReplicaId(1)),
         ReplicaIdState::Unknown
     );
     assert_eq!(
@@ -123,28 +123,28 @@ fn the_last_known_leader_stands_until_a_newer_term_names_another() {
     let (mut topology, mut leaders) = (one_node(2), Leaders::default());
     topology.nodes.insert(NodeId(2), node(2));
     assert_eq!(
-        leaders.leader(&topology, ShardId(1)),
+        leaders.leader(&topology, GroupId(1)),
         Some(NodeId(1)),
         "the first voter's"
     );
-    assert!(leaders.heard(&topology, ShardId(1), Term(5), NodeId(2)));
+    assert!(leaders.heard(&topology, GroupId(1), Term(5), NodeId(2)));
     assert!(
-        !leaders.heard(&topology, ShardId(1), Term(4), NodeId(1)),
+        !leaders.heard(&topology, GroupId(1), Term(4), NodeId(1)),
         "an old word"
     );
     assert!(
-        !leaders.heard(&topology, ShardId(1), Term(6), NodeId(2)),
+        !leaders.heard(&topology, GroupId(1), Term(6), NodeId(2)),
         "the same node again"
     );
-    assert_eq!(leaders.leader(&topology, ShardId(1)), Some(NodeId(2)));
+    assert_eq!(leaders.leader(&topology, GroupId(1)), Some(NodeId(2)));
     topology.nodes.remove(&NodeId(2));
     assert_eq!(
-        leaders.leader(&topology, ShardId(1)),
+        leaders.leader(&topology, GroupId(1)),
         Some(NodeId(1)),
         "never a node that left"
     );
-    assert!(!leaders.heard(&topology, ShardId(900), Term(1), NodeId(1)));
-    assert_eq!(leaders.leader(&topology, ShardId(900)), None);
+    assert!(!leaders.heard(&topology, GroupId(900), Term(1), NodeId(1)));
+    assert_eq!(leaders.leader(&topology, GroupId(900)), None);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use crate::world::{ControllerWorld, SECOND_US};
 use crate::{all_have, grown_to, wait_for_balance, SHARDS};
-use ringfort_cluster::{MetaCommand, Monotonic, NodeId, ShardId, Term};
+use ringfort_cluster::{GroupId, MetaCommand, Monotonic, NodeId, Term};
 
 /// A node that does not lead the meta group.
 fn not_the_leader(world: &ControllerWorld) -> NodeId {
@@ -13,7 +13,7 @@ fn not_the_leader(world: &ControllerWorld) -> NodeId {
         .expect("there are several nodes")
 }
 
-fn terms(world: &ControllerWorld) -> Vec<(ShardId, NodeId, Term)> {
+fn terms(world: &ControllerWorld) -> Vec<(GroupId, NodeId, Term)> {
     let led = |shard| {
         let (node, replica) = world.leader_of(shard).expect("a leader");
         (shard, node, replica.term())

@@ -8,13 +8,13 @@ mod node;
 mod world;
 
 use ringfort_cluster::topology::META_GROUP;
-use ringfort_cluster::{MetaCommand, NodeId, ReplicaId, ShardId};
+use ringfort_cluster::{GroupId, MetaCommand, NodeId, ReplicaId};
 use world::{ControllerWorld, SECOND_US};
 
 const SHARDS: u32 = 9;
 
 /// Voters and learners of a group, as recorded.
-fn roles(world: &ControllerWorld, shard: ShardId) -> (usize, usize) {
+fn roles(world: &ControllerWorld, shard: GroupId) -> (usize, usize) {
     let topology = world.topology();
     let members = &topology.place(shard).expect("a group").members;
     (members.voters.len(), members.learners.len())
@@ -95,10 +95,10 @@ fn a_node_dies_and_comes_back_and_nothing_is_lost() {
             assert_ne!(node, NodeId(id));
         }
         assert!(world.leader().is_some_and(|new| new != NodeId(id)));
-        let before = world.acknowledged[&ShardId(0)].len();
+        let before = world.acknowledged[&GroupId(0)].len();
         world.run(3 * SECOND_US);
         assert!(
-            world.acknowledged[&ShardId(0)].len() > before,
+            world.acknowledged[&GroupId(0)].len() > before,
             "writes go on"
         );
         world.node(id).restart();
@@ -125,7 +125,7 @@ fn a_fourth_node_takes_the_place_of_one_that_stays_away() {
     }
     world.node(2).restart();
     world.settle("back");
-    let held: Vec<ShardId> = world.node(2).groups();
+    let held: Vec<GroupId> = world.node(2).groups();
     let topology = world.topology();
     for shard in held {
         let place = topology.place(shard).expect("a group");

@@ -10,7 +10,7 @@ use ringfort_cluster::replica::{
     Config, EntryKind, Message, Outputs, Replica, Restored, SnapshotPlace, SnapshotRequest,
 };
 use ringfort_cluster::topology::{Node as Described, META_GROUP};
-use ringfort_cluster::{Index, Monotonic, NodeId, ReplicaId, ShardId, Topology};
+use ringfort_cluster::{GroupId, Index, Monotonic, NodeId, ReplicaId, Topology};
 use std::collections::BTreeMap;
 
 /// The state of a shard: what was written to it, in order.
@@ -26,25 +26,25 @@ pub struct KeptReplica {
 }
 
 pub enum Sent {
-    Message(ShardId, Message),
+    Message(GroupId, Message),
     /// From that replica, the durable one, with its data.
-    Snapshot(ReplicaId, ShardId, SnapshotRequest, SnapshotPlace, Vec<u8>),
+    Snapshot(ReplicaId, GroupId, SnapshotRequest, SnapshotPlace, Vec<u8>),
 }
 
 pub struct ModelNode {
     pub described: Described,
     pub up: bool,
     pub meta: Meta,
-    pub shards: BTreeMap<ShardId, (Replica, ModelState)>,
-    pub disks: BTreeMap<ShardId, KeptReplica>,
+    pub shards: BTreeMap<GroupId, (Replica, ModelState)>,
+    pub disks: BTreeMap<GroupId, KeptReplica>,
     /// The topology on the disk, kept before anything is done for it.
     pub kept: Vec<u8>,
     pub since: Since,
-    pub lost: Vec<(ShardId, ReplicaId)>,
+    pub lost: Vec<(GroupId, ReplicaId)>,
     pub controller: Option<Controller>,
     pub outbox: Vec<Sent>,
     /// Snapshots that have come, by group; one at a time.
-    arrived: BTreeMap<ShardId, Vec<u8>>,
+    arrived: BTreeMap<GroupId, Vec<u8>>,
 }
 
 fn encode(state: &ModelState) -> Vec<u8> {
@@ -83,7 +83,7 @@ impl ModelNode {
     }
 
     /// Begins a replica with nothing but what `restored` says.
-    pub fn begin(&mut self, shard: ShardId, id: ReplicaId, restored: Restored) {
+    pub fn begin(&mut self, shard: GroupId, id: ReplicaId, restored: Restored) {
         let snapshot = match shard {
             META_GROUP => Topology::default().encode().expect("nothing"),
             _ => Vec::new(),
@@ -120,7 +120,7 @@ impl ModelNode {
         node
     }
 
-    fn start(&mut self, shard: ShardId) {
+    fn start(&mut self, shard: GroupId) {
         let disk = &self.disks[&shard];
         let config = Config {
             seed: u64::from(shard.get()) << 8 | disk.id.get(),
@@ -160,14 +160,14 @@ impl ModelNode {
         }
     }
 
-    pub fn replica(&mut self, shard: ShardId) -> Option<&mut Replica> {
+    pub fn replica(&mut self, shard: GroupId) -> Option<&mut Replica> {
         match shard {
             META_GROUP => self.meta.copy.as_mut().map(|(replica, _)| replica),
             _ => self.shards.get_mut(&shard).map(|(replica, _)| replica),
         }
     }
 
-    pub fn groups(&self) -> Vec<ShardId> {
+    pub fn groups(&self) -> Vec<GroupId> {
         self.disks.keys().copied().collect()
     }
 
@@ -184,7 +184,7 @@ impl ModelNode {
         }
         self.kept = topology.encode().expect("a topology");
         let here = self.disks.iter().map(|(&shard, disk)| (shard, disk.id));
-        let here: BTreeMap<ShardId, ReplicaId> = here.collect();
+        let here: BTreeMap<GroupId, ReplicaId> = here.collect();
         let due = replica_assignments(topology, self.id(), &here, self.since);
         self.since = Since::Running;
         if !due.lost.is_empty() {
@@ -222,7 +222,7 @@ impl ModelNode {
     }
 
     /// One turn of the driver for one group.
-    pub fn turn(&mut self, shard: ShardId) {
+    pub fn turn(&mut self, shard: GroupId) {
         let mut outputs = Outputs::default();
         while self.replica(shard).is_some_and(|it| it.ready(&mut outputs)) {
             self.post(shard, &mut outputs);
@@ -238,7 +238,7 @@ impl ModelNode {
         self.snapshot_if_wanted(shard);
     }
 
-    fn post(&mut self, shard: ShardId, outputs: &mut Outputs) {
+    fn post(&mut self, shard: GroupId, outputs: &mut Outputs) {
         let messages = outputs.messages.drain(..);
         self.outbox
             .extend(messages.map(|message| Sent::Message(shard, message)));
@@ -256,7 +256,7 @@ impl ModelNode {
     }
 
     /// Writes what `ready` gave; gives the place of a snapshot that was taken in.
-    fn write(&mut self, shard: ShardId, outputs: &mut Outputs) -> Option<Index> {
+    fn write(&mut self, shard: GroupId, outputs: &mut Outputs) -> Option<Index> {
         let commit = self.replica(shard)?.known_commit_if_persisted();
         let taken_in = outputs.snapshot.take();
         if let Some(snapshot) = &taken_in {
@@ -282,7 +282,7 @@ impl ModelNode {
         taken_in.map(|snapshot| snapshot.index)
     }
 
-    fn apply(&mut self, shard: ShardId, outputs: &mut Outputs) {
+    fn apply(&mut self, shard: GroupId, outputs: &mut Outputs) {
         for entry in outputs.committed.drain(..) {
             if shard == META_GROUP {
                 self.meta.apply(&entry);
@@ -300,7 +300,7 @@ impl ModelNode {
         }
     }
 
-    fn snapshot_if_wanted(&mut self, shard: ShardId) {
+    fn snapshot_if_wanted(&mut self, shard: GroupId) {
         let wanted = self.replica(shard).is_some_and(|it| it.wants_snapshot());
         if !wanted {
             return;
@@ -329,7 +329,7 @@ impl ModelNode {
     }
 
     /// A message has come for a group.
-    pub fn take_in(&mut self, shard: ShardId, message: Message, now: Monotonic) {
+    pub fn take_in(&mut self, shard: GroupId, message: Message, now: Monotonic) {
         let to = message.to;
         if let Some(replica) = self.replica(shard).filter(|it| it.id().get() == to) {
             replica.step(message, now);
@@ -340,7 +340,7 @@ impl ModelNode {
     /// A snapshot has come for a group; false when nobody here wants it.
     pub fn take_snapshot(
         &mut self,
-        (shard, from): (ShardId, ReplicaId),
+        (shard, from): (GroupId, ReplicaId),
         request: &SnapshotRequest,
         place: &SnapshotPlace,
         bytes: Vec<u8>,

@@ -7,7 +7,7 @@ use ringfort_cluster::controller::{
 };
 use ringfort_cluster::replica::{Message, Restored};
 use ringfort_cluster::topology::{ClusterId, Members, Node as Described, NodePorts, META_GROUP};
-use ringfort_cluster::{MetaCommand, Monotonic, NodeId, Replica, ReplicaId, ShardId, Topology};
+use ringfort_cluster::{GroupId, MetaCommand, Monotonic, NodeId, Replica, ReplicaId, Topology};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 const STEP_US: u64 = 10_000;
@@ -31,14 +31,14 @@ pub struct ControllerWorld {
     shards: u32,
     writes: u64,
     /// Written and applied on a leader, by shard.
-    pub acknowledged: BTreeMap<ShardId, BTreeSet<u64>>,
-    waiting: Vec<(NodeId, ShardId, u64)>,
+    pub acknowledged: BTreeMap<GroupId, BTreeSet<u64>>,
+    waiting: Vec<(NodeId, GroupId, u64)>,
     pub orders: usize,
     pub refused: Vec<String>,
     /// Nodes that reach nobody and are reached by nobody.
     pub cut: BTreeSet<NodeId>,
     /// What was sent to or from those, the newest last: it may come in much later.
-    pub late: VecDeque<(NodeId, ShardId, Message)>,
+    pub late: VecDeque<(NodeId, GroupId, Message)>,
 }
 
 impl ControllerWorld {
@@ -302,12 +302,12 @@ impl ControllerWorld {
         }
     }
 
-    pub fn shards(&self) -> impl Iterator<Item = ShardId> {
-        (0..self.shards as u16).map(ShardId)
+    pub fn shards(&self) -> impl Iterator<Item = GroupId> {
+        (0..self.shards as u16).map(GroupId)
     }
 
     /// Who leads a shard now.
-    pub fn leader_of(&self, shard: ShardId) -> Option<(NodeId, &Replica)> {
+    pub fn leader_of(&self, shard: GroupId) -> Option<(NodeId, &Replica)> {
         let up = self.nodes.values().filter(|node| self.reaches(node));
         let copies = up.filter_map(|node| match shard {
             META_GROUP => Some((node.id(), &node.meta.copy.as_ref()?.0)),
@@ -395,7 +395,7 @@ impl ControllerWorld {
     }
 
     /// How many copies there should be, with the nodes that the topology has.
-    fn copies(&self, shard: ShardId) -> usize {
+    fn copies(&self, shard: GroupId) -> usize {
         let nodes = self.topology().nodes.len();
         if shard == META_GROUP {
             nodes

@@ -10,7 +10,7 @@ use ringfort_cluster::replica::{
     ChangeError, ChangeTicket, Config, EntryKind, Membership, MembershipChange, Message, Outputs,
     Replica, Restored, SnapshotPlace, SnapshotRequest,
 };
-use ringfort_cluster::{Index, Monotonic, ReplicaId, ShardId, Term};
+use ringfort_cluster::{GroupId, Index, Monotonic, ReplicaId, Term};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub const TICK_US: u64 = 50_000;
@@ -21,7 +21,7 @@ const STEP_US: u64 = 5_000;
 /// What is fresh enough for whoever reads at a follower.
 pub const FRESH_US: u64 = 1_000_000;
 
-const SHARD: ShardId = ShardId(0);
+const SHARD: GroupId = GroupId(0);
 
 /// The state of a replica: the proposals that it has applied, in order.
 type State = Vec<u64>;

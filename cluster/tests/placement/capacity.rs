@@ -8,7 +8,7 @@ use ringfort_cluster::placement::{
 };
 use ringfort_cluster::sim::SimRng;
 use ringfort_cluster::topology::{DesiredPlacement, Node};
-use ringfort_cluster::{MetaCommand, NodeId, ShardId, Slot};
+use ringfort_cluster::{GroupId, MetaCommand, NodeId, Slot};
 use std::collections::{BTreeMap, BTreeSet};
 
 const MB: u64 = 1 << 20;
@@ -116,7 +116,7 @@ fn a_replica_that_outgrows_its_node_before_the_copy_is_reported_and_reserves_not
     join(&mut world, 4);
     limit(&mut world, 4, Resource::Memory, LIMIT);
     while world.round().0 > 0 {}
-    let is_missing = |it: &ShardId| {
+    let is_missing = |it: &GroupId| {
         world
             .topology
             .place(*it)
@@ -124,7 +124,7 @@ fn a_replica_that_outgrows_its_node_before_the_copy_is_reported_and_reserves_not
             .replica_on(node)
             .is_none()
     };
-    let shard = (0..60).map(ShardId).find(is_missing).unwrap();
+    let shard = (0..60).map(GroupId).find(is_missing).unwrap();
     let replica = world.topology.place(shard).unwrap().next_replica;
     let allot = MetaCommand::Allot {
         shard,
@@ -258,7 +258,7 @@ fn moves_that_wait_for_each_other_are_called_off() {
     let without = |world: &PlacementWorld, missing: u128| {
         let mut places = world.topology.shards.iter();
         let at = places.position(|it| it.replica_on(NodeId(missing)).is_none());
-        ShardId(at.unwrap() as u16)
+        GroupId(at.unwrap() as u16)
     };
     let desired = |ids: [u128; 3]| DesiredPlacement::new(&ids.map(NodeId), &[]);
     let placements = vec![
@@ -314,7 +314,7 @@ fn a_node_that_cannot_evict_is_relieved_although_all_are_full() {
 fn a_shard_does_not_move_while_it_splits_and_its_child_is_spread_afterwards() {
     let mut world = grown_to(3, 1);
     world.set_sizes(&[0]);
-    let (shard, at) = (ShardId(0), Slot(4096));
+    let (shard, at) = (GroupId(0), Slot(4096));
     world.apply(&MetaCommand::BeginSplit { shard, at }).unwrap();
     (4..=6).for_each(|id| join(&mut world, id));
     let (node, force) = (NodeId(1), false);

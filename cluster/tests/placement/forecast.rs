@@ -6,11 +6,11 @@ use crate::ROUNDS_MAX;
 use proptest::prelude::*;
 use ringfort_cluster::placement::{forecast, Forecast, ForecastRefused, Holds, PlannedChange};
 use ringfort_cluster::topology::{Node, META_GROUP};
-use ringfort_cluster::{MetaCommand, MetaError, NodeId, ShardId};
+use ringfort_cluster::{GroupId, MetaCommand, MetaError, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// On which nodes each shard really is.
-type Copies = BTreeMap<ShardId, BTreeSet<NodeId>>;
+type Copies = BTreeMap<GroupId, BTreeSet<NodeId>>;
 
 fn join(world: &mut PlacementWorld, id: NodeId, weight: u16, zone: &str) {
     let node = Node {
@@ -39,7 +39,7 @@ fn cluster(shards: u32, nodes: &[(u16, &str)]) -> PlacementWorld {
 
 fn copies(world: &PlacementWorld) -> Copies {
     let shards = world.groups.iter().filter(|(&id, _)| id != META_GROUP);
-    let on = |shard: ShardId, ids: BTreeSet<_>| {
+    let on = |shard: GroupId, ids: BTreeSet<_>| {
         let place = world.topology.place(shard).expect("a group");
         ids.iter().filter_map(|&id| place.node_of(id)).collect()
     };
@@ -48,9 +48,9 @@ fn copies(world: &PlacementWorld) -> Copies {
         .collect()
 }
 
-fn leaders(world: &PlacementWorld) -> BTreeMap<ShardId, NodeId> {
+fn leaders(world: &PlacementWorld) -> BTreeMap<GroupId, NodeId> {
     let shards = world.groups.iter().filter(|(&id, _)| id != META_GROUP);
-    let leader = |shard: ShardId, group: &crate::model::ModelGroup| {
+    let leader = |shard: GroupId, group: &crate::model::ModelGroup| {
         let place = world.topology.place(shard)?;
         group.leader.and_then(|id| place.node_of(id))
     };
@@ -60,10 +60,10 @@ fn leaders(world: &PlacementWorld) -> BTreeMap<ShardId, NodeId> {
 }
 
 /// Each shard of another size.
-fn sizes(world: &PlacementWorld) -> BTreeMap<ShardId, u64> {
+fn sizes(world: &PlacementWorld) -> BTreeMap<GroupId, u64> {
     let shards = 0..world.topology.shards.len() as u16;
     shards
-        .map(|shard| (ShardId(shard), 1_000 + u64::from(shard)))
+        .map(|shard| (GroupId(shard), 1_000 + u64::from(shard)))
         .collect()
 }
 
@@ -119,8 +119,8 @@ fn check(world: &mut PlacementWorld, change: &PlannedChange) {
     }
     assert_eq!(expected, after, "told otherwise");
     assert_eq!(forecast.copies(), world.tally.copies - begun, "copies made");
-    let voters = |shard: ShardId| &world.topology.shards[shard.as_usize()].desired.voters;
-    let gone: Vec<ShardId> = (led.iter())
+    let voters = |shard: GroupId| &world.topology.shards[shard.as_usize()].desired.voters;
+    let gone: Vec<GroupId> = (led.iter())
         .filter(|(&shard, node)| !voters(shard).contains(node))
         .map(|(&shard, _)| shard)
         .collect();

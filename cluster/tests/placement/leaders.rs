@@ -6,15 +6,15 @@ use crate::{check_settled, grown_to, join, ROUNDS_MAX};
 use proptest::prelude::*;
 use ringfort_cluster::placement::{plan, plan_desired, rebalance, Observed, PlacementStep};
 use ringfort_cluster::topology::{Node, META_GROUP};
-use ringfort_cluster::{MetaCommand, NodeId, ShardId};
+use ringfort_cluster::{GroupId, MetaCommand, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 
-fn leader(world: &PlacementWorld, shard: ShardId) -> Option<NodeId> {
+fn leader(world: &PlacementWorld, shard: GroupId) -> Option<NodeId> {
     let place = world.topology.place(shard)?;
     world.groups[&shard].leader.and_then(|id| place.node_of(id))
 }
 
-fn leaders(world: &PlacementWorld) -> BTreeMap<ShardId, NodeId> {
+fn leaders(world: &PlacementWorld) -> BTreeMap<GroupId, NodeId> {
     let shards = world.groups.keys().filter(|&&shard| shard != META_GROUP);
     shards
         .filter_map(|&shard| Some((shard, leader(world, shard)?)))
@@ -23,7 +23,7 @@ fn leaders(world: &PlacementWorld) -> BTreeMap<ShardId, NodeId> {
 
 /// Rounds until there is nothing to do; no leader may come back to where it was.
 fn settle_without_return(world: &mut PlacementWorld) {
-    let mut left: BTreeMap<ShardId, BTreeSet<NodeId>> = BTreeMap::new();
+    let mut left: BTreeMap<GroupId, BTreeSet<NodeId>> = BTreeMap::new();
     for _ in 0..ROUNDS_MAX {
         let before = leaders(world);
         if world.round() == (0, Vec::new()) {
@@ -40,7 +40,7 @@ fn settle_without_return(world: &mut PlacementWorld) {
 }
 
 /// Hands a shard to another of its nodes, as an operator does.
-fn transfer(world: &mut PlacementWorld, shard: ShardId, to: NodeId) {
+fn transfer(world: &mut PlacementWorld, shard: GroupId, to: NodeId) {
     let place = world.topology.place(shard).expect("a shard");
     let to = place.replica_on(to).expect("a copy");
     assert!(world.carry_out(&PlacementStep::TransferLeader { shard, to }));
@@ -91,13 +91,13 @@ fn a_leader_moved_by_hand_stays_within_the_slack_and_while_it_is_held() {
     let (&shard, _) = of_first.next().expect("it leads some");
     transfer(&mut world, shard, NodeId(2));
     assert_eq!(world.round(), (0, Vec::new()), "the slack is two");
-    let more: Vec<ShardId> = of_first.take(6).map(|(&shard, _)| shard).collect();
+    let more: Vec<GroupId> = of_first.take(6).map(|(&shard, _)| shard).collect();
     more.iter()
         .for_each(|&shard| transfer(&mut world, shard, NodeId(2)));
     let mut observed = world.observe().clone();
     observed.held_leaders = more.iter().copied().chain([shard]).collect();
     let steps = plan(&world.topology, &observed, &world.limits);
-    let moved: BTreeSet<ShardId> = steps.iter().map(PlacementStep::shard).collect();
+    let moved: BTreeSet<GroupId> = steps.iter().map(PlacementStep::shard).collect();
     assert!(!moved.is_empty(), "others make up for it");
     assert!(moved.is_disjoint(&observed.held_leaders));
     settle_without_return(&mut world);
@@ -130,7 +130,7 @@ fn a_node_that_is_to_lead_nothing_is_given_nothing() {
 /// It handed the leadership back at once. The controller offered it again, and the move never began.
 #[test]
 fn a_move_does_not_begin_with_a_transfer_to_a_node_that_is_to_lead_nothing() {
-    let (mut world, shard) = (grown_to(4, 1), ShardId(0));
+    let (mut world, shard) = (grown_to(4, 1), GroupId(0));
     let from = leader(&world, shard).unwrap();
     let others = (1..=4).map(NodeId).filter(|it| *it != from);
     world.topology.shards[0].desired.voters = others.collect();
@@ -155,7 +155,7 @@ fn a_move_does_not_begin_with_a_transfer_to_a_node_that_is_to_lead_nothing() {
 /// The leadership went back and forth twenty times a second, until a change of voters won the race.
 #[test]
 fn a_leader_whose_followers_are_impaired_hands_over_to_its_replacement() {
-    let (mut world, shard) = (grown_to(4, 1), ShardId(0));
+    let (mut world, shard) = (grown_to(4, 1), GroupId(0));
     let from = leader(&world, shard).unwrap();
     let voters = &mut world.topology.shards[0].desired.voters;
     let impaired = BTreeSet::from_iter(voters.iter().copied().filter(|it| *it != from));
@@ -228,7 +228,7 @@ proptest! {
         let shards = count as u32 * per_node;
         let mut world = grown_to(count, shards);
         for (shard, to) in by_hand {
-            let shard = ShardId(shard % shards as u16);
+            let shard = GroupId(shard % shards as u16);
             let nodes: Vec<NodeId> = world.topology.place(shard).expect("a shard").desired.nodes().collect();
             transfer(&mut world, shard, nodes[to % nodes.len()]);
         }

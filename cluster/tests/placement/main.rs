@@ -13,7 +13,7 @@ use model::{node, PlacementWorld};
 use proptest::prelude::*;
 use ringfort_cluster::placement::{plan, plan_desired, PlacementStep};
 use ringfort_cluster::topology::{DesiredPlacement, META_GROUP};
-use ringfort_cluster::{MetaCommand, NodeId, ReplicaId, ShardId};
+use ringfort_cluster::{GroupId, MetaCommand, NodeId, ReplicaId};
 
 /// More rounds than any of the changes below needs.
 const ROUNDS_MAX: usize = 2000;
@@ -178,7 +178,7 @@ fn a_step_that_comes_late_is_refused_or_harmless() {
 #[test]
 fn a_replica_that_is_no_longer_desired_before_it_has_joined_is_removed() {
     let mut world = grown_to(4, 1);
-    let (shard, before) = (ShardId(0), world.topology.shards[0].clone());
+    let (shard, before) = (GroupId(0), world.topology.shards[0].clone());
     let mut nodes = world.topology.nodes.keys().copied();
     let node = nodes.find(|&it| before.replica_on(it).is_none()).unwrap();
     let desire = |desired| MetaCommand::SetDesiredPlacements {
@@ -204,7 +204,7 @@ fn a_voter_that_is_down_gives_its_place_before_one_that_is_up() {
     join(&mut world, 4);
     join(&mut world, 5);
     let placements = vec![(
-        ShardId(0),
+        GroupId(0),
         DesiredPlacement::new(&[1, 4, 5].map(NodeId), &[]),
     )];
     world
@@ -214,7 +214,7 @@ fn a_voter_that_is_down_gives_its_place_before_one_that_is_up() {
     for _ in 0..20 {
         world.pass(10);
         let mut steps = plan(&world.topology, world.observe(), &world.limits);
-        steps.retain(|step| step.shard() == ShardId(0));
+        steps.retain(|step| step.shard() == GroupId(0));
         for step in &steps {
             assert!(world.carry_out(step), "{step:?}");
         }
@@ -276,11 +276,11 @@ fn what_is_not_heard_of_is_left_alone() {
     join(&mut world, 4);
     world.round();
     let mut observed = world.observe().clone();
-    observed.groups.retain(|&shard, _| shard == ShardId(5));
+    observed.groups.retain(|&shard, _| shard == GroupId(5));
     observed.silent_ticks.remove(&NodeId(2));
     let steps = plan(&world.topology, &observed, &world.limits);
     assert!(
-        steps.iter().all(|step| step.shard() == ShardId(5)),
+        steps.iter().all(|step| step.shard() == GroupId(5)),
         "{steps:?}"
     );
     let decided = plan_desired(&world.topology, &observed, &world.limits);

@@ -10,7 +10,7 @@ use ringfort_cluster::sim::SimRng;
 use ringfort_cluster::topology::{
     ClusterId, DesiredPlacement, Members, Node, NodePorts, META_GROUP,
 };
-use ringfort_cluster::{Epoch, MetaCommand, NodeId, ReplicaId, ShardId, Slot, Topology};
+use ringfort_cluster::{Epoch, GroupId, MetaCommand, NodeId, ReplicaId, Slot, Topology};
 use rustix::time::{clock_gettime, ClockId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -75,14 +75,14 @@ pub struct ModelGroup {
 pub struct PlacementWorld {
     pub topology: Topology,
     pub limits: PlacementLimits,
-    pub groups: BTreeMap<ShardId, ModelGroup>,
+    pub groups: BTreeMap<GroupId, ModelGroup>,
     pub down: BTreeSet<NodeId>,
     /// Whether shards hold next to nothing.
     pub is_small: bool,
     /// What the placement sees. Nodes that are up are silent for zero ticks.
     observed: Observed,
     /// Groups in which something may happen by itself, as far as `down` is as it was.
-    restless: BTreeSet<ShardId>,
+    restless: BTreeSet<GroupId>,
     known_down: BTreeSet<NodeId>,
     pub tally: PlacementTally,
 }
@@ -119,7 +119,7 @@ impl PlacementWorld {
             node: first,
         };
         topology.apply(&init).expect("a sound beginning");
-        let groups: Vec<(ShardId, ModelGroup)> = (topology.places())
+        let groups: Vec<(GroupId, ModelGroup)> = (topology.places())
             .map(|(shard, place)| {
                 let group = ModelGroup {
                     members: place.members.clone(),
@@ -153,8 +153,8 @@ impl PlacementWorld {
 
     /// Splits a shard at once. Its child starts with the same members and leader.
     #[allow(dead_code, reason = "not every user of the model tries this")]
-    pub fn split(&mut self, shard: ShardId, at: Slot) {
-        let child = ShardId(self.topology.shards.len() as u16);
+    pub fn split(&mut self, shard: GroupId, at: Slot) {
+        let child = GroupId(self.topology.shards.len() as u16);
         for command in [
             MetaCommand::BeginSplit { shard, at },
             MetaCommand::EndSplit { child },
@@ -185,7 +185,7 @@ impl PlacementWorld {
         self.observed.usage.as_mut().expect("the shards have sizes")
     }
 
-    fn bytes_of(&self, shard: ShardId) -> u64 {
+    fn bytes_of(&self, shard: GroupId) -> u64 {
         let usage = self.observed.usage.as_ref();
         let stats = usage.and_then(|usage| usage.shards.get(shard.as_usize()));
         stats.map_or(0, |it| it.data.bytes)
@@ -195,7 +195,7 @@ impl PlacementWorld {
     pub fn bytes_held(&self) -> BTreeMap<NodeId, u64> {
         let mut held: BTreeMap<NodeId, u64> =
             self.topology.nodes.keys().map(|id| (*id, 0)).collect();
-        for (shard, place) in (0..).map(ShardId).zip(&self.topology.shards) {
+        for (shard, place) in (0..).map(GroupId).zip(&self.topology.shards) {
             for replica in place.replicas.values().filter(|it| !it.lost) {
                 *held.entry(replica.node).or_default() += self.bytes_of(shard);
             }
@@ -212,7 +212,7 @@ impl PlacementWorld {
     }
 
     /// The one place where a group changes: what is seen of it changes too.
-    fn set_group(&mut self, shard: ShardId, group: ModelGroup) {
+    fn set_group(&mut self, shard: GroupId, group: ModelGroup) {
         self.restless.insert(shard);
         let seen = group.leader.map(|leader| GroupSeen {
             leader,
@@ -242,14 +242,14 @@ impl PlacementWorld {
             .map_err(|error| error.to_string())
     }
 
-    pub fn is_up(&self, shard: ShardId, replica: ReplicaId) -> bool {
+    pub fn is_up(&self, shard: GroupId, replica: ReplicaId) -> bool {
         let place = self.topology.place(shard).expect("a group of the topology");
         let held = place.replicas.get(&replica);
         held.is_some_and(|held| !held.lost && !self.down.contains(&held.node))
     }
 
     /// Whether a majority of some voters are up and have the data.
-    pub fn has_quorum(&self, shard: ShardId, voters: &[ReplicaId]) -> bool {
+    pub fn has_quorum(&self, shard: GroupId, voters: &[ReplicaId]) -> bool {
         let copied = &self.groups[&shard].copied;
         let up = voters
             .iter()
@@ -263,7 +263,7 @@ impl PlacementWorld {
     }
 
     /// Whether it can commit something: in a joint change with both majorities.
-    fn can_commit(&self, shard: ShardId, group: &ModelGroup) -> bool {
+    fn can_commit(&self, shard: GroupId, group: &ModelGroup) -> bool {
         let Members {
             voters, outgoing, ..
         } = &group.members;
@@ -324,7 +324,7 @@ impl PlacementWorld {
     }
 
     /// Whether everybody is there and has everything.
-    fn is_as_it_was(&self, shard: ShardId, group: &ModelGroup) -> bool {
+    fn is_as_it_was(&self, shard: GroupId, group: &ModelGroup) -> bool {
         let Members {
             voters, learners, ..
         } = &group.members;
@@ -336,7 +336,7 @@ impl PlacementWorld {
             && voters.iter().chain(learners).all(well)
     }
 
-    fn caught_up(&self, shard: ShardId, mut group: ModelGroup) -> ModelGroup {
+    fn caught_up(&self, shard: GroupId, mut group: ModelGroup) -> ModelGroup {
         let leads = |id: &ReplicaId| {
             group.members.voters.contains(id) && self.is_up(shard, *id) && group.copied.contains(id)
         };
@@ -387,7 +387,7 @@ impl PlacementWorld {
         let (topology, observed, limits) = (&self.topology, &self.observed, &self.limits);
         let spent = &mut self.tally.plans;
         let steps = spent.on(|| plan(topology, observed, limits));
-        let groups: BTreeSet<ShardId> = steps.iter().map(PlacementStep::shard).collect();
+        let groups: BTreeSet<GroupId> = steps.iter().map(PlacementStep::shard).collect();
         assert_eq!(groups.len(), steps.len(), "one step for a group at a time");
         for step in &steps {
             assert!(self.carry_out(step), "{step:?} is out of date at once");
@@ -397,7 +397,7 @@ impl PlacementWorld {
     }
 
     /// How many nodes are to hold a shard that were not before.
-    fn new_places(&self, (shard, desired): &(ShardId, DesiredPlacement)) -> usize {
+    fn new_places(&self, (shard, desired): &(GroupId, DesiredPlacement)) -> usize {
         let place = self.topology.shards.get(shard.as_usize());
         let is_new = |node: &NodeId| {
             place.is_some_and(|place| !place.desired.nodes().any(|old| old == *node))
@@ -495,7 +495,7 @@ impl PlacementWorld {
 
     fn change_voters(
         &self,
-        shard: ShardId,
+        shard: GroupId,
         group: &mut ModelGroup,
         promote: &[ReplicaId],
         demote: &[ReplicaId],
@@ -535,7 +535,7 @@ impl PlacementWorld {
         };
     }
 
-    fn check_distinct(&self, shard: ShardId, group: &ModelGroup) {
+    fn check_distinct(&self, shard: GroupId, group: &ModelGroup) {
         let place = self.topology.place(shard).expect("a group of the topology");
         let held = group
             .members

@@ -18,7 +18,7 @@ use super::model::{node, PlacementWorld};
 use super::{script, ROUNDS_MAX};
 use ringfort_cluster::placement::PlacementStep;
 use ringfort_cluster::topology::{Node, META_GROUP};
-use ringfort_cluster::{MetaCommand, NodeId, ReplicaId, ShardId};
+use ringfort_cluster::{GroupId, MetaCommand, NodeId, ReplicaId};
 use std::fmt::Write as _;
 
 #[derive(Default)]
@@ -89,7 +89,7 @@ impl Player {
             "show" => self.show(if word(1) == "meta" {
                 META_GROUP
             } else {
-                ShardId(number(1) as u16)
+                GroupId(number(1) as u16)
             }),
             "loads" => self.loads(),
             _ => panic!("no such command: {line}"),
@@ -157,7 +157,7 @@ impl Player {
         }
     }
 
-    fn show(&mut self, shard: ShardId) {
+    fn show(&mut self, shard: GroupId) {
         let group = self.world().groups[&shard].clone();
         let place = self.world().topology.place(shard).expect("a group").clone();
         let list = |ids: &[ReplicaId]| {

@@ -4,7 +4,7 @@ use crate::model::{zipf_sizes, PlacementWorld};
 use crate::{grown_to, join, ROUNDS_MAX};
 use ringfort_cluster::placement::LoadRange;
 use ringfort_cluster::sim::SimRng;
-use ringfort_cluster::{NodeId, ShardId, Slot};
+use ringfort_cluster::{GroupId, NodeId, Slot};
 use std::collections::BTreeMap;
 
 const MB: u64 = 1 << 20;
@@ -96,7 +96,7 @@ fn empty_shards_of_different_widths_are_spread_so_that_every_node_leads() {
     let mut world = grown_to(3, 4);
     for _ in 0..22 {
         let map = world.topology.shard_map().unwrap();
-        let ranges = (0..map.shards()).map(|id| (ShardId(id), map.range(ShardId(id)).unwrap()));
+        let ranges = (0..map.shards()).map(|id| (GroupId(id), map.range(GroupId(id)).unwrap()));
         let (shard, range) = ranges.max_by_key(|it| it.1.len()).unwrap();
         world.split(shard, Slot(range.start() + range.len() as u16 / 2));
     }
@@ -118,7 +118,7 @@ fn empty_shards_of_different_widths_are_spread_so_that_every_node_leads() {
 }
 
 fn leader_of(world: &PlacementWorld, shard: usize) -> NodeId {
-    let leader = world.groups[&ShardId(shard as u16)].leader.unwrap();
+    let leader = world.groups[&GroupId(shard as u16)].leader.unwrap();
     world.topology.shards[shard].node_of(leader).unwrap()
 }
 

@@ -18,8 +18,8 @@ use super::*;
 const META: u32 = 1;
 const CHILD: u32 = 16_384;
 const SPLIT: SplitRecord = SplitRecord {
-    parent: ShardId(0),
-    child: ShardId(1),
+    parent: GroupId(0),
+    child: GroupId(1),
     index: Index(6),
     term: Term(1),
 };
@@ -83,7 +83,7 @@ impl Nodes for SplittingNodes {
         };
         let mut bytes = Vec::new();
         for (group, entry) in entries.iter().skip(from as usize) {
-            put_entry(0, ShardId(*group), entry, &mut bytes);
+            put_entry(0, GroupId(*group), entry, &mut bytes);
         }
         std::thread::sleep(Duration::from_millis(5));
         Ok(LogRead::Entries(vec![bytes.into()]))
@@ -97,7 +97,7 @@ impl Nodes for SplittingNodes {
             _ => 7,
         };
         let meta = SnapshotMeta {
-            shard: ShardId(0),
+            shard: GroupId(0),
             index: Index(index),
             term: Term(1),
             membership: Membership::default(),

@@ -71,7 +71,7 @@ impl Nodes for FakeNode {
                 kind: EntryKind::Empty,
                 data: Bytes::new(),
             };
-            put_entry(number, ShardId(0), &entry, &mut bytes);
+            put_entry(number, GroupId(0), &entry, &mut bytes);
         }
         if bytes.is_empty() {
             std::thread::sleep(Duration::from_millis(5));
@@ -83,7 +83,7 @@ impl Nodes for FakeNode {
         self.asked_ms.store(self.clock_ms.load(Relaxed), Relaxed);
         let index = self.applied.load(Relaxed) * u64::from(shard == 0);
         let meta = SnapshotMeta {
-            shard: ShardId(0),
+            shard: GroupId(0),
             index: Index(index),
             term: Term(1),
             membership: Membership::default(),

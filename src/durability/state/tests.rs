@@ -5,7 +5,7 @@ use crate::SimDisk;
 use ringfort_cluster::topology::{Node, NodePorts};
 
 const ME: NodeId = NodeId(7);
-const META: ShardId = ShardId(u16::MAX);
+const META: GroupId = GroupId(u16::MAX);
 
 fn dir() -> &'static Path {
     Path::new("/data")
@@ -27,8 +27,8 @@ fn state() -> PersistentNodeState {
         bootstrap: vec![1, 2],
         founding: Some(vec![]),
         topology: None,
-        replicas: [(ShardId(0), ReplicaId(1)), (META, ReplicaId(3))].into(),
-        tombstones: [(ShardId(1), ReplicaId(4))].into(),
+        replicas: [(GroupId(0), ReplicaId(1)), (META, ReplicaId(3))].into(),
+        tombstones: [(GroupId(1), ReplicaId(4))].into(),
         suspects: [META].into(),
         in_memory: true,
     }
@@ -44,7 +44,7 @@ fn a_state_comes_back_as_it_was_put() {
     assert!(existed);
     assert_eq!(keeper.state(), state());
     assert_eq!(keeper.replica(META), Some(ReplicaId(3)));
-    assert_eq!(keeper.tombstone(ShardId(1)), Some(ReplicaId(4)));
+    assert_eq!(keeper.tombstone(GroupId(1)), Some(ReplicaId(4)));
 }
 
 /// A joining node that crashed during its first start had a marker but no state, and never started
@@ -119,7 +119,7 @@ fn damage_another_node_and_another_version_are_told_apart() {
 #[test]
 fn a_replica_that_was_given_up_never_begins_again() {
     let (_, disk) = sim(1);
-    let (zero, one) = (ShardId(0), ShardId(1));
+    let (zero, one) = (GroupId(0), GroupId(1));
     let keeper = open(&disk);
     keeper
         .begin_replicas(&[(zero, ReplicaId(2)), (one, ReplicaId(5))])

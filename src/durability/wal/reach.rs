@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use ringfort_cluster::ShardId;
+use ringfort_cluster::GroupId;
 
 use super::error::Damage;
 use super::record::{Items, RecordItem};
@@ -13,13 +13,13 @@ use super::record::{Items, RecordItem};
 pub struct DamagedLog {
     pub damage: Damage,
     /// The shards that the log can contain; `None` if it could be any.
-    pub shards: Option<BTreeSet<ShardId>>,
+    pub shards: Option<BTreeSet<GroupId>>,
 }
 
 /// What the records of one log have shown so far.
 #[derive(Default)]
 pub(super) struct LoggedShards {
-    shards: Option<BTreeSet<ShardId>>,
+    shards: Option<BTreeSet<GroupId>>,
     /// A record mentioned a shard that the first record did not, so the first record's list is incomplete.
     exceeded: bool,
 }
@@ -41,7 +41,7 @@ impl LoggedShards {
     }
 
     /// The shards that the log can contain, if known.
-    pub fn shards(&self) -> Option<BTreeSet<ShardId>> {
+    pub fn shards(&self) -> Option<BTreeSet<GroupId>> {
         self.shards.clone().filter(|_| !self.exceeded)
     }
 }

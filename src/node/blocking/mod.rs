@@ -20,7 +20,7 @@ mod waiters;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use ringfort_cluster::ShardMap;
+use ringfort_cluster::GroupMap;
 use ringfort_commands::acl::Users;
 use ringfort_commands::blocking::{BlockingType, BlockingWait};
 use ringfort_commands::{for_each_key, KeyFlags, Spread};
@@ -70,7 +70,7 @@ pub struct Blocking {
 }
 
 impl Blocking {
-    pub fn new(worker: u16, map: ShardMap) -> Self {
+    pub fn new(worker: u16, map: GroupMap) -> Self {
         Self {
             waiters: Waiters::default(),
             clients: HashMap::new(),
@@ -187,7 +187,7 @@ pub fn unblock(worker: &mut impl BlockingHost, shard: u16, id: WaiterId, reason:
 }
 
 /// A shard has split, and `map` is the worker's new map.
-pub fn on_split(worker: &mut impl BlockingHost, map: ShardMap) {
+pub fn on_split(worker: &mut impl BlockingHost, map: GroupMap) {
     with_multi_shard(worker, |waits| waits.set_map(map));
 }
 

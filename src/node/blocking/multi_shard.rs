@@ -11,7 +11,7 @@
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
-use ringfort_cluster::ShardMap;
+use ringfort_cluster::GroupMap;
 use ringfort_commands::blocking::BlockingType;
 use ringfort_commands::streams::announcement;
 use ringfort_protocol::OwnedArgs;
@@ -88,14 +88,14 @@ pub(super) enum PartChange {
 /// The multi-shard blocking commands of one worker's connections.
 pub(super) struct MultiShardWaits {
     worker: u16,
-    map: ShardMap,
+    map: GroupMap,
     waits: HashMap<u64, MultiShardWait>,
     last_number: u64,
     actions: VecDeque<MultiShardAction>,
 }
 
 impl MultiShardWaits {
-    pub fn new(worker: u16, map: ShardMap) -> Self {
+    pub fn new(worker: u16, map: GroupMap) -> Self {
         Self {
             worker,
             map,
@@ -146,7 +146,7 @@ impl MultiShardWaits {
     }
 
     /// Divides the keys of all commands by a new map.
-    pub fn set_map(&mut self, map: ShardMap) {
+    pub fn set_map(&mut self, map: GroupMap) {
         let has_moved =
             |part: &Part| (part.keys.iter()).any(|it| map.shard_of_key(it).0 != part.shard);
         let moved = self
@@ -324,7 +324,7 @@ impl MultiShardWait {
     }
 }
 
-fn parts_of(map: &ShardMap, invocation: &Invocation) -> Vec<Part> {
+fn parts_of(map: &GroupMap, invocation: &Invocation) -> Vec<Part> {
     let mut parts: Vec<Part> = Vec::new();
     for key in blocking_keys(invocation) {
         let shard = map.shard_of_key(&key).0;

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::Mutex;
 
 use bytes::Bytes;
-use ringfort_cluster::{Index, LogEntry, ShardId};
+use ringfort_cluster::{GroupId, Index, LogEntry};
 
 use super::backups::BackupSource;
 use super::feed_memory::FeedMemory;
@@ -36,7 +36,7 @@ pub struct FedEntry {
     /// lies within one turn.
     pub turn: u64,
     /// The cluster-wide group number.
-    pub group: ShardId,
+    pub group: GroupId,
     pub entry: LogEntry,
 }
 
@@ -49,7 +49,7 @@ pub struct FeedStart {
     pub first: u64,
     pub next: u64,
     /// Each shard's last entry before `next`.
-    pub reached: Vec<(ShardId, Index)>,
+    pub reached: Vec<(GroupId, Index)>,
 }
 
 /// A reader's position in a feed.
@@ -133,15 +133,15 @@ struct ReachedEntries(Vec<Option<Index>>);
 
 impl ReachedEntries {
     /// The meta group has the highest number, and wraps to index 0.
-    fn index_of(group: ShardId) -> usize {
+    fn index_of(group: GroupId) -> usize {
         usize::from(group.0.wrapping_add(1))
     }
 
-    fn get(&self, group: ShardId) -> Option<Index> {
+    fn get(&self, group: GroupId) -> Option<Index> {
         self.0.get(Self::index_of(group)).copied().flatten()
     }
 
-    fn set(&mut self, group: ShardId, index: Index) {
+    fn set(&mut self, group: GroupId, index: Index) {
         let place = Self::index_of(group);
         if place >= self.0.len() {
             self.0.resize(place + 1, None);
@@ -149,10 +149,10 @@ impl ReachedEntries {
         self.0[place] = Some(index);
     }
 
-    fn all(&self) -> Vec<(ShardId, Index)> {
+    fn all(&self) -> Vec<(GroupId, Index)> {
         let places = self.0.iter().enumerate();
         let reached = places.filter_map(|(place, index)| {
-            let group = ShardId((place as u16).wrapping_sub(1));
+            let group = GroupId((place as u16).wrapping_sub(1));
             index.map(|index| (group, index))
         });
         reached.collect()
@@ -300,7 +300,7 @@ struct FedTurn {
     bytes: Vec<u8>,
     /// Large entries, each with the number of bytes and of entries before it.
     large: Vec<(usize, usize, FedEntry)>,
-    reached: Vec<(ShardId, Index)>,
+    reached: Vec<(GroupId, Index)>,
 }
 
 impl FeedWriter {
@@ -311,14 +311,14 @@ impl FeedWriter {
 
     /// Records an entry that is about to be applied.
     #[inline(always)]
-    pub fn note(&mut self, group: ShardId, entry: &LogEntry) {
+    pub fn note(&mut self, group: GroupId, entry: &LogEntry) {
         if self.is_on {
             self.add(group, entry);
         }
     }
 
     #[inline(never)]
-    pub fn add(&mut self, group: ShardId, entry: &LogEntry) {
+    pub fn add(&mut self, group: GroupId, entry: &LogEntry) {
         let (turn, applied) = (self.turn, &mut self.applied);
         if entry.data.len() < COPIED_ENTRY_BYTES_MAX {
             put_entry(turn, group, entry, &mut applied.bytes);
@@ -479,7 +479,7 @@ mod tests {
         worker.cycle();
         let start = feed.start(now).expect("it is kept now");
         let before = worker.cx.shards[0].applied().0;
-        assert!(start.reached.contains(&(ShardId(0), before)), "{start:?}");
+        assert!(start.reached.contains(&(GroupId(0), before)), "{start:?}");
         client.send(worker, &["MSET", &keys[0], "a", &keys[1], "b"]);
         worker.flush();
         client.send(worker, &["SET", &keys[1], "c"]);
@@ -519,7 +519,7 @@ mod tests {
                 kind: ringfort_cluster::replica::EntryKind::Commands,
                 data: vec![b'x'; len].into(),
             };
-            writer.add(ShardId(0), &entry);
+            writer.add(GroupId(0), &entry);
         }
         feed.retained.locked().add(&mut writer.applied);
         for from in 0..lengths.len() {
@@ -544,7 +544,7 @@ mod tests {
                 data: vec![b'x'; 100 << 10].into(),
             };
             let mut writer = FeedWriter::default();
-            writer.add(ShardId(0), &entry);
+            writer.add(GroupId(0), &entry);
             feed.retained.locked().add(&mut writer.applied);
             let first = feed.retained.locked().first();
             match feed.read(at(7, first), 1, NOW) {
@@ -567,7 +567,7 @@ mod tests {
                 data: vec![b'x'; 1 << 20].into(),
             };
             let mut writer = FeedWriter::default();
-            writer.add(ShardId(0), &entry);
+            writer.add(GroupId(0), &entry);
             feed.retained.locked().add(&mut writer.applied);
         }
         assert!(feed.retained.locked().bytes <= RETAINED_BYTES_MAX);

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use bincode::{Decode, Encode};
 use ringfort_cluster::topology::META_GROUP;
-use ringfort_cluster::ShardId;
+use ringfort_cluster::GroupId;
 
 use super::backups::BackupSource;
 use super::feed::{FeedLost, FeedPosition};
@@ -164,18 +164,18 @@ pub(crate) fn try_begin(
 
 /// The number by which [`BackupStart`] and snapshot requests name a group: that of its files, which
 /// no split changes.
-pub fn group_number(group: ShardId, founding: u32) -> u32 {
+pub fn group_number(group: GroupId, founding: u32) -> u32 {
     match group {
         META_GROUP => founding,
-        ShardId(shard) => file_number(shard, founding as u16).into(),
+        GroupId(shard) => file_number(shard, founding as u16).into(),
     }
 }
 
 /// The reverse of [`group_number`].
-pub fn numbered_group(number: u32, founding: u32) -> ShardId {
+pub fn numbered_group(number: u32, founding: u32) -> GroupId {
     match number == founding {
         true => META_GROUP,
-        false => ShardId(file_number(number as u16, founding as u16)),
+        false => GroupId(file_number(number as u16, founding as u16)),
     }
 }
 

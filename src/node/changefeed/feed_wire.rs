@@ -16,7 +16,7 @@ use bytes::Bytes;
 use crc32fast::Hasher;
 
 use ringfort_cluster::replica::EntryKind;
-use ringfort_cluster::{Index, LogEntry, ShardId, Term};
+use ringfort_cluster::{GroupId, Index, LogEntry, Term};
 
 use super::feed::FedEntry;
 
@@ -34,7 +34,7 @@ pub enum BadFeed {
     Checksum,
 }
 
-pub fn put_entry(turn: u64, group: ShardId, entry: &LogEntry, out: &mut Vec<u8>) {
+pub fn put_entry(turn: u64, group: GroupId, entry: &LogEntry, out: &mut Vec<u8>) {
     let kind = match entry.kind {
         EntryKind::Commands => 0,
         EntryKind::Empty => 1,
@@ -90,7 +90,7 @@ pub fn checked(mut file: Bytes) -> Result<FedEntries, BadFeed> {
 /// An entry's header and its byte range.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FedHead {
-    pub group: ShardId,
+    pub group: GroupId,
     pub index: Index,
     pub term: Term,
     pub place: Range<usize>,
@@ -128,7 +128,7 @@ fn head_at(bytes: &[u8], at: usize) -> Result<FedHead, BadFeed> {
         return Err(BadFeed::CutOff(at));
     }
     Ok(FedHead {
-        group: ShardId(u16::from_le_bytes(field(head, 8))),
+        group: GroupId(u16::from_le_bytes(field(head, 8))),
         index: Index(u64::from_le_bytes(field(head, 16))),
         term: Term(u64::from_le_bytes(field(head, 24))),
         place: at..end,
@@ -189,7 +189,7 @@ mod tests {
     fn fed(number: u64, kind: EntryKind) -> FedEntry {
         FedEntry {
             turn: number,
-            group: ShardId(number as u16),
+            group: GroupId(number as u16),
             entry: LogEntry {
                 index: Index(number << 40),
                 term: Term(number),

@@ -3,7 +3,7 @@
 use ringfort_cluster::entry::{Batch, SlotBounds};
 use ringfort_cluster::replica::EntryKind;
 use ringfort_cluster::topology::Topology;
-use ringfort_cluster::{BatchBuilder, Index, LogEntry, ShardId, Stamp, Term};
+use ringfort_cluster::{BatchBuilder, GroupId, Index, LogEntry, Stamp, Term};
 
 use ringfort_commands::audit::is_flush;
 use ringfort_commands::internal::staged::{is_tentative, TENTATIVE};
@@ -61,7 +61,7 @@ impl ShardImage {
     }
 
     /// The shard that the last entry has split off, with its id.
-    pub fn take_child(&mut self) -> Option<(ShardId, Self)> {
+    pub fn take_child(&mut self) -> Option<(GroupId, Self)> {
         let child = self.0.take_child()?;
         let (id, start) = (child.shard.id, (Index::ZERO, Term(0)));
         let empty = Databases::new(0, self.0.databases.seed(), *self.0.databases.limits());

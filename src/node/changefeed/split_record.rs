@@ -8,7 +8,7 @@
 //! ```
 
 use ringfort_cluster::replica::EntryKind;
-use ringfort_cluster::{Index, LogEntry, ShardId, Term};
+use ringfort_cluster::{GroupId, Index, LogEntry, Term};
 
 use super::feed::FedEntry;
 
@@ -17,8 +17,8 @@ const PREFIX: &[u8] = b"split of";
 /// A shard was split off its parent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SplitRecord {
-    pub parent: ShardId,
-    pub child: ShardId,
+    pub parent: GroupId,
+    pub child: GroupId,
     /// The parent's entry that caused the split. The child's log continues after it.
     pub index: Index,
     pub term: Term,
@@ -29,7 +29,7 @@ impl SplitRecord {
     pub fn of(fed: &FedEntry) -> Option<Self> {
         let entry = &fed.entry;
         let parent = entry.data.strip_prefix(PREFIX)?.try_into().ok()?;
-        let parent = ShardId(u16::from_le_bytes(parent));
+        let parent = GroupId(u16::from_le_bytes(parent));
         (entry.kind == EntryKind::Empty && parent < fed.group).then_some(Self {
             parent,
             child: fed.group,

@@ -11,7 +11,7 @@ pub(crate) mod turn;
 use std::sync::Arc;
 
 use ringfort_cluster::topology::META_GROUP;
-use ringfort_cluster::{slot_of, Monotonic, ShardId};
+use ringfort_cluster::{slot_of, GroupId, Monotonic};
 use ringfort_protocol::{Proto, ProtocolError, Reply};
 use ringfort_settings::LiveView;
 use ringfort_store::{EventFilter, Rng, Timestamp};
@@ -126,33 +126,33 @@ impl Context {
 
     /// The group's shard number on this node, if it has a place here.
     #[inline]
-    pub fn local_number(&self, group: ShardId) -> Option<u16> {
+    pub fn local_number(&self, group: GroupId) -> Option<u16> {
         match group {
             META_GROUP => Some(META_NUMBER),
-            ShardId(number) if number < self.reader.next_map.shards() => Some(number),
+            GroupId(number) if number < self.reader.next_map.shards() => Some(number),
             _ => None,
         }
     }
 
     /// The worker on which a group lives; `None` if there is no such group.
-    pub fn worker_of_group(&self, group: ShardId) -> Option<u16> {
+    pub fn worker_of_group(&self, group: GroupId) -> Option<u16> {
         Some(self.worker_of(self.local_number(group)?))
     }
 
     /// The place of a group, if it lives on this worker.
-    pub fn place_of_group(&self, group: ShardId) -> Option<usize> {
+    pub fn place_of_group(&self, group: GroupId) -> Option<usize> {
         let place = self.place_here(self.local_number(group)?);
         place.filter(|&place| place < self.shards.len())
     }
 
     /// Like [`Context::place_of_group`], if this node has an active replica of the group.
-    pub fn held_place(&self, group: ShardId) -> Option<usize> {
+    pub fn held_place(&self, group: GroupId) -> Option<usize> {
         let place = self.place_of_group(group);
         place.filter(|&place| self.shards[place].standing.is_held)
     }
 
     /// The number in memory of a group in the log.
-    pub(crate) fn number_of_file(&self, shard: ShardId) -> u16 {
+    pub(crate) fn number_of_file(&self, shard: GroupId) -> u16 {
         file_number(shard.0, self.reader.map.founding())
     }
 

@@ -1,6 +1,6 @@
 //! The leader's side: accepts or refuses the commands that other nodes forward, and sends replies.
 
-use ringfort_cluster::{codec, Epoch, ShardId, SLOTS};
+use ringfort_cluster::{codec, Epoch, GroupId, SLOTS};
 use ringfort_commands::internal::sessions::ONCE;
 use ringfort_commands::transactions::packed::can_run;
 use ringfort_commands::Spread;
@@ -55,7 +55,7 @@ pub fn accept(
     };
     let map = &cx.reader.map;
     let is_routed = head.shard < map.shards()
-        && map.is_unchanged_since(ShardId(head.shard), map_version)
+        && map.is_unchanged_since(GroupId(head.shard), map_version)
         // A scan continues with the other shards of this node, so it has to know them all.
         && (line.command.command.spread != Spread::Cursor || map_version <= map.shards());
     // Otherwise it may be a late copy of a write that was settled before the restart.
@@ -87,7 +87,7 @@ pub fn run_handed_over(
     let (cx, shard) = (worker.cx(), command.shard);
     // A command with keys is checked by its keys, when it joins a turn.
     let has_split = command.command.first_key.is_none()
-        && !(cx.reader.map).is_unchanged_since(ShardId(shard), map_version);
+        && !(cx.reader.map).is_unchanged_since(GroupId(shard), map_version);
     match has_split || cx.shared.topology.restarted_at(shard) > restarted_at {
         true => refuse(worker, command.target, shard),
         false => worker.run_forwarded(command),
@@ -103,7 +103,7 @@ pub fn refuse(worker: &mut impl ForwardHost, target: ReplyTo, shard: u16) {
         return;
     };
     let (forwarding, links) = worker.forwarding();
-    let place = links.cx.place_of_group(ShardId(shard));
+    let place = links.cx.place_of_group(GroupId(shard));
     let leader = place.and_then(|place| links.cx.shards[place].leader_node());
     forwarding.origins.refuse(&target, shard);
     // Only the worker that received the command knows its origin.

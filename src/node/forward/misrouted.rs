@@ -1,6 +1,6 @@
 //! Recognizes a command that was routed before its shard split, and now concerns another shard.
 
-use ringfort_cluster::ShardId;
+use ringfort_cluster::GroupId;
 use ringfort_commands::internal::two_phase::for_each_changed_key;
 use ringfort_commands::transactions::packed::holds_scripts;
 use ringfort_commands::{for_each_key, registry, Merge, Spread};
@@ -19,7 +19,7 @@ pub const SPLIT_APART: &str =
 #[inline]
 pub fn is_misrouted(cx: &Context, call: &Invocation, shard: u16, target: &ReplyTo) -> bool {
     let map = &cx.reader.map;
-    !map.is_unchanged_since(ShardId(shard), map.founding())
+    !map.is_unchanged_since(GroupId(shard), map.founding())
         // The node's own commands are planned and added to a turn in one step.
         && !target.waiter.is_nobody()
         && (is_stranded_script(cx, call, target) || concerns_others(cx, call, shard, target))
@@ -63,7 +63,7 @@ fn concerns_others(cx: &Context, call: &Invocation, shard: u16, target: &ReplyTo
             return has_others && !has_own;
         }
         (_, Spread::Everywhere(merge), Waiter::Part { map_version, .. }) => {
-            let is_unchanged = (cx.reader.map).is_unchanged_since(ShardId(shard), map_version);
+            let is_unchanged = (cx.reader.map).is_unchanged_since(GroupId(shard), map_version);
             return !is_unchanged && merge != Merge::Killed;
         }
         _ => _ = for_each_key(command, args, |at, _| visit(args.at(at))),

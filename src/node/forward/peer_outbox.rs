@@ -7,7 +7,7 @@ use bytes::Bytes;
 use fragile::Fragile;
 use ringfort_cluster::replica::wire::{FrameBuilder, WireError};
 use ringfort_cluster::replica::{LeaseMessage, Message, MessageType};
-use ringfort_cluster::{Epoch, NodeId, ShardId};
+use ringfort_cluster::{Epoch, GroupId, NodeId};
 
 use super::frames::{FrameKind, Frames};
 use super::wire::{
@@ -208,7 +208,7 @@ impl PeerOutbox {
     pub fn push_raft(
         &mut self,
         node: NodeId,
-        (group, epoch): (ShardId, Epoch),
+        (group, epoch): (GroupId, Epoch),
         message: &Message,
         is_awaited: bool,
     ) -> bool {

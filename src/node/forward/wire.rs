@@ -40,7 +40,7 @@
 //! The lowest bit of `flags` is CLIENT NO-TOUCH. The others are a [`ReportFrom`], which older
 //! versions ignore. Only a command that sets it gets a `slow` record, before its reply.
 
-use ringfort_cluster::{Epoch, NodeId, ShardMap};
+use ringfort_cluster::{Epoch, GroupMap, NodeId};
 use ringfort_protocol::{Args, OwnedArgs, Proto};
 
 use super::codec::{put_sized, take_array, take_sized};
@@ -192,7 +192,7 @@ impl Notification for GapMarker {
 
 /// Appends nothing before the first split, because older nodes do not know this record.
 #[inline]
-pub fn put_map_version(out: &mut Vec<u8>, map: &ShardMap) {
+pub fn put_map_version(out: &mut Vec<u8>, map: &GroupMap) {
     if map.shards() > map.founding() {
         out.push(MAP_VERSION);
         out.extend(map.shards().to_le_bytes());

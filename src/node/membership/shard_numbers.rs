@@ -3,7 +3,7 @@
 use std::sync::OnceLock;
 
 use ringfort_cluster::topology::META_GROUP;
-use ringfort_cluster::{ShardId, SLOTS};
+use ringfort_cluster::{GroupId, SLOTS};
 
 /// The meta group's number in memory. A data shard's number is its id.
 pub const META_NUMBER: u16 = SLOTS;
@@ -11,10 +11,10 @@ pub const META_NUMBER: u16 = SLOTS;
 const CHUNK_LEN: usize = 64;
 
 /// The group that has this number in memory.
-pub fn group_of(number: u16) -> ShardId {
+pub fn group_of(number: u16) -> GroupId {
     match number {
         META_NUMBER => META_GROUP,
-        _ => ShardId(number),
+        _ => GroupId(number),
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use ringfort_cluster::entry::SEMANTICS_VERSION;
 use ringfort_cluster::topology::{Node, NodePorts, Topology, PEER_PORT_NONE};
-use ringfort_cluster::{Epoch, MetaError, NodeId, ReplicaId, ShardId, SLOTS};
+use ringfort_cluster::{Epoch, GroupId, MetaError, NodeId, ReplicaId, SLOTS};
 use tokio::sync::Notify;
 
 use ringfort_commands::scripting::Scripts;
@@ -29,13 +29,13 @@ pub type Keeper = Box<dyn Fn(&Topology) -> Result<(), String> + Send + Sync>;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Doubts {
     /// Their data is gone.
-    pub lost: Vec<(ShardId, ReplicaId)>,
+    pub lost: Vec<(GroupId, ReplicaId)>,
     /// They may have lost their newest entries.
-    pub suspect: Vec<(ShardId, ReplicaId)>,
+    pub suspect: Vec<(GroupId, ReplicaId)>,
 }
 
 impl Doubts {
-    pub(crate) fn has(&self, replica: (ShardId, ReplicaId)) -> bool {
+    pub(crate) fn has(&self, replica: (GroupId, ReplicaId)) -> bool {
         self.lost.contains(&replica) || self.suspect.contains(&replica)
     }
 }
@@ -212,7 +212,7 @@ impl TopologyCell {
     }
 
     /// Records a replica that was lost while the node runs.
-    pub(crate) fn note_lost(&self, replica: (ShardId, ReplicaId)) {
+    pub(crate) fn note_lost(&self, replica: (GroupId, ReplicaId)) {
         let mut doubts = self.lock_doubts();
         // A node has one replica of a group at a time, so earlier ones need no more reporting.
         let (group, id) = replica;
@@ -221,7 +221,7 @@ impl TopologyCell {
     }
 
     /// A suspect replica has become active again.
-    pub fn trust(&self, replica: (ShardId, ReplicaId)) {
+    pub fn trust(&self, replica: (GroupId, ReplicaId)) {
         self.lock_doubts().suspect.retain(|it| *it != replica);
         self.wake();
     }

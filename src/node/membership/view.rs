@@ -89,7 +89,7 @@ mod tests {
 
     use super::*;
     use ringfort_cluster::topology::{ClusterId, NodePorts};
-    use ringfort_cluster::{MetaCommand, ShardId, Term};
+    use ringfort_cluster::{GroupId, MetaCommand, Term};
     use ringfort_settings::Builder;
 
     fn view(epoch: u64) -> Arc<RedisClusterView> {
@@ -186,10 +186,10 @@ mod tests {
             (slots_led(&before, 1), before.epoch),
             (16_384, topology.epoch.0)
         );
-        leaders.heard(&topology, ShardId(1), Term(3), NodeId(2));
-        leaders.heard(&topology, ShardId(3), Term(3), NodeId(3));
+        leaders.heard(&topology, GroupId(1), Term(3), NodeId(2));
+        leaders.heard(&topology, GroupId(3), Term(3), NodeId(3));
         // A node that is gone leads nothing; the shard goes back to its first voter.
-        leaders.heard(&topology, ShardId(2), Term(9), NodeId(77));
+        leaders.heard(&topology, GroupId(2), Term(9), NodeId(77));
         let view = view(&leaders, &[3]);
         assert_eq!(view.slots(|_| true), 16_384);
         assert_eq!([1, 2, 3].map(|id| slots_led(&view, id)), [8192, 4096, 4096]);

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use ringfort_cluster::{slot_of, ShardId, ShardMap, Slot};
+use ringfort_cluster::{slot_of, GroupId, GroupMap, Slot};
 
 use ringfort_commands::cluster::SlotStatsQuery;
 use ringfort_protocol::{Proto, Reply};
@@ -17,10 +17,10 @@ const SLICE_KEYS: usize = 8_192;
 /// A query about slots that runs in slices.
 pub trait SlotQuery: Send + 'static {
     /// The shard of the next slice; `None` at the end.
-    fn next_shard(&mut self, map: &ShardMap) -> Option<u16>;
+    fn next_shard(&mut self, map: &GroupMap) -> Option<u16>;
 
     /// Runs one slice on that shard. A key that exists throughout the walk is seen exactly once.
-    fn step(&mut self, shard: &Shard, map: &ShardMap, now: Timestamp);
+    fn step(&mut self, shard: &Shard, map: &GroupMap, now: Timestamp);
 
     fn reply(self) -> Vec<u8>;
 }
@@ -79,12 +79,12 @@ impl SlotQuery for SlotWalk {
         out
     }
 
-    fn next_shard(&mut self, map: &ShardMap) -> Option<u16> {
+    fn next_shard(&mut self, map: &GroupMap) -> Option<u16> {
         let is_done = self.cursor.is_none() || self.is_full();
         (!is_done).then(|| map.shard_of(Slot(self.slot)).0)
     }
 
-    fn step(&mut self, shard: &Shard, map: &ShardMap, now: Timestamp) {
+    fn step(&mut self, shard: &Shard, map: &GroupMap, now: Timestamp) {
         // The shard may just have been split.
         let is_owner = map.shard_of(Slot(self.slot)) == shard.id;
         let Some(cursor) = self.cursor.filter(|_| is_owner) else {
@@ -122,10 +122,10 @@ impl SlotQuery for SlotCounts {
         self.query.answer(self.keys.into_iter().collect())
     }
 
-    fn next_shard(&mut self, map: &ShardMap) -> Option<u16> {
+    fn next_shard(&mut self, map: &GroupMap) -> Option<u16> {
         let query = &self.query;
         let is_requested = |shard| {
-            let slots = map.range(ShardId(shard));
+            let slots = map.range(GroupId(shard));
             slots.is_some_and(|it| *it.end() >= query.first && *it.start() <= query.last)
         };
         self.shard = (self.shard..map.shards()).find(|&shard| is_requested(shard))?;
@@ -133,13 +133,13 @@ impl SlotQuery for SlotCounts {
     }
 
     /// Skips the shards that other nodes lead: those nodes report them.
-    fn step(&mut self, shard: &Shard, map: &ShardMap, now: Timestamp) {
+    fn step(&mut self, shard: &Shard, map: &GroupMap, now: Timestamp) {
         if !shard.leads() {
             (self.shard, self.cursor) = (self.shard + 1, None);
             return;
         }
         let (first, last) = (self.query.first, self.query.last);
-        let slots = map.range(ShardId(self.shard));
+        let slots = map.range(GroupId(self.shard));
         if let Some(slots) = slots.filter(|_| self.cursor.is_none()) {
             let own = (*slots.start()).max(first)..=(*slots.end()).min(last);
             self.keys.extend(own.map(|slot| (slot, 0)));
@@ -163,7 +163,7 @@ mod tests {
 
     #[test]
     fn a_walk_takes_the_keys_of_its_slot_up_to_the_limit() {
-        let map = ShardMap::new(16384).unwrap();
+        let map = GroupMap::new(16384).unwrap();
         let is_done = |walk: &mut SlotWalk| walk.next_shard(&map).is_none();
         let mut walk = SlotWalk::new(12182, 0, Some(2));
         for key in [&b"foo"[..], b"bar", b"{foo}1", b"{foo}2"] {

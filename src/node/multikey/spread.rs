@@ -1,7 +1,7 @@
 //! Splits a command into one part per shard, by key or by broadcast. A [`Collector`] merges the
 //! replies.
 
-use ringfort_cluster::ShardMap;
+use ringfort_cluster::GroupMap;
 use ringfort_commands::{for_each_key, streams, Begin, Find, Merge};
 use ringfort_protocol::replies::strings;
 use ringfort_protocol::{Args, OwnedArgs, Span};
@@ -45,7 +45,7 @@ pub(crate) fn target_shards(cx: &Context, invocation: &Invocation) -> TargetShar
 }
 
 #[inline]
-pub(crate) fn shards_by(map: &ShardMap, invocation: &Invocation) -> TargetShards {
+pub(crate) fn shards_by(map: &GroupMap, invocation: &Invocation) -> TargetShards {
     let mut shards = TargetShards::None;
     for_each_key(invocation.command.command, &invocation.args, |at, _| {
         let shard = || map.shard_of_key(invocation.args.at(at)).0;

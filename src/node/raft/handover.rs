@@ -303,12 +303,12 @@ fn successor(parts: &RaftParts, place: usize) -> Option<(ReplicaId, NodeId)> {
 mod tests {
     use super::*;
     use ringfort_cluster::controller::Task;
-    use ringfort_cluster::{Epoch, ShardId};
+    use ringfort_cluster::{Epoch, GroupId};
 
     fn ordered(has_begun: bool) -> Ordered {
         let order = Order {
             to: NodeId(1),
-            shard: ShardId(0),
+            shard: GroupId(0),
             term: Term(3),
             based_on: Epoch(1),
             task: Task::TransferLeader(ReplicaId(2)),

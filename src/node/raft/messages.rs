@@ -4,7 +4,7 @@ use bytes::Bytes;
 use ringfort_cluster::replica::support::Beat;
 use ringfort_cluster::replica::wire::{judge, MessageReader, MessageVerdict, Mine, Packet};
 use ringfort_cluster::replica::{LeaseMessage, Message};
-use ringfort_cluster::{Monotonic, NodeId, Replica, ReplicaId, ShardId};
+use ringfort_cluster::{GroupId, Monotonic, NodeId, Replica, ReplicaId};
 
 use super::deferred_acks::is_awaited;
 use super::{children, leadership, support, RaftHost, RaftParts};
@@ -27,7 +27,7 @@ pub trait RaftTransport {
     fn send(&mut self, node: NodeId, from: &Replica, message: &Message, is_awaited: bool) -> bool;
 
     /// Tells `node` that its `replica` was removed from `group`.
-    fn send_removed(&mut self, node: NodeId, group: ShardId, replica: ReplicaId);
+    fn send_removed(&mut self, node: NodeId, group: GroupId, replica: ReplicaId);
 
     /// Queues a ping or a pong, if `node` is connected.
     fn send_beat(&mut self, node: NodeId, beat: &Beat);

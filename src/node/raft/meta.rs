@@ -8,7 +8,7 @@ use ringfort_cluster::controller::{
 };
 use ringfort_cluster::meta::{MetaCommand, MetaReply};
 use ringfort_cluster::topology::{Topology, META_GROUP};
-use ringfort_cluster::{Epoch, NodeId, ShardId, Term};
+use ringfort_cluster::{Epoch, GroupId, NodeId, Term};
 use ringfort_protocol::replies::ReplyReader;
 use ringfort_protocol::OwnedArgs;
 
@@ -110,7 +110,7 @@ pub fn propose(host: &mut impl RaftHost, command: &MetaCommand, done: Callback) 
 pub struct ReplicaReports {
     pub groups: Vec<GroupReport>,
     /// The leader of each group, as far as the local replica knows.
-    pub leaders: Vec<(ShardId, Term, NodeId)>,
+    pub leaders: Vec<(GroupId, Term, NodeId)>,
 }
 
 impl ReplicaReports {

@@ -2,7 +2,7 @@
 //! to lead, and the others yield to it. `ringfort_cluster::recover` picks the survivor.
 
 use ringfort_cluster::recover::{Choose, Yield};
-use ringfort_cluster::{Index, ReplicaId, ShardId, Term};
+use ringfort_cluster::{GroupId, Index, ReplicaId, Term};
 use ringfort_durability::DirectoryError;
 
 use super::{suspects, RaftHost};
@@ -14,12 +14,12 @@ use crate::context::Context;
 ///
 /// # Errors
 /// The disk is full or failing. No replica counts as having yielded.
-pub fn yield_to(host: &mut impl RaftHost, all: &[Yield]) -> Result<Vec<ShardId>, DirectoryError> {
+pub fn yield_to(host: &mut impl RaftHost, all: &[Yield]) -> Result<Vec<GroupId>, DirectoryError> {
     let cx = host.cx();
     let with_place = |it: &Yield| Some((it.clone(), unchanged(cx, it.shard, it.replica, it.last)?));
     let valid: Vec<(Yield, usize)> = all.iter().filter_map(with_place).collect();
     let state = cx.shared.cluster_state().clone();
-    let mut marked: Vec<ShardId> = valid.iter().map(|(it, _)| it.shard).collect();
+    let mut marked: Vec<GroupId> = valid.iter().map(|(it, _)| it.shard).collect();
     marked.retain(|group| !state.is_suspect(*group));
     if !marked.is_empty() {
         state.change(|state| state.suspects.extend(&marked))?;
@@ -39,7 +39,7 @@ pub fn yield_to(host: &mut impl RaftHost, all: &[Yield]) -> Result<Vec<ShardId>,
 
 /// Makes local replicas the only voters of their groups, which takes effect once it is written.
 /// Returns those groups.
-pub fn force_leadership(host: &mut impl RaftHost, all: &[Choose]) -> Vec<ShardId> {
+pub fn force_leadership(host: &mut impl RaftHost, all: &[Choose]) -> Vec<GroupId> {
     let mut forced = Vec::new();
     host.await_log();
     for request in all {
@@ -56,7 +56,7 @@ pub fn force_leadership(host: &mut impl RaftHost, all: &[Choose]) -> Vec<ShardId
 }
 
 /// The place of a replica, if it still has no leader and its log still ends at `last`.
-fn unchanged(cx: &Context, group: ShardId, id: ReplicaId, last: (Term, Index)) -> Option<usize> {
+fn unchanged(cx: &Context, group: GroupId, id: ReplicaId, last: (Term, Index)) -> Option<usize> {
     let place = cx.place_of_group(group)?;
     let status = suspects::status(cx, place)?;
     (status.replica == id && status.last == last && !status.has_leader).then_some(place)

@@ -1,7 +1,7 @@
 //! Starts and drops replicas on a running node. Each change is first recorded in the data
 //! directory.
 
-use ringfort_cluster::{ReplicaId, ShardId};
+use ringfort_cluster::{GroupId, ReplicaId};
 pub use ringfort_durability::ReplicaError;
 use ringfort_store::Databases;
 
@@ -16,7 +16,7 @@ use crate::snapshot::replica_gc::remove_now;
 /// The replica must not start, or the disk is failing. It has not started.
 pub fn start_replica(
     host: &mut impl RaftHost,
-    group: ShardId,
+    group: GroupId,
     id: ReplicaId,
 ) -> Result<(), ReplicaError> {
     let RaftParts { raft, cx, .. } = host.raft_parts();
@@ -54,7 +54,7 @@ pub fn start_replica(
 /// The disk is full or failing.
 pub fn drop_replica(
     host: &mut impl RaftHost,
-    group: ShardId,
+    group: GroupId,
     id: ReplicaId,
 ) -> Result<(), ReplicaError> {
     let place = end_replica(host, group, id)?;
@@ -88,7 +88,7 @@ fn remove_files(host: &mut impl RaftHost, place: usize) -> Result<(), ReplicaErr
 /// Records that a replica has ended and, if it is running, stops it. Returns its place.
 fn end_replica(
     host: &mut impl RaftHost,
-    group: ShardId,
+    group: GroupId,
     id: ReplicaId,
 ) -> Result<usize, ReplicaError> {
     let place = host.cx().place_of_group(group);

@@ -3,14 +3,14 @@
 
 use ringfort_cluster::suspects::{Agree, ReplicaStatus};
 use ringfort_cluster::topology::Members;
-use ringfort_cluster::{ReplicaId, ShardId, Term};
+use ringfort_cluster::{GroupId, ReplicaId, Term};
 use ringfort_durability::DirectoryError;
 
 use super::{leadership, RaftHost};
 use crate::context::Context;
 
 /// The replica status of each of `groups` that maps to this worker; `None` if it has no replica.
-pub fn statuses(cx: &Context, groups: &[ShardId]) -> Vec<(ShardId, Option<ReplicaStatus>)> {
+pub fn statuses(cx: &Context, groups: &[GroupId]) -> Vec<(GroupId, Option<ReplicaStatus>)> {
     let of = |&group| Some((group, status(cx, cx.place_of_group(group)?)));
     groups.iter().filter_map(of).collect()
 }
@@ -81,7 +81,7 @@ pub(super) fn trust(host: &mut impl RaftHost, place: usize) {
 /// # Errors
 /// The disk is full or failing. The marks are unchanged.
 pub fn clear_marks(cx: &Context) -> Result<(), DirectoryError> {
-    let has_caught_up = |group: &ShardId| {
+    let has_caught_up = |group: &GroupId| {
         cx.held_place(*group).is_some_and(|place| {
             let shard = &cx.shards[place];
             let restricted_in = shard.replica.vote_restriction_term();
@@ -92,7 +92,7 @@ pub fn clear_marks(cx: &Context) -> Result<(), DirectoryError> {
     };
     let state = cx.shared.cluster_state();
     let suspects = state.suspects().into_iter().map(|(group, _)| group);
-    let cleared: Vec<ShardId> = suspects.filter(has_caught_up).collect();
+    let cleared: Vec<GroupId> = suspects.filter(has_caught_up).collect();
     if cleared.is_empty() {
         return Ok(());
     }

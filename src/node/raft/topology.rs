@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use ringfort_cluster::controller::{replica_assignments, Since};
 use ringfort_cluster::topology::{GroupPlacement, ReplicaIdState, Topology};
-use ringfort_cluster::{Epoch, NodeId, ReplicaId, ShardId};
+use ringfort_cluster::{Epoch, GroupId, NodeId, ReplicaId};
 
 use super::{RaftDriver, RaftHost, RaftParts};
 use crate::context::Context;
@@ -18,9 +18,9 @@ use crate::state::NodeState;
 pub struct ReplicaChanges {
     pub topology: Arc<Topology>,
     /// To be dropped with their data, before any is started.
-    pub drop: Vec<(ShardId, ReplicaId)>,
+    pub drop: Vec<(GroupId, ReplicaId)>,
     /// To be started empty.
-    pub start: Vec<(ShardId, ReplicaId)>,
+    pub start: Vec<(GroupId, ReplicaId)>,
     /// A replica is to be dropped later, when the shard that was split off it has a snapshot.
     is_partial: bool,
 }
@@ -51,7 +51,7 @@ impl ReplicaChanges {
         start.retain(|it| cx.place_of_group(it.0).is_some() && !doubts.has(*it));
         let is_needed =
             |group| (cx.place_of_group(group)).is_some_and(|at| cx.has_unsaved_child(at));
-        let needed: Vec<ShardId> = drop
+        let needed: Vec<GroupId> = drop
             .iter()
             .map(|it| it.0)
             .filter(|it| is_needed(*it))
@@ -174,7 +174,7 @@ mod tests {
     #[test]
     fn replicas_learned_from_messages_stay_known_until_the_topology_has_them() {
         let topology = topology(1, 1);
-        let placement = topology.place(ShardId(0)).unwrap();
+        let placement = topology.place(GroupId(0)).unwrap();
         let known = [(ReplicaId(1), NodeId(9)), (ReplicaId(5), NodeId(4))];
         let expected = [(ReplicaId(1), NodeId(1)), (ReplicaId(5), NodeId(4))];
         assert_eq!(nodes_of(placement, &known), expected);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use ringfort_cluster::bootstrap::{initial_replicas, initial_topology, Founding, INITIAL_EPOCH};
 use ringfort_cluster::meta::{MetaCommand, MetadataKey};
 use ringfort_cluster::topology::{ClusterId, Node, Topology};
-use ringfort_cluster::{NodeId, ReplicaId, ShardId};
+use ringfort_cluster::{GroupId, NodeId, ReplicaId};
 use ringfort_durability::{
     lock_directory, node_identity, DiskLock, Marker, PersistentNodeState, SharedDisk, StateKeeper,
 };
@@ -26,7 +26,7 @@ pub struct Directory {
     pub node_id: NodeId,
     pub state: Arc<StateKeeper>,
     /// Replicas that are lost because this run or the previous one is diskless.
-    pub(super) lost: Vec<(ShardId, ReplicaId)>,
+    pub(super) lost: Vec<(GroupId, ReplicaId)>,
     /// The marker of the last run that stored data.
     pub(super) last: Option<Marker>,
     changes_durability: bool,

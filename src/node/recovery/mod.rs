@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringfort_cluster::topology::Topology;
-use ringfort_cluster::{NodeId, ReplicaId, ShardId};
+use ringfort_cluster::{GroupId, NodeId, ReplicaId};
 use ringfort_durability::wal::{recover_sparing, Headroom, Recovered, WalError};
 use ringfort_durability::{
     DiskLock, DiskWorker, DurabilityMode, LastStop, Marker, RecoverOptions, SharedDisk, StateKeeper,
@@ -86,16 +86,16 @@ pub struct Loaded {
     pub snapshots: Vec<SnapshotSize>,
     pub state: Arc<StateKeeper>,
     /// Replicas whose data is gone. They never start again.
-    pub lost: Vec<(ShardId, ReplicaId)>,
+    pub lost: Vec<(GroupId, ReplicaId)>,
     /// Replicas that may have lost acknowledged entries. They keep their data, but are inactive.
-    pub suspect: Vec<(ShardId, ReplicaId)>,
+    pub suspect: Vec<(GroupId, ReplicaId)>,
 }
 
 /// What recovery passes on to [`NodeStorage`].
 struct RecoveredLog {
     recovered: Recovered,
     /// Shards without a replica that still have entries in the log.
-    orphans: BTreeSet<ShardId>,
+    orphans: BTreeSet<GroupId>,
     marker: Marker,
 }
 
@@ -192,7 +192,7 @@ fn recover_files(
     directory: &Directory,
     inputs: &RecoveryInputs,
     shards: &mut [Shard],
-    lost: &mut Vec<(ShardId, ReplicaId)>,
+    lost: &mut Vec<(GroupId, ReplicaId)>,
 ) -> Result<(Vec<SnapshotSize>, RecoveredLog), StartError> {
     let (disk, dir) = (&directory.disk, &directory.dir);
     let (snapshot_dir, log_dir) = (dir.join("snapshots"), dir.join("wal"));
@@ -267,7 +267,7 @@ fn replay(
     snapshots: &RecoveredSnapshots,
     shards: &mut [Shard],
     rebuild: &mut Rebuild,
-) -> Result<(Recovered, BTreeSet<ShardId>), StartError> {
+) -> Result<(Recovered, BTreeSet<GroupId>), StartError> {
     let inputs = rebuild.inputs;
     let options = RecoverOptions {
         last_stop,

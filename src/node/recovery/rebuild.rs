@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use ringfort_cluster::replica::Membership;
 use ringfort_cluster::topology::META_GROUP;
-use ringfort_cluster::{ReplicaId, ShardId};
+use ringfort_cluster::{GroupId, ReplicaId};
 use ringfort_durability::snapshot::SnapshotError;
 use ringfort_durability::wal::DamagedLog;
 
@@ -20,7 +20,7 @@ pub(super) struct Rebuild<'a> {
     /// If other nodes lost power too, whatever is left here may be needed.
     lost_power: bool,
     /// The group and ID of each discarded replica, by the shard's number on this node.
-    pub discarded: BTreeMap<ShardId, (ShardId, ReplicaId)>,
+    pub discarded: BTreeMap<GroupId, (GroupId, ReplicaId)>,
 }
 
 impl<'a> Rebuild<'a> {
@@ -33,12 +33,12 @@ impl<'a> Rebuild<'a> {
     }
 
     /// Whether this node has a replica of the shard that is not discarded.
-    pub fn keeps(&self, number: ShardId) -> bool {
+    pub fn keeps(&self, number: GroupId) -> bool {
         self.inputs.replica(number).is_some() && !self.discarded.contains_key(&number)
     }
 
     /// Discards a replica whose snapshot is corrupt, if that is safe. Returns whether it did.
-    pub fn corrupt_snapshot(&mut self, number: ShardId, error: &SnapshotError) -> bool {
+    pub fn corrupt_snapshot(&mut self, number: GroupId, error: &SnapshotError) -> bool {
         let SnapshotError::Damaged { path, offset, what } = error else {
             return false;
         };
@@ -51,14 +51,14 @@ impl<'a> Rebuild<'a> {
     /// did.
     pub fn corrupt_log(&mut self, log: &DamagedLog, replay: &mut ShardReplay) -> bool {
         // A shard that was split off after the log began is not listed, but has written to it.
-        let is_affected = |number: &ShardId| {
+        let is_affected = |number: &GroupId| {
             let mut lineage = std::iter::successors(Some(*number), |it| self.inputs.parent(*it));
             (log.shards.as_ref()).is_none_or(|listed| lineage.any(|it| listed.contains(&it)))
         };
-        let mut numbers: Vec<ShardId> = self.inputs.numbers().filter(is_affected).collect();
+        let mut numbers: Vec<GroupId> = self.inputs.numbers().filter(is_affected).collect();
         numbers.retain(|number| self.keeps(*number));
         let with_members =
-            |it: &ShardId| (*it, &replay.shards[self.inputs.position(*it)].membership);
+            |it: &GroupId| (*it, &replay.shards[self.inputs.position(*it)].membership);
         let (path, offset, what) = (
             log.damage.path.display(),
             log.damage.offset,
@@ -92,7 +92,7 @@ impl<'a> Rebuild<'a> {
     }
 
     /// Discards all of these replicas or none. Each comes with the membership that it knows.
-    fn discard(&mut self, replicas: &[(ShardId, &Membership)], cause: &str) -> bool {
+    fn discard(&mut self, replicas: &[(GroupId, &Membership)], cause: &str) -> bool {
         if planted!(DamageAccepted) {
             return false;
         }
@@ -113,7 +113,7 @@ impl<'a> Rebuild<'a> {
             }
             discarded.insert(number, (group, id));
         }
-        let groups: Vec<ShardId> = discarded.values().map(|(group, _)| *group).collect();
+        let groups: Vec<GroupId> = discarded.values().map(|(group, _)| *group).collect();
         match groups.is_empty() {
             true => tracing::warn!("{cause}. No replica of this node needs it; it is removed"),
             false => tracing::warn!(
@@ -128,7 +128,7 @@ impl<'a> Rebuild<'a> {
 
     /// Whether a majority of the group's voters are intact replicas on other nodes. Of the
     /// replica's `membership` and the topology's, the newer one counts.
-    fn has_quorum_without(&self, group: ShardId, own: ReplicaId, membership: &Membership) -> bool {
+    fn has_quorum_without(&self, group: GroupId, own: ReplicaId, membership: &Membership) -> bool {
         let Some(place) = self.inputs.topology.place_or_parents(group) else {
             return false;
         };
@@ -149,14 +149,14 @@ impl<'a> Rebuild<'a> {
 }
 
 /// Lists groups for a message, as in "shards 1, 2 and the meta group".
-pub fn named(groups: &[ShardId]) -> String {
+pub fn named(groups: &[GroupId]) -> String {
     named_few(groups, groups.len())
 }
 
 /// Like [`named`], but of more than `max` shards only the count and the first ones are given.
-pub fn named_few(groups: &[ShardId], max: usize) -> String {
+pub fn named_few(groups: &[GroupId], max: usize) -> String {
     let shards = groups.iter().filter(|group| **group != META_GROUP);
-    let shards: Vec<String> = shards.map(ShardId::to_string).collect();
+    let shards: Vec<String> = shards.map(GroupId::to_string).collect();
     let text = match &shards[..] {
         [] => return "the meta group".into(),
         [one] => format!("shard {one}"),

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use ringfort_cluster::{HardState, Index, LogEntry, ShardId};
+use ringfort_cluster::{GroupId, HardState, Index, LogEntry};
 use ringfort_durability::wal::{EntryRun, RecordItem};
 use ringfort_protocol::Args;
 
@@ -18,18 +18,18 @@ use crate::shard::{PendingCommand, ReplySink, Shard};
 pub struct ShardReplay<'a> {
     pub(super) shards: &'a mut [Shard],
     /// The position of each shard, by its number in the log.
-    positions: BTreeMap<ShardId, usize>,
+    positions: BTreeMap<GroupId, usize>,
     /// Without them, replay ends at a split.
     inputs: Option<&'a RecoveryInputs<'a>>,
     /// The operator allows skipping missing entries.
     accept_data_loss: bool,
-    reload: &'a mut dyn FnMut(ShardId) -> Result<Shard, StartError>,
+    reload: &'a mut dyn FnMut(GroupId) -> Result<Shard, StartError>,
     /// Shards of which this node has no replica.
-    absent: BTreeSet<ShardId>,
+    absent: BTreeSet<GroupId>,
     /// The absent shards that have something in the log.
-    orphans: BTreeSet<ShardId>,
+    orphans: BTreeSet<GroupId>,
     /// Shards with missing entries. A gap is harmless if its replica turns out to be dropped.
-    gaps: BTreeMap<ShardId, StartError>,
+    gaps: BTreeMap<GroupId, StartError>,
 }
 
 impl<'a> ShardReplay<'a> {
@@ -37,7 +37,7 @@ impl<'a> ShardReplay<'a> {
     pub fn new(
         shards: &'a mut [Shard],
         accept_data_loss: bool,
-        reload: &'a mut dyn FnMut(ShardId) -> Result<Shard, StartError>,
+        reload: &'a mut dyn FnMut(GroupId) -> Result<Shard, StartError>,
     ) -> Self {
         Self {
             positions: shards.iter().map(|it| it.file_id).zip(0..).collect(),
@@ -53,7 +53,7 @@ impl<'a> ShardReplay<'a> {
 
     /// Ignores the records of these shards.
     #[must_use]
-    pub fn without(self, absent: BTreeSet<ShardId>) -> Self {
+    pub fn without(self, absent: BTreeSet<GroupId>) -> Self {
         Self { absent, ..self }
     }
 
@@ -101,24 +101,24 @@ impl<'a> ShardReplay<'a> {
     }
 
     /// At the end of the log, takes the next shard that has missing entries.
-    pub(super) fn take_gap(&mut self) -> Option<(ShardId, StartError)> {
+    pub(super) fn take_gap(&mut self) -> Option<(GroupId, StartError)> {
         self.gaps.pop_first()
     }
 
     /// Stops replaying a shard whose replica is discarded. Its state is then meaningless.
-    pub(super) fn discard(&mut self, number: ShardId) {
+    pub(super) fn discard(&mut self, number: GroupId) {
         self.absent.insert(number);
         self.orphans.insert(number);
         self.gaps.remove(&number);
     }
 
     /// The shards without a replica whose entries must be voided, so that they are never replayed.
-    pub fn into_traces(self) -> BTreeSet<ShardId> {
+    pub fn into_traces(self) -> BTreeSet<GroupId> {
         self.orphans
     }
 
     /// The entries so far belonged to a dropped replica, and the snapshot belongs to its successor.
-    fn forget(&mut self, number: ShardId) -> Result<(), StartError> {
+    fn forget(&mut self, number: GroupId) -> Result<(), StartError> {
         self.orphans.remove(&number);
         self.gaps.remove(&number);
         let at = self.positions.get(&number);
@@ -207,12 +207,12 @@ impl<'a> ShardReplay<'a> {
     }
 
     /// The fate of a child of the shard at `at`, and its position.
-    fn disposition(&self, at: usize, child: ShardId) -> (ChildDisposition, usize) {
+    fn disposition(&self, at: usize, child: GroupId) -> (ChildDisposition, usize) {
         let (parent, unknown) = (&self.shards[at], (ChildDisposition::Unknown, 0));
         let Some(inputs) = self.inputs else {
             return unknown;
         };
-        let number = ShardId(file_number(child.0, inputs.map.founding()));
+        let number = GroupId(file_number(child.0, inputs.map.founding()));
         let found = self
             .positions
             .get(&number)
@@ -246,7 +246,7 @@ mod tests {
     use ringfort_cluster::entry::SEMANTICS_VERSION;
     use ringfort_cluster::replica::EntryKind;
     use ringfort_cluster::Term;
-    use ringfort_cluster::{BatchBuilder, Config, Replica, ReplicaId, Restored, ShardId, Stamp};
+    use ringfort_cluster::{BatchBuilder, Config, GroupId, Replica, ReplicaId, Restored, Stamp};
 
     use super::*;
     use ringfort_durability::wal::{recover_checked, RecordView, RecoverError};
@@ -265,9 +265,9 @@ mod tests {
     fn shard(index: u64, term: u64) -> Shard {
         let databases = Databases::new(1, (1, 2), Limits::default());
         let restored = Restored::fresh([ReplicaId(1)]);
-        let replica = Replica::new(&Config::new(ShardId(0), ReplicaId(1)), restored).unwrap();
+        let replica = Replica::new(&Config::new(GroupId(0), ReplicaId(1)), restored).unwrap();
         let applied = (Index(index), Term(term));
-        Shard::new(ShardId(0), databases, replica, applied, Timestamp(0))
+        Shard::new(GroupId(0), databases, replica, applied, Timestamp(0))
     }
 
     /// Term, index, and what was known to be committed.
@@ -308,11 +308,11 @@ mod tests {
             let mut wal = Wal::open(disk.clone(), Path::new(DIR), 0, options, &found, &[]).unwrap();
             for written in *entries {
                 if *written == FORGET {
-                    wal.forget(&[ShardId(0)]).unwrap();
+                    wal.forget(&[GroupId(0)]).unwrap();
                     continue;
                 }
                 wal.begin();
-                wal.push(ShardId(0), Index(written.2), &entry(*written));
+                wal.push(GroupId(0), Index(written.2), &entry(*written));
                 wal.write().unwrap();
             }
             sim.process_crash();

@@ -7,7 +7,7 @@ use ringfort_cluster::controller::{replica_assignments, Since};
 use ringfort_cluster::replica::Membership;
 use ringfort_cluster::topology::{Topology, META_GROUP};
 use ringfort_cluster::{
-    Config, Epoch, HardState, Index, NodeId, Replica, ReplicaId, Restored, ShardId, ShardMap,
+    Config, Epoch, GroupId, GroupMap, HardState, Index, NodeId, Replica, ReplicaId, Restored,
     Split, Term,
 };
 use ringfort_durability::wal::Recovered;
@@ -33,7 +33,7 @@ pub(super) struct RecoveryInputs<'a> {
     pub startup: &'a Startup,
     pub topology: &'a Topology,
     /// Includes the split that is under way.
-    pub map: ShardMap,
+    pub map: GroupMap,
     pub state: &'a StateKeeper,
     pub seed: u64,
     pub node_id: NodeId,
@@ -65,44 +65,44 @@ impl<'a> RecoveryInputs<'a> {
     }
 
     /// The numbers of all groups, in the order of [`Loaded::shards`](super::Loaded::shards).
-    pub fn numbers(&self) -> impl Iterator<Item = ShardId> {
+    pub fn numbers(&self) -> impl Iterator<Item = GroupId> {
         let (founding, shards) = (self.map.founding(), self.map.shards());
         let numbers = (0..founding).chain([META_NUMBER]).chain(founding..shards);
-        numbers.map(move |number| ShardId(file_number(number, founding)))
+        numbers.map(move |number| GroupId(file_number(number, founding)))
     }
 
     /// The position of a number among these. It is past their end if no group has the number.
-    pub fn position(&self, number: ShardId) -> usize {
+    pub fn position(&self, number: GroupId) -> usize {
         match self.group(number) {
             META_GROUP => number.as_usize(),
             shard => shard.as_usize() + usize::from(shard.0 >= self.map.founding()),
         }
     }
 
-    pub fn group(&self, number: ShardId) -> ShardId {
+    pub fn group(&self, number: GroupId) -> GroupId {
         group_of(file_number(number.0, self.map.founding()))
     }
 
     /// The number of the shard that this one was split off.
-    pub fn parent(&self, number: ShardId) -> Option<ShardId> {
+    pub fn parent(&self, number: GroupId) -> Option<GroupId> {
         let split = self.map.origin(self.group(number))?;
-        Some(ShardId(file_number(split.parent.0, self.map.founding())))
+        Some(GroupId(file_number(split.parent.0, self.map.founding())))
     }
 
     /// This node's replica of a shard, according to its cluster state.
-    pub fn replica(&self, number: ShardId) -> Option<ReplicaId> {
+    pub fn replica(&self, number: GroupId) -> Option<ReplicaId> {
         self.state.replica(self.group(number))
     }
 
     /// A group's founding membership, if the local replica is part of it.
-    fn initial_membership(&self, number: ShardId) -> Option<Membership> {
+    fn initial_membership(&self, number: GroupId) -> Option<Membership> {
         let place = self.founding.as_ref()?.place(self.group(number))?;
         let is_member = place.is_initial_member(self.replica(number)?);
         is_member.then(|| place.members.to_membership(Epoch::ZERO))
     }
 
     /// A shard as it is without a snapshot and log.
-    pub fn empty(&self, number: ShardId) -> Shard {
+    pub fn empty(&self, number: GroupId) -> Shard {
         let (group, initial) = (self.group(number), self.initial_membership(number));
         // Invariant 4: all initial members start with the same data, whatever their settings.
         let limits = match initial.as_ref().is_some_and(has_several) {
@@ -129,7 +129,7 @@ impl<'a> RecoveryInputs<'a> {
     }
 
     /// Empties a shard that has lost what it acknowledged, and retires its replica for good.
-    pub fn mark_lost(&self, shard: &mut Shard) -> Result<Option<(ShardId, ReplicaId)>, StartError> {
+    pub fn mark_lost(&self, shard: &mut Shard) -> Result<Option<(GroupId, ReplicaId)>, StartError> {
         let (group, replica) = (self.group(shard.file_id), self.replica(shard.file_id));
         if let Some(id) = replica {
             tracing::error!(
@@ -163,7 +163,7 @@ impl<'a> RecoveryInputs<'a> {
     pub fn mark_suspects(&self, shards: &[Shard]) -> Result<(), StartError> {
         let is_suspect = |it: &&Shard| self.replica(it.file_id).is_some() && self.has_others(it);
         let suspects = shards.iter().filter(is_suspect);
-        let groups: Vec<ShardId> = suspects.map(|shard| self.group(shard.file_id)).collect();
+        let groups: Vec<GroupId> = suspects.map(|shard| self.group(shard.file_id)).collect();
         let saved = self.state.change(|state| state.suspects.extend(&groups));
         saved.map_err(StartError::from)
     }
@@ -211,7 +211,7 @@ impl<'a> RecoveryInputs<'a> {
     }
 
     /// `lost`, and the replicas that the topology assigns to this node but that it does not have.
-    pub fn all_lost(&self, lost: &[(ShardId, ReplicaId)]) -> Vec<(ShardId, ReplicaId)> {
+    pub fn all_lost(&self, lost: &[(GroupId, ReplicaId)]) -> Vec<(GroupId, ReplicaId)> {
         let here = self.state.state().replicas;
         let missing = replica_assignments(self.topology, self.node_id, &here, Since::Restart).lost;
         let missing = missing
@@ -223,7 +223,7 @@ impl<'a> RecoveryInputs<'a> {
 
     /// Whether a replica that is not recorded is that of a child which has never started here. If
     /// it had, the cluster state that records its parent would know of it.
-    fn is_yet_to_start(&self, group: ShardId, id: ReplicaId) -> bool {
+    fn is_yet_to_start(&self, group: GroupId, id: ReplicaId) -> bool {
         self.state.tombstone(group) < Some(id)
             && self.map.origin(group).is_some_and(|Split { parent, .. }| {
                 self.state.replica(parent) == Some(id) || self.is_yet_to_start(parent, id)
@@ -236,7 +236,7 @@ fn has_several(membership: &Membership) -> bool {
 }
 
 /// A shard without data or a replica, which has this number in its files.
-pub(crate) fn empty_shard(map: &ShardMap, number: ShardId, databases: Databases) -> Shard {
+pub(crate) fn empty_shard(map: &GroupMap, number: GroupId, databases: Databases) -> Shard {
     let (group, start) = (
         file_number(number.0, map.founding()),
         (Index::ZERO, Term(0)),
@@ -248,8 +248,8 @@ pub(crate) fn empty_shard(map: &ShardMap, number: ShardId, databases: Databases)
 }
 
 /// Gives a shard that is known by the number in its files its number in memory, and its slots.
-pub(super) fn identify(shard: &mut Shard, map: &ShardMap) {
-    shard.id = ShardId(file_number(shard.file_id.0, map.founding()));
+pub(super) fn identify(shard: &mut Shard, map: &GroupMap) {
+    shard.id = GroupId(file_number(shard.file_id.0, map.founding()));
     shard.set_founding_slots(map.as_of(0).bounds(shard.id));
 }
 
@@ -260,12 +260,12 @@ pub(crate) fn child_replica(child: &SplitChild, id: ReplicaId, before: HardState
 }
 
 /// Stands in where this node has no replica. It knows no members, so it never votes or campaigns.
-pub fn placeholder(group: ShardId) -> Replica {
+pub fn placeholder(group: GroupId) -> Replica {
     newcomer(group, PLACEHOLDER)
 }
 
 /// A joining replica that has nothing but its ID.
-pub fn newcomer(group: ShardId, id: ReplicaId) -> Replica {
+pub fn newcomer(group: GroupId, id: ReplicaId) -> Replica {
     Replica::new(&config(group, id), Restored::joining()).expect("an empty state is valid")
 }
 
@@ -300,7 +300,7 @@ pub fn restored(
     }
 }
 
-fn config(group: ShardId, id: ReplicaId) -> Config {
+fn config(group: GroupId, id: ReplicaId) -> Config {
     let config = Config::new(group, id);
     Config {
         tail_bytes_max: scaled(config.tail_bytes_max),

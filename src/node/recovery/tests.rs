@@ -17,8 +17,8 @@ use ringfort_durability::snapshot::find_snapshots;
 use ringfort_durability::{PersistentNodeState, RealDisk, SnapshotWriter, Wal};
 use ringfort_settings::Builder;
 
-pub(super) const ZERO: ShardId = ShardId(0);
-pub(super) const ONE: ShardId = ShardId(1);
+pub(super) const ZERO: GroupId = GroupId(0);
+pub(super) const ONE: GroupId = GroupId(1);
 
 fn startup_with(dir: &Path, flags: &[(&str, &str)]) -> Arc<Startup> {
     let dir = dir.to_str().expect("a path of text");
@@ -85,9 +85,9 @@ fn write_entries(wal: &mut Wal, last: u64) {
     for shard in 0..=2 {
         wal.begin();
         for index in 1..=last {
-            wal.push(ShardId(shard), Index(index - 1), &empty_entry(4, index));
+            wal.push(GroupId(shard), Index(index - 1), &empty_entry(4, index));
         }
-        wal.push_hard_state(ShardId(shard), hard_state);
+        wal.push_hard_state(GroupId(shard), hard_state);
         wal.write().unwrap();
     }
     wal.sync().unwrap();
@@ -212,7 +212,7 @@ fn a_founder_leads_every_group_and_its_meta_group_begins_with_what_it_founded() 
     let startup = startup(dir.path());
     let mut loaded = load_new(&startup).unwrap();
     assert_eq!(held(&loaded), [true; 3]);
-    let groups: Vec<ShardId> = loaded.shards.iter().map(|s| s.replica.shard()).collect();
+    let groups: Vec<GroupId> = loaded.shards.iter().map(|s| s.replica.shard()).collect();
     assert_eq!(groups, [ZERO, ONE, META_GROUP]);
     for shard in &mut loaded.shards {
         shard.replica.campaign();

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use ringfort_cluster::{slot_of, ShardMap, Slot};
+use ringfort_cluster::{slot_of, GroupMap, Slot};
 use ringfort_commands::{registry, CommandNames, Flags, Pause, Registered, Session};
 use ringfort_protocol::Args;
 use ringfort_store::{hash_key, BegunLookup, HashSeed};
@@ -12,10 +12,10 @@ use crate::membership::shard_numbers::META_NUMBER;
 /// Prepares requests for one worker. It is immutable; a split replaces it.
 pub struct RequestReader {
     /// Where commands are sent.
-    pub map: ShardMap,
+    pub map: GroupMap,
     /// The same after the split that is under way. Whether keys are in one shard is decided by this
     /// map, so that no command in flight has keys on both sides of a split.
-    pub next_map: ShardMap,
+    pub next_map: GroupMap,
     /// The worker's number.
     pub(crate) number: u16,
     pub workers: u16,
@@ -39,7 +39,7 @@ pub(crate) struct ShardLocation {
 }
 
 impl ShardLocations {
-    pub fn new(map: &ShardMap, workers: u16) -> Self {
+    pub fn new(map: &GroupMap, workers: u16) -> Self {
         let mut counts = vec![0; workers.into()];
         let mut add = |worker: u16| {
             let place = counts[usize::from(worker)];
@@ -122,7 +122,7 @@ impl PreparedCommand {
 
 impl RequestReader {
     pub(crate) fn new(
-        (map, next_map): (ShardMap, ShardMap),
+        (map, next_map): (GroupMap, GroupMap),
         number: u16,
         workers: u16,
         hash_seed: HashSeed,
@@ -140,7 +140,7 @@ impl RequestReader {
     }
 
     /// The same reader with other maps.
-    pub(crate) fn with_maps(&self, maps: (ShardMap, ShardMap)) -> Self {
+    pub(crate) fn with_maps(&self, maps: (GroupMap, GroupMap)) -> Self {
         let names = self.names.clone();
         Self::new(maps, self.number, self.workers, self.hash_seed, names)
     }
@@ -166,7 +166,7 @@ impl RequestReader {
         if number == META_NUMBER {
             return self.next_map.founding();
         }
-        while let Some(split) = self.next_map.origin(ringfort_cluster::ShardId(number)) {
+        while let Some(split) = self.next_map.origin(ringfort_cluster::GroupId(number)) {
             number = split.parent.0;
         }
         number

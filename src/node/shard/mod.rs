@@ -34,7 +34,7 @@ use bytes::Bytes;
 use ringfort_cluster::entry::{SEMANTICS_FIRST, SEMANTICS_VERSION};
 use ringfort_cluster::replica::Membership;
 use ringfort_cluster::topology::Topology;
-use ringfort_cluster::{BatchBuilder, Index, LogEntry, Replica, ShardId, Stamp, Term};
+use ringfort_cluster::{BatchBuilder, GroupId, Index, LogEntry, Replica, Stamp, Term};
 use ringfort_commands::{Call, CommandError, Registered};
 use ringfort_durability::snapshot::SnapshotMeta;
 use ringfort_protocol::Args;
@@ -110,9 +110,9 @@ pub struct Shard {
     writes: BatchBuilder,
     turn: Turn,
     /// Its number on this node; see [`shard_numbers`](crate::membership::shard_numbers).
-    pub id: ShardId,
+    pub id: GroupId,
     /// Its number in the log and in snapshots.
-    pub file_id: ShardId,
+    pub file_id: GroupId,
     /// The semantics version of new entries: the cluster's, and never below an applied entry's.
     semantics: u16,
     /// The last index that a durable snapshot covers.
@@ -167,7 +167,7 @@ pub struct Shard {
 impl Shard {
     /// `applied` is the last entry whose effects are in `databases`.
     pub fn new(
-        id: ShardId,
+        id: GroupId,
         mut databases: Databases,
         replica: Replica,
         applied: (Index, Term),

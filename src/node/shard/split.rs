@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use ringfort_cluster::entry::{ChildShard, SlotBounds, SplitEntry};
 use ringfort_cluster::replica::{EntryKind, Membership, Message};
-use ringfort_cluster::{slot_of, Batch, Index, LogEntry, Monotonic, ShardId, Term, SLOTS};
+use ringfort_cluster::{slot_of, Batch, GroupId, Index, LogEntry, Monotonic, Term, SLOTS};
 use ringfort_store::{Databases, KeyScope, Timestamp};
 
 use super::time::LeaderClock;
@@ -27,7 +27,7 @@ pub(super) struct SplitState {
     released: Index,
     child: Option<Box<SplitChild>>,
     /// The shard that it was split off, in this run or in its replay.
-    parent: Option<ShardId>,
+    parent: Option<GroupId>,
     /// Raft messages that have arrived before its data, and when the first one did.
     early: Option<(Monotonic, Vec<Message>)>,
 }
@@ -213,7 +213,7 @@ impl Shard {
     }
 
     /// Gives an empty shard its data. `parent` is set if a restart needs that shard's log to recover it.
-    pub fn begin_as(&mut self, child: SplitChild, parent: Option<ShardId>) {
+    pub fn begin_as(&mut self, child: SplitChild, parent: Option<GroupId>) {
         let mut before = std::mem::replace(&mut self.databases, child.databases);
         self.databases.take_over(&mut before);
         (self.applied, self.membership) = (child.start, child.membership);
@@ -229,7 +229,7 @@ impl Shard {
     }
 
     /// The shard from whose log a restart would recover this one, until it has a snapshot.
-    pub fn recovered_from(&self) -> Option<ShardId> {
+    pub fn recovered_from(&self) -> Option<GroupId> {
         (self.split.parent).filter(|_| self.snapshot_index == Index::ZERO)
     }
 

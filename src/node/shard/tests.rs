@@ -1,7 +1,7 @@
 //! Reads and writes over several turns, on a shard whose entries stay in flight for a while.
 
 use bytes::Bytes;
-use ringfort_cluster::{Config, Index, Outputs, Replica, ReplicaId, Restored, ShardId, Term};
+use ringfort_cluster::{Config, GroupId, Index, Outputs, Replica, ReplicaId, Restored, Term};
 
 use super::*;
 use crate::request::target::Waiter;
@@ -46,11 +46,11 @@ impl Lone {
     pub fn new() -> Self {
         let databases = Databases::new(1, (1, 2), Limits::default());
         let restored = Restored::fresh([ReplicaId(1)]);
-        let mut replica = Replica::new(&Config::new(ShardId(0), ReplicaId(1)), restored).unwrap();
+        let mut replica = Replica::new(&Config::new(GroupId(0), ReplicaId(1)), restored).unwrap();
         replica.campaign();
         let applied = (Index(0), Term(0));
         let mut lone = Self {
-            shard: Shard::new(ShardId(0), databases, replica, applied, Timestamp(0)),
+            shard: Shard::new(GroupId(0), databases, replica, applied, Timestamp(0)),
             outputs: Outputs::default(),
             recorded: RecordedReplies::default(),
             entries: Vec::new(),
@@ -224,9 +224,9 @@ fn a_follower_that_applies_scripts_has_the_leader_s_data() {
     let follower = std::thread::spawn(move || {
         let databases = Databases::new(1, (1, 2), Limits::default());
         let restored = Restored::fresh([ReplicaId(1)]);
-        let replica = Replica::new(&Config::new(ShardId(0), ReplicaId(1)), restored).unwrap();
+        let replica = Replica::new(&Config::new(GroupId(0), ReplicaId(1)), restored).unwrap();
         let start = (Index(0), Term(0));
-        let mut follower = Shard::new(ShardId(0), databases, replica, start, Timestamp(0));
+        let mut follower = Shard::new(GroupId(0), databases, replica, start, Timestamp(0));
         for entry in &entries {
             follower.apply(entry, &mut RecordedReplies::default());
         }

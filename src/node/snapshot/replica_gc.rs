@@ -4,7 +4,7 @@
 use std::sync::mpsc::{sync_channel, Receiver, TryRecvError};
 use std::time::Duration;
 
-use ringfort_cluster::ShardId;
+use ringfort_cluster::GroupId;
 use ringfort_durability::snapshot::remove_snapshots;
 use ringfort_durability::wal::{RecordNumber, WalError};
 use ringfort_durability::ReplicaError;
@@ -21,9 +21,9 @@ const DISK_WAIT: Duration = Duration::from_millis(1);
 pub(crate) struct ReplicaGc(Vec<Cleanup>);
 
 struct Cleanup {
-    group: ShardId,
+    group: GroupId,
     /// The shard's number in the log and in snapshot files.
-    number: ShardId,
+    number: GroupId,
     step: Step,
 }
 
@@ -40,11 +40,11 @@ enum Step {
 type Removal = Receiver<Result<(), String>>;
 
 impl ReplicaGc {
-    pub fn is_pending(&self, group: ShardId) -> bool {
+    pub fn is_pending(&self, group: GroupId) -> bool {
         self.0.iter().any(|cleanup| cleanup.group == group)
     }
 
-    pub fn add(&mut self, group: ShardId, number: ShardId) {
+    pub fn add(&mut self, group: GroupId, number: GroupId) {
         if !self.is_pending(group) {
             self.0.push(Cleanup {
                 group,
@@ -140,7 +140,7 @@ fn text_if_full(error: WalError) -> String {
 
 /// Queues the durable removal of a shard's snapshots after any pending work on them. `None` if
 /// the disk thread's queue is full.
-fn submit_removal(snapshots: &WorkerSnapshots, number: ShardId) -> Option<Removal> {
+fn submit_removal(snapshots: &WorkerSnapshots, number: GroupId) -> Option<Removal> {
     let (sender, removal) = sync_channel(1);
     let (disk, dir) = (snapshots.disk.clone(), snapshots.dir.clone());
     let job = move || {

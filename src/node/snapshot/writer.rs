@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ringfort_cluster::replica::SnapshotPlace;
-use ringfort_cluster::ShardId;
+use ringfort_cluster::GroupId;
 use ringfort_durability::snapshot::SnapshotError;
 use ringfort_durability::wal::{OldSegments, Wal};
 use ringfort_durability::{BackgroundSnapshot, DiskWorker, MemoryDisk, SharedDisk, SnapshotInfo};
@@ -292,7 +292,7 @@ impl WorkerSnapshots {
     /// Frees the log segments that durable snapshots cover.
     pub(crate) fn release_log(&self, cx: &mut Context) {
         let founding = cx.reader.map.founding();
-        let covered = |shard: ShardId| match planted!(LogFreedTooEarly) {
+        let covered = |shard: GroupId| match planted!(LogFreedTooEarly) {
             true => ringfort_cluster::Index(u64::MAX),
             false => cx.shared.snapshots.covered(file_number(shard.0, founding)),
         };

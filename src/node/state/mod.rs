@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use ringfort_cluster::controller::NodeLoad;
-use ringfort_cluster::{NodeId, ReplicaId, ShardId};
+use ringfort_cluster::{GroupId, NodeId, ReplicaId};
 use ringfort_commands::acl::Users;
 use ringfort_commands::hot_keys::HotKeyTracker;
 use ringfort_commands::report::{Identity, ServingState};
@@ -172,7 +172,7 @@ impl NodeState {
     }
 
     /// The last replica of a group that this node dropped.
-    pub(super) fn tombstone(&self, group: ShardId) -> Option<ReplicaId> {
+    pub(super) fn tombstone(&self, group: GroupId) -> Option<ReplicaId> {
         self.cluster_state.get()?.tombstone(group)
     }
 

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use ringfort_cluster::{Monotonic, ShardId};
+use ringfort_cluster::{GroupId, Monotonic};
 use ringfort_commands::transactions::packed::can_run;
 use ringfort_commands::Call;
 use ringfort_protocol::Args;
@@ -148,7 +148,7 @@ pub(crate) fn accept(host: &mut impl TxnHost, call: &Invocation, target: ReplyTo
     };
     let call = Invocation { line, ..*call };
     let mut request = TransactionRequest::new(cx, &call, target);
-    let place = (request.sealed_at()).and_then(|shard| cx.place_of_group(ShardId(shard)));
+    let place = (request.sealed_at()).and_then(|shard| cx.place_of_group(GroupId(shard)));
     request.accepted_by = place.map(|place| cx.shards[place].replica.id());
     // The shard that records its reply must take part in it, and a blind write needs no leader's help.
     let takes_part = |shard| named_keys(&call).iter().any(|it| cx.shard_of(it) == shard);

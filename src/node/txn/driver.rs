@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use ringfort_cluster::{Monotonic, ShardId};
+use ringfort_cluster::{GroupId, Monotonic};
 use ringfort_commands::internal::sessions::Receipts;
 use ringfort_commands::internal::two_phase::Effects;
 use ringfort_commands::scripting::KeyPredictor;
@@ -146,7 +146,7 @@ pub(super) fn begin(host: &mut impl TxnHost, mut request: TransactionRequest) {
         return fail_members(request, SKIPPED.to_vec(), is_outdated).carry_out(host);
     }
     let has_left = |shard: &u16| {
-        let has_split = !cx.reader.map.is_unchanged_since(ShardId(*shard), 0);
+        let has_split = !cx.reader.map.is_unchanged_since(GroupId(*shard), 0);
         has_split && (named_keys(&request.invocation()).iter()).all(|it| cx.shard_of(it) != *shard)
     };
     if request.sealed_at().as_ref().is_some_and(has_left) {
@@ -514,7 +514,7 @@ fn execute(
     // Its effects are assigned to shards by the current map.
     let (map, coordinator) = (&host.cx().reader.map, &mut running.coordinator);
     let version = std::mem::replace(&mut coordinator.map_version, map.shards());
-    let mut shards = coordinator.participants.iter().map(|it| ShardId(it.shard));
+    let mut shards = coordinator.participants.iter().map(|it| GroupId(it.shard));
     if !shards.all(|shard| map.is_unchanged_since(shard, version)) {
         return coordinator.give_up(CoordinatorAction::Retry);
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use ringfort_cluster::entry::laid_out;
-use ringfort_cluster::ShardMap;
+use ringfort_cluster::GroupMap;
 use ringfort_commands::internal::recording::record;
 use ringfort_commands::internal::two_phase::{Effect, Effects};
 use ringfort_commands::scripting::busy::Entered;
@@ -124,7 +124,7 @@ pub struct Work {
     /// The semantics version that all nodes know.
     pub(super) semantics: u16,
     pub(super) event_filter: EventFilter,
-    map: ShardMap,
+    map: GroupMap,
     scratch: ScratchDatabases,
     /// Not in `scratch` yet.
     inputs: Inputs,
@@ -173,7 +173,7 @@ pub struct WorkResult {
 
 impl Work {
     /// `databases` must be empty.
-    pub(super) fn new(request: &TransactionRequest, databases: Databases, map: ShardMap) -> Self {
+    pub(super) fn new(request: &TransactionRequest, databases: Databases, map: GroupMap) -> Self {
         let now = Timestamp::default();
         Self {
             call: SharedCall {

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use ringfort_cluster::ShardMap;
+use ringfort_cluster::GroupMap;
 use ringfort_commands::internal::two_phase::{Effect, Effects};
 use ringfort_commands::transactions::guards::VERSIONS_SINCE;
 use ringfort_commands::transactions::packed::versioned_guards;
@@ -24,7 +24,7 @@ use crate::shard::wanted;
 /// What a plan depends on, other than its request. Another thread may use it.
 #[derive(Clone)]
 pub(super) struct Cluster {
-    pub map: ShardMap,
+    pub map: GroupMap,
     pub databases: usize,
     /// All nodes know key versions and parallel commit.
     pub has_versions: bool,

@@ -5,7 +5,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use ringfort_cluster::topology::ReplicaIdState;
-use ringfort_cluster::{Monotonic, ReplicaId, ShardId};
+use ringfort_cluster::{GroupId, Monotonic, ReplicaId};
 use ringfort_commands::compression::joined_mset;
 use ringfort_commands::internal::sessions::Receipts;
 use ringfort_commands::scripting::{self, KeyPredictor, ScriptText};
@@ -251,7 +251,7 @@ impl TransactionRequest {
             return false;
         };
         let topology = cx.shared.topology.current();
-        let place = topology.place_or_parents(ShardId(shard));
+        let place = topology.place_or_parents(GroupId(shard));
         place.is_some_and(|it| it.replica_state(replica) == ReplicaIdState::Removed)
     }
 

@@ -40,7 +40,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use crate::context::Dispatcher;
-use ringfort_cluster::ShardMap;
+use ringfort_cluster::GroupMap;
 
 use ringfort_commands::CommandNames;
 use ringfort_durability::wal::Wal;
@@ -116,7 +116,7 @@ pub struct WorkerParts {
     pub number: u16,
     pub workers: u16,
     /// [`RequestReader::map`] and [`RequestReader::next_map`].
-    pub maps: (ShardMap, ShardMap),
+    pub maps: (GroupMap, GroupMap),
     pub shards: Vec<Shard>,
     pub io: ReplyRouter,
     pub shared: Arc<Shared>,

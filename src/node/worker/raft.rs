@@ -3,7 +3,7 @@
 use ringfort_cluster::entry::SplitEntry;
 use ringfort_cluster::replica::support::Beat;
 use ringfort_cluster::replica::Message;
-use ringfort_cluster::{NodeId, Replica, ReplicaId, ShardId};
+use ringfort_cluster::{GroupId, NodeId, Replica, ReplicaId};
 
 use super::Worker;
 use crate::forward::peer_outbox::PeerOutbox;
@@ -106,7 +106,7 @@ impl RaftTransport for PeerOutbox {
         self.push_raft(node, (from.shard(), from.epoch()), message, is_awaited)
     }
 
-    fn send_removed(&mut self, node: NodeId, group: ShardId, replica: ReplicaId) {
+    fn send_removed(&mut self, node: NodeId, group: GroupId, replica: ReplicaId) {
         let _ = self.raft_to(node).push_gone(group, replica);
     }
 

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use ringfort_cluster::{ShardId, ShardMap};
+use ringfort_cluster::{GroupId, GroupMap};
 use ringfort_commands::{Merge, Spread};
 use ringfort_protocol::OwnedArgs;
 use ringfort_store::Databases;
@@ -84,7 +84,7 @@ impl Worker {
             cx.reader.hash_seed,
             *first.databases.limits(),
         );
-        let file_id = ShardId(file_number(number, map.founding()));
+        let file_id = GroupId(file_number(number, map.founding()));
         let mut shard = empty_shard(map, file_id, databases);
         shard.use_semantics(first.semantics());
         if let Some(placement) = cx.shared.topology.current().place_or_parents(shard.id) {
@@ -99,7 +99,7 @@ impl Worker {
 
     /// Tells the shards which slots the map gives them.
     pub(super) fn align_shards(&mut self) {
-        let map: ShardMap = self.cx.reader.map.clone();
+        let map: GroupMap = self.cx.reader.map.clone();
         self.cx.io.is_unsharded = self.cx.reader.next_map.shards() == 1;
         for place in 0..self.cx.shards.len() {
             let shard = &mut self.cx.shards[place];
@@ -152,8 +152,8 @@ impl Worker {
             }
             (_, TargetShards::One(shard), _) => self.send(call, shard, target),
             (Waiter::Part { map_version, .. }, TargetShards::None, Spread::Everywhere(merge)) => {
-                let shards = self.cx.reader.map.successors(ShardId(shard), map_version);
-                let part = |shard: ShardId| (shard.0, OwnedArgs::copy_of(&call.args));
+                let shards = self.cx.reader.map.successors(GroupId(shard), map_version);
+                let part = |shard: GroupId| (shard.0, OwnedArgs::copy_of(&call.args));
                 let parts = shards.into_iter().map(part).collect();
                 send_parts(self, call, parts, Join::Merge(merge), target);
             }

@@ -29,7 +29,7 @@ use std::time::Duration;
 use ringfort_cluster::bootstrap::{About, Setup};
 use ringfort_cluster::controller::{NodeUsage, Traffic};
 use ringfort_cluster::topology::{Leaders, Node, Topology, META_GROUP};
-use ringfort_cluster::{NodeId, ShardId};
+use ringfort_cluster::{GroupId, NodeId};
 use ringfort_node::peer::{ControlHandler, KeptConnection, LocalNode, WorkerLinks};
 use ringfort_node::raft;
 use ringfort_node::raft::meta::ReplicaReports;
@@ -149,7 +149,7 @@ struct ControlPlane {
     leader_hint: Cell<Option<NodeId>>,
     leadership: RefCell<Option<leader::Leadership>>,
     /// Groups with suspect replicas on other nodes, and when those nodes last asked about them.
-    queried_groups: RefCell<BTreeMap<ShardId, Instant>>,
+    queried_groups: RefCell<BTreeMap<GroupId, Instant>>,
     /// Allows one `verify` at a time.
     verifying: Semaphore,
     /// Allows one `recover` at a time.
@@ -277,7 +277,7 @@ impl ControlPlane {
     /// Runs `query` on the worker that hosts `group`.
     async fn query_group<T: Send + 'static>(
         &self,
-        group: ShardId,
+        group: GroupId,
         query: impl FnOnce(&mut Worker) -> T + Send + 'static,
     ) -> Result<T, GroupQueryError> {
         let host = self.local.worker.lock().cx.worker_of_group(group);
@@ -295,7 +295,7 @@ impl ControlPlane {
 #[derive(Debug, thiserror::Error)]
 enum GroupQueryError {
     #[error("there is no shard {0}")]
-    NoSuchShard(ShardId),
+    NoSuchShard(GroupId),
     #[error("the shard's worker thread did not respond in time")]
     TimedOut,
 }

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringfort_cluster::{Epoch, NodeId, ShardId, Term};
+use ringfort_cluster::{Epoch, GroupId, NodeId, Term};
 use ringfort_node::membership::view;
 use ringfort_node::metrics::report::ServingState;
 use ringfort_node::os::process;
@@ -87,7 +87,7 @@ impl ControlPlane {
     }
 
     /// Records the leaders of groups. Returns whether any of them changed.
-    pub(super) fn learn_leaders(&self, led: impl Iterator<Item = (ShardId, Term, NodeId)>) -> bool {
+    pub(super) fn learn_leaders(&self, led: impl Iterator<Item = (GroupId, Term, NodeId)>) -> bool {
         let (topology, mut leaders) = (self.topology(), self.leaders.borrow_mut());
         let mut changed = false;
         for (shard, term, node) in led {
@@ -120,11 +120,11 @@ impl ControlPlane {
         let (account, leaders) = (self.account.borrow(), self.leaders.borrow());
         // A replica that no leader has contacted yet, for example for lack of room, knows nothing.
         let started = account.groups.iter().filter(|group| group.term > Term(0));
-        let hosted: BTreeSet<ShardId> = started.map(|group| group.shard).collect();
+        let hosted: BTreeSet<GroupId> = started.map(|group| group.shard).collect();
         let led = account.leaders.iter();
-        let led: BTreeMap<ShardId, _> = led.map(|(shard, _, node)| (*shard, *node)).collect();
+        let led: BTreeMap<GroupId, _> = led.map(|(shard, _, node)| (*shard, *node)).collect();
         let is_fenced = self.local.worker.lock().raft.healing.is_fenced();
-        let is_served = |shard: &ShardId| {
+        let is_served = |shard: &GroupId| {
             let leader = match hosted.contains(shard) {
                 true => led.get(shard).copied(),
                 false => leaders.leader(&topology, *shard),
@@ -135,7 +135,7 @@ impl ControlPlane {
             })
         };
         let shards = topology.shards.len();
-        let served = (0..).take(shards).map(ShardId).filter(is_served).count();
+        let served = (0..).take(shards).map(GroupId).filter(is_served).count();
         let wait_ms = self.shared.settings.live().unavailable_wait_ms;
         self.shared.serving.note(shards, shards - served, wait_ms);
     }

@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use ringfort_cluster::{ShardId, SPLITS_SINCE};
+use ringfort_cluster::{GroupId, SPLITS_SINCE};
 use ringfort_node::api::{OperatorAnswer, OperatorRequest, SampledKey};
 use ringfort_node::metrics::key_sample::ByteWalk;
 use ringfort_node::Worker;
@@ -46,7 +46,7 @@ impl ControlPlane {
     }
 
     /// A sample of a shard's keys by size, from its leader.
-    pub(super) async fn sample_bytes(&self, shard: ShardId) -> OperatorResult<Vec<SampledKey>> {
+    pub(super) async fn sample_bytes(&self, shard: GroupId) -> OperatorResult<Vec<SampledKey>> {
         let leader = self.leaders.borrow().leader(&self.topology(), shard);
         let leader = leader.ok_or_else(|| conflict(format!("shard {shard} has no leader")))?;
         if leader == self.me() {

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use ringfort_cluster::controller::{GroupReport, NodeLoad, NodeReport};
 use ringfort_cluster::topology::{Node, Topology};
-use ringfort_cluster::{NodeId, ShardId, Term};
+use ringfort_cluster::{GroupId, NodeId, Term};
 use ringfort_node::api::{
     ClusterView, HealthReport, NodeProblem, NodeState, OperatorAnswer, OperatorRequest,
     PendingAdminRequest, Refusal, SettingView, Severity,
@@ -212,7 +212,7 @@ impl Survey {
             Some(GroupReport {
                 // Of two nodes that claim a shard, the one that is not stalled is right.
                 term: Term(stall_of(report).is_none().into()),
-                ..inferred_leader(&self.topology, ShardId(*shard), node.id, |_| true)?
+                ..inferred_leader(&self.topology, GroupId(*shard), node.id, |_| true)?
             })
         };
         let groups = report.leads.iter().filter_map(group).collect();

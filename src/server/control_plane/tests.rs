@@ -9,7 +9,7 @@ use ringfort_cluster::bootstrap::{Setup, Stored};
 use ringfort_cluster::replica::Membership;
 use ringfort_cluster::topology::{ClusterId, Node, META_GROUP};
 use ringfort_cluster::{
-    Config, Index, MetaCommand, NodeId, Replica, ReplicaId, Restored, ShardId, Term as ClusterTerm,
+    Config, GroupId, Index, MetaCommand, NodeId, Replica, ReplicaId, Restored, Term as ClusterTerm,
 };
 use ringfort_commands::cluster::RedisClusterView;
 use ringfort_node::metrics::report::Identity;
@@ -34,8 +34,8 @@ fn meta_shard(voters: &[u64]) -> Shard {
     let databases = Databases::new(1, (1, 2), Limits::default());
     let nowhere = (Index::ZERO, ClusterTerm(0));
     let time = wall_clock();
-    let mut shard = Shard::new(ShardId(META_NUMBER), databases, replica, nowhere, time);
-    shard.file_id = ShardId(SHARDS);
+    let mut shard = Shard::new(GroupId(META_NUMBER), databases, replica, nowhere, time);
+    shard.file_id = GroupId(SHARDS);
     shard.membership = Membership::of_voters(voters());
     shard.meta = Some(Box::default());
     shard.standing.is_held = true;
@@ -53,7 +53,7 @@ fn give_replicas(parts: &mut [WorkerParts], is_first: bool) {
     for parts in parts.iter_mut() {
         parts
             .shards
-            .retain(|shard| shard.id != ShardId(META_NUMBER));
+            .retain(|shard| shard.id != GroupId(META_NUMBER));
     }
     let home = usize::from(SHARDS) % parts.len();
     let mut shard = meta_shard(&[1]);

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::sync::mpsc::unbounded_channel;
 use tokio::time::{sleep, timeout, Instant};
 
-use ringfort_cluster::ShardId;
+use ringfort_cluster::GroupId;
 use ringfort_node::blocking::wait_replicas::{query, ReplicationStatus};
 use ringfort_node::{Acknowledged, Client, ConnKey};
 
@@ -76,7 +76,7 @@ fn shards(local: &Local, wrote: u64) -> impl Iterator<Item = u16> {
     let map = local.worker.lock().cx.reader.map.clone();
     (0..map.shards()).filter(move |shard| {
         // Its keys may have been written before it was split off.
-        let mut ancestors = successors(Some(ShardId(*shard)), |it| Some(map.origin(*it)?.parent));
+        let mut ancestors = successors(Some(GroupId(*shard)), |it| Some(map.origin(*it)?.parent));
         wrote == 0 || ancestors.any(|it| wrote >> (it.0 % 64) & 1 == 1)
     })
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ringfort_cluster::heal::restart::{groups_that_delay_a_stop, groups_to_refill};
 use ringfort_cluster::topology::META_GROUP;
-use ringfort_cluster::{Monotonic, NodeId, ObservedClock, ShardId};
+use ringfort_cluster::{GroupId, Monotonic, NodeId, ObservedClock};
 use ringfort_node::api::{
     OperatorAnswer, OperatorRequest, ReplicaState, ReplicaView, Role, ShardView,
 };
@@ -141,7 +141,7 @@ fn groups_behind(shared: &Shared, shards: Option<&[ShardView]>) -> (usize, bool)
         it.node == me && it.role == Role::Voter && lags
     };
     for shard in shards.unwrap_or_default() {
-        let id = ShardId(shard.shard as u16);
+        let id = GroupId(shard.shard as u16);
         behind.extend(shard.replicas.iter().any(is_behind).then_some(id));
         led.extend(shard.leader.is_some().then_some(id));
     }

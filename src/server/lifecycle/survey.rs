@@ -7,14 +7,14 @@ use std::time::Duration;
 use ringfort_cluster::heal::restart::with_losses;
 use ringfort_cluster::suspects::{SuspectsAnswer, SuspectsRequest, GROUPS_PER_REQUEST_MAX};
 use ringfort_cluster::topology::Topology;
-use ringfort_cluster::{NodeId, ReplicaId, ShardId};
+use ringfort_cluster::{GroupId, NodeId, ReplicaId};
 use ringfort_node::peer::{ask, DialTarget, LocalNode};
 use ringfort_node::peers_of;
 
 use crate::peer::control::{ControlRequest, Response};
 use crate::tasks::join_all;
 
-type Replicas = BTreeSet<(ShardId, ReplicaId)>;
+type Replicas = BTreeSet<(GroupId, ReplicaId)>;
 
 /// For each node that has answered, the replicas that run there with all that they have
 /// acknowledged.
@@ -26,7 +26,7 @@ impl Survey {
     pub async fn take(home: &LocalNode, topology: &Topology, me: NodeId, limit: Duration) -> Self {
         let survey = async |(node, address): (NodeId, String)| {
             let hosted = (topology.places()).filter(|(_, it)| it.replica_on(node).is_some());
-            let hosted: Vec<ShardId> = hosted.map(|(group, _)| group).collect();
+            let hosted: Vec<GroupId> = hosted.map(|(group, _)| group).collect();
             let target = DialTarget {
                 address: &home.address_book.last_address(node, address),
                 node,
@@ -48,7 +48,7 @@ impl Survey {
         self.0.contains_key(&node)
     }
 
-    fn confirms(&self, group: ShardId, replica: ReplicaId) -> bool {
+    fn confirms(&self, group: GroupId, replica: ReplicaId) -> bool {
         self.0.values().any(|it| it.contains(&(group, replica)))
     }
 
@@ -68,7 +68,7 @@ impl Survey {
 async fn intact_on(
     home: &LocalNode,
     target: DialTarget<'_>,
-    groups: &[ShardId],
+    groups: &[GroupId],
     limit: Duration,
 ) -> Option<Replicas> {
     let request = ControlRequest::Suspects(SuspectsRequest::Tell(groups.to_vec()));

@@ -14,7 +14,7 @@ use ringfort_cluster::placement::Reservation;
 use ringfort_cluster::recover::{RecoverAnswer, RecoverRequest};
 use ringfort_cluster::suspects::{SuspectsAnswer, SuspectsRequest};
 use ringfort_cluster::topology::{Topology, TopologyError, NODES_MAX};
-use ringfort_cluster::{Epoch, NodeId, ShardId, Term};
+use ringfort_cluster::{Epoch, GroupId, NodeId, Term};
 
 use ringfort_node::api::{OperatorAnswer, OperatorRequest};
 use ringfort_node::changefeed::feed_rpc::{FeedRequest, FeedResponse};
@@ -142,7 +142,7 @@ pub struct ReportAnswer {
     /// The encoded topology, if it is newer than the sender's.
     pub topology: Option<Vec<u8>>,
     /// The leaders of all groups, as far as they are known.
-    pub leaders: Vec<(ShardId, Term, NodeId)>,
+    pub leaders: Vec<(GroupId, Term, NodeId)>,
     /// The nodes that are considered down.
     pub down: Vec<NodeId>,
 }

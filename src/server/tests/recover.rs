@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use ringfort_cluster::topology::Topology;
-use ringfort_cluster::{NodeId, ShardId};
+use ringfort_cluster::{GroupId, NodeId};
 
 use ringfort_node::api::{
     MovesView, OperatorAnswer, OperatorError, OperatorRequest, RecoverView, Refusal,
@@ -140,13 +140,13 @@ fn forced_recovery_releases_suspects_that_wait_for_a_lost_node() {
     check_keys(&members);
 }
 
-fn on_nodes(topology: &Topology, shard: ShardId) -> BTreeSet<NodeId> {
+fn on_nodes(topology: &Topology, shard: GroupId) -> BTreeSet<NodeId> {
     let place = topology.place(shard).unwrap();
     let voters = place.members.voters.iter();
     voters.filter_map(|id| place.node_of(*id)).collect()
 }
 
-fn shard_of(topology: &Topology, key: &str) -> ShardId {
+fn shard_of(topology: &Topology, key: &str) -> GroupId {
     let map = topology.shard_map().unwrap();
     map.shard_of_key(key.as_bytes())
 }
@@ -157,7 +157,7 @@ fn two_of_five_recover_and_shards_without_survivors_restart_empty() {
     let join = Some(first.peer_port);
     let mut members = vec![first];
     members.extend((0..4).map(|_| TestNode::new(join)));
-    let shards = || (0..SHARDS as u16).map(ShardId);
+    let shards = || (0..SHARDS as u16).map(GroupId);
     until(
         "every shard has three voters and nothing is under way",
         || {
@@ -184,7 +184,7 @@ fn two_of_five_recover_and_shards_without_survivors_restart_empty() {
     }
     settle();
     let topology = members[0].topology();
-    let lost = on_nodes(&topology, ShardId(0));
+    let lost = on_nodes(&topology, GroupId(0));
     let empty: Vec<u32> = shards()
         .filter(|shard| on_nodes(&topology, *shard) == lost)
         .map(|shard| shard.0.into())

@@ -4,12 +4,12 @@
 use std::time::{Duration, Instant};
 
 use ringfort_cluster::topology::Topology;
-use ringfort_cluster::{NodeId, ReplicaId, ShardId};
+use ringfort_cluster::{GroupId, NodeId, ReplicaId};
 
 use super::harness::formed::{all_whole, check_keys, three, SHARDS};
 use super::harness::until;
 
-fn replicas_on(topology: &Topology, node: NodeId) -> Vec<(ShardId, ReplicaId)> {
+fn replicas_on(topology: &Topology, node: NodeId) -> Vec<(GroupId, ReplicaId)> {
     let held = topology.held_by(node);
     held.map(|(group, id, _)| (group, id)).collect()
 }

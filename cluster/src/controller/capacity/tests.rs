@@ -47,7 +47,7 @@ impl Cluster {
 
     fn report(&mut self, id: u128) {
         let group = |(shard, bytes)| GroupReport {
-            shard: ShardId(shard),
+            shard: GroupId(shard),
             replica: ReplicaId(1),
             term: Term(1),
             bytes,

@@ -9,7 +9,7 @@ use crate::meta::MetaCommand;
 use crate::placement::{rebalance, Observed, PlacementLimits};
 use crate::topology::tests::node;
 use crate::topology::{ClusterId, Members, META_GROUP};
-use crate::types::{Epoch, Index, ShardId, Term};
+use crate::types::{Epoch, GroupId, Index, Term};
 use std::collections::BTreeMap;
 
 const SHARDS: usize = 24;
@@ -23,7 +23,7 @@ struct World {
     controller: Controller,
     policy: LeaderPolicy,
     now: Monotonic,
-    leaders: BTreeMap<ShardId, (NodeId, Term)>,
+    leaders: BTreeMap<GroupId, (NodeId, Term)>,
     traffic: BTreeMap<NodeId, Traffic>,
     down: BTreeSet<NodeId>,
     full_disks: BTreeSet<NodeId>,
@@ -121,7 +121,7 @@ impl World {
     }
 
     fn report(&self, id: NodeId) -> NodeReport {
-        let group = |(&shard, &(_, term)): (&ShardId, &(NodeId, Term))| {
+        let group = |(&shard, &(_, term)): (&GroupId, &(NodeId, Term))| {
             let place = self.topology.place(shard).unwrap();
             let mut caught_up = place.members.voters.clone();
             caught_up.retain(|it| !self.down.contains(&place.node_of(*it).unwrap()));
@@ -153,7 +153,7 @@ impl World {
         }
     }
 
-    fn elect(&mut self, shard: ShardId, node: NodeId) {
+    fn elect(&mut self, shard: GroupId, node: NodeId) {
         let (leader, term) = self.leaders.get_mut(&shard).unwrap();
         (*leader, *term) = (node, Term(term.0 + 1));
     }
@@ -187,7 +187,7 @@ impl World {
 }
 
 /// Gives every group its desired voters. Returns a leader for each.
-fn place_groups(topology: &mut Topology) -> BTreeMap<ShardId, (NodeId, Term)> {
+fn place_groups(topology: &mut Topology) -> BTreeMap<GroupId, (NodeId, Term)> {
     let observed = Observed {
         silent_ticks: topology.nodes.keys().map(|id| (*id, 0)).collect(),
         ..Observed::default()
@@ -394,8 +394,8 @@ fn a_new_meta_leader_leaves_the_leaders_on_the_writer() {
 #[test]
 fn a_leader_that_an_operator_moved_stays_while_it_is_held() {
     let mut world = World::gathered();
-    world.elect(ShardId(3), B);
-    world.controller.hold_leader(ShardId(3), world.now);
+    world.elect(GroupId(3), B);
+    world.controller.hold_leader(GroupId(3), world.now);
     assert_eq!(world.run(599), 0);
     assert_eq!(world.run(2), 1);
     assert_eq!(world.led_by(A), SHARDS);

@@ -2,16 +2,16 @@
 
 use super::Measure;
 use crate::controller::{Controller, LedGroup};
-use crate::slot::{ShardMap, SPLITS_SINCE};
+use crate::slot::{GroupMap, SPLITS_SINCE};
 use crate::topology::{GroupPlacement, Topology};
-use crate::types::{Monotonic, ShardId, Term};
+use crate::types::{GroupId, Monotonic, Term};
 use crate::NodeId;
 use std::collections::BTreeSet;
 
 /// A cluster as the split policy sees it.
 #[derive(Debug, Clone)]
 pub struct ClusterStats {
-    pub map: ShardMap,
+    pub map: GroupMap,
     pub replicas: u8,
     /// By shard.
     pub shards: Vec<ShardStats>,
@@ -34,7 +34,7 @@ pub struct NodeStats {
 }
 
 impl ClusterStats {
-    pub(super) fn shard(&self, shard: ShardId) -> ShardStats {
+    pub(super) fn shard(&self, shard: GroupId) -> ShardStats {
         let stats = self.shards.get(shard.as_usize());
         stats.copied().unwrap_or_default()
     }

@@ -5,7 +5,7 @@ use super::{Board, Candidate};
 use crate::placement::room::{Account, Ledger, Purpose, Shortage};
 use crate::placement::usage::{Resource, Usage};
 use crate::topology::{GroupPlacement, Topology};
-use crate::types::ShardId;
+use crate::types::GroupId;
 use crate::{NodeId, SLOTS};
 use std::cmp::Reverse;
 
@@ -89,8 +89,8 @@ fn pending(place: &GroupPlacement) -> impl Iterator<Item = NodeId> + '_ {
 
 /// The stored desired placements, without the moves that have not started and cannot: either their target has filled up
 /// since, or they all wait for each other's room. Updates `ledger` to the state after the remaining moves.
-fn feasible_placements(topology: &Topology, ledger: &mut Ledger) -> Vec<(ShardId, Vec<NodeId>)> {
-    let places = || (0..).map(ShardId).zip(&topology.shards);
+fn feasible_placements(topology: &Topology, ledger: &mut Ledger) -> Vec<(GroupId, Vec<NodeId>)> {
+    let places = || (0..).map(GroupId).zip(&topology.shards);
     let fits = |ledger: &Ledger, node, shard| {
         let obstacle = ledger.obstacle(node, shard, Purpose::Repair);
         obstacle.is_none()
@@ -102,7 +102,7 @@ fn feasible_placements(topology: &Topology, ledger: &mut Ledger) -> Vec<(ShardId
     for (shard, place) in places() {
         leaving(place).for_each(|node| ledger.remove(node, shard));
     }
-    let feasible = |(shard, place): (ShardId, &GroupPlacement)| {
+    let feasible = |(shard, place): (GroupId, &GroupPlacement)| {
         let mut nodes: Vec<NodeId> = place.desired.nodes().collect();
         let mut sources = leaving(place);
         for node in pending(place) {

@@ -5,7 +5,7 @@ use crate::ring::WEIGHT_DEFAULT;
 use proptest::prelude::*;
 use std::collections::BTreeSet;
 
-type Held = Vec<(ShardId, Vec<NodeId>)>;
+type Held = Vec<(GroupId, Vec<NodeId>)>;
 
 fn node(id: u128, zone: &str) -> Candidate {
     Candidate {
@@ -23,7 +23,7 @@ fn nodes(range: std::ops::Range<usize>) -> Vec<Candidate> {
 
 fn nothing_held(shards: u16) -> Held {
     (0..shards)
-        .map(|shard| (ShardId(shard), Vec::new()))
+        .map(|shard| (GroupId(shard), Vec::new()))
         .collect()
 }
 

@@ -31,7 +31,7 @@ impl Group {
     fn of(voters_count: u64) -> Self {
         let ids: Vec<u64> = (1..=voters_count).collect();
         let worker = |&id: &u64| Member {
-            replica: Replica::new(&Config::new(ShardId(0), ReplicaId(id)), voters(&ids)).unwrap(),
+            replica: Replica::new(&Config::new(GroupId(0), ReplicaId(id)), voters(&ids)).unwrap(),
             supports: Supports::new(0, id << 20),
             is_awake: true,
             has_readers: false,
@@ -126,7 +126,7 @@ impl Group {
         }
         self.messages += sent.len();
         for message in sent {
-            (frame.push(ShardId(0), worker.replica.epoch(), &message)).unwrap();
+            (frame.push(GroupId(0), worker.replica.epoch(), &message)).unwrap();
             let to = message.to as usize - 1;
             (self.network).push_back((at, to, frame.finish().concat().into()));
         }
@@ -247,7 +247,7 @@ fn a_lost_append_is_repeated_although_the_follower_is_tied() {
 
 #[test]
 fn a_silent_leader_is_replaced_as_soon_as_with_heartbeats() {
-    let config = Config::new(ShardId(0), ReplicaId(1));
+    let config = Config::new(GroupId(0), ReplicaId(1));
     for phase in 0..4 {
         let mut group = Group::of(3);
         group.run(phase);

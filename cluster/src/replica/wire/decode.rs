@@ -11,7 +11,7 @@ use crate::codec;
 use crate::replica::lease::CAMPAIGN_TRANSFER;
 use crate::replica::support::{Beat, BeatKind};
 use crate::replica::{Message, SnapshotPlace};
-use crate::types::{Epoch, Monotonic, ReplicaId, ShardId};
+use crate::types::{Epoch, GroupId, Monotonic, ReplicaId};
 use bytes::Bytes;
 use raft::eraftpb::{Entry, EntryType, MessageType, Snapshot};
 
@@ -64,7 +64,7 @@ impl MessageReader {
         };
         let fields = self.fields(kind)?;
         let shard = u16::try_from(fields[SHARD]).map_err(|_| damaged())?;
-        let shard = ShardId(shard);
+        let shard = GroupId(shard);
         let Some(msg_type) = msg_type else {
             let replica = ReplicaId(fields[FROM]);
             return match head == Kind::Gone as u8 {

@@ -10,7 +10,7 @@ use crate::codec;
 use crate::replica::lease::CAMPAIGN_TRANSFER;
 use crate::replica::support::{Beat, BeatKind};
 use crate::replica::{Message, SnapshotPlace};
-use crate::types::{Epoch, ReplicaId, ShardId};
+use crate::types::{Epoch, GroupId, ReplicaId};
 use bytes::{BufMut, Bytes, BytesMut};
 use raft::eraftpb::EntryType;
 
@@ -67,7 +67,7 @@ impl FrameBuilder {
     /// encoded at all. The frame is unchanged on error.
     pub fn push(
         &mut self,
-        shard: ShardId,
+        shard: GroupId,
         epoch: Epoch,
         message: &Message,
     ) -> Result<(), WireError> {
@@ -84,7 +84,7 @@ impl FrameBuilder {
     /// As for [`FrameBuilder::push`].
     pub fn push_deferrable(
         &mut self,
-        shard: ShardId,
+        shard: GroupId,
         epoch: Epoch,
         message: &Message,
     ) -> Result<(), WireError> {
@@ -106,7 +106,7 @@ impl FrameBuilder {
     ///
     /// # Errors
     /// [`WireError::Full`].
-    pub fn push_gone(&mut self, shard: ShardId, replica: ReplicaId) -> Result<(), WireError> {
+    pub fn push_gone(&mut self, shard: GroupId, replica: ReplicaId) -> Result<(), WireError> {
         self.make_room(RECORD_BYTES_MAX)?;
         let mut fields = Fields::default();
         (fields[SHARD], fields[FROM]) = (u64::from(shard.get()), replica.get());
@@ -264,7 +264,7 @@ fn kind_of(message: &Message) -> Result<(Kind, u8), WireError> {
     Ok((kind, flags))
 }
 
-fn fields_of(shard: ShardId, epoch: Epoch, kind: Kind, message: &Message) -> Fields {
+fn fields_of(shard: GroupId, epoch: Epoch, kind: Kind, message: &Message) -> Fields {
     let mut fields = Fields::default();
     fields[SHARD] = u64::from(shard.get());
     fields[EPOCH] = epoch.get();

@@ -67,11 +67,11 @@ fn is_removed(envelope: &Envelope, message: &Message, membership: &Membership) -
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::{Epoch, ShardId};
+    use crate::types::{Epoch, GroupId};
 
     fn envelope(from: u64, to: u64, epoch: u64) -> Envelope {
         Envelope {
-            shard: ShardId(3),
+            shard: GroupId(3),
             epoch: Epoch(epoch),
             from: ReplicaId(from),
             to: ReplicaId(to),

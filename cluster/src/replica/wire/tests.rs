@@ -16,7 +16,7 @@ fn read(frame: Bytes) -> Result<Vec<Packet>, WireError> {
     MessageReader::new(frame)?.collect()
 }
 
-fn heartbeat(shard: u16, context: u64) -> (ShardId, Epoch, Message) {
+fn heartbeat(shard: u16, context: u64) -> (GroupId, Epoch, Message) {
     let message = Message {
         msg_type: MessageType::MsgHeartbeat,
         from: 1 + 3 * u64::from(shard),
@@ -26,7 +26,7 @@ fn heartbeat(shard: u16, context: u64) -> (ShardId, Epoch, Message) {
         context: Bytes::copy_from_slice(&context.to_le_bytes()),
         ..Default::default()
     };
-    (ShardId(shard), Epoch(4), message)
+    (GroupId(shard), Epoch(4), message)
 }
 
 fn numbers() -> impl Strategy<Value = u64> {
@@ -119,12 +119,12 @@ proptest! {
         let mut frame = FrameBuilder::new();
         let mut expected = Vec::new();
         for (shard, epoch, message) in sent {
-            let (shard, epoch) = (ShardId(shard), Epoch(epoch));
+            let (shard, epoch) = (GroupId(shard), Epoch(epoch));
             frame.push(shard, epoch, &message).unwrap();
             let (from, to) = (ReplicaId(message.from), ReplicaId(message.to));
             expected.push(Packet::Message(Envelope { shard, epoch, from, to }, message));
         }
-        let (shard, replica) = (ShardId(gone.0), ReplicaId(gone.1));
+        let (shard, replica) = (GroupId(gone.0), ReplicaId(gone.1));
         frame.push_gone(shard, replica).unwrap();
         expected.push(Packet::Gone { shard, replica });
         let bytes = frame.bytes();
@@ -146,7 +146,7 @@ proptest! {
         bit in 0..8u8,
     ) {
         let mut frame = FrameBuilder::new();
-        frame.push(ShardId(1), Epoch(1), &message).unwrap();
+        frame.push(GroupId(1), Epoch(1), &message).unwrap();
         let mut bytes = joined(&frame.finish()).to_vec();
         let place = place.index(bytes.len());
         bytes[place] ^= 1 << bit;
@@ -156,7 +156,7 @@ proptest! {
     #[test]
     fn a_frame_that_is_cut_off_is_an_error(message in message(), place in any::<proptest::sample::Index>()) {
         let mut frame = FrameBuilder::new();
-        frame.push(ShardId(1), Epoch(1), &message).unwrap();
+        frame.push(GroupId(1), Epoch(1), &message).unwrap();
         let bytes = joined(&frame.finish());
         let cut = place.index(bytes.len() - 2) + 2;
         prop_assert!(cut == bytes.len() || read(bytes.slice(..cut)).is_err());
@@ -246,7 +246,7 @@ fn what_is_not_for_peers_is_not_written() {
     let token = vec![0; TOKEN_BYTES_MAX + 1];
     let snapshot = snapshot_message(ids, Term(1), &place, &token);
     for message in [forwarded, gap, snapshot] {
-        assert!(frame.push(ShardId(0), Epoch(0), &message).is_err());
+        assert!(frame.push(GroupId(0), Epoch(0), &message).is_err());
     }
     assert!(frame.is_empty() && frame.finish().is_empty());
 }

@@ -6,7 +6,7 @@ const NOTHING: &[u8] = b"*-1\r\n";
 
 /// A BLPOP of keys in two shards, and its number.
 fn begun(decides_alone: bool) -> (MultiShardWaits, u64) {
-    let mut waits = MultiShardWaits::new(0, ShardMap::new(2).unwrap());
+    let mut waits = MultiShardWaits::new(0, GroupMap::new(2).unwrap());
     let args = OwnedArgs::new(["BLPOP", "b", "a", "0"]);
     let invocation = Invocation::internal(args.as_args(), 0);
     let number = waits.begin(&invocation, ReplyTo::NOBODY, |_| decides_alone);

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use ringfort_cluster::{ShardId, ShardMap};
+use ringfort_cluster::{GroupId, GroupMap};
 
 use super::{ForwardView, Forwarding, Held};
 use crate::reply::io::Forwarded;
@@ -29,10 +29,10 @@ impl Forwarding {
     }
 
     /// The worker's map has changed from `version` to `map`.
-    pub fn on_split(&mut self, map: &ShardMap, version: u16, is_here: impl Fn(u16) -> bool) {
+    pub fn on_split(&mut self, map: &GroupMap, version: u16, is_here: impl Fn(u16) -> bool) {
         for child in (version..map.shards()).filter(|child| is_here(*child)) {
             let parent = map
-                .origin(ShardId(child))
+                .origin(GroupId(child))
                 .expect("it was split off")
                 .parent
                 .0;

@@ -76,7 +76,7 @@ fn peers_are_dialed_at_their_peer_ports() {
 
 #[test]
 fn a_replica_that_may_have_lost_data_is_never_taken_for_a_new_one() {
-    let replica = (ShardId(3), ReplicaId(2));
+    let replica = (GroupId(3), ReplicaId(2));
     let none = Doubts::default();
     let lost = Doubts {
         lost: vec![replica],
@@ -88,7 +88,7 @@ fn a_replica_that_may_have_lost_data_is_never_taken_for_a_new_one() {
     };
     assert!(lost.has(replica) && suspect.has(replica) && !none.has(replica));
     assert!(
-        !lost.has((ShardId(3), ReplicaId(3))),
+        !lost.has((GroupId(3), ReplicaId(3))),
         "its successor is another"
     );
 }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::Mutex;
 
 use ringfort_cluster::placement::{Reservation, Resource};
-use ringfort_cluster::ShardId;
+use ringfort_cluster::GroupId;
 use ringfort_store::Timestamp;
 
 use crate::os::lock::Lock;
@@ -24,7 +24,7 @@ pub(super) struct NodeReservations {
 struct State {
     reservations: Vec<Reservation>,
     /// Their data is here and counts as used, although the controller may not know yet.
-    arrived: Vec<ShardId>,
+    arrived: Vec<GroupId>,
     until: Timestamp,
 }
 
@@ -46,7 +46,7 @@ impl NodeReservations {
         &self,
         copy: &mut ReservedBytes,
         now: Timestamp,
-        has_arrived: impl Fn(ShardId) -> bool,
+        has_arrived: impl Fn(GroupId) -> bool,
     ) {
         copy.0.clear();
         if !self.is_any.load(Relaxed) {

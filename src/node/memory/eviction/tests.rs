@@ -325,11 +325,11 @@ fn memory_is_counted_where_it_changes() {
 
 #[test]
 fn room_for_an_incoming_replica_is_kept_free_until_it_arrives() {
-    use ringfort_cluster::ShardId;
+    use ringfort_cluster::GroupId;
     let mut cache = Cache::start("allkeys-lru");
     let reserve = |cache: &mut Cache, shard| {
         let bytes = vec![(Resource::Memory, ROOM_BYTES / 2)];
-        let shard = ShardId(shard);
+        let shard = GroupId(shard);
         crate::reserve_room(cache.worker(), vec![Reservation { shard, bytes }]);
         assert_eq!(cache.set("key:", 0..1500, &[]), 0);
         cache.bytes_of(0)

@@ -5,7 +5,7 @@
 //! round queries one run, which is enough for a large keyspace. Later rounds grow while few keys
 //! are found. A call that continues a scan starts with about as many runs as the last call used.
 
-use ringfort_cluster::ShardId;
+use ringfort_cluster::GroupId;
 use ringfort_commands::scan::COUNT_MAX;
 
 use super::{finish, parse_arguments, parse_step, run_for, with_cursor, Cursor};
@@ -153,7 +153,7 @@ fn start_round<H: MultiKeyHost>(host: &mut H, mut scan: ClientScan) {
 /// The last shard is scanned. But a split may have moved keys to a new one, which comes after it.
 fn end_scan<H: MultiKeyHost>(host: &mut H, scan: ClientScan) {
     let reader = &host.cx().reader;
-    let pending = reader.next_map.origin(ShardId(reader.map.shards()));
+    let pending = reader.next_map.origin(GroupId(reader.map.shards()));
     let Some(split) = pending.filter(|_| !scan.led_only) else {
         return answer(host.cx_mut(), &scan);
     };
@@ -186,7 +186,7 @@ fn answer(cx: &mut Context, scan: &ClientScan) {
 fn run_starts(cx: &mut Context, cursor: u64, runs: usize) -> Vec<u64> {
     let (view, map) = (cx.view.current(&cx.shared.view), &cx.reader.map);
     let leader = |shard| {
-        let slots = map.range(ShardId(shard))?;
+        let slots = map.range(GroupId(shard))?;
         view.leader(*slots.start()).map(|node| &node.id)
     };
     let later = Cursor::decode(cursor).shard.saturating_add(1)..map.shards();

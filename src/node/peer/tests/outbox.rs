@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use ringfort_cluster::replica::wire::{MessageReader, Packet};
 use ringfort_cluster::replica::{Message, MessageType};
-use ringfort_cluster::{Epoch, ShardId};
+use ringfort_cluster::{Epoch, GroupId};
 
 use crate::forward::peer_outbox::PeerOutbox;
 use crate::forward::wire::{records, ForwardOutcome, ForwardRecord};
@@ -262,7 +262,7 @@ fn acknowledgement() -> Message {
 
 #[test]
 fn a_deferred_ack_leaves_with_the_next_message_or_after_a_millisecond() {
-    const GROUP: (ShardId, Epoch) = (ShardId(5), Epoch(1));
+    const GROUP: (GroupId, Epoch) = (GroupId(5), Epoch(1));
     on_a_worker(async {
         let remote = Remote::start(home(REMOTE, timing()));
         let local = Local::new(timing());
@@ -322,7 +322,7 @@ fn deferred_entries_are_batched_or_become_urgent_after_a_millisecond() {
             };
             let entry = message.entries.push_default();
             (entry.index, entry.term, entry.data) = (5, 3, vec![7; bytes].into());
-            assert!(outbox.push_raft(REMOTE, (ShardId(5), Epoch(1)), &message, is_awaited));
+            assert!(outbox.push_raft(REMOTE, (GroupId(5), Epoch(1)), &message, is_awaited));
         };
         append(&mut outbox, 100, false);
         outbox.flush(Some(0));

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use ringfort_cluster::meta::{MetadataKey, COMMAND_BYTES_MAX};
 use ringfort_cluster::suspects::Agree;
 use ringfort_cluster::topology::{Topology, META_GROUP};
-use ringfort_cluster::{HardState, Index, MetaCommand, ReplicaId, ShardId, Term};
+use ringfort_cluster::{GroupId, HardState, Index, MetaCommand, ReplicaId, Term};
 
 use super::{drop_replica, end_replica, remove_files, start_replica};
 use crate::raft::meta::{self, Proposed};
@@ -15,7 +15,7 @@ use crate::testing::Alone;
 use ringfort_durability::snapshot::find_snapshots;
 use ringfort_durability::{RealDisk, ReplicaError, SharedDisk};
 
-const ZERO: ShardId = ShardId(0);
+const ZERO: GroupId = GroupId(0);
 const FIRST: ReplicaId = ReplicaId(1);
 
 impl Alone {
@@ -35,7 +35,7 @@ impl Alone {
     }
 
     /// Drops a replica and waits until its files are gone.
-    fn drop_now(&mut self, group: ShardId, id: ReplicaId) {
+    fn drop_now(&mut self, group: GroupId, id: ReplicaId) {
         let place = end_replica(&mut self.worker, group, id).unwrap();
         if self.node.shared.cluster_state().is_littered(group) {
             remove_files(&mut self.worker, place).unwrap();
@@ -193,7 +193,7 @@ fn a_meta_replica_is_dropped_and_started_like_any_other() {
     assert!(alone.worker.cx.shards[2].meta.is_none());
     start_replica(&mut alone.worker, META_GROUP, ReplicaId(2)).unwrap();
     assert_eq!(alone.worker.cx.shards[2].replica.shard(), META_GROUP);
-    let refused = start_replica(&mut alone.worker, ShardId(2), ReplicaId(2));
+    let refused = start_replica(&mut alone.worker, GroupId(2), ReplicaId(2));
     assert!(matches!(refused, Err(ReplicaError::NoPlace(_))));
     alone.stop();
 }

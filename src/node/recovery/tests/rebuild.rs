@@ -17,7 +17,7 @@ use ringfort_settings::Builder;
 
 const FIRST: ReplicaId = ReplicaId(1);
 const NEXT: ReplicaId = ReplicaId(4);
-const ALL: [ShardId; 3] = [ZERO, ONE, META_GROUP];
+const ALL: [GroupId; 3] = [ZERO, ONE, META_GROUP];
 const LOG: &str = "/data/wal/wal-0-000001.log";
 
 fn startup_with(flags: &[(&str, &str)]) -> Arc<Startup> {
@@ -51,7 +51,7 @@ fn stop(disk: &SimDisk, loaded: Loaded) {
 }
 
 /// Adds two nodes to the topology, with replicas 2 and 3 of these groups.
-fn grown(topology: &Topology, groups: &[ShardId], voters: &[u64]) -> Topology {
+fn grown(topology: &Topology, groups: &[GroupId], voters: &[u64]) -> Topology {
     let mut grown = topology.clone();
     for (id, peer_port) in [(98, 8), (99, 9)] {
         let node = Node {
@@ -93,7 +93,7 @@ fn grown(topology: &Topology, groups: &[ShardId], voters: &[u64]) -> Topology {
 }
 
 /// A founder with entries in every group and two peers. Also returns the sixth record's offset.
-fn damaged_node(groups: &[ShardId], voters: &[u64]) -> (SimDisk, u64) {
+fn damaged_node(groups: &[GroupId], voters: &[u64]) -> (SimDisk, u64) {
     let disk = SimDisk::new(5);
     let startup = startup();
     let loaded = load_on(&disk, &startup).unwrap();
@@ -107,8 +107,8 @@ fn damaged_node(groups: &[ShardId], voters: &[u64]) -> (SimDisk, u64) {
         };
         for shard in 0..=2 {
             wal.begin();
-            wal.push(ShardId(shard), Index(index), &empty_entry(4, index));
-            wal.push_hard_state(ShardId(shard), hard_state);
+            wal.push(GroupId(shard), Index(index), &empty_entry(4, index));
+            wal.push_hard_state(GroupId(shard), hard_state);
             places.push(wal.write().unwrap().offset);
         }
     }

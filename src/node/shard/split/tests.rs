@@ -9,7 +9,7 @@ const KEYS: usize = 200;
 const LOWER: SlotBounds = (0, SLOTS / 2 - 1);
 const UPPER: SlotBounds = (SLOTS / 2, SLOTS - 1);
 const CHILD: ChildShard = ChildShard {
-    id: ShardId(1),
+    id: GroupId(1),
     slots: UPPER,
     leader: ReplicaId(1),
 };

@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use ringfort_cluster::{Index, ReplicaId, ShardId};
+use ringfort_cluster::{GroupId, Index, ReplicaId};
 use ringfort_durability::snapshot::{
     remove_older, remove_snapshot, IncomingFile, OutgoingFile, SnapshotError,
 };
@@ -34,7 +34,7 @@ pub type Outgoing = Arc<OutgoingFile>;
 /// A snapshot that is being received.
 pub struct ReceivedSnapshot {
     files: SnapshotFiles,
-    shard: ShardId,
+    shard: GroupId,
     header: Header,
     file: IncomingFile,
 }
@@ -65,7 +65,7 @@ impl SnapshotFiles {
     /// # Errors
     /// The file cannot be read.
     pub fn newest_from(&self, shard: u16, at_least: Index) -> Result<Option<OutgoingFile>, String> {
-        let newest = OutgoingFile::newest(&self.disk, &self.dir, ShardId(self.file_number(shard)));
+        let newest = OutgoingFile::newest(&self.disk, &self.dir, GroupId(self.file_number(shard)));
         let newest = newest.map_err(|error| error.to_string())?;
         Ok(newest.filter(|file| file.meta().index >= at_least))
     }
@@ -80,7 +80,7 @@ impl SnapshotFiles {
         header: &Header,
         number: u64,
     ) -> Result<ReceivedSnapshot, String> {
-        let shard = ShardId(self.file_number(shard));
+        let shard = GroupId(self.file_number(shard));
         let to = (shard, header.index);
         let file = IncomingFile::begin(&self.disk, &self.dir, to, number, header.bytes);
         Ok(ReceivedSnapshot {
@@ -98,7 +98,7 @@ impl SnapshotFiles {
         remove_older(
             &self.disk,
             &self.dir,
-            ShardId(self.file_number(shard)),
+            GroupId(self.file_number(shard)),
             below,
         );
     }
@@ -109,7 +109,7 @@ impl SnapshotFiles {
             remove_older(
                 &self.disk,
                 &self.dir,
-                ShardId(self.file_number(shard)),
+                GroupId(self.file_number(shard)),
                 Index(u64::MAX),
             );
         }
@@ -120,7 +120,7 @@ impl SnapshotFiles {
         if let Err(error) = remove_snapshot(
             &self.disk,
             &self.dir,
-            ShardId(self.file_number(shard)),
+            GroupId(self.file_number(shard)),
             index,
         ) {
             tracing::warn!(shard, %error, "cannot remove a rejected snapshot");

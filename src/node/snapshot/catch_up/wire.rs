@@ -2,7 +2,7 @@
 
 use ringfort_cluster::bootstrap::shortened;
 use ringfort_cluster::codec::CodecError;
-use ringfort_cluster::{Index, ReplicaId, ShardId, Term};
+use ringfort_cluster::{GroupId, Index, ReplicaId, Term};
 
 use crate::snapshot::codec::{decode, encode};
 
@@ -12,7 +12,7 @@ const VERSION: u16 = 1;
 /// Describes the snapshot file that follows. The file carries its own checksums.
 #[derive(Debug, Clone, PartialEq, Eq, bincode::Encode, bincode::Decode)]
 pub struct Header {
-    pub group: ShardId,
+    pub group: GroupId,
     /// The group's leader.
     pub from: ReplicaId,
     pub to: ReplicaId,

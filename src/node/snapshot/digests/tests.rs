@@ -1,7 +1,7 @@
 //! Digests of a changing shard against those of an idle one, and how a worker handles marks.
 
 use proptest::prelude::*;
-use ringfort_cluster::{ReplicaId, ShardId};
+use ringfort_cluster::{GroupId, ReplicaId};
 
 use super::*;
 use crate::testing::Alone;
@@ -9,7 +9,7 @@ use ringfort_commands::testing;
 use ringfort_store::rdb::{put_record, KeyRecords};
 use ringfort_store::{Databases, Limits, Timestamp};
 
-const ZERO: ShardId = ShardId(0);
+const ZERO: GroupId = GroupId(0);
 
 // ---- the walk
 // ----------------------------------------------------------------------------------------
@@ -388,7 +388,7 @@ fn only_a_local_data_shard_has_a_digest() {
         let answer = alone.worker.snapshots.answer_digest(
             &mut alone.worker.cx,
             DigestRequest {
-                shard: ShardId(shard),
+                shard: GroupId(shard),
                 token: 1,
                 ask: DigestAsk::Await,
             },

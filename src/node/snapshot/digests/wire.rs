@@ -3,7 +3,7 @@
 use bincode::{Decode, Encode};
 use ringfort_cluster::bootstrap::{shortened, REASON_BYTES_MAX};
 use ringfort_cluster::codec::CodecError;
-use ringfort_cluster::{Index, ReplicaId, ShardId};
+use ringfort_cluster::{GroupId, Index, ReplicaId};
 
 use crate::snapshot::codec::{decode, encode};
 
@@ -24,7 +24,7 @@ pub enum DigestAsk {
 /// A request about one shard. The token identifies the comparison and its mark.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct DigestRequest {
-    pub shard: ShardId,
+    pub shard: GroupId,
     pub token: u64,
     pub ask: DigestAsk,
 }
@@ -109,7 +109,7 @@ mod tests {
             DigestAsk::End,
         ] {
             let request = DigestRequest {
-                shard: ShardId(7),
+                shard: GroupId(7),
                 token: u64::MAX,
                 ask,
             };

@@ -6,7 +6,7 @@ use std::time::Duration;
 use ringfort_cluster::controller::{Order, Task};
 use ringfort_cluster::meta::{MetaCommand, MetaError, MetaReply};
 use ringfort_cluster::topology::{Node, Topology};
-use ringfort_cluster::{NodeId, ShardId};
+use ringfort_cluster::{GroupId, NodeId};
 use ringfort_node::api::{OperatorError, Refusal};
 use ringfort_node::raft::meta::Proposed;
 use tokio::time::{sleep, Instant};
@@ -150,7 +150,7 @@ impl ControlPlane {
 fn transfer_order(
     all: &Overview,
     leader: &LeaderReport,
-    shard: ShardId,
+    shard: GroupId,
     to: &Node,
 ) -> OperatorResult<Option<Order>> {
     if leader.node == to.id {

@@ -9,7 +9,7 @@ use ringfort_cluster::placement::{
     PlannedChange, FORECAST_NODES_MAX, SMALL_BYTES, SMALL_COPIES_AS_ONE,
 };
 use ringfort_cluster::topology::{Node, NodePorts, Topology};
-use ringfort_cluster::{NodeId, ShardId, Split};
+use ringfort_cluster::{GroupId, NodeId, Split};
 use ringfort_node::api::{OperatorAnswer, PlanView, PlannedMove, ShareView, SplitView};
 
 use super::{conflict, invalid, no_leader, unavailable, OperatorResult};
@@ -20,7 +20,7 @@ use crate::control_plane::ControlPlane;
 /// removed, each by a controller decision that needs fresh reports.
 const ROUND_MS: u64 = 500;
 
-type ShardLeaders = BTreeMap<ShardId, NodeId>;
+type ShardLeaders = BTreeMap<GroupId, NodeId>;
 
 impl ControlPlane {
     pub(super) async fn plan_add(&self, count: u16, weight: u16, zone: &str) -> OperatorResult {
@@ -113,7 +113,7 @@ impl ControlPlane {
                 .map(|(id, it)| ((id, it.report.bytes), (id, it.node)))
                 .unzip())
         });
-        let (mut bytes, mut leaders): (BTreeMap<ShardId, u64>, ShardLeaders) = observed.await?;
+        let (mut bytes, mut leaders): (BTreeMap<GroupId, u64>, ShardLeaders) = observed.await?;
         let topology = self.topology();
         let known = self.as_leader(|state, now| {
             let controller = &mut state.controller;
@@ -240,7 +240,7 @@ mod tests {
     fn a_plan_numbers_new_nodes_and_estimates_its_duration() {
         let (old, new) = (NodeId(7), NodeId(99));
         let to_do = |to, bytes| Move {
-            shard: ShardId(3),
+            shard: GroupId(3),
             from: Some(old),
             to,
             bytes,
@@ -248,14 +248,14 @@ mod tests {
         let holds = |replicas, bytes| Holds { replicas, bytes };
         let forecast = Forecast {
             moves: vec![to_do(Some(new), 1_000), to_do(None, 0)],
-            leaders: vec![ShardId(3)],
+            leaders: vec![GroupId(3)],
             new_nodes: vec![new],
             holds_before: [(old, holds(4, 4_000))].into(),
             holds_after: [(old, holds(2, 2_000)), (new, holds(1, 1_000))].into(),
             refused: Some(ForecastRefused::TooMany(65)),
             ..Forecast::default()
         };
-        let led = [(ShardId(3), old)].into();
+        let led = [(GroupId(3), old)].into();
         // Nothing to send takes a round all the same.
         assert_eq!(view(&forecast, &led, u64::MAX).seconds, 1);
         let plan = view(&forecast, &led, 300);

@@ -6,7 +6,7 @@ use ringfort_cluster::controller::{middle_slot, Skew};
 use ringfort_cluster::meta::{MetaCommand, MetaError};
 use ringfort_cluster::slot::SplitError;
 use ringfort_cluster::topology::Topology;
-use ringfort_cluster::{ShardId, Slot, Split, SLOTS, SPLITS_SINCE};
+use ringfort_cluster::{GroupId, Slot, Split, SLOTS, SPLITS_SINCE};
 use ringfort_node::api::{OperatorAnswer, OperatorRequest, SplitView};
 use tokio::time::{sleep, Instant};
 
@@ -62,7 +62,7 @@ impl ControlPlane {
     }
 
     /// The slot that halves a shard's bytes, or else its slots.
-    async fn split_point(&self, shard: ShardId) -> OperatorResult<Slot> {
+    async fn split_point(&self, shard: GroupId) -> OperatorResult<Slot> {
         let topology = self.topology();
         if let Some(other) = topology.splitting {
             return Err(conflict(MetaError::SplitUnderWay(other.parent).to_string()));

@@ -9,7 +9,7 @@ use std::hash::{BuildHasher, Hasher, RandomState};
 use std::time::Duration;
 
 use ringfort_cluster::topology::PlacedReplica;
-use ringfort_cluster::{Index, NodeId, ReplicaId, ShardId};
+use ringfort_cluster::{GroupId, Index, NodeId, ReplicaId};
 use ringfort_node::api::{OperatorAnswer, VerifiedShard};
 use ringfort_node::snapshot::digests::{DigestAnswer, DigestAsk, DigestRequest};
 use tokio::time::{sleep, Instant};
@@ -53,7 +53,7 @@ impl ControlPlane {
         }
         let mut shards = match only {
             Some(shard) => vec![find_shard(&topology, shard)?],
-            None => (0..topology.shards.len() as u16).map(ShardId).collect(),
+            None => (0..topology.shards.len() as u16).map(GroupId).collect(),
         };
         let busy = |_| conflict("this node is already running a verification; wait until it ends");
         let _permit = self.verifying.try_acquire().map_err(busy)?;
@@ -63,13 +63,13 @@ impl ControlPlane {
             let checks = shards.iter().map(|it| self.verify_shard(*it, deadline));
             results.extend(join_bounded(checks, SHARDS_IN_FLIGHT_MAX).await);
             // A shard that has split off meanwhile may have taken keys that were not compared.
-            let children = (results.len() as u16..self.topology().shards.len() as u16).map(ShardId);
+            let children = (results.len() as u16..self.topology().shards.len() as u16).map(GroupId);
             shards = children.filter(|_| only.is_none()).collect();
         }
         Ok(OperatorAnswer::Verify(view(results)))
     }
 
-    async fn verify_shard(&self, shard: ShardId, deadline: Instant) -> VerifiedShard {
+    async fn verify_shard(&self, shard: GroupId, deadline: Instant) -> VerifiedShard {
         let mut attempts = 0;
         loop {
             let splits = self.topology().splits.len();
@@ -101,7 +101,7 @@ impl ControlPlane {
         }
     }
 
-    fn replicas_to_check(&self, shard: ShardId) -> Vec<ReplicaCheck> {
+    fn replicas_to_check(&self, shard: GroupId) -> Vec<ReplicaCheck> {
         let (topology, down) = (self.topology(), self.down.borrow());
         let Some(place) = topology.shards.get(shard.as_usize()) else {
             return Vec::new();
@@ -134,7 +134,7 @@ impl ControlPlane {
 /// One attempt to compare the replicas of a shard.
 struct Comparison<'a> {
     plane: &'a ControlPlane,
-    shard: ShardId,
+    shard: GroupId,
     token: u64,
     replicas: Vec<ReplicaCheck>,
     deadline: Instant,

@@ -13,7 +13,7 @@ use ringfort_cluster::heal::{
 };
 use ringfort_cluster::meta::{HealCommand, MetaCommand};
 use ringfort_cluster::topology::Topology;
-use ringfort_cluster::{Epoch, NodeId, ObservedClock, ShardId};
+use ringfort_cluster::{Epoch, GroupId, NodeId, ObservedClock};
 use ringfort_node::raft;
 use ringfort_node::raft::meta::Proposed;
 use ringfort_node::recovery::named_few;
@@ -299,7 +299,7 @@ impl ControlPlane {
 }
 
 fn log_data_loss(command: &HealCommand) {
-    let (what, shards): (_, Vec<ShardId>) = match command {
+    let (what, shards): (_, Vec<GroupId>) = match command {
         HealCommand::SetLeases(_)
         | HealCommand::ConfirmLeases { .. }
         | HealCommand::DateResets { .. } => return,

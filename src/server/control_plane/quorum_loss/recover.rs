@@ -12,7 +12,7 @@ use ringfort_cluster::recover::{
 };
 use ringfort_cluster::suspects::{ReplicaStatuses, GROUPS_PER_REQUEST_MAX};
 use ringfort_cluster::topology::{Topology, META_GROUP};
-use ringfort_cluster::{NodeId, ReplicaId, ShardId};
+use ringfort_cluster::{GroupId, NodeId, ReplicaId};
 use ringfort_node::api::{OperatorAnswer, OperatorError, RecoverView, RecoveredGroup, Refusal};
 use ringfort_node::recovery::named;
 use tokio::time::{sleep, Instant};
@@ -51,14 +51,14 @@ const RESTART_NOTE: &str = "Never restart a lost node with its old data: enough 
 struct Survey {
     topology: Arc<Topology>,
     survivors: BTreeSet<NodeId>,
-    plans: BTreeMap<ShardId, Result<RecoveryPlan, Obstacle>>,
+    plans: BTreeMap<GroupId, Result<RecoveryPlan, Obstacle>>,
     /// Replicas that survivors know and the topology does not.
-    strangers: Vec<(ShardId, ReplicaId)>,
+    strangers: Vec<(GroupId, ReplicaId)>,
 }
 
 impl Survey {
     /// The groups that continue from one chosen replica.
-    fn forced(&self) -> impl Iterator<Item = (ShardId, &Chosen)> {
+    fn forced(&self) -> impl Iterator<Item = (GroupId, &Chosen)> {
         self.plans.iter().filter_map(|(group, plan)| match plan {
             Ok(RecoveryPlan::Force(chosen)) => Some((*group, &**chosen)),
             _ => None,
@@ -66,7 +66,7 @@ impl Survey {
     }
 
     /// The groups without any surviving replica.
-    fn emptied(&self) -> impl Iterator<Item = ShardId> + '_ {
+    fn emptied(&self) -> impl Iterator<Item = GroupId> + '_ {
         let plans = self.plans.iter();
         plans.filter_map(|(group, plan)| {
             matches!(plan, Ok(RecoveryPlan::RestartEmpty)).then_some(*group)
@@ -80,7 +80,7 @@ impl Survey {
     }
 
     fn view(&self, lost: &BTreeSet<NodeId>, done: bool) -> RecoverView {
-        let group = |(group, chosen): (ShardId, &Chosen)| RecoveredGroup {
+        let group = |(group, chosen): (GroupId, &Chosen)| RecoveredGroup {
             shard: (group != META_GROUP).then_some(group.0.into()),
             node: chosen.node.to_string(),
             term: chosen.status.last.0 .0,
@@ -237,8 +237,8 @@ impl ControlPlane {
         topology: &Topology,
         survivors: &BTreeSet<NodeId>,
         lost: &BTreeSet<NodeId>,
-    ) -> OperatorResult<BTreeMap<ShardId, ReplicaStatuses>> {
-        let groups: Vec<ShardId> = topology.places().map(|(group, _)| group).collect();
+    ) -> OperatorResult<BTreeMap<GroupId, ReplicaStatuses>> {
+        let groups: Vec<GroupId> = topology.places().map(|(group, _)| group).collect();
         let mut answers = Vec::new();
         for groups in groups.chunks(GROUPS_PER_REQUEST_MAX) {
             let requests = survivors.iter().map(|id| (*id, groups.to_vec())).collect();
@@ -249,7 +249,7 @@ impl ControlPlane {
             };
             answers.extend(self.ask_survivors(requests, request).await);
         }
-        let mut statuses = BTreeMap::<ShardId, ReplicaStatuses>::new();
+        let mut statuses = BTreeMap::<GroupId, ReplicaStatuses>::new();
         let mut silent = BTreeSet::new();
         for (node, answer) in answers {
             let Ok(RecoverAnswer::Statuses {
@@ -326,7 +326,7 @@ impl ControlPlane {
     async fn recover_shards(
         &self,
         lost: &BTreeSet<NodeId>,
-        emptied: BTreeSet<ShardId>,
+        emptied: BTreeSet<GroupId>,
     ) -> OperatorResult<()> {
         let deadline = Instant::now() + SHARDS_TIMEOUT;
         loop {
@@ -352,7 +352,7 @@ impl ControlPlane {
 
     /// Has all other replicas of each group yield, and then makes the chosen one the only voter.
     /// The next survey finds the groups for which this fails.
-    async fn force(&self, groups: &[(ShardId, &Chosen)]) {
+    async fn force(&self, groups: &[(GroupId, &Chosen)]) {
         let mut yields = BTreeMap::<NodeId, Vec<Yield>>::new();
         for &(shard, chosen) in groups {
             for (node, status) in &chosen.others {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use ringfort_cluster::meta::{MetaCommand, Recovery};
 use ringfort_cluster::recover::{Choose, RecoverAnswer, RecoverRequest, Yield};
 use ringfort_cluster::topology::META_GROUP;
-use ringfort_cluster::ShardId;
+use ringfort_cluster::GroupId;
 use ringfort_node::raft;
 use ringfort_node::raft::meta::Proposed;
 use tokio::time::{sleep, Instant};
@@ -45,7 +45,7 @@ impl ControlPlane {
         }
     }
 
-    async fn restrict_votes(&self, all: Vec<Yield>) -> Vec<ShardId> {
+    async fn restrict_votes(&self, all: Vec<Yield>) -> Vec<GroupId> {
         let mut groups = Vec::new();
         for result in self
             .query_workers(move |there| raft::recover::yield_to(there, &all))
@@ -63,7 +63,7 @@ impl ControlPlane {
 
     /// Returns the groups whose forced membership is written and applied, and so survives a
     /// restart.
-    async fn take_over(&self, all: Vec<Choose>) -> Vec<ShardId> {
+    async fn take_over(&self, all: Vec<Choose>) -> Vec<GroupId> {
         if all.iter().any(|choice| choice.shard == META_GROUP) {
             let until = Instant::now() + CONTROL_PAUSE_MAX;
             self.control_paused_until.set(Some(until));
@@ -72,7 +72,7 @@ impl ControlPlane {
         let forced = self
             .query_workers(move |there| raft::recover::force_leadership(there, &asked))
             .await;
-        let mut waiting: BTreeSet<ShardId> = forced.into_iter().flatten().collect();
+        let mut waiting: BTreeSet<GroupId> = forced.into_iter().flatten().collect();
         self.local.want_turn();
         let (deadline, mut done) = (Instant::now() + TAKEOVER_TIMEOUT, Vec::new());
         while !waiting.is_empty() && Instant::now() < deadline {

@@ -11,7 +11,7 @@ use ringfort_cluster::suspects::{
     SuspectsVerdict, GROUPS_PER_REQUEST_MAX,
 };
 use ringfort_cluster::topology::Topology;
-use ringfort_cluster::{NodeId, ShardId};
+use ringfort_cluster::{GroupId, NodeId};
 use ringfort_node::raft;
 use ringfort_node::recovery::named;
 use tokio::time::Instant;
@@ -28,7 +28,7 @@ const QUERIED_TTL: Duration = Duration::from_secs(5);
 const WAITING_LOG_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The groups that cannot elect a leader yet, by what they wait for.
-type Waiting = BTreeMap<String, Vec<ShardId>>;
+type Waiting = BTreeMap<String, Vec<GroupId>>;
 
 impl ControlPlane {
     /// Never ends: another node may restart with suspect replicas at any time.
@@ -63,16 +63,16 @@ impl ControlPlane {
         }
     }
 
-    fn groups_in_doubt(&self) -> Vec<ShardId> {
+    fn groups_in_doubt(&self) -> Vec<GroupId> {
         let mut queried = self.queried_groups.borrow_mut();
         queried.retain(|_, at| at.elapsed() < QUERIED_TTL);
         let own = self.shared.cluster_state().suspects();
         let own = own.into_iter().map(|(group, _)| group);
-        let all: BTreeSet<ShardId> = own.chain(queried.keys().copied()).collect();
+        let all: BTreeSet<GroupId> = own.chain(queried.keys().copied()).collect();
         all.into_iter().collect()
     }
 
-    async fn suspects_round(&self, groups: Vec<ShardId>) -> Waiting {
+    async fn suspects_round(&self, groups: Vec<GroupId>) -> Waiting {
         let topology = self.topology();
         let (mut elections, mut waiting) = (Vec::new(), Waiting::new());
         for (group, statuses) in self.poll_replicas(&topology, groups).await {
@@ -98,9 +98,9 @@ impl ControlPlane {
     async fn poll_replicas(
         &self,
         topology: &Topology,
-        groups: Vec<ShardId>,
-    ) -> BTreeMap<ShardId, ReplicaStatuses> {
-        let mut hosted = BTreeMap::<NodeId, Vec<ShardId>>::new();
+        groups: Vec<GroupId>,
+    ) -> BTreeMap<GroupId, ReplicaStatuses> {
+        let mut hosted = BTreeMap::<NodeId, Vec<GroupId>>::new();
         for &group in groups.iter().collect::<BTreeSet<_>>() {
             let replicas = topology
                 .place(group)
@@ -115,7 +115,7 @@ impl ControlPlane {
         // Last, so that this node's status is no older than the others'.
         let own = SuspectsAnswer::Statuses(self.replica_statuses(groups).await);
         answers.push((self.me(), own));
-        let mut statuses = BTreeMap::<ShardId, ReplicaStatuses>::new();
+        let mut statuses = BTreeMap::<GroupId, ReplicaStatuses>::new();
         for (node, answer) in answers {
             if let SuspectsAnswer::Statuses(groups) = answer {
                 for (group, status) in groups {
@@ -144,7 +144,7 @@ impl ControlPlane {
     }
 
     /// Asks all other replicas to agree, and campaigns in the groups where they all do.
-    async fn run_elections(&self, elections: &[(ShardId, ReplicaStatus, Election)]) {
+    async fn run_elections(&self, elections: &[(GroupId, ReplicaStatus, Election)]) {
         let request = |shard, status: &ReplicaStatus, election: &Election| Agree {
             shard,
             replica: status.replica,
@@ -199,15 +199,15 @@ impl ControlPlane {
 
     pub(super) async fn replica_statuses(
         &self,
-        groups: Vec<ShardId>,
-    ) -> Vec<(ShardId, Option<ReplicaStatus>)> {
+        groups: Vec<GroupId>,
+    ) -> Vec<(GroupId, Option<ReplicaStatus>)> {
         let statuses =
             self.query_workers(move |there| raft::suspects::statuses(&there.cx, &groups));
         statuses.await.into_iter().flatten().collect()
     }
 
     /// Returns the groups whose local replicas agree.
-    async fn agree(&self, requests: Vec<Agree>) -> Vec<ShardId> {
+    async fn agree(&self, requests: Vec<Agree>) -> Vec<GroupId> {
         if requests.is_empty() {
             return Vec::new();
         }

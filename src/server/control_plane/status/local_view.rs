@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use ringfort_cluster::controller::{GroupReport, LedGroup, NodeReport};
 use ringfort_cluster::topology::{Node, Topology};
-use ringfort_cluster::{Epoch, Index, NodeId, ShardId, Term};
+use ringfort_cluster::{Epoch, GroupId, Index, NodeId, Term};
 use ringfort_node::api::OperatorRequest;
 
 use super::overview::Overview;
@@ -18,7 +18,7 @@ impl ControlPlane {
         let hosted: BTreeMap<_, _> = own.groups.iter().map(|it| (it.shard, it)).collect();
         let is_reachable =
             |node: Option<NodeId>| node.is_some_and(|it| it == self.me() || self.has_link(it));
-        let group = |&(shard, term, leader): &(ShardId, Term, NodeId)| {
+        let group = |&(shard, term, leader): &(GroupId, Term, NodeId)| {
             let own = hosted.get(&shard)?;
             Some(GroupReport {
                 term,
@@ -40,7 +40,7 @@ impl ControlPlane {
 /// What `leader` would report about `shard`. `is_in_sync` is given the node of each member.
 pub(super) fn inferred_leader(
     topology: &Topology,
-    shard: ShardId,
+    shard: GroupId,
     leader: NodeId,
     is_in_sync: impl Fn(Option<NodeId>) -> bool,
 ) -> Option<GroupReport> {

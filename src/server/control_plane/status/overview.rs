@@ -10,7 +10,7 @@ use ringfort_cluster::placement::Shortage;
 use ringfort_cluster::topology::{
     GroupPlacement, Members, Node, PlacedReplica, Topology, META_GROUP,
 };
-use ringfort_cluster::{NodeId, ReplicaId, ShardId, ShardMap};
+use ringfort_cluster::{GroupId, GroupMap, NodeId, ReplicaId};
 use ringfort_node::api::{
     BackupLogView, ClusterView, DashboardView, MovesView, NodeActivity, NodeState, NodeView,
     OperatorAnswer, OperatorRequest, ReplicaState, ReplicaView, ResetView, Role, ShardView,
@@ -45,10 +45,10 @@ pub(crate) struct Overview<'a> {
     pub meta_leader: Option<NodeId>,
     reports: BTreeMap<NodeId, AgedReport<'a>>,
     down_after_us: u64,
-    leaders: BTreeMap<ShardId, LeaderReport<'a>>,
-    replicas: BTreeMap<(ShardId, NodeId), &'a GroupReport>,
+    leaders: BTreeMap<GroupId, LeaderReport<'a>>,
+    replicas: BTreeMap<(GroupId, NodeId), &'a GroupReport>,
     /// Shards that had a leader a moment ago, and do not count as leaderless yet.
-    pub electing: BTreeSet<ShardId>,
+    pub electing: BTreeSet<GroupId>,
     /// Each node's clock offset from this node, and the offset that a majority agrees on.
     pub clocks: Vec<(NodeId, ClockReading)>,
     pub majority_clock_us: Option<i64>,
@@ -80,9 +80,9 @@ pub(super) type Tallies = BTreeMap<NodeId, NodeTally>;
 
 #[derive(Default)]
 pub(super) struct DegradedShards {
-    pub leaderless: Vec<ShardId>,
+    pub leaderless: Vec<GroupId>,
     /// These have a leader, but too few voters or replicas that are up and in sync.
-    pub under_replicated: Vec<ShardId>,
+    pub under_replicated: Vec<GroupId>,
 }
 
 impl<'a> Overview<'a> {
@@ -182,12 +182,12 @@ impl<'a> Overview<'a> {
         self.reports.get(&node).map(|&(_, age_us)| age_us / 1000)
     }
 
-    pub fn leader_of(&self, shard: ShardId) -> Option<&LeaderReport<'a>> {
+    pub fn leader_of(&self, shard: GroupId) -> Option<&LeaderReport<'a>> {
         self.leaders.get(&shard)
     }
 
-    pub fn shards(&self) -> impl Iterator<Item = (ShardId, &'a GroupPlacement)> {
-        (0..).map(ShardId).zip(&self.topology.shards)
+    pub fn shards(&self) -> impl Iterator<Item = (GroupId, &'a GroupPlacement)> {
+        (0..).map(GroupId).zip(&self.topology.shards)
     }
 
     /// Per shard: at most one replica for each node that is not draining, and an odd number vote.
@@ -198,7 +198,7 @@ impl<'a> Overview<'a> {
     }
 
     /// The newest known membership of a group.
-    fn members(&self, shard: ShardId, place: &'a GroupPlacement) -> &'a Members {
+    fn members(&self, shard: GroupId, place: &'a GroupPlacement) -> &'a Members {
         match self.leader_of(shard) {
             Some(leader) if leader.group.changed > place.changed => &leader.group.members,
             _ => &place.members,
@@ -347,7 +347,7 @@ impl<'a> Overview<'a> {
         shards.filter_map(view).collect()
     }
 
-    fn shard(&self, map: &ShardMap, shard: ShardId) -> Option<ShardView> {
+    fn shard(&self, map: &GroupMap, shard: GroupId) -> Option<ShardView> {
         let place = self.topology.shards.get(shard.as_usize())?;
         let slots = map.range(shard)?;
         let (leader, members) = (self.leader_of(shard), self.members(shard, place));
@@ -368,7 +368,7 @@ impl<'a> Overview<'a> {
     }
 
     /// In the order of `place.replicas`.
-    fn replica_views(&self, shard: ShardId, place: &'a GroupPlacement) -> Vec<ReplicaView> {
+    fn replica_views(&self, shard: GroupId, place: &'a GroupPlacement) -> Vec<ReplicaView> {
         let (leader, members) = (self.leader_of(shard), self.members(shard, place));
         let view = |(id, placed): (&ReplicaId, &PlacedReplica)| {
             let report = self.replicas.get(&(shard, placed.node));
@@ -415,7 +415,7 @@ impl<'a> Overview<'a> {
     }
 
     /// The replicas of a shard that are being filled, or are still to be added or removed.
-    fn moves_of(&self, shard: ShardId, place: &'a GroupPlacement) -> MovesView {
+    fn moves_of(&self, shard: GroupId, place: &'a GroupPlacement) -> MovesView {
         let (leader, members) = (self.leader_of(shard), self.members(shard, place));
         let is_filling = |id: &ReplicaId| {
             !members.voters.contains(id)

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use ringfort_cluster::meta::Reset;
 use ringfort_cluster::topology::Node;
-use ringfort_cluster::{NodeId, ShardId};
+use ringfort_cluster::{GroupId, NodeId};
 use ringfort_node::auth::cluster_password::{differ, PublishedPassword};
 use ringfort_node::health::time_text;
 use ringfort_node::membership::clock_check::off;
@@ -155,7 +155,7 @@ impl Problems {
         let voters = &topology.meta.members.voters;
         let is_up = |id: &&_| topology.meta.node_of(**id).is_some_and(|it| all.is_up(it));
         let can_reset = voters.iter().filter(is_up).count() > voters.len() / 2;
-        let is_abandoned = |id: &ShardId| topology.place(*id).is_some_and(|it| it.is_abandoned());
+        let is_abandoned = |id: &GroupId| topology.place(*id).is_some_and(|it| it.is_abandoned());
         let (abandoned, leaderless): (Vec<_>, Vec<_>) =
             degraded.leaderless.iter().copied().partition(is_abandoned);
         if !abandoned.is_empty() {

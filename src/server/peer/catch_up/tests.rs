@@ -3,7 +3,7 @@
 use std::net::TcpListener;
 
 use ringfort_cluster::replica::{Membership, MembershipChange, SnapshotPlace, SnapshotRequest};
-use ringfort_cluster::{Config, Index, NodeId, Replica, ReplicaId, Restored, ShardId, Term};
+use ringfort_cluster::{Config, GroupId, Index, NodeId, Replica, ReplicaId, Restored, Term};
 use ringfort_node::Dispatcher;
 use tokio::sync::mpsc;
 use tokio::task::LocalSet;
@@ -90,7 +90,7 @@ fn fixture(me: NodeId, durability: &str, listener: &TcpListener) -> Fixture {
     let shard = &mut parts.shards[0];
     shard.standing.nodes = vec![(ReplicaId(1), LEADER), (ReplicaId(2), FOLLOWER)];
     if me == FOLLOWER {
-        let config = Config::new(ShardId(0), ReplicaId(2));
+        let config = Config::new(GroupId(0), ReplicaId(2));
         shard.replica = Replica::new(&config, Restored::joining()).unwrap();
         shard.membership = Membership::default();
     }
@@ -433,7 +433,7 @@ fn what_does_not_belong_here_or_finds_no_room_is_refused_at_once() {
         for (header, why) in [
             (change(|header| header.to = ReplicaId(9)), "is not here"),
             (
-                change(|header| header.group = ShardId(7)),
+                change(|header| header.group = GroupId(7)),
                 "belong to this worker",
             ),
             (

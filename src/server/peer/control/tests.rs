@@ -31,7 +31,7 @@ fn requests() -> Vec<ControlRequest> {
         node: node(),
         epoch: Epoch(4),
         groups: Vec::new(),
-        lost: vec![(ShardId(1), ReplicaId(2))],
+        lost: vec![(GroupId(1), ReplicaId(2))],
         suspect: Vec::new(),
         load: NodeLoad {
             p99_us: 7,
@@ -50,7 +50,7 @@ fn requests() -> Vec<ControlRequest> {
     vec![
         ControlRequest::Bootstrap(again),
         ControlRequest::Reserve(vec![Reservation {
-            shard: ShardId(1),
+            shard: GroupId(1),
             bytes: vec![(ringfort_cluster::placement::Resource::Quota(3), 9)],
         }]),
         ControlRequest::Report(report.clone(), None, None),
@@ -58,7 +58,7 @@ fn requests() -> Vec<ControlRequest> {
         ControlRequest::Report(report, Some(traffic), Some(Box::new(usage))),
         ControlRequest::Order(Order {
             to: NodeId(1),
-            shard: ShardId(1),
+            shard: GroupId(1),
             term: Term(2),
             based_on: Epoch(3),
             task: Task::AddLearner(ReplicaId(4)),
@@ -69,7 +69,7 @@ fn requests() -> Vec<ControlRequest> {
             force: true,
         })),
         ControlRequest::Digest(DigestRequest {
-            shard: ShardId(1),
+            shard: GroupId(1),
             token: 5,
             ask: DigestAsk::Mark,
         }),
@@ -87,7 +87,7 @@ fn answer() -> ReportAnswer {
         taken: true,
         leader: Some((NodeId(3), "h:1".into())),
         topology: Some(topology().encode().unwrap()),
-        leaders: vec![(ShardId(0), Term(1), NodeId(2))],
+        leaders: vec![(GroupId(0), Term(1), NodeId(2))],
         down: vec![NodeId(9)],
     }
 }
@@ -151,7 +151,7 @@ fn what_is_beyond_its_bounds_is_refused() {
     };
     too_many(|answer| answer.down = vec![NodeId(1); NODES_MAX + 1]);
     too_many(|answer| {
-        let leader = (ShardId(0), Term(1), NodeId(2));
+        let leader = (GroupId(0), Term(1), NodeId(2));
         answer.leaders = vec![leader; GROUPS_OF_REPORT_MAX + 1];
     });
     too_many(|answer| answer.leader = Some((NodeId(1), "a".repeat(ADDRESS_BYTES_MAX + 1))));

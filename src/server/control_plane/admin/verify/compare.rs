@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringfort_cluster::{Index, NodeId, ReplicaId, ShardId};
+use ringfort_cluster::{GroupId, Index, NodeId, ReplicaId};
 use ringfort_node::api::{VerifiedReplica, VerifiedShard, VerifyView};
 use ringfort_node::snapshot::digests::{Digest, DigestAnswer};
 
@@ -137,7 +137,7 @@ pub fn is_incomplete(result: &VerifiedShard) -> bool {
 }
 
 /// The result for a shard, at the index that most replicas have digested.
-pub fn verified(shard: ShardId, replicas: &[ReplicaCheck]) -> VerifiedShard {
+pub fn verified(shard: GroupId, replicas: &[ReplicaCheck]) -> VerifiedShard {
     let mut counts = BTreeMap::<Index, usize>::new();
     for check in replicas {
         if let Progress::Done(index, _) = check.progress {
@@ -220,7 +220,7 @@ mod tests {
     }
 
     fn counts(states: [Progress; 3]) -> (u32, u32, u32) {
-        let view = view(vec![verified(ShardId(4), &replicas(states))]);
+        let view = view(vec![verified(GroupId(4), &replicas(states))]);
         assert_eq!((view.shards.len(), view.shards[0].shard), (1, 4));
         (view.equal, view.differ, view.incomplete)
     }
@@ -238,7 +238,7 @@ mod tests {
         assert_eq!(counts([done(5, 1), gone(), done(5, 2)]), (0, 1, 0));
         assert_eq!(counts([done(5, 1), gone(), done(5, 1)]), (0, 0, 1));
         assert_eq!(counts([gone(), gone(), gone()]), (0, 0, 1));
-        assert_eq!(view(vec![verified(ShardId(0), &[])]).incomplete, 1);
+        assert_eq!(view(vec![verified(GroupId(0), &[])]).incomplete, 1);
     }
 
     #[test]
@@ -252,7 +252,7 @@ mod tests {
             done(5, 1),
             done(5, 1),
         ];
-        let shard = verified(ShardId(0), &replicas(states));
+        let shard = verified(GroupId(0), &replicas(states));
         assert_eq!(shard.index, 5);
         for check in &shard.replicas {
             assert_ne!(check.digest.is_some(), check.error.is_some(), "{check:?}");
@@ -302,7 +302,7 @@ mod tests {
     fn a_shard_is_compared_again_when_what_kept_it_from_being_compared_may_have_passed() {
         let all: BTreeSet<ReplicaId> = (1..4).map(ReplicaId).collect();
         let is_again = |replicas: &[ReplicaCheck], now: &BTreeSet<ReplicaId>| {
-            should_retry(replicas, &verified(ShardId(4), replicas), now)
+            should_retry(replicas, &verified(GroupId(4), replicas), now)
         };
         let again = |states| is_again(&replicas::<3>(states), &all);
         let missed = || Progress::Missed("moved".into());

@@ -61,7 +61,7 @@ fn whole(zones: &[&str]) -> Topology {
 
 /// Brings every group to its desired placement.
 fn settle(topology: &mut Topology) {
-    let groups: Vec<ShardId> = topology.places().map(|(shard, _)| shard).collect();
+    let groups: Vec<GroupId> = topology.places().map(|(shard, _)| shard).collect();
     for shard in groups {
         let desired = topology.place(shard).unwrap().desired.clone();
         for node in desired.nodes() {
@@ -87,7 +87,7 @@ fn settle(topology: &mut Topology) {
     }
 }
 
-fn allot(topology: &mut Topology, shard: ShardId, node: NodeId) {
+fn allot(topology: &mut Topology, shard: GroupId, node: NodeId) {
     let place = topology.place(shard).unwrap();
     if place.replica_on(node).is_none() {
         let replica = place.next_replica;
@@ -123,7 +123,7 @@ fn reports(topology: &Topology, behind: &[u128]) -> Vec<NodeReport> {
     topology.nodes.values().map(report).collect()
 }
 
-fn group(topology: &Topology, shard: ShardId, replica: ReplicaId, behind: &[u128]) -> GroupReport {
+fn group(topology: &Topology, shard: GroupId, replica: ReplicaId, behind: &[u128]) -> GroupReport {
     let place = topology.place(shard).unwrap();
     let is_behind = |id: ReplicaId| behind.contains(&place.node_of(id).unwrap().get());
     let members = place.members.clone();
@@ -200,11 +200,11 @@ fn a_healthy_cluster_has_no_problems() {
 fn a_node_that_is_silent_is_down_and_what_it_led_has_no_leader() {
     let topology = whole(&["", "", ""]);
     let reports = reports(&topology, &[]);
-    let led_by_first = |shard: &ShardId| {
+    let led_by_first = |shard: &GroupId| {
         let place = topology.place(*shard).unwrap();
         place.node_of(place.members.voters[0]) == Some(NodeId(1))
     };
-    let led = (0..SHARDS).map(ShardId).filter(led_by_first).count() as u32;
+    let led = (0..SHARDS).map(GroupId).filter(led_by_first).count() as u32;
     assert!(led > 0);
     let view = cluster_view(&topology, &reports, &[1]);
     assert_eq!(view_of(&view, 1).state, NodeState::Down);
@@ -233,7 +233,7 @@ fn a_node_that_is_silent_is_down_and_what_it_led_has_no_leader() {
 fn a_shard_whose_leader_moves_is_no_problem() {
     let topology = whole(&["", "", ""]);
     let mut reports = reports(&topology, &[]);
-    let of_second = |group: &&mut GroupReport| group.shard == ShardId(1);
+    let of_second = |group: &&mut GroupReport| group.shard == GroupId(1);
     let groups = reports.iter_mut().flat_map(|report| &mut report.groups);
     groups
         .filter(of_second)
@@ -242,7 +242,7 @@ fn a_shard_whose_leader_moves_is_no_problem() {
     assert_eq!((view.shards_without_leader, view.shards_short), (1, 1));
     assert_eq!(view.problems, ["no leader for shard 1"]);
     let mut all = overview(&topology, &reports, &[]);
-    all.electing.insert(ShardId(1));
+    all.electing.insert(GroupId(1));
     let view = all.cluster();
     assert_eq!((view.shards_without_leader, view.shards_short), (0, 0));
     assert_eq!(view.problems, Vec::<String>::new());
@@ -321,7 +321,7 @@ fn copies_that_are_to_be_made_and_filled_are_counted_with_their_bytes() {
         (view_of(&view, 4).holds, view_of(&view, 4).wished),
         (0, to_make)
     );
-    let shards = (0..SHARDS).map(ShardId);
+    let shards = (0..SHARDS).map(GroupId);
     let first = shards.clone().find(|shard| {
         let desired = &topology.place(*shard).unwrap().desired;
         desired.nodes().any(|id| id == NodeId(4))
@@ -417,7 +417,7 @@ fn failing_disks_and_suspect_replicas_are_reported() {
     let topology = whole(&["", "", ""]);
     let mut reports = reports(&topology, &[]);
     reports[1].load.refuses_writes = true;
-    reports[2].suspect = vec![(ShardId(0), ReplicaId(3))];
+    reports[2].suspect = vec![(GroupId(0), ReplicaId(3))];
     let text = cluster_view(&topology, &reports, &[]).problems.join("\n");
     assert!(text.contains("host2:6379) refuses writes"), "{text}");
     assert!(
@@ -447,7 +447,7 @@ fn the_leader_with_the_higher_term_wins() {
     let mut reports = reports(&topology, &[]);
     let leader = |reports: &[NodeReport]| {
         overview(&topology, reports, &[])
-            .leader_of(ShardId(0))
+            .leader_of(GroupId(0))
             .unwrap()
             .node
     };
@@ -460,14 +460,14 @@ fn the_leader_with_the_higher_term_wins() {
         .iter()
         .flat_map(|report| &report.groups)
         .find_map(|group| {
-            (group.shard == ShardId(0))
+            (group.shard == GroupId(0))
                 .then(|| group.leads.clone())
                 .flatten()
         });
     let group = reports[at]
         .groups
         .iter_mut()
-        .find(|group| group.shard == ShardId(0))
+        .find(|group| group.shard == GroupId(0))
         .unwrap();
     (group.term, group.leads) = (Term(3), led);
     assert_eq!(leader(&reports), reports[at].node.id);
@@ -574,7 +574,7 @@ fn a_reset_is_a_warning_for_a_day_and_never_a_problem() {
 fn a_lost_voter_is_a_problem_even_if_its_leader_still_reports_it_in_sync() {
     let short = "fewer than 3 voting replicas are up and in sync for shard 0";
     for (shard, line) in [
-        (ShardId(0), short),
+        (GroupId(0), short),
         (META_GROUP, "the meta group has lost a voter"),
     ] {
         let mut topology = whole(&["", "", ""]);
