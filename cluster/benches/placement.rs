@@ -202,7 +202,7 @@ fn measured(
 /// Every shard has its copies on distinct nodes in distinct zones, and nobody more than its share.
 fn check(world: &PlacementWorld) {
     let gone = |id: &NodeId| world.down.contains(id) || !world.topology.nodes.contains_key(id);
-    for (number, place) in world.topology.shards.iter().enumerate() {
+    for (number, place) in world.topology.groups.iter().enumerate() {
         let nodes: BTreeSet<NodeId> = place.desired.nodes().collect();
         let zones: BTreeSet<&str> = (nodes.iter())
             .map(|id| world.topology.nodes[id].zone.as_str())

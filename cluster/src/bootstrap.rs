@@ -36,7 +36,9 @@ mod peers;
 mod pledge;
 
 pub use error::BootstrapError;
-pub use founding::{has_voters_for, initial_replicas, initial_topology, Founding, INITIAL_EPOCH};
+pub use founding::{
+    has_voters_for, initial_replicas, initial_topology, share_groups, Founding, INITIAL_EPOCH,
+};
 pub use message::{
     shortened, About, BootstrapMessage, BootstrapVote, JoinAnswer, MessageError, ADDRESS_BYTES_MAX,
     OTHERS_MAX, REASON_BYTES_MAX,

@@ -18,10 +18,10 @@ mod leader_policy;
 mod measure;
 mod members;
 mod order;
+mod regroup;
 mod report;
 mod skew;
 mod split_policy;
-mod splits;
 mod under_way;
 mod usage;
 mod vacancies;
@@ -33,13 +33,13 @@ pub use clocks::{ClockReading, CLOCKS_MIN, CLOCK_FAR_US};
 pub use delta::{ReportDelta, ReportLists, DELTAS_SINCE};
 pub use leader_policy::{LeaderPolicy, LeaderReasons, LEADER_POLICY_SINCE};
 pub use order::{carry_out, check, BegunOrder, Order, OrderRefused, Task};
+pub use regroup::{JoinStage, RegroupProgress};
 pub use report::{GroupReport, LedGroup, NodeLoad, NodeReport, GROUPS_OF_REPORT_MAX};
 pub use skew::{middle_slot, Skew, SlotShare};
 pub use split_policy::{
     splits_for_nodes, ClusterStats, Finding, Measure, NodeStats, Remedy, ShardStats, SplitPolicy,
     SplitRules, SplitStep,
 };
-pub use splits::SplitProgress;
 pub use usage::{DatabaseBytes, DiskUsage, NodeUsage, ShardLoad, ShardUsage, USAGE_SINCE};
 pub use writer::{Traffic, WriterState};
 
@@ -175,7 +175,7 @@ pub struct Controller {
     clocks: clocks::ClockReadings,
     leaders: leader_policy::PolicyState,
     capacity: capacity::CapacityState,
-    splits: splits::SplitState,
+    regroup: regroup::RegroupState,
 }
 
 /// Each group's state and term, as reported by its newest leader.
@@ -206,7 +206,7 @@ impl Controller {
             clocks: clocks::ClockReadings::default(),
             leaders: leader_policy::PolicyState::default(),
             capacity: capacity::CapacityState::default(),
-            splits: splits::SplitState::default(),
+            regroup: regroup::RegroupState::default(),
         }
     }
 
@@ -307,9 +307,9 @@ impl Controller {
             }
         };
         self.under_way.forget(now, &self.limits, &decided.seen);
-        let split = self.split_action(now, topology, &decided.seen);
+        let regroup = self.regroup_actions(now, topology, &decided.seen);
         let begin = |action: &&ControllerAction| self.under_way.begin(action, now, &self.limits);
-        let actions = split.iter().chain(&decided.actions);
+        let actions = regroup.iter().chain(&decided.actions);
         let actions = actions.filter(begin).cloned().collect();
         if decided.is_even && self.rebalancing.take().is_some() {
             return actions;
@@ -351,7 +351,11 @@ impl Controller {
             limits.leader_slack_percent = 0;
         }
         let mut steps = Vec::new();
-        if desired.is_empty() {
+        // A division changes no desired placement before it ends, so moves need not wait for it.
+        if desired
+            .iter()
+            .all(|it| matches!(it, MetaCommand::BeginRegroup { .. }))
+        {
             (steps, self.capacity.reservations) =
                 plan_with_reservations(topology, &observed, &limits);
         }
@@ -359,7 +363,13 @@ impl Controller {
         let all_heard = topology
             .places()
             .all(|(shard, _)| observed.groups.contains_key(&shard));
-        let is_even = desired.is_empty() && steps.is_empty() && all_heard && !awaits_limits;
+        let is_placed = desired.is_empty() && topology.pending_child().is_none() && !awaits_limits;
+        let is_even = is_placed && steps.is_empty() && all_heard;
+        let is_at_rest = is_placed
+            && steps
+                .iter()
+                .all(|it| matches!(it, PlacementStep::TransferLeader { .. }));
+        self.regroup.at_rest_since = is_at_rest.then(|| self.regroup.at_rest_since.unwrap_or(now));
         let seen = Seen {
             terms,
             groups: observed.groups,

@@ -13,7 +13,7 @@ mod adopt;
 mod builder;
 mod decode;
 mod mark;
-mod split;
+mod regroup;
 #[cfg(test)]
 mod tests;
 
@@ -21,7 +21,7 @@ pub use adopt::{entry_in, laid_out};
 pub use builder::BatchBuilder;
 pub use decode::{Batch, Cursor};
 pub use mark::{mark, mark_of};
-pub use split::{ChildShard, SlotBounds, SplitEntry};
+pub use regroup::{ChildGroup, Ownership, RegroupEntry, RegroupStep};
 
 use bincode::{Decode, Encode};
 

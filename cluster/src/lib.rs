@@ -5,6 +5,7 @@ pub mod codec;
 pub mod controller;
 mod crc16;
 pub mod entry;
+pub mod group_map;
 pub mod heal;
 pub mod meta;
 pub mod node_id;
@@ -16,11 +17,13 @@ pub mod ring;
 #[cfg(any(test, feature = "testing"))]
 pub mod sim;
 pub mod slot;
+pub mod slot_set;
 pub mod suspects;
 pub mod topology;
 pub mod types;
 
 pub use entry::{Batch, BatchBuilder, EntryError, Stamp};
+pub use group_map::{GroupMap, Regroup};
 pub use meta::{MetaCommand, MetaError, MetaReply};
 pub use node_id::NodeId;
 pub use observed::ObservedClock;
@@ -28,6 +31,7 @@ pub use replica::{
     Config, HardState, LogEntry, Membership, MembershipChange, Outputs, ProposeError, Replica,
     Restored,
 };
-pub use slot::{slot_of, GroupMap, Split, SLOTS, SPLITS_SINCE};
+pub use slot::{slot_of, ShardMap, Split, SLOTS, SPLITS_SINCE};
+pub use slot_set::SlotSet;
 pub use topology::Topology;
-pub use types::{Epoch, GroupId, Index, Monotonic, ReplicaId, Slot, Term};
+pub use types::{Epoch, GroupId, Index, Monotonic, ReplicaId, ShardId, Slot, Term};

@@ -10,6 +10,7 @@ mod error;
 mod heal;
 mod record;
 mod recover;
+mod regroup;
 mod resets;
 mod restarts;
 mod split;
@@ -20,8 +21,9 @@ pub use recover::{Recovery, EPOCHS_PASSED_OVER, IDS_PASSED_OVER};
 pub use resets::{Reset, ResetHistory};
 
 use crate::codec::{self, CodecError};
+use crate::group_map::Regroup;
 use crate::topology::{ClusterId, DesiredPlacement, Members, Node};
-use crate::types::{Epoch, GroupId, ReplicaId, Slot};
+use crate::types::{Epoch, GroupId, ReplicaId, ShardId, Slot};
 use crate::NodeId;
 use bincode::{Decode, Encode};
 
@@ -107,11 +109,25 @@ pub enum MetaCommand {
     },
     /// A step of self-healing. Proposed from [`HEAL_SEMANTICS`](crate::heal::HEAL_SEMANTICS) on.
     Heal(HealCommand),
-    /// Starts moving the slots of `shard` from `at` on into a new shard. A split that has begun is always completed,
-    /// and only one is in progress at a time. Proposed from [`SPLITS_SINCE`](crate::SPLITS_SINCE) on.
-    BeginSplit { shard: GroupId, at: Slot },
-    /// The parent has applied the split that creates `child`.
+    /// Starts moving the slots of `shard` from `at` on into a new shard. If shards share groups, that is all. Otherwise
+    /// the shard's group is divided too, which is always completed, one at a time. Proposed from [`SPLITS_SINCE`](crate::SPLITS_SINCE) on.
+    BeginSplit { shard: ShardId, at: Slot },
+    /// The parent has applied the division that creates `child`.
     EndSplit { child: GroupId },
+    /// Lets shards share groups from now on. This and the following commands are proposed from
+    /// [`SHARING_SINCE`](crate::topology::SHARING_SINCE) on.
+    ShareGroups,
+    /// Starts a division or a join, unless the group map is no longer at version `based_on`. A change that has begun is
+    /// always completed, and only one is in progress at a time. The child of a division then moves to `destination`.
+    BeginRegroup {
+        based_on: u16,
+        change: Regroup,
+        destination: Option<DesiredPlacement>,
+    },
+    /// The target has applied the join that leads to this version of the group map.
+    EndJoin { version: u16 },
+    /// Dissolves a group that has joined another one, and has no transaction records left.
+    Retire { group: GroupId },
 }
 
 /// The result of an accepted command.

@@ -12,6 +12,7 @@
 
 mod desired;
 mod forecast;
+mod grouping;
 mod leader_load;
 mod leaders;
 mod preference;
@@ -27,6 +28,8 @@ pub use forecast::{
     forecast, Forecast, ForecastRefused, Holds, MemoryForecast, Move, PlannedChange,
     FORECAST_NODES_MAX,
 };
+pub(crate) use grouping::consolidate;
+pub use grouping::{next_join, ShardPart};
 pub use preference::{LeaderPreference, PreferredWriter};
 pub use presplit::assume_split;
 pub use propose::{propose, Candidate};

@@ -180,6 +180,12 @@ struct InFlight {
     known_commit: Index,
 }
 
+/// Whether a message carries entries, or would if the follower lacked any.
+#[must_use]
+pub fn is_append(message: &Message) -> bool {
+    message.msg_type == MessageType::MsgAppend
+}
+
 impl Replica {
     /// Starts a replica from its persisted state. It is a follower until it is elected. In a group with one voter,
     /// [`campaign`](Self::campaign) makes it the leader immediately.

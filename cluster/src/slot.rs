@@ -4,7 +4,7 @@
 //! of the key, or of its hash tag, modulo 16,384.
 
 use crate::crc16::crc16;
-use crate::types::{GroupId, Slot};
+use crate::types::{ShardId, Slot};
 use bincode::{Decode, Encode};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -65,16 +65,15 @@ pub const SPLITS_SINCE: u16 = 8;
 /// The division of one shard. The parent keeps its slots below `at`, and a new shard gets the others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Split {
-    pub parent: GroupId,
+    pub parent: ShardId,
     pub at: Slot,
 }
 
 /// Which shard owns which slots: the even division with which the cluster was founded, and then its splits in order.
 ///
-/// Each split adds the next shard id, so ids are dense but not in slot order. A cluster's maps differ only in how many of its
-/// splits they include, so [`GroupMap::shards`] is also a map's version. Cloning is cheap.
+/// Each split adds the next shard id, so ids are dense but not in slot order. Cloning is cheap.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct GroupMap {
+pub struct ShardMap {
     founding: u16,
     shards: u16,
     /// `None` until the first split.
@@ -85,7 +84,7 @@ pub struct GroupMap {
 struct Divided {
     splits: Vec<Split>,
     /// By slot.
-    owners: Vec<GroupId>,
+    owners: Vec<ShardId>,
     /// By shard.
     shards: Vec<ShardSlots>,
 }
@@ -94,8 +93,6 @@ struct Divided {
 struct ShardSlots {
     first: u16,
     last: u16,
-    /// The version of the first map in which the shard has these slots.
-    since: u16,
 }
 
 /// An invalid number of shards.
@@ -107,14 +104,14 @@ pub struct ShardCountError(pub u32);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum SplitError {
     #[error("no shard {0}")]
-    NoSuchShard(GroupId),
+    NoSuchShard(ShardId),
     #[error("shard {0} has only one slot and cannot be split")]
-    OneSlot(GroupId),
+    OneSlot(ShardId),
     #[error("shard {} cannot be split at slot {}: the new shard's first slot must be from {} to {last}", .split.parent, .split.at, .first + 1)]
     Outside { split: Split, first: u16, last: u16 },
 }
 
-impl GroupMap {
+impl ShardMap {
     /// A map over `shards` shards of nearly equal length, from 1 to 16,384.
     ///
     /// # Errors
@@ -159,22 +156,19 @@ impl GroupMap {
         })
     }
 
-    /// The map of an earlier version.
+    /// The map with only its first `splits` splits.
     #[must_use]
-    pub fn as_of(&self, version: u16) -> Self {
-        if version >= self.shards {
-            return self.clone();
-        }
-        let splits = &self.splits()[..usize::from(version.saturating_sub(self.founding))];
+    pub fn after_splits(&self, splits: usize) -> Self {
         let founded = Self {
             founding: self.founding,
             shards: self.founding,
             divided: None,
         };
+        let splits = &self.splits()[..splits.min(self.splits().len())];
         founded.with_splits(splits).expect("they were valid")
     }
 
-    /// How many shards there are. This is also the map's version.
+    /// How many shards there are.
     #[inline]
     #[must_use]
     pub const fn shards(&self) -> u16 {
@@ -193,19 +187,12 @@ impl GroupMap {
         self.divided.as_ref().map_or(&[], |it| &it.splits)
     }
 
-    /// The split that created a shard; `None` for a founding shard.
-    #[must_use]
-    pub fn origin(&self, shard: GroupId) -> Option<Split> {
-        let at = shard.0.checked_sub(self.founding)?;
-        self.splits().get(usize::from(at)).copied()
-    }
-
     /// The shard that owns a slot.
     #[inline]
     #[must_use]
-    pub fn shard_of(&self, slot: Slot) -> GroupId {
+    pub fn shard_of(&self, slot: Slot) -> ShardId {
         match &self.divided {
-            None => GroupId((u32::from(slot.0) * u32::from(self.shards) / u32::from(SLOTS)) as u16),
+            None => ShardId((u32::from(slot.0) * u32::from(self.shards) / u32::from(SLOTS)) as u16),
             Some(divided) => divided.owners[slot.as_usize()],
         }
     }
@@ -213,80 +200,59 @@ impl GroupMap {
     /// The shard that owns a key.
     #[inline]
     #[must_use]
-    pub fn shard_of_key(&self, key: &[u8]) -> GroupId {
+    pub fn shard_of_key(&self, key: &[u8]) -> ShardId {
         self.shard_of(slot_of(key))
     }
 
     /// The slots of a shard, first and last included; `None` when there is no such shard.
     #[must_use]
-    pub fn range(&self, shard: GroupId) -> Option<RangeInclusive<u16>> {
+    pub fn range(&self, shard: ShardId) -> Option<RangeInclusive<u16>> {
         self.slots(shard).map(|it| it.first..=it.last)
     }
 
     /// The first and the last slot of a shard.
     #[must_use]
-    pub fn bounds(&self, shard: GroupId) -> Option<(u16, u16)> {
+    pub fn bounds(&self, shard: ShardId) -> Option<(u16, u16)> {
         self.slots(shard).map(|it| (it.first, it.last))
     }
 
-    /// Whether a shard had its current slots in the map of this version.
-    #[inline]
-    #[must_use]
-    pub fn is_unchanged_since(&self, shard: GroupId, version: u16) -> bool {
-        version >= self.shards || self.slots(shard).is_none_or(|it| it.since <= version)
-    }
-
-    /// The shards that own the slots which `shard` had in the map of this version, in ascending order.
-    #[must_use]
-    pub fn successors(&self, shard: GroupId, version: u16) -> Vec<GroupId> {
-        let mut found = vec![shard];
-        for child in (version.max(self.founding)..self.shards).map(GroupId) {
-            let parent = self.origin(child).map(|split| split.parent);
-            if parent.is_some_and(|parent| found.binary_search(&parent).is_ok()) {
-                found.push(child);
-            }
-        }
-        found
-    }
-
     /// All shards in the order of their ids.
-    pub fn iter(&self) -> impl ExactSizeIterator<Item = GroupId> {
-        (0..self.shards).map(GroupId)
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = ShardId> {
+        (0..self.shards).map(ShardId)
     }
 
-    fn slots(&self, shard: GroupId) -> Option<ShardSlots> {
+    fn slots(&self, shard: ShardId) -> Option<ShardSlots> {
         match &self.divided {
             None => (shard.0 < self.shards).then(|| self.founding_slots(shard)),
             Some(divided) => divided.shards.get(shard.as_usize()).copied(),
         }
     }
 
-    fn founding_slots(&self, shard: GroupId) -> ShardSlots {
+    fn founding_slots(&self, shard: ShardId) -> ShardSlots {
         // `shard_of` rounds down, so its inverse rounds up.
         let first = |of: u16| (u32::from(of) * u32::from(SLOTS)).div_ceil(self.founding.into());
         ShardSlots {
             first: first(shard.0) as u16,
             last: first(shard.0 + 1) as u16 - 1,
-            since: 0,
         }
     }
 }
 
 impl Divided {
     fn add(&mut self, split: Split) -> Result<(), SplitError> {
-        let child = GroupId(self.shards.len() as u16);
+        let child = ShardId(self.shards.len() as u16);
         let parent = self.shards.get_mut(split.parent.as_usize());
         let parent = parent.ok_or(SplitError::NoSuchShard(split.parent))?;
-        let (ShardSlots { first, last, .. }, at, since) = (*parent, split.at.0, child.0 + 1);
+        let (ShardSlots { first, last }, at) = (*parent, split.at.0);
         if first == last {
             return Err(SplitError::OneSlot(split.parent));
         }
         if at <= first || at > last {
             return Err(SplitError::Outside { split, first, last });
         }
-        (parent.last, parent.since) = (at - 1, since);
+        parent.last = at - 1;
         let first = at;
-        self.shards.push(ShardSlots { first, last, since });
+        self.shards.push(ShardSlots { first, last });
         self.owners[usize::from(at)..=usize::from(last)].fill(child);
         self.splits.push(split);
         Ok(())
@@ -319,14 +285,14 @@ mod tests {
     #[test]
     fn impossible_shard_counts_are_refused() {
         for count in [0, 16_385, 65_536 + 64] {
-            assert_eq!(GroupMap::new(count), Err(ShardCountError(count)));
+            assert_eq!(ShardMap::new(count), Err(ShardCountError(count)));
         }
     }
 
     #[test]
     fn every_slot_has_exactly_the_shard_whose_range_holds_it() {
         for count in [1u32, 2, 3, 7, 64, 100, 1000, 16_383, 16_384] {
-            let map = GroupMap::new(count).unwrap();
+            let map = ShardMap::new(count).unwrap();
             let mut next = 0u32;
             for shard in map.iter() {
                 let range = map.range(shard).unwrap();
@@ -339,19 +305,19 @@ mod tests {
                 next = u32::from(*range.end()) + 1;
             }
             assert_eq!(next, 16_384);
-            assert_eq!(map.range(GroupId(map.shards())), None);
+            assert_eq!(map.range(ShardId(map.shards())), None);
         }
     }
 
     fn split(parent: u16, at: u16) -> Split {
-        let (parent, at) = (GroupId(parent), Slot(at));
+        let (parent, at) = (ShardId(parent), Slot(at));
         Split { parent, at }
     }
 
     #[test]
     fn a_split_gives_the_upper_slots_to_the_next_id() {
         let splits = [split(0, 4096), split(1, 9000), split(2, 5000)];
-        let map = GroupMap::new(2).unwrap().with_splits(&splits).unwrap();
+        let map = ShardMap::new(2).unwrap().with_splits(&splits).unwrap();
         let ranges: Vec<_> = map.iter().map(|it| map.range(it).unwrap()).collect();
         let expected = [
             0..=4095,
@@ -365,36 +331,19 @@ mod tests {
             assert!(range.map(Slot).all(|slot| map.shard_of(slot) == shard));
         }
         assert_eq!((map.founding(), map.splits()), (2, &splits[..]));
-        assert_eq!(map.origin(GroupId(1)), None);
-        assert_eq!(map.origin(GroupId(3)), Some(splits[1]));
-    }
-
-    #[test]
-    fn an_older_map_is_stale_only_for_the_shards_that_have_split_since() {
-        let splits = [split(0, 4096), split(1, 9000), split(2, 5000)];
-        let map = GroupMap::new(2).unwrap().with_splits(&splits).unwrap();
-        let successors = |shard, version| map.successors(GroupId(shard), version);
-        assert_eq!(successors(0, 2), [0, 2, 4].map(GroupId));
-        assert_eq!(successors(0, 3), [GroupId(0)]);
-        assert_eq!(successors(2, 3), [2, 4].map(GroupId));
-        for version in 2..=5 {
-            for shard in 0..version {
-                let is_unchanged = map.is_unchanged_since(GroupId(shard), version);
-                assert_eq!(is_unchanged, successors(shard, version).len() == 1);
-            }
-        }
+        assert_eq!(map.after_splits(1).splits(), &splits[..1]);
     }
 
     #[test]
     fn both_sides_of_a_split_need_a_slot() {
-        let map = GroupMap::new(2).unwrap();
+        let map = ShardMap::new(2).unwrap();
         for at in [0, 8192, 16_384, u16::MAX] {
             let error = map.with_split(split(0, at)).unwrap_err();
             assert!(error.to_string().ends_with("from 1 to 8191"), "{error}");
         }
-        let error = SplitError::NoSuchShard(GroupId(2));
+        let error = SplitError::NoSuchShard(ShardId(2));
         assert_eq!(map.with_split(split(2, 1)), Err(error));
-        let error = SplitError::OneSlot(GroupId(0));
+        let error = SplitError::OneSlot(ShardId(0));
         assert_eq!(map.with_splits(&[split(0, 1), split(0, 1)]), Err(error));
     }
 

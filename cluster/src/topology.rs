@@ -6,6 +6,7 @@ mod check;
 mod leaders;
 mod node;
 mod place;
+mod sharing;
 
 pub(crate) use check::metadata_fits;
 pub use check::TopologyError;
@@ -16,9 +17,10 @@ pub use node::{
 pub use place::{
     DesiredPlacement, GroupPlacement, Members, PlacedReplica, ReplicaIdState, REPLICAS_OF_SHARD_MAX,
 };
+pub use sharing::{PendingRegroup, Sharing, SHARING_SINCE};
 
 use crate::codec::{self, CodecError};
-use crate::slot::{GroupMap, Split};
+use crate::slot::Split;
 use crate::types::{Epoch, GroupId, ReplicaId};
 use crate::NodeId;
 use bincode::{Decode, Encode};
@@ -73,6 +75,8 @@ const SCHEMA: u16 = 1;
 /// The same schema, followed by the splits. Used only once a split has begun, which requires that no older nodes
 /// remain.
 const SCHEMA_WITH_SPLITS: u16 = 2;
+/// That schema, followed by [`Sharing`].
+const SCHEMA_WITH_SHARING: u16 = 3;
 
 /// A cluster's identity, chosen at random when it is created. Two clusters never merge.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
@@ -100,17 +104,19 @@ pub struct Topology {
     pub nodes: BTreeMap<NodeId, Node>,
     /// The removed nodes, each with the epoch of its removal.
     pub removed: BTreeMap<NodeId, Epoch>,
-    /// The placement of each shard, indexed by shard id.
-    pub shards: Vec<GroupPlacement>,
+    /// The placement of each data group, indexed by its id.
+    pub groups: Vec<GroupPlacement>,
     /// The placement of the meta group.
     pub meta: GroupPlacement,
     pub settings: MetadataMap,
     pub users: MetadataMap,
     pub functions: MetadataMap,
-    /// The completed splits, in order. Their children are the last elements of `shards`.
+    /// The completed splits of shards, in order.
     pub splits: Vec<Split>,
-    /// The split that is under way. Its child gets the next id.
+    /// The split that is under way, of a shard that has its own group. Its child gets the next id.
     pub splitting: Option<Split>,
+    /// `None` while every shard has its own group.
+    pub sharing: Option<Sharing>,
 }
 
 impl Topology {
@@ -120,37 +126,11 @@ impl Topology {
         self.epoch > Epoch::ZERO
     }
 
-    /// Which shard owns which slots after the completed splits; `None` before the cluster is formed.
-    #[must_use]
-    pub fn shard_map(&self) -> Option<GroupMap> {
-        let map = GroupMap::new(self.founding_shards().into()).ok()?;
-        map.with_splits(&self.splits).ok()
-    }
-
-    /// Like [`Topology::shard_map`], including the split that is under way.
-    #[must_use]
-    pub fn next_shard_map(&self) -> Option<GroupMap> {
-        let splitting = self.splitting.as_slice();
-        self.shard_map()?.with_splits(splitting).ok()
-    }
-
-    /// How many shards the cluster was founded with.
-    #[must_use]
-    pub fn founding_shards(&self) -> u16 {
-        u16::try_from(self.shards.len().saturating_sub(self.splits.len())).unwrap_or(0)
-    }
-
-    /// The split that is under way, and the id of its child.
-    #[must_use]
-    pub fn pending_child(&self) -> Option<(Split, GroupId)> {
-        Some((self.splitting?, GroupId(self.shards.len() as u16)))
-    }
-
-    /// Like [`Topology::place`], but returns the parent's placement for the child of the split in progress.
+    /// Like [`Topology::place`], but returns the parent's placement for the child of the division in progress.
     #[must_use]
     pub fn place_or_parents(&self, shard: GroupId) -> Option<&GroupPlacement> {
         let pending = self.pending_child().filter(|(_, child)| *child == shard);
-        self.place(pending.map_or(shard, |(split, _)| split.parent))
+        self.place(pending.map_or(shard, |(parent, _)| parent))
     }
 
     /// The placement of a shard or of the [`META_GROUP`].
@@ -158,21 +138,21 @@ impl Topology {
     pub fn place(&self, shard: GroupId) -> Option<&GroupPlacement> {
         match shard {
             META_GROUP => self.is_formed().then_some(&self.meta),
-            _ => self.shards.get(shard.as_usize()),
+            _ => self.groups.get(shard.as_usize()),
         }
     }
 
     pub(crate) fn place_mut(&mut self, shard: GroupId) -> Option<&mut GroupPlacement> {
         match shard {
             META_GROUP => Some(&mut self.meta),
-            _ => self.shards.get_mut(shard.as_usize()),
+            _ => self.groups.get_mut(shard.as_usize()),
         }
     }
 
-    /// All groups with their placements: the shards, then the meta group.
+    /// All groups that have replicas: the data groups, then the meta group.
     pub fn places(&self) -> impl Iterator<Item = (GroupId, &GroupPlacement)> {
-        let shards = (0..).map(GroupId).zip(&self.shards);
-        shards.chain(self.is_formed().then_some((META_GROUP, &self.meta)))
+        self.data_groups()
+            .chain(self.is_formed().then_some((META_GROUP, &self.meta)))
     }
 
     /// The state of a replica id. Ids are allocated in order and never reused (invariant 7), so any allocated id that
@@ -201,19 +181,21 @@ impl Topology {
     /// # Errors
     /// Never, for a state within the limits of this module.
     pub fn encode(&self) -> Result<Vec<u8>, CodecError> {
-        let has_splits = !self.splits.is_empty() || self.splitting.is_some();
-        let schema = if has_splits {
-            SCHEMA_WITH_SPLITS
-        } else {
-            SCHEMA
+        let schema = match () {
+            () if self.sharing.is_some() => SCHEMA_WITH_SHARING,
+            () if !self.splits.is_empty() || self.splitting.is_some() => SCHEMA_WITH_SPLITS,
+            () => SCHEMA,
         };
         let mut bytes = codec::encode(&schema)?;
         let cluster = (self.epoch, self.cluster_id, self.replicas, self.semantics);
-        let placement = (&self.nodes, &self.removed, &self.shards, &self.meta);
+        let placement = (&self.nodes, &self.removed, &self.groups, &self.meta);
         let metadata = (&self.settings, &self.users, &self.functions);
         codec::encode_into(&(cluster, placement, metadata), &mut bytes)?;
-        if has_splits {
+        if schema != SCHEMA {
             codec::encode_into(&(&self.splits, self.splitting), &mut bytes)?;
+        }
+        if let Some(sharing) = &self.sharing {
+            codec::encode_into(sharing, &mut bytes)?;
         }
         Ok(bytes)
     }
@@ -225,16 +207,21 @@ impl Topology {
     pub fn decode(bytes: &[u8]) -> Result<Self, TopologyError> {
         let (schema, length) = codec::decode_prefix::<u16>(bytes)?;
         let bytes = &bytes[length..];
-        let ((cluster, placement, metadata), (splits, splitting)) = match schema {
-            SCHEMA => (codec::decode(bytes)?, (Vec::new(), None)),
+        let ((cluster, placement, metadata), (splits, splitting), sharing) = match schema {
+            SCHEMA => (codec::decode(bytes)?, (Vec::new(), None), None),
             SCHEMA_WITH_SPLITS => {
                 let (first, length) = codec::decode_prefix(bytes)?;
-                (first, codec::decode(&bytes[length..])?)
+                (first, codec::decode(&bytes[length..])?, None)
+            }
+            SCHEMA_WITH_SHARING => {
+                let (first, length) = codec::decode_prefix(bytes)?;
+                let (second, more) = codec::decode_prefix(&bytes[length..])?;
+                (first, second, Some(codec::decode(&bytes[length + more..])?))
             }
             _ => return Err(TopologyError::Schema(schema)),
         };
         let (epoch, cluster_id, replicas, semantics) = cluster;
-        let (nodes, removed, shards, meta) = placement;
+        let (nodes, removed, groups, meta) = placement;
         let (settings, users, functions) = metadata;
         let topology = Self {
             epoch,
@@ -243,13 +230,14 @@ impl Topology {
             semantics,
             nodes,
             removed,
-            shards,
+            groups,
             meta,
             settings,
             users,
             functions,
             splits,
             splitting,
+            sharing,
         };
         topology.check()?;
         Ok(topology)

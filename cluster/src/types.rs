@@ -50,7 +50,11 @@ macro_rules! number {
 }
 
 number!(
-    /// One Raft group, which owns a contiguous range of slots.
+    /// A contiguous range of slots: the unit of placement.
+ ShardId(u16)
+);
+number!(
+/// One Raft group, which replicates one or more shards in one log.
     GroupId(u16)
 );
 number!(
@@ -94,8 +98,16 @@ impl Monotonic {
     }
 }
 
-impl GroupId {
+impl ShardId {
     /// The shard's number as an offset into a table of all shards.
+    #[must_use]
+    pub const fn as_usize(self) -> usize {
+        self.0 as usize
+    }
+}
+
+impl GroupId {
+    /// The group's number as an offset into a table of all groups.
     #[must_use]
     pub const fn as_usize(self) -> usize {
         self.0 as usize

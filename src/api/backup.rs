@@ -11,12 +11,15 @@ pub struct BackupStart {
     /// ID of the responding node.
     pub node: String,
     pub version: String,
-    /// Number of shards with which the cluster was founded. This is also the group number of the
-    /// meta group. The shard with this id, which a split creates, has the group number 16384.
+    /// Number of groups with which the cluster was founded. This is also the group number of the
+    /// meta group. The group with this id, which a division creates, has the group number 16384.
     pub shards: u32,
-    /// Number of completed splits, each of which has added a shard.
+    /// Number of completed divisions, each of which has added a group.
     #[serde(default)]
     pub splits: u32,
+    /// The groups that have joined others and no longer exist. Omitted while every shard has its own group.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retired: Option<Vec<u16>>,
     pub databases: u32,
     /// The node's clock, in Unix milliseconds.
     pub clock_ms: u64,

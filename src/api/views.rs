@@ -23,6 +23,8 @@ pub struct ClusterView {
     /// The replication factor: desired replicas per shard.
     pub replicas: u8,
     pub shards: u32,
+    /// The Raft groups that replicate the shards.
+    pub groups: u32,
     /// Shards without a known leader, excluding those that lost it only moments ago.
     pub shards_without_leader: u32,
     /// Under-replicated shards: those with fewer live, caught-up voters than desired.
@@ -219,12 +221,14 @@ pub struct ReplicaView {
 #[serde(default)]
 pub struct ShardView {
     pub shard: u32,
+    /// The Raft group that replicates it. Shards of one group have the same leader, term and replicas.
+    pub group: u32,
     /// First and last slot.
     pub slots: (u16, u16),
     /// Null if the shard has no known leader.
     pub leader: Option<String>,
     pub term: u64,
-    /// As reported by the leader.
+    /// As reported by the leader. In a shared group, it is the shard's part of the group's size by slots.
     pub bytes: u64,
     /// The shard has not reached its desired placement yet.
     pub moving: bool,

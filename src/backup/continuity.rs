@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfort_cluster::heal::is_first_after_restart;
+use ringfort_cluster::topology::META_GROUP;
 use ringfort_cluster::{GroupId, LogEntry, Term};
 use ringfort_node::changefeed::feed::FedEntry;
 use ringfort_node::changefeed::image::{summarize, EntrySummary};
@@ -252,9 +253,19 @@ impl<'a> LogCheck<'a> {
     }
 
     fn pass_checkpoints(&mut self) {
+        // Any other group that the backup lacks was retired before it.
+        let base = self.claim.base;
+        let newest = base
+            .groups
+            .iter()
+            .map(|it| it.group)
+            .filter(|it| *it != META_GROUP.0)
+            .max();
+        let may_appear =
+            |group: u16| Some(group) > newest || base.replayed.iter().any(|it| it.group == group);
         self.pending.retain(|checkpoint| {
             // It is kept for the shards whose splits are still to come.
-            let mut listed = checkpoint.reached.keys();
+            let mut listed = checkpoint.reached.keys().filter(|it| may_appear(**it));
             let mut is_pending = listed.any(|group| !self.groups.contains_key(&GroupId(*group)));
             for (group, log) in &mut self.groups {
                 let is_passed = match checkpoint.reached.get(&group.0) {

@@ -11,7 +11,9 @@
 //!   the deciding shard, or from the votes of all participants. The recovery of an orphan repeats
 //!   steps seconds later, so only a shard's first entry with a step counts.
 //! - A shard that has split off is included if and only if its parent's split is.
+//! - A join implies the freeze of its source.
 
+use super::joins::Joins;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfort_cluster::GroupId;
@@ -69,7 +71,7 @@ impl CutFinder {
     }
 
     /// The cut, after all was shown. `splits`: those whose children have no snapshot, by child.
-    pub fn find(self, splits: &BTreeMap<GroupId, SplitRecord>) -> ConsistentCut {
+    pub fn find(self, splits: &BTreeMap<GroupId, SplitRecord>, joins: &Joins) -> ConsistentCut {
         let Self {
             mut cut,
             turns,
@@ -108,6 +110,11 @@ impl CutFinder {
                 let both = [split.parent, split.child].map(|group| (group, split.index.0));
                 if both.iter().any(|place| is_in(&cut, place)) {
                     both.into_iter().for_each(|place| take(&mut cut, place));
+                }
+            }
+            for (join, freeze) in joins.dependencies() {
+                if is_in(&cut, &join) {
+                    take(&mut cut, freeze);
                 }
             }
             if !has_grown {
@@ -158,7 +165,7 @@ mod tests {
             };
             finder.show(7, &fed(*turn, *place), &looked);
         }
-        let cut = finder.find(&BTreeMap::new()).into_iter();
+        let cut = finder.find(&BTreeMap::new(), &Joins::default()).into_iter();
         cut.map(|(group, index)| (group.0, index)).collect()
     }
 
@@ -190,7 +197,7 @@ mod tests {
                 };
                 finder.show(7, &fed(1, place), &looked);
             }
-            finder.find(&BTreeMap::new())[&GroupId(1)]
+            finder.find(&BTreeMap::new(), &Joins::default())[&GroupId(1)]
         };
         assert_eq!(found([Some(70_000), Some(70_003)]), 9);
         assert_eq!(found([Some(70_000), Some(73_000)]), 8);
@@ -232,7 +239,7 @@ mod tests {
                 };
                 finder.show(7, &fed(1, place), &looked);
             }
-            let cut = finder.find(&[(split.child, split)].into());
+            let cut = finder.find(&[(split.child, split)].into(), &Joins::default());
             cut.into_values().collect::<Vec<_>>()
         };
         assert_eq!(found([4, 2]), [4, 2]);

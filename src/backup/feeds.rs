@@ -67,7 +67,15 @@ pub fn shards_in(starts: &[BackupStart]) -> BTreeSet<GroupId> {
     let listed = (0..counts.max().unwrap_or(0) as u16).map(GroupId);
     let held = feeds_of(starts).flat_map(|(start, feed)| positions(start, feed));
     let held = held.map(|(group, _)| group).filter(|it| *it != META_GROUP);
-    listed.chain(held).collect()
+    &listed.chain(held).collect::<BTreeSet<_>>() - &retired_in(starts)
+}
+
+/// The groups that any of these nodes knows to be retired.
+pub fn retired_in(starts: &[BackupStart]) -> BTreeSet<GroupId> {
+    let retired = starts
+        .iter()
+        .flat_map(|start| start.retired.iter().flatten());
+    retired.copied().map(GroupId).collect()
 }
 
 /// The feeds of all these nodes.

@@ -34,6 +34,8 @@ use super::{BackupError, BackupStore};
 const FORMAT: u32 = 1;
 /// That of a manifest of a cluster that has split.
 const FORMAT_WITH_SPLITS: u32 = 2;
+/// That of a manifest of a cluster whose shards share groups.
+const FORMAT_WITH_SHARING: u32 = 3;
 const HEAD: &str = "ringfort-backup.json";
 const NEWEST: &str = "newest-backup.json";
 const BACKUPS: &str = "backups";
@@ -63,6 +65,9 @@ pub struct Manifest {
     pub groups: Vec<GroupBackup>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) replayed: Vec<ReplayedShard>,
+    /// The founding groups that had joined others and were retired when it began.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) retired: Vec<u16>,
 }
 
 /// A shard without a snapshot: its keys are in that of the shard from which it split off.
@@ -145,12 +150,15 @@ impl Manifest {
             last_file: None,
             groups: Vec::new(),
             replayed: Vec::new(),
+            retired: Vec::new(),
         }
     }
 
-    /// Older versions can read it unless the cluster has more than its `founding` shards.
-    pub(super) fn choose_format(&mut self, founding: u32) {
-        if self.groups.len() + self.replayed.len() > founding as usize + 1 {
+    /// Older versions can read it unless the cluster has more than its `founding` groups, or its shards share groups.
+    pub(super) fn choose_format(&mut self, founding: u32, shares_groups: bool) {
+        if shares_groups {
+            self.format = FORMAT_WITH_SHARING;
+        } else if self.groups.len() + self.replayed.len() > founding as usize + 1 {
             self.format = FORMAT_WITH_SPLITS;
         }
     }
@@ -226,7 +234,8 @@ impl Manifest {
         head: &StoreHead,
     ) -> Result<(), BackupError> {
         let mut shards = (0..head.shards).map(|shard| GroupId(shard as u16));
-        let is_listed = |group| self.snapshot_of(group).is_some();
+        let is_listed =
+            |group: GroupId| self.snapshot_of(group).is_some() || self.retired.contains(&group.0);
         let is_sorted = self.groups.is_sorted_by(|a, b| a.group < b.group);
         if is_sorted && shards.all(is_listed) && is_listed(META_GROUP) {
             return Ok(());
@@ -355,9 +364,9 @@ fn read<T: Versioned + for<'a> Deserialize<'a>>(
     let damaged = |what: String| BackupError::damaged(store, name, what);
     let value: T = serde_json::from_slice(&text).map_err(|error| damaged(error.to_string()))?;
     match value.format() {
-        0..=FORMAT_WITH_SPLITS => Ok(Some(value)),
+        0..=FORMAT_WITH_SHARING => Ok(Some(value)),
         newer => Err(BackupError::Missing(format!(
-            "{}: has backup format {newer}, but this version supports only up to {FORMAT_WITH_SPLITS}; use a newer ringfort",
+            "{}: has backup format {newer}, but this version supports only up to {FORMAT_WITH_SHARING}; use a newer ringfort",
             store.place(name)
         ))),
     }

@@ -189,6 +189,8 @@ struct Running<'a> {
     /// What the log had written by then.
     log_bytes: u64,
     missing: BTreeSet<GroupId>,
+    /// The groups that were retired when it began.
+    retired: BTreeSet<GroupId>,
     groups: Vec<GroupBackup>,
     written_bytes: u64,
 }
@@ -248,6 +250,7 @@ impl Gathering<'_> {
                     let (group, written) = fetched?;
                     if let Some(running) = &mut self.running {
                         running.missing.remove(&GroupId(group.group));
+                        running.groups.retain(|it| it.group != group.group);
                         running.groups.push(group);
                         running.written_bytes += written;
                     }
@@ -362,13 +365,14 @@ impl Gathering<'_> {
             began_ms: self.clock.now_ms(),
             log_bytes: self.log.written_bytes(),
             missing,
+            retired: self.sources.retired.clone(),
             groups: Vec::new(),
             written_bytes: 0,
         });
         Ok(())
     }
 
-    /// Requests the snapshots of new shards whose parents' snapshots no longer have their keys.
+    /// Requests the snapshots of groups whose keys are no longer in the snapshot of their parent, or of a join's source.
     fn fetch_children(&mut self) {
         let Some(running) = &mut self.running else {
             return;
@@ -377,11 +381,39 @@ impl Gathering<'_> {
         let fetched: BTreeMap<_, _> = fetched.map(|it| (GroupId(it.group), it.from)).collect();
         for (child, split) in &self.sources.splits {
             let is_needed = fetched.get(&split.parent) >= Some(&split.index.0);
-            if is_needed && !fetched.contains_key(child) && running.missing.insert(*child) {
+            if is_needed
+                && self.sources.is_followed(*child)
+                && !fetched.contains_key(child)
+                && running.missing.insert(*child)
+            {
                 lock(self.queue).push_back(self.sources.snapshot_of(*child, self.founding));
                 if let Some(round) = &mut self.round {
                     round.ends_backup = false;
                 }
+            }
+        }
+        if !running.missing.is_empty() {
+            return;
+        }
+        // The snapshot of a join's source may be from after it has given up its keys.
+        let start = |group| {
+            fetched.get(&group).copied().or(self
+                .sources
+                .splits
+                .get(&group)
+                .map(|it| it.index.0)
+                .filter(|_| self.sources.is_followed(group)))
+        };
+        for (target, index) in self.sources.joins.beyond_replay(start) {
+            if self.sources.is_followed(target) && running.missing.insert(target) {
+                let wanted = self.sources.snapshot_of(target, self.founding);
+                lock(self.queue).push_back(SnapshotToFetch {
+                    from: wanted.from.max(index),
+                    ..wanted
+                });
+                self.round
+                    .iter_mut()
+                    .for_each(|round| round.ends_backup = false);
             }
         }
     }
@@ -535,18 +567,34 @@ impl Gathering<'_> {
                 .get(&GroupId(group.group))
                 .copied()
                 .unwrap_or_default();
-            group.until = reached.max(group.from);
+            // A group that was retired meanwhile is needed up to its end.
+            let ended = self
+                .sources
+                .last
+                .get(&GroupId(group.group))
+                .filter(|_| self.sources.retired.contains(&GroupId(group.group)));
+            group.until = reached.max(group.from).max(ended.copied().unwrap_or(0));
             group.logged = self.sources.last.get(&GroupId(group.group)).copied();
         }
         let others = self.sources.last.iter();
-        let others = others.filter(|(group, _)| manifest.snapshot_of(**group).is_none());
+        let others = others.filter(|(group, _)| {
+            manifest.snapshot_of(**group).is_none() && !running.retired.contains(group)
+        });
         let replayed = others.map(|(group, logged)| ReplayedShard {
             group: group.0,
-            until: until.get(group).copied(),
+            until: until.get(group).copied().or(self
+                .sources
+                .retired
+                .contains(group)
+                .then_some(*logged)),
             logged: *logged,
         });
         manifest.replayed = replayed.collect();
-        manifest.choose_format(self.founding);
+        let retired = running.retired.iter().map(|it| it.0);
+        manifest.retired = retired
+            .filter(|it| u32::from(*it) < self.founding)
+            .collect();
+        manifest.choose_format(self.founding, self.sources.shares_groups);
         manifest.last_file = self.log.newest_file();
         running.lease.renew(self.clock.now_ms())?;
         manifest.write(self.store)?;

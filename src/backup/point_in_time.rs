@@ -3,6 +3,7 @@
 //! A shard that split off after the snapshots arises from the replay of its parent's log, and is in
 //! memory together with it.
 
+use super::joins::Joins;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufWriter, Seek, Write};
 use std::panic::resume_unwind;
@@ -10,7 +11,9 @@ use std::sync::mpsc::{channel, sync_channel};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread;
 
+use ringfort_cluster::entry::{Ownership, RegroupEntry};
 use ringfort_cluster::topology::{Topology, META_GROUP};
+use ringfort_cluster::{slot_of, SlotSet};
 use ringfort_cluster::{GroupId, GroupMap, SLOTS};
 use ringfort_node::changefeed::image::{summarize, ShardImage};
 use ringfort_node::changefeed::saved_config::SavedConfig;
@@ -39,8 +42,10 @@ pub struct PointInTime<'v> {
     cut: ConsistentCut,
     /// The splits whose children have no snapshot, by child.
     splits: BTreeMap<GroupId, SplitRecord>,
-    /// The shards with which the cluster was founded. One that has split since knows its own slots.
+    /// The groups with which the cluster was founded. One whose slots have changed since knows them itself.
     founding: GroupMap,
+    joins: Joins,
+    shares_groups: bool,
     /// Milliseconds since 1970.
     pub at_ms: u64,
     /// The newest time that the store claims to have.
@@ -56,8 +61,8 @@ pub struct PointInTime<'v> {
     files: Vec<LogFile>,
     /// That of the moment, once it has been read.
     topology: OnceLock<Topology>,
-    /// The one key that is wanted, and the shard whose snapshot covers its slot.
-    only: Option<(GroupId, Vec<u8>)>,
+    /// The one key that is wanted, and the groups whose snapshots may cover its slot.
+    only: Option<(BTreeSet<GroupId>, Vec<u8>)>,
     /// Transactions that were under way are left as they were.
     is_unsettled: bool,
     /// What the check has read last, by the number of the part: whatever is small is read once.
@@ -87,6 +92,7 @@ pub fn restore<'v>(
     let cluster = catalog.head.cluster.clone();
     let mut cut = backup.cut();
     let (base, mut flushes) = (cut.clone(), FlushFinder::default());
+    let mut joins = Joins::default();
     let mut last_file_ms = at_ms.saturating_add(NEAR_MS);
     let claim = catalog.claim(&backup, at_ms)?;
     let proof = prove(
@@ -102,6 +108,9 @@ pub fn restore<'v>(
             *last += u64::from(is_before && index == *last + 1);
             if index <= *last && SplitRecord::of(fed).is_none() {
                 last_file_ms = last_file_ms.max(file.begun_ms);
+            }
+            if let Some(entry) = RegroupEntry::of(&fed.entry.data) {
+                joins.note(fed.group, index, &entry);
             }
             let flushed_ms = looked.clock_ms.filter(|_| looked.flushes);
             let is_after_base = base.get(&fed.group).is_none_or(|until| index > *until);
@@ -125,13 +134,29 @@ pub fn restore<'v>(
             cut.remove(&split.child);
         }
     }
-    let cut = complete_commands((store, &cluster), &files, (&backup, at_ms), cut, &splits)?;
+    let cut = complete_commands(
+        (store, &cluster),
+        &files,
+        (&backup, at_ms),
+        cut,
+        (&splits, &joins),
+    )?;
     let meta = backup.snapshot_of(META_GROUP);
     let meta = meta.map(|meta| load(store, meta, backup.databases, 0, &mut Vec::new()));
-    let founding = GroupMap::new(catalog.head.shards);
+    let meta = meta.transpose()?;
+    let shared = meta
+        .as_ref()
+        .and_then(ShardImage::topology)
+        .filter(|it| it.sharing.is_some());
+    let founding = shared.and_then(Topology::group_map).map_or_else(
+        || GroupMap::new(catalog.head.shards),
+        |map| Ok(map.as_of(0)),
+    );
     let mut point_in_time = PointInTime {
         store,
-        hash_seed: meta.transpose()?.and_then(|it| it.hash_seed()).unwrap_or(0),
+        hash_seed: meta.as_ref().and_then(ShardImage::hash_seed).unwrap_or(0),
+        joins,
+        shares_groups: shared.is_some(),
         splits,
         founding: founding.map_err(|error| BackupError::damaged(store, "", error))?,
         backup,
@@ -148,7 +173,7 @@ pub fn restore<'v>(
         checked: Mutex::default(),
     };
     if let Some(key) = key {
-        point_in_time.only = Some((point_in_time.snapshot_with(key)?, key.to_vec()));
+        point_in_time.only = Some((point_in_time.snapshots_with(key)?, key.to_vec()));
     }
     Ok(point_in_time)
 }
@@ -159,7 +184,7 @@ fn complete_commands(
     files: &[LogFile],
     (backup, at_ms): (&Manifest, u64),
     cut: ConsistentCut,
-    splits: &BTreeMap<GroupId, SplitRecord>,
+    (splits, joins): (&BTreeMap<GroupId, SplitRecord>, &Joins),
 ) -> Result<ConsistentCut, BackupError> {
     let groups = backup.groups.iter().map(|group| GroupId(group.group));
     let alone = groups.chain(splits.keys().copied()).filter(|group| {
@@ -176,7 +201,7 @@ fn complete_commands(
             finder.show(file.run, &fed, &looked);
         }
     }
-    Ok(finder.find(splits))
+    Ok(finder.find(splits, joins))
 }
 
 /// The shard itself, or the one from whose snapshot it arises.
@@ -185,6 +210,24 @@ fn ancestor_with_snapshot(splits: &BTreeMap<GroupId, SplitRecord>, mut shard: Gr
         shard = split.parent;
     }
     shard
+}
+
+/// Drops the frozen keys that the snapshot of their target has too. A target that is not in the backup has joined another
+/// group since.
+fn drop_joined_keys(images: &mut ShardImages) {
+    let frozen = images
+        .iter()
+        .filter_map(|(id, it)| Some((*id, it.ownership().frozen_for?, it.ownership().version)));
+    for (source, target, version) in frozen.collect::<Vec<_>>() {
+        if images
+            .get(&target)
+            .is_none_or(|it| it.ownership().version >= version)
+        {
+            images
+                .entry(source)
+                .and_modify(|it| drop(it.take_frozen_keys(version)));
+        }
+    }
 }
 
 /// Ends the transactions that were under way, as their deciders have decided.
@@ -236,25 +279,25 @@ impl PointInTime<'_> {
         &self.cut
     }
 
-    /// The shard whose snapshot covers the slot of a key.
-    fn snapshot_with(&self, key: &[u8]) -> Result<GroupId, BackupError> {
-        if self.backup.groups.len() == usize::from(self.founding.shards()) + 1 {
-            return Ok(self.founding.shard_of_key(key));
+    /// The groups whose snapshots may cover the slot of a key.
+    fn snapshots_with(&self, key: &[u8]) -> Result<BTreeSet<GroupId>, BackupError> {
+        if !self.shares_groups && self.backup.groups.len() == usize::from(self.founding.ids()) + 1 {
+            return Ok([self.founding.group_of_key(key)].into());
         }
-        // A split begins in the topology before its child can have a snapshot.
-        let map = self.topology()?.next_shard_map();
+        // A change begins in the topology before any group has applied it.
+        let map = self.topology()?.next_group_map();
         let map = map.unwrap_or_else(|| self.founding.clone());
-        let mut shard = map.shard_of_key(key);
-        while let (None, Some(split)) = (self.backup.snapshot_of(shard), map.origin(shard)) {
-            shard = split.parent;
-        }
-        Ok(shard)
+        let owners = map.owners_of(slot_of(key)).into_iter();
+        Ok(owners
+            .filter(|it| self.backup.snapshot_of(*it).is_some())
+            .collect())
     }
 
     /// The shards with a snapshot of which something is wanted, in parts that are in memory together.
     fn parts(&self) -> Vec<BTreeSet<GroupId>> {
-        if let Some((shard, _)) = self.only {
-            return vec![[shard].into()];
+        if let Some((groups, _)) = &self.only {
+            let joined = self.join_parts(vec![groups.clone()]).into_iter();
+            return joined.filter(|it| !it.is_disjoint(groups)).collect();
         }
         let groups = self.backup.groups.iter();
         let wanted = groups.filter(|group| GroupId(group.group) != META_GROUP);
@@ -274,6 +317,24 @@ impl PointInTime<'_> {
             room = left.or(Some(TOGETHER_BYTES.saturating_sub(group.bytes)));
             let part = parts.last_mut().expect("there is one");
             part.insert(GroupId(group.group));
+        }
+        self.join_parts(parts)
+    }
+
+    /// Unites the parts between which a join is replayed.
+    fn join_parts(&self, mut parts: Vec<BTreeSet<GroupId>>) -> Vec<BTreeSet<GroupId>> {
+        for both in self.joins.within(&self.cut) {
+            let mut united: BTreeSet<GroupId> = both
+                .into_iter()
+                .map(|it| ancestor_with_snapshot(&self.splits, it))
+                .collect();
+            for part in &mut parts {
+                if !part.is_disjoint(&united) {
+                    united.append(part);
+                }
+            }
+            parts.retain(|part| !part.is_empty());
+            parts.push(united);
         }
         parts
     }
@@ -306,7 +367,9 @@ impl PointInTime<'_> {
         if let Some(group) = one.filter(|group| self.is_unchanged(group)) {
             let buffer = std::mem::take(buffer);
             let keys = load_keys(self.store, group, self.backup.databases, buffer)?;
-            if let Some(keys) = keys {
+            if let Some(keys) =
+                keys.filter(|it| it.ownership().is_none_or(|it| it.frozen_for.is_none()))
+            {
                 return Ok(LoadedPart::Keys(GroupId(group.group), keys.into()));
             }
         }
@@ -325,38 +388,21 @@ impl PointInTime<'_> {
             let id = GroupId(group.group);
             if wanted.contains(&id) {
                 let mut image = load(store, group, backup.databases, self.hash_seed, buffer)?;
-                image.set_founding_slots(self.founding.bounds(id));
+                image.set_founding_slots(self.founding.founding_slots(id));
                 images.insert(id, image);
                 if !self.is_unchanged(group) {
                     cursors.insert(id, LogCursor::new(group));
                 }
             }
         }
-        for file in &self.files {
-            cursors.retain(|group, cursor| cursor.index < self.cut[group]);
-            if cursors.is_empty() {
+        // A join can precede its source's freeze in the files, if they come from different feeds.
+        let reached = |cursors: &BTreeMap<GroupId, LogCursor>| {
+            Vec::from_iter(cursors.iter().map(|it| (*it.0, it.1.index)))
+        };
+        loop {
+            let before = reached(&cursors);
+            if !self.replay(&mut images, &mut cursors)? || reached(&cursors) == before {
                 break;
-            }
-            for fed in file.open(store, &self.cluster)?.entries {
-                let group = fed.group;
-                let (Some(cursor), Some(image)) = (cursors.get_mut(&group), images.get_mut(&group))
-                else {
-                    continue;
-                };
-                if cursor.index < self.cut[&group] && cursor.advance(&fed.entry) {
-                    image.apply(&fed.entry).map_err(|error| {
-                        let what = format!("{}: {error}", group.name());
-                        BackupError::damaged(store, &file.name, what)
-                    })?;
-                    // A child that has a snapshot is restored from that.
-                    let child = image.take_child();
-                    if let Some((id, child)) = child.filter(|it| backup.snapshot_of(it.0).is_none())
-                    {
-                        images.insert(id, child);
-                        let split = self.splits.get(&id).filter(|_| self.cut.contains_key(&id));
-                        cursors.extend(split.map(|split| (id, LogCursor::after(split))));
-                    }
-                }
             }
         }
         for (group, cursor) in cursors {
@@ -369,6 +415,63 @@ impl PointInTime<'_> {
         Ok(images)
     }
 
+    /// Applies the log up to the cut. Returns whether a group has stopped at a join whose source had not frozen.
+    fn replay(
+        &self,
+        images: &mut ShardImages,
+        cursors: &mut BTreeMap<GroupId, LogCursor>,
+    ) -> Result<bool, BackupError> {
+        let (store, mut is_stalled) = (self.store, false);
+        for file in &self.files {
+            cursors.retain(|group, cursor| cursor.index < self.cut[group]);
+            if cursors.is_empty() {
+                break;
+            }
+            for fed in file.open(store, &self.cluster)?.entries {
+                let group = fed.group;
+                let Some(cursor) = cursors
+                    .get_mut(&group)
+                    .filter(|it| it.index < self.cut[&group])
+                else {
+                    continue;
+                };
+                let lacking = images[&group].lacks_keys_for(&fed.entry);
+                if let Some((source, version)) =
+                    lacking.filter(|_| fed.entry.index.0 == cursor.index + 1)
+                {
+                    let Some(keys) = images
+                        .get_mut(&source)
+                        .and_then(|it| it.take_frozen_keys(version))
+                    else {
+                        is_stalled = true;
+                        continue;
+                    };
+                    images
+                        .get_mut(&group)
+                        .expect("it has a cursor")
+                        .give_keys(keys);
+                }
+                if !cursor.advance(&fed.entry) {
+                    continue;
+                }
+                let image = images.get_mut(&group).expect("it has a cursor");
+                image.apply(&fed.entry).map_err(|error| {
+                    BackupError::damaged(store, &file.name, format!("{}: {error}", group.name()))
+                })?;
+                // A child that has a snapshot is restored from that.
+                let child = image.take_child();
+                if let Some((id, child)) =
+                    child.filter(|it| self.backup.snapshot_of(it.0).is_none())
+                {
+                    images.insert(id, child);
+                    let split = self.splits.get(&id).filter(|_| self.cut.contains_key(&id));
+                    cursors.extend(split.map(|split| (id, LogCursor::after(split))));
+                }
+            }
+        }
+        Ok(is_stalled)
+    }
+
     /// These groups as they were; no transaction is under way in them.
     fn images(
         &self,
@@ -378,20 +481,23 @@ impl PointInTime<'_> {
         let mut needed = wanted.clone();
         let mut images = loop {
             let images = self.unsettled_images(&needed, buffer)?;
-            if self.is_unsettled {
-                break images;
-            }
+            // The target of a join says whether it has the frozen keys.
+            let targets = images.values().filter_map(|it| it.ownership().frozen_for);
             // Others may have to say what has become of a transaction.
             let undecided = images.values().flat_map(ShardImage::undecided);
             let deciders: BTreeSet<GroupId> = undecided
                 .flat_map(|(_, deciders)| deciders)
-                .map(|decider| ancestor_with_snapshot(&self.splits, GroupId(decider)))
+                .map(GroupId)
+                .filter(|_| !self.is_unsettled)
+                .chain(targets)
+                .map(|it| ancestor_with_snapshot(&self.splits, it))
                 .collect();
             if deciders.is_subset(&needed) {
                 break images;
             }
             needed.extend(deciders);
         };
+        drop_joined_keys(&mut images);
         if !self.is_unsettled {
             settle(self.store, &mut images)?;
         }
@@ -473,13 +579,17 @@ impl PointInTime<'_> {
 
     /// How many slots the shards of a part own.
     fn slots_in(&self, part: &LoadedPart) -> usize {
-        let count = |(first, last): (u16, u16)| (first..=last).len();
+        // A frozen group no longer knows its slots.
+        let count = |it: &Ownership| it.frozen_for.map_or(it.slots.len(), |_| SLOTS.into());
         match part {
-            LoadedPart::Keys(shard, keys) => {
-                let slots = keys.slots().or(self.founding.bounds(*shard));
-                slots.map_or(SLOTS.into(), count)
-            }
-            LoadedPart::Images(images) => images.values().map(ShardImage::slots).map(count).sum(),
+            LoadedPart::Keys(shard, keys) => match keys.ownership() {
+                Some(owned) => count(&owned),
+                None => self
+                    .founding
+                    .founding_slots(*shard)
+                    .map_or(SLOTS.into(), SlotSet::len),
+            },
+            LoadedPart::Images(images) => images.values().map(|it| count(it.ownership())).sum(),
         }
     }
 
@@ -620,6 +730,8 @@ mod tests {
             backup.groups = groups.iter().map(|of| group(of.0, of.1)).collect();
             let cut = groups.iter().map(|of| (GroupId(of.0), of.2)).collect();
             let point_in_time = PointInTime {
+                joins: Joins::default(),
+                shares_groups: false,
                 hash_seed: 0,
                 store: &store,
                 backup,

@@ -1,8 +1,9 @@
 //! Decides whether a log can be continued where its last writer stopped, without a new full backup.
 
 use ringfort_api::BackupStart;
+use ringfort_cluster::GroupId;
 
-use super::feeds::{feeds_of, positions};
+use super::feeds::{feeds_of, positions, retired_in};
 use super::format::Manifest;
 use super::spans::{LogSpan, SpanRecord};
 use super::{BackupError, BackupStore};
@@ -38,9 +39,10 @@ pub(super) fn resumable(
             // A log that is shorter than it was belongs to a group that has restarted empty.
             && copies().any(|(index, _)| index >= *last)
     };
+    let retired = retired_in(starts);
     let is_resumable = !record.reached.is_empty()
         && now_ms.saturating_sub(record.span.until_ms) <= RESUMES_WITHIN_MS
         && record.span.contains(backup_ms)
-        && record.reached.iter().all(continues);
+        && (record.reached.iter()).all(|it| retired.contains(&GroupId(*it.0)) || continues(it));
     Ok(is_resumable.then_some((record, backup_ms)))
 }

@@ -1,19 +1,21 @@
 //! Decides from which feed each group's entries are taken, and which of them are new. Follows splits,
 //! and replicas that move or fail. Stores nothing.
 
+use super::joins::Joins;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::Arc;
 
 use ringfort_api::{BackupStart, FeedView};
+use ringfort_cluster::entry::RegroupEntry;
 use ringfort_cluster::heal::is_first_after_restart;
 use ringfort_cluster::GroupId;
 use ringfort_node::changefeed::feed_rpc::group_number;
 use ringfort_node::changefeed::feed_wire::{FedEntries, FedHead};
 use ringfort_node::changefeed::split_record::SplitRecord;
 
-use super::feeds::{feeds_of, positions, ReadFeed, SeenEntries};
+use super::feeds::{feeds_of, positions, retired_in, ReadFeed, SeenEntries};
 use super::snapshots::SnapshotToFetch;
 use super::BackupError;
 
@@ -43,6 +45,12 @@ pub(super) struct Sources {
     pub applied: BTreeMap<GroupId, u64>,
     /// The splits that the feeds have announced, by child.
     pub splits: BTreeMap<GroupId, SplitRecord>,
+    /// The entries of joins that the feeds have brought.
+    pub joins: Joins,
+    /// Whether shards share groups, so that groups may join.
+    pub shares_groups: bool,
+    /// Groups that are no longer followed. They stay in `last`, so that checkpoints show where their logs end.
+    pub retired: BTreeSet<GroupId>,
 }
 
 /// What a reader has brought that belongs in the log.
@@ -50,6 +58,7 @@ pub(super) struct Sources {
 pub(super) struct NewEntries {
     pub run: u64,
     pub places: Vec<Range<usize>>,
+    /// Groups were divided or joined.
     pub has_split: bool,
 }
 
@@ -57,13 +66,30 @@ impl Sources {
     /// Takes note of how far the nodes are.
     pub fn observe(&mut self, starts: &[BackupStart]) {
         for (group, index) in feeds_of(starts).flat_map(|(start, feed)| positions(start, feed)) {
-            self.note_applied(group, index);
+            if !self.retired.contains(&group) {
+                self.note_applied(group, index);
+            }
+        }
+        self.shares_groups |= starts.iter().any(|start| start.retired.is_some());
+        for group in retired_in(starts) {
+            let (last, applied) = (self.last.get(&group), self.applied.get(&group));
+            // What follows its freeze changes no key.
+            if !self.groups.contains_key(&group) || last >= applied || self.joins.has_frozen(group)
+            {
+                self.groups.remove(&group);
+                self.applied.remove(&group);
+                self.retired.insert(group);
+            }
         }
     }
 
     fn note_applied(&mut self, group: GroupId, index: u64) {
         let applied = self.applied.entry(group).or_default();
         *applied = index.max(*applied);
+    }
+
+    pub fn is_followed(&self, group: GroupId) -> bool {
+        self.groups.contains_key(&group)
     }
 
     pub fn groups(&self) -> BTreeSet<GroupId> {
@@ -79,7 +105,14 @@ impl Sources {
             shard: group_number(group, founding),
             alone: source.alone,
             node: reader.node.clone(),
-            from: self.last[&group],
+            // A replica that lags may lack the keys of a group that is retired already.
+            from: self.last[&group].max(
+                self.applied
+                    .get(&group)
+                    .copied()
+                    .filter(|_| self.shares_groups)
+                    .unwrap_or(0),
+            ),
         }
     }
 
@@ -128,6 +161,7 @@ impl Sources {
         for (group, _) in feeds_of(starts).flat_map(|(start, feed)| positions(start, feed)) {
             *copies.entry(group).or_default() += 1;
         }
+        missing.retain(|group| !self.retired.contains(group));
         while let Some(&first) = missing.first() {
             let useful = feeds.iter().filter(|it| !it.2.is_disjoint(&missing));
             let most = useful.max_by_key(|it| it.2.intersection(&missing).count());
@@ -226,6 +260,10 @@ impl Sources {
                     new.has_split = true;
                 }
                 None => continue,
+            }
+            if let Some(entry) = RegroupEntry::of(head.data(&seen.bytes)) {
+                self.joins.note(head.group, head.index.0, &entry);
+                new.has_split = true;
             }
             match new.places.last_mut() {
                 Some(before) if before.end == head.place.start => before.end = head.place.end,

@@ -40,7 +40,7 @@ use crate::evictions::EvictionWatch;
 use crate::field_deadlines;
 use crate::link::{Answer, Duplex, LinkError, ServerLink};
 use crate::tally::ImportTally;
-use ringfort_cluster::GroupMap;
+use ringfort_cluster::ShardMap;
 
 pub use cut_over::{cut_over, CutOverRequest, FollowEnd};
 pub use orders::{
@@ -136,7 +136,7 @@ pub fn follow(
         order,
         addresses: Arc::new(Mutex::new(masters)),
         link: None,
-        map: Arc::new(Mutex::new(GroupMap::new(1).expect("a valid count"))),
+        map: Arc::new(Mutex::new(ShardMap::new(1).expect("a valid count"))),
         note: ImportNote::default(),
         servers: Vec::new(),
         samples: Arc::default(),
@@ -174,7 +174,7 @@ struct Following<'a> {
     addresses: Arc<Mutex<Vec<OldMaster>>>,
     link: Option<ServerLink>,
     /// The cluster's shard map, as of the last heartbeat.
-    map: Arc<Mutex<GroupMap>>,
+    map: Arc<Mutex<ShardMap>>,
     note: ImportNote,
     servers: Vec<Followed>,
     samples: Arc<Mutex<SampleTally>>,
@@ -192,7 +192,7 @@ impl Following<'_> {
         addresses.unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    fn map(&self) -> GroupMap {
+    fn map(&self) -> ShardMap {
         let map = self.map.lock();
         map.unwrap_or_else(PoisonError::into_inner).clone()
     }

@@ -132,7 +132,7 @@ impl LoadedNode {
             membership::view::of_topology(known, &Leaders::default(), loaded.node_id, &nobody);
         shared.view.publish(Arc::new(view));
         let workers = startup.workers as u16;
-        let maps = (known.shard_map().zip(known.next_shard_map()))
+        let maps = (known.group_map().zip(known.next_group_map()))
             .ok_or_else(|| StartError("the stored topology has no shards".into()))?;
         for (shard, present) in loaded.shards.iter().zip(&loaded.snapshots) {
             shared.snapshots.set_size(shard.id.0, *present);

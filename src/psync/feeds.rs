@@ -9,7 +9,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use ringfort_api::BackupStart;
-use ringfort_backup::{feeds_of, positions, shards_in, ClusterNodes};
+use ringfort_backup::{feeds_of, positions, retired_in, shards_in, ClusterNodes};
+use ringfort_cluster::entry::RegroupEntry;
 use ringfort_cluster::{GroupId, NodeId};
 use ringfort_node::changefeed::feed::{FedEntry, FeedPosition};
 use ringfort_node::changefeed::feed_rpc::FeedKind;
@@ -124,7 +125,8 @@ impl EffectFeeds {
             let feed = feeds.filter(|it| it.worker == source.worker && it.run == source.at.run);
             let held = feed.flat_map(|feed| positions(&start, feed));
             let held: BTreeSet<GroupId> = held.map(|(shard, _)| shard).collect();
-            if let Some(shard) = shards.difference(&held).next() {
+            let retired = retired_in(std::slice::from_ref(&start));
+            if let Some(shard) = shards.difference(&held).find(|it| !retired.contains(it)) {
                 let node = source.node;
                 return Err(format!("shard {shard} has moved away from node {node}"));
             }
@@ -138,8 +140,11 @@ impl EffectFeeds {
         nodes: &ClusterNodes,
         followed: &BTreeSet<GroupId>,
     ) -> Result<(), String> {
-        let shards = nodes.node.topology.current().shards.len() as u16;
-        let missing = (0..shards).map(GroupId).find(|it| !followed.contains(it));
+        let topology = nodes.node.topology.current();
+        let missing = topology
+            .data_groups()
+            .map(|it| it.0)
+            .find(|it| !followed.contains(it));
         let before = self.unannounced.filter(|it| Some(it.0) == missing);
         self.unannounced = before.or(missing.map(|shard| (shard, Instant::now())));
         match self.unannounced {
@@ -185,6 +190,18 @@ impl Source {
             shards.extend(split.map(|split| split.child));
             shards.contains(&fed.group)
         });
+        for fed in &mut entries {
+            if let Some(source) = RegroupEntry::of(&fed.entry.data).and_then(|it| it.source()) {
+                // Only within one feed do the source's last writes come before the target's next ones.
+                if !shards.contains(&source) {
+                    return Err(format!(
+                        "group {source} has joined group {}, which is read from another feed",
+                        fed.group
+                    ));
+                }
+                fed.entry.data = Default::default();
+            }
+        }
         Ok(entries)
     }
 }

@@ -32,6 +32,8 @@ pub struct ClusterSettings {
     pub peer_tls_key_password: String,
     pub peer_tls_ca_file: String,
     pub replicas: u8,
+    /// `share-groups`, for founding a cluster.
+    pub shares_groups: bool,
     /// Empty: fails alone.
     pub zone: String,
     pub weight: u16,
@@ -59,6 +61,7 @@ impl ClusterSettings {
             peer_tls_key_password: text(Id::PeerTlsKeyFilePass),
             peer_tls_ca_file: text(Id::PeerTlsCaFile),
             replicas: values.number(Id::Replicas) as u8,
+            shares_groups: values.number(Id::ShareGroups) != 0,
             zone: text(Id::Zone),
             weight: port(Id::Weight),
         }

@@ -101,6 +101,7 @@ impl Row {
             Id::ScriptInstructionsMax
                 | Id::AclPasswordHash
                 | Id::LeadersFollowWrites
+                | Id::ShareGroups
                 | Id::LeaderZone
                 | Id::AutoSplit
                 | Id::ShardMaxBytes
@@ -232,6 +233,7 @@ settings! {
     Weight: "weight", int(1, 65535), "100", Startup, Cluster, "Capacity of this node relative to the others. If it is not set, and the cluster was created by this version or a later one, it follows maxmemory.";
     LeadersFollowWrites: "leaders-follow-writes", SettingKind::Bool, "yes", Live, Cluster, "Move the shard leaders to a node that receives nearly all writes, so that it need not forward them. CONFIG SET applies to all nodes.";
     LeaderZone: "leader-zone", word(ZONE_BYTES_MAX), "", Live, Cluster, "Zone in which the shard leaders stay while one of its nodes is up; none: any zone. CONFIG SET applies to all nodes.";
+    ShareGroups: "share-groups", SettingKind::Bool, "no", Live, Cluster, "Let shards with the same replicas share one Raft group, which makes replicated writes cheaper. Groups that are shared stay so when this is turned off. CONFIG SET applies to all nodes.";
     AutoSplit: "auto-split", SettingKind::Bool, "yes", Live, Cluster, "Split shards that are too large or too busy, or too few for the nodes. A cluster with one shard is split only by `ringfort shard split`. CONFIG SET applies to all nodes.";
     ShardMaxBytes: "shard-max-bytes", bytes(MIB, ANY), "1gb", Live, Cluster, "Size above which a shard is oversized and is split. A smaller shard is too if it keeps the nodes from being balanced. CONFIG SET applies to all nodes.";
     HotShardOps: "hot-shard-ops", int(1, I32), "2500", Live, Cluster, "Commands per second above which a shard is hot and is split, if it also has more than half of a node's share of the load. CONFIG SET applies to all nodes.";

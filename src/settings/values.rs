@@ -343,6 +343,7 @@ pub struct Live {
     /// Whether TLS is spoken to other servers.
     pub migrates_by_tls: bool,
     pub leaders_follow_writes: bool,
+    pub share_groups: bool,
     /// Empty: any zone.
     pub leader_zone: String,
     pub auto_split: bool,
@@ -447,6 +448,7 @@ impl Live {
             masterauth: values.string(Id::Masterauth).to_string(),
             migrates_by_tls: values.number(Id::TlsReplication) + values.number(Id::TlsCluster) != 0,
             leaders_follow_writes: values.number(Id::LeadersFollowWrites) != 0,
+            share_groups: values.number(Id::ShareGroups) != 0,
             leader_zone: values.string(Id::LeaderZone).to_string(),
             auto_split: values.number(Id::AutoSplit) != 0,
             shard_max_bytes: u64(Id::ShardMaxBytes),

@@ -1,5 +1,6 @@
 //! All databases of one shard: the state that a snapshot contains and that entries are applied to.
 
+mod join;
 mod split;
 
 use std::sync::Arc;
@@ -16,7 +17,7 @@ const SHARES: u16 = u16::MAX;
 const CODES: u16 = u16::MAX - 1;
 pub(super) const WALL: u16 = u16::MAX - 2;
 
-/// The key of the slot range, in the `wall` keyspace.
+/// The key of the group's slots, in the `wall` keyspace.
 pub(super) const SLOTS: &[u8] = b"slots";
 
 /// The databases of one shard, by number. `keyspaces` is the first field, because every command uses it.
@@ -47,6 +48,8 @@ pub struct Databases {
     scope: Option<KeyScope>,
     /// See [`Databases::begin_sorting`].
     is_sorting: bool,
+    /// The sorting moves all keys to one side; see [`Databases::absorb`].
+    is_merging: bool,
 }
 
 /// A predicate for the keys that the data covers: those of a shard, or those gathered for a command.
@@ -73,6 +76,7 @@ impl Databases {
             wall_ahead_ms: 0,
             scope: None,
             is_sorting: false,
+            is_merging: false,
         }
     }
 

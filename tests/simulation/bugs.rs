@@ -7,6 +7,7 @@ use ringfort_cluster::replica::support::{Flaw, Supports};
 use ringfort_cluster::replica::MembershipChange;
 use ringfort_cluster::{Monotonic, Replica};
 
+use crate::plan::Sharing;
 use crate::plan::{Fault, Plan, DRIFT_PPM_MAX, MILLISECOND, SECOND, VOTERS};
 use crate::swarm_settings::DrawnSettings;
 
@@ -203,8 +204,15 @@ bugs! {
     SplitIgnoresTransactions,
     /// The log does not say that the split is committed before the child's first entry.
     SplitNotRecorded,
-    /// The parent replaces its snapshot before the child has one.
-    ParentSavedFirst,
+    /// The parent of a division, or the source of a join, replaces its snapshot before the other group has one.
+ParentSavedFirst,
+// Joins.
+/// A follower of the target appends a join although its node lacks the source's keys.
+JoinAppendedWithoutKeys,
+/// The target's time may be behind the source's.
+JoinTurnsClockBack,
+/// A source is retired while it has sessions and transaction records.
+RetiredAtOnce,
 
     // The server: client connections.
     /// The parser keeps its position in a request that is parsed again from its start.
@@ -590,6 +598,21 @@ impl Bug {
                 (plan.think_us, plan.calm_at) = (10 * MILLISECOND, 6 * SECOND);
                 (plan.shards, plan.splits) = (4, 2);
                 vec![Transfer]
+            }
+            JoinAppendedWithoutKeys => {
+                (plan.sharing, plan.shards, plan.splits) = (Sharing::Later, 5, 0);
+                vec![Partition, LinkReset, BadNetwork, Crash]
+            }
+            JoinTurnsClockBack => {
+                (plan.sharing, plan.shards, plan.splits, plan.expiry_readers) =
+                    (Sharing::Later, 5, 0, 6);
+                (plan.clock_skew_us, plan.think_us) = (SECOND, 10 * MILLISECOND);
+                vec![Transfer, ClockJump]
+            }
+            RetiredAtOnce => {
+                (plan.sharing, plan.shards, plan.splits) = (Sharing::Later, 5, 0);
+                (plan.has_transactions, plan.clients, plan.think_us) = (true, 8, 10 * MILLISECOND);
+                vec![Crash, Pause, Partition]
             }
             SplitNotRecorded | ParentSavedFirst => {
                 (plan.shards, plan.splits, plan.clients) = (4, 6, 2);

@@ -105,7 +105,7 @@ fn prefixed_tag_in_shard(prefix: &str, shards: u16, number: usize) -> String {
     let map = GroupMap::new(shards.into()).expect("a few shards");
     let wanted = GroupId((number % usize::from(shards)) as u16);
     let mut tags = (0..).map(|tag| format!("{prefix}{tag}"));
-    let tag = tags.find(|tag| map.shard_of_key(tag.as_bytes()) == wanted);
+    let tag = tags.find(|tag| map.group_of_key(tag.as_bytes()) == wanted);
     tag.expect("some tag fits")
 }
 
@@ -371,7 +371,7 @@ impl Clients {
             Role::Cache => 6,
             _ => 1,
         };
-        requests.extend((0..count).map(|_| self.request(client, context.now())));
+        requests.extend((0..count).map(|_| self.request(client, context)));
         self.send(socket, requests, context);
         // A consumer waits as long as it takes, but sometimes leaves.
         let timeout_us = match role {
@@ -387,8 +387,8 @@ impl Clients {
         }
     }
 
-    fn request(&mut self, client: usize, now: Micros) -> Request {
-        let (rng, number) = (&mut self.rng, client as u32);
+    fn request(&mut self, client: usize, context: &Context) -> Request {
+        let (rng, number, now) = (&mut self.rng, client as u32, context.now());
         self.last_number += 1;
         let (tags, unique) = (&self.tags[..], self.last_number);
         match (self.clients[client].role, &mut self.ledger) {
@@ -425,7 +425,8 @@ impl Clients {
             (Role::Cache, _) => unchecked::on_cache(rng),
             (Role::Watcher, ledger) => {
                 let ledger = ledger.as_ref().expect("watchers use its accounts");
-                watches::begin(ledger.two_accounts(rng), tags, unique, rng)
+                let joins = context.probe.state().joins_applied;
+                watches::begin(ledger.two_accounts(rng), tags, unique, joins, rng)
             }
             (Role::Pipeliner, _) if rng.one_in(2) => self.jobs.next(unique, rng),
             (Role::Pipeliner, _) => pipelines::next(tags, self.jobs.data_key(), unique, rng),

@@ -10,6 +10,7 @@ use ringfort_cluster::NodeId;
 
 use crate::bugs::Bug;
 use crate::plan::Plan;
+use crate::plan::Sharing;
 
 /// It must not exist on the real disk, whose free space a node would report.
 pub const DATA_DIR: &str = "/simulated-ringfort";
@@ -119,6 +120,9 @@ pub fn flags(plan: &Plan, machine: usize, mode: DurabilityMode, rng: &mut SimRng
     }
     if plan.has_zones {
         flags.push(("zone", ["a", "b", "c"][machine % 3].into()));
+    }
+    if plan.sharing == Sharing::FromFounding {
+        flags.push(("share-groups", "yes".into()));
     }
     if plan.is_strict {
         flags.push(("pipeline-order", "strict".to_string()));

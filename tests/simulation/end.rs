@@ -180,8 +180,22 @@ impl Simulation {
         if recent.first() != recent.last() {
             return Some("leaders keep changing".into());
         }
-        if let Some(split) = topology.splitting {
-            return Some(format!("{split:?} has not ended"));
+        if topology.is_regrouping() {
+            return Some(format!(
+                "{:?} has not ended",
+                (topology.splitting, topology.pending_regroup())
+            ));
+        }
+        let map = topology.group_map().expect("it is formed");
+        if let Some((source, _)) = topology.data_groups().find(|it| map.has_joined(it.0)) {
+            return Some(format!("group {source} has no slots, and is not retired"));
+        }
+        if let Some(group) = self
+            .map_replicas(|it| it.id)
+            .into_iter()
+            .find(|it| map.has_joined(*it))
+        {
+            return Some(format!("a replica of the retired group {group} still runs"));
         }
         // The node that is to be replaced then remains a member, and so a learner of the meta group.
         let lacks_room = self.lacks_room();

@@ -120,7 +120,7 @@ impl Simulation {
             Fault::LinkReset => self.context.reset_links(machine),
             Fault::Join => self.join(machine),
             Fault::Leave => self.leave(machine),
-            Fault::ChangeCutOff | Fault::ShardSplit => false,
+            Fault::ChangeCutOff | Fault::ShardSplit | Fault::Division | Fault::GroupJoin => false,
             Fault::Transfer => self.transfer(fault, machine),
             // Few machines lead anything, and a short run must not depend on luck to find one.
             Fault::TransferCutOff => {

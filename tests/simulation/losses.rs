@@ -12,6 +12,7 @@ pub struct Losses {
     machines: BTreeMap<GroupReplica, usize>,
     unsound: BTreeSet<GroupReplica>,
     memberships: BTreeMap<GroupId, Membership>,
+    retired: BTreeSet<GroupId>,
 }
 
 impl Losses {
@@ -22,6 +23,10 @@ impl Losses {
     pub fn dropped(&mut self, replica: GroupReplica) {
         self.machines.remove(&replica);
         self.unsound.insert(replica);
+    }
+
+    pub fn retired(&mut self, group: GroupId) {
+        self.retired.insert(group);
     }
 
     /// Records a membership, unless a newer one is known.
@@ -70,7 +75,10 @@ impl Losses {
             let left = voters.iter().filter(|&&id| is_left(group, id));
             voters.is_empty() || left.count() > voters.len() / 2
         };
-        let mut groups = self.memberships.iter();
+        let mut groups = self
+            .memberships
+            .iter()
+            .filter(|it| !self.retired.contains(it.0));
         groups.all(|(&group, membership)| {
             let (voters, outgoing) = (&membership.voters, &membership.outgoing);
             let lists = [voters, outgoing, &membership.learners];

@@ -1,15 +1,16 @@
-//! The operator, who adds, removes and replaces nodes, and splits shards.
+//! The operator, who adds, removes and replaces nodes, splits shards, and divides and joins groups.
 
 use ringfort::durability::DurabilityMode;
 use ringfort::node::raft::meta;
 use ringfort_cluster::meta::MetaCommand;
 use ringfort_cluster::sim::Micros;
 use ringfort_cluster::topology::Node;
-use ringfort_cluster::{GroupMap, NodeId, Slot, Topology, SLOTS};
+use ringfort_cluster::{GroupId, NodeId, Regroup, ShardMap, Slot, Topology, SLOTS};
 
 use crate::cluster::machine_of;
 use crate::context::Event;
 use crate::node::SimNode;
+use crate::plan::Sharing;
 use crate::plan::{Fault, MILLISECOND};
 use crate::process::Process;
 use crate::simulation::Simulation;
@@ -38,6 +39,14 @@ impl Simulation {
             return;
         };
         self.split_a_shard(&topology);
+        self.regroup(&topology);
+        for (group, _) in (0..)
+            .map(GroupId)
+            .zip(&topology.groups)
+            .filter(|it| it.1.is_retired())
+        {
+            self.context.losses.retired(group);
+        }
         for machine in 0..self.nodes.len() {
             let node = &self.nodes[machine];
             // A replica id that was assigned and never used stays with a removed node until the
@@ -69,7 +78,7 @@ impl Simulation {
             return;
         }
         let map = topology.shard_map().expect("it is formed");
-        let ranges = GroupMap::new(plan.shards.into()).expect("a few shards");
+        let ranges = ShardMap::new(plan.shards.into()).expect("a few shards");
         let mut firsts = ranges
             .iter()
             .filter_map(|it| Some(Slot(ranges.bounds(it)?.0)));
@@ -78,6 +87,62 @@ impl Simulation {
         let shard = map.shard_of(at);
         self.context.count_fault(Fault::ShardSplit);
         self.command(MetaCommand::BeginSplit { shard, at });
+    }
+
+    /// Divides a group, or joins two with the same nodes, whatever their workers are.
+    fn regroup(&mut self, topology: &Topology) {
+        let context = &mut self.context;
+        if context.plan.sharing == Sharing::Never || context.is_calm() || topology.is_regrouping() {
+            return;
+        }
+        if topology.sharing.is_none() {
+            if context.rng.one_in(2) {
+                self.command(MetaCommand::ShareGroups);
+            }
+            return;
+        }
+        let (map, shards) = topology
+            .group_map()
+            .zip(topology.shard_map())
+            .expect("it is formed");
+        let group = map.serving()[context.rng.index(map.serving().len())];
+        let desired = |group: GroupId| &topology.groups[group.as_usize()].desired;
+        let others = map
+            .serving()
+            .iter()
+            .filter(|it| **it != group && desired(**it) == desired(group));
+        let others = Vec::from_iter(others.copied());
+        let (fault, change) = if !others.is_empty() && !context.rng.one_in(4) {
+            let other = others[context.rng.index(others.len())];
+            (
+                Fault::GroupJoin,
+                Regroup::Join {
+                    source: group.min(other),
+                    target: group.max(other),
+                },
+            )
+        } else {
+            let own = shards
+                .iter()
+                .filter_map(|it| shards.bounds(it))
+                .filter(|it| map.group_of(Slot(it.0)) == group);
+            let slots = own.filter(|_| context.rng.one_in(2)).collect();
+            (
+                Fault::Division,
+                Regroup::Divide {
+                    parent: group,
+                    slots,
+                },
+            )
+        };
+        if map.with_changes(std::slice::from_ref(&change)).is_ok() {
+            context.count_fault(fault);
+            self.command(MetaCommand::BeginRegroup {
+                based_on: map.version(),
+                change,
+                destination: None,
+            });
+        }
     }
 
     /// That the topology calls a node suspect is not enough: a late report of the old node makes

@@ -241,6 +241,8 @@ fn restored_differently(shard: &Shard) -> String {
 fn digest(shard: &Shard) -> u64 {
     match &shard.meta {
         Some(topology) => hash(&topology.encode().expect("a topology")),
+        // The replicas of a join's source give up their keys at different entries.
+        None if shard.slots().is_empty() => 0,
         None => shard.databases.digest().sum as u64,
     }
 }

@@ -71,6 +71,9 @@ pub enum Fault {
     ChangeCutOff,
     /// A shard is split. It is not drawn: see [`Plan::splits`].
     ShardSplit,
+    /// A group is divided, or two are joined. These are not drawn: see [`Plan::sharing`].
+    Division,
+    GroupJoin,
     /// A node restarts with or without a disk. Only some plans have it, and no other restarts.
     DurabilityChange,
     /// A machine is suspended, and all others restart before it resumes. See [`Plan::loses_quorums`].
@@ -110,6 +113,17 @@ impl Fault {
     ];
 }
 
+/// Whether shards share groups. If they do, the operator also divides and joins groups at random, which the controller
+/// would do too rarely.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Sharing {
+    Never,
+    /// `share-groups yes`.
+    FromFounding,
+    /// The cluster is founded with a group for each shard, as by an earlier release.
+    Later,
+}
+
 #[derive(Clone, Debug)]
 pub struct Plan {
     pub seed: u64,
@@ -133,6 +147,7 @@ pub struct Plan {
     /// Shards that are split during the run. The cluster is founded with fewer, and the first splits
     /// separate those ranges.
     pub splits: u16,
+    pub sharing: Sharing,
     /// String keys that are checked for linearizability.
     pub keys: usize,
     /// Clients of those keys and of the transactions. Other workloads have their own.
@@ -281,6 +296,7 @@ impl Plan {
             first_fault: None,
             clock_skew_us: [MILLISECOND, 100 * MILLISECOND, SECOND, 50 * SECOND][rng.index(4)],
             has_monotonic_reader: false,
+            sharing: Sharing::Never,
             memcached_clients: [0, 0, 1, 2][rng.index(4)],
             has_sentinel_and_http: rng.one_in(4),
             replicas: VOTERS,
@@ -329,6 +345,12 @@ impl Plan {
         }
         if rng.one_in(4) {
             self.replicas = self.founders;
+        }
+        let mut own = SimRng::new(self.seed ^ 0x6209);
+        let is_forced = std::env::var_os("RINGFORT_SIM_SHARING").is_some();
+        if own.one_in(2) || is_forced {
+            self.sharing = [Sharing::FromFounding, Sharing::Later][own.index(2)];
+            self.shards = self.shards.max(3 + self.splits.min(1));
         }
         (self.has_zones, self.has_subscribers) = (rng.one_in(4), rng.one_in(4));
         self.has_sentinel_and_http |= self.loses_quorums && later.one_in(2);
@@ -444,6 +466,7 @@ impl Plan {
             has_users: false,
             has_subscribers: false,
             swarm_clients: 0,
+            sharing: Sharing::Never,
             ..Self::new(seed, None)
         }
     }

@@ -12,6 +12,7 @@ use ringfort::node::shard::Shard;
 use ringfort::node::testing::{Observer, OBSERVER};
 use ringfort::node::{monotonic_clock, raft, Shared, Worker};
 use ringfort_cluster::controller::{carry_out, BegunOrder, Order, OrderRefused};
+use ringfort_cluster::entry::RegroupEntry;
 use ringfort_cluster::{LogEntry, NodeId, Replica};
 use tracing::field::Field;
 use tracing::{span, Level, Metadata, Subscriber};
@@ -39,6 +40,8 @@ pub struct ProbeState {
     is_reinjecting: bool,
     /// By machine, in a scenario.
     pub logs: BTreeMap<usize, String>,
+    /// How often a replica has applied a join.
+    pub joins_applied: u64,
 }
 
 pub enum Note {
@@ -106,7 +109,10 @@ impl Observer for Probe {
     }
 
     fn applied(&self, shard: &Shard, entry: &LogEntry) {
-        self.state().oracle.applied(shard, entry);
+        let state = &mut *self.state();
+        state.oracle.applied(shard, entry);
+        let is_join = RegroupEntry::of(&entry.data).is_some_and(|it| it.source().is_some());
+        state.joins_applied += u64::from(is_join);
     }
 
     fn installed(&self, shard: &Shard) {

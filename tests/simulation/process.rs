@@ -155,9 +155,9 @@ impl Process {
             let seen = seen.entry(cx.number).or_default();
             seen.resize(cx.shards.len(), ReplicaState::default());
             for (shard, seen) in cx.shards.iter().zip(seen) {
-                let origin = cx.reader.next_map.origin(shard.id);
+                let origin = cx.reader.next_map.parent(shard.id);
                 if origin
-                    .is_some_and(|it| context.losses.split(it.parent, shard.id, &shard.membership))
+                    .is_some_and(|parent| context.losses.split(parent, shard.id, &shard.membership))
                 {
                     context.count("shards split", 1);
                 }

@@ -13,6 +13,7 @@ mod leader_placement;
 mod one_shard;
 mod script_cache;
 mod self_healing;
+mod shared_groups;
 mod sick_nodes;
 mod split_clients;
 mod support;

@@ -51,7 +51,7 @@ const NOT_DRAWN: &[(&str, &str)] = &[
         "dir shards databases durability workers threads wal-segment-bytes wal-max-bytes \
          snapshot-slice-us database-maxmemory database-maxmemory-policy pipeline-order \
          accept-data-loss threads-min profile replace-after reset-lost-shards-after maxmemory-policy \
-         join bootstrap-expect sentinel-port http-port replicas zone auto-split",
+         join bootstrap-expect sentinel-port http-port replicas zone auto-split share-groups",
     ),
     (
         "it names an address or a secret, of which each node has one",

@@ -5,9 +5,12 @@
 //! the same bytes with an empty log, so the groups are ordinary Raft groups from their first entry on.
 
 use crate::meta::{MetaCommand, MetaError};
+use crate::placement::consolidate;
 use crate::placement::{plan_desired, rebalance, Observed, PlacementLimits};
+use crate::slot_set::SlotBounds;
 use crate::topology::{
-    ClusterId, GroupPlacement, Members, Node, PlacedReplica, Topology, META_GROUP,
+    ClusterId, DesiredPlacement, GroupPlacement, Members, Node, PlacedReplica, Sharing, Topology,
+    META_GROUP, SHARING_SINCE,
 };
 use crate::types::{Epoch, GroupId, ReplicaId};
 use crate::NodeId;
@@ -63,6 +66,47 @@ pub fn initial_topology(
     Ok(topology)
 }
 
+/// Lets the shards of an initial topology share groups, if all founders support that. Shards with the same nodes get one
+/// group for each of the `workers`.
+pub fn share_groups(topology: &mut Topology, workers: u16) {
+    let Some(shards) = topology
+        .shard_map()
+        .filter(|_| topology.semantics >= SHARING_SINCE.into())
+    else {
+        return;
+    };
+    let mut sets: Vec<(DesiredPlacement, Vec<SlotBounds>)> = Vec::new();
+    for (desired, bounds) in consolidate(topology)
+        .into_iter()
+        .zip(shards.iter().filter_map(|it| shards.bounds(it)))
+    {
+        match sets.iter_mut().find(|it| it.0 == desired) {
+            Some(set) => set.1.push(bounds),
+            None => sets.push((desired, vec![bounds])),
+        }
+    }
+    let mut founding_groups = Vec::new();
+    topology.groups.clear();
+    for (desired, bounds) in sets {
+        // Consecutive ids are on different workers.
+        let parts = bounds.len().min(workers.max(1).into());
+        for part in 0..parts {
+            let bounds = &bounds[part * bounds.len() / parts..(part + 1) * bounds.len() / parts];
+            founding_groups.push(bounds.iter().copied().collect());
+            topology.groups.push(GroupPlacement {
+                desired: desired.clone(),
+                ..GroupPlacement::default()
+            });
+        }
+    }
+    topology.sharing = Some(Sharing {
+        founding_shards: shards.shards(),
+        founding_groups,
+        ..Sharing::default()
+    });
+    place_all_replicas(topology);
+}
+
 /// The replicas that a node which has never run any starts with an empty log.
 ///
 /// `topology` is normally the initial one. A later one still shows the initial membership of shards that have not changed, but not the
@@ -103,8 +147,14 @@ fn place_groups(topology: &mut Topology) -> Result<(), MetaError> {
     for command in decide(topology, &observed, &PlacementLimits::default()) {
         topology.apply(&command)?;
     }
+    place_all_replicas(topology);
+    Ok(())
+}
+
+/// Gives every group the replicas of its desired placement, and spreads the first leaders.
+fn place_all_replicas(topology: &mut Topology) {
     let mut quotas = leader_quotas(topology);
-    for place in topology.shards.iter_mut().chain([&mut topology.meta]) {
+    for place in topology.groups.iter_mut().chain([&mut topology.meta]) {
         let mut voters = place.desired.voters.clone();
         voters.sort_by_key(|node| Reverse(quotas[node].missing / quotas[node].chances));
         for (rank, node) in voters.iter().enumerate() {
@@ -114,7 +164,6 @@ fn place_groups(topology: &mut Topology) -> Result<(), MetaError> {
         }
         place_replicas(place, &voters);
     }
-    Ok(())
 }
 
 /// The fixed-point unit of [`LeaderQuota::missing`].
@@ -180,7 +229,7 @@ mod tests {
     }
 
     fn first_leaders(topology: &Topology, node: NodeId) -> usize {
-        let places = topology.shards.iter();
+        let places = topology.groups.iter();
         places
             .filter(|place| place.node_of(ReplicaId(1)) == Some(node))
             .count()
@@ -199,7 +248,7 @@ mod tests {
             assert_eq!(moves, [], "{what}");
             assert!(has_voters_for(&topology, count as usize), "{what}");
             assert!(topology.meta.members.voters.len() >= 3, "{what}");
-            for place in &topology.shards {
+            for place in &topology.groups {
                 assert_eq!(place.members.voters.len(), voters, "{what}");
                 assert_eq!(
                     place.replicas.len(),
@@ -262,10 +311,10 @@ mod tests {
         let me = NodeId(3);
         assert_eq!(initial_replicas(&topology, me).len(), 4);
         let shard = GroupId(0);
-        let replica = topology.shards[0].replica_on(me).unwrap();
+        let replica = topology.groups[0].replica_on(me).unwrap();
         let lost = MetaCommand::MarkLost { shard, replica };
         topology.apply(&lost).unwrap();
-        topology.shards[1].changed = Epoch(1);
+        topology.groups[1].changed = Epoch(1);
         let started = initial_replicas(&topology, me);
         assert_eq!(Vec::from_iter(started.into_keys()), [GroupId(2)]);
     }

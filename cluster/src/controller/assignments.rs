@@ -54,7 +54,7 @@ pub fn replica_assignments(
     // The child of a split starts empty on its parent's node, under the same replica id.
     let child = topology
         .pending_child()
-        .and_then(|(split, child)| Some((child, topology.place(split.parent)?.replica_on(me)?)));
+        .and_then(|(parent, child)| Some((child, topology.place(parent)?.replica_on(me)?)));
     let held = topology.held_by(me).filter(|(.., held)| !held.lost);
     for (shard, id) in held.map(|(shard, id, _)| (shard, id)).chain(child) {
         if here.get(&shard) == Some(&id) {

@@ -39,7 +39,7 @@ pub(super) struct Measured {
 
 impl Controller {
     pub(super) fn is_measurement_due(&self, now: Monotonic, topology: &Topology) -> bool {
-        let every_us = MEASURE_US_MIN.max(topology.shards.len() as u64 * MEASURE_US_PER_SHARD);
+        let every_us = MEASURE_US_MIN.max(topology.groups.len() as u64 * MEASURE_US_PER_SHARD);
         (self.capacity.measured_at).is_none_or(|at| now.since_us(at) >= every_us)
     }
 

@@ -33,6 +33,7 @@ const NODE_BYTES_MAX: u64 = 1 << 60;
 pub(super) struct History {
     shards: Vec<Option<ShardHistory>>,
     period: u64,
+    map_version: u16,
     /// False at first: a new controller must not undo its predecessor's balance by bytes.
     is_even: bool,
     loaded_since: Option<Monotonic>,
@@ -83,11 +84,20 @@ impl Controller {
                 (stats.load.low, stats.load.high) = (rate, rate);
             }
         }
+        if let Some(map) = topology.sharing.as_ref().and_then(|_| topology.group_map()) {
+            let joined = (0..)
+                .map(GroupId)
+                .zip(&mut usage.shards)
+                .filter(|it| map.has_joined(it.0));
+            joined.for_each(|(_, stats)| *stats = ShardStats::default());
+        }
         // A shard on a node that is up will be reported shortly.
-        usage.is_provisional = sources.iter().zip(&topology.shards).any(|(source, place)| {
+        usage.is_provisional = sources.iter().zip(&topology.groups).any(|(source, place)| {
             let mut replicas = place.replicas.values();
             source.is_none() && replicas.any(|it| !it.lost && self.is_up(it.node, now))
         });
+        // The keys of a join are counted twice or not at all for a moment.
+        usage.is_provisional |= topology.pending_join().is_some();
         self.capacity
             .history
             .update(&mut usage, &sources, topology, now);
@@ -97,14 +107,12 @@ impl Controller {
 
     /// For each shard its leader, or else its largest replica.
     fn sources(&self, now: Monotonic, topology: &Topology) -> Vec<Option<Source>> {
-        let mut sources = vec![None; topology.shards.len()];
+        let mut sources = vec![None; topology.groups.len()];
         for (&node, heard) in &self.reports {
             let groups = &heard.report.groups;
             for group in groups.iter().filter(|it| has_data(it)) {
                 // Until a split ends, its child counts as part of the parent.
-                let split = topology
-                    .pending_child()
-                    .filter(|it| it.0.parent == group.shard);
+                let split = topology.pending_child().filter(|it| it.0 == group.shard);
                 let child = split.and_then(|(_, child)| groups.iter().find(|it| it.shard == child));
                 let source = Source {
                     is_fresh: self.is_fresh(heard, now),
@@ -151,7 +159,7 @@ impl Controller {
 
     fn capacities(&self, topology: &Topology, shards: &[ShardStats]) -> BTreeMap<NodeId, Capacity> {
         let mut given: BTreeMap<NodeId, Vec<GroupId>> = BTreeMap::new();
-        for (shard, place) in (0..).map(GroupId).zip(&topology.shards) {
+        for (shard, place) in (0..).map(GroupId).zip(&topology.groups) {
             for replica in place.replicas.values().filter(|it| !it.lost) {
                 given.entry(replica.node).or_default().push(shard);
             }
@@ -216,10 +224,22 @@ impl History {
         let passed = period.saturating_sub(std::mem::replace(&mut self.period, period));
         self.shards.resize(sources.len(), None);
         // A parent's history includes its child's data, so it is discarded until the child is reported.
-        let children = usize::from(topology.founding_shards())..;
-        for (split, child) in topology.splits.iter().zip(children) {
-            if self.shards[child].is_none() {
-                self.shards[split.parent.as_usize()] = None;
+        // The history of a join's target is discarded too.
+        let version = std::mem::replace(&mut self.map_version, topology.map_version());
+        if let Some(map) = topology
+            .group_map()
+            .filter(|it| it.version() > it.founding())
+        {
+            for &group in map.serving() {
+                if let Some(parent) = map
+                    .parent(group)
+                    .filter(|_| self.shards[group.as_usize()].is_none())
+                {
+                    self.shards[parent.as_usize()] = None;
+                }
+                if map.last_join_into(group) > version {
+                    self.shards[group.as_usize()] = None;
+                }
             }
         }
         for ((stats, past), source) in usage.shards.iter_mut().zip(&mut self.shards).zip(sources) {

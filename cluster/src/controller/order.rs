@@ -38,8 +38,10 @@ pub enum Task {
     Remove(ReplicaId),
     /// Transfer leadership.
     TransferLeader(ReplicaId),
-    /// Log the split in progress, which creates this shard.
+    /// Log the division in progress, which creates this group.
     Split(GroupId),
+    /// Freeze for the join in progress, which leads to this version of the group map.
+    Freeze(u16),
 }
 
 /// The operation that an order has started.
@@ -117,7 +119,9 @@ pub fn check(order: &Order, replica: &Replica) -> Result<(), OrderRefused> {
     }
     match order.task {
         Task::TransferLeader(to) => Ok(replica.check_transfer(to)?),
-        Task::Split(_) if replica.is_changing() || replica.transferring_to().is_some() => {
+        Task::Split(_) | Task::Freeze(_)
+            if replica.is_changing() || replica.transferring_to().is_some() =>
+        {
             Err(OrderRefused::NotReadyToSplit)
         }
         _ => Ok(()),
@@ -141,7 +145,7 @@ pub fn carry_out(
             replica.transfer_leadership(*to, now)?;
             return Ok(BegunOrder::Transfer);
         }
-        Task::Split(_) => return Ok(BegunOrder::Split),
+        Task::Split(_) | Task::Freeze(_) => return Ok(BegunOrder::Split),
         Task::ChangeVoters { promote, demote } => match (&promote[..], &demote[..]) {
             // Changing a single voter needs no joint membership.
             ([id], []) => MembershipChange::Promote(*id),

@@ -15,7 +15,7 @@ pub use stats::{ClusterStats, NodeStats, ShardStats};
 
 use super::Skew;
 use crate::slot::Split;
-use crate::types::{GroupId, Monotonic, Slot};
+use crate::types::{Monotonic, ShardId, Slot};
 use limits::{next_split_for_nodes, Limit};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -57,7 +57,7 @@ pub enum Measure {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SplitStep {
     /// Sample the keys in these slots, and pass the result to [`SplitPolicy::sampled`].
-    Sample(GroupId, Measure, RangeInclusive<u16>),
+    Sample(ShardId, Measure, RangeInclusive<u16>),
     /// Begin the split, because of this measure or, with `None`, because of the number of nodes.
     Begin(Split, Option<Measure>),
 }
@@ -65,7 +65,7 @@ pub enum SplitStep {
 /// A shard that is oversized or hot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Finding {
-    pub shard: GroupId,
+    pub shard: ShardId,
     pub measure: Measure,
     /// Its bytes or commands per second, and those of all shards.
     pub amount: u64,
@@ -89,7 +89,7 @@ pub enum Remedy {
 /// The meta leader's record of the shards that are over a limit.
 #[derive(Debug, Default)]
 pub struct SplitPolicy {
-    watched: BTreeMap<(GroupId, Measure), Watched>,
+    watched: BTreeMap<(ShardId, Measure), Watched>,
     findings: Vec<Finding>,
 }
 
@@ -170,7 +170,7 @@ impl SplitPolicy {
     pub fn sampled(
         &mut self,
         now: Monotonic,
-        shard: GroupId,
+        shard: ShardId,
         measure: Measure,
         skew: Option<Skew>,
     ) {
@@ -188,7 +188,7 @@ impl SplitPolicy {
 
     /// Whether a shard was over a limit at the last step.
     #[must_use]
-    pub fn is_watching(&self, shard: GroupId, measure: Measure) -> bool {
+    pub fn is_watching(&self, shard: ShardId, measure: Measure) -> bool {
         self.watched.contains_key(&(shard, measure))
     }
 
@@ -199,7 +199,7 @@ impl SplitPolicy {
         cluster: &ClusterStats,
         measure: Measure,
         limit: Limit,
-    ) -> Vec<GroupId> {
+    ) -> Vec<ShardId> {
         let mut over = Vec::new();
         for shard in cluster.map.iter() {
             let (amount, slots) = (cluster.shard(shard).of(measure), cluster.map.range(shard));

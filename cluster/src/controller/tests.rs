@@ -721,7 +721,7 @@ fn newer_semantics_are_used_once_every_node_knows_them() {
 #[test]
 fn a_split_is_ordered_when_its_replicas_are_ready_and_ends_when_one_has_applied_it() {
     let (mut topology, child) = (cluster(1), GroupId(1));
-    let (shard, slot) = (SHARD, crate::Slot(100));
+    let (shard, slot) = (crate::ShardId(0), crate::Slot(100));
     let begin = MetaCommand::BeginSplit { shard, at: slot };
     topology.apply(&begin).unwrap();
     let mut controller = Controller::new(ControllerLimits::default());
@@ -729,20 +729,20 @@ fn a_split_is_ordered_when_its_replicas_are_ready_and_ends_when_one_has_applied_
         let mut report = leads_all(topology);
         report.epoch = if knows { topology.epoch } else { Epoch(1) };
         controller.heard(report, at(ms));
-        controller.heard_split(NodeId(1), progress);
+        controller.heard_progress(NodeId(1), progress);
         let actions = controller.tick(at(ms), topology);
         let orders = apply(topology, actions);
         orders.iter().any(|order| order.task == Task::Split(child))
     };
-    let ready = Some(SplitProgress::Ready(child));
+    let ready = Some(RegroupProgress::Ready(child));
     assert!(!is_ordered(0, &mut topology, false, ready));
     assert!(!is_ordered(1_000, &mut topology, false, ready));
     assert!(!is_ordered(2_000, &mut topology, true, ready), "too soon");
     assert!(!is_ordered(2_500, &mut topology, true, None), "not sorted");
     assert!(is_ordered(3_000, &mut topology, true, ready));
-    assert_eq!(topology.shards.len(), 1);
+    assert_eq!(topology.groups.len(), 1);
 
-    let applied = Some(SplitProgress::Applied(child));
+    let applied = Some(RegroupProgress::Applied(child));
     assert!(!is_ordered(3_100, &mut topology, true, applied));
-    assert_eq!((topology.shards.len(), topology.splitting), (2, None));
+    assert_eq!((topology.groups.len(), topology.splitting), (2, None));
 }

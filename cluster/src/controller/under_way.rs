@@ -17,6 +17,7 @@ enum About {
     Desired(GroupId),
     Semantics,
     Split,
+    Regroup,
 }
 
 #[derive(Debug, Default)]
@@ -87,7 +88,11 @@ fn about(command: &MetaCommand) -> Option<About> {
         MetaCommand::Update { node } => Some(About::Node(node.id)),
         MetaCommand::SetItem { name, .. } => Some(About::Item(name.clone())),
         MetaCommand::RaiseSemantics { .. } => Some(About::Semantics),
-        MetaCommand::EndSplit { .. } => Some(About::Split),
+        MetaCommand::EndSplit { .. } | MetaCommand::EndJoin { .. } | MetaCommand::ShareGroups => {
+            Some(About::Split)
+        }
+        MetaCommand::BeginRegroup { .. } => Some(About::Regroup),
+        MetaCommand::Retire { group } => Some(About::Group(*group)),
         MetaCommand::MarkLost { shard, replica } => Some(About::Lost(*shard, *replica)),
         MetaCommand::Allot { shard, .. } | MetaCommand::RecordMembership { shard, .. } => {
             Some(About::Group(*shard))

@@ -1,7 +1,7 @@
 //! The limits, sizes and load that a node adds to its report from semantics version 8 on. Does not interpret them.
 
 use super::{
-    decode, encode, Controller, ControllerMessageError, SplitProgress, GROUPS_OF_REPORT_MAX,
+    decode, encode, Controller, ControllerMessageError, RegroupProgress, GROUPS_OF_REPORT_MAX,
 };
 use crate::types::{GroupId, Monotonic};
 use crate::NodeId;
@@ -28,8 +28,8 @@ pub struct NodeUsage {
     pub quotas: Vec<(u16, u64)>,
     /// Replicas for which all figures are zero are left out.
     pub shards: Vec<ShardUsage>,
-    /// Its progress with the current split.
-    pub split: Option<SplitProgress>,
+    /// Its progress with the current division or join.
+    pub split: Option<RegroupProgress>,
 }
 
 /// The file system of a node's data directory.
@@ -102,7 +102,7 @@ impl NodeUsage {
 impl Controller {
     /// Records the usage that came with a node's latest report. Call it after [`Controller::heard`].
     pub fn heard_usage(&mut self, node: NodeId, usage: NodeUsage) {
-        self.heard_split(node, usage.split);
+        self.heard_progress(node, usage.split);
         if let Some(heard) = self.reports.get_mut(&node) {
             let before = heard.usage.as_ref().map(|it| it.memory_limit_bytes);
             if before.is_some_and(|limit| limit != usage.memory_limit_bytes) {

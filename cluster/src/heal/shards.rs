@@ -106,7 +106,7 @@ impl ShardResets {
             .retain(|node, _| topology.nodes.contains_key(node));
         let (mut abandon, mut reset, mut votes) = (Vec::new(), Vec::new(), None);
         let is_intact = self.intact_at.replace(topology.epoch) == Some(topology.epoch);
-        for (shard, place) in (0..).map(GroupId).zip(&topology.shards) {
+        for (shard, place) in topology.data_groups() {
             if !is_intact && place.is_abandoned() {
                 self.intact_at = None;
                 self.leaderless.remove(&shard);
@@ -295,7 +295,7 @@ fn fewest_voters(place: &GroupPlacement) -> usize {
 /// In how many shards each node votes.
 fn count_votes(topology: &Topology) -> BTreeMap<NodeId, u64> {
     let mut votes = BTreeMap::new();
-    for place in topology.shards.iter().filter(|place| !place.is_abandoned()) {
+    for place in topology.groups.iter().filter(|place| !place.is_abandoned()) {
         let voters = place.members.voters.iter();
         for node in voters.filter_map(|id| place.node_of(*id)) {
             *votes.entry(node).or_default() += 1;

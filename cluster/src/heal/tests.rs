@@ -57,7 +57,7 @@ fn cluster(shard: GroupPlacement) -> Topology {
         replicas: 3,
         semantics: HEAL_SEMANTICS,
         nodes: (1..=5).map(|id| (NodeId(id), node(id))).collect(),
-        shards: vec![shard],
+        groups: vec![shard],
         meta: place(&[1, 2, 3], &[4, 5]),
         users: [("app".into(), b"rules".to_vec())].into(),
         ..Topology::default()
@@ -131,7 +131,7 @@ impl Leader {
     }
 
     fn holders(&self) -> Vec<NodeId> {
-        let replicas = self.topology.shards[0].replicas.values();
+        let replicas = self.topology.groups[0].replicas.values();
         replicas.filter(|it| !it.lost).map(|it| it.node).collect()
     }
 }
@@ -146,7 +146,7 @@ fn a_shard_without_a_disk_restarts_on_its_nodes_under_new_ids() {
     leader.lose(&[2]);
     assert_eq!(leader.run(60_000), Some(200));
     assert_eq!(leader.holders(), ids(&[1, 2, 3]));
-    let place = &leader.topology.shards[0];
+    let place = &leader.topology.groups[0];
     assert_eq!(place.replica_state(ReplicaId(3)), ReplicaIdState::Removed);
     let states = [10, 11, 12].map(|id| place.initial_state(ReplicaId(id)).unwrap());
     assert!(states.iter().all(|state| *state == states[0]));
@@ -313,7 +313,7 @@ fn a_node_that_gets_a_lease_while_its_shard_is_abandoned_is_waited_for_again() {
         ..CheckIn::default()
     };
     assert_eq!(leader.run(10_000), None);
-    assert!(leader.topology.shards[0].is_abandoned());
+    assert!(leader.topology.groups[0].is_abandoned());
     leader.resets.heard(NodeId(4), stale, at(leader.now_ms));
     assert_eq!(leader.run(60_000), Some(8_000));
 }
@@ -379,7 +379,10 @@ fn the_child_of_a_split_in_progress_restarts_with_its_parent() {
     let mut leader = Leader::new(place(&[1], &[]), DISKLESS);
     leader.topology.semantics = 9;
     let (parent, at) = (SHARD, crate::Slot(8192));
-    leader.topology.splitting = Some(crate::slot::Split { parent, at });
+    leader.topology.splitting = Some(crate::slot::Split {
+        parent: crate::ShardId(parent.0),
+        at,
+    });
     leader.lose(&[1]);
     leader.run(1_000).unwrap();
     assert_eq!(leader.topology.restart_epochs(), [leader.topology.epoch; 2]);
@@ -398,7 +401,7 @@ fn resets_are_recorded_with_their_time_and_survive_a_restart_of_the_meta_group()
     leader.topology.semantics = 9;
     let times = [1, 2].into_iter().chain((1..=7).map(|it| it * 100));
     for seconds in times {
-        let voter = leader.topology.shards[0].members.voters[0];
+        let voter = leader.topology.groups[0].members.voters[0];
         leader.lose(&[voter.0]);
         leader.run(1_000).unwrap();
         assert_eq!(leader.topology.resets().shards_undated, 1);
@@ -562,8 +565,8 @@ fn a_restarted_meta_group_keeps_users_and_gives_out_no_id_twice() {
         next.meta.replica_state(ReplicaId(3)),
         ReplicaIdState::Removed
     );
-    assert_eq!(next.shards[0].members, base.shards[0].members);
-    assert!(next.shards[0].next_replica > ReplicaId(1_000));
+    assert_eq!(next.groups[0].members, base.groups[0].members);
+    assert!(next.groups[0].next_replica > ReplicaId(1_000));
 }
 
 #[test]
@@ -600,8 +603,8 @@ fn a_member_whose_id_a_restarted_meta_group_has_forgotten_is_recorded_as_lost() 
             }
         }
     }
-    assert_eq!(topology.shards[0].members, members);
-    assert!(topology.shards[0].replicas[&ReplicaId(10)].lost);
+    assert_eq!(topology.groups[0].members, members);
+    assert!(topology.groups[0].replicas[&ReplicaId(10)].lost);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //! nodes, metadata and cluster-wide parameters; `record` handles groups and their replicas.
 
 use super::{MetaCommand, MetaError, MetaReply, MetadataKey};
-use crate::slot::GroupMap;
+use crate::slot::ShardMap;
 use crate::topology::{
     metadata_fits, ClusterId, GroupPlacement, Node, Topology, NAME_BYTES_MAX, NODES_MAX,
     NODES_REMOVED_MAX, REPLICAS_MAX,
@@ -64,6 +64,16 @@ impl Topology {
             MetaCommand::Heal(command) => self.heal(command)?,
             &MetaCommand::BeginSplit { shard, at } => self.begin_split(shard, at)?,
             MetaCommand::EndSplit { child } => self.end_split(*child)?,
+            MetaCommand::ShareGroups => self.share_groups()?,
+            MetaCommand::BeginRegroup {
+                based_on,
+                change,
+                destination,
+            } => self.begin_regroup(*based_on, change, destination.as_ref())?,
+            MetaCommand::EndJoin { version } => {
+                *version == self.map_version() + 1 && self.end_join()
+            }
+            MetaCommand::Retire { group } => self.retire(*group)?,
         };
         if changed {
             self.epoch = self.epoch.next();
@@ -87,7 +97,7 @@ impl Topology {
                 Err(MetaError::AlreadyFormed(self.cluster_id))
             };
         }
-        let map = GroupMap::new(shards)?;
+        let map = ShardMap::new(shards)?;
         check_replicas(replicas)?;
         node.check()?;
         *self = Self {
@@ -96,7 +106,7 @@ impl Topology {
             replicas,
             semantics: node.semantics,
             nodes: [(node.id, as_new(node))].into(),
-            shards: map
+            groups: map
                 .iter()
                 .map(|_| GroupPlacement::beginning_on(node.id))
                 .collect(),

@@ -4,7 +4,7 @@ use crate::slot::{ShardCountError, SplitError};
 use crate::topology::{
     ClusterId, NodeError, ITEMS_MAX, METADATA_BYTES_MAX, NODES_MAX, REPLICAS_MAX,
 };
-use crate::types::{Epoch, GroupId, ReplicaId};
+use crate::types::{Epoch, GroupId, ReplicaId, ShardId};
 use crate::NodeId;
 
 /// Why a command was refused. It changed nothing.
@@ -93,7 +93,15 @@ pub enum MetaError {
     #[error(
         "shard {0} is being split, and only one shard splits at a time: retry when it is done"
     )]
-    SplitUnderWay(GroupId),
+    SplitUnderWay(ShardId),
+    #[error("the shards of this cluster do not share groups")]
+    SharingOff,
+    #[error("{0}")]
+    Regroup(#[from] crate::group_map::RegroupError),
+    #[error("a division must not cut through a shard")]
+    CutsShard,
+    #[error("group {0} has not joined another one")]
+    HasSlots(GroupId),
     #[error("shards cannot split until all nodes are upgraded")]
     SplitsUnsupported,
 }

@@ -95,7 +95,7 @@ impl Topology {
     fn abandon(&mut self, shards: &[(GroupId, ReplicaId)]) -> bool {
         let mut changed = false;
         for (shard, next) in shards {
-            let place = self.shards.get_mut(shard.as_usize());
+            let place = self.groups.get_mut(shard.as_usize());
             let place = place.filter(|place| place.next_replica == *next);
             for replica in place.into_iter().flat_map(|it| it.replicas.values_mut()) {
                 changed |= !std::mem::replace(&mut replica.lost, true);
@@ -115,16 +115,18 @@ impl Topology {
                 .try_for_each(|node| self.node(*node).map(drop))?;
         }
         let is_due = |(shard, next, _): &&(GroupId, ReplicaId, _)| {
-            let place = self.shards.get(shard.as_usize());
-            place.is_some_and(|it| it.next_replica == *next && it.is_abandoned())
+            let place = self.groups.get(shard.as_usize());
+            place
+                .is_some_and(|it| it.next_replica == *next && it.is_abandoned() && !it.is_retired())
         };
         let due: BTreeMap<_, _> = shards.iter().filter(is_due).map(|it| (it.0, it)).collect();
         self.note_restarts(&due.keys().copied().collect::<Vec<_>>())?;
         for (shard, next, nodes) in due.values() {
-            let place = &mut self.shards[shard.as_usize()];
+            let place = &mut self.groups[shard.as_usize()];
             place.restart(nodes, *next, place.changed.next());
         }
-        self.count_reset(due.len());
+        self.count_reset(self.shards_in(due.keys().copied()));
+        self.note_restarts_in_join(due.keys().copied());
         Ok(!due.is_empty())
     }
 }

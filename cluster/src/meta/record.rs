@@ -152,11 +152,13 @@ impl Topology {
     /// Whether a node has a replica of any shard, not counting the meta group.
     #[must_use]
     pub fn holds_data(&self, node: NodeId) -> bool {
-        self.shards.iter().any(|place| place.has_member_on(node))
+        self.groups.iter().any(|place| place.has_member_on(node))
     }
 
     fn known_place(&self, shard: GroupId) -> Result<&GroupPlacement, MetaError> {
-        self.place(shard).ok_or(MetaError::NoSuchShard(shard))
+        self.place(shard)
+            .filter(|it| !it.is_retired())
+            .ok_or(MetaError::NoSuchShard(shard))
     }
 }
 

@@ -41,21 +41,23 @@ impl Topology {
         }
         for &(shard, node, id) in &recovery.restart_empty {
             next.node(node)?;
-            let place = next.place_mut(shard);
+            let place = next.place_mut(shard).filter(|it| !it.is_retired());
             let place = place.ok_or(MetaError::NoSuchShard(shard))?;
             restart_group_empty(shard, place, node, id)?;
             changed = true;
         }
-        next.count_reset(recovery.restart_empty.len());
+        let restarted = recovery.restart_empty.iter().map(|it| it.0);
+        next.count_reset(next.shards_in(restarted.clone()));
+        next.note_restarts_in_join(restarted);
         for &(shard, id) in &recovery.strangers {
             let place = next.place_mut(shard);
             let place = place.ok_or(MetaError::NoSuchShard(shard))?;
             let node = recovery.lost.first().copied().unwrap_or_default();
-            changed |= note_stranger(place, id, node);
+            changed |= !place.is_retired() && note_stranger(place, id, node);
         }
         if changed {
             next.epoch = Epoch(next.epoch.0.saturating_add(EPOCHS_PASSED_OVER));
-            next.shards.iter_mut().for_each(pass_ids_over);
+            next.groups.iter_mut().for_each(pass_ids_over);
             pass_ids_over(&mut next.meta);
             *self = next;
         }
@@ -85,7 +87,7 @@ impl Topology {
         }
         self.node(id)?;
         self.note_removed(id);
-        let places = self.shards.iter_mut().chain([&mut self.meta]);
+        let places = self.groups.iter_mut().chain([&mut self.meta]);
         let replicas = places.flat_map(|place| place.replicas.values_mut());
         for replica in replicas.filter(|replica| replica.node == id) {
             replica.lost = true;

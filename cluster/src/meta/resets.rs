@@ -56,7 +56,7 @@ impl Topology {
 
     /// Records a reset of all shards, in the topology with which a single node restarts.
     pub fn record_reset_of_all(&mut self, unix_ms: u64) {
-        self.count_reset(self.shards.len());
+        self.count_reset(self.shard_count());
         self.date_resets(unix_ms);
     }
 

@@ -31,7 +31,7 @@ impl Topology {
         // The old replicas may have applied the split in progress. The new ones apply it again.
         let child = self
             .pending_child()
-            .filter(|(split, _)| shards.contains(&split.parent));
+            .filter(|(parent, _)| shards.contains(parent));
         for shard in shards.iter().copied().chain(child.map(|it| it.1)) {
             epochs.resize(epochs.len().max(shard.as_usize() + 1), Epoch::ZERO);
             epochs[shard.as_usize()] = self.epoch.next();

@@ -4,10 +4,10 @@ use super::apply::ApplyResult;
 use super::MetaError;
 use crate::slot::{Split, SPLITS_SINCE};
 use crate::topology::Topology;
-use crate::types::{Epoch, GroupId, Slot};
+use crate::types::{Epoch, GroupId, ShardId, Slot};
 
 impl Topology {
-    pub(super) fn begin_split(&mut self, parent: GroupId, at: Slot) -> ApplyResult {
+    pub(super) fn begin_split(&mut self, parent: ShardId, at: Slot) -> ApplyResult {
         let split = Split { parent, at };
         if self.splitting == Some(split) || self.splits.contains(&split) {
             return Ok(false);
@@ -17,6 +17,10 @@ impl Topology {
         }
         let map = self.shard_map().ok_or(MetaError::NotFormed)?;
         map.with_split(split)?;
+        if self.sharing.is_some() {
+            self.splits.push(split);
+            return Ok(true);
+        }
         if let Some(other) = self.splitting {
             return Err(MetaError::SplitUnderWay(other.parent));
         }
@@ -27,21 +31,26 @@ impl Topology {
     /// The child has the members that the parent had when it applied the split. Those are the recorded ones: the split is ordered
     /// for the recorded membership, and the parent's leader refuses to change it until it has seen this command.
     pub(super) fn end_split(&mut self, child: GroupId) -> ApplyResult {
-        if child.as_usize() < self.shards.len() {
+        if child.as_usize() < self.groups.len() {
             return Ok(false);
         }
         let pending = self.pending_child().filter(|it| it.1 == child);
-        let (split, _) = pending.ok_or(MetaError::NoSuchShard(child))?;
-        let mut place = self.shards[split.parent.as_usize()].clone();
+        let (parent, _) = pending.ok_or(MetaError::NoSuchShard(child))?;
+        let mut place = self.groups[parent.as_usize()].clone();
         let members = place.members.all();
         place.replicas.retain(|id, _| members.contains(id));
         // Even if the parent was reset, the child's replicas must not start as the members of an empty group.
         for replica in place.replicas.values_mut() {
             replica.based_on = Epoch::ZERO;
         }
-        self.shards.push(place);
-        self.splits.push(split);
-        self.splitting = None;
+        let destination = self.complete_regroup().and_then(|it| it.destination);
+        if let Some(desired) =
+            destination.filter(|it| it.nodes().all(|node| self.nodes.contains_key(&node)))
+        {
+            place.desired = desired;
+        }
+        self.groups.push(place);
+        self.splits.extend(self.splitting.take());
         Ok(true)
     }
 }
@@ -66,7 +75,7 @@ mod tests {
     }
 
     fn begin(topology: &mut Topology, shard: u16, at: u16) -> Result<bool, MetaError> {
-        let (shard, at) = (GroupId(shard), Slot(at));
+        let (shard, at) = (ShardId(shard), Slot(at));
         Ok(topology
             .apply(&MetaCommand::BeginSplit { shard, at })?
             .changed)
@@ -90,7 +99,7 @@ mod tests {
         assert_eq!(end(&mut topology, 2), Ok(false));
         assert_eq!(begin(&mut topology, 1, 9000), Ok(false));
         assert_eq!(topology.place(GroupId(2)), parent.as_ref());
-        let range = topology.shard_map().unwrap().range(GroupId(2));
+        let range = topology.shard_map().unwrap().range(ShardId(2));
         assert_eq!(range, Some(9000..=16_383));
     }
 
@@ -106,7 +115,7 @@ mod tests {
             Err(MetaError::NoSuchShard(GroupId(2)))
         );
         begin(&mut topology, 0, 100).unwrap();
-        let under_way = MetaError::SplitUnderWay(GroupId(0));
+        let under_way = MetaError::SplitUnderWay(ShardId(0));
         assert_eq!(begin(&mut topology, 1, 9000), Err(under_way));
         let mut old = formed();
         old.semantics = u32::from(SPLITS_SINCE) - 1;

@@ -89,7 +89,7 @@ fn refuse(topology: &mut Topology, command: &MetaCommand) -> String {
 #[test]
 fn a_cluster_begins_with_one_node_that_votes_alone() {
     let topology = formed();
-    assert_eq!((topology.epoch, topology.shards.len()), (Epoch(1), 2));
+    assert_eq!((topology.epoch, topology.groups.len()), (Epoch(1), 2));
     for (_, place) in topology.places() {
         assert_eq!(place.members, Members::new(&[ReplicaId(1)], &[]));
         assert_eq!(place.desired, DesiredPlacement::new(&[NodeId(1)], &[]));

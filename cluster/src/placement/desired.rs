@@ -1,5 +1,6 @@
 //! Computes the desired placement of every group, including its voters. Does not plan the steps to get there.
 
+use super::grouping::follow_shards;
 use super::propose::{propose_bounded, propose_with, CHAINS_MAX};
 use super::{propose, Candidate, Health, Observed, PlacementLimits, Shortage};
 use crate::meta::{MetaCommand, DESIRED_PLACEMENTS_MAX};
@@ -62,12 +63,28 @@ pub fn plan_desired_with_shortage(
         true => CHAINS_OF_REBALANCE_MAX,
         false => CHAINS_MAX,
     };
-    let (mut shards, shortage) = desired_shards(&health, chains_max);
-    if is_rebalancing {
-        spread_votes(&health, &mut shards);
+    let by_shard = topology.sharing.is_some().then(|| {
+        let usage = health.usage.map(|it| it.by_shard(&topology.shard_parts()));
+        (topology.by_shard(), usage)
+    });
+    let mut of_shards = Health::new(topology, observed, limits);
+    if let Some((topology, usage)) = &by_shard {
+        (of_shards.topology, of_shards.usage) = (topology, usage.as_ref());
     }
-    shards.retain(|(shard, _)| topology.splitting.is_none_or(|it| it.parent != *shard));
-    (commands(topology, shards, desired_meta(&health)), shortage)
+    let (mut desired, shortage) = desired_shards(&of_shards, chains_max);
+    if is_rebalancing {
+        spread_votes(&of_shards, &mut desired);
+    }
+    let mut division = None;
+    if by_shard.is_some() {
+        // A division always completes, and holds up all others until it has.
+        let is_led = |group| observed.groups.contains_key(&group);
+        (desired, division) = follow_shards(topology, desired, is_led);
+    }
+    desired.retain(|(group, _)| !topology.is_regrouping_of(*group));
+    let mut commands = commands(topology, desired, desired_meta(&health));
+    commands.extend(division);
+    (commands, shortage)
 }
 
 /// Builds commands for the desired placements that differ from the stored ones.
@@ -115,7 +132,7 @@ fn desired_shards(
 ) -> (Vec<(GroupId, DesiredPlacement)>, Shortage) {
     let topology = health.topology;
     let (candidates, replicas) = candidates(health, topology.replicas);
-    let shards = || (0..).map(GroupId).zip(&topology.shards);
+    let shards = || (0..).map(GroupId).zip(&topology.groups);
     let (sets, shortage) = match health.usage {
         Some(usage) => propose_bounded(topology, usage, &candidates, replicas, chains_max),
         None => {

@@ -312,7 +312,7 @@ fn newcomer(topology: &Topology, weight: u16, zone: &str) -> Node {
 }
 
 fn shards(topology: &Topology) -> impl Iterator<Item = (GroupId, BTreeSet<NodeId>)> + '_ {
-    let shards = (0..).map(GroupId).zip(&topology.shards);
+    let shards = (0..).map(GroupId).zip(&topology.groups);
     shards.map(|(shard, place)| (shard, place.desired.nodes().collect()))
 }
 
@@ -341,7 +341,7 @@ fn moves(before: &Topology, after: &Topology, size: impl Fn(GroupId) -> u64) -> 
 
 fn leaders_that_go(after: &Topology, leaders: &BTreeMap<GroupId, NodeId>) -> Vec<GroupId> {
     let goes = |&(shard, node): &(&GroupId, &NodeId)| {
-        let place = after.shards.get(shard.as_usize());
+        let place = after.groups.get(shard.as_usize());
         place.is_some_and(|place| !place.desired.voters.contains(node))
     };
     let leaders = leaders.iter().filter(goes);

@@ -17,11 +17,14 @@ pub fn assume_split(
     usage: Option<&mut Usage>,
 ) {
     let (shard, at, child) = (
-        split.parent,
+        GroupId(split.parent.0),
         split.at,
-        GroupId(topology.shards.len() as u16),
+        GroupId(topology.groups.len() as u16),
     );
-    let begun = topology.apply(&MetaCommand::BeginSplit { shard, at });
+    let begun = topology.apply(&MetaCommand::BeginSplit {
+        shard: split.parent,
+        at,
+    });
     if begun
         .and_then(|_| topology.apply(&MetaCommand::EndSplit { child }))
         .is_err()

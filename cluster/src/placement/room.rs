@@ -87,7 +87,7 @@ impl<'a> Ledger<'a> {
     /// Counts the replicas that exist or are being copied.
     pub fn new(topology: &Topology, usage: &'a Usage) -> Self {
         let mut ledger = Self::empty(usage);
-        for (shard, place) in (0..).map(GroupId).zip(&topology.shards) {
+        for (shard, place) in (0..).map(GroupId).zip(&topology.groups) {
             for replica in place.replicas.values().filter(|it| !it.lost) {
                 ledger.add(replica.node, shard);
             }
@@ -99,10 +99,10 @@ impl<'a> Ledger<'a> {
     /// If a node holds all shards, another copy of them on a node that is at least as large does
     /// not make the cluster refuse writes any sooner. So a full cluster of three can be repaired.
     fn waive_headroom(&mut self, topology: &Topology) {
-        let holders = topology.shards.iter().take(1);
+        let holders = topology.groups.iter().take(1);
         let holders = holders.flat_map(|place| place.replicas.values().map(|it| it.node));
         let holds_all = |node: &NodeId| {
-            let mut places = topology.shards.iter();
+            let mut places = topology.groups.iter();
             places.all(|place| place.replica_on(*node).is_some())
         };
         let capacities = holders.filter(holds_all);
@@ -152,7 +152,7 @@ impl<'a> Ledger<'a> {
     /// The allocated replicas whose copies cannot start, because they no longer fit.
     pub fn stalled(&self, topology: &Topology) -> Shortage {
         let mut shortage = Shortage::default();
-        for (shard, place) in (0..).map(GroupId).zip(&topology.shards) {
+        for (shard, place) in (0..).map(GroupId).zip(&topology.groups) {
             let Members {
                 voters, learners, ..
             } = &place.members;
@@ -249,7 +249,7 @@ impl<'a> Admissions<'a> {
 
     /// Reserves room for a replica, and returns whether that room is free already.
     pub fn reserve(&mut self, node: NodeId, shard: GroupId) -> bool {
-        let place = &self.topology.shards[shard.as_usize()];
+        let place = &self.topology.groups[shard.as_usize()];
         if place.replica_on(node).is_none() {
             self.ledger().add(node, shard);
         } else if self.ledger().outgrown(node, shard).is_some() {

@@ -47,7 +47,13 @@ pub fn plan_with_reservations(
         .collect();
     // Everything else depends on the meta group.
     groups.sort_by_key(|group| group.shard != META_GROUP);
-    let mut led = LeaderCounts::count(&groups, &health);
+    // Who leads a group without slots does not matter.
+    let map = topology.sharing.as_ref().and_then(|_| topology.group_map());
+    let has_joined =
+        |group: &ObservedGroup| map.as_ref().is_some_and(|it| it.has_joined(group.shard));
+    groups.sort_by_key(has_joined);
+    let serving = groups.partition_point(|it| !has_joined(it));
+    let mut led = LeaderCounts::count(&groups[..serving], &health);
     let replica_on = |node, shard| {
         let (place, seen) = (topology.place(shard)?, observed.groups.get(&shard)?);
         Some((place, seen, place.replica_on(node)))
@@ -64,10 +70,11 @@ pub fn plan_with_reservations(
         match group.step(&mut copies, limits, &mut led) {
             Next::Do(step) => steps.push(step),
             Next::Wait => {}
+            Next::Nothing if has_joined(group) => {}
             Next::Nothing => idle.push(group),
         }
     }
-    let is_at_rest = idle.len() == groups.len();
+    let is_at_rest = idle.len() == serving;
     steps.extend(place_leaders(&idle, observed, &mut led, is_at_rest, limits));
     steps.truncate(limits.steps_max);
     let is_missing = |node, shard| {
@@ -394,8 +401,8 @@ impl ObservedGroup<'_> {
     /// Adds a learner on a desired node that has no replica yet.
     fn add(&self, copies: &mut Copies, limits: &PlacementLimits) -> Option<PlacementStep> {
         let (place, members) = (self.place, self.seen.members.all());
-        let splitting = self.health.topology.splitting;
-        let is_splitting = splitting.is_some_and(|split| split.parent == self.shard);
+        let is_splitting =
+            (self.health.topology.pending_child()).is_some_and(|(parent, _)| parent == self.shard);
         for node in place.desired.nodes() {
             let there = place.replica_on(node);
             let lacks = there.map_or(!is_splitting, |id| !members.contains(&id));

@@ -283,6 +283,14 @@ impl Replica {
         self.step(message, now);
     }
 
+    /// Makes a follower reject all entries until its leader has sent a snapshot that covers `index`, which must be
+    /// committed.
+    pub fn skip_by_snapshot(&mut self, index: Index) {
+        if !self.is_leader() {
+            self.raw.raft.pending_request_snapshot = index.max(self.last_index()).get();
+        }
+    }
+
     /// Clears a follower's pending snapshot request. A new replica repeats its request in every response until it has a
     /// snapshot. `raft` remembers requests that arrive during a transfer, and would send the snapshot again afterwards.
     /// If the transfer fails, the follower asks again.

@@ -79,14 +79,18 @@ impl Topology {
         self.settings.remove(&format!("{WEIGHT}{node}"));
     }
 
-    /// The number of slots of each shard. Without splits, all count as equally wide.
+    /// The number of slots of each group. Founding shards with their own groups all count as equally wide.
     pub(crate) fn slot_counts(&self) -> Vec<u64> {
-        let Some(map) = self.shard_map().filter(|_| !self.splits.is_empty()) else {
-            let shards = self.shards.len();
-            return vec![u64::from(SLOTS) / shards.max(1) as u64; shards];
+        let is_uneven = !self.splits.is_empty() || self.sharing.is_some();
+        let Some(map) = is_uneven.then(|| self.group_map()).flatten() else {
+            let groups = self.groups.len();
+            return vec![u64::from(SLOTS) / groups.max(1) as u64; groups];
         };
-        let width = |shard| map.range(crate::GroupId(shard)).map_or(0, |it| it.count());
-        (0..map.shards()).map(|it| width(it) as u64).collect()
+        let width = |group| {
+            map.slots(crate::GroupId(group))
+                .map_or(0, crate::SlotSet::len)
+        };
+        (0..map.ids()).map(|it| width(it) as u64).collect()
     }
 
     fn stored_number<T: std::str::FromStr>(&self, name: &str) -> Option<T> {

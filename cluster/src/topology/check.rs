@@ -14,7 +14,7 @@ use crate::NodeId;
 /// Why a topology cannot be decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TopologyError {
-    #[error("topology has schema version {0}, but this ringfort supports up to version 2: it was written by a newer ringfort")]
+    #[error("topology has schema version {0}, but this ringfort supports up to version 3: it was written by a newer ringfort")]
     Schema(u16),
     #[error("topology cannot be read: {0}")]
     Codec(#[from] CodecError),
@@ -58,10 +58,10 @@ impl Topology {
                 "number of replicas",
             ),
             (
-                (1..=usize::from(SLOTS)).contains(&self.shards.len()),
+                (1..=usize::from(SLOTS)).contains(&self.groups.len()),
                 "number of shards",
             ),
-            (self.next_shard_map().is_some(), "splits"),
+            (self.has_sound_maps(), "splits"),
             (
                 (1..=NODES_MAX).contains(&self.nodes.len()),
                 "number of nodes",

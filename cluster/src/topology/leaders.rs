@@ -15,7 +15,7 @@ impl Leaders {
     /// Records that `node` leads `shard` in `term`, unless that term or a later one is already known. Returns whether
     /// the leader changed. Shards that are not in the topology are ignored, so peers cannot make the table grow.
     pub fn heard(&mut self, topology: &Topology, shard: GroupId, term: Term, node: NodeId) -> bool {
-        self.heard.resize(topology.shards.len(), None);
+        self.heard.resize(topology.groups.len(), None);
         let Some(known) = self.heard.get_mut(shard.as_usize()) else {
             return false;
         };
@@ -38,14 +38,15 @@ impl Leaders {
     #[must_use]
     pub fn leader(&self, topology: &Topology, shard: GroupId) -> Option<NodeId> {
         let heard = |shard: GroupId| self.heard.get(shard.as_usize()).copied().flatten();
-        // A new shard is first led by its parent's leader.
-        let split = shard.0.checked_sub(topology.founding_shards());
-        let split = split.and_then(|at| topology.splits.get(usize::from(at)));
-        let known = heard(shard).or_else(|| heard(split?.parent));
+        // A new group is first led by its parent's leader.
+        let parent = || {
+            (shard.0 >= topology.founding_groups()).then(|| topology.group_map()?.parent(shard))?
+        };
+        let known = heard(shard).or_else(|| heard(parent()?));
         if let Some((_, node)) = known.filter(|(_, node)| topology.nodes.contains_key(node)) {
             return Some(node);
         }
-        let place = topology.shards.get(shard.as_usize())?;
+        let place = topology.groups.get(shard.as_usize())?;
         let voters = place.members.voters.iter();
         let mut nodes = voters.filter_map(|&voter| place.node_of(voter));
         nodes.find(|node| topology.nodes.contains_key(node))

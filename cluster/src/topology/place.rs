@@ -159,6 +159,12 @@ impl GroupPlacement {
         }
     }
 
+    /// Whether the group has joined another one, and has been dissolved. All its replica ids count as removed.
+    #[must_use]
+    pub fn is_retired(&self) -> bool {
+        self.replicas.is_empty() && self.members.voters.is_empty() && self.desired.voters.is_empty()
+    }
+
     /// Whether the membership is still the one with which the cluster was formed, and includes this replica.
     #[must_use]
     pub fn is_initial_member(&self, replica: ReplicaId) -> bool {

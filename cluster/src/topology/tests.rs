@@ -15,7 +15,7 @@ fn one_node(shards: usize) -> Topology {
         replicas: 3,
         semantics: 1,
         nodes: [(NodeId(1), node(1))].into(),
-        shards: vec![GroupPlacement::beginning_on(NodeId(1)); shards],
+        groups: vec![GroupPlacement::beginning_on(NodeId(1)); shards],
         meta: GroupPlacement::beginning_on(NodeId(1)),
         ..Topology::default()
     }
@@ -46,7 +46,7 @@ fn the_largest_topology_fits() {
         lost: false,
     };
     let ids: Vec<ReplicaId> = (1..=14).map(ReplicaId).collect();
-    for place in &mut topology.shards {
+    for place in &mut topology.groups {
         place.next_replica = ReplicaId(15);
         place.replicas = ids.iter().map(|&id| (id, held.clone())).collect();
         place.members = Members::new(&ids[..7], &ids[7..]);
@@ -64,7 +64,7 @@ fn a_topology_that_cannot_be_is_refused_with_the_reason() {
     type Damage = (fn(&mut Topology), &'static str);
     let cases: [Damage; 9] = [
         (|t| t.epoch = Epoch::ZERO, "unformed"),
-        (|t| t.shards.clear(), "number of shards"),
+        (|t| t.groups.clear(), "number of shards"),
         (|t| t.replicas = 0, "number of replicas"),
         (|t| t.semantics = u32::MAX, "semantics"),
         (
@@ -76,14 +76,14 @@ fn a_topology_that_cannot_be_is_refused_with_the_reason() {
             "both a member and removed",
         ),
         (
-            |t| t.shards[1].next_replica = ReplicaId(1),
+            |t| t.groups[1].next_replica = ReplicaId(1),
             "shard 1: unassigned replica id",
         ),
         (
             |t| t.meta.members.learners.push(ReplicaId(1)),
             "the meta group: membership",
         ),
-        (|t| t.shards[0].replicas.clear(), "shard 0: member without"),
+        (|t| t.groups[0].replicas.clear(), "shard 0: member without"),
     ];
     for (damage, reason) in cases {
         let mut topology = one_node(2);
@@ -106,7 +106,7 @@ fn a_replica_id_is_ahead_or_held_or_gone_for_ever() {
     let replica_state = |topology: &Topology, id| topology.replica_state(GroupId(1), ReplicaId(id));
     assert_eq!(replica_state(&topology, 1), ReplicaIdState::Held(NodeId(1)));
     assert_eq!(replica_state(&topology, 2), ReplicaIdState::Unknown);
-    topology.shards[1].next_replica = ReplicaId(3);
+    topology.groups[1].next_replica = ReplicaId(3);
     assert_eq!(replica_state(&topology, 2), ReplicaIdState::Removed);
     assert_eq!(
         topology.replica_state(GroupId(2), ReplicaId(1)),

@@ -97,7 +97,7 @@ fn shards_stay_under_replicated_until_a_node_with_room_joins() {
         assert!((1..36).contains(&shortage.shards.len()), "{shortage:?}");
         assert!(world
             .topology
-            .shards
+            .groups
             .iter()
             .all(|it| it.desired.voters.len() == 3));
         join(&mut world, 6);
@@ -176,7 +176,7 @@ fn a_removal_that_does_not_fit_is_refused_and_a_forced_one_drops_replicas() {
     assert!(!world.topology.is_drain_forced(node));
     assert!(world
         .topology
-        .shards
+        .groups
         .iter()
         .all(|it| it.members.voters.len() >= 2));
     (1..5).for_each(|id| limit(&mut world, id, Resource::Memory, 2 * LIMIT));
@@ -247,7 +247,7 @@ fn a_move_is_called_off_if_its_target_fills_up_before_it_starts() {
     assert!((7 * MB..=9 * MB).contains(&world.bytes_held()[&NodeId(5)]));
     assert!(world
         .topology
-        .shards
+        .groups
         .iter()
         .all(|it| it.replicas.len() == 3));
 }
@@ -256,7 +256,7 @@ fn a_move_is_called_off_if_its_target_fills_up_before_it_starts() {
 fn moves_that_wait_for_each_other_are_called_off() {
     let mut world = filled(4, 89, Resource::Memory);
     let without = |world: &PlacementWorld, missing: u128| {
-        let mut places = world.topology.shards.iter();
+        let mut places = world.topology.groups.iter();
         let at = places.position(|it| it.replica_on(NodeId(missing)).is_none());
         GroupId(at.unwrap() as u16)
     };
@@ -280,7 +280,7 @@ fn small_shards_make_way_for_a_large_one() {
     world.set_sizes(&sizes);
     world.settle(ROUNDS_MAX);
     (1..=6).for_each(|id| limit(&mut world, id, Resource::Memory, 130 * MB));
-    let holder = world.topology.shards[0].desired.voters[0];
+    let holder = world.topology.groups[0].desired.voters[0];
     lose(&mut world, holder.0);
     assert_eq!(settle(&mut world), Shortage::default());
     assert!(!world.topology.holds_data(holder));
@@ -290,7 +290,7 @@ fn small_shards_make_way_for_a_large_one() {
 fn a_node_that_cannot_evict_is_relieved_although_all_are_full() {
     let mut world = filled(6, 99, Resource::Memory);
     let on_first = |world: &PlacementWorld, at: usize| {
-        world.topology.shards[at].replica_on(NodeId(1)).is_some()
+        world.topology.groups[at].replica_on(NodeId(1)).is_some()
     };
     for at in 0..60 {
         if !on_first(&world, at) {
@@ -304,7 +304,7 @@ fn a_node_that_cannot_evict_is_relieved_although_all_are_full() {
     assert!(world.round().0 > 0);
     let desired = world
         .topology
-        .shards
+        .groups
         .iter()
         .filter(|it| it.desired.voters.contains(&NodeId(1)));
     assert_eq!(desired.count(), 28);
@@ -315,13 +315,18 @@ fn a_shard_does_not_move_while_it_splits_and_its_child_is_spread_afterwards() {
     let mut world = grown_to(3, 1);
     world.set_sizes(&[0]);
     let (shard, at) = (GroupId(0), Slot(4096));
-    world.apply(&MetaCommand::BeginSplit { shard, at }).unwrap();
+    world
+        .apply(&MetaCommand::BeginSplit {
+            shard: ringfort_cluster::ShardId(shard.0),
+            at,
+        })
+        .unwrap();
     (4..=6).for_each(|id| join(&mut world, id));
     let (node, force) = (NodeId(1), false);
     world.apply(&MetaCommand::Leave { node, force }).unwrap();
-    let before = world.topology.shards[0].clone();
+    let before = world.topology.groups[0].clone();
     world.settle(ROUNDS_MAX);
-    assert_eq!(world.topology.shards[0], before);
+    assert_eq!(world.topology.groups[0], before);
     world.apply(&MetaCommand::Stay { node }).unwrap();
     world.split(shard, at);
     world.set_sizes(&[0; 2]);
@@ -379,7 +384,7 @@ fn placement_always_comes_to_rest_within_the_limits() {
             let shortage = settle(&mut world);
             let is_up = |node: &&Node| !world.down.contains(&node.id);
             if shortage.shards.is_empty() && world.topology.staying().filter(is_up).count() >= 3 {
-                for place in &world.topology.shards {
+                for place in &world.topology.groups {
                     assert!(place
                         .desired
                         .nodes()

@@ -133,12 +133,12 @@ fn a_move_does_not_begin_with_a_transfer_to_a_node_that_is_to_lead_nothing() {
     let (mut world, shard) = (grown_to(4, 1), GroupId(0));
     let from = leader(&world, shard).unwrap();
     let others = (1..=4).map(NodeId).filter(|it| *it != from);
-    world.topology.shards[0].desired.voters = others.collect();
+    world.topology.groups[0].desired.voters = others.collect();
     let is_transfer = |it: &PlacementStep| matches!(it, PlacementStep::TransferLeader { shard: of, .. } if *of == shard);
     let mut observed = world.observe().clone();
     let steps = plan(&world.topology, &observed, &world.limits);
     assert!(steps.iter().any(is_transfer), "{steps:?}");
-    observed.followers_only = world.topology.shards[0]
+    observed.followers_only = world.topology.groups[0]
         .desired
         .voters
         .iter()
@@ -157,7 +157,7 @@ fn a_move_does_not_begin_with_a_transfer_to_a_node_that_is_to_lead_nothing() {
 fn a_leader_whose_followers_are_impaired_hands_over_to_its_replacement() {
     let (mut world, shard) = (grown_to(4, 1), GroupId(0));
     let from = leader(&world, shard).unwrap();
-    let voters = &mut world.topology.shards[0].desired.voters;
+    let voters = &mut world.topology.groups[0].desired.voters;
     let impaired = BTreeSet::from_iter(voters.iter().copied().filter(|it| *it != from));
     *voters = (1..=4).map(NodeId).filter(|it| *it != from).collect();
     for _ in 0..100 {
@@ -170,7 +170,7 @@ fn a_leader_whose_followers_are_impaired_hands_over_to_its_replacement() {
         }
         assert!(!impaired.contains(&leader(&world, shard).unwrap()));
     }
-    let place = &world.topology.shards[0];
+    let place = &world.topology.groups[0];
     assert_eq!(
         (place.members.voters.len(), place.replica_on(from)),
         (3, None)
@@ -212,7 +212,7 @@ fn a_large_cluster_is_formed_and_loses_a_zone() {
     for (node, (held, _)) in loads.iter().filter(|(node, _)| !lost.contains(node)) {
         assert!((16..=16).contains(held), "node {} holds {held}", node.0);
     }
-    for place in &world.topology.shards {
+    for place in &world.topology.groups {
         let zones: BTreeSet<u128> = place.desired.nodes().map(|id| id.0 % 5).collect();
         assert!(zones.len() == 3 && !zones.contains(&2));
     }

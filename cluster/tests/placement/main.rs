@@ -65,7 +65,7 @@ fn check_settled(world: &PlacementWorld) {
         staying.len(),
         "everyone who stays has a topology"
     );
-    let (total, loads) = (world.topology.shards.len() * copies, world.loads());
+    let (total, loads) = (world.topology.groups.len() * copies, world.loads());
     for node in &staying {
         let (held, led) = loads[node];
         let fair = total / staying.len()..=total.div_ceil(staying.len());
@@ -75,7 +75,7 @@ fn check_settled(world: &PlacementWorld) {
             node.0
         );
         if copies == 3 {
-            let fair = world.topology.shards.len().div_ceil(staying.len());
+            let fair = world.topology.groups.len().div_ceil(staying.len());
             assert!(
                 led <= fair + 3,
                 "node {} leads {led}, {fair} is fair",
@@ -178,7 +178,7 @@ fn a_step_that_comes_late_is_refused_or_harmless() {
 #[test]
 fn a_replica_that_is_no_longer_desired_before_it_has_joined_is_removed() {
     let mut world = grown_to(4, 1);
-    let (shard, before) = (GroupId(0), world.topology.shards[0].clone());
+    let (shard, before) = (GroupId(0), world.topology.groups[0].clone());
     let mut nodes = world.topology.nodes.keys().copied();
     let node = nodes.find(|&it| before.replica_on(it).is_none()).unwrap();
     let desire = |desired| MetaCommand::SetDesiredPlacements {
@@ -193,9 +193,9 @@ fn a_replica_that_is_no_longer_desired_before_it_has_joined_is_removed() {
     for command in [desire(with_learner), allot, desire(before.desired.clone())] {
         world.apply(&command).unwrap();
     }
-    assert!(world.topology.shards[0].replica_on(node).is_some());
+    assert!(world.topology.groups[0].replica_on(node).is_some());
     world.settle(ROUNDS_MAX);
-    assert_eq!(world.topology.shards[0].replicas, before.replicas);
+    assert_eq!(world.topology.groups[0].replicas, before.replicas);
 }
 
 #[test]
@@ -222,7 +222,7 @@ fn a_voter_that_is_down_gives_its_place_before_one_that_is_up() {
             promote, demote, ..
         }] = &steps[..]
         {
-            let place = &world.topology.shards[0];
+            let place = &world.topology.groups[0];
             assert_eq!((promote.len(), demote.len()), (1, 1));
             assert_eq!(place.node_of(promote[0]), Some(NodeId(4)));
             assert_eq!(

@@ -154,9 +154,12 @@ impl PlacementWorld {
     /// Splits a shard at once. Its child starts with the same members and leader.
     #[allow(dead_code, reason = "not every user of the model tries this")]
     pub fn split(&mut self, shard: GroupId, at: Slot) {
-        let child = GroupId(self.topology.shards.len() as u16);
+        let child = GroupId(self.topology.groups.len() as u16);
         for command in [
-            MetaCommand::BeginSplit { shard, at },
+            MetaCommand::BeginSplit {
+                shard: ringfort_cluster::ShardId(shard.0),
+                at,
+            },
             MetaCommand::EndSplit { child },
         ] {
             self.apply(&command).expect("it can be split there");
@@ -195,7 +198,7 @@ impl PlacementWorld {
     pub fn bytes_held(&self) -> BTreeMap<NodeId, u64> {
         let mut held: BTreeMap<NodeId, u64> =
             self.topology.nodes.keys().map(|id| (*id, 0)).collect();
-        for (shard, place) in (0..).map(GroupId).zip(&self.topology.shards) {
+        for (shard, place) in (0..).map(GroupId).zip(&self.topology.groups) {
             for replica in place.replicas.values().filter(|it| !it.lost) {
                 *held.entry(replica.node).or_default() += self.bytes_of(shard);
             }
@@ -398,7 +401,7 @@ impl PlacementWorld {
 
     /// How many nodes are to hold a shard that were not before.
     fn new_places(&self, (shard, desired): &(GroupId, DesiredPlacement)) -> usize {
-        let place = self.topology.shards.get(shard.as_usize());
+        let place = self.topology.groups.get(shard.as_usize());
         let is_new = |node: &NodeId| {
             place.is_some_and(|place| !place.desired.nodes().any(|old| old == *node))
         };

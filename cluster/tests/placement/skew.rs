@@ -4,6 +4,7 @@ use crate::model::{zipf_sizes, PlacementWorld};
 use crate::{grown_to, join, ROUNDS_MAX};
 use ringfort_cluster::placement::LoadRange;
 use ringfort_cluster::sim::SimRng;
+use ringfort_cluster::ShardId;
 use ringfort_cluster::{GroupId, NodeId, Slot};
 use std::collections::BTreeMap;
 
@@ -37,7 +38,7 @@ fn zipf_sized_shards_are_balanced_and_noise_moves_nothing() {
 #[test]
 fn large_shards_on_the_same_nodes_are_exchanged_for_small_ones() {
     let mut world = grown_to(6, 64);
-    let nodes = |at: usize| world.topology.shards[at].desired.voters.clone();
+    let nodes = |at: usize| world.topology.groups[at].desired.voters.clone();
     let pairs = (0..64).flat_map(|one| (0..one).map(move |other| (one, other)));
     let (one, other) = { pairs }
         .find(|&(one, other)| nodes(one) == nodes(other))
@@ -96,7 +97,7 @@ fn empty_shards_of_different_widths_are_spread_so_that_every_node_leads() {
     let mut world = grown_to(3, 4);
     for _ in 0..22 {
         let map = world.topology.shard_map().unwrap();
-        let ranges = (0..map.shards()).map(|id| (GroupId(id), map.range(GroupId(id)).unwrap()));
+        let ranges = (0..map.shards()).map(|id| (GroupId(id), map.range(ShardId(id)).unwrap()));
         let (shard, range) = ranges.max_by_key(|it| it.1.len()).unwrap();
         world.split(shard, Slot(range.start() + range.len() as u16 / 2));
     }
@@ -108,7 +109,7 @@ fn empty_shards_of_different_widths_are_spread_so_that_every_node_leads() {
         let held = world
             .topology
             .held_by(node)
-            .filter_map(|it| map.range(it.0));
+            .filter_map(|it| map.range(ShardId(it.0.get())));
         let slots: usize = held.map(|range| range.len()).sum();
         assert!(
             leads >= 1 && slots.abs_diff(4096) <= 512,
@@ -119,7 +120,7 @@ fn empty_shards_of_different_widths_are_spread_so_that_every_node_leads() {
 
 fn leader_of(world: &PlacementWorld, shard: usize) -> NodeId {
     let leader = world.groups[&GroupId(shard as u16)].leader.unwrap();
-    world.topology.shards[shard].node_of(leader).unwrap()
+    world.topology.groups[shard].node_of(leader).unwrap()
 }
 
 fn set_loads(world: &mut PlacementWorld, mut load: impl FnMut(usize) -> u64) {
@@ -183,7 +184,7 @@ fn replicas_of_busy_shards_are_spread_once_the_load_has_lasted() {
     let mut world = grown_to(9, 64);
     world.set_sizes(&[MB; 64]);
     let is_on = |world: &PlacementWorld, at: usize, node| {
-        world.topology.shards[at].replica_on(node).is_some()
+        world.topology.groups[at].replica_on(node).is_some()
     };
     let busy: Vec<usize> = (0..64)
         .filter(|at| is_on(&world, *at, NodeId(1)))

@@ -202,6 +202,7 @@ mod tests {
 
     fn shard() -> ShardView {
         ShardView {
+            group: 0,
             shard: 17,
             slots: (4352, 4607),
             leader: Some(id("a1")),

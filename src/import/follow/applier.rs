@@ -8,7 +8,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use ringfort_cluster::GroupMap;
+use ringfort_cluster::ShardMap;
 
 use super::batch::CommandBatch;
 use super::cluster_side::ClusterSide;
@@ -90,7 +90,7 @@ pub struct Applier {
     pub state: Arc<StreamState>,
     pub begins: Receiver<Result<StreamBegin, FollowError>>,
     /// The cluster's latest shard map, which `cluster` may not have adopted yet.
-    pub map: Arc<Mutex<GroupMap>>,
+    pub map: Arc<Mutex<ShardMap>>,
     /// Whether the cluster has no data from this server yet, so that its dump can be loaded.
     pub is_new: bool,
     /// Whether the server has only some of the keys.

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::thread::sleep;
 use std::time::Duration;
 
-use ringfort_cluster::GroupMap;
+use ringfort_cluster::ShardMap;
 
 use super::batch::CommandBatch;
 use super::note::{position_keys, NOTE_KEY};
@@ -80,7 +80,7 @@ pub struct ClusterSide {
     state: Arc<StreamState>,
     /// The index of the source server.
     number: usize,
-    map: GroupMap,
+    map: ShardMap,
     /// One key per shard, followed by the key for all shards.
     keys: Vec<PositionKey>,
     writer: u64,
@@ -98,7 +98,7 @@ impl ClusterSide {
     pub fn new(
         connect: ConnectTo,
         state: Arc<StreamState>,
-        map: GroupMap,
+        map: ShardMap,
         (number, writer): (usize, u64),
     ) -> Self {
         let names = position_keys(number, map.clone()).into_iter();
@@ -143,12 +143,12 @@ impl ClusterSide {
     }
 
     /// The shard map by which to group commands.
-    pub fn map(&self) -> &GroupMap {
+    pub fn map(&self) -> &ShardMap {
         &self.map
     }
 
     /// Whether the import can switch to `map`, once everything up to `offset` has been applied.
-    pub fn can_adopt(&self, map: &GroupMap, offset: u64) -> bool {
+    pub fn can_adopt(&self, map: &ShardMap, offset: u64) -> bool {
         // After a restart, some shards may be ahead of `offset`.
         map.shards() > self.map.shards()
             && !(0..self.whole()).any(|shard| self.has(shard, offset + 1))
@@ -160,7 +160,7 @@ impl ClusterSide {
     /// The import was stopped, or another client has changed its position.
     pub fn adopt(
         &mut self,
-        map: GroupMap,
+        map: ShardMap,
         lanes: &[Self],
         reached: &StreamPosition,
     ) -> Result<(), FollowError> {
@@ -176,7 +176,7 @@ impl ClusterSide {
     }
 
     /// The keys that both maps have keep their positions.
-    fn use_map(&mut self, map: GroupMap) {
+    fn use_map(&mut self, map: ShardMap) {
         let known = self.keys.drain(..).map(|key| (key.name, key.position));
         let mut known: BTreeMap<_, _> = known.collect();
         let names = position_keys(self.number, map.clone()).into_iter();
@@ -257,7 +257,7 @@ impl ClusterSide {
                 return Err(FollowError::Refused("this node does not report all shard splits that the import has seen: let the user run INFO, or try again".into()));
             }
             if found.splits != self.map.splits().len() {
-                self.use_map(latest.as_of(latest.founding() + found.splits as u16));
+                self.use_map(latest.after_splits(found.splits as usize));
             } else if self.take_key(self.whole(), Some(found)) {
                 break;
             }

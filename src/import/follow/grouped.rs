@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use ringfort_cluster::GroupMap;
+use ringfort_cluster::ShardMap;
 use ringfort_commands::{for_each_key, registry};
 use ringfort_protocol::OwnedArgs;
 
@@ -18,7 +18,7 @@ struct WaitingCommand {
 
 /// The commands received since the last batch was applied.
 pub struct WaitingCommands {
-    map: GroupMap,
+    map: ShardMap,
     bytes: Vec<u8>,
     commands: Vec<WaitingCommand>,
     /// A union-find forest: for each shard, another shard of the same group, or itself.
@@ -35,7 +35,7 @@ pub struct ShardGroup {
 }
 
 impl WaitingCommands {
-    pub fn new(map: GroupMap) -> Self {
+    pub fn new(map: ShardMap) -> Self {
         let shards = usize::from(map.shards());
         Self {
             map,
@@ -173,7 +173,7 @@ mod tests {
     /// A list of a million elements was copied because a key of another shard was written in the same moment.
     #[test]
     fn only_what_needs_several_shards_joins_them() {
-        let mut waiting = WaitingCommands::new(GroupMap::new(16384).unwrap());
+        let mut waiting = WaitingCommands::new(ShardMap::new(16384).unwrap());
         for command in ["SET foo 1", "RPUSH bar 1", "INCR foo", "SET hello 1"] {
             push(&mut waiting, command, None);
         }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ringfort_cluster::GroupMap;
+use ringfort_cluster::ShardMap;
 
 use super::cut_over::CutOverRequest;
 use crate::link::{Answer, LinkError, ServerLink};
@@ -43,7 +43,7 @@ mod field {
 
 /// The keys that store the positions in one server's replication stream: one per shard, stored in that shard, and last
 /// one for all shards. A split keeps the existing keys and adds one.
-pub fn position_keys(number: usize, map: GroupMap) -> Vec<String> {
+pub fn position_keys(number: usize, map: ShardMap) -> Vec<String> {
     let mut names = vec![None; usize::from(map.shards())];
     let mut missing = names.len();
     for tag in 0u64.. {
@@ -227,7 +227,7 @@ impl ImportNote {
     pub fn end(
         link: &mut ServerLink,
         servers: usize,
-        map: GroupMap,
+        map: ShardMap,
         (summary, report): (&str, &str),
     ) -> Result<(), LinkError> {
         for number in 0..servers {
@@ -265,14 +265,14 @@ mod tests {
 
     #[test]
     fn each_shard_has_a_key_for_its_position() {
-        let map = GroupMap::new(64).unwrap();
+        let map = ShardMap::new(64).unwrap();
         let keys = position_keys(3, map.clone());
         assert_eq!(keys.len(), 65);
         for (shard, key) in keys[..64].iter().enumerate() {
             assert_eq!(usize::from(map.shard_of_key(key.as_bytes()).0), shard);
         }
         assert_eq!(keys[64], "ringfort:import:3");
-        let (parent, at) = (ringfort_cluster::GroupId(0), ringfort_cluster::Slot(100));
+        let (parent, at) = (ringfort_cluster::ShardId(0), ringfort_cluster::Slot(100));
         let split = map.with_split(ringfort_cluster::Split { parent, at });
         let later = position_keys(3, split.unwrap());
         assert!(later.len() == 66 && keys.iter().all(|key| later.contains(key)));

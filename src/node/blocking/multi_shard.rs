@@ -148,7 +148,7 @@ impl MultiShardWaits {
     /// Divides the keys of all commands by a new map.
     pub fn set_map(&mut self, map: GroupMap) {
         let has_moved =
-            |part: &Part| (part.keys.iter()).any(|it| map.shard_of_key(it).0 != part.shard);
+            |part: &Part| (part.keys.iter()).any(|it| map.group_of_key(it).0 != part.shard);
         let moved = self
             .waits
             .iter()
@@ -162,11 +162,18 @@ impl MultiShardWaits {
             let parts = parts_of(&self.map, &wait.call.invocation());
             // A probe with keys that have moved is answered, and is then sent again.
             let before = std::mem::replace(&mut wait.parts, parts);
+            let mut incomplete = Vec::new();
             for part in &mut wait.parts {
-                part.is_probing = (before.iter()).any(|it| it.shard == part.shard && it.is_probing);
+                let probed = (before.iter()).find(|it| it.shard == part.shard && it.is_probing);
+                part.is_probing = probed.is_some();
+                // One that lacks keys which have moved in is made to answer.
+                if probed.is_some_and(|it| part.keys.iter().any(|key| !it.keys.contains(key))) {
+                    incomplete.push(part.shard);
+                }
             }
             wait.uses_probes = true;
             self.change_parts(number, queued, PartChange::Remove);
+            self.change_parts(number, incomplete, PartChange::CancelProbe);
             self.actions.push_back(MultiShardAction::RunLater(number));
         }
     }
@@ -327,7 +334,7 @@ impl MultiShardWait {
 fn parts_of(map: &GroupMap, invocation: &Invocation) -> Vec<Part> {
     let mut parts: Vec<Part> = Vec::new();
     for key in blocking_keys(invocation) {
-        let shard = map.shard_of_key(&key).0;
+        let shard = map.group_of_key(&key).0;
         match parts.iter_mut().find(|part| part.shard == shard) {
             Some(part) => part.keys.push(key),
             None => parts.push(Part {

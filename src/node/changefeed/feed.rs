@@ -350,7 +350,7 @@ impl FeedWriter {
             return false;
         }
         // The replica of a child exists before the split that gives it its data.
-        let is_unborn = |it: &Shard| it.applied().0 == Index::ZERO && map.origin(it.id).is_some();
+        let is_unborn = |it: &Shard| it.applied().0 == Index::ZERO && map.parent(it.id).is_some();
         let held = shards
             .iter()
             .filter(|it| it.standing.is_held && !is_unborn(it));

@@ -137,7 +137,7 @@ pub(crate) fn try_begin(
     }
     let feeds = source.start(kind)?;
     let topology = node.topology.current();
-    let founding = topology.founding_shards();
+    let founding = topology.founding_groups();
     let feeds = feeds.into_iter().zip(0..).map(|(start, worker)| FeedView {
         worker,
         run: start.run,
@@ -155,7 +155,14 @@ pub(crate) fn try_begin(
         node: node.node_id().to_string(),
         version: RINGFORT_VERSION.into(),
         shards: founding.into(),
-        splits: topology.splits.len() as u32,
+        splits: (topology.groups.len() - usize::from(founding)) as u32,
+        retired: topology.sharing.as_ref().map(|_| {
+            (0..)
+                .zip(&topology.groups)
+                .filter(|it| it.1.is_retired())
+                .map(|it| it.0)
+                .collect()
+        }),
         databases: node.settings.startup().databases,
         clock_ms: wall_clock().0,
         feeds: feeds.collect(),

@@ -96,6 +96,13 @@ pub struct FedHead {
     pub place: Range<usize>,
 }
 
+impl FedHead {
+    /// The entry's data, in the bytes that the head was read from.
+    pub fn data<'a>(&self, bytes: &'a [u8]) -> &'a [u8] {
+        &bytes[self.place.start + HEAD_BYTES..self.place.end]
+    }
+}
+
 /// Iterates over entry headers. Ends after the first error.
 pub struct FedHeads<'a> {
     bytes: &'a [u8],

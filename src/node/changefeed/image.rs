@@ -1,8 +1,10 @@
 //! Rebuilds a shard offline from a backup: a snapshot and the entries after it.
 
-use ringfort_cluster::entry::{Batch, SlotBounds};
+use ringfort_cluster::entry::Batch;
+use ringfort_cluster::entry::Ownership;
 use ringfort_cluster::replica::EntryKind;
 use ringfort_cluster::topology::Topology;
+use ringfort_cluster::SlotSet;
 use ringfort_cluster::{BatchBuilder, GroupId, Index, LogEntry, Stamp, Term};
 
 use ringfort_commands::audit::is_flush;
@@ -14,6 +16,7 @@ use ringfort_store::{Databases, TransactionId, TxnRecord};
 
 use crate::recovery::replay::NoReplies;
 use crate::recovery::{hash_seed, placeholder, BadRecords, LoadedSnapshot};
+use crate::shard::split::split_in;
 use crate::shard::Shard;
 
 /// For keyspaces that serve no clients.
@@ -52,12 +55,31 @@ impl ShardImage {
     }
 
     /// Sets the slots that it has unless a split has set others. Scripts and splits depend on them.
-    pub fn set_founding_slots(&mut self, slots: Option<SlotBounds>) {
+    pub fn set_founding_slots(&mut self, slots: Option<&SlotSet>) {
         self.0.set_founding_slots(slots);
     }
 
-    pub fn slots(&self) -> SlotBounds {
+    pub fn slots(&self) -> &SlotSet {
         self.0.slots()
+    }
+
+    pub fn ownership(&self) -> &Ownership {
+        self.0.ownership()
+    }
+
+    /// The source and the version of the join in an entry, if this image must be [given](ShardImage::give_keys) its keys first.
+    pub fn lacks_keys_for(&self, entry: &LogEntry) -> Option<(GroupId, u16)> {
+        let join = split_in(entry)?;
+        Some((self.0.lacks_keys_for(&join)?, join.version))
+    }
+
+    /// See [`Shard::take_frozen_keys`].
+    pub fn take_frozen_keys(&mut self, version: u16) -> Option<Databases> {
+        self.0.take_frozen_keys(version)
+    }
+
+    pub fn give_keys(&mut self, keys: Databases) {
+        self.0.give_keys(keys);
     }
 
     /// The shard that the last entry has split off, with its id.
@@ -108,7 +130,16 @@ impl ShardImage {
             let sound = Batch::decode(&entry.data).and_then(|batch| batch.validate());
             sound.map_err(|error| bad_entry(entry.index, error))?;
         }
+        if self.lacks_keys_for(entry).is_some() {
+            return Err(bad_entry(
+                entry.index,
+                "the keys of the group that it joins are missing",
+            ));
+        }
         self.0.apply(entry, &mut NoReplies);
+        if self.0.databases.is_merging() {
+            self.0.databases.sort_step(usize::MAX);
+        }
         // Keyspace events have no subscribers here.
         drop(self.0.databases.take_key_events(None));
         Ok(())

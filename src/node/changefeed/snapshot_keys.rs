@@ -1,11 +1,13 @@
 //! Iterates over the keys of a snapshot offline, without building hash tables.
 
+use ringfort_cluster::entry::Ownership;
 use ringfort_durability::snapshot::SnapshotMeta;
 use ringfort_store::rdb::{KeyRecord, KeyRecords};
 use ringfort_store::{Databases, KeyMarks, Timestamp, ValueRef};
 
 use super::image::HASH_SEED;
 use crate::recovery::{new_databases, BadRecords, SnapshotExtra};
+use crate::shard::split::ownership_in;
 
 /// A snapshot without open transactions. Those depend on other shards, and need a
 /// [`ShardImage`](super::image::ShardImage).
@@ -85,9 +87,9 @@ impl SnapshotKeys {
         Ok(())
     }
 
-    /// See [`Databases::slots`].
-    pub fn slots(&self) -> Option<(u16, u16)> {
-        self.metadata.slots()
+    /// The slots that an entry has given to the group.
+    pub fn ownership(&self) -> Option<Ownership> {
+        ownership_in(&self.metadata)
     }
 
     /// Returns the buffer for reuse.

@@ -121,7 +121,7 @@ impl Context {
 
     #[inline]
     pub fn shard_of(&self, key: &[u8]) -> u16 {
-        self.reader.map.shard_of(slot_of(key)).0
+        self.reader.map.group_of(slot_of(key)).0
     }
 
     /// The group's shard number on this node, if it has a place here.
@@ -129,7 +129,7 @@ impl Context {
     pub fn local_number(&self, group: GroupId) -> Option<u16> {
         match group {
             META_GROUP => Some(META_NUMBER),
-            GroupId(number) if number < self.reader.next_map.shards() => Some(number),
+            GroupId(number) if number < self.reader.next_map.ids() => Some(number),
             _ => None,
         }
     }
@@ -164,12 +164,39 @@ impl Context {
         }
     }
 
-    /// Whether a restart needs the snapshot and the log of this shard to recover one that was split
-    /// off it. They must be kept until that one has a snapshot.
-    pub(crate) fn has_unsaved_child(&self, place: usize) -> bool {
-        let parent = Some(self.shards[place].id);
-        !self.reader.next_map.splits().is_empty()
-            && (self.shards.iter()).any(|it| it.recovered_from() == parent)
+    /// Whether another replica of this node depends on the one at `place`, which must therefore neither be dropped nor
+    /// replace its data by a snapshot.
+    pub(crate) fn is_depended_on(&self, place: usize) -> bool {
+        let (shard, joins) = (&self.shards[place], &self.shared.joins);
+        let awaits_keys = |target| {
+            joins.applied_version(target) < shard.ownership().version && self.has_recorded(target)
+        };
+        self.must_keep_files(place) || shard.frozen_for().is_some_and(awaits_keys)
+    }
+
+    /// Whether a restart needs the snapshot and the log of this group to recover one that has its keys, after a division
+    /// or a join. They must be kept until that one has a snapshot.
+    pub(crate) fn must_keep_files(&self, place: usize) -> bool {
+        let (shard, map) = (&self.shards[place], &self.reader.next_map);
+        let is_unsaved = |target| {
+            self.shared.joins.saved_version(target) < shard.ownership().version
+                && self.has_recorded(target)
+        };
+        map.ids() > map.founding()
+            && (self.shards.iter()).any(|it| it.recovered_from() == Some(shard.id))
+            || self.log.wal.is_some() && shard.taken_by().is_some_and(is_unsaved)
+    }
+
+    /// Whether this node has a replica of a group, on any worker, even if it is inactive.
+    pub(crate) fn has_recorded(&self, group: GroupId) -> bool {
+        self.shared.cluster_state().replica(group).is_some()
+    }
+
+    /// Whether a group has joined another one and has been dissolved.
+    pub(crate) fn is_retired(&self, shard: u16) -> bool {
+        self.reader.map.has_joined(GroupId(shard))
+            && (self.shared.topology.current().place(GroupId(shard)))
+                .is_some_and(|it| it.is_retired())
     }
 
     /// Makes this turn process the replica's outputs.

@@ -35,7 +35,7 @@ pub fn accept(
             request: head.request,
             session: head.session,
             report_from: head.report_from,
-            is_unsharded: cx.reader.map.shards() == 1,
+            is_unsharded: cx.reader.map.sole().is_some(),
         },
         proto: head.proto,
         untouched: head.untouched,
@@ -43,7 +43,7 @@ pub fn accept(
     };
     let is_valid = |line: &CommandLine<OwnedArgs>| {
         let (command, args) = (line.command, &line.args);
-        head.shard < cx.reader.map.shards().max(map_version).min(SLOTS)
+        head.shard < cx.reader.map.ids().max(map_version).min(SLOTS)
             && usize::from(head.database) < cx.databases()
             && command.runs_on_shards
             && command.command.name != ONCE
@@ -54,10 +54,10 @@ pub fn accept(
         return None;
     };
     let map = &cx.reader.map;
-    let is_routed = head.shard < map.shards()
+    let is_routed = head.shard < map.ids()
         && map.is_unchanged_since(GroupId(head.shard), map_version)
         // A scan continues with the other shards of this node, so it has to know them all.
-        && (line.command.command.spread != Spread::Cursor || map_version <= map.shards());
+        && (line.command.command.spread != Spread::Cursor || map_version <= map.version());
     // Otherwise it may be a late copy of a write that was settled before the restart.
     let knows_restart = head.restarted_at >= cx.shared.topology.restarted_at(head.shard);
     if !is_routed
@@ -114,7 +114,7 @@ pub fn refuse(worker: &mut impl ForwardHost, target: ReplyTo, shard: u16) {
             let node = forwarding.origins.get(caller).node;
             // The command may have been refused because its sender has an older shard map.
             let map = &links.cx.reader.map;
-            if !map.splits().is_empty() && peers.can_forward(node) {
+            if map.version() > map.founding() && peers.can_forward(node) {
                 peers.push_forward(node, RECORD_HEAD_BYTES, |frame| put_map_version(frame, map));
             }
             peers.push_reply(node, request, &ForwardOutcome::NotLeader(leader));
@@ -139,7 +139,7 @@ pub fn answer_probe(worker: &mut impl ForwardHost, from: PeerWorker, request: u6
         },
         ..ReplyTo::NOBODY
     };
-    if shard < cx.reader.map.shards() {
+    if shard < cx.reader.map.ids() {
         let owner = cx.worker_of(shard);
         worker.task(owner, move |there| refuse(there, target, shard));
     }

@@ -1,6 +1,7 @@
-//! Recognizes a command that was routed before its shard split, and now concerns another shard.
+//! Recognizes a command that was routed before its group was divided or joined, and now concerns another group.
 
 use ringfort_cluster::GroupId;
+use ringfort_commands::internal::sessions::SESSION;
 use ringfort_commands::internal::two_phase::for_each_changed_key;
 use ringfort_commands::transactions::packed::holds_scripts;
 use ringfort_commands::{for_each_key, registry, Merge, Spread};
@@ -35,12 +36,25 @@ pub fn is_stranded_script(cx: &Context, call: &Invocation, target: &ReplyTo) -> 
     };
     let command = call.command.command;
     is_unsharded
-        && cx.reader.map.shards() > 1
+        && cx.reader.map.sole().is_none()
         && (command.is_scripting() || holds_scripts(command, &call.args))
+}
+
+/// Whether a command is about the sessions or the transaction records of its group, which stay there after a join.
+pub fn concerns_records(call: &Invocation) -> bool {
+    let name = call.command.command.name;
+    name == SESSION
+        || matches!(
+            name,
+            "RF.RESOLVE" | "RF.OUTCOME" | "RF.FINISH" | "RF.FORGET" | "RF.RELEASE"
+        )
 }
 
 fn concerns_others(cx: &Context, call: &Invocation, shard: u16, target: &ReplyTo) -> bool {
     let (command, args) = (call.command.command, &call.args);
+    if cx.reader.map.has_joined(GroupId(shard)) {
+        return !concerns_records(call) || cx.is_retired(shard);
+    }
     if let Some(at) = call.command.single_key {
         return cx.shard_of(args.at(at)) != shard;
     }

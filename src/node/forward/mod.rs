@@ -121,6 +121,10 @@ impl ForwardView for LinkContext<'_> {
         self.cx.shared.topology.restarted_at(shard)
     }
 
+    fn is_retired(&self, shard: u16) -> bool {
+        self.cx.is_retired(shard)
+    }
+
     fn has_link(&self, node: NodeId) -> bool {
         let peers = self.peers.as_deref();
         node != self.cx.shared.node_id() && peers.is_some_and(|peers| peers.can_forward(node))
@@ -323,7 +327,7 @@ pub fn on_slow_report(worker: &mut impl ForwardHost, request: u64, commands: Vec
 /// The worker that sent a request, if it is another worker of this node.
 fn other_owner(cx: &Context, request: u64) -> Option<u16> {
     let shard = shard_of_request(request);
-    let owner = (shard < cx.reader.map.shards()).then(|| cx.worker_of(shard));
+    let owner = (shard < cx.reader.map.ids()).then(|| cx.worker_of(shard));
     owner.filter(|&owner| owner != cx.number)
 }
 

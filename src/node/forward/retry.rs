@@ -92,6 +92,10 @@ pub trait ForwardView {
     fn remote_replicas(&self, shard: u16) -> Option<&[(ReplicaId, NodeId)]>;
     /// The epoch in which the shard last restarted empty; zero if it never has.
     fn restarted_at(&self, shard: u16) -> Epoch;
+    /// Whether the group has been dissolved, so that no node will ever answer for it.
+    fn is_retired(&self, _shard: u16) -> bool {
+        false
+    }
     /// Whether this is another node and the link to it is up.
     fn has_link(&self, node: NodeId) -> bool;
 }

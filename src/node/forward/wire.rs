@@ -193,9 +193,9 @@ impl Notification for GapMarker {
 /// Appends nothing before the first split, because older nodes do not know this record.
 #[inline]
 pub fn put_map_version(out: &mut Vec<u8>, map: &GroupMap) {
-    if map.shards() > map.founding() {
+    if map.version() > map.founding() {
         out.push(MAP_VERSION);
-        out.extend(map.shards().to_le_bytes());
+        out.extend(map.version().to_le_bytes());
     }
 }
 

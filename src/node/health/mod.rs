@@ -156,7 +156,7 @@ fn is_critical(problem: &NodeProblem) -> bool {
 /// This node's report for `status` and for other nodes.
 pub fn health_report(shared: &NodeState, health: &NodeHealth) -> HealthReport {
     let topology = shared.topology.current();
-    let shards = topology.shards.len() as u16;
+
     let load = shared.load();
     let mut problems = health.state.locked().problems.clone();
     // `status` has these from the cluster's leader, once and not for every node.
@@ -173,8 +173,9 @@ pub fn health_report(shared: &NodeState, health: &NodeHealth) -> HealthReport {
             shared.state(),
             ServingState::Ready | ServingState::WritesRefused(_)
         ),
-        leads: (0..shards)
-            .filter(|shard| shared.leadership.leads(*shard))
+        leads: (0..)
+            .zip(topology.groups_of_shards())
+            .filter_map(|(shard, group)| shared.leadership.leads(group.0).then_some(shard))
             .collect(),
         leads_meta: shared.leadership.leads(META_NUMBER),
         memory_bytes: load.memory_bytes,

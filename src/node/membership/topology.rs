@@ -49,8 +49,8 @@ pub struct TopologyCell {
     semantics: AtomicU16,
     /// See [`TopologyCell::map_version`].
     map_version: AtomicU16,
-    /// The number of shards once the split that is under way has ended.
-    next_shards: AtomicU16,
+    /// The version of the map once the change that is under way has ended.
+    next_version: AtomicU16,
     /// How often one of these two has grown.
     map_changes: AtomicU32,
     /// See [`TopologyCell::restarted_at`].
@@ -82,13 +82,13 @@ impl TopologyCell {
 
     /// Stores a topology if it is newer and of the same cluster. Returns whether it did.
     pub fn offer(&self, topology: Arc<Topology>) -> bool {
-        let (epoch, shards) = (topology.epoch.0, topology.shards.len() as u16);
-        let next_shards = shards + u16::from(topology.splitting.is_some());
+        let (epoch, version) = (topology.epoch.0, topology.map_version());
+        let next_version = version + u16::from(topology.is_regrouping());
         let is_taken = (self.newest)
             .update(|newest| self.accept(newest, &topology).then_some((topology, epoch)));
         if is_taken {
-            self.raise(&self.next_shards, next_shards);
-            self.note_map_version(shards);
+            self.raise(&self.next_version, next_version);
+            self.note_map_version(version);
             self.replaced.notify_waiters();
             self.wake();
         }

@@ -38,10 +38,10 @@ pub fn of_topology(
 ) -> RedisClusterView {
     let mut led: BTreeMap<NodeId, Vec<SlotRange>> = BTreeMap::new();
     if let Some(map) = topology.shard_map() {
-        for shard in map.iter() {
+        for (shard, group) in map.iter().zip(topology.groups_of_shards()) {
             // If no leader is known, any node will do: it redirects the client.
             let any = || topology.nodes.keys().next().copied();
-            let leader = leaders.leader(topology, shard).or_else(any);
+            let leader = leaders.leader(topology, group).or_else(any);
             if let (Some(leader), Some(range)) = (leader, map.range(shard)) {
                 let (first, last) = (*range.start(), *range.end());
                 led.entry(leader)

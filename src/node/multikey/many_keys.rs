@@ -228,7 +228,7 @@ pub(crate) fn run_in_batches<H: MultiKeyHost>(host: &mut H, call: &ClientCall, m
     cx.io.hold_next(&target);
     let is_snapshot = snapshot_reads::applies_to(cx, call.invocation.command);
     let split = move |invocation: &Invocation, target: ReplyTo| {
-        let (mut parts, join) = split_and_join(invocation, merge, |key| map.shard_of_key(key).0);
+        let (mut parts, join) = split_and_join(invocation, merge, |key| map.group_of_key(key).0);
         let (command, database) = (invocation.command, invocation.database);
         let read = is_snapshot.then(|| SnapshotRead::new(Forwarded::new(invocation, 0, target)));
         move |host: &mut H| {

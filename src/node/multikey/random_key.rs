@@ -39,7 +39,7 @@ struct Draw {
 }
 
 fn start(host: &mut impl Dispatcher, mut it: Draw) {
-    it.map_version = host.cx().reader.map.shards();
+    it.map_version = host.cx().reader.map.version();
     let (shards, database) = (shards_for(host.cx(), it.caller), it.request.database);
     if shards.is_empty() {
         return draw(host, it, Vec::new());
@@ -49,6 +49,7 @@ fn start(host: &mut impl Dispatcher, mut it: Draw) {
         let size = |reply: &&[u8]| integer(reply).unwrap_or(0).max(0) as usize;
         match replies.map(|replies| queried.into_iter().zip(replies.iter().map(size))) {
             Ok(sizes) => draw(host, it, sizes.collect()),
+            Err(_) if host.cx().reader.map.has_join_since(it.map_version) => start(host, it),
             Err(error) => host.cx_mut().io.complete(it.request.target, error),
         }
     });
@@ -63,7 +64,7 @@ fn draw<D: Dispatcher>(host: &mut D, it: Draw, mut sizes: Vec<(u16, usize)>) {
     cx.flush_wanted = true;
     let total: usize = sizes.iter().map(|(_, keys)| keys).sum();
     let request = &it.request;
-    if total == 0 && it.map_version != cx.reader.map.shards() {
+    if total == 0 && it.map_version != cx.reader.map.version() {
         // The keys may have moved to a new shard.
         return start(host, it);
     } else if total == 0 {
@@ -86,6 +87,7 @@ fn draw<D: Dispatcher>(host: &mut D, it: Draw, mut sizes: Vec<(u16, usize)>) {
             Ok(&[key]) if !is_null(key) => finish(host.cx_mut(), &it.request, &it.time, key),
             // The shard's keys have expired or were deleted meanwhile.
             Ok(_) => draw(host, it, sizes),
+            Err(_) if host.cx().reader.map.has_join_since(it.map_version) => start(host, it),
             Err(error) => host.cx_mut().io.complete(it.request.target, error),
         },
     );

@@ -6,6 +6,7 @@
 
 pub(crate) mod rounds;
 
+use ringfort_cluster::GroupId;
 use ringfort_commands::scan::{parse_cursor, ScanOptions, COUNT_MAX};
 use ringfort_commands::CommandError;
 use ringfort_protocol::replies::{Frame, ReplyReader};
@@ -101,9 +102,20 @@ fn parse_arguments(cx: &Context, invocation: &Invocation) -> Result<(u64, usize)
 /// Scans this worker's shards, and passes the scan on when it reaches those of another worker.
 fn resume<H: MultiKeyHost>(host: &mut H, mut scan: Scan) {
     host.flush();
-    let shards = host.cx().reader.map.shards();
+    let shards = host.cx().reader.map.ids();
+    let is_first = |scan: &Scan| {
+        parse_cursor(scan.request.args.as_args().at(1)).is_ok_and(|it| it == scan.cursor.encode())
+    };
     while scan.cursor.shard < shards {
         let (cx, shard) = (host.cx(), scan.cursor.shard);
+        // The client's node must know of a join before it skips the source: it may have scanned the target already.
+        if cx.reader.map.has_joined(GroupId(shard)) {
+            if is_first(&scan) || scan.led_only {
+                let mut later = cx.reader.map.serving().iter().map(|it| it.0);
+                scan.cursor = Cursor::start_of(later.find(|it| *it > shard).unwrap_or(shards));
+            }
+            break;
+        }
         let Some(place) = cx.place_here(shard) else {
             return host.task(cx.worker_of(shard), move |host| {
                 host.after_writes(move |host| resume(host, scan));
@@ -115,8 +127,7 @@ fn resume<H: MultiKeyHost>(host: &mut H, mut scan: Scan) {
         }
         if host.local_read(place, shard) == LocalRead::No {
             // That ends the run, unless it is the first shard: then the run belongs to its leader.
-            let first = parse_cursor(scan.request.args.as_args().at(1));
-            if first.is_ok_and(|first| first != scan.cursor.encode()) {
+            if !is_first(&scan) {
                 break;
             }
             return host.forward(&scan.request.invocation(), shard, scan.request.target);
@@ -142,9 +153,17 @@ fn resume<H: MultiKeyHost>(host: &mut H, mut scan: Scan) {
 fn wait_for_transactions<H: MultiKeyHost>(host: &mut H, mut scan: Scan) {
     let (shard, database) = (scan.cursor.shard, scan.request.database);
     scan.waited_for = Some(shard);
+    let version = host.cx().reader.map.version();
     let time = RoundsTime::default();
     let barrier = await_replies(host, 1, time, move |host, reply| match reply {
         Ok(_) => resume(host, scan),
+        Err(_) if host.cx().reader.map.has_join_since(version) => resume(
+            host,
+            Scan {
+                waited_for: None,
+                ..scan
+            },
+        ),
         Err(error) => host.cx_mut().io.complete(scan.request.target, error),
     });
     send_dbsize(host, shard, database, barrier.of(0));

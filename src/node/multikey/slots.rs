@@ -81,12 +81,12 @@ impl SlotQuery for SlotWalk {
 
     fn next_shard(&mut self, map: &GroupMap) -> Option<u16> {
         let is_done = self.cursor.is_none() || self.is_full();
-        (!is_done).then(|| map.shard_of(Slot(self.slot)).0)
+        (!is_done).then(|| map.group_of(Slot(self.slot)).0)
     }
 
     fn step(&mut self, shard: &Shard, map: &GroupMap, now: Timestamp) {
         // The shard may just have been split.
-        let is_owner = map.shard_of(Slot(self.slot)) == shard.id;
+        let is_owner = map.group_of(Slot(self.slot)) == shard.id;
         let Some(cursor) = self.cursor.filter(|_| is_owner) else {
             return;
         };
@@ -125,10 +125,13 @@ impl SlotQuery for SlotCounts {
     fn next_shard(&mut self, map: &GroupMap) -> Option<u16> {
         let query = &self.query;
         let is_requested = |shard| {
-            let slots = map.range(GroupId(shard));
-            slots.is_some_and(|it| *it.end() >= query.first && *it.start() <= query.last)
+            let mut ranges = map
+                .slots(GroupId(shard))
+                .into_iter()
+                .flat_map(|it| it.ranges());
+            ranges.any(|&(first, last)| last >= query.first && first <= query.last)
         };
-        self.shard = (self.shard..map.shards()).find(|&shard| is_requested(shard))?;
+        self.shard = (self.shard..map.ids()).find(|&shard| is_requested(shard))?;
         Some(self.shard)
     }
 
@@ -139,10 +142,10 @@ impl SlotQuery for SlotCounts {
             return;
         }
         let (first, last) = (self.query.first, self.query.last);
-        let slots = map.range(GroupId(self.shard));
+        let slots = map.slots(GroupId(self.shard));
         if let Some(slots) = slots.filter(|_| self.cursor.is_none()) {
-            let own = (*slots.start()).max(first)..=(*slots.end()).min(last);
-            self.keys.extend(own.map(|slot| (slot, 0)));
+            let own = slots.iter().filter(|slot| (first..=last).contains(&slot.0));
+            self.keys.extend(own.map(|slot| (slot.0, 0)));
         }
         let keyspace = shard.databases.keyspace(self.query.database);
         let now = shard.read_clock(now);

@@ -9,7 +9,9 @@ use smallvec::SmallVec;
 
 use super::{scratch, snapshot_reads, MultiKeyHost};
 use crate::context::{Context, Dispatcher};
+use crate::forward::misrouted::SPLIT_APART;
 use crate::reply::collector::{Collector, Join, PartTargets};
+use crate::reply::io::Forwarded;
 use crate::reply::io::{Message, RoundsTime, Task};
 use crate::request::caller::Caller;
 use crate::request::invocation::{ClientCall, Invocation};
@@ -37,9 +39,9 @@ type Spans = SmallVec<[Span; 32]>;
 /// Keys that a split is about to separate count as being in several shards.
 #[inline]
 pub(crate) fn target_shards(cx: &Context, invocation: &Invocation) -> TargetShards {
-    let (map, next_map) = (&cx.reader.map, &cx.reader.next_map);
-    match shards_by(next_map, invocation) {
-        TargetShards::One(shard) if shard >= map.shards() => shards_by(map, invocation),
+    let (map, fine_map) = (&cx.reader.map, &cx.reader.fine_map);
+    match shards_by(fine_map, invocation) {
+        TargetShards::One(shard) if shard >= map.ids() => shards_by(map, invocation),
         shards => shards,
     }
 }
@@ -48,7 +50,7 @@ pub(crate) fn target_shards(cx: &Context, invocation: &Invocation) -> TargetShar
 pub(crate) fn shards_by(map: &GroupMap, invocation: &Invocation) -> TargetShards {
     let mut shards = TargetShards::None;
     for_each_key(invocation.command.command, &invocation.args, |at, _| {
-        let shard = || map.shard_of_key(invocation.args.at(at)).0;
+        let shard = || map.group_of_key(invocation.args.at(at)).0;
         match shards {
             TargetShards::None => shards = TargetShards::One(shard()),
             TargetShards::One(first) if first != shard() => shards = TargetShards::Several,
@@ -133,6 +135,19 @@ pub(crate) fn everywhere(host: &mut impl MultiKeyHost, call: &ClientCall, merge:
     if shards.is_empty() {
         return scratch::run_without_keys(host, call);
     }
+    let (reader, invocation) = (&host.cx().reader, &call.invocation);
+    if reader.next_map.has_join_since(reader.map.version())
+        && invocation.command.command.name != "SWAPDB"
+    {
+        let target = host.cx_mut().io.target_of(call);
+        host.cx_mut().io.hold_next(&target);
+        return everywhere_until_joined(
+            host,
+            Forwarded::new(invocation, 0, target),
+            invocation.caller,
+            merge,
+        );
+    }
     let targets = collect_for(host.cx_mut(), call, Join::Merge(merge), shards.len());
     host.cx_mut().turn.is_held = true;
     for (number, shard) in shards.into_iter().enumerate() {
@@ -141,11 +156,63 @@ pub(crate) fn everywhere(host: &mut impl MultiKeyHost, call: &ClientCall, merge:
     host.cx_mut().turn.is_held = false;
 }
 
+/// A join mixes the keys that a command has covered with those that it has not, so the command is then repeated. Its
+/// connection must wait for it.
+#[cold]
+fn everywhere_until_joined<D: Dispatcher>(
+    host: &mut D,
+    request: Forwarded,
+    caller: Caller,
+    merge: Merge,
+) {
+    let cx = host.cx_mut();
+    let (shared, worker, version) = (cx.shared.clone(), cx.number, cx.reader.map.version());
+    let (shards, again) = (
+        shards_for(cx, caller),
+        Forwarded::new(&request.invocation(), 0, request.target),
+    );
+    if shards.is_empty() {
+        return cx.complete_error(request.target, SPLIT_APART);
+    }
+    let whole = cx.io.call_back(Box::new(move |reply| {
+        let reply = reply.to_vec();
+        let task = Task::new(move |host: &mut D| {
+            host.cx_mut().flush_wanted = true;
+            match reply.starts_with(b"-") && host.cx().reader.map.has_join_since(version) {
+                true => everywhere_until_joined(host, again, caller, merge),
+                false => host.cx_mut().io.complete(again.target, &reply),
+            }
+        });
+        shared.inboxes[usize::from(worker)].send(&mut vec![Message::Task(task)]);
+    }));
+    let parts = shards
+        .into_iter()
+        .map(|shard| (shard, OwnedArgs::clone(&request.args)))
+        .collect();
+    let whole = ReplyTo {
+        proto: request.target.proto,
+        ..whole
+    };
+    send_parts(
+        host,
+        &request.invocation(),
+        parts,
+        Join::Merge(merge),
+        whole,
+    );
+}
+
 /// The shards that a whole-keyspace command covers. A cluster client queries every node, so it gets
 /// only the shards that this node leads.
 pub(super) fn shards_for(cx: &Context, caller: Caller) -> Vec<u16> {
     let is_covered = |shard: &u16| !caller.led_only || cx.shared.leadership.leads(*shard);
-    (0..cx.reader.map.shards()).filter(is_covered).collect()
+    cx.reader
+        .map
+        .serving()
+        .iter()
+        .map(|it| it.0)
+        .filter(is_covered)
+        .collect()
 }
 
 /// Returns targets for `parts` reads. In a later turn, `then` gets all replies in order, or the

@@ -1,8 +1,8 @@
 //! The replica of a shard that a split creates. It is started empty when the split begins, under the
 //! id of the parent's replica, and gets its data when that one applies the split.
 
-use ringfort_cluster::controller::SplitProgress;
-use ringfort_cluster::entry::{ChildShard, SplitEntry};
+use ringfort_cluster::controller::RegroupProgress;
+use ringfort_cluster::entry::{ChildGroup, RegroupEntry, RegroupStep};
 use ringfort_cluster::replica::Message;
 use ringfort_cluster::{Index, Monotonic, Term};
 
@@ -16,8 +16,8 @@ const EARLY_US_MAX: u64 = 5_000_000;
 const EARLY_MESSAGES_MAX: usize = 64;
 
 /// What becomes of the child's data if the shard at `place` applies this split now.
-pub(crate) fn disposition(cx: &Context, place: usize, split: &SplitEntry) -> ChildDisposition {
-    let Some(child) = split.child else {
+pub(crate) fn disposition(cx: &Context, place: usize, split: &RegroupEntry) -> ChildDisposition {
+    let Some(child) = split.child() else {
         return ChildDisposition::Dropped;
     };
     let Some(slot) = cx.place_of_group(child.id).map(|at| &cx.shards[at]) else {
@@ -37,31 +37,40 @@ pub(crate) fn disposition(cx: &Context, place: usize, split: &SplitEntry) -> Chi
 }
 
 /// The entry of the split that is under way, and the place of its parent, if that is on this worker.
-pub(crate) fn pending_split(cx: &Context) -> Option<(usize, SplitEntry)> {
-    let (split, id) = cx.shared.topology.current().pending_child()?;
-    let (place, map) = (cx.held_place(split.parent)?, &cx.reader.next_map);
-    let child = ChildShard {
+pub(crate) fn pending_split(cx: &Context) -> Option<(usize, RegroupEntry)> {
+    let (topology, map) = (cx.shared.topology.current(), &cx.reader.next_map);
+    let (parent, id) = topology
+        .pending_child()
+        .filter(|_| topology.map_version() + 1 == map.version())?;
+    let place = cx.held_place(parent)?;
+    let child = ChildGroup {
         id,
-        slots: map.bounds(id).filter(|_| id.0 + 1 == map.shards())?,
+        slots: map.slots(id)?.clone(),
         leader: cx.shards[place].replica.id(),
     };
-    let entry = SplitEntry {
-        slots: map.bounds(split.parent)?,
-        child: Some(child),
+    let entry = RegroupEntry {
+        version: if topology.sharing.is_some() {
+            map.version()
+        } else {
+            0
+        },
+        slots: map.slots(parent)?.clone(),
+        step: RegroupStep::Divide(child),
     };
     Some((place, entry))
 }
 
-/// This worker's part in the split that is under way.
-pub(crate) fn split_progress(cx: &Context) -> Option<SplitProgress> {
+/// This worker's part in the division that is under way.
+pub(crate) fn split_progress(cx: &Context) -> Option<RegroupProgress> {
     let (place, split) = pending_split(cx)?;
-    let (parent, child) = (&cx.shards[place], split.child?.id);
-    if parent.slots() == split.slots {
-        return Some(SplitProgress::Applied(child));
+    let (parent, child) = (&cx.shards[place], split.child()?.id);
+    if parent.ownership().covers(&split) {
+        return Some(RegroupProgress::Applied(child));
     }
-    let is_ready = parent.is_sorted_for(split.slots)
+    let is_ready = parent.is_sorted_for(&split)
+        && !parent.has_unsaved_join()
         && disposition(cx, place, &split) == ChildDisposition::Kept;
-    is_ready.then_some(SplitProgress::Ready(child))
+    is_ready.then_some(RegroupProgress::Ready(child))
 }
 
 /// Holds back a message for an empty replica that is about to get its data from its parent.
@@ -95,10 +104,14 @@ pub(super) fn hold_early(
 /// The place of the replica that has the data of the empty shard at `place`, if one has.
 fn source_of(cx: &Context, place: usize) -> Option<usize> {
     let shard = &cx.shards[place];
-    let split = cx.reader.next_map.origin(shard.id)?;
-    let source = cx.held_place(split.parent)?;
+    let (map, source) = (
+        &cx.reader.next_map,
+        cx.held_place(cx.reader.next_map.parent(shard.id)?)?,
+    );
     let parent = &cx.shards[source];
-    if parent.replica.id() != shard.replica.id() || parent.slots().1 < split.at.0 {
+    if parent.replica.id() != shard.replica.id()
+        || !parent.slots().contains(map.first_slot_of_child(shard.id)?)
+    {
         return None;
     }
     match parent.membership.is_unknown() {
@@ -136,7 +149,9 @@ pub(crate) fn begin(host: &mut impl RaftHost, parent: usize, child: SplitChild) 
             .into_iter()
             .flat_map(|it| it.1)
         {
-            shard.replica.step(message, now);
+            if let Some(message) = super::joins::hold(cx, place, message, now) {
+                cx.shards[place].replica.step(message, now);
+            }
         }
         cx.mark_ready(place);
     }

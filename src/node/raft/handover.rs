@@ -36,7 +36,7 @@ impl Ordered {
 
 impl GroupStanding {
     /// Whether the replica refuses commands because it is giving up leadership.
-    pub(super) fn is_handing_over(&self) -> bool {
+    pub(crate) fn is_handing_over(&self) -> bool {
         self.is_leaving || self.has_abdicated || self.ordered.is_some()
     }
 }

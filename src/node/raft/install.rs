@@ -24,7 +24,7 @@ pub fn offer(
 ) -> bool {
     let RaftParts { raft, cx, .. } = host.raft_parts();
     let (now, place) = (cx.refresh_monotonic(), cx.place(shard));
-    if cx.has_unsaved_child(place) {
+    if cx.is_depended_on(place) {
         return false;
     }
     let held = &mut cx.shards[place];

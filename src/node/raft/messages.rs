@@ -157,7 +157,9 @@ fn deliver(host: &mut impl RaftHost, place: usize, from: NodeId, packet: Packet,
             if shard.delayed_bytes() > DELAYED_BYTES_MAX && !message.entries.is_empty() {
                 return;
             }
-            let Some(message) = children::hold_early(parts.cx, place, message, now) else {
+            let message = children::hold_early(parts.cx, place, message, now);
+            let Some(message) = message.and_then(|it| super::joins::hold(parts.cx, place, it, now))
+            else {
                 return;
             };
             let shard = &mut parts.cx.shards[place];

@@ -1,10 +1,11 @@
 //! The worker's interface to the control plane: the local replica of the meta group (a shard whose
 //! state is the topology), reports about replicas, and the controller's orders.
 
+use super::joins;
 use std::sync::Arc;
 
 use ringfort_cluster::controller::{
-    self, BegunOrder, GroupReport, Order, OrderRefused, SplitProgress, Task,
+    self, BegunOrder, GroupReport, Order, OrderRefused, RegroupProgress, Task,
 };
 use ringfort_cluster::meta::{MetaCommand, MetaReply};
 use ringfort_cluster::topology::{Topology, META_GROUP};
@@ -138,7 +139,9 @@ pub fn execute_order(host: &mut impl RaftHost, order: &Order) -> Result<BegunOrd
     let (shard, pending) = (&cx.shards[place], children::pending_split(cx));
     let pending = pending.filter(|it| it.0 == place).map(|it| it.1);
     // The topology gives a child its parent's membership, which must not change until it has.
-    let has_split = pending.is_some_and(|it| it.slots == shard.slots());
+    let has_split = pending
+        .as_ref()
+        .is_some_and(|it| shard.ownership().covers(it));
     match order.task {
         _ if shard.standing.splitting.is_some() || shard.delayed_split().is_some() => {
             return Err(OrderRefused::Splitting);
@@ -148,12 +151,23 @@ pub fn execute_order(host: &mut impl RaftHost, order: &Order) -> Result<BegunOrd
         }
         Task::Split(child) => {
             controller::check(order, &shard.replica)?;
-            let is_ready = children::split_progress(cx) == Some(SplitProgress::Ready(child));
+            let is_ready = children::split_progress(cx) == Some(RegroupProgress::Ready(child));
             let entry = pending.filter(|_| is_ready && !shard.standing.is_handing_over());
             host.begin_split(place, entry.ok_or(OrderRefused::NotReadyToSplit)?);
             return Ok(BegunOrder::Split);
         }
-        _ if has_split || shard.standing.is_misaligned => return Err(OrderRefused::Splitting),
+        Task::Freeze(version) => {
+            controller::check(order, &shard.replica)?;
+            let is_ready = !shard.standing.is_handing_over() && shard.ownership().version < version;
+            let freeze = joins::pending_freeze(cx)
+                .filter(|it| is_ready && it.0 == place && it.1.version == version);
+            host.begin_split(place, freeze.ok_or(OrderRefused::NotReadyToSplit)?.1);
+            return Ok(BegunOrder::Split);
+        }
+        // A frozen group may have to replace a replica before its join can complete.
+        _ if has_split || shard.standing.is_misaligned && shard.frozen_for().is_none() => {
+            return Err(OrderRefused::Splitting)
+        }
         _ => {}
     }
     let now = cx.refresh_monotonic();

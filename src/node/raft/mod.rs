@@ -10,6 +10,7 @@ mod deferred_acks;
 pub mod handover;
 pub mod healing;
 pub mod install;
+pub(crate) mod joins;
 pub mod leadership;
 mod link_check;
 pub mod liveness;
@@ -23,7 +24,7 @@ pub mod suspects;
 pub mod topology;
 mod watch;
 
-use ringfort_cluster::entry::SplitEntry;
+use ringfort_cluster::entry::RegroupEntry;
 use ringfort_cluster::replica::support::Supports;
 use ringfort_cluster::topology::Topology;
 use ringfort_cluster::{Epoch, Monotonic, NodeId};
@@ -95,8 +96,8 @@ pub trait RaftHost: Dispatcher {
     /// Proposes the configured encoding limits in the shards led here that have other ones.
     fn propose_limits(&mut self);
 
-    /// Has the leader at `place` log a split, once its transactions allow that.
-    fn begin_split(&mut self, place: usize, entry: SplitEntry);
+    /// Has the leader at `place` log a change of its slots, once its transactions allow that.
+    fn begin_split(&mut self, place: usize, entry: RegroupEntry);
 
     /// The replica at `place` has started to accept commands.
     fn on_leadership_gained(&mut self, place: usize);

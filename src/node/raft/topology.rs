@@ -21,7 +21,7 @@ pub struct ReplicaChanges {
     pub drop: Vec<(GroupId, ReplicaId)>,
     /// To be started empty.
     pub start: Vec<(GroupId, ReplicaId)>,
-    /// A replica is to be dropped later, when the shard that was split off it has a snapshot.
+    /// A replica is to be dropped later, when no other one depends on it.
     is_partial: bool,
 }
 
@@ -49,8 +49,7 @@ impl ReplicaChanges {
         let (mut drop, mut start) = (assigned.drop, assigned.start);
         drop.extend(replica_assignments(&topology, me, &only_recorded, Since::Running).drop);
         start.retain(|it| cx.place_of_group(it.0).is_some() && !doubts.has(*it));
-        let is_needed =
-            |group| (cx.place_of_group(group)).is_some_and(|at| cx.has_unsaved_child(at));
+        let is_needed = |group| (cx.place_of_group(group)).is_some_and(|at| cx.is_depended_on(at));
         let needed: Vec<GroupId> = drop
             .iter()
             .map(|it| it.0)

@@ -3,7 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use ringfort_cluster::bootstrap::{initial_replicas, initial_topology, Founding, INITIAL_EPOCH};
+use ringfort_cluster::bootstrap::{
+    initial_replicas, initial_topology, share_groups, Founding, INITIAL_EPOCH,
+};
 use ringfort_cluster::meta::{MetaCommand, MetadataKey};
 use ringfort_cluster::topology::{ClusterId, Node, Topology};
 use ringfort_cluster::{GroupId, NodeId, ReplicaId};
@@ -214,10 +216,15 @@ fn found_again(
     again.settings.clone_from(&before.settings);
     again.users.clone_from(&before.users);
     again.functions.clone_from(&before.functions);
+    if startup.cluster.shares_groups {
+        share_groups(&mut again, startup.workers as u16);
+    }
     again.record_reset_of_all(wall_clock().0);
-    if again.shards.len() == before.shards.len() {
+    if again.groups.len() == before.groups.len()
+        && again.places().count() == before.places().count()
+    {
         for ((_, old), at) in before.places().zip(0..) {
-            let new = again.shards.get_mut(at).unwrap_or(&mut again.meta);
+            let new = again.groups.get_mut(at).unwrap_or(&mut again.meta);
             new.next_replica = old.next_replica;
             new.replicas.clone_from(&old.replicas);
             new.members.clone_from(&old.members);
@@ -293,6 +300,9 @@ fn new_topology(
     };
     topology.apply(&seed).map_err(StartError::from)?;
     topology.weigh_by_memory();
+    if startup.cluster.shares_groups && directory.old_data().is_none() {
+        share_groups(&mut topology, startup.workers as u16);
+    }
     // Both are part of the initial state, not a change to it.
     topology.epoch = INITIAL_EPOCH;
     Ok(topology)

@@ -48,7 +48,7 @@ pub use disk::NodeStorage;
 pub(crate) use disk_space::snapshot_reserve;
 pub use disk_space::SnapshotSize;
 pub use inspect::{check_writable_directory, inspect_directory};
-pub use rebuild::{named, named_few};
+pub use rebuild::{named, named_few, named_shards};
 pub use redis_files::data_of_redis;
 pub use replicas::restored;
 pub(crate) use replicas::{child_replica, empty_shard, new_databases, newcomer, placeholder};
@@ -308,7 +308,7 @@ fn new_marker(inputs: &RecoveryInputs) -> Marker {
             Durability::None => DurabilityMode::None,
         },
         threads: startup.workers as u32,
-        shards: u32::from(inputs.map.founding()),
+        shards: u32::from(inputs.topology.founding_shards()),
         databases: startup.databases,
         hash_seed: inputs.seed,
         node_id: inputs.node_id,

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use ringfort_cluster::replica::Membership;
 use ringfort_cluster::topology::META_GROUP;
-use ringfort_cluster::{GroupId, ReplicaId};
+use ringfort_cluster::{GroupId, ReplicaId, ShardId};
 use ringfort_durability::snapshot::SnapshotError;
 use ringfort_durability::wal::DamagedLog;
 
@@ -167,4 +167,9 @@ pub fn named_few(groups: &[GroupId], max: usize) -> String {
         true => format!("{text} and the meta group"),
         false => text,
     }
+}
+
+/// Like [`named_few`], for shards.
+pub fn named_shards(shards: &[ShardId], max: usize) -> String {
+    named_few(&Vec::from_iter(shards.iter().map(|it| GroupId(it.0))), max)
 }

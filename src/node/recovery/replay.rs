@@ -4,9 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use ringfort_cluster::entry::RegroupEntry;
 use ringfort_cluster::{GroupId, HardState, Index, LogEntry};
 use ringfort_durability::wal::{EntryRun, RecordItem};
 use ringfort_protocol::Args;
+use ringfort_store::Databases;
 
 use super::replicas::RecoveryInputs;
 use super::{ChildDisposition, StartError};
@@ -30,6 +32,8 @@ pub struct ShardReplay<'a> {
     orphans: BTreeSet<GroupId>,
     /// Shards with missing entries. A gap is harmless if its replica turns out to be dropped.
     gaps: BTreeMap<GroupId, StartError>,
+    /// By position: the commit index of the groups whose next entry is a join, until its source has frozen.
+    stalled: BTreeMap<usize, Index>,
 }
 
 impl<'a> ShardReplay<'a> {
@@ -48,6 +52,7 @@ impl<'a> ShardReplay<'a> {
             absent: BTreeSet::new(),
             orphans: BTreeSet::new(),
             gaps: BTreeMap::new(),
+            stalled: BTreeMap::new(),
         }
     }
 
@@ -102,7 +107,53 @@ impl<'a> ShardReplay<'a> {
 
     /// At the end of the log, takes the next shard that has missing entries.
     pub(super) fn take_gap(&mut self) -> Option<(GroupId, StartError)> {
-        self.gaps.pop_first()
+        self.gaps
+            .pop_first()
+            .or_else(|| self.take_join_without_keys())
+    }
+
+    /// A group whose log has a join, although this node has lost the source (invariant 14).
+    fn take_join_without_keys(&mut self) -> Option<(GroupId, StartError)> {
+        for at in 0..self.shards.len() {
+            let shard = &self.shards[at];
+            let mut joins = shard.unapplied.iter().filter_map(split_in);
+            let lacking = |join: RegroupEntry| {
+                shard
+                    .lacks_keys_for(&join)
+                    .filter(|it| self.frozen(*it, join.version).is_none())
+            };
+            let Some(source) = joins
+                .find_map(lacking)
+                .filter(|_| !self.absent.contains(&shard.file_id))
+            else {
+                continue;
+            };
+            let gap = format!(
+                "group {}: the keys of group {source}, which has joined it, are missing",
+                shard.id
+            );
+            if !self.accept_data_loss {
+                return Some((
+                    shard.file_id,
+                    StartError(format!("{gap}; restore the data directory from a backup")),
+                ));
+            }
+            tracing::warn!("{gap}; continuing without them (--accept-data-loss)");
+            let none = Databases::new(0, shard.databases.seed(), *shard.databases.limits());
+            self.shards[at].give_keys(none);
+        }
+        None
+    }
+
+    /// The position of a source that has its keys for the join to this version.
+    fn frozen(&self, source: GroupId, version: u16) -> Option<usize> {
+        let number = GroupId(file_number(source.0, self.inputs?.map.founding()));
+        let at = *self
+            .positions
+            .get(&number)
+            .filter(|_| !self.absent.contains(&number))?;
+        let shard = &self.shards[at];
+        (shard.frozen_for().is_some() && shard.ownership().version == version).then_some(at)
     }
 
     /// Stops replaying a shard whose replica is discarded. Its state is then meaningless.
@@ -122,6 +173,7 @@ impl<'a> ShardReplay<'a> {
         self.orphans.remove(&number);
         self.gaps.remove(&number);
         let at = self.positions.get(&number);
+        self.stalled.retain(|it, _| Some(it) != at);
         if let Some(&at) = at.filter(|_| !self.absent.contains(&number)) {
             let shard = &mut self.shards[at];
             shard.unapplied.clear();
@@ -177,17 +229,40 @@ impl<'a> ShardReplay<'a> {
         Ok(())
     }
 
-    /// Applies the entries of a shard up to `commit`, or up to a split that has to wait.
+    /// Applies the entries of a shard up to `commit`, or up to a division or a join that has to wait.
     fn apply_up_to(&mut self, at: usize, commit: Index) {
         let mut unapplied = std::mem::take(&mut self.shards[at].unapplied);
         let committed = unapplied.iter().take_while(|entry| entry.index <= commit);
         let applied = committed.take_while(|entry| self.apply(at, entry)).count();
+        let has_frozen = applied > 0 && self.shards[at].frozen_for().is_some();
         unapplied.drain(..applied);
+        if unapplied.first().is_some_and(|it| it.index <= commit) {
+            self.stalled.insert(at, commit);
+        }
         self.shards[at].unapplied = unapplied;
+        // The target may have been on another worker, whose log was read first.
+        if has_frozen {
+            for (target, commit) in std::mem::take(&mut self.stalled) {
+                self.apply_up_to(target, commit);
+            }
+        }
     }
 
     fn apply(&mut self, at: usize, entry: &LogEntry) -> bool {
-        let child = split_in(entry).and_then(|split| split.child);
+        let split = split_in(entry);
+        if let Some((source, version)) = split
+            .as_ref()
+            .and_then(|it| Some((self.shards[at].lacks_keys_for(it)?, it.version)))
+        {
+            let keys = self
+                .frozen(source, version)
+                .and_then(|it| self.shards[it].take_frozen_keys(version));
+            let Some(keys) = keys else {
+                return false;
+            };
+            self.shards[at].give_keys(keys);
+        }
+        let child = split.as_ref().and_then(RegroupEntry::child);
         let (disposition, position) = match child {
             Some(child) => self.disposition(at, child.id),
             None => (ChildDisposition::Dropped, 0),
@@ -195,6 +270,9 @@ impl<'a> ShardReplay<'a> {
         if disposition != ChildDisposition::Unknown {
             let shard = &mut self.shards[at];
             shard.apply(entry, &mut NoReplies);
+            if shard.databases.is_merging() {
+                shard.databases.sort_step(usize::MAX);
+            }
             let parent = Some(shard.id);
             if let Some(child) = shard
                 .take_child()

@@ -7,8 +7,7 @@ use ringfort_cluster::controller::{replica_assignments, Since};
 use ringfort_cluster::replica::Membership;
 use ringfort_cluster::topology::{Topology, META_GROUP};
 use ringfort_cluster::{
-    Config, Epoch, GroupId, GroupMap, HardState, Index, NodeId, Replica, ReplicaId, Restored,
-    Split, Term,
+    Config, Epoch, GroupId, GroupMap, HardState, Index, NodeId, Replica, ReplicaId, Restored, Term,
 };
 use ringfort_durability::wal::Recovered;
 use ringfort_durability::StateKeeper;
@@ -53,7 +52,7 @@ impl<'a> RecoveryInputs<'a> {
         Ok(Self {
             startup,
             topology,
-            map: (topology.next_shard_map())
+            map: (topology.next_group_map())
                 .ok_or_else(|| StartError("the stored topology has no shards".into()))?,
             state: &directory.state,
             limits,
@@ -66,7 +65,7 @@ impl<'a> RecoveryInputs<'a> {
 
     /// The numbers of all groups, in the order of [`Loaded::shards`](super::Loaded::shards).
     pub fn numbers(&self) -> impl Iterator<Item = GroupId> {
-        let (founding, shards) = (self.map.founding(), self.map.shards());
+        let (founding, shards) = (self.map.founding(), self.map.ids());
         let numbers = (0..founding).chain([META_NUMBER]).chain(founding..shards);
         numbers.map(move |number| GroupId(file_number(number, founding)))
     }
@@ -85,8 +84,8 @@ impl<'a> RecoveryInputs<'a> {
 
     /// The number of the shard that this one was split off.
     pub fn parent(&self, number: GroupId) -> Option<GroupId> {
-        let split = self.map.origin(self.group(number))?;
-        Some(GroupId(file_number(split.parent.0, self.map.founding())))
+        let parent = self.map.parent(self.group(number))?;
+        Some(GroupId(file_number(parent.0, self.map.founding())))
     }
 
     /// This node's replica of a shard, according to its cluster state.
@@ -225,7 +224,7 @@ impl<'a> RecoveryInputs<'a> {
     /// it had, the cluster state that records its parent would know of it.
     fn is_yet_to_start(&self, group: GroupId, id: ReplicaId) -> bool {
         self.state.tombstone(group) < Some(id)
-            && self.map.origin(group).is_some_and(|Split { parent, .. }| {
+            && self.map.parent(group).is_some_and(|parent| {
                 self.state.replica(parent) == Some(id) || self.is_yet_to_start(parent, id)
             })
     }
@@ -250,7 +249,7 @@ pub(crate) fn empty_shard(map: &GroupMap, number: GroupId, databases: Databases)
 /// Gives a shard that is known by the number in its files its number in memory, and its slots.
 pub(super) fn identify(shard: &mut Shard, map: &GroupMap) {
     shard.id = GroupId(file_number(shard.file_id.0, map.founding()));
-    shard.set_founding_slots(map.as_of(0).bounds(shard.id));
+    shard.set_founding_slots(map.founding_slots(shard.id));
 }
 
 /// The replica of a shard that was just split off. `before` is the state of the empty one.

@@ -106,7 +106,7 @@ fn with_another(topology: &Topology) -> Topology {
         node: other,
     };
     grown.apply(&join).unwrap();
-    let place = &mut grown.shards[0];
+    let place = &mut grown.groups[0];
     let first = place.replicas[&ReplicaId(1)].clone();
     let next = place.next_replica;
     let replica = ringfort_cluster::topology::PlacedReplica { node: id, ..first };
@@ -219,7 +219,7 @@ fn a_founder_leads_every_group_and_its_meta_group_begins_with_what_it_founded() 
         assert!(shard.replica.is_leader());
     }
     let founded = loaded.shards[2].meta.clone().unwrap();
-    assert_eq!(founded.shards.len(), 2);
+    assert_eq!(founded.groups.len(), 2);
     assert!(founded.nodes.contains_key(&loaded.node_id));
     assert!(loaded.lost.is_empty() && loaded.suspect.is_empty());
     let seed = hash_seed(&founded);

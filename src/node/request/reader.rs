@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use ringfort_cluster::{slot_of, GroupMap, Slot};
+use ringfort_cluster::{slot_of, GroupId, GroupMap, Slot};
 use ringfort_commands::{registry, CommandNames, Flags, Pause, Registered, Session};
 use ringfort_protocol::Args;
 use ringfort_store::{hash_key, BegunLookup, HashSeed};
@@ -13,9 +13,11 @@ use crate::membership::shard_numbers::META_NUMBER;
 pub struct RequestReader {
     /// Where commands are sent.
     pub map: GroupMap,
-    /// The same after the split that is under way. Whether keys are in one shard is decided by this
-    /// map, so that no command in flight has keys on both sides of a split.
+    /// The same after the division or join that is under way.
     pub next_map: GroupMap,
+    /// The finer one of the two. Whether keys are in one group is decided by this map, so that no command in flight has
+    /// keys on both sides of a division.
+    pub fine_map: GroupMap,
     /// The worker's number.
     pub(crate) number: u16,
     pub workers: u16,
@@ -48,8 +50,8 @@ impl ShardLocations {
         };
         let mut shards: Vec<_> = (0..map.founding()).map(|it| add(it % workers)).collect();
         let meta = add(map.founding() % workers);
-        for split in map.splits() {
-            shards.push(add(shards[split.parent.as_usize()].worker));
+        for parent in (map.founding()..map.ids()).filter_map(|it| map.parent(GroupId(it))) {
+            shards.push(add(shards[parent.as_usize()].worker));
         }
         Self { shards, meta }
     }
@@ -130,6 +132,11 @@ impl RequestReader {
     ) -> Self {
         Self {
             locations: ShardLocations::new(&next_map, workers),
+            fine_map: if next_map.ids() > map.ids() {
+                next_map.clone()
+            } else {
+                map.clone()
+            },
             map,
             next_map,
             number,
@@ -162,26 +169,24 @@ impl RequestReader {
     }
 
     /// On every node, a group's worker is this number modulo that node's number of workers.
-    pub(crate) fn worker_key(&self, mut number: u16) -> u16 {
-        if number == META_NUMBER {
-            return self.next_map.founding();
+    pub(crate) fn worker_key(&self, number: u16) -> u16 {
+        match number {
+            META_NUMBER => self.next_map.founding(),
+            _ => self.next_map.worker_key(GroupId(number)),
         }
-        while let Some(split) = self.next_map.origin(ringfort_cluster::GroupId(number)) {
-            number = split.parent.0;
-        }
-        number
     }
 
-    /// Updates a request that another thread may have prepared before a split. Its worker is the same.
+    /// Updates a request that another thread may have prepared by an older map.
     #[inline]
     pub(crate) fn relocate(&self, prepared: &mut PreparedCommand) {
-        prepared.map_version = self.map.shards();
+        prepared.map_version = self.map.version();
         if prepared.has_shard {
-            prepared.shard = self.map.shard_of(Slot(prepared.slot)).0;
+            prepared.shard = self.map.group_of(Slot(prepared.slot)).0;
         }
         if prepared.is_here {
-            (prepared.shard_place, prepared.place) =
-                (self.locations.of(prepared.shard).place, None);
+            let location = self.locations.of(prepared.shard);
+            (prepared.shard_place, prepared.place) = (location.place, None);
+            prepared.is_here = location.worker == self.number;
         }
     }
 
@@ -190,7 +195,7 @@ impl RequestReader {
     pub fn prepare_asked(&self, args: &Args, before: Option<&PreparedCommand>) -> PreparedCommand {
         match &self.names {
             Some(names) if names.changes(args.at(0)) => PreparedCommand {
-                map_version: self.map.shards(),
+                map_version: self.map.version(),
                 ..PreparedCommand::default()
             },
             _ => self.prepare(args, before),
@@ -203,12 +208,12 @@ impl RequestReader {
         let command = registry().called(args, before.and_then(|before| before.command));
         let mut prepared = PreparedCommand {
             command,
-            map_version: self.map.shards(),
+            map_version: self.map.version(),
             ..PreparedCommand::default()
         };
         if let Some(key) = command.and_then(|it| args.get(it.single_key?)) {
             let slot = slot_of(key);
-            (prepared.slot, prepared.shard) = (slot.0, self.map.shard_of(slot).0);
+            (prepared.slot, prepared.shard) = (slot.0, self.map.group_of(slot).0);
             prepared.has_shard = true;
             let location = self.locations.shards[usize::from(prepared.shard)];
             if location.worker == self.number {

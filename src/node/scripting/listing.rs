@@ -27,7 +27,13 @@ pub(crate) fn with_listed_keys<H: Dispatcher>(
     // The connection's next command must not overtake it.
     cx.io.hold_next(&target);
     let keys = OwnedArgs::new([b"KEYS", &wanted.pattern[..]]);
-    let parts = (0..cx.reader.map.shards()).map(|shard| (shard, keys.clone()));
+    let version = cx.reader.map.version();
+    let parts = cx
+        .reader
+        .map
+        .serving()
+        .iter()
+        .map(|it| (it.0, keys.clone()));
     let parts = parts.collect();
     let (keys, database) = (keys.as_args(), wanted.database);
     let (shared, worker) = (cx.shared.clone(), cx.number);
@@ -38,6 +44,8 @@ pub(crate) fn with_listed_keys<H: Dispatcher>(
                 let found = wanted.found(&args.as_args(), &names);
                 found.ok_or_else(|| format!("-{TOO_MANY_KEYS}\r\n").into_bytes())
             }
+            // Groups have joined meanwhile.
+            None if reply.starts_with(b"-") && shared.topology.map_version() > version => Ok(args),
             None if reply.starts_with(b"-") => Err(reply.to_vec()),
             None => Err(INVALID_PEER_REPLY.to_vec()),
         };

@@ -68,7 +68,11 @@ pub(crate) fn run(host: &mut impl ScriptHost, session: &Session, call: &ClientCa
     cx.io.outbox(call.conn).sequencing.waits |= script.may_be_put_off;
     let shards = match shards {
         // A single shard has every key that the script may use.
-        TargetShards::None if cx.reader.next_map.shards() == 1 => TargetShards::One(0),
+        TargetShards::None => cx
+            .reader
+            .fine_map
+            .sole()
+            .map_or(shards, |it| TargetShards::One(it.0)),
         shards => shards,
     };
     if !matches!(shards, TargetShards::None) && pipeline::is_kept(cx, session) {
@@ -96,7 +100,9 @@ pub(crate) fn run(host: &mut impl ScriptHost, session: &Session, call: &ClientCa
 
 /// Whether a script may use undeclared keys of other shards. The cluster port does not allow that.
 fn finds_keys(host: &impl ScriptHost, invocation: &Invocation, script: &PreparedEval) -> bool {
-    !script.names_its_keys && !invocation.caller.led_only && host.cx().reader.next_map.shards() > 1
+    !script.names_its_keys
+        && !invocation.caller.led_only
+        && host.cx().reader.fine_map.sole().is_none()
 }
 
 /// Whether a read-only script can run on copies from the local replicas, where it would otherwise go
@@ -118,7 +124,7 @@ fn reads_locally(
     let invocation = call.invocation.with_args(args);
     is_eligible
         && cx.turn.is_distributed
-        && cx.reader.next_map.shards() > 1
+        && cx.reader.fine_map.sole().is_none()
         && !cx.io.is_waiting(call.conn)
         && gather::are_readable(host, &invocation, &named_keys(&call.invocation))
 }
@@ -229,7 +235,7 @@ fn prepare(
     };
     let user = session.user.as_ref().filter(|_| session.is_limited);
     let rights = user.and_then(|user| user.rights());
-    let may_flush = cx.reader.next_map.shards() == 1 && script.is_write;
+    let may_flush = cx.reader.fine_map.sole().is_some() && script.is_write;
     let names_caller = (may_flush || rights.is_some()) && semantics >= ScriptCaller::SEMANTICS;
     let caller = names_caller.then(|| ScriptCaller::encode(cx.shared.node_id().0, session));
     let names = cx.reader.names.as_ref().map(|names| names.text());

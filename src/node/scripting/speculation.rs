@@ -196,7 +196,7 @@ pub(crate) fn start_in_transaction<H: ScriptHost>(
 #[cold]
 pub(crate) fn kill_elsewhere(host: &mut impl ScriptHost, call: &ClientCall) -> bool {
     let (cx, invocation) = (host.cx(), &call.invocation);
-    let leads_all = (0..cx.reader.map.shards()).all(|shard| cx.shared.leadership.leads(shard));
+    let leads_all = (cx.reader.map.serving().iter()).all(|it| cx.shared.leadership.leads(it.0));
     let is_supported = Terms::of(cx.semantics()).are_known(cx.semantics());
     if leads_all || invocation.caller.led_only || !is_supported {
         return false;

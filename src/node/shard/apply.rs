@@ -73,11 +73,22 @@ impl Shard {
         }
         if let Some(split) = split_in(entry) {
             self.apply_split(entry, split);
+        } else if entry.kind == EntryKind::Commands && self.frozen_for().is_some() {
+            self.apply_while_frozen(entry, replies);
         } else if entry.kind == EntryKind::Commands && !self.apply_batch(entry, replies) {
             return false;
         }
         self.applied = (entry.index, entry.term);
         true
+    }
+
+    /// The leader has handed its keys to the target already, so this replica's must not be seen or changed.
+    #[cold]
+    fn apply_while_frozen(&mut self, entry: &LogEntry, replies: &mut impl ReplySink) {
+        let keys = self.databases.without_keys();
+        let is_applied = self.apply_batch(entry, replies);
+        assert!(is_applied, "a group without keys has no large write");
+        self.databases.restore_keys(keys);
     }
 
     fn apply_batch(&mut self, entry: &LogEntry, replies: &mut impl ReplySink) -> bool {

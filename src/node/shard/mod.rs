@@ -6,6 +6,7 @@ mod codes;
 mod commits;
 mod deposed;
 pub(crate) mod image;
+pub mod join;
 mod large_apply;
 pub mod large_write;
 mod late_replies;
@@ -210,8 +211,9 @@ impl Shard {
             propagation: Vec::new(),
             split: split::SplitState::default(),
         };
-        if let Some(slots) = shard.databases.slots() {
-            shard.set_routed_slots(Some(slots));
+        if let Some(owned) = split::ownership_in(&shard.databases) {
+            shard.set_routed_slots(Some((owned.slots, 0)));
+            shard.note_saved();
         }
         shard
     }
@@ -280,6 +282,8 @@ impl Shard {
                 || standing.splitting.is_some()
                 || self.delayed_split().is_some()
                 || self.recovered_from().is_some()
+                || self.frozen_for().is_some()
+                || self.has_unsaved_join()
                 || has_transactions
                 || self.awaits_read_lease()
                 || !self.has_followed_clock(wall_ahead_ms))
@@ -377,6 +381,7 @@ impl Shard {
         self.last_clock = self.last_clock.max(clock);
         self.meta = topology.map(Box::new).or(self.meta.take());
         self.reset_split_state();
+        self.note_saved();
     }
 
     /// Drops the data and the replica. No command may be pending.

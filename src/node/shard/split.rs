@@ -1,56 +1,60 @@
-//! A shard's slots, and what the entry that splits it does to its data (docs/design.md, "Splits").
+//! A group's slots, and what the entries that change them do to its data (docs/design.md, "Divisions").
 
 use std::sync::Arc;
 
-use ringfort_cluster::entry::{ChildShard, SlotBounds, SplitEntry};
+use ringfort_cluster::entry::{ChildGroup, Ownership, RegroupEntry, RegroupStep};
 use ringfort_cluster::replica::{EntryKind, Membership, Message};
-use ringfort_cluster::{slot_of, Batch, GroupId, Index, LogEntry, Monotonic, Term, SLOTS};
+use ringfort_cluster::{codec, Batch, GroupId, Index, LogEntry, Monotonic, SlotSet, Term};
 use ringfort_store::{Databases, KeyScope, Timestamp};
 
+use super::join::JoinState;
 use super::time::LeaderClock;
 use super::Shard;
 
-const ALL_SLOTS: SlotBounds = (0, SLOTS - 1);
-
-/// The part of a shard that concerns splits.
+/// The part of a group that concerns divisions and joins.
 pub(super) struct SplitState {
-    /// Its slots until a split sets them.
-    founding: SlotBounds,
-    /// The slots by which its worker routes commands to it, if any.
-    routed: Option<SlotBounds>,
+    /// Its slots until an entry sets them.
+    founding: SlotSet,
+    /// What its data says, or else `founding`.
+    owned: Ownership,
+    /// The slots by which its worker routes commands to it, if any, and the version of the last join into it.
+    routed: Option<(SlotSet, u16)>,
     /// The slots that it will keep, while its keys are being sorted.
-    keeps: SlotBounds,
-    /// The committed entries from a split on, until the worker is ready for it.
+    keeps: SlotSet,
+    /// The committed entries from a change of its slots on, until the worker is ready for it.
     delayed: Vec<LogEntry>,
     delayed_bytes: usize,
-    /// The last split that the worker was ready for.
+    /// The last change that the worker was ready for.
     released: Index,
     child: Option<Box<SplitChild>>,
-    /// The shard that it was split off, in this run or in its replay.
+    /// The group that it was divided from, in this run or in its replay.
     parent: Option<GroupId>,
     /// Raft messages that have arrived before its data, and when the first one did.
     early: Option<(Monotonic, Vec<Message>)>,
+    pub join: JoinState,
 }
 
 impl Default for SplitState {
     fn default() -> Self {
         Self {
-            founding: ALL_SLOTS,
-            routed: Some(ALL_SLOTS),
-            keeps: ALL_SLOTS,
+            founding: SlotSet::all(),
+            owned: Ownership::unversioned(SlotSet::all()),
+            routed: Some((SlotSet::all(), 0)),
+            keeps: SlotSet::all(),
             delayed: Vec::new(),
             delayed_bytes: 0,
             released: Index::ZERO,
             child: None,
             parent: None,
             early: None,
+            join: JoinState::default(),
         }
     }
 }
 
 /// The initial state of a shard that was split off.
 pub struct SplitChild {
-    pub shard: ChildShard,
+    pub shard: ChildGroup,
     /// The index of the split entry, and the term after it.
     pub start: (Index, Term),
     pub membership: Membership,
@@ -60,44 +64,70 @@ pub struct SplitChild {
     clocks: (Timestamp, Timestamp, i64, LeaderClock),
 }
 
-/// The split in an entry, if it is one.
+/// The change of a group's slots in an entry, if it is one.
 #[inline]
-pub fn split_in(entry: &LogEntry) -> Option<SplitEntry> {
-    SplitEntry::of(&entry.data).filter(|_| entry.kind == EntryKind::Commands)
+pub fn split_in(entry: &LogEntry) -> Option<RegroupEntry> {
+    RegroupEntry::of(&entry.data).filter(|_| entry.kind == EntryKind::Commands)
 }
 
-/// Whether `outer` has all slots of `inner`.
-pub(crate) fn includes(outer: SlotBounds, inner: SlotBounds) -> bool {
-    outer.0 <= inner.0 && inner.1 <= outer.1
+/// The slots that an entry has given to the group with this data.
+pub fn ownership_in(databases: &Databases) -> Option<Ownership> {
+    match databases.slots() {
+        Some(bounds) => Some(Ownership::unversioned(bounds.into())),
+        None => codec::decode(&databases.slot_record()?).ok(),
+    }
 }
 
-fn holds_key((first, last): SlotBounds, key: &[u8]) -> bool {
-    (first..=last).contains(&slot_of(key).0)
+fn store_ownership(databases: &mut Databases, owned: &Ownership) {
+    match owned.slots.as_range().filter(|_| owned.version == 0) {
+        Some((first, last)) => databases.set_slots(first, last),
+        None => databases.set_slot_record(&codec::encode(owned).expect("it was in an entry")),
+    }
 }
 
 impl Shard {
-    /// The slots whose keys it holds, as of the last applied entry.
-    pub fn slots(&self) -> SlotBounds {
-        self.databases.slots().unwrap_or(self.split.founding)
+    /// As of the last applied entry.
+    #[inline]
+    pub fn ownership(&self) -> &Ownership {
+        &self.split.owned
     }
 
-    /// Sets the slots that it has unless a split has set others. `None` stands for all.
-    pub fn set_founding_slots(&mut self, slots: Option<SlotBounds>) {
-        self.split.founding = slots.unwrap_or(ALL_SLOTS);
+    /// The slots whose keys it holds, as of the last applied entry.
+    pub fn slots(&self) -> &SlotSet {
+        &self.split.owned.slots
+    }
+
+    /// Sets the slots that it has unless an entry has set others. `None` stands for all.
+    pub fn set_founding_slots(&mut self, slots: Option<&SlotSet>) {
+        self.split.founding = slots.cloned().unwrap_or_else(SlotSet::all);
         self.slots_changed();
     }
 
-    /// Sets the slots that the worker's map gives it; `None` if the map does not have it yet.
-    pub(crate) fn set_routed_slots(&mut self, slots: Option<SlotBounds>) {
+    /// Sets the slots that the worker's map gives it, and the version of the last join into it; `None` if the map does
+    /// not have it yet.
+    pub(crate) fn set_routed_slots(&mut self, slots: Option<(SlotSet, u16)>) {
         self.split.routed = slots;
         self.slots_changed();
     }
 
-    pub(super) fn slots_changed(&mut self) {
-        let slots = self.slots();
-        let scope = || -> KeyScope { Arc::new(move |key| holds_key(slots, key)) };
-        self.databases.set_scope((slots != ALL_SLOTS).then(scope));
-        self.standing.is_misaligned = self.split.routed != Some(slots);
+    pub(super) fn set_ownership(&mut self, owned: &Ownership) {
+        store_ownership(&mut self.databases, owned);
+        self.slots_changed();
+    }
+
+    fn slots_changed(&mut self) {
+        let state = &mut self.split;
+        state.owned = ownership_in(&self.databases)
+            .unwrap_or_else(|| Ownership::unversioned(state.founding.clone()));
+        let (owned, slots) = (&state.owned, state.owned.slots.clone());
+        let is_partial = slots != SlotSet::all();
+        let scope = || -> KeyScope { Arc::new(move |key| slots.contains_key(key)) };
+        self.databases.set_scope(is_partial.then(scope));
+        let is_routed = |(slots, joined_at): &(SlotSet, u16)| {
+            *slots == owned.slots && *joined_at <= owned.version
+        };
+        self.standing.is_misaligned =
+            !state.routed.as_ref().is_some_and(is_routed) || owned.frozen_for.is_some();
         if self.standing.is_misaligned {
             self.leased_reads = Default::default();
         }
@@ -107,27 +137,38 @@ impl Shard {
     pub(super) fn reset_split_state(&mut self) {
         let SplitState {
             founding, routed, ..
-        } = self.split;
-        self.split = SplitState {
-            founding,
-            routed,
-            ..SplitState::default()
-        };
+        } = std::mem::take(&mut self.split);
+        (self.split.founding, self.split.routed) = (founding, routed);
         self.standing.splitting = None;
         self.slots_changed();
     }
 
-    /// Whether a split that keeps these slots could be applied without examining any key.
-    pub(crate) fn is_sorted_for(&self, keeps: SlotBounds) -> bool {
-        includes(keeps, self.slots()) || self.split.keeps == keeps && self.databases.is_sorted()
+    /// Whether an entry could be applied without examining any key.
+    pub(crate) fn is_sorted_for(&self, entry: &RegroupEntry) -> bool {
+        match entry.step {
+            _ if self.ownership().covers(entry) => true,
+            RegroupStep::Freeze { .. } | RegroupStep::Join { .. } => !self.databases.is_sorting(),
+            _ => {
+                entry.slots.includes(self.slots())
+                    || self.split.keeps == entry.slots && self.databases.is_sorted()
+            }
+        }
     }
 
-    /// Begins to sort the keys for a split that keeps these slots, unless it has.
-    pub(crate) fn begin_sorting(&mut self, keeps: SlotBounds) {
-        let has_begun = self.databases.is_sorting() && self.split.keeps == keeps;
-        if !has_begun && !includes(keeps, self.slots()) {
-            self.split.keeps = keeps;
-            (self.databases).begin_sorting(Arc::new(move |key| !holds_key(keeps, key)));
+    /// Begins to sort the keys for an entry, unless it has.
+    pub(crate) fn begin_sorting(&mut self, entry: &RegroupEntry) {
+        let (databases, keeps) = (&mut self.databases, &entry.slots);
+        let has_begun =
+            databases.is_sorting() && !databases.is_merging() && self.split.keeps == *keeps;
+        match entry.step {
+            _ if self.split.owned.covers(entry) => {}
+            RegroupStep::Freeze { .. } | RegroupStep::Join { .. } => databases.begin_merging(),
+            _ if has_begun || keeps.includes(&self.split.owned.slots) => {}
+            _ => {
+                self.split.keeps = keeps.clone();
+                let keeps = keeps.clone();
+                databases.begin_sorting(Arc::new(move |key| !keeps.contains_key(key)));
+            }
         }
     }
 
@@ -152,7 +193,7 @@ impl Shard {
 
     /// The committed split that waits for the worker, with its index.
     #[inline]
-    pub(crate) fn delayed_split(&self) -> Option<(Index, SplitEntry)> {
+    pub(crate) fn delayed_split(&self) -> Option<(Index, RegroupEntry)> {
         let entry = self.split.delayed.first()?;
         Some((entry.index, split_in(entry)?))
     }
@@ -170,35 +211,47 @@ impl Shard {
     }
 
     #[cold]
-    pub(super) fn apply_split(&mut self, entry: &LogEntry, split: SplitEntry) {
+    pub(super) fn apply_split(&mut self, entry: &LogEntry, split: RegroupEntry) {
         let batch = Batch::decode(&entry.data).expect("a committed entry can be read");
         self.use_semantics(batch.semantics());
         self.applied_clock = self.applied_clock.max(Timestamp(batch.stamp().clock_ms));
         self.last_clock = self.last_clock.max(self.applied_clock);
-        if includes(split.slots, self.slots()) {
+        if self.ownership().covers(&split) {
             return;
         }
-
-        self.begin_sorting(split.slots);
-        let mut databases = self.databases.split_off();
-        self.databases.set_slots(split.slots.0, split.slots.1);
-        self.slots_changed();
-        self.split.child = split.child.map(|shard| {
-            databases.set_slots(shard.slots.0, shard.slots.1);
-            Box::new(SplitChild {
-                shard,
-                start: (entry.index, entry.term.next()),
-                membership: self.membership.clone(),
-                databases,
-                semantics: self.semantics,
-                clocks: (
-                    self.applied_clock,
-                    self.last_clock,
-                    self.ahead_ms,
-                    self.leader_clock,
-                ),
-            })
-        });
+        let owned = |slots| Ownership {
+            version: split.version,
+            slots,
+            frozen_for: None,
+        };
+        let mut next = owned(split.slots.clone());
+        match split.step {
+            RegroupStep::Freeze { target } => next.frozen_for = Some(target),
+            RegroupStep::Join { shift_ms, .. } => self.absorb_keys(shift_ms),
+            // Only a group that was restarted empty is given more slots than it has.
+            _ if split.slots.includes(self.slots()) => {}
+            _ => {
+                self.begin_sorting(&split);
+                let mut databases = self.databases.split_off();
+                self.split.child = split.child().cloned().map(|shard| {
+                    store_ownership(&mut databases, &owned(shard.slots.clone()));
+                    Box::new(SplitChild {
+                        shard,
+                        start: (entry.index, entry.term.next()),
+                        membership: self.membership.clone(),
+                        databases,
+                        semantics: self.semantics,
+                        clocks: (
+                            self.applied_clock,
+                            self.last_clock,
+                            self.ahead_ms,
+                            self.leader_clock,
+                        ),
+                    })
+                });
+            }
+        }
+        self.set_ownership(&next);
     }
 
     /// The child that the entry at `index` has split off, until it is taken.

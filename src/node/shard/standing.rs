@@ -1,7 +1,7 @@
 //! A replica's role in its Raft group, cached for the request path. `raft` keeps it up to date.
 
 use ringfort_cluster::controller::Order;
-use ringfort_cluster::entry::SplitEntry;
+use ringfort_cluster::entry::RegroupEntry;
 use ringfort_cluster::{Epoch, Index, Monotonic, NodeId, ReplicaId, Term};
 use ringfort_store::Digest;
 
@@ -65,6 +65,14 @@ impl Shard {
             || self.delayed_bytes() > 0
     }
 
+    /// Whether it leads, knows its present slots, and is not changing them.
+    pub(crate) fn may_log_split(&self) -> bool {
+        self.replica.is_leader()
+            && self.replica.has_applied_own_term()
+            && self.standing.splitting.is_none()
+            && self.delayed_split().is_none()
+    }
+
     /// Whether the applied state may be read now (invariant 6).
     #[inline]
     pub fn may_read(&self, now: Monotonic) -> bool {
@@ -100,7 +108,7 @@ pub(crate) struct Ordered {
 /// A split at the leader.
 #[derive(Clone, Debug)]
 pub(crate) struct Splitting {
-    pub(crate) entry: SplitEntry,
+    pub(crate) entry: RegroupEntry,
     /// It is void in any other term, and under any other membership.
     pub(crate) term: Term,
     pub(crate) based_on: Epoch,

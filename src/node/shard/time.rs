@@ -14,7 +14,7 @@ use ringfort_store::Timestamp;
 
 /// Smaller differences are slewed. Twice the distance that a leader's clock may have from the
 /// majority.
-const SLEW_MS_MAX: i64 = 1_000;
+pub(crate) const SLEW_MS_MAX: i64 = 1_000;
 /// Slewing gains or loses one millisecond in this many.
 const SLEW_RATIO: i64 = 8;
 

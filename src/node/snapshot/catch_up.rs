@@ -108,8 +108,10 @@ pub fn check_offer(cx: &Context, from: NodeId, header: &Header) -> Result<u16, S
     if shard.applied().0 >= header.index {
         return Err(SnapshotAnswer::NotNeeded);
     }
-    if cx.has_unsaved_child(place) {
-        return refuse(format!("{name} has just been split on this node"));
+    if cx.is_depended_on(place) {
+        return refuse(format!(
+            "{name} has just been divided or joined on this node"
+        ));
     }
     if !cx.log.may_follow {
         return refuse("the disk of this node is nearly full".into());
@@ -185,6 +187,7 @@ impl WorkerSnapshots {
             return;
         }
         shard.snapshot_index = covers.index;
+
         cx.shared
             .snapshots
             .set_covered(shard.id.0, shard.snapshot_index);

@@ -98,7 +98,7 @@ impl Comparison {
 impl WorkerSnapshots {
     /// Handles a digest request for a shard of this worker.
     pub fn answer_digest(&mut self, cx: &mut Context, request: DigestRequest) -> DigestAnswer {
-        let is_data_shard = request.shard.0 < cx.reader.map.shards();
+        let is_data_shard = request.shard.0 < cx.reader.map.ids();
         let Some(place) = cx.held_place(request.shard).filter(|_| is_data_shard) else {
             return DigestAnswer::failed("this node has no replica of the shard");
         };

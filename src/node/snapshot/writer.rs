@@ -133,7 +133,7 @@ impl WorkerSnapshots {
         self.queue.len() + usize::from(self.running.is_some())
     }
 
-    pub(super) fn is_running_at(&self, place: usize) -> bool {
+    pub(crate) fn is_running_at(&self, place: usize) -> bool {
         self.running.as_ref().is_some_and(|it| it.place == place)
     }
 
@@ -165,12 +165,12 @@ impl WorkerSnapshots {
         }
     }
 
-    /// The shard at `place` is about to be split, which ends its capture.
+    /// The slots of the group at `place` are about to change, which ends its capture.
     pub(crate) fn interrupt(&mut self, cx: &mut Context, place: usize) {
+        let was_running = self.is_running_at(place);
         self.cancel(place, &cx.shared);
         (self.digests).cancel(place, &mut cx.shards[place], "the shard was split");
-        // Its last snapshot has the keys of both shards.
-        if self.is_durable {
+        if was_running {
             self.queue(cx, place);
         }
     }
@@ -327,7 +327,7 @@ impl WorkerSnapshots {
     }
 
     fn start_next(&mut self, cx: &mut Context) -> Option<Running> {
-        let is_free = |place: &usize| !cx.has_unsaved_child(*place) || planted!(ParentSavedFirst);
+        let is_free = |place: &usize| !cx.must_keep_files(*place) || planted!(ParentSavedFirst);
         let place = self.queue.remove(self.queue.iter().position(is_free)?)?;
         let shard = &mut cx.shards[place];
         if self.is_short_of_space {
@@ -378,6 +378,8 @@ impl WorkerSnapshots {
             Ok(_) if !self.is_durable => cx.io.stats.snapshots_taken.add(1),
             Ok(info) => {
                 shard.snapshot_index = running.covers.index;
+                shard.note_saved();
+                cx.shared.joins.publish(shard, cx.clock.now);
                 cx.shared
                     .snapshots
                     .set_covered(shard.id.0, shard.snapshot_index);

@@ -3,6 +3,7 @@
 //! `pause.is_set()` and the versions of the view, the users and the settings.
 
 pub mod budgets;
+pub(crate) mod joins;
 pub mod lifecycle;
 mod logins;
 mod peers;
@@ -72,6 +73,7 @@ pub struct NodeState {
 
     // The cluster. `topology` and `view` are empty until the node has loaded.
     pub topology: TopologyCell,
+    pub(crate) joins: joins::JoinBoard,
     pub view: ViewCell,
     cluster_state: OnceLock<Arc<StateKeeper>>,
     pub leadership: Leadership,
@@ -121,6 +123,7 @@ impl NodeState {
             certificates: OnceLock::new(),
             hot_keys: Arc::default(),
             topology,
+            joins: Default::default(),
             view: ViewCell::default(),
             cluster_state: OnceLock::new(),
             leadership: Leadership::default(),

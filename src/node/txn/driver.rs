@@ -513,7 +513,7 @@ fn execute(
 ) -> Vec<Step> {
     // Its effects are assigned to shards by the current map.
     let (map, coordinator) = (&host.cx().reader.map, &mut running.coordinator);
-    let version = std::mem::replace(&mut coordinator.map_version, map.shards());
+    let version = std::mem::replace(&mut coordinator.map_version, map.version());
     let mut shards = coordinator.participants.iter().map(|it| GroupId(it.shard));
     if !shards.all(|shard| map.is_unchanged_since(shard, version)) {
         return coordinator.give_up(CoordinatorAction::Retry);

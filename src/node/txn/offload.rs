@@ -240,7 +240,7 @@ impl Work {
         let mut by_shard: BTreeMap<u16, Vec<&Vec<u8>>> = BTreeMap::new();
         let extra = self.scratch.more_keys(&self.call.invocation(), self.now);
         for key in extra.keys.iter().filter(|key| !locked.contains(&key[..])) {
-            let shard = self.map.shard_of_key(key).0;
+            let shard = self.map.group_of_key(key).0;
             by_shard.entry(shard).or_default().push(key);
         }
         let per_step = KEYS_PER_STEP.max(extra.keys.len() / EXTRA_PARTICIPANTS_MAX);
@@ -295,7 +295,7 @@ impl Work {
         let mut outcome = if is_killed || reply.starts_with(WANTS) {
             GatheredOutcome::without_effects(reply)
         } else {
-            let shard_of = |key: &[u8]| self.map.shard_of_key(key).0;
+            let shard_of = |key: &[u8]| self.map.group_of_key(key).0;
             let mut outcome = scratch.outcome(writes, self.now, self.semantics, reply, shard_of);
             outcome.notifications.messages = said;
             outcome

@@ -101,7 +101,7 @@ pub(crate) fn defers_simple(
     if !session.is_ordered && !is_strict(cx) {
         let (tag, shard) = (
             command.id as u32 + 1,
-            cx.reader.next_map.shard_of(Slot(slot)).0,
+            cx.reader.fine_map.group_of(Slot(slot)).0,
         );
         if !command.is_write
             || cx
@@ -252,14 +252,14 @@ fn classify(cx: &Context, call: &Invocation, finds_keys: bool) -> (Route, Footpr
     let mut shards = footprint
         .slots
         .iter()
-        .map(|it| cx.reader.next_map.shard_of(Slot(*it)).0);
+        .map(|it| cx.reader.fine_map.group_of(Slot(*it)).0);
     // A command without keys only fails, or is a script, for which any shard will do.
     let first = shards.next().unwrap_or(0);
     let route = match command.command.spread {
         _ if footprint.has_unknown_keys => Route::Transaction,
         _ if shards.all(|shard| shard == first) => {
             let slot = footprint.slots.first();
-            Route::Shard(slot.map_or(0, |it| cx.reader.map.shard_of(Slot(*it)).0))
+            Route::Shard(slot.map_or(0, |it| cx.reader.map.group_of(Slot(*it)).0))
         }
         Spread::ByKey(merge) if merge != Merge::Ok => Route::Split(merge),
         _ => Route::Transaction,
@@ -270,7 +270,7 @@ fn classify(cx: &Context, call: &Invocation, finds_keys: bool) -> (Route, Footpr
         Route::Transaction => footprint.may_repeat = true,
     }
     // With a single shard, a script may use undeclared keys without becoming a transaction.
-    footprint.has_unknown_keys |= cx.reader.next_map.shards() == 1
+    footprint.has_unknown_keys |= cx.reader.fine_map.sole().is_some()
         && (command.command.is_scripting() || holds_scripts(command.command, args));
     if is_strict(cx) {
         (footprint.is_write, footprint.signals) = (true, true);

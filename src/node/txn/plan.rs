@@ -71,7 +71,7 @@ pub(super) fn start(
             Coordinator::new(id, participants, protocol)
         }
     };
-    (coordinator.sealed_at, coordinator.map_version) = (sealed_at, cluster.map.shards());
+    (coordinator.sealed_at, coordinator.map_version) = (sealed_at, cluster.map.version());
     coordinator.releases_readers = request.names_unwritten_keys() && sealed_at.is_none();
     for participant in &mut coordinator.participants {
         participant.fence = transactions.contention.fence(participant.shard);
@@ -119,7 +119,7 @@ fn of_blind_write(
     id: TransactionId,
     request: &TransactionRequest,
 ) -> Coordinator {
-    let parts = split(&request.invocation(), |key| cluster.map.shard_of_key(key).0);
+    let parts = split(&request.invocation(), |key| cluster.map.group_of_key(key).0);
     let is_small = |(_, args): &(u16, OwnedArgs)| args.as_args().payload_bytes() <= STAGE_BYTES_MAX;
     let protocol = match cluster.has_versions && parts.iter().all(is_small) {
         true => Protocol::Parallel,
@@ -146,7 +146,7 @@ pub(super) fn two_phase(
     match request.is_blind_write() {
         true => of_blind_write(old, id, request),
         false => {
-            let map_version = cluster.map.shards();
+            let map_version = cluster.map.version();
             let participants = locks(cluster, request, &request.keys, false, has_replica);
             let mut coordinator = Coordinator::new(id, participants, Protocol::TwoPhase);
             coordinator.map_version = map_version;
@@ -184,7 +184,7 @@ fn locks(
         1 => databases.start.to_string(),
         _ => "*".to_string(),
     };
-    let shard_of = |key: &[u8]| cluster.map.shard_of_key(key).0;
+    let shard_of = |key: &[u8]| cluster.map.group_of_key(key).0;
     let has_replica = |shard| cluster.has_versions && has_replica(shard);
     let mut by_shard: BTreeMap<u16, (OwnedArgs, Vec<_>)> = BTreeMap::new();
     for key in keys {

@@ -9,7 +9,7 @@ use ringfort_protocol::{OwnedArgs, Proto, Reply};
 use ringfort_settings::{Live, Named};
 use ringfort_store::{Limits, Timestamp};
 
-use super::shard_totals::{publish_data, publish_replicas};
+use super::shard_totals::publish_data;
 use super::Worker;
 use crate::forward::SESSION_IDLE_MS;
 use crate::memory::budgets::enforce;
@@ -294,7 +294,11 @@ impl Worker {
     fn publish_shards(&mut self) {
         let (stats, now) = (&self.cx.io.stats, self.cx.now());
         publish_data(&mut self.cx.shards, now, stats);
-        publish_replicas(&self.cx.shards, self.cx.reader.map.shards(), stats);
+        (self.published).publish_replicas(
+            &self.cx.shards,
+            &self.cx.shared.topology.current(),
+            stats,
+        );
     }
 
     fn publish_worker(&mut self) {

@@ -14,6 +14,7 @@ use crate::os::clock::steady_clock;
 use crate::os::process::stop_the_process;
 use crate::raft::{self, leadership, RaftHost};
 use crate::request::look_ahead::LookupStep;
+use crate::shard::split::split_in;
 use crate::snapshot::digests::check_for_mark;
 
 /// A log write or fsync that takes longer is logged.
@@ -208,7 +209,13 @@ impl Worker {
                 continue;
             }
             if self.feeds.propagation.is_on() {
-                let data = shard.take_propagated();
+                // A reader has to know of a join, to keep the order of the source's keys.
+                let is_join = split_in(entry).is_some_and(|it| it.source().is_some());
+                let data = if is_join {
+                    entry.data.clone()
+                } else {
+                    shard.take_propagated()
+                };
                 let entry = LogEntry { data, ..*entry };
                 self.feeds.propagation.add(shard.replica.shard(), &entry);
             }

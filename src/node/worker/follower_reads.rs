@@ -43,7 +43,7 @@ pub(super) fn run(worker: &mut Worker, session: &Session, call: &ClientCall) -> 
         invocation.command.reads_named_keys && !command.flags.has(Flags::CLUSTER_LIMITED);
     let shard = match Slots::of(invocation.command, &invocation.args) {
         Slots::One(slot) if is_plain_read && staleness_us(&worker.cx) > 0 => {
-            worker.cx.reader.map.shard_of(Slot(slot)).0
+            worker.cx.reader.map.group_of(Slot(slot)).0
         }
         _ => return false,
     };

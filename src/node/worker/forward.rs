@@ -133,7 +133,7 @@ fn on_record(
 }
 
 fn on_unblock(worker: &mut Worker, from: PeerWorker, unblock: Unblock) {
-    if unblock.shard < worker.cx.reader.map.shards() {
+    if unblock.shard < worker.cx.reader.map.ids() {
         let id = WaiterId::Remote {
             worker: worker.cx.number,
             origin: worker.forwarding.origins.number_of(from),

@@ -10,6 +10,7 @@ mod execute;
 mod follower_reads;
 pub mod forward;
 pub(crate) mod host;
+mod joins;
 mod key_load;
 mod key_survey;
 pub(crate) mod lock;
@@ -247,10 +248,12 @@ impl Worker {
     /// Leaves each shard at the semantics version of its snapshot and log.
     pub(crate) fn start_at_stored_semantics(parts: WorkerParts) -> Self {
         let mut worker = Self::new(parts);
-        worker.cx.io.map_version = worker.cx.reader.map.shards();
+        worker.cx.io.map_version = worker.cx.reader.map.version();
         worker.align_shards();
         worker.take_up_map();
         worker.cx.active.adopt(worker.cx.shards.len());
+        (worker.cx.shards.iter())
+            .for_each(|it| worker.cx.shared.joins.publish(it, worker.cx.now()));
         worker.begin_with_clock();
         #[cfg(feature = "testing")]
         crate::testing::observe(|it| it.started(&mut worker));

@@ -1,6 +1,6 @@
 //! Connects [`crate::raft`] to the worker: its transport, and who is notified of which event.
 
-use ringfort_cluster::entry::SplitEntry;
+use ringfort_cluster::entry::RegroupEntry;
 use ringfort_cluster::replica::support::Beat;
 use ringfort_cluster::replica::Message;
 use ringfort_cluster::{GroupId, NodeId, Replica, ReplicaId};
@@ -41,7 +41,7 @@ impl RaftHost for Worker {
         self.take_up_limits();
     }
 
-    fn begin_split(&mut self, place: usize, entry: SplitEntry) {
+    fn begin_split(&mut self, place: usize, entry: RegroupEntry) {
         self.close_for_split(place, entry);
     }
 
@@ -82,11 +82,19 @@ impl RaftHost for Worker {
     }
 
     fn on_shard_cleared(&mut self, place: usize) {
+        self.cx
+            .shared
+            .joins
+            .publish(&self.cx.shards[place], self.cx.now());
         self.evictor.set_access_rules(&mut self.cx.shards[place]);
         self.evictor.note_changed(place);
     }
 
     fn on_snapshot_installed(&mut self, place: usize) {
+        self.cx
+            .shared
+            .joins
+            .publish(&self.cx.shards[place], self.cx.now());
         self.evictor.set_access_rules(&mut self.cx.shards[place]);
         self.evictor.note_missed_reads(place);
         self.note_split_in_data(place);

@@ -27,7 +27,7 @@ impl Worker {
         client: &Client,
         part: &mut PipelinePart,
     ) -> (usize, Option<PartStop>) {
-        let (reader, version) = (&self.cx.reader, self.cx.reader.map.shards());
+        let (reader, version) = (&self.cx.reader, self.cx.reader.map.version());
         if (part.requests.first()).is_some_and(|it| it.prepared.map_version != version) {
             (part.requests.iter_mut()).for_each(|it| reader.relocate(&mut it.prepared));
         }

@@ -1,21 +1,21 @@
-//! Replaces a worker's shard map when a shard has split, and sends the commands that were routed by
+//! Replaces a worker's shard map when groups have been divided or joined, and sends the commands that were routed by
 //! the old map to where their keys are now.
 
 use std::sync::Arc;
 
 use ringfort_cluster::{GroupId, GroupMap};
-use ringfort_commands::{Merge, Spread};
+use ringfort_commands::{for_each_key, Merge, Spread};
 use ringfort_protocol::OwnedArgs;
 use ringfort_store::Databases;
 
 use super::Worker;
 use crate::blocking;
 use crate::context::Dispatcher;
-use crate::forward::misrouted::{is_stranded_script, MISROUTED, SPLIT_APART};
+use crate::forward::misrouted::{concerns_records, is_stranded_script, MISROUTED, SPLIT_APART};
 use crate::forward::{self, inbound};
 use crate::membership::shard_numbers::{file_number, META_NUMBER};
-use crate::multikey::snapshot_reads;
 use crate::multikey::spread::{each_stream, send_parts, shards_by, split_and_join, TargetShards};
+use crate::multikey::{scan, snapshot_reads};
 use crate::raft::leadership;
 use crate::raft::topology::nodes_of;
 use crate::recovery::empty_shard;
@@ -38,29 +38,31 @@ impl Worker {
     #[cold]
     fn follow_maps(&mut self) {
         let (old, cell) = (self.cx.reader.clone(), &self.cx.shared.topology);
-        let known = cell.current().next_shard_map();
-        let known = known.filter(|it| it.shards() > old.next_map.shards());
+        let known = cell.current().next_group_map();
+        let known = known.filter(|it| it.version() > old.next_map.version());
         let next_map = known.unwrap_or_else(|| old.next_map.clone());
-        let version = cell.map_version().max(old.map.shards());
-        let map = next_map.as_of(version);
-        let is_announced = next_map.shards() > old.next_map.shards();
-        let has_split = map.shards() > old.map.shards();
+        let map = next_map.as_of(cell.map_version().max(old.map.version()));
+        let is_announced = next_map.version() > old.next_map.version();
+        let has_split = map.version() > old.map.version();
         if !is_announced && !has_split {
             return;
         }
-
         self.cx.reader = Arc::new(old.with_maps((map.clone(), next_map.clone())));
-        self.cx.io.map_version = map.shards();
+        self.cx.io.map_version = map.version();
         if is_announced {
-            (old.next_map.shards()..next_map.shards()).for_each(|it| self.add_place(it));
-            self.cx.io.forget_shards_of_writes();
-            self.forwarding.on_split_announced();
+            (old.next_map.ids()..next_map.ids()).for_each(|it| self.add_place(it));
+            if next_map.ids() > old.next_map.ids() {
+                self.forwarding.on_split_announced();
+            }
             self.raft.retry_topology();
+        }
+        if self.cx.reader.fine_map.version() != old.fine_map.version() {
+            self.cx.io.forget_shards_of_writes();
         }
         if has_split {
             let reader = &self.cx.reader;
             let is_here = |shard| reader.worker_of(shard) == reader.number;
-            self.forwarding.on_split(&map, old.map.shards(), is_here);
+            self.forwarding.on_split(&map, old.map.version(), is_here);
         }
         self.align_shards();
         if has_split {
@@ -100,13 +102,20 @@ impl Worker {
     /// Tells the shards which slots the map gives them.
     pub(super) fn align_shards(&mut self) {
         let map: GroupMap = self.cx.reader.map.clone();
-        self.cx.io.is_unsharded = self.cx.reader.next_map.shards() == 1;
+        self.cx.io.is_unsharded = self.cx.reader.fine_map.sole().is_some();
         for place in 0..self.cx.shards.len() {
             let shard = &mut self.cx.shards[place];
             let was_misaligned = shard.standing.is_misaligned;
             if shard.id.0 != META_NUMBER {
-                shard.set_routed_slots(map.bounds(shard.id));
+                shard.set_routed_slots(
+                    map.slots(shard.id)
+                        .map(|it| (it.clone(), map.last_join_into(shard.id))),
+                );
             }
+            if map.has_joined(shard.id) {
+                self.note_source(place);
+            }
+            let shard = &self.cx.shards[place];
             if shard.standing.is_misaligned != was_misaligned {
                 self.raft.refresh_membership(&mut self.cx, place);
                 leadership::refresh(self, place);
@@ -115,13 +124,31 @@ impl Worker {
         }
     }
 
-    /// The data of the shard at `place` may be from after the split that is under way.
+    /// The data of the shard at `place` may be from after the change that is under way.
     pub(super) fn note_split_in_data(&self, place: usize) {
         let (shard, map) = (&self.cx.shards[place], &self.cx.reader.next_map);
-        let slots = shard.databases.slots();
-        if shard.standing.is_misaligned && slots.is_some() && slots == map.bounds(shard.id) {
-            self.cx.shared.topology.note_map_version(map.shards());
-        }
+        let is_set =
+            shard.databases.slots().is_some() && Some(shard.slots()) == map.slots(shard.id);
+        let version = match shard.ownership().version {
+            // A join is in effect only once its target has applied it.
+            _ if shard.frozen_for().is_some() => 0,
+            0 if is_set
+                && shard.standing.is_misaligned
+                && self.cx.shared.topology.current().sharing.is_none() =>
+            {
+                map.version()
+            }
+            version => version,
+        };
+        self.cx.shared.topology.note_map_version(version);
+    }
+
+    fn has_left_worker(&self, call: &Invocation, shard: u16) -> bool {
+        let (cx, mut has_left) = (&self.cx, false);
+        for_each_key(call.command.command, &call.args, |at, _| {
+            has_left |= cx.worker_of(cx.shard_of(call.args.at(at))) != cx.worker_of(shard);
+        });
+        has_left
     }
 
     /// Sends on a command that is [misrouted](crate::forward::misrouted), and certainly not applied.
@@ -136,6 +163,10 @@ impl Worker {
             command.spread,
         ) {
             (Waiter::Remote { .. }, ..) => inbound::refuse(self, target, shard),
+            _ if concerns_records(call) && self.cx.is_retired(shard) => {
+                self.answer_for_retired(call, target)
+            }
+            (.., Spread::Cursor) => scan::run_for(self, call, target, false),
             // These plan again, by the new map.
             (Waiter::Transaction { .. } | Waiter::Awaited { .. }, ..) => {
                 self.cx.io.complete(target, MISROUTED);
@@ -150,9 +181,14 @@ impl Worker {
                 let refusal = format!("{NEWER}{shard} 0\r\n");
                 self.cx.io.complete(target, refusal.as_bytes());
             }
+            // After a join across workers, its connection's later commands could overtake it.
+            _ if self.has_left_worker(call, shard) => self.cx.complete_error(target, SPLIT_APART),
             (_, TargetShards::One(shard), _) => self.send(call, shard, target),
             (Waiter::Part { map_version, .. }, TargetShards::None, Spread::Everywhere(merge)) => {
-                let shards = self.cx.reader.map.successors(GroupId(shard), map_version);
+                let Some(shards) = self.cx.reader.map.successors(GroupId(shard), map_version)
+                else {
+                    return self.cx.complete_error(target, SPLIT_APART);
+                };
                 let part = |shard: GroupId| (shard.0, OwnedArgs::copy_of(&call.args));
                 let parts = shards.into_iter().map(part).collect();
                 send_parts(self, call, parts, Join::Merge(merge), target);

@@ -1,5 +1,6 @@
 //! Publishes the totals of a worker's shards, for INFO and the metrics.
 
+use ringfort_cluster::{Epoch, Topology};
 use ringfort_commands::report::DatabaseSize;
 use ringfort_store::{CompressedTotals, Keyspace, Timestamp};
 
@@ -13,6 +14,9 @@ pub(crate) struct Published {
     pub is_stale: bool,
     /// For [`Context::has_new_commands`](crate::context::Context::has_new_commands).
     pub commands_seen: u64,
+    /// The number of shards in each group, as of this epoch.
+    shard_counts: Vec<u64>,
+    epoch: Epoch,
 }
 
 /// Keys and bytes, and the keyspaces' counters since the last call.
@@ -76,15 +80,25 @@ fn take_counts(keyspace: &mut Keyspace, database: u16, leads: bool, stats: &Work
     hits + misses
 }
 
-/// The roles of the replicas of the `count` data shards, which excludes the meta group.
-pub(crate) fn publish_replicas(shards: &[Shard], count: u16, stats: &WorkerStats) {
-    let shards = shards.iter().filter(|shard| shard.id.0 < count);
-    stats.shards.set(shards.clone().count() as u64);
-    let led = shards.clone().filter(|shard| shard.leads());
-    stats.shards_led.set(led.count() as u64);
-    let held = shards.filter(|shard| shard.standing.is_held);
-    let votes = |shard: &&Shard| shard.membership.votes(shard.replica.id());
-    let voting = held.clone().filter(votes).count() as u64;
-    stats.shards_voting.set(voting);
-    stats.shards_learning.set(held.count() as u64 - voting);
+impl Published {
+    /// The roles of the worker's replicas, counted by their shards.
+    pub fn publish_replicas(&mut self, shards: &[Shard], topology: &Topology, stats: &WorkerStats) {
+        if std::mem::replace(&mut self.epoch, topology.epoch) != topology.epoch {
+            self.shard_counts = vec![0; topology.groups.len()];
+            for group in topology.groups_of_shards() {
+                self.shard_counts[group.as_usize()] += 1;
+            }
+        }
+        let count = |is_counted: &dyn Fn(&Shard) -> bool| -> u64 {
+            let counted = shards.iter().filter(|it| is_counted(it));
+            counted
+                .filter_map(|it| self.shard_counts.get(it.id.as_usize()))
+                .sum()
+        };
+        let votes = |shard: &Shard| shard.membership.votes(shard.replica.id());
+        stats.shards.set(count(&|_| true));
+        stats.shards_led.set(count(&Shard::leads));
+        (stats.shards_voting).set(count(&|it| it.standing.is_held && votes(it)));
+        (stats.shards_learning).set(count(&|it| it.standing.is_held && !votes(it)));
+    }
 }

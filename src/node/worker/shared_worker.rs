@@ -30,7 +30,7 @@ impl Viewable for Worker {
     fn view(&self) -> ReadView<'_> {
         ReadView {
             shards: &self.cx.shards,
-            map_version: self.cx.reader.map.shards(),
+            map_version: self.cx.reader.map.version(),
             healing: &self.raft.healing,
             forwarding: &self.forwarding,
             outboxes: self.cx.io.outboxes(),

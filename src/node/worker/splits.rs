@@ -1,20 +1,20 @@
-//! Takes a worker's shards through their splits (docs/design.md, "Splits").
+//! Takes a worker's shards through the changes of their slots (docs/design.md, "Divisions" and "Joins").
 //!
 //! The leader logs the split when no transaction is in progress. Every replica delays the committed
 //! entry until its keys are sorted and the child has a place. It then applies the entry and
 //! [adopts](super::shard_map) the new map in one step, between two turns.
 
-use ringfort_cluster::controller::SplitProgress;
-use ringfort_cluster::entry::SplitEntry;
-use ringfort_cluster::{HardState, Index, Stamp};
+use ringfort_cluster::controller::{JoinStage, RegroupProgress};
+use ringfort_cluster::entry::{RegroupEntry, RegroupStep};
+use ringfort_cluster::{HardState, Index, SlotSet, Stamp};
 use ringfort_durability::wal::{record_bytes, Purpose};
 
 use super::Worker;
 use crate::os::process::stop_the_process;
 use crate::os::scaled;
-use crate::raft::{children, leadership};
+use crate::raft::{children, joins, leadership};
 use crate::recovery::ChildDisposition;
-use crate::shard::split::includes;
+
 use crate::shard::standing::Splitting;
 use crate::snapshot::digests::propose_stamped;
 use crate::txn::steps;
@@ -32,30 +32,41 @@ pub(super) struct Splits {
     /// last seen.
     pub map_changes: u32,
     /// As of the last tick.
-    progress: Option<SplitProgress>,
+    progress: Option<RegroupProgress>,
     /// Of the last attempt, if it has failed.
     drain_us: u64,
+    pub joins: super::joins::Joins,
 }
 
 impl Worker {
-    /// Prepares for the split that is under way. To be called on every tick.
+    /// Prepares for the division or join that is under way. To be called on every tick.
     pub(super) fn prepare_split(&mut self) {
-        let Some((place, split)) = children::pending_split(&self.cx) else {
-            return;
-        };
-        let shard = &mut self.cx.shards[place];
-        if shard.delayed_split().is_none() && !shard.membership.is_unknown() {
-            shard.begin_sorting(split.slots);
-            self.cx.note_splitting(place);
+        if let Some((place, split)) = children::pending_split(&self.cx) {
+            let shard = &mut self.cx.shards[place];
+            if shard.delayed_split().is_none() && !shard.membership.is_unknown() {
+                shard.begin_sorting(&split);
+                self.cx.note_splitting(place);
+            }
         }
-        let progress = children::split_progress(&self.cx);
+        self.tick_joins();
+        let progress = self.regroup_progress();
         if std::mem::replace(&mut self.splits.progress, progress) != progress {
             self.cx.shared.topology.wake();
         }
-        if matches!(progress, Some(SplitProgress::Ready(_))) {
+        if matches!(
+            progress,
+            Some(RegroupProgress::Ready(_) | RegroupProgress::Join(_, JoinStage::Ready))
+        ) {
             // The split waits for an fsync, which is short if there is little left to write.
             self.snapshots.sync_log_soon(&self.cx);
         }
+    }
+
+    /// What this worker has to report.
+    pub(super) fn regroup_progress(&self) -> Option<RegroupProgress> {
+        children::split_progress(&self.cx)
+            .or_else(|| joins::progress(&self.cx, &self.snapshots))
+            .or_else(|| self.unused_group().map(RegroupProgress::Unused))
     }
 
     /// A slice of sorting keys. Returns whether another should follow soon.
@@ -73,7 +84,8 @@ impl Worker {
     }
 
     /// The leader at `place` is to log `entry`. Commands wait while it waits for transactions.
-    pub(super) fn close_for_split(&mut self, place: usize, entry: SplitEntry) {
+    pub(super) fn close_for_split(&mut self, place: usize, entry: RegroupEntry) {
+        let waits = waits_for_transactions(&entry);
         self.splits.drain_us = (2 * self.splits.drain_us).clamp(DRAIN_US_MIN, DRAIN_US_MAX);
         let until = self.cx.refresh_monotonic().plus_us(self.splits.drain_us);
         let shard = &mut self.cx.shards[place];
@@ -84,7 +96,7 @@ impl Worker {
             until,
             is_proposed: false,
         }));
-        if shard.is_locked() {
+        if waits && shard.is_locked() {
             shard.locks_mut().set_closed(true);
             steps::track_locks(self, place);
         }
@@ -96,7 +108,9 @@ impl Worker {
     #[cold]
     pub(super) fn advance_splits(&mut self) {
         for place in self.cx.splitting.clone() {
-            self.narrow_if_reset(place);
+            joins::release(self, place);
+            self.assign_if_reset(place);
+            self.lead_join(place);
             self.propose_split(place);
             while self.apply_split(place) {}
         }
@@ -106,23 +120,35 @@ impl Worker {
             shard.standing.splitting.is_some()
                 || shard.delayed_split().is_some()
                 || shard.has_unsorted_keys()
+                || shard.holds_join()
                 || shard.standing.is_misaligned && shard.replica.is_leader()
         });
     }
 
-    /// A shard that was restarted empty does not know of its splits, so its leader has to log them.
-    fn narrow_if_reset(&mut self, place: usize) {
-        let (shard, map) = (&self.cx.shards[place], &self.cx.reader.map);
-        let is_current = shard.replica.is_leader() && shard.replica.has_applied_own_term();
-        let is_busy = shard.standing.splitting.is_some() || shard.delayed_split().is_some();
-        if !shard.standing.is_misaligned || !is_current || is_busy {
+    /// A group that was restarted empty does not know of the changes of its slots, so its leader has to log them.
+    fn assign_if_reset(&mut self, place: usize) {
+        let shard = &self.cx.shards[place];
+        if !shard.standing.is_misaligned || !shard.may_log_split() {
             return;
         }
-        // The controller orders the split that is under way again.
-        let completed = self.cx.shared.topology.current().shards.len() as u16;
-        let slots = map.as_of(completed).bounds(shard.id);
-        if let Some(slots) = slots.filter(|slots| !includes(*slots, shard.slots())) {
-            self.close_for_split(place, SplitEntry { slots, child: None });
+        // The change that is under way is logged again in the usual way.
+        let topology = self.cx.shared.topology.current();
+        let map = self.cx.reader.map.as_of(topology.map_version());
+        let version = if topology.sharing.is_some() {
+            map.version()
+        } else {
+            0
+        };
+        let is_behind = |slots: &&SlotSet| {
+            *slots != shard.slots() || map.last_join_into(shard.id) > shard.ownership().version
+        };
+        let entry = (map.slots(shard.id).filter(is_behind)).map(|slots| RegroupEntry {
+            version,
+            slots: slots.clone(),
+            step: RegroupStep::Assign,
+        });
+        if let Some(entry) = entry.filter(|it| !shard.ownership().covers(it)) {
+            self.close_for_split(place, entry);
         }
     }
 
@@ -145,8 +171,8 @@ impl Worker {
         let has_transactions =
             shard.databases.has_prepared() || shard.locks.as_ref().is_some_and(|it| it.has_bound());
         let has_transactions = has_transactions && !planted!(SplitIgnoresTransactions);
-        // A transaction that was prepared before a reset cannot end while the shard is misaligned.
-        let may_propose = !is_void && (!has_transactions || splitting.entry.child.is_none());
+        let may_propose =
+            !is_void && !(has_transactions && waits_for_transactions(&splitting.entry));
         let semantics = shard.semantics();
         let entry = |clock_ms| (splitting.entry).encode(Stamp { clock_ms, seed: 0 }, semantics);
         let is_proposed = may_propose && propose_stamped(&mut self.cx, place, entry).is_ok();
@@ -183,24 +209,30 @@ impl Worker {
         if shard.applied().0.next() != index {
             return false;
         }
-        shard.begin_sorting(split.slots);
+        shard.begin_sorting(&split);
         let is_sorted =
-            shard.is_sorted_for(split.slots) || shard.databases.sort_step(scaled(SLICE_KEYS));
-        if !is_sorted || children::disposition(&self.cx, place, &split) == ChildDisposition::Unknown
-        {
+            shard.is_sorted_for(&split) || shard.databases.sort_step(scaled(SLICE_KEYS));
+        if !is_sorted || !self.is_prepared_for(place, &split) {
             return false;
         }
         // Blocked commands leave the shard while it is closed. Their keys may be about to move.
         self.await_log();
         self.end_turn(false);
         self.await_log();
-        let is_unchanged = self.cx.shards[place].delayed_split() == Some((index, split));
+        let is_unchanged = (self.cx.shards[place].delayed_split()).is_some_and(|it| it.0 == index);
         if !is_unchanged || !self.make_durable(place, index) {
             return false;
         }
 
         let disposition = children::disposition(&self.cx, place, &split);
         self.snapshots.interrupt(&mut self.cx, place);
+        let is_new = !self.cx.shards[place].ownership().covers(&split);
+        if self.cx.log.wal.is_some()
+            && matches!(split.step, RegroupStep::Assign | RegroupStep::Divide(_))
+        {
+            // Its last snapshot has the keys of both groups.
+            self.snapshots.queue_unless_failing(&self.cx, place);
+        }
         self.cx.turn.outputs.committed = self.cx.shards[place].release_split();
         let was_held = std::mem::replace(&mut self.cx.turn.is_held, true);
         self.apply_all(place);
@@ -213,12 +245,28 @@ impl Worker {
         }
         self.cx.turn.is_held = was_held;
 
-        let (group, (first, last)) = (self.cx.shards[place].id.name(), split.slots);
-        let child = split.child.map(|it| it.id.0);
-        tracing::info!(%group, first, last, child, "split applied");
-        if let Some(child) = child {
-            self.cx.shared.topology.note_map_version(child + 1);
+        let (group, slots, version) =
+            (self.cx.shards[place].id.name(), &split.slots, split.version);
+        match split.step {
+            RegroupStep::Freeze { target } if is_new => self.on_frozen(place, target),
+            RegroupStep::Join { source, .. } if is_new => self.on_joined(place, source, version),
+            RegroupStep::Freeze { .. } | RegroupStep::Join { .. } => {}
+            RegroupStep::Assign | RegroupStep::Divide(_) => {
+                let child = split.child().map(|it| it.id.0);
+                let (first, last) = (
+                    slots.iter().next().map(|it| it.0),
+                    slots.ranges().last().map(|it| it.1),
+                );
+                tracing::info!(%group, first, last, child, "split applied");
+                // Until the first join, the version of a map is its number of groups.
+                let next = child.map_or(0, |child| version.max(child + 1));
+                self.cx.shared.topology.note_map_version(next);
+            }
         }
+        self.cx
+            .shared
+            .joins
+            .publish(&self.cx.shards[place], self.cx.now());
         self.take_up_map();
         self.raft.refresh_membership(&mut self.cx, place);
         leadership::refresh(self, place);
@@ -227,6 +275,22 @@ impl Worker {
         self.forwarding.needs_retry = true;
         self.end_turn(false);
         true
+    }
+
+    /// Whether the other replicas of this node are ready for an entry of the one at `place`.
+    fn is_prepared_for(&mut self, place: usize, entry: &RegroupEntry) -> bool {
+        let shard = &self.cx.shards[place];
+        match entry.step {
+            RegroupStep::Assign => true,
+            // A replay must have applied the join when it reads the child's entries, and may read the source's log later.
+            RegroupStep::Divide(_) => {
+                !shard.has_unsaved_join()
+                    && children::disposition(&self.cx, place, entry) != ChildDisposition::Unknown
+            }
+            // The target may be its parent, and each would wait for the other's snapshot.
+            RegroupStep::Freeze { .. } => shard.recovered_from().is_none(),
+            RegroupStep::Join { .. } => self.fetch_keys(place, entry),
+        }
     }
 
     /// Syncs a record which says that the split at `index` is committed, in every durability mode.
@@ -251,4 +315,13 @@ impl Worker {
         self.cx.io.stats.log_syncs.add(1);
         true
     }
+}
+
+/// Keys leave a group only while no transaction has them. But one that was prepared before a reset cannot end until the
+/// group has its slots.
+fn waits_for_transactions(entry: &RegroupEntry) -> bool {
+    matches!(
+        entry.step,
+        RegroupStep::Divide(_) | RegroupStep::Freeze { .. }
+    )
 }

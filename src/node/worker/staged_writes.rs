@@ -48,7 +48,7 @@ impl ThreadTurn {
     pub fn new(reader: &RequestReader) -> Self {
         Self {
             worker: reader.number,
-            map_version: reader.map.shards(),
+            map_version: reader.map.version(),
             shards: Vec::new(),
             backoff: Vec::new(),
             dirty: Vec::new(),
@@ -203,7 +203,7 @@ impl ThreadTurn {
         if !may_join {
             self.backoff.fill(BACKOFF_WRITES);
         }
-        let may_join = may_join && self.map_version == worker.cx.reader.map.shards();
+        let may_join = may_join && self.map_version == worker.cx.reader.map.version();
         for place in self.dirty.drain(..).map(usize::from) {
             let (writes, shard) = (&mut self.shards[place], worker.cx.shards[place].id.0);
             writes.for_each_target(|target| {

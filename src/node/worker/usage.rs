@@ -2,7 +2,7 @@
 //! reservations.
 
 use ringfort_cluster::controller::{
-    DatabaseBytes, DiskUsage, NodeUsage, ShardUsage, SplitProgress,
+    DatabaseBytes, DiskUsage, NodeUsage, RegroupProgress, ShardUsage,
 };
 use ringfort_cluster::placement::Reservation;
 use ringfort_commands::report::DiskReport;
@@ -12,7 +12,7 @@ use super::Worker;
 use crate::context::Context;
 use crate::health::low_disk_bytes;
 use crate::memory::eviction::{Evictor, BASE_BYTES};
-use crate::raft::children::split_progress;
+
 use crate::shard::Shard;
 use crate::shared::Shared;
 
@@ -21,16 +21,17 @@ pub struct WorkerUsage {
     bytes: u64,
     has_log: bool,
     shards: Vec<ShardUsage>,
-    split: Option<SplitProgress>,
+    split: Option<RegroupProgress>,
 }
 
 impl WorkerUsage {
-    pub fn of(Worker { cx, evictor, .. }: &Worker) -> Self {
+    pub fn of(worker: &Worker) -> Self {
+        let Worker { cx, evictor, .. } = worker;
         let is_data = |shard: &&Shard| shard.standing.is_held && shard.meta.is_none();
         let held = cx.shards.iter().filter(is_data);
         Self {
             bytes: held.clone().map(|it| it.databases.bytes() as u64).sum(),
-            split: split_progress(cx),
+            split: worker.regroup_progress(),
             has_log: cx.log.wal.is_some(),
             shards: held
                 .filter_map(|shard| Self::of_shard(cx, evictor, shard))
@@ -80,7 +81,8 @@ pub fn node_usage(shared: &Shared, parts: Vec<WorkerUsage>, disk: &DiskReport) -
             reserved_bytes: snapshot_bytes + low_disk_bytes(disk.size_bytes),
         }),
         quotas: live.database_quotas.databases().filter_map(quota).collect(),
-        split: parts.iter().find_map(|part| part.split),
+        split: (parts.iter().filter_map(|part| part.split))
+            .max_by_key(|it| (!matches!(it, RegroupProgress::Unused(_)), *it)),
         shards: parts.into_iter().flat_map(|part| part.shards).collect(),
     }
 }

@@ -11,7 +11,7 @@ pub(super) mod split;
 mod verify;
 
 use ringfort_cluster::topology::Topology;
-use ringfort_cluster::{Epoch, GroupId};
+use ringfort_cluster::{Epoch, GroupId, ShardId};
 use ringfort_node::api::{Done, OperatorAnswer, OperatorError, Refusal};
 
 pub(super) type OperatorResult<T = OperatorAnswer> = Result<T, OperatorError>;
@@ -48,9 +48,16 @@ fn done(epoch: Epoch, changed: bool, message: impl Into<String>) -> OperatorResu
     }))
 }
 
-pub(super) fn find_shard(topology: &Topology, shard: u32) -> OperatorResult<GroupId> {
-    let (id, count) = (u16::try_from(shard).ok(), topology.shards.len());
-    let id = id.map(GroupId).filter(|id| id.as_usize() < count);
+/// The group that replicates a shard.
+pub(super) fn find_group(topology: &Topology, shard: u32) -> OperatorResult<GroupId> {
+    let shard = find_shard(topology, shard)?;
+    let group = topology.groups_of_shards().get(shard.as_usize()).copied();
+    group.ok_or_else(no_leader)
+}
+
+pub(super) fn find_shard(topology: &Topology, shard: u32) -> OperatorResult<ShardId> {
+    let (id, count) = (u16::try_from(shard).ok(), topology.shard_count());
+    let id = id.map(ShardId).filter(|id| id.as_usize() < count);
     id.ok_or_else(|| {
         let last = count.saturating_sub(1);
         let reason = format!("there is no shard {shard}: this cluster has shards 0 to {last}");

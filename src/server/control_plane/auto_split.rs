@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ringfort_cluster::controller::{Measure, Skew, SplitPolicy, SplitRules, SplitStep};
 use ringfort_cluster::meta::MetaCommand;
-use ringfort_cluster::{GroupId, Slot, Split};
+use ringfort_cluster::{ShardId, Slot, Split};
 use ringfort_node::api::{SkewCause, SkewedShard};
 use ringfort_node::raft::meta::Proposed;
 use tokio::time::{sleep, Instant};
@@ -24,7 +24,7 @@ const SPLITTING_POLL: Duration = Duration::from_millis(50);
 pub(super) struct AutoSplit {
     policy: SplitPolicy,
     /// For the shards that the policy watches.
-    causes: BTreeMap<(GroupId, Measure), SkewCause>,
+    causes: BTreeMap<(ShardId, Measure), SkewCause>,
 }
 
 impl AutoSplit {

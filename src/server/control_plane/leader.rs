@@ -82,6 +82,16 @@ impl ControlPlane {
         }
     }
 
+    /// The numbers of workers that the nodes have, if shards are to share groups.
+    fn worker_counts(&self) -> Option<std::collections::BTreeSet<u16>> {
+        let of_node = |node: &NodeId| match *node == self.me() {
+            true => self.shared.inboxes.len() as u16,
+            false => self.shared.links.workers_of(*node),
+        };
+        (self.shared.settings.live().share_groups)
+            .then(|| self.topology().nodes.keys().map(of_node).collect())
+    }
+
     /// Runs `act` on the current term's state. Returns `None` if this node is not the meta leader.
     ///
     /// `act` gets the time on an [`ObservedClock`], so that no decision of the leader takes its own
@@ -171,6 +181,7 @@ impl ControlPlane {
         let decided = self.as_leader(|state, now| {
             state.controller.set_limits(limits);
             state.controller.set_leader_policy(self.leader_policy());
+            state.controller.set_sharing(self.worker_counts());
             if !planted!(ImpairmentIgnored) {
                 state
                     .controller

@@ -134,8 +134,8 @@ impl ControlPlane {
                     || self.has_raft_link(node) && !self.shared.impairments.is_silent(node)
             })
         };
-        let shards = topology.shards.len();
-        let served = (0..).take(shards).map(GroupId).filter(is_served).count();
+        let groups = topology.groups_of_shards();
+        let (shards, served) = (groups.len(), groups.into_iter().filter(is_served).count());
         let wait_ms = self.shared.settings.live().unavailable_wait_ms;
         self.shared.serving.note(shards, shards - served, wait_ms);
     }

@@ -3,13 +3,13 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use ringfort_cluster::{GroupId, SPLITS_SINCE};
+use ringfort_cluster::{ShardId, SPLITS_SINCE};
 use ringfort_node::api::{OperatorAnswer, OperatorRequest, SampledKey};
 use ringfort_node::metrics::key_sample::ByteWalk;
 use ringfort_node::Worker;
 use tokio::time::{sleep, Instant};
 
-use super::admin::{conflict, find_shard, OperatorResult};
+use super::admin::{conflict, find_group, find_shard, OperatorResult};
 use super::rpc::CallError;
 use super::ControlPlane;
 use crate::peer::control::{ControlRequest, Response};
@@ -46,8 +46,10 @@ impl ControlPlane {
     }
 
     /// A sample of a shard's keys by size, from its leader.
-    pub(super) async fn sample_bytes(&self, shard: GroupId) -> OperatorResult<Vec<SampledKey>> {
-        let leader = self.leaders.borrow().leader(&self.topology(), shard);
+    pub(super) async fn sample_bytes(&self, shard: ShardId) -> OperatorResult<Vec<SampledKey>> {
+        let topology = self.topology();
+        let group = find_group(&topology, shard.0.into())?;
+        let leader = self.leaders.borrow().leader(&topology, group);
         let leader = leader.ok_or_else(|| conflict(format!("shard {shard} has no leader")))?;
         if leader == self.me() {
             return self.sample_own_bytes(shard.0.into()).await;
@@ -68,19 +70,26 @@ impl ControlPlane {
 
     /// The same from this node's replica.
     pub(super) async fn sample_own_bytes(&self, shard: u32) -> OperatorResult<Vec<SampledKey>> {
-        let shard = find_shard(&self.topology(), shard)?;
+        let topology = self.topology();
+        let (shard, group) = (find_shard(&topology, shard)?, find_group(&topology, shard)?);
+        let slots = topology
+            .shard_map()
+            .and_then(|map| map.range(shard))
+            .unwrap_or(0..=0);
         let (mut walk, deadline) = (ByteWalk::START, Instant::now() + WALK_MAX);
         loop {
             let step = move |there: &mut Worker| {
-                let place = there.cx.held_place(shard)?;
+                let place = there.cx.held_place(group)?;
                 Some((walk.step(&there.cx.shards[place].databases), walk))
             };
-            let stepped = self.query_group(shard, step).await;
+            let stepped = self.query_group(group, step).await;
             let stepped = stepped.map_err(|error| conflict(error.to_string()))?;
             let has_moved = || conflict(format!("shard {shard} has moved to another node"));
             let (is_complete, rest) = stepped.ok_or_else(has_moved)?;
             if is_complete || Instant::now() >= deadline {
-                return Ok(rest.into_keys());
+                let mut keys = rest.into_keys();
+                keys.retain(|key| slots.contains(&key.slot));
+                return Ok(keys);
             }
             walk = rest;
             sleep(WALK_PAUSE).await;

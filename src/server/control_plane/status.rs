@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use ringfort_cluster::controller::{GroupReport, NodeLoad, NodeReport};
 use ringfort_cluster::topology::{Node, Topology};
-use ringfort_cluster::{GroupId, NodeId, Term};
+use ringfort_cluster::{NodeId, Term};
 use ringfort_node::api::{
     ClusterView, HealthReport, NodeProblem, NodeState, OperatorAnswer, OperatorRequest,
     PendingAdminRequest, Refusal, SettingView, Severity,
@@ -179,7 +179,7 @@ impl Survey {
         let mut all = Overview::without_leader(&self.topology, self.me, &reports);
         // Older nodes do not say what they lead, so no shard can be called leaderless.
         if reports.len() != self.reports().count() {
-            all.electing = all.shards().map(|(shard, _)| shard).collect();
+            all.electing = all.shards().map(|(_, part, _)| part.group).collect();
         }
         // A stalled node may not know that it was replaced.
         let leaders = self.reports().filter(|(_, report)| report.leads_meta);
@@ -208,11 +208,17 @@ impl Survey {
             HealthProbe::NoReport { is_up: true } => &HealthReport::default(),
             _ => return None,
         };
+        let groups = self.topology.groups_of_shards();
         let group = |shard: &u16| {
             Some(GroupReport {
                 // Of two nodes that claim a shard, the one that is not stalled is right.
                 term: Term(stall_of(report).is_none().into()),
-                ..inferred_leader(&self.topology, GroupId(*shard), node.id, |_| true)?
+                ..inferred_leader(
+                    &self.topology,
+                    *groups.get(usize::from(*shard))?,
+                    node.id,
+                    |_| true,
+                )?
             })
         };
         let groups = report.leads.iter().filter_map(group).collect();

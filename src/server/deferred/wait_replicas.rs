@@ -3,13 +3,13 @@
 //! first, so the leaders have applied all its writes by then.
 
 use std::collections::BTreeMap;
-use std::iter::successors;
+
 use std::time::Duration;
 
 use tokio::sync::mpsc::unbounded_channel;
 use tokio::time::{sleep, timeout, Instant};
 
-use ringfort_cluster::GroupId;
+use ringfort_cluster::{GroupId, GroupMap};
 use ringfort_node::blocking::wait_replicas::{query, ReplicationStatus};
 use ringfort_node::{Acknowledged, Client, ConnKey};
 
@@ -35,11 +35,16 @@ pub async fn answer(local: &Local, client: &Client, conn: ConnKey, asked: Acknow
     while local.worker.lock().cx.io.outbox(conn).is_waiting() {
         sleep(POLL_MIN).await;
     }
-    let mut known: Known = shards(local, asked.wrote)
-        .map(|shard| (shard, ReplicationStatus::default()))
-        .collect();
+    let (mut known, mut version) = (Known::new(), 0);
     let mut pause = POLL_MIN;
     let reply = loop {
+        let map = local.worker.lock().cx.reader.map.clone();
+        if std::mem::replace(&mut version, map.version()) != map.version() {
+            known = shards(&map, asked.wrote)
+                .into_iter()
+                .map(|shard| (shard, ReplicationStatus::default()))
+                .collect();
+        }
         ask_all(local, &mut known, deadline).await;
         let unblocked = client.was_unblocked();
         if unblocked == Some(true) {
@@ -72,13 +77,17 @@ fn left(deadline: Option<Instant>) -> Duration {
 
 /// The shards that a connection may have written to. All shards if it wrote nothing: the reply then
 /// counts the replicas.
-fn shards(local: &Local, wrote: u64) -> impl Iterator<Item = u16> {
-    let map = local.worker.lock().cx.reader.map.clone();
-    (0..map.shards()).filter(move |shard| {
-        // Its keys may have been written before it was split off.
-        let mut ancestors = successors(Some(GroupId(*shard)), |it| Some(map.origin(*it)?.parent));
-        wrote == 0 || ancestors.any(|it| wrote >> (it.0 % 64) & 1 == 1)
-    })
+fn shards(map: &GroupMap, wrote: u64) -> Vec<u16> {
+    // Its keys may have been written in another group.
+    let is_written = |group: &GroupId| {
+        wrote == 0 || (map.predecessors(*group).iter()).any(|it| wrote >> (it.0 % 64) & 1 == 1)
+    };
+    map.serving()
+        .iter()
+        .copied()
+        .filter(is_written)
+        .map(|it| it.0)
+        .collect()
 }
 
 async fn ask_all(local: &Local, known: &mut Known, deadline: Option<Instant>) {

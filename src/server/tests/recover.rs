@@ -148,7 +148,7 @@ fn on_nodes(topology: &Topology, shard: GroupId) -> BTreeSet<NodeId> {
 
 fn shard_of(topology: &Topology, key: &str) -> GroupId {
     let map = topology.shard_map().unwrap();
-    map.shard_of_key(key.as_bytes())
+    GroupId(map.shard_of_key(key.as_bytes()).0)
 }
 
 #[test]

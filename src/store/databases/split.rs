@@ -8,7 +8,7 @@ use crate::{Deadline, Keyspace, StrRef, Timestamp, ValueRef};
 const ANY_TIME: Timestamp = Timestamp(0);
 
 impl Databases {
-    /// The first and last slot of the shard, if a split has set them. They are replicated data.
+    /// The first and last slot of the group, if it is one shard that a split has set. They are replicated data.
     pub fn slots(&self) -> Option<(u16, u16)> {
         match self.wall.peek(SLOTS, ANY_TIME)? {
             ValueRef::Str(StrRef::Int(both)) => Some(((both >> 16) as u16, both as u16)),
@@ -21,31 +21,53 @@ impl Databases {
         self.wall.set_int(SLOTS, both, Deadline::None, ANY_TIME);
     }
 
+    /// The group's slots in the caller's encoding, if they are not given by [`Databases::slots`].
+    pub fn slot_record(&self) -> Option<Vec<u8>> {
+        let record = self
+            .wall
+            .peek_str(SLOTS, ANY_TIME)
+            .ok()?
+            .filter(|_| self.slots().is_none())?;
+        Some(record.with_bytes(<[u8]>::to_vec))
+    }
+
+    /// `record` must not be the digits of an integer.
+    pub fn set_slot_record(&mut self, record: &[u8]) {
+        self.wall.set_str(SLOTS, record, Deadline::None, ANY_TIME);
+    }
+
     /// Prepares for [`Databases::split_off`]. `moves` says whether a key goes to the child. A second
     /// call replaces the rule, and the sorting starts over.
     pub fn begin_sorting(&mut self, moves: KeyScope) {
-        self.is_sorting = true;
+        (self.is_sorting, self.is_merging) = (true, false);
         for keyspace in &mut self.keyspaces {
             keyspace.table.begin_sorting(moves.clone());
         }
     }
 
-    /// True from [`Databases::begin_sorting`] until [`Databases::split_off`].
+    /// Whether the tables have two sides, for a split or after a join.
     pub fn is_sorting(&self) -> bool {
         self.is_sorting
     }
 
     /// Whether the sorting has begun and is complete. It then stays complete under any write.
     pub fn is_sorted(&self) -> bool {
-        self.is_sorting && self.iter().all(|it| it.table.next_unsorted().is_none())
+        self.is_sorting
+            && !self.is_merging
+            && self.iter().all(|it| it.table.next_unsorted().is_none())
     }
 
-    /// Examines about `keys_max` keys, and returns [`Databases::is_sorted`]. It does not overtake a
+    /// Examines about `keys_max` keys, and returns whether that was the last step. It does not overtake a
     /// running capture, so it makes no progress while that makes none.
     pub fn sort_step(&mut self, keys_max: usize) -> bool {
         let mut keys_left = keys_max;
         let mut keyspaces = self.keyspaces.iter_mut();
-        self.is_sorting && keyspaces.all(|keyspace| keyspace.sort_step(&mut keys_left))
+        let is_done =
+            self.is_sorting && keyspaces.all(|keyspace| keyspace.sort_step(&mut keys_left));
+        if is_done && self.is_merging {
+            self.end_merging();
+        }
+        is_done
     }
 
     /// Returns the child's data, and keeps the parent's. Finishes the sorting first, and abandons a running capture.
@@ -57,7 +79,10 @@ impl Databases {
     /// # Panics
     /// Unless [`Databases::begin_sorting`] was called.
     pub fn split_off(&mut self) -> Databases {
-        assert!(self.is_sorting, "a split begins with `begin_sorting`");
+        assert!(
+            self.is_sorting && !self.is_merging,
+            "a split begins with `begin_sorting`"
+        );
         self.end_capture();
         self.sort_step(usize::MAX);
         self.is_sorting = false;

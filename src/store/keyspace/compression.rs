@@ -23,6 +23,10 @@ impl CompressedBySide {
         }
     }
 
+    pub fn attach(&mut self, other: &Self) {
+        self.0[Side::Child as usize] = other.0[Side::Parent as usize];
+    }
+
     pub fn split_off(&mut self) -> Self {
         let mut child = Self::default();
         child.0[Side::Parent as usize] = std::mem::take(&mut self.0[Side::Child as usize]);

@@ -82,6 +82,16 @@ impl FieldDeadlines {
         self.first = Default::default();
     }
 
+    /// Exchanges the index with another one.
+    pub fn swap(&mut self, other: &mut Self) {
+        std::mem::swap(&mut self.first, &mut other.first);
+    }
+
+    /// Makes the index of a table with one side that of the child's side.
+    pub fn attach(&mut self, mut other: Self) {
+        self.first[Side::Child as usize] = std::mem::take(&mut other.first[Side::Parent as usize]);
+    }
+
     /// Takes out the child's side of the index.
     pub fn split_off(&mut self) -> Self {
         let mut child = Self::default();

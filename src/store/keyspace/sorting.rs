@@ -1,9 +1,10 @@
-//! Sorts the keys of one database onto the two sides of its table, and splits it there. Moving a key between the sides
+//! Sorts the keys of one database onto the two sides of its table, and splits or joins it there. Moving a key between the sides
 //! is not a change of data, so it records no event and changes no version.
 
 use super::names::KeyNamesWalk;
 use super::{hash_key, Keyspace};
-use crate::table::Side;
+use crate::table::{KeyTable, Side};
+use crate::{KeyScope, Timestamp};
 
 /// Bytes of entries and what they own, on each side of the table.
 #[derive(Default)]
@@ -63,9 +64,60 @@ impl Keyspace {
         (child.wall_ahead_ms, child.access) = (self.wall_ahead_ms, self.access.clone());
         child.versions.current = self.versions.current;
         child.versions.history = self.versions.history.clone();
+        self.void_walks();
+        child
+    }
+
+    /// Takes out all keys, and a copy of their history.
+    pub(crate) fn take_keys(&mut self) -> Keyspace {
+        let mut keys = Keyspace::new(self.seed, self.limits);
+        self.swap_keys(&mut keys);
+        keys.versions.history = self.versions.history.clone();
+        self.void_walks();
+        keys
+    }
+
+    /// Adds the keys of `other`. Both tables have one side, and this one then has two; see [`KeyTable::attach`].
+    pub(crate) fn absorb(&mut self, mut other: Keyspace, moves: KeyScope) {
+        if self.table.len() < other.table.len() {
+            self.swap_keys(&mut other);
+        }
+        self.table
+            .attach(std::mem::replace(&mut other.table, KeyTable::new()), moves);
+        self.entry_bytes
+            .change(Side::Child, 0, other.entry_bytes.total());
+        self.compressed.attach(&other.compressed);
+        self.fields.attach(std::mem::take(&mut other.fields));
+        self.versions.history.join(&other.versions.history);
+        self.void_walks();
+    }
+
+    /// Adds `shift_ms` to the deadline of every key, and keeps their versions. Those of hash fields are by the wall clock.
+    pub(crate) fn shift_deadlines(&mut self, shift_ms: i64) {
+        if shift_ms == 0 {
+            return;
+        }
+        let mut keys = Vec::new();
+        self.for_each_marked(Timestamp(0), |key, _, marks| {
+            keys.extend(marks.deadline.map(|at| (key.to_vec(), at, marks.version)));
+        });
+        for (key, at, version) in keys {
+            self.versions.current = version;
+            let shifted = Timestamp(at.0.saturating_add_signed(shift_ms).max(1));
+            self.set_deadline(&key, Some(shifted), Timestamp(0));
+        }
+    }
+
+    fn swap_keys(&mut self, other: &mut Keyspace) {
+        std::mem::swap(&mut self.table, &mut other.table);
+        std::mem::swap(&mut self.entry_bytes, &mut other.entry_bytes);
+        std::mem::swap(&mut self.compressed, &mut other.compressed);
+        self.fields.swap(&mut other.fields);
+    }
+
+    fn void_walks(&mut self) {
         if let Some(watched) = &mut self.watched {
             watched.names.iter_mut().for_each(KeyNamesWalk::all_changed);
         }
-        child
     }
 }

@@ -72,6 +72,20 @@ impl KeyHistory {
         }
     }
 
+    /// Takes in the history of another group. A watcher may have the counters of either, so both are left far behind: every
+    /// missing key that is being watched counts as changed.
+    pub(super) fn join(&mut self, other: &Self) {
+        if *self != Self::default() || *other != Self::default() {
+            *self = Self {
+                creations: (self.creations.max(other.creations))
+                    .wrapping_add(CREATIONS_MAX as u32 + 1),
+                removals: self.removals.max(other.removals).wrapping_add(1),
+                swaps: self.swaps.max(other.swaps),
+                created: VecDeque::new(),
+            };
+        }
+    }
+
     /// Empty if nothing has happened yet.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let counters = [&self.creations, &self.removals, &self.swaps].into_iter();

@@ -132,6 +132,46 @@ impl KeyTable {
         occupied.count_ones() as usize + overflow
     }
 
+    /// Gives the table two sides, with the keys of `other` on the child's. Both must have one side. `moves` must be false for
+    /// every key, so that sorting empties the child's side.
+    pub fn attach(&mut self, mut other: KeyTable, moves: KeyScope) {
+        assert!(
+            self.sorting.is_none() && other.sorting.is_none(),
+            "the tables have one side"
+        );
+        if other.len == 0 {
+            self.begin_sorting(moves);
+            self.sorting
+                .as_mut()
+                .expect("it was just set")
+                .unsorted_from = [None; 2];
+            return;
+        }
+        assert!(self.len >= other.len, "the smaller table is attached");
+        while self.depth < other.depth {
+            self.double_directory();
+        }
+        while other.depth < self.depth {
+            other.double_directory();
+        }
+        // The segments change their owner with the directory.
+        self.directory.append(&mut other.directory);
+        let child = ChildCounts {
+            len: std::mem::take(&mut other.len),
+            with_deadline: std::mem::take(&mut other.with_deadline),
+            segments: std::mem::take(&mut other.segments),
+        };
+        self.len += child.len;
+        self.with_deadline += child.with_deadline;
+        self.segments += child.segments;
+        self.born_in = self.born_in.max(other.born_in);
+        self.sorting = Some(Box::new(Sorting {
+            moves,
+            unsorted_from: [None, Some(0)],
+            child,
+        }));
+    }
+
     /// Returns the child's side as a table. Both then have one side.
     pub fn split_off(&mut self) -> KeyTable {
         assert!(self.next_unsorted().is_none(), "the table is sorted");

@@ -1,4 +1,4 @@
-//! Backups, external replicas and imports while shards split.
+//! Backups, external replicas and imports while shards split and groups join.
 
 use std::collections::BTreeMap;
 use std::process::{Child, Command, Stdio};
@@ -9,7 +9,7 @@ use ringfort::backup::{restore, DirectoryStore, RestorePoint};
 use ringfort_store::ValueRef;
 
 use super::backup_log::{backed_up, count, done, json, now_ms};
-use crate::support::cluster::{ask, split_shard, until, TestCluster};
+use crate::support::cluster::{ask, split_shard, until, view, TestCluster};
 use crate::support::connection::TestConnection;
 use crate::support::ports::free_port;
 use crate::support::NodeProcess;
@@ -159,6 +159,49 @@ fn a_backup_during_splits_has_every_key_once_and_no_half_transaction() {
     });
 }
 
+fn groups(http_port: u16) -> u64 {
+    view(http_port)["groups"].as_u64().unwrap_or(u64::MAX)
+}
+
+#[test]
+fn backups_and_the_log_restore_every_moment_while_groups_join_and_retire() {
+    let dir = tempfile::tempdir().unwrap();
+    let [log, full] = ["log", "full"].map(|name| dir.path().join(name));
+    let [log, full] = [&log, &full].map(|path| path.to_str().unwrap());
+    let http_port = free_port();
+    let http = format!("127.0.0.1:{http_port}");
+    let node = NodeProcess::start(&[
+        "--http-port",
+        &http_port.to_string(),
+        "--shards",
+        "4",
+        "--backup-log",
+        log,
+    ]);
+    let (mut client, mut timestamps) = (node.connect(), Vec::new());
+    backed_up(&http);
+    split_shard(http_port, 0, Some(2_000));
+    assert_eq!(
+        ask(&mut client, &["CONFIG", "SET", "share-groups", "yes"]),
+        "+OK"
+    );
+    let mut is_last = false;
+    until("one group is left", || {
+        let was_last = std::mem::replace(&mut is_last, groups(http_port) == 1);
+        increment_all(&mut client);
+        std::thread::sleep(Duration::from_millis(10));
+        timestamps.push(now_ms());
+        done(&["backup", full, "--http", &http]);
+        assert_restores(full, RestorePoint::Backup, timestamps.len());
+        was_last
+    });
+    backed_up(&http);
+    for (value, point_in_time) in (1..).zip(timestamps) {
+        assert_restores(log, RestorePoint::At(point_in_time), value);
+    }
+    assert_eq!((count(log, "backups"), count(log, "spans")), (1, 1));
+}
+
 /// `ringfort import`, which ends with the test.
 struct Import(Child);
 
@@ -171,7 +214,7 @@ impl Drop for Import {
 
 /// The import is an external replica of the source, so this covers both ends.
 #[test]
-fn a_live_import_applies_each_write_once_while_both_clusters_split() {
+fn a_live_import_applies_each_write_once_while_both_clusters_split_and_join() {
     let [(source, source_http), (target, target_http)] = [(); 2].map(|()| start_node());
     let (mut writer, mut reader) = (source.connect(), target.connect());
     let (url, port) = (
@@ -221,6 +264,18 @@ fn a_live_import_applies_each_write_once_while_both_clusters_split() {
     split_shard(target_http, 0, Some(5_000));
     let _second = import();
     write_until("the import has resumed", &follows(" 2"));
+    for node in [&source, &target] {
+        assert_eq!(
+            ask(
+                &mut node.connect(),
+                &["CONFIG", "SET", "share-groups", "yes"]
+            ),
+            "+OK"
+        );
+    }
+    write_until("the groups of both have joined", &|_| {
+        groups(source_http) + groups(target_http) == 2
+    });
     assert!(
         position(&mut reader).starts_with(&id),
         "no full resynchronization"

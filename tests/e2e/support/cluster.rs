@@ -7,8 +7,8 @@ use std::time::Duration;
 use rustix::process::{kill_process, waitpid, Pid, Signal, WaitOptions};
 
 use crate::support::ports::free_port;
-pub use crate::support::requests::{ask, next_reply, page, split_shard};
-use crate::support::requests::{has_all_votes, view};
+use crate::support::requests::has_all_votes;
+pub use crate::support::requests::{ask, next_reply, page, split_shard, view};
 use crate::support::NodeProcess;
 
 /// Looks for whatever a cluster must come to, ten a second: so many that a slow machine is no failure.

@@ -1,7 +1,7 @@
 //! WATCH. Each request depends on the reply to the previous one. There are three sequences:
 //! - A transfer reads two accounts and sets them. The ledger's sum shows a lost update.
 //! - A missing key is set and deleted again. EXEC must abort.
-//! - Nobody touches the watched key. EXEC must not abort.
+//! - Nobody touches the watched key. EXEC must not abort, unless groups have joined meanwhile.
 
 use ringfort_cluster::sim::SimRng;
 
@@ -18,19 +18,29 @@ pub enum WatchCall {
     WatchAccounts(Keys),
     ReadAccounts(Keys),
     Transfer,
-    WatchMissing(Keys),
+    /// With the number of joins that replicas had applied when it was sent.
+    WatchMissing(Keys, u64),
     SetAndDelete(Keys),
-    Exec { must_abort: bool },
+    Exec {
+        must_abort: bool,
+        joins: u64,
+    },
 }
 
-pub fn begin(accounts: Keys, tags: &[String], unique: u64, rng: &mut SimRng) -> Request {
+pub fn begin(
+    accounts: Keys,
+    tags: &[String],
+    unique: u64,
+    joins: u64,
+    rng: &mut SimRng,
+) -> Request {
     let first = rng.index(tags.len());
     let (watched, call) = if rng.one_in(2) {
         (accounts.join(" "), WatchCall::WatchAccounts(accounts))
     } else {
         let key = format!("watched{unique}{{{}}}", tags[first]);
         let other = format!("watches{{{}}}", tags[(first + 1) % tags.len()]);
-        (key.clone(), WatchCall::WatchMissing([key, other]))
+        (key.clone(), WatchCall::WatchMissing([key, other], joins))
     };
     Request {
         // The previous sequence may have ended early.
@@ -65,26 +75,31 @@ pub fn record(
             }
             (exec(&lines, rng), WatchCall::Transfer)
         }
-        (WatchCall::WatchMissing(keys), Reply::Status(_)) if rng.one_in(3) => {
-            let must_abort = false;
-            (count_in(keys, rng), WatchCall::Exec { must_abort })
+        (WatchCall::WatchMissing(keys, joins), Reply::Status(_)) if rng.one_in(3) => {
+            let (must_abort, joins) = (false, *joins);
+            (count_in(keys, rng), WatchCall::Exec { must_abort, joins })
         }
-        (WatchCall::WatchMissing(keys), Reply::Status(_)) => {
+        (WatchCall::WatchMissing(keys, _), Reply::Status(_)) => {
             let next = WatchCall::SetAndDelete(keys.clone());
             (set_and_delete(keys, rng), next)
         }
-        (WatchCall::SetAndDelete(keys), Reply::Int(1) | Reply::Array(_)) => {
-            (count_in(keys, rng), WatchCall::Exec { must_abort: true })
-        }
+        (WatchCall::SetAndDelete(keys), Reply::Int(1) | Reply::Array(_)) => (
+            count_in(keys, rng),
+            WatchCall::Exec {
+                must_abort: true,
+                joins: 0,
+            },
+        ),
         (WatchCall::Transfer, Reply::Nil | Reply::Array(_)) => {
             context.count("watched transfers", matches!(reply, Reply::Array(_)).into());
             return Ok(None);
         }
-        (WatchCall::Exec { must_abort }, Reply::Nil | Reply::Array(_)) => {
+        (WatchCall::Exec { must_abort, joins }, Reply::Nil | Reply::Array(_)) => {
             match (must_abort, matches!(reply, Reply::Nil)) {
                 (true, true) => context.count("undone changes seen", 1),
                 (false, false) => context.count("quiet watches", 1),
                 (true, false) => return Err("WATCH has missed a change that was undone".into()),
+                (false, true) if context.probe.state().joins_applied > *joins => {}
                 (false, true) => return Err("EXEC has aborted without a change".into()),
             }
             return Ok(None);

@@ -1,4 +1,4 @@
-//! What clients of the plain port have begun before a split goes on after it.
+//! What clients of the plain port have begun before a split or a join goes on after it.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -6,7 +6,7 @@ use std::io::Write;
 use ringfort_cluster::slot_of;
 
 use super::support::{
-    ask, connect_to, next_reply, simulated, split_shard, until, TestCluster, TestConnection,
+    ask, connect_to, next_reply, simulated, split_shard, until, with, TestCluster, TestConnection,
 };
 
 const KEYS: usize = 300;
@@ -62,7 +62,8 @@ struct Clients {
 }
 
 impl Clients {
-    fn begin(node: usize, port: u16) -> Self {
+    /// `if_missing` is the reply of an EXEC that has watched a key that stays missing.
+    fn begin(node: usize, port: u16, if_missing: &'static str) -> Self {
         let block = |line: &str, reply: &str| {
             let mut client = connect_to(port);
             send(&mut client, &line.replace('#', &node.to_string()));
@@ -90,7 +91,8 @@ impl Clients {
                 block("XREAD BLOCK 0 STREAMS {high}s# $", "{high}s# 1-1 f x"),
             ],
             watching: vec![
-                watch("{low}same {high}same {high}missing", "+PONG"),
+                watch("{low}same {high}same", "+PONG"),
+                watch("{high}missing", if_missing),
                 watch("{low}same {high}before", "*-1"),
                 watch("{low}same {high}after", "*-1"),
                 watch("{high}created", "*-1"),
@@ -137,44 +139,69 @@ impl Clients {
 #[test]
 fn blocking_watching_tracking_and_scanning_go_on_and_the_data_survives_a_crash() {
     simulated(|| {
-        let flags = [("--shards", "1"), ("--auto-split", "no")];
-        let cluster = TestCluster::start_with(&flags);
-        until("the shard has three copies", || cluster.has_all_votes(1));
-        let (http, ports) = (cluster.members[0].http_port, [0, 1, 2]);
-        let ports = ports.map(|node| cluster.members[node].port);
-        let writer = &mut connect_to(ports[0]);
-        let pairs: Vec<String> = (0..KEYS).map(|it| format!("key:{it} {it}")).collect();
-        expect(writer, &format!("MSET {}", pairs.join(" ")), "+OK");
-        let old = "{low}same old {high}same old {high}before old {high}after old {high}tracked old";
-        expect(writer, &format!("MSET {old}"), "+OK");
-        expect(writer, "SET {high}expires x EX 1000", "+OK");
-        let library = "#!lua name=lib\nredis.register_function('get', \
-                   function(keys) return redis.call('GET', keys[1]) end)";
-        assert_eq!(ask(writer, &["FUNCTION", "LOAD", library]), "lib");
-
-        let mut clients = [0, 1, 2].map(|node| Clients::begin(node, ports[node]));
-        expect(writer, "SET {high}before new", "+OK");
-        expect(writer, "SET {high}created x", "+OK");
-        expect(writer, "DEL {high}created", ":1");
-        for (shard, at) in [(0, 8192), (1, 12_000), (0, 100)] {
-            split_shard(http, shard, Some(at));
-            clients.iter_mut().for_each(|it| _ = it.scan_on());
-        }
-        expect(writer, "MSET {high}after new {high}tracked new", "+OK");
-        clients.into_iter().for_each(|it| it.finish(writer));
-
-        expect(writer, "FCALL get 1 {high}same", "old");
-        expect(writer, "PEXPIRE {high}expires 1 LT", ":1");
-        let count = format!(":{}", KEYS + 8);
-        until("the key expires", || ask(writer, &["DBSIZE"]) == count);
-
-        (0..3).for_each(|at| cluster.kill(at));
-        (0..3).for_each(|node| cluster.start_node_with(node, &flags));
-        until("all shards are back", || cluster.has_all_votes(4));
-        let writer = &mut connect_to(ports[1]);
-        assert_eq!(call(writer, "KEYS key:*").len(), KEYS);
-        expect(writer, "MGET {low}same {high}after", "old new");
-        expect(writer, "FLUSHALL", "+OK");
-        expect(writer, "DBSIZE", ":0");
+        check_clients_across("1", "+PONG", |cluster, step| {
+            let (shard, at) = [(0, 8192), (1, 12_000), (0, 100)][step];
+            split_shard(cluster.members[0].http_port, shard, Some(at));
+        });
     });
+}
+
+#[test]
+fn they_also_go_on_while_groups_join() {
+    simulated(|| {
+        check_clients_across("4", "*-1", |cluster, step| {
+            assert_eq!(
+                cluster.ask(0, &["CONFIG", "SET", "share-groups", "yes"]),
+                "+OK"
+            );
+            let map = || with(|it| it.newest_topology()?.group_map());
+            until("two groups have joined", || {
+                map().is_some_and(|it| it.serving().len() <= 3 - step)
+            });
+        });
+    });
+}
+
+/// `change` is called three times, and leaves four shards.
+fn check_clients_across(shards: &str, if_missing: &'static str, change: fn(&TestCluster, usize)) {
+    let flags = [("--shards", shards), ("--auto-split", "no")];
+    let cluster = TestCluster::start_with(&flags);
+    until("the shards have three copies", || {
+        cluster.has_all_votes(shards.parse().unwrap())
+    });
+    let ports = [0, 1, 2].map(|node| cluster.members[node].port);
+    let writer = &mut connect_to(ports[0]);
+    let pairs: Vec<String> = (0..KEYS).map(|it| format!("key:{it} {it}")).collect();
+    expect(writer, &format!("MSET {}", pairs.join(" ")), "+OK");
+    let old = "{low}same old {high}same old {high}before old {high}after old {high}tracked old";
+    expect(writer, &format!("MSET {old}"), "+OK");
+    expect(writer, "SET {high}expires x EX 1000", "+OK");
+    let library = "#!lua name=lib\nredis.register_function('get', \
+                   function(keys) return redis.call('GET', keys[1]) end)";
+    assert_eq!(ask(writer, &["FUNCTION", "LOAD", library]), "lib");
+
+    let mut clients = [0, 1, 2].map(|node| Clients::begin(node, ports[node], if_missing));
+    expect(writer, "SET {high}before new", "+OK");
+    expect(writer, "SET {high}created x", "+OK");
+    expect(writer, "DEL {high}created", ":1");
+    for step in 0..3 {
+        change(&cluster, step);
+        clients.iter_mut().for_each(|it| _ = it.scan_on());
+    }
+    expect(writer, "MSET {high}after new {high}tracked new", "+OK");
+    clients.into_iter().for_each(|it| it.finish(writer));
+
+    expect(writer, "FCALL get 1 {high}same", "old");
+    expect(writer, "PEXPIRE {high}expires 1 LT", ":1");
+    let count = format!(":{}", KEYS + 8);
+    until("the key expires", || ask(writer, &["DBSIZE"]) == count);
+
+    (0..3).for_each(|at| cluster.kill(at));
+    (0..3).for_each(|node| cluster.start_node_with(node, &flags));
+    until("all shards are back", || cluster.has_all_votes(4));
+    let writer = &mut connect_to(ports[1]);
+    assert_eq!(call(writer, "KEYS key:*").len(), KEYS);
+    expect(writer, "MGET {low}same {high}after", "old new");
+    expect(writer, "FLUSHALL", "+OK");
+    expect(writer, "DBSIZE", ":0");
 }

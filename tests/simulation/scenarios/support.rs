@@ -173,7 +173,7 @@ impl TestCluster {
         };
         until("the fourth node has its shards", || {
             topology().holds_data(id(3))
-                && topology().shards.iter().all(is_settled)
+                && topology().groups.iter().all(is_settled)
                 && cluster.view(0)["problems"] == json!([])
         });
         let is_learner = |&at: &usize| !topology().meta.desired.voters.contains(&id(at));

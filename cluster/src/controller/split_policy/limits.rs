@@ -2,8 +2,8 @@
 
 use super::{ClusterStats, Measure, SplitRules};
 use crate::controller::middle_slot;
-use crate::slot::{GroupMap, Split, SLOTS};
-use crate::types::GroupId;
+use crate::slot::{ShardMap, Split, SLOTS};
+use crate::types::ShardId;
 use std::cmp::Reverse;
 
 /// Placement needs several shards per node to give each its share.
@@ -66,7 +66,7 @@ fn placeable_bytes(cluster: &ClusterStats, total: u64) -> u64 {
 
 /// The splits that give a cluster enough shards for this many nodes, in order.
 #[must_use]
-pub fn splits_for_nodes(map: &GroupMap, nodes: usize) -> Vec<Split> {
+pub fn splits_for_nodes(map: &ShardMap, nodes: usize) -> Vec<Split> {
     let (mut map, mut splits) = (map.clone(), Vec::new());
     while let Some(split) = next_split_for_nodes(&map, nodes, |_| true) {
         let Ok(next) = map.with_split(split) else {
@@ -81,9 +81,9 @@ pub fn splits_for_nodes(map: &GroupMap, nodes: usize) -> Vec<Split> {
 /// Halves the shard with the most slots. If that one cannot be split now, only one with nearly as many is chosen
 /// instead.
 pub(super) fn next_split_for_nodes(
-    map: &GroupMap,
+    map: &ShardMap,
     nodes: usize,
-    is_stable: impl Fn(GroupId) -> bool,
+    is_stable: impl Fn(ShardId) -> bool,
 ) -> Option<Split> {
     let wanted = match nodes <= SMALL_CLUSTER_NODES {
         true => nodes,
@@ -92,7 +92,7 @@ pub(super) fn next_split_for_nodes(
     if usize::from(map.shards()) >= wanted {
         return None;
     }
-    let width = |shard: &GroupId| map.range(*shard).map_or(0, |range| range.len());
+    let width = |shard: &ShardId| map.range(*shard).map_or(0, |range| range.len());
     let widest = map.iter().map(|shard| width(&shard)).max()?;
     let wide = (map.iter()).filter(|shard| 3 * width(shard) > 2 * widest && is_stable(*shard));
     let parent = wide.min_by_key(|shard| Reverse(width(shard)))?;

@@ -2,16 +2,17 @@
 
 use super::Measure;
 use crate::controller::{Controller, LedGroup};
-use crate::slot::{GroupMap, SPLITS_SINCE};
+use crate::placement::ShardPart;
+use crate::slot::{ShardMap, SPLITS_SINCE};
 use crate::topology::{GroupPlacement, Topology};
-use crate::types::{GroupId, Monotonic, Term};
+use crate::types::{Monotonic, ShardId, Term};
 use crate::NodeId;
 use std::collections::BTreeSet;
 
 /// A cluster as the split policy sees it.
 #[derive(Debug, Clone)]
 pub struct ClusterStats {
-    pub map: GroupMap,
+    pub map: ShardMap,
     pub replicas: u8,
     /// By shard.
     pub shards: Vec<ShardStats>,
@@ -34,7 +35,7 @@ pub struct NodeStats {
 }
 
 impl ClusterStats {
-    pub(super) fn shard(&self, shard: GroupId) -> ShardStats {
+    pub(super) fn shard(&self, shard: ShardId) -> ShardStats {
         let stats = self.shards.get(shard.as_usize());
         stats.copied().unwrap_or_default()
     }
@@ -62,13 +63,13 @@ impl Controller {
             return None;
         }
         let given_up = self.given_up(now, topology);
-        let mut shards = vec![ShardStats::default(); topology.shards.len()];
+        let mut shards = vec![ShardStats::default(); topology.groups.len()];
         // Prefer the leader of the newest term. Without one, any replica's size is better than none.
         let mut best: Vec<Option<(bool, Term)>> = vec![None; shards.len()];
         for (node, heard) in &self.reports {
             for group in &heard.report.groups {
                 let at = group.shard.as_usize();
-                let place = topology.shards.get(at);
+                let place = topology.groups.get(at);
                 let Some(place) = place.filter(|it| it.node_of(group.replica) == Some(*node))
                 else {
                     continue;
@@ -88,6 +89,15 @@ impl Controller {
                 stats.commands_per_sec = load.commands_per_sec();
             }
         }
+        let of_shard = |part: ShardPart| {
+            let group = shards[part.group.as_usize()];
+            ShardStats {
+                bytes: part.of(group.bytes),
+                commands_per_sec: part.of(group.commands_per_sec),
+                ..group
+            }
+        };
+        let shards = topology.shard_parts().into_iter().map(of_shard).collect();
         let nodes = topology.staying();
         let nodes = nodes.filter(|node| !node.suspect && !given_up.contains(&node.id));
         let nodes = nodes.map(|node| NodeStats {

@@ -1,7 +1,7 @@
 //! The policy on a model cluster, in which samples are exact and a split takes no time.
 
 use super::*;
-use crate::slot::{GroupMap, SLOTS};
+use crate::slot::{ShardMap, SLOTS};
 
 const MIB: u64 = 1 << 20;
 const SECOND_US: u64 = 1_000_000;
@@ -32,7 +32,7 @@ impl Model {
                 hot_commands_min: 2500,
             },
             cluster: ClusterStats {
-                map: GroupMap::new(shards).unwrap(),
+                map: ShardMap::new(shards).unwrap(),
                 replicas: 3,
                 shards: Vec::new(),
                 nodes: vec![node; nodes],
@@ -137,9 +137,9 @@ fn an_empty_cluster_gets_shards_for_its_nodes_as_planned() {
 
 #[test]
 fn a_narrow_shard_is_not_split_because_the_wide_ones_are_moving() {
-    let split = splits_for_nodes(&GroupMap::new(2).unwrap(), 3)[0];
-    let map = GroupMap::new(2).unwrap().with_split(split).unwrap();
-    assert_eq!(next_split_for_nodes(&map, 9, |it| it != GroupId(1)), None);
+    let split = splits_for_nodes(&ShardMap::new(2).unwrap(), 3)[0];
+    let map = ShardMap::new(2).unwrap().with_split(split).unwrap();
+    assert_eq!(next_split_for_nodes(&map, 9, |it| it != ShardId(1)), None);
 }
 
 #[test]
@@ -233,7 +233,7 @@ fn a_failed_sample_is_repeated_after_a_pause() {
     let mut model = Model::new(1, 2);
     model.bytes[..2].fill(1024 * MIB);
     model.run(1);
-    (model.policy).sampled(model.now, GroupId(0), Measure::Bytes, None);
+    (model.policy).sampled(model.now, ShardId(0), Measure::Bytes, None);
     assert_eq!((model.run(9), model.samples), (0, 0));
     assert_eq!((model.run(2), model.samples), (1, 1));
 }

@@ -14,11 +14,11 @@ fn a_restarted_node_is_refilled_when_its_lost_voters_are_replaced() {
     leader.lose(&[1]);
     assert_eq!(to_refill(&leader.topology, &[]), [SHARD]);
     let replaced = place(&[2, 3, 4], &[1]);
-    leader.topology.shards[0].members = replaced.members;
-    leader.topology.shards[0].desired = replaced.desired;
+    leader.topology.groups[0].members = replaced.members;
+    leader.topology.groups[0].desired = replaced.desired;
     // As a learner it would still make the next node's change of durability fail its check.
     assert_eq!(to_refill(&leader.topology, &lost), [SHARD, META_GROUP]);
-    leader.topology.shards[0].members.learners.clear();
+    leader.topology.groups[0].members.learners.clear();
     assert_eq!(to_refill(&leader.topology, &lost), [META_GROUP]);
 }
 

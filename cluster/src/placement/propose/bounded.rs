@@ -46,7 +46,7 @@ pub(in crate::placement) fn propose_bounded(
     for shard in shortage.shards.iter().map(|it| it.as_usize()) {
         for id in fallbacks(
             topology,
-            &topology.shards[shard],
+            &topology.groups[shard],
             &board.nodes_of(shard),
             replicas,
         ) {
@@ -90,7 +90,7 @@ fn pending(place: &GroupPlacement) -> impl Iterator<Item = NodeId> + '_ {
 /// The stored desired placements, without the moves that have not started and cannot: either their target has filled up
 /// since, or they all wait for each other's room. Updates `ledger` to the state after the remaining moves.
 fn feasible_placements(topology: &Topology, ledger: &mut Ledger) -> Vec<(GroupId, Vec<NodeId>)> {
-    let places = || (0..).map(GroupId).zip(&topology.shards);
+    let places = || (0..).map(GroupId).zip(&topology.groups);
     let fits = |ledger: &Ledger, node, shard| {
         let obstacle = ledger.obstacle(node, shard, Purpose::Repair);
         obstacle.is_none()
@@ -264,7 +264,7 @@ impl Board<'_> {
 
     /// Whether every shard is on exactly the nodes that are proposed for it.
     fn is_settled(&self, topology: &Topology) -> bool {
-        self.sets.iter().zip(&topology.shards).all(|(set, place)| {
+        self.sets.iter().zip(&topology.groups).all(|(set, place)| {
             let is_there = |&node: &usize| place.replica_on(self.ids[node]).is_some();
             set.len() == place.replicas.len() && set.iter().all(is_there)
         })

@@ -84,3 +84,26 @@ fn a_revoked_command_takes_nothing_unless_permitted_again() {
         assert_eq!(done(&mut waits), then);
     }
 }
+
+#[test]
+fn a_probe_is_sent_again_with_the_keys_that_a_join_brings() {
+    let (mut waits, number) = begun(false);
+    waits.on_reply(number, NOTHING.into());
+    assert_eq!(done(&mut waits), "run, probe 0, probe 1");
+    let join = ringfort_cluster::Regroup::Join {
+        source: ringfort_cluster::GroupId(0),
+        target: ringfort_cluster::GroupId(1),
+    };
+    waits.set_map(GroupMap::new(2).unwrap().with_changes(&[join]).unwrap());
+    assert_eq!(done(&mut waits), "end 1, later");
+    waits.on_probe_reply(number, 1);
+    waits.on_reply(number, NOTHING.into());
+    assert!(matches!(
+        waits.take_action(),
+        Some(MultiShardAction::Run(..))
+    ));
+    let Some(MultiShardAction::Probe(_, probe)) = waits.take_action() else {
+        panic!("no probe");
+    };
+    assert_eq!(probe.args, OwnedArgs::new(["RF.LISTS", "b", "a"]));
+}

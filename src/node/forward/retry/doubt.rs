@@ -105,7 +105,7 @@ impl Forwarding {
         let is_of_shard = |sent: &Sent| sent.held.shard() == shard;
         let records = self.sent.values().filter(|it| is_of_shard(it));
         let mut wanted: Vec<u64> = records.filter_map(|it| it.record).collect();
-        let needs_fence = doubt.needs_fence || !wanted.is_empty();
+        let needs_fence = (doubt.needs_fence || !wanted.is_empty()) && !view.is_retired(shard);
         if !needs_fence || self.is_past(doubt.until, view) {
             self.give_up(
                 |sent, _| is_of_shard(sent),

@@ -166,7 +166,8 @@ impl Forwarding {
         let to = self.next_node(shard, view);
         if to.is_none() && !view.leads(shard) {
             // Not at once again, with every reply.
-            self.shard_session(shard).answered_bytes = ACK_BYTES;
+            self.shard_session(shard).answered_bytes =
+                if view.is_retired(shard) { 0 } else { ACK_BYTES };
             return;
         }
         let below = self.request_of(shard, needed.below).id();

@@ -1,18 +1,19 @@
-//! Keeps the order of commands across a split.
+//! Keeps the order of commands across a division or a join.
 //!
 //! Commands that were routed to the parent may be held here, or be in flight and about to be refused.
 //! So the parent and its children form a *family*, whose new commands are all held until the earlier
-//! ones have come back. All of them are then routed again, in their original order.
+//! ones have come back. All of them are then routed again, in their original order. The source and
+//! the target of a join are a family too.
 
 use std::collections::BTreeMap;
 
-use ringfort_cluster::{GroupId, GroupMap};
+use ringfort_cluster::{GroupMap, Regroup};
 
 use super::{ForwardView, Forwarding, Held};
 use crate::reply::io::Forwarded;
 use crate::request::target::Waiter;
 
-/// The oldest shard of its family, for each shard whose commands are held.
+/// One member of its family, for each shard whose commands are held.
 pub(super) type Families = BTreeMap<u16, u16>;
 
 /// A held command that is to be routed again.
@@ -30,23 +31,33 @@ impl Forwarding {
 
     /// The worker's map has changed from `version` to `map`.
     pub fn on_split(&mut self, map: &GroupMap, version: u16, is_here: impl Fn(u16) -> bool) {
-        for child in (version..map.shards()).filter(|child| is_here(*child)) {
-            let parent = map
-                .origin(GroupId(child))
-                .expect("it was split off")
-                .parent
-                .0;
-            let leader = self.hints.get(&parent).and_then(|hint| hint.leader);
-            self.hints.entry(child).or_default().leader = leader;
-            if planted!(SplitOvertakes) {
-                continue;
+        let mut child = map.as_of(version).ids();
+        for (_, change) in map.changes_since(version) {
+            let (from, to) = match *change {
+                Regroup::Join { source, target } => (source.0, target.0),
+                Regroup::Divide { parent, .. } => {
+                    child += 1;
+                    let leader = self.hints.get(&parent.0).and_then(|hint| hint.leader);
+                    if is_here(parent.0) {
+                        self.hints.entry(child - 1).or_default().leader = leader;
+                    }
+                    (parent.0, child - 1)
+                }
+            };
+            if is_here(from) && is_here(to) && !planted!(SplitOvertakes) {
+                self.unite_families(from, to);
             }
-            let oldest = *self.families.entry(parent).or_insert(parent);
-            self.families.insert(child, oldest);
-            self.held.entry(parent).or_default();
-            self.held.entry(child).or_default();
         }
         self.needs_retry = true;
+    }
+
+    fn unite_families(&mut self, one: u16, other: u16) {
+        let [kept, ended] = [one, other].map(|shard| {
+            self.held.entry(shard).or_default();
+            *self.families.entry(shard).or_insert(shard)
+        });
+        let members = self.families.values_mut().filter(|it| **it == ended);
+        members.for_each(|it| *it = kept);
     }
 
     /// Takes the held commands of the families that have nothing else to wait for, in order.

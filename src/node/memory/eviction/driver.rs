@@ -41,7 +41,8 @@ impl EvictionHost for Replicas<'_> {
         let is_linked = |node| peers.is_some_and(|peers| peers.can_forward(node));
         let may_send = shard.semantics() >= EVICTION_SINCE;
         // The meta group has no keys.
-        shard.id.0 < cx.reader.map.shards()
+        shard.id.0 < cx.reader.map.ids()
+            && shard.frozen_for().is_none()
             && (shard.leads() || may_send && shard.leader_node().is_some_and(is_linked))
     }
 }
@@ -115,7 +116,7 @@ fn propose(host: &mut impl MemoryHost, commands: &[OwnedArgs], database: u16, sh
 /// Passes a message from another node to the worker of its shard. False if it is malformed.
 pub(crate) fn receive(host: &mut impl MemoryHost, from: NodeId, bytes: &[u8]) -> bool {
     let message = EvictionMessage::decode(bytes);
-    let Some(message) = message.filter(|it| it.shard < host.cx().reader.map.shards()) else {
+    let Some(message) = message.filter(|it| it.shard < host.cx().reader.map.ids()) else {
         return false;
     };
     let worker = host.cx().worker_of(message.shard);

@@ -83,7 +83,7 @@ struct ClientScan {
     led_only: bool,
     /// The COUNT option.
     count: usize,
-    /// The number of shards when the call began.
+    /// The number of group ids when the call began.
     shards: u16,
     progress: Progress,
     time: RoundsTime,
@@ -109,7 +109,7 @@ pub(crate) fn run(host: &mut impl MultiKeyHost, call: &ClientCall) {
         request: Forwarded::new(invocation, 0, target),
         led_only: invocation.caller.led_only,
         count,
-        shards: cx.reader.map.shards(),
+        shards: cx.reader.map.ids(),
         progress,
         time: RoundsTime::default(),
     };
@@ -123,14 +123,24 @@ fn start_round<H: MultiKeyHost>(host: &mut H, mut scan: ClientScan) {
     let starts = run_starts(host.cx_mut(), scan.progress.cursor, runs);
     let with_start = |start: &u64| with_cursor(&request.args.as_args(), *start);
     let calls: Vec<_> = starts.iter().map(with_start).collect();
-    let (database, target) = (request.database, request.target);
+    let (database, target, version) = (
+        request.database,
+        request.target,
+        host.cx().reader.map.version(),
+    );
     let targets = await_replies(
         host,
         calls.len(),
         scan.time.clone(),
         move |host, replies| {
             let (cx, progress) = (host.cx_mut(), &mut scan.progress);
-            match replies.map(|replies| progress.take(&starts, replies)) {
+            // After a join, a later run may have missed the keys that an earlier one no longer found.
+            let runs = if cx.reader.map.has_join_since(version) {
+                1
+            } else {
+                starts.len()
+            };
+            match replies.map(|replies| progress.take(&starts[..runs], replies)) {
                 Ok(Ok(())) if !progress.is_done => return start_round(host, scan),
                 Ok(Err(error)) => return cx.complete_error(target, &error),
                 Err(error) if progress.count == 0 => return cx.io.complete(target, error),
@@ -153,8 +163,8 @@ fn start_round<H: MultiKeyHost>(host: &mut H, mut scan: ClientScan) {
 /// The last shard is scanned. But a split may have moved keys to a new one, which comes after it.
 fn end_scan<H: MultiKeyHost>(host: &mut H, scan: ClientScan) {
     let reader = &host.cx().reader;
-    let pending = reader.next_map.origin(GroupId(reader.map.shards()));
-    let Some(split) = pending.filter(|_| !scan.led_only) else {
+    let pending = reader.next_map.parent(GroupId(reader.map.ids()));
+    let Some(parent) = pending.filter(|_| !scan.led_only) else {
         return answer(host.cx_mut(), &scan);
     };
     // If it has split, this node knows by the time that the parent answers.
@@ -163,13 +173,13 @@ fn end_scan<H: MultiKeyHost>(host: &mut H, scan: ClientScan) {
         Ok(_) => answer(host.cx_mut(), &scan),
         Err(error) => host.cx_mut().io.complete(scan.request.target, error),
     });
-    send_dbsize(host, split.parent.0, database, probe.of(0));
+    send_dbsize(host, parent.0, database, probe.of(0));
 }
 
 fn answer(cx: &mut Context, scan: &ClientScan) {
     let (progress, nanos) = (&scan.progress, scan.time.nanos());
     let cursor = match progress.cursor {
-        0 if cx.reader.map.shards() > scan.shards => Cursor::start_of(scan.shards).encode(),
+        0 if cx.reader.map.ids() > scan.shards => Cursor::start_of(scan.shards).encode(),
         cursor => cursor,
     };
     cx.scan_runs = (scan.count, progress.taken);
@@ -185,12 +195,15 @@ fn answer(cx: &mut Context, scan: &ClientScan) {
 /// `cursor`, followed by the start of each later shard at which the leader changes.
 fn run_starts(cx: &mut Context, cursor: u64, runs: usize) -> Vec<u64> {
     let (view, map) = (cx.view.current(&cx.shared.view), &cx.reader.map);
-    let leader = |shard| {
-        let slots = map.range(GroupId(shard))?;
-        view.leader(*slots.start()).map(|node| &node.id)
+    let leader = |group: GroupId| {
+        let first = map.slots(group)?.iter().next()?;
+        view.leader(first.0).map(|node| &node.id)
     };
-    let later = Cursor::decode(cursor).shard.saturating_add(1)..map.shards();
-    let changes = later.filter(|shard| leader(*shard) != leader(shard - 1));
+    let (current, later) = (Cursor::decode(cursor).shard, (1..map.ids()).map(GroupId));
+    // A run ends at a group that has joined another one, and the next skips all such groups in a row.
+    let changes = later
+        .filter(|it| it.0 > current && leader(*it) != leader(it.previous()))
+        .map(|it| it.0);
     let starts = changes.map(|shard| Cursor::start_of(shard).encode());
     std::iter::once(cursor).chain(starts).take(runs).collect()
 }

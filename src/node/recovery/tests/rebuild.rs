@@ -67,7 +67,7 @@ fn grown(topology: &Topology, groups: &[GroupId], voters: &[u64]) -> Topology {
     for group in groups {
         let place = match *group {
             META_GROUP => &mut grown.meta,
-            shard => &mut grown.shards[shard.as_usize()],
+            shard => &mut grown.groups[shard.as_usize()],
         };
         let first = place.replicas[&FIRST].clone();
         for (id, node) in [(2, 98), (3, 99)] {
@@ -237,7 +237,7 @@ fn lost_voters_do_not_count_towards_the_quorum_for_a_rebuild() {
     let loaded = load_on(&disk, &startup()).unwrap();
     let bytes = loaded.state.state().topology.unwrap();
     let mut topology = Topology::decode(&bytes).unwrap();
-    let other = topology.shards[0].replicas.get_mut(&ReplicaId(2));
+    let other = topology.groups[0].replicas.get_mut(&ReplicaId(2));
     other.unwrap().lost = true;
     let bytes = topology.encode().unwrap();
     let kept = loaded.state.change(|state| state.topology = Some(bytes));

@@ -1,6 +1,7 @@
-//! What a split entry does to one shard.
+//! What the entries of divisions and joins do to one group.
 
-use ringfort_cluster::{ReplicaId, Stamp};
+use ringfort_cluster::slot_set::SlotBounds;
+use ringfort_cluster::{ReplicaId, Stamp, SLOTS};
 
 use super::*;
 use crate::shard::tests::Lone;
@@ -8,15 +9,19 @@ use crate::shard::tests::Lone;
 const KEYS: usize = 200;
 const LOWER: SlotBounds = (0, SLOTS / 2 - 1);
 const UPPER: SlotBounds = (SLOTS / 2, SLOTS - 1);
-const CHILD: ChildShard = ChildShard {
-    id: GroupId(1),
-    slots: UPPER,
-    leader: ReplicaId(1),
-};
+
+fn child() -> ChildGroup {
+    ChildGroup {
+        id: GroupId(1),
+        slots: UPPER.into(),
+        leader: ReplicaId(1),
+    }
+}
 
 fn keys_in(slots: SlotBounds) -> usize {
     let keys = (0..KEYS).map(|number| format!("key:{number}"));
-    keys.filter(|key| holds_key(slots, key.as_bytes())).count()
+    keys.filter(|key| SlotSet::from(slots).contains_key(key.as_bytes()))
+        .count()
 }
 
 fn filled() -> Lone {
@@ -37,10 +42,20 @@ fn key_count(lone: &mut Lone) -> usize {
     reply[1..].trim_end().parse().unwrap()
 }
 
-fn split(lone: &mut Lone, child: Option<ChildShard>) -> LogEntry {
-    let entry = SplitEntry {
-        slots: LOWER,
-        child,
+fn split(lone: &mut Lone, child: Option<ChildGroup>) -> LogEntry {
+    log(
+        lone,
+        0,
+        LOWER.into(),
+        child.map_or(RegroupStep::Assign, RegroupStep::Divide),
+    )
+}
+
+fn log(lone: &mut Lone, version: u16, slots: SlotSet, step: RegroupStep) -> LogEntry {
+    let entry = RegroupEntry {
+        version,
+        slots,
+        step,
     };
     let data = entry.encode(Stamp::default(), lone.shard.semantics());
     lone.shard.replica.propose(data).unwrap();
@@ -51,21 +66,21 @@ fn split(lone: &mut Lone, child: Option<ChildShard>) -> LogEntry {
 #[test]
 fn a_split_gives_each_key_to_the_shard_of_its_slot() {
     let mut parent = filled();
-    let entry = split(&mut parent, Some(CHILD));
+    let entry = split(&mut parent, Some(child()));
     let child = parent.shard.take_child().unwrap();
     assert_eq!(child.start, (entry.index, entry.term.next()));
     assert_eq!(child.databases.slots(), Some(UPPER));
     assert_eq!(child.databases.keyspace(0).len(), keys_in(UPPER));
-    assert_eq!(parent.shard.slots(), LOWER);
+    assert_eq!(*parent.shard.slots(), LOWER.into());
     assert_eq!(key_count(&mut parent), keys_in(LOWER));
 }
 
 #[test]
 fn a_repeated_split_has_no_effect() {
     let mut parent = filled();
-    split(&mut parent, Some(CHILD));
+    split(&mut parent, Some(child()));
     assert!(parent.shard.take_child().is_some());
-    split(&mut parent, Some(CHILD));
+    split(&mut parent, Some(child()));
     assert!(parent.shard.take_child().is_none());
     assert_eq!(key_count(&mut parent), keys_in(LOWER));
 }
@@ -81,7 +96,7 @@ fn a_split_without_a_child_deletes_the_other_keys() {
 #[test]
 fn a_split_and_what_follows_it_wait_until_they_are_released() {
     let mut leader = filled();
-    split(&mut leader, Some(CHILD));
+    split(&mut leader, Some(child()));
     leader.ask(&["SET", "key:0", "later"]);
     leader.end_turn();
     leader.persist();
@@ -96,4 +111,53 @@ fn a_split_and_what_follows_it_wait_until_they_are_released() {
     assert_eq!(released, from_split);
     assert!(!released.iter().any(|entry| shard.delays(entry)));
     assert_eq!((shard.delayed_split(), shard.delayed_bytes()), (None, 0));
+}
+
+#[test]
+fn a_frozen_group_keeps_its_keys_unchanged_whatever_it_applies() {
+    let mut source = filled();
+    log(
+        &mut source,
+        3,
+        SlotSet::default(),
+        RegroupStep::Freeze { target: GroupId(1) },
+    );
+    source.ask(&["FLUSHALL"]);
+    source.ask(&["SET", "key:0", "late"]);
+    source.end_turn();
+    source.persist();
+    assert!(
+        source.shard.take_frozen_keys(4).is_none(),
+        "they are for another join"
+    );
+    let keys = source.shard.take_frozen_keys(3).unwrap();
+    assert_eq!(keys.keyspace(0).len(), KEYS);
+    let value = keys.keyspace(0).peek_str(b"key:0", Timestamp(0));
+    assert_eq!(value.unwrap().unwrap().to_vec(), b"value");
+    assert_eq!(
+        (source.shard.frozen_for(), key_count(&mut source)),
+        (None, 0)
+    );
+}
+
+#[test]
+fn a_join_undoes_a_division_and_is_applied_once() {
+    let mut group = filled();
+    let entry = log(&mut group, 2, LOWER.into(), RegroupStep::Divide(child()));
+    assert_eq!(split_in(&entry).unwrap().child(), Some(&child()));
+    let mut keys = group.shard.take_child().unwrap().databases;
+    assert_eq!(ownership_in(&keys).unwrap().version, 2);
+
+    let join = RegroupStep::Join {
+        source: GroupId(1),
+        shift_ms: 0,
+    };
+    group.shard.give_keys(keys.take_keys());
+    for _ in 0..2 {
+        log(&mut group, 3, SlotSet::all(), join.clone());
+        assert_eq!(key_count(&mut group), KEYS);
+    }
+    log(&mut group, 2, LOWER.into(), RegroupStep::Divide(child()));
+    assert!(group.shard.take_child().is_none());
+    assert!(group.shard.databases.holds_all_keys());
 }

@@ -142,7 +142,7 @@ fn a_delegated_write_ends_with_the_replica_that_accepted_it() {
         if is_replaced {
             let mut topology = Topology::clone(&worker.cx.shared.topology.current());
             topology.epoch = topology.epoch.next();
-            topology.shards[1].replicas.clear();
+            topology.groups[1].replicas.clear();
             assert!(worker.cx.shared.topology.offer(Arc::new(topology)));
         }
         run_turns(worker, 20);

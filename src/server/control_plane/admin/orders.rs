@@ -12,7 +12,7 @@ use ringfort_node::raft::meta::Proposed;
 use tokio::time::{sleep, Instant};
 
 use super::names::{display_name, find_node, find_removed};
-use super::{conflict, done, find_shard, no_leader, unavailable, unknown_outcome, OperatorResult};
+use super::{conflict, done, find_group, no_leader, unavailable, unknown_outcome, OperatorResult};
 use crate::control_plane::status::overview::{LeaderReport, Overview};
 use crate::control_plane::ControlPlane;
 
@@ -101,15 +101,15 @@ impl ControlPlane {
 
     pub(super) async fn transfer(&self, shard: u32, to: &str) -> OperatorResult {
         let topology = self.topology();
-        let (shard, to) = (find_shard(&topology, shard)?, find_node(&topology, to)?);
+        let (group, to) = (find_group(&topology, shard)?, find_node(&topology, to)?);
         let name = display_name(to);
         // Without this, leader balancing would undo the transfer.
-        let pin_leader = || self.as_leader(|state, now| state.controller.hold_leader(shard, now));
+        let pin_leader = || self.as_leader(|state, now| state.controller.hold_leader(group, now));
         let deadline = Instant::now() + TRANSFER_START_TIMEOUT;
         loop {
             let plan = |all: &Overview| {
-                let leader = all.leader_of(shard);
-                (leader.map(|leader| transfer_order(all, leader, shard, to))).transpose()
+                let leader = all.leader_of(group);
+                (leader.map(|leader| transfer_order(all, leader, group, to))).transpose()
             };
             let obstacle = match self.with_overview(plan).await? {
                 // Its leadership may be moving right now.
@@ -131,7 +131,7 @@ impl ControlPlane {
         }
         pin_leader();
         let deadline = Instant::now() + TRANSFER_TIMEOUT;
-        let is_done = |all: &Overview| Ok(all.leader_of(shard).is_some_and(|it| it.node == to.id));
+        let is_done = |all: &Overview| Ok(all.leader_of(group).is_some_and(|it| it.node == to.id));
         while !self.with_overview(is_done).await? {
             if Instant::now() >= deadline {
                 return Err(conflict(format!(

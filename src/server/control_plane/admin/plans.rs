@@ -86,7 +86,7 @@ impl ControlPlane {
             at: split.at.0,
             done: false,
         };
-        let splits = splits.iter().zip(topology.shards.len() as u32..);
+        let splits = splits.iter().zip(topology.shard_count() as u32..);
         let bytes_per_sec = match live.move_bytes_per_sec {
             0 => live.snapshot_send_bytes_per_sec,
             per_node => per_node,
@@ -108,9 +108,12 @@ impl ControlPlane {
         splits: &[Split],
     ) -> OperatorResult<(Forecast, ShardLeaders)> {
         let observed = self.with_overview(|all| {
-            let led = (all.shards()).filter_map(|(id, _)| Some((id, all.leader_of(id)?)));
+            // The forecast is for a cluster in which every shard has its own group.
+            let led = (all.shards()).filter_map(|(id, part, _)| {
+                Some((GroupId(id.0), part, all.leader_of(part.group)?))
+            });
             Ok(led
-                .map(|(id, it)| ((id, it.report.bytes), (id, it.node)))
+                .map(|(id, part, it)| ((id, part.of(it.report.bytes)), (id, it.node)))
                 .unzip())
         });
         let (mut bytes, mut leaders): (BTreeMap<GroupId, u64>, ShardLeaders) = observed.await?;
@@ -122,10 +125,11 @@ impl ControlPlane {
                 controller.measure(now, &topology),
             )
         });
-        let (given_up, mut usage) = known.ok_or_else(no_leader)?;
+        let (given_up, usage) = known.ok_or_else(no_leader)?;
         let splits = splits.to_vec();
         let plan = tokio::task::spawn_blocking(move || {
-            let mut topology = Topology::clone(&topology);
+            let mut usage = usage.map(|it| it.by_shard(&topology.shard_parts()));
+            let mut topology = topology.by_shard();
             topology.splitting = None;
             for split in splits {
                 assume_split(

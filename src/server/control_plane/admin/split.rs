@@ -6,7 +6,7 @@ use ringfort_cluster::controller::{middle_slot, Skew};
 use ringfort_cluster::meta::{MetaCommand, MetaError};
 use ringfort_cluster::slot::SplitError;
 use ringfort_cluster::topology::Topology;
-use ringfort_cluster::{GroupId, Slot, Split, SLOTS, SPLITS_SINCE};
+use ringfort_cluster::{ShardId, Slot, Split, SLOTS, SPLITS_SINCE};
 use ringfort_node::api::{OperatorAnswer, OperatorRequest, SplitView};
 use tokio::time::{sleep, Instant};
 
@@ -34,7 +34,7 @@ impl ControlPlane {
         let mut answer = self.ask_leader(&request).await;
         if let OperatorAnswer::Split(split) = &mut answer {
             let child = split.child as usize;
-            split.done = (self.await_topology(END_WAIT, |it| it.shards.len() > child)).await;
+            split.done = (self.await_topology(END_WAIT, |it| it.shard_count() > child)).await;
         }
         Ok(answer)
     }
@@ -62,7 +62,7 @@ impl ControlPlane {
     }
 
     /// The slot that halves a shard's bytes, or else its slots.
-    async fn split_point(&self, shard: GroupId) -> OperatorResult<Slot> {
+    async fn split_point(&self, shard: ShardId) -> OperatorResult<Slot> {
         let topology = self.topology();
         if let Some(other) = topology.splitting {
             return Err(conflict(MetaError::SplitUnderWay(other.parent).to_string()));

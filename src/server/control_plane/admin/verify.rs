@@ -5,10 +5,12 @@
 
 mod compare;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::time::Duration;
 
 use ringfort_cluster::topology::PlacedReplica;
+use ringfort_cluster::ShardId;
 use ringfort_cluster::{GroupId, Index, NodeId, ReplicaId};
 use ringfort_node::api::{OperatorAnswer, VerifiedShard};
 use ringfort_node::snapshot::digests::{DigestAnswer, DigestAsk, DigestRequest};
@@ -51,28 +53,53 @@ impl ControlPlane {
                 "this node has not received the topology yet; try again",
             ));
         }
-        let mut shards = match only {
-            Some(shard) => vec![find_shard(&topology, shard)?],
-            None => (0..topology.shards.len() as u16).map(GroupId).collect(),
-        };
+        let only = only.map(|shard| find_shard(&topology, shard)).transpose()?;
         let busy = |_| conflict("this node is already running a verification; wait until it ends");
         let _permit = self.verifying.try_acquire().map_err(busy)?;
         let deadline = Instant::now() + TOTAL_TIMEOUT;
-        let mut results = Vec::new();
-        while !shards.is_empty() {
-            let checks = shards.iter().map(|it| self.verify_shard(*it, deadline));
-            results.extend(join_bounded(checks, SHARDS_IN_FLIGHT_MAX).await);
-            // A shard that has split off meanwhile may have taken keys that were not compared.
-            let children = (results.len() as u16..self.topology().shards.len() as u16).map(GroupId);
-            shards = children.filter(|_| only.is_none()).collect();
+        // By group: its result, and the version of the map before it was compared.
+        let mut results: BTreeMap<GroupId, (VerifiedShard, u16)> = BTreeMap::new();
+        loop {
+            let topology = self.topology();
+            let map = topology
+                .group_map()
+                .ok_or_else(|| unavailable("the topology is invalid"))?;
+            let mut shards = Vec::from_iter((0..).map(ShardId).zip(topology.groups_of_shards()));
+            shards.retain(|(shard, _)| only.is_none_or(|only| only == *shard));
+            // A division or a join may have moved keys that were not compared.
+            let is_compared = |group: &GroupId| {
+                (results.get(group)).is_some_and(|it| {
+                    map.last_join_into(*group) <= it.1 || Instant::now() >= deadline
+                })
+            };
+            let groups: BTreeSet<GroupId> = shards
+                .iter()
+                .map(|it| it.1)
+                .filter(|it| !is_compared(it))
+                .collect();
+            if groups.is_empty() {
+                let result = |(shard, group): (ShardId, GroupId)| VerifiedShard {
+                    shard: shard.0.into(),
+                    ..results[&group].0.clone()
+                };
+                return Ok(OperatorAnswer::Verify(view(
+                    shards.into_iter().map(result).collect(),
+                )));
+            }
+            let checks = groups.iter().map(|it| self.verify_shard(*it, deadline));
+            let checked = join_bounded(checks, SHARDS_IN_FLIGHT_MAX).await;
+            results.extend(
+                checked
+                    .into_iter()
+                    .map(|it| (GroupId(it.shard as u16), (it, map.version()))),
+            );
         }
-        Ok(OperatorAnswer::Verify(view(results)))
     }
 
     async fn verify_shard(&self, shard: GroupId, deadline: Instant) -> VerifiedShard {
         let mut attempts = 0;
         loop {
-            let splits = self.topology().splits.len();
+            let version = self.topology().map_version();
             let comparison = Comparison {
                 plane: self,
                 shard,
@@ -86,14 +113,17 @@ impl ControlPlane {
             let current = current.iter().map(|check| check.replica).collect();
             attempts += 1;
             let is_last = attempts == ATTEMPTS_MAX || Instant::now() + RETRY_DELAY >= deadline;
-            // A split cancels the digests of the replicas that have not finished.
+            // A division or a join cancels the digests of the replicas that have not finished.
             let topology = self.topology();
-            let mut since = topology
-                .splits
-                .iter()
-                .skip(splits)
-                .chain(&topology.splitting);
-            let is_cut_short = since.any(|it| it.parent == shard) && is_incomplete(&result);
+            let map = topology.next_group_map();
+            if topology.group_map().is_some_and(|it| it.has_joined(shard)) {
+                return result;
+            }
+            let is_cut_short = map.is_some_and(|it| !it.is_unchanged_since(shard, version))
+                && is_incomplete(&result);
+            // The replicas of a source give up their keys at different times.
+            let is_cut_short =
+                is_cut_short || topology.pending_join().is_some_and(|it| it.0 == shard);
             if is_last || !(is_cut_short || should_retry(&replicas, &result, &current)) {
                 return result;
             }
@@ -103,7 +133,7 @@ impl ControlPlane {
 
     fn replicas_to_check(&self, shard: GroupId) -> Vec<ReplicaCheck> {
         let (topology, down) = (self.topology(), self.down.borrow());
-        let Some(place) = topology.shards.get(shard.as_usize()) else {
+        let Some(place) = topology.groups.get(shard.as_usize()) else {
             return Vec::new();
         };
         let check = |(id, placed): (&ReplicaId, &PlacedReplica)| ReplicaCheck {

@@ -85,7 +85,7 @@ impl ControlPlane {
             let topology = self.topology();
             let is_wanted = unwanted_at != Some(topology.epoch)
                 && (topology.leases_since().is_some()
-                    || topology.shards.iter().any(|place| place.has_lost_replica()));
+                    || topology.groups.iter().any(|place| place.has_lost_replica()));
             unwanted_at = (!is_wanted).then_some(topology.epoch);
             let is_due = last_granted.is_none_or(|(at, last)| {
                 at.elapsed() >= CHECK_IN_INTERVAL || last.follows < topology.epoch

@@ -6,11 +6,10 @@ use ringfort_cluster::controller::{
     ClockReading, GroupReport, LeaderReasons, LedGroup, NodeReport, NodeUsage,
 };
 use ringfort_cluster::meta::Reset;
+use ringfort_cluster::placement::ShardPart;
 use ringfort_cluster::placement::Shortage;
-use ringfort_cluster::topology::{
-    GroupPlacement, Members, Node, PlacedReplica, Topology, META_GROUP,
-};
-use ringfort_cluster::{GroupId, GroupMap, NodeId, ReplicaId};
+use ringfort_cluster::topology::{GroupPlacement, Members, Node, PlacedReplica, Topology};
+use ringfort_cluster::{GroupId, NodeId, ReplicaId, ShardId};
 use ringfort_node::api::{
     BackupLogView, ClusterView, DashboardView, MovesView, NodeActivity, NodeState, NodeView,
     OperatorAnswer, OperatorRequest, ReplicaState, ReplicaView, ResetView, Role, ShardView,
@@ -39,6 +38,8 @@ pub(crate) struct LeaderReport<'a> {
 /// Everything that is known about the cluster at one point in time.
 pub(crate) struct Overview<'a> {
     pub topology: &'a Topology,
+    /// By shard.
+    parts: Vec<ShardPart>,
     me: NodeId,
     /// Whether this is one node's view instead of the meta leader's.
     pub is_local: bool,
@@ -47,7 +48,7 @@ pub(crate) struct Overview<'a> {
     down_after_us: u64,
     leaders: BTreeMap<GroupId, LeaderReport<'a>>,
     replicas: BTreeMap<(GroupId, NodeId), &'a GroupReport>,
-    /// Shards that had a leader a moment ago, and do not count as leaderless yet.
+    /// Groups that had a leader a moment ago, and do not count as leaderless yet.
     pub electing: BTreeSet<GroupId>,
     /// Each node's clock offset from this node, and the offset that a majority agrees on.
     pub clocks: Vec<(NodeId, ClockReading)>,
@@ -80,9 +81,9 @@ pub(super) type Tallies = BTreeMap<NodeId, NodeTally>;
 
 #[derive(Default)]
 pub(super) struct DegradedShards {
-    pub leaderless: Vec<GroupId>,
+    pub leaderless: Vec<ShardId>,
     /// These have a leader, but too few voters or replicas that are up and in sync.
-    pub under_replicated: Vec<GroupId>,
+    pub under_replicated: Vec<ShardId>,
 }
 
 impl<'a> Overview<'a> {
@@ -118,6 +119,7 @@ impl<'a> Overview<'a> {
         }
         Self {
             topology,
+            parts: topology.shard_parts(),
             me,
             is_local: false,
             meta_leader: Some(me),
@@ -186,8 +188,14 @@ impl<'a> Overview<'a> {
         self.leaders.get(&shard)
     }
 
-    pub fn shards(&self) -> impl Iterator<Item = (GroupId, &'a GroupPlacement)> {
-        (0..).map(GroupId).zip(&self.topology.shards)
+    /// Every shard, with its part of its group and that group's placement.
+    pub fn shards(&self) -> impl Iterator<Item = (ShardId, ShardPart, &'a GroupPlacement)> + '_ {
+        let (groups, parts) = (&self.topology.groups, (0..).map(ShardId).zip(&self.parts));
+        parts.map(|(shard, part)| (shard, *part, &groups[part.group.as_usize()]))
+    }
+
+    pub fn place_of(&self, shard: ShardId) -> Option<&'a GroupPlacement> {
+        self.topology.place(self.parts.get(shard.as_usize())?.group)
     }
 
     /// Per shard: at most one replica for each node that is not draining, and an odd number vote.
@@ -220,7 +228,8 @@ impl<'a> Overview<'a> {
             leader: (self.meta_leader.as_ref()).map_or(String::new(), NodeId::to_string),
             seen_by: self.seen_by(),
             replicas: self.topology.replicas,
-            shards: self.topology.shards.len() as u32,
+            shards: self.parts.len() as u32,
+            groups: self.topology.data_groups().count() as u32,
             shards_without_leader: degraded.leaderless.len() as u32,
             shards_short: (degraded.leaderless.len() + degraded.under_replicated.len()) as u32,
             shards_without_room: self.shortage.shards.len() as u32,
@@ -246,9 +255,9 @@ impl<'a> Overview<'a> {
     fn degraded_shards(&self) -> DegradedShards {
         let (replicas, voters) = self.wanted_replicas_and_voters();
         let mut degraded = DegradedShards::default();
-        for (shard, place) in self.shards() {
-            let Some(LeaderReport { group, .. }) = self.leader_of(shard) else {
-                if !self.electing.contains(&shard) {
+        for (shard, part, place) in self.shards() {
+            let Some(LeaderReport { group, .. }) = self.leader_of(part.group) else {
+                if !self.electing.contains(&part.group) {
                     degraded.leaderless.push(shard);
                 } else if place.has_lost_voter() {
                     degraded.under_replicated.push(shard);
@@ -315,19 +324,18 @@ impl<'a> Overview<'a> {
     /// Tallies all nodes in one pass over the groups.
     fn tallies(&self) -> Tallies {
         let mut tallies = Tallies::new();
-        for (shard, place) in self.topology.places() {
+        for (_, place) in self.topology.places() {
             let members = place.members.all().into_iter();
             let nodes: BTreeSet<NodeId> = members.filter_map(|id| place.node_of(id)).collect();
             for node in nodes {
                 tallies.entry(node).or_default().needed_by += 1;
             }
-            if shard == META_GROUP {
-                continue;
-            }
+        }
+        for (_, part, place) in self.shards() {
             for node in place.desired.nodes() {
                 tallies.entry(node).or_default().desired += 1;
             }
-            for (placed, replica) in (place.replicas.values()).zip(self.replica_views(shard, place))
+            for (placed, replica) in (place.replicas.values()).zip(self.replica_views(part, place))
             {
                 let tally = tallies.entry(placed.node).or_default();
                 tally.holds += u32::from(replica.state != ReplicaState::Lost);
@@ -343,32 +351,40 @@ impl<'a> Overview<'a> {
     fn shard_views(&self, first: usize, count: usize) -> Vec<ShardView> {
         let shards = self.shards().skip(first).take(count);
         let map = self.topology.shard_map();
-        let view = |(shard, _)| self.shard(map.as_ref()?, shard);
+        let view = |(shard, part, place)| {
+            Some(self.shard(shard, map.as_ref()?.bounds(shard)?, part, place))
+        };
         shards.filter_map(view).collect()
     }
 
-    fn shard(&self, map: &GroupMap, shard: GroupId) -> Option<ShardView> {
-        let place = self.topology.shards.get(shard.as_usize())?;
-        let slots = map.range(shard)?;
-        let (leader, members) = (self.leader_of(shard), self.members(shard, place));
+    fn shard(
+        &self,
+        shard: ShardId,
+        slots: (u16, u16),
+        part: ShardPart,
+        place: &'a GroupPlacement,
+    ) -> ShardView {
+        let (leader, members) = (self.leader_of(part.group), self.members(part.group, place));
         let voting = members.voters.iter().filter_map(|id| place.node_of(*id));
         let desired: BTreeSet<NodeId> = place.desired.voters.iter().copied().collect();
-        Some(ShardView {
+        ShardView {
             shard: u32::from(shard.0),
-            slots: (*slots.start(), *slots.end()),
+            group: u32::from(part.group.0),
+            slots,
             leader: leader.map(|leader| leader.node.to_string()),
             term: leader.map_or(0, |leader| leader.report.term.0),
-            bytes: leader.map_or(0, |leader| leader.report.bytes),
+            bytes: leader.map_or(0, |leader| part.of(leader.report.bytes)),
             moving: desired != voting.collect()
                 || members.is_joint()
-                || self.moves_of(shard, place) != MovesView::default(),
-            replicas: self.replica_views(shard, place),
+                || self.moves_of(part, place) != MovesView::default(),
+            replicas: self.replica_views(part, place),
             seen_by: self.seen_by(),
-        })
+        }
     }
 
     /// In the order of `place.replicas`.
-    fn replica_views(&self, shard: GroupId, place: &'a GroupPlacement) -> Vec<ReplicaView> {
+    fn replica_views(&self, part: ShardPart, place: &'a GroupPlacement) -> Vec<ReplicaView> {
+        let shard = part.group;
         let (leader, members) = (self.leader_of(shard), self.members(shard, place));
         let view = |(id, placed): (&ReplicaId, &PlacedReplica)| {
             let report = self.replicas.get(&(shard, placed.node));
@@ -397,7 +413,7 @@ impl<'a> Overview<'a> {
                 applied,
                 // Reports are taken at different times, so a difference alone is not lag.
                 lag_entries: is_in_sync.then_some(0).or(leader.zip(applied).map(lag)),
-                bytes: report.map(|report| report.bytes),
+                bytes: report.map(|report| part.of(report.bytes)),
             }
         };
         place.replicas.iter().map(view).collect()
@@ -405,8 +421,8 @@ impl<'a> Overview<'a> {
 
     fn moves(&self) -> MovesView {
         let mut all = MovesView::default();
-        for (shard, place) in self.shards() {
-            let moves = self.moves_of(shard, place);
+        for (_, part, place) in self.shards() {
+            let moves = self.moves_of(part, place);
             all.copying += moves.copying;
             all.waiting += moves.waiting;
             all.bytes_left += moves.bytes_left;
@@ -415,7 +431,8 @@ impl<'a> Overview<'a> {
     }
 
     /// The replicas of a shard that are being filled, or are still to be added or removed.
-    fn moves_of(&self, shard: GroupId, place: &'a GroupPlacement) -> MovesView {
+    fn moves_of(&self, part: ShardPart, place: &'a GroupPlacement) -> MovesView {
+        let shard = part.group;
         let (leader, members) = (self.leader_of(shard), self.members(shard, place));
         let is_filling = |id: &ReplicaId| {
             !members.voters.contains(id)
@@ -428,7 +445,8 @@ impl<'a> Overview<'a> {
         MovesView {
             copying,
             waiting: to_add + place.replicas.values().filter(is_surplus).count() as u32,
-            bytes_left: leader.map_or(0, |it| it.report.bytes) * u64::from(copying + to_add),
+            bytes_left: leader.map_or(0, |it| part.of(it.report.bytes))
+                * u64::from(copying + to_add),
         }
     }
 }

@@ -5,11 +5,12 @@ use std::collections::BTreeSet;
 
 use ringfort_cluster::meta::Reset;
 use ringfort_cluster::topology::Node;
-use ringfort_cluster::{GroupId, NodeId};
+use ringfort_cluster::NodeId;
+use ringfort_cluster::ShardId;
 use ringfort_node::auth::cluster_password::{differ, PublishedPassword};
 use ringfort_node::health::time_text;
 use ringfort_node::membership::clock_check::off;
-use ringfort_node::recovery::named_few;
+use ringfort_node::recovery::named_shards;
 
 use super::overview::{DegradedShards, Overview, Tallies};
 use super::{certificates, leaders, room};
@@ -155,17 +156,17 @@ impl Problems {
         let voters = &topology.meta.members.voters;
         let is_up = |id: &&_| topology.meta.node_of(**id).is_some_and(|it| all.is_up(it));
         let can_reset = voters.iter().filter(is_up).count() > voters.len() / 2;
-        let is_abandoned = |id: &GroupId| topology.place(*id).is_some_and(|it| it.is_abandoned());
+        let is_abandoned = |id: &ShardId| all.place_of(*id).is_some_and(|it| it.is_abandoned());
         let (abandoned, leaderless): (Vec<_>, Vec<_>) =
             degraded.leaderless.iter().copied().partition(is_abandoned);
         if !abandoned.is_empty() {
             self.add(
-                format!("all replicas of {} are lost", named_few(&abandoned, NAMED_MAX)),
+                format!("all replicas of {} are lost", named_shards(&abandoned, NAMED_MAX)),
                 "They restart empty once their former nodes are back or their leases have expired. If a node is permanently lost, run `ringfort recover`.",
             );
         }
         if !leaderless.is_empty() {
-            let shards = named_few(&leaderless, NAMED_MAX);
+            let shards = named_shards(&leaderless, NAMED_MAX);
             let advice = match topology.leases_since() {
                 Some(_) if !can_reset => "Start the nodes that are down: no shard can restart while most voters of the meta group are. If they are permanently lost, run `ringfort recover`.",
                 Some(_) => "Start the nodes that hold them, or wait: they restart empty after reset-lost-shards-after.",
@@ -174,7 +175,7 @@ impl Problems {
             self.add(format!("no leader for {shards}"), advice);
         }
         if !degraded.under_replicated.is_empty() {
-            let shards = named_few(&degraded.under_replicated, NAMED_MAX);
+            let shards = named_shards(&degraded.under_replicated, NAMED_MAX);
             let wanted = match all.wanted_replicas_and_voters() {
                 (replicas, voters) if replicas == voters => format!("{voters} voting replicas"),
                 (replicas, voters) => format!("{replicas} replicas ({voters} voting)"),

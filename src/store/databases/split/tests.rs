@@ -323,3 +323,63 @@ fn the_child_inherits_what_holds_for_all_keys() {
     assert!(keyspace.is_unchanged(b"never", missing, NOW));
     assert!(!keyspace.is_unchanged(b"gone", missing, NOW));
 }
+
+#[test]
+fn merging_after_a_join_is_invisible() {
+    for (seed, percent) in (0..).zip([50, 3, 97, 0, 100]) {
+        let (mut rng, mut readers) = (Rng::new(seed), Readers::default());
+        let [mut merged, mut stepped] = [seed; 2].map(|seed| {
+            let mut whole = databases(seed);
+            (0..KEYS as u64).for_each(|number| _ = write(&mut whole, number, NOW));
+            let before = model_of(&whole);
+            whole.begin_sorting(rule(seed, percent));
+            let mut part = whole.split_off();
+            // The two groups have taken different numbers of snapshots.
+            (0..seed % 3).for_each(|_| _ = reload(&mut part));
+            whole.absorb(part.take_keys(), 0);
+            check(&part, &Model::default());
+            check(&whole, &before);
+            whole
+        });
+        assert!(merged.sort_step(usize::MAX) && !merged.is_sorting());
+        for step in 0..400 {
+            let now = Timestamp(NOW.0 + step);
+            for seed in [(); 5].map(|()| rng.next_u64()) {
+                assert_eq!(
+                    write(&mut stepped, seed, now),
+                    write(&mut merged, seed, now)
+                );
+            }
+            stepped.sort_step(8);
+            readers.step(&mut stepped, &mut rng);
+            if step % 100 == 0 {
+                check(&stepped, &model_of(&merged));
+            }
+        }
+        stepped.end_capture();
+        stepped.sort_step(usize::MAX);
+        assert!(!stepped.is_sorting());
+        assert_eq!(stepped.digest(), merged.digest(), "seed {seed}");
+        check_accounting(&mut stepped, &model_of(&merged));
+    }
+}
+
+#[test]
+fn a_join_keeps_versions_and_shifts_deadlines_and_no_watcher_misses_a_write() {
+    let [mut source, mut target] = [0; 2].map(databases);
+    source.use_version(7);
+    target.use_version(8);
+    let missing = source.keyspace(0).key_state(b"gone", NOW);
+    (source.keyspace_mut(0)).set_str(b"gone", b"v", Deadline::None, NOW);
+    source.keyspace_mut(0).remove(b"gone", NOW);
+    let at = |ms| Deadline::At(Timestamp(ms));
+    (source.keyspace_mut(0)).set_str(b"a", b"v", at(5_000), NOW);
+    (target.keyspace_mut(0)).set_str(b"b", b"v", at(5_000), NOW);
+
+    target.absorb(source.take_keys(), 300);
+    let keyspace = target.keyspace(0);
+    let marks = [b"a", b"b"].map(|key| keyspace.marks(key, NOW));
+    let expected = [(7, Some(Timestamp(5_300))), (8, Some(Timestamp(5_000)))];
+    assert_eq!(marks.map(|it| (it.version, it.deadline)), expected);
+    assert!(!keyspace.is_unchanged(b"gone", missing, NOW));
+}

@@ -2,6 +2,7 @@
 
 use ringfort_cluster::controller::NodeLoad;
 use ringfort_cluster::placement::{plan_desired, Observed, PlacementLimits};
+use ringfort_cluster::topology::META_GROUP;
 use ringfort_cluster::topology::{ClusterId, NodePorts};
 use ringfort_cluster::{Epoch, Index, MetaCommand, Term};
 
@@ -309,7 +310,7 @@ fn copies_that_are_to_be_made_and_filled_are_counted_with_their_bytes() {
     );
     decide(&mut topology);
     let to_make = topology
-        .shards
+        .groups
         .iter()
         .filter(|place| place.desired.nodes().any(|id| id == NodeId(4)));
     let to_make = to_make.count() as u32;

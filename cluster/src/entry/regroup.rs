@@ -1,0 +1,165 @@
+//! The entries that change a group's slots. Each has a single command, `RF.REGROUP` or the older `RF.SPLIT`. Neither is
+//! in the command table, so no client can send it.
+
+use super::{Batch, BatchBuilder, Stamp, HEADER_BYTES};
+use crate::codec;
+use crate::slot::SPLITS_SINCE;
+use crate::slot_set::{SlotBounds, SlotSet};
+use crate::topology::SHARING_SINCE;
+use crate::types::{GroupId, ReplicaId};
+use bincode::{Decode, Encode};
+use bytes::Bytes;
+
+const SPLIT: &[u8] = b"RF.SPLIT";
+const REGROUP: &[u8] = b"RF.REGROUP";
+/// How the commands begin: database 0, two arguments, and the name.
+const SPLIT_PREFIX: &[u8] = b"\x00\x02\x08RF.SPLIT";
+const REGROUP_PREFIX: &[u8] = b"\x00\x02\x0aRF.REGROUP";
+
+/// The argument of `RF.SPLIT`: the slots that stay, and the child's id, slots and first leader.
+type SplitWire = (SlotBounds, Option<(GroupId, SlotBounds, ReplicaId)>);
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct RegroupEntry {
+    /// The version of the group map in which the group has `slots`. It is 0 while every shard has its own group.
+    pub version: u16,
+    pub slots: SlotSet,
+    pub step: RegroupStep,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub enum RegroupStep {
+    /// Other keys are deleted, and no key arrives: the group was restarted with the slots of an older map.
+    Assign,
+    Divide(ChildGroup),
+    /// The group has no more slots. It keeps its keys unchanged until `target` takes them.
+    Freeze {
+        target: GroupId,
+    },
+    /// The group takes the frozen keys of `source`, and adds `shift_ms` to their deadlines.
+    Join {
+        source: GroupId,
+        shift_ms: i64,
+    },
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct ChildGroup {
+    pub id: GroupId,
+    pub slots: SlotSet,
+    /// The replica that leads its first term without an election.
+    pub leader: ReplicaId,
+}
+
+/// The replicated result of a group's last [`RegroupEntry`].
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct Ownership {
+    /// See [`RegroupEntry::version`].
+    pub version: u16,
+    pub slots: SlotSet,
+    /// The target of a join, while this replica has the frozen keys.
+    pub frozen_for: Option<GroupId>,
+}
+
+impl Ownership {
+    /// Of a group that has these slots from its founding or from `RF.SPLIT`.
+    #[must_use]
+    pub fn unversioned(slots: SlotSet) -> Self {
+        Self {
+            version: 0,
+            slots,
+            frozen_for: None,
+        }
+    }
+
+    /// Whether applying this entry would change nothing.
+    #[must_use]
+    pub fn covers(&self, entry: &RegroupEntry) -> bool {
+        match entry.version {
+            0 => self.version > 0 || entry.slots.includes(&self.slots),
+            version => version <= self.version,
+        }
+    }
+}
+
+impl RegroupEntry {
+    /// The child of a division.
+    #[must_use]
+    pub fn child(&self) -> Option<&ChildGroup> {
+        match &self.step {
+            RegroupStep::Divide(child) => Some(child),
+            _ => None,
+        }
+    }
+
+    /// The source of a join.
+    #[must_use]
+    pub fn source(&self) -> Option<GroupId> {
+        match self.step {
+            RegroupStep::Join { source, .. } => Some(source),
+            _ => None,
+        }
+    }
+
+    /// # Panics
+    /// If it has version 0, and is not the split of one range.
+    #[must_use]
+    pub fn encode(&self, stamp: Stamp, semantics: u16) -> Bytes {
+        let range = |slots: &SlotSet| slots.as_range().expect("a shard is one range");
+        let (name, since, argument) = match self.version {
+            0 => {
+                let child = self.child().map(|it| (it.id, range(&it.slots), it.leader));
+                (
+                    SPLIT,
+                    SPLITS_SINCE,
+                    codec::encode::<SplitWire>(&(range(&self.slots), child)),
+                )
+            }
+            _ => (REGROUP, SHARING_SINCE, codec::encode(self)),
+        };
+        let bytes = [
+            name,
+            &argument.expect("it has a few thousand numbers at most"),
+        ]
+        .concat();
+        let (name, end) = (name.len() as u32, bytes.len() as u32);
+        let mut entry = BatchBuilder::new();
+        let added = entry.push(0, &bytes, &[(0, name), (name, end)], &mut Vec::new());
+        added.expect("it is small");
+        entry.finish(stamp, semantics.max(since))
+    }
+
+    /// `None` for any other entry.
+    #[inline]
+    #[must_use]
+    pub fn of(data: &[u8]) -> Option<Self> {
+        let command = data.get(HEADER_BYTES..)?;
+        let is_split = command.starts_with(SPLIT_PREFIX);
+        (is_split || command.starts_with(REGROUP_PREFIX)).then(|| Self::read(data, is_split))?
+    }
+
+    #[cold]
+    fn read(data: &[u8], is_split: bool) -> Option<Self> {
+        let mut spans = Vec::new();
+        let mut cursor = Batch::decode(data).ok()?.cursor();
+        cursor.next_into(&mut spans).ok()??;
+        let &(start, end) = spans.get(1)?;
+        let argument = &data[start as usize..end as usize];
+        if !is_split {
+            return codec::decode(argument).ok();
+        }
+        let (slots, child): SplitWire = codec::decode(argument).ok()?;
+        let divide = |(id, slots, leader): (_, SlotBounds, _)| {
+            RegroupStep::Divide(ChildGroup {
+                id,
+                slots: slots.into(),
+                leader,
+            })
+        };
+        Some(Self {
+            version: 0,
+            slots: slots.into(),
+            step: child.map_or(RegroupStep::Assign, divide),
+        })
+    }
+}

@@ -1,0 +1,229 @@
+//! Placement of shards that share groups. Shards are placed as if each had its own group. A group whose shards belong on
+//! different nodes is then divided, and groups with the same nodes and worker are joined.
+
+use super::{Footprint, GroupSeen, LoadRange, ShardStats, Usage};
+use crate::group_map::{GroupMap, Regroup, GROUP_IDS_MAX};
+use crate::meta::MetaCommand;
+use crate::slot_set::SlotSet;
+use crate::topology::{DesiredPlacement, GroupPlacement, Topology};
+use crate::types::{GroupId, ShardId};
+use crate::NodeId;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A shard's part of its group, by slots.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ShardPart {
+    pub group: GroupId,
+    /// Its range among the group's slots, and their number.
+    before: u64,
+    slots: u64,
+    all: u64,
+}
+
+impl ShardPart {
+    /// Its part of an amount of its group. The parts of a group's shards add up to the amount.
+    #[must_use]
+    pub fn of(self, amount: u64) -> u64 {
+        let up_to =
+            |slots: u64| (u128::from(amount) * u128::from(slots) / u128::from(self.all)) as u64;
+        up_to(self.before + self.slots) - up_to(self.before)
+    }
+}
+
+impl Topology {
+    /// The part of each shard, in the order of their ids.
+    #[must_use]
+    pub fn shard_parts(&self) -> Vec<ShardPart> {
+        let Some((shards, groups)) = self.shard_map().zip(self.group_map()) else {
+            return Vec::new();
+        };
+        let mut seen = vec![0; groups.ids().into()];
+        let part = |(first, last): (u16, u16)| {
+            let (group, slots) = (groups.group_of(first.into()), u64::from(last - first) + 1);
+            seen[group.as_usize()] += slots;
+            let all = groups.slots(group).map_or(1, SlotSet::len) as u64;
+            ShardPart {
+                group,
+                before: seen[group.as_usize()] - slots,
+                slots,
+                all,
+            }
+        };
+        shards
+            .iter()
+            .filter_map(|it| shards.bounds(it))
+            .map(part)
+            .collect()
+    }
+
+    /// This cluster as if every shard had a group of its own, on the nodes of its present group.
+    #[must_use]
+    pub fn by_shard(&self) -> Self {
+        let place = |group: GroupId| self.groups[group.as_usize()].clone();
+        Self {
+            groups: self.groups_of_shards().into_iter().map(place).collect(),
+            sharing: None,
+            ..self.clone()
+        }
+    }
+}
+
+impl Usage {
+    /// The usage that goes with [`Topology::by_shard`].
+    #[must_use]
+    pub fn by_shard(&self, parts: &[ShardPart]) -> Self {
+        let stats = |part: &ShardPart| {
+            let whole = self
+                .shards
+                .get(part.group.as_usize())
+                .cloned()
+                .unwrap_or_default();
+            let data = |it: Footprint| Footprint {
+                bytes: part.of(it.bytes),
+                pinned_bytes: part.of(it.pinned_bytes).min(part.of(it.bytes)),
+            };
+            ShardStats {
+                data: data(whole.data),
+                databases: whole
+                    .databases
+                    .iter()
+                    .map(|it| (it.0, data(it.1)))
+                    .collect(),
+                peak_bytes: part.of(whole.peak_bytes),
+                load: LoadRange {
+                    low: part.of(whole.load.low).min(part.of(whole.load.high)),
+                    high: part.of(whole.load.high),
+                },
+            }
+        };
+        let mut usage = Self {
+            shards: parts.iter().map(stats).collect(),
+            ..self.clone()
+        };
+        for node in usage.nodes.values_mut() {
+            let shards = (0..).map(GroupId).zip(parts);
+            let awaited = shards.filter(|(_, part)| node.awaited.contains(&part.group));
+            node.awaited = awaited.map(|it| it.0).collect();
+        }
+        usage
+    }
+}
+
+/// Turns the desired placements of shards into those of groups, and into the next division. `wishes` are by the ids of
+/// [`Topology::by_shard`]; a shard without one stays.
+pub(super) fn follow_shards(
+    topology: &Topology,
+    wishes: Vec<(GroupId, DesiredPlacement)>,
+    may_divide: impl Fn(GroupId) -> bool,
+) -> (Vec<(GroupId, DesiredPlacement)>, Option<MetaCommand>) {
+    let (Some(shards), mut wishes) = (topology.shard_map(), BTreeMap::from_iter(wishes)) else {
+        return Default::default();
+    };
+    let mut classes: BTreeMap<GroupId, Vec<(DesiredPlacement, Vec<ShardId>)>> = BTreeMap::new();
+    for (shard, group) in shards.iter().zip(topology.groups_of_shards()) {
+        let wish = wishes.remove(&GroupId(shard.0));
+        let wish = wish.unwrap_or_else(|| topology.groups[group.as_usize()].desired.clone());
+        let classes = classes.entry(group).or_default();
+        match classes.iter_mut().find(|it| it.0 == wish) {
+            Some(class) => class.1.push(shard),
+            None => classes.push((wish, vec![shard])),
+        }
+    }
+    let has_ids = topology.groups.len() < usize::from(GROUP_IDS_MAX);
+    let (mut desired, mut division) = (Vec::new(), None);
+    for (group, mut classes) in classes {
+        // The parent keeps the shards that stay, or else the most.
+        let present = &topology.groups[group.as_usize()].desired;
+        classes.sort_by_key(|(wish, shards)| (wish != present, Reverse(shards.len())));
+        if classes.len() == 1 || !has_ids {
+            desired.push((group, classes.swap_remove(0).0));
+        } else if division.is_none() && !topology.is_regrouping() && may_divide(group) {
+            let (wish, leaving) = classes.swap_remove(1);
+            let slots = leaving
+                .into_iter()
+                .filter_map(|it| shards.bounds(it))
+                .collect();
+            division = Some(MetaCommand::BeginRegroup {
+                based_on: topology.map_version(),
+                change: Regroup::Divide {
+                    parent: group,
+                    slots,
+                },
+                destination: Some(wish),
+            });
+        }
+    }
+    (desired, division)
+}
+
+/// The next two groups to join: they are in sync on the same nodes, and on the same worker of every node. `workers` has
+/// the numbers of workers that occur in the cluster.
+#[must_use]
+pub fn next_join(
+    topology: &Topology,
+    seen: &BTreeMap<GroupId, GroupSeen>,
+    is_up: impl Fn(NodeId) -> bool,
+    workers: &BTreeSet<u16>,
+) -> Option<Regroup> {
+    let map = topology
+        .group_map()
+        .filter(|it| can_spare_an_id(topology, it))?;
+    let is_settled = |place: &GroupPlacement, seen: &GroupSeen| {
+        let nodes = |ids: &[crate::ReplicaId]| {
+            Vec::from_iter(ids.iter().filter_map(|id| place.node_of(*id)))
+        };
+        !seen.changing
+            && !seen.members.is_joint()
+            && seen.changed == place.changed
+            && DesiredPlacement::new(&nodes(&seen.members.voters), &nodes(&seen.members.learners))
+                == place.desired
+            && (place.replicas.iter())
+                .all(|(id, it)| !it.lost && is_up(it.node) && seen.caught_up.contains(id))
+    };
+    // From the highest id down, so that one group takes in all others, and each key is moved once.
+    let mut targets = BTreeMap::new();
+    for &source in map.serving().iter().rev() {
+        let (place, key) = (&topology.groups[source.as_usize()], map.worker_key(source));
+        if seen
+            .get(&source)
+            .is_some_and(|seen| is_settled(place, seen))
+        {
+            let workers = Vec::from_iter(workers.iter().map(|count| key.checked_rem(*count)));
+            if let Some(target) = targets.insert(
+                (&place.desired.voters, &place.desired.learners, workers),
+                source,
+            ) {
+                return Some(Regroup::Join { source, target });
+            }
+        }
+    }
+    None
+}
+
+/// Whether enough ids would be left after a join to give every shard a group of its own.
+fn can_spare_an_id(topology: &Topology, map: &GroupMap) -> bool {
+    usize::from(GROUP_IDS_MAX - map.ids()) + map.serving().len() > topology.shard_count()
+}
+
+/// Rearranges the placements of a new cluster's shards so that there are few distinct ones, and at most one for each node
+/// if all replicas vote. Every node keeps its number of replicas.
+///
+/// The nodes' replicas are laid out zone by zone in rows, with a column for each shard. A zone with no more replicas than
+/// there are shards thus appears at most once in a column.
+pub(crate) fn consolidate(topology: &Topology) -> Vec<DesiredPlacement> {
+    let desired = || topology.groups.iter().map(|place| &place.desired);
+    if desired().any(|it| !it.learners.is_empty()) {
+        return desired().cloned().collect();
+    }
+    let mut replicas: Vec<NodeId> = desired().flat_map(DesiredPlacement::nodes).collect();
+    replicas.sort_by_key(|id| (&topology.nodes[id].zone, *id));
+    let shards = topology.groups.len();
+    let column = |shard| Vec::from_iter(replicas.iter().copied().skip(shard).step_by(shards));
+    (0..shards)
+        .map(|shard| DesiredPlacement::new(&column(shard), &[]))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,225 @@
+//! What the topology stores once shards share Raft groups, and the maps that follow from it. Until then every shard has
+//! the group with its own id, and a split of a shard also divides its group.
+
+use super::{DesiredPlacement, GroupPlacement, Topology};
+use crate::group_map::{GroupMap, Regroup};
+use crate::slot::{ShardMap, Split};
+use crate::slot_set::SlotSet;
+use crate::types::{GroupId, ShardId};
+use bincode::{Decode, Encode};
+
+/// The first semantics version in which shards can share a group.
+pub const SHARING_SINCE: u16 = 9;
+
+/// The history of the groups.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Sharing {
+    pub founding_shards: u16,
+    /// The slots of each founding group. Empty if every founding shard had a group.
+    pub founding_groups: Vec<SlotSet>,
+    /// The completed changes in order, including the splits from before shards shared groups.
+    pub changes: Vec<Regroup>,
+    pub pending: Option<PendingRegroup>,
+}
+
+/// The change that is under way.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct PendingRegroup {
+    pub change: Regroup,
+    /// Where the new group of a division is to move.
+    pub destination: Option<DesiredPlacement>,
+    /// The target of a join has restarted empty. It may have had newer values than the source, whose keys are therefore
+    /// dropped.
+    pub drops_keys: bool,
+}
+
+impl Topology {
+    /// Which shard has which slots; `None` before the cluster is formed.
+    #[must_use]
+    pub fn shard_map(&self) -> Option<ShardMap> {
+        let map = ShardMap::new(self.founding_shards().into()).ok()?;
+        map.with_splits(&self.splits).ok()
+    }
+
+    /// Which group owns which slots after the completed changes; `None` before the cluster is formed.
+    #[must_use]
+    pub fn group_map(&self) -> Option<GroupMap> {
+        let founded = match self
+            .sharing
+            .as_ref()
+            .filter(|it| !it.founding_groups.is_empty())
+        {
+            Some(sharing) => GroupMap::of_slots(&sharing.founding_groups).ok()?,
+            None => GroupMap::new(self.founding_shards().into()).ok()?,
+        };
+        match &self.sharing {
+            Some(sharing) => founded.with_changes(&sharing.changes).ok(),
+            None => founded.with_changes(&self.divisions_by_splits()?).ok(),
+        }
+    }
+
+    /// Like [`Topology::group_map`], including the change that is under way.
+    #[must_use]
+    pub fn next_group_map(&self) -> Option<GroupMap> {
+        let pending = match (&self.sharing, self.splitting) {
+            (Some(sharing), _) => sharing.pending.as_ref().map(|it| it.change.clone()),
+            (None, Some(split)) => Some(division(
+                split,
+                self.shard_map()?
+                    .with_split(split)
+                    .ok()?
+                    .bounds(ShardId(self.groups.len() as u16))?
+                    .1,
+            )),
+            (None, None) => None,
+        };
+        self.group_map()?.with_changes(pending.as_slice()).ok()
+    }
+
+    /// The version of [`Topology::group_map`].
+    #[must_use]
+    pub fn map_version(&self) -> u16 {
+        let changes = self
+            .sharing
+            .as_ref()
+            .map_or(self.splits.len(), |it| it.changes.len());
+        self.founding_groups() + changes as u16
+    }
+
+    /// How many shards the cluster was founded with.
+    #[must_use]
+    pub fn founding_shards(&self) -> u16 {
+        match &self.sharing {
+            Some(sharing) => sharing.founding_shards,
+            None => u16::try_from(self.groups.len().saturating_sub(self.splits.len())).unwrap_or(0),
+        }
+    }
+
+    /// How many groups the cluster was founded with, not counting the meta group.
+    #[must_use]
+    pub fn founding_groups(&self) -> u16 {
+        match self
+            .sharing
+            .as_ref()
+            .map_or(0, |it| it.founding_groups.len())
+        {
+            0 => self.founding_shards(),
+            groups => groups as u16,
+        }
+    }
+
+    /// How many shards there are.
+    #[must_use]
+    pub fn shard_count(&self) -> usize {
+        usize::from(self.founding_shards()) + self.splits.len()
+    }
+
+    /// The group of each shard, in the order of the shards' ids.
+    #[must_use]
+    pub fn groups_of_shards(&self) -> Vec<GroupId> {
+        let Some((shards, groups)) = self.shard_map().zip(self.group_map()) else {
+            return Vec::new();
+        };
+        let firsts = shards.iter().filter_map(|it| shards.bounds(it));
+        firsts
+            .map(|(first, _)| groups.group_of(first.into()))
+            .collect()
+    }
+
+    /// Whether a division or a join is under way.
+    #[must_use]
+    pub fn is_regrouping(&self) -> bool {
+        self.splitting.is_some() || self.pending_regroup().is_some()
+    }
+
+    /// Whether a division or a join of this group is under way.
+    #[must_use]
+    pub fn is_regrouping_of(&self, group: GroupId) -> bool {
+        self.pending_child()
+            .is_some_and(|(parent, _)| parent == group)
+            || self
+                .pending_regroup()
+                .is_some_and(|it| it.change.concerns(group))
+    }
+
+    /// The parent and the child of the division that is under way.
+    #[must_use]
+    pub fn pending_child(&self) -> Option<(GroupId, GroupId)> {
+        let parent = match self.pending_regroup().map(|it| &it.change) {
+            Some(Regroup::Divide { parent, .. }) => *parent,
+            _ => GroupId(self.splitting?.parent.0),
+        };
+        Some((parent, GroupId(self.groups.len() as u16)))
+    }
+
+    /// The source and the target of the join that is under way.
+    #[must_use]
+    pub fn pending_join(&self) -> Option<(GroupId, GroupId)> {
+        match self.pending_regroup()?.change {
+            Regroup::Join { source, target } => Some((source, target)),
+            Regroup::Divide { .. } => None,
+        }
+    }
+
+    #[must_use]
+    pub fn pending_regroup(&self) -> Option<&PendingRegroup> {
+        self.sharing.as_ref()?.pending.as_ref()
+    }
+
+    /// The groups that have replicas, without the meta group. Those that have just joined others have no slots.
+    pub fn data_groups(&self) -> impl Iterator<Item = (GroupId, &GroupPlacement)> + Clone {
+        (0..)
+            .map(GroupId)
+            .zip(&self.groups)
+            .filter(|(_, place)| !place.is_retired())
+    }
+
+    /// The divisions that the completed splits were, while every shard had its own group.
+    pub(crate) fn divisions_by_splits(&self) -> Option<Vec<Regroup>> {
+        if self.splits.is_empty() {
+            return Some(Vec::new());
+        }
+        let founded = ShardMap::new(self.founding_shards().into()).ok()?;
+        let lasts = founded.iter().filter_map(|it| founded.bounds(it));
+        let mut lasts: Vec<u16> = lasts.map(|it| it.1).collect();
+        let divide = |split: &Split| {
+            let last = std::mem::replace(
+                lasts.get_mut(split.parent.as_usize())?,
+                split.at.0.checked_sub(1)?,
+            );
+            lasts.push(last);
+            Some(division(*split, last))
+        };
+        self.splits.iter().map(divide).collect()
+    }
+
+    /// Whether the maps are valid and agree with each other and with the placements.
+    pub(crate) fn has_sound_maps(&self) -> bool {
+        let Some(((shards, groups), next)) = self
+            .shard_map()
+            .zip(self.group_map())
+            .zip(self.next_group_map())
+        else {
+            return false;
+        };
+        let is_whole = |bounds: (u16, u16)| {
+            (next.slots(next.group_of(bounds.0.into())))
+                .is_some_and(|it| it.includes(&bounds.into()))
+        };
+        let mut bounds = shards.iter().filter_map(|it| shards.bounds(it));
+        usize::from(groups.ids()) == self.groups.len()
+            && groups
+                .serving()
+                .iter()
+                .all(|it| !self.groups[it.as_usize()].is_retired())
+            && (self.sharing.is_none() || self.splitting.is_none() && bounds.all(is_whole))
+    }
+}
+
+/// The division of a shard's own group by a split. `last` is the shard's last slot.
+fn division(split: Split, last: u16) -> Regroup {
+    Regroup::Divide {
+        parent: GroupId(split.parent.0),
+        slots: (split.at.0, last).into(),
+    }
+}

@@ -1,0 +1,202 @@
+//! The replicas of a join that is under way: their progress, the entries that they log, and the messages that a follower
+//! of the target holds back until it could apply them (invariant 14).
+
+use ringfort_cluster::controller::{JoinStage, RegroupProgress};
+use ringfort_cluster::entry::{RegroupEntry, RegroupStep};
+use ringfort_cluster::replica::{is_append, Message};
+use ringfort_cluster::{Index, Monotonic, SlotSet, Term};
+use ringfort_store::Timestamp;
+
+use super::{leadership, RaftHost};
+use crate::context::Context;
+use crate::shard::join::HeldJoin;
+use crate::shard::time::SLEW_MS_MAX;
+use crate::snapshot::writer::WorkerSnapshots;
+
+/// Messages wait this long for the source to freeze. A snapshot of the target then takes the place of the join.
+const HELD_US_MAX: u64 = 3_000_000;
+const HELD_MESSAGES_MAX: usize = 64;
+
+/// The place of the source of the pending join, if it is on this worker, and the entry that freezes it.
+pub(crate) fn pending_freeze(cx: &Context) -> Option<(usize, RegroupEntry)> {
+    let topology = cx.shared.topology.current();
+    let (source, target) = topology.pending_join()?;
+    let entry = RegroupEntry {
+        version: topology.map_version() + 1,
+        slots: SlotSet::default(),
+        step: RegroupStep::Freeze { target },
+    };
+    Some((cx.held_place(source)?, entry))
+}
+
+/// The entry with which the replica at `place` can complete the pending join, and the oldest stamp that it may have.
+pub(crate) fn pending_join(cx: &Context, place: usize) -> Option<(RegroupEntry, Timestamp)> {
+    let (topology, shard, map) = (
+        cx.shared.topology.current(),
+        &cx.shards[place],
+        &cx.reader.next_map,
+    );
+    let (source, target) = topology.pending_join().filter(|it| it.1 == shard.id)?;
+    let version = topology.map_version() + 1;
+    if topology.pending_regroup()?.drops_keys || shard.ownership().version >= version {
+        return None;
+    }
+    let frozen = cx.shared.joins.frozen(source, version)?;
+    // The groups' times differ only if one has restarted empty since the wall clock was stepped.
+    let shift_ms = frozen
+        .wall_ahead_ms
+        .saturating_sub(shard.databases.wall_ahead_ms());
+    let distance_ms = (shard.read_clock(cx.now()).0.wrapping_sub(cx.now().0) as i64)
+        .saturating_sub(frozen.ahead_ms);
+    let is_shifted = shift_ms.abs() > SLEW_MS_MAX
+        && distance_ms.abs_diff(shift_ms) <= distance_ms.unsigned_abs();
+    let shift_ms = if is_shifted { shift_ms } else { 0 };
+    let slots = map
+        .slots(target)
+        .filter(|_| map.version() == version)?
+        .clone();
+    let entry = RegroupEntry {
+        version,
+        slots,
+        step: RegroupStep::Join { source, shift_ms },
+    };
+    Some((
+        entry,
+        Timestamp(frozen.clock.0.saturating_add_signed(shift_ms)),
+    ))
+}
+
+/// This worker's part in the pending join.
+pub(crate) fn progress(cx: &Context, snapshots: &WorkerSnapshots) -> Option<RegroupProgress> {
+    let topology = cx.shared.topology.current();
+    let ((source, target), version) = (topology.pending_join()?, topology.map_version() + 1);
+    let of_source = cx
+        .held_place(source)
+        .map(|place| &cx.shards[place])
+        .map(|shard| match () {
+            () if shard.ownership().version >= version => JoinStage::Frozen,
+            () if shard.databases.is_sorting() || shard.recovered_from().is_some() => {
+                JoinStage::Busy
+            }
+            () => JoinStage::Ready,
+        });
+    let of_target = cx
+        .held_place(target)
+        .and_then(|place| match &cx.shards[place] {
+            shard if shard.ownership().version >= version => Some(JoinStage::Applied),
+            // A join would abandon the snapshot, for which the sources of earlier ones are waiting.
+            shard
+                if shard.databases.is_sorting()
+                    || shard.has_unsaved_join() && snapshots.is_running_at(place) =>
+            {
+                Some(JoinStage::Busy)
+            }
+            _ => None,
+        });
+    Some(RegroupProgress::Join(version, of_source.max(of_target)?))
+}
+
+/// Holds back a message with a join whose source is not frozen on this node, and the entries after it. Returns the message
+/// if it is not held.
+#[inline]
+pub(super) fn hold(
+    cx: &mut Context,
+    place: usize,
+    message: Message,
+    now: Monotonic,
+) -> Option<Message> {
+    let has_change = || {
+        message
+            .entries
+            .iter()
+            .any(|it| RegroupEntry::of(&it.data).is_some())
+    };
+    match cx.shards[place].holds_join() || has_change() {
+        true if !planted!(JoinAppendedWithoutKeys) => hold_if_needed(cx, place, message, now),
+        _ => Some(message),
+    }
+}
+
+#[cold]
+fn hold_if_needed(
+    cx: &mut Context,
+    place: usize,
+    message: Message,
+    now: Monotonic,
+) -> Option<Message> {
+    let (shard, term) = (&mut cx.shards[place], Term(message.term));
+    shard.held_join().take_if(|held| held.term < term);
+    let (owned, committed) = (shard.ownership(), shard.replica.hard_state().commit);
+    let lacking = message.entries.iter().find_map(|entry| {
+        let join = RegroupEntry::of(&entry.data).filter(|it| !owned.covers(it))?;
+        let (source, index) = (join.source()?, Index(entry.index));
+        let is_lacking =
+            index > committed && cx.shared.joins.frozen(source, join.version).is_none();
+        is_lacking.then_some((source, join.version, index))
+    });
+    // An earlier leader is told the present term instead.
+    let is_outdated = term < shard.replica.term();
+    let held = shard.held_join();
+    if let Some((source, version, index)) =
+        lacking.filter(|it| !is_outdated && held.as_ref().is_none_or(|held| it.2 < held.index))
+    {
+        let (commit, since, messages) = (Index::ZERO, now, Vec::new());
+        *held = Some(Box::new(HeldJoin {
+            source,
+            version,
+            index,
+            term,
+            commit,
+            since,
+            messages,
+        }));
+    }
+    let is_behind_join = |held: &&mut Box<HeldJoin>| {
+        let last = Index(message.index.saturating_add(message.entries.len() as u64));
+        !is_outdated
+            && (lacking.is_some() || is_append(&message) && held.term == term && last >= held.index)
+    };
+    let Some(held) = held.as_mut().filter(is_behind_join) else {
+        return Some(message);
+    };
+    held.commit = held.commit.max(Index(message.commit));
+    if held.messages.len() < HELD_MESSAGES_MAX {
+        held.messages.push(message);
+    }
+    cx.note_splitting(place);
+    None
+}
+
+/// Delivers the held messages of the replica at `place` once the source is frozen, or gives up on them.
+pub(crate) fn release(host: &mut impl RaftHost, place: usize) {
+    let cx = host.cx_mut();
+    if !cx.shards[place].holds_join() {
+        return;
+    }
+    let now = cx.refresh_monotonic();
+    let (shard, joins) = (&mut cx.shards[place], &cx.shared.joins);
+    let is_ready = |held: &HeldJoin| joins.frozen(held.source, held.version).is_some();
+    let Some(held) =
+        (shard.held_join()).take_if(|it| is_ready(it) || now.since_us(it.since) > HELD_US_MAX)
+    else {
+        return;
+    };
+    if is_ready(&held) {
+        for message in held.messages {
+            // It may have another join.
+            if let Some(message) = hold(cx, place, message, now) {
+                cx.shards[place].replica.step(message, now);
+            }
+        }
+    } else if held.commit >= held.index {
+        let (group, source) = (shard.id.0, held.source.0);
+        tracing::info!(
+            group,
+            source,
+            "this node has missed a join; requesting a snapshot"
+        );
+        shard.replica.skip_by_snapshot(held.index);
+    }
+    leadership::refresh(host, place);
+    host.cx_mut().mark_ready(place);
+}

@@ -1,0 +1,68 @@
+//! What the two replicas of a join know of each other. They may be on different workers.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::Mutex;
+
+use ringfort_cluster::GroupId;
+use ringfort_store::Timestamp;
+
+use crate::membership::shard_numbers::ShardTable;
+use crate::os::lock::Lock;
+use crate::shard::Shard;
+
+#[derive(Default)]
+pub struct JoinBoard {
+    /// By group: the version of its slots as applied, and in its durable snapshot.
+    versions: ShardTable<[AtomicU16; 2]>,
+    frozen: Mutex<BTreeMap<GroupId, FrozenSource>>,
+}
+
+/// A replica that has durably frozen, and still has its keys.
+#[derive(Clone, Copy)]
+pub struct FrozenSource {
+    pub version: u16,
+    /// The stamp of its last entry.
+    pub clock: Timestamp,
+    /// How far its time is ahead of the steady clock, and the wall clock ahead of its time.
+    pub ahead_ms: i64,
+    pub wall_ahead_ms: i64,
+}
+
+impl JoinBoard {
+    /// `now` is the steady clock.
+    pub(crate) fn publish(&self, shard: &Shard, now: Timestamp) {
+        let (version, [applied, saved]) =
+            (shard.ownership().version, self.versions.entry(shard.id.0));
+        let before = applied.swap(version, Ordering::AcqRel);
+        saved.store(shard.saved_version(), Ordering::Release);
+        if shard.frozen_for().is_some() {
+            let source = FrozenSource {
+                version,
+                clock: shard.applied_clock(),
+                ahead_ms: shard.read_clock(now).0.wrapping_sub(now.0) as i64,
+                wall_ahead_ms: shard.databases.wall_ahead_ms(),
+            };
+            self.frozen.locked().insert(shard.id, source);
+        } else if shard.slots().is_empty() || before != version {
+            self.frozen.locked().remove(&shard.id);
+        }
+    }
+
+    /// The local replica of `source`, if it has the keys for the join to this version.
+    pub(crate) fn frozen(&self, source: GroupId, version: u16) -> Option<FrozenSource> {
+        self.frozen
+            .locked()
+            .get(&source)
+            .copied()
+            .filter(|it| it.version == version)
+    }
+
+    pub(crate) fn applied_version(&self, group: GroupId) -> u16 {
+        self.versions.entry(group.0)[0].load(Ordering::Acquire)
+    }
+
+    pub(crate) fn saved_version(&self, group: GroupId) -> u16 {
+        self.versions.entry(group.0)[1].load(Ordering::Acquire)
+    }
+}

@@ -1,0 +1,215 @@
+//! Moves the keys of a join's source to its target, and ends the source (docs/design.md, "Joins"). `splits` logs and
+//! applies the entries.
+
+use ringfort_cluster::entry::RegroupEntry;
+use ringfort_cluster::{GroupId, Monotonic};
+use ringfort_commands::internal::staged::{ABORTED, FORGOTTEN};
+use ringfort_commands::internal::two_phase;
+use ringfort_store::Databases;
+
+use super::Worker;
+use crate::context::Dispatcher;
+use crate::raft::{joins, leadership};
+use crate::request::invocation::Invocation;
+use crate::request::target::ReplyTo;
+
+/// A source is kept this long after its join, so that other nodes can still settle their sessions with it.
+const RETIRE_AFTER_US: u64 = 15_000_000;
+/// The target takes a snapshot once no group has joined it for this long. Joins come in series.
+const SAVE_AFTER_US: u64 = 2_000_000;
+
+#[derive(Default)]
+pub(super) struct Joins {
+    /// The places of the groups that have joined others and are not retired, and when this worker learned of that.
+    sources: Vec<(usize, Monotonic)>,
+    last_applied: Monotonic,
+}
+
+impl Worker {
+    /// To be called on every tick.
+    pub(super) fn tick_joins(&mut self) {
+        let topology = self.cx.shared.topology.current();
+        if topology.sharing.is_none() {
+            return;
+        }
+        if let Some((source, target)) = topology.pending_join() {
+            for place in [source, target]
+                .into_iter()
+                .filter_map(|it| self.cx.held_place(it))
+                .collect::<Vec<_>>()
+            {
+                self.cx.shards[place].databases.begin_merging();
+                self.cx.note_splitting(place);
+            }
+        }
+        let is_due = self.cx.monotonic().since_us(self.splits.joins.last_applied) >= SAVE_AFTER_US;
+        for at in 0..self.cx.active.places().len() {
+            let place = self.cx.active.places()[at];
+            self.drop_unneeded_keys(place);
+            // Any other snapshot may be that of a source, which has to wait for this one.
+            if self.cx.shards[place].has_unsaved_join()
+                && (is_due || self.snapshots.pending() > 0 || topology.pending_child().is_some())
+            {
+                self.snapshots.queue_unless_failing(&self.cx, place);
+            }
+        }
+        let cx = &self.cx;
+        (self.splits.joins.sources).retain(|it| !cx.is_retired(cx.shards[it.0].id.0));
+    }
+
+    /// The worker's map has a group at `place` that has joined another one.
+    pub(super) fn note_source(&mut self, place: usize) {
+        let sources = &mut self.splits.joins.sources;
+        if !self.cx.is_retired(self.cx.shards[place].id.0) && sources.iter().all(|it| it.0 != place)
+        {
+            sources.push((place, self.cx.refresh_monotonic()));
+        }
+    }
+
+    /// A source that can be retired. It gets no new transaction records, so any of its replicas can tell.
+    pub(super) fn unused_group(&self) -> Option<GroupId> {
+        let sources = self.splits.joins.sources.iter();
+        let old = sources.filter(|it| {
+            self.cx.monotonic().since_us(it.1) >= RETIRE_AFTER_US || planted!(RetiredAtOnce)
+        });
+        let mut shards = old
+            .map(|it| &self.cx.shards[it.0])
+            .filter(|it| it.standing.is_held && it.slots().is_empty());
+        shards
+            .find(|it| !it.databases.has_txn_records() || planted!(RetiredAtOnce))
+            .map(|it| it.id)
+    }
+
+    /// The leader of the target logs the join as soon as the source has frozen on its node.
+    pub(super) fn lead_join(&mut self, place: usize) {
+        let shard = &self.cx.shards[place];
+        if !shard.may_log_split()
+            || shard.standing.is_handing_over()
+            || shard.databases.is_sorting()
+        {
+            return;
+        }
+        if let Some((entry, clock)) = joins::pending_join(&self.cx, place) {
+            // A key that the source has seen expire must not come back.
+            if !planted!(JoinTurnsClockBack) {
+                self.cx.shards[place].advance_clock_to(clock);
+            }
+            self.close_for_split(place, entry);
+        }
+    }
+
+    /// The source at `place` has durably applied its freeze.
+    pub(super) fn on_frozen(&mut self, place: usize, target: GroupId) {
+        self.cx
+            .shared
+            .joins
+            .publish(&self.cx.shards[place], self.cx.now());
+        self.cx.active.wake(place);
+        if let Some(worker) = self.cx.worker_of_group(target) {
+            self.task_after_turn(worker, move |there| {
+                if let Some(place) = there.cx.held_place(target) {
+                    there.cx.note_splitting(place);
+                }
+            });
+        }
+    }
+
+    /// Returns whether the target at `place` has the keys for this entry. If not, asks the source for them.
+    pub(super) fn fetch_keys(&mut self, place: usize, entry: &RegroupEntry) -> bool {
+        let (shard, version) = (&self.cx.shards[place], entry.version);
+        let (Some(source), target, home) = (shard.lacks_keys_for(entry), shard.id, self.cx.number)
+        else {
+            return true;
+        };
+        let worker = self.cx.worker_of_group(source);
+        if let Some(worker) = worker.filter(|_| self.cx.shards[place].begin_fetching_keys()) {
+            self.task(worker, move |there| {
+                let keys = there.take_keys(there.cx.place(source.0), version);
+                there.task(home, move |home| home.deliver_keys(target, version, keys));
+            });
+        }
+        self.cx.shards[place].lacks_keys_for(entry).is_none()
+    }
+
+    fn take_keys(&mut self, place: usize, version: u16) -> Option<Databases> {
+        self.cx.shards[place].frozen_for()?;
+        self.snapshots.interrupt(&mut self.cx, place);
+        let keys = self.cx.shards[place].take_frozen_keys(version);
+        self.cx
+            .shared
+            .joins
+            .publish(&self.cx.shards[place], self.cx.now());
+        self.evictor.note_changed(place);
+        self.raft.refresh_membership(&mut self.cx, place);
+        leadership::refresh(self, place);
+        keys
+    }
+
+    fn deliver_keys(&mut self, target: GroupId, version: u16, keys: Option<Databases>) {
+        let place = self.cx.place(target.0);
+        let shard = &mut self.cx.shards[place];
+        // A snapshot may have replaced the join meanwhile.
+        let Some((index, _)) = shard.delayed_split().filter(|it| it.1.version == version) else {
+            return keys.into_iter().for_each(discard);
+        };
+        match keys {
+            Some(keys) => shard.give_keys(keys),
+            None => {
+                tracing::error!(
+                    group = target.0,
+                    "the keys of a join are missing on this node; requesting a snapshot"
+                );
+                shard.replica.skip_by_snapshot(index);
+            }
+        }
+        self.cx.note_splitting(place);
+        self.cx.flush_wanted = true;
+    }
+
+    /// The target at `place` has durably applied the join to this version.
+    pub(super) fn on_joined(&mut self, place: usize, source: GroupId, version: u16) {
+        let shard = &mut self.cx.shards[place];
+        tracing::info!(group = shard.id.0, source = source.0, "groups joined");
+        if self.cx.log.wal.is_none() {
+            shard.note_saved();
+        }
+        self.splits.joins.last_applied = self.cx.monotonic();
+        self.evictor.note_changed(place);
+        self.cx.shared.topology.note_map_version(version);
+    }
+
+    /// Drops the frozen keys at `place` if the join is over, and the target has not needed them on this node.
+    fn drop_unneeded_keys(&mut self, place: usize) {
+        let (shard, cx) = (&self.cx.shards[place], &self.cx);
+        let version = shard.ownership().version;
+        if shard.frozen_for().is_some()
+            && cx.shared.topology.map_version() >= version
+            && !cx.is_depended_on(place)
+        {
+            let keys = self.take_keys(place, version);
+            keys.into_iter().for_each(discard);
+        }
+    }
+
+    /// Answers a command about the sessions or the transaction records of a retired group. It had no record left, and
+    /// never gets another.
+    pub(super) fn answer_for_retired(&mut self, call: &Invocation, target: ReplyTo) {
+        let restarts = self.cx.shared.topology.current().restart_epochs();
+        // The group may have lost the record in a reset, or have voided it after another group's.
+        let is_forgotten = two_phase::id_of(&call.args)
+            .is_some_and(|id| restarts.iter().any(|it| id.epoch() < it.0));
+        let forgotten = format!("-{FORGOTTEN}\r\n");
+        let reply: &[u8] = match call.command.command.name {
+            "RF.RESOLVE" | "RF.OUTCOME" if is_forgotten => forgotten.as_bytes(),
+            "RF.RESOLVE" => ABORTED,
+            "RF.OUTCOME" | "RF.RELEASE" => b":0\r\n",
+            _ => b"+OK\r\n",
+        };
+        self.cx.io.complete(target, reply);
+    }
+}
+
+/// Frees large tables on another thread, as FLUSHALL does.
+fn discard(mut keys: Databases) {
+    keys.clear();
+}

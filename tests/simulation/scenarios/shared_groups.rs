@@ -1,0 +1,145 @@
+//! The number of Raft groups follows the nodes and workers, while the shards stay as they are.
+
+use serde_json::{json, Value};
+
+use super::support::{
+    ask, exchange, simulated, sleep, split_shard, until, with, TestCluster, TestConnection,
+};
+use crate::plan::SECOND;
+
+const SHARED: (&str, &str) = ("--share-groups", "yes");
+const KEYS: usize = 200;
+
+fn groups(cluster: &TestCluster) -> Value {
+    cluster.view(0)["groups"].clone()
+}
+
+fn shards(cluster: &TestCluster) -> Vec<Value> {
+    let (_, body) = exchange(cluster.members[0].http_port, "GET /v1/shards", "").unwrap();
+    serde_json::from_str(&body).unwrap()
+}
+
+/// Increments every key, and expects `value`: a write that is lost, repeated or refused shows.
+fn increment_all(client: &mut TestConnection, value: &mut usize) {
+    *value += 1;
+    for key in 0..KEYS {
+        assert_eq!(
+            ask(client, &["INCR", &format!("key:{key}")]),
+            format!(":{value}")
+        );
+    }
+    assert_eq!(ask(client, &["DBSIZE"]), format!(":{KEYS}"));
+}
+
+#[test]
+fn one_group_holds_all_shards_and_runs_scripts_as_one_redis_does() {
+    simulated(|| {
+        let cluster = TestCluster::start_with(&[SHARED]);
+        until("the cluster is whole", || cluster.is_whole());
+        assert_eq!(split_shard(cluster.members[1].http_port, 3, None), 8);
+        assert_eq!(
+            (groups(&cluster), &cluster.view(0)["shards"]),
+            (json!(1), &json!(9))
+        );
+        assert!(shards(&cluster)
+            .iter()
+            .all(|it| it["group"] == 0 && it["leader"].is_string()));
+
+        let script = "for i = 1, 50 do redis.call('SET', 'k' .. i, i) end local n = #redis.call('KEYS', '*') redis.call('FLUSHALL') return n";
+        for node in 0..3 {
+            assert_eq!(cluster.ask(node, &["EVAL", script, "0"]), ":50");
+        }
+        cluster.verify();
+    });
+}
+
+#[test]
+fn an_existing_cluster_converges_under_load_and_restarts_with_other_workers() {
+    simulated(|| {
+        let cluster = TestCluster::start_with(&[("--workers", "2"), ("--threads", "2")]);
+        until("the cluster is whole", || cluster.is_whole());
+        let (mut client, mut value) = (cluster.connect(1), 0);
+        assert_eq!(
+            ask(&mut client, &["CONFIG", "SET", "share-groups", "yes"]),
+            "+OK"
+        );
+        until("each worker has one group", || {
+            increment_all(&mut client, &mut value);
+            groups(&cluster) == 2
+        });
+        sleep(30 * SECOND);
+        assert_eq!((groups(&cluster), shards(&cluster).len()), (json!(2), 8));
+
+        (0..3).for_each(|at| cluster.kill(at));
+        (0..3).for_each(|at| cluster.start_node_with(at, &[]));
+        until("the one worker has one group", || {
+            groups(&cluster) == 1 && cluster.is_whole()
+        });
+        increment_all(&mut cluster.connect(2), &mut value);
+        cluster.verify();
+    });
+}
+
+#[test]
+fn groups_divide_for_a_new_node_and_join_again_when_it_has_left() {
+    simulated(|| {
+        let flags = [SHARED, ("--auto-split", "no")];
+        let cluster = TestCluster::start_with(&flags);
+        until("the cluster is whole", || cluster.is_whole());
+        let (mut client, mut value) = (cluster.connect(0), 0);
+        cluster.start_node_with(3, &flags);
+        until("each node has its share", || {
+            increment_all(&mut client, &mut value);
+            let view = cluster.view(0);
+            let nodes = view["nodes"].as_array().unwrap();
+            nodes.len() == 4 && nodes.iter().all(|it| it["holds"] == 6 && it["votes"] == 6)
+        });
+        sleep(30 * SECOND);
+        assert_eq!(groups(&cluster), 4);
+        let version = with(|it| it.newest_topology()).unwrap().map_version();
+        assert_eq!(version, 1 + 3, "three divisions, and nothing else");
+
+        let leave = format!("POST /v1/nodes/{}/drain", with(|it| it.nodes[3].id()));
+        assert_eq!(
+            exchange(cluster.members[0].http_port, &leave, "{}")
+                .unwrap()
+                .0,
+            200
+        );
+        until("one group is left", || {
+            increment_all(&mut client, &mut value);
+            groups(&cluster) == 1
+        });
+        cluster.verify();
+    });
+}
+
+#[test]
+fn a_node_that_misses_a_join_catches_up_by_a_snapshot() {
+    simulated(|| {
+        let flags = [("--shards", "2"), ("--auto-split", "no")];
+        let cluster = TestCluster::start_with(&flags);
+        until("the cluster is whole", || cluster.has_all_votes(2));
+        let (mut client, mut value) = (cluster.connect(0), 0);
+        increment_all(&mut client, &mut value);
+        assert_eq!(
+            ask(&mut client, &["CONFIG", "SET", "share-groups", "yes"]),
+            "+OK"
+        );
+        while !with(|it| it.newest_topology()).unwrap().is_regrouping() {
+            sleep(SECOND / 1000);
+        }
+        cluster.kill(2);
+        until("the others have joined their groups", || {
+            groups(&cluster) == 1
+        });
+        increment_all(&mut client, &mut value);
+
+        cluster.start_node_with(2, &flags);
+        until("it has caught up", || cluster.has_all_votes(2));
+        assert!(cluster.log(2).contains("installed a snapshot"));
+        cluster.verify();
+        cluster.kill(0);
+        increment_all(&mut cluster.connect(2), &mut value);
+    });
+}
