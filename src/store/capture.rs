@@ -1,7 +1,7 @@
 //! A point-in-time copy of a keyspace that keeps changing, from which snapshots and digests are made.
 //!
-//! The capture walks the table segment by segment. Before a segment that it has not reached is changed, that segment is
-//! copied out of order and marked with the capture's generation, so the walk later skips it. The copy therefore shows
+//! The capture walks the table segment by segment. Before a key that it has not reached is changed, that key is
+//! copied out of order and marked in its segment, so the walk later skips it. The copy therefore shows
 //! the instant at which the capture began, needs no fork, and never takes more than one segment per step. Large values
 //! get only a copy-on-write clone, which the snapshot's writer encodes on another thread.
 
@@ -188,26 +188,23 @@ impl KeyspaceCapture {
         }
     }
 
-    /// Copies `segment` if that has not been done yet. Call it before any change to the segment.
+    /// Copies the keys with `hash` in `segment`, if that has not been done yet. Call it before one is changed or added.
     #[inline]
-    pub fn before_change(&mut self, segment: &mut TableSegment) {
-        if self.awaits(segment) {
-            self.copy(segment);
-        }
+    pub fn before_change(&mut self, segment: &mut TableSegment, hash: u64) {
+        self.copy(segment, Some(hash));
     }
 
     /// Whether a segment of the keyspace's own table has yet to be copied.
     #[inline]
     pub fn awaits(&self, segment: &TableSegment) -> bool {
-        segment.copied_in != self.generation && self.aside.is_none()
+        segment.is_awaited_by(self.generation) && self.aside.is_none()
     }
 
-    fn copy(&mut self, segment: &mut TableSegment) {
-        segment.copied_in = self.generation;
-        // The entries are scattered in memory, so prefetch them all to overlap the cache misses.
-        segment.entries().for_each(|entry| entry.prefetch_lines());
-        for entry in segment.entries_mut() {
-            self.sink.add(self.database, entry);
+    fn copy(&mut self, segment: &mut TableSegment, hash: Option<u64>) {
+        if self.awaits(segment) {
+            segment.capture(self.generation, hash, |entry| {
+                self.sink.add(self.database, entry)
+            });
         }
     }
 
@@ -229,7 +226,7 @@ impl KeyspaceCapture {
                 break;
             }
             self.next = walked.range_from(from).and_then(|range| range.next);
-            walked.for_segments_of(from, |segment| self.before_change(segment));
+            walked.for_segments_of(from, |segment| self.copy(segment, None));
         }
         if self.next.is_some() {
             self.aside = aside;

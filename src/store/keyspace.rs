@@ -501,7 +501,7 @@ impl Keyspace {
     /// Prepares a change of `key`: a running snapshot copies it first, and an expired key is removed.
     #[inline]
     fn prepare(&mut self, hash: u64, key: &[u8], now: Timestamp) -> Option<TablePosition> {
-        self.capture_segment(hash);
+        self.capture_key(hash);
         let (place, entry) = self.table.find(hash, key)?;
         self.begin_change(hash, key, place, is_due(entry, now))
     }
@@ -525,9 +525,9 @@ impl Keyspace {
     }
 
     #[inline]
-    fn capture_segment(&mut self, hash: u64) {
+    fn capture_key(&mut self, hash: u64) {
         if let Some(capture) = &mut self.capture {
-            (self.table).for_segments_of(hash, |segment| capture.before_change(segment));
+            (self.table).for_segments_of(hash, |segment| capture.before_change(segment, hash));
         }
     }
 

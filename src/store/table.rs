@@ -377,8 +377,7 @@ impl KeyTable {
             let entry = segment.entry(index);
             let entry_hash = hash_of(entry.key());
             if (entry_hash >> (64 - depth)) & 1 == 1 {
-                let free = upper.occupied.trailing_ones() as usize;
-                upper.place(free, entry_hash, segment.take(index));
+                segment.move_to(index, &mut upper);
             } else if let Some(at) = entry.deadline() {
                 earliest = earliest.min(at);
             }
@@ -450,7 +449,7 @@ impl KeyTable {
         let neighbour_slot = slot ^ (1 << (self.depth - segment.depth));
         let neighbour = self.segment(neighbour_slot).expect("directory is full");
         let together = segment.occupied.count_ones() + neighbour.occupied.count_ones();
-        // A snapshot that has copied only one of the two must still find them separate.
+        // A capture that has reached only one of the two must still find them separate.
         if neighbour.depth != segment.depth
             || together > entries_max
             || neighbour.copied_in != segment.copied_in
@@ -471,9 +470,7 @@ impl KeyTable {
         let segment = self.segment_mut(slot).expect("directory is not empty");
         segment.depth -= 1;
         for index in ones(neighbour.occupied) {
-            let low_byte = u64::from(neighbour.fingerprints[index]);
-            let free = segment.occupied.trailing_ones() as usize;
-            segment.place(free, low_byte, neighbour.take(index));
+            neighbour.move_to(index, segment);
         }
         true
     }

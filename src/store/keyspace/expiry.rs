@@ -21,7 +21,6 @@ impl Keyspace {
         let mut removed = 0;
         let mut at = Some(from);
         while let Some(hash) = at.filter(|&hash| hash <= to) {
-            self.capture_segment(hash);
             let Some(next) = self.table.range_from(hash).map(|range| range.next) else {
                 break;
             };
@@ -41,6 +40,7 @@ impl Keyspace {
             });
             for (hash, range) in due {
                 let key = &keys[range];
+                self.capture_key(hash);
                 self.note_change(key);
                 self.note_event(key, KeyspaceEvent::Expired);
                 let (place, _) = self.table.find(hash, key).expect("just listed");

@@ -43,7 +43,7 @@ impl Keyspace {
             *keys_left = keys_left.saturating_sub(examined.max(1));
             for entry in misplaced.drain(..) {
                 let hash = hash_key(self.seed, entry.key());
-                self.capture_segment(hash);
+                self.capture_key(hash);
                 self.entry_bytes.change(side, entry.total_bytes(), 0);
                 self.fields.forget(hash, &entry);
                 self.compressed.forget(side, entry.boxed());

@@ -393,6 +393,26 @@ fn a_capture_comes_in_pieces_of_whole_records() {
     assert_eq!(copied.pieces.iter().map(records).sum::<usize>(), 200);
 }
 
+/// A write copied its whole segment, so a few random writes ahead of the walk buffered most of a large table.
+#[test]
+fn a_write_during_a_capture_copies_little_more_than_its_key() {
+    let mut databases = Databases::new(1, (7, 9), Limits::default());
+    let set = |databases: &mut Databases, number: usize| {
+        let key = format!("key:{number}");
+        (databases.keyspace_mut(0)).set_str(key.as_bytes(), b"v", Deadline::None, Timestamp(0));
+    };
+    (0..10_000).for_each(|number| set(&mut databases, number));
+    databases.begin_capture(encode);
+    (9_900..10_100).for_each(|number| set(&mut databases, number));
+    let mut copied = Copied::default();
+    databases.capture_step(0, &mut copied);
+    assert!((100..200).contains(&copied.keys), "{} keys", copied.keys);
+    // Segments that are partly copied split.
+    (10_100..30_000).for_each(|number| set(&mut databases, number));
+    while !databases.capture_step(usize::MAX, &mut copied) {}
+    assert_eq!(copied.keys, 10_000);
+}
+
 #[test]
 fn a_string_that_is_not_accepted_is_not_touched() {
     let now = Timestamp(1000);

@@ -20,8 +20,10 @@ pub struct TableSegment {
     pub(super) earliest: Timestamp,
     /// How many top bits of the hash all entries here share.
     pub(super) depth: u8,
-    /// Generation of the last snapshot that has copied this segment.
-    pub copied_in: u32,
+    /// Generation of the last capture that has reached this segment.
+    pub(super) copied_in: u32,
+    /// The places whose entries that capture has yet to copy.
+    pub(super) uncopied: u64,
     /// The entries beyond 64 that no split within the directory's size limit could separate.
     pub(super) overflow: Vec<KeyEntry>,
     pub(super) entries: [Option<KeyEntry>; PLACES],
@@ -43,6 +45,7 @@ impl TableSegment {
             earliest: Timestamp(u64::MAX),
             depth,
             copied_in,
+            uncopied: 0,
             overflow: Vec::new(),
         })
     }
@@ -91,8 +94,40 @@ impl TableSegment {
         }
         self.fingerprints[index] = 0;
         self.occupied &= !(1 << index);
+        self.uncopied &= !(1 << index);
         self.with_deadline &= !(1 << index);
         self.entries[index].take().expect("occupied place")
+    }
+
+    /// Moves the entry at `index` to a free place of another segment that the same capture has reached.
+    pub(super) fn move_to(&mut self, index: usize, other: &mut TableSegment) {
+        let free = other.occupied.trailing_ones() as usize;
+        other.uncopied |= (self.uncopied >> index & 1) << free;
+        other.place(free, self.fingerprints[index].into(), self.take(index));
+    }
+
+    /// Whether the capture of this generation has yet to copy an entry.
+    #[inline]
+    pub fn is_awaited_by(&self, generation: u32) -> bool {
+        self.copied_in != generation || self.uncopied != 0
+    }
+
+    /// Passes entries to `copy` that the capture of this generation has not copied: at least those with `hash`, or else all.
+    pub fn capture(
+        &mut self,
+        generation: u32,
+        hash: Option<u64>,
+        mut copy: impl FnMut(&mut KeyEntry),
+    ) {
+        if std::mem::replace(&mut self.copied_in, generation) != generation {
+            self.uncopied = self.occupied;
+            self.overflow.iter_mut().for_each(&mut copy);
+        }
+        let places = self.uncopied & hash.map_or(u64::MAX, |it| self.candidates(fingerprint(it)));
+        self.uncopied &= !places;
+        // The entries are scattered in memory, so prefetch them all to overlap the cache misses.
+        ones(places).for_each(|index| self.entry(index).prefetch_lines());
+        ones(places).for_each(|index| copy(self.entry_mut(index)));
     }
 
     pub(super) fn place_or_overflow(&mut self, hash: u64, entry: KeyEntry) {

@@ -114,7 +114,7 @@ impl KeyTable {
         let (slot, generation) = (self.slot_on(side, hash), self.born_in);
         let segment = self.segment_mut(slot).expect("an unsorted segment");
         // The marks of an abandoned capture would prevent merges.
-        segment.copied_in = generation;
+        (segment.copied_in, segment.uncopied) = (generation, 0);
         segment.expect_entries();
         let (occupied, overflow) = (segment.occupied, segment.overflow.len());
         let next = segment.end(hash);
