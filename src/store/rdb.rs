@@ -38,7 +38,7 @@ pub use functions::{dump_functions, restore_functions, BadFunctions};
 pub use module::ModuleId;
 pub use older::{for_older_redis, for_older_replica};
 pub(crate) use record::put_access;
-pub use record::{put_record, short_string, KeyRecord, KeyRecords};
+pub use record::{put_record, short_string, KeyRecord, KeyRecords, StreamedRecords};
 pub use wire::{put_len, BadFormat};
 
 use std::borrow::Cow;

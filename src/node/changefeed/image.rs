@@ -49,7 +49,8 @@ impl ShardImage {
         databases: u32,
         seed: u64,
     ) -> Result<Self, ImageError> {
-        let loaded = LoadedSnapshot::of_records(meta, records, databases, seed)?;
+        let loaded =
+            LoadedSnapshot::of_records(meta, records, records.len() as u64, databases, seed)?;
         let replica = placeholder(loaded.meta.shard);
         Ok(Self(loaded.into_shard(replica)))
     }

@@ -33,7 +33,7 @@ impl SnapshotKeys {
         let mut reader = KeyRecords::new(&records[..len]);
         let mut take = |database, key: &[u8], marks: KeyMarks, value: ValueRef<'_>| {
             if u32::from(database) < databases {
-                return Ok(());
+                return Ok::<(), BadRecords>(());
             }
             let place = metadata.place_of_record(database);
             let record = KeyRecord {

@@ -7,11 +7,15 @@ use ringfort_cluster::topology::Topology;
 use ringfort_cluster::{codec, Replica};
 use ringfort_durability::snapshot::{SnapshotFile, SnapshotMeta};
 use ringfort_durability::{SharedDisk, SnapshotReader};
-use ringfort_store::rdb::KeyRecords;
+use ringfort_store::rdb::StreamedRecords;
 use ringfort_store::{AccessHistory, Databases, Limits, Timestamp, LIMITS_ALWAYS_HELD};
 
 use super::{new_databases, StartError};
+use crate::os::scaled;
 use crate::shard::Shard;
+
+/// How many bytes of records are read at a time.
+const PIECE_BYTES: usize = 256 << 10;
 
 /// The contents of [`SnapshotMeta::extra`].
 pub struct SnapshotExtra {
@@ -42,6 +46,8 @@ pub enum BadRecords {
     Key,
     #[error("the snapshot contains a key of database {0}, which does not exist")]
     Database(u16),
+    #[error(transparent)]
+    Unreadable(#[from] std::io::Error),
 }
 
 impl SnapshotExtra {
@@ -115,20 +121,22 @@ pub struct LoadedSnapshot {
 }
 
 impl LoadedSnapshot {
-    /// Loads key records into `databases_max` databases that hash with `seed`.
+    /// Loads `bytes` of key records into `databases_max` databases that hash with `seed`.
     ///
     /// # Errors
     /// They are invalid, or from a newer version.
     pub fn of_records(
         meta: SnapshotMeta,
-        bytes: &[u8],
+        records: impl Read,
+        bytes: u64,
         databases_max: u32,
         seed: u64,
     ) -> Result<Self, BadRecords> {
         let extra = SnapshotExtra::of(&meta)?;
         let mut databases = new_databases(databases_max, seed, extra.limits);
-        for record in KeyRecords::new(bytes).skip(planted!(SnapshotIncomplete).into()) {
-            let mut record = record.map_err(|_| BadRecords::Key)?;
+        let records = StreamedRecords::new(records, scaled(PIECE_BYTES));
+        for record in records.skip(planted!(SnapshotIncomplete).into()) {
+            let mut record = record?.map_err(|_| BadRecords::Key)?;
             if planted!(PromisesNotInSnapshot) && u32::from(record.database) >= databases_max {
                 continue;
             }
@@ -146,7 +154,7 @@ impl LoadedSnapshot {
             meta,
             extra,
             databases,
-            bytes: bytes.len() as u64,
+            bytes,
         })
     }
 
@@ -179,7 +187,7 @@ pub fn read_snapshot(
     databases_max: u32,
     seed: u64,
 ) -> Result<LoadedSnapshot, StartError> {
-    let mut reader = SnapshotReader::open(disk, file).map_err(StartError::from)?;
+    let reader = SnapshotReader::open(disk, file).map_err(StartError::from)?;
     let (path, shard) = (file.path.display(), file.shard);
     let unreadable = |error: &dyn std::fmt::Display| {
         StartError(format!(
@@ -187,13 +195,13 @@ pub fn read_snapshot(
              start once with --accept-data-loss to continue without the data of shard {shard}"
         ))
     };
-    let mut bytes = Vec::with_capacity(reader.stream_bytes() as usize);
-    (reader.read_to_end(&mut bytes)).map_err(|error| unreadable(&error))?;
-    let meta = reader.meta().clone();
-    LoadedSnapshot::of_records(meta, &bytes, databases_max, seed).map_err(|error| match error {
-        BadRecords::Newer(error) => StartError(format!("snapshot {path}: {error}")),
-        invalid => unreadable(&invalid),
-    })
+    let (meta, bytes) = (reader.meta().clone(), reader.stream_bytes());
+    LoadedSnapshot::of_records(meta, reader, bytes, databases_max, seed).map_err(
+        |error| match error {
+            BadRecords::Newer(error) => StartError(format!("snapshot {path}: {error}")),
+            invalid => unreadable(&invalid),
+        },
+    )
 }
 
 #[cfg(test)]
