@@ -23,7 +23,7 @@ pub mod topology;
 pub mod types;
 
 pub use entry::{Batch, BatchBuilder, EntryError, Stamp};
-pub use group_map::{GroupMap, Regroup};
+pub use group_map::{GroupMap, Regroup, GROUP_IDS_MAX};
 pub use meta::{MetaCommand, MetaError, MetaReply};
 pub use node_id::NodeId;
 pub use observed::ObservedClock;

@@ -3,7 +3,7 @@
 
 use super::{Controller, ControllerAction, Order, Seen, Task};
 use crate::meta::MetaCommand;
-use crate::placement::next_join;
+use crate::placement::{halve, next_join};
 use crate::topology::{Topology, SHARING_SINCE};
 use crate::types::{Epoch, GroupId, Monotonic, ReplicaId};
 use crate::NodeId;
@@ -33,6 +33,16 @@ pub enum RegroupProgress {
     Join(u16, JoinStage),
     /// It has no part in a change, and this group without slots is no longer needed.
     Unused(GroupId),
+    /// It has no part in a change, and waits for a division of this group before it sends a snapshot.
+    TooLarge(GroupId),
+}
+
+impl RegroupProgress {
+    /// A node reports the highest of its workers.
+    #[must_use]
+    pub fn precedence(self) -> impl Ord {
+        (!matches!(self, Self::Unused(_) | Self::TooLarge(_)), self)
+    }
 }
 
 /// The highest stage of a node's replicas counts.
@@ -97,7 +107,8 @@ impl Controller {
             self.join(now, topology, seen, source, target)
         } else {
             self.regroup.pending = None;
-            self.begin_join(now, topology, seen)
+            self.divide_for_transfer(now, topology)
+                .or_else(|| self.begin_join(now, topology, seen))
                 .map(ControllerAction::Propose)
         };
         action
@@ -169,6 +180,16 @@ impl Controller {
             || is_due(topology, seen, target, wait, is_ready);
         (has_target && is_due(topology, seen, source, wait, is_ready))
             .then(|| order(topology, seen, source, Task::Freeze(version)))?
+    }
+
+    fn divide_for_transfer(&self, now: Monotonic, topology: &Topology) -> Option<MetaCommand> {
+        self.regroup
+            .progress
+            .keys()
+            .find_map(|node| match self.progress_of(*node, now)? {
+                RegroupProgress::TooLarge(group) => halve(topology, group),
+                _ => None,
+            })
     }
 
     fn begin_join(

@@ -1,7 +1,8 @@
 //! Computes the desired placement of every group, including its voters. Does not plan the steps to get there.
 
-use super::grouping::follow_shards;
+use super::grouping::{follow_shards, halve};
 use super::propose::{propose_bounded, propose_with, CHAINS_MAX};
+use super::room::Ledger;
 use super::{propose, Candidate, Health, Observed, PlacementLimits, Shortage};
 use crate::meta::{MetaCommand, DESIRED_PLACEMENTS_MAX};
 use crate::topology::{DesiredPlacement, GroupPlacement, Node, Topology, META_GROUP};
@@ -80,11 +81,34 @@ pub fn plan_desired_with_shortage(
         // A division always completes, and holds up all others until it has.
         let is_led = |group| observed.groups.contains_key(&group);
         (desired, division) = follow_shards(topology, desired, is_led);
+        division = division.or_else(|| division_for_room(&health, &desired, is_led));
     }
     desired.retain(|(group, _)| !topology.is_regrouping_of(*group));
     let mut commands = commands(topology, desired, desired_meta(&health));
     commands.extend(division);
     (commands, shortage)
+}
+
+/// The division of a group that is too large for a node which is to get a replica of it.
+fn division_for_room(
+    health: &Health,
+    desired: &[(GroupId, DesiredPlacement)],
+    is_led: impl Fn(GroupId) -> bool,
+) -> Option<MetaCommand> {
+    let (topology, ledger) = (health.topology, Ledger::new(health.topology, health.usage?));
+    let is_too_large = |(group, wish): &&(GroupId, DesiredPlacement)| {
+        let place = &topology.groups[group.as_usize()];
+        wish.nodes().filter(|it| health.is_alive(*it)).any(|node| {
+            let replica = place.replica_on(node);
+            !replica.is_some_and(|id| place.members.all().contains(&id))
+                && ledger.is_too_large(node, *group, replica.is_some())
+        })
+    };
+    desired
+        .iter()
+        .filter(is_too_large)
+        .filter(|it| is_led(it.0))
+        .find_map(|it| halve(topology, it.0))
 }
 
 /// Builds commands for the desired placements that differ from the stored ones.

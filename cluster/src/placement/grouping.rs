@@ -157,6 +157,29 @@ pub(super) fn follow_shards(
     (desired, division)
 }
 
+/// The division that gives the upper half of a group's shards a new group on the same nodes, if one can begin.
+#[must_use]
+pub fn halve(topology: &Topology, group: GroupId) -> Option<MetaCommand> {
+    let has_ids = topology.groups.len() < usize::from(GROUP_IDS_MAX);
+    let shards = topology
+        .shard_map()
+        .filter(|_| topology.sharing.is_some() && has_ids && !topology.is_regrouping())?;
+    let own = shards
+        .iter()
+        .zip(topology.groups_of_shards())
+        .filter(|it| it.1 == group);
+    let mut own = Vec::from_iter(own.filter_map(|it| shards.bounds(it.0)));
+    own.sort_unstable();
+    (own.len() > 1).then(|| MetaCommand::BeginRegroup {
+        based_on: topology.map_version(),
+        change: Regroup::Divide {
+            parent: group,
+            slots: own.drain(own.len() / 2..).collect(),
+        },
+        destination: None,
+    })
+}
+
 /// The next two groups to join: they are in sync on the same nodes, and on the same worker of every node. `workers` has
 /// the numbers of workers that occur in the cluster.
 #[must_use]

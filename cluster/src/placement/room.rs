@@ -11,6 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Placement fills a memory limit or quota up to this percentage. The rest is left for new writes.
 pub const FILL_PERCENT_MAX: u64 = 90;
 
+/// A shared group is copied in pieces of at most one part in this many of a memory limit or quota.
+const PIECE_PART: u64 = 4;
+
 /// Replicas for which no node has room.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Shortage {
@@ -99,11 +102,12 @@ impl<'a> Ledger<'a> {
     /// If a node holds all shards, another copy of them on a node that is at least as large does
     /// not make the cluster refuse writes any sooner. So a full cluster of three can be repaired.
     fn waive_headroom(&mut self, topology: &Topology) {
-        let holders = topology.groups.iter().take(1);
-        let holders = holders.flat_map(|place| place.replicas.values().map(|it| it.node));
+        let holders = topology.data_groups().take(1);
+        let holders = holders.flat_map(|(_, place)| place.replicas.values().map(|it| it.node));
         let holds_all = |node: &NodeId| {
-            let mut places = topology.groups.iter();
-            places.all(|place| place.replica_on(*node).is_some())
+            topology
+                .data_groups()
+                .all(|(_, place)| place.replica_on(*node).is_some())
         };
         let capacities = holders.filter(holds_all);
         let capacities = capacities.filter_map(|node| self.usage.nodes.get(&node));
@@ -166,6 +170,22 @@ impl<'a> Ledger<'a> {
             }
         }
         shortage
+    }
+
+    /// Whether a group that the node is to get had better arrive in smaller pieces: it does not fit, or it would leave the
+    /// node too little to evict for the writes that arrive meanwhile.
+    pub fn is_too_large(&self, node: NodeId, shard: GroupId, is_allotted: bool) -> bool {
+        let stats = &self.usage.shards[shard.as_usize()];
+        let mut limits = self.accounts(node).iter().map(|it| it.limit);
+        let lacking = match is_allotted {
+            true => self.outgrown(node, shard),
+            false => self.obstacle(node, shard, Purpose::Repair),
+        };
+        lacking.is_some()
+            || limits.any(|it| {
+                it.resource != Resource::Disk
+                    && stats.demand(it.resource).bytes > it.bytes / PIECE_PART
+            })
     }
 
     /// What the node lacks for another replica, if anything.

@@ -71,6 +71,8 @@ pub fn plan_with_reservations(
             Next::Do(step) => steps.push(step),
             Next::Wait => {}
             Next::Nothing if has_joined(group) => {}
+            // The pieces of a shared group are sent in order, by one leader.
+            Next::Nothing if map.is_some() && group.is_catching_up() => {}
             Next::Nothing => idle.push(group),
         }
     }
@@ -235,6 +237,13 @@ impl ObservedGroup<'_> {
             .or_else(|| self.remove())
             .or_else(|| self.add(copies, limits));
         step.map_or(Next::Wait, Next::Do)
+    }
+
+    /// Whether a live replica is behind a leader that may stay.
+    fn is_catching_up(&self) -> bool {
+        let is_behind =
+            |id: &ReplicaId| self.usable_node(*id).is_some() && !self.seen.caught_up.contains(id);
+        self.may_lead(self.seen.leader) && self.seen.members.all().iter().any(is_behind)
     }
 
     /// Whether a majority of the voters is ready.

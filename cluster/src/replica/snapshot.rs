@@ -204,6 +204,12 @@ impl Replica {
         request.place.index.max(self.raw.raft.store().compacted())
     }
 
+    /// Whether a transfer to this follower is queued or running.
+    #[must_use]
+    pub fn owes_snapshot(&self, follower: ReplicaId) -> bool {
+        self.is_leader() && self.sending.iter().any(|it| it.to == follower)
+    }
+
     /// Whether a follower is a voter, and this leader can commit nothing until a voter has received its snapshot.
     #[must_use]
     pub fn quorum_waits_for(&self, follower: ReplicaId) -> bool {

@@ -289,8 +289,9 @@ fn may_drive(shard: &Shard, log: &WorkerLog) -> bool {
 pub(crate) fn handle_outputs(host: &mut impl RaftHost, place: usize) {
     messages::send_outputs(host.raft_parts(), place);
     let RaftParts { cx, snapshots, .. } = host.raft_parts();
+    let now = cx.monotonic();
     for request in cx.turn.outputs.snapshot_requests.drain(..) {
-        snapshots.request_transfer(&mut cx.shards[place], request);
+        snapshots.request_transfer(&mut cx.shards[place], request, now);
     }
     if let Some(snapshot) = cx.turn.outputs.snapshot.take() {
         install::replace_data(host, place, &snapshot);

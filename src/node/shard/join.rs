@@ -20,6 +20,8 @@ pub(super) struct JoinState {
     /// The target that has this replica's keys, in this run or in its replay.
     taken_by: Option<GroupId>,
     held: Option<Box<HeldJoin>>,
+    /// The index of the last division of a shared group in this run.
+    divided_at: Index,
 }
 
 /// Raft messages with a join, and the later ones, while this node's replica of the source is not frozen.
@@ -100,6 +102,14 @@ impl Shard {
         let version = self.ownership().version;
         let state = &mut self.split.join;
         (state.saved_version, state.has_unsaved_join) = (version, false);
+    }
+
+    pub(crate) fn divided_at(&self) -> Index {
+        self.split.join.divided_at
+    }
+
+    pub(crate) fn note_divided(&mut self, index: Index) {
+        self.split.join.divided_at = index;
     }
 
     pub(crate) fn held_join(&mut self) -> &mut Option<Box<HeldJoin>> {

@@ -2,10 +2,11 @@
 //! file. The server moves the bytes, and `raft::install` installs them.
 
 mod files;
+mod pieces;
 mod wire;
 
 use ringfort_cluster::replica::{SnapshotPlace, SnapshotRequest};
-use ringfort_cluster::{Index, NodeId, Replica, Term};
+use ringfort_cluster::{Index, Monotonic, NodeId, Replica, Term};
 
 use super::writer::WorkerSnapshots;
 use crate::context::Context;
@@ -28,6 +29,8 @@ pub struct WantedSnapshot {
     pub request: SnapshotRequest,
     /// The index that the snapshot must reach.
     pub at_least: Index,
+    /// When it was requested.
+    pub since: Monotonic,
 }
 
 impl WantedSnapshot {
@@ -133,7 +136,12 @@ impl WorkerSnapshots {
     }
 
     /// Queues a transfer, which supersedes any earlier one for the same follower.
-    pub(crate) fn request_transfer(&mut self, shard: &mut Shard, request: SnapshotRequest) {
+    pub(crate) fn request_transfer(
+        &mut self,
+        shard: &mut Shard,
+        request: SnapshotRequest,
+        now: Monotonic,
+    ) {
         let Some(to) = shard.node_of(request.to) else {
             return shard.replica.report_snapshot(request.to, false);
         };
@@ -143,6 +151,7 @@ impl WorkerSnapshots {
             shard,
             to,
             at_least: request.place.index,
+            since: now,
             request,
         });
     }
@@ -157,7 +166,9 @@ impl WorkerSnapshots {
     ) -> Option<(WantedSnapshot, SnapshotPermit)> {
         let first = |must_be_urgent: bool| {
             let mut queued = self.transfers.iter();
-            queued.position(|it| !is_running(it) && (!must_be_urgent || it.is_urgent(cx)))
+            queued.position(|it| {
+                !is_running(it) && (it.is_urgent(cx) || !must_be_urgent && !it.is_held_back(cx))
+            })
         };
         let at = first(true).or_else(|| first(only_urgent))?;
         let place = cx.place(self.transfers[at].shard);
@@ -169,7 +180,11 @@ impl WorkerSnapshots {
         };
         let permit = (cx.shared.overhead).admit_sending(bytes as u64, cx.live.maxmemory_bytes)?;
         let mut wanted = self.transfers.remove(at);
-        wanted.at_least = shard.replica.begin_snapshot_transfer(&wanted.request);
+        // An older snapshot has the keys of all pieces.
+        wanted.at_least = shard
+            .replica
+            .begin_snapshot_transfer(&wanted.request)
+            .max(shard.divided_at());
         Some((wanted, permit))
     }
 

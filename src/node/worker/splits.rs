@@ -66,6 +66,11 @@ impl Worker {
     pub(super) fn regroup_progress(&self) -> Option<RegroupProgress> {
         children::split_progress(&self.cx)
             .or_else(|| joins::progress(&self.cx, &self.snapshots))
+            .or_else(|| {
+                self.snapshots
+                    .group_to_divide(&self.cx)
+                    .map(RegroupProgress::TooLarge)
+            })
             .or_else(|| self.unused_group().map(RegroupProgress::Unused))
     }
 
@@ -253,6 +258,9 @@ impl Worker {
             RegroupStep::Freeze { .. } | RegroupStep::Join { .. } => {}
             RegroupStep::Assign | RegroupStep::Divide(_) => {
                 let child = split.child().map(|it| it.id.0);
+                if version > 0 {
+                    self.cx.shards[place].note_divided(index);
+                }
                 let (first, last) = (
                     slots.iter().next().map(|it| it.0),
                     slots.ranges().last().map(|it| it.1),

@@ -81,8 +81,7 @@ pub fn node_usage(shared: &Shared, parts: Vec<WorkerUsage>, disk: &DiskReport) -
             reserved_bytes: snapshot_bytes + low_disk_bytes(disk.size_bytes),
         }),
         quotas: live.database_quotas.databases().filter_map(quota).collect(),
-        split: (parts.iter().filter_map(|part| part.split))
-            .max_by_key(|it| (!matches!(it, RegroupProgress::Unused(_)), *it)),
+        split: (parts.iter().filter_map(|part| part.split)).max_by_key(|it| it.precedence()),
         shards: parts.into_iter().flat_map(|part| part.shards).collect(),
     }
 }

@@ -143,3 +143,68 @@ fn a_node_that_misses_a_join_catches_up_by_a_snapshot() {
         increment_all(&mut cluster.connect(2), &mut value);
     });
 }
+
+/// Writes values of 1 KB.
+fn fill(client: &mut TestConnection, keys: usize) {
+    for key in 0..keys {
+        let words = ["SET", &format!("data:{key}"), &format!("{key:01000}")];
+        assert_eq!(ask(client, &words), "+OK");
+    }
+}
+
+#[test]
+fn a_node_that_was_down_gets_a_large_group_in_pieces_with_the_parent_first() {
+    simulated(|| {
+        let cluster = TestCluster::start_with(&[SHARED]);
+        until("the cluster is whole", || cluster.is_whole());
+        cluster.terminate(2);
+        cluster.wait_for_exit(2);
+        sleep(35 * SECOND);
+        fill(&mut cluster.connect(0), 4000);
+        sleep(5 * SECOND);
+
+        cluster.start_node_with(2, &[SHARED]);
+        until("the group is divided", || groups(&cluster) == 8);
+        until("the pieces are joined", || {
+            groups(&cluster) == 1 && cluster.is_whole()
+        });
+        let log = cluster.log(2);
+        let installed = log
+            .lines()
+            .filter(|it| it.contains("installed a snapshot") && it.contains("group=shard"));
+        let installed = Vec::from_iter(installed);
+        assert_eq!(installed.len(), 8, "{installed:?}");
+        assert!(installed[0].contains("group=shard 0 "), "{installed:?}");
+        cluster.verify();
+    });
+}
+
+#[test]
+fn a_full_cache_regains_its_third_replica() {
+    simulated(|| {
+        let flags = [
+            SHARED,
+            ("--profile", "cache"),
+            ("--durability", "none"),
+            ("--value-compression", "no"),
+            ("--maxmemory", "2mb"),
+        ];
+        let cluster = TestCluster::start_with(&flags);
+        until("the cluster is whole", || cluster.is_whole());
+        let mut client = cluster.connect(0);
+        fill(&mut client, 4000);
+        let keys =
+            |client: &mut TestConnection| ask(client, &["DBSIZE"])[1..].parse::<usize>().unwrap();
+        let before = keys(&mut client);
+        assert!(before < 3000, "{before} keys, so the cache is not full");
+
+        cluster.kill(2);
+        cluster.start_node_with(2, &flags);
+        until("the group is divided", || groups(&cluster) != 1);
+        until("the pieces are joined", || {
+            groups(&cluster) == 1 && cluster.is_whole()
+        });
+        assert!(keys(&mut client) > before * 9 / 10);
+        cluster.verify();
+    });
+}

@@ -192,6 +192,7 @@ impl Fixture {
         };
         WantedSnapshot {
             at_least: Index(at_least),
+            since: Default::default(),
             shard: 0,
             to: FOLLOWER,
             request: SnapshotRequest {
