@@ -91,6 +91,7 @@ impl Shard {
     /// has readers, and may serve them from its followers.
     pub fn tick_read_lease(&mut self, is_useful: bool, now: Monotonic) {
         let is_useful = is_useful && !self.standing.is_misaligned;
+        let slots = self.slots().len();
         let (state, applied) = (&mut self.leased_reads, self.applied.0);
         let reads = i64::from(std::mem::take(state.reads.get_mut()));
         let entries = (applied.0).saturating_sub(std::mem::replace(&mut state.counted, applied).0);
@@ -107,8 +108,8 @@ impl Shard {
             state.unapplied = None;
             return self.replica.release_read_lease();
         }
-        if state.unapplied.is_none() {
-            let mut keys = UnappliedKeys::new(applied, &self.databases);
+        if !state.unapplied.as_ref().is_some_and(|it| it.suits(slots)) {
+            let mut keys = UnappliedKeys::new(applied, &self.databases, slots);
             let mut entries: Vec<_> = self.replica.unapplied().collect();
             entries.retain(|entry| entry.index > applied);
             for entry in entries.into_iter().rev() {

@@ -10,10 +10,11 @@ use ringfort_protocol::{Args, Span};
 use ringfort_store::{Databases, TransactionId};
 use smallvec::SmallVec;
 
+/// For transactions, and at least for written keys. A group with more slots has more writes in flight, and a bucket per slot.
 const BUCKETS: usize = 256;
-/// An entry with more keys, or more arguments in one command, counts as changing every key. That
+/// An entry with more keys per bucket, or more arguments in one command, counts as changing every key. That
 /// bounds the time and memory that it takes to record.
-const KEYS_PER_ENTRY_MAX: usize = 2 * BUCKETS;
+const KEYS_PER_BUCKET_MAX: usize = 2;
 
 /// A transaction that may have prepared effects in the shard, which may be committed at any time.
 struct Undecided {
@@ -33,7 +34,7 @@ pub(super) struct UnappliedKeys {
     /// The buckets of those transactions, one bit each.
     undecided_buckets: [u64; BUCKETS / 64],
     /// The last entry that changes a key of each bucket.
-    written: [Index; BUCKETS],
+    written: Box<[Index]>,
     spans: Vec<Span>,
 }
 
@@ -42,9 +43,13 @@ fn bucket_of(hash: u64) -> u8 {
     hash as u8
 }
 
+fn buckets_for(slots: usize) -> usize {
+    slots.next_power_of_two().max(BUCKETS)
+}
+
 impl UnappliedKeys {
     /// Starts from the applied state. The entries after it must be recorded next.
-    pub fn new(applied: Index, databases: &Databases) -> Box<Self> {
+    pub fn new(applied: Index, databases: &Databases, slots: usize) -> Box<Self> {
         let ids = databases.txn_records().into_iter().map(|(id, _)| id);
         let undecided = ids.map(|id| Undecided {
             id,
@@ -56,7 +61,7 @@ impl UnappliedKeys {
             any: applied,
             undecided: undecided.collect(),
             undecided_buckets: Default::default(),
-            written: [Index::ZERO; BUCKETS],
+            written: vec![Index::ZERO; buckets_for(slots)].into(),
             spans: Vec::new(),
         });
         keys.on_applied(applied, databases);
@@ -67,10 +72,21 @@ impl UnappliedKeys {
     #[inline]
     pub fn contains(&self, hash: u64, applied: Index) -> bool {
         let bucket = usize::from(bucket_of(hash));
-        let is_written = self.last > applied && self.any.max(self.written[bucket]) > applied;
+        let is_written =
+            self.last > applied && self.any.max(self.written[self.place_of(hash)]) > applied;
         is_written && !planted!(UnappliedWriteIgnored)
             || self.undecided_buckets[bucket / 64] >> (bucket % 64) & 1 == 1
                 && !planted!(UndecidedKeyRead)
+    }
+
+    #[inline]
+    fn place_of(&self, hash: u64) -> usize {
+        hash as usize & (self.written.len() - 1)
+    }
+
+    /// Whether it has the right size for a group with this many slots.
+    pub fn suits(&self, slots: usize) -> bool {
+        self.written.len() == buckets_for(slots)
     }
 
     /// Whether `entry` is the next one. If not, the log was truncated, and the caller must start again.
@@ -89,7 +105,7 @@ impl UnappliedKeys {
             return;
         };
         let (mut cursor, mut spans) = (batch.cursor(), std::mem::take(&mut self.spans));
-        let (mut command, mut keys_left) = (None, KEYS_PER_ENTRY_MAX);
+        let (mut command, mut keys_left) = (None, KEYS_PER_BUCKET_MAX * self.written.len());
         while let Ok(Some(_)) = cursor.next_into(&mut spans) {
             let args = Args::new(&entry.data, &spans);
             command = registry().called(&args, command);
@@ -101,7 +117,7 @@ impl UnappliedKeys {
             }
             spans.clear();
         }
-        if spans.capacity() <= KEYS_PER_ENTRY_MAX {
+        if spans.capacity() <= KEYS_PER_BUCKET_MAX * BUCKETS {
             self.spans = spans;
             self.spans.clear();
         }
@@ -119,7 +135,8 @@ impl UnappliedKeys {
         let is_small = args.len() <= *keys_left;
         let mut write = |key: &[u8]| {
             *keys_left = keys_left.saturating_sub(1);
-            self.written[usize::from(bucket_of(hash(key)))] = index;
+            let place = self.place_of(hash(key));
+            self.written[place] = index;
         };
         let is_plain = matches!(spec.run, Run::Write(_));
         match (command.single_key, spec.name) {

@@ -18,7 +18,7 @@ struct Follower {
 impl Follower {
     fn new() -> Self {
         let databases = Databases::new(2, (1, 2), Limits::default());
-        let keys = UnappliedKeys::new(Index::ZERO, &databases);
+        let keys = UnappliedKeys::new(Index::ZERO, &databases, 1);
         Self { databases, keys }
     }
 
@@ -73,7 +73,7 @@ fn a_write_blocks_its_keys_until_it_is_applied() {
 
 #[test]
 fn a_command_that_may_change_other_keys_blocks_all() {
-    let many = format!("DEL{}", " a".repeat(KEYS_PER_ENTRY_MAX));
+    let many = format!("DEL{}", " a".repeat(KEYS_PER_BUCKET_MAX * BUCKETS));
     for line in [
         "FLUSHALL",
         "SWAPDB 0 1",
@@ -111,8 +111,26 @@ fn a_refused_transaction_blocks_nothing_once_its_step_is_applied() {
 fn a_transaction_from_before_the_lease_blocks_all_keys() {
     let mut follower = Follower::new();
     follower.prepare_on_apply();
-    follower.keys = UnappliedKeys::new(Index(4), &follower.databases);
+    follower.keys = UnappliedKeys::new(Index(4), &follower.databases, 1);
     assert_eq!(follower.blocked_at(4), "abc");
     follower.databases.remove_txn_record(ID);
     assert_eq!(follower.blocked_at(5), "");
+}
+
+#[test]
+fn a_large_entry_of_a_large_group_blocks_few_other_keys() {
+    let mut follower = Follower::new();
+    follower.keys = UnappliedKeys::new(Index::ZERO, &follower.databases, 16_384);
+    follower.receive(&Vec::from_iter(
+        (0..600).map(|key| command(&format!("SET {key} v"))),
+    ));
+    let hash = |key: usize| {
+        follower
+            .databases
+            .keyspace(1)
+            .hash(key.to_string().as_bytes())
+    };
+    let is_blocked = |key: &usize| follower.keys.contains(hash(*key), Index::ZERO);
+    assert_eq!((0..600).filter(is_blocked).count(), 600);
+    assert!((600..1600).filter(is_blocked).count() < 60);
 }
