@@ -89,7 +89,7 @@ impl Simulation {
         self.command(MetaCommand::BeginSplit { shard, at });
     }
 
-    /// Divides a group, or joins two with the same nodes, whatever their workers are.
+    /// Divides a group, or joins two with the same nodes.
     fn regroup(&mut self, topology: &Topology) {
         let context = &mut self.context;
         if context.plan.sharing == Sharing::Never || context.is_calm() || topology.is_regrouping() {
@@ -107,10 +107,16 @@ impl Simulation {
             .expect("it is formed");
         let group = map.serving()[context.rng.index(map.serving().len())];
         let desired = |group: GroupId| &topology.groups[group.as_usize()].desired;
+        // A join across workers can fail commands, so the controller begins none.
+        let is_harmless = |other: GroupId| {
+            (1..=context.plan.workers_max as u16)
+                .all(|it| map.worker_key(other) % it == map.worker_key(group) % it)
+        };
         let others = map
             .serving()
             .iter()
             .filter(|it| **it != group && desired(**it) == desired(group));
+        let others = others.filter(|it| !context.plan.has_single_failures || is_harmless(**it));
         let others = Vec::from_iter(others.copied());
         let (fault, change) = if !others.is_empty() && !context.rng.one_in(4) {
             let other = others[context.rng.index(others.len())];

@@ -22,7 +22,14 @@ pub(crate) fn empty_databases(cx: &Context) -> Databases {
 }
 
 fn databases(cx: &Context, count: usize) -> Databases {
-    let shard = cx.shards.first();
+    // Limits are set through the log, so only a replica that is held has the current ones.
+    let held = cx
+        .reader
+        .map
+        .serving()
+        .iter()
+        .find_map(|it| cx.held_place(*it));
+    let shard = cx.shards.get(held.unwrap_or(0));
     let limits = shard.map_or_else(Limits::default, |shard| *shard.databases.limits());
     Databases::new(count, (0, 0), limits)
 }

@@ -253,14 +253,12 @@ fn classify(cx: &Context, call: &Invocation, finds_keys: bool) -> (Route, Footpr
         .slots
         .iter()
         .map(|it| cx.reader.fine_map.group_of(Slot(*it)).0);
-    // A command without keys only fails, or is a script, for which any shard will do.
-    let first = shards.next().unwrap_or(0);
+    // A command without keys only fails, or is a script, for which any slot will do.
+    let slot = Slot(footprint.slots.first().copied().unwrap_or(0));
+    let first = cx.reader.fine_map.group_of(slot).0;
     let route = match command.command.spread {
         _ if footprint.has_unknown_keys => Route::Transaction,
-        _ if shards.all(|shard| shard == first) => {
-            let slot = footprint.slots.first();
-            Route::Shard(slot.map_or(0, |it| cx.reader.map.group_of(Slot(*it)).0))
-        }
+        _ if shards.all(|shard| shard == first) => Route::Shard(cx.reader.map.group_of(slot).0),
         Spread::ByKey(merge) if merge != Merge::Ok => Route::Split(merge),
         _ => Route::Transaction,
     };

@@ -1,9 +1,12 @@
 //! The number of Raft groups follows the nodes and workers, while the shards stay as they are.
 
+use std::io::Write;
+
 use serde_json::{json, Value};
 
 use super::support::{
-    ask, exchange, simulated, sleep, split_shard, until, with, TestCluster, TestConnection,
+    ask, exchange, next_reply, simulated, sleep, split_shard, until, with, TestCluster,
+    TestConnection,
 };
 use crate::plan::SECOND;
 
@@ -76,6 +79,13 @@ fn an_existing_cluster_converges_under_load_and_restarts_with_other_workers() {
             groups(&cluster) == 1 && cluster.is_whole()
         });
         increment_all(&mut cluster.connect(2), &mut value);
+        // The remaining group is not group 0, where a deferred script without keys used to go.
+        let mut client = cluster.connect(0);
+        let lines = "INCR key:0\r\nEVAL return(redis.call([[INCR]],[[key:0]])) 0\r\n".repeat(2);
+        client.0.get_mut().write_all(lines.as_bytes()).unwrap();
+        for value in value + 1..=value + 4 {
+            assert_eq!(next_reply(&mut client), format!(":{value}"));
+        }
         cluster.verify();
     });
 }
