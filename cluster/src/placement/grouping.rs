@@ -204,6 +204,16 @@ pub fn next_join(
             && (place.replicas.iter())
                 .all(|(id, it)| !it.lost && is_up(it.node) && seen.caught_up.contains(id))
     };
+    // The pieces of a group would be joined one by one as they arrive, with a snapshot of the whole each time.
+    let is_arriving = |(id, seen): (&GroupId, &GroupSeen)| {
+        let replicas = topology.place(*id).into_iter().flat_map(|it| &it.replicas);
+        let mut live = replicas
+            .filter(|(id, it)| !it.lost && is_up(it.node) && seen.members.all().contains(id));
+        !seen.is_small && live.any(|(id, _)| !seen.caught_up.contains(id))
+    };
+    if seen.iter().any(is_arriving) {
+        return None;
+    }
     // From the highest id down, so that one group takes in all others, and each key is moved once.
     let mut targets = BTreeMap::new();
     for &source in map.serving().iter().rev() {

@@ -377,6 +377,7 @@ impl Shard {
         let mut before = std::mem::replace(&mut self.databases, databases);
         self.databases.recall();
         self.databases.take_over(&mut before);
+        discard(before);
         self.applied_clock = clock;
         self.last_clock = self.last_clock.max(clock);
         self.meta = topology.map(Box::new).or(self.meta.take());
@@ -391,6 +392,7 @@ impl Shard {
         self.membership = self.replica.membership();
         let mut before = std::mem::replace(&mut self.databases, empty);
         self.databases.take_over(&mut before);
+        discard(before);
         (self.meta, self.load) = Default::default();
         self.applied = (Index::ZERO, Term(0));
         self.applied_clock = Timestamp(0);
@@ -596,3 +598,12 @@ fn acknowledge_early(mut commands: Commands, replies: &mut impl ReplySink) -> Co
 
 #[cfg(test)]
 pub(super) mod tests;
+
+/// Drops the data of a replica. Freeing much of it would stall the worker, so another thread does that.
+pub(crate) fn discard(mut data: Databases) {
+    const INLINE_BYTES_MAX: usize = 32 << 20;
+    if data.bytes() > INLINE_BYTES_MAX {
+        data.end_capture();
+        data.clear();
+    }
+}

@@ -12,6 +12,7 @@ use crate::context::Dispatcher;
 use crate::raft::{joins, leadership};
 use crate::request::invocation::Invocation;
 use crate::request::target::ReplyTo;
+use crate::shard::discard;
 
 /// A source is kept this long after its join, so that other nodes can still settle their sessions with it.
 const RETIRE_AFTER_US: u64 = 15_000_000;
@@ -207,9 +208,4 @@ impl Worker {
         };
         self.cx.io.complete(target, reply);
     }
-}
-
-/// Frees large tables on another thread, as FLUSHALL does.
-fn discard(mut keys: Databases) {
-    keys.clear();
 }
