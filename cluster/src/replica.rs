@@ -132,6 +132,7 @@ pub struct Replica {
     absence_us: u64,
     tail_bytes_small: usize,
     log_bytes_max: usize,
+    uncommitted_bytes_max: usize,
     allowance: LogAllowance,
     promote_lag_entries_max: u64,
     timing: ReplicaTiming,
@@ -226,6 +227,8 @@ impl Replica {
             absence_us: config.absence_us,
             tail_bytes_small: config.tail_bytes_small.min(config.tail_bytes_max),
             log_bytes_max: config.log_bytes_max.max(config.tail_bytes_max),
+            uncommitted_bytes_max: config.uncommitted_bytes_max.max(config::APPEND_BYTES_MAX)
+                as usize,
             allowance: LogAllowance::UNLIMITED,
             promote_lag_entries_max: config.promote_lag_entries_max,
             timing,
@@ -287,10 +290,11 @@ impl Replica {
         if self.in_flight.is_some() || raft.lead_transferee.is_some() {
             return Err(ProposeError::Busy);
         }
-        if !self.alone && raft.store().bytes() > self.log_bytes_max {
+        let data = data.into();
+        if !self.has_room_for(data.len()) {
             return Err(ProposeError::Busy);
         }
-        let data = data.into();
+        let raft = &mut self.raw.raft;
         assert!(!data.is_empty(), "an empty entry is a new leader's mark");
         let entry = raft::eraftpb::Entry {
             data,

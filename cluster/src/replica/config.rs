@@ -139,7 +139,8 @@ impl Config {
             // empty message).
             batch_append: false,
             priority: 0,
-            max_uncommitted_size: self.uncommitted_bytes_max.max(APPEND_BYTES_MAX),
+            // The replica applies its own limit, which can change. `raft` counts the bytes only if it has one too.
+            max_uncommitted_size: raft::NO_LIMIT - 1,
             max_committed_size_per_ready: COMMITTED_BYTES_MAX,
         }
     }

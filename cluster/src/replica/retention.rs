@@ -23,6 +23,9 @@ pub struct LogAllowance {
     pub lagging: usize,
     /// From the start of a snapshot transfer until its receiver has the log that was written meanwhile.
     pub catching_up: usize,
+    /// The tails and the limits on proposals in the replica's `Config` are for one shard. A shared group has this many
+    /// times as much.
+    pub shards: usize,
 }
 
 impl LogAllowance {
@@ -31,6 +34,7 @@ impl LogAllowance {
         in_sync: usize::MAX,
         lagging: usize::MAX,
         catching_up: usize::MAX,
+        shards: 1,
     };
 }
 
@@ -58,6 +62,23 @@ impl Replica {
         }
         let delay_us = (bytes as u64).saturating_mul(CATCH_UP_HORIZON_US) / left.max(1) as u64;
         delay_us.min(WRITE_DELAY_US_MAX)
+    }
+
+    /// Whether a leader may propose an entry of `bytes`. One uncommitted entry is always allowed.
+    #[inline]
+    pub(super) fn has_room_for(&mut self, bytes: usize) -> bool {
+        let (uncommitted, shards) = (self.raw.raft.uncommitted_size(), self.allowance.shards);
+        if uncommitted > 0
+            && uncommitted + bytes > self.uncommitted_bytes_max.saturating_mul(shards)
+        {
+            return false;
+        }
+        if self.alone || self.log_bytes() <= self.log_bytes_max {
+            return true;
+        }
+        // Entries that are kept only for followers give way.
+        self.compact();
+        self.log_bytes() <= self.log_bytes_max.saturating_mul(shards)
     }
 
     /// Bytes appended to the log since the last call, including those already dropped. The driver uses this to size the
@@ -92,7 +113,7 @@ impl Replica {
 
     #[inline]
     fn in_sync_bytes(&self) -> usize {
-        self.tail_bytes_small.min(self.allowance.in_sync)
+        (self.tail_bytes_small.saturating_mul(self.allowance.shards)).min(self.allowance.in_sync)
     }
 
     #[cold]
@@ -103,9 +124,10 @@ impl Replica {
             true => self.allowance.catching_up,
             false => self.allowance.lagging,
         });
-        let lag = self.tail_bytes_max.saturating_mul(LAG_TAILS).min(log);
+        let tail_max = self.tail_bytes_max.saturating_mul(self.allowance.shards);
+        let lag = tail_max.saturating_mul(LAG_TAILS).min(log);
         let tail = match kept.some_are_silent {
-            true => self.tail_bytes_max.min(self.allowance.lagging),
+            true => tail_max.min(self.allowance.lagging),
             // Leave headroom, so that the next entry does not trigger another compaction.
             false => self.in_sync_bytes() - self.in_sync_bytes() / 4,
         };

@@ -215,7 +215,7 @@ impl Replica {
             committed: self.applied,
             is_writing: false,
             uncommitted_bytes: 0,
-            uncommitted_bytes_max: self.raft_config.max_uncommitted_size as usize,
+            uncommitted_bytes_max: self.uncommitted_bytes_max,
             log_bytes: 0,
         });
     }

@@ -275,6 +275,7 @@ const ALLOWANCE: LogAllowance = LogAllowance {
     in_sync: 300,
     lagging: 1_000,
     catching_up: 15_000,
+    shards: 1,
 };
 
 #[test]
@@ -291,6 +292,49 @@ fn an_allowance_bounds_the_log_at_once_and_refuses_no_write() {
     assert_eq!(replica.write_delay_us(ENTRY_BYTES), 0);
     assert!(replica.take_appended_bytes() > 5 * ALLOWANCE.lagging + 330 * ENTRY_BYTES);
     assert_eq!(replica.take_appended_bytes(), 0);
+}
+
+#[test]
+fn a_shared_group_keeps_the_tails_of_all_its_shards() {
+    let (mut replica, mut outputs) = leader_with(&small());
+    replica.set_log_allowance(LogAllowance {
+        shards: 2,
+        ..LogAllowance::UNLIMITED
+    });
+    acknowledge(&mut replica, 3, Index(1));
+    let kept = write(&mut replica, &mut outputs, 300);
+    assert!(LAG < kept && kept <= 2 * LAG + 2 * ENTRY_BYTES, "{kept}");
+}
+
+#[test]
+fn a_log_that_is_full_for_a_follower_refuses_no_write() {
+    let (mut replica, mut outputs) = leader_with(&small());
+    replica.set_log_allowance(LogAllowance {
+        shards: 64,
+        ..LogAllowance::UNLIMITED
+    });
+    acknowledge(&mut replica, 3, Index(1));
+    write(&mut replica, &mut outputs, 300);
+    for _ in 0..10 {
+        replica.propose(vec![0; ENTRY_BYTES]).unwrap();
+    }
+    assert!((LOG / 2..LOG + 2 * ENTRY_BYTES).contains(&replica.log_bytes()));
+}
+
+#[test]
+fn a_shared_group_accepts_the_uncommitted_entries_of_all_its_shards() {
+    for shards in [1, 3] {
+        let (mut replica, _) = leader_with(&Config {
+            uncommitted_bytes_max: 1 << 20,
+            ..config(1)
+        });
+        replica.set_log_allowance(LogAllowance {
+            shards,
+            ..LogAllowance::UNLIMITED
+        });
+        let accepted = (0..100).take_while(|_| replica.propose(vec![0; 1 << 18]).is_ok());
+        assert_eq!(accepted.count(), 4 * shards);
+    }
 }
 
 #[test]

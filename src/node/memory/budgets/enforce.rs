@@ -24,6 +24,8 @@ pub(crate) fn cycle(
     transaction_bytes: usize,
 ) {
     let budgets = budgets(cx);
+    let topology = cx.shared.topology.current();
+    log_shares.shared_shards = topology.sharing.as_ref().map(|_| topology.shard_count());
     let (log, catch_up_log) = log_shares.divide(&mut cx.shards, cx.active.places(), &budgets);
     let links = peers.as_mut().map_or(0, |peers| {
         peers.set_link_budget(budgets.link);

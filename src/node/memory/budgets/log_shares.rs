@@ -2,7 +2,7 @@
 //! its allowance.
 
 use ringfort_cluster::replica::LogAllowance;
-use ringfort_cluster::Index;
+use ringfort_cluster::{Index, SLOTS};
 
 use super::MemoryBudgets;
 use crate::shard::Shard;
@@ -17,6 +17,8 @@ const IN_SYNC_PART: usize = 3;
 /// that is reused soon is still in the processor's cache.
 const TAILS_BYTES: usize = 8 << 20;
 const TAIL_BYTES_MIN: usize = 8 << 10;
+/// Shared groups keep the tails of at most this many shards in all.
+const TAILS_MAX: usize = 64;
 
 #[derive(Default)]
 pub(crate) struct LogShares {
@@ -24,6 +26,8 @@ pub(crate) struct LogShares {
     logs: Vec<ReplicaLog>,
     /// The last result of [`LogShares::divide`].
     bytes: (usize, usize),
+    /// The number of shards, if they share groups.
+    pub shared_shards: Option<usize>,
 }
 
 /// A replica's log as of its last visit. That of an idle shard does not change.
@@ -103,7 +107,12 @@ impl LogShares {
                     ..LogAllowance::UNLIMITED
                 };
                 for &place in active {
-                    shards[place].replica.set_log_allowance(allowance);
+                    let shard = &mut shards[place];
+                    let shards = self.shards_in(shard);
+                    shard.replica.set_log_allowance(LogAllowance {
+                        shards,
+                        ..allowance
+                    });
                 }
             }
             _ => self.limit(shards, active, budgets),
@@ -140,11 +149,20 @@ impl LogShares {
                 in_sync: if is_idle { 0 } else { tail },
                 lagging: tail + shares[place],
                 catching_up: catch_up_share.max(own + catch_up_free).min(catch_up),
+                shards: self.shards_in(shard),
             });
             if is_idle {
                 shard.release_buffers();
             }
         }
+    }
+
+    fn shards_in(&self, group: &Shard) -> usize {
+        let of = |all: usize| group.slots().len() * all.min(TAILS_MAX) / usize::from(SLOTS);
+        self.shared_shards
+            .filter(|_| group.meta.is_none())
+            .map_or(1, of)
+            .max(1)
     }
 
     fn log_bytes(&self, serves_catch_up: bool) -> usize {
