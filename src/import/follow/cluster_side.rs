@@ -257,7 +257,7 @@ impl ClusterSide {
                 return Err(FollowError::Refused("this node does not report all shard splits that the import has seen: let the user run INFO, or try again".into()));
             }
             if found.splits != self.map.splits().len() {
-                self.use_map(latest.after_splits(found.splits as usize));
+                self.use_map(latest.after_splits(found.splits));
             } else if self.take_key(self.whole(), Some(found)) {
                 break;
             }

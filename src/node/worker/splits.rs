@@ -177,7 +177,7 @@ impl Worker {
             shard.databases.has_prepared() || shard.locks.as_ref().is_some_and(|it| it.has_bound());
         let has_transactions = has_transactions && !planted!(SplitIgnoresTransactions);
         let may_propose =
-            !is_void && !(has_transactions && waits_for_transactions(&splitting.entry));
+            !(is_void || has_transactions && waits_for_transactions(&splitting.entry));
         let semantics = shard.semantics();
         let entry = |clock_ms| (splitting.entry).encode(Stamp { clock_ms, seed: 0 }, semantics);
         let is_proposed = may_propose && propose_stamped(&mut self.cx, place, entry).is_ok();

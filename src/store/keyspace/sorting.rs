@@ -3,7 +3,7 @@
 
 use super::names::KeyNamesWalk;
 use super::{hash_key, Keyspace};
-use crate::table::{KeyTable, Side};
+use crate::table::Side;
 use crate::{KeyScope, Timestamp};
 
 /// Bytes of entries and what they own, on each side of the table.
@@ -77,13 +77,12 @@ impl Keyspace {
         keys
     }
 
-    /// Adds the keys of `other`. Both tables have one side, and this one then has two; see [`KeyTable::attach`].
+    /// Adds the keys of `other`. Both tables have one side, and this one then has two; see `KeyTable::attach`.
     pub(crate) fn absorb(&mut self, mut other: Keyspace, moves: KeyScope) {
         if self.table.len() < other.table.len() {
             self.swap_keys(&mut other);
         }
-        self.table
-            .attach(std::mem::replace(&mut other.table, KeyTable::new()), moves);
+        self.table.attach(std::mem::take(&mut other.table), moves);
         self.entry_bytes
             .change(Side::Child, 0, other.entry_bytes.total());
         self.compressed.attach(&other.compressed);

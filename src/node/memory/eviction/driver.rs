@@ -115,10 +115,13 @@ fn propose(host: &mut impl MemoryHost, commands: &[OwnedArgs], database: u16, sh
 
 /// Passes a message from another node to the worker of its shard. False if it is malformed.
 pub(crate) fn receive(host: &mut impl MemoryHost, from: NodeId, bytes: &[u8]) -> bool {
-    let message = EvictionMessage::decode(bytes);
-    let Some(message) = message.filter(|it| it.shard < host.cx().reader.map.ids()) else {
+    let Some(message) = EvictionMessage::decode(bytes) else {
         return false;
     };
+    // The sender has applied a division before this node. Any message may be lost.
+    if message.shard >= host.cx().reader.map.ids() {
+        return true;
+    }
     let worker = host.cx().worker_of(message.shard);
     host.task(worker, move |host| handle(host, from, &message));
     true
