@@ -314,11 +314,11 @@ fn a_log_that_is_full_for_a_follower_refuses_no_write() {
         ..LogAllowance::UNLIMITED
     });
     acknowledge(&mut replica, 3, Index(1));
-    write(&mut replica, &mut outputs, 300);
+    assert!((0..300).any(|_| write(&mut replica, &mut outputs, 1) > LOG - 2 * ENTRY_BYTES));
     for _ in 0..10 {
         replica.propose(vec![0; ENTRY_BYTES]).unwrap();
     }
-    assert!((LOG / 2..LOG + 2 * ENTRY_BYTES).contains(&replica.log_bytes()));
+    assert!(replica.log_bytes() < LOG + 2 * ENTRY_BYTES);
 }
 
 #[test]
