@@ -163,3 +163,48 @@ impl RegroupEntry {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::entry::mark;
+
+    #[test]
+    fn a_change_is_read_back_and_other_entries_are_none() {
+        let child = ChildGroup {
+            id: GroupId(300),
+            slots: (9_000, 16_383).into(),
+            leader: ReplicaId(7),
+        };
+        let (source, target) = (GroupId(1), GroupId(2));
+        for (version, step, since) in [
+            (0, RegroupStep::Assign, SPLITS_SINCE),
+            (0, RegroupStep::Divide(child.clone()), SPLITS_SINCE),
+            (5, RegroupStep::Divide(child), SHARING_SINCE),
+            (5, RegroupStep::Freeze { target }, SHARING_SINCE),
+            (
+                5,
+                RegroupStep::Join {
+                    source,
+                    shift_ms: -3,
+                },
+                SHARING_SINCE,
+            ),
+        ] {
+            let entry = RegroupEntry {
+                version,
+                slots: (0, 8_999).into(),
+                step,
+            };
+            let data = entry.encode(Stamp::default(), 1);
+            assert_eq!(RegroupEntry::of(&data), Some(entry));
+            assert_eq!(Batch::decode(&data).unwrap().semantics(), since);
+        }
+        let mut get = BatchBuilder::new();
+        let spans = [(0, 3), (3, 11)];
+        get.push(0, b"GETRF.SPLIT", &spans, &mut Vec::new())
+            .unwrap();
+        assert_eq!(RegroupEntry::of(&get.finish(Stamp::default(), 1)), None);
+        assert_eq!(RegroupEntry::of(&mark(Stamp::default())), None);
+    }
+}
