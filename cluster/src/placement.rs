@@ -76,6 +76,13 @@ pub struct GroupSeen {
     pub is_small: bool,
 }
 
+impl GroupSeen {
+    /// Whether no membership change is known to be in progress, or to be missing from `place`.
+    pub(crate) fn is_at_rest(&self, place: &crate::topology::GroupPlacement) -> bool {
+        !self.changing && !self.members.is_joint() && self.changed == place.changed
+    }
+}
+
 /// Shards with less data than this are copied almost instantly.
 pub const SMALL_BYTES: u64 = 1 << 20;
 /// This many copies of small shards count as one towards the limits. Otherwise a new cluster would take longer to

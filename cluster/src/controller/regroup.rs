@@ -288,9 +288,12 @@ fn is_due(
     let is_ready = |id: &ReplicaId| place.node_of(*id).is_some_and(&is_ready);
     let voters = &group.members.voters;
     let has_quorum = voters.iter().filter(|id| is_ready(id)).count() > voters.len() / 2;
-    let is_stable = !group.changing && !group.members.is_joint() && group.changed == place.changed;
+
     let are_all_ready = wait.is_settled && group.caught_up.iter().all(is_ready);
-    is_stable && has_quorum && is_ready(&group.leader) && (are_all_ready || wait.is_overdue)
+    group.is_at_rest(place)
+        && has_quorum
+        && is_ready(&group.leader)
+        && (are_all_ready || wait.is_overdue)
 }
 
 fn order(topology: &Topology, seen: &Seen, shard: GroupId, task: Task) -> Option<ControllerAction> {

@@ -78,7 +78,7 @@ pub fn plan_desired_with_shortage(
     }
     let mut division = None;
     if by_shard.is_some() {
-        // A division always completes, and holds up all others until it has.
+        // Only a group with a leader is divided: a division cannot be cancelled, and blocks all others until it ends.
         let is_led = |group| observed.groups.contains_key(&group);
         (desired, division) = follow_shards(topology, desired, is_led);
         division = division.or_else(|| division_for_room(&health, &desired, is_led));

@@ -130,7 +130,7 @@ pub(super) fn follow_shards(
             None => classes.push((wish, vec![shard])),
         }
     }
-    let has_ids = topology.groups.len() < usize::from(GROUP_IDS_MAX);
+    let has_ids = topology.has_free_group_id();
     let (mut desired, mut division) = (Vec::new(), None);
     for (group, mut classes) in classes {
         // The parent keeps the shards that stay, or else the most.
@@ -160,7 +160,7 @@ pub(super) fn follow_shards(
 /// The division that gives the upper half of a group's shards a new group on the same nodes, if one can begin.
 #[must_use]
 pub fn halve(topology: &Topology, group: GroupId) -> Option<MetaCommand> {
-    let has_ids = topology.groups.len() < usize::from(GROUP_IDS_MAX);
+    let has_ids = topology.has_free_group_id();
     let shards = topology
         .shard_map()
         .filter(|_| topology.sharing.is_some() && has_ids && !topology.is_regrouping())?;
@@ -196,9 +196,7 @@ pub fn next_join(
         let nodes = |ids: &[crate::ReplicaId]| {
             Vec::from_iter(ids.iter().filter_map(|id| place.node_of(*id)))
         };
-        !seen.changing
-            && !seen.members.is_joint()
-            && seen.changed == place.changed
+        seen.is_at_rest(place)
             && DesiredPlacement::new(&nodes(&seen.members.voters), &nodes(&seen.members.learners))
                 == place.desired
             && (place.replicas.iter())

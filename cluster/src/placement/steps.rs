@@ -206,10 +206,7 @@ impl ObservedGroup<'_> {
 
     /// Whether no membership change is known to be in progress or unrecorded.
     pub fn is_at_rest(&self) -> bool {
-        let GroupSeen {
-            members, changing, ..
-        } = self.seen;
-        !changing && !members.is_joint() && self.seen.changed == self.place.changed
+        self.seen.is_at_rest(self.place)
     }
 
     fn step(&self, copies: &mut Copies, limits: &PlacementLimits, led: &mut LeaderCounts) -> Next {

@@ -126,6 +126,12 @@ impl Topology {
             .collect()
     }
 
+    /// Whether a division could give its child an id.
+    #[must_use]
+    pub fn has_free_group_id(&self) -> bool {
+        self.groups.len() < usize::from(crate::GROUP_IDS_MAX)
+    }
+
     /// Whether a division or a join is under way.
     #[must_use]
     pub fn is_regrouping(&self) -> bool {

@@ -58,6 +58,12 @@ impl Worker {
         (self.splits.joins.sources).retain(|it| !cx.is_retired(cx.shards[it.0].id.0));
     }
 
+    /// Tells the other workers that the slots or the frozen keys at `place` may have changed.
+    pub(super) fn publish_ownership(&self, place: usize) {
+        let cx = &self.cx;
+        cx.shared.joins.publish(&cx.shards[place], cx.now());
+    }
+
     /// The worker's map has a group at `place` that has joined another one.
     pub(super) fn note_source(&mut self, place: usize) {
         let sources = &mut self.splits.joins.sources;
@@ -101,10 +107,7 @@ impl Worker {
 
     /// The source at `place` has durably applied its freeze.
     pub(super) fn on_frozen(&mut self, place: usize, target: GroupId) {
-        self.cx
-            .shared
-            .joins
-            .publish(&self.cx.shards[place], self.cx.now());
+        self.publish_ownership(place);
         self.cx.active.wake(place);
         if let Some(worker) = self.cx.worker_of_group(target) {
             self.task_after_turn(worker, move |there| {
@@ -136,10 +139,7 @@ impl Worker {
         self.cx.shards[place].frozen_for()?;
         self.snapshots.interrupt(&mut self.cx, place);
         let keys = self.cx.shards[place].take_frozen_keys(version);
-        self.cx
-            .shared
-            .joins
-            .publish(&self.cx.shards[place], self.cx.now());
+        self.publish_ownership(place);
         self.evictor.note_changed(place);
         self.raft.refresh_membership(&mut self.cx, place);
         leadership::refresh(self, place);

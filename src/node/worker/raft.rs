@@ -82,19 +82,13 @@ impl RaftHost for Worker {
     }
 
     fn on_shard_cleared(&mut self, place: usize) {
-        self.cx
-            .shared
-            .joins
-            .publish(&self.cx.shards[place], self.cx.now());
+        self.publish_ownership(place);
         self.evictor.set_access_rules(&mut self.cx.shards[place]);
         self.evictor.note_changed(place);
     }
 
     fn on_snapshot_installed(&mut self, place: usize) {
-        self.cx
-            .shared
-            .joins
-            .publish(&self.cx.shards[place], self.cx.now());
+        self.publish_ownership(place);
         self.evictor.set_access_rules(&mut self.cx.shards[place]);
         self.evictor.note_missed_reads(place);
         self.note_split_in_data(place);

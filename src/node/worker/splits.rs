@@ -271,10 +271,7 @@ impl Worker {
                 self.cx.shared.topology.note_map_version(next);
             }
         }
-        self.cx
-            .shared
-            .joins
-            .publish(&self.cx.shards[place], self.cx.now());
+        self.publish_ownership(place);
         self.take_up_map();
         self.raft.refresh_membership(&mut self.cx, place);
         leadership::refresh(self, place);

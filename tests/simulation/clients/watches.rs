@@ -1,7 +1,7 @@
 //! WATCH. Each request depends on the reply to the previous one. There are three sequences:
 //! - A transfer reads two accounts and sets them. The ledger's sum shows a lost update.
 //! - A missing key is set and deleted again. EXEC must abort.
-//! - Nobody touches the watched key. EXEC must not abort, unless groups have joined meanwhile.
+//! - No client writes the watched key. EXEC must not abort, unless groups have joined meanwhile.
 
 use ringfort_cluster::sim::SimRng;
 
@@ -11,7 +11,7 @@ use super::replies::{Outcome, Reply, UNEXPECTED};
 use super::{words, Call, Request};
 use crate::context::Context;
 
-/// The accounts of a transfer. Otherwise a key that nobody else uses, and one of another shard.
+/// The accounts of a transfer. Otherwise a key that no other client uses, and one of another shard.
 type Keys = [String; 2];
 
 pub enum WatchCall {

@@ -1,6 +1,6 @@
 //! Has a large group divided before it is transferred (docs/design.md, "Catch-up in pieces").
 
-use ringfort_cluster::{GroupId, Slot, GROUP_IDS_MAX};
+use ringfort_cluster::{GroupId, Slot};
 
 use super::WantedSnapshot;
 use crate::context::Context;
@@ -42,7 +42,7 @@ impl WantedSnapshot {
         shard.meta.is_none()
             && shard.databases.bytes() > bytes_max
             && !shard.slots().is_empty()
-            && topology.groups.len() < usize::from(GROUP_IDS_MAX)
+            && topology.has_free_group_id()
             && is_one_shard() != Some(true)
     }
 
