@@ -457,7 +457,7 @@ impl Forwarding {
             self.hints.entry(shard).or_default().leader = Some(node);
         }
         let must_wait = self.awaits_previous_leader(shard, view)
-            || self.expects_refusals(shard, view)
+            || self.awaits_refusals(shard, view)
             || !self.count_redirect(shard, view);
         (!must_wait).then(|| self.held.remove(&shard)).flatten()
     }

@@ -11,6 +11,8 @@ const REDIRECTS_PER_TICK: u32 = 3;
 /// The workers of a node may refuse commands slightly out of order. This many ticks after a
 /// refusal, the earlier commands count as accepted.
 const REFUSAL_TICKS: u64 = 2;
+/// Commands that are still not refused this many ticks after the last refusal are in doubt.
+const UNREFUSED_TICKS: u64 = 6;
 /// For this long a leader that was replaced while it was silent is the last guess. If it stays
 /// silent, its link is down by then.
 const AVOIDED_TICKS: u64 = 60;
@@ -25,6 +27,8 @@ pub(super) struct Hint {
     /// The node that it named, or the one tried since. All commands go there until it refuses one,
     /// which keeps them in order.
     pub leader: Option<NodeId>,
+    /// The tick since which the held commands have waited for another refusal.
+    awaits_refusal_since: Option<u64>,
     /// The tick of the last retry, and the number of retries in that tick.
     retries: (u64, u32),
 }
@@ -81,7 +85,7 @@ impl Forwarding {
             return;
         };
         let hint = self.hints.entry(shard).or_default();
-        hint.refused_by = Some(to);
+        (hint.refused_by, hint.awaits_refusal_since) = (Some(to), None);
         hint.refused = (held.number, self.previous_leaders.ticks);
         hint.leader = leader.filter(|leader| *leader != to);
         // With a local replica, `on_leader_change` triggers the retry instead of the hint.
@@ -105,11 +109,31 @@ impl Forwarding {
         retries.1 <= REDIRECTS_PER_TICK
     }
 
+    /// Whether the shard's held commands have to wait for refusals.
+    ///
+    /// These need not come. A leader that closes for a moment returns the commands that wait for locks, but goes on with
+    /// a delegated transaction. That may in turn need one of the held commands, so the wait ends with a settlement.
+    pub(super) fn awaits_refusals(&mut self, shard: u16, view: &impl ForwardView) -> bool {
+        let (is_expected, ticks) = (
+            self.expects_refusals(shard, view),
+            self.previous_leaders.ticks,
+        );
+        let Some(hint) = self.hints.get_mut(&shard) else {
+            return is_expected;
+        };
+        let since = &mut hint.awaits_refusal_since;
+        *since = is_expected.then(|| since.unwrap_or(ticks));
+        if since.take_if(|it| ticks >= *it + UNREFUSED_TICKS).is_some() && view.has_sessions() {
+            self.doubt(shard, view);
+        }
+        is_expected
+    }
+
     /// Whether in-flight commands of the shard are going to be refused, and so must be retried
     /// first. That holds for all that were sent before the last refusal arrived. Without a local
     /// replica to report leader changes, it also holds for those not sent to the next node.
     /// Blocking commands do not count: the leader may have accepted them, and never reply.
-    pub(super) fn expects_refusals(&self, shard: u16, view: &impl ForwardView) -> bool {
+    fn expects_refusals(&self, shard: u16, view: &impl ForwardView) -> bool {
         let refusals = self.refusals.get(&shard).copied().unwrap_or(0);
         let next = view.remote_replicas(shard);
         let next = next.map(|_| self.next_node(shard, view));

@@ -220,3 +220,24 @@ fn a_leader_that_has_fallen_silent_is_not_guessed_again() {
     forwarding.on_not_leader(request, None, &view);
     assert_eq!(forwarding.next_node(0, &view), Some(nodes[1]));
 }
+
+/// Regression: a leader closed for a join and refused a command, but kept the delegated transaction after it. That one
+/// waited for the lock of a transaction whose next step was held behind the refused command, without a time limit.
+#[test]
+fn held_commands_do_not_wait_indefinitely_for_a_refusal() {
+    let (mut forwarding, view) = (sender(), View::default());
+    let [refused, _kept] = ["SET a 1", "RF.DELEGATE RENAME b c"].map(|line| {
+        submit(&mut forwarding, line, &view);
+        next_request(&mut forwarding, &view).unwrap().unwrap()
+    });
+    forwarding.on_not_leader(refused, Some(LEADER), &view);
+    let settle = (0..10).find_map(|_| {
+        forwarding.tick(&view);
+        next_request(&mut forwarding, &view).unwrap()
+    });
+    let settle = settle.expect("the session is settled");
+    forwarding.on_reply(settle, b"=\0\0\0\0\0\0\0\0N", &view);
+    let queue = forwarding.take_queue(0, &view).unwrap();
+    let names = queue.iter().map(|it| it.command.command.command.name);
+    assert_eq!(names.collect::<Vec<_>>(), ["SET", "RF.DELEGATE"]);
+}
