@@ -262,7 +262,7 @@ impl SnapshotParts {
                     return Ok(());
                 }
                 (FeedResponse::Busy(busy), _) => reason = busy,
-                _ => return Err("a newer snapshot replaced it during the transfer".into()),
+                _ => return Err("the replica has left the node, or a newer snapshot has replaced it during the transfer".into()),
             }
         }
         Err(reason)

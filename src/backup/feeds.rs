@@ -16,6 +16,7 @@ use ringfort_node::changefeed::feed_rpc::numbered_group;
 use ringfort_node::changefeed::feed_wire::{BadFeed, FedHead, FedHeads, FeedSum};
 
 use super::format::GroupBackup;
+use super::snapshots::SnapshotToFetch;
 use super::BackupError;
 
 /// What a node has answered to the question for entries.
@@ -161,7 +162,7 @@ pub(super) enum Heard {
     Entries(u64, Vec<SeenEntries>),
     /// The feed of a reader has ended, and why.
     Ended(u64, String),
-    Snapshot(Result<(GroupBackup, u64), BackupError>),
+    Snapshot(SnapshotToFetch, Result<(GroupBackup, u64), BackupError>),
     PruneFailed(BackupError),
 }
 

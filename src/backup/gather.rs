@@ -21,7 +21,10 @@ use ringfort_cluster::topology::META_GROUP;
 use ringfort_cluster::GroupId;
 use ringfort_node::changefeed::feed_wire::FeedSum;
 
-use super::feeds::{read_feed, shards_in, ClusterClock, Heard, Nodes, ReadFeed, SeenEntries};
+use super::feeds::{
+    feeds_of, positions, read_feed, retired_in, shards_in, ClusterClock, Heard, Nodes, ReadFeed,
+    SeenEntries,
+};
 use super::format::{claim, GroupBackup, Manifest, ReplayedShard};
 use super::lease::{Activity, StoreLease};
 use super::log_writer::LogWriter;
@@ -41,6 +44,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(if cfg!(test) { 20 } else 
 const ROUND_EVERY: Duration = Duration::from_millis(if cfg!(test) { 200 } else { 2000 });
 /// While pruning holds its lease.
 const BACKUP_RETRY_AFTER: Duration = Duration::from_millis(if cfg!(test) { 20 } else { 1000 });
+/// A backup fails once it has started over this often.
+const RESTARTS_MAX: u32 = 100;
 /// For what was missed to come.
 const GOES_ON_WITHIN: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 10 });
 /// A feed that brings nothing of what its node has applied for so long has ended.
@@ -130,7 +135,7 @@ pub fn back_up(
                             if let Ok((group, _)) = &fetched {
                                 limit.record(group.bytes);
                             }
-                            let _ = sender.send(Heard::Snapshot(fetched));
+                            let _ = sender.send(Heard::Snapshot(wanted, fetched));
                         }
                     }
                 }
@@ -161,6 +166,8 @@ pub fn back_up(
             next_backup: None,
             resumed: None,
             waits_for_pruning: false,
+            set: 0,
+            restarts: 0,
         };
         let done = gathering.run(&starts, &heard, &read, stop, tell);
         let done = done.inspect_err(|_| gathering.forget_place());
@@ -216,6 +223,10 @@ struct Gathering<'a> {
     /// The span of another writer that is being continued, and by when the entries since its end must have arrived.
     resumed: Option<(SpanRecord, Instant)>,
     waits_for_pruning: bool,
+    /// The number of the set of snapshots that is wanted. Those of earlier sets are discarded.
+    set: u64,
+    /// How often the present backup has started over.
+    restarts: u32,
 }
 
 impl Gathering<'_> {
@@ -246,8 +257,9 @@ impl Gathering<'_> {
                     }
                 }
                 Ok(Heard::Ended(reader, reason)) => self.replace(reader, &reason, read)?,
-                Ok(Heard::Snapshot(fetched)) => {
-                    let (group, written) = fetched?;
+                Ok(Heard::Snapshot(wanted, _)) if wanted.set != self.set => {}
+                Ok(Heard::Snapshot(wanted, Err(error))) => self.start_over(&wanted, error, read)?,
+                Ok(Heard::Snapshot(_, Ok((group, written)))) => {
                     if let Some(running) = &mut self.running {
                         running.missing.remove(&GroupId(group.group));
                         running.groups.retain(|it| it.group != group.group);
@@ -358,7 +370,7 @@ impl Gathering<'_> {
         let missing = self.sources.groups();
         let wanted = missing
             .iter()
-            .map(|group| self.sources.snapshot_of(*group, self.founding));
+            .map(|group| self.sources.snapshot_of(*group, self.founding, self.set));
         lock(self.queue).extend(wanted);
         self.running = Some(Running {
             lease,
@@ -370,6 +382,33 @@ impl Gathering<'_> {
             written_bytes: 0,
         });
         Ok(())
+    }
+
+    /// Abandons the snapshots so far, if this one has failed because its group has left the node. The snapshots of other
+    /// groups may lack its keys, or need its transaction records. Their stored pieces are not written again.
+    fn start_over(
+        &mut self,
+        failed: &SnapshotToFetch,
+        error: BackupError,
+        read: &dyn Fn(ReadFeed),
+    ) -> Result<(), BackupError> {
+        let Ok(starts) = self.nodes.begin() else {
+            return Err(error);
+        };
+        let mut held = feeds_of(&starts)
+            .filter(|(start, _)| start.node == failed.node)
+            .flat_map(|(start, feed)| positions(start, feed));
+        let has_left = starts.iter().any(|it| it.node == failed.node)
+            && held.all(|(group, _)| group != failed.group);
+        let is_retired = retired_in(&starts).contains(&failed.group);
+        self.restarts += 1;
+        if !(has_left || is_retired) || self.restarts > RESTARTS_MAX {
+            return Err(error);
+        }
+        lock(self.queue).clear();
+        (self.set, self.running) = (self.set + 1, None);
+        self.next_backup = Some(Instant::now() + BACKUP_RETRY_AFTER);
+        self.follow_replicas(&starts, read)
     }
 
     /// Requests the snapshots of groups whose keys are no longer in the snapshot of their parent, or of a join's source.
@@ -386,7 +425,11 @@ impl Gathering<'_> {
                 && !fetched.contains_key(child)
                 && running.missing.insert(*child)
             {
-                lock(self.queue).push_back(self.sources.snapshot_of(*child, self.founding));
+                lock(self.queue).push_back(self.sources.snapshot_of(
+                    *child,
+                    self.founding,
+                    self.set,
+                ));
                 if let Some(round) = &mut self.round {
                     round.ends_backup = false;
                 }
@@ -406,7 +449,7 @@ impl Gathering<'_> {
         };
         for (target, index) in self.sources.joins.beyond_replay(start) {
             if self.sources.is_followed(target) && running.missing.insert(target) {
-                let wanted = self.sources.snapshot_of(target, self.founding);
+                let wanted = self.sources.snapshot_of(target, self.founding, self.set);
                 lock(self.queue).push_back(SnapshotToFetch {
                     from: wanted.from.max(index),
                     ..wanted
@@ -461,6 +504,21 @@ impl Gathering<'_> {
         chosen.map_err(|_| BackupError::Nodes(reason.into()))
     }
 
+    fn follow_replicas(
+        &mut self,
+        starts: &[BackupStart],
+        read: &dyn Fn(ReadFeed),
+    ) -> Result<(), BackupError> {
+        self.sources.observe(starts);
+        let moved = self.sources.moved(starts);
+        if !moved.is_empty() {
+            self.log.close_all()?;
+            // Their new nodes may answer next time. Until then a round waits for their entries.
+            let _ = self.sources.choose(starts, moved, read);
+        }
+        Ok(())
+    }
+
     /// Asks all nodes how far they are, and follows the replicas that have moved.
     fn ask(
         &mut self,
@@ -469,13 +527,7 @@ impl Gathering<'_> {
         read: &dyn Fn(ReadFeed),
     ) -> Result<(), BackupError> {
         let starts = self.nodes.begin()?;
-        self.sources.observe(&starts);
-        let moved = self.sources.moved(&starts);
-        if !moved.is_empty() {
-            self.log.close_all()?;
-            // Their new nodes may answer next time. Until then the round waits for their entries.
-            let _ = self.sources.choose(&starts, moved, read);
-        }
+        self.follow_replicas(&starts, read)?;
         let clock_ms = starts
             .iter()
             .map(|start| start.clock_ms)
@@ -598,6 +650,7 @@ impl Gathering<'_> {
         manifest.last_file = self.log.newest_file();
         running.lease.renew(self.clock.now_ms())?;
         manifest.write(self.store)?;
+        self.restarts = 0;
         if let Some(follow) = self.follow {
             self.next_backup = Some(Instant::now() + follow.every);
             self.span.get_or_insert(LogSpan {

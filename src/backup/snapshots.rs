@@ -59,6 +59,8 @@ pub(super) struct SnapshotToFetch {
     pub node: String,
     /// The entry that must be in it.
     pub from: u64,
+    /// The number of the set of snapshots that it belongs to.
+    pub set: u64,
 }
 
 /// Downloads a snapshot and stores it in the store. Also returns the bytes written.
@@ -68,7 +70,7 @@ pub(super) fn fetch(
     scratch: &Path,
     wanted: &SnapshotToFetch,
 ) -> Result<(GroupBackup, u64), BackupError> {
-    let path = scratch.join(format!("{}.snap", wanted.shard));
+    let path = scratch.join(format!("{}-{}.snap", wanted.set, wanted.shard));
     let failed = |error: io::Error| BackupError::BackupStore {
         action: "write",
         place: path.display().to_string(),

@@ -1,7 +1,6 @@
 //! Decides from which feed each group's entries are taken, and which of them are new. Follows splits,
 //! and replicas that move or fail. Stores nothing.
 
-use super::joins::Joins;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -16,6 +15,7 @@ use ringfort_node::changefeed::feed_wire::{FedEntries, FedHead};
 use ringfort_node::changefeed::split_record::SplitRecord;
 
 use super::feeds::{feeds_of, positions, retired_in, ReadFeed, SeenEntries};
+use super::joins::Joins;
 use super::snapshots::SnapshotToFetch;
 use super::BackupError;
 
@@ -97,10 +97,11 @@ impl Sources {
     }
 
     /// The snapshot from which the log of a group continues, in a cluster of `founding` shards.
-    pub fn snapshot_of(&self, group: GroupId, founding: u32) -> SnapshotToFetch {
+    pub fn snapshot_of(&self, group: GroupId, founding: u32, set: u64) -> SnapshotToFetch {
         let source = self.groups[&group];
         let reader = &self.readers[&source.reader];
         SnapshotToFetch {
+            set,
             group,
             shard: group_number(group, founding),
             alone: source.alone,

@@ -112,7 +112,7 @@ impl Nodes for SplittingNodes {
 }
 
 /// Takes a backup, and checks that its log is complete.
-fn manifest_of(nodes: &SplittingNodes) -> Manifest {
+fn manifest_of(nodes: &dyn Nodes) -> Manifest {
     let dir = tempfile::tempdir().unwrap();
     let (store, stop) = (
         DirectoryStore::new(dir.path().into()),
@@ -137,5 +137,69 @@ fn a_child_has_a_snapshot_only_if_that_of_its_parent_lacks_its_keys() {
         assert_eq!(manifest.replayed.len(), usize::from(!has_snapshot));
         let cut = [(SPLIT.parent, 6), (SPLIT.child, 7), (META_GROUP, 0)];
         assert_eq!(manifest.cut(), cut.into());
+    }
+}
+
+/// Shard 0 leaves node `b` when its snapshot is requested there.
+#[derive(Default)]
+struct LeavingNodes {
+    has_left: AtomicBool,
+    /// It is retired, and has not moved to node `a`.
+    retires: bool,
+    inner: SplittingNodes,
+}
+
+impl Nodes for LeavingNodes {
+    fn begin(&self) -> Result<Vec<BackupStart>, BackupError> {
+        let start = |node, run, groups: &[(u32, u64)], retired: Option<Vec<u16>>| BackupStart {
+            splits: 1,
+            retired,
+            ..self.inner.start(node, run, groups)
+        };
+        let others = [(CHILD, 7), (META, 0)];
+        Ok(match (self.has_left.load(Relaxed), self.retires) {
+            (false, _) => vec![start("b", 7, &[(0, 5), others[0], others[1]], None)],
+            (true, true) => vec![start("b", 7, &others, Some(vec![0]))],
+            (true, false) => vec![start("a", 8, &[(0, 5)], None), start("b", 7, &others, None)],
+        })
+    }
+
+    fn log(&self, _: &str, _: u16, _: u64, _: u64) -> Result<LogRead, BackupError> {
+        std::thread::sleep(Duration::from_millis(5));
+        Ok(LogRead::Entries(Vec::new()))
+    }
+
+    fn snapshot(
+        &self,
+        node: &str,
+        shard: u32,
+        from: u64,
+    ) -> Result<Box<dyn Read + Send>, BackupError> {
+        if (node, shard) == ("b", 0) {
+            self.has_left.store(true, Relaxed);
+            return Err(BackupError::Nodes(
+                "this node has no replica of the shard".into(),
+            ));
+        }
+        self.inner.snapshot(node, shard, from)
+    }
+}
+
+/// Regression: the backup waited for a snapshot that no node would ever write.
+#[test]
+fn a_backup_starts_over_if_a_group_leaves_before_its_snapshot_is_taken() {
+    for retires in [false, true] {
+        let inner = SplittingNodes {
+            snapshot_index: 5,
+            ..SplittingNodes::default()
+        };
+        let manifest = manifest_of(&LeavingNodes {
+            retires,
+            inner,
+            ..LeavingNodes::default()
+        });
+        assert_eq!(manifest.snapshot_of(GroupId(0)).is_some(), !retires);
+        assert!(manifest.snapshot_of(SPLIT.child).is_some());
+        assert_eq!(manifest.retired, Vec::from_iter(retires.then_some(0)));
     }
 }

@@ -205,7 +205,9 @@ fn find(node: &Node, shard: u32, at_least: u64) -> Result<Option<Outgoing>, Http
     let backups = backups.ok_or_else(|| unavailable("this node is loading its data"))?;
     match u16::try_from(shard) {
         Ok(shard) if backups.has(shard) => backups.snapshot(shard, at_least).map_err(unavailable),
-        _ => Err(OperatorError::new(Refusal::NotFound, "there is no such shard").into()),
+        _ => Err(
+            OperatorError::new(Refusal::NotFound, "this node has no replica of that shard").into(),
+        ),
     }
 }
 

@@ -114,9 +114,9 @@ impl BackupSource {
         let _ = self.files[usize::from(worker)].set(files);
     }
 
-    /// Whether a shard or the meta group has this number in its files.
+    /// Whether a shard or the meta group has this number in its files. False once a request has found no replica of it here.
     pub fn has(&self, shard: u16) -> bool {
-        self.known.get(shard).is_some_and(|it| it.load(Relaxed))
+        self.known.get(shard).is_some_and(|it| it.load(Relaxed)) && !self.requests.is_absent(shard)
     }
 
     /// A worker has a place for the shard with this number in its files.

@@ -216,10 +216,11 @@ impl WorkerSnapshots {
     /// A backup or a follower may need a newer snapshot, or the log in memory may be too long.
     fn queue_if_requested(&mut self, cx: &mut Context, place: usize) {
         let shard = &mut cx.shards[place];
-        if !shard.standing.is_held {
+        let is_held = shard.standing.is_held;
+        let is_for_backup = cx.shared.snapshots.requests.take(shard.file_id.0, is_held);
+        if !is_held {
             return;
         }
-        let is_for_backup = cx.shared.snapshots.requests.take(shard.file_id.0);
         let is_needed = is_for_backup || shard.recovered_from().is_some();
         if is_needed || self.is_durable && shard.replica.wants_snapshot() {
             self.queue_unless_failing(cx, place);

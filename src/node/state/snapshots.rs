@@ -25,6 +25,8 @@ pub struct SnapshotSize {
 pub struct SnapshotRequests {
     /// By the number in the shard's files.
     wanted: ShardTable<AtomicBool>,
+    /// A request has found no replica of the shard on this node.
+    absent: ShardTable<AtomicBool>,
     /// So that workers need not search `wanted` on every cycle.
     count: AtomicU64,
 }
@@ -46,6 +48,10 @@ impl SnapshotRequests {
         self.count.fetch_add(1, Release);
     }
 
+    pub(crate) fn is_absent(&self, shard: u16) -> bool {
+        self.absent.get(shard).is_some_and(|it| it.load(Relaxed))
+    }
+
     /// A number that grows with every request for a snapshot.
     pub(crate) fn count(&self) -> u64 {
         self.count.load(Acquire)
@@ -53,9 +59,13 @@ impl SnapshotRequests {
 
     /// Whether a reader has requested a snapshot of the shard. Clears the request.
     #[inline]
-    pub(crate) fn take(&self, shard: u16) -> bool {
+    pub(crate) fn take(&self, shard: u16, is_held: bool) -> bool {
         let wanted = self.wanted.entry(shard);
-        wanted.load(Relaxed) && wanted.swap(false, Relaxed)
+        let is_wanted = wanted.load(Relaxed) && wanted.swap(false, Relaxed);
+        if is_held || is_wanted {
+            self.absent.entry(shard).store(!is_held, Relaxed);
+        }
+        is_wanted
     }
 }
 
