@@ -163,7 +163,10 @@ impl Evictor {
         for &place in cx.active.places() {
             self.set_access_rules(&mut cx.shards[place]);
         }
-        if cx.active.has_work() || cx.clock.cycles % HISTORY_CYCLES == 0 {
+        if cx.active.has_work()
+            || self.history.is_awaiting()
+            || cx.clock.cycles % HISTORY_CYCLES == 0
+        {
             self.fetch_history(cx, peers);
         }
     }

@@ -32,6 +32,10 @@ impl HistoryFetch {
         }
     }
 
+    pub fn is_awaiting(&self) -> bool {
+        self.awaited.is_some()
+    }
+
     /// The next request, for any other replica of its shard.
     pub fn request(&mut self, host: &impl EvictionHost, now: Timestamp) -> Option<EvictionMessage> {
         let mut first = 0;
