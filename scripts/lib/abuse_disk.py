@@ -76,7 +76,8 @@ def _full_disk(bench, durability):
                 expect(str(refused).startswith("MISCONF"), f"{command[0]} got {refused}")
         os.remove(ballast)
         works_again(client, acknowledged)
-        wait_until(lambda: http_get(server, "/readyz")[0] == 200, 5, lambda: f"/readyz says {http_get(server, '/readyz')}")
+        # The problem is reported for up to 5 s after the last refusal (docs/monitoring.md).
+        wait_until(lambda: http_get(server, "/readyz")[0] == 200, 5 + 3, lambda: f"/readyz says {http_get(server, '/readyz')}")
     for stop in (server.kill, server.stop):
         stop()
         server.start()

@@ -120,6 +120,8 @@ fn the_smallest_node_evicts_the_oldest_keys_of_all_leaders() {
         let cluster = start(&[
             ("--maxmemory", "40mb"),
             ("--maxmemory-policy", "allkeys-lru"),
+            // The client writes through one node, which would otherwise become the leader of all shards.
+            ("--leaders-follow-writes", "no"),
             ("--threads", workers),
             ("--workers", workers),
         ]);
