@@ -5,6 +5,7 @@ use ringfort_cluster::replica::EntryKind;
 use ringfort_cluster::{Batch, Index, LogEntry};
 use ringfort_commands::internal::sessions::is_session_command;
 use ringfort_commands::internal::two_phase::{for_each_changed_key, id_of};
+use ringfort_commands::transactions::packed::{Item, Items};
 use ringfort_commands::{for_each_key, registry, Registered, Run, Spread};
 use ringfort_protocol::{Args, Span};
 use ringfort_store::{Databases, TransactionId};
@@ -111,7 +112,7 @@ impl UnappliedKeys {
             command = registry().called(&args, command);
             let hash = |key: &[u8]| databases.keyspace(0).hash(key);
             let is_recorded = command
-                .is_some_and(|command| self.record_command(command, &args, &mut keys_left, hash));
+                .is_some_and(|command| self.record_command(command, &args, &mut keys_left, &hash));
             if !is_recorded {
                 self.any = entry.index;
             }
@@ -129,7 +130,7 @@ impl UnappliedKeys {
         command: &Registered,
         args: &Args,
         keys_left: &mut usize,
-        hash: impl Fn(&[u8]) -> u64,
+        hash: &impl Fn(&[u8]) -> u64,
     ) -> bool {
         let (index, spec) = (self.last, command.command);
         let is_small = args.len() <= *keys_left;
@@ -143,6 +144,15 @@ impl UnappliedKeys {
             (Some(at), _) if is_plain && is_small => write(args.at(at)),
             (_, name) if is_plain && is_small && names_its_keys(spec.spread, name) => {
                 for_each_key(spec, args, |at, _| write(args.at(at)));
+            }
+            (_, "RF.EXEC" | "RF.EXECFREE") if is_small => {
+                return Items::new(*args).all(|item| match item.command() {
+                    Some((_, within, args)) => {
+                        matches!(within.command.run, Run::Read(_))
+                            || self.record_command(within, &args, keys_left, hash)
+                    }
+                    None => !matches!(item, Item::Command { .. }),
+                });
             }
             (_, "RF.COMMIT") if is_small => for_each_changed_key(args, write),
             (_, "RF.STAGE" | "RF.PREPARE" | "RF.TAKE") => {

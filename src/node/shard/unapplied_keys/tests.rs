@@ -2,6 +2,7 @@
 
 use ringfort_cluster::{BatchBuilder, Stamp, Term};
 use ringfort_commands::internal::two_phase::{finish_args, prepare_args, Effect, Effects};
+use ringfort_commands::transactions::packed::Packing;
 use ringfort_protocol::OwnedArgs;
 use ringfort_store::{Limits, TxnRecord};
 
@@ -85,6 +86,24 @@ fn a_command_that_may_change_other_keys_blocks_all() {
         follower.receive(&[command(line)]);
         assert_eq!(follower.blocked_at(0), "abc", "{line}");
         assert_eq!(follower.blocked_at(1), "", "{line}");
+    }
+}
+
+#[test]
+fn an_exec_blocks_the_keys_that_its_commands_write() {
+    for (lines, blocked) in [
+        (&["INCR a", "GET b", "MSET c 1"][..], "ac"),
+        (&["DEL b"], "b"),
+        (&["INCR a", "FLUSHALL"], "abc"),
+        (&["INCR a", "EVAL x 1 a"], "abc"),
+    ] {
+        let (mut follower, mut packing) = (Follower::new(), Packing::default());
+        for line in lines.iter().map(|it| command(it)) {
+            let called = registry().called(&line.as_args(), None).unwrap();
+            packing.command(1, called, line.as_args().from(0));
+        }
+        follower.receive(&[packing.take(false).unwrap().args]);
+        assert_eq!(follower.blocked_at(0), blocked, "{lines:?}");
     }
 }
 
