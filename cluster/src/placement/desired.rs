@@ -1,7 +1,7 @@
 //! Computes the desired placement of every group, including its voters. Does not plan the steps to get there.
 
 use super::grouping::{follow_shards, halve};
-use super::propose::{propose_bounded, propose_with, CHAINS_MAX};
+use super::propose::{propose_bounded, propose_with, Search, CHAINS_MAX};
 use super::room::Ledger;
 use super::{propose, Candidate, Health, Observed, PlacementLimits, Shortage};
 use crate::meta::{MetaCommand, DESIRED_PLACEMENTS_MAX};
@@ -72,7 +72,11 @@ pub fn plan_desired_with_shortage(
     if let Some((topology, usage)) = &by_shard {
         (of_shards.topology, of_shards.usage) = (topology, usage.as_ref());
     }
-    let (mut desired, shortage) = desired_shards(&of_shards, chains_max);
+    let search = Search {
+        chains_max,
+        prefers_few_sets: by_shard.is_some(),
+    };
+    let (mut desired, shortage) = desired_shards(&of_shards, search);
     if is_rebalancing {
         spread_votes(&of_shards, &mut desired);
     }
@@ -150,21 +154,18 @@ fn candidates(health: &Health, replicas: u8) -> (Vec<Candidate>, usize) {
     (candidates.collect(), replicas)
 }
 
-fn desired_shards(
-    health: &Health,
-    chains_max: usize,
-) -> (Vec<(GroupId, DesiredPlacement)>, Shortage) {
+fn desired_shards(health: &Health, search: Search) -> (Vec<(GroupId, DesiredPlacement)>, Shortage) {
     let topology = health.topology;
     let (candidates, replicas) = candidates(health, topology.replicas);
     let shards = || (0..).map(GroupId).zip(&topology.groups);
     let (sets, shortage) = match health.usage {
-        Some(usage) => propose_bounded(topology, usage, &candidates, replicas, chains_max),
+        Some(usage) => propose_bounded(topology, usage, &candidates, replicas, search),
         None => {
             let held: Vec<(GroupId, Vec<NodeId>)> = shards()
                 .map(|(shard, place)| (shard, place.desired.nodes().collect()))
                 .collect();
             (
-                propose_with(&held, &candidates, replicas, chains_max),
+                propose_with(&held, &candidates, replicas, search),
                 Shortage::default(),
             )
         }

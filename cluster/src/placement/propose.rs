@@ -11,9 +11,11 @@
 //! 4. replicas move only if necessary, so a new node takes no more than its share, and nothing else moves;
 //! 5. a replica that moves goes to the node that the ring prefers.
 //!
-//! `bounded` adds the nodes' capacity limits, and `weighted` replaces rule 3 if the shards differ in size.
+//! `bounded` adds the nodes' capacity limits, and `weighted` replaces rule 3 if the shards differ in size. `few_sets`
+//! takes precedence over rule 5 if shards share groups.
 
 mod bounded;
+mod few_sets;
 mod weighted;
 
 pub(super) use bounded::propose_bounded;
@@ -53,20 +55,36 @@ pub fn propose(
     candidates: &[Candidate],
     replicas: usize,
 ) -> Vec<Vec<NodeId>> {
-    propose_with(held, candidates, replicas, CHAINS_MAX)
+    let search = Search {
+        chains_max: CHAINS_MAX,
+        prefers_few_sets: false,
+    };
+    propose_with(held, candidates, replicas, search)
 }
 
-/// Like `propose`, with at most `chains_max` chains of moves.
+/// How a proposal is searched for.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Search {
+    /// The limit on chains of moves.
+    pub chains_max: usize,
+    /// Shards with the same nodes share a group.
+    pub prefers_few_sets: bool,
+}
+
 pub(super) fn propose_with(
     held: &[(GroupId, Vec<NodeId>)],
     candidates: &[Candidate],
     replicas: usize,
-    chains_max: usize,
+    search: Search,
 ) -> Vec<Vec<NodeId>> {
     let mut board = Board::new(held, candidates, replicas);
+    let before = search.prefers_few_sets.then(|| board.sets.clone());
     board.release_surplus();
     board.fill();
-    board.balance_counts(chains_max);
+    board.balance_counts(search.chains_max);
+    if let Some(before) = before {
+        board.gather_moves(&before);
+    }
     (0..held.len()).map(|shard| board.nodes_of(shard)).collect()
 }
 

@@ -116,7 +116,12 @@ fn a_new_cluster_keeps_its_zones_apart() {
 #[test]
 fn a_new_node_gets_its_share_by_divisions_and_nothing_else_moves() {
     let mut topology = shared(3, 0, 64, 1);
-    for (id, share, sets_of_three) in [(4, 48..=48, 4), (5, 38..=39, 10)] {
+    for (id, share, sets_max) in [
+        (4, 48..=48, 4),
+        (5, 38..=39, 6),
+        (6, 32..=32, 10),
+        (7, 27..=28, 15),
+    ] {
         let before = nodes_by_shard(&topology);
         let join = MetaCommand::Join {
             cluster_id: None,
@@ -131,10 +136,37 @@ fn a_new_node_gets_its_share_by_divisions_and_nothing_else_moves() {
         // Groups from different parents can have the same nodes until they are joined.
         let sets = BTreeSet::from_iter(nodes_by_shard(&topology)).len();
         let groups = topology.groups.len();
+
         assert!(
-            sets == sets_of_three && groups < 2 * sets,
+            sets <= sets_max && groups < 3 * sets,
             "{groups} groups on {sets} sets"
         );
+    }
+}
+
+#[test]
+fn two_new_nodes_or_a_drain_leave_few_sets_and_keep_zones_apart() {
+    for (zones, shards) in [(0, 64), (0, 1024), (3, 64)] {
+        let mut topology = shared(3, zones, shards, 1);
+        for id in [4, 5] {
+            let (cluster_id, node) = (None, node(id, zones));
+            topology
+                .apply(&MetaCommand::Join { cluster_id, node })
+                .unwrap();
+        }
+        settle(&mut topology);
+        let sets = BTreeSet::from_iter(nodes_by_shard(&topology));
+
+        assert!(sets.len() <= 6, "{sets:?}");
+        topology.nodes.get_mut(&NodeId(2)).unwrap().draining = true;
+        settle(&mut topology);
+        assert_eq!(shards_on(&topology, 2), 0);
+        for nodes in sets.into_iter().chain(nodes_by_shard(&topology)) {
+            let zones = nodes
+                .iter()
+                .map(|it| it.0.checked_rem(zones).unwrap_or(it.0));
+            assert_eq!(BTreeSet::from_iter(zones).len(), 3);
+        }
     }
 }
 

@@ -1,7 +1,7 @@
 //! The proposal for a cluster whose usage is known: no node gets more than it has room for, and shards are weighted by
 //! size. If all shards are equal and no node is full, the result is that of [`propose`](super::propose).
 
-use super::{Board, Candidate};
+use super::{Board, Candidate, Search};
 use crate::placement::room::{Account, Ledger, Purpose, Shortage};
 use crate::placement::usage::{Resource, Usage};
 use crate::topology::{GroupPlacement, Topology};
@@ -24,7 +24,7 @@ pub(in crate::placement) fn propose_bounded(
     usage: &Usage,
     candidates: &[Candidate],
     replicas: usize,
-    chains_max: usize,
+    search: Search,
 ) -> (Vec<Vec<NodeId>>, Shortage) {
     let mut ledger = Ledger::new(topology, usage);
     let stalled = ledger.stalled(topology);
@@ -34,6 +34,7 @@ pub(in crate::placement) fn propose_bounded(
     board.frozen = topology.splitting.map(|split| split.parent.as_usize());
     board.is_closed = (board.ids.iter().map(|id| !usage.nodes.contains_key(id))).collect();
     let is_weighted = board.weigh_if_uneven(topology, usage);
+    let before = (search.prefers_few_sets && !is_weighted).then(|| board.sets.clone());
 
     board.release_surplus();
     match is_weighted {
@@ -60,7 +61,10 @@ pub(in crate::placement) fn propose_bounded(
         board.relieve_critical_nodes(usage);
         match is_weighted {
             true => board.balance_costs(),
-            false => board.balance_counts(chains_max),
+            false => board.balance_counts(search.chains_max),
+        }
+        if let Some(before) = before.filter(|_| shortage.shards.is_empty()) {
+            board.gather_moves(&before);
         }
         if usage.is_load_sustained && board.is_settled(topology) {
             board.balance_load(usage, is_weighted);
