@@ -24,7 +24,7 @@ use super::run_locked::execute_locked;
 use super::steps::LargeStep;
 use super::{plan, steps, timing, TxnHost};
 use crate::context::Context;
-use crate::forward::misrouted::{is_stranded_script, SPLIT_APART};
+use crate::forward::misrouted::{is_stranded_script, MISROUTED, SPLIT_APART};
 use crate::multikey::gathered::{named_keys, AssumedRun, GatheredOutcome, Notifications};
 use crate::multikey::scratch::empty_databases;
 use crate::os::pool::ThreadPool;
@@ -156,6 +156,13 @@ pub(super) fn begin(host: &mut impl TxnHost, mut request: TransactionRequest) {
     }
     let is_stranded =
         |it: &TransactionRequest| is_stranded_script(cx, &it.invocation(), &it.target);
+    // Only the node that has delegated a script knows for which map it was prepared.
+    let is_returned = |it: &TransactionRequest| {
+        is_stranded(it) && matches!(it.target.waiter, Waiter::Remote { .. })
+    };
+    if request.callers().iter().any(is_returned) {
+        return fail_members(request, MISROUTED.to_vec(), is_returned).carry_out(host);
+    }
     if request.callers().iter().any(is_stranded) {
         let reply = format!("-{SPLIT_APART}\r\n").into_bytes();
         return fail_members(request, reply, is_stranded).carry_out(host);
@@ -476,7 +483,7 @@ fn respond(host: &mut impl TxnHost, mut request: TransactionRequest, reply: &[u8
             io.complete_with(caller.target, own.unwrap_or_else(|| UNREADABLE.to_vec()));
             continue;
         }
-        if let Some(error) = reply.strip_prefix(b"-") {
+        if let Some(error) = reply.strip_prefix(b"-").filter(|_| reply != MISROUTED) {
             io.stats.error_reply_in(request.database, error);
         }
         io.complete(caller.target, reply);
