@@ -117,6 +117,9 @@ impl Topology {
     /// The group of each shard, in the order of the shards' ids.
     #[must_use]
     pub fn groups_of_shards(&self) -> Vec<GroupId> {
+        if self.sharing.is_none() {
+            return (0..).map(GroupId).take(self.groups.len()).collect();
+        }
         let Some((shards, groups)) = self.shard_map().zip(self.group_map()) else {
             return Vec::new();
         };

@@ -156,7 +156,6 @@ fn is_critical(problem: &NodeProblem) -> bool {
 /// This node's report for `status` and for other nodes.
 pub fn health_report(shared: &NodeState, health: &NodeHealth) -> HealthReport {
     let topology = shared.topology.current();
-
     let load = shared.load();
     let mut problems = health.state.locked().problems.clone();
     // `status` has these from the cluster's leader, once and not for every node.

@@ -596,9 +596,6 @@ fn acknowledge_early(mut commands: Commands, replies: &mut impl ReplySink) -> Co
     commands
 }
 
-#[cfg(test)]
-pub(super) mod tests;
-
 /// Drops the data of a replica. Freeing much of it would stall the worker, so another thread does that.
 pub(crate) fn discard(mut data: Databases) {
     const INLINE_BYTES_MAX: usize = 32 << 20;
@@ -607,3 +604,6 @@ pub(crate) fn discard(mut data: Databases) {
         data.clear();
     }
 }
+
+#[cfg(test)]
+pub(super) mod tests;

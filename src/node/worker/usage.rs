@@ -12,7 +12,6 @@ use super::Worker;
 use crate::context::Context;
 use crate::health::low_disk_bytes;
 use crate::memory::eviction::{Evictor, BASE_BYTES};
-
 use crate::shard::Shard;
 use crate::shared::Shared;
 
