@@ -15,6 +15,7 @@ mod clocks;
 mod delta;
 mod inputs;
 mod leader_policy;
+mod load_divisions;
 mod measure;
 mod members;
 mod order;

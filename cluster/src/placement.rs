@@ -29,7 +29,7 @@ pub use forecast::{
     FORECAST_NODES_MAX,
 };
 pub(crate) use grouping::consolidate;
-pub use grouping::{halve, next_join, ShardPart};
+pub use grouping::{divide, halve, next_join, ShardPart};
 pub use preference::{LeaderPreference, PreferredWriter};
 pub use presplit::assume_split;
 pub use propose::{propose, Candidate};

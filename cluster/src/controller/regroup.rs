@@ -1,16 +1,18 @@
 //! Drives divisions and joins: orders the one that is under way when its replicas are ready, and ends it when one has
 //! applied it. Begins joins while placement is at rest, and retires their sources.
 
-use super::{Controller, ControllerAction, Order, Seen, Task};
+use super::load_divisions::LoadDivisions;
+use super::writer::{SATURATED_PERCENT, SPARE_PERCENT};
+use super::{Controller, ControllerAction, Order, Seen, Task, Traffic};
 use crate::meta::MetaCommand;
-use crate::placement::{halve, next_join};
+use crate::placement::{divide, halve, next_join};
 use crate::topology::{Topology, SHARING_SINCE};
 use crate::types::{Epoch, GroupId, Monotonic, ReplicaId};
 use crate::NodeId;
 use bincode::{Decode, Encode};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Commands that were planned before a node knew of the split get this long to finish.
+/// Commands that were planned before a node knew of the split get at least this long to finish.
 const SETTLE_US: u64 = 200_000;
 /// After this long, only the leader and a quorum have to be ready.
 const READY_TIMEOUT_US: u64 = 30_000_000;
@@ -35,13 +37,21 @@ pub enum RegroupProgress {
     Unused(GroupId),
     /// It has no part in a change, and waits for a division of this group before it sends a snapshot.
     TooLarge(GroupId),
+    /// Commands that it planned before it knew of the division are still in flight. Only if shards share groups.
+    Draining,
 }
 
 impl RegroupProgress {
     /// A node reports the highest of its workers.
     #[must_use]
     pub fn precedence(self) -> impl Ord {
-        (!matches!(self, Self::Unused(_) | Self::TooLarge(_)), self)
+        let rank = match self {
+            Self::Unused(_) | Self::TooLarge(_) => 0,
+            Self::Ready(_) => 1,
+            Self::Draining => 2,
+            Self::Applied(_) | Self::Join(..) => 3,
+        };
+        (rank, self)
     }
 }
 
@@ -65,7 +75,7 @@ pub(super) struct RegroupState {
     pending: Option<Pending>,
     /// Since when no replica has been moving.
     pub at_rest_since: Option<Monotonic>,
-
+    load: LoadDivisions,
     /// The last search for a join that found none: the topology's epoch, and the time.
     searched: Option<(Epoch, Monotonic)>,
 }
@@ -101,6 +111,7 @@ impl Controller {
         topology: &Topology,
         seen: &Seen,
     ) -> Vec<ControllerAction> {
+        let for_load = self.divide_for_load(now, topology, seen);
         let action = if let Some((parent, child)) = topology.pending_child() {
             self.divide(now, topology, seen, parent, child)
         } else if let Some((source, target)) = topology.pending_join() {
@@ -108,6 +119,7 @@ impl Controller {
         } else {
             self.regroup.pending = None;
             self.divide_for_transfer(now, topology)
+                .or(for_load)
                 .or_else(|| self.begin_join(now, topology, seen))
                 .map(ControllerAction::Propose)
         };
@@ -192,6 +204,70 @@ impl Controller {
             })
     }
 
+    /// To be called on every tick.
+    fn divide_for_load(
+        &mut self,
+        now: Monotonic,
+        topology: &Topology,
+        seen: &Seen,
+    ) -> Option<MetaCommand> {
+        topology
+            .sharing
+            .as_ref()
+            .zip(self.regroup.workers.as_ref())?;
+        let live = self.reports.iter().filter(|(_, it)| self.is_fresh(it, now));
+        let traffic: BTreeMap<NodeId, Traffic> = live.map(|(id, it)| (*id, it.traffic)).collect();
+        let commands = traffic
+            .values()
+            .map(|it| u64::from(it.plain_commands) + u64::from(it.cluster_commands))
+            .sum();
+        let saturated = self.saturated_group(now, topology, seen, &traffic);
+        let (group, parts) = self
+            .regroup
+            .load
+            .update(now, topology, commands, saturated)?;
+        seen.groups
+            .contains_key(&group)
+            .then(|| divide(topology, group, parts))?
+    }
+
+    /// The busiest group whose leader is out of CPU while another of its voters could lead, and has CPU to spare.
+    fn saturated_group(
+        &self,
+        now: Monotonic,
+        topology: &Topology,
+        seen: &Seen,
+        traffic: &BTreeMap<NodeId, Traffic>,
+    ) -> Option<GroupId> {
+        let busy = |node: &NodeId| traffic.get(node).map(|it| it.busy_percent);
+        traffic
+            .values()
+            .find(|it| it.busy_percent >= SATURATED_PERCENT)?;
+        let (preference, unfit) = (&self.leaders.preference, self.followers_only(topology, now));
+        let may_lead = |node: &NodeId| {
+            !unfit.contains(node) && (preference.zone.is_empty() || preference.zone.contains(node))
+        };
+        let is_saturated = |group: &GroupId| {
+            let (place, seen) = (topology.place(*group)?, seen.groups.get(group)?);
+            let leader = place.node_of(seen.leader)?;
+            // The pieces would stay on a node to which the leaders follow the writes.
+            let is_writer = preference.writer.is_some_and(|it| it.node == leader);
+            let mut voters = place.desired.voters.iter().filter(|it| may_lead(it));
+            Some(
+                !is_writer
+                    && busy(&leader)? >= SATURATED_PERCENT
+                    && voters.any(|it| busy(it).is_some_and(|it| it < SPARE_PERCENT)),
+            )
+        };
+        let loads = self
+            .shard_loads(now)
+            .into_iter()
+            .filter(|it| is_saturated(&it.0) == Some(true));
+        loads
+            .max_by_key(|it| it.1.commands_per_sec())
+            .map(|it| it.0)
+    }
+
     fn begin_join(
         &mut self,
         now: Monotonic,
@@ -214,6 +290,7 @@ impl Controller {
             &seen.groups,
             |node| self.is_up(node, now),
             workers,
+            &self.regroup.load.divided(),
         );
         self.regroup.searched = change.is_none().then_some((topology.epoch, now));
         Some(MetaCommand::BeginRegroup {
@@ -249,6 +326,8 @@ impl Controller {
             self.fresh(now).map(|report| report.epoch).min(),
             topology.map_version(),
         );
+        let is_draining = (topology.nodes.keys())
+            .any(|it| self.progress_of(*it, now) == Some(RegroupProgress::Draining));
         self.regroup.pending.take_if(|it| it.version != version);
         let pending = self.regroup.pending.get_or_insert(Pending {
             version,
@@ -260,7 +339,8 @@ impl Controller {
         pending.known_since =
             (oldest >= Some(pending.epoch)).then(|| pending.known_since.unwrap_or(now));
         Wait {
-            is_settled: (pending.known_since).is_some_and(|at| now.since_us(at) >= SETTLE_US),
+            is_settled: !is_draining
+                && (pending.known_since).is_some_and(|at| now.since_us(at) >= SETTLE_US),
             is_overdue: now.since_us(pending.since) >= READY_TIMEOUT_US,
         }
     }

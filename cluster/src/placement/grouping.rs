@@ -160,6 +160,12 @@ pub(super) fn follow_shards(
 /// The division that gives the upper half of a group's shards a new group on the same nodes, if one can begin.
 #[must_use]
 pub fn halve(topology: &Topology, group: GroupId) -> Option<MetaCommand> {
+    divide(topology, group, 2)
+}
+
+/// Like [`halve`], for one of this many equal parts.
+#[must_use]
+pub fn divide(topology: &Topology, group: GroupId, parts: usize) -> Option<MetaCommand> {
     let has_ids = topology.has_free_group_id();
     let shards = topology
         .shard_map()
@@ -174,20 +180,23 @@ pub fn halve(topology: &Topology, group: GroupId) -> Option<MetaCommand> {
         based_on: topology.map_version(),
         change: Regroup::Divide {
             parent: group,
-            slots: own.drain(own.len() / 2..).collect(),
+            slots: own
+                .drain(own.len() - own.len().div_ceil(parts.max(2))..)
+                .collect(),
         },
         destination: None,
     })
 }
 
 /// The next two groups to join: they are in sync on the same nodes, and on the same worker of every node. `workers` has
-/// the numbers of workers that occur in the cluster.
+/// the numbers of workers that occur in the cluster. Groups within one of the `divided` sets of slots are not joined.
 #[must_use]
 pub fn next_join(
     topology: &Topology,
     seen: &BTreeMap<GroupId, GroupSeen>,
     is_up: impl Fn(NodeId) -> bool,
     workers: &BTreeSet<u16>,
+    divided: &[&SlotSet],
 ) -> Option<Regroup> {
     let map = topology
         .group_map()
@@ -219,6 +228,9 @@ pub fn next_join(
         if seen
             .get(&source)
             .is_some_and(|seen| is_settled(place, seen))
+            && !map
+                .slots(source)
+                .is_some_and(|own| divided.iter().any(|it| it.includes(own)))
         {
             let workers = Vec::from_iter(workers.iter().map(|count| key.checked_rem(*count)));
             if let Some(target) = targets.insert(

@@ -430,6 +430,15 @@ impl ReplyRouter {
         outboxes.for_each(|outbox| outbox.order.forget_shard());
     }
 
+    /// The connections with commands in flight, each with the number of its next one.
+    pub(crate) fn waiting_connections(&self) -> impl Iterator<Item = (ConnKey, Seq)> + '_ {
+        (0..).zip(&self.connections).filter_map(|(place, it)| {
+            let outbox = it.outbox.as_ref().filter(|it| it.is_waiting())?;
+            let uses = it.generation;
+            Some((ConnKey { place, uses }, outbox.next_place()))
+        })
+    }
+
     pub(crate) fn set_order(&mut self, conn: ConnKey, order: CommandOrder) {
         if let Some(outbox) = self.outbox_if_open(conn) {
             outbox.order = order;

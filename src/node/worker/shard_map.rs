@@ -53,6 +53,7 @@ impl Worker {
             (old.next_map.ids()..next_map.ids()).for_each(|it| self.add_place(it));
             if next_map.ids() > old.next_map.ids() {
                 self.forwarding.on_split_announced();
+                self.note_commands_in_flight();
             }
             self.raft.retry_topology();
         }

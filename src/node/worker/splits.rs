@@ -6,7 +6,7 @@
 
 use ringfort_cluster::controller::{JoinStage, RegroupProgress};
 use ringfort_cluster::entry::{RegroupEntry, RegroupStep};
-use ringfort_cluster::{HardState, Index, SlotSet, Stamp};
+use ringfort_cluster::{HardState, Index, Monotonic, SlotSet, Stamp};
 use ringfort_durability::wal::{record_bytes, Purpose};
 
 use super::Worker;
@@ -14,7 +14,7 @@ use crate::os::process::stop_the_process;
 use crate::os::scaled;
 use crate::raft::{children, joins, leadership};
 use crate::recovery::ChildDisposition;
-
+use crate::request::target::{ConnKey, Seq};
 use crate::shard::standing::Splitting;
 use crate::snapshot::digests::propose_stamped;
 use crate::txn::steps;
@@ -26,6 +26,9 @@ const SLICE_KEYS: usize = 4096;
 const DRAIN_US_MIN: u64 = 40_000;
 const DRAIN_US_MAX: u64 = 1_280_000;
 
+/// A division waits at most this long for the commands that were planned before it.
+const IN_FLIGHT_US_MAX: u64 = 5_000_000;
+
 #[derive(Default)]
 pub(super) struct Splits {
     /// [`TopologyCell::map_changes`](crate::membership::topology::TopologyCell::map_changes), as
@@ -36,6 +39,9 @@ pub(super) struct Splits {
     /// Of the last attempt, if it has failed.
     drain_us: u64,
     pub joins: super::joins::Joins,
+    /// The connections that had commands in flight when a division was announced, each with the number of its next one.
+    in_flight: Vec<(ConnKey, Seq)>,
+    announced_at: Monotonic,
 }
 
 impl Worker {
@@ -49,6 +55,7 @@ impl Worker {
             }
         }
         self.tick_joins();
+        self.forget_answered();
         let progress = self.regroup_progress();
         if std::mem::replace(&mut self.splits.progress, progress) != progress {
             self.cx.shared.topology.wake();
@@ -62,16 +69,56 @@ impl Worker {
         }
     }
 
+    /// A division has been announced. A command that is in flight would fail if the division separated its keys.
+    pub(super) fn note_commands_in_flight(&mut self) {
+        if self.cx.shared.topology.current().sharing.is_some() {
+            self.splits.in_flight = self.cx.io.waiting_connections().collect();
+            self.splits.announced_at = self.cx.refresh_monotonic();
+            self.forget_answered();
+        }
+    }
+
+    fn forget_answered(&mut self) {
+        let (cx, blocking, splits) = (&self.cx, &self.blocking, &mut self.splits);
+        if cx.monotonic().since_us(splits.announced_at) >= IN_FLIGHT_US_MAX {
+            splits.in_flight = Vec::new();
+        }
+        splits.in_flight.retain(|&(conn, next)| {
+            // A blocking command is the last one of its connection, and starts again after a division.
+            let is_blocked = blocking.timeout_ms(conn).is_some();
+            (cx.io.outbox_of(conn)).is_some_and(|it| {
+                let end = next
+                    .0
+                    .min(it.next_place().0.saturating_sub(is_blocked.into()));
+                it.first_unanswered() < end
+            })
+        });
+    }
+
+    fn is_draining(&self) -> bool {
+        let topology = self.cx.shared.topology.current();
+        let pending = topology
+            .pending_child()
+            .filter(|_| topology.sharing.is_some());
+        pending.is_some_and(|(_, child)| {
+            child.0 >= self.cx.reader.next_map.ids() || !self.splits.in_flight.is_empty()
+        })
+    }
+
     /// What this worker has to report.
     pub(super) fn regroup_progress(&self) -> Option<RegroupProgress> {
-        children::split_progress(&self.cx)
-            .or_else(|| joins::progress(&self.cx, &self.snapshots))
-            .or_else(|| {
-                self.snapshots
-                    .group_to_divide(&self.cx)
-                    .map(RegroupProgress::TooLarge)
-            })
-            .or_else(|| self.unused_group().map(RegroupProgress::Unused))
+        let own = children::split_progress(&self.cx);
+        let draining = self.is_draining().then_some(RegroupProgress::Draining);
+        (own.into_iter()
+            .chain(draining)
+            .max_by_key(|it| it.precedence()))
+        .or_else(|| joins::progress(&self.cx, &self.snapshots))
+        .or_else(|| {
+            self.snapshots
+                .group_to_divide(&self.cx)
+                .map(RegroupProgress::TooLarge)
+        })
+        .or_else(|| self.unused_group().map(RegroupProgress::Unused))
     }
 
     /// A slice of sorting keys. Returns whether another should follow soon.
