@@ -111,6 +111,9 @@ def settled(group, must_be_spread=False):
     shards = sum(led)
     if any(figure.get("ringfort_leaders_on_writer") for figure in figures):
         is_placed = not must_be_spread and any(leads == votes for leads, votes in zip(led, voters))
+    elif "--share-groups" in group.members[0].arguments:
+        # There may be fewer groups than nodes.
+        is_placed = True
     else:
         is_placed = max(led) - min(led) <= max(2, shards / wanted / 4)
     return shards > 0 and all(count == shards for count in voters[:3]) and is_placed

@@ -14,6 +14,7 @@ import argparse
 import contextlib
 import functools
 import os
+import shlex
 import signal
 import statistics
 import subprocess
@@ -92,7 +93,7 @@ def measure_library(directory: str, library: str, options: argparse.Namespace) -
     """Prints one row, and returns the number of missed targets."""
     with contextlib.ExitStack() as stack:
         queues = [Queue(stack.enter_context(running(group)), backlog)
-                  for backlog in (0, options.backlog) for group in (Cluster.redis_8(directory), Cluster.ringfort(directory, 3))]
+                  for backlog in (0, options.backlog) for group in (Cluster.redis_8(directory), Cluster.ringfort(directory, 3, shlex.split(options.flags)))]
         for queue in queues:
             if queue.backlog:
                 run_program(library, queue, 0)
@@ -124,6 +125,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--backlog", type=positive(int), default=100_000, help="jobs waiting (default 100000)")
     parser.add_argument("--rounds", type=positive(int), default=3, help="runs per figure; the median counts (default 3)")
     parser.add_argument("--seconds", type=positive(float), default=1.5, help="of one run, after its warm-up (default 1.5)")
+    parser.add_argument("--flags", default="", help="for the nodes, such as --flags='--share-groups yes'")
 
 
 def run(options: argparse.Namespace, directory: str) -> int:
