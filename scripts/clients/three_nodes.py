@@ -306,7 +306,8 @@ def main():
     """Each argument is the name of a client and, after `=`, the command line of its program; a prefix for its keys is added to it."""
     directory = servers.work_dir("clients")
     # Only the faults are to move leaders, and `redis-benchmark --cluster` needs several nodes with slots.
-    group = groups.ringfort_cluster(directory, NODES, extra=["--requirepass", PASSWORD, "--leaders-follow-writes", "no"])
+    # The benchmark can make a shard hot. A SCAN during its split may repeat keys, and the clients expect each one once.
+    group = groups.ringfort_cluster(directory, NODES, extra=["--requirepass", PASSWORD, "--leaders-follow-writes", "no", "--auto-split", "no"])
     programs = []
     why = None
     try:
