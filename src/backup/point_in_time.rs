@@ -263,8 +263,8 @@ impl PointInTime<'_> {
     /// The shards with a snapshot of which something is wanted, in parts that are in memory together.
     fn parts(&self) -> Vec<BTreeSet<GroupId>> {
         if let Some((groups, _)) = &self.only {
-            let joined = self.join_parts(vec![groups.clone()]).into_iter();
-            return joined.filter(|it| !it.is_disjoint(groups)).collect();
+            let part = self.with_joined(groups);
+            return Vec::from_iter((!part.is_empty()).then_some(part));
         }
         let groups = self.backup.groups.iter();
         let wanted = groups.filter(|group| GroupId(group.group) != META_GROUP);
@@ -286,6 +286,15 @@ impl PointInTime<'_> {
             part.insert(GroupId(group.group));
         }
         self.join_parts(parts)
+    }
+
+    /// These groups, and all that have to be replayed with them.
+    fn with_joined(&self, groups: &BTreeSet<GroupId>) -> BTreeSet<GroupId> {
+        let parts = self.join_parts(vec![groups.clone()]).into_iter();
+        parts
+            .filter(|it| !it.is_disjoint(groups))
+            .flatten()
+            .collect()
     }
 
     /// Unites the parts between which a join is replayed.

@@ -132,6 +132,8 @@ impl PointInTime<'_> {
                 break images;
             }
             needed.extend(deciders);
+            // These may be the targets of other joins, which cannot be replayed without their sources.
+            needed = self.with_joined(&needed);
         };
         drop_joined_keys(&mut images);
         if !self.is_unsettled {

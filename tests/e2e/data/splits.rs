@@ -159,6 +159,16 @@ fn a_backup_during_splits_has_every_key_once_and_no_half_transaction() {
     });
 }
 
+/// The time of a log line that is less than a day old.
+fn logged_at_ms(line: &str) -> u64 {
+    const DAY_MS: u64 = 86_400_000;
+    let fields = line["YYYY-MM-DDT".len().."YYYY-MM-DDThh:mm:ss.mmm".len()].split([':', '.']);
+    let fields = fields.zip([3_600_000, 60_000, 1_000, 1]);
+    let of_day: u64 = fields.map(|(it, ms)| it.parse::<u64>().unwrap() * ms).sum();
+    let now = now_ms();
+    now - (now - of_day) % DAY_MS
+}
+
 fn groups(http_port: u16) -> u64 {
     view(http_port)["groups"].as_u64().unwrap_or(u64::MAX)
 }
@@ -198,6 +208,17 @@ fn backups_and_the_log_restore_every_moment_while_groups_join_and_retire() {
     backed_up(&http);
     for (value, point_in_time) in (1..).zip(timestamps) {
         assert_restores(log, RestorePoint::At(point_in_time), value);
+    }
+    // Regression: between a freeze and its join, the target was replayed without the sources of its earlier joins.
+    let lines = node.log();
+    let joins = lines.lines().filter(|it| it.contains("groups joined"));
+    let joins: Vec<u64> = joins.map(logged_at_ms).collect();
+    assert_eq!(joins.len(), 4);
+    for at_ms in joins[1..].iter().flat_map(|at_ms| at_ms - 25..=*at_ms) {
+        for key in keys().step_by(5) {
+            let found = restored(log, RestorePoint::At(at_ms), Some(&key));
+            assert!(found.contains_key(&key), "{key} at {at_ms}");
+        }
     }
     assert_eq!((count(log, "backups"), count(log, "spans")), (1, 1));
 }
