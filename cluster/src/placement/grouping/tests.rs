@@ -116,11 +116,11 @@ fn a_new_cluster_keeps_its_zones_apart() {
 #[test]
 fn a_new_node_gets_its_share_by_divisions_and_nothing_else_moves() {
     let mut topology = shared(3, 0, 64, 1);
-    for (id, share, sets_max) in [
+    for (id, share, sets_of_three) in [
         (4, 48..=48, 4),
         (5, 38..=39, 6),
         (6, 32..=32, 10),
-        (7, 27..=28, 15),
+        (7, 27..=28, 13),
     ] {
         let before = nodes_by_shard(&topology);
         let join = MetaCommand::Join {
@@ -138,7 +138,7 @@ fn a_new_node_gets_its_share_by_divisions_and_nothing_else_moves() {
         let groups = topology.groups.len();
 
         assert!(
-            sets <= sets_max && groups < 3 * sets,
+            sets == sets_of_three && groups < 2 * sets,
             "{groups} groups on {sets} sets"
         );
     }
