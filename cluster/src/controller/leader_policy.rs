@@ -67,6 +67,11 @@ impl Controller {
         }
     }
 
+    pub(super) fn traffic(&self, now: Monotonic) -> ClusterTraffic {
+        let live = self.reports.iter().filter(|(_, it)| self.is_fresh(it, now));
+        ClusterTraffic::new(live.map(|(id, it)| (*id, it.traffic)).collect())
+    }
+
     /// As of the last tick.
     #[must_use]
     pub fn leader_reasons(&self) -> &LeaderReasons {
@@ -80,7 +85,7 @@ impl Controller {
         };
         let unfit = self.followers_only(topology, now);
         let live = self.reports.iter().filter(|(_, it)| self.is_fresh(it, now));
-        let traffic = ClusterTraffic::new(live.clone().map(|(id, it)| (*id, it.traffic)).collect());
+        let traffic = self.traffic(now);
         let is_fit = |it: &&Node| !it.draining && !it.suspect && !unfit.contains(&it.id);
         let fit = live
             .filter(|(_, it)| !it.report.load.refuses_writes)

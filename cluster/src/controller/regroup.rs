@@ -215,17 +215,12 @@ impl Controller {
             .sharing
             .as_ref()
             .zip(self.regroup.workers.as_ref())?;
-        let live = self.reports.iter().filter(|(_, it)| self.is_fresh(it, now));
-        let traffic: BTreeMap<NodeId, Traffic> = live.map(|(id, it)| (*id, it.traffic)).collect();
-        let commands = traffic
-            .values()
-            .map(|it| u64::from(it.plain_commands) + u64::from(it.cluster_commands))
-            .sum();
-        let saturated = self.saturated_group(now, topology, seen, &traffic);
-        let (group, parts) = self
-            .regroup
-            .load
-            .update(now, topology, commands, saturated)?;
+        let traffic = self.traffic(now);
+        let saturated = self.saturated_group(now, topology, seen, &traffic.nodes);
+        let (group, parts) =
+            self.regroup
+                .load
+                .update(now, topology, traffic.commands, saturated)?;
         seen.groups
             .contains_key(&group)
             .then(|| divide(topology, group, parts))?

@@ -57,8 +57,8 @@ pub enum WriterState {
 
 /// The latest traffic of all live nodes.
 pub(super) struct ClusterTraffic {
-    nodes: BTreeMap<NodeId, Traffic>,
-    commands: u64,
+    pub nodes: BTreeMap<NodeId, Traffic>,
+    pub commands: u64,
     writes: u64,
 }
 

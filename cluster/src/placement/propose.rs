@@ -248,6 +248,12 @@ impl Board<'_> {
             && self.frozen != Some(shard)
     }
 
+    /// Whether a set has more replicas in the zone of `node` than the quota.
+    fn is_crowded(&self, set: &[usize], node: usize) -> bool {
+        let same = |other: &&usize| self.zone_of[**other] == self.zone_of[node];
+        set.iter().filter(same).count() > self.zone_quota
+    }
+
     fn obstacle(&self, shard: usize, node: usize, purpose: Purpose) -> Option<Resource> {
         (self.ledger.as_ref()?).obstacle(self.ids[node], self.shards[shard], purpose)
     }
@@ -299,10 +305,7 @@ impl Board<'_> {
         for shard in 0..self.sets.len() {
             while self.frozen != Some(shard) {
                 let set = &self.sets[shard];
-                let crowded = |node: &usize| {
-                    let same = |other: &&usize| self.zone_of[**other] == self.zone_of[*node];
-                    set.iter().filter(same).count() > self.zone_quota
-                };
+                let crowded = |node: &usize| self.is_crowded(set, *node);
                 let surplus = set.len() > self.replicas;
                 let nodes = set.iter().copied().filter(|node| surplus || crowded(node));
                 // If both limits are exceeded, drop from the crowded zone first.

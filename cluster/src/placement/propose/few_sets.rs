@@ -22,12 +22,7 @@ impl Board<'_> {
             .into_iter()
             .all(|(step, count)| self.move_shards(step, count));
         let is_sound = |(set, proposed): (&Vec<usize>, &Vec<usize>)| {
-            let in_zone = |node: &usize| {
-                set.iter()
-                    .filter(|it| self.zone_of[**it] == self.zone_of[*node])
-                    .count()
-            };
-            set.len() == proposed.len() && set.iter().all(|it| in_zone(it) <= self.zone_quota)
+            set.len() == proposed.len() && !set.iter().any(|it| self.is_crowded(set, *it))
         };
         if !are_made || !self.sets.iter().zip(&proposed).all(is_sound) {
             self.set_all(&proposed);
