@@ -1,20 +1,31 @@
 //! SCAN, KEYS and RANDOMKEY on one shard. The node combines the shards.
 
 use crate::scan::{parse_cursor, ScanOptions};
-use crate::{Call, CommandResult};
+use crate::{Call, CommandError, CommandResult};
 use ringfort_protocol::Reply;
 use ringfort_settings::glob;
-use ringfort_store::Keyspace;
+use ringfort_store::{Keyspace, Timestamp, ValueRef};
 
 /// One scan step on this shard. The cursor is the hash to resume from, in the order of [`Keyspace::scan`]; it is 0 at
 /// the start and at the end. Clients see a different cursor, which also encodes the shard.
 pub fn scan(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
     let from = parse_cursor(call.arg(1))?;
+    answer_scan(call, reply, |count, visit| {
+        keyspace.scan(from, count, call.now, visit).unwrap_or(0)
+    })
+}
+
+/// `step` visits about so many keys, and returns the next cursor.
+fn answer_scan(
+    call: &Call,
+    reply: &mut Reply,
+    step: impl FnOnce(usize, &mut dyn FnMut(&[u8], ValueRef<'_>)) -> u64,
+) -> CommandResult {
     let options = ScanOptions::parse(call, 2, true)?;
     let mut keys = Vec::new();
     let mut shown = 0;
     let mut out = Reply::new(&mut keys, call.proto);
-    let next = keyspace.scan(from, options.count, call.now, |key, value| {
+    let next = step(options.count, &mut |key, value| {
         let wanted_type = options
             .type_name
             .is_none_or(|name| name.eq_ignore_ascii_case(value.type_name().as_bytes()));
@@ -24,7 +35,7 @@ pub fn scan(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResul
         }
     });
     reply.array(2);
-    reply.bulk(next.unwrap_or(0).to_string().as_bytes());
+    reply.bulk(next.to_string().as_bytes());
     reply.array(shown);
     reply.raw(&keys);
     Ok(())
@@ -41,6 +52,68 @@ pub fn keys(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResul
     reply.array(shown);
     reply.raw(&keys);
     Ok(())
+}
+
+/// The cursors of [`scan_in_order`] have this many bits, so that a Lua number holds them.
+const CURSOR_BITS: u32 = 48;
+/// Each step sorts at least one segment, which a smaller step would mostly waste.
+const STEP_KEYS_MIN: usize = 32;
+
+/// Visits at least `count` keys from `cursor` on, and returns the next cursor. Unlike [`Keyspace::scan`], where it stops
+/// does not depend on the layout of the table, which differs between replicas.
+fn step_in_order(
+    keyspace: &Keyspace,
+    (cursor, count): (u64, usize),
+    now: Timestamp,
+    mut visit: impl FnMut(&[u8], ValueRef<'_>),
+) -> u64 {
+    let (mut from, mut seen) = (Some(cursor << (64 - CURSOR_BITS)), 0);
+    let (mut last, mut next) = (cursor, None);
+    while let Some(hash) = from.filter(|_| next.is_none()) {
+        from = keyspace.scan(hash, 1, now, |key, value| {
+            let position = keyspace.hash(key) >> (64 - CURSOR_BITS);
+            if seen < count || position == last {
+                (seen, last) = (seen + 1, position);
+                visit(key, value);
+            } else {
+                next.get_or_insert(position);
+            }
+        });
+    }
+    next.unwrap_or(0)
+}
+
+/// SCAN with the same reply on every replica. Returns the number of keys that it has looked at.
+pub fn scan_in_order(
+    keyspace: &Keyspace,
+    call: &Call,
+    reply: &mut Reply,
+) -> Result<usize, CommandError> {
+    // Any other cursor is from a time when the keys were in several groups. Starting again misses no key.
+    let cursor = Some(parse_cursor(call.arg(1))?).filter(|it| it >> CURSOR_BITS == 0);
+    let mut seen = 0;
+    answer_scan(call, reply, |count, visit| {
+        let step = (cursor.unwrap_or(0), count.max(STEP_KEYS_MIN));
+        step_in_order(keyspace, step, call.now, |key, value| {
+            seen += 1;
+            visit(key, value);
+        })
+    })?;
+    Ok(seen)
+}
+
+/// RANDOMKEY with the same reply on every replica.
+pub fn randomkey_in_order(keyspace: &Keyspace, call: &Call, reply: &mut Reply) {
+    let (mut rng, mut keys) = (call.rng(), Vec::<Box<[u8]>>::new());
+    // A choice among several keeps the gaps between hashes from favoring any key much.
+    for cursor in [rng.next_u64() >> (64 - CURSOR_BITS), 0] {
+        if keys.len() < STEP_KEYS_MIN {
+            let step = (cursor, STEP_KEYS_MIN - keys.len());
+            step_in_order(keyspace, step, call.now, |key, _| keys.push(key.into()));
+        }
+    }
+    let chosen = rng.next_u64().checked_rem(keys.len() as u64);
+    reply.bulk_or_null(chosen.map(|at| &*keys[at as usize]));
 }
 
 /// Like KEYS, but sorted, because the storage order differs between replicas.
@@ -67,4 +140,47 @@ pub fn randomkey(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> Command
     Reply::new(&mut key, call.proto).bulk_or_null(keyspace.random_key(&mut call.rng(), call.now));
     reply.raw(&key);
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use ringfort_store::{Deadline, Limits};
+
+    use super::*;
+
+    const NOW: Timestamp = Timestamp(1000);
+
+    /// The keys and the next cursor of each step.
+    fn steps(keyspace: &Keyspace, count: usize) -> Vec<(Vec<Vec<u8>>, u64)> {
+        let mut steps: Vec<(_, u64)> = Vec::new();
+        while steps.last().is_none_or(|it| it.1 != 0) {
+            let (cursor, mut keys) = (steps.last().map_or(0, |it| it.1), Vec::new());
+            let next = step_in_order(keyspace, (cursor, count), NOW, |key, _| {
+                keys.push(key.to_vec())
+            });
+            steps.push((keys, next));
+        }
+        steps
+    }
+
+    #[test]
+    fn ordered_steps_show_each_key_once_whatever_the_history_of_the_table() {
+        let [small, shrunk] = [1000, 20_000].map(|most| {
+            let mut keyspace = Keyspace::new((1, 2), Limits::default());
+            for number in (0..most).rev() {
+                keyspace.set_str(format!("k{number}").as_bytes(), b"v", Deadline::None, NOW);
+            }
+            (1000..most)
+                .for_each(|number| _ = keyspace.remove(format!("k{number}").as_bytes(), NOW));
+            keyspace
+        });
+        for count in [1, 7, 333, 1000, 5000] {
+            let found = steps(&small, count);
+            assert_eq!(found, steps(&shrunk, count));
+            assert_eq!(found.len(), 1000_usize.div_ceil(count));
+            let mut keys: Vec<_> = found.into_iter().flat_map(|it| it.0).collect();
+            keys.sort_unstable();
+            assert!(keys.len() == 1000 && keys.windows(2).all(|pair| pair[0] != pair[1]));
+        }
+    }
 }

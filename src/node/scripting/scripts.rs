@@ -124,7 +124,8 @@ fn reads_locally(
     let invocation = call.invocation.with_args(args);
     is_eligible
         && cx.turn.is_distributed
-        && cx.reader.fine_map.sole().is_none()
+        // Copies would bring back the limits on undeclared keys, which the only group does not have.
+        && (script.names_its_keys || cx.reader.fine_map.sole().is_none())
         && !cx.io.is_waiting(call.conn)
         && gather::are_readable(host, &invocation, &named_keys(&call.invocation))
 }

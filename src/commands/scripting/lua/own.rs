@@ -2,9 +2,11 @@
 //! script that may write runs on all replicas and must behave identically, so it gets a deterministic reply or an error
 //! instead.
 
-use crate::generic::{keys_in_order, shared_encoding, shared_refcount};
+use crate::generic::{
+    keys_in_order, randomkey_in_order, scan_in_order, shared_encoding, shared_refcount,
+};
 use crate::server::contents_usage;
-use crate::{Call, CommandError, Registered};
+use crate::{Call, CommandError, Registered, Spread};
 use ringfort_protocol::Reply;
 use ringfort_store::Databases;
 
@@ -39,4 +41,29 @@ pub fn run(
         )))),
         _ => None,
     }
+}
+
+/// The first semantics version with SCAN and RANDOMKEY in the scripts of a group that has all keys.
+const WALKS_SINCE: u16 = 9;
+
+/// Whether a call is a SCAN or RANDOMKEY that [`walk`] answers.
+pub fn is_walk(databases: &Databases, command: &Registered, call: &Call) -> bool {
+    matches!(command.command.spread, Spread::Cursor | Spread::Draw)
+        && databases.holds_all_keys()
+        && call.semantics >= WALKS_SINCE
+}
+
+/// Answers it, and returns the cost in instructions. Scripts that only read get the same cursors as those that write.
+pub fn walk(
+    databases: &Databases,
+    command: &Registered,
+    call: &Call,
+    reply: &mut Reply,
+) -> Result<i64, CommandError> {
+    let keyspace = databases.keyspace(call.database);
+    if command.command.spread == Spread::Cursor {
+        return scan_in_order(keyspace, call, reply).map(|keys| keys as i64);
+    }
+    randomkey_in_order(keyspace, call, reply);
+    Ok(0)
 }

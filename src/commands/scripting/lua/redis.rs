@@ -358,6 +358,10 @@ fn run_allowed(
     if !command.runs_on_shards {
         return super::session::run(running, command, call, reply);
     }
+    if super::own::is_walk(running.data.databases(), command, call) {
+        running.budget.left -= super::own::walk(running.data.databases(), command, call, reply)?;
+        return Ok(());
+    }
     let goes_to_replicas = match running.data {
         Data::Write(_) => true,
         Data::Lent(_) => !running.is_read_only,
@@ -418,8 +422,8 @@ fn check_keys(
     }
     let is_scattered = match command.command.spread {
         Spread::Everywhere(_) => !databases.holds_all_keys(),
-        // The node drives these across shards.
-        Spread::Cursor | Spread::Draw => true,
+
+        Spread::Cursor | Spread::Draw => !super::own::is_walk(databases, command, call),
         Spread::Together | Spread::ByKey(_) | Spread::EachStream => false,
     };
     if is_scattered && lists_keys(command.command) && running.found_keys.is_some() {
