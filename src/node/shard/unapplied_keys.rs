@@ -5,6 +5,7 @@ use ringfort_cluster::replica::EntryKind;
 use ringfort_cluster::{Batch, Index, LogEntry};
 use ringfort_commands::internal::sessions::is_session_command;
 use ringfort_commands::internal::two_phase::{for_each_changed_key, id_of};
+use ringfort_commands::scripting::is_confined_to_its_keys;
 use ringfort_commands::transactions::packed::{Item, Items};
 use ringfort_commands::{for_each_key, registry, Registered, Run, Spread};
 use ringfort_protocol::{Args, Span};
@@ -16,6 +17,7 @@ const BUCKETS: usize = 256;
 /// An entry with more keys per bucket, or more arguments in one command, counts as changing every key. That
 /// bounds the time and memory that it takes to record.
 const KEYS_PER_BUCKET_MAX: usize = 2;
+const SCRIPTS: usize = 32;
 
 /// A transaction that may have prepared effects in the shard, which may be committed at any time.
 struct Undecided {
@@ -37,6 +39,8 @@ pub(super) struct UnappliedKeys {
     /// The last entry that changes a key of each bucket.
     written: Box<[Index]>,
     spans: Vec<Span>,
+    /// The hashes of recent scripts, and whether each is confined to its keys.
+    scripts: [(u64, bool); SCRIPTS],
 }
 
 #[inline]
@@ -64,6 +68,7 @@ impl UnappliedKeys {
             undecided_buckets: Default::default(),
             written: vec![Index::ZERO; buckets_for(slots)].into(),
             spans: Vec::new(),
+            scripts: [(0, false); SCRIPTS],
         });
         keys.on_applied(applied, databases);
         keys
@@ -134,6 +139,7 @@ impl UnappliedKeys {
     ) -> bool {
         let (index, spec) = (self.last, command.command);
         let is_small = args.len() <= *keys_left;
+        let is_confined = matches!(spec.name, "EVAL" | "RF.EVAL") && self.is_confined(args, hash);
         let mut write = |key: &[u8]| {
             *keys_left = keys_left.saturating_sub(1);
             let place = self.place_of(hash(key));
@@ -144,6 +150,9 @@ impl UnappliedKeys {
             (Some(at), _) if is_plain && is_small => write(args.at(at)),
             (_, name) if is_plain && is_small && names_its_keys(spec.spread, name) => {
                 for_each_key(spec, args, |at, _| write(args.at(at)));
+            }
+            _ if is_confined && is_small => {
+                _ = for_each_key(spec, args, |at, _| write(args.at(at)))
             }
             (_, "RF.EXEC" | "RF.EXECFREE") if is_small => {
                 return Items::new(*args).all(|item| match item.command() {
@@ -178,6 +187,16 @@ impl UnappliedKeys {
         true
     }
 
+    /// Whether a script can change only its declared keys. Reading its text takes longer than running it.
+    fn is_confined(&mut self, call: &Args, hash: &impl Fn(&[u8]) -> u64) -> bool {
+        let text = hash(call.get(1).unwrap_or_default());
+        let known = &mut self.scripts[text as usize % SCRIPTS];
+        if known.0 != text {
+            *known = (text, is_confined_to_its_keys(call));
+        }
+        known.1
+    }
+
     /// Drops the transactions that are finished. No entry may be partly applied.
     #[inline]
     pub fn on_applied(&mut self, applied: Index, databases: &Databases) {
@@ -194,7 +213,28 @@ impl UnappliedKeys {
 
 /// Whether a write of several keys changes only the keys among its arguments, whatever its options.
 fn names_its_keys(spread: Spread, name: &str) -> bool {
-    matches!(spread, Spread::ByKey(_)) || name == "RF.EVICT"
+    const FIXED_KEYS: [&str; 19] = [
+        "RF.EVICT",
+        "RENAME",
+        "RENAMENX",
+        "COPY",
+        "MSETNX",
+        "SMOVE",
+        "LMOVE",
+        "BLMOVE",
+        "RPOPLPUSH",
+        "BRPOPLPUSH",
+        "BLPOP",
+        "BRPOP",
+        "BZPOPMIN",
+        "BZPOPMAX",
+        "SUNIONSTORE",
+        "SINTERSTORE",
+        "SDIFFSTORE",
+        "ZRANGESTORE",
+        "PFMERGE",
+    ];
+    matches!(spread, Spread::ByKey(_)) || FIXED_KEYS.contains(&name)
 }
 
 fn add_buckets(bits: &mut [u64; BUCKETS / 64], transaction: &Undecided) {

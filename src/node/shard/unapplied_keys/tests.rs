@@ -78,7 +78,7 @@ fn a_command_that_may_change_other_keys_blocks_all() {
     for line in [
         "FLUSHALL",
         "SWAPDB 0 1",
-        "EVAL x 1 a",
+        "EVAL redis.call('DEL',ARGV[1]) 1 a b",
         "SORT a STORE b",
         &many,
     ] {
@@ -90,12 +90,23 @@ fn a_command_that_may_change_other_keys_blocks_all() {
 }
 
 #[test]
+fn a_confined_script_and_a_move_block_only_their_keys() {
+    let mut follower = Follower::new();
+    let script = "EVAL redis.call('SET',KEYS[1],ARGV[1]) 1";
+    follower.receive(&[command(&format!("{script} a b"))]);
+    follower.receive(&[command("LMOVE a b LEFT RIGHT")]);
+    follower.receive(&[command(&format!("{script} b c"))]);
+    let blocked = [0, 1, 2, 3].map(|applied| follower.blocked_at(applied));
+    assert_eq!(blocked, ["ab", "ab", "b", ""]);
+}
+
+#[test]
 fn an_exec_blocks_the_keys_that_its_commands_write() {
     for (lines, blocked) in [
         (&["INCR a", "GET b", "MSET c 1"][..], "ac"),
         (&["DEL b"], "b"),
         (&["INCR a", "FLUSHALL"], "abc"),
-        (&["INCR a", "EVAL x 1 a"], "abc"),
+        (&["INCR a", "EVAL redis.call('DEL','b') 1 a"], "abc"),
     ] {
         let (mut follower, mut packing) = (Follower::new(), Packing::default());
         for line in lines.iter().map(|it| command(it)) {
