@@ -13,6 +13,7 @@ mod assignments;
 mod capacity;
 mod clocks;
 mod delta;
+mod disk_room;
 mod inputs;
 mod leader_policy;
 mod load_divisions;
@@ -32,14 +33,15 @@ mod writer;
 pub use assignments::{replica_assignments, ReplicaAssignments, Since};
 pub use clocks::{ClockReading, CLOCKS_MIN, CLOCK_FAR_US};
 pub use delta::{ReportDelta, ReportLists, DELTAS_SINCE};
+pub use disk_room::group_bytes_max;
 pub use leader_policy::{LeaderPolicy, LeaderReasons, LEADER_POLICY_SINCE};
 pub use order::{carry_out, check, BegunOrder, Order, OrderRefused, Task};
 pub use regroup::{JoinStage, RegroupProgress};
 pub use report::{GroupReport, LedGroup, NodeLoad, NodeReport, GROUPS_OF_REPORT_MAX};
 pub use skew::{middle_slot, Skew, SlotShare};
 pub use split_policy::{
-    splits_for_nodes, ClusterStats, Finding, Measure, NodeStats, Remedy, ShardStats, SplitPolicy,
-    SplitRules, SplitStep,
+    splits_for_nodes, ClusterStats, Finding, Measure, NodeStats, Remedy, ShardShares, ShardStats,
+    SplitPolicy, SplitRules, SplitStep, WantedSample,
 };
 pub use usage::{DatabaseBytes, DiskUsage, NodeUsage, ShardLoad, ShardUsage, USAGE_SINCE};
 pub use writer::{Traffic, WriterState};

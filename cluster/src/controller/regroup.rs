@@ -39,6 +39,8 @@ pub enum RegroupProgress {
     TooLarge(GroupId),
     /// Commands that it planned before it knew of the division are still in flight. Only if shards share groups.
     Draining,
+    /// It has no part in a change, and its disk suits groups of up to this many bytes. Only if shards share groups.
+    Room(u64),
 }
 
 impl RegroupProgress {
@@ -46,7 +48,7 @@ impl RegroupProgress {
     #[must_use]
     pub fn precedence(self) -> impl Ord {
         let rank = match self {
-            Self::Unused(_) | Self::TooLarge(_) => 0,
+            Self::Unused(_) | Self::TooLarge(_) | Self::Room(_) => 0,
             Self::Ready(_) => 1,
             Self::Draining => 2,
             Self::Applied(_) | Self::Join(..) => 3,
@@ -72,6 +74,8 @@ pub(super) struct RegroupState {
     /// The numbers of workers that the nodes have, if shards are to share groups.
     workers: Option<BTreeSet<u16>>,
     progress: BTreeMap<NodeId, RegroupProgress>,
+    /// The last [`RegroupProgress::Room`] of each node.
+    pub room: BTreeMap<NodeId, u64>,
     pending: Option<Pending>,
     /// Since when no replica has been moving.
     pub at_rest_since: Option<Monotonic>,
@@ -99,6 +103,12 @@ impl Controller {
 
     /// Records the progress that came with a node's latest report.
     pub(super) fn heard_progress(&mut self, node: NodeId, progress: Option<RegroupProgress>) {
+        if let Some(RegroupProgress::Room(bytes)) = progress {
+            self.regroup.room.insert(node, bytes);
+            self.regroup
+                .room
+                .retain(|node, _| self.reports.contains_key(node));
+        }
         match progress.filter(|_| self.reports.contains_key(&node)) {
             Some(progress) => self.regroup.progress.insert(node, progress),
             None => self.regroup.progress.remove(&node),
@@ -120,6 +130,7 @@ impl Controller {
             self.regroup.pending = None;
             self.divide_for_transfer(now, topology)
                 .or(for_load)
+                .or_else(|| self.divide_for_disk(now, topology))
                 .or_else(|| self.begin_join(now, topology, seen))
                 .map(ControllerAction::Propose)
         };
@@ -286,6 +297,7 @@ impl Controller {
             |node| self.is_up(node, now),
             workers,
             &self.regroup.load.divided(),
+            |source, target| self.disks_allow_join(source, target),
         );
         self.regroup.searched = change.is_none().then_some((topology.epoch, now));
         Some(MetaCommand::BeginRegroup {

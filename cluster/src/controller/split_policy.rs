@@ -8,9 +8,11 @@
 //!   significantly. A shard that one slot dominates is therefore split at most twice, once on each side of that slot.
 
 mod limits;
+mod shares;
 mod stats;
 
 pub use limits::splits_for_nodes;
+pub use shares::{ShardShares, WantedSample};
 pub use stats::{ClusterStats, NodeStats, ShardStats};
 
 use super::Skew;

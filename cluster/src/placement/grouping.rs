@@ -189,7 +189,8 @@ pub fn divide(topology: &Topology, group: GroupId, parts: usize) -> Option<MetaC
 }
 
 /// The next two groups to join: they are in sync on the same nodes, and on the same worker of every node. `workers` has
-/// the numbers of workers that occur in the cluster. Groups within one of the `divided` sets of slots are not joined.
+/// the numbers of workers that occur in the cluster. Groups within one of the `divided` sets of slots are not joined,
+/// and neither are those for which `fits` is false.
 #[must_use]
 pub fn next_join(
     topology: &Topology,
@@ -197,6 +198,7 @@ pub fn next_join(
     is_up: impl Fn(NodeId) -> bool,
     workers: &BTreeSet<u16>,
     divided: &[&SlotSet],
+    fits: impl Fn(GroupId, GroupId) -> bool,
 ) -> Option<Regroup> {
     let map = topology
         .group_map()
@@ -233,10 +235,13 @@ pub fn next_join(
                 .is_some_and(|own| divided.iter().any(|it| it.includes(own)))
         {
             let workers = Vec::from_iter(workers.iter().map(|count| key.checked_rem(*count)));
-            if let Some(target) = targets.insert(
-                (&place.desired.voters, &place.desired.learners, workers),
-                source,
-            ) {
+            if let Some(target) = targets
+                .insert(
+                    (&place.desired.voters, &place.desired.learners, workers),
+                    source,
+                )
+                .filter(|target| fits(source, *target))
+            {
                 return Some(Regroup::Join { source, target });
             }
         }

@@ -2,7 +2,7 @@
 //! reservations.
 
 use ringfort_cluster::controller::{
-    DatabaseBytes, DiskUsage, NodeUsage, RegroupProgress, ShardUsage,
+    group_bytes_max, DatabaseBytes, DiskUsage, NodeUsage, RegroupProgress, ShardUsage,
 };
 use ringfort_cluster::placement::Reservation;
 use ringfort_commands::report::DiskReport;
@@ -70,9 +70,12 @@ pub fn node_usage(shared: &Shared, parts: Vec<WorkerUsage>, disk: &DiskReport) -
     let quota = |database| Some((database, live.quota_bytes_of(database)?));
     let uses_disk = disk.size_bytes > 0 && parts.iter().any(|part| part.has_log);
     let snapshot_bytes = shared.stats.sum(|worker| &worker.snapshot_need_bytes);
+    let bytes = parts.iter().map(|part| part.bytes).sum::<u64>();
+    let room = (uses_disk && shared.topology.current().sharing.is_some())
+        .then(|| RegroupProgress::Room(group_bytes_max(disk.size_bytes, bytes)));
     NodeUsage {
         memory_limit_bytes: Some(live.maxmemory_bytes).filter(|bytes| *bytes > 0),
-        memory_used_bytes: BASE_BYTES + parts.iter().map(|part| part.bytes).sum::<u64>(),
+        memory_used_bytes: BASE_BYTES + bytes,
         memory_base_bytes: BASE_BYTES,
         has_default_weight: shared.settings.origin(Id::Weight).is_none(),
         disk: uses_disk.then(|| DiskUsage {
@@ -80,7 +83,9 @@ pub fn node_usage(shared: &Shared, parts: Vec<WorkerUsage>, disk: &DiskReport) -
             reserved_bytes: snapshot_bytes + low_disk_bytes(disk.size_bytes),
         }),
         quotas: live.database_quotas.databases().filter_map(quota).collect(),
-        split: (parts.iter().filter_map(|part| part.split)).max_by_key(|it| it.precedence()),
+        split: (parts.iter().filter_map(|part| part.split))
+            .max_by_key(|it| it.precedence())
+            .or(room),
         shards: parts.into_iter().flat_map(|part| part.shards).collect(),
     }
 }

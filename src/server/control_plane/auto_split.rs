@@ -5,9 +5,11 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ringfort_cluster::controller::{Measure, Skew, SplitPolicy, SplitRules, SplitStep};
+use ringfort_cluster::controller::{
+    Measure, ShardShares, Skew, SplitPolicy, SplitRules, SplitStep, WantedSample,
+};
 use ringfort_cluster::meta::MetaCommand;
-use ringfort_cluster::{ShardId, Slot, Split};
+use ringfort_cluster::{ShardId, Slot, Split, SLOTS};
 use ringfort_node::api::{SkewCause, SkewedShard};
 use ringfort_node::raft::meta::Proposed;
 use tokio::time::{sleep, Instant};
@@ -23,6 +25,8 @@ const SPLITTING_POLL: Duration = Duration::from_millis(50);
 #[derive(Default)]
 pub(super) struct AutoSplit {
     policy: SplitPolicy,
+    shares: ShardShares,
+    wanted_sample: Option<WantedSample>,
     /// For the shards that the policy watches.
     causes: BTreeMap<(ShardId, Measure), SkewCause>,
 }
@@ -57,7 +61,7 @@ impl ControlPlane {
                 };
                 let skew = Skew::of(&slots, keys.iter().map(|it| (Slot(it.slot), it.weight)));
                 self.as_leader(|state, now| {
-                    let AutoSplit { policy, causes } = &mut state.auto_split;
+                    let AutoSplit { policy, causes, .. } = &mut state.auto_split;
                     policy.sampled(now, shard, measure, skew);
                     match skew.and_then(|skew| skew::cause(&keys, skew.heaviest)) {
                         Some(cause) => causes.insert((shard, measure), cause),
@@ -69,11 +73,28 @@ impl ControlPlane {
             if let Some(SplitStep::Begin(split, measure)) = step {
                 self.begin_automatic_split(split, measure).await;
             }
+            self.sample_shared_group().await;
             pause = match self.topology().splitting.is_some() && self.is_leader() {
                 true => SPLITTING_POLL,
                 false => STEP_INTERVAL,
             };
         }
+    }
+
+    async fn sample_shared_group(&self) {
+        let wanted = self.as_leader(|state, _| state.auto_split.wanted_sample.take());
+        let Some(wanted) = wanted.flatten() else {
+            return;
+        };
+        let keys = match wanted.measure {
+            Measure::Bytes => self
+                .sample_group_bytes(wanted.shard)
+                .await
+                .unwrap_or_default(),
+            Measure::Load => self.sample_requests(&(0..=SLOTS - 1)).await,
+        };
+        let weights = keys.iter().map(|it| (Slot(it.slot), it.weight)).collect();
+        self.as_leader(|state, now| state.auto_split.shares.sampled(now, wanted, weights));
     }
 
     fn split_step(&self) -> Option<SplitStep> {
@@ -85,9 +106,17 @@ impl ControlPlane {
             let is_ready =
                 !is_paused && topology.splitting.is_none() && !state.is_new(now, &limits);
             let cluster_stats = is_ready.then(|| state.controller.split_stats(now, &topology));
-            let AutoSplit { policy, causes } = &mut state.auto_split;
-            let step = (cluster_stats.flatten())
-                .and_then(|cluster_stats| policy.step(now, &cluster_stats, &rules));
+            let AutoSplit {
+                policy,
+                shares,
+                wanted_sample,
+                causes,
+            } = &mut state.auto_split;
+            let step = cluster_stats.flatten().and_then(|mut stats| {
+                *wanted_sample =
+                    shares.correct(now, (&mut stats, &topology.groups_of_shards()), &rules);
+                policy.step(now, &stats, &rules)
+            });
             causes.retain(|(shard, measure), _| policy.is_watching(*shard, *measure));
             for finding in policy.findings() {
                 counts[usize::from(finding.measure == Measure::Load)] += 1;

@@ -9,7 +9,7 @@ use ringfort_node::metrics::key_sample::ByteWalk;
 use ringfort_node::Worker;
 use tokio::time::{sleep, Instant};
 
-use super::admin::{conflict, find_group, find_shard, OperatorResult};
+use super::admin::{conflict, find_group, OperatorResult};
 use super::rpc::CallError;
 use super::ControlPlane;
 use crate::peer::control::{ControlRequest, Response};
@@ -45,8 +45,19 @@ impl ControlPlane {
         samples.await.concat()
     }
 
-    /// A sample of a shard's keys by size, from its leader.
+    /// A sample of a shard's keys by size.
     pub(super) async fn sample_bytes(&self, shard: ShardId) -> OperatorResult<Vec<SampledKey>> {
+        let slots = self.topology().shard_map().and_then(|map| map.range(shard));
+        let mut keys = self.sample_group_bytes(shard).await?;
+        keys.retain(|key| slots.as_ref().is_some_and(|it| it.contains(&key.slot)));
+        Ok(keys)
+    }
+
+    /// The same for the whole group of a shard, from its leader.
+    pub(super) async fn sample_group_bytes(
+        &self,
+        shard: ShardId,
+    ) -> OperatorResult<Vec<SampledKey>> {
         let topology = self.topology();
         let group = find_group(&topology, shard.0.into())?;
         let leader = self.leaders.borrow().leader(&topology, group);
@@ -71,11 +82,7 @@ impl ControlPlane {
     /// The same from this node's replica.
     pub(super) async fn sample_own_bytes(&self, shard: u32) -> OperatorResult<Vec<SampledKey>> {
         let topology = self.topology();
-        let (shard, group) = (find_shard(&topology, shard)?, find_group(&topology, shard)?);
-        let slots = topology
-            .shard_map()
-            .and_then(|map| map.range(shard))
-            .unwrap_or(0..=0);
+        let group = find_group(&topology, shard)?;
         let (mut walk, deadline) = (ByteWalk::START, Instant::now() + WALK_MAX);
         loop {
             let step = move |there: &mut Worker| {
@@ -87,9 +94,7 @@ impl ControlPlane {
             let has_moved = || conflict(format!("shard {shard} has moved to another node"));
             let (is_complete, rest) = stepped.ok_or_else(has_moved)?;
             if is_complete || Instant::now() >= deadline {
-                let mut keys = rest.into_keys();
-                keys.retain(|key| slots.contains(&key.slot));
-                return Ok(keys);
+                return Ok(rest.into_keys());
             }
             walk = rest;
             sleep(WALK_PAUSE).await;

@@ -1,6 +1,7 @@
 //! The controller on a model of three nodes with one group, whose throughput depends on where the leaders are.
 
 use crate::bootstrap::{initial_topology, share_groups};
+use crate::controller::{group_bytes_max, DiskUsage};
 use crate::controller::{
     Controller, ControllerAction, ControllerLimits, GroupReport, LedGroup, NodeLoad, NodeReport,
     NodeUsage, RegroupProgress, ShardLoad, ShardUsage, Task, Traffic,
@@ -23,6 +24,9 @@ struct World {
     busy_percent: [u32; 2],
     /// A node that reports commands in flight during a division.
     draining: Option<NodeId>,
+    /// The data and the disk of each node.
+    bytes: u64,
+    disk_bytes: Option<u64>,
 }
 
 impl World {
@@ -45,6 +49,8 @@ impl World {
             commands,
             busy_percent,
             draining: None,
+            bytes: 0,
+            disk_bytes: None,
         }
     }
 
@@ -111,6 +117,7 @@ impl World {
     fn report(&mut self, id: NodeId) {
         let (leading, serving) = (self.leading_nodes(), self.serving());
         let commands = self.commands[usize::from(leading.len() > 1)];
+        let groups = self.topology.groups_of_shards();
         let group = |(shard, place): (GroupId, &crate::topology::GroupPlacement)| {
             let (leader, term) = self.leader(shard);
             let led = LedGroup {
@@ -123,7 +130,7 @@ impl World {
                 shard,
                 replica: place.replica_on(id)?,
                 term,
-                bytes: 0,
+                bytes: self.bytes / 64 * groups.iter().filter(|it| **it == shard).count() as u64,
                 applied: Index(1),
                 leads: (leader == id).then_some(led),
             })
@@ -160,7 +167,13 @@ impl World {
         };
         let usage = NodeUsage {
             shards: shards.collect(),
-            split,
+            split: split.or(self
+                .disk_bytes
+                .map(|it| RegroupProgress::Room(group_bytes_max(it, self.bytes)))),
+            disk: self.disk_bytes.map(|it| DiskUsage {
+                free_bytes: it - self.bytes,
+                reserved_bytes: 0,
+            }),
             ..NodeUsage::default()
         };
         let busy_percent = self.busy_percent[usize::from(!leading.contains(&id))];
@@ -229,4 +242,16 @@ fn a_division_waits_for_a_node_with_earlier_commands_in_flight() {
     world.draining = None;
     world.run(1);
     assert_eq!(world.serving().len(), 2);
+}
+
+#[test]
+fn a_group_is_divided_when_it_outgrows_the_disk_and_joined_only_well_below_that() {
+    let mut world = World::new([0; 2], [0; 2]);
+    world.disk_bytes = Some(100 << 30);
+    let groups = [30, 35, 30, 45, 55, 20].map(|gib| {
+        world.bytes = gib << 30;
+        world.run(60);
+        world.serving().len()
+    });
+    assert_eq!(groups, [1, 2, 2, 2, 4, 1]);
 }

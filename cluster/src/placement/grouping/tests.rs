@@ -179,7 +179,14 @@ fn join_all(
     topology.apply(&MetaCommand::ShareGroups).unwrap();
     let workers = workers.iter().copied().collect();
     let join = || {
-        let change = next_join(topology, &observed(topology).groups, &is_up, &workers, &[])?;
+        let change = next_join(
+            topology,
+            &observed(topology).groups,
+            &is_up,
+            &workers,
+            &[],
+            |_, _| true,
+        )?;
         let based_on = topology.map_version();
         let begin = MetaCommand::BeginRegroup {
             based_on,
