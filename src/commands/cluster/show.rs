@@ -8,19 +8,26 @@ use ringfort_protocol::Reply;
 use super::view::{RedisClusterView, SlotRange, ViewNode};
 
 /// CLUSTER SLOTS: each range with its leader.
+///
+/// Clients such as redis-py forget the nodes that this reply omits, and could never replace an only leader. So if one
+/// node leads all slots, the other live nodes are listed as its replicas.
 pub fn slots(view: &RedisClusterView, is_tls: bool, reply: &mut Reply) {
     let ranges: Vec<(SlotRange, &ViewNode)> = view.ranges().collect();
+    let is_replica = |node: &&ViewNode| ranges.len() == 1 && node.is_up && node.ranges.is_empty();
+    let replicas: Vec<&ViewNode> = view.nodes().iter().filter(is_replica).collect();
     reply.array(ranges.len());
-    for (range, leader) in ranges {
-        reply.array(3);
+    for (range, leader) in &ranges {
+        reply.array(3 + replicas.len());
         reply.int(i64::from(range.first));
         reply.int(i64::from(range.last));
-        reply.array(4);
-        reply.bulk(leader.host.as_bytes());
-        reply.int(i64::from(leader.port_for(is_tls)));
-        reply.bulk(leader.id.as_bytes());
-        // No additional address metadata.
-        reply.map(0);
+        for node in std::iter::once(leader).chain(&replicas) {
+            reply.array(4);
+            reply.bulk(node.host.as_bytes());
+            reply.int(i64::from(node.port_for(is_tls)));
+            reply.bulk(node.id.as_bytes());
+            // No additional address metadata.
+            reply.map(0);
+        }
     }
 }
 
@@ -119,4 +126,46 @@ pub fn info(view: &RedisClusterView) -> String {
     }
     text.push_str("total_cluster_links_buffer_limit_exceeded:0\r\n");
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use ringfort_protocol::Proto;
+
+    use super::*;
+
+    /// The ids in CLUSTER SLOTS, if node `a` leads the slots up to `last` and `b` the others. Node `d` is down.
+    fn listed(last: u16) -> String {
+        let node = |id: &str, first, last| ViewNode {
+            id: format!("id-{id}"),
+            host: "h".into(),
+            port: 1,
+            tls_port: 0,
+            plain_port: 2,
+            peer_port: 3,
+            ranges: Vec::from_iter((first <= last).then_some(SlotRange { first, last })),
+            is_up: id != "d",
+        };
+        let nodes = vec![
+            node("a", 0, last),
+            node("b", last + 1, 16_383),
+            node("c", 1, 0),
+            node("d", 1, 0),
+        ];
+        let mut out = Vec::new();
+        slots(
+            &RedisClusterView::new(1, "id-a".into(), nodes),
+            false,
+            &mut Reply::new(&mut out, Proto::Resp2),
+        );
+        let text = String::from_utf8(out).unwrap();
+        text.lines()
+            .filter_map(|line| line.strip_prefix("id-"))
+            .collect()
+    }
+
+    #[test]
+    fn slots_lists_replicas_only_for_a_node_that_leads_all() {
+        assert_eq!([listed(16_383), listed(100)], ["abc", "ab"]);
+    }
 }

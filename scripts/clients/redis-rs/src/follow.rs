@@ -173,16 +173,20 @@ impl Link for ClusterAsynchronous {
     }
 }
 
-/// Every node that CLUSTER SLOTS names.
+/// Every node that CLUSTER SLOTS names as the leader of a range.
 fn masters(link: &mut impl Link) -> Vec<Option<RoutingInfo>> {
-    type Range = (u16, u16, (String, u16, String, Vec<String>));
+    type Leader = (String, u16, String, Vec<String>);
     let slots = link
         .ask(cmd("CLUSTER").arg("SLOTS"))
         .expect("CLUSTER SLOTS");
-    let ranges: Vec<Range> = redis::from_redis_value(slots).expect("one leader for each range");
+    let ranges: Vec<Vec<redis::Value>> = redis::from_redis_value(slots).expect("ranges");
+    let leader = |mut range: Vec<redis::Value>| -> Leader {
+        redis::from_redis_value(range.swap_remove(2)).expect("a leader")
+    };
     let nodes: BTreeSet<(String, u16)> = ranges
         .into_iter()
-        .map(|(_, _, (host, port, _, _))| (host, port))
+        .map(leader)
+        .map(|(host, port, _, _)| (host, port))
         .collect();
     let by_address = |(host, port)| SingleNodeRoutingInfo::ByAddress { host, port };
     let nodes = nodes.into_iter().map(by_address);
