@@ -80,7 +80,9 @@ pub use prefetch::prefetch;
 pub use reach::{reach_values, REACHED_TOGETHER};
 pub use sessions::{Sessions, WriteId, WriteOutcome, WriteRun, SESSIONS_KEY};
 pub use set::{BadSetListpack, Set, SetMembers, SetView};
-pub use shared_lookups::{with_shared_lookups, with_uncounted_lookups, LookupCounts};
+pub use shared_lookups::{
+    with_counted_lookups, with_shared_lookups, with_uncounted_lookups, LookupCounts,
+};
 pub use sip::{hash_key, HashSeed};
 pub use stream::{
     ConsumerGroup, IdempotencyWindow, PendingEntry, Producer, Producers, Stream, StreamBound,

@@ -70,8 +70,18 @@ pub fn with_shared_lookups<R>(read: impl FnOnce() -> R) -> (R, LookupCounts) {
 
 /// Runs `apply` without counting its hits and misses, because another replica counts them.
 pub fn with_uncounted_lookups<R>(apply: impl FnOnce() -> R) -> R {
-    let before = COUNTED_BY.replace(CountedBy::Nobody);
-    let result = apply();
+    with_counter(CountedBy::Nobody, apply)
+}
+
+/// Runs `read` and counts its hits and misses, even within [`with_uncounted_lookups`].
+pub fn with_counted_lookups<R>(read: impl FnOnce() -> R) -> R {
+    with_counter(CountedBy::Keyspace, read)
+}
+
+#[inline]
+fn with_counter<R>(counter: CountedBy, run: impl FnOnce() -> R) -> R {
+    let before = COUNTED_BY.replace(counter);
+    let result = run();
     COUNTED_BY.set(before);
     result
 }

@@ -156,6 +156,10 @@ bugs! {
     ReadSeesHalf,
     /// A push does not wait for the earlier writes of its connection.
     SignalOvertakes,
+    /// In a single group, a local read overtakes its connection's write to another key.
+    OneGroupReordered,
+    /// In a single group, a read is repeated after a later write to another key was applied.
+    OneGroupReadNotLogged,
     /// A command does not wait for its connection's transaction on the same key.
     TransactionOvertaken,
     /// A write is delegated to another node while an earlier read of its key is in flight.
@@ -545,6 +549,19 @@ impl Bug {
                 (plan.think_us, plan.calm_at) = (30 * MILLISECOND, 4 * SECOND);
                 (plan.founders, plan.network.delay_us) = (VOTERS + 2, (50, 8 * MILLISECOND));
                 vec![Partition]
+            }
+            OneGroupReordered | OneGroupReadNotLogged => {
+                plan.keep_one_group();
+                (plan.pipeliners, plan.clients, plan.workers_max) = (8, 0, 1);
+                (plan.think_us, plan.calm_at) = (10 * MILLISECOND, 6 * SECOND);
+                plan.network.delay_us = (MILLISECOND, 8 * MILLISECOND);
+                (plan.downtime_ms_max, plan.fault_every) = (100, 100 * MILLISECOND);
+                if self == OneGroupReordered {
+                    plan.fault_every = SECOND;
+                } else {
+                    plan.settings.add("local-reads", &["no"]);
+                }
+                vec![LinkReset]
             }
             SignalOvertakes | TransactionOvertaken => {
                 (plan.pipeliners, plan.clients, plan.shards) = (2, 0, 2);

@@ -104,8 +104,10 @@ fn tag_in_shard(shards: u16, number: usize) -> String {
 fn prefixed_tag_in_shard(prefix: &str, shards: u16, number: usize) -> String {
     let map = GroupMap::new(shards.into()).expect("a few shards");
     let wanted = GroupId((number % usize::from(shards)) as u16);
-    let mut tags = (0..).map(|tag| format!("{prefix}{tag}"));
-    let tag = tags.find(|tag| map.group_of_key(tag.as_bytes()) == wanted);
+    let tags = (0..).map(|tag| format!("{prefix}{tag}"));
+    let mut tags = tags.filter(|tag| map.group_of_key(tag.as_bytes()) == wanted);
+    // A single shard stands in for all, with another slot for each.
+    let tag = tags.nth(if shards == 1 { number } else { 0 });
     tag.expect("some tag fits")
 }
 

@@ -77,6 +77,7 @@ const MUST_HAPPEN: &[&str] = &[
     "reads in order",
     "jobs with data",
     "strict reads",
+    "crossed pipelines",
     "keys rescued",
     "keys expired first",
     "increments in order",

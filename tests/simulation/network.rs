@@ -21,10 +21,11 @@ const SEGMENTS_PER_FAULT: u64 = 6;
 
 /// What the traffic between nodes is searched for, to show that the workloads reach each part of the
 /// protocols. The last is the start of a reply to RF.LOCK without values.
-const COUNTED: [(&str, &str); 8] = [
+const COUNTED: [(&str, &str); 9] = [
     ("RF.LZ", "compressed writes"),
     ("SETTLE", "sessions settled"),
     ("RF.READ", "reads logged"),
+    ("RF.ANCHOR", "reads anchored"),
     ("RF.COMMIT", "RF.COMMIT sent"),
     ("RF.STAGE", "RF.STAGE sent"),
     ("RF.RESOLVE", "RF.RESOLVE sent"),

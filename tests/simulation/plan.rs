@@ -361,6 +361,21 @@ impl Plan {
         // It gives each node four shards, which makes a run much longer. Their empty tables alone
         // would exceed the quota of the full cache.
         self.splits_automatically = rng.one_in(12) && self.cache_policy.is_none();
+        let is_forced = std::env::var_os("RINGFORT_SIM_ONE_GROUP").is_some();
+        if (own.one_in(12) || is_forced) && !self.loses_quorums {
+            self.keep_one_group();
+        }
+    }
+
+    /// One group has all keys throughout, so pipelines must keep their full order.
+    pub fn keep_one_group(&mut self) {
+        (self.shards, self.splits, self.splits_automatically) = (1, 0, false);
+        (self.sharing, self.pipeliners) = (Sharing::Never, self.pipeliners.max(4));
+    }
+
+    /// Whether all commands of a pipeline take effect in order.
+    pub fn has_full_order(&self) -> bool {
+        self.is_strict || self.shards == 1
     }
 
     /// One workload with many fast clients reaches states that a mix of slow ones does not.

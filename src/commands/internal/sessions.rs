@@ -7,6 +7,7 @@
 //! RF.SESSION SETTLE numbers     session, last, the writes whose outcomes are wanted...
 //! RF.SESSION EXPIRE numbers     the time before which sessions were last used
 //! RF.READ command...
+//! RF.ANCHOR token               token: u64
 //! ```
 //!
 //! `numbers` is one argument of u64s. All numbers are little-endian.
@@ -21,10 +22,13 @@ use crate::{registry, run_on, tally, Call, CommandError, CommandResult, Register
 
 /// The first semantics version with sessions.
 pub const SESSIONS_SINCE: u16 = 6;
+/// The first one with RF.ANCHOR.
+pub const ANCHORS_SINCE: u16 = 9;
 
 pub const ONCE: &str = "RF.ONCE";
 pub const SESSION: &str = "RF.SESSION";
 pub const READ: &str = "RF.READ";
+pub const ANCHOR: &str = "RF.ANCHOR";
 
 /// The length of the argument of RF.ONCE.
 pub const RUN_BYTES: usize = 19;
@@ -66,12 +70,21 @@ pub static COMMANDS: &[Command] = &[
         run: Run::Databases(read),
         ..BASE
     },
+    Command {
+        name: ANCHOR,
+        complexity: "O(1)",
+        summary: "Marks the position in the log at which its sender runs reads on its own replica.",
+        arity: Arity::Exact(2),
+        run: Run::Databases(anchor),
+        semantics: ANCHORS_SINCE,
+        ..BASE
+    },
 ];
 
 /// Whether a command is one of these. None of them changes a key.
 #[inline]
 pub fn is_session_command(command: &Registered) -> bool {
-    matches!(command.command.name, ONCE | SESSION | READ)
+    matches!(command.command.name, ONCE | SESSION | READ | ANCHOR)
 }
 
 /// Whether a forwarded command gets an identity. Transaction steps have ids of their own.
@@ -204,6 +217,11 @@ fn take_reply<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
     let (reply, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
     *bytes = rest;
     Some(reply)
+}
+
+fn anchor(_: &mut Databases, _: &Call, reply: &mut Reply) -> CommandResult {
+    reply.ok();
+    Ok(())
 }
 
 /// The read within an RF.READ.

@@ -262,7 +262,10 @@ impl Context {
         Reply::new(&mut out, target.proto).error(text);
         let reaches_client = match target.waiter {
             // A transaction counts its own outcome.
-            Waiter::Transaction { .. } | Waiter::Settlement(_) | Waiter::Eviction => false,
+            Waiter::Transaction { .. }
+            | Waiter::Settlement(_)
+            | Waiter::Anchor(_)
+            | Waiter::Eviction => false,
             Waiter::Blocked(_) | Waiter::Awaited { .. } => !text.starts_with("TRYAGAIN"),
             waiter => !waiter.is_nobody(),
         };

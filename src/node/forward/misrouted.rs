@@ -30,12 +30,8 @@ pub fn is_misrouted(cx: &Context, call: &Invocation, shard: u16, target: &ReplyT
 /// Whether a script was prepared for a cluster of one shard, which has split since. Its undeclared
 /// keys may now be elsewhere, and it would fail at the first of them, after its earlier writes.
 pub fn is_stranded_script(cx: &Context, call: &Invocation, target: &ReplyTo) -> bool {
-    let (Waiter::Client { is_unsharded, .. } | Waiter::Remote { is_unsharded, .. }) = target.waiter
-    else {
-        return false;
-    };
     let command = call.command.command;
-    is_unsharded
+    target.waiter.is_unsharded()
         && cx.reader.map.sole().is_none()
         && (command.is_scripting() || holds_scripts(command, &call.args))
 }

@@ -4,6 +4,7 @@
 //! `retry` decides whether a command is sent, held, retried or answered UNKNOWN, and this file
 //! executes those decisions. `inbound` is the leader's side, and `wire` is the format.
 
+pub(crate) mod anchors;
 pub(crate) mod codec;
 pub(crate) mod frames;
 pub(crate) mod inbound;
@@ -141,6 +142,9 @@ pub fn submit(worker: &mut impl ForwardHost, invocation: &Invocation, shard: u16
     if is_misrouted(worker.cx(), invocation, shard, &target) {
         return worker.reroute(invocation, shard, target);
     }
+    if anchors::take(worker, invocation, shard, target) {
+        return;
+    }
     let (forwarding, links) = worker.forwarding();
     forwarding.send_or_hold(invocation, shard, target, &links);
     run_actions(worker);
@@ -164,6 +168,7 @@ pub fn take_back(worker: &mut impl ForwardHost, commands: Vec<Forwarded>) {
 pub fn tick(worker: &mut impl ForwardHost) {
     let (forwarding, links) = worker.forwarding();
     forwarding.tick(&links);
+    links.cx.io.anchored.tick();
     run_actions(worker);
 }
 

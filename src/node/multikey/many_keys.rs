@@ -107,7 +107,7 @@ pub(crate) fn find_local_keys(
     let (cx, invocation) = (host.cx(), &call.invocation);
     let may_run_now = match invocation.command.is_write {
         // Key-miss events need the command to run on its shards.
-        true => !cx.events.misses,
+        true => !(cx.events.misses || cx.io.is_unsharded && cx.io.is_waiting(call.conn)),
         false => !invocation.caller.untouched && !cx.io.is_waiting(call.conn),
     };
     let add = |at| KeyLookup::readable(host, invocation, at).map(|key| keys.push(key));

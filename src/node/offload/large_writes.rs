@@ -32,7 +32,8 @@ pub fn admit(
         && !command.is_new
         && command.is_write;
     let cx = host.cx();
-    let must_follow = command.signals || cx.live.pipeline_order == PipelineOrder::Strict;
+    let must_follow =
+        command.signals || cx.io.is_unsharded || cx.live.pipeline_order == PipelineOrder::Strict;
     let may_overtake = must_follow && cx.turn.is_distributed && cx.io.is_waiting(conn);
     let shard = prepared.shard().filter(|_| is_eligible && !may_overtake)?;
     if command.takes_memory && !host.admits_growth(session.database) {

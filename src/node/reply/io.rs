@@ -16,6 +16,7 @@ use ringfort_commands::tally::ScriptDenial;
 use ringfort_store::KeyEvents;
 use slab::Slab;
 
+use super::anchored::AnchoredReads;
 use super::collector::{Collector, PartTargets, SnapshotRead};
 use super::deferred::{KeyWalks, LargeRead, LargeReplies};
 use super::held_replies::HeldReplies;
@@ -46,7 +47,7 @@ pub struct ReplyRouter {
     pub worker: u16,
     /// The version of the worker's shard map.
     pub(crate) map_version: u16,
-    /// The cluster has one shard, and no split is announced.
+    /// One group has all keys, and no division is announced. All commands of a connection then keep their order.
     pub(crate) is_unsharded: bool,
     connections: Vec<Connection>,
     /// Unused indexes of `connections`.
@@ -67,6 +68,7 @@ pub struct ReplyRouter {
     collectors: Slab<Collector>,
     callbacks: Slab<Callback>,
     pub(crate) held_replies: HeldReplies,
+    pub(crate) anchored: AnchoredReads,
     /// This turn's messages, per destination worker.
     pub outgoing: Vec<Vec<Message>>,
 
@@ -179,6 +181,7 @@ impl ReplyRouter {
             worker,
             map_version: 0,
             is_unsharded: false,
+            anchored: AnchoredReads::default(),
             connections: Vec::new(),
             free: Vec::new(),
             redirected: Vec::new(),
@@ -269,10 +272,28 @@ impl ReplyRouter {
         self.outbox_of(conn).is_some_and(Outbox::is_waiting)
     }
 
+    /// Whether a connection's command must not take effect before its unanswered ones, whatever their keys.
+    #[inline]
+    pub(crate) fn follows_others(&self, target: &ReplyTo) -> bool {
+        let Waiter::Client {
+            conn, uses, seq, ..
+        } = target.waiter
+        else {
+            return target.waiter.is_unsharded();
+        };
+        let is_first = || {
+            (self.outbox_of(ConnKey { place: conn, uses }))
+                .is_some_and(|it| it.first_unanswered() == seq.0)
+        };
+        target.waiter.is_unsharded() && !(target.worker == self.worker && is_first())
+    }
+
     /// See [`Outbox::may_read`].
     #[inline(always)]
     pub(crate) fn may_read(&self, conn: ConnKey, slot: u16) -> bool {
-        self.outbox_of(conn).is_none_or(|it| it.may_read(slot))
+        let may_overtake = !self.is_unsharded || planted!(OneGroupReordered);
+        (self.outbox_of(conn))
+            .is_none_or(|it| !it.is_waiting() || may_overtake && it.may_read(slot))
     }
 
     /// The client of a connection, unless it has been closed.
@@ -580,6 +601,7 @@ impl ReplyRouter {
             Waiter::Awaited { number, shard } => self.queues.wakeups.push((number, shard)),
             Waiter::Blocked(number) => self.queues.retry_replies.push((number, reply.to_vec())),
             Waiter::Settlement(request) => self.queues.settlements.push((request, reply.to_vec())),
+            Waiter::Anchor(token) => self.anchored.on_reply(token, reply),
             Waiter::Callback(number) => {
                 if let Some(callback) = self.callbacks.try_remove(number as usize) {
                     callback(reply);

@@ -1,6 +1,7 @@
 //! The reply path of a worker: per-connection buffers that keep replies in request order, and the
 //! routing of each reply to its waiter. Imports no subsystem and knows no sockets.
 
+pub(crate) mod anchored;
 pub(crate) mod backlog;
 pub(crate) mod collector;
 pub mod deferred;

@@ -55,6 +55,8 @@ pub struct CommandOrder {
     pub has_large_replies: bool,
     /// The connection is closed in place of an UNKNOWN reply, as if the server had crashed.
     pub drops_deferred: bool,
+    /// The number after that of the last forwarded write or anchored read (`forward/anchors.rs`).
+    pub anchorable: Option<u64>,
 }
 
 struct UsedSlot {

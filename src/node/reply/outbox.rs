@@ -207,11 +207,11 @@ impl Outbox {
         )
     }
 
-    /// Whether a read of this hash slot may run now, before the unanswered commands.
+    /// Whether a read of this hash slot may run before the unanswered commands, of which there must be some.
     #[inline(always)]
     pub(crate) fn may_read(&self, slot: u16) -> bool {
         let next = self.next_place().0;
-        !self.is_waiting() || self.in_flight.is_free(self.first_unanswered(), next, slot)
+        self.in_flight.is_free(self.first_unanswered(), next, slot)
     }
 
     /// Records the hash slot of a command that has just been dispatched, if it has reserved the

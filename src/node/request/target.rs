@@ -23,7 +23,7 @@ pub enum Waiter {
         conn: u32,
         uses: u32,
         seq: Seq,
-        /// It was planned for a cluster of one shard.
+        /// It was planned while one group had all keys.
         is_unsharded: bool,
     },
     /// The collector of a command that was split across shards, by the map of this version.
@@ -44,7 +44,7 @@ pub enum Waiter {
         session: u64,
         /// The duration from which that node wants the command reported as slow.
         report_from: ReportFrom,
-        /// It was routed in a cluster of one shard.
+        /// It was routed while one group had all keys.
         is_unsharded: bool,
     },
     /// One part of a cross-shard transaction.
@@ -55,6 +55,8 @@ pub enum Waiter {
     Blocked(u64),
     /// This worker's own request about its session, at a shard that it now leads.
     Settlement(u64),
+    /// The reads that wait for the RF.ANCHOR with this token.
+    Anchor(u64),
     /// A callback registered with `ReplyRouter::call_back`.
     Callback(u32),
 }
@@ -75,6 +77,21 @@ impl Waiter {
             } => Some(SessionRequest { session, request }),
             _ => None,
         }
+    }
+
+    /// Whether the command must keep its order with all others of its connection.
+    #[inline]
+    pub fn is_unsharded(&self) -> bool {
+        matches!(
+            self,
+            Waiter::Client {
+                is_unsharded: true,
+                ..
+            } | Waiter::Remote {
+                is_unsharded: true,
+                ..
+            }
+        )
     }
 
     pub fn is_effect(&self) -> bool {

@@ -6,6 +6,7 @@ use ringfort_cluster::replica::{EntryKind, MembershipChange};
 use ringfort_cluster::topology::Topology;
 use ringfort_cluster::{codec, Batch, LogEntry, Stamp};
 use ringfort_commands::events::run_write;
+use ringfort_commands::internal::sessions::ANCHOR;
 use ringfort_commands::internal::staged::{self, STAGED};
 use ringfort_commands::transactions::guards::VERSIONS_SINCE;
 use ringfort_commands::{scripting, tally, Call, CommandError, CommandResult, Flags, Run};
@@ -261,6 +262,9 @@ impl Shard {
             }
             if let Some(pending) = pending {
                 replies.reply(pending, &call.args, &self.scratch);
+            }
+            if replies.awaits_anchors() && commands.list[at].command.command.name == ANCHOR {
+                self.run_anchored(call.arg(1), applying.stamp, replies);
             }
         }
         (self.load).count_writes(applying.progress.writes - writes_before);

@@ -51,10 +51,7 @@ impl Shard {
     #[inline]
     pub fn may_read_as_follower(&self, key: KeyToRead, now: Monotonic) -> bool {
         let state = &self.leased_reads;
-        let reads = state.reads.load(Relaxed);
-        if reads < READS_COUNTED_MAX {
-            state.reads.store(reads + 1, Relaxed);
-        }
+        self.count_follower_read();
         let Some((lease, unapplied)) = self.replica.read_lease().zip(state.unapplied.as_ref())
         else {
             return false;
@@ -65,6 +62,15 @@ impl Shard {
         (now < lease.until || planted!(ReadLeaseNeverEnds))
             && !unapplied.contains(key.hash, self.applied.0)
             && !keyspace.may_expire_by(key.name, key.hash, horizon)
+    }
+
+    /// Counts a read that a read lease would keep on this node.
+    #[inline]
+    pub fn count_follower_read(&self) {
+        let reads = self.leased_reads.reads.load(Relaxed);
+        if reads < READS_COUNTED_MAX {
+            self.leased_reads.reads.store(reads + 1, Relaxed);
+        }
     }
 
     /// Whether this replica holds a read lease.

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use hashbrown::hash_table::HashTable;
 use ringfort_cluster::{Index, Monotonic};
-use ringfort_commands::internal::sessions::{read_within, READ};
+use ringfort_commands::internal::sessions::{read_within, ANCHOR, READ, SESSION};
 use ringfort_commands::internal::staged::{for_each_key_of_record, StageHead};
 use ringfort_commands::internal::two_phase::{self, for_each_changed_key, PreparedStep};
 use ringfort_commands::scripting::is_confined_to_its_keys;
@@ -243,8 +243,8 @@ impl Locks {
         }
     }
 
-    /// Admits a command if its keys are free, unless it is a signal that would overtake a write of
-    /// the same [`Writer`]. Otherwise queues `command()`, a copy of it.
+    /// Admits a command if its keys are free, unless it would overtake one that it has to follow
+    /// ([`follower_of`]). Otherwise queues `command()`, a copy of it.
     pub fn admit(
         &mut self,
         invocation: &Invocation,
@@ -252,14 +252,18 @@ impl Locks {
         command: impl FnOnce() -> Forwarded,
     ) -> Admission {
         let claim = claim_of(invocation);
-        let is_free = self.claims.is_free(claim.as_deref());
-        if is_free && (self.waiting.is_empty() || !may_signal(invocation.command)) {
+        let is_free = match invocation.command.command.name {
+            // Its reads see no lock, only writes that are waiting, or decided and not yet applied.
+            ANCHOR => self.waiting.is_empty() && !self.is_closed && !self.has_bound(),
+            _ => self.claims.is_free(claim.as_deref()),
+        };
+        if is_free && self.waiting.is_empty() {
             return Admission::GoesOn;
         }
         let command = command();
         let is_from =
             |writer| (self.waiting.iter()).any(|it| writer_of(&it.command) == Some(writer));
-        if is_free && !signaller_of(&command).is_some_and(is_from) {
+        if is_free && !follower_of(&command).is_some_and(is_from) {
             return Admission::GoesOn;
         }
         if self.waiting_bytes > WAITING_BYTES_MAX {
@@ -390,7 +394,7 @@ impl Locks {
         let mut writers = BTreeSet::new();
         for waiting in &self.waiting {
             let claim = waiting.claim.as_deref();
-            let follows = signaller_of(&waiting.command).is_some_and(|it| writers.contains(&it));
+            let follows = follower_of(&waiting.command).is_some_and(|it| writers.contains(&it));
             if locker(&waiting.command).is_some() || follows || !lasting.is_free(claim) {
                 lasting.add(claim);
                 writers.extend(writer_of(&waiting.command));
@@ -441,7 +445,7 @@ impl Locks {
         }
         let (mut ready, mut writers) = (Vec::new(), BTreeSet::new());
         for next in std::mem::take(&mut self.waiting) {
-            let follows = signaller_of(&next.command).is_some_and(|it| writers.contains(&it));
+            let follows = follower_of(&next.command).is_some_and(|it| writers.contains(&it));
             if follows || !self.claims.is_free(next.claim.as_deref()) {
                 writers.extend(writer_of(&next.command));
                 self.claims.add(next.claim.as_deref());
@@ -523,10 +527,12 @@ enum Writer {
     Remote(RemoteCaller),
 }
 
-/// None for a read, a step, and a blocking command, after which its connection sends nothing.
+/// None for a step and for a blocking command, after which its connection sends nothing. A read counts
+/// only while one group has all keys.
 fn writer_of(write: &Forwarded) -> Option<Writer> {
     let (command, worker) = (write.command, write.target.worker);
-    if !command.is_write || command.may_wait || command.command.flags.has(Flags::PROTOCOL) {
+    let is_protocol = command.command.flags.has(Flags::PROTOCOL) || command.command.name == SESSION;
+    if !command.is_write && !write.target.waiter.is_unsharded() || command.may_wait || is_protocol {
         return None;
     }
     match write.target.waiter {
@@ -540,8 +546,10 @@ fn may_signal(command: &Registered) -> bool {
     command.signals || command.command.keys_within.is_some()
 }
 
-fn signaller_of(write: &Forwarded) -> Option<Writer> {
-    writer_of(write).filter(|_| may_signal(write.command))
+/// The sender of a command that must follow that sender's waiting ones.
+fn follower_of(command: &Forwarded) -> Option<Writer> {
+    let is_ordered = command.target.waiter.is_unsharded() || may_signal(command.command);
+    writer_of(command).filter(|_| is_ordered)
 }
 
 fn cost(command: &Forwarded) -> usize {

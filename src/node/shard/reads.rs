@@ -1,22 +1,48 @@
 //! Reads of a shard's applied state: immediate ones, and those ordered between a turn's writes.
 
-use ringfort_cluster::Stamp;
+use ringfort_cluster::{Stamp, SLOTS};
 
 use crate::reply::deferred::ELEMENTS_AT_ONCE;
 use ringfort_commands::{Call, CommandError, CommandResult, Registered, Run};
 use ringfort_protocol::{Args, Proto, Reply};
-use ringfort_store::{BegunLookup, Rng, Timestamp};
+use ringfort_store::{with_counted_lookups, BegunLookup, Rng, Timestamp};
 
 use super::{InFlight, PendingCommand, ReplySink, Shard};
 
 /// Every shard has a reply buffer, so only a small one is kept.
 const SCRATCH_BYTES_KEPT: usize = 32 << 10;
+const DIVIDED: &[u8] = b"-TRYAGAIN the shard was split while the read was waiting\r\n";
 
 impl Shard {
     pub(super) fn run_reads(&mut self, turn: &InFlight, replies: &mut impl ReplySink) {
         for (at, read) in turn.commands.list.iter().enumerate() {
             let args = read.args_in(&turn.reads, &turn.commands.reads);
             self.run_read(read, &args, turn.stamp, at, replies);
+        }
+    }
+
+    /// Runs the reads of this worker that wait for an RF.ANCHOR, which has just been applied.
+    pub(super) fn run_anchored(
+        &mut self,
+        token: &[u8],
+        stamp: Stamp,
+        replies: &mut impl ReplySink,
+    ) {
+        let Some(token) = token.first_chunk().copied().map(u64::from_le_bytes) else {
+            return;
+        };
+        let has_all_keys = self.slots().len() == usize::from(SLOTS) && self.frozen_for().is_none();
+        let stamp = Stamp {
+            seed: token,
+            ..stamp
+        };
+        for (at, read) in replies.take_anchored(token).iter().enumerate() {
+            let pending = PendingCommand::read(read.target, read.command, read.database);
+            let args = read.args.as_args();
+            match has_all_keys {
+                true => with_counted_lookups(|| self.run_read(&pending, &args, stamp, at, replies)),
+                false => replies.reply(&pending, &args, DIVIDED),
+            }
         }
     }
 

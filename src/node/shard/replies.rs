@@ -2,7 +2,7 @@
 
 use super::PendingCommand;
 use crate::reply::deferred::{KeyWalk, LargeRead};
-use crate::reply::io::Gathered;
+use crate::reply::io::{Forwarded, Gathered};
 use ringfort_protocol::Args;
 use ringfort_store::KeyEvents;
 
@@ -22,6 +22,16 @@ pub trait ReplySink {
 
     /// Takes the events of a command, if there are listeners. Called before its reply.
     fn heard(&mut self, _pending: Option<&PendingCommand>, _events: KeyEvents) {}
+
+    /// Whether any read waits for an RF.ANCHOR.
+    fn awaits_anchors(&self) -> bool {
+        false
+    }
+
+    /// Removes the reads that wait for the anchor with this token.
+    fn take_anchored(&mut self, _token: u64) -> Vec<Forwarded> {
+        Vec::new()
+    }
 
     /// The size limit of an inline reply. Larger reads go to [`ReplySink::queue_large_read`].
     fn elements_max(&self, _pending: &PendingCommand) -> usize {

@@ -39,6 +39,17 @@ impl ReplySink for ReplyRouter {
     }
 
     #[inline]
+    fn awaits_anchors(&self) -> bool {
+        !self.anchored.is_empty()
+    }
+
+    fn take_anchored(&mut self, token: u64) -> Vec<Forwarded> {
+        // The time for the preceding writes does not count towards the first read.
+        self.start_clock();
+        self.anchored.take(token)
+    }
+
+    #[inline]
     fn elements_max(&self, pending: &PendingCommand) -> usize {
         self.large_replies.elements_max(pending.command)
     }

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use ringfort_cluster::{slot_of, Slot};
 use ringfort_commands::scripting::ScriptText;
-use ringfort_commands::transactions::packed::{holds_scripts, Items};
+use ringfort_commands::transactions::packed::Items;
 use ringfort_commands::{for_each_key, Flags, Merge, Session, Spread};
 use ringfort_settings::PipelineOrder;
 use ringfort_store::hash_key;
@@ -128,6 +128,13 @@ pub(crate) fn update_session(cx: &mut Context, session: &mut Session, conn: Conn
 /// For a command that cannot be deferred: whether it has to run after all replies have arrived.
 pub(crate) fn must_wait(cx: &mut Context, call: &ClientCall) -> bool {
     let (command, is_strict) = (call.invocation.command, is_strict(cx));
+    // A command on all keys has no connection at its shards, so nothing would keep a retry in order.
+    let runs_alone = cx.io.is_unsharded
+        && matches!(
+            command.command.spread,
+            Spread::Everywhere(_) | Spread::Cursor | Spread::Draw
+        )
+        && !command.command.is_scripting();
     let outbox = cx.io.outbox(call.conn);
     let footprint = Footprint {
         is_write: command.is_write || is_strict,
@@ -135,11 +142,13 @@ pub(crate) fn must_wait(cx: &mut Context, call: &ClientCall) -> bool {
         has_unknown_keys: has_many_keys(&call.invocation),
         ..Footprint::default()
     };
-    let must_wait = outbox.is_ordered()
+    let must_wait = runs_alone && outbox.is_waiting()
+        || outbox.is_ordered()
         || outbox.must_wait(&footprint)
         || outbox.must_wait_in_transaction(&footprint);
     if !must_wait {
         outbox.note(&footprint);
+        outbox.sequencing.waits |= runs_alone;
     }
     must_wait
 }
@@ -267,12 +276,12 @@ fn classify(cx: &Context, call: &Invocation, finds_keys: bool) -> (Route, Footpr
         Route::Split(_) => footprint.may_repeat = snapshot_reads::applies_to(cx, command),
         Route::Transaction => footprint.may_repeat = true,
     }
-    // With a single shard, a script may use undeclared keys without becoming a transaction.
-    footprint.has_unknown_keys |= cx.reader.fine_map.sole().is_some()
-        && (command.command.is_scripting() || holds_scripts(command.command, args));
+    // In the only group, every command follows those that are deferred or may be repeated.
+    let is_unsharded = cx.io.is_unsharded;
+    footprint.has_unknown_keys |= is_unsharded;
     if is_strict(cx) {
-        (footprint.is_write, footprint.signals) = (true, true);
-        (footprint.tag, footprint.shard) = (0, None);
+        (footprint.is_write, footprint.signals, footprint.tag) = (true, true, 0);
+        footprint.shard = footprint.shard.filter(|_| is_unsharded);
     }
     (route, footprint)
 }

@@ -436,7 +436,8 @@ impl Dispatcher for Worker {
             && self.paths() == Paths::All
             // If a reply without a record is lost, its write looks as if it had yet to run.
             && (self.identity_of(command, &target).is_none() || planted!(NoOpNotLogged))
-            && self.local_read(place, shard) == LocalRead::Now
+            && !self.cx.io.follows_others(&target)
+&& self.local_read(place, shard) == LocalRead::Now
             && noop_writes::answer_target(&mut self.cx, invocation, place, key, target);
         if !is_noop {
             self.join_turn(invocation, place, key, target);

@@ -107,12 +107,11 @@ impl ThreadTurn {
             {
                 next.prefetch_next();
             }
-            // Run and offset stand in for the reply's sequence number until `submit`.
+            // Run and offset stand in for the reply's sequence number until `submit` completes the waiter.
             let waiter = Waiter::Client {
                 conn: conn.place,
                 uses: conn.uses,
                 seq: Seq(run | (at - from) as u64),
-                // It matters only for scripts.
                 is_unsharded: false,
             };
             let is_ordered =
@@ -207,7 +206,11 @@ impl ThreadTurn {
         for place in self.dirty.drain(..).map(usize::from) {
             let (writes, shard) = (&mut self.shards[place], worker.cx.shards[place].id.0);
             writes.for_each_target(|target| {
-                if let Waiter::Client { seq, .. } = &mut target.waiter {
+                if let Waiter::Client {
+                    seq, is_unsharded, ..
+                } = &mut target.waiter
+                {
+                    *is_unsharded = worker.cx.io.is_unsharded;
                     *seq = Seq(first_seqs[(seq.0 >> 32) as usize] + u64::from(seq.0 as u32));
                 }
             });

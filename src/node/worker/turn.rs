@@ -3,7 +3,7 @@
 
 use super::{forward, Worker};
 use crate::forward::peer_outbox::PeerOutbox;
-use crate::forward::{deliver_settlements, inbound, retry_held, shutdown};
+use crate::forward::{anchors, deliver_settlements, inbound, retry_held, shutdown};
 use crate::memory::budgets::enforce;
 use crate::memory::eviction;
 use crate::multikey::snapshot_reads;
@@ -83,6 +83,7 @@ impl Worker {
         eviction::driver::end_turn(self);
         snapshot_reads::repeat(self);
         deliver_settlements(self);
+        anchors::answer_failed(&mut self.cx);
         if txn::end_turn(self) {
             self.cx.flush_wanted |= self.blocking.has_work(&self.cx);
         }
@@ -262,6 +263,7 @@ impl Worker {
     }
 
     fn send_to_peers(&mut self, may_wait: bool) {
+        self.cx.io.anchored.close();
         let now = may_wait.then(|| self.cx.io.nanos());
         let Some(peers) = &mut self.peers else {
             return;

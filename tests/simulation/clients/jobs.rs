@@ -1,6 +1,6 @@
 //! A pipeline writes the data of a job and then announces it. Whoever learns of the job must find
 //! its data, unless that write has failed. By default only a signal such as RPUSH keeps this order;
-//! under `pipeline-order strict` any two writes do, and so do the two reads.
+//! under `pipeline-order strict`, or in a single group, any two commands do.
 
 use std::collections::BTreeSet;
 
@@ -26,6 +26,16 @@ pub enum JobCall {
     Claim(Job),
     /// Reads the jobs that were announced by APPEND, and then their data.
     ReadBoth,
+    /// Appends to one of the two marks, and reads the other before and after that.
+    Cross(usize),
+}
+
+/// The lengths that a [`JobCall::Cross`] has seen.
+#[derive(Clone, Copy, Debug)]
+struct Crossing {
+    before: usize,
+    own: usize,
+    after: usize,
 }
 
 pub struct Jobs {
@@ -33,8 +43,11 @@ pub struct Jobs {
     data: String,
     /// One list in the shard of the data, and one in another shard.
     queues: [String; 2],
-    /// In strict order: two strings in different shards, to which jobs are appended in turn.
+    /// In full order: two strings in different shards, to which jobs are appended in turn.
     logs: Option<[String; 2]>,
+    /// Two more such strings, and the calls that have appended to each.
+    marks: [String; 2],
+    crossings: [Vec<Crossing>; 2],
     /// The jobs whose data was acknowledged, and those whose data was not found.
     written: BTreeSet<Job>,
     missed: BTreeSet<Job>,
@@ -43,12 +56,13 @@ pub struct Jobs {
 impl Jobs {
     pub fn new(plan: &Plan) -> Self {
         let key = |name, shard| format!("{name}{shard}{{{}}}", tag_in_shard(plan.shards, shard));
+        let pair = |name| [0, 1].map(|shard| key(name, shard));
         Self {
             data: key("data", 0),
-            queues: [0, 1].map(|shard| key("jobs", shard)),
-            logs: plan
-                .is_strict
-                .then(|| [0, 1].map(|shard| key("log", shard))),
+            queues: pair("jobs"),
+            logs: plan.has_full_order().then(|| pair("log")),
+            marks: pair("mark"),
+            crossings: Default::default(),
             written: BTreeSet::new(),
             missed: BTreeSet::new(),
         }
@@ -60,6 +74,16 @@ impl Jobs {
 
     pub fn next(&self, job: Job, rng: &mut SimRng) -> Request {
         let (mut commands, announcement) = match &self.logs {
+            Some(_) if rng.one_in(3) => {
+                let side = rng.index(2);
+                let read = words(&format!("STRLEN {}", self.marks[1 - side]));
+                let write = words(&format!("APPEND {} x", self.marks[side]));
+                let (commands, call) = (
+                    vec![read.clone(), write, read],
+                    Call::Job(JobCall::Cross(side)),
+                );
+                return Request { commands, call };
+            }
             Some([data, announced]) if rng.one_in(3) => {
                 let commands = [announced, data].map(|key| words(&format!("GET {key}")));
                 let (commands, call) = (commands.into(), Call::Job(JobCall::ReadBoth));
@@ -122,12 +146,39 @@ impl Jobs {
                 self.missed.extend(&jobs_in(announced) - &jobs_in(data));
                 context.count("strict reads", 1);
             }
+            (
+                JobCall::Cross(side),
+                [Some(Reply::Int(before)), Some(Reply::Int(own)), Some(Reply::Int(after))],
+            ) => {
+                let [before, own, after] = [before, own, after].map(|it| *it as usize);
+                self.cross(side, Crossing { before, own, after })?;
+                context.count("crossed pipelines", 1);
+            }
             _ => {}
         }
         match self.written.intersection(&self.missed).next() {
             Some(job) => Err(format!("job {job} was visible before its data")),
             None => Ok(None),
         }
+    }
+
+    /// Of two such pipelines, one writes first. The other's second read sees that write, and its own first read
+    /// does not see the other's.
+    fn cross(&mut self, side: usize, new: Crossing) -> Result<(), String> {
+        for other in &self.crossings[1 - side] {
+            if new.after < other.own && other.after < new.own {
+                return Err(format!(
+                    "a read overtook the write before it: {new:?} and {other:?}"
+                ));
+            }
+            if new.before >= other.own && other.before >= new.own {
+                return Err(format!(
+                    "a write overtook the read before it: {new:?} and {other:?}"
+                ));
+            }
+        }
+        self.crossings[side].push(new);
+        Ok(())
     }
 }
 

@@ -17,6 +17,9 @@ use super::{ForwardAction, ForwardView, Forwarding, Held};
 use crate::forward::wire::{is_command_too_large, Head};
 use crate::request::target::Waiter;
 
+/// Stands for a key that all commands of a connection share while one group has all keys.
+const ALL_KEYS: u64 = 0;
+
 /// The worker, place and generation of a connection.
 pub(super) type Connection = (u16, u32, u32);
 
@@ -32,8 +35,11 @@ impl Held {
         }
     }
 
-    /// The hashes of its keys.
+    /// The hashes of its keys, and [`ALL_KEYS`] if it keeps its order with commands on any key.
     pub(super) fn for_each_key(&self, mut visit: impl FnMut(u64)) {
+        if self.command.target.waiter.is_unsharded() && !planted!(OneGroupReadNotLogged) {
+            visit(ALL_KEYS);
+        }
         let (command, args) = (self.command.command.command, self.command.args.as_args());
         let mut visit = |key: &[u8]| visit(hash_key((0, 0), key));
         match self.is_write() && command.flags.has(Flags::PROTOCOL) {
