@@ -288,12 +288,12 @@ def run_cluster(options, table, rows):
     """Three nodes against a redis with two replicas, every process counted; a cluster client sends to the leaders."""
     sets = [int(row[1:]) for row in rows if row[1:].isdigit()]
     if sets:
-        pair = [groups.redis_replicated(options.dir), groups.ringfort_cluster(options.dir)]
+        pair = [groups.redis_replicated(options.dir), groups.ringfort_cluster(options.dir, extra=groups.MANY_LEADERS)]
         with_servers(pair, lambda: [
             measure(options, table, pair, "set", pipeline, CLUSTER_LIMITS[f"c{pipeline}"], "three nodes, ") for pipeline in sets
         ])
     if "cget" in rows:
-        pair = [servers.redis(options.dir), groups.ringfort_cluster(options.dir)]
+        pair = [servers.redis(options.dir), groups.ringfort_cluster(options.dir, extra=groups.MANY_LEADERS)]
         with_servers(pair, lambda: measure_gets(options, table, pair))
     if "cmset" in rows:
         pair = [groups.redis_replicated(options.dir), groups.plain(groups.ringfort_cluster(options.dir))]

@@ -6,7 +6,7 @@
 # Needs Python 3, cargo and micromamba. The Redis comes from conda-forge and is kept in
 # target/peers, unless REDIS8_SERVER names one. RINGFORT_BIN names another program; DIFFERENTIAL_THREADS is
 # ringfort's --threads (default 2), DIFFERENTIAL_NODES how many nodes make the cluster that stands in for it
-# (default 1: none), DIFFERENTIAL_PIPELINE how many commands are sent at once at most (default 150).
+# (default 1: none), SHARE_GROUPS its --share-groups (default yes), DIFFERENTIAL_PIPELINE how many commands are sent at once at most (default 150).
 # tests/differential/README.md lists the differences that are meant. Exit code 1 and a short stream to repeat
 # it at any other difference.
 set -euo pipefail

@@ -33,10 +33,11 @@ expect $'1\n2' MGET '{tag}a' '{tag}b'
 check="$("${REDIS_CLI:-redis-cli}" --cluster check "127.0.0.1:$CLUSTER_PORT" 2>&1)" || fail "--cluster check: $check"
 [[ "$check" == *"All 16384 slots covered"* ]] || fail "--cluster check: $check"
 
-# redis-benchmark takes one node for no cluster at all.
-mode=--cluster
-[[ "$(cli CLUSTER INFO)" != *cluster_known_nodes:1$'\r'* ]] || mode=
-benchmark="$("${REDIS_BENCHMARK:-redis-benchmark}" $mode -p "$CLUSTER_PORT" -a "$PASSWORD" -q -n 20000 -P 16 \
+# redis-benchmark takes one node with slots for no cluster at all.
+mode=--cluster port="$CLUSTER_PORT"
+leaders="$(cli CLUSTER NODES | awk 'NF > 8 { sub(/@.*/, "", $2); sub(/.*:/, "", $2); print $2 }')"
+[[ "$leaders" == *$'\n'* ]] || mode='' port="$leaders"
+benchmark="$("${REDIS_BENCHMARK:-redis-benchmark}" $mode -p "$port" -a "$PASSWORD" -q -n 20000 -P 16 \
     -t set,get,incr,lpush 2>&1)" || fail "redis-benchmark $mode: $benchmark"
 [[ "$benchmark" != *rror* ]] || fail "redis-benchmark $mode: $benchmark"
 for test in SET GET INCR LPUSH; do

@@ -272,7 +272,9 @@ def read_back(member, program):
 def benchmark(group):
     """redis-benchmark's default tests through the plain port of each node, and as a cluster from the first on."""
     runs = [(member.name, ["-p", str(member.port)]) for member in group.members]
-    runs.append(("the cluster port", ["--cluster", "-p", str(group.members[0].cluster_port)]))
+    leaders = [member for member in group.members if led(member)]
+    # It refuses a cluster in which only one node has slots.
+    runs.append(("the cluster port", [*["--cluster"] * (len(leaders) > 1), "-p", str(leaders[0].cluster_port)]))
     for name, words in runs:
         command = [os.environ.get("REDIS_BENCHMARK", "redis-benchmark"), *words, "-a", PASSWORD, "-q", "-n", BENCHMARK_REQUESTS, "-P", "16"]
         for beginning in range(1, BEGINNINGS_MAX + 1):
@@ -305,7 +307,7 @@ def run(group, directory, programs):
 def main():
     """Each argument is the name of a client and, after `=`, the command line of its program; a prefix for its keys is added to it."""
     directory = servers.work_dir("clients")
-    # Only the faults are to move leaders, and `redis-benchmark --cluster` needs several nodes with slots.
+    # Only the faults are to move leaders.
     # The benchmark can make a shard hot. A SCAN during its split may repeat keys, and the clients expect each one once.
     group = groups.ringfort_cluster(directory, NODES, extra=["--requirepass", PASSWORD, "--leaders-follow-writes", "no", "--auto-split", "no"])
     programs = []

@@ -6,6 +6,7 @@ import struct
 import subprocess
 import time
 
+import groups
 from checks import MIB, Failed, Skipped, check, expect, expect_alive, expect_text, http_get, info, refused_start, wait_until
 from resp import ReplyError
 
@@ -364,11 +365,12 @@ def a_last_record_with_a_flipped_bit_is_no_damage(bench):
 
 
 def snapshot_and_kill(server):
-    """BGSAVE, and the path of its largest snapshot when all 64 shards and the copy of the meta group have one."""
+    """BGSAVE, and the path of its largest snapshot when each group and the copy of the meta group have one."""
     pattern = os.path.join(server.directory, "snapshots", "*.snap")
+    wanted = groups.metrics(server)["ringfort_groups"] + 1
     with server.client() as client:
         client.call("BGSAVE")
-        wait_until(lambda: len(glob.glob(pattern)) == 65, 20, lambda: f"BGSAVE left {len(glob.glob(pattern))} snapshots")
+        wait_until(lambda: len(glob.glob(pattern)) == wanted, 20, lambda: f"BGSAVE left {len(glob.glob(pattern))} snapshots")
         wait_until(lambda: info(client, "rdb_bgsave_in_progress") == "0", 20, "BGSAVE does not end")
     server.kill()
     return max(glob.glob(pattern), key=os.path.getsize)

@@ -190,7 +190,7 @@ class Cluster:
             "--announce-host", host, "--cluster-secret", SECRET, *together,
             "--protected-mode", "no", "--shards", str(self.shards), "--workers", str(threads),
             "--threads", str(2 * threads), "--threads-min", "2", "--durability", durability,
-            "--wal-segment-bytes", self.wal[0], "--wal-max-bytes", self.wal[1], *self.more, "--dir",
+            "--wal-segment-bytes", self.wal[0], "--wal-max-bytes", self.wal[1], *servers.sharing(self.more), *self.more, "--dir",
         ]
         binary = servers.ringfort_binary()
         if self.network:

@@ -6,6 +6,8 @@ import server as servers
 from resp import ProtocolError, ReplyError
 
 READY_SECONDS_MAX = 90.0
+# For `redis-benchmark --cluster`, which needs several nodes with slots.
+MANY_LEADERS = ("--share-groups", "no")
 
 
 class Group:
@@ -111,11 +113,10 @@ def settled(group, must_be_spread=False):
     shards = sum(led)
     if any(figure.get("ringfort_leaders_on_writer") for figure in figures):
         is_placed = not must_be_spread and any(leads == votes for leads, votes in zip(led, voters))
-    elif "--share-groups" in group.members[0].arguments:
-        # There may be fewer groups than nodes.
-        is_placed = True
     else:
-        is_placed = max(led) - min(led) <= max(2, shards / wanted / 4)
+        # The shards of a Raft group have one leader.
+        per_group = -(-shards // max(1, figures[0].get("ringfort_groups", shards)))
+        is_placed = max(led) - min(led) <= max(2, per_group, shards / wanted / 4)
     return shards > 0 and all(count == shards for count in voters[:3]) and is_placed
 
 

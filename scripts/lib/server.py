@@ -185,6 +185,12 @@ def redis(directory, appendonly=False, appendfsync="everysec", extra=()):
     return Server("redis", redis_binary(), arguments, directory, port)
 
 
+def sharing(flags=()):
+    """The flag for SHARE_GROUPS, unless `flags` has its own."""
+    wanted = os.environ.get("SHARE_GROUPS")
+    return ["--share-groups", wanted] if wanted and "--share-groups" not in flags else []
+
+
 def ringfort(directory, durability="everysec", threads=1, extra=(), data_dir=None):
     """A ringfort with 64 shards unless `extra` says otherwise; `data_dir` puts its data elsewhere."""
     binary = ringfort_binary()
@@ -196,7 +202,7 @@ def ringfort(directory, durability="everysec", threads=1, extra=(), data_dir=Non
     arguments = [
         "serve", "--port", str(port), "--bind", "127.0.0.1", "--http-port", str(http_port),
         "--cluster-port", str(cluster_port),
-        "--dir", data_dir or directory, "--threads", str(threads), "--durability", durability, *extra,
+        "--dir", data_dir or directory, "--threads", str(threads), "--durability", durability, *sharing(extra), *extra,
     ]
     # Not the one that follows the port: somebody else may have drawn that.
     if "--peer-port" not in extra:

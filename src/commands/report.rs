@@ -255,6 +255,8 @@ pub struct ClusterReport {
     /// The first slot of each shard that has split off, in order.
     pub split_slots: Vec<u16>,
     pub is_splitting: bool,
+    /// Raft groups that hold keys.
+    pub groups: u32,
 }
 
 impl ClusterReport {

@@ -58,7 +58,16 @@ fn parse(path: &Path) -> script::Script {
 
 #[test]
 fn every_file_gives_the_expected_replies() {
-    let server = server::ServerUnderTest::start();
+    check_every_file("yes");
+}
+
+#[test]
+fn the_replies_are_the_same_with_a_group_for_each_shard() {
+    check_every_file("no");
+}
+
+fn check_every_file(share_groups: &str) {
+    let server = server::ServerUnderTest::start(share_groups);
     let wanted = std::env::var("RINGFORT_CONFORMANCE_FILES").unwrap_or_default();
     let mut mismatches = 0;
     let mut checked = 0;

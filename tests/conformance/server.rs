@@ -40,8 +40,8 @@ impl Drop for Running {
 }
 
 impl ServerUnderTest {
-    /// Starts or finds the server.
-    pub fn start() -> Self {
+    /// Starts or finds the server. The setting applies only to a ringfort that is started here.
+    pub fn start(share_groups: &str) -> Self {
         let redis = std::env::var(REDIS_VARIABLE);
         let redis = redis.as_deref().unwrap_or("redis-server");
         match std::env::var(TARGET_VARIABLE) {
@@ -59,15 +59,20 @@ impl ServerUnderTest {
                 command.args(["--enable-debug-command", "yes"]);
             }),
             Ok(address) => Self::running(address),
-            Err(_) => Self::ringfort(),
+            Err(_) => Self::ringfort(share_groups),
         }
     }
 
-    fn ringfort() -> Self {
+    fn ringfort(share_groups: &str) -> Self {
         let cluster_port = free_port().to_string();
         let server = Self::spawn(env!("CARGO_BIN_EXE_ringfort"), |command, port, dir| {
             command.args(["--port", port, "--dir", dir, "--http-port", "0"]);
-            command.args(["--cluster-port", &cluster_port]);
+            command.args([
+                "--cluster-port",
+                &cluster_port,
+                "--share-groups",
+                share_groups,
+            ]);
             command.args([
                 "--threads",
                 "2",

@@ -54,6 +54,7 @@ impl ComparedServer {
             .map(|port| format!("127.0.0.1:{port}"))
             .collect();
         let join = join.join(",");
+        let share_groups = std::env::var("SHARE_GROUPS").unwrap_or_else(|_| "yes".into());
         let node = |peer_port: &String| {
             let port = free_port();
             let http_port = port.to_string();
@@ -67,6 +68,7 @@ impl ComparedServer {
                 "everysec",
             ];
             arguments.extend(["--cluster-port", "0", "--http-port", &http_port]);
+            arguments.extend(["--share-groups", &share_groups]);
             if nodes > 1 {
                 arguments.extend(["--peer-port", peer_port, "--join", &join]);
                 arguments.extend(["--bootstrap-expect", &expected]);

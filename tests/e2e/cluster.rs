@@ -11,6 +11,7 @@ mod local_reads;
 mod new_addresses;
 mod new_cluster;
 mod nodes_down;
+mod one_group;
 mod operator_commands;
 mod rolling_restart;
 mod sentinel;

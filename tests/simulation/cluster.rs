@@ -121,8 +121,8 @@ pub fn flags(plan: &Plan, machine: usize, mode: DurabilityMode, rng: &mut SimRng
     if plan.has_zones {
         flags.push(("zone", ["a", "b", "c"][machine % 3].into()));
     }
-    if plan.sharing == Sharing::FromFounding {
-        flags.push(("share-groups", "yes".into()));
+    if plan.sharing != Sharing::FromFounding {
+        flags.push(("share-groups", "no".into()));
     }
     if plan.is_strict {
         flags.push(("pipeline-order", "strict".to_string()));

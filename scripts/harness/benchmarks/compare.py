@@ -102,15 +102,13 @@ def one_node(directory: str, programs: list[str], options: argparse.Namespace) -
 
 
 def three_nodes(directory: str, programs: list[str], options: argparse.Namespace) -> None:
-    cluster = groups.ringfort_cluster(directory)
-    deployments = [*(with_program(groups.redis_replicated(directory), program) for program in programs), cluster]
+    def beside_peers(cluster: Deployment) -> list[Deployment]:
+        return [*(with_program(groups.redis_replicated(directory), program) for program in programs), cluster]
 
-    def work() -> None:
-        measure("three nodes, cluster client", deployments, SMALL, options)
-        groups.plain(cluster)
-        measure("three nodes, plain port", deployments, SMALL + LARGE, options, is_plain_port=True)
-
-    bench.with_servers(deployments, work)
+    direct = beside_peers(groups.ringfort_cluster(directory, extra=groups.MANY_LEADERS))
+    bench.with_servers(direct, lambda: measure("three nodes, cluster client", direct, SMALL, options))
+    plain = beside_peers(groups.plain(groups.ringfort_cluster(directory)))
+    bench.with_servers(plain, lambda: measure("three nodes, plain port", plain, SMALL + LARGE, options, is_plain_port=True))
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:

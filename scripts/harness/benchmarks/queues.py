@@ -125,7 +125,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--backlog", type=positive(int), default=100_000, help="jobs waiting (default 100000)")
     parser.add_argument("--rounds", type=positive(int), default=3, help="runs per figure; the median counts (default 3)")
     parser.add_argument("--seconds", type=positive(float), default=1.5, help="of one run, after its warm-up (default 1.5)")
-    parser.add_argument("--flags", default="", help="for the nodes, such as --flags='--share-groups yes'")
+    parser.add_argument("--flags", default="", help="for the nodes, such as --flags='--share-groups no'")
 
 
 def run(options: argparse.Namespace, directory: str) -> int:

@@ -22,7 +22,7 @@ pub(super) const ONE: GroupId = GroupId(1);
 
 fn startup_with(dir: &Path, flags: &[(&str, &str)]) -> Arc<Startup> {
     let dir = dir.to_str().expect("a path of text");
-    let all = [("dir", dir), ("shards", "2")];
+    let all = [("dir", dir), ("shards", "2"), ("share-groups", "no")];
     let settings = Builder::new().flags(all.iter().chain(flags).copied());
     settings.expect("good settings").build().startup().clone()
 }

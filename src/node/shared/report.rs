@@ -83,6 +83,7 @@ impl Shared {
                 founding_shards: topology.founding_shards(),
                 split_slots: topology.splits.iter().map(|split| split.at.0).collect(),
                 is_splitting: topology.splitting.is_some(),
+                groups: topology.data_groups().count() as u32,
             },
             totals: self.stats.totals(),
             rates: self.stats.rates(),

@@ -167,12 +167,13 @@ pub fn settle(worker: &mut Worker) {
 }
 
 impl Alone {
-    /// Starts from the contents of `dir`. New shards have the first semantics version until a test
+    /// Starts from the contents of `dir`, with two groups of one shard each. New shards have the first semantics version until a test
     /// raises it.
     pub fn start(dir: &Path, durability: &str) -> Self {
         let flags = [
             ("dir", dir.to_str().unwrap()),
             ("shards", "2"),
+            ("share-groups", "no"),
             ("threads", "2"),
             ("workers", "1"),
             ("durability", durability),

@@ -70,6 +70,7 @@ fn start(id: u128, workers: u16, join: Option<&TestNode>) -> TestNode {
     let join = Vec::from_iter(join.map(|node| format!("127.0.0.1:{}", node.peer_port)));
     let flags = vec![
         ("shards", SHARDS.to_string()),
+        ("share-groups", "no".into()),
         ("threads", workers.to_string()),
         ("workers", workers.to_string()),
         ("durability", "none".into()),

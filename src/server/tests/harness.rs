@@ -265,6 +265,7 @@ pub(crate) fn three(workers: [u16; 3]) -> Vec<TestNode> {
         let (workers, peers) = (workers[me as usize - 1].to_string(), peers.clone());
         let flags = vec![
             ("shards", SHARDS.to_string()),
+            ("share-groups", "no".into()),
             ("threads", workers.clone()),
             ("workers", workers),
             ("unavailable-wait-ms", "5000".into()),

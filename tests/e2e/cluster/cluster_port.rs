@@ -238,7 +238,7 @@ fn what_is_announced_is_what_clients_are_told() {
 
 #[test]
 fn clients_follow_the_slots_of_a_new_shard_to_its_leader() {
-    let cluster = TestCluster::start();
+    let cluster = TestCluster::start_with(&[("--share-groups", "no")]);
     until("the cluster is whole", || cluster.is_whole());
     let http = cluster.members[0].http_port;
     let mut nodes = [0, 1, 2].map(|at| connect_to(cluster.members[at].cluster_port));

@@ -2,7 +2,7 @@
 
 use std::io::Write;
 
-use crate::support::cluster::{ask, next_reply, page, until, TestCluster};
+use crate::support::cluster::{ask, exchange, next_reply, page, until, TestCluster};
 use crate::support::connection::{connect_to, TestConnection};
 use crate::support::ports::free_port;
 
@@ -37,11 +37,25 @@ fn pipeline(client: &mut TestConnection, lines: &str, replies: usize) -> Vec<Str
 
 #[test]
 fn a_node_answers_reads_from_its_followers_and_sees_every_write() {
-    let mut cluster = TestCluster::start();
+    check_local_reads("no");
+}
+
+#[test]
+fn a_follower_of_the_only_group_answers_reads_and_sees_every_write() {
+    check_local_reads("yes");
+}
+
+fn check_local_reads(share_groups: &str) {
+    let flags = [
+        ("--share-groups", share_groups),
+        ("--leaders-follow-writes", "no"),
+    ];
+    let mut cluster = TestCluster::start_with(&flags);
     until("the cluster is whole", || cluster.is_whole());
     let memcached_port = free_port();
     cluster.members[0].node = None;
-    cluster.start_node_with(0, &[("--memcached-port", &memcached_port.to_string())]);
+    let memcached = memcached_port.to_string();
+    cluster.start_node_with(0, &[flags[0], flags[1], ("--memcached-port", &memcached)]);
     let (mut here, mut there) = (connect(&cluster, 0), connect(&cluster, 1));
     for n in 0..KEYS {
         let set = ["SET", &format!("k{n}"), "v", "EX", "3600"];
@@ -49,6 +63,22 @@ fn a_node_answers_reads_from_its_followers_and_sees_every_write() {
     }
     until("the cluster is whole again", || cluster.is_whole());
 
+    until("another node leads", || {
+        let metrics = page(cluster.members[0].http_port, "/metrics").unwrap().1;
+        let to = ask(
+            &mut connect_to(cluster.members[1].cluster_port),
+            &["CLUSTER", "MYID"],
+        );
+        let leads_all = metrics.contains("\nringfort_shards_led 8");
+        if leads_all {
+            exchange(
+                cluster.members[0].http_port,
+                "POST /v1/shards/0/transfer",
+                &format!(r#"{{"to": "{to}"}}"#),
+            );
+        }
+        !leads_all
+    });
     until_local(&cluster, "GET", |key, _| {
         assert_eq!(ask(&mut here, &["GET", key]), "v")
     });
@@ -62,7 +92,10 @@ fn a_node_answers_reads_from_its_followers_and_sees_every_write() {
     });
     until_local(&cluster, "a read-only script", |key, next| {
         assert_eq!(ask(&mut here, &["EVAL_RO", GET, "1", key]), "v");
-        assert_eq!(ask(&mut here, &["EVAL_RO", JOIN, "1", key, next]), "vv");
+        // In the only group, a script with undeclared keys runs at the leader.
+        if share_groups == "no" {
+            assert_eq!(ask(&mut here, &["EVAL_RO", JOIN, "1", key, next]), "vv");
+        }
     });
     until_local(&cluster, "REST", |key, _| {
         let (status, body) = page(
@@ -105,7 +138,7 @@ fn a_node_answers_reads_from_its_followers_and_sees_every_write() {
 /// Regression: a read-only script on keys of several shards saw only the selected database.
 #[test]
 fn a_read_only_script_may_select_another_database() {
-    let node = crate::support::NodeProcess::start(&[]);
+    let node = crate::support::NodeProcess::start(&["--share-groups", "no"]);
     let mut client = node.connect();
     let script =
         "redis.call('SELECT', 3) return redis.call('GET', KEYS[1]) .. redis.call('GET', KEYS[2])";

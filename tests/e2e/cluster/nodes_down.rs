@@ -29,7 +29,7 @@ fn clients_load_balancers_and_metrics_are_told_how_the_cluster_is() {
     }
 
     until("no copy is behind", || {
-        metric(&cluster, "ringfort_copies_behind") == "0"
+        (0..3).all(|at| metric_of(&cluster, at, "ringfort_copies_behind") == "0")
     });
     let disk = |name| metric(&cluster, name).parse().unwrap_or(0.0);
     let (size, free): (f64, f64) = (
@@ -50,7 +50,7 @@ fn clients_load_balancers_and_metrics_are_told_how_the_cluster_is() {
         metric(&cluster, "ringfort_shards_without_leader") == "0"
     });
     until("they miss its copies", || {
-        metric(&cluster, "ringfort_copies_behind") != "0"
+        (0..2).any(|at| metric_of(&cluster, at, "ringfort_copies_behind") != "0")
     });
     assert_eq!(
         page_of(&cluster, 0, "/readyz").map(|page| page.0),
@@ -211,7 +211,11 @@ fn by_cluster_port(cluster: &TestCluster, at: usize) -> TestConnection {
 
 /// A figure of the first node.
 fn metric(cluster: &TestCluster, name: &str) -> String {
-    let page = page_of(cluster, 0, "/metrics").unwrap_or_default().1;
+    metric_of(cluster, 0, name)
+}
+
+fn metric_of(cluster: &TestCluster, at: usize, name: &str) -> String {
+    let page = page_of(cluster, at, "/metrics").unwrap_or_default().1;
     let value = page
         .lines()
         .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));

@@ -322,6 +322,8 @@ fn a_node_whose_clock_is_far_off_leads_nothing_until_it_is_right() {
             ("peer-port", port.as_str()),
             ("join", &join),
             ("bootstrap-expect", "3"),
+            // Every node is to lead a group.
+            ("share-groups", "no"),
         ];
         Node::start(0, &flags)
     };

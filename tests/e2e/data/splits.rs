@@ -185,6 +185,8 @@ fn backups_and_the_log_restore_every_moment_while_groups_join_and_retire() {
         &http_port.to_string(),
         "--shards",
         "4",
+        "--share-groups",
+        "no",
         "--backup-log",
         log,
     ]);

@@ -205,6 +205,8 @@ impl TestCluster {
             ("threads", 1),
         ];
         flags.extend(numbers.map(|(name, number)| (name, number.to_string())));
+        // Most scenarios need groups with different leaders, which three nodes have only if no group is shared.
+        flags.insert("share-groups", "no".into());
         flags.extend(
             more.iter()
                 .map(|(name, value)| (&name[2..], value.to_string())),

@@ -24,6 +24,7 @@ fn startup_with(flags: &[(&str, &str)]) -> Arc<Startup> {
     let all = [
         ("dir", "/data"),
         ("shards", "2"),
+        ("share-groups", "no"),
         ("threads", "1"),
         ("wal-segment-bytes", "256kb"),
     ];

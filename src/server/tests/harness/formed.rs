@@ -25,6 +25,7 @@ impl TestNode {
         let peer_port = free_port();
         let mut flags = vec![
             ("shards", SHARDS.to_string()),
+            ("share-groups", "no".into()),
             // The tests count on these shards, and four are too few for five nodes.
             ("auto-split", "no".into()),
             ("threads", "1".into()),
