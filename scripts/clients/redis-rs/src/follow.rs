@@ -95,7 +95,7 @@ impl Link for Asynchronous {
 
 struct Cluster {
     connection: ClusterConnection,
-    /// Those that led something at the beginning.
+    /// Those that CLUSTER SLOTS named at the beginning.
     known: Vec<Option<RoutingInfo>>,
 }
 
@@ -103,7 +103,7 @@ impl Cluster {
     fn new(connection: ClusterConnection) -> Self {
         let known = Vec::new();
         let mut cluster = Self { connection, known };
-        cluster.known = masters(&mut cluster);
+        cluster.known = listed(&mut cluster, usize::MAX);
         cluster
     }
 }
@@ -175,17 +175,20 @@ impl Link for ClusterAsynchronous {
 
 /// Every node that CLUSTER SLOTS names as the leader of a range.
 fn masters(link: &mut impl Link) -> Vec<Option<RoutingInfo>> {
-    type Leader = (String, u16, String, Vec<String>);
+    listed(link, 1)
+}
+
+/// The first nodes of each range in CLUSTER SLOTS.
+fn listed(link: &mut impl Link, per_range: usize) -> Vec<Option<RoutingInfo>> {
+    type Node = (String, u16, String, Vec<String>);
     let slots = link
         .ask(cmd("CLUSTER").arg("SLOTS"))
         .expect("CLUSTER SLOTS");
-    let ranges: Vec<Vec<redis::Value>> = redis::from_redis_value(slots).expect("ranges");
-    let leader = |mut range: Vec<redis::Value>| -> Leader {
-        redis::from_redis_value(range.swap_remove(2)).expect("a leader")
-    };
+    let ranges: Vec<Vec<Value>> = redis::from_redis_value(slots).expect("ranges");
     let nodes: BTreeSet<(String, u16)> = ranges
         .into_iter()
-        .map(leader)
+        .flat_map(|range| range.into_iter().skip(2).take(per_range))
+        .map(|node| redis::from_redis_value::<Node>(node).expect("a node"))
         .map(|(host, port, _, _)| (host, port))
         .collect();
     let by_address = |(host, port)| SingleNodeRoutingInfo::ByAddress { host, port };
