@@ -6,7 +6,7 @@ import server as servers
 from resp import ProtocolError, ReplyError
 
 READY_SECONDS_MAX = 90.0
-# For `redis-benchmark --cluster`, which needs several nodes with slots.
+# For measurements between groups, and for `redis-benchmark --cluster`, which needs several nodes with slots.
 MANY_LEADERS = ("--share-groups", "no")
 
 

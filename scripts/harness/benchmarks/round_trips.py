@@ -267,7 +267,7 @@ def print_hot_key(probe: Probe, options: argparse.Namespace) -> int:
 
 def measure(directory: str, options: argparse.Namespace) -> int:
     relay = DelayRelay()
-    group = Cluster.ringfort(directory, NODES, relay=relay.route)
+    group = Cluster.ringfort(directory, NODES, groups.MANY_LEADERS, relay=relay.route)
     relayed_port = relay.route(group.port)
     print(f"round_trips: seed {options.seed}")
     with relay, running(group):
