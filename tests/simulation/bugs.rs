@@ -449,7 +449,7 @@ impl Bug {
             }
             ReadOvertakesWrite => {
                 (plan.has_counter, plan.think_us) = (true, 10 * MILLISECOND);
-                plan.calm_at = 4 * SECOND;
+                (plan.shards, plan.calm_at) = (2, 4 * SECOND);
                 vec![Transfer]
             }
             ForwardOvertakes => {
