@@ -2,7 +2,10 @@
 
 mod join;
 mod split;
+mod touched;
 
+use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 
 use super::access::AccessRules;
@@ -10,6 +13,9 @@ use super::capture::{Copied, Encode, KeyspaceCapture, Sink};
 use super::digest::{Digest, Summing};
 use super::{EventFilter, HashSeed, KeyEvents, KeyMarks, Keyspace, Limits, StrRef};
 use super::{Sessions, Timestamp, TransactionId, ValueRef, SESSIONS_KEY};
+pub(crate) use touched::ListedFor;
+pub use touched::Observer;
+use touched::Touched;
 
 /// The pseudo database numbers under which snapshots and digests store the state outside the databases: transaction
 /// records, function code, and shard-wide values such as the wall clock's offset and the limits.
@@ -32,8 +38,9 @@ pub struct Databases {
     seed: HashSeed,
     /// Counts captures, to mark the segments that the current one has copied.
     generation: u32,
-    /// Whether any key of any database is watched.
-    is_watched: bool,
+    /// The databases in which a key is watched.
+    watched: BTreeSet<u16>,
+    touched: Touched,
     /// Which changes and events are recorded.
     event_filter: EventFilter,
     pub sessions: Sessions,
@@ -66,7 +73,8 @@ impl Databases {
             limits,
             seed,
             generation: 0,
-            is_watched: false,
+            watched: BTreeSet::new(),
+            touched: Touched::all(),
             event_filter: EventFilter::default(),
             sessions: Sessions::default(),
             shares: Box::new(Keyspace::new(seed, limits)),
@@ -101,6 +109,7 @@ impl Databases {
     pub fn copy_into(&mut self, copies: &mut Databases, database: u16, key: &[u8], now: Timestamp) {
         // Not `keyspace_mut`: only one replica does this, so it must not mark a database as used.
         let keyspace = &mut self.keyspaces[usize::from(database)];
+        self.touched.note(database, keyspace);
         if let Some((held, access)) = keyspace.lend(key, now).zip(keyspace.access_of(key, now)) {
             copies.keyspace_mut(database).set_held(key, held, now);
             copies.keyspace(database).set_access_of(key, access, now);
@@ -109,9 +118,10 @@ impl Databases {
 
     /// Adds the hits and misses on copies to those of the originals.
     pub fn count_lookups_of(&self, copies: &mut Databases) {
-        for (copy, original) in copies.keyspaces.iter_mut().zip(&self.keyspaces) {
+        for (copy, database) in copies.keyspaces.iter_mut().zip(0..=u16::MAX) {
             let (hits, misses, _) = copy.take_counts();
-            (0..hits + misses).for_each(|number| original.count_lookup(number < hits));
+            (0..hits + misses)
+                .for_each(|number| self.keyspace(database).count_lookup(number < hits));
         }
     }
 
@@ -143,7 +153,9 @@ impl Databases {
     /// Database `number`. Panics if there is none, which SELECT has ruled out.
     #[inline]
     pub fn keyspace(&self, number: u16) -> &Keyspace {
-        &self.keyspaces[usize::from(number)]
+        let keyspace = &self.keyspaces[usize::from(number)];
+        self.touched.note(number, keyspace);
+        keyspace
     }
 
     #[inline]
@@ -151,10 +163,12 @@ impl Databases {
         self.reach = self.reach.max(usize::from(number) + 1);
         let keyspace = &mut self.keyspaces[usize::from(number)];
         keyspace.versions.current = self.version;
+        self.touched.note(number, keyspace);
         keyspace
     }
 
     /// The leading databases, up to the last one that may have data. Usually that is only the first.
+    /// Observers do not learn of accesses through this.
     pub fn in_use(&self) -> &[Keyspace] {
         &self.keyspaces[..self.reach]
     }
@@ -167,14 +181,18 @@ impl Databases {
             .get_disjoint_mut([usize::from(first), usize::from(second)]);
         let [a, b] = pair.expect("two different databases that exist");
         (a.versions.current, b.versions.current) = (self.version, self.version);
+        self.touched.note(first, a);
+        self.touched.note(second, b);
         (a, b)
     }
 
+    /// Observers do not learn of accesses through this.
     pub fn iter(&self) -> impl Iterator<Item = &Keyspace> {
         self.keyspaces.iter()
     }
 
     pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Keyspace> {
+        self.touched = Touched::all();
         for keyspace in &mut self.keyspaces {
             keyspace.versions.current = self.version;
         }
@@ -203,30 +221,30 @@ impl Databases {
     /// Records changes of a key; see [`Keyspace::watch`].
     pub fn watch(&mut self, database: u16, key: &[u8]) {
         self.keyspace_mut(database).watch(key);
-        self.is_watched = true;
+        self.watched.insert(database);
     }
 
     /// Removes one watcher of a key.
     pub fn unwatch(&mut self, database: u16, key: &[u8]) {
         self.keyspace_mut(database).unwatch(key);
-        self.is_watched = self.keyspaces.iter().any(Keyspace::has_watched_keys);
+        if !self.keyspace(database).has_watched_keys() {
+            self.watched.remove(&database);
+        }
     }
 
     /// Whether any key is watched.
     #[inline]
     pub fn is_watched(&self) -> bool {
-        self.is_watched
+        !self.watched.is_empty()
     }
 
     /// The watched keys that were touched since the last call, with their databases.
     pub fn take_changed(&mut self) -> Vec<(u16, Box<[u8]>)> {
-        let keyspaces = (0u16..).zip(&mut self.keyspaces);
-        keyspaces
-            .flat_map(|(number, keyspace)| {
-                let changed = keyspace.take_changed().into_iter();
-                changed.map(move |key| (number, key))
-            })
-            .collect()
+        let mut changed = Vec::new();
+        self.collect_touched(Observer::Watchers, |number, keyspace| {
+            changed.extend(keyspace.take_changed().into_iter().map(|key| (number, key)));
+        });
+        changed
     }
 
     /// Sets which changes and events are recorded from now on.
@@ -234,6 +252,7 @@ impl Databases {
     pub fn set_event_filter(&mut self, event_filter: EventFilter) {
         if self.event_filter != event_filter {
             self.event_filter = event_filter;
+            self.touched = Touched::all();
             let keyspaces = self.keyspaces.iter_mut();
             keyspaces.for_each(|keyspace| keyspace.set_event_filter(event_filter));
         }
@@ -254,28 +273,30 @@ impl Databases {
     /// Takes the changes and events recorded since the last call, for one database or for all.
     pub fn take_key_events(&mut self, database: Option<u16>) -> KeyEvents {
         let mut key_events = KeyEvents::default();
-        let numbered = (0u16..).zip(&mut self.keyspaces);
-        for (number, keyspace) in numbered.filter(|(at, _)| database.is_none_or(|of| of == *at)) {
-            keyspace.take_key_events(number, &mut key_events);
+        let mut take =
+            |number, keyspace: &mut Keyspace| keyspace.take_key_events(number, &mut key_events);
+        match database {
+            Some(number) => take(number, &mut self.keyspaces[usize::from(number)]),
+            None => self.collect_touched(Observer::KeyEvents, take),
         }
         key_events
     }
 
     /// Takes the keys whose reads have missed since the last call, with their databases.
     pub fn take_missed(&mut self) -> Vec<(u16, Box<[u8]>)> {
-        let keyspaces = (0u16..).zip(&mut self.keyspaces);
-        let missed = keyspaces.flat_map(|(number, keyspace)| {
-            let missed = keyspace.take_missed().into_iter();
-            missed.map(move |key| (number, key))
+        let mut missed = Vec::new();
+        self.collect_touched(Observer::Misses, |number, keyspace| {
+            missed.extend(keyspace.take_missed().into_iter().map(|key| (number, key)));
         });
-        missed.collect()
+        missed
     }
 
     /// Takes over the local state of the data that this replaces: its scope, watchers and event filter. All keys count
     /// as changed.
     pub fn take_over(&mut self, before: &mut Databases) {
         self.scope = before.scope.take();
-        (self.is_watched, self.event_filter) = (before.is_watched, before.event_filter);
+        (self.watched, self.event_filter) = (before.watched.clone(), before.event_filter);
+        self.touched = Touched::all();
         self.settled = before.settled.take();
         for (keyspace, before) in self.keyspaces.iter_mut().zip(&mut before.keyspaces) {
             keyspace.watched = before.watched.take();
@@ -295,24 +316,37 @@ impl Databases {
         }
     }
 
-    /// [`Keyspace::set_untouched`] of all databases.
+    /// [`Keyspace::set_untouched`] of one database, or of all.
     #[inline]
-    pub fn set_untouched(&mut self, untouched: bool) {
-        self.keyspaces
-            .iter_mut()
-            .for_each(|keyspace| keyspace.set_untouched(untouched));
+    pub fn set_untouched(&mut self, database: Option<u16>, untouched: bool) {
+        let range = self.range_of(database);
+        (self.keyspaces[range].iter_mut()).for_each(|keyspace| keyspace.set_untouched(untouched));
     }
 
-    /// Runs reads that count neither as hits and misses nor as accesses.
-    pub fn without_traces<T>(&mut self, read: impl FnOnce(&mut Self) -> T) -> T {
-        let counts: Vec<_> = self.keyspaces.iter().map(Keyspace::lookup_counts).collect();
-        self.set_untouched(true);
+    /// Runs reads of one database, or of any, that count neither as hits and misses nor as accesses.
+    pub fn without_traces<T>(
+        &mut self,
+        database: Option<u16>,
+        read: impl FnOnce(&mut Self) -> T,
+    ) -> T {
+        let range = self.range_of(database);
+        let counts: Vec<_> = self.keyspaces[range.clone()]
+            .iter()
+            .map(Keyspace::lookup_counts)
+            .collect();
+        self.set_untouched(database, true);
         let result = read(self);
-        self.set_untouched(false);
-        for (keyspace, counts) in self.keyspaces.iter_mut().zip(counts) {
+        self.set_untouched(database, false);
+        for (keyspace, counts) in self.keyspaces[range].iter_mut().zip(counts) {
             keyspace.set_lookup_counts(counts);
         }
         result
+    }
+
+    fn range_of(&self, database: Option<u16>) -> Range<usize> {
+        database
+            .map(usize::from)
+            .map_or(0..self.count(), |at| at..at + 1)
     }
 
     /// The state outside of keyspaces, as records of the `wall` keyspace.

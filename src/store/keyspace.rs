@@ -100,6 +100,7 @@ pub struct Keyspace {
     pub(super) capture: Option<Box<KeyspaceCapture>>,
     pub(super) watched: Option<Box<watched::AwaitedKeys>>,
     pub access: AccessClock,
+    pub(super) listed_for: crate::databases::ListedFor,
     /// Bytes of entries and what they own, table excluded.
     entry_bytes: sorting::EntryBytes,
     misses: AtomicU64,
@@ -129,6 +130,7 @@ impl Keyspace {
             entry_bytes: sorting::EntryBytes::default(),
             capture: None,
             access: AccessClock::default(),
+            listed_for: crate::databases::ListedFor::default(),
             expected: KnownHash::NONE,
             hits: AtomicU64::new(0),
             misses: AtomicU64::new(0),

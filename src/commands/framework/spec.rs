@@ -194,6 +194,14 @@ pub enum Run {
     Container,
 }
 
+impl Run {
+    /// `selected`, if the command cannot access any other database.
+    #[inline]
+    pub fn only_database(self, selected: u16) -> Option<u16> {
+        matches!(self, Run::Read(_) | Run::Write(_)).then_some(selected)
+    }
+}
+
 /// Returns the additional keys that a call reads, given the keyspace that holds its declared keys.
 pub type MoreKeys = fn(&Keyspace, &Call) -> Result<Further, CommandError>;
 

@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 
 use ringfort_protocol::{Proto, Reply};
 use ringfort_store::rdb::{encode_value, seal_value, Form};
-use ringfort_store::{Databases, Keyspace, Timestamp, ValueRef};
+use ringfort_store::{Keyspace, Timestamp, ValueRef};
 
 use crate::{Call, Command};
 
@@ -111,13 +111,6 @@ pub fn propagate_rest(keyspace: &mut Keyspace, now: Timestamp) {
         let touched = keyspace.take_touched();
         tell_values(keyspace, &touched.keys, now);
     }
-}
-
-/// As [`propagate_rest`], in all databases.
-pub fn propagate_rest_of_all(databases: &mut Databases, now: Timestamp) {
-    databases
-        .iter_mut()
-        .for_each(|keyspace| propagate_rest(keyspace, now));
 }
 
 fn tell_values(keyspace: &mut Keyspace, keys: &[Box<[u8]>], now: Timestamp) {

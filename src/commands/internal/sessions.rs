@@ -238,8 +238,10 @@ fn read(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandRes
     // The read also runs by itself, and is counted there.
     let (_uncounted, mut out) = (tally::uncounted(), Vec::new());
     let mut own = Reply::new(&mut out, call.proto).up_to(READ_ELEMENTS_MAX);
-    let result = databases
-        .without_traces(|databases| run_on(databases, command, &Call { args, ..*call }, &mut own));
+    let result = databases.without_traces(
+        command.command.run.only_database(call.database),
+        |databases| run_on(databases, command, &Call { args, ..*call }, &mut own),
+    );
     match result {
         Err(CommandError::TooLong) => {}
         Ok(()) if own.is_cut() || own.since(0) == PUT_OFF => {}

@@ -1,7 +1,8 @@
 //! Keeps a node's data within `maxmemory` and the quotas of its databases.
 //!
-//! [`Evictor::step`] decides how many bytes to free, `pool.rs` chooses the victims
-//! (`EvictionPool::choose_victims`), `policy.rs` ranks keys, and `driver.rs` does the IO.
+//! [`Evictor::step`] and `quotas.rs` decide how many bytes to free, `shares.rs` divides them among
+//! the policies, `pool.rs` chooses the victims (`EvictionPool::choose_victims`), `policy.rs` ranks
+//! keys, and `driver.rs` does the IO.
 //!
 //! A node near a limit chooses victims among all its replicas, and asks their leaders to evict
 //! them. The removals are log entries (invariant 3). See docs/design.md, "Eviction".
@@ -12,7 +13,9 @@ mod limit;
 mod message;
 mod policy;
 mod pool;
+mod quotas;
 mod reserved;
+mod shares;
 #[cfg(test)]
 mod tests;
 mod usage;
@@ -29,6 +32,7 @@ use limit::MemoryLimit;
 use message::Body;
 pub use message::{EvictionMessage, EvictionResponse};
 use pool::{Demand, EvictionPool, PoolContext, PoolKey, PoolSamples};
+use quotas::Quotas;
 use reserved::{NodeReservations, ReservedBytes};
 use usage::{DatabaseUsage, NodeUsage, UsageCounter};
 
@@ -38,6 +42,8 @@ pub const EVICTION_SINCE: u16 = 6;
 
 /// What an empty node counts against `maxmemory`: about the size of its empty shards.
 pub const BASE_BYTES: u64 = 512 << 10;
+
+const REPORT_INTERVAL_MS_MAX: u64 = 50;
 
 /// The replicas of one worker, by their places.
 pub trait EvictionHost {
@@ -83,19 +89,19 @@ pub struct Evictor {
     usage: UsageCounter,
     /// `maxmemory`.
     limit: Option<MemoryLimit>,
-    /// By database, ascending.
-    quotas: Vec<(u16, MemoryLimit)>,
+    quotas: Quotas,
     /// What is kept free below these limits.
     reserved: ReservedBytes,
-    /// Every database that may be evicted is in exactly one.
+    /// For `maxmemory`: one for each evicting policy in use.
     pools: Vec<EvictionPool>,
     history: HistoryFetch,
     /// Data that cannot be evicted exceeds `maxmemory`.
     is_node_full: bool,
-    /// Databases in which it exceeds the quota.
-    full_databases: Vec<u16>,
+
     /// The periods of the pools when all shards last got their access rules.
     ruled_periods: Vec<u8>,
+    /// The shortest of them.
+    period_log2_min: u8,
     /// When the next access reports go to the other replicas.
     reports_due_at: Timestamp,
     /// For [`Context::has_new_commands`](crate::context::Context::has_new_commands).
@@ -117,30 +123,33 @@ impl Evictor {
     pub fn configure(&mut self, live: Arc<Live>) {
         let max = live.maxmemory_bytes;
         self.limit = (max > 0).then(|| MemoryLimit::following(self.limit, max));
-        let quota = |database| {
-            let before = self.quotas.iter().find(|(of, _)| *of == database);
-            let limit =
-                MemoryLimit::following(before.map(|it| it.1), live.quota_bytes_of(database)?);
-            Some((database, limit))
-        };
-        let quotas = live.database_quotas.databases().filter_map(quota);
-        self.quotas = quotas.collect();
-
-        let named = live.database_policies.databases();
-        let named = named.chain(live.database_quotas.databases());
-        let keys = named.map(|database| PoolKey::of(database, &live));
+        self.quotas.configure(&live, &self.usage, self.worker);
+        let named = live
+            .database_policies
+            .databases()
+            .map(|database| live.policy_of(database));
         let mut before = std::mem::take(&mut self.pools);
-        let (policy, database) = (live.maxmemory_policy, None);
-        for key in keys.chain([PoolKey { policy, database }]) {
+        for policy in named.chain([live.maxmemory_policy]) {
+            let key = PoolKey {
+                policy,
+                database: None,
+            };
             let is_it = |pool: &EvictionPool| pool.key == key;
-            if key.policy != MaxmemoryPolicy::Noeviction && !self.pools.iter().any(is_it) {
+            if policy != MaxmemoryPolicy::Noeviction && !self.pools.iter().any(is_it) {
                 let kept = before.iter().position(is_it).map(|at| before.remove(at));
-                let pool = kept.unwrap_or_else(|| EvictionPool::new(key, self.worker));
+                let mut pool = kept.unwrap_or_else(|| EvictionPool::new(key, self.worker));
+                let none = DatabaseUsage::default();
+                let own = self
+                    .usage
+                    .databases()
+                    .filter(|(database, _)| live.policy_of(*database) == policy);
+                pool.usage = none;
+                own.for_each(|(_, usage)| pool.usage.exchange(none, usage));
+                pool.invalidate();
                 self.pools.push(pool);
             }
         }
         self.node.samples.forget(self.worker);
-        self.pools.iter_mut().for_each(EvictionPool::invalidate);
         self.live = Some(live);
         self.usage.invalidate();
     }
@@ -169,13 +178,13 @@ impl Evictor {
         if self.usage.is_stale() {
             self.count(host);
         }
-        let is_named = |full: &u16| database.is_none_or(|database| database == *full);
-        !self.is_node_full && !self.full_databases.iter().any(is_named)
+        let full = self.quotas.full();
+        !self.is_node_full && database.map_or(full.is_empty(), |database| !full.contains(&database))
     }
 
     /// Bytes that count against `maxmemory` on this node, as of the last count.
     pub fn used_bytes(&self) -> u64 {
-        BASE_BYTES + self.usage.databases().map(|(_, of)| of.bytes).sum::<u64>()
+        BASE_BYTES + self.usage.bytes()
     }
 
     /// Chooses victims if the node is near a limit. To be called after entries were applied. `now`
@@ -188,54 +197,36 @@ impl Evictor {
     ) -> EvictionStep {
         let before = self.used_bytes();
         self.count(host);
-        let used = self.used_bytes();
-        let freed = self.pools.iter_mut().map(|pool| pool.settle(host, now));
-        let growth = (used + freed.sum::<u64>()).saturating_sub(before);
-
+        let (used, mut step) = (self.used_bytes(), EvictionStep::default());
+        let Some(live) = &self.live else {
+            return step;
+        };
+        let context = PoolContext {
+            host,
+            live,
+            now,
+            samples: &self.node.samples,
+        };
+        let (freeing, mut freed) = self.quotas.step(&context, &self.reserved, rng, &mut step);
+        freed += self
+            .pools
+            .iter_mut()
+            .map(|pool| pool.settle(host, now))
+            .sum::<u64>();
+        let growth = (used + freed).saturating_sub(before);
         let needed = self.reserved.added_to(used, Resource::Memory);
-        let node_deficit = self
+        let deficit = self
             .limit
             .as_mut()
             .map_or(0, |it| it.deficit(needed, growth));
-        let mut step = EvictionStep::default();
-        let mut evictable_in_all = None;
-        for at in 0..self.pools.len() {
-            let key = self.pools[at].key;
-            let mut quotas = self.quotas.iter_mut();
-            let quota = quotas.find(|(database, _)| key.database == Some(*database));
-            let own_deficit = quota.map_or(0, |(database, quota)| {
-                let used = self.usage.of(*database).bytes;
-                quota.deficit(
-                    self.reserved.added_to(used, Resource::Quota(*database)),
-                    growth,
-                )
-            });
-            if own_deficit == 0 && node_deficit == 0 {
-                continue;
-            }
-            // Pools have no common measure of coldness, so each gives up the same fraction.
-            let in_all = *evictable_in_all.get_or_insert_with(|| self.evictable_bytes(|_| true));
-            let evictable = self.evictable_bytes(|of| of == key);
-            let Some(live) = self.live.as_ref().filter(|_| evictable > 0) else {
-                continue;
-            };
-            let share = node_deficit as f64 * evictable as f64 / in_all.max(1) as f64;
+        if deficit > freeing && self.evictable_bytes() > 0 {
             let demand = Demand {
-                bytes: own_deficit.max(share as u64),
-                evictable,
+                bytes: deficit - freeing,
                 growth,
             };
             step.is_near_limit = true;
-            let context = PoolContext {
-                host,
-                live,
-                now,
-                samples: &self.node.samples,
-            };
             step.has_more |=
-                self.pools[at].choose_victims(&context, demand, rng, &mut step.requests);
-        }
-        if step.is_near_limit {
+                shares::free(&mut self.pools, &context, demand, rng, &mut step.requests);
             self.decide_admission();
         }
         step
@@ -243,19 +234,21 @@ impl Evictor {
 
     /// To be called ten times a second: counts the active shards again, and adapts to the workload.
     pub fn cycle(&mut self, host: &impl EvictionHost, now: Timestamp, rng: &mut Rng) {
-        (host.active_places()).for_each(|place| self.usage.note_changed(place));
-        let quotas = self.quotas.iter_mut().map(|(_, quota)| quota);
-        quotas.chain(&mut self.limit).for_each(MemoryLimit::adapt);
-        if let Some(live) = &self.live {
+        (host.active_places()).for_each(|place| self.usage.recount(place));
+        self.limit.iter_mut().for_each(MemoryLimit::adapt);
+        self.quotas.cycle();
+        self.pools
+            .iter_mut()
+            .for_each(EvictionPool::recheck_requests);
+        let is_stale = self.pools.iter().any(|pool| pool.needs_sample(now, false));
+        if let Some(live) = self.live.as_ref().filter(|_| is_stale) {
             let context = PoolContext {
                 host,
                 live,
                 now,
                 samples: &self.node.samples,
             };
-            for pool in &mut self.pools {
-                pool.cycle(&context, rng);
-            }
+            shares::resample(&mut self.pools, &context, 0.0, rng);
         }
     }
 
@@ -295,14 +288,20 @@ impl Evictor {
             let Some(live) = &self.live else {
                 return AccessRules::default();
             };
-            let key = PoolKey::of(database, live);
-            let pool = self.pools.iter().find(|pool| pool.key == key);
-            let is_exchanged = is_supported && policy::uses_history(key.policy);
+            let policy = live.policy_of(database);
+            let pools = self
+                .pool_of(database)
+                .into_iter()
+                .chain(self.quotas.pool_of(database));
+            let period_log2 = pools.map(|pool| pool.period_log2).min();
+            // Databases with different policies are compared by idle time.
+            let is_compared = self.pools.len() > 1 && period_log2.is_some();
+            let is_exchanged = is_supported && (policy::uses_history(policy) || is_compared);
             AccessRules {
-                counting: policy::counting(key.policy),
+                counting: policy::counting(policy),
                 lfu_log_factor: live.lfu_log_factor,
                 lfu_decay_minutes: live.lfu_decay_time_minutes,
-                period_log2: pool.map_or(0, |pool| pool.period_log2),
+                period_log2: period_log2.unwrap_or(0),
                 reports_reads: is_exchanged && is_replicated,
                 is_in_snapshots: is_exchanged,
             }
@@ -312,50 +311,56 @@ impl Evictor {
     /// How long reports of reads may wait to be batched, in milliseconds: a small part of the age
     /// at which keys are evicted.
     pub fn report_interval_ms(&self) -> u64 {
-        let periods = self.pools.iter().map(|it| ACCESS_TICK_MS << it.period_log2);
-        (periods.min().unwrap_or(u64::MAX) / 4).clamp(2, 50)
+        match self.pools.is_empty() {
+            true => REPORT_INTERVAL_MS_MAX,
+            false => {
+                ((ACCESS_TICK_MS << self.period_log2_min) / 4).clamp(2, REPORT_INTERVAL_MS_MAX)
+            }
+        }
     }
 
     fn count(&mut self, host: &impl EvictionHost) {
-        if self.usage.count(host, &self.node.usage) {
-            self.pools.iter_mut().for_each(EvictionPool::invalidate);
+        let changes = self.usage.count(host, &self.node.usage, self.worker);
+        for (database, old, new) in changes.sums {
+            if let Some(at) = self.pool_index(database) {
+                self.pools[at].usage.exchange(old, new);
+            }
+            self.quotas.note_usage(database, new);
+        }
+        for database in changes.with_new_candidates {
+            if let Some(at) = self.pool_index(database) {
+                self.pools[at].invalidate();
+            }
+            self.quotas.invalidate(database);
         }
         self.decide_admission();
     }
 
     fn decide_admission(&mut self) {
-        let used = self.used_bytes();
-        let is_full = |limit: &MemoryLimit| {
-            used > limit.bytes() && used - self.evictable_bytes(|_| true) > limit.bytes()
-        };
-        self.is_node_full = self.limit.as_ref().is_some_and(is_full);
-        let is_full = |(database, quota): &&(u16, MemoryLimit)| {
-            let used = self.usage.of(*database).bytes;
-            let is_own = |key: PoolKey| key.database == Some(*database);
-            used > quota.bytes() && used - self.evictable_bytes(is_own) > quota.bytes()
-        };
-        let full = self.quotas.iter().filter(is_full);
-        self.full_databases = full.map(|(database, _)| *database).collect();
+        let unevictable = self.used_bytes() - self.evictable_bytes();
+        self.is_node_full = self.limit.is_some_and(|limit| unevictable > limit.bytes());
     }
 
-    /// Bytes that eviction could free on this node in some of the pools. An estimate under
-    /// `volatile-*` policies.
-    fn evictable_bytes(&self, is_wanted: impl Fn(PoolKey) -> bool) -> u64 {
-        let evictable = self.usage.databases().filter_map(|(database, usage)| {
-            let pool = self.pool_of(database).filter(|pool| is_wanted(pool.key))?;
-            Some(pool.evictable_bytes(&usage))
-        });
-        evictable.sum()
+    /// Bytes that eviction could free on this node. An estimate under `volatile-*` policies.
+    fn evictable_bytes(&self) -> u64 {
+        self.pools.iter().map(EvictionPool::evictable_bytes).sum()
     }
 
     /// The same for one keyspace of `database`.
     pub fn evictable_bytes_in(&self, database: u16, keyspace: &Keyspace) -> u64 {
-        let pool = self.pool_of(database);
-        pool.map_or(0, |pool| pool.evictable_bytes(&DatabaseUsage::of(keyspace)))
+        let pool = self
+            .quotas
+            .pool_of(database)
+            .or_else(|| self.pool_of(database));
+        pool.map_or(0, |pool| pool.evictable_of(&DatabaseUsage::of(keyspace)))
     }
 
     fn pool_of(&self, database: u16) -> Option<&EvictionPool> {
-        let key = PoolKey::of(database, self.live.as_ref()?);
-        self.pools.iter().find(|pool| pool.key == key)
+        self.pool_index(database).map(|at| &self.pools[at])
+    }
+
+    fn pool_index(&self, database: u16) -> Option<usize> {
+        let policy = self.live.as_ref()?.policy_of(database);
+        self.pools.iter().position(|pool| pool.key.policy == policy)
     }
 }

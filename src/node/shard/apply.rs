@@ -285,7 +285,8 @@ impl Shard {
         let command = pending.command.command;
         let untouched = pending.target.untouched;
         if untouched {
-            self.databases.set_untouched(true);
+            self.databases
+                .set_untouched(command.run.only_database(call.database), true);
         }
         let result = match command.run {
             Run::Write(run) => {
@@ -337,7 +338,8 @@ impl Shard {
             error.write(&mut reply);
         }
         if untouched {
-            self.databases.set_untouched(false);
+            self.databases
+                .set_untouched(command.run.only_database(call.database), false);
         }
         !is_large
     }

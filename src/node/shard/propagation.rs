@@ -9,7 +9,8 @@
 
 use bytes::Bytes;
 
-use ringfort_commands::internal::propagation::propagate_rest_of_all;
+use ringfort_commands::internal::propagation::propagate_rest;
+use ringfort_store::Observer;
 
 use super::Shard;
 
@@ -24,20 +25,21 @@ impl Shard {
         if !self.databases.is_propagating() {
             return;
         }
-        propagate_rest_of_all(&mut self.databases, self.applied_clock);
-        for (number, keyspace) in (0u16..).zip(self.databases.iter_mut()) {
-            let propagation = keyspace.take_propagated();
-            if propagation.is_cut_off {
-                put(&mut self.propagation, CUT_OFF, 0, &[]);
-            } else if !propagation.is_empty() {
-                put(
-                    &mut self.propagation,
-                    number,
-                    propagation.commands,
-                    &propagation.bytes,
-                );
-            }
-        }
+        self.databases
+            .collect_touched(Observer::Propagation, |number, keyspace| {
+                propagate_rest(keyspace, self.applied_clock);
+                let propagation = keyspace.take_propagated();
+                if propagation.is_cut_off {
+                    put(&mut self.propagation, CUT_OFF, 0, &[]);
+                } else if !propagation.is_empty() {
+                    put(
+                        &mut self.propagation,
+                        number,
+                        propagation.commands,
+                        &propagation.bytes,
+                    );
+                }
+            });
     }
 
     /// Takes the records of the last applied entry.

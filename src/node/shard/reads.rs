@@ -68,8 +68,9 @@ impl Shard {
             now: clock,
             ..self.read_call(*args, pending.database, clock, seed, pending.target.proto)
         };
+        let only = pending.command.command.run.only_database(call.database);
         if pending.target.untouched {
-            self.databases.set_untouched(true);
+            self.databases.set_untouched(only, true);
         }
         let mut is_answered = true;
         match pending.command.command.run {
@@ -88,7 +89,7 @@ impl Shard {
             }
         }
         if pending.target.untouched {
-            self.databases.set_untouched(false);
+            self.databases.set_untouched(only, false);
         }
         match is_answered {
             true => replies.reply(pending, args, &out),

@@ -2,7 +2,7 @@
 
 use ringfort_cluster::{Epoch, Topology};
 use ringfort_commands::report::DatabaseSize;
-use ringfort_store::{CompressedTotals, Keyspace, Timestamp};
+use ringfort_store::{CompressedTotals, Keyspace, Observer, Timestamp};
 
 use crate::metrics::stats::WorkerStats;
 use crate::shard::Shard;
@@ -29,8 +29,12 @@ pub(crate) fn publish_data(shards: &mut [Shard], now: Timestamp, stats: &WorkerS
         let leads = shard.leads();
         bytes += shard.databases.bytes();
         applied += shard.applied().0 .0;
-        for (number, keyspace) in shard.databases.iter_mut().enumerate() {
-            reads += take_counts(keyspace, number as u16, leads, stats);
+        shard
+            .databases
+            .collect_touched(Observer::Counters, |number, keyspace| {
+                reads += take_counts(keyspace, number, leads, stats);
+            });
+        for (number, keyspace) in shard.databases.in_use().iter().enumerate() {
             if keyspace.is_empty() {
                 continue;
             }
@@ -62,9 +66,9 @@ pub(crate) fn publish_data(shards: &mut [Shard], now: Timestamp, stats: &WorkerS
 }
 
 fn add_size(sizes: &mut Vec<DatabaseSize>, size: DatabaseSize) {
-    match sizes.iter_mut().find(|of| of.number == size.number) {
-        Some(sum) => sum.add(&size),
-        None => sizes.push(size),
+    match sizes.binary_search_by_key(&size.number, |of| of.number) {
+        Ok(at) => sizes[at].add(&size),
+        Err(at) => sizes.insert(at, size),
     }
 }
 

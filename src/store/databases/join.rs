@@ -3,13 +3,14 @@
 
 use std::sync::Arc;
 
-use super::Databases;
+use super::{Databases, Touched};
 use crate::Keyspace;
 
 impl Databases {
     /// Takes out all keys, with their history. Abandons a running capture, and voids the walks over key names.
     pub fn take_keys(&mut self) -> Databases {
         self.end_capture();
+        self.touched = Touched::all();
         let mut keys = Databases::new(0, self.seed, self.limits);
         keys.keyspaces = self.keyspaces.iter_mut().map(Keyspace::take_keys).collect();
         (keys.reach, keys.version, keys.generation) = (self.reach, self.version, self.generation);
@@ -23,11 +24,12 @@ impl Databases {
         let empty = (self.keyspaces.iter())
             .map(|_| Keyspace::new(self.seed, self.limits))
             .collect();
+        self.touched = Touched::all();
         HiddenKeys(std::mem::replace(&mut self.keyspaces, empty))
     }
 
     pub fn restore_keys(&mut self, HiddenKeys(keyspaces): HiddenKeys) {
-        self.keyspaces = keyspaces;
+        (self.keyspaces, self.touched) = (keyspaces, Touched::all());
     }
 
     /// Adds the result of another group's [`Databases::take_keys`], and adds `shift_ms` to its deadlines. The two have no key
@@ -45,6 +47,7 @@ impl Databases {
             self.use_version(1);
         }
         (self.is_sorting, self.is_merging) = (true, true);
+        self.touched = Touched::all();
         let mut others = other.keyspaces.into_iter();
         for keyspace in &mut self.keyspaces {
             let mut other = others
@@ -68,6 +71,7 @@ impl Databases {
     }
 
     pub(super) fn end_merging(&mut self) {
+        self.touched = Touched::all();
         (self.is_sorting, self.is_merging) = (false, false);
         for keyspace in &mut self.keyspaces {
             assert_eq!(

@@ -1,7 +1,7 @@
 //! Splits the data of a shard in two. The keys are sorted beforehand, incrementally. That is a local, physical change,
 //! which no command, digest or snapshot can observe, so replicas need not agree on its progress.
 
-use super::{Databases, KeyScope, SLOTS};
+use super::{Databases, KeyScope, Touched, SLOTS};
 use crate::{Deadline, Keyspace, StrRef, Timestamp, ValueRef};
 
 /// Nothing in the internal keyspaces expires, so the time does not matter.
@@ -85,7 +85,7 @@ impl Databases {
         );
         self.end_capture();
         self.sort_step(usize::MAX);
-        self.is_sorting = false;
+        (self.is_sorting, self.touched) = (false, Touched::all());
         let mut child = Databases::new(0, self.seed, self.limits);
         child.keyspaces = self.keyspaces.iter_mut().map(Keyspace::split_off).collect();
         (child.reach, child.version) = (self.reach, self.version);

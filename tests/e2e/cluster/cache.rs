@@ -130,17 +130,13 @@ fn the_smallest_node_evicts_the_oldest_keys_of_all_leaders() {
             "+OK"
         );
         let mut client = connect(&cluster, 0);
-        let mut smallest = connect(&cluster, 2);
-        // A node that is far over its limit evicts in a single pass, whose sampled cutoff may spare a few old keys.
-        for first in (0..4 * FITTING).step_by(FITTING / 5) {
-            set(&mut client, "key:", first..first + FITTING / 5);
-            until("the node is within its limit", || {
-                database_stat(&mut smallest, 0, "used_memory") <= 4 * MB
-            });
-        }
+        set(&mut client, "key:", 0..4 * FITTING);
+        // Writes do not wait for the smallest node, so it may be far behind.
+        until("the oldest keys are evicted", || {
+            present(&mut client, "key:", 0..2 * FITTING) == 0
+        });
         let newest = 4 * FITTING - FITTING / 2..4 * FITTING;
         assert_eq!(present(&mut client, "key:", newest), FITTING / 2);
-        assert_eq!(present(&mut client, "key:", 0..2 * FITTING), 0);
         let left = present(&mut client, "key:", 0..4 * FITTING);
         assert!(left > FITTING * 3 / 4, "{left} keys are left");
         let log = cluster.members[2].node.as_ref().expect("it runs").log();

@@ -120,7 +120,7 @@ fn contents(shard: &mut TestShard, at: Timestamp) -> (String, Vec<String>) {
 
 /// Has the mirror carry out what the shard has told.
 fn replicate(from: &mut TestShard, to: &mut TestShard) -> Vec<String> {
-    super::propagate_rest_of_all(&mut from.databases, from.now);
+    (from.databases.iter_mut()).for_each(|keyspace| super::propagate_rest(keyspace, from.now));
     let mut propagated = Vec::new();
     for number in 0..from.databases.count() as u16 {
         let mut propagation = from.databases.keyspace_mut(number).take_propagated();

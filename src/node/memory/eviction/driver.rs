@@ -147,17 +147,19 @@ impl Evictor {
     pub(crate) fn run_cycle(&mut self, cx: &mut Context, peers: Option<&mut PeerOutbox>) {
         let (now, mut rng) = (cx.now(), cx.rng.fork());
         self.cycle(&Replicas(cx, peers.as_deref()), now, &mut rng);
-        let unevictable = (self.used_bytes()).saturating_sub(self.evictable_bytes(|_| true));
-        let full_database = self.full_databases.first().map(|&it| u64::from(it) + 1);
+        let unevictable = (self.used_bytes()).saturating_sub(self.evictable_bytes());
+        let full_database = self.quotas.full().first().map(|&it| u64::from(it) + 1);
         let health = &cx.io.stats.health;
         health.unevictable_bytes.set(unevictable);
         health.full_database.set(full_database.unwrap_or(0));
         if self.pools.is_empty() {
             return;
         }
-        let periods = self.pools.iter().map(|pool| pool.period_log2);
-        if !periods.clone().eq(self.ruled_periods.iter().copied()) {
-            self.ruled_periods = periods.collect();
+        let pools = self.pools.iter().chain(self.quotas.pools());
+        let periods: Vec<u8> = pools.map(|pool| pool.period_log2).collect();
+        if periods != self.ruled_periods {
+            self.period_log2_min = periods.iter().copied().min().unwrap_or(0);
+            self.ruled_periods = periods;
             (cx.shards.iter_mut()).for_each(|shard| self.set_access_rules(shard));
         }
         for &place in cx.active.places() {

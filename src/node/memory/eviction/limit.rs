@@ -31,6 +31,10 @@ impl MemoryLimit {
         self.bytes
     }
 
+    pub fn has_headroom(&self) -> bool {
+        self.headroom > 0
+    }
+
     /// Bytes to evict when `used` are in use, of which `growth` are new since the last call: none,
     /// or at least a batch.
     pub fn deficit(&mut self, used: u64, growth: u64) -> u64 {

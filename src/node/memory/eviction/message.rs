@@ -11,7 +11,7 @@
 
 use ringfort_commands::evict_args;
 use ringfort_protocol::OwnedArgs;
-use ringfort_store::{AccessHistory, AccessReport, Timestamp};
+use ringfort_store::{AccessHistory, AccessReport, Observer, Timestamp};
 
 use super::EVICTION_SINCE;
 use crate::forward::codec::{put_sized, take_array, take_sized};
@@ -73,8 +73,8 @@ impl EvictionMessage {
 
     /// The reads that a shard has recorded since the last call.
     pub fn reads_of(shard: &Shard) -> impl Iterator<Item = Self> + '_ {
-        let keyspaces = shard.databases.in_use().iter().zip(0..=u16::MAX);
-        keyspaces.filter_map(|(keyspace, database)| {
+        let keyspaces = shard.databases.touched(Observer::AccessReports);
+        keyspaces.filter_map(|(database, keyspace)| {
             let reports = keyspace.take_access_reports();
             (!reports.is_empty()).then(|| Self::new(shard, database, Body::Reads(reports)))
         })

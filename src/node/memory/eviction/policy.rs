@@ -66,6 +66,14 @@ impl KeyUse {
             ttl_ms: candidate.deadline().map(ttl_ms),
         }
     }
+
+    /// What all policies have in common, for comparing their databases.
+    pub fn idleness(&self) -> f64 {
+        match self.ttl_ms {
+            Some(..0) => BEYOND_IDLE_MS,
+            _ => self.idle_ms as f64,
+        }
+    }
 }
 
 /// A policy, with what it has learned about the workload.

@@ -1,4 +1,5 @@
-//! Chooses victims among databases that share a policy, in all replicas of a worker.
+//! Chooses victims among the databases that share a policy, or in one that is at its quota, in all
+//! replicas of a worker.
 //!
 //! A random sample, weighted by bytes, gives the *cutoff*: the coldness of the coldest few percent
 //! of the node's data. A *hand* sweeps each keyspace, all at the same pace through the hash space,
@@ -12,8 +13,10 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use ringfort_cluster::{Index, Term};
 use ringfort_settings::{Live, MaxmemoryPolicy};
 use ringfort_store::{
-    AccessCounting, AccessHistory, GhostCounts, Keyspace, Rng, Timestamp, ACCESS_TICK_MS,
+    AccessCounting, AccessHistory, EvictionCandidate, GhostCounts, Keyspace, Rng, Timestamp,
+    ACCESS_TICK_MS,
 };
+use smallvec::SmallVec;
 
 use super::message::{Body, EvictionMessage, Victims};
 use super::policy::{counting, uses_history, KeyUse, Ranking};
@@ -27,6 +30,8 @@ const SAMPLE_KEYS_PER_SEGMENT: usize = 4;
 /// How old the sample may be while keys are evicted, and otherwise.
 const SAMPLE_AGE_MS_MAX: u64 = 20;
 const IDLE_SAMPLE_AGE_MS_MAX: u64 = 500;
+/// A sample visits every keyspace, so it is kept longer by that age for each this many.
+const KEYSPACES_PER_SAMPLE_AGE: usize = 128;
 /// The longest period of [`ringfort_store::AccessRules`], as a power of two of ticks: four seconds.
 const PERIOD_LOG2_MAX: u32 = 10;
 /// Keys and segments that one step visits, about half a millisecond, unless it has to keep up with
@@ -47,17 +52,8 @@ const STRIDES_PER_LAP_MIN: usize = 16;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct PoolKey {
     pub policy: MaxmemoryPolicy,
-    /// The one database, if it has a quota. Otherwise all with this policy and without a quota.
+    /// The database whose quota it enforces. `None`: all with this policy, for `maxmemory`.
     pub database: Option<u16>,
-}
-
-impl PoolKey {
-    pub fn of(database: u16, live: &Live) -> Self {
-        Self {
-            policy: live.policy_of(database),
-            database: live.quota_bytes_of(database).map(|_| database),
-        }
-    }
 }
 
 /// A key that was drawn, and how many bytes of the pool it stands for.
@@ -70,38 +66,46 @@ struct SampledKey {
 /// Pool state that all workers share. They must rank keys alike, or each could consider the others'
 /// keys colder.
 #[derive(Default)]
-pub(super) struct PoolSamples(Mutex<Vec<SharedPool>>);
+pub(super) struct PoolSamples(Mutex<SharedPools>);
+
+/// By policy and database.
+type SharedPools = BTreeMap<(u8, Option<u16>), SharedPool>;
 
 struct SharedPool {
-    key: PoolKey,
     ranking: Ranking,
     /// The latest sample of each worker: the cutoff is that of the whole node.
     samples: BTreeMap<u16, Vec<SampledKey>>,
 }
 
 impl SharedPool {
-    fn find(pools: &mut Vec<Self>, key: PoolKey) -> &mut Self {
-        let at = pools.iter().position(|pool| pool.key == key);
-        let at = at.unwrap_or_else(|| {
-            pools.push(Self {
-                key,
+    fn find(pools: &mut SharedPools, key: PoolKey) -> &mut Self {
+        pools
+            .entry((key.policy as u8, key.database))
+            .or_insert_with(|| Self {
                 ranking: Ranking::new(key.policy),
                 samples: BTreeMap::new(),
-            });
-            pools.len() - 1
-        });
-        &mut pools[at]
+            })
     }
 }
 
 impl PoolSamples {
     pub fn forget(&self, worker: u16) {
-        for pool in self.lock().iter_mut() {
+        for pool in self.lock().values_mut() {
             pool.samples.remove(&worker);
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Vec<SharedPool>> {
+    /// Calls `visit` with each key in the node's samples of a pool, and the bytes that it stands for.
+    pub fn for_each(&self, pool: PoolKey, mut visit: impl FnMut(&KeyUse, f64)) {
+        let mut pools = self.lock();
+        let keys = SharedPool::find(&mut pools, pool)
+            .samples
+            .values()
+            .flatten();
+        keys.for_each(|it| visit(&it.key, it.weight));
+    }
+
+    fn lock(&self) -> MutexGuard<'_, SharedPools> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -129,8 +133,7 @@ impl<H: EvictionHost> PoolContext<'_, H> {
 pub(super) struct Demand {
     /// To be freed, including evictions in flight.
     pub bytes: u64,
-    /// All that the pool could free.
-    pub evictable: u64,
+
     /// Written since the last step.
     pub growth: u64,
 }
@@ -166,9 +169,7 @@ struct PendingRequest {
 #[derive(Clone, Copy, Default)]
 struct Cutoff {
     coldness: f64,
-    /// The part of the data that is colder.
-    cold_part: f64,
-    /// How much of that is in this worker's shards.
+    /// How much of the colder data is in this worker's shards.
     own_part: f64,
     /// Each node with a copy of the data sees the same deficit and acts on it, so one of three
     /// replicas evicts a third. If the others have room, it needs a few more round trips.
@@ -180,6 +181,14 @@ struct Cutoff {
 /// One worker's eviction state for the databases of a [`PoolKey`].
 pub(super) struct EvictionPool {
     pub key: PoolKey,
+    /// What its databases hold on the node.
+    pub usage: DatabaseUsage,
+    /// The part of its data that is among the idlest of the pools that compete with it.
+    pub idle_part: f64,
+    /// The part of all those pools' data that the cutoff was set for.
+    pub covered_part: f64,
+    /// The hands have passed all keys beyond the cutoff.
+    is_exhausted: bool,
     worker: u16,
     /// A copy of the shared one, as of the latest sample.
     ranking: Ranking,
@@ -204,6 +213,10 @@ impl EvictionPool {
     pub fn new(key: PoolKey, worker: u16) -> Self {
         Self {
             key,
+            usage: DatabaseUsage::default(),
+            idle_part: 0.0,
+            covered_part: 0.0,
+            is_exhausted: false,
             worker,
             ranking: Ranking::new(key.policy),
             cutoff: Cutoff::default(),
@@ -223,8 +236,13 @@ impl EvictionPool {
         self.cutoff.taken_at = None;
     }
 
+    /// All that the pool could free on the node. An estimate under `volatile-*` policies.
+    pub fn evictable_bytes(&self) -> u64 {
+        self.evictable_of(&self.usage)
+    }
+
     /// How much of a database, or of its part in one shard, may be evicted.
-    pub fn evictable_bytes(&self, usage: &DatabaseUsage) -> u64 {
+    pub fn evictable_of(&self, usage: &DatabaseUsage) -> u64 {
         let estimate = match self.key.policy.is_volatile() {
             true if usage.keys_with_ttl < usage.keys => {
                 let key_bytes = self.key_bytes.unwrap_or(u64::MAX);
@@ -240,22 +258,37 @@ impl EvictionPool {
     pub fn settle(&mut self, host: &impl EvictionHost, now: Timestamp) -> u64 {
         let before = self.pending_bytes();
         (self.pending).retain_mut(|request| !request.is_over(host, now));
+        if self.pending.is_empty() && before > 0 && std::mem::take(&mut self.is_exhausted) {
+            self.invalidate();
+        }
         before - self.pending_bytes()
     }
 
-    fn pending_bytes(&self) -> u64 {
+    pub fn pending_bytes(&self) -> u64 {
         self.pending.iter().map(|request| request.bytes).sum()
     }
 
-    /// Ten times a second.
-    pub fn cycle(&mut self, context: &PoolContext<impl EvictionHost>, rng: &mut Rng) {
-        // Force a recheck: a request that the leader has declined produces no entry.
+    /// Ten times a second: a request that the leader has declined produces no entry.
+    pub fn recheck_requests(&mut self) {
         for request in &mut self.pending {
             request.applied = Index::ZERO;
         }
-        if self.is_sample_older(IDLE_SAMPLE_AGE_MS_MAX, context.now) {
-            self.sample(context, self.cold_part(context.live), rng);
-        }
+    }
+
+    /// Whether the cutoff is too old to choose victims, or if `is_evicting` is false, to give the period.
+    pub fn needs_sample(&self, now: Timestamp, is_evicting: bool) -> bool {
+        let age_ms_max = if is_evicting {
+            SAMPLE_AGE_MS_MAX
+        } else {
+            IDLE_SAMPLE_AGE_MS_MAX
+        };
+        let age_ms_max = age_ms_max * (1 + self.hands.len() / KEYSPACES_PER_SAMPLE_AGE) as u64;
+        let is_old = |at: Timestamp| now.0.saturating_sub(at.0) >= age_ms_max;
+        self.cutoff.taken_at.is_none_or(is_old) || is_evicting && self.adapts()
+    }
+
+    fn adapts(&self) -> bool {
+        self.chosen * self.cutoff.copies > self.evictable_bytes() as f64 * ADAPTATION_PART
     }
 
     /// Chooses the victims for this worker's part of the demand, and adds them to `requests`.
@@ -267,23 +300,6 @@ impl EvictionPool {
         rng: &mut Rng,
         requests: &mut Vec<EvictionMessage>,
     ) -> bool {
-        let needed_part = (demand.bytes as f64 / demand.evictable as f64).min(1.0);
-        let adapts = self.chosen * self.cutoff.copies > demand.evictable as f64 * ADAPTATION_PART;
-        if adapts
-            || needed_part > self.cutoff.cold_part * 1.25
-            || self.is_sample_older(SAMPLE_AGE_MS_MAX, context.now)
-        {
-            let small_share =
-                self.sample(context, self.cold_part(context.live).max(needed_part), rng);
-            if adapts {
-                self.chosen = 0.0;
-                let ghost = self.take_ghost_counts(context);
-                let mut pools = context.samples.lock();
-                SharedPool::find(&mut pools, self.key)
-                    .ranking
-                    .adapt(small_share, ghost);
-            }
-        }
         let own_bytes =
             (demand.bytes as f64 * self.cutoff.own_part / self.cutoff.copies).ceil() as u64;
         let pending = self.pending_bytes();
@@ -295,7 +311,7 @@ impl EvictionPool {
         let goal = SweepGoal {
             urgent: wanted.min(2 * demand.growth),
             wanted,
-            most: wanted + demand.evictable / 128,
+            most: wanted + self.evictable_bytes() / 128,
         };
         self.sweep(context, goal, rng, requests)
     }
@@ -318,6 +334,7 @@ impl EvictionPool {
             .map(|(at, hand)| Reverse((hand.position & stride_mask, at)))
             .collect();
         let (mut found, mut victims, mut visits) = (0, 0, 0);
+        let mut cold: SmallVec<[(f64, EvictionCandidate); 32]> = SmallVec::new();
         let is_out_of_time = loop {
             let Some(Reverse((stride, at))) = next.pop().filter(|_| found < goal.wanted) else {
                 break false;
@@ -336,7 +353,14 @@ impl EvictionPool {
             for candidate in candidates {
                 visits += 1;
                 let coldness = self.ranking.coldness(&KeyUse::of(&candidate, clock), rng);
-                if coldness >= self.cutoff.coldness && found < goal.most {
+                if coldness >= self.cutoff.coldness {
+                    cold.push((coldness, candidate));
+                }
+            }
+            // If not all are needed, the coldest must not be the ones that wait for a lap.
+            cold.sort_unstable_by(|a, b| b.0.total_cmp(&a.0));
+            for (_, candidate) in cold.drain(..) {
+                if found < goal.most {
                     let bytes = candidate.bytes() as u64;
                     let new = || Victims::new(is_volatile, uses_history(self.key.policy));
                     let chosen = pass.victims.get_or_insert_with(new);
@@ -350,6 +374,7 @@ impl EvictionPool {
             next.push(Reverse((hand.position & stride_mask, at)));
         };
         self.chosen += found as f64;
+        self.is_exhausted |= found < goal.wanted && !is_out_of_time;
         if let Some(mean) = found.checked_div(victims) {
             self.key_bytes.get_or_insert(mean);
         }
@@ -414,36 +439,35 @@ impl EvictionPool {
         }
     }
 
-    /// The coldest part of the data from which victims are taken: a hand finds one in about
-    /// `maxmemory-samples` keys. S3-FIFO evicts mostly from its small queue, so its sweep has to be
-    /// twice as selective.
-    fn cold_part(&self, live: &Live) -> f64 {
-        let part = 1.0 / f64::from(live.maxmemory_samples).max(2.0);
+    /// S3-FIFO evicts mostly from its small queue, so its sweep has to be twice as selective.
+    pub fn cold_part(&self, live: &Live) -> f64 {
+        let part = usual_cold_part(live);
         match counting(self.key.policy) {
             AccessCounting::Off | AccessCounting::Lfu => part,
             AccessCounting::S3Fifo => part / 2.0,
         }
     }
 
-    fn is_sample_older(&self, ms: u64, now: Timestamp) -> bool {
-        let taken_at = self.cutoff.taken_at;
-        taken_at.is_none_or(|at| now.0.saturating_sub(at.0) >= ms)
+    /// Replaces this worker's sample. [`EvictionPool::set_cutoff`] must follow.
+    pub fn draw_sample(&mut self, context: &PoolContext<impl EvictionHost>, rng: &mut Rng) {
+        self.place_hands(context, rng);
+        let keys = self.draw(context, rng);
+        let mut pools = context.samples.lock();
+        SharedPool::find(&mut pools, self.key)
+            .samples
+            .insert(self.worker, keys);
     }
 
-    /// Draws a new sample, and sets the cutoff so that `cold_part` of the bytes are colder. Returns
-    /// the part of the bytes with a count of 0.
-    fn sample(
+    /// Sets the cutoff so that `cold_part` of the bytes are colder, and lets the policy adapt.
+    pub fn set_cutoff(
         &mut self,
         context: &PoolContext<impl EvictionHost>,
         cold_part: f64,
         rng: &mut Rng,
-    ) -> f64 {
-        self.place_hands(context, rng);
-        let keys = self.draw(context, rng);
-        let mut ranked = Vec::new();
+    ) {
+        let (mut ranked, adapts) = (Vec::new(), self.adapts());
         let mut pools = context.samples.lock();
         let shared = SharedPool::find(&mut pools, self.key);
-        shared.samples.insert(self.worker, keys);
         self.ranking = shared.ranking;
         for (worker, keys) in &shared.samples {
             let is_own = *worker == self.worker;
@@ -475,14 +499,21 @@ impl EvictionPool {
         let own_part = if cold > 0.0 { own / cold } else { 1.0 };
         self.cutoff = Cutoff {
             coldness,
-            cold_part,
             own_part,
             copies: copies as f64,
             includes_ties: false,
             taken_at: Some(context.now),
         };
-        let small = ranked.iter().filter(|(_, _, it)| it.key.count == 0);
-        small.map(|(_, _, it)| it.weight).sum::<f64>() / total.max(1.0)
+        if adapts {
+            self.chosen = 0.0;
+            let small = ranked.iter().filter(|(_, _, it)| it.key.count == 0);
+            let small_share = small.map(|(_, _, it)| it.weight).sum::<f64>() / total.max(1.0);
+            let ghost = self.take_ghost_counts(context);
+            let mut pools = context.samples.lock();
+            SharedPool::find(&mut pools, self.key)
+                .ranking
+                .adapt(small_share, ghost);
+        }
     }
 
     /// Gives a hand to each keyspace that has candidates. A new hand starts at a random time, so
@@ -492,9 +523,15 @@ impl EvictionPool {
         let mut strides = STRIDES_PER_LAP_MIN;
         for place in 0..context.host.places() {
             let keyspaces = context.host.shard(place).databases.in_use();
-            for (keyspace, database) in keyspaces.iter().zip(0..=u16::MAX) {
-                if self.evictable_bytes(&DatabaseUsage::of(keyspace)) == 0
-                    || PoolKey::of(database, context.live) != self.key
+            let (first, count) = self.key.database.map_or((0, usize::MAX), |it| (it, 1));
+            for (keyspace, database) in keyspaces
+                .iter()
+                .skip(first.into())
+                .zip(first..=u16::MAX)
+                .take(count)
+            {
+                if self.evictable_of(&DatabaseUsage::of(keyspace)) == 0
+                    || context.live.policy_of(database) != self.key.policy
                 {
                     continue;
                 }
@@ -520,7 +557,7 @@ impl EvictionPool {
         let hands = self.hands.iter();
         let hands = hands.filter(|hand| context.host.reaches_leader(hand.place));
         let keyspaces: Vec<_> = hands.filter_map(|hand| context.keyspace(hand)).collect();
-        let bytes_of = |keyspace| self.evictable_bytes(&DatabaseUsage::of(keyspace)) as f64;
+        let bytes_of = |keyspace| self.evictable_of(&DatabaseUsage::of(keyspace)) as f64;
         let total: f64 = keyspaces.iter().map(|(it, _)| bytes_of(it)).sum();
         let (mut keys, mut all_bytes, mut all_keys) = (Vec::new(), 0.0, 0.0);
         for &(keyspace, clock) in &keyspaces {
@@ -573,6 +610,12 @@ impl EvictionPool {
             returned: since(sum.returned, before.returned),
         }
     }
+}
+
+/// The coldest part of the data from which victims are taken: a hand finds one in about
+/// `maxmemory-samples` keys.
+pub(super) fn usual_cold_part(live: &Live) -> f64 {
+    1.0 / f64::from(live.maxmemory_samples).max(2.0)
 }
 
 /// Bytes of victims that one sweep is to find.

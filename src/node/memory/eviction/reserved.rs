@@ -70,6 +70,14 @@ impl NodeReservations {
 }
 
 impl ReservedBytes {
+    /// The databases of whose quotas something is reserved.
+    pub fn databases(&self) -> impl Iterator<Item = u16> + '_ {
+        self.0.iter().filter_map(|(resource, _)| match resource {
+            Resource::Quota(database) => Some(*database),
+            _ => None,
+        })
+    }
+
     /// `used_bytes` and what is reserved of the resource.
     pub fn added_to(&self, used_bytes: u64, resource: Resource) -> u64 {
         let parts = self.0.iter().filter(|it| it.0 == resource);

@@ -67,14 +67,15 @@ impl Cache {
         self.client.heard(worker).matches("-OOM ").count()
     }
 
-    /// Gives keys of database 0 a history.
+    /// Gives keys a history.
     fn age(&mut self, prefix: &str, keys: Range<usize>, idle_ms: u64, count: u8) {
         let now = self.worker().cx.now();
         let access = AccessHistory::new(Timestamp(now.0 - idle_ms), count);
         for key in keys.map(|key| format!("{prefix}{key}")) {
             for shard in &self.alone.worker.cx.shards {
-                let keyspace = shard.databases.keyspace(0);
-                keyspace.set_access_of(key.as_bytes(), access, now);
+                for keyspace in shard.databases.in_use() {
+                    keyspace.set_access_of(key.as_bytes(), access, now);
+                }
             }
         }
     }
@@ -278,6 +279,85 @@ fn one_database_is_a_cache_with_a_quota_and_another_is_never_evicted() {
         .map(|(db, it)| (*db, it.misses, it.evicted_keys))
         .collect();
     assert_eq!(counts, [(0, 0, 2000), (1, 1, 0)]);
+}
+
+/// A database with a quota or another policy lost the same fraction of its keys as all others,
+/// however hot they were.
+#[test]
+fn hot_keys_outlive_cold_ones_of_another_database() {
+    for (name, value) in [
+        ("database-maxmemory", "1=600kb"),
+        ("database-maxmemory", "0=1mb,1=1mb"),
+        ("database-maxmemory-policy", "1=allkeys-lfu"),
+        ("database-maxmemory-policy", "1=volatile-ttl"),
+        (
+            "database-maxmemory-policy",
+            "0=allkeys-s3fifo,1=allkeys-random",
+        ),
+    ] {
+        let mut cache = Cache::start("allkeys-lru");
+        cache.configure(name, value);
+        cache.run(&["SELECT", "1"]);
+        cache.set("hot:", 0..200, &["EX", "1000"]);
+        cache.run(&["SELECT", "0"]);
+        for round in 0..30usize {
+            cache.age("hot:", 0..200, 0, 0);
+            cache.age(
+                "cold:",
+                round.saturating_sub(12) * 100..round * 100,
+                60_000,
+                0,
+            );
+            assert_eq!(cache.set("cold:", round * 100..(round + 1) * 100, &[]), 0);
+        }
+        assert_eq!(cache.left("hot:", 0..200), 200, "{value}");
+        assert!(
+            cache.bytes_of(0) + cache.bytes_of(1) <= ROOM_BYTES,
+            "{value}"
+        );
+    }
+}
+
+#[test]
+fn a_database_that_is_not_used_makes_room_for_one_with_another_policy() {
+    let mut cache = Cache::start("allkeys-lru");
+    cache.configure("database-maxmemory-policy", "1=allkeys-lfu");
+    cache.run(&["SELECT", "1"]);
+    cache.set("unused:", 0..700, &[]);
+    cache.age("unused:", 0..700, 600_000, 100);
+    cache.run(&["SELECT", "0"]);
+    cache.set("new:", 0..600, &[]);
+    assert_eq!(cache.left("new:", 0..600), 600);
+    assert!(cache.left("unused:", 0..700) < 450);
+}
+
+/// The sweep often had enough victims before the end of its lap, and spared the oldest keys there.
+#[test]
+fn a_large_deficit_spares_none_of_the_oldest_keys() {
+    for kept_percent in [15, 20, 25, 30, 35, 40] {
+        let mut cache = Cache::start("allkeys-lru");
+        cache.configure("maxmemory", "100mb");
+        cache.set("key:", 0..4000, &[]);
+        for tenth in 0..400 {
+            cache.age(
+                "key:",
+                tenth * 10..tenth * 10 + 10,
+                500_000 - tenth as u64 * 1000,
+                0,
+            );
+        }
+        let limit = BASE_BYTES + cache.bytes_of(0) * kept_percent / 100;
+        cache.configure("maxmemory", &limit.to_string());
+        settle(cache.worker());
+        let kept = 40 * kept_percent as usize;
+        assert!(BASE_BYTES + cache.bytes_of(0) <= limit, "{kept_percent} %");
+        assert_eq!(
+            cache.left("key:", 0..4000 - 2 * kept),
+            0,
+            "{kept_percent} %"
+        );
+        assert_eq!(cache.left("key:", 4000 - kept / 2..4000), kept / 2);
+    }
 }
 
 /// A node that may not ask other leaders, as during an upgrade, refused writes because of replicas

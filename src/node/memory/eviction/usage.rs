@@ -3,7 +3,8 @@
 
 use std::sync::{Mutex, PoisonError};
 
-use ringfort_store::Keyspace;
+use ringfort_store::{Keyspace, Observer};
+use smallvec::SmallVec;
 
 use super::EvictionHost;
 
@@ -25,42 +26,90 @@ impl DatabaseUsage {
     }
 
     /// One part of this sum has changed from `old` to `new`.
-    fn exchange(&mut self, old: Self, new: Self) {
+    pub fn exchange(&mut self, old: Self, new: Self) {
         self.bytes = self.bytes + new.bytes - old.bytes;
         self.keys = self.keys + new.keys - old.keys;
         self.keys_with_ttl = self.keys_with_ttl + new.keys_with_ttl - old.keys_with_ttl;
     }
 }
 
-/// The sums over all workers, by database.
+/// The sums over all workers.
 #[derive(Default)]
-pub(super) struct NodeUsage(Mutex<Vec<DatabaseUsage>>);
+pub(super) struct NodeUsage(Mutex<Sums>);
+
+#[derive(Default)]
+struct Sums {
+    by_database: Vec<DatabaseUsage>,
+    /// By worker: the databases whose sums have changed since it last copied them.
+    uncopied: Vec<IndexQueue>,
+}
+
+/// Small numbers, each at most once.
+#[derive(Default)]
+struct IndexQueue {
+    queued: Vec<usize>,
+    is_queued: Vec<bool>,
+}
+
+impl IndexQueue {
+    #[inline]
+    fn push(&mut self, index: usize) {
+        if !std::mem::replace(slot(&mut self.is_queued, index), true) {
+            self.queued.push(index);
+        }
+    }
+
+    fn pop(&mut self) -> Option<usize> {
+        let index = self.queued.pop()?;
+        self.is_queued[index] = false;
+        Some(index)
+    }
+}
+
+#[inline]
+fn slot<T: Default>(all: &mut Vec<T>, index: usize) -> &mut T {
+    if all.len() <= index {
+        all.resize_with(index + 1, T::default);
+    }
+    &mut all[index]
+}
+
+/// What a count has found.
+#[derive(Default)]
+pub(super) struct UsageChanges {
+    /// Databases, with what they held on the node before and now.
+    pub sums: SmallVec<[(u16, DatabaseUsage, DatabaseUsage); 2]>,
+    /// Databases in which a keyspace of this worker has got its first key, or its first one with a TTL.
+    pub with_new_candidates: SmallVec<[u16; 4]>,
+}
 
 /// Adds the shards of one worker to the [`NodeUsage`]. Data changes only when entries are applied,
-/// so only those shards are counted again.
+/// so only those shards are counted again, and in them only the databases that were accessed.
 #[derive(Default)]
 pub(super) struct UsageCounter {
     /// By place and database, as of the last count.
     counted: Vec<Vec<DatabaseUsage>>,
-    /// Places that have changed since, each once.
-    changed: Vec<usize>,
-    is_changed: Vec<bool>,
+    /// Places that have changed since.
+    changed: IndexQueue,
+    /// The next count visits all databases of those places.
+    is_thorough: bool,
     is_stale: bool,
     /// A copy of the node's sums, as of the last count.
     node: Vec<DatabaseUsage>,
+    bytes: u64,
 }
 
 impl UsageCounter {
     #[inline]
     pub fn note_changed(&mut self, place: usize) {
-        if self.is_changed.len() <= place {
-            self.is_changed.resize(place + 1, false);
-            self.counted.resize(place + 1, Vec::new());
-        }
-        if !std::mem::replace(&mut self.is_changed[place], true) {
-            self.changed.push(place);
-            self.is_stale = true;
-        }
+        self.changed.push(place);
+        self.is_stale = true;
+    }
+
+    /// For what changes without a command, such as by defragmentation.
+    pub fn recount(&mut self, place: usize) {
+        self.note_changed(place);
+        self.is_thorough = true;
     }
 
     /// Asks for a count, although no shard of this worker may have changed.
@@ -73,29 +122,57 @@ impl UsageCounter {
         self.is_stale
     }
 
-    /// Brings the sums up to date. Returns whether a keyspace has got its first key, or its first
-    /// one with a TTL.
-    pub fn count(&mut self, host: &impl EvictionHost, node: &NodeUsage) -> bool {
-        let mut sums = node.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut has_new_candidates = false;
-        for place in self.changed.drain(..) {
-            self.is_changed[place] = false;
-            let keyspaces = host.shard(place).databases.in_use();
-            let counted = &mut self.counted[place];
-            for databases in [&mut *counted, &mut *sums] {
-                let len = databases.len().max(keyspaces.len());
-                databases.resize(len, DatabaseUsage::default());
-            }
-            for (at, (old, sum)) in counted.iter_mut().zip(sums.iter_mut()).enumerate() {
+    /// Brings the sums up to date.
+    pub fn count(
+        &mut self,
+        host: &impl EvictionHost,
+        node: &NodeUsage,
+        worker: u16,
+    ) -> UsageChanges {
+        let sums = &mut *node.0.lock().unwrap_or_else(PoisonError::into_inner);
+        while sums.uncopied.len() <= usize::from(worker) {
+            let mut all = IndexQueue::default();
+            (0..sums.by_database.len()).for_each(|at| all.push(at));
+            sums.uncopied.push(all);
+        }
+        let mut changes = UsageChanges::default();
+        while let Some(place) = self.changed.pop() {
+            let (databases, counted) =
+                (&host.shard(place).databases, slot(&mut self.counted, place));
+            let (keyspaces, known) = (databases.in_use(), counted.len());
+            let mut count = |at: usize| {
                 let new = keyspaces.get(at).map(DatabaseUsage::of).unwrap_or_default();
-                has_new_candidates |= old.keys == 0 && new.keys > 0;
-                has_new_candidates |= old.keys_with_ttl == 0 && new.keys_with_ttl > 0;
-                sum.exchange(std::mem::replace(old, new), new);
+                let old = std::mem::replace(slot(counted, at), new);
+                if old != new {
+                    slot(&mut sums.by_database, at).exchange(old, new);
+                    sums.uncopied.iter_mut().for_each(|queue| queue.push(at));
+                }
+                if old.keys == 0 && new.keys > 0 || old.keys_with_ttl == 0 && new.keys_with_ttl > 0
+                {
+                    changes.with_new_candidates.push(at as u16);
+                }
+            };
+            match databases
+                .take_touched(Observer::Memory)
+                .filter(|_| !self.is_thorough)
+            {
+                Some(touched) => touched.iter().for_each(|&number| count(number.into())),
+                None => (0..known.max(keyspaces.len())).for_each(count),
             }
         }
-        self.node.clone_from(&sums);
-        self.is_stale = false;
-        has_new_candidates
+        while let Some(at) = sums.uncopied[usize::from(worker)].pop() {
+            let new = sums.by_database[at];
+            let old = std::mem::replace(slot(&mut self.node, at), new);
+            self.bytes = self.bytes + new.bytes - old.bytes;
+            changes.sums.push((at as u16, old, new));
+        }
+        (self.is_stale, self.is_thorough) = (false, false);
+        changes
+    }
+
+    /// What all databases hold on the node.
+    pub fn bytes(&self) -> u64 {
+        self.bytes
     }
 
     /// What a database holds on the node.
