@@ -11,6 +11,7 @@ use ringfort_commands::tally::show_scripts;
 use ringfort_commands::{ClientReach, Topic};
 use ringfort_settings::glob::matches;
 
+use crate::notify::prefixes::Patterns;
 use crate::peer::PeerWorker;
 
 /// A worker with subscribers or tracking clients.
@@ -103,6 +104,8 @@ fn is_here(sources: &[(SubscribedWorker, u32)]) -> bool {
 struct Table {
     /// By [`Topic`].
     names: [Names; 4],
+    /// The names of [`Topic::Pattern`].
+    patterns: Patterns,
     /// Remote workers that have sent a resync on their current link.
     synced: Vec<SubscribedWorker>,
 }
@@ -145,7 +148,15 @@ impl Interests {
         self.update(|table| {
             // Whatever a worker sends before its resync is repeated by the resync.
             if source.node.is_none() || table.synced.contains(&source) {
-                table.names[topic as usize].set(source, name, count);
+                let names = &mut table.names[topic as usize];
+                names.set(source, name, count);
+                match topic {
+                    Topic::Pattern if names.sources.contains_key(name) => {
+                        table.patterns.insert(name)
+                    }
+                    Topic::Pattern => table.patterns.remove(name),
+                    _ => {}
+                }
             }
         });
     }
@@ -164,9 +175,12 @@ impl Interests {
                 return;
             };
             table.synced.remove(at);
-            for names in &mut table.names {
-                names.sources.retain(|_, sources| {
+            for topic in Topic::ALL {
+                table.names[topic as usize].sources.retain(|name, sources| {
                     sources.retain(|known| known.0 != source);
+                    if sources.is_empty() && topic == Topic::Pattern {
+                        table.patterns.remove(name);
+                    }
                     !sources.is_empty()
                 });
             }
@@ -187,11 +201,15 @@ impl Interests {
 
     /// Where a message for a channel has to go. Patterns do not match shard channels.
     pub fn destinations(&self, topic: Topic, channel: &[u8]) -> Destinations {
-        let names = &self.read().names;
-        let patterns = (topic == Topic::Channel).then_some(&names[Topic::Pattern as usize].sources);
-        let matching = patterns.into_iter().flatten();
-        let matching = matching.filter(|(pattern, _)| matches(pattern, channel));
-        let by_pattern = matching.flat_map(|(_, sources)| sources).copied();
+        let Table {
+            names, patterns, ..
+        } = &*self.read();
+        let matching = (topic == Topic::Channel)
+            .then(|| patterns.matching(channel))
+            .into_iter()
+            .flatten();
+        let by_pattern =
+            matching.flat_map(|pattern| names[Topic::Pattern as usize].sources_of(pattern));
         Destinations::of(names[topic as usize].sources_of(channel).chain(by_pattern))
     }
 

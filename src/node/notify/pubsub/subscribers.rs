@@ -9,6 +9,7 @@ use ringfort_protocol::{Proto, Reply};
 use ringfort_settings::glob::matches;
 
 use crate::notify::gaps::Gap;
+use crate::notify::prefixes::Patterns;
 use crate::reply::io::Published;
 use crate::request::target::ConnKey;
 
@@ -32,6 +33,8 @@ pub struct Subscribers {
     places: HashMap<u64, u32>,
     /// The subscribers' places by [`Topic`] and name. A set makes unsubscribing O(1).
     by_name: [HashMap<Name, IndexSet<u32>>; 4],
+    /// The names of [`Topic::Pattern`].
+    patterns: Patterns,
 }
 
 impl Subscribers {
@@ -73,6 +76,9 @@ impl Subscribers {
             .entry(name.clone())
             .or_default();
         places.insert(place);
+        if topic == Topic::Pattern {
+            self.patterns.insert(&name);
+        }
         Some((name, places.len() as u32))
     }
 
@@ -92,6 +98,9 @@ impl Subscribers {
         });
         if left == 0 {
             by_name.remove(&name);
+            if topic == Topic::Pattern {
+                self.patterns.remove(&name);
+            }
         }
         Some((name, left))
     }
@@ -165,10 +174,9 @@ impl Subscribers {
             send_to(places, bytes);
         }
         if topic == Topic::Channel {
-            for (pattern, places) in &self.by_name[Topic::Pattern as usize] {
-                if matches(pattern, channel) {
-                    send_to(places, encode(&[b"pmessage", pattern, channel, message]));
-                }
+            for pattern in self.patterns.matching(channel) {
+                let places = &self.by_name[Topic::Pattern as usize][pattern];
+                send_to(places, encode(&[b"pmessage", pattern, channel, message]));
             }
         }
     }

@@ -7,6 +7,7 @@ use ringfort_commands::{Session, TrackingMode};
 use ringfort_protocol::Proto;
 
 use super::KeyChanges;
+use crate::notify::prefixes::prefixes_of;
 use crate::reply::io::{ChangedBy, ReplyRouter};
 use crate::request::target::{ConnKey, Seq};
 
@@ -137,6 +138,7 @@ pub struct TrackingTable {
     pub items: usize,
     /// The BCAST clients of each prefix.
     pub prefixes: BTreeMap<Key, BTreeSet<u64>>,
+    prefixes_by_client: HashMap<u64, Vec<Key>>,
     repeats: Repeats,
     /// The author of each forwarded request.
     own_requests: BTreeMap<u64, u32>,
@@ -154,6 +156,10 @@ impl TrackingTable {
         for prefix in &tracking.prefixes {
             let clients = self.prefixes.entry(prefix[..].into()).or_default();
             clients.insert(session.id);
+            self.prefixes_by_client
+                .entry(session.id)
+                .or_default()
+                .push(prefix[..].into());
         }
         let tracker = Tracker {
             conn,
@@ -176,10 +182,15 @@ impl TrackingTable {
     }
 
     fn remove_prefixes(&mut self, client: u64) {
-        self.prefixes.retain(|_, clients| {
-            clients.remove(&client);
-            !clients.is_empty()
-        });
+        for prefix in self.prefixes_by_client.remove(&client).unwrap_or_default() {
+            if self
+                .prefixes
+                .get_mut(&prefix)
+                .is_some_and(|clients| clients.remove(&client) && clients.is_empty())
+            {
+                self.prefixes.remove(&prefix);
+            }
+        }
     }
 
     /// Records that a client is about to read a key.
@@ -226,9 +237,14 @@ impl TrackingTable {
         for (key, by) in &changes.keys {
             self.invalidate_readers(key, self.author(*by), replies, &mut out);
         }
-        for (prefix, clients) in &self.prefixes {
-            let matching = changes.keys.iter().filter(|it| it.0.starts_with(prefix));
-            let matching: Vec<_> = matching.map(|(key, by)| (key, self.author(*by))).collect();
+        let mut by_prefix = BTreeMap::new();
+        for (key, by) in &changes.keys {
+            for (prefix, clients) in prefixes_of(&self.prefixes, key) {
+                let (_, matching) = by_prefix.entry(prefix).or_insert((clients, Vec::new()));
+                matching.push((key, self.author(*by)));
+            }
+        }
+        for (clients, matching) in by_prefix.into_values() {
             for &client in clients {
                 let Some(Tracker { conn, author, .. }) = self.clients.get(&client) else {
                     continue;
