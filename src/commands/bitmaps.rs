@@ -9,13 +9,12 @@ mod integer;
 #[cfg(test)]
 mod tests;
 
-use super::{Call, CommandError};
+use super::CommandError;
 use crate::framework::spec::{
     Acl, Arg, Arity, Command, CommandFamily, Flags, KeyFlags, KeySpec, Run,
 };
 use crate::internal::propagation::STRING_PART;
 use ringfort_store::{Keyspace, StrRef};
-use std::borrow::Cow;
 
 const KEY: Arg = Arg::key("key");
 const UNIT: Arg = Arg::one_of(
@@ -211,15 +210,15 @@ pub static COMMANDS: &[Command] = &[
     },
 ];
 
-/// The bytes of a string, with an integer rendered as digits; `None` if the key does not exist.
-fn bytes<'a>(
-    keyspace: &'a Keyspace,
-    call: &Call,
-    index: usize,
-) -> Result<Option<Cow<'a, [u8]>>, CommandError> {
-    Ok(keyspace
-        .get_str(call.arg(index), call.now)?
-        .map(StrRef::to_bytes))
+/// The `N` bytes of a string from `first` on. Bytes past the end are 0.
+fn bytes_at<const N: usize>(string: StrRef<'_>, first: usize) -> [u8; N] {
+    let (mut bytes, len) = ([0; N], string.len());
+    if first < len {
+        string.for_each_piece(first..len.min(first + N), |start, piece| {
+            bytes[start - first..][..piece.len()].copy_from_slice(piece);
+        });
+    }
+    bytes
 }
 
 /// Parses a bit offset, bounded by the maximum string length. BITFIELD's `#n` form counts integers of `width` bits.

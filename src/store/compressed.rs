@@ -7,11 +7,19 @@
 //! Numbers are little-endian. Blocks are independent, so a partial read decodes only those that it
 //! needs. Block format: <https://github.com/lz4/lz4/blob/dev/doc/lz4_Block_format.md>.
 //!
+//! In memory, eight more bytes come first: an id for the cache of decoded blocks. Its bit 31 is set,
+//! which tells it from an original length.
+//!
 //! The types here can only be made by [`CompressedRef::parse`], so decompression cannot fail.
 
+mod block_cache;
+
 use std::ops::{Range, RangeInclusive};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use lz4_flex::block::{compress_into, decompress_into, get_maximum_output_size};
+
+use crate::StrRef;
 
 /// The lengths of strings that may be compressed. None of them is an integer or has the encoding
 /// `embstr`, and the longest takes a few milliseconds to compress.
@@ -19,12 +27,20 @@ pub const COMPRESSIBLE_BYTES: RangeInclusive<usize> = 64..=1 << 20;
 
 const BLOCK_BYTES: usize = 64 << 10;
 const LENGTH_BYTES: usize = 4;
+const ID_BYTES: usize = 8;
+const ID_MARK: u32 = 31;
 /// Every read pays for decompression, so it must save at least one byte in this many.
 const SAVES_ONE_IN: usize = 5;
 
 /// A borrowed compressed string.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Eq)]
 pub struct CompressedRef<'a>(&'a [u8]);
+
+impl PartialEq for CompressedRef<'_> {
+    fn eq(&self, other: &Self) -> bool {
+        self.as_bytes() == other.as_bytes()
+    }
+}
 
 /// An owned compressed string.
 #[derive(Clone, Debug)]
@@ -91,29 +107,74 @@ impl<'a> CompressedRef<'a> {
 
     /// The compressed form.
     pub fn as_bytes(self) -> &'a [u8] {
-        self.0
+        &self.0[self.id().map_or(0, |_| ID_BYTES)..]
+    }
+
+    /// `None` unless it is borrowed from a [`Compressed`].
+    fn id(self) -> Option<u64> {
+        let id = u64::from_le_bytes(*self.0.first_chunk()?);
+        (id >> ID_MARK & 1 == 1).then_some(id)
     }
 
     pub fn original_len(self) -> usize {
-        take_length(self.0).map_or(0, |(len, _)| len)
+        take_length(self.as_bytes()).map_or(0, |(len, _)| len)
     }
 
-    /// Appends `range` of the original string, which must be in bounds, to `out`.
+    /// Appends `range` of the original string, which must be in bounds, to `out`. Reads of the whole
+    /// string bypass the cache, which they would flood.
     pub fn append_to(self, range: Range<usize>, out: &mut Vec<u8>) {
-        let (len, mut rest) = (self.original_len(), &self.0[LENGTH_BYTES..]);
-        for start in (0..range.end).step_by(BLOCK_BYTES) {
+        if range.len() < self.original_len() {
+            return StrRef::Compressed(self)
+                .for_each_piece(range, |_, piece| out.extend_from_slice(piece));
+        }
+        let mut rest = &self.as_bytes()[LENGTH_BYTES..];
+        for start in range.clone().step_by(BLOCK_BYTES) {
             let block = take_block(&mut rest).unwrap_or_default();
-            let (end, at) = (len.min(start + BLOCK_BYTES), out.len());
-            if end <= range.start {
-                continue;
-            }
-            out.resize(at + end - start, 0);
-            let decoded = decompress_into(block, &mut out[at..]);
-            debug_assert_eq!(decoded.ok(), Some(end - start));
-            out.truncate(at + range.end.min(end) - start);
-            out.drain(at..at + range.start.saturating_sub(start));
+            decode(block, BLOCK_BYTES.min(range.end - start), out);
         }
     }
+
+    /// See [`StrRef::find_in_pieces`].
+    pub(crate) fn find_in_pieces<T>(
+        self,
+        range: Range<usize>,
+        mut find: impl FnMut(usize, &[u8]) -> Option<T>,
+    ) -> Option<T> {
+        let mut at = range.start;
+        while at < range.end {
+            let start = at - at % BLOCK_BYTES;
+            let block = match self.id() {
+                Some(id) => block_cache::get_or_decode((id, start), || self.decode_block(start)),
+                None => self.decode_block(start).into(),
+            };
+            let end = range.end.min(start + BLOCK_BYTES);
+            if let Some(found) = find(at, &block[at - start..end - start]) {
+                return Some(found);
+            }
+            at = end;
+        }
+        None
+    }
+
+    fn decode_block(self, start: usize) -> Vec<u8> {
+        let mut rest = &self.as_bytes()[LENGTH_BYTES..];
+        let block = std::iter::from_fn(|| take_block(&mut rest)).nth(start / BLOCK_BYTES);
+        let mut decoded = Vec::new();
+        decode(
+            block.unwrap_or_default(),
+            BLOCK_BYTES.min(self.original_len() - start),
+            &mut decoded,
+        );
+        decoded
+    }
+}
+
+/// Appends the `len` bytes that a block decodes to.
+fn decode(block: &[u8], len: usize, out: &mut Vec<u8>) {
+    let at = out.len();
+    out.resize(at + len, 0);
+    let decoded = decompress_into(block, &mut out[at..]);
+    debug_assert_eq!(decoded.ok(), Some(len));
 }
 
 impl Compressed {
@@ -128,7 +189,9 @@ impl Compressed {
 
 impl From<CompressedRef<'_>> for Compressed {
     fn from(string: CompressedRef<'_>) -> Self {
-        Self(string.0.into())
+        static COUNT: AtomicU64 = AtomicU64::new(0);
+        let id = (COUNT.fetch_add(1, Relaxed) << 1 | 1).rotate_left(ID_MARK);
+        Self([&id.to_le_bytes(), string.as_bytes()].concat().into())
     }
 }
 
@@ -144,7 +207,7 @@ impl CompressedTotals {
     pub(crate) fn of(string: CompressedRef<'_>) -> Self {
         Self {
             values: 1,
-            bytes: string.0.len() as u64,
+            bytes: string.as_bytes().len() as u64,
             original_bytes: string.original_len() as u64,
         }
     }
@@ -212,7 +275,7 @@ fn take_count(nibble: u8, block: &mut &[u8]) -> Option<usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Rng, StrRef};
+    use crate::Rng;
 
     fn text(len: usize) -> Vec<u8> {
         let rows = (0..).flat_map(|row| format!("<tr><td>{row}</td></tr>\n").into_bytes());
@@ -226,13 +289,28 @@ mod tests {
             let (string, mut bytes) = (text(len), Vec::new());
             assert!(compress(&string, &mut bytes));
             let parsed = CompressedRef::parse(&bytes).unwrap();
+            let owned = Compressed::from(parsed);
+            assert_eq!(owned.as_compressed_ref().as_bytes(), bytes);
             assert_eq!(StrRef::Compressed(parsed).to_vec(), string);
             for _ in 0..10 {
                 let end = rng.below(len + 1);
                 let (range, mut out) = (rng.below(end + 1)..end, b"x".to_vec());
-                parsed.append_to(range.clone(), &mut out);
-                assert_eq!(out[1..], string[range]);
+                for form in [parsed, owned.as_compressed_ref()] {
+                    form.append_to(range.clone(), &mut out);
+                    assert_eq!(out.split_off(1), string[range.clone()]);
+                }
             }
+        }
+    }
+
+    #[test]
+    fn a_string_is_not_read_from_the_blocks_of_one_that_it_replaces() {
+        for byte in 0..20 {
+            let (mut bytes, mut out) = (Vec::new(), Vec::new());
+            assert!(compress(&[byte; 1000], &mut bytes));
+            let owned = Compressed::from(CompressedRef::parse(&bytes).unwrap());
+            owned.as_compressed_ref().append_to(5..6, &mut out);
+            assert_eq!(out, [byte]);
         }
     }
 

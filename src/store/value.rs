@@ -100,6 +100,29 @@ impl<'a> StrRef<'a> {
         }
     }
 
+    /// Calls `find` with consecutive pieces of `range`, which must be within the string, and their offsets, until it
+    /// returns something. The pieces of a compressed string come from a cache of decoded blocks.
+    #[inline]
+    pub fn find_in_pieces<T>(
+        &self,
+        range: Range<usize>,
+        mut find: impl FnMut(usize, &[u8]) -> Option<T>,
+    ) -> Option<T> {
+        match self {
+            StrRef::Compressed(string) => string.find_in_pieces(range, find),
+            other => other.with_bytes(|bytes| find(range.start, &bytes[range])),
+        }
+    }
+
+    /// Like [`StrRef::find_in_pieces`], for all pieces.
+    #[inline]
+    pub fn for_each_piece(&self, range: Range<usize>, mut visit: impl FnMut(usize, &[u8])) {
+        self.find_in_pieces(range, |start, piece| {
+            visit(start, piece);
+            None::<()>
+        });
+    }
+
     #[inline]
     pub fn len(&self) -> usize {
         match self {

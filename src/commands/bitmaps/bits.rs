@@ -6,7 +6,7 @@ use ringfort_store::{Keyspace, StrRef};
 use super::super::events::STRING;
 use super::super::large_work::expect_change;
 use super::super::{Call, CommandError, CommandResult};
-use super::bit_offset;
+use super::{bit_offset, bytes_at};
 
 pub fn getbit(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
     let offset = bit_offset(keyspace, call.arg(2), None)?;
@@ -18,18 +18,7 @@ pub fn getbit(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandRes
 
 /// The bit at `offset`. Bits past the end are 0.
 fn bit(string: StrRef<'_>, offset: u64) -> bool {
-    let at = (offset / 8) as usize;
-    if at >= string.len() {
-        return false;
-    }
-    let byte = match string {
-        StrRef::Compressed(string) => {
-            let mut byte = Vec::new();
-            string.append_to(at..at + 1, &mut byte);
-            byte[0]
-        }
-        other => other.with_bytes(|bytes| bytes[at]),
-    };
+    let [byte] = bytes_at(string, (offset / 8) as usize);
     byte & mask(offset) != 0
 }
 

@@ -36,7 +36,8 @@ pub fn bitop(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> Command
     reply.expect_bytes(sources.iter().map(|source| source.len()).sum())?;
     let length = sources.iter().map(|source| source.len()).max().unwrap_or(0);
     if let Some((first, others)) = sources.split_first() {
-        first.append_to(0..first.len(), &mut result);
+        result.reserve_exact(length);
+        first.for_each_piece(0..first.len(), |_, piece| result.extend_from_slice(piece));
         result.resize(length, 0);
         combine_all(&mut result, others, operation);
     }
@@ -90,22 +91,26 @@ fn combine_all(result: &mut [u8], others: &[StrRef<'_>], operation: Operation) {
         Operation::And | Operation::Or | Operation::Xor | Operation::Not => Vec::new(),
         _ => vec![0; result.len()],
     };
-    // Compressed sources are decoded one at a time.
     for other in others {
-        let other = &other.to_bytes();
-        match operation {
+        other.for_each_piece(0..other.len(), |start, piece| match operation {
             // `beside` collects the bits that are set in more than one source.
             Operation::One => {
-                let bytes = result.iter_mut().zip(&mut beside).zip(&**other);
+                let bytes = result[start..]
+                    .iter_mut()
+                    .zip(&mut beside[start..])
+                    .zip(piece);
                 bytes.for_each(|((any, more), byte)| {
                     *more |= *any & byte;
                     *any |= byte;
                 });
             }
             Operation::Diff | Operation::Diff1 | Operation::AndOr => {
-                combine(&mut beside, other, Operation::Or);
+                combine(&mut beside[start..], piece, Operation::Or);
             }
-            _ => combine(result, other, operation),
+            _ => combine(&mut result[start..], piece, operation),
+        });
+        if let Operation::And = operation {
+            result[other.len()..].fill(0);
         }
     }
     if let Operation::Not = operation {
@@ -120,15 +125,11 @@ fn combine_all(result: &mut [u8], others: &[StrRef<'_>], operation: Operation) {
     }
 }
 
-/// Combines a source into the result, which is at least as long.
+/// Combines a piece of a source into the start of `result`, which is at least as long.
 fn combine(result: &mut [u8], source: &[u8], operation: Operation) {
-    let (common, rest) = result.split_at_mut(source.len());
-    let pairs = common.iter_mut().zip(source);
+    let pairs = result.iter_mut().zip(source);
     match operation {
-        Operation::And => {
-            pairs.for_each(|(byte, other)| *byte &= other);
-            rest.fill(0);
-        }
+        Operation::And => pairs.for_each(|(byte, other)| *byte &= other),
         Operation::Or => pairs.for_each(|(byte, other)| *byte |= other),
         Operation::Xor => pairs.for_each(|(byte, other)| *byte ^= other),
         _ => {}

@@ -1,10 +1,9 @@
 //! BITCOUNT and BITPOS, which examine a range of bits.
 
 use ringfort_protocol::Reply;
-use ringfort_store::Keyspace;
+use ringfort_store::{Keyspace, StrRef};
 
 use super::super::{Call, CommandError, CommandResult};
-use super::bytes;
 
 /// A half-open range of bit offsets. Never empty.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,9 +91,9 @@ impl Asked {
     }
 
     /// Clamps the range to a string; `None` if the result is empty.
-    fn within(&self, bytes: &[u8]) -> Option<Range> {
+    fn within(&self, string: StrRef<'_>) -> Option<Range> {
         let unit = if self.in_bits { 1 } else { 8 };
-        let total = bytes.len() as i64 * 8 / unit;
+        let total = string.len() as i64 * 8 / unit;
         let place = |at: i64| if at < 0 { (total + at).max(0) } else { at };
         let start = place(self.start);
         let end = place(self.end.unwrap_or(total - 1)).min(total - 1);
@@ -109,6 +108,20 @@ impl Range {
     /// The approximate length in bytes.
     fn bytes(self) -> usize {
         ((self.end - self.start) / 8) as usize
+    }
+
+    /// The bytes that it touches.
+    fn places(self) -> std::ops::Range<usize> {
+        (self.start / 8) as usize..self.end.div_ceil(8) as usize
+    }
+
+    /// Its part in a piece of those bytes that begins at byte `start`, relative to that piece.
+    fn in_piece(self, start: usize, piece: &[u8]) -> Range {
+        let start = start as u64 * 8;
+        Range {
+            start: self.start.saturating_sub(start),
+            end: (self.end - start).min(piece.len() as u64 * 8),
+        }
     }
 
     /// Calls `visit` for the first and last byte of the range, with the byte's index and the mask of its bits in the
@@ -133,15 +146,19 @@ impl Range {
 
 pub fn bitcount(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
     let asked = Asked::or_later(call, Asked::by_bitcount(call))?;
-    let Some(bytes) = bytes(keyspace, call, 1)? else {
+    let Some(string) = keyspace.get_str(call.arg(1), call.now)? else {
         reply.int(0);
         return Ok(());
     };
-    let range = asked?.within(&bytes);
+    let range = asked?.within(string);
     reply.expect_bytes(range.map_or(0, Range::bytes))?;
     let count = range.map_or(0, |range| {
-        let mut count = set_bits(range.middle(&bytes));
-        range.edges(|place, mask| count += u64::from((bytes[place] & mask).count_ones()));
+        let mut count = 0;
+        string.for_each_piece(range.places(), |start, bytes| {
+            let range = range.in_piece(start, bytes);
+            count += set_bits(range.middle(bytes));
+            range.edges(|place, mask| count += u64::from((bytes[place] & mask).count_ones()));
+        });
         count
     });
     reply.int(count as i64);
@@ -167,17 +184,20 @@ pub fn bitpos(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandRes
     };
     let asked = Asked::or_later(call, Asked::by_bitpos(call))?;
     // A missing key is an infinite string of zero bits, whatever the range.
-    let Some(bytes) = bytes(keyspace, call, 1)? else {
+    let Some(string) = keyspace.get_str(call.arg(1), call.now)? else {
         reply.int(if bit { -1 } else { 0 });
         return Ok(());
     };
     let asked = asked?;
-    let range = asked.within(&bytes);
+    let range = asked.within(string);
     reply.expect_bytes(range.map_or(0, Range::bytes))?;
     let found = range.and_then(|range| {
         // Without an explicit end, the string is treated as padded with zero bits.
         let behind = (!bit && asked.end.is_none()).then_some(range.end);
-        first(&bytes, range, bit).or(behind)
+        let found = string.find_in_pieces(range.places(), |start, bytes| {
+            Some(start as u64 * 8 + first(bytes, range.in_piece(start, bytes), bit)?)
+        });
+        found.or(behind)
     });
     reply.int(found.map_or(-1, |place| place as i64));
     Ok(())

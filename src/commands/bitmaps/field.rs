@@ -3,13 +3,13 @@
 use smallvec::SmallVec;
 
 use ringfort_protocol::Reply;
-use ringfort_store::Keyspace;
+use ringfort_store::{Keyspace, StrRef};
 
 use super::super::events::STRING;
 use super::super::large_work::expect_change;
 use super::super::{Call, CommandError, CommandResult};
 use super::integer::{Encoding, Overflow};
-use super::{bit_offset, bytes};
+use super::{bit_offset, bytes_at};
 
 #[derive(Clone, Copy)]
 enum Action {
@@ -104,10 +104,14 @@ fn read_all(
     operations: &[Operation],
     reply: &mut Reply,
 ) -> CommandResult {
-    let bytes = bytes(keyspace, call, 1)?.unwrap_or_default();
+    let string = keyspace
+        .get_str(call.arg(1), call.now)?
+        .unwrap_or(StrRef::Bytes(b""));
     reply.array(operations.len());
     for operation in operations {
-        reply.int(operation.encoding.read(&bytes, operation.offset));
+        // An unaligned 64-bit field spans nine bytes.
+        let bytes: [u8; 9] = bytes_at(string, (operation.offset / 8) as usize);
+        reply.int(operation.encoding.read(&bytes, operation.offset % 8));
     }
     Ok(())
 }

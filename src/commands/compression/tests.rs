@@ -48,7 +48,10 @@ const OTHERS: &str = "GET k,MGET k x k,STRLEN k,GETRANGE k 5 -9,GETRANGE k 9 2,S
 
 #[test]
 fn every_command_gives_the_same_replies_and_data_on_compressed_strings() {
-    let long = "SET k $L|GETRANGE k 65530 65540|GETBIT k 524290|BITFIELD_RO k GET u32 524280";
+    let long = "SET k $L|GETRANGE k 65530 65540|GETBIT k 524290|BITFIELD_RO k GET u32 524280|\
+        BITFIELD_RO k GET i64 524261|BITCOUNT k|BITCOUNT k 524283 524299 BIT|BITCOUNT k 65536 -1|\
+        BITPOS k 1 524287 -1 BIT|BITPOS k 0 65535|SET m $P|BITOP AND n k m|GET n|BITOP ONE n m k|\
+        GET n|BITOP DIFF n m k|GET n|BITOP XOR n m k";
     for lines in SETTERS.split(',').chain(OTHERS.split(',')).chain([long]) {
         let (mut plain, mut packed) = (TestShard::new(), TestShard::new());
         let check = ["MGET k n m", "PTTL k", "PTTL n", "RF.ITEM n"];
