@@ -6,13 +6,11 @@ use std::collections::HashMap;
 use std::path::PathBuf;
 
 use ureq::http::Uri;
-use ureq::Proxy;
+
 use url::Url;
 
 pub(super) struct Environment {
     variables: HashMap<String, String>,
-    /// From `HTTPS_PROXY` and related variables.
-    pub proxy: Option<Proxy>,
 }
 
 impl Environment {
@@ -20,16 +18,12 @@ impl Environment {
         let variables = std::env::vars_os().filter_map(|(name, value)| {
             Some((name.into_string().ok()?, value.into_string().ok()?))
         });
-        Self {
-            proxy: Proxy::try_from_env(),
-            ..Self::of(variables)
-        }
+        Self::of(variables)
     }
 
     pub fn of(variables: impl IntoIterator<Item = (String, String)>) -> Self {
         Self {
             variables: variables.into_iter().collect(),
-            proxy: None,
         }
     }
 

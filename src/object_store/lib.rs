@@ -6,6 +6,7 @@
 
 #![forbid(unsafe_code)]
 
+mod agents;
 mod azure;
 mod bucket;
 pub mod ca_roots;
@@ -15,6 +16,7 @@ mod google;
 mod google_emulator;
 #[cfg(test)]
 mod mock;
+mod proxy;
 mod refreshing;
 mod s3;
 mod signer;

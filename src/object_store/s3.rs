@@ -1,5 +1,7 @@
 //! Configures a store in Amazon S3 or a compatible store from the environment variables of the AWS SDKs.
 
+pub(crate) mod former_url;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,14 +16,16 @@ use ureq::http::header::AUTHORIZATION;
 use ureq::http::Method;
 use url::Url;
 
-use super::bucket::{request, BucketStore, StoreLocation};
+use super::bucket::{encoded, request, BucketStore, StoreLocation};
 use super::environment::{base, http_url, Environment};
 use super::failure::RequestFailure;
 use super::refreshing::{parse_json, RefreshingCredentials};
 use super::signer::{header, RequestSigner, SigningScheme};
 use super::transport::{no_retries, HttpTransport};
+use former_url::FormerUrl;
 
 const CA: &[&str] = &["AWS_CA_BUNDLE"];
+const ENDPOINT: &[&str] = &["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"];
 const KEY_ID: &str = "AWS_ACCESS_KEY_ID";
 const SECRET_KEY: &str = "AWS_SECRET_ACCESS_KEY";
 const IDENTITY_FILE: &str = "AWS_WEB_IDENTITY_TOKEN_FILE";
@@ -47,7 +51,18 @@ pub(super) fn open(
         credentials: credentials.clone(),
         region: region.into(),
     };
-    let transport = remote.signing_with(RequestSigner { scheme, source });
+    let mut transport = remote.signing_with(RequestSigner { scheme, source });
+    let former = env
+        .url(ENDPOINT)?
+        .and_then(|it| it.join(&format!("./{}", location.bucket)).ok());
+    if let Some(former) = former.filter(|former| *former != bucket_url) {
+        let prefix = encoded(&location.key(""));
+        transport.former_url = Some(Arc::new(FormerUrl::new(
+            base(&bucket_url),
+            base(&former),
+            &prefix,
+        )));
+    }
     let store = builder
         .with_credentials(credentials)
         .with_skip_signature(true)
@@ -62,12 +77,18 @@ pub(super) fn open(
 }
 
 pub(super) fn bucket_url(bucket: &str, region: &str, env: &Environment) -> Result<Url, String> {
-    let url = match env.url(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"])? {
-        // As with a relative link, a last segment without a final slash is replaced: R2 shows its endpoint with the bucket.
-        Some(endpoint) => match endpoint.join(&format!("./{bucket}")) {
-            Ok(url) => url.into(),
-            Err(error) => return Err(format!("bucket {bucket}: {error}")),
-        },
+    let url = match env.url(ENDPOINT)? {
+        Some(mut endpoint) => {
+            // R2 shows its endpoint with the bucket.
+            let path = endpoint
+                .path()
+                .strip_suffix(&format!("/{bucket}"))
+                .unwrap_or(endpoint.path());
+            endpoint.set_path(&format!("{}/{bucket}", path.trim_end_matches('/')));
+            endpoint.set_query(None);
+            endpoint.set_fragment(None);
+            endpoint.into()
+        }
         // Amazon's wildcard certificate does not cover a bucket name with dots.
         None if bucket.contains('.') => format!("https://s3.{}/{bucket}", domain(region)),
         None => format!("https://{bucket}.s3.{}", domain(region)),

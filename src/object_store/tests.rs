@@ -2,6 +2,7 @@
 //! other host. Real servers, which also verify signatures, are the business of `scripts/run backup`.
 
 pub(crate) mod credentials;
+mod proxies;
 
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::Arc;
@@ -19,7 +20,7 @@ const KEYS: Variables = &[
     ("AWS_SECRET_ACCESS_KEY", "hush"),
 ];
 
-fn environment(variables: Variables) -> Environment {
+pub(super) fn environment(variables: Variables) -> Environment {
     Environment::of(
         variables
             .iter()
@@ -232,6 +233,30 @@ fn s3_signs_the_checksum_and_takes_region_and_endpoint_as_the_sdks_do() {
         url("b", "auto", "http://host:9000/s3/"),
         "http://host:9000/s3/b"
     );
+}
+
+#[test]
+fn the_bucket_follows_the_endpoints_path_unless_only_the_former_url_works() {
+    for (endpoint, root) in [
+        ("/storage/v1/s3", "/storage/v1/s3"),
+        ("/bucket", ""),
+        ("/other-bucket", ""),
+        ("/s3/console", "/s3"),
+    ] {
+        let bucket = MockBucket::default();
+        let served = bucket.clone();
+        let server = MockServer::start(move |request| {
+            let mut request = request.clone();
+            request.path = request.path.strip_prefix(root).unwrap_or("/none").into();
+            served.handle(&request)
+        });
+        let url = format!("{}{endpoint}", server.url);
+        let store = s3(&server, &[("AWS_ENDPOINT_URL_S3", &url)]);
+        store.write("log/1", b"one").unwrap();
+        assert_eq!(store.list("log").unwrap(), ["1"], "{endpoint}");
+        assert_eq!(bucket.keys(), ["p/log/1"]);
+        assert!(server.requests().len() <= 4, "the URL is chosen once");
+    }
 }
 
 /// Answers with these replies, and then as an empty bucket.

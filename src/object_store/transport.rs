@@ -25,9 +25,11 @@ use ureq::http::{HeaderValue, Method, Request, Response, StatusCode};
 use ureq::typestate::AgentScope;
 use ureq::Agent;
 
+use super::agents::{Agents, Route};
 use super::bucket::{with_empty_segments_named, EMPTY_SEGMENT};
 use super::environment::Environment;
 use super::failure::RequestFailure;
+use super::s3::former_url::FormerUrl;
 use super::signer::RequestSigner;
 use crate::ca_roots::system_roots_and;
 
@@ -48,7 +50,8 @@ const OBJECT_BYTES_MAX: u64 = 4 << 30;
 /// Sends requests to one service. Clones share connections and the retry state.
 #[derive(Clone)]
 pub(super) struct HttpTransport {
-    agent: Agent,
+    agents: Agents,
+    pub former_url: Option<Arc<FormerUrl>>,
     /// Why HTTPS is unavailable. Reported only when a request needs it.
     tls_error: Option<String>,
     signer: Option<Arc<RequestSigner>>,
@@ -83,39 +86,50 @@ pub(super) fn no_retries() -> RetryConfig {
 impl HttpTransport {
     /// For a store or a token service. Trusts the system's CAs and those in the files that `ca_variables` and `SSL_CERT_FILE` name.
     pub fn remote(env: &Environment, ca_variables: &[&str]) -> Self {
-        let config = Agent::config_builder()
-            .proxy(env.proxy.clone())
-            .timeout_connect(Some(Duration::from_secs(10)))
-            .timeout_per_read(Some(Duration::from_secs(30)))
-            .timeout_per_write(Some(Duration::from_secs(30)))
-            .timeout_global(Some(Duration::from_secs(300)));
-        Self::new(config, env, ca_variables)
+        let config = || {
+            Agent::config_builder()
+                .timeout_connect(Some(Duration::from_secs(10)))
+                .timeout_per_read(Some(Duration::from_secs(30)))
+                .timeout_per_write(Some(Duration::from_secs(30)))
+                .timeout_global(Some(Duration::from_secs(300)))
+        };
+        Self::new(config, env, env, ca_variables)
     }
 
     /// For a metadata service on this host, which no proxy can reach and which may be absent.
     pub fn metadata(env: &Environment, ca_variables: &[&str]) -> Self {
-        let config = Agent::config_builder()
-            .proxy(None)
-            .timeout_connect(Some(Duration::from_secs(2)))
-            .timeout_global(Some(Duration::from_secs(10)));
-        Self::new(config, env, ca_variables)
+        let config = || {
+            Agent::config_builder()
+                .timeout_connect(Some(Duration::from_secs(2)))
+                .timeout_global(Some(Duration::from_secs(10)))
+        };
+        Self::new(config, env, &Environment::of([]), ca_variables)
     }
 
-    fn new(config: ConfigBuilder<AgentScope>, env: &Environment, ca_variables: &[&str]) -> Self {
-        let config = config
-            .http_status_as_error(false)
-            .max_redirects(0)
-            .max_idle_connections(CONNECTIONS_MAX)
-            .max_idle_connections_per_host(CONNECTIONS_MAX)
-            .user_agent(concat!("ringfort/", env!("CARGO_PKG_VERSION")));
+    fn new(
+        config: impl Fn() -> ConfigBuilder<AgentScope>,
+        env: &Environment,
+        proxies: &Environment,
+        ca_variables: &[&str],
+    ) -> Self {
         let files = env.files(&[ca_variables, &["SSL_CERT_FILE"]].concat());
-        let (config, tls_error) = match system_roots_and(&files) {
-            Ok(tls) => (config.tls_config(tls), None),
-            Err(error) => (config, Some(error)),
+        let tls = system_roots_and(&files);
+        let config = || {
+            let config = config()
+                .http_status_as_error(false)
+                .max_redirects(0)
+                .max_idle_connections(CONNECTIONS_MAX)
+                .max_idle_connections_per_host(CONNECTIONS_MAX)
+                .user_agent(concat!("ringfort/", env!("CARGO_PKG_VERSION")));
+            match &tls {
+                Ok(tls) => config.tls_config(tls.clone()),
+                Err(_) => config,
+            }
         };
         Self {
-            agent: config.build().new_agent(),
-            tls_error,
+            agents: Agents::new(config, proxies),
+            former_url: None,
+            tls_error: tls.err(),
             signer: None,
             health: Arc::default(),
         }
@@ -135,6 +149,16 @@ impl HttpTransport {
         &self,
         mut request: Request<Bytes>,
     ) -> Result<Response<Vec<u8>>, RequestFailure> {
+        if let Some(former_url) = &self.former_url {
+            former_url.redirect(self, &mut request).await?;
+        }
+        self.sign_and_send(request).await
+    }
+
+    pub async fn sign_and_send(
+        &self,
+        mut request: Request<Bytes>,
+    ) -> Result<Response<Vec<u8>>, RequestFailure> {
         if let Some(signer) = &self.signer {
             request = signer.sign(request).await?;
         }
@@ -148,7 +172,15 @@ impl HttpTransport {
         #[cfg(test)]
         assert_eq!(host, "127.0.0.1", "tests talk only to loopback");
         let port = uri.port().map(|port| format!(":{port}"));
-        let address = format!("{host}{}", port.unwrap_or_default());
+        let mut address = format!("{host}{}", port.unwrap_or_default());
+        let route = self.agents.route(uri).map_err(RequestFailure::new)?;
+        if let Some(proxy) = &route.proxy {
+            address = format!(
+                "{address} through the proxy {}:{}",
+                proxy.host(),
+                proxy.port()
+            );
+        }
         if let (Some("https"), Some(error)) = (uri.scheme_str(), &self.tls_error) {
             return Err(RequestFailure::new(error));
         }
@@ -160,7 +192,7 @@ impl HttpTransport {
         loop {
             attempts += 1;
             let mut pause = backoff.mul_f64(jitter());
-            let (failure, is_transient) = match self.attempt(request) {
+            let (failure, is_transient) = match self.attempt(route, request) {
                 Ok(response) if response.status().is_success() => {
                     self.health.end_outage();
                     return Ok(response);
@@ -185,13 +217,18 @@ impl HttpTransport {
         }
     }
 
-    fn attempt(&self, request: &Request<Bytes>) -> Result<Response<Vec<u8>>, ureq::Error> {
+    fn attempt(
+        &self,
+        route: &Route,
+        request: &Request<Bytes>,
+    ) -> Result<Response<Vec<u8>>, ureq::Error> {
         let _permit = self.health.connections.acquire();
         let (mut head, body) = request.clone().into_parts();
         head.headers.remove(CONTENT_LENGTH);
+        route.address(&mut head)?;
         let response = match head.method {
-            Method::PUT | Method::POST => self.agent.run(Request::from_parts(head, &body[..]))?,
-            _ => self.agent.run(Request::from_parts(head, ()))?,
+            Method::PUT | Method::POST => route.agent.run(Request::from_parts(head, &body[..]))?,
+            _ => route.agent.run(Request::from_parts(head, ()))?,
         };
         self.health.has_answered.store(true, Relaxed);
         let (head, body) = response.into_parts();
@@ -259,7 +296,7 @@ impl ServiceHealth {
     }
 }
 
-fn is_transient(failure: &RequestFailure) -> bool {
+pub(super) fn is_transient(failure: &RequestFailure) -> bool {
     // S3 and STS report some of these with status 400 or 409.
     let codes = [
         "BadDigest",
