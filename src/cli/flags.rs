@@ -8,6 +8,22 @@ pub(super) const CONFIG: &str = "config";
 /// A redis.conf line, for directives without a matching setting.
 pub(super) const DIRECTIVE: &str = "directive";
 
+/// The settings that `-h` lists. `--help` lists all.
+const COMMON: [&str; 12] = [
+    "port",
+    "bind",
+    "http-bind",
+    "dir",
+    "profile",
+    "maxmemory",
+    "maxmemory-policy",
+    "requirepass",
+    "join",
+    "bootstrap-expect",
+    "peer-bind",
+    "cluster-secret",
+];
+
 /// Whether help lists the flags.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Listing {
@@ -73,6 +89,7 @@ fn value_of(row: &Row, matches: &ArgMatches) -> Option<String> {
 fn flag(row: &'static Row) -> Arg {
     let arg = Arg::new(row.name)
         .long(row.name)
+        .hide_short_help(!COMMON.contains(&row.name))
         .help_heading(row.heading.title());
     if row.scope == SettingScope::FlagOnly {
         return arg.action(ArgAction::SetTrue).help(row.doc);

@@ -482,6 +482,19 @@ mod tests {
     }
 
     #[test]
+    fn the_short_help_of_a_node_lists_a_dozen_settings() {
+        let help = printed(&["serve", "-h"]);
+        let listed = TABLE
+            .iter()
+            .filter(|row| help.contains(&format!("--{} <", row.name)));
+        assert_eq!(listed.count(), 12, "{help}");
+        assert!(
+            help.contains("--help") && help.lines().count() < 60,
+            "{help}"
+        );
+    }
+
+    #[test]
     fn variables_of_the_operator_s_commands_are_no_settings() {
         let http = ("RINGFORT_HTTP", "h:1");
         assert_eq!(served(&[], &[http]).startup().port, 6379);

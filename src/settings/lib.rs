@@ -43,7 +43,7 @@ pub use events::{event_kind, event_letters};
 pub use file::{read_file, read_input};
 pub use forms::{BindAddress, HostPort, OutputLimit, OutputLimits};
 pub use kind::{SettingKind, SettingValue};
-pub use memory::{cache_bytes, physical_memory_bytes, ClientsLimit};
+pub use memory::{available_memory_bytes, cache_bytes, physical_memory_bytes, ClientsLimit};
 pub use per_database::PerDatabase;
 pub use redis::{is_redis_directive, redis_line, redis_words};
 pub use redis_data::RedisDataSettings;

@@ -36,8 +36,12 @@ pub(super) fn bytes_or_part(number: i64, whole: u64) -> u64 {
 
 /// `maxmemory-clients` where nobody has set it; 0 where the machine's memory is not known.
 pub(super) fn clients_bytes_by_default() -> i64 {
-    let own = container_limit().unwrap_or_else(physical_memory_bytes);
-    i64::try_from(own / CLIENTS_PART).unwrap_or(i64::MAX)
+    i64::try_from(available_memory_bytes() / CLIENTS_PART).unwrap_or(i64::MAX)
+}
+
+/// The memory limit of the container, or else the machine's memory; 0 if that is unknown.
+pub fn available_memory_bytes() -> u64 {
+    container_limit().unwrap_or_else(physical_memory_bytes)
 }
 
 /// `maxmemory` where nobody has set it: with a limit of the container the kernel would end the process otherwise. 0, for none, where there is no such limit.

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use super::client::OperatorClient;
 use super::failure::{CommandFailure, Completion};
 use super::table::{Align, Cell, Mood, Paint, TextTable};
 use super::terminal::Terminal;
@@ -12,7 +13,8 @@ use super::text::{
 use super::watch::{observe, Stop};
 use super::{config, Format, Session};
 use ringfort_http::api::{
-    CauseKind, ClusterView, NodeState, NodeView, SkewKind, SkewedShard, SplitView,
+    CacheFigures, CacheView, CauseKind, ClusterView, NodeState, NodeView, SkewKind, SkewedShard,
+    SplitView,
 };
 
 const CLUSTER: &str = "/v1/cluster";
@@ -27,7 +29,10 @@ pub(super) fn status(
 ) -> Result<Completion, CommandFailure> {
     let Some(every) = watch else {
         let answer = session.client.get::<ClusterView>(CLUSTER)?;
-        session.print(terminal, &answer, |paint| render(&answer.value, paint))?;
+        let cache = cache_of(&session.polling_client(), &answer.value, session.format);
+        session.print(terminal, &answer, |paint| {
+            render(&answer.value, cache, paint)
+        })?;
         return Ok(match is_check && has_problems(&answer.value) {
             true => Completion::Found,
             false => Completion::Done,
@@ -35,18 +40,34 @@ pub(super) fn status(
     };
     let stop = Stop::catch()?;
     let client = session.polling_client();
-    let observations = observe(every, move || client.get::<ClusterView>(CLUSTER));
+    let format = session.format;
+    let observations = observe(every, move || {
+        let answer = client.get::<ClusterView>(CLUSTER)?;
+        let cache = cache_of(&client, &answer.value, format);
+        Ok::<_, CommandFailure>((answer, cache))
+    });
     while let Some(observation) = observations.next(&stop) {
         match observation {
-            Ok(answer) => match session.format {
+            Ok((answer, cache)) => match session.format {
                 Format::Json => terminal.print(&format!("{}\n", clean_json(&answer.body)))?,
-                Format::Text => terminal.redraw(&render(&answer.value, terminal.paint))?,
+                Format::Text => terminal.redraw(&render(&answer.value, cache, terminal.paint))?,
             },
             Err(failure) if failure.may_pass() => terminal.note(&failure.to_string())?,
             Err(failure) => return Err(failure),
         }
     }
     Ok(Completion::Done)
+}
+
+/// `None` if the node cannot tell, such as one of an earlier release or without a leader.
+fn cache_of(
+    client: &OperatorClient,
+    cluster: &ClusterView,
+    format: Format,
+) -> Option<CacheFigures> {
+    let is_wanted = matches!(format, Format::Text) && cluster.seen_by.is_none();
+    let answer = is_wanted.then(|| client.get::<CacheView>("/v1/cache"))?;
+    Some(answer.ok()?.value.total)
 }
 
 fn has_problems(cluster: &ClusterView) -> bool {
@@ -66,7 +87,7 @@ pub(super) fn seen_by(one: Option<&String>, paint: Paint) -> String {
 }
 
 /// Renders the cluster summary and the node table.
-pub(super) fn render(cluster: &ClusterView, paint: Paint) -> String {
+fn render(cluster: &ClusterView, cache: Option<CacheFigures>, paint: Paint) -> String {
     let digits = digits(cluster);
     let name = |id: &str| match cluster.nodes.iter().find(|node| node.id == id) {
         Some(node) => format!("{} ({})", short(&node.id, digits), address(node)),
@@ -101,6 +122,7 @@ pub(super) fn render(cluster: &ClusterView, paint: Paint) -> String {
         ),
         count(ops),
     );
+    text.extend(cache.as_ref().map(cache_line));
     text.push_str(&shards_line(cluster, paint));
     text.push_str(&format!("{}\n", moves_line(cluster)));
     text.extend(split_line(cluster).map(|line| line + "\n"));
@@ -131,6 +153,23 @@ pub(super) fn render(cluster: &ClusterView, paint: Paint) -> String {
     text.push('\n');
     text.push_str(&nodes_table(&cluster.nodes, digits, paint));
     text
+}
+
+/// The memory is that of all replicas, which is what `maxmemory` limits.
+fn cache_line(cache: &CacheFigures) -> String {
+    let limit = cache
+        .memory_limit_bytes
+        .map_or(" without a limit".into(), |limit| {
+            format!(" of {}", bytes(limit))
+        });
+    let hits = cache.hit_ratio.map_or("no lookups".into(), |ratio| {
+        format!("hit ratio {:.1} %", ratio * 100.0)
+    });
+    let evictions = count(cache.evictions_per_sec.ceil() as u64);
+    format!(
+        "Memory {}{limit}, {hits}, {evictions} evictions/s\n",
+        bytes(cache.memory_bytes)
+    )
 }
 
 fn backup_line(cluster: &ClusterView) -> String {
@@ -278,6 +317,13 @@ pub(super) fn state(node: &NodeView) -> Cell {
     }
 }
 
+fn ops(node: &NodeView) -> String {
+    match node.state {
+        NodeState::Down => "-".into(),
+        _ => count(node.ops_per_sec),
+    }
+}
+
 pub(super) fn p99(node: &NodeView) -> String {
     node.p99_us.map_or("-".into(), micros)
 }
@@ -295,6 +341,7 @@ pub(super) fn nodes_table(nodes: &[NodeView], digits: usize, paint: Paint) -> St
         ("MEMORY", Right),
         ("OPS/S", Right),
         ("P99", Right),
+        ("MAXMEMORY", Right),
     ]);
     for node in sorted(nodes) {
         table.row(vec![
@@ -306,8 +353,12 @@ pub(super) fn nodes_table(nodes: &[NodeView], digits: usize, paint: Paint) -> St
             count(node.holds.into()).into(),
             count(node.lag_entries_max).into(),
             bytes(node.memory_bytes).into(),
-            count(node.ops_per_sec).into(),
+            ops(node).into(),
             p99(node).into(),
+            node.memory_limit_bytes
+                .map(bytes)
+                .unwrap_or_default()
+                .into(),
         ]);
     }
     table.render(paint)
@@ -321,7 +372,7 @@ mod tests {
     #[test]
     fn a_sound_cluster_is_told_in_few_lines() {
         assert_eq!(
-            render(&cluster(), Paint(false)),
+            render(&cluster(), None, Paint(false)),
             "Cluster c1000000, epoch 1,012, leader b2000000 (10.0.0.10:6379)\n\
              3 nodes, 64 shards, 3 replicas each, 81,330 ops/s\n\
              All shards have a leader and are fully replicated.\n\
@@ -346,7 +397,7 @@ mod tests {
         cluster.nodes[0].state = NodeState::Down;
         cluster.nodes[0].silent_ms = Some(185_000);
         cluster.nodes[0].zone = "north".into();
-        let text = render(&cluster, Paint(false));
+        let text = render(&cluster, None, Paint(false));
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(
             lines[2],
@@ -363,7 +414,36 @@ mod tests {
             "{text}"
         );
         assert!(has_problems(&cluster));
-        assert!(render(&cluster, Paint(true)).contains("\x1b[31m"));
+        assert!(render(&cluster, None, Paint(true)).contains("\x1b[31m"));
+    }
+
+    #[test]
+    fn memory_hits_and_evictions_are_shown_and_no_rate_of_a_node_that_is_down() {
+        let mut cluster = cluster();
+        cluster.nodes[0].state = NodeState::Down;
+        cluster.nodes[0].memory_limit_bytes = Some(2 << 30);
+        let mut cache = CacheFigures {
+            memory_bytes: 3 << 30,
+            ..CacheFigures::default()
+        };
+        assert_eq!(
+            cache_line(&cache),
+            "Memory 3.0 GiB without a limit, no lookups, 0 evictions/s\n"
+        );
+        (
+            cache.memory_limit_bytes,
+            cache.hit_ratio,
+            cache.evictions_per_sec,
+        ) = (Some(6 << 30), Some(0.9312), 1200.0);
+        let text = render(&cluster, Some(cache), Paint(false));
+        assert_eq!(
+            text.lines().nth(2),
+            Some("Memory 3.0 GiB of 6.0 GiB, hit ratio 93.1 %, 1,200 evictions/s")
+        );
+        assert!(
+            text.ends_with("98 MiB       -       -    2.0 GiB\n"),
+            "{text}"
+        );
     }
 
     #[test]
@@ -371,7 +451,10 @@ mod tests {
         let mut cluster = cluster();
         let reason = "Leaders are pinned to zone a.";
         cluster.leader_placement.get_or_insert_default().reason = reason.into();
-        assert_eq!(render(&cluster, Paint(false)).lines().nth(4), Some(reason));
+        assert_eq!(
+            render(&cluster, None, Paint(false)).lines().nth(4),
+            Some(reason)
+        );
         assert!(!has_problems(&cluster));
     }
 
@@ -386,7 +469,7 @@ mod tests {
             {"shard": 9, "kind": "hot", "amount": 41000, "percent": 80, "advice": "Yes.",
              "cause": {"kind": "key", "slot": 2400, "percent": 51}}]"#;
         cluster.skewed_shards = serde_json::from_str(skewed).unwrap();
-        let text = render(&cluster, Paint(false));
+        let text = render(&cluster, None, Paint(false));
         let expected = "Shard 3 is splitting: its slots from 900 on become shard 64.\n\
             Shard 7 is oversized (45 MiB, 60 % of all): hash tag {a?} in database 2 holds 98 % of its data.\n  No.\n\
             Shard 9 is hot (41,000 ops/s, 80 % of all): a key in slot 2400 gets 51 % of its requests.\n  Yes.\n";
@@ -399,7 +482,7 @@ mod tests {
         let mut cluster = cluster();
         cluster.problems = ["a", "b", "c"].map(String::from).into();
         cluster.advice = ["Do this.", "Do this.", ""].map(String::from).into();
-        let text = render(&cluster, Paint(false));
+        let text = render(&cluster, None, Paint(false));
         assert!(text.contains("\n! a\n! b\n  Do this.\n! c\n\n"), "{text}");
     }
 
@@ -407,7 +490,7 @@ mod tests {
     fn what_will_need_somebody_is_told_and_is_no_problem() {
         let mut cluster = cluster();
         cluster.warnings = vec!["a certificate ends in 12 days".into()];
-        let text = render(&cluster, Paint(false));
+        let text = render(&cluster, None, Paint(false));
         assert_eq!(text.lines().nth(4), Some("! a certificate ends in 12 days"));
         assert!(!has_problems(&cluster));
     }
@@ -416,7 +499,7 @@ mod tests {
     fn what_one_node_sees_while_nobody_leads_says_so() {
         let mut cluster = cluster();
         cluster.seen_by = Some(std::mem::take(&mut cluster.leader));
-        let text = render(&cluster, Paint(false));
+        let text = render(&cluster, None, Paint(false));
         let head =
             "Cluster c1000000, epoch 1,012, no leader; view of node b2000000 (10.0.0.10:6379)\n";
         assert!(text.starts_with(head), "{text}");
@@ -427,14 +510,14 @@ mod tests {
 
     #[test]
     fn an_empty_or_odd_view_does_no_harm() {
-        let text = render(&ClusterView::default(), Paint(false));
+        let text = render(&ClusterView::default(), None, Paint(false));
         assert!(text.starts_with("Cluster , epoch 0"), "{text}");
         let mut odd = cluster();
         odd.leader = "\u{9b}x".into();
         odd.nodes[0].ops_per_sec = u64::MAX;
         odd.nodes[1].ops_per_sec = u64::MAX;
         odd.nodes[1].host = "::1".into();
-        let text = render(&odd, Paint(false));
+        let text = render(&odd, None, Paint(false));
         assert!(
             text.contains("leader ?x") && text.contains("[::1]:6379"),
             "{text}"

@@ -64,19 +64,35 @@ pub fn commanded(actor: Actor, command: &Registered, args: &Args) {
     }
 }
 
-pub(crate) fn script_flushed(flush: &ScriptFlush) {
+pub(crate) fn script_flushed(flush: &ScriptFlush, has_backup_log: bool) {
     let actor = Actor {
         user: &flush.user,
         from: &flush.from,
     };
-    flushes(actor, &flush.command, flush.database, flush.at);
+    flushes(
+        actor,
+        &flush.command,
+        flush.database,
+        flush.at,
+        has_backup_log,
+    );
 }
 
 /// Logs a FLUSHALL, FLUSHDB or SWAPDB that runs at `now` or later. The millisecond before that has
 /// the old data.
-pub(crate) fn flushes(actor: Actor, command: &str, database: u16, now: Timestamp) {
+pub(crate) fn flushes(
+    actor: Actor,
+    command: &str,
+    database: u16,
+    now: Timestamp,
+    has_backup_log: bool,
+) {
     let before = i128::from(now.0.saturating_sub(1)) * 1_000_000;
     let before = OffsetDateTime::from_unix_timestamp_nanos(before).ok();
+    let hint = match has_backup_log {
+        true => "; the backup log has the previous data at restore_at",
+        false => "",
+    };
     let restore_at = before.and_then(|before| before.format(&Rfc3339).ok());
     let (user, from) = (actor.name(), actor.from);
     tracing::info!(
@@ -86,7 +102,7 @@ pub(crate) fn flushes(actor: Actor, command: &str, database: u16, now: Timestamp
         command,
         database,
         restore_at = restore_at.unwrap_or_default(),
-        "databases flushed or swapped; a backup log has the previous data at restore_at"
+        "databases flushed or swapped{hint}"
     );
 }
 

@@ -21,6 +21,12 @@ pub(crate) fn audit_flush(cx: &Context, session: &Session, call: &Invocation) {
             .filter(|it| it.leads() && it.meta.is_none());
         let clocks = led.map(|shard| shard.read_clock(cx.now()));
         let now = clocks.max().unwrap_or_else(wall_clock);
-        audit::flushes(Actor::of(session), &text, call.database, now);
+        audit::flushes(
+            Actor::of(session),
+            &text,
+            call.database,
+            now,
+            cx.io.has_backup_log,
+        );
     }
 }

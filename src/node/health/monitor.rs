@@ -28,6 +28,8 @@ pub mod kind {
     pub const NO_LEADER: &str = "no_leader";
     /// Only ever a warning, so it is not a label.
     pub const NOEVICTION: &str = "noeviction_may_restart_empty";
+    /// The same.
+    pub const MEMORY_SETTING: &str = "maxmemory_implausible";
     /// Also only a warning: other nodes do its work.
     pub const IMPAIRED: &str = "impaired";
     /// Only in the report for `status`, because clients are not affected. Not a label either.
@@ -56,6 +58,8 @@ const SCRIPT_FAILS: Duration = Duration::from_secs(5);
 const STEP_MS_MAX: u64 = 500;
 /// A warning: less than this part of `maxmemory` is left.
 const MEMORY_LOW_PART: u64 = 10;
+/// A warning: `maxmemory` is below this, so its unit was probably forgotten.
+const MAXMEMORY_BYTES_MIN: u64 = 1 << 20;
 /// A warning: less than this part of the disk is free, and less than this many bytes.
 const DISK_LOW_PART: u64 = 20;
 const DISK_LOW_BYTES: u64 = 1 << 30;
@@ -100,6 +104,7 @@ pub struct HealthMonitor {
     /// Since when each of the states that are debounced has lasted.
     since_ms: BTreeMap<String, u64>,
     log: ProblemLog,
+    available_memory_bytes: Option<u64>,
 }
 
 /// The errors of the last [`WINDOW_S`] seconds.
@@ -150,7 +155,11 @@ impl HealthMonitor {
     /// Samples the node, `elapsed` after the last call; publishes its problems and logs the
     /// changes.
     pub fn run(&mut self, shared: &NodeState, health: &super::NodeHealth, elapsed: Duration) {
-        let problems = self.assess(&HealthSample::of(shared), elapsed);
+        let available = self
+            .available_memory_bytes
+            .get_or_insert_with(ringfort_settings::available_memory_bytes);
+        let sample = HealthSample::of(shared, *available);
+        let problems = self.assess(&sample, elapsed);
         self.log
             .update(&problems, self.now_ms)
             .for_each(|it| it.write());
@@ -169,6 +178,7 @@ impl HealthMonitor {
         problems.extend(self.of_error_replies());
         problems.extend(self.of_cluster(sample));
         problems.extend(of_noeviction(sample));
+        problems.extend(of_memory_setting(sample));
         problems.extend(sample.yields_for.map(of_impairment));
         problems
     }
@@ -356,6 +366,33 @@ fn of_impairment(impairment: Impairment) -> NodeProblem {
     );
     let advice = "Its log has the details. It takes them back after 10 s without a symptom.";
     problem(kind::IMPAIRED, Severity::Warning, cause, advice)
+}
+
+fn of_memory_setting(sample: &HealthSample) -> Option<NodeProblem> {
+    let (limit, available) = (sample.maxmemory_bytes, sample.available_memory_bytes);
+    let (cause, advice) = if (1..MAXMEMORY_BYTES_MIN).contains(&limit) {
+        (
+            format!("has a maxmemory of only {}", size_text(limit)),
+            "A number without a unit means bytes. Write 100mb or 2gb, for example.",
+        )
+    } else if (1..limit).contains(&available) {
+        (
+            format!(
+                "has a maxmemory of {}, but its machine or container has only {}",
+                size_text(limit),
+                size_text(available)
+            ),
+            "It would swap or be killed before it evicts keys or refuses writes. Lower maxmemory.",
+        )
+    } else {
+        return None;
+    };
+    Some(problem(
+        kind::MEMORY_SETTING,
+        Severity::Warning,
+        cause,
+        advice,
+    ))
 }
 
 /// Data that must not be evicted is usually stored nowhere else.

@@ -25,6 +25,8 @@ pub(super) struct HealthSample {
     pub cycles: Vec<u64>,
     pub scripts: Vec<LongScript>,
     pub maxmemory_bytes: u64,
+    /// Of the machine or container; 0 if unknown.
+    pub available_memory_bytes: u64,
     pub policy: &'static str,
     pub unevictable_bytes: u64,
     /// A database that refuses writes, and its quota.
@@ -47,7 +49,7 @@ pub(super) struct HealthSample {
 }
 
 impl HealthSample {
-    pub fn of(shared: &NodeState) -> Self {
+    pub fn of(shared: &NodeState, available_memory_bytes: u64) -> Self {
         let live = shared.settings.live();
         let threads = shared.stats.workers().iter().chain(shared.stats.reading());
         let mut errors = ErrorCounts::default();
@@ -71,6 +73,7 @@ impl HealthSample {
             cycles: workers.iter().map(|it| it.health.cycles.get()).collect(),
             scripts: shared.busy_scripts.running_for(SCRIPT_REPORTED),
             maxmemory_bytes: live.maxmemory_bytes,
+            available_memory_bytes,
             policy: live.maxmemory_policy.name(),
             unevictable_bytes: shared.stats.max(|it| &it.health.unevictable_bytes),
             full_database: full_database.and_then(|db| Some((db, live.quota_bytes_of(db)?))),

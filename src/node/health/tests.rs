@@ -65,7 +65,7 @@ fn only_the_servers_own_errors_are_counted() {
     ] {
         stats.error_reply(text.as_bytes());
     }
-    assert_eq!(HealthSample::of(&shared).errors, [0; 7]);
+    assert_eq!(HealthSample::of(&shared, 0).errors, [0; 7]);
     let own = [
         crate::txn::multi::OOM.as_bytes(),
         crate::txn::multi::EXEC_OOM.as_bytes(),
@@ -74,7 +74,7 @@ fn only_the_servers_own_errors_are_counted() {
         SCRIPT_RUNS.as_bytes(),
     ];
     own.into_iter().for_each(|text| stats.error_reply(text));
-    assert_eq!(HealthSample::of(&shared).errors, [2, 0, 0, 1, 0, 1, 1]);
+    assert_eq!(HealthSample::of(&shared, 0).errors, [2, 0, 0, 1, 0, 1, 1]);
 }
 
 #[test]
@@ -245,4 +245,25 @@ fn a_noeviction_database_is_a_warning_only_if_shards_can_restart_empty() {
     );
     node.sample.noeviction_databases.clear();
     assert_eq!(node.run(1, None), []);
+}
+
+#[test]
+fn a_maxmemory_that_is_tiny_or_above_the_machines_memory_is_a_warning() {
+    let (mut node, class) = (
+        Watched::default(),
+        (kind::MEMORY_SETTING, Severity::Warning),
+    );
+    node.sample.maxmemory_bytes = 100;
+    assert_eq!(
+        node.expect(1, None, class),
+        "has a maxmemory of only 100 bytes"
+    );
+    node.sample.maxmemory_bytes = 2048 * MIB;
+    assert_eq!(node.run(1, None), [], "the machine's memory is unknown");
+    node.sample.available_memory_bytes = 1024 * MIB;
+    assert!(node.expect(1, None, class).ends_with("has only 1024.0 MiB"));
+    for limit in [0, MIB, 1024 * MIB] {
+        node.sample.maxmemory_bytes = limit;
+        assert_eq!(node.run(1, None), []);
+    }
 }

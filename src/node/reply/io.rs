@@ -65,6 +65,8 @@ pub struct ReplyRouter {
     pub pending_io: Vec<PendingIo>,
     /// The `close-on-unknown` setting.
     pub(crate) closes_on_unknown: bool,
+    /// `backup-log` is set.
+    pub has_backup_log: bool,
     collectors: Slab<Collector>,
     callbacks: Slab<Callback>,
     pub(crate) held_replies: HeldReplies,
@@ -191,6 +193,7 @@ impl ReplyRouter {
             buffers: ReplyBuffers::default(),
             pending_io: vec![PendingIo::default()],
             closes_on_unknown: false,
+            has_backup_log: false,
             collectors: Slab::new(),
             callbacks: Slab::new(),
             held_replies: HeldReplies::default(),

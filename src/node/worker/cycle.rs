@@ -243,6 +243,7 @@ impl Worker {
             self.feeds.propagation.is_on(),
         );
         self.cx.io.closes_on_unknown = self.cx.live.close_on_unknown;
+        self.cx.io.has_backup_log = self.cx.shared.settings.startup().backup_log.is_some();
         self.cx.io.set_slow(
             self.cx.live.slowlog_log_slower_than_us,
             self.cx.live.slowlog_max_len,

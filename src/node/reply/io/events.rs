@@ -67,7 +67,9 @@ impl ReplyRouter {
     pub(crate) fn add_tally(&mut self, tally: &CommandTally) {
         self.stats.add(tally);
         if let Some(shown) = &tally.shown {
-            shown.flushes.iter().for_each(audit::script_flushed);
+            for flush in &shown.flushes {
+                audit::script_flushed(flush, self.has_backup_log);
+            }
             self.queues
                 .monitor
                 .by_scripts

@@ -311,9 +311,14 @@ impl<'a> Overview<'a> {
             data_bytes: tally.data_bytes,
             memory_limit_bytes: usage.and_then(|it| it.memory_limit_bytes),
             disk_free_bytes: usage.and_then(|it| Some(it.disk?.free_bytes)),
-            ops_per_sec: load.ops_per_sec,
+            // The last report of a node that is down says nothing about now.
+            ops_per_sec: if self.is_up(node.id) {
+                load.ops_per_sec
+            } else {
+                0
+            },
             clients: load.clients,
-            p99_us: (load.p99_us > 0).then_some(load.p99_us),
+            p99_us: (load.p99_us > 0 && self.is_up(node.id)).then_some(load.p99_us),
             uptime_s: load.uptime_s,
             certificate_ends: certificates::FOR_CLIENTS.expiry(self, node),
             peer_certificate_ends: certificates::FOR_PEERS.expiry(self, node),
