@@ -147,6 +147,33 @@ async function browsesKeys(browser, nodes) {
   await until("one key matches", async () => (await page.locator("#key-list tbody tr").count()) === 1);
   assert.match(await page.locator("#key-list tbody tr").textContent(), /string\d h/);
   done("keys of each type are found, shown and deleted, whatever their names");
+
+  const pages = Array.from({ length: 2500 }, (_, number) => [`page:${number}`, "v"]);
+  await run("MSET", ...pages.flat(), "page", "v");
+  await page.getByRole("searchbox").fill("page");
+  await page.keyboard.press("Enter");
+  const first = page.locator("#key-list tbody tr a").first();
+  await until("the exact match is first", async () => (await first.textContent()) === "page");
+  await first.click();
+  await page.getByLabel("TTL in seconds").fill("7200");
+  await page.keyboard.press("Enter");
+  await page.getByRole("button", { name: "Change TTL" }).click();
+  await page.getByRole("button", { name: "Never expire" }).waitFor();
+  assert.ok((await run("TTL", "page")).result > 7000);
+  await page.getByRole("button", { name: "Never expire" }).click();
+  await page.getByRole("button", { name: "Remove TTL" }).click();
+  await until("the TTL is removed", async () => (await run("TTL", "page")).result === -1);
+  done("an exact match is listed first, and its TTL is changed");
+
+  await page.getByRole("searchbox").fill("page:*");
+  await page.getByRole("button", { name: "Search" }).click();
+  await page.getByRole("button", { name: "Delete matches" }).click();
+  await page.locator("#dialog-text", { hasText: "2,500 keys" }).filter({ hasText: "will be deleted" }).waitFor();
+  await run("SET", "page:new", "v");
+  await page.getByRole("button", { name: "Delete keys" }).click();
+  await page.locator("#notice", { hasText: "2,500 keys were deleted." }).waitFor();
+  assert.deepEqual((await run("KEYS", "page*")).result.sort(), ["page", "page:new"]);
+  done("the keys that the preview has found are deleted, and no others");
   await close(page);
 }
 

@@ -46,7 +46,7 @@ static FILES: LazyLock<Vec<PageFile>> = LazyLock::new(|| {
         "text/css; charset=utf-8": "style.css";
         "image/svg+xml": "icon.svg";
         "text/javascript; charset=utf-8":
-            "main.js" "actions.js" "activity.js" "api.js" "browser.js" "chart.js" "contents.js" "dom.js" "figures.js" "format.js" "value.js" "nodes.js" "shards.js" "verdict.js";
+            "main.js" "actions.js" "activity.js" "api.js" "browser.js" "chart.js" "contents.js" "dom.js" "figures.js" "format.js" "key_actions.js" "value.js" "nodes.js" "shards.js" "verdict.js";
     }
 });
 

@@ -10,6 +10,15 @@ import { address, bytes, counted, seconds } from "./format.js";
 
 const NOTICE_MS = 10_000;
 
+/**
+ * @param {string} path
+ * @param {object} body
+ * @returns {Promise<string>}
+ */
+async function post(path, body) {
+  return (await ask(path, body)).message;
+}
+
 /** @param {NodeView} node @returns {Order} */
 function drain(node) {
   return {
@@ -27,8 +36,7 @@ function drain(node) {
       ];
     },
     yes: "Drain node",
-    path: `/v1/nodes/${node.id}/drain`,
-    body: {},
+    run: () => post(`/v1/nodes/${node.id}/drain`, {}),
   };
 }
 
@@ -38,8 +46,7 @@ function undrain(node) {
     title: `Undrain ${address(node)}?`,
     tell: () => ["The node returns to service and receives its share of replicas and leaders."],
     yes: "Undrain node",
-    path: `/v1/nodes/${node.id}/undrain`,
-    body: {},
+    run: () => post(`/v1/nodes/${node.id}/undrain`, {}),
   };
 }
 
@@ -52,8 +59,7 @@ function rebalance() {
       "New replicas are created before old ones are removed, throttled to protect client traffic. A balanced cluster is not changed.",
     ],
     yes: "Rebalance",
-    path: "/v1/rebalance",
-    body: {},
+    run: () => post("/v1/rebalance", {}),
   };
 }
 
@@ -73,8 +79,7 @@ function transfer({ cluster, shards }, node, shard) {
       "Automatic leader balancing may move the leadership again.",
     ],
     yes: "Make leader",
-    path: `/v1/shards/${shard}/transfer`,
-    body: { to: node.id },
+    run: () => post(`/v1/shards/${shard}/transfer`, { to: node.id }),
   };
 }
 
@@ -120,7 +125,10 @@ export async function confirm(order, done) {
   dialog.showModal();
   no.focus();
   try {
-    const lines = await order.tell();
+    const lines = await order.tell((line) => {
+      if (mine !== opened || !dialog.open) throw new Error("the dialog was closed");
+      tell([line]);
+    });
     if (mine !== opened) return;
     tell(lines);
     yes.hidden = false;
@@ -149,8 +157,7 @@ function reasonOf(error) {
 async function carryOut(order, done) {
   note(`${order.yes}: in progress ...`, "");
   try {
-    const answer = await ask(order.path, order.body, order.method);
-    note(answer.message, "well");
+    note(await order.run(), "well");
     done(true);
   } catch (error) {
     note(reasonOf(error), "bad");

@@ -1,15 +1,17 @@
-// The key browser: search, the view of one key, and deletion.
+// The key browser: search, the view of one key, and the buttons that change keys.
 
 import { confirm } from "./actions.js";
 import { keyLink } from "./activity.js";
 import { ask, Refused } from "./api.js";
 import { byId, el, nothing, show, table } from "./dom.js";
 import { base64Of, bytes, bytesOf, count, counted, nameOf, seconds } from "./format.js";
+import { changeTtl, deleteMatches, quoted } from "./key_actions.js";
 import { valueOf } from "./value.js";
 
 const PAGE_KEYS = 50;
 /** A search for a rare name pauses after this many requests. */
 const REQUESTS_MAX = 10;
+const TTL_SECONDS_MAX = 1e10;
 
 /** @type {{ query: Record<string, string>, cursor: string | null, keys: Map<string, import("./types.js").KeySummary> } | null} */
 let search = null;
@@ -31,13 +33,13 @@ function refusal(error) {
 export function resetBrowser() {
   search = null;
   opened += 1;
-  byId("more-keys").hidden = true;
+  byId("more-keys").hidden = byId("delete-matches").hidden = true;
   show(byId("key-list"));
   show(byId("key-view"), nothing("Select a key."));
 }
 
 /**
- * Searches for what the form says. Text without wildcards may occur anywhere in a name.
+ * Searches for what the form says. Text without wildcards may occur anywhere in a name, and the key of that name is listed first.
  * @param {number} database
  * @param {boolean} isNew whether to replace an earlier search
  */
@@ -45,9 +47,25 @@ export async function searchKeys(database, isNew) {
   if (search && !isNew) return;
   const given = new FormData(/** @type {HTMLFormElement} */ (byId("search")));
   const [text, type] = [String(given.get("pattern")), String(given.get("type"))];
-  const pattern = /[*?[]/.test(text) ? text : `*${text.replaceAll("\\", "\\\\")}*`;
-  search = { query: { database: String(database), details: "true", pattern, ...(type && { type }) }, cursor: "0", keys: new Map() };
+  const isPattern = /[*?[]/.test(text);
+  const pattern = isPattern ? text : `*${text.replaceAll("\\", "\\\\")}*`;
+  const mine = (search = { query: { database: String(database), details: "true", pattern, ...(type && { type }) }, cursor: "0", keys: new Map() });
+  byId("more-keys").hidden = byId("delete-matches").hidden = true;
+  // A scan may not reach it for a long time.
+  const exact = text && !isPattern ? await ask(pathOf(base64Of(text), database)).catch(() => null) : null;
+  if (mine !== search) return;
+  if (exact && (!type || exact.kind === type)) mine.keys.set(base64Of(text), exact);
   await findMore();
+}
+
+/**
+ * In hexadecimal, any name is safe in a path, even "..".
+ * @param {string} base64 the key's name
+ * @param {number} database
+ */
+function pathOf(base64, database) {
+  const digits = Array.from(bytesOf({ base64 }), (byte) => byte.toString(16).padStart(2, "0")).join("");
+  return `/v1/keys/0x${digits}?encoding=hex&database=${database}`;
 }
 
 async function findMore() {
@@ -77,6 +95,7 @@ function showList() {
   const none = cursor === null ? "No key that you may read matches." : "No match so far.";
   show(byId("key-list"), table([["Key", "long"], ["Type", "number"], ["TTL", "number"], ["Memory", "number extra"]], rows, none));
   byId("more-keys").hidden = cursor === null;
+  byId("delete-matches").hidden = keys.size === 0;
 }
 
 /**
@@ -86,9 +105,7 @@ function showList() {
 export async function openKey(base64, database) {
   const mine = (opened += 1);
   const target = byId("key-view");
-  // In hexadecimal, any name is safe in a path, even "..".
-  const digits = Array.from(bytesOf({ base64 }), (byte) => byte.toString(16).padStart(2, "0")).join("");
-  const path = `/v1/keys/0x${digits}?encoding=hex&database=${database}`;
+  const path = pathOf(base64, database);
   const name = nameOf({ base64 }) || '""';
   const title = el("h3", { tabindex: -1 }, el("code", {}, name));
   let parts;
@@ -101,15 +118,19 @@ export async function openKey(base64, database) {
     const remove = el("button", { type: "button", class: "end danger" }, "Delete");
     remove.onclick = () => {
       const tell = () => [`The key is deleted from database ${database}. This cannot be undone.`];
-      const shown = name.length > 200 ? `${name.slice(0, 200)}...` : name;
-      void confirm({ title: `Delete \u201c${shown}\u201d?`, tell, yes: "Delete key", path, method: "DELETE" }, (isDone) => {
+      const run = async () => (await ask(path, undefined, "DELETE")).message;
+      void confirm({ title: `Delete ${quoted(name)}?`, tell, yes: "Delete key", run }, (isDone) => {
         if (!isDone) return;
         search?.keys.delete(base64);
         showList();
         show(target, nothing("The key was deleted."));
       });
     };
-    parts = [el("div", { class: "title" }, title, remove), el("dl", {}, ...facts.map(([what, value]) => el("div", {}, el("dt", {}, what), el("dd", {}, value)))), ...valueOf(key)];
+    parts = [el("div", { class: "title" }, title, remove), el("dl", {}, ...facts.map(([what, value]) => el("div", {}, el("dt", {}, what), el("dd", {}, value)))), ttlForm(base64, database, key), ...valueOf(key)];
+    if (search?.keys.has(base64) && search.query.database === String(database)) {
+      search.keys.set(base64, { kind: key.kind, ttl_ms: key.ttl_ms, memory_bytes: key.memory_bytes });
+      showList();
+    }
   } catch (error) {
     parts = [el("div", { class: "title" }, title), refusal(error)];
   }
@@ -119,4 +140,32 @@ export async function openKey(base64, database) {
   title.focus();
 }
 
+/**
+ * @param {string} base64 the key's name
+ * @param {number} database
+ * @param {import("./types.js").KeySummary} key
+ */
+function ttlForm(base64, database, key) {
+  const change = (/** @type {number | null} */ ttl) => void confirm(changeTtl(base64, database, ttl), () => void openKey(base64, database));
+  const input = /** @type {HTMLInputElement} */ (el("input", { type: "number", min: 1, max: TTL_SECONDS_MAX, required: true }));
+  const persist = el("button", { type: "button" }, "Never expire");
+  persist.onclick = () => change(null);
+  const form = el("form", { class: "search" }, el("label", {}, "TTL in seconds ", input), el("button", { type: "submit" }, "Set"), key.ttl_ms !== null && persist);
+  form.onsubmit = (event) => {
+    event.preventDefault();
+    change(input.valueAsNumber);
+  };
+  return form;
+}
+
 byId("more-keys").addEventListener("click", () => void findMore());
+byId("delete-matches").addEventListener("click", () => {
+  const mine = search;
+  if (!mine) return;
+  void confirm(deleteMatches(mine.query), () => {
+    if (mine !== search) return;
+    resetBrowser();
+    search = { query: mine.query, cursor: "0", keys: new Map() };
+    void findMore();
+  });
+});

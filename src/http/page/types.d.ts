@@ -100,12 +100,11 @@ export interface Plan {
 /** What is asked before something is done. */
 export interface Order {
   title: string;
-  /** Says what will happen, or throws why nothing can. */
-  tell: () => string[] | Promise<string[]>;
+  /** Says what will happen, or throws why nothing can. `progress` throws once the dialog is closed. */
+  tell: (progress: (line: string) => void) => string[] | Promise<string[]>;
   yes: string;
-  path: string;
-  body?: object;
-  method?: string;
+  /** Returns what to report. */
+  run: () => Promise<string>;
 }
 
 export interface Latency {
