@@ -26,7 +26,10 @@ pub use object_table::COMMANDS as OBJECT;
 pub use sort::{
     refusal as sort_refusal, sort_as_read, sort_as_sent, COMMANDS as SORT, SORT_AS_READ_SINCE,
 };
-pub use walk::{keys_in_order, randomkey_in_order, scan_in_order};
+pub use walk::{
+    cursor_in_order, keys_in_order, names_between, randomkey_in_order, scan_in_order, CURSOR_BITS,
+    CURSOR_END, STEP_KEYS_MIN,
+};
 
 use super::{Call, CommandError};
 use ringfort_store::Databases;

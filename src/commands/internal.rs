@@ -18,7 +18,7 @@ use super::events::HASH;
 use super::large_work::expect_encoded;
 use super::{Call, CommandError, CommandResult};
 use crate::framework::spec::{
-    Arity, Command, CommandFamily, Flags, KeyFlags, KeySpec, Run, Spread,
+    Arity, Command, CommandFamily, Flags, KeyFlags, KeySpec, Merge, Run, Spread,
 };
 use crate::transactions::guards::VERSIONS_SINCE;
 
@@ -26,6 +26,9 @@ use crate::transactions::guards::VERSIONS_SINCE;
 /// takes both the entry id and the idempotent id, and is never treated as a duplicate. BF.RESERVE and BF.INSERT size
 /// the filter exactly as Redis does.
 pub const REPLAY: &str = "RF.REPLAY";
+
+/// The first semantics version with RF.NAMES.
+pub const NAMES_SINCE: u16 = 9;
 
 /// Defaults for the commands that block until a key has data, without consuming it.
 const AWAIT: Command = Command {
@@ -198,6 +201,19 @@ pub static COMMANDS: &[Command] = &[
         flags: Flags::WRITE.and(Flags::INTERNAL),
         semantics: 3,
         run: Run::Write(sweep_fields),
+        ..Command::BASE
+    },
+    Command {
+        name: "RF.NAMES",
+        since: "8.2.0",
+        family: CommandFamily::Generic,
+        complexity: "O(N), N: keys in the range",
+        summary: "Lists the matching keys between two cursors of a script's SCAN.",
+        arity: Arity::Exact(4),
+        flags: Flags::READONLY.and(Flags::INTERNAL),
+        semantics: NAMES_SINCE,
+        run: Run::Read(crate::generic::names_between),
+        spread: Spread::Everywhere(Merge::Concat),
         ..Command::BASE
     },
 ];

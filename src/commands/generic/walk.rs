@@ -55,15 +55,17 @@ pub fn keys(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResul
 }
 
 /// The cursors of [`scan_in_order`] have this many bits, so that a Lua number holds them.
-const CURSOR_BITS: u32 = 48;
+pub const CURSOR_BITS: u32 = 48;
+/// The position after the last key.
+pub const CURSOR_END: u64 = 1 << CURSOR_BITS;
 /// Each step sorts at least one segment, which a smaller step would mostly waste.
-const STEP_KEYS_MIN: usize = 32;
+pub const STEP_KEYS_MIN: usize = 32;
 
-/// Visits at least `count` keys from `cursor` on, and returns the next cursor. Unlike [`Keyspace::scan`], where it stops
+/// Visits at least `count` keys from `cursor` up to `end`, and returns the next cursor. Unlike [`Keyspace::scan`], where it stops
 /// does not depend on the layout of the table, which differs between replicas.
 fn step_in_order(
     keyspace: &Keyspace,
-    (cursor, count): (u64, usize),
+    (cursor, end, count): (u64, u64, usize),
     now: Timestamp,
     mut visit: impl FnMut(&[u8], ValueRef<'_>),
 ) -> u64 {
@@ -72,7 +74,9 @@ fn step_in_order(
     while let Some(hash) = from.filter(|_| next.is_none()) {
         from = keyspace.scan(hash, 1, now, |key, value| {
             let position = keyspace.hash(key) >> (64 - CURSOR_BITS);
-            if seen < count || position == last {
+            if position >= end {
+                next.get_or_insert(end);
+            } else if seen < count || position == last {
                 (seen, last) = (seen + 1, position);
                 visit(key, value);
             } else {
@@ -80,20 +84,41 @@ fn step_in_order(
             }
         });
     }
-    next.unwrap_or(0)
+    next.unwrap_or(end) % CURSOR_END
 }
 
-/// SCAN with the same reply on every replica. Returns the number of keys that it has looked at.
+/// The position at which a SCAN in a script resumes.
+pub fn cursor_in_order(call: &Call) -> Result<u64, CommandError> {
+    // Any other cursor is not from a script. Starting again misses no key.
+    Ok(Some(parse_cursor(call.arg(1))?)
+        .filter(|it| *it < CURSOR_END)
+        .unwrap_or(0))
+}
+
+/// RF.NAMES pattern from to: the matching keys between two cursors of [`scan_in_order`].
+pub fn names_between(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
+    let (from, end) = (parse_cursor(call.arg(2))?, parse_cursor(call.arg(3))?);
+    let mut keys: Vec<Box<[u8]>> = Vec::new();
+    step_in_order(keyspace, (from, end, usize::MAX), call.now, |key, _| {
+        keys.extend(glob::matches(call.arg(1), key).then(|| key.into()));
+    });
+    reply.array(keys.len());
+    keys.iter().for_each(|key| reply.bulk(key));
+    Ok(())
+}
+
+/// SCAN with the same reply on every replica, which stops at the cursor `end` at the latest. Returns the number of keys
+/// that it has looked at.
 pub fn scan_in_order(
     keyspace: &Keyspace,
+    end: u64,
     call: &Call,
     reply: &mut Reply,
 ) -> Result<usize, CommandError> {
-    // Any other cursor is from a time when the keys were in several groups. Starting again misses no key.
-    let cursor = Some(parse_cursor(call.arg(1))?).filter(|it| it >> CURSOR_BITS == 0);
+    let cursor = cursor_in_order(call)?;
     let mut seen = 0;
     answer_scan(call, reply, |count, visit| {
-        let step = (cursor.unwrap_or(0), count.max(STEP_KEYS_MIN));
+        let step = (cursor, end, count.max(STEP_KEYS_MIN));
         step_in_order(keyspace, step, call.now, |key, value| {
             seen += 1;
             visit(key, value);
@@ -108,7 +133,7 @@ pub fn randomkey_in_order(keyspace: &Keyspace, call: &Call, reply: &mut Reply) {
     // A choice among several keeps the gaps between hashes from favoring any key much.
     for cursor in [rng.next_u64() >> (64 - CURSOR_BITS), 0] {
         if keys.len() < STEP_KEYS_MIN {
-            let step = (cursor, STEP_KEYS_MIN - keys.len());
+            let step = (cursor, CURSOR_END, STEP_KEYS_MIN - keys.len());
             step_in_order(keyspace, step, call.now, |key, _| keys.push(key.into()));
         }
     }
@@ -155,7 +180,7 @@ mod tests {
         let mut steps: Vec<(_, u64)> = Vec::new();
         while steps.last().is_none_or(|it| it.1 != 0) {
             let (cursor, mut keys) = (steps.last().map_or(0, |it| it.1), Vec::new());
-            let next = step_in_order(keyspace, (cursor, count), NOW, |key, _| {
+            let next = step_in_order(keyspace, (cursor, CURSOR_END, count), NOW, |key, _| {
                 keys.push(key.to_vec())
             });
             steps.push((keys, next));

@@ -1,24 +1,74 @@
 //! KEYS, SCAN, DBSIZE and RANDOMKEY in scripts that work on copies. These commands see only the keys that the script
 //! has, so the matching names are first collected from all shards, and the script is run again with those keys. The
 //! request for a listing is a placeholder among the discovered keys, with a name that no client would choose.
+//!
+//! SCAN lists only a *block*: an aligned range of cursors that probably has COUNT keys. If the script scans beyond it, the
+//! next block is 16 times as large, so that all its runs together cost little more than the last one.
+
+use std::ops::Range;
 
 use ringfort_protocol::{Args, OwnedArgs};
-use ringfort_store::canonical_int;
+use ringfort_store::Databases;
 
 use super::terms::Terms;
+use crate::generic::{cursor_in_order, CURSOR_BITS, STEP_KEYS_MIN};
+use crate::scan::ScanOptions;
 use crate::transactions::packed;
-use crate::{Call, Command};
+use crate::{Call, Command, CommandError};
 
-/// The placeholder prefixes for a requested and a completed listing. A database number and a pattern follow.
+/// The placeholder prefixes for a requested and a completed listing. Numbers follow, separated by commas, then a space
+/// and the pattern. A request has the database, and for SCAN its cursor and COUNT. A result has the database, and the level
+/// and first cursor of its block unless that is the whole database.
 const WANTED: &str = "\0to be listed ";
 const LISTED: &str = "\0was listed ";
+
+/// A block of level `n` has one in `2^n` of the keys. Lower levels would save too little.
+const LEVELS: Range<u32> = 3..33;
+const LEVELS_PER_RUN: u32 = 4;
+/// Groups list a block in one go, and a whole database in slices.
+const BLOCK_KEYS_MAX: u64 = 16 << 10;
 
 /// A request to list the matching keys of a database.
 pub struct WantedNames {
     /// The argument index of the placeholder.
     place: usize,
     pub database: u16,
-    pub pattern: Vec<u8>,
+    pattern: Vec<u8>,
+    /// The cursor and COUNT of a SCAN.
+    step: Option<(u64, u64)>,
+    /// The level of the largest block that was listed for this pattern.
+    listed_level: Option<u32>,
+}
+
+/// The cursors whose first `level` bits are those of `start`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CursorBlock {
+    level: u32,
+    start: u64,
+}
+
+impl CursorBlock {
+    const ALL: Self = Self { level: 0, start: 0 };
+
+    fn around(cursor: u64, level: u32) -> Self {
+        let shift = CURSOR_BITS - level;
+        Self {
+            level,
+            start: cursor >> shift << shift,
+        }
+    }
+
+    fn end(self) -> u64 {
+        self.start + (1 << (CURSOR_BITS - self.level))
+    }
+
+    fn stand_in(self, database: u16, pattern: &[u8]) -> Vec<u8> {
+        let head = match self {
+            Self::ALL => format!("{LISTED}{database} "),
+            Self { level, start } => format!("{LISTED}{database},{level},{start} "),
+        };
+        [head.as_bytes(), pattern].concat()
+    }
 }
 
 /// Whether a command enumerates keys in this way.
@@ -36,12 +86,42 @@ fn pattern_of<'a>(call: &Call<'a>) -> &'a [u8] {
     found.map_or(b"*", |at| call.arg(at + 1))
 }
 
-/// The placeholder keys for such a call: before and after the names are listed.
-pub(super) fn stand_ins(call: &Call) -> [Vec<u8>; 2] {
-    [WANTED, LISTED].map(|word| {
-        let word = format!("{word}{} ", call.database).into_bytes();
-        [&word, pattern_of(call)].concat()
-    })
+/// The placeholder with which such a call, other than SCAN, has to ask for its listing. `None` if it is there.
+pub(super) fn missing_listing(databases: &Databases, call: &Call) -> Option<Vec<u8>> {
+    let (database, pattern) = (call.database, pattern_of(call));
+    let is_listed = databases.may_hold(&CursorBlock::ALL.stand_in(database, pattern));
+    (!is_listed).then(|| [format!("{WANTED}{database} ").as_bytes(), pattern].concat())
+}
+
+/// How far a SCAN can go on the keys that were listed.
+pub(super) enum ScanReach {
+    Until(u64),
+    /// Nowhere: it has to ask with this placeholder.
+    Unlisted(Vec<u8>),
+}
+
+pub(super) fn scan_reach(databases: &Databases, call: &Call) -> Result<ScanReach, CommandError> {
+    let (cursor, count) = (
+        cursor_in_order(call)?,
+        ScanOptions::parse(call, 2, true)?.count,
+    );
+    let (database, pattern) = (call.database, pattern_of(call));
+    let mut blocks = [0]
+        .into_iter()
+        .chain(LEVELS)
+        .map(|level| CursorBlock::around(cursor, level));
+    Ok(
+        match blocks.find(|block| databases.may_hold(&block.stand_in(database, pattern))) {
+            Some(block) => ScanReach::Until(block.end()),
+            None => ScanReach::Unlisted(
+                [
+                    format!("{WANTED}{database},{cursor},{count} ").as_bytes(),
+                    pattern,
+                ]
+                .concat(),
+            ),
+        },
+    )
 }
 
 /// Whether a key is such a placeholder.
@@ -57,22 +137,72 @@ pub fn wanted_names(args: &Args) -> Option<WantedNames> {
         true => packed::found_places(args),
         false => Terms::found_places(args).collect(),
     };
-    places.into_iter().find_map(|place| {
-        let rest = args.at(place).strip_prefix(WANTED.as_bytes())?;
-        let space = memchr::memchr(b' ', rest)?;
+    let mut wanted = places.iter().find_map(|&place| {
+        let (numbers, pattern) = parse(WANTED, args.at(place))?;
         Some(WantedNames {
             place,
-            database: u16::try_from(canonical_int(&rest[..space])?).ok()?,
-            pattern: rest[space + 1..].to_vec(),
+            database: u16::try_from(*numbers.first()?).ok()?,
+            pattern: pattern.to_vec(),
+            step: numbers.get(1).copied().zip(numbers.get(2).copied()),
+            listed_level: None,
         })
-    })
+    })?;
+    let listed = places
+        .iter()
+        .filter_map(|&place| parse(LISTED, args.at(place)));
+    let levels = listed.filter_map(|(numbers, pattern)| match numbers[..] {
+        [database, level, _] if database == wanted.database.into() && pattern == wanted.pattern => {
+            u32::try_from(level).ok()
+        }
+        _ => None,
+    });
+    wanted.listed_level = levels.min();
+    Some(wanted)
+}
+
+/// The numbers and the pattern of a placeholder.
+fn parse<'a>(prefix: &str, key: &'a [u8]) -> Option<(Vec<u64>, &'a [u8])> {
+    let rest = key.strip_prefix(prefix.as_bytes())?;
+    let space = memchr::memchr(b' ', rest)?;
+    let numbers = std::str::from_utf8(&rest[..space]).ok()?.split(',');
+    let numbers: Option<_> = numbers.map(|number| number.parse().ok()).collect();
+    Some((numbers?, &rest[space + 1..]))
 }
 
 impl WantedNames {
-    /// The arguments with the listed names added. `None` if there are too many.
-    pub fn found(&self, args: &Args, names: &[Vec<u8>]) -> Option<OwnedArgs> {
-        let listed = format!("{LISTED}{} ", self.database).into_bytes();
-        let listed = [&listed[..], &self.pattern].concat();
+    /// What to list if the database has about so many keys. With 0, that is everything.
+    pub fn block(&self, keys: u64) -> CursorBlock {
+        let Some((cursor, count)) = self.step else {
+            return CursorBlock::ALL;
+        };
+        let steps = keys.div_ceil(count.max(STEP_KEYS_MIN as u64));
+        let level = steps.next_power_of_two().ilog2().min(LEVELS.end - 1);
+        let level = (self.listed_level).map_or(level, |listed| {
+            level.min(listed.saturating_sub(LEVELS_PER_RUN))
+        });
+        match LEVELS.contains(&level) && keys >> level <= BLOCK_KEYS_MAX {
+            true => CursorBlock::around(cursor, level),
+            false => CursorBlock::ALL,
+        }
+    }
+
+    /// The command with which each group lists its part of a block.
+    pub fn command(&self, block: CursorBlock) -> OwnedArgs {
+        let [start, end] = [block.start, block.end()].map(|cursor| cursor.to_string());
+        match block {
+            CursorBlock::ALL => OwnedArgs::new([b"KEYS", &self.pattern[..]]),
+            _ => OwnedArgs::new([
+                b"RF.NAMES",
+                &self.pattern[..],
+                start.as_bytes(),
+                end.as_bytes(),
+            ]),
+        }
+    }
+
+    /// The arguments with the names of a block added. `None` if there are too many.
+    pub fn found(&self, args: &Args, block: CursorBlock, names: &[Vec<u8>]) -> Option<OwnedArgs> {
+        let listed = block.stand_in(self.database, &self.pattern);
         let words = args.from(0).enumerate();
         let words = words.map(|(at, word)| if at == self.place { &listed[..] } else { word });
         with_keys(&OwnedArgs::new(words).as_args(), names)
@@ -85,5 +215,33 @@ pub fn with_keys(args: &Args, keys: &[Vec<u8>]) -> Option<OwnedArgs> {
     match packed::may_find_keys(args) {
         true => packed::with_found_keys(args, keys),
         false => Terms::with_keys(args, keys),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_step_lists_about_count_keys_and_each_further_run_sixteen_times_as_many() {
+        let mut wanted = WantedNames {
+            place: 0,
+            database: 0,
+            pattern: b"*".to_vec(),
+            step: Some((5 << 40, 100)),
+            listed_level: None,
+        };
+        assert_eq!(
+            [0, 300].map(|keys| wanted.block(keys)),
+            [CursorBlock::ALL; 2]
+        );
+        let mut sizes = Vec::new();
+        while wanted.listed_level != Some(0) {
+            let block = wanted.block(1 << 20);
+            assert!((block.start..block.end()).contains(&(5 << 40)));
+            sizes.push(1 << 20 >> block.level);
+            wanted.listed_level = Some(block.level);
+        }
+        assert_eq!(sizes, [64, 1024, 16_384, 1 << 20]);
     }
 }

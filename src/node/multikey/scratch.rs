@@ -31,7 +31,8 @@ fn databases(cx: &Context, count: usize) -> Databases {
         .find_map(|it| cx.held_place(*it));
     let shard = cx.shards.get(held.unwrap_or(0));
     let limits = shard.map_or_else(Limits::default, |shard| *shard.databases.limits());
-    Databases::new(count, (0, 0), limits)
+    // The cursors of SCAN in a script are hashes.
+    Databases::new(count, cx.reader.hash_seed, limits)
 }
 
 /// Loads `found` into only as many databases as the command needs, because creating all of them

@@ -1,10 +1,12 @@
 //! Scripts that call KEYS or SCAN: all shards list the matching keys before the script runs again.
 
+use ringfort_cluster::SlotSet;
+use ringfort_commands::internal::NAMES_SINCE;
 use ringfort_commands::{scripting, Merge};
 use ringfort_protocol::replies::strings;
 use ringfort_protocol::OwnedArgs;
 
-use crate::context::Dispatcher;
+use crate::context::{Context, Dispatcher};
 use crate::multikey::gather::TOO_MANY_KEYS;
 use crate::multikey::spread;
 use crate::reply::collector::{Join, INVALID_PEER_REPLY};
@@ -26,7 +28,8 @@ pub(crate) fn with_listed_keys<H: Dispatcher>(
     let cx = host.cx_mut();
     // The connection's next command must not overtake it.
     cx.io.hold_next(&target);
-    let keys = OwnedArgs::new([b"KEYS", &wanted.pattern[..]]);
+    let block = wanted.block(estimated_keys(cx, wanted.database));
+    let keys = wanted.command(block);
     let version = cx.reader.map.version();
     let parts = cx
         .reader
@@ -41,7 +44,7 @@ pub(crate) fn with_listed_keys<H: Dispatcher>(
         let args = match strings(reply) {
             Some(names) => {
                 let names: Vec<_> = names.iter().map(|name| name.to_vec()).collect();
-                let found = wanted.found(&args.as_args(), &names);
+                let found = wanted.found(&args.as_args(), block, &names);
                 found.ok_or_else(|| format!("-{TOO_MANY_KEYS}\r\n").into_bytes())
             }
             // Groups have joined meanwhile.
@@ -61,4 +64,22 @@ pub(crate) fn with_listed_keys<H: Dispatcher>(
     let invocation = Invocation::for_reply(&callback, CommandLine::of(keys), database);
     let join = Join::Merge(Merge::Concat);
     spread::send_parts(host, &invocation, parts, join, callback);
+}
+
+/// The size of a database, extrapolated from this worker's replicas. 0 if it has none, or if some
+/// node can list only whole databases.
+fn estimated_keys(cx: &Context, database: u16) -> u64 {
+    if cx.semantics() < NAMES_SINCE {
+        return 0;
+    }
+    let (mut keys, mut slots) = (0, 0);
+    for &group in cx.reader.map.serving() {
+        if let Some(place) = cx.held_place(group) {
+            keys += cx.shards[place].databases.keyspace(database).len();
+            slots += cx.reader.map.slots(group).map_or(0, SlotSet::len);
+        }
+    }
+    (keys * SlotSet::all().len())
+        .checked_div(slots)
+        .unwrap_or(0) as u64
 }

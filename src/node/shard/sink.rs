@@ -3,7 +3,7 @@
 
 use ringfort_commands::scripting::PUT_OFF;
 use ringfort_commands::transactions::packed::has_guards;
-use ringfort_commands::{for_each_key, Call, Merge};
+use ringfort_commands::{for_each_key, Call};
 use ringfort_protocol::Args;
 use ringfort_store::{KeyEvents, Timestamp};
 
@@ -172,7 +172,7 @@ impl Shard {
         now: Timestamp,
         replies: &mut impl ReplySink,
     ) -> bool {
-        let is_keys = pending.command.command.spread.merges_by(Merge::Concat);
+        let is_keys = pending.command.command.name == "KEYS";
         if !is_keys || self.databases.keyspace(pending.database()).len() < SLICED_KEYS_MIN {
             return false;
         }

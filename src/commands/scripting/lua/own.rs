@@ -3,7 +3,7 @@
 //! instead.
 
 use crate::generic::{
-    keys_in_order, randomkey_in_order, scan_in_order, shared_encoding, shared_refcount,
+    keys_in_order, randomkey_in_order, scan_in_order, shared_encoding, shared_refcount, CURSOR_END,
 };
 use crate::server::contents_usage;
 use crate::{Call, CommandError, Registered, Spread};
@@ -62,7 +62,7 @@ pub fn walk(
 ) -> Result<i64, CommandError> {
     let keyspace = databases.keyspace(call.database);
     if command.command.spread == Spread::Cursor {
-        return scan_in_order(keyspace, call, reply).map(|keys| keys as i64);
+        return scan_in_order(keyspace, CURSOR_END, call, reply).map(|keys| keys as i64);
     }
     randomkey_in_order(keyspace, call, reply);
     Ok(0)

@@ -5,6 +5,7 @@ use sha1::{Digest, Sha1};
 use crate::acl::User;
 use crate::framework::gate::patterns_refusal;
 use crate::framework::spec::{Flags, Run, Spread};
+use crate::generic::scan_in_order;
 use crate::scripting::ScriptCaller;
 use crate::streams::runs_on_bare;
 use crate::tally::{self, ScriptDenial};
@@ -13,7 +14,7 @@ use ringfort_protocol::{format_double, Args, Proto, Reply};
 use ringfort_store::Databases;
 
 use super::super::busy;
-use super::super::listing::{lists_keys, stand_ins};
+use super::super::listing::{lists_keys, missing_listing, scan_reach, ScanReach};
 use super::limits::{cost, spend, Excess, CALL_INSTRUCTIONS};
 use super::replies;
 use super::running::{running, text_buffer, with_running, Buffers, Data, RunningScript};
@@ -362,6 +363,9 @@ fn run_allowed(
         running.budget.left -= super::own::walk(running.data.databases(), command, call, reply)?;
         return Ok(());
     }
+    if command.command.spread == Spread::Cursor {
+        return scan_copies(running, call, reply);
+    }
     let goes_to_replicas = match running.data {
         Data::Write(_) => true,
         Data::Lent(_) => !running.is_read_only,
@@ -398,6 +402,29 @@ fn run_allowed(
     }
 }
 
+/// SCAN on the keys that were listed for a script.
+fn scan_copies(
+    running: &mut RunningScript,
+    call: &Call,
+    reply: &mut Reply,
+) -> Result<(), CommandError> {
+    let databases = running.data.databases();
+    match scan_reach(databases, call)? {
+        ScanReach::Until(end) => {
+            let keys = scan_in_order(databases.keyspace(call.database), end, call, reply)?;
+            running.budget.left -= keys as i64;
+        }
+        ScanReach::Unlisted(stand_in) => {
+            running.want(vec![stand_in])?;
+            // This run is discarded, and a loop ends soonest like this.
+            reply.array(2);
+            reply.bulk(b"0");
+            reply.array(0);
+        }
+    }
+    Ok(())
+}
+
 pub fn read_only() -> CommandError {
     CommandError::new("ERR Write commands are not allowed from read-only scripts.")
 }
@@ -427,10 +454,9 @@ fn check_keys(
         Spread::Together | Spread::ByKey(_) | Spread::EachStream => false,
     };
     if is_scattered && lists_keys(command.command) && running.found_keys.is_some() {
-        let [wanted, listed] = stand_ins(call);
-        return match databases.may_hold(&listed) {
-            true => Ok(()),
-            false => running.want(vec![wanted]),
+        return match command.command.spread {
+            Spread::Cursor => Ok(()),
+            _ => running.want(missing_listing(databases, call).into_iter().collect()),
         };
     }
     if is_scattered {

@@ -292,3 +292,41 @@ fn deferred_script_publishes_once() {
         assert_eq!(heard.matches(&*one).count(), 1, "{heard}");
     }
 }
+
+/// With several groups, every step of SCAN listed all keys, and failed beyond 50,000.
+#[test]
+fn a_scan_in_a_script_fetches_about_what_it_visits_and_misses_no_key() {
+    const KEYS: usize = 3000;
+    const STEPS: &str = "local at, seen = ARGV[1], 0 for _ = 1, ARGV[2] do \
+        local page = redis.call('SCAN', at, 'MATCH', 'page:*', 'COUNT', 40) at = page[1] \
+        for _, key in ipairs(page[2]) do seen = seen + redis.call('DEL', key) end \
+        if at == '0' then break end end return {at, seen}";
+    for steps in ["1", "5", "100000"] {
+        let mut client = Client::new();
+        client.ask(&["SELECT", "2"]);
+        for key in 0..KEYS {
+            let (page, other) = (format!("page:{key}"), format!("other:{key}"));
+            client.ask(&["MSET", &page, "v", &other, "v"]);
+        }
+        let (mut cursor, mut deleted, mut calls) = ("0".to_string(), 0, 0);
+        while calls == 0 || cursor != "0" {
+            client.caller.send(
+                &mut client.alone.worker,
+                &["EVAL", STEPS, "0", &cursor, steps],
+            );
+            let reply = client.hear();
+            let words: Vec<&str> = reply.split(' ').collect();
+            cursor = words[2].to_string();
+            deleted += words[3][1..].parse::<usize>().expect(&reply);
+            calls += 1;
+        }
+        assert_eq!(deleted, KEYS, "{steps}");
+        assert_eq!(client.ask(&["DBSIZE"]), format!(":{KEYS} "));
+        let expected = match steps {
+            "1" => 128..400,
+            "5" => 10..100,
+            _ => 1..2,
+        };
+        assert!(expected.contains(&calls), "{steps}: {calls} calls");
+    }
+}
