@@ -365,10 +365,16 @@ fn a_password_on_the_command_line_is_warned_of() {
 #[test]
 fn watching_bears_a_silence_and_ends_with_a_refusal() {
     let asked = AtomicU32::new(0);
-    let server = FakeServer::start(move |_| match asked.fetch_add(1, Relaxed) {
-        0 => json(&cluster()),
-        1 => reply(500, "a proxy"),
-        _ => reply(401, "{}"),
+    let server = FakeServer::start(move |request| {
+        // As a node of an earlier release.
+        if request.starts_with("GET /v1/cache") {
+            return reply(404, "{}");
+        }
+        match asked.fetch_add(1, Relaxed) {
+            0 => json(&cluster()),
+            1 => reply(500, "a proxy"),
+            _ => reply(401, "{}"),
+        }
     });
     let (tell, told) = std::sync::mpsc::channel();
     let words = ["status", "--watch", "1"];

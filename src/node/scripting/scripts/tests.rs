@@ -53,6 +53,7 @@ impl Client {
             }
             assert!(Instant::now() < ends, "nothing was answered");
             self.alone.worker.receive();
+            crate::multikey::key_walks::step(&mut self.alone.worker);
             self.alone.worker.flush();
         }
     }
