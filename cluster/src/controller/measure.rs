@@ -151,6 +151,7 @@ impl Controller {
                     shards[at].databases = (replica.databases.iter())
                         .map(|it| (it.database, footprint(it.bytes, it.evictable_bytes)))
                         .collect();
+                    shards[at].databases.sort_unstable_by_key(|it| it.0);
                 }
             }
         }
@@ -199,10 +200,13 @@ fn capacity(heard: &Heard, given: Vec<GroupId>, shards: &[ShardStats]) -> Capaci
         let spare = spare & !((1 << (spare.max(1).ilog2().saturating_sub(6))) - 1);
         limit(Resource::Disk, used + spare, 0, used)
     });
+    let mut by_database = BTreeMap::<u16, u64>::new();
+    for part in usage.shards.iter().flat_map(|it| &it.databases) {
+        let used = by_database.entry(part.database).or_default();
+        *used = used.saturating_add(part.bytes);
+    }
     let quotas = usage.quotas.iter().map(|&(database, bytes)| {
-        let parts = usage.shards.iter().flat_map(|it| &it.databases);
-        let parts = parts.filter(|it| it.database == database);
-        let used = parts.map(|it| it.bytes).fold(0, u64::saturating_add);
+        let used = by_database.get(&database).copied().unwrap_or(0);
         limit(Resource::Quota(database), bytes, 0, used)
     });
     Capacity {

@@ -111,12 +111,18 @@ impl<'a> Ledger<'a> {
         };
         let capacities = holders.filter(holds_all);
         let capacities = capacities.filter_map(|node| self.usage.nodes.get(&node));
-        for smaller in capacities.flat_map(|it| &it.limits) {
-            for account in self.nodes.values_mut().flatten() {
-                let limit = account.limit;
-                if limit.resource == smaller.resource && limit.bytes >= smaller.bytes {
-                    account.repair_bytes_max = limit.bytes;
-                }
+        let mut smallest = BTreeMap::new();
+        for limit in capacities.flat_map(|it| &it.limits) {
+            let bytes = smallest.entry(limit.resource).or_insert(limit.bytes);
+            *bytes = limit.bytes.min(*bytes);
+        }
+        for account in self.nodes.values_mut().flatten() {
+            let limit = account.limit;
+            if smallest
+                .get(&limit.resource)
+                .is_some_and(|bytes| limit.bytes >= *bytes)
+            {
+                account.repair_bytes_max = limit.bytes;
             }
         }
     }

@@ -25,7 +25,7 @@ pub struct Usage {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ShardStats {
     pub data: Footprint,
-    /// Its data in the databases that have a quota.
+    /// Its data in the databases that have a quota, in ascending order.
     pub databases: Vec<(u16, Footprint)>,
     /// Its largest recent size. Balancing by this keeps a shard in place whose size fluctuates.
     pub peak_bytes: u64,
@@ -85,8 +85,8 @@ impl ShardStats {
             Resource::Memory => self.data,
             Resource::Disk => Footprint::pinned(self.data.bytes),
             Resource::Quota(database) => {
-                let found = self.databases.iter().find(|it| it.0 == database);
-                found.map(|it| it.1).unwrap_or_default()
+                let found = self.databases.binary_search_by_key(&database, |it| it.0);
+                found.map(|at| self.databases[at].1).unwrap_or_default()
             }
         }
     }
