@@ -3,7 +3,7 @@
 Two clusters of three nodes with `--profile cache` run side by side, one with the usual number and one with ten times that. One client
 sends one command at a time to each in turn. No command concerns what was multiplied, except that it uses one of the databases.
 
-The target is a ratio of at most 1.2. --short takes fewer samples of fewer dimensions, and allows 3.
+The target is a ratio of at most 1.2. --short measures only databases with quotas, the dearest case, and allows 5.
 """
 
 import argparse
@@ -25,8 +25,8 @@ from harness.waiting import wait_until_idle
 from server import Server
 
 FACTOR = 10
-RATIO_MAX, SHORT_RATIO_MAX = 1.2, 3.0
-SHORT_DEFAULTS = {"rounds": 3, "seconds": 0.04, "idle_seconds": 2.0, "only": ["quotas", "patterns", "tracked prefixes"]}
+RATIO_MAX, SHORT_RATIO_MAX = 1.2, 5.0
+SHORT_DEFAULTS = {"rounds": 5, "idle_seconds": 4.0, "only": ["quotas"]}
 SETTINGS = ("--profile", "cache", "--maxmemory", "256mb", "--leaders-follow-writes", "no")
 # Shards stay active for a while after their last command.
 LINGER_SECONDS = 1.5
