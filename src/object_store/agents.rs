@@ -85,11 +85,7 @@ impl Route {
             return Ok(());
         };
         let (url, scheme) = (&request.uri, proxy.uri().scheme_str().unwrap_or("http"));
-        let port = url
-            .port()
-            .map(|port| format!(":{port}"))
-            .unwrap_or_default();
-        let host = format!("{}{port}", url.host().unwrap_or_default());
+        let host = host_and_port(url);
         let path = url.path_and_query().map_or("/", |path| path.as_str());
         request.uri = format!(
             "{scheme}://{}:{}/http://{host}{path}",
@@ -107,6 +103,16 @@ impl Route {
         }
         Ok(())
     }
+}
+
+/// The authority of a URL without its user and password.
+pub(super) fn host_and_port(url: &Uri) -> String {
+    let port = url.port().map(|port| format!(":{port}"));
+    format!(
+        "{}{}",
+        url.host().unwrap_or_default(),
+        port.unwrap_or_default()
+    )
 }
 
 /// Turns the request line `GET /http://host/path` into `GET http://host/path`, which `ureq` cannot write.

@@ -6,7 +6,6 @@ use std::collections::HashMap;
 use std::path::PathBuf;
 
 use ureq::http::Uri;
-
 use url::Url;
 
 pub(super) struct Environment {

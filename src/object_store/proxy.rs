@@ -47,7 +47,7 @@ impl NoProxy {
         };
         let port = format!(":{}", url.port_u16().unwrap_or(default_port));
         self.0.iter().any(|entry| {
-            // The last group of a bare IPv6 address is no port.
+            // The last group of a bare IPv6 address is not a port.
             let without_port = entry
                 .strip_suffix(&port)
                 .filter(|_| entry.parse::<IpAddr>().is_err());

@@ -25,7 +25,7 @@ use ureq::http::{HeaderValue, Method, Request, Response, StatusCode};
 use ureq::typestate::AgentScope;
 use ureq::Agent;
 
-use super::agents::{Agents, Route};
+use super::agents::{host_and_port, Agents, Route};
 use super::bucket::{with_empty_segments_named, EMPTY_SEGMENT};
 use super::environment::Environment;
 use super::failure::RequestFailure;
@@ -168,11 +168,9 @@ impl HttpTransport {
     /// Sends a request as it is. All of ours are idempotent, so any of them may be repeated.
     pub fn send(&self, request: &Request<Bytes>) -> Result<Response<Vec<u8>>, RequestFailure> {
         let uri = request.uri();
-        let host = uri.host().unwrap_or_default();
         #[cfg(test)]
-        assert_eq!(host, "127.0.0.1", "tests talk only to loopback");
-        let port = uri.port().map(|port| format!(":{port}"));
-        let mut address = format!("{host}{}", port.unwrap_or_default());
+        assert_eq!(uri.host(), Some("127.0.0.1"), "tests talk only to loopback");
+        let mut address = host_and_port(uri);
         let route = self.agents.route(uri).map_err(RequestFailure::new)?;
         if let Some(proxy) = &route.proxy {
             address = format!(

@@ -8,7 +8,7 @@
 //! needs. Block format: <https://github.com/lz4/lz4/blob/dev/doc/lz4_Block_format.md>.
 //!
 //! In memory, eight more bytes come first: an id for the cache of decoded blocks. Its bit 31 is set,
-//! which tells it from an original length.
+//! which distinguishes it from an original length.
 //!
 //! The types here can only be made by [`CompressedRef::parse`], so decompression cannot fail.
 

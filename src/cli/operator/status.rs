@@ -59,7 +59,7 @@ pub(super) fn status(
     Ok(Completion::Done)
 }
 
-/// `None` if the node cannot tell, such as one of an earlier release or without a leader.
+/// `None` if the figures are unavailable: the node runs an earlier release, or the cluster has no leader.
 fn cache_of(
     client: &OperatorClient,
     cluster: &ClusterView,

@@ -237,13 +237,6 @@ pub enum Spread {
     Draw,
 }
 
-impl Spread {
-    /// Whether every shard runs the command and the replies are merged with `merge`.
-    pub fn merges_by(self, merge: Merge) -> bool {
-        self == Self::Everywhere(merge)
-    }
-}
-
 /// How the replies of several shards are merged. An error from any shard becomes the reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Merge {

@@ -63,11 +63,12 @@ impl CursorBlock {
     }
 
     fn stand_in(self, database: u16, pattern: &[u8]) -> Vec<u8> {
-        let head = match self {
-            Self::ALL => format!("{LISTED}{database} "),
-            Self { level, start } => format!("{LISTED}{database},{level},{start} "),
-        };
-        [head.as_bytes(), pattern].concat()
+        match self {
+            Self::ALL => placeholder(LISTED, &[database.into()], pattern),
+            Self { level, start } => {
+                placeholder(LISTED, &[database.into(), level.into(), start], pattern)
+            }
+        }
     }
 }
 
@@ -90,13 +91,13 @@ fn pattern_of<'a>(call: &Call<'a>) -> &'a [u8] {
 pub(super) fn missing_listing(databases: &Databases, call: &Call) -> Option<Vec<u8>> {
     let (database, pattern) = (call.database, pattern_of(call));
     let is_listed = databases.may_hold(&CursorBlock::ALL.stand_in(database, pattern));
-    (!is_listed).then(|| [format!("{WANTED}{database} ").as_bytes(), pattern].concat())
+    (!is_listed).then(|| placeholder(WANTED, &[database.into()], pattern))
 }
 
 /// How far a SCAN can go on the keys that were listed.
 pub(super) enum ScanReach {
     Until(u64),
-    /// Nowhere: it has to ask with this placeholder.
+    /// Its cursor is in no listed block. This placeholder requests one.
     Unlisted(Vec<u8>),
 }
 
@@ -110,18 +111,15 @@ pub(super) fn scan_reach(databases: &Databases, call: &Call) -> Result<ScanReach
         .into_iter()
         .chain(LEVELS)
         .map(|level| CursorBlock::around(cursor, level));
-    Ok(
-        match blocks.find(|block| databases.may_hold(&block.stand_in(database, pattern))) {
-            Some(block) => ScanReach::Until(block.end()),
-            None => ScanReach::Unlisted(
-                [
-                    format!("{WANTED}{database},{cursor},{count} ").as_bytes(),
-                    pattern,
-                ]
-                .concat(),
-            ),
-        },
-    )
+    let listed = blocks.find(|block| databases.may_hold(&block.stand_in(database, pattern)));
+    Ok(match listed {
+        Some(block) => ScanReach::Until(block.end()),
+        None => ScanReach::Unlisted(placeholder(
+            WANTED,
+            &[database.into(), cursor, count as u64],
+            pattern,
+        )),
+    })
 }
 
 /// Whether a key is such a placeholder.
@@ -160,7 +158,18 @@ pub fn wanted_names(args: &Args) -> Option<WantedNames> {
     Some(wanted)
 }
 
-/// The numbers and the pattern of a placeholder.
+fn placeholder(prefix: &str, numbers: &[u64], pattern: &[u8]) -> Vec<u8> {
+    let numbers: Vec<String> = numbers.iter().map(u64::to_string).collect();
+    [
+        prefix.as_bytes(),
+        numbers.join(",").as_bytes(),
+        b" ",
+        pattern,
+    ]
+    .concat()
+}
+
+/// The inverse of [`placeholder`].
 fn parse<'a>(prefix: &str, key: &'a [u8]) -> Option<(Vec<u64>, &'a [u8])> {
     let rest = key.strip_prefix(prefix.as_bytes())?;
     let space = memchr::memchr(b' ', rest)?;
@@ -170,7 +179,7 @@ fn parse<'a>(prefix: &str, key: &'a [u8]) -> Option<(Vec<u64>, &'a [u8])> {
 }
 
 impl WantedNames {
-    /// What to list if the database has about so many keys. With 0, that is everything.
+    /// The block to list, given an estimate of the number of keys in the database. An estimate of 0 lists them all.
     pub fn block(&self, keys: u64) -> CursorBlock {
         let Some((cursor, count)) = self.step else {
             return CursorBlock::ALL;

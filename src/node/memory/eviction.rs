@@ -97,7 +97,6 @@ pub struct Evictor {
     history: HistoryFetch,
     /// Data that cannot be evicted exceeds `maxmemory`.
     is_node_full: bool,
-
     /// The periods of the pools when all shards last got their access rules.
     ruled_periods: Vec<u8>,
     /// The shortest of them.
@@ -337,8 +336,12 @@ impl Evictor {
     }
 
     fn decide_admission(&mut self) {
-        let unevictable = self.used_bytes() - self.evictable_bytes();
+        let unevictable = self.unevictable_bytes();
         self.is_node_full = self.limit.is_some_and(|limit| unevictable > limit.bytes());
+    }
+
+    fn unevictable_bytes(&self) -> u64 {
+        self.used_bytes() - self.evictable_bytes()
     }
 
     /// Bytes that eviction could free on this node. An estimate under `volatile-*` policies.

@@ -63,8 +63,8 @@ impl Touched {
 }
 
 impl Databases {
-    /// The databases that were accessed since this observer last asked. `None` if that may be any,
-    /// or if this is other data than at its last call.
+    /// The databases that were accessed since this observer last asked. `None` means that it must
+    /// check all of them, for example because the shard's data was replaced.
     pub fn take_touched(&self, observer: Observer) -> Option<DatabaseNumbers> {
         let mut lists = self
             .touched

@@ -416,7 +416,7 @@ fn scan_copies(
         }
         ScanReach::Unlisted(stand_in) => {
             running.want(vec![stand_in])?;
-            // This run is discarded, and a loop ends soonest like this.
+            // This run will be discarded. An empty final page ends the script's loop early.
             reply.array(2);
             reply.bulk(b"0");
             reply.array(0);

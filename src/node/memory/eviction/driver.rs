@@ -147,10 +147,10 @@ impl Evictor {
     pub(crate) fn run_cycle(&mut self, cx: &mut Context, peers: Option<&mut PeerOutbox>) {
         let (now, mut rng) = (cx.now(), cx.rng.fork());
         self.cycle(&Replicas(cx, peers.as_deref()), now, &mut rng);
-        let unevictable = (self.used_bytes()).saturating_sub(self.evictable_bytes());
+
         let full_database = self.quotas.full().first().map(|&it| u64::from(it) + 1);
         let health = &cx.io.stats.health;
-        health.unevictable_bytes.set(unevictable);
+        health.unevictable_bytes.set(self.unevictable_bytes());
         health.full_database.set(full_database.unwrap_or(0));
         if self.pools.is_empty() {
             return;

@@ -30,7 +30,8 @@ const SAMPLE_KEYS_PER_SEGMENT: usize = 4;
 /// How old the sample may be while keys are evicted, and otherwise.
 const SAMPLE_AGE_MS_MAX: u64 = 20;
 const IDLE_SAMPLE_AGE_MS_MAX: u64 = 500;
-/// A sample visits every keyspace, so it is kept longer by that age for each this many.
+/// Sampling visits every keyspace. To bound its cost, each full set of this many keyspaces extends
+/// the maximum age by its base value.
 const KEYSPACES_PER_SAMPLE_AGE: usize = 128;
 /// The longest period of [`ringfort_store::AccessRules`], as a power of two of ticks: four seconds.
 const PERIOD_LOG2_MAX: u32 = 10;
@@ -133,7 +134,6 @@ impl<H: EvictionHost> PoolContext<'_, H> {
 pub(super) struct Demand {
     /// To be freed, including evictions in flight.
     pub bytes: u64,
-
     /// Written since the last step.
     pub growth: u64,
 }
@@ -275,7 +275,8 @@ impl EvictionPool {
         }
     }
 
-    /// Whether the cutoff is too old to choose victims, or if `is_evicting` is false, to give the period.
+    /// Whether the sample is too old. While nothing is evicted, it only determines `period_log2`, and
+    /// may be older.
     pub fn needs_sample(&self, now: Timestamp, is_evicting: bool) -> bool {
         let age_ms_max = if is_evicting {
             SAMPLE_AGE_MS_MAX

@@ -22,7 +22,7 @@ pub(super) struct Quotas {
     adapting: BTreeSet<u16>,
     /// Those that have had to evict for their quota.
     evicting: BTreeSet<u16>,
-    /// Those whose data that cannot be evicted exceeds the quota.
+    /// Those whose unevictable data exceeds their quota.
     full: BTreeSet<u16>,
 }
 

@@ -70,7 +70,7 @@ impl NodeReservations {
 }
 
 impl ReservedBytes {
-    /// The databases of whose quotas something is reserved.
+    /// The databases that have part of their quota reserved.
     pub fn databases(&self) -> impl Iterator<Item = u16> + '_ {
         self.0.iter().filter_map(|(resource, _)| match resource {
             Resource::Quota(database) => Some(*database),

@@ -10,7 +10,7 @@ use super::EvictionHost;
 /// For a large deficit, the cutoff covers this part of it, so that the hands complete their lap. If
 /// they found enough before its end, the keys there would stay, however cold they are.
 const COVERED_PART: f64 = 0.75;
-/// The cutoff is set anew if it should cover this many times as much.
+/// The cutoff is recomputed when the part that it must cover grows by more than this factor.
 const COVERAGE_GROWTH_MAX: f64 = 1.25;
 
 /// Chooses victims in `pools`. Returns whether another step should follow soon.
