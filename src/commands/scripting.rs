@@ -20,6 +20,7 @@ mod speculative_run;
 mod table;
 mod terms;
 mod texts;
+mod wanted_keys;
 
 pub use cache::{parse_sha, ScriptBatch, ScriptOrigin, Scripts, Sha};
 pub use eval::{find_script, PreparedEval, WhenFull};
@@ -36,11 +37,12 @@ pub use speculative_run::{
 };
 pub use table::COMMANDS;
 pub use terms::{
-    ScriptCaller, ScriptClient, Terms, FOUND_KEYS_MAX, FOUND_RUNS_MAX, INSTRUCTIONS_DEFAULT,
+    ScriptCaller, ScriptClient, Terms, FOUND_RUNS_MAX, FOUND_VALUES_MAX, INSTRUCTIONS_DEFAULT,
 };
 pub use texts::{with_texts, ScriptText};
+pub use wanted_keys::WantedKeys;
 
-use ringfort_protocol::{Args, OwnedArgs, Reply};
+use ringfort_protocol::{Args, OwnedArgs};
 
 use shebang::ScriptFlags;
 
@@ -49,27 +51,6 @@ use super::{CommandError, Registered};
 /// Whether a script that works on copies was deferred, and so runs on a background thread.
 pub fn was_put_off(args: &Args) -> bool {
     Terms::on_copies(args).is_some_and(|terms| !terms.may_be_put_off)
-}
-
-/// The additional keys that a script needs, if its reply is a request for keys.
-pub fn wanted_keys(reply: &[u8]) -> Option<Vec<Vec<u8>>> {
-    let mut rest = reply.strip_prefix(WANTS)?;
-    let mut keys = Vec::new();
-    while let Some((len, behind)) = rest.split_first_chunk() {
-        let (key, behind) = behind.split_at_checked(u32::from_le_bytes(*len) as usize)?;
-        keys.push(key.to_vec());
-        rest = behind;
-    }
-    Some(keys)
-}
-
-/// Writes the reply with which a script or a transaction requests these keys.
-pub fn put_wanted_keys(keys: &[Vec<u8>], reply: &mut Reply) {
-    reply.raw(WANTS);
-    for key in keys {
-        reply.raw(&(key.len() as u32).to_le_bytes());
-        reply.raw(key);
-    }
 }
 
 /// Resolves the code that a call runs, before the node routes it. A new script is added to the node's cache.

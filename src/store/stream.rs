@@ -167,6 +167,14 @@ impl StreamLog {
         self.is_bare = true;
     }
 
+    /// A bare stream without nodes. It stands for a value of any type, of which only the existence is known.
+    pub fn placeholder() -> Self {
+        Self {
+            is_bare: true,
+            ..Self::default()
+        }
+    }
+
     pub fn nodes(&self) -> impl Iterator<Item = (StreamId, &StreamNode)> {
         self.nodes.iter().map(|(id, node)| (id, &**node))
     }

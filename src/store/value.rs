@@ -295,6 +295,11 @@ impl ValueRef<'_> {
         matches!(self, ValueRef::Stream(stream) if stream.is_bare)
     }
 
+    /// Whether it is a [placeholder](super::StreamLog::placeholder) for a value that was not copied.
+    pub fn is_placeholder(&self) -> bool {
+        matches!(self, ValueRef::Stream(stream) if stream.is_bare && stream.node_count() == 0)
+    }
+
     /// See [`Container::SEMANTICS`].
     pub fn semantics(&self) -> u16 {
         fn of<T: Container>(_: &T) -> u16 {

@@ -5,12 +5,13 @@
 use std::cell::RefCell;
 
 use super::listing::is_stand_in;
+use super::wanted_keys::WantedKeys;
 
 /// The reasons why a transaction's scripts could not complete.
 #[derive(Default)]
 pub struct Hindrances {
     /// The missing keys, without duplicates.
-    pub missing: Vec<Vec<u8>>,
+    pub missing: WantedKeys,
     /// A script was stopped because it lacked keys or the entries of a stream.
     pub wants: bool,
     /// A script is long-running and can be deferred.
@@ -21,26 +22,26 @@ thread_local! {
     /// The reasons collected so far; `None` unless such a transaction is running.
     static HINDRANCES: RefCell<Option<Hindrances>> = const { RefCell::new(None) };
     /// The keys that were assumed not to exist; `None` if the caller will not verify such assumptions.
-    static ASSUMED: RefCell<Option<Vec<Vec<u8>>>> = const { RefCell::new(None) };
+    static ASSUMED: RefCell<Option<WantedKeys>> = const { RefCell::new(None) };
 }
 
 /// Runs a command whose scripts may assume that undeclared keys do not exist. Returns those keys, without duplicates.
 /// The result is valid only if none of them exists.
-pub fn while_assuming<R>(run: impl FnOnce() -> R) -> (R, Vec<Vec<u8>>) {
-    ASSUMED.set(Some(Vec::new()));
+pub fn while_assuming<R>(run: impl FnOnce() -> R) -> (R, WantedKeys) {
+    ASSUMED.set(Some(WantedKeys::default()));
     let result = run();
     let mut assumed = ASSUMED.take().unwrap_or_default();
-    assumed.sort_unstable();
+
     assumed.dedup();
     (result, assumed)
 }
 
 /// Records that a script has completed assuming that these keys do not exist. Returns whether the result may stand
 /// until that is verified.
-pub(super) fn may_assume(missing: &[Vec<u8>]) -> bool {
+pub(super) fn may_assume(missing: &WantedKeys) -> bool {
     ASSUMED.with_borrow_mut(|assumed| match assumed {
-        Some(assumed) if !missing.iter().any(|key| is_stand_in(key)) => {
-            assumed.extend_from_slice(missing);
+        Some(assumed) if !missing.iter().any(is_stand_in) => {
+            assumed.extend(missing);
             true
         }
         _ => false,
@@ -54,9 +55,9 @@ pub fn while_finding<R>(run: impl FnOnce() -> R) -> (R, Hindrances) {
     let mut met = HINDRANCES.take().unwrap_or_default();
     if !met.missing.is_empty() {
         // The transaction runs again anyway, so fetch the assumed keys too.
-        ASSUMED.with_borrow(|assumed| met.missing.extend(assumed.iter().flatten().cloned()));
+        ASSUMED.with_borrow(|assumed| assumed.iter().for_each(|it| met.missing.extend(it)));
     }
-    met.missing.sort_unstable();
+
     met.missing.dedup();
     (result, met)
 }
@@ -66,11 +67,11 @@ pub(super) fn is_on() -> bool {
     HINDRANCES.with_borrow(Option::is_some)
 }
 
-pub(super) fn misses(keys: &[Vec<u8>]) {
+pub(super) fn misses(keys: &WantedKeys) {
     HINDRANCES.with_borrow_mut(|met| {
         if let Some(met) = met {
             met.wants = true;
-            met.missing.extend_from_slice(keys);
+            met.missing.extend(keys);
         }
     });
 }

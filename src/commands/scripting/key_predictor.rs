@@ -3,6 +3,7 @@
 //! Fetching these keys in advance saves running the script again. A wrong prediction only costs a lookup of an unused
 //! key.
 
+use super::wanted_keys::WantedKeys;
 use std::cell::RefCell;
 use std::collections::HashMap;
 
@@ -121,7 +122,7 @@ fn note(sample: KeySample) {
 }
 
 /// Records the keys that a script was missing. The last `found` keys of its call were added by earlier runs.
-pub(super) fn missed(sha: &Sha, args: &Args, found: u32, keys: &[Vec<u8>]) {
+pub(super) fn missed(sha: &Sha, args: &Args, found: u32, keys: &WantedKeys) {
     let named = Named::of(args, found as usize);
     let made = keys
         .iter()
@@ -345,7 +346,7 @@ impl KeyPredictor {
         });
         match keys.is_empty() {
             true => None,
-            false => Terms::with_keys(args, &keys),
+            false => Terms::with_keys(args, &keys.into()),
         }
     }
 }
@@ -418,7 +419,12 @@ mod tests {
         let args = call(job);
         let args = args.as_args();
         let keys: Vec<Vec<u8>> = keys.iter().map(|key| key.as_bytes().to_vec()).collect();
-        missed(&SHA, &args.part(0, args.len() - 1).unwrap(), 0, &keys);
+        missed(
+            &SHA,
+            &args.part(0, args.len() - 1).unwrap(),
+            0,
+            &keys.into(),
+        );
         patterns.learn(take_key_samples());
     }
 

@@ -11,6 +11,7 @@ use ringfort_protocol::{Args, OwnedArgs};
 use ringfort_store::Databases;
 
 use super::terms::Terms;
+use super::wanted_keys::WantedKeys;
 use crate::generic::{cursor_in_order, CURSOR_BITS, STEP_KEYS_MIN};
 use crate::scan::ScanOptions;
 use crate::transactions::packed;
@@ -210,17 +211,21 @@ impl WantedNames {
     }
 
     /// The arguments with the names of a block added. `None` if there are too many.
-    pub fn found(&self, args: &Args, block: CursorBlock, names: &[Vec<u8>]) -> Option<OwnedArgs> {
+    pub fn found(&self, args: &Args, block: CursorBlock, names: Vec<Vec<u8>>) -> Option<OwnedArgs> {
+        let names = WantedKeys {
+            without_values: names,
+            ..WantedKeys::default()
+        };
         let listed = block.stand_in(self.database, &self.pattern);
         let words = args.from(0).enumerate();
         let words = words.map(|(at, word)| if at == self.place { &listed[..] } else { word });
-        with_keys(&OwnedArgs::new(words).as_args(), names)
+        with_keys(&OwnedArgs::new(words).as_args(), &names)
     }
 }
 
 /// The arguments of a script, or of a transaction with scripts, with more keys added. `None` if that exceeds the limit
 /// on keys or on runs.
-pub fn with_keys(args: &Args, keys: &[Vec<u8>]) -> Option<OwnedArgs> {
+pub fn with_keys(args: &Args, keys: &WantedKeys) -> Option<OwnedArgs> {
     match packed::may_find_keys(args) {
         true => packed::with_found_keys(args, keys),
         false => Terms::with_keys(args, keys),

@@ -39,7 +39,7 @@ use ringfort_store::{Databases, Limits, Timestamp};
 use super::finding;
 use super::key_predictor;
 use super::own_keys::names_its_keys;
-use super::put_wanted_keys;
+
 use super::shebang::{self, ScriptFlags};
 use super::terms::Terms;
 use super::texts;
@@ -355,8 +355,11 @@ impl Lua {
             name,
         };
         self.protect(&mut running, run, &mut step);
+        if running.needs_values {
+            // A request without keys says so. The next run finds these again.
+            running.wanted = Default::default();
+        }
         if !running.wanted.is_empty() && running.excess != Some(Excess::Killed) {
-            running.wanted.sort_unstable();
             running.wanted.dedup();
             if code.code == Code::Script {
                 let found = running.found_keys.unwrap_or(0);
@@ -498,7 +501,7 @@ fn end_early(excess: Excess, running: &RunningScript, name: &[u8], reply: &mut R
         Excess::Lost => reply.raw(LOST),
         Excess::Wants => {
             finding::misses(&running.wanted);
-            put_wanted_keys(&running.wanted, reply);
+            running.wanted.write(reply);
         }
         Excess::Killed => {
             let name = String::from_utf8_lossy(name);
@@ -513,7 +516,7 @@ fn end_early(excess: Excess, running: &RunningScript, name: &[u8], reply: &mut R
 pub const PUT_OFF: &[u8] = b"\0put off";
 pub const TRIED: &[u8] = b"\0tried";
 pub const LOST: &[u8] = b"\0lost";
-/// The marker for a script that needs more keys. The keys follow, each prefixed with its length (u32, little-endian).
+/// The marker for a script that needs more keys. [`WantedKeys`](super::WantedKeys) follow.
 pub const WANTS: &[u8] = b"\0wants";
 
 /// The minimum growth in bytes that justifies a garbage collection cycle.

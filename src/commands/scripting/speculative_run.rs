@@ -99,5 +99,8 @@ fn run(data: Data, call: &Call, reply: &mut Reply) -> Result<(), CommandError> {
 
 /// The arguments with which a deferred call is run again, this time without being deferred.
 pub fn as_a_whole(args: &Args) -> OwnedArgs {
-    Terms::changed(args, |terms| terms.may_be_put_off = false)
+    Terms::changed(args, |terms| {
+        terms.may_be_put_off = false;
+        terms.on_copies |= terms.found_keys.is_some();
+    })
 }

@@ -3,6 +3,7 @@
 
 use std::ops::Range;
 
+use super::wanted_keys::WantedKeys;
 use crate::{Call, CommandError, Session};
 use ringfort_protocol::{Args, OwnedArgs};
 
@@ -11,7 +12,9 @@ use ringfort_protocol::{Args, OwnedArgs};
 pub const INSTRUCTIONS_DEFAULT: i64 = 5_000_000_000;
 
 /// The maximum number of undeclared keys that a script may use.
-pub const FOUND_KEYS_MAX: u32 = 50_000;
+pub const FOUND_KEYS_MAX: u32 = 2_000_000;
+/// The same within MULTI, and while some node cannot leave values out. Beyond it, the size of the values is limited.
+pub const FOUND_VALUES_MAX: u32 = 50_000;
 /// The maximum number of reruns. A script is run again with the keys that it was found to use, and those may lead it to
 /// more keys.
 pub const FOUND_RUNS_MAX: u32 = 1_000;
@@ -92,6 +95,8 @@ pub struct Terms<'a> {
     /// Set if it may access undeclared keys, in which case its run is discarded and repeated with those keys. Holds the
     /// number found so far; they follow the declared keys. Such terms never appear in a log entry either.
     pub found_keys: Option<u32>,
+    /// How many of these, the last ones, need not be fetched with their values.
+    pub without_values: u32,
     /// How many times it has been run again for that reason.
     pub runs: u32,
     /// The caller's permissions, if they are restricted ([`User::rights`](crate::acl::User::rights)). Only these are
@@ -116,6 +121,7 @@ impl<'a> Terms<'a> {
             on_copies: false,
             collects: semantics >= LONG_SCRIPTS_SINCE,
             found_keys: None,
+            without_values: 0,
             runs: 0,
             rights: None,
             names: None,
@@ -137,12 +143,16 @@ impl<'a> Terms<'a> {
         let copies = if self.on_copies { " copies" } else { "" };
         let found = self.found_keys;
         let found = found.map_or(String::new(), |found| format!(" found{found}"));
-        let runs = match self.runs {
+        let counted = |name, count| match count {
             0 => String::new(),
-            runs => format!(" runs{runs}"),
+            count => format!(" {name}{count}"),
         };
+        let (names, runs) = (
+            counted("names", self.without_values),
+            counted("runs", self.runs),
+        );
         let terms = format!(
-            "{}{full}{first}{copies}{found}{runs}",
+            "{}{full}{first}{copies}{found}{names}{runs}",
             self.instructions_max
         );
         let names = self.names.map(|names| [CALLS, names].concat());
@@ -172,6 +182,7 @@ impl<'a> Terms<'a> {
             on_copies: false,
             collects: true,
             found_keys: None,
+            without_values: 0,
             runs: 0,
             rights,
             names: None,
@@ -190,9 +201,10 @@ impl<'a> Terms<'a> {
                         let digits = word.strip_prefix(name.as_bytes())?;
                         u32::try_from(ringfort_store::canonical_int(digits)?).ok()
                     };
-                    match number("runs") {
-                        Some(runs) => terms.runs = runs,
-                        None => terms.found_keys = Some(number("found")?),
+                    match (number("runs"), number("names")) {
+                        (Some(runs), _) => terms.runs = runs,
+                        (_, Some(count)) => terms.without_values = count,
+                        _ => terms.found_keys = Some(number("found")?),
                     }
                 }
             }
@@ -202,11 +214,16 @@ impl<'a> Terms<'a> {
 
     /// The terms of a call, if it works on copies.
     pub fn on_copies(args: &Args<'a>) -> Option<Self> {
+        Self::of_call(args).filter(|terms| terms.on_copies)
+    }
+
+    /// None for a command that has no terms.
+    pub fn of_call(args: &Args<'a>) -> Option<Self> {
         let names: [&[u8]; 4] = [b"RF.EVAL", b"RF.EVAL_RO", b"RF.FCALL", b"RF.FCALL_RO"];
         if !names.contains(&args.at(0)) {
             return None;
         }
-        Self::decode(args.at(args.len() - 1)).filter(|terms| terms.on_copies)
+        Self::decode(args.at(args.len() - 1))
     }
 
     /// The arguments of a call with `change` applied to its terms. Malformed terms are left unchanged.
@@ -221,7 +238,7 @@ impl<'a> Terms<'a> {
     }
 
     /// The arguments of a call with newly discovered keys added. `None` if that exceeds the limit on keys or on runs.
-    pub fn with_keys(args: &Args<'a>, keys: &[Vec<u8>]) -> Option<OwnedArgs> {
+    pub fn with_keys(args: &Args<'a>, keys: &WantedKeys) -> Option<OwnedArgs> {
         let last = args.len() - 1;
         let terms = Self::decode(args.at(last))?;
         let (count, found) = (
@@ -232,20 +249,27 @@ impl<'a> Terms<'a> {
         if found > FOUND_KEYS_MAX || terms.runs >= FOUND_RUNS_MAX {
             return None;
         }
+        let behind = 3 + count as usize;
+        let names_at = behind
+            .checked_sub(terms.without_values as usize)
+            .filter(|at| *at >= 3)?;
         let terms = Self {
             found_keys: Some(found),
+            without_values: terms.without_values + keys.without_values.len() as u32,
             runs: terms.runs + 1,
             ..terms
         };
-        let behind = 3 + count as usize;
         let (count, terms) = (count + keys.len() as i64, terms.encode());
         let count = count.to_string().into_bytes();
         let words = [args.at(0), args.at(1), &count].into_iter();
-        let words = words.chain(args.from(3).take(behind - 3));
-        let words = words.chain(keys.iter().map(Vec::as_slice));
+        let words = words.chain(args.from(3).take(names_at - 3));
+        let words = words.chain(keys.with_values.iter().map(Vec::as_slice));
+        let words = words.chain(args.from(names_at).take(behind - names_at));
+        let words = words.chain(keys.without_values.iter().map(Vec::as_slice));
         let words = words.chain(args.from(behind).take(last - behind));
         // The text of a script may be long.
-        let bytes = args.payload_bytes() + keys.iter().map(Vec::len).sum::<usize>() + terms.len();
+        let bytes =
+            args.payload_bytes() + keys.iter().map(<[u8]>::len).sum::<usize>() + terms.len();
         let mut whole = OwnedArgs::with_capacity(args.len() + keys.len(), bytes + count.len());
         whole.extend(words.chain([&terms[..]]));
         Some(whole)
@@ -258,6 +282,15 @@ impl<'a> Terms<'a> {
         let count = args.get(2).and_then(ringfort_store::canonical_int);
         let end = 3 + count.unwrap_or(0) as usize;
         end.saturating_sub(found)..end.min(args.len())
+    }
+
+    /// The argument indexes of those discovered keys that need no values.
+    pub fn places_without_values(args: &Args<'a>) -> Range<usize> {
+        let Some(terms) = Self::of_call(args) else {
+            return 0..0;
+        };
+        let found = Self::found_places(args);
+        found.end - found.len().min(terms.without_values as usize)..found.end
     }
 
     /// Splits the terms off the end of a call's arguments.
@@ -301,6 +334,7 @@ mod tests {
                 collects: true,
                 found_keys: (bits & 8 > 0).then_some(12),
                 runs: bits / 8 % 2,
+                without_values: bits / 8 % 2 * 5,
                 rights: (bits & 16 > 0).then_some(b"u\non ~a as b*"),
                 names: (bits & 32 > 0).then_some(b"61:GET,62:"),
             };

@@ -20,7 +20,7 @@ use ringfort_protocol::{Args, OwnedArgs, Reply};
 use ringfort_store::{canonical_int, Databases, Keyspace};
 
 use super::super::element::expect_values;
-use super::super::scripting::{self, FOUND_KEYS_MAX, FOUND_RUNS_MAX};
+use super::super::scripting::{self, WantedKeys, FOUND_RUNS_MAX, FOUND_VALUES_MAX};
 use super::super::tally;
 use super::super::{Call, CommandError, CommandResult};
 use super::guards::{self, Guard};
@@ -356,7 +356,7 @@ fn exec(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandRes
     reply.rewind(mark);
     match met.is_put_off {
         true => reply.raw(scripting::PUT_OFF),
-        false => scripting::put_wanted_keys(&met.missing, reply),
+        false => met.missing.write(reply),
     }
     Ok(())
 }
@@ -377,7 +377,8 @@ pub fn found_places(args: &Args) -> Vec<usize> {
 }
 
 /// The transaction's arguments with more discovered keys added. `None` if that exceeds the limit on keys or on runs.
-pub fn with_found_keys(args: &Args, keys: &[Vec<u8>]) -> Option<OwnedArgs> {
+/// All are fetched with their values, which its other commands may read.
+pub fn with_found_keys(args: &Args, keys: &WantedKeys) -> Option<OwnedArgs> {
     let found = Items::new(*args).filter_map(|item| match item {
         Item::Found { count, .. } => Some(count),
         _ => None,
@@ -385,12 +386,12 @@ pub fn with_found_keys(args: &Args, keys: &[Vec<u8>]) -> Option<OwnedArgs> {
     let (runs, found) = found.fold((0, keys.len()), |(runs, sum), count| {
         (runs + 1, sum + count)
     });
-    if runs > FOUND_RUNS_MAX as usize || found > FOUND_KEYS_MAX as usize {
+    if runs > FOUND_RUNS_MAX as usize || found > FOUND_VALUES_MAX as usize {
         return None;
     }
     let mut args = OwnedArgs::copy_of(args);
     args.extend([FOUND, keys.len().to_string().as_bytes()]);
-    args.extend(keys);
+    args.extend(keys.iter());
     Some(args)
 }
 

@@ -24,6 +24,7 @@ use std::collections::BTreeMap;
 use ringfort_cluster::{Epoch, Monotonic, NodeId, ReplicaId};
 use ringfort_commands::for_each_key;
 use ringfort_commands::internal::sessions::SESSIONS_SINCE;
+use ringfort_commands::internal::NAMES_SINCE;
 use ringfort_protocol::OwnedArgs;
 use ringfort_settings::PipelineOrder;
 
@@ -92,6 +93,10 @@ impl ForwardView for LinkContext<'_> {
 
     fn has_sessions(&self) -> bool {
         self.cx.semantics() >= SESSIONS_SINCE
+    }
+
+    fn has_long_commands(&self) -> bool {
+        self.cx.semantics() >= NAMES_SINCE
     }
 
     fn leads(&self, shard: u16) -> bool {

@@ -80,6 +80,10 @@ pub trait ForwardView {
     fn wait_us(&self) -> u64;
     /// Whether all nodes know sessions.
     fn has_sessions(&self) -> bool;
+    /// Whether all nodes accept commands with millions of arguments.
+    fn has_long_commands(&self) -> bool {
+        false
+    }
     /// Whether the local replica accepts writes.
     fn leads(&self, shard: u16) -> bool;
     /// Whether the local replica has lost its leadership, and may yet return earlier commands.
@@ -321,7 +325,7 @@ impl Forwarding {
     ) {
         let error = if self.held_bytes > HELD_BYTES_MAX {
             Some(TOO_MANY)
-        } else if is_command_too_large(&invocation.args) {
+        } else if is_command_too_large(&invocation.args, view.has_long_commands()) {
             Some(TOO_LARGE)
         } else {
             self.is_removed.then_some(REMOVED)

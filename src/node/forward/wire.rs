@@ -63,7 +63,10 @@ const SLOW: u8 = 17;
 pub const DENIAL: u8 = 18;
 const CONDITION: u8 = 19;
 const UNTOUCHED: u8 = 1;
-const ARGS_MAX: usize = 1 << 20;
+/// The effects of a script take several arguments for each of its keys.
+const ARGS_MAX: usize = 32 << 20;
+/// The limit of nodes before semantics version 9.
+const OLD_ARGS_MAX: usize = 1 << 20;
 
 /// An upper bound on the fixed fields of a record or a notification.
 pub const RECORD_HEAD_BYTES: usize = 64;
@@ -84,8 +87,13 @@ pub fn command_bytes(args: &Args) -> usize {
     RECORD_HEAD_BYTES + 4 * args.len() + args.payload_bytes()
 }
 
-pub fn is_command_too_large(args: &Args) -> bool {
-    args.len() > ARGS_MAX || command_bytes(args) > RECORD_BYTES_MAX
+pub fn is_command_too_large(args: &Args, has_long_commands: bool) -> bool {
+    let args_max = if has_long_commands {
+        ARGS_MAX
+    } else {
+        OLD_ARGS_MAX
+    };
+    args.len() > args_max || command_bytes(args) > RECORD_BYTES_MAX
 }
 
 #[derive(Debug, PartialEq)]

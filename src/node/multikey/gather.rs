@@ -7,6 +7,7 @@
 //! if the local replicas may answer all its keys at once. Any other case is a transaction.
 
 use ringfort_commands::internal::two_phase::Effect;
+use ringfort_commands::scripting::WantedKeys;
 use ringfort_commands::transactions::guards::Guard;
 use ringfort_commands::transactions::packed::versioned_guards;
 use ringfort_commands::{for_each_key, scripting};
@@ -193,7 +194,7 @@ fn run_here<H: MultiKeyHost>(
     match outcome {
         Err(error) => cx.complete_error(target, error.text()),
         Ok(outcome) if outcome.reply.starts_with(scripting::WANTS) => {
-            let wanted = scripting::wanted_keys(&outcome.reply).unwrap_or_default();
+            let wanted = WantedKeys::read(&outcome.reply).unwrap_or_default();
             match scripting::with_keys(args, &wanted) {
                 Some(args) => rerun_script(host, invocation, args, target),
                 None => cx.complete_error(target, TOO_MANY_KEYS),

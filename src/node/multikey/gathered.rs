@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use ringfort_commands::internal::recording::{rename_effect, RecordedCommand, RecordedWrite};
 use ringfort_commands::internal::two_phase::Effect;
-use ringfort_commands::scripting::{put_wanted_keys, Said};
+use ringfort_commands::scripting::{Said, WantedKeys};
 use ringfort_commands::tally::{CommandTally, SlowCall};
 use ringfort_commands::transactions::guards::VERSIONS_SINCE;
 use ringfort_commands::{for_each_key, put_args, Further, Run};
@@ -90,9 +90,9 @@ impl GatheredOutcome {
 
     /// The outcome of scripts that have run assuming that `missing` do not exist. Its reply
     /// requests those keys.
-    pub fn assuming_missing(missing: &[Vec<u8>], run: AssumedRun) -> Self {
+    pub fn assuming_missing(missing: &WantedKeys, run: AssumedRun) -> Self {
         let mut wanted = Vec::new();
-        put_wanted_keys(missing, &mut Reply::new(&mut wanted, Proto::Resp2));
+        missing.write(&mut Reply::new(&mut wanted, Proto::Resp2));
         Self {
             assumed: Some(Box::new(run)),
             ..Self::without_effects(wanted)
@@ -146,7 +146,9 @@ impl ScratchDatabases {
                 ValueRef::Hash(hash) => hash.deadline_bound().is_some(),
                 _ => false,
             };
-            if value.held.deadline.is_some() || has_expiring_fields {
+            // The first write to a placeholder deletes it, so its expiry cannot change the result.
+            let is_placeholder = value.held.value.as_value_ref().is_placeholder();
+            if value.held.deadline.is_some() && !is_placeholder || has_expiring_fields {
                 self.expiring.insert((value.database, value.key.clone()));
             }
             let keyspace = self.databases.keyspace_mut(value.database);

@@ -11,7 +11,9 @@ use ringfort_cluster::replica::TransferError;
 use ringfort_cluster::{Monotonic, NodeId, ReplicaId, Term};
 
 use super::{is_replicated, leadership, RaftDriver, RaftHost, RaftParts};
+use crate::membership::impairment::Impairment;
 use crate::shard::standing::{GroupStanding, Ordered};
+use crate::shard::Shard;
 
 /// How long an ordered transfer waits for the group to drain before it is abandoned. Together with
 /// the transfer's own timeout, this is less than the time that commands wait for a leader.
@@ -93,6 +95,12 @@ pub(crate) fn tick(host: &mut impl RaftHost) {
         return places.for_each(|place| set_leaving(host, place, false));
     }
     handover.has_started = handover.is_for_shutdown;
+    // A script with very many keys causes these symptoms itself, and would lose its locks on every attempt.
+    let may_wait = !handover.is_for_shutdown
+        && matches!(
+            raft.conditions.yields_for,
+            Some(Impairment::Stalls | Impairment::BadLink)
+        );
     // Propose the current turn before the replicas start to refuse commands. An impaired node leaves
     // those commands to the next leader, because its disk may be the cause.
     if handover.is_for_shutdown {
@@ -121,6 +129,7 @@ pub(crate) fn tick(host: &mut impl RaftHost) {
             }
             // During a write it can neither log its clock nor see how far its followers are.
             Some(_) if is_writing => was_leaving,
+            Some(_) if may_wait && has_large_locks(shard) => was_leaving,
             Some(_) => successor(&parts, place).is_some(),
         };
         if is_leaving || was_leaving {
@@ -182,6 +191,13 @@ pub(crate) fn leave_full_log(host: &mut impl RaftHost, place: usize) -> bool {
     can_leave
 }
 
+fn has_large_locks(shard: &Shard) -> bool {
+    shard
+        .locks
+        .as_ref()
+        .is_some_and(|locks| locks.has_large_hold())
+}
+
 fn set_leaving(host: &mut impl RaftHost, place: usize, is_leaving: bool) {
     host.cx_mut().shards[place].standing.is_leaving = is_leaving;
     leadership::refresh(host, place);
@@ -207,7 +223,7 @@ pub(super) fn accept_order(
     if shard.node_of(to).is_some_and(|it| shutdowns.has_left(it)) {
         return Err(TransferError::NotFollowing(to).into());
     }
-    if shard.standing.is_handing_over() || raft.handover.is_some() {
+    if shard.standing.is_handing_over() || raft.handover.is_some() || has_large_locks(shard) {
         return Err(TransferError::Busy.into());
     }
     // Propose the current turn before the replica starts to refuse commands.

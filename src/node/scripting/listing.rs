@@ -44,7 +44,7 @@ pub(crate) fn with_listed_keys<H: Dispatcher>(
         let args = match strings(reply) {
             Some(names) => {
                 let names: Vec<_> = names.iter().map(|name| name.to_vec()).collect();
-                let found = wanted.found(&args.as_args(), block, &names);
+                let found = wanted.found(&args.as_args(), block, names);
                 found.ok_or_else(|| format!("-{TOO_MANY_KEYS}\r\n").into_bytes())
             }
             // Groups have joined meanwhile.

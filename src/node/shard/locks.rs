@@ -33,6 +33,10 @@ const WAITING_BYTES_MAX: usize = 64 << 20;
 /// What a waiting command costs in addition to its arguments.
 const WAITING_OVERHEAD_BYTES: usize = 256;
 
+/// Each key of a transaction lets its locks last this much longer, because its script takes longer.
+const KEY_HELD_US: u64 = 200;
+const LARGE_HOLD_KEYS: usize = 10_000;
+
 /// The hash of a key. Keys with the same hash are locked together, which is harmless.
 type Key = u64;
 
@@ -199,6 +203,13 @@ impl Locks {
     /// Whether a transaction has proposed or prepared effects.
     pub(crate) fn has_bound(&self) -> bool {
         self.holds.values().any(|hold| hold.is_bound)
+    }
+
+    /// Whether a transaction holds so many keys that repeating it would take long.
+    pub(crate) fn has_large_hold(&self) -> bool {
+        self.holds
+            .values()
+            .any(|hold| hold.keys.len() >= LARGE_HOLD_KEYS)
     }
 
     /// While it is closed, only transactions that have their locks go on. Everything else waits.
@@ -491,7 +502,9 @@ impl Locks {
     ) {
         self.release_if(|id, hold| {
             let is_unused = !hold.is_bound || hold.log_end.is_some_and(|end| is_over(id, end));
-            now.since_us(hold.since) > us_max && !hold.is_running_here() && is_unused
+            now.since_us(hold.since) > us_max + hold.keys.len() as u64 * KEY_HELD_US
+                && !hold.is_running_here()
+                && is_unused
         });
     }
 

@@ -11,7 +11,7 @@ use ringfort_store::{Databases, Keyspace, TxnRecord, ValueRef};
 
 use super::commits::RecentCommits;
 use super::locks::{caller_of, key_of, Admission, Locks, LOST, TAKEN};
-use super::values::{hand_over, values, LockOptions, LockReply, Stamps};
+use super::values::{are_too_large, hand_over, values, LockOptions, LockReply, Stamps};
 use super::Shard;
 use crate::reply::io::{Forwarded, Gathered};
 use crate::request::invocation::Invocation;
@@ -19,6 +19,7 @@ use crate::request::target::ReplyTo;
 
 const IN_PROGRESS: &str = "TRYAGAIN the transaction is still in progress";
 const NO_ID: &str = "ERR invalid transaction id";
+const TOO_LARGE: &str = "ERR the script reads too much data from keys that are not in KEYS; run it in steps. No changes were made";
 
 /// How long a command may wait for locks.
 const WAIT_US_MAX: u64 = 10_000_000;
@@ -214,6 +215,9 @@ impl Shard {
             .is_some_and(|it| !it.guards_hold(data, call.now) && !planted!(WatchIgnoredByLocks))
         {
             return reply.raw(WATCHED);
+        }
+        if are_too_large(data, call) {
+            return reply.error(TOO_LARGE);
         }
         let stamps = options
             .as_ref()

@@ -1,7 +1,9 @@
 //! The values of locked keys, on their way to the coordinator: encoded for another node, and as
 //! they are within a process.
 
-use super::wanted::{read_bare, WantedParts, MARK};
+use std::ops::Range;
+
+use super::wanted::{read_bare, Bounds, WantedParts, MARK};
 use crate::reply::io::Gathered;
 use ringfort_cluster::Index;
 use ringfort_commands::internal::two_phase::{put_words, PreparedStep};
@@ -11,14 +13,18 @@ use ringfort_protocol::replies::ReplyReader;
 use ringfort_protocol::Reply;
 use ringfort_store::rdb::{put_record, KeyRecords};
 use ringfort_store::{
-    Databases, DetachedValue, Hash, KeyMarks, StrRef, Stream, StringForm, Timestamp, Value,
-    ValueRef,
+    Databases, DetachedValue, Hash, KeyMarks, StrRef, Stream, StreamLog, StringForm, Timestamp,
+    Value, ValueRef,
 };
 
+/// The index of the first key of an RF.LOCK.
+const KEYS_AT: usize = 4;
 /// The offset of the forms, after the clock and their count.
 const FORMS_AT: usize = 12;
 /// The form of a bare stream: its last node, then a string with the entry counts of the others.
 const BARE: u8 = b's';
+/// The form of a value that is left out. Its record has an empty string.
+const PLACEHOLDER: u8 = b'e';
 
 /// Larger values are not sent to a coordinator that has a replica.
 const SENT_BYTES_MAX: usize = 2 << 10;
@@ -70,15 +76,26 @@ impl<'a> LockOptions<'a> {
 
     /// Whether the coordinator should take the values from its own replica.
     pub fn omits_values(&self, data: &Databases, call: &Call) -> bool {
-        let bytes = |(database, key)| data.keyspace(database).key_bytes(key, call.now);
-        self.has_replica
-            && data.has_versions()
-            && found(data, call)
-                .into_iter()
-                .filter_map(bytes)
-                .sum::<usize>()
-                > SENT_BYTES_MAX
+        self.has_replica && data.has_versions() && value_bytes(data, call) > SENT_BYTES_MAX
     }
+}
+
+/// The size of the values that an RF.LOCK asks for.
+fn value_bytes(data: &Databases, call: &Call) -> usize {
+    let mut bytes = 0;
+    for_each_found(data, call, KEYS_AT..first_without_value(call), |it| {
+        bytes += data
+            .keyspace(it.database)
+            .key_bytes(it.key, call.now)
+            .unwrap_or(0);
+    });
+    bytes
+}
+
+/// Whether the values exceed the limit that the RF.LOCK states.
+pub fn are_too_large(data: &Databases, call: &Call) -> bool {
+    let bytes_max = Bounds::split(call.arg(3)).0.bytes_max;
+    bytes_max > 0 && value_bytes(data, call) > bytes_max
 }
 
 /// The state in which a shard has found the keys of an RF.LOCK.
@@ -94,7 +111,10 @@ pub struct Stamps<'a> {
 
 impl<'a> Stamps<'a> {
     pub fn encode(data: &Databases, call: &Call, index: Index) -> Vec<u8> {
-        let stamps = call.args.from(4).map(|key| data.key_stamp(key, call.now));
+        let stamps = call
+            .args
+            .from(KEYS_AT)
+            .map(|key| data.key_stamp(key, call.now));
         let numbers = [call.now.0, index.0].into_iter().chain(stamps);
         numbers.flat_map(u64::to_le_bytes).collect()
     }
@@ -145,10 +165,34 @@ impl<'a> LockReply<'a> {
     }
 }
 
-/// The keys of an RF.LOCK that exist, each with its database.
-fn found<'a>(data: &Databases, call: &Call<'a>) -> Vec<(u16, &'a [u8])> {
-    let all = 0..data.count() as u16;
-    let word = read_bare(call.arg(3)).unwrap_or(call.arg(3));
+/// A key of an RF.LOCK that exists.
+struct Found<'a> {
+    database: u16,
+    key: &'a [u8],
+    needs_value: bool,
+}
+
+/// The database argument of an RF.LOCK, which may ask for parts of values.
+fn wanted_of<'a>(call: &Call<'a>) -> &'a [u8] {
+    Bounds::split(call.arg(3)).1
+}
+
+/// The index of the first key whose value is not wanted.
+fn first_without_value(call: &Call) -> usize {
+    call.len()
+        .saturating_sub(Bounds::split(call.arg(3)).0.without_values)
+        .max(KEYS_AT)
+}
+
+/// Visits the keys at these indexes, in each of the requested databases that has them.
+fn for_each_found<'a>(
+    data: &Databases,
+    call: &Call<'a>,
+    places: Range<usize>,
+    mut visit: impl FnMut(Found<'a>),
+) {
+    let all = 0..data.in_use().len() as u16;
+    let word = read_bare(wanted_of(call)).unwrap_or(wanted_of(call));
     let number = WantedParts::read(word).map(|wanted| i64::from(wanted.database));
     let databases = match number.or_else(|| ringfort_store::canonical_int(word)) {
         Some(number) if all.contains(&(number as u16)) => number as u16..number as u16 + 1,
@@ -156,19 +200,38 @@ fn found<'a>(data: &Databases, call: &Call<'a>) -> Vec<(u16, &'a [u8])> {
         // A blind write needs no values.
         _ => 0..0,
     };
+    let keyspace = |number: u16| &data.in_use()[usize::from(number)];
     // Most databases are never used.
-    let is_used = |number: &u16| !data.keyspace(*number).is_empty();
-    let databases: Vec<u16> = databases.filter(is_used).collect();
-    let mut found = Vec::new();
-    for key in call.args.from(4) {
+    let databases: Vec<u16> = databases.filter(|it| !keyspace(*it).is_empty()).collect();
+    let first_without_value = first_without_value(call);
+    for at in places {
+        let (key, needs_value) = (call.arg(at), at < first_without_value);
         for &database in &databases {
-            if data.keyspace(database).contains(key, call.now) {
-                data.keyspace(database).mark_used(key, call.now);
-                found.push((database, key));
+            if keyspace(database).contains(key, call.now) {
+                visit(Found {
+                    database,
+                    key,
+                    needs_value,
+                });
             }
         }
     }
+}
+
+/// The keys of an RF.LOCK that exist. Those whose values are read count as accessed.
+fn found<'a>(data: &Databases, call: &Call<'a>) -> Vec<Found<'a>> {
+    let mut found = Vec::new();
+    for_each_found(data, call, KEYS_AT..call.len(), |it| {
+        if it.needs_value {
+            data.keyspace(it.database).mark_used(it.key, call.now);
+        }
+        found.push(it);
+    });
     found
+}
+
+fn placeholder() -> Value {
+    Value::Stream(StreamLog::placeholder().into())
 }
 
 /// The last node of a large stream, and the entry counts of the others.
@@ -186,8 +249,8 @@ fn end(value: ValueRef) -> Option<(Stream, Vec<u32>)> {
 /// form of each, and their records. Expiry times use the wall clock, because shard times may
 /// differ.
 pub fn values(data: &Databases, call: &Call) -> Vec<u8> {
-    let wanted = WantedParts::read(call.arg(3));
-    let is_bare = read_bare(call.arg(3)).is_some();
+    let wanted = WantedParts::read(wanted_of(call));
+    let is_bare = read_bare(wanted_of(call)).is_some();
     let found = found(data, call);
     let mut forms = match is_bare || wanted.is_some() {
         true => vec![MARK],
@@ -195,10 +258,18 @@ pub fn values(data: &Databases, call: &Call) -> Vec<u8> {
     };
     let records_at = FORMS_AT + forms.len() + found.len();
     let mut out = vec![0; records_at];
-    for (database, key) in found {
+    for Found {
+        database,
+        key,
+        needs_value,
+    } in found
+    {
         let keyspace = data.keyspace(database);
         let mut hash = Hash::new();
-        let value = keyspace.peek(key, call.now);
+        let value = match needs_value {
+            true => keyspace.peek(key, call.now),
+            false => Some(ValueRef::Str(StrRef::Bytes(b""))),
+        };
         let value = value.and_then(|value| match &wanted {
             Some(wanted) => wanted.of(value, &mut hash, data.limits(), data.wall_at(call.now)),
             None => Some(value),
@@ -208,6 +279,7 @@ pub fn values(data: &Databases, call: &Call) -> Vec<u8> {
         };
         let bare = Some(value).filter(|_| is_bare).and_then(end);
         forms.push(match keyspace.string_form(key, call.now) {
+            _ if !needs_value => PLACEHOLDER,
             _ if bare.is_some() => BARE,
             Some(StringForm::Bytes) => b'b',
             Some(StringForm::Raw) => b'r',
@@ -242,19 +314,33 @@ pub fn values(data: &Databases, call: &Call) -> Vec<u8> {
 /// As [`values`], for a local coordinator: the values go to `into`, and the reply holds only the
 /// clock. Partial values are encoded as for a remote one.
 pub fn hand_over(data: &mut Databases, call: &Call, into: &mut Vec<Gathered>) -> Vec<u8> {
-    if WantedParts::read(call.arg(3)).is_some() {
+    if WantedParts::read(wanted_of(call)).is_some() {
         return values(data, call);
     }
-    let is_bare = read_bare(call.arg(3)).is_some();
-    for (database, key) in found(data, call) {
+    let is_bare = read_bare(wanted_of(call)).is_some();
+    for Found {
+        database,
+        key,
+        needs_value,
+    } in found(data, call)
+    {
         let keyspace = data.keyspace_mut(database);
-        let value = keyspace.peek(key, call.now).filter(|_| is_bare);
-        let held = match value.and_then(end) {
-            Some((mut stream, counts)) => {
+        let abridged = match needs_value {
+            false => Some(placeholder()),
+            true => (keyspace
+                .peek(key, call.now)
+                .filter(|_| is_bare)
+                .and_then(end))
+            .map(|(mut stream, counts)| {
                 stream.be_bare(counts.into_iter());
+                Value::Stream(stream)
+            }),
+        };
+        let held = match abridged {
+            Some(value) => {
                 let marks = keyspace.marks(key, call.now);
                 Some(DetachedValue {
-                    value: Value::Stream(stream),
+                    value,
                     form: StringForm::Natural,
                     deadline: marks.deadline,
                     item_flags: marks.item_flags,
@@ -292,6 +378,8 @@ pub fn read(values: &[u8]) -> Option<(Timestamp, Vec<Gathered>)> {
             };
             let counts = counts.chunks_exact(4).map(|count| count.try_into());
             stream.be_bare(counts.flatten().map(u32::from_le_bytes));
+        } else if *form == PLACEHOLDER {
+            record.value = placeholder();
         }
         gathered.push(Gathered {
             database: record.database,

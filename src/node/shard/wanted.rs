@@ -3,6 +3,7 @@
 //! ```text
 //! 0$>4:name>3:age     database 0: strings, and these hash fields (each after its length)
 //! ~0                  whole values, but large streams without their entries; ~* for all databases
+//! ?7,900,~0           the same, but no values for the last 7 keys, and at most 900 bytes for the others
 //! ```
 //!
 //! An older node does not understand these and returns no values. Its reply lacks [`MARK`], so the
@@ -21,6 +22,44 @@ pub struct WantedParts<'a> {
     pub database: u16,
     strings: bool,
     fields: Vec<&'a [u8]>,
+}
+
+/// What a script's step asks for, once all nodes know it. It precedes the rest of the request.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Bounds {
+    /// For this many keys, the last ones, placeholders are returned.
+    pub without_values: usize,
+    /// The step fails if the other values are larger. 0 is no limit.
+    pub bytes_max: usize,
+}
+
+impl Bounds {
+    pub fn encode(self, rest: &[u8]) -> Vec<u8> {
+        match self == Self::default() {
+            true => rest.to_vec(),
+            false => [
+                format!("?{},{},", self.without_values, self.bytes_max).as_bytes(),
+                rest,
+            ]
+            .concat(),
+        }
+    }
+
+    /// The bounds of a request, and the rest of it.
+    pub fn split(word: &[u8]) -> (Self, &[u8]) {
+        let read = || {
+            let mut fields = word.strip_prefix(b"?")?.splitn(3, |byte| *byte == b',');
+            let (without_values, bytes_max) = (number(fields.next()?)?, number(fields.next()?)?);
+            Some((
+                Self {
+                    without_values,
+                    bytes_max,
+                },
+                fields.next()?,
+            ))
+        };
+        read().unwrap_or((Self::default(), word))
+    }
 }
 
 /// Encodes a request for the parts that a command needs of its extra keys.
@@ -147,5 +186,12 @@ mod tests {
             assert!(WantedParts::read(other.as_bytes()).is_none(), "{other}");
         }
         assert_eq!(plain(&bare("*")), Some(b"*".to_vec()));
+        for (without_values, bytes_max) in [(0, 0), (7, 0), (0, 900)] {
+            let bounds = Bounds {
+                without_values,
+                bytes_max,
+            };
+            assert_eq!(Bounds::split(&bounds.encode(b"~*")), (bounds, &b"~*"[..]));
+        }
     }
 }

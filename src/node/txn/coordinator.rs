@@ -22,6 +22,7 @@ use ringfort_store::{Timestamp, TransactionId};
 use crate::forward::misrouted::MISROUTED;
 use crate::reply::collector::ExecLayout;
 use crate::shard::locks::{LOST, TAKEN};
+use crate::shard::wanted::Bounds;
 pub(super) use locking::COPY;
 
 pub(super) const UNKNOWN: &[u8] = b"-UNKNOWN lost contact with a shard of the transaction; the command may or may not have been applied\r\n";
@@ -44,6 +45,8 @@ pub struct Participant {
     extra: u32,
     /// The arguments of RF.LOCK after the id and the mode: the database, then the keys.
     lock: OwnedArgs,
+    /// What it asks of the keys in `lock` that have not been fetched.
+    pub bounds: Bounds,
     /// The suffix of the mode ([`LockOptions`](crate::shard::values::LockOptions)).
     pub lock_options: Vec<u8>,
     /// The number of keys in `lock` whose values have arrived.
@@ -87,6 +90,10 @@ impl Participant {
             lock,
             ..Self::default()
         }
+    }
+
+    pub fn add_key(&mut self, key: &[u8]) {
+        self.lock.extend([key]);
     }
 
     /// A shard whose commands are known from the start.

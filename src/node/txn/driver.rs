@@ -10,7 +10,7 @@ use ringfort_commands::scripting::KeyPredictor;
 use ringfort_commands::{scripting, tally, CommandError};
 use ringfort_protocol::replies::ReplyReader;
 use ringfort_protocol::{OwnedArgs, Reply};
-use ringfort_store::{TransactionId, Value};
+use ringfort_store::TransactionId;
 
 use super::batches::Batches;
 use super::contention::Contention;
@@ -20,11 +20,12 @@ use super::offload::{is_heavy, Inputs, Work, Worked};
 use super::orphans::{Orphans, OUTCOME_KNOWN_US};
 use super::pipeline::Pipelines;
 use super::request::{Claim, TransactionRequest};
-use super::run_locked::execute_locked;
+use super::run_locked::{execute_locked, lock_more};
 use super::steps::LargeStep;
 use super::{plan, steps, timing, TxnHost};
 use crate::context::Context;
 use crate::forward::misrouted::{is_stranded_script, MISROUTED, SPLIT_APART};
+use crate::multikey::gather::TOO_MANY_KEYS;
 use crate::multikey::gathered::{named_keys, AssumedRun, GatheredOutcome, Notifications};
 use crate::multikey::scratch::empty_databases;
 use crate::os::pool::ThreadPool;
@@ -98,11 +99,7 @@ impl Transactions {
             let args = running.request.iter().map(|it| it.payload_bytes());
             let participants = running.coordinator.participants.iter();
             let steps = participants.map(|it| it.values.len() + it.effects.payload_bytes());
-            let values = running.inputs.values().map(|it| match &it.held.value {
-                Value::Shared(_) | Value::ZeroCopy(_) => it.key.len(),
-                value => it.key.len() + value.total_bytes(),
-            });
-            args.chain(steps).chain(values).sum::<usize>()
+            args.chain(steps).sum::<usize>() + running.inputs.held_bytes()
         };
         self.running.values().map(bytes).sum()
     }
@@ -166,6 +163,9 @@ pub(super) fn begin(host: &mut impl TxnHost, mut request: TransactionRequest) {
     if request.callers().iter().any(is_stranded) {
         let reply = format!("-{SPLIT_APART}\r\n").into_bytes();
         return fail_members(request, reply, is_stranded).carry_out(host);
+    }
+    if request.has_found_too_many(cx) {
+        return respond(host, request, format!("-{TOO_MANY_KEYS}\r\n").as_bytes());
     }
     let (coordinator, steps) = plan::start(transactions, cx, id, &mut request);
     run(host, coordinator, Some(request), steps);
@@ -302,7 +302,7 @@ fn send_steps(host: &mut impl TxnHost, number: u32, steps: Vec<Step>) {
             values = running.outputs.remove(&shard).unwrap_or_default();
         } else if name == b"RF.RELEASE" {
             // Drop the shared values, so that the next writer need not copy them.
-            (running.inputs, running.assumed) = (Inputs::default(), None);
+            running.drop_values();
         }
         let request = running.request.as_ref();
         let part = at as u16;
@@ -591,11 +591,26 @@ fn take_worked(
             }
             running.executed(request, ran.map(|ran| (ran.outcome, ran.effects)))
         }
+        Worked::Wants(wanted, inputs) => {
+            let (transactions, cx) = host.transactions_and_cx();
+            running.inputs = inputs;
+            let steps = lock_more(transactions, cx, running, request, &wanted);
+            let bytes = wanted.len() * FREE_KEY_COST_BYTES;
+            free(wanted, bytes);
+            steps
+        }
         Worked::Unreadable => running.fail(UNREADABLE.to_vec()),
     }
 }
 
 impl RunningTransaction {
+    pub fn drop_values(&mut self) {
+        let inputs = std::mem::take(&mut self.inputs);
+        let count: usize = inputs.local.iter().map(Vec::len).sum();
+        self.assumed = None;
+        free(inputs, count * FREE_KEY_COST_BYTES);
+    }
+
     pub fn fail(&mut self, reply: Vec<u8>) -> Vec<Step> {
         self.coordinator.give_up(CoordinatorAction::Failed(reply))
     }
@@ -607,11 +622,6 @@ impl RunningTransaction {
         result: Result<(GatheredOutcome, Vec<(u16, Effects)>), CommandError>,
     ) -> Vec<Step> {
         match result {
-            // It ran on another thread, which consumed the values, so it has to start over.
-            Ok((outcome, _)) if outcome.reply.starts_with(scripting::WANTS) => {
-                let wanted = scripting::wanted_keys(&outcome.reply).unwrap_or_default();
-                self.coordinator.give_up(request.add_wanted_keys(&wanted))
-            }
             // One script of a batch is slow.
             Ok((outcome, _))
                 if outcome.reply == scripting::PUT_OFF && request.is_packed_batch() =>

@@ -12,12 +12,12 @@ use ringfort_commands::internal::recording::record;
 use ringfort_commands::internal::two_phase::{Effect, Effects};
 use ringfort_commands::scripting::busy::Entered;
 use ringfort_commands::scripting::{
-    try_out, was_put_off, SpeculationData, SpeculationOutcome, WANTS,
+    try_out, was_put_off, SpeculationData, SpeculationOutcome, WantedKeys, WANTS,
 };
 use ringfort_commands::tally::{self, CommandTally, SlowCall};
 use ringfort_commands::{run_on, Call, CommandError, CommandFamily};
 use ringfort_protocol::{Args, OwnedArgs, Proto, Reply};
-use ringfort_store::{Databases, EventFilter, Timestamp};
+use ringfort_store::{Databases, EventFilter, Timestamp, Value};
 
 use super::coordinator::{Participant, STAGE_BYTES_MAX};
 use super::request::TransactionRequest;
@@ -31,6 +31,9 @@ use crate::shard::{values, wanted};
 
 /// Up to this cost, running [`Work`] is cheaper than handing it to another thread.
 const INLINE_COST_MAX: usize = 16 << 10;
+
+/// The size of more values is extrapolated.
+const SAMPLED_VALUES_MAX: usize = 4096;
 
 /// Keys that a shard locks and reads in one step: about a third of a millisecond.
 const KEYS_PER_STEP: usize = 256;
@@ -71,7 +74,7 @@ pub(super) fn is_heavy(request: &TransactionRequest, inputs: &Inputs) -> bool {
 
 /// The values that the participants have returned.
 #[derive(Default)]
-pub(super) struct Inputs {
+pub struct Inputs {
     /// From shards of this process. One list per reply, because a single one would be copied as it
     /// grows.
     pub local: Vec<Vec<Gathered>>,
@@ -91,8 +94,27 @@ impl Inputs {
         }
     }
 
-    pub fn values(&self) -> impl Iterator<Item = &Gathered> {
+    /// Copies for a script that may have to run again. Large values are shared.
+    pub fn kept(values: &mut [Gathered], now: Timestamp) -> Self {
+        values.iter_mut().for_each(|value| value.held.share());
+        Self::of(values.to_vec(), now)
+    }
+
+    fn values(&self) -> impl Iterator<Item = &Gathered> {
         self.local.iter().flatten()
+    }
+
+    /// Bytes of the decoded values that are not shared with their shard. Long lists are sampled.
+    pub fn held_bytes(&self) -> usize {
+        let bytes = |it: &Gathered| match &it.held.value {
+            Value::Shared(_) | Value::ZeroCopy(_) => it.key.len(),
+            value => it.key.len() + value.total_bytes(),
+        };
+        let of_list = |list: &Vec<Gathered>| {
+            let step = 1 + list.len() / SAMPLED_VALUES_MAX;
+            step * list.iter().step_by(step).map(bytes).sum::<usize>()
+        };
+        self.local.iter().map(of_list).sum()
     }
 
     fn bytes(&self) -> usize {
@@ -153,6 +175,8 @@ impl SharedCall {
 pub enum Worked {
     /// These keys have to be locked too.
     NeedsExtra(Box<Work>, Vec<Participant>),
+    /// A script has to run again, with these keys and the same values.
+    Wants(WantedKeys, Inputs),
     Ran(Result<Box<WorkResult>, CommandError>),
     /// A participant's reply could not be decoded.
     Unreadable,
@@ -223,15 +247,25 @@ impl Work {
     /// SCRIPT KILL can stop it.
     pub(crate) fn run(mut self: Box<Self>, busy: Option<Entered>) -> Worked {
         let inputs = std::mem::take(&mut self.inputs);
-        let Some((values, now)) = inputs.decode(self.scratch.databases.count()) else {
+        let Some((mut values, now)) = inputs.decode(self.scratch.databases.count()) else {
             return Worked::Unreadable;
         };
         self.now = self.now.max(now);
+        // Starting over would release the locks, and a set that keeps growing would never be caught up with.
+        let kept = busy.as_ref().map(|_| Inputs::kept(&mut values, self.now));
         self.scratch.put(values, self.now);
         let extra = self.locked.take().map(|it| self.extra_participants(&it));
-        match extra.filter(|extra| !extra.is_empty()) {
-            Some(extra) => Worked::NeedsExtra(self, extra),
-            None => Worked::Ran(self.execute(busy).map(Box::new)),
+        if let Some(extra) = extra.filter(|extra| !extra.is_empty()) {
+            return Worked::NeedsExtra(self, extra);
+        }
+        let ran = self.execute(busy);
+        let wanted = ran
+            .as_ref()
+            .ok()
+            .and_then(|it| WantedKeys::read(&it.outcome.reply));
+        match wanted.zip(kept) {
+            Some((wanted, kept)) => Worked::Wants(wanted, kept),
+            None => Worked::Ran(ran.map(Box::new)),
         }
     }
 

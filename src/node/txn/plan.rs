@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use ringfort_cluster::GroupMap;
 use ringfort_commands::internal::two_phase::{Effect, Effects};
+use ringfort_commands::internal::NAMES_SINCE;
 use ringfort_commands::transactions::guards::VERSIONS_SINCE;
 use ringfort_commands::transactions::packed::versioned_guards;
 use ringfort_protocol::OwnedArgs;
@@ -19,7 +20,10 @@ use crate::multikey::exec_parts::split_exec;
 use crate::multikey::gathered::{databases_of, named_keys};
 use crate::multikey::spread::split;
 use crate::shard::values::LockOptions;
-use crate::shard::wanted;
+use crate::shard::wanted::{self, Bounds};
+
+/// The size of the values that a script with very many undeclared keys may fetch at a time.
+const FOUND_BYTES_MAX: usize = 1 << 30;
 
 /// What a plan depends on, other than its request. Another thread may use it.
 #[derive(Clone)]
@@ -28,6 +32,8 @@ pub(super) struct Cluster {
     pub databases: usize,
     /// All nodes know key versions and parallel commit.
     pub has_versions: bool,
+    /// All nodes know [`Bounds`].
+    pub has_bounds: bool,
 }
 
 impl Cluster {
@@ -35,6 +41,7 @@ impl Cluster {
         Self {
             map: cx.reader.map.clone(),
             databases: cx.databases(),
+            has_bounds: cx.semantics() >= NAMES_SINCE,
             has_versions: cx.semantics() >= VERSIONS_SINCE && !crate::os::forces_two_phase_commit(),
         }
     }
@@ -57,13 +64,14 @@ pub(super) fn start(
         }
         Some(coordinator) => coordinator,
         None => {
-            if request.keys.is_empty() {
+            if request.keys.is_empty() && !request.has_found_many() {
                 request.keys = named_keys(&request.invocation());
             }
-            let participants = participants(transactions, cx, request, &request.keys);
+            let participants = participants(transactions, cx, request, request.keys_to_fetch());
             let has_replicas =
                 (participants.iter()).all(|it| cx.shared.leadership.holds_current(it.shard));
             let protocol = match cluster.has_versions {
+                true if request.has_found_many() => Protocol::TwoPhase,
                 true if has_replicas && request.may_run_unlocked() => Protocol::Optimistic,
                 true => Protocol::Parallel,
                 false => Protocol::TwoPhase,
@@ -147,7 +155,13 @@ pub(super) fn two_phase(
         true => of_blind_write(old, id, request),
         false => {
             let map_version = cluster.map.version();
-            let participants = locks(cluster, request, &request.keys, false, has_replica);
+            let participants = locks(
+                cluster,
+                request,
+                request.keys_to_fetch(),
+                false,
+                has_replica,
+            );
             let mut coordinator = Coordinator::new(id, participants, Protocol::TwoPhase);
             coordinator.map_version = map_version;
             coordinator
@@ -156,11 +170,11 @@ pub(super) fn two_phase(
 }
 
 /// The participants that fetch `keys`, ordered by shard.
-pub(super) fn participants(
+pub(super) fn participants<'a>(
     transactions: &Transactions,
     cx: &Context,
     request: &TransactionRequest,
-    keys: &[Vec<u8>],
+    keys: impl Iterator<Item = &'a [u8]> + Clone,
 ) -> Vec<Participant> {
     let bare = request.needs_no_entries(&transactions.predictor);
     let has_replica = |shard| !request.lacks_replica && cx.shared.leadership.holds_current(shard);
@@ -172,10 +186,10 @@ pub(super) fn participants(
 }
 
 /// `bare`: large streams that have to travel are fetched without their entries.
-fn locks(
+fn locks<'a>(
     cluster: Cluster,
     request: &TransactionRequest,
-    keys: &[Vec<u8>],
+    keys: impl Iterator<Item = &'a [u8]> + Clone,
     bare: bool,
     has_replica: impl Fn(u16) -> bool,
 ) -> Vec<Participant> {
@@ -186,26 +200,49 @@ fn locks(
     };
     let shard_of = |key: &[u8]| cluster.map.group_of_key(key).0;
     let has_replica = |shard| cluster.has_versions && has_replica(shard);
-    let mut by_shard: BTreeMap<u16, (OwnedArgs, Vec<_>)> = BTreeMap::new();
-    for key in keys {
+    let mut by_shard: BTreeMap<u16, (Participant, Vec<_>)> = BTreeMap::new();
+    let with_values = request.keys_with_values().filter(|_| cluster.has_bounds);
+    let needs_value = |key: &&[u8]| {
+        with_values
+            .as_ref()
+            .is_none_or(|it| it.binary_search(key).is_ok())
+    };
+    let first = keys.clone().filter(needs_value).map(|key| (key, 0));
+    for (key, without_values) in
+        first.chain(keys.filter(|key| !needs_value(key)).map(|key| (key, 1)))
+    {
         let shard = shard_of(key);
-        let new = || match bare && !has_replica(shard) {
-            true => (OwnedArgs::new([wanted::bare(&database)]), Vec::new()),
-            false => (OwnedArgs::new([&database]), Vec::new()),
+        let new = || {
+            let word = match bare && !has_replica(shard) {
+                true => wanted::bare(&database),
+                false => database.clone().into_bytes(),
+            };
+            (Participant::new(shard, OwnedArgs::new([word])), Vec::new())
         };
-        by_shard.entry(shard).or_insert_with(new).0.extend([key]);
+        let (participant, _) = by_shard.entry(shard).or_insert_with(new);
+        participant.add_key(key);
+        participant.bounds.without_values += without_values;
     }
     for guard in versioned_guards(&request.args.as_args()) {
         let lock = by_shard.get_mut(&shard_of(guard.key));
         lock.into_iter().for_each(|(_, guards)| guards.push(guard));
     }
-    let participants = by_shard.into_iter().map(|(shard, (lock, guards))| {
-        let mut participant = Participant::new(shard, lock);
-        // A guard with a version shows that all nodes are upgraded, even if this one has not heard.
-        if cluster.has_versions || !guards.is_empty() {
-            participant.lock_options = LockOptions::encode(has_replica(shard), &guards);
-        }
-        participant
-    });
+    let bytes_max = match cluster.has_bounds && request.reads_many_values() {
+        true => FOUND_BYTES_MAX / by_shard.len().max(1),
+        false => 0,
+    };
+    let participants = by_shard
+        .into_iter()
+        .map(|(shard, (mut participant, guards))| {
+            participant.bounds = Bounds {
+                bytes_max,
+                ..participant.bounds
+            };
+            // A guard with a version shows that all nodes are upgraded, even if this one has not heard.
+            if cluster.has_versions || !guards.is_empty() {
+                participant.lock_options = LockOptions::encode(has_replica(shard), &guards);
+            }
+            participant
+        });
     participants.collect()
 }

@@ -8,7 +8,10 @@ use ringfort_cluster::topology::ReplicaIdState;
 use ringfort_cluster::{GroupId, Monotonic, ReplicaId};
 use ringfort_commands::compression::joined_mset;
 use ringfort_commands::internal::sessions::Receipts;
-use ringfort_commands::scripting::{self, KeyPredictor, ScriptText};
+use ringfort_commands::internal::NAMES_SINCE;
+use ringfort_commands::scripting::{
+    self, KeyPredictor, ScriptText, Terms, WantedKeys, FOUND_VALUES_MAX,
+};
 use ringfort_commands::transactions::packed::{
     has_guards, holds_scripts, scripts_within, with_found_keys, Item, Items, Packing,
 };
@@ -22,6 +25,7 @@ use super::multi::may_read_more;
 use crate::context::Context;
 use crate::multikey::gather::TOO_MANY_KEYS;
 use crate::multikey::gathered::named_keys;
+
 use crate::request::invocation::Invocation;
 use crate::request::line::{CommandLine, Resolved};
 use crate::request::target::{ReplyTo, Waiter};
@@ -58,7 +62,8 @@ pub struct TransactionRequest {
     pub(crate) texts: Vec<ScriptText>,
     pub(super) database: u16,
     pub(super) target: ReplyTo,
-    /// The keys to fetch, sorted. Empty until an attempt needs them.
+    /// The keys to fetch, sorted. Empty until an attempt needs them, and for a script that has
+    /// [found many](Self::has_found_many).
     pub(super) keys: Vec<Vec<u8>>,
     /// Empty for a blind write, and for a request that is too large for a batch.
     pub(super) claims: Vec<Claim>,
@@ -83,8 +88,8 @@ pub struct TransactionRequest {
     pub(super) needs_locks: bool,
     /// A local replica was too far behind, so the leaders send all values.
     pub(super) lacks_replica: bool,
-    /// Its scripts read the entries of large streams.
-    needs_entries: bool,
+    /// Its scripts have read a placeholder, or the entries of a large stream.
+    needs_whole_values: bool,
     /// The requests of a batch of several. They get the replies.
     pub(super) members: Vec<TransactionRequest>,
     /// Requests that run one by one after this one.
@@ -143,7 +148,7 @@ impl TransactionRequest {
             // A blocked command mostly finds nothing, which locks can prove without a log entry.
             needs_locks: matches!(target.waiter, Waiter::Blocked(_)),
             lacks_replica: false,
-            needs_entries: false,
+            needs_whole_values: false,
             members: Vec::new(),
             queued: Vec::new(),
         }
@@ -329,15 +334,16 @@ impl TransactionRequest {
         self.texts.clear();
     }
 
-    /// Adds a script's undeclared keys; with none it wants the entries of its streams. Returns what
+    /// Adds a script's undeclared keys; with none it wants whole values. Returns what
     /// to do if the transaction has to start over.
-    pub(super) fn add_wanted_keys(&mut self, keys: &[Vec<u8>]) -> CoordinatorAction {
+    pub(super) fn add_wanted_keys(&mut self, keys: &WantedKeys) -> CoordinatorAction {
         if keys.is_empty() {
-            self.needs_entries = true;
+            self.needs_whole_values = true;
         } else if self.is_packed_batch() {
             // Keys are listed (KEYS, SCAN) for one script at a time.
-            let needs_listing = keys.iter().any(|key| scripting::is_stand_in(key));
-            let args = (!needs_listing).then(|| with_found_keys(&self.args.as_args(), keys));
+            let runs_alone =
+                keys.len() > BATCHED_ARGS_MAX || keys.iter().any(scripting::is_stand_in);
+            let args = (!runs_alone).then(|| with_found_keys(&self.args.as_args(), keys));
             let Some(args) = args.flatten() else {
                 return CoordinatorAction::OneByOne;
             };
@@ -348,8 +354,7 @@ impl TransactionRequest {
             };
             self.replace_args(args);
         }
-        self.keys.extend_from_slice(keys);
-        self.keys.sort_unstable();
+        self.note_found_keys();
         // This is progress, so it does not count as a failed attempt.
         self.attempt = 0;
         CoordinatorAction::Retry
@@ -375,7 +380,66 @@ impl TransactionRequest {
     /// Replaces the arguments by ones that include the listed keys.
     pub(super) fn set_args(&mut self, args: OwnedArgs) {
         self.replace_args(args);
-        self.keys = named_keys(&self.invocation());
+        self.note_found_keys();
+    }
+
+    /// Sorting many keys, or loading their values, would stall the worker.
+    fn note_found_keys(&mut self) {
+        if !self.has_found_many() {
+            self.keys = named_keys(&self.invocation());
+            return;
+        }
+        self.keys = Vec::new();
+        if !scripting::was_put_off(&self.args.as_args()) {
+            self.run_to_completion();
+        }
+    }
+
+    /// The keys to fetch. Those of a script that has found many may repeat.
+    pub(super) fn keys_to_fetch(&self) -> impl Iterator<Item = &[u8]> + Clone {
+        let args = self.args.as_args();
+        let end = if self.has_found_many() {
+            Terms::found_places(&args).end
+        } else {
+            0
+        };
+        (self.keys.iter().map(Vec::as_slice)).chain((3..end).map(move |at| args.at(at)))
+    }
+
+    /// The number of undeclared keys of a script that runs alone.
+    fn found_keys(&self) -> usize {
+        let terms = Terms::of_call(&self.args.as_args());
+        terms.and_then(|it| it.found_keys).unwrap_or(0) as usize
+    }
+
+    pub(super) fn has_found_many(&self) -> bool {
+        self.found_keys() > BATCHED_ARGS_MAX
+    }
+
+    /// Whether it has more undeclared keys than nodes of older versions can be asked for.
+    pub(super) fn has_found_too_many(&self, cx: &Context) -> bool {
+        cx.semantics() < NAMES_SINCE && self.found_keys() > FOUND_VALUES_MAX as usize
+    }
+
+    /// The keys whose values are needed, sorted. None if that is all of them.
+    pub(super) fn keys_with_values(&self) -> Option<Vec<&[u8]>> {
+        let args = self.args.as_args();
+        let others = Terms::places_without_values(&args);
+        if others.is_empty() || self.needs_whole_values {
+            return None;
+        }
+        let mut keys: Vec<&[u8]> = (3..others.start).map(|at| args.at(at)).collect();
+        keys.sort();
+        Some(keys)
+    }
+
+    /// Whether it fetches the values of so many undeclared keys that their size has to be limited.
+    pub(super) fn reads_many_values(&self) -> bool {
+        let others = match self.needs_whole_values {
+            true => 0,
+            false => Terms::places_without_values(&self.args.as_args()).len(),
+        };
+        self.found_keys() - others > FOUND_VALUES_MAX as usize
     }
 
     /// Whether it runs only scripts that, as far as is known, read no entries of large streams.
@@ -385,7 +449,7 @@ impl TransactionRequest {
         });
         let are_scripts =
             is_script(self) || self.is_packed_batch() && self.members.iter().all(is_script);
-        if !are_scripts || !command.is_write() || self.needs_entries {
+        if !are_scripts || !command.is_write() || self.needs_whole_values {
             return false;
         }
         let mut calls = scripts_within(command, self.database, self.args.as_args());

@@ -6,7 +6,7 @@
 //!   to create them, and then its result stands.
 //! - Otherwise it runs again.
 
-use ringfort_commands::scripting::{self, KeyPredictor};
+use ringfort_commands::scripting::{self, KeyPredictor, WantedKeys};
 use ringfort_commands::transactions::packed::scripts_within;
 use ringfort_commands::CommandError;
 use ringfort_store::list::Side;
@@ -51,17 +51,16 @@ pub(super) fn execute_locked(
         return Some(executed(running, request, Ok(outcome)));
     }
     if request.runs_scripts && !std::mem::replace(&mut running.has_predicted, true) {
-        let keys = predict_keys(&transactions.predictor, request, &values);
-        if !keys.is_empty() && can_lock_more(cx, &keys) {
+        let keys = predict_keys(&transactions.predictor, request, &values).into();
+        if can_lock_more(cx, &keys) {
             running.inputs = Inputs::of(values, now);
             return Some(lock_more(transactions, cx, running, request, &keys));
         }
     }
-    // A script may have to run again. Large values are shared, not copied.
-    let kept = request.runs_scripts.then(|| {
-        values.iter_mut().for_each(|value| value.held.share());
-        values.clone()
-    });
+    let (count, kept) = (
+        values.len(),
+        request.runs_scripts.then(|| Inputs::kept(&mut values, now)),
+    );
     #[cfg(test)]
     {
         transactions.runs += 1;
@@ -78,13 +77,13 @@ pub(super) fn execute_locked(
     time_run(&mut cx.io, request);
     if let (Ok(outcome), Some(kept)) = (&mut outcome, kept) {
         if outcome.reply == scripting::PUT_OFF && !request.is_packed_batch() {
-            running.inputs = Inputs::of(kept, now);
+            running.inputs = kept;
             request.run_to_completion();
             return None;
         }
-        if let Some(wanted) = scripting::wanted_keys(&outcome.reply) {
-            running.assumed = outcome.assumed.take().map(|run| (run, kept.len()));
-            running.inputs = Inputs::of(kept, now);
+        if let Some(wanted) = WantedKeys::read(&outcome.reply) {
+            running.assumed = outcome.assumed.take().map(|run| (run, count));
+            running.inputs = kept;
             return Some(lock_more(transactions, cx, running, request, &wanted));
         }
     }
@@ -115,25 +114,32 @@ fn predict_keys(
 }
 
 /// Whether all nodes can add locks to a transaction, and no keys have to be listed first.
-fn can_lock_more(cx: &Context, keys: &[Vec<u8>]) -> bool {
-    cx.semantics() >= LOCK_MORE_SINCE && !keys.iter().any(|key| scripting::is_stand_in(key))
+fn can_lock_more(cx: &Context, keys: &WantedKeys) -> bool {
+    cx.semantics() >= LOCK_MORE_SINCE
+        && !keys.is_empty()
+        && !keys.iter().any(scripting::is_stand_in)
 }
 
 /// Locks a script's undeclared keys in addition to the others if possible, or else starts over.
-fn lock_more(
+pub(super) fn lock_more(
     transactions: &Transactions,
     cx: &Context,
     running: &mut RunningTransaction,
     request: &mut TransactionRequest,
-    wanted: &[Vec<u8>],
+    wanted: &WantedKeys,
 ) -> Vec<Step> {
     let action = request.add_wanted_keys(wanted);
     let is_retry = action == CoordinatorAction::Retry;
-    if !is_retry || wanted.is_empty() || !can_lock_more(cx, wanted) {
-        (running.inputs, running.assumed) = (Inputs::default(), None);
+    let needs_locks =
+        running.coordinator.protocol == Protocol::Optimistic && request.has_found_many();
+    if !is_retry || needs_locks || request.has_found_too_many(cx) || !can_lock_more(cx, wanted) {
+        running.drop_values();
         return running.coordinator.give_up(action);
     }
-    let more = plan::participants(transactions, cx, request, wanted);
+    let more = plan::participants(transactions, cx, request, wanted.iter());
+    if request.has_found_many() {
+        (running.coordinator.protocol, running.assumed) = (Protocol::TwoPhase, None);
+    }
     running.coordinator.lock_more(more)
 }
 

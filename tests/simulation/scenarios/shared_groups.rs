@@ -125,6 +125,40 @@ fn groups_divide_for_a_new_node_and_join_again_when_it_has_left() {
 }
 
 #[test]
+fn a_script_flushes_by_prefix_while_groups_divide_and_join() {
+    const FLUSH: &str = "local at, count = '0', 0 repeat \
+        local page = redis.call('SCAN', at, 'MATCH', 'page:*') at = page[1] \
+        for _, key in ipairs(page[2]) do count = count + redis.call('DEL', key) end \
+        until at == '0' return count";
+    simulated(|| {
+        let flags = [SHARED, ("--auto-split", "no")];
+        let cluster = TestCluster::start_with(&flags);
+        until("the cluster is whole", || cluster.is_whole());
+        let mut client = cluster.connect(0);
+        assert_eq!(ask(&mut client, &["SET", "other", "v"]), "+OK");
+        let pages: Vec<String> = (0..KEYS).map(|key| format!("page:{key}")).collect();
+        let pairs = pages.iter().flat_map(|key| [key.as_str(), "v"]);
+        let fill: Vec<&str> = ["MSET"].into_iter().chain(pairs).collect();
+        let mut flush_until = |what, count: usize| {
+            until(what, || {
+                let is_reached = groups(&cluster) == count;
+                assert_eq!(ask(&mut client, &fill), "+OK");
+                assert_eq!(ask(&mut client, &["EVAL", FLUSH, "0"]), format!(":{KEYS}"));
+                assert_eq!(ask(&mut client, &["DBSIZE"]), ":1");
+                is_reached
+            })
+        };
+        cluster.start_node_with(3, &flags);
+        flush_until("the groups have divided", 4);
+        let leave = format!("POST /v1/nodes/{}/drain", with(|it| it.nodes[3].id()));
+        let (status, _) = exchange(cluster.members[0].http_port, &leave, "{}").unwrap();
+        assert_eq!(status, 200);
+        flush_until("one group is left", 1);
+        cluster.verify();
+    });
+}
+
+#[test]
 fn a_node_that_misses_a_join_catches_up_by_a_snapshot() {
     simulated(|| {
         let flags = [("--shards", "2"), ("--auto-split", "no")];

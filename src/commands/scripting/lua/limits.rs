@@ -296,7 +296,11 @@ fn collect_in_time(stack: Stack) {
         if is_due {
             budget.collect_at = budget.run() + INSTRUCTIONS_A_ROUND;
         }
+        // Replicas must collect at the same points. A run on copies is not repeated by any, and avoids
+        // walking a large heap again and again.
         is_due
+            && (!script.works_on_copies()
+                || own_bytes(script) >= (2 * script.live_bytes).min(BYTES_MAX / 2))
     });
     if !is_due {
         return;
@@ -306,6 +310,12 @@ fn collect_in_time(stack: Stack) {
         ffi::lua_gc(stack.state(), ffi::LUA_GCCOLLECT, 0);
         ffi::lua_gc(stack.state(), ffi::LUA_GCSTOP, 0);
     }
+    with_running(|script| script.live_bytes = own_bytes(script));
+}
+
+fn own_bytes(script: &RunningScript) -> usize {
+    // SAFETY: as in `is_greedy`.
+    unsafe { (*script.memory).own }
 }
 
 /// Deducts instructions from the script's budget. Returns the reason if the script must stop.

@@ -62,7 +62,7 @@ pub fn walk(
 ) -> Result<i64, CommandError> {
     let keyspace = databases.keyspace(call.database);
     if command.command.spread == Spread::Cursor {
-        return scan_in_order(keyspace, CURSOR_END, call, reply).map(|keys| keys as i64);
+        return scan_in_order(keyspace, CURSOR_END, call, reply).map(|(keys, _)| keys as i64);
     }
     randomkey_in_order(keyspace, call, reply);
     Ok(0)

@@ -6,12 +6,14 @@ use crate::acl::User;
 use crate::framework::gate::patterns_refusal;
 use crate::framework::spec::{Flags, Run, Spread};
 use crate::generic::scan_in_order;
+use crate::scan::ScanOptions;
 use crate::scripting::ScriptCaller;
 use crate::streams::runs_on_bare;
 use crate::tally::{self, ScriptDenial};
 use crate::{for_each_key, registry, run_on, Call, CommandError, CommandNames, Registered};
 use ringfort_protocol::{format_double, Args, Proto, Reply};
 use ringfort_store::Databases;
+use ringfort_store::ValueRef;
 
 use super::super::busy;
 use super::super::listing::{lists_keys, missing_listing, scan_reach, ScanReach};
@@ -411,11 +413,15 @@ fn scan_copies(
     let databases = running.data.databases();
     match scan_reach(databases, call)? {
         ScanReach::Until(end) => {
-            let keys = scan_in_order(databases.keyspace(call.database), end, call, reply)?;
+            let (keys, has_placeholders) =
+                scan_in_order(databases.keyspace(call.database), end, call, reply)?;
+            if has_placeholders && ScanOptions::parse(call, 2, true)?.type_name.is_some() {
+                return Err(running.want_values());
+            }
             running.budget.left -= keys as i64;
         }
         ScanReach::Unlisted(stand_in) => {
-            running.want(vec![stand_in])?;
+            running.want(vec![stand_in], true)?;
             // This run will be discarded. An empty final page ends the script's loop early.
             reply.array(2);
             reply.bulk(b"0");
@@ -442,10 +448,15 @@ fn check_keys(
 ) -> Result<(), CommandError> {
     let databases = running.data.databases();
     // Copies always have a scope. Any script may be run on copies, whatever its terms are.
-    if !databases.holds_all_keys() && needs_entries(databases, command, call) {
-        running.needs_entries = true;
-        running.excess = Some(Excess::Wants);
-        return Err(not_allowed());
+    let ignores_values = IGNORE_VALUES.contains(&command.command.name);
+    if !databases.holds_all_keys() && !ignores_values {
+        if any_value(databases, command, call, |it| it.is_placeholder()) {
+            return Err(running.want_values());
+        }
+        if needs_entries(databases, command, call) {
+            running.needs_entries = true;
+            return Err(running.want_values());
+        }
     }
     let is_scattered = match command.command.spread {
         Spread::Everywhere(_) => !databases.holds_all_keys(),
@@ -456,7 +467,7 @@ fn check_keys(
     if is_scattered && lists_keys(command.command) && running.found_keys.is_some() {
         return match command.command.spread {
             Spread::Cursor => Ok(()),
-            _ => running.want(missing_listing(databases, call).into_iter().collect()),
+            _ => running.want(missing_listing(databases, call).into_iter().collect(), true),
         };
     }
     if is_scattered {
@@ -477,11 +488,22 @@ fn check_keys(
     if let Some(more_keys) = command.command.more_keys {
         // If the call is invalid, its handler reports the error.
         let more = more_keys(databases.keyspace(call.database), call).unwrap_or_default();
+        let keyspace = databases.keyspace(call.database);
+        let is_placeholder = |key: &Vec<u8>| {
+            keyspace
+                .peek(key, call.now)
+                .is_some_and(|it| it.is_placeholder())
+        };
+        if more.keys.iter().any(is_placeholder) {
+            return Err(running.want_values());
+        }
         let more = more.keys.into_iter();
         missing.extend(more.filter(|key| !databases.may_hold(key)));
     }
     if running.found_keys.is_some() {
-        return running.want(missing);
+        // A script that tests a few keys usually reads them next.
+        let is_enough = command.is_write || running.wanted.len() >= TESTED_KEYS_MIN;
+        return running.want(missing, !(ignores_values && is_enough));
     }
     match missing.first() {
         None => Ok(()),
@@ -492,15 +514,36 @@ fn check_keys(
     }
 }
 
+/// Commands for which a key's existence and expiry time are enough.
+const IGNORE_VALUES: [&str; 7] = [
+    "DEL",
+    "UNLINK",
+    "EXISTS",
+    "TTL",
+    "PTTL",
+    "EXPIRETIME",
+    "PEXPIRETIME",
+];
+/// A script gets the values of this many keys, even if it has only tested them.
+const TESTED_KEYS_MIN: usize = 64;
+
+/// Whether the value of one of a command's keys satisfies `is_it`.
+fn any_value(
+    databases: &Databases,
+    command: &Registered,
+    call: &Call,
+    is_it: impl Fn(ValueRef) -> bool,
+) -> bool {
+    let (keyspace, mut is_any) = (databases.keyspace(call.database), false);
+    for_each_key(command.command, &call.args, |at, _| {
+        is_any |= keyspace.peek(call.arg(at), call.now).is_some_and(&is_it);
+    });
+    is_any
+}
+
 /// Whether a command needs the entries of a stream that was copied without them.
 fn needs_entries(databases: &Databases, command: &Registered, call: &Call) -> bool {
-    let keyspace = databases.keyspace(call.database);
-    let mut is_any_bare = false;
-    for_each_key(command.command, &call.args, |at, _| {
-        let value = keyspace.peek(call.arg(at), call.now);
-        is_any_bare |= value.is_some_and(|value| value.is_bare());
-    });
-    is_any_bare
+    any_value(databases, command, call, |it| it.is_bare())
         && match command.command.name {
             "XLEN" => false,
             "XADD" => !runs_on_bare(call, true),

@@ -13,6 +13,7 @@ use ringfort_store::{Databases, Rng};
 use super::super::busy::{self, Entered};
 use super::super::finding;
 use super::super::terms::{Terms, FOUND_KEYS_MAX};
+use super::super::wanted_keys::WantedKeys;
 use super::json::JsonOptions;
 use super::library::Loading;
 use super::limits::{Budget, Excess, ScriptMemory};
@@ -111,13 +112,17 @@ pub struct RunningScript<'a> {
     /// The number of its keys that the caller did not declare; `None` if it may use only declared keys.
     pub found_keys: Option<u32>,
     /// The additional keys that it has tried to access.
-    pub wanted: Vec<Vec<u8>>,
+    pub wanted: WantedKeys,
     /// Whether it needs the entries of a stream that was copied without them.
     pub needs_entries: bool,
+    /// Whether it needs the value of a key that was copied without one.
+    pub needs_values: bool,
     /// The last command that it has called.
     pub called: Option<&'static Registered>,
     /// Garbage is collected while it runs.
     pub collects: bool,
+    /// The bytes of its own that survived the last collection.
+    pub live_bytes: usize,
     /// See [`Terms::caller`].
     pub caller: Option<Box<[u8]>>,
     /// Its registration as a busy script, once it has run for long.
@@ -156,10 +161,12 @@ impl<'a> RunningScript<'a> {
             budget: Budget::new(terms.instructions_max, terms.may_be_put_off),
             on_copies: terms.on_copies,
             found_keys: terms.found_keys.or(finding::is_on().then_some(0)),
-            wanted: Vec::new(),
+            wanted: WantedKeys::default(),
+            needs_values: false,
             needs_entries: false,
             called: None,
             collects: terms.collects,
+            live_bytes: 0,
             caller: terms.caller.map(Box::from),
             busy: None,
             ended_at: String::new(),
@@ -205,13 +212,22 @@ impl RunningScript<'_> {
     ///
     /// # Errors
     /// If it exceeds the limit on undeclared keys.
-    pub fn want(&mut self, keys: Vec<Vec<u8>>) -> Result<(), CommandError> {
-        self.wanted.extend(keys);
+    pub fn want(&mut self, keys: Vec<Vec<u8>>, with_values: bool) -> Result<(), CommandError> {
+        match with_values {
+            true => self.wanted.with_values.extend(keys),
+            false => self.wanted.without_values.extend(keys),
+        }
         if self.wanted.len() <= FOUND_KEYS_MAX as usize {
             return Ok(());
         }
         self.excess = Some(Excess::Wants);
         Err(not_allowed())
+    }
+
+    /// Ends the run, which is repeated with the values of all its keys.
+    pub fn want_values(&mut self) -> CommandError {
+        (self.needs_values, self.excess) = (true, Some(Excess::Wants));
+        not_allowed()
     }
 
     /// Whether its writes are invisible until it ends.

@@ -37,6 +37,12 @@ impl Client {
         self.caller.heard(&mut self.alone.worker)
     }
 
+    /// For a command that takes several turns.
+    fn wait_for(&mut self, words: &[&str]) -> String {
+        self.caller.send(&mut self.alone.worker, words);
+        self.hear()
+    }
+
     fn set(&mut self, name: &str, value: &str) {
         let worker = &mut self.alone.worker;
         worker.cx.shared.settings.set(&[(name, value)]).unwrap();
@@ -329,5 +335,61 @@ fn a_scan_in_a_script_fetches_about_what_it_visits_and_misses_no_key() {
             _ => 1..2,
         };
         assert!(expected.contains(&calls), "{steps}: {calls} calls");
+    }
+}
+
+/// With several groups, a script failed if it used more than 50,000 undeclared keys.
+#[test]
+fn a_script_deletes_any_number_of_keys_that_it_finds() {
+    const KEYS: usize = 52_000;
+    const BY_PREFIX: &str = "local at, count = '0', 0 repeat \
+        local page = redis.call('SCAN', at, 'MATCH', 'page:*') at = page[1] \
+        for _, key in ipairs(page[2]) do count = count + redis.call('DEL', key) end \
+        until at == '0' return count";
+    const BY_TAG: &str = "local count = 0 for _, id in ipairs(redis.call('SMEMBERS', 'tag')) do \
+        count = count + redis.call('UNLINK', 'page:' .. id) end redis.call('UNLINK', 'tag') return count";
+    for (script, left) in [(BY_PREFIX, ":1 "), (BY_TAG, ":0 ")] {
+        let mut client = Client::new();
+        for first in (0..KEYS).step_by(1000) {
+            let ids: Vec<String> = (first..first + 1000).map(|id| id.to_string()).collect();
+            let keys: Vec<String> = ids.iter().map(|id| format!("page:{id}")).collect();
+            let pairs = keys.iter().flat_map(|key| [key.as_str(), "v"]);
+            let members = ids.iter().map(String::as_str);
+            client.wait_for(&["MSET"].into_iter().chain(pairs).collect::<Vec<_>>());
+            client.wait_for(
+                &["SADD", "tag"]
+                    .into_iter()
+                    .chain(members)
+                    .collect::<Vec<_>>(),
+            );
+        }
+        assert_eq!(client.wait_for(&["EVAL", script, "0"]), format!(":{KEYS} "));
+        assert_eq!(client.wait_for(&["DBSIZE"]), left);
+    }
+}
+
+/// Listed and deleted keys are fetched as placeholders, which no command may take for their values.
+#[test]
+fn a_script_that_reads_a_key_after_listing_it_gets_its_value() {
+    for (body, expected) in [
+        ("return redis.call('GET', 'k:text')", "$1 a "),
+        ("return redis.call('TYPE', 'k:list').ok", "$4 list "),
+        ("return redis.call('TTL', 'k:text') > 900", ":1 "),
+        ("return redis.call('XLEN', 'k:stream')", ":1 "),
+        ("return redis.call('SCAN', 0, 'MATCH', 'k:*', 'TYPE', 'stream')[2]", "*1 $8 k:stream "),
+        ("return redis.call('SORT', 'k:list', 'BY', 'nosort', 'GET', 'k:*')", "*1 $1 a "),
+        ("redis.call('RENAME', 'k:text', 'k:list') return redis.call('GET', 'k:list')", "$1 a "),
+        ("redis.call('COPY', 'k:text', 'new', 'DB', 1) redis.call('SELECT', 1) return redis.call('GET', 'new')", "$1 a "),
+        ("redis.call('DEL', 'k:text') return redis.call('APPEND', 'k:text', 'bc')", ":2 "),
+        ("return redis.call('APPEND', 'k:text', 'bc')", ":3 "),
+    ] {
+        let mut client = Client::new();
+        client.ask(&["SET", "k:text", "a", "EX", "1000"]);
+        client.ask(&["RPUSH", "k:list", "text"]);
+        client.ask(&["XADD", "k:stream", "*", "f", "v"]);
+        // That many keys make it a transaction, which is what fetches placeholders.
+        let script = format!("if #redis.call('KEYS', 'k:*') == 0 then return end \
+            for id = 1, 11000 do redis.call('DEL', 'gone:' .. id) end {body}");
+        assert_eq!(client.wait_for(&["EVAL", &script, "0"]), expected, "{body}");
     }
 }

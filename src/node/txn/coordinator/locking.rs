@@ -99,11 +99,8 @@ impl Coordinator {
             OwnedArgs::with_capacity(3 + lock.len(), 32 + mode.len() + lock.payload_bytes());
         args.extend([name, &participant.id(self.id).0, mode]);
         if participant.effects.is_empty() {
-            args.extend(
-                lock.from(0)
-                    .take(1)
-                    .chain(lock.from(1 + participant.fetched)),
-            );
+            args.extend(lock.get(0).map(|word| participant.bounds.encode(word)));
+            args.extend(lock.from(1 + participant.fetched));
         } else {
             args.extend([NO_VALUES]);
             participant.effects.for_each_key(|key| args.extend([key]));
@@ -119,7 +116,7 @@ impl Coordinator {
                 return vec![self.fetch(at)];
             }
             Some(reply) => {
-                self.participants[at].store(&reply);
+                self.participants[at].store(&reply, self.protocol != Protocol::TwoPhase);
                 if let Some(step) = self.lock_next_extra() {
                     return vec![step];
                 }
@@ -168,9 +165,11 @@ impl Coordinator {
     pub fn lock_more(&mut self, more: Vec<Participant>) -> Vec<Step> {
         for new in more {
             match (self.participants).binary_search_by_key(&new.shard, |it| it.shard) {
-                Ok(at) => self.participants[at]
-                    .lock
-                    .extend(new.lock.as_args().from(1)),
+                Ok(at) => {
+                    let participant = &mut self.participants[at];
+                    participant.lock.extend(new.lock.as_args().from(1));
+                    participant.bounds = new.bounds;
+                }
                 Err(at) => self.participants.insert(at, new),
             }
         }
@@ -207,10 +206,11 @@ impl Coordinator {
 }
 
 impl Participant {
-    fn store(&mut self, reply: &LockReply) {
+    /// `may_stage`: guards are needed, which two-phase commit does not use.
+    fn store(&mut self, reply: &LockReply, may_stage: bool) {
         let lock = self.lock.as_args();
         let keys = lock.from(0).skip(1 + self.fetched);
-        for (key, stamp) in keys.zip(reply.key_stamps()) {
+        for (key, stamp) in keys.zip(reply.key_stamps()).take_while(|_| may_stage) {
             self.guards.extend([GUARD, b"0", key, &stamp_state(stamp)]);
         }
         self.fetched = lock.len().saturating_sub(1);

@@ -1,0 +1,106 @@
+//! The undeclared keys that a run of a script has lacked, and the reply with which it asks for them.
+
+use ringfort_protocol::Reply;
+
+use super::lua::WANTS;
+
+/// Takes the place of a length in the reply, before the keys that need no values.
+const WITHOUT_VALUES: u32 = u32::MAX;
+
+/// Keys to fetch before a script runs again. With none, it needs the values that were left out of its copies.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct WantedKeys {
+    pub with_values: Vec<Vec<u8>>,
+    /// Keys that it lists, deletes or tests. Their existence and expiry time are enough.
+    pub without_values: Vec<Vec<u8>>,
+}
+
+impl From<Vec<Vec<u8>>> for WantedKeys {
+    fn from(with_values: Vec<Vec<u8>>) -> Self {
+        Self {
+            with_values,
+            ..Self::default()
+        }
+    }
+}
+
+impl WantedKeys {
+    /// None if the reply is not a request for keys.
+    pub fn read(reply: &[u8]) -> Option<Self> {
+        let (mut rest, mut wanted) = (reply.strip_prefix(WANTS)?, Self::default());
+        let mut keys = &mut wanted.with_values;
+        while let Some((len, behind)) = rest.split_first_chunk() {
+            rest = behind;
+            match u32::from_le_bytes(*len) {
+                WITHOUT_VALUES => keys = &mut wanted.without_values,
+                len => keys.push(rest.split_off(..len as usize)?.to_vec()),
+            }
+        }
+        Some(wanted)
+    }
+
+    pub fn write(&self, reply: &mut Reply) {
+        let put = |keys: &[Vec<u8>], reply: &mut Reply| {
+            for key in keys {
+                reply.raw(&(key.len() as u32).to_le_bytes());
+                reply.raw(key);
+            }
+        };
+        reply.raw(WANTS);
+        put(&self.with_values, reply);
+        reply.raw(&WITHOUT_VALUES.to_le_bytes());
+        put(&self.without_values, reply);
+    }
+
+    pub fn len(&self) -> usize {
+        self.with_values.len() + self.without_values.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Those with values come first.
+    pub fn iter(&self) -> impl Iterator<Item = &[u8]> + Clone {
+        self.with_values
+            .iter()
+            .chain(&self.without_values)
+            .map(Vec::as_slice)
+    }
+
+    pub(super) fn extend(&mut self, other: &Self) {
+        self.with_values.extend_from_slice(&other.with_values);
+        self.without_values.extend_from_slice(&other.without_values);
+    }
+
+    /// Sorts both lists and removes duplicates. A key that is in both needs its value.
+    pub(super) fn dedup(&mut self) {
+        for keys in [&mut self.with_values, &mut self.without_values] {
+            keys.sort_unstable();
+            keys.dedup();
+        }
+        (self.without_values).retain(|key| self.with_values.binary_search(key).is_err());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringfort_protocol::Proto;
+
+    #[test]
+    fn a_key_that_is_read_and_deleted_is_requested_with_its_value() {
+        let keys = |names: &[&str]| names.iter().map(|it| it.as_bytes().to_vec()).collect();
+        let mut wanted = WantedKeys {
+            with_values: keys(&["tag", "", "tag"]),
+            without_values: keys(&["b", "tag", "a", "b"]),
+        };
+        wanted.dedup();
+        assert_eq!(wanted.with_values, keys(&["", "tag"]));
+        assert_eq!(wanted.without_values, keys(&["a", "b"]));
+        let mut reply = Vec::new();
+        wanted.write(&mut Reply::new(&mut reply, Proto::Resp2));
+        assert_eq!(WantedKeys::read(&reply), Some(wanted));
+        assert_eq!(WantedKeys::read(b"+OK\r\n"), None);
+    }
+}
