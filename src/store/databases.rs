@@ -15,7 +15,7 @@ use super::{EventFilter, HashSeed, KeyEvents, KeyMarks, Keyspace, Limits, StrRef
 use super::{Sessions, Timestamp, TransactionId, ValueRef, SESSIONS_KEY};
 pub(crate) use touched::ListedFor;
 pub use touched::Observer;
-use touched::Touched;
+use touched::{Sizes, Touched};
 
 /// The pseudo database numbers under which snapshots and digests store the state outside the databases: transaction
 /// records, function code, and shard-wide values such as the wall clock's offset and the limits.
@@ -41,6 +41,7 @@ pub struct Databases {
     /// The databases in which a key is watched.
     watched: BTreeSet<u16>,
     touched: Touched,
+    sizes: Sizes,
     /// Which changes and events are recorded.
     event_filter: EventFilter,
     pub sessions: Sessions,
@@ -75,6 +76,7 @@ impl Databases {
             generation: 0,
             watched: BTreeSet::new(),
             touched: Touched::all(),
+            sizes: Sizes::default(),
             event_filter: EventFilter::default(),
             sessions: Sessions::default(),
             shares: Box::new(Keyspace::new(seed, limits)),
@@ -312,7 +314,11 @@ impl Databases {
     /// Sets how accesses are recorded in each database. This follows the node's settings, and is not replicated data.
     pub fn set_access_rules(&mut self, rules_of: impl Fn(u16) -> AccessRules) {
         for (keyspace, number) in self.keyspaces.iter_mut().zip(0..=u16::MAX) {
-            keyspace.set_access_rules(rules_of(number));
+            let rules = rules_of(number);
+            if keyspace.access.rules != rules {
+                keyspace.set_access_rules(rules);
+                self.touched.note(number, keyspace);
+            }
         }
     }
 
@@ -381,13 +387,6 @@ impl Databases {
             number if usize::from(number) < self.count() => Some(self.keyspace_mut(number)),
             _ => None,
         }
-    }
-
-    /// Bytes of all keys, values and tables.
-    pub fn bytes(&self) -> usize {
-        let internal = [&*self.shares, &*self.codes, &*self.wall];
-        let all = self.in_use().iter().chain(internal);
-        all.map(Keyspace::bytes).sum()
     }
 
     /// Starts a point-in-time copy, which [`Databases::capture_step`] continues. There is one capture at a time, so an

@@ -116,7 +116,8 @@ impl Expiry {
                 shard: number,
             })
         };
-        let keyspace = shard.databases.keyspace(database);
+        // Not `keyspace`: every observer would visit each database after this.
+        let keyspace = &shard.databases.in_use()[usize::from(database)];
         let next_due = |by| match keyspace.len_with_deadline() {
             0 => (None, None),
             _ => keyspace.next_due(self.hash, by, SEGMENTS_PER_STEP),
@@ -140,7 +141,7 @@ impl Expiry {
             ]));
         }
         self.hash = next.unwrap_or(0);
-        if next.is_none() {
+        if next.is_none() && keyspace.len_with_field_deadline() > 0 {
             let (hashes_each, _) = FIELDS_SWEPT;
             let keyspace = shard.databases.keyspace_mut(database);
             let hashes = keyspace.hashes_with_due_fields(now, hashes_each * SWEEPS_PER_SLICE);
@@ -149,8 +150,8 @@ impl Expiry {
             }
             let mut has_fields_due = || keyspace.hashes_with_due_fields(horizon, 1) > 0;
             self.scanned_clear_until.take_if(|_| has_fields_due());
-            self.database += 1;
         }
+        self.database += u16::from(next.is_none());
     }
 }
 

@@ -9,7 +9,6 @@ use ringfort_protocol::{OwnedArgs, Proto, Reply};
 use ringfort_settings::{Live, Named};
 use ringfort_store::{Limits, Timestamp};
 
-use super::shard_totals::publish_data;
 use super::Worker;
 use crate::forward::SESSION_IDLE_MS;
 use crate::memory::budgets::enforce;
@@ -28,6 +27,7 @@ const STATS_CYCLES: u32 = 5;
 /// With `maxmemory`, they are published on every cycle while one shard in this many is active.
 const ACTIVE_PART: usize = 8;
 const SECOND_CYCLES: u32 = (1000 / CYCLE_MS) as u32;
+const SWEEP_CYCLES: u32 = SECOND_CYCLES * SWEEP_SECONDS as u32;
 
 /// The first semantics version with RF.WALL.
 const WALL_SINCE: u16 = 3;
@@ -62,7 +62,7 @@ impl Worker {
                 self.cx.shards[place].shrink_turn();
             }
             if self.take_totals_due(is_due) {
-                self.publish_shards();
+                self.publish_shards(self.cx.clock.cycles % SWEEP_CYCLES == 0);
             }
             self.publish_worker();
         }
@@ -111,16 +111,18 @@ impl Worker {
     }
 
     /// Whether to add up all shards now. That is done at the interval of the statistics if anything
-    /// has happened, in between only if many shards are active, and otherwise once per sweep.
+    /// has happened, in between only if many shards have work, and otherwise once per sweep.
     fn take_totals_due(&mut self, is_stats_cycle: bool) -> bool {
         let (cx, published) = (&mut self.cx, &mut self.published);
         let is_due = match is_stats_cycle {
             true => {
                 cx.has_new_commands(&mut published.commands_seen)
                     || published.is_stale
-                    || cx.clock.cycles % (SECOND_CYCLES * SWEEP_SECONDS as u32) == 0
+                    || cx.clock.cycles % SWEEP_CYCLES == 0
             }
-            false => cx.active.places().len() * ACTIVE_PART >= cx.shards.len(),
+            false => {
+                published.is_stale && cx.active.places().len() * ACTIVE_PART >= cx.shards.len()
+            }
         };
         published.is_stale &= !is_due;
         is_due
@@ -288,13 +290,14 @@ impl Worker {
 
     /// Publishes the worker's current statistics.
     pub fn publish(&mut self) {
-        self.publish_shards();
+        self.publish_shards(true);
         self.publish_worker();
     }
 
-    fn publish_shards(&mut self) {
+    fn publish_shards(&mut self, is_thorough: bool) {
         let (stats, now) = (&self.cx.io.stats, self.cx.now());
-        publish_data(&mut self.cx.shards, now, stats);
+        self.published
+            .publish_data(&mut self.cx.shards, now, stats, is_thorough);
         (self.published).publish_replicas(
             &self.cx.shards,
             &self.cx.shared.topology.current(),

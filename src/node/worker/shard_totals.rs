@@ -17,52 +17,71 @@ pub(crate) struct Published {
     /// The number of shards in each group, as of this epoch.
     shard_counts: Vec<u64>,
     epoch: Epoch,
+    /// By place, as of the last totals.
+    leads: Vec<bool>,
 }
 
-/// Keys and bytes, and the keyspaces' counters since the last call.
-pub(crate) fn publish_data(shards: &mut [Shard], now: Timestamp, stats: &WorkerStats) {
+impl Published {
+    /// Keys and bytes, and the keyspaces' counters since the last call. Unless `is_thorough`, the sizes of the databases are
+    /// added up only if one was accessed or a leadership has changed.
+    pub fn publish_data(
+        &mut self,
+        shards: &mut [Shard],
+        now: Timestamp,
+        stats: &WorkerStats,
+        is_thorough: bool,
+    ) {
+        let (mut bytes, mut applied, mut is_changed) = (0, 0, is_thorough);
+        self.leads.resize(shards.len(), false);
+        for (shard, has_led) in shards.iter_mut().zip(&mut self.leads) {
+            let (leads, mut reads) = (shard.leads(), 0);
+            is_changed |= std::mem::replace(has_led, leads) != leads;
+            bytes += shard.databases.bytes();
+            applied += shard.applied().0 .0;
+            shard
+                .databases
+                .collect_touched(Observer::Counters, |number, keyspace| {
+                    reads += take_counts(keyspace, number, leads, stats);
+                    is_changed = true;
+                });
+            shard.load.update(reads, now);
+        }
+        stats.memory_bytes.set(bytes as u64);
+        stats.entries_applied.set(applied);
+        if is_changed {
+            publish_sizes(shards, now, stats);
+        }
+    }
+}
+
+fn publish_sizes(shards: &[Shard], now: Timestamp, stats: &WorkerStats) {
     let (mut sizes, mut led_sizes) = (Vec::new(), Vec::new());
-    let (mut bytes, mut applied) = (0, 0);
     let mut compressed = CompressedTotals::default();
     for shard in shards {
-        let (clock, mut reads) = (shard.read_clock(now), 0);
-        let leads = shard.leads();
-        bytes += shard.databases.bytes();
-        applied += shard.applied().0 .0;
-        shard
-            .databases
-            .collect_touched(Observer::Counters, |number, keyspace| {
-                reads += take_counts(keyspace, number, leads, stats);
-            });
-        for (number, keyspace) in shard.databases.in_use().iter().enumerate() {
-            if keyspace.is_empty() {
-                continue;
-            }
+        let keyspaces = (0..).zip(shard.databases.in_use());
+        for (number, keyspace) in keyspaces.filter(|(_, it)| !it.is_empty()) {
             compressed.add(keyspace.compressed_totals());
             let size = DatabaseSize {
-                number: number as u32,
+                number,
                 keys: keyspace.len() as u64,
                 expires: keyspace.len_with_deadline() as u64,
-                ttl_ms_mean: keyspace.ttl_ms_mean(clock),
+                ttl_ms_mean: keyspace.ttl_ms_mean(shard.read_clock(now)),
                 with_timed_fields: keyspace.len_with_field_deadline() as u64,
                 bytes: keyspace.bytes() as u64,
             };
             add_size(&mut sizes, size);
-            if leads {
+            if shard.leads() {
                 add_size(&mut led_sizes, size);
             }
         }
-        shard.load.update(reads, now);
     }
     stats.publish_databases(sizes);
     stats.cache.publish_led(led_sizes);
-    stats.memory_bytes.set(bytes as u64);
     stats.compressed_values.set(compressed.values);
     stats.compressed_bytes.set(compressed.bytes);
     stats
         .compressed_original_bytes
         .set(compressed.original_bytes);
-    stats.entries_applied.set(applied);
 }
 
 fn add_size(sizes: &mut Vec<DatabaseSize>, size: DatabaseSize) {

@@ -40,6 +40,7 @@ impl Databases {
     /// call replaces the rule, and the sorting starts over.
     pub fn begin_sorting(&mut self, moves: KeyScope) {
         (self.is_sorting, self.is_merging) = (true, false);
+        self.touched = Touched::all();
         for keyspace in &mut self.keyspaces {
             keyspace.table.begin_sorting(moves.clone());
         }
@@ -60,6 +61,9 @@ impl Databases {
     /// Examines about `keys_max` keys, and returns whether that was the last step. It does not overtake a
     /// running capture, so it makes no progress while that makes none.
     pub fn sort_step(&mut self, keys_max: usize) -> bool {
+        if self.is_sorting {
+            self.touched = Touched::all();
+        }
         let mut keys_left = keys_max;
         let mut keyspaces = self.keyspaces.iter_mut();
         let is_done =

@@ -19,10 +19,11 @@ pub enum Observer {
     Misses,
     Watchers,
     Propagation,
+    Sizes,
 }
 
-const OBSERVERS: usize = Observer::Propagation as usize + 1;
-const ALL_OBSERVERS: u8 = (1 << OBSERVERS) - 1;
+const OBSERVERS: usize = Observer::Sizes as usize + 1;
+const ALL_OBSERVERS: u8 = u8::MAX >> (8 - OBSERVERS);
 
 /// Ascending database numbers.
 pub type DatabaseNumbers = SmallVec<[u16; 8]>;
@@ -62,7 +63,24 @@ impl Touched {
     }
 }
 
+/// The bytes of each database when they were last counted, and their sum.
+#[derive(Default)]
+pub(super) struct Sizes(Mutex<(Vec<usize>, usize)>);
+
 impl Databases {
+    /// Bytes of all keys, values and tables.
+    pub fn bytes(&self) -> usize {
+        let (sizes, sum) = &mut *self.sizes.0.lock().unwrap_or_else(PoisonError::into_inner);
+        sizes.resize(self.count(), 0);
+        for (number, keyspace) in self.touched(Observer::Sizes) {
+            let bytes = keyspace.bytes();
+            *sum = *sum + bytes - std::mem::replace(&mut sizes[usize::from(number)], bytes);
+        }
+        debug_assert_eq!(*sum, self.iter().map(Keyspace::bytes).sum::<usize>());
+        let internal = [&self.shares, &self.codes, &self.wall];
+        *sum + internal.map(|it| it.bytes()).iter().sum::<usize>()
+    }
+
     /// The databases that were accessed since this observer last asked. `None` means that it must
     /// check all of them, for example because the shard's data was replaced.
     pub fn take_touched(&self, observer: Observer) -> Option<DatabaseNumbers> {
