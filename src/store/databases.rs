@@ -193,6 +193,18 @@ impl Databases {
         self.keyspaces.iter()
     }
 
+    /// For the methods that serve search indexes. They change no key, so the database does not count as used.
+    pub fn keyspace_for_indexes(&mut self, number: u16) -> &mut Keyspace {
+        let keyspace = &mut self.keyspaces[usize::from(number)];
+        self.touched.note(number, keyspace);
+        keyspace
+    }
+
+    /// One database, if it exists. Observers do not learn of accesses through this.
+    pub fn unobserved(&self, number: u16) -> Option<&Keyspace> {
+        self.keyspaces.get(usize::from(number))
+    }
+
     pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Keyspace> {
         self.touched = Touched::all();
         for keyspace in &mut self.keyspaces {

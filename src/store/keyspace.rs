@@ -12,6 +12,7 @@ mod eviction;
 mod expiry;
 mod fields;
 mod held;
+mod indexed;
 mod items;
 mod key_events;
 mod names;
@@ -42,6 +43,7 @@ pub use ahead::BegunLookup;
 pub use edit::Edit;
 pub use eviction::{AccessReport, EvictionCandidate};
 pub use held::{DetachedValue, StringForm};
+pub use indexed::SharedDocument;
 pub use items::Item;
 pub use key_events::{EventFilter, KeyEvents, KeyspaceEvent};
 pub use names::NamesStep;
@@ -103,6 +105,7 @@ pub struct Keyspace {
     pub(super) listed_for: crate::databases::ListedFor,
     /// Bytes of entries and what they own, table excluded.
     entry_bytes: sorting::EntryBytes,
+    indexed: Option<Box<indexed::IndexTracker>>,
     misses: AtomicU64,
     pub(super) versions: versions::Versions,
     placed: over::PlacedKeys,
@@ -129,6 +132,7 @@ impl Keyspace {
             limits,
             entry_bytes: sorting::EntryBytes::default(),
             capture: None,
+            indexed: None,
             access: AccessClock::default(),
             listed_for: crate::databases::ListedFor::default(),
             expected: KnownHash::NONE,
@@ -283,10 +287,16 @@ impl Keyspace {
         sum.checked_div(count).unwrap_or(0)
     }
 
-    /// The memory used by all keys, values and the table, by allocator size class.
+    /// The memory used by all keys, values, the table and search indexes, by allocator size class.
     pub fn bytes(&self) -> usize {
         let indexes = self.fields.heap_bytes() + self.eviction.ghost.heap_bytes();
-        self.entry_bytes.total() + self.table.heap_bytes() + indexes
+        self.with_index_share(self.entry_bytes.total()) + self.table.heap_bytes() + indexes
+    }
+
+    /// Adds to the bytes of entries their share of the search indexes.
+    #[inline]
+    fn with_index_share(&self, bytes: usize) -> usize {
+        bytes + self.indexed.as_ref().map_or(0, |it| it.share_of(bytes))
     }
 
     /// Hits, misses and expired keys since the last call.

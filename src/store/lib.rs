@@ -71,7 +71,7 @@ pub use intset::{IntSet, IntSetError};
 pub use keyspace::{
     AccessReport, BegunLookup, Deadline, DetachedValue, Edit, EventFilter, EvictionCandidate, Item,
     KeyEvents, KeyHistory, KeyState, Keyspace, KeyspaceEvent, NamesStep, PlacedKey,
-    PropagatedCommands, StringForm, TouchedKeys,
+    PropagatedCommands, SharedDocument, StringForm, TouchedKeys,
 };
 pub use limits::{Limits, LIMITS_ALWAYS_HELD};
 pub use list::List;
@@ -92,7 +92,8 @@ pub use transactions::{PreparedRecord, TransactionId, TxnRecord};
 pub use types::{Rng, Timestamp, WrongType};
 pub use value::{canonical_int, StrRef, Value, ValueRef};
 pub use vectors::{
-    FoundVector, Quantisation, RawVector, VectorForm, VectorSet, VECTOR_DIMENSION_MAX,
+    dot, Component as VectorComponent, FoundVector, Quantisation, RawVector, Rows as VectorRows,
+    VectorForm, VectorGraph, VectorSet, VECTOR_DIMENSION_MAX,
 };
 pub use word::word;
 pub use zero_copy::zero_copy_scope;

@@ -3,7 +3,7 @@
 //! bit-identical.
 
 mod component;
-mod dot;
+pub mod dot;
 mod found;
 mod graph;
 mod links;
@@ -21,8 +21,9 @@ use super::member_table::MemberTable;
 use super::memory::allocation_bytes;
 use super::Rng;
 use crate::Mover;
-use component::Component;
-use graph::VectorGraph;
+pub use component::Component;
+pub use graph::VectorGraph;
+pub use rows::Rows;
 
 /// The maximum number of components in a vector.
 pub const VECTOR_DIMENSION_MAX: usize = 1 << 16;

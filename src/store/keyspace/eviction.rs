@@ -62,7 +62,7 @@ impl<'a> EvictionCandidate<'a> {
 
     /// Bytes that its removal frees.
     pub fn bytes(&self) -> usize {
-        self.entry.total_bytes()
+        self.keyspace.with_index_share(self.entry.total_bytes())
     }
 }
 

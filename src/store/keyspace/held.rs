@@ -68,12 +68,15 @@ impl StringForm {
 }
 
 impl Keyspace {
-    /// A copy of the value of `key`, without counting a hit or recording an access. A value that is already shared only
-    /// gets another reference.
+    /// A copy of the value of `key`, without counting a hit or recording an access. A large value that is already
+    /// shared only gets another reference.
     pub fn held(&self, key: &[u8], now: Timestamp) -> Option<DetachedValue> {
         let entry = self.find_live(key, now)?;
         let value = match entry.boxed() {
-            Some(Value::Shared(value)) => Value::Shared(value.clone()),
+            // A small value is shared only with a search index.
+            Some(Value::Shared(value)) if value.total_bytes() > COPIED_BYTES_MAX => {
+                Value::Shared(value.clone())
+            }
             _ => entry.value().to_value(),
         };
         Some(DetachedValue {

@@ -24,11 +24,6 @@ impl EntryBytes {
 }
 
 impl Keyspace {
-    #[cfg(test)]
-    pub(crate) fn entry_bytes(&self) -> usize {
-        self.entry_bytes.total()
-    }
-
     /// Sorts segments until `keys_left` is used up. Returns whether the keyspace is sorted.
     pub(crate) fn sort_step(&mut self, keys_left: &mut usize) -> bool {
         let mut misplaced = Vec::new();
@@ -115,6 +110,7 @@ impl Keyspace {
     }
 
     fn void_walks(&mut self) {
+        self.indexed = None;
         if let Some(watched) = &mut self.watched {
             watched.names.iter_mut().for_each(KeyNamesWalk::all_changed);
         }

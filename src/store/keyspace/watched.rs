@@ -88,6 +88,9 @@ impl Keyspace {
         if self.watched.is_some() {
             self.note_watched(key);
         }
+        if let Some(tracker) = &mut self.indexed {
+            tracker.note(key);
+        }
     }
 
     #[cold]
@@ -104,6 +107,7 @@ impl Keyspace {
     /// Records that all keys are removed or replaced.
     pub(crate) fn note_all_changed(&mut self) {
         self.touch_all();
+        self.indexed = None;
         if let Some(watched) = &mut self.watched {
             let keys: Vec<Box<[u8]>> = watched.keys.keys().cloned().collect();
             keys.iter().for_each(|key| watched.note(key));

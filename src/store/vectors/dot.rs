@@ -1,4 +1,4 @@
-//! Dot products and Hamming distance, with identical results on every CPU: bytes and bits use integer sums, and floats
+//! Dot products and distances, with identical results on every CPU: bytes and bits use integer sums, and floats
 //! are summed in a fixed order. Each has a portable version and one for x86 (AVX2 or POPCNT).
 
 /// The dot product of two float vectors.
@@ -7,9 +7,20 @@ pub fn floats(a: &[f32], b: &[f32]) -> f32 {
     #[cfg(target_arch = "x86_64")]
     if is_x86_feature_detected!("avx2") {
         // SAFETY: the required CPU features were detected.
-        return unsafe { avx2::floats(a, b) };
+        return unsafe { avx2::floats::<false>(a, b) };
     }
-    portable::floats(a, b)
+    portable::floats::<false>(a, b)
+}
+
+/// The squared Euclidean distance of two float vectors.
+#[inline]
+pub fn squared_distance(a: &[f32], b: &[f32]) -> f32 {
+    #[cfg(target_arch = "x86_64")]
+    if is_x86_feature_detected!("avx2") {
+        // SAFETY: the required CPU features were detected.
+        return unsafe { avx2::floats::<true>(a, b) };
+    }
+    portable::floats::<true>(a, b)
 }
 
 /// The dot product of two byte vectors. No component may be -128.
@@ -52,12 +63,13 @@ fn joined(sums: [[f32; LANES]; 4]) -> f32 {
 mod portable {
     use super::{joined, FLOATS, LANES};
 
-    pub fn floats(a: &[f32], b: &[f32]) -> f32 {
+    /// Sums the squared differences with `SUBTRACTS`, and otherwise the products.
+    pub fn floats<const SUBTRACTS: bool>(a: &[f32], b: &[f32]) -> f32 {
         let (a, b) = (a.chunks_exact(FLOATS), b.chunks_exact(FLOATS));
-        let rest = few_floats(a.remainder(), b.remainder());
+        let rest = few_floats::<SUBTRACTS>(a.remainder(), b.remainder());
         let mut sums = [[0f32; LANES]; 4];
         for (a, b) in a.zip(b) {
-            let products = a.iter().zip(b).map(|(a, b)| a * b);
+            let products = a.iter().zip(b).map(term::<SUBTRACTS>);
             for (at, product) in products.enumerate() {
                 sums[at / LANES][at % LANES] += product;
             }
@@ -66,8 +78,19 @@ mod portable {
     }
 
     #[inline(always)]
-    pub fn few_floats(a: &[f32], b: &[f32]) -> f32 {
-        a.iter().zip(b).fold(0.0, |sum, (a, b)| sum + a * b)
+    fn term<const SUBTRACTS: bool>((a, b): (&f32, &f32)) -> f32 {
+        if SUBTRACTS {
+            (a - b) * (a - b)
+        } else {
+            a * b
+        }
+    }
+
+    #[inline(always)]
+    pub fn few_floats<const SUBTRACTS: bool>(a: &[f32], b: &[f32]) -> f32 {
+        a.iter()
+            .zip(b)
+            .fold(0.0, |sum, pair| sum + term::<SUBTRACTS>(pair))
     }
 
     #[inline(always)]
@@ -92,9 +115,9 @@ mod avx2 {
     const BYTES: usize = 64;
 
     #[target_feature(enable = "avx2")]
-    pub fn floats(a: &[f32], b: &[f32]) -> f32 {
+    pub fn floats<const SUBTRACTS: bool>(a: &[f32], b: &[f32]) -> f32 {
         let (a, b) = (a.chunks_exact(FLOATS), b.chunks_exact(FLOATS));
-        let rest = portable::few_floats(a.remainder(), b.remainder());
+        let rest = portable::few_floats::<SUBTRACTS>(a.remainder(), b.remainder());
         let mut lanes = [[0f32; LANES]; 4];
         // SAFETY: each chunk has four times eight floats, as `lanes` has.
         unsafe {
@@ -103,6 +126,10 @@ mod avx2 {
                 for (at, sum) in sums.iter_mut().enumerate() {
                     let a = _mm256_loadu_ps(a.as_ptr().add(at * LANES));
                     let b = _mm256_loadu_ps(b.as_ptr().add(at * LANES));
+                    let (a, b) = match SUBTRACTS {
+                        true => (_mm256_sub_ps(a, b), _mm256_sub_ps(a, b)),
+                        false => (a, b),
+                    };
                     // No fused multiply-add: it would round differently from the portable version.
                     *sum = _mm256_add_ps(*sum, _mm256_mul_ps(a, b));
                 }
@@ -169,7 +196,14 @@ mod tests {
                 portable::bytes(&bytes_a, &bytes_b)
             );
             let (a, b) = (float(&a), float(&b));
-            assert_eq!(floats(&a, &b).to_bits(), portable::floats(&a, &b).to_bits());
+            assert_eq!(
+                floats(&a, &b).to_bits(),
+                portable::floats::<false>(&a, &b).to_bits()
+            );
+            assert_eq!(
+                squared_distance(&a, &b).to_bits(),
+                portable::floats::<true>(&a, &b).to_bits()
+            );
         }
         // The largest products of all.
         let (low, high) = (vec![-127i8; 640], vec![127i8; 640]);

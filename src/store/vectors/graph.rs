@@ -32,7 +32,11 @@ pub struct VectorGraph<T> {
     links: Links,
     /// The entry point of searches: the first node on the highest level.
     entry: usize,
+    metric: Metric<T>,
 }
+
+/// The distance of two rows with this many dimensions. Never negative or NaN.
+pub type Metric<T> = fn(&[T], &[T], usize) -> f32;
 
 /// The set of nodes that a search has visited.
 struct Seen(Vec<u64>);
@@ -53,8 +57,14 @@ impl Seen {
 }
 
 impl<T: Component> VectorGraph<T> {
+    /// With the cosine distance of unit vectors.
     pub fn new(dimension: usize, links_max: usize) -> Self {
+        Self::with_metric(dimension, links_max, T::distance)
+    }
+
+    pub fn with_metric(dimension: usize, links_max: usize, metric: Metric<T>) -> Self {
         Self {
+            metric,
             dimension,
             rows: Rows::new(T::width(dimension)),
             links: Links::new(links_max),
@@ -64,6 +74,10 @@ impl<T: Component> VectorGraph<T> {
 
     pub fn len(&self) -> usize {
         self.rows.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.rows.is_empty()
     }
 
     pub fn row(&self, node: usize) -> &[T] {
@@ -96,12 +110,12 @@ impl<T: Component> VectorGraph<T> {
 
     #[inline]
     fn found(&self, row: &[T], node: usize) -> Found {
-        let distance = T::distance(row, self.rows.at(node), self.dimension);
+        let distance = (self.metric)(row, self.rows.at(node), self.dimension);
         Found::new(distance, node)
     }
 
     pub fn distance(&self, a: usize, b: usize) -> f32 {
-        T::distance(self.rows.at(a), self.rows.at(b), self.dimension)
+        (self.metric)(self.rows.at(a), self.rows.at(b), self.dimension)
     }
 
     /// The `count` nodes nearest to a vector, nearest first. The result is nearly always exact, and always with
@@ -380,7 +394,7 @@ impl<T: Component> VectorGraph<T> {
             let row = self.rows.at(*a as usize);
             for (other, b) in nodes.iter().enumerate().skip(at + 1) {
                 if !self.links.of(level, *a as usize).contains(b) {
-                    let distance = T::distance(row, self.rows.at(*b as usize), self.dimension);
+                    let distance = (self.metric)(row, self.rows.at(*b as usize), self.dimension);
                     pairs.push((distance, at, other));
                 }
             }

@@ -36,6 +36,10 @@ impl<T: Copy + Default> Rows<T> {
         self.len
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
     /// Panics if `row` is out of bounds, as do the other accessors.
     #[inline]
     pub fn at(&self, row: usize) -> &[T] {
